@@ -7,6 +7,7 @@ mod plan;
 
 use std::{collections::BTreeMap, sync::Arc};
 
+use api::objects::Target;
 use async_trait::async_trait;
 use client::{
     Client, Context, Error, Informer, ObjectKey, Permissions, Queue, clock,
@@ -18,19 +19,24 @@ use k8s_openapi::api::{
     apps::v1::{Deployment, ReplicaSet, StatefulSet},
     policy::v1::PodDisruptionBudget,
 };
+use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 
 use self::ages::Ages;
 use crate::{
     Options,
     catalog::READ,
+    discovery::{DiscoveryCache, group_of},
     label_index::{self, BY_SELECTOR},
+    limits,
     pacing::enqueue_pods,
     packed::{self, Packed},
+    podautoscaler::target,
     pods::{self, Pod},
 };
 
 struct Controller {
     client: Client,
+    kinds: DiscoveryCache,
     budgets: Informer<PodDisruptionBudget>,
     pods: Informer<Pod>,
     deployments: Informer<Packed<Deployment>>,
@@ -44,12 +50,14 @@ pub(crate) fn permissions() -> Permissions {
         .allow(READ, "policy", &["poddisruptionbudgets"])
         .allow(READ, "", &["pods"])
         .allow(READ, "apps", &["deployments", "replicasets", "statefulsets"])
+        .allow(&["get"], "*", &["*/scale"])
         .allow(&["update"], "policy", &["poddisruptionbudgets/status"])
 }
 
 pub(crate) fn start(context: &Context, _: &Options) {
     let controller = Controller {
         client: context.client.clone(),
+        kinds: DiscoveryCache::default(),
         budgets: context.informers.get(),
         pods: pods::follow(&context.informers),
         deployments: packed::follow(&context.informers),
@@ -125,27 +133,46 @@ impl Reconcile for Controller {
         let Some(budget) = budget else { return Ok(After::Change) };
         let pods = pods::labeled(&self.pods, &key.namespace, required_labels(&budget));
         let selected: Vec<Arc<Pod>> = pods.into_iter().filter(|p| selects(&budget, p)).collect();
-        let wanted = self.wanted(&selected);
+        let needs_scale = budget.spec.as_ref().is_some_and(|spec| {
+            spec.max_unavailable.is_some() || matches!(spec.min_available, Some(IntOrString::String(_)))
+        });
+        let wanted = if needs_scale { self.wanted(&selected).await } else { None };
+        let retry = (needs_scale && wanted.is_none()).then_some(limits::BUDGET_SCALE_RETRY);
         let (status, recheck) = plan::plan(&budget, &selected, wanted, &ages, clock::now());
         if budget.status.as_ref() != Some(&status) {
             let changed = PodDisruptionBudget { status: Some(status), ..(*budget).clone() };
             self.client.update_status(&changed).await?;
         }
-        Ok(recheck.map_or(After::Change, After::Delay))
+        Ok(recheck.into_iter().chain(retry).min().map_or(After::Change, After::Delay))
     }
 }
 
 impl Controller {
     /// Returns the total desired replicas of the pods' controllers, or `None` if any is unknown. Ignores pods
     /// without a controller.
-    fn wanted(&self, pods: &[Arc<Pod>]) -> Option<i32> {
-        let mut sizes = BTreeMap::new();
+    async fn wanted(&self, pods: &[Arc<Pod>]) -> Option<i32> {
+        let mut sizes: BTreeMap<String, i32> = BTreeMap::new();
         for pod in pods {
             let Some(owner) = refs::controller_of(&pod.metadata) else { continue };
-            let (uid, size) = self.size_of(refs::namespace(&**pod), &owner.kind, &owner.name)?;
+            let namespace = refs::namespace(&**pod);
+            let (uid, size) = match group_of(&owner.api_version) {
+                _ if sizes.contains_key(&owner.uid) => continue,
+                "apps" => self.size_of(namespace, &owner.kind, &owner.name)?,
+                group => {
+                    (owner.uid.clone(), self.scale_of(namespace, group, &owner.kind, &owner.name).await?)
+                }
+            };
             sizes.insert(uid, size);
         }
         Some(sizes.into_values().fold(0, i32::saturating_add))
+    }
+
+    /// Reads the desired replicas of a ReplicationController or custom resource from its `scale` subresource.
+    async fn scale_of(&self, namespace: &str, group: &str, kind: &str, name: &str) -> Option<i32> {
+        let kinds = self.kinds.with_kind(&self.client, group, kind).await.ok()?;
+        let resource = kinds.find_kind(group, kind)?.resource.clone();
+        let scale = Target::new(resource, namespace, name).subresource("scale");
+        Some(target::size(&self.client, &scale).await.ok()?.wanted)
     }
 
     fn size_of(&self, namespace: &str, kind: &str, name: &str) -> Option<(String, i32)> {

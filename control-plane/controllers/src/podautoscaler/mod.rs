@@ -17,7 +17,7 @@ mod plan;
 mod replicas;
 mod report;
 mod sources;
-mod target;
+pub(crate) mod target;
 #[cfg(test)]
 mod tests;
 

@@ -12,9 +12,9 @@ use crate::discovery::group_of;
 
 /// The content of a target's `scale` subresource.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Size {
+pub(crate) struct Size {
     /// `spec.replicas`.
-    pub(super) wanted: i32,
+    pub(crate) wanted: i32,
     /// `status.replicas`.
     pub(super) running: i32,
     /// The label selector for the target's pods.
@@ -34,7 +34,7 @@ pub(super) fn find(
 }
 
 /// Reads the target's scale.
-pub(super) async fn size(client: &Client, scale: &Target) -> Result<Size, String> {
+pub(crate) async fn size(client: &Client, scale: &Target) -> Result<Size, String> {
     let body = client.objects().get(scale).await.map_err(|status| status.message)?;
     let scale: Scale = decode(&body).map_err(|why| client::error::chain(&why))?;
     let status = scale.status.unwrap_or_default();

@@ -4,6 +4,7 @@ use client::typed::Deletion;
 use k8s_openapi::api::{
     apps::v1::{Deployment, ReplicaSet},
     core::v1::{Pod, ReplicationController},
+    policy::v1::PodDisruptionBudget,
 };
 use serde_json::json;
 
@@ -186,6 +187,30 @@ async fn a_failed_create_is_reported_and_retried() {
         })
         .await;
     assert_eq!(status.fully_labeled_replicas, Some(3));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_disruption_budget_uses_the_scale_of_a_replication_controller() {
+    let cluster = Cluster::start().await.with_kubelet();
+    cluster
+        .create::<ReplicationController>(json!({
+            "metadata": {"name": "rc", "namespace": "ns"},
+            "spec": {"replicas": 3, "selector": {"a": "b"},
+                     "template": {"metadata": {"labels": {"a": "b"}}, "spec": {"containers": []}}}
+        }))
+        .await;
+    cluster
+        .create::<PodDisruptionBudget>(json!({
+            "metadata": {"name": "budget", "namespace": "ns"},
+            "spec": {"maxUnavailable": 1, "selector": {"matchLabels": {"a": "b"}}}
+        }))
+        .await;
+    cluster
+        .wait("one disruption to be allowed", async |c| {
+            let status = c.client.get::<PodDisruptionBudget>("ns", "budget").await.unwrap().status?;
+            (status.expected_pods == Some(3) && status.disruptions_allowed == Some(1)).then_some(())
+        })
+        .await;
 }
 
 #[tokio::test(start_paused = true)]
