@@ -181,7 +181,6 @@ async fn copy(shim: &Client, port: &str, data: &mut Stream) -> Result<()> {
     };
     let outward = async {
         let mut buffer = vec![0; STREAM_FRAME_BYTES_MAX];
-        // Cancel only between frames, because a partial frame would corrupt the shared connection.
         while let Some(Ok(count @ 1..)) = reset_token.run_until_cancelled(reader.read(&mut buffer)).await {
             to_client.write(bytes::Bytes::copy_from_slice(&buffer[..count])).await;
         }
@@ -280,6 +279,22 @@ mod tests {
                 }
             }
         }
+    }
+
+    #[tokio::test]
+    async fn a_write_canceled_mid_frame_does_not_corrupt_the_connection() {
+        let (near, far) = tokio::io::duplex(1 << 10);
+        let (mut incoming, driver) = spdy::connect(far);
+        let mut peer = Peer { io: near, encoder: Encoder::default() };
+        peer.connect(1, "1").await;
+        let server = spdy::drive(driver, async {
+            let mut stream = incoming.accept().await.unwrap();
+            assert!(stream.write(vec![b'x'; 4096].into()).now_or_never().is_none());
+            stream.finish().await;
+        });
+        let both = futures::future::join(server, peer.read(1));
+        let ((), received) = tokio::time::timeout(Duration::from_secs(20), both).await.unwrap();
+        assert_eq!(received, [b'x'; 4096]);
     }
 
     #[tokio::test]

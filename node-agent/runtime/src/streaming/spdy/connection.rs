@@ -11,7 +11,7 @@ use std::collections::HashMap;
 use std::pin::Pin;
 use std::sync::Arc;
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, ReadHalf, WriteHalf};
 use tokio::sync::mpsc;
@@ -43,14 +43,18 @@ struct Shared {
 struct Writer {
     io: WriteHalf<Io>,
     encoder: Encoder,
+    /// Bytes that a canceled `send` call left unwritten. The next call writes them first, so frames stay
+    /// intact.
+    unsent: BytesMut,
     failed: bool,
 }
 
 impl Writer {
     async fn send(&mut self, frame: &Frame) {
         if !self.failed {
-            let bytes = frame.to_bytes();
-            self.failed = self.io.write_all(&bytes).await.is_err() || self.io.flush().await.is_err();
+            self.unsent.extend_from_slice(&frame.to_bytes());
+            self.failed =
+                self.io.write_all_buf(&mut self.unsent).await.is_err() || self.io.flush().await.is_err();
         }
     }
 }
@@ -215,7 +219,7 @@ pub struct Driver {
 pub fn connect(io: impl AsyncRead + AsyncWrite + Send + 'static) -> (Incoming, Driver) {
     let io: Io = Box::pin(io);
     let (reader, writer) = tokio::io::split(io);
-    let writer = Writer { io: writer, encoder: Encoder::default(), failed: false };
+    let writer = Writer { io: writer, encoder: Encoder::default(), unsent: BytesMut::new(), failed: false };
     let shared = Arc::new(Shared {
         writer: tokio::sync::Mutex::new(writer),
         inboxes: Mutex::default(),
