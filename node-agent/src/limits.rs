@@ -239,6 +239,11 @@ pub const FREEZE_TIMEOUT_MAX: Duration = Duration::from_secs(600);
 pub const PROBE_PAUSE_AFTER_THAW: Duration = Duration::from_secs(2);
 /// Backup hook timeout, in seconds.
 pub const BACKUP_HOOK_TIMEOUT_S: i64 = 60;
+/// Sizes of volumes that a backup may copy without reflinks. restic rereads a smaller volume quickly, and a
+/// larger one takes most of [`FREEZE_TIMEOUT`] to copy at 200 MB/s.
+pub const BACKUP_COPY_BYTES: std::ops::RangeInclusive<u64> = (64 << 20)..=(4 << 30);
+/// A file modified within this period is expected to change during a backup. Two PostgreSQL checkpoints.
+pub const BACKUP_COPY_WINDOW: Duration = Duration::from_secs(600);
 /// How long restic may retry requests without progress before its task fails.
 pub const BACKUP_RETRY_TIMEOUT: Duration = Duration::from_secs(20);
 /// Maximum line length in restic's output. A longer line fails the task.

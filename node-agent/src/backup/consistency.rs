@@ -1,8 +1,8 @@
 //! Point-in-time consistency of snapshots.
 //!
-//! With reflink support, pods are frozen while the volume is cloned, and restic reads the clone. Otherwise, a
-//! warm-up pass uploads the data while the pods run. The pods are then frozen for a second pass that reads
-//! the changed files.
+//! With reflink support, pods are frozen while the volume is cloned, and restic reads the clone. A busy
+//! volume of moderate size is copied in the same way without reflinks. Otherwise, a warm-up pass uploads the
+//! data while the pods run. The pods are then frozen for a second pass that reads the changed files.
 //!
 //! restic skips files whose timestamps match the parent snapshot. However, a write leaves timestamps
 //! unchanged if it occurs in the same clock tick as the previous write, or targets an already dirty
@@ -35,12 +35,21 @@ pub(super) async fn back_up(session: &Session<'_>, mode: Mode) -> Result<String,
     // because no process has the files mapped.
     let mut time = Timestamp::now();
     let mut parent = session.latest().await?.filter(|parent| parent.time <= Timestamp::now() + SLACK);
+    if mode == Mode::Consistent {
+        remove_clone(path).await?;
+    }
+    let freezes = !writers.may_write();
+    let probe = move |path: &Path| {
+        let has_reflinks = snapshot::has_reflinks(path);
+        Ok((has_reflinks || (freezes && should_copy(path))).then_some(has_reflinks))
+    };
     if mode == Mode::Consistent
-        && on_files("test for reflinks", path, |path| Ok(snapshot::has_reflinks(path))).await?
+        && let Some(has_reflinks) = on_files("examine the volume", path, probe).await?
     {
-        match Box::pin(from_clone(session, parent.as_ref())).await {
-            // Btrfs, for example, does not clone files that have copy-on-write disabled.
-            Err(error @ Error::Command { command: "cp", .. }) => {
+        match Box::pin(from_clone(session, parent.as_ref(), has_reflinks)).await {
+            // Btrfs does not clone files that have copy-on-write disabled, and a slow disk may not copy in
+            // time.
+            Err(error @ (Error::Command { command: "cp", .. } | Error::FreezeTimeout { .. })) => {
                 warn!(error = chain(&error), "cannot clone a volume; backing it up in place");
             }
             outcome => return outcome,
@@ -66,6 +75,23 @@ pub(super) async fn back_up(session: &Session<'_>, mode: Mode) -> Result<String,
         Ok::<_, Error>(id)
     };
     writers.quiesce(Box::pin(last_pass)).await
+}
+
+fn should_copy(path: &Path) -> bool {
+    snapshot::usage(path, Timestamp::now() - limits::BACKUP_COPY_WINDOW).is_ok_and(is_worth_copying)
+}
+
+/// Removes the temporary copy of a volume, if there is one.
+pub(super) async fn remove_clone(path: &Path) -> Result<(), Error> {
+    on_files("remove the clone", &snapshot::clone_path(path), tree::remove).await
+}
+
+/// Whether a full copy shortens the freeze, and leaves enough space to stay clear of eviction. A local copy
+/// is at least four times as fast as restic, which would reread every modified file.
+pub(super) fn is_worth_copying(usage: snapshot::Usage) -> bool {
+    limits::BACKUP_COPY_BYTES.contains(&usage.total)
+        && usage.modified >= usage.total / 4
+        && usage.available >= usage.capacity / 5 + usage.total * limits::VOLUME_TRANSFERS_MAX as u64
 }
 
 async fn warm_up(session: &Session<'_>, mode: Mode, parent: Option<&Snapshot>) -> Result<Snapshot, Error> {
@@ -98,18 +124,26 @@ pub(super) async fn check_unchanged(transfer: &Transfer, since: Timestamp) -> Re
     Ok(())
 }
 
-/// Backs up a reflink clone of the volume. Cloning writes back all dirty pages, so any later write updates
-/// the file's mtime.
-async fn from_clone(session: &Session<'_>, parent: Option<&Snapshot>) -> Result<String, Error> {
+/// Backs up a temporary copy of the volume, which is made while the pods are frozen.
+async fn from_clone(
+    session: &Session<'_>,
+    parent: Option<&Snapshot>,
+    with_reflinks: bool,
+) -> Result<String, Error> {
     let Transfer { path, writers, epoch, .. } = session.transfer;
     let clone = snapshot::clone_path(path);
-    on_files("remove an old clone", &clone, tree::remove).await?;
     on_files("sync the volume", path, snapshot::sync).await?;
-    let parent = parent.filter(|parent| parent.tags.contains(&Pass::clone_tag(*epoch)));
+    // Reflinking writes back dirty pages, so any later write updates the file's mtime. A plain copy does not,
+    // so restic must read all of it.
+    let parent = parent.filter(|parent| with_reflinks && parent.tags.contains(&Pass::clone_tag(*epoch)));
     let since = parent.map_or(Timestamp::UNIX_EPOCH, |parent| parent.time - SLACK);
     let take = async {
         let time = Timestamp::now();
-        session.clone_volume(&clone).await?;
+        // The volume may have grown since it was measured, for example by a hook.
+        if !with_reflinks && !on_files("measure the volume", path, |path| Ok(should_copy(path))).await? {
+            return Err(Error::Command { command: "cp", output: "the disk usage has changed".to_owned() });
+        }
+        session.clone_volume(&clone, with_reflinks).await?;
         check_unchanged(session.transfer, time).await?;
         // The next write must fall into a later tick of the kernel's clock.
         tokio::time::sleep(Duration::from_millis(20)).await;
@@ -126,6 +160,6 @@ async fn from_clone(session: &Session<'_>, parent: Option<&Snapshot>) -> Result<
         }
         Err(error) => Err(error),
     };
-    on_files("remove the clone", &clone, tree::remove).await?;
+    remove_clone(path).await?;
     outcome
 }

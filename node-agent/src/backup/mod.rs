@@ -96,6 +96,7 @@ pub(crate) async fn run(
         engine,
         pods,
         locks: KeyedMutex::default(),
+        clones: KeyedMutex::default(),
         backups: Semaphore::new(limits::VOLUME_TRANSFERS_MAX),
         moves: Semaphore::new(limits::VOLUME_TRANSFERS_MAX),
     };
@@ -130,6 +131,8 @@ struct Runner {
     pods: Informer<Pod>,
     /// Per-pod locks, so that backups of a pod's volumes do not interleave hooks or thaw the pod prematurely.
     locks: KeyedMutex<String>,
+    /// Per-volume locks, so that a canceled backup does not remove the clone of the next one.
+    clones: KeyedMutex<String>,
     backups: Semaphore,
     /// Separate from `backups`, so that moves and restores do not queue behind scheduled backups.
     moves: Semaphore,
@@ -140,6 +143,12 @@ impl Runner {
         if cancel.run_until_cancelled(Box::pin(self.accept(&task))).await != Some(true) {
             return;
         }
+        let clone_lock = match task.spec.action {
+            Action::Backup { mode: Mode::Consistent } => {
+                Some(self.clones.lock(task.spec.volume.clone()).await)
+            }
+            _ => None,
+        };
         let status = Arc::new(Mutex::new(Status::default()));
         let mut transfer =
             Transfer { epoch: task.spec.epoch, status: Arc::clone(&status), ..Transfer::default() };
@@ -153,7 +162,14 @@ impl Runner {
         if let Err(error) = transfer.writers.run_post_hooks().await {
             warn!(volume = task.spec.volume, error = chain(&error), "a post-backup hook failed");
         }
-        drop(transfer);
+        if outcome.is_none()
+            && clone_lock.is_some()
+            && transfer.path.file_name().is_some()
+            && let Err(error) = consistency::remove_clone(&transfer.path).await
+        {
+            warn!(volume = task.spec.volume, error = chain(&error), "cannot clean up a canceled backup");
+        }
+        drop((transfer, clone_lock));
         let progress = status.lock().clone();
         let result = match outcome {
             None => return,

@@ -229,7 +229,7 @@ pub(super) enum Pass {
     WarmUp,
     /// A volume that is frozen or unused.
     Exact,
-    /// A reflink copy.
+    /// A temporary copy of the volume.
     Clone,
 }
 
@@ -331,11 +331,11 @@ impl Session<'_> {
         summary.snapshot_id.ok_or(Error::Command { command: "restic backup", output })
     }
 
-    /// Copies the volume to a sibling directory with reflinks, which older kernels allow only within one
-    /// mount.
-    pub(super) async fn clone_volume(&self, clone: &Path) -> Result<(), Error> {
+    /// Copies the volume to a sibling directory. Older kernels allow reflinks only within one mount.
+    pub(super) async fn clone_volume(&self, clone: &Path, with_reflinks: bool) -> Result<(), Error> {
         let mut command = self.confined(Path::new("cp"), clone.parent().unwrap_or(clone), true)?;
-        command.args(["--archive", "--preserve=xattr", "--reflink=always", "--no-target-directory"]);
+        command.args(["--archive", "--preserve=xattr", "--no-target-directory"]);
+        command.args(with_reflinks.then_some("--reflink=always"));
         for path in [self.transfer.path.as_path(), clone] {
             command.arg(Path::new(DATA).join(path.file_name().unwrap_or_default()));
         }

@@ -168,6 +168,47 @@ page[0] = 65; open('written', 'w').close(); open('resume').read(); page[0] = 66"
     node.copy(Mode::Final).await;
 }
 
+#[test]
+fn only_a_busy_volume_that_fits_is_copied() {
+    // Mebibytes on a disk of 50,000.
+    for (total, modified, available, expected) in [
+        (1000_u64, 250_u64, 20_000_u64, true),
+        (1000, 200, 20_000, false),
+        (1000, 1000, 11_000, false),
+        (10, 10, 20_000, false),
+        (5000, 5000, 45_000, false),
+    ] {
+        let usage = snapshot::Usage {
+            total: total << 20,
+            modified: modified << 20,
+            available: available << 20,
+            capacity: 50_000 << 20,
+        };
+        assert_eq!(consistency::is_worth_copying(usage), expected, "{total} {modified} {available}");
+    }
+}
+
+#[tokio::test]
+async fn a_busy_volume_is_backed_up_from_a_copy_without_reflinks() {
+    let Some(binary) = binaries().pop_first() else { return };
+    let dir = tempfile::tempdir().unwrap();
+    nix::sched::unshare(nix::sched::CloneFlags::CLONE_NEWNS).unwrap();
+    sh(dir.path(), "mount --make-rprivate /; mkdir disk; truncate -s 600M image");
+    if sh(dir.path(), "PATH=$PATH:/sbin; mkfs.ext4 -q image && mount -o loop image disk || echo no") == "no\n"
+    {
+        return test_support::skip("loop devices");
+    }
+    let node = Fixture::new(binary.clone(), &dir.path().join("disk"));
+    sh(&node.source.path, "fallocate -l 64M table");
+    node.copy(Mode::Consistent).await;
+    assert!(!snapshot::clone_path(&node.source.path).exists());
+    let list = format!(
+        "RESTIC_PASSWORD=secret {} -r disk/repository --no-cache snapshots; umount -l disk",
+        binary.display()
+    );
+    assert!(sh(dir.path(), &list).contains("clone-0"));
+}
+
 #[tokio::test]
 async fn a_clone_is_backed_up_where_the_file_system_has_reflinks() {
     let Some(binary) = binaries().pop_first() else { return };

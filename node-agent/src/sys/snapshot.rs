@@ -40,13 +40,48 @@ pub(crate) fn clone_path(path: &Path) -> PathBuf {
 /// Whether a directory can be copied to its [`clone_path`] with reflinks.
 pub(crate) fn has_reflinks(path: &Path) -> bool {
     let attempt = || -> io::Result<()> {
-        let parent = File::open(path.parent().unwrap_or(path))?;
-        let same_mount = ResolveFlags::NO_SYMLINKS | ResolveFlags::NO_XDEV;
-        openat2(&parent, path.file_name().unwrap_or_default(), OFlags::CLOEXEC, Mode::empty(), same_mount)?;
+        let parent = parent_on_same_mount(path)?;
         let create = || openat(&parent, c".", OFlags::TMPFILE | OFlags::RDWR | OFlags::CLOEXEC, Mode::RWXU);
         Ok(ioctl_ficlone(create()?, create()?)?)
     };
     attempt().is_ok()
+}
+
+/// The disk usage of a directory and its file system, in bytes.
+pub(crate) struct Usage {
+    /// Allocated to all files in the directory.
+    pub(crate) total: u64,
+    /// Allocated to the recently modified files.
+    pub(crate) modified: u64,
+    pub(crate) available: u64,
+    pub(crate) capacity: u64,
+}
+
+/// Measures a directory, counting files modified at or after `since` as recent. Fails for a mount point,
+/// which cannot be copied to its [`clone_path`].
+pub(crate) fn usage(path: &Path, since: Timestamp) -> io::Result<Usage> {
+    let disk = rustix::fs::fstatvfs(parent_on_same_mount(path)?)?;
+    let (mut total, mut modified) = (0, 0);
+    visit(path, |_, _, found| {
+        total += found.stx_blocks * 512;
+        if time(found.stx_mtime) >= since {
+            modified += found.stx_blocks * 512;
+        }
+        Ok(())
+    })?;
+    Ok(Usage {
+        total,
+        modified,
+        available: disk.f_bavail * disk.f_frsize,
+        capacity: disk.f_blocks * disk.f_frsize,
+    })
+}
+
+fn parent_on_same_mount(path: &Path) -> io::Result<File> {
+    let parent = File::open(path.parent().unwrap_or(path))?;
+    let same_mount = ResolveFlags::NO_SYMLINKS | ResolveFlags::NO_XDEV;
+    openat2(&parent, path.file_name().unwrap_or_default(), OFlags::CLOEXEC, Mode::empty(), same_mount)?;
+    Ok(parent)
 }
 
 /// Bumps the ctime of files modified at or after `since` by setting their atime.
