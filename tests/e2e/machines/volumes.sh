@@ -310,6 +310,8 @@ chapter_two_nodes() {
 	book s4 'sudo kontiki install --join % --token %' $entry "$(book s2 'sudo kontiki token create')"
 	k delete pods --selector app=site
 	await "the site runs" has_all_replicas
+	# Probing starts about 15 s after a node joins (docs/nodes.md), and its first success is not observable.
+	sleep 15
 	cut_and_measure s4 "two nodes"
 }
 
