@@ -259,7 +259,10 @@ impl Page {
             LEAF => true,
             BRANCH if bytes.len() as u64 <= BOLT_BRANCH_BYTES_MAX => false,
             _ => {
-                return Err(damaged(offset, format!("invalid page of type {kind} and {} bytes", bytes.len())));
+                return Err(damaged(
+                    offset,
+                    format!("invalid page of type {kind} and {} bytes", bytes.len()),
+                ));
             }
         };
         if free > bytes.len() || (count == 0 && !is_leaf) {
