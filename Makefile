@@ -61,7 +61,7 @@ test-machines: release ## Test with Debian's kernel (in QEMU), firewalls, a load
 
 soak: console ## Test with random seeds and faults for an hour, or MINUTES=N
 	@$(SETUP) test extended
-	@$(ROCKSDB) cargo xtask soak $(if $(MINUTES),--minutes $(MINUTES))
+	@$(ROCKSDB) cargo xtask soak $(if $(MINUTES),--minutes $(MINUTES)) $(if $(BINARIES),--binaries "$(BINARIES)")
 
 docs: build ## Build the book in target/book
 	@$(SETUP) book

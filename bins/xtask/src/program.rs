@@ -1,5 +1,8 @@
 //! `cargo xtask faults`, `chaos`, `etcd` and `simulate`: long-running randomized tests.
 
+use std::path::Path;
+use std::process::Command;
+
 use crate::cargo::cargo;
 
 /// Command-line options of these tasks.
@@ -32,6 +35,21 @@ pub const SIMULATE: Program = Program { package: "simulation-tests", name: "kont
 /// Simulates full clusters with servers, nodes and workloads.
 pub const SIMULATE_CLUSTER: Program =
     Program { package: "simulation-tests", name: "kontiki-simulate-cluster", starts: &[] };
+
+impl Program {
+    /// Whether the code under test runs in separate binaries, instead of being linked into this one.
+    pub fn starts_binaries(&self) -> bool {
+        !self.starts.is_empty()
+    }
+
+    /// Returns a command that runs this program from `directory` without building it.
+    pub fn prebuilt(&self, directory: &Path) -> Command {
+        let mut words = self.name.split(' ');
+        let mut command = Command::new(directory.join(words.next().unwrap_or_default()));
+        command.args(words);
+        command
+    }
+}
 
 impl Options {
     /// Runs the cluster simulation if the first argument is `cluster`, and the store simulation otherwise.

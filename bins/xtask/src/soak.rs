@@ -1,13 +1,15 @@
 //! `cargo xtask soak`: runs the randomized tests of `make test` with new seeds for a given time.
 
+use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant, SystemTime};
 
-use anyhow::ensure;
+use anyhow::{Context, ensure};
 
 use crate::cargo::{cargo, passes_with, target_directory};
 use crate::machine::{has, is_root};
-use crate::program::{self, CHAOS, ETCD, FAULTS, SIMULATE, SIMULATE_CLUSTER};
+use crate::program::{self, CHAOS, ETCD, FAULTS, Program, SIMULATE, SIMULATE_CLUSTER};
+use crate::verify::WORKSPACE;
 
 /// Command-line options of the `soak` task.
 #[derive(clap::Args)]
@@ -18,6 +20,9 @@ pub struct Options {
     /// The first seed. Defaults to the current time.
     #[arg(long)]
     seed: Option<u64>,
+    /// Test the kontiki and kontiki-store binaries in this directory, and skip the parts that use neither.
+    #[arg(long)]
+    binaries: Option<PathBuf>,
 }
 
 /// One test suite in a soak round.
@@ -27,8 +32,16 @@ struct Part {
     minutes: u64,
     /// Returns a prerequisite that this machine lacks, if any.
     lacks: fn() -> Option<&'static str>,
-    /// Runs the suite, starting at the given seed.
-    run: fn(&str) -> anyhow::Result<()>,
+    suite: Suite,
+}
+
+enum Suite {
+    /// A test binary and its arguments, without the seed.
+    Program(Program, &'static str),
+    /// A random sequence of disasters and recoveries on one cluster.
+    Recovery,
+    /// The `soak` profile of `.config/nextest.toml`, with these nextest arguments.
+    Tests(&'static str),
 }
 
 const PARTS: &[Part] = &[
@@ -36,13 +49,13 @@ const PARTS: &[Part] = &[
         name: "simulated stores",
         minutes: 5,
         lacks: || None,
-        run: |seed| program::run(&SIMULATE, &["--seeds", "1000", "--seed", seed]),
+        suite: Suite::Program(SIMULATE, "--seeds 1000"),
     },
     Part {
         name: "simulated clusters",
         minutes: 5,
         lacks: || None,
-        run: |seed| program::run(&SIMULATE_CLUSTER, &["--seeds", "200", "--seed", seed]),
+        suite: Suite::Program(SIMULATE_CLUSTER, "--seeds 200"),
     },
     Part {
         name: "recovery commands on machines with systemd",
@@ -51,47 +64,45 @@ const PARTS: &[Part] = &[
             let tool = ["mmdebstrap", "kubectl"].into_iter().find(|tool| !has(&[tool]));
             tool.or((!is_root()).then_some("root"))
         },
-        run: recovery_commands,
+        suite: Suite::Recovery,
     },
     Part {
         name: "faults in real processes",
         minutes: 8,
         lacks: || (!is_root()).then_some("root"),
-        run: |seed| program::run(&FAULTS, &["--runs", "50", "--seed", seed]),
+        suite: Suite::Program(FAULTS, "--runs 50"),
     },
     Part {
         name: "faults in a whole cluster of real processes",
         minutes: 17,
         lacks: || (!is_root()).then_some("root"),
-        run: |seed| program::run(&CHAOS, &["--minutes", "15", "--seed", seed]),
+        suite: Suite::Program(CHAOS, "--minutes 15"),
     },
     Part {
         name: "differential test against etcd",
         minutes: 2,
         lacks: || (!has(&["etcd"])).then_some("etcd"),
-        run: |seed| program::run(&ETCD, &["--calls", "100000", "--seed", seed]),
+        suite: Suite::Program(ETCD, "--calls 100000"),
     },
     Part {
         name: "differential test against etcd, with changing users",
         minutes: 2,
         lacks: || (!has(&["etcd"])).then_some("etcd"),
-        run: |seed| program::run(&ETCD, &["--users", "--calls", "40000", "--seed", seed]),
+        suite: Suite::Program(ETCD, "--users --calls 40000"),
     },
     Part {
         name: "randomized tests",
         minutes: 5,
         lacks: || None,
-        run: |seed| {
-            let packages =
-                ["kontiki-store", "fuzz-tests", "kontiki-apiserver", "kontiki-runtime", "kontiki-ingress"];
-            tests(seed, packages.map(|package| ["--package", package]).as_flattened())
-        },
+        suite: Suite::Tests(
+            "-p kontiki-store -p fuzz-tests -p kontiki-apiserver -p kontiki-runtime -p kontiki-ingress",
+        ),
     },
     Part {
         name: "fault tests that `make test` skips",
         minutes: 4,
         lacks: || (!is_root()).then_some("root"),
-        run: |seed| tests(seed, &["--package", "e2e", "--run-ignored", "only"]),
+        suite: Suite::Tests("-p e2e --run-ignored only"),
     },
 ];
 
@@ -100,7 +111,10 @@ const SEEDS: usize = 10_000;
 
 /// Runs rounds until the time is up. Returns an error at the end if any part failed.
 pub fn run(options: &Options) -> anyhow::Result<()> {
-    let parts: Vec<&Part> = PARTS.iter().filter(|part| is_possible(part)).collect();
+    let parts = PARTS.iter().filter(|part| options.binaries.is_none() || part.suite.accepts_binaries());
+    let parts: Vec<&Part> = parts.filter(|part| is_possible(part)).collect();
+    ensure!(!parts.is_empty(), "no part of the soak test can run on this machine");
+    let staged = options.binaries.as_deref().map(stage).transpose()?;
     let longest = parts.iter().map(|part| part.minutes).max().unwrap_or_default();
     let round: u64 = parts.iter().map(|part| part.minutes).sum();
     println!("takes {} minutes, and up to {longest} more; a round takes {round}", options.minutes);
@@ -114,7 +128,7 @@ pub fn run(options: &Options) -> anyhow::Result<()> {
             break;
         }
         println!("[{} min] {}, starting at seed {seed}", passed.as_secs() / 60, part.name);
-        if let Err(error) = (part.run)(&seed.to_string()) {
+        if let Err(error) = part.suite.run(&seed.to_string(), staged.as_deref()) {
             println!("FAILED: {error:#}");
             failed.push(format!("{} starting at seed {seed}", part.name));
         }
@@ -129,19 +143,57 @@ fn is_possible(part: &Part) -> bool {
     lacks.is_none()
 }
 
-/// Runs a random sequence of disasters and recoveries on one cluster.
-fn recovery_commands(seed: &str) -> anyhow::Result<()> {
-    cargo(&["build", "--release", "--package", "kontiki-cli"])?;
-    let xtask = std::env::var("CARGO_MANIFEST_DIR")?;
-    let mut script = Command::new(format!("{xtask}/../../tests/e2e/machines/recovery.sh"));
-    script.env("KONTIKI", target_directory()?.join("release/kontiki")).env("SEED", seed);
-    ensure!(script.status()?.success(), "see above");
-    Ok(())
+/// Copies the binaries under test into one directory with `kontiki-stress`, which looks for them next to
+/// itself. Returns that directory.
+fn stage(binaries: &Path) -> anyhow::Result<PathBuf> {
+    let target = target_directory()?;
+    let staged = target.join("soak");
+    std::fs::create_dir_all(&staged)?;
+    let copy = |directory: &Path, name: &str| {
+        std::fs::copy(directory.join(name), staged.join(name))
+            .with_context(|| format!("copying {name} from {}", directory.display()))
+    };
+    copy(binaries, "kontiki")?;
+    copy(binaries, "kontiki-store")?;
+    // The same selection as in `make test`, so that its build is reused.
+    let build = format!("build --profile quick {WORKSPACE} --bin kontiki-stress");
+    cargo(&build.split(' ').collect::<Vec<_>>())?;
+    copy(&target.join("quick"), "kontiki-stress")?;
+    Ok(staged)
 }
 
-/// Runs the tests that the `soak` profile in `.config/nextest.toml` selects in the given packages.
-fn tests(seed: &str, which: &[&str]) -> anyhow::Result<()> {
-    let run = ["nextest", "run", "--cargo-profile", "release", "--profile", "soak"];
-    ensure!(passes_with(&[("KONTIKI_SOAK", seed)], &[&run[..], which].concat())?, "see above");
-    Ok(())
+impl Suite {
+    fn accepts_binaries(&self) -> bool {
+        match self {
+            Self::Program(program, _) => program.starts_binaries(),
+            Self::Recovery => true,
+            Self::Tests(_) => false,
+        }
+    }
+
+    /// Runs the suite on the `staged` binaries, or else on a release build.
+    fn run(&self, seed: &str, staged: Option<&Path>) -> anyhow::Result<()> {
+        let passed = match self {
+            Self::Program(program, arguments) => {
+                let arguments: Vec<_> = arguments.split(' ').chain(["--seed", seed]).collect();
+                let Some(staged) = staged else { return program::run(program, &arguments) };
+                program.prebuilt(staged).args(arguments).env_remove("KONTIKI").status()?.success()
+            }
+            Self::Recovery => {
+                if staged.is_none() {
+                    cargo(&["build", "--release", "--package", "kontiki-cli"])?;
+                }
+                let kontiki = staged.unwrap_or(&target_directory()?.join("release")).join("kontiki");
+                let xtask = std::env::var("CARGO_MANIFEST_DIR")?;
+                let mut script = Command::new(format!("{xtask}/../../tests/e2e/machines/recovery.sh"));
+                script.env("KONTIKI", kontiki).env("SEED", seed).status()?.success()
+            }
+            Self::Tests(selection) => {
+                let line = format!("nextest run --cargo-profile release --profile soak {selection}");
+                passes_with(&[("KONTIKI_SOAK", seed)], &line.split(' ').collect::<Vec<_>>())?
+            }
+        };
+        ensure!(passed, "see above");
+        Ok(())
+    }
 }

@@ -36,7 +36,7 @@ enum Tier {
 type Step = fn(&mut Summary) -> anyhow::Result<bool>;
 
 /// Every step selects the same packages and features, so that cargo compiles them once.
-const WORKSPACE: &str = "--workspace --features e2e/etcd-client";
+pub const WORKSPACE: &str = "--workspace --features e2e/etcd-client";
 /// Built separately: cargo unifies features, so the binaries that other tests start would contain these bugs.
 const KNOWN_BUGS: &str = "--package simulation-tests --features known-bugs";
 
