@@ -172,7 +172,13 @@ impl Controller {
         let kinds = self.kinds.with_kind(&self.client, group, kind).await.ok()?;
         let resource = kinds.find_kind(group, kind)?.resource.clone();
         let scale = Target::new(resource, namespace, name).subresource("scale");
-        Some(target::size(&self.client, &scale).await.ok()?.wanted)
+        match target::size(&self.client, &scale).await {
+            Ok(size) => Some(size.wanted),
+            Err(error) => {
+                tracing::warn!(namespace, kind, name, %error, "cannot read the scale for a disruption budget");
+                None
+            }
+        }
     }
 
     fn size_of(&self, namespace: &str, kind: &str, name: &str) -> Option<(String, i32)> {
