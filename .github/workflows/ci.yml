@@ -26,6 +26,7 @@ jobs:
         - /tmp
     env:
       CARGO_TARGET_DIR: /var/cache/kontiki/target
+      CI_MINUTES: 170
     steps:
       - uses: actions/checkout@v4
         with:
