@@ -29,8 +29,8 @@ fn main() -> Result<(), Box<dyn Error>> {
     services().compile_fds(descriptors)?;
     // Compiled separately, because prost does not generate a package that is also declared as an extern path.
     let mut descriptors = protox::compile(["kontiki/store.proto"], ["."])?;
-    // The services of imported files are already generated. Generating them again would overwrite their
-    // messages.
+    // Skip the services of imported `.proto` files. They are already generated, and generating them again
+    // would overwrite the files that contain their message types.
     for file in descriptors.file.iter_mut().filter(|file| file.package() != "kontiki.store.v1") {
         file.service.clear();
     }

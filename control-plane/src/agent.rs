@@ -15,7 +15,7 @@ use node_agent::cri;
 use operations::{
     files::failed,
     identity::Guard,
-    join::upkeep::{self, NodeMaintenance},
+    join::maintenance::{self, NodeMaintenance},
 };
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
@@ -103,7 +103,7 @@ impl Agent {
     pub async fn start(options: Options) -> Result<Self, Error> {
         let options = options.settled()?;
         crate::data_format::claim_for_node(&options.data_dir)?;
-        let lock = upkeep::lock(&options.operations())?;
+        let lock = maintenance::lock(&options.operations())?;
         let connection = Arc::new(Remote::connect(&options.servers, &options.tls()?)?);
         let objects = Arc::new(Guard::new(connection.clone(), &options.data_dir, &options.name));
         let stop = CancellationToken::new();
@@ -132,17 +132,18 @@ impl Agent {
         };
 
         let informers = Informers::new(objects.clone(), stop.clone());
-        let (upkeep, of, ending) = (
+        let (maintenance, of, ending) = (
             NodeMaintenance::new(&options.operations(), connection.clone())?,
             informers.clone(),
             stop.clone(),
         );
         let certificates = agent_metrics::Certificates {
             files: [options.client_certificate.clone(), options.server_certificate.clone()],
-            failed_renewals: upkeep.failed_renewals.clone(),
+            failed_renewals: maintenance.failed_renewals.clone(),
         };
-        parts
-            .spawn(async move { ("certificate renewal", upkeep.run(of, ending).await.map_err(Error::from)) });
+        parts.spawn(async move {
+            ("certificate renewal", maintenance.run(of, ending).await.map_err(Error::from))
+        });
         let own_address = operations::join::node::own_address(&options.operations())?;
         if let Some(own) = own_address.clone() {
             let changed = stop.clone().run_until_cancelled_owned(own.changed());
@@ -202,7 +203,8 @@ impl Agent {
         let policies = enforcer.handle();
         let server =
             ingress::Server::new(ingress_proxy::options(&options), objects.clone(), informers.clone());
-        // The ingress proxy started by a previous agent may already be listening.
+        // Tell network policy enforcement the ingress ports now, because a proxy started by a previous agent
+        // may already be listening on them.
         policies.set_proxy_ports(&options.ingress_ports, &[]);
         let policy_handle = policies.clone();
         let server =
@@ -276,16 +278,16 @@ impl Agent {
         let of = options.node_agent(socket);
         let prober = Arc::new(node_agent::TcpProber { connection: connection.clone() });
         #[cfg(feature = "pod-logs")]
-        let kept_logs = crate::kept_logs::LogPipeline::open(&options, &of)?;
+        let log_pipeline = crate::log_pipeline::LogPipeline::open(&options, &of)?;
         #[cfg(feature = "pod-logs")]
-        if let Some(kept_logs) = kept_logs.clone() {
-            spawn(&mut parts, "log retention", kept_logs.run(stop.clone()));
+        if let Some(log_pipeline) = log_pipeline.clone() {
+            spawn(&mut parts, "log retention", log_pipeline.run(stop.clone()));
         }
         let agent = node_agent::AgentPlugin::new(Box::new(move || {
             let agent = node_agent::Agent::new(of.clone(), objects.clone(), runtime.clone())?;
             #[cfg(feature = "pod-logs")]
-            let agent = match &kept_logs {
-                Some(kept_logs) => kept_logs.attach(agent),
+            let agent = match &log_pipeline {
+                Some(log_pipeline) => log_pipeline.attach(agent),
                 None => agent,
             };
             let agent = agent.isolated_by(isolate.clone()).with_prober(prober.clone());
@@ -341,7 +343,8 @@ fn spawn(parts: &mut Parts, name: &'static str, part: impl Future + Send + 'stat
     parts.spawn(part.map(move |_| (name, Ok(()))));
 }
 
-/// Interval between host firewall checks. Docker may start after the agent.
+/// Interval between host firewall checks. The check repeats because Docker, which adds firewall rules, may
+/// start after the agent.
 const FIREWALL_CHECK: Duration = Duration::from_secs(300);
 
 /// Logs a warning, with the command to fix it, when a firewall starts blocking pod traffic.

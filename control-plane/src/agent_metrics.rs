@@ -11,8 +11,8 @@ use std::{
 use apiserver::pki::Validity;
 use prometheus_text::{Format, Kind, Page};
 
-/// Metric names for the remaining lifetime and failed renewals, first of the client and then of the serving
-/// certificate.
+/// The metric names for remaining lifetime and failed renewals. The first pair is for the client certificate,
+/// and the second for the serving certificate.
 const NAMES: [(&str, &str); 2] = [
     (
         "kubelet_certificate_manager_client_ttl_seconds",

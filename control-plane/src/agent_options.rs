@@ -294,7 +294,7 @@ impl Options {
             return refuse("ingressMemoryLimitMiB must be 32 or more");
         }
         #[cfg(feature = "pod-logs")]
-        crate::kept_logs::settings(self)?;
+        crate::log_pipeline::settings(self)?;
         #[cfg(not(feature = "pod-logs"))]
         if self.logs_otlp_url.is_some() || self.logs_elasticsearch_url.is_some() {
             return refuse("forwarding logs needs the feature pod-logs");
@@ -418,7 +418,8 @@ impl Options {
             node_ip: self.address,
             secondary_node_ip: self.secondary_address,
             root_dir: self.data_dir.join("agent"),
-            // A node in a network namespace shares the host with other nodes.
+            // Give the agent the host's root directory only if it has the host to itself. A node in a network
+            // namespace shares the host with other nodes.
             host_root: self.network_namespace.is_none().then(|| "/".into()),
             runtime_endpoint: socket,
             cluster_dns: vec![ranges::dns_address(self.service_cidr)],

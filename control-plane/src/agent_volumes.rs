@@ -1,4 +1,4 @@
-//! Connects a node's restic to the repository endpoint of a server, with the node's identity.
+//! Connects the restic backup tool on a node to a server's repository endpoint, using the node's credentials.
 
 use std::sync::Arc;
 
@@ -11,7 +11,7 @@ use k8s_openapi::api::discovery::v1::EndpointSlice;
 use node_agent::backup::{Access, Engine, Error, Restic, Servers};
 use operations::{
     http::{Client, Error as HttpError},
-    join::upkeep,
+    join::maintenance,
 };
 
 use crate::agent::Options;
@@ -28,10 +28,11 @@ struct Endpoints {
 
 #[async_trait]
 impl Servers for Endpoints {
-    /// Uses the server that responds first, so that a dead one causes no delay.
+    /// Returns access to the repository through whichever server responds first, so that a dead server causes
+    /// no delay.
     async fn access(&self, repository: &str) -> Result<Access, Error> {
         let tls = self.options.tls().map_err(|error| Error::Repository(error.into()))?;
-        let listed = self.slices.protected(&SERVER_ENDPOINTS).map(|slice| upkeep::servers(&slice));
+        let listed = self.slices.protected(&SERVER_ENDPOINTS).map(|slice| maintenance::servers(&slice));
         let mut addresses: Vec<String> = listed.iter().flatten().map(ToString::to_string).collect();
         for url in &self.options.servers {
             addresses.push(url.trim_start_matches("https://").trim_end_matches('/').to_owned());

@@ -53,7 +53,8 @@ pub struct Builder {
     pub(crate) default_certificate: Option<(Pem, Pem)>,
     /// See [`Plan::sandbox`].
     pub(crate) sandbox: Option<store::Dependencies>,
-    // Merged into the options only at startup, so that the call order does not matter.
+    // The following fields are merged into the options only at startup, so that the order of builder calls
+    // does not matter.
     name: Option<String>,
     storage: Option<Storage>,
     creates_cluster: bool,
@@ -377,7 +378,7 @@ impl Builder {
         if options.enabled_controllers.is_empty() {
             options.enabled_controllers.push("*".to_owned());
         }
-        // Prepend them, because the first entry that names a controller wins.
+        // Put the disabled controllers first, because the first entry that names a controller takes effect.
         let disabled = self.disabled_controllers.iter().map(|name| format!("-{name}"));
         options.enabled_controllers = disabled.chain(options.enabled_controllers).collect();
         Ok(options)

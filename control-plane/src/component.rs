@@ -34,7 +34,8 @@ pub enum Component {
     Monitoring,
     /// The web console and its port.
     Console,
-    /// Log retention for terminated containers and deleted pods. Disabling it is equivalent to a size of 0.
+    /// Log retention for terminated containers and deleted pods. Disabling it is equivalent to setting
+    /// `keptLogsSize` to 0.
     KeptLogs,
 }
 

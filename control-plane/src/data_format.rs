@@ -23,7 +23,8 @@ pub fn check_server(data_dir: &Path) -> Result<(), UnsupportedFormat> {
 pub fn check_node(data_dir: &Path) -> Result<(), UnsupportedFormat> {
     let found = match std::fs::read_to_string(data_dir.join(NODE_MARKER)) {
         Ok(text) => text.trim().parse().unwrap_or(0),
-        // An agent creates this directory at its first start, after the marker.
+        // An agent writes the format marker before it creates this directory. If only the directory exists,
+        // it was written by a version that predates the marker.
         Err(error)
             if error.kind() == std::io::ErrorKind::NotFound && data_dir.join("agent/pods").exists() =>
         {

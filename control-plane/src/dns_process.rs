@@ -59,14 +59,15 @@ const USER: u32 = ingress::process::USER + 1;
 const DIRECTORY: &str = "dns";
 /// Environment variables passed to the process. The rest are cleared, because they may contain a token.
 const ENVIRONMENT: [&str; 4] = ["RUST_LOG", "NO_COLOR", "LD_LIBRARY_PATH", "MALLOC_ARENA_MAX"];
-/// Maximum number of sockets in a handover: two for each of the node's few listen addresses.
+/// Maximum number of sockets that a DNS process passes to its successor: one UDP and one TCP socket for each
+/// of the node's few listen addresses.
 const SOCKETS_MAX: usize = 32;
-/// Timeout for a predecessor to hand over its sockets, after which it is killed.
+/// Timeout for the previous DNS process to hand over its sockets, after which it is killed.
 const HANDOVER_TIMEOUT: Duration = Duration::from_secs(10);
 /// Timeout for a new process to start listening, and for a killed one to exit.
 const PROCESS_TIMEOUT: Duration = Duration::from_secs(60);
-/// How long a DNS process without a predecessor leaves queries queued while it waits for its initial sync.
-/// This is shorter than the five-second timeout of DNS clients.
+/// How long a new DNS process leaves queries queued while it waits for its initial sync, if no previous
+/// process is still serving them. This is shorter than the five-second timeout of DNS clients.
 const FIRST_FEED_WAIT: Duration = Duration::from_secs(2);
 /// Initial delay before restarting a failed process.
 const RESTART_DELAY: Duration = Duration::from_millis(200);
@@ -231,7 +232,8 @@ impl Child {
                     inherited.extend(sockets);
                     predecessors.push(running.stream);
                 }
-                // If the killed process still holds the address, this start fails and the next one succeeds.
+                // Kill a previous DNS process that does not hand over its sockets in time. If it has not
+                // released the address yet, this start fails and the next one succeeds.
                 Err(why) if why.kind() == io::ErrorKind::WouldBlock => running.kill(),
                 Err(_) => {}
             }
@@ -288,7 +290,8 @@ impl Child {
     }
 }
 
-/// Waits until this process has synced or no predecessor is left, then tells the predecessors to exit.
+/// Waits until this DNS process has synced or no older one is still running, then tells the older ones to
+/// exit.
 async fn take_over(server: &Server, predecessors: &mut [tokio::net::UnixStream]) {
     let alone = async {
         for predecessor in predecessors.iter_mut() {
@@ -301,13 +304,13 @@ async fn take_over(server: &Server, predecessors: &mut [tokio::net::UnixStream])
         () = alone => {}
     }
     for predecessor in predecessors {
-        // The predecessor may have exited already.
+        // Ignore errors, because the previous DNS process may have exited already.
         _ = predecessor.write_u8(0).await;
     }
 }
 
-/// Sends the sockets to each successor that connects (root only), and shuts down when one requests it. Never
-/// returns.
+/// Sends the listening sockets to each new DNS process that connects as root, and triggers shutdown when one
+/// of them asks this process to exit. Never returns.
 async fn hand_over(successors: &tokio::net::UnixListener, sockets: &[Sockets], shutdown: &CancellationToken) {
     let mut waiting = JoinSet::new();
     loop {
@@ -385,7 +388,7 @@ impl DnsProcess {
     }
 
     fn kill(&self) {
-        // The process may have exited already.
+        // Ignore errors, because the process may have exited already.
         _ = process::kill_process(self.pid, Signal::KILL);
     }
 }

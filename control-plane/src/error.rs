@@ -56,7 +56,7 @@ pub enum Error {
     /// The data directory holds no cluster, or not the expected one.
     #[error(transparent)]
     Lineage(#[from] operations::lineage::Error),
-    /// The server has no store, and the other servers did not admit it.
+    /// The server has no local store data, and the other servers did not accept it as a member.
     #[error(
         "this server has no store, and cannot get the data from the other servers. Start them; if they run and refuse it, run `kontiki reset-server`; if they are lost, use `kontiki restore`"
     )]

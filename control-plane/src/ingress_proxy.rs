@@ -10,7 +10,7 @@ use crate::{
     subprocess,
 };
 
-/// Timeout for killed proxies to leave their cgroup.
+/// Timeout for killed ingress proxy processes to exit and leave their cgroup.
 const REMOVAL_TIMEOUT: Duration = Duration::from_secs(10);
 /// Retry interval for removing the cgroup.
 const REMOVAL_POLL: Duration = Duration::from_millis(20);
@@ -47,7 +47,7 @@ fn process(of: &Options) -> Option<ingress::process::Options> {
     Some(ingress::process::Options { directory: of.data_dir.clone(), confine: Arc::new(confine) })
 }
 
-/// Kills a stopped agent's proxy and any predecessors that are still draining requests.
+/// Kills a stopped agent's ingress proxy, and any older proxy processes that are still draining requests.
 pub(crate) async fn remove(of: &Options) -> Result<(), Error> {
     ingress::process::kill(&of.data_dir).await.map_err(|why| Error::Ingress(why.to_string()))?;
     let deadline = Instant::now() + REMOVAL_TIMEOUT;

@@ -64,8 +64,9 @@ impl ControlPlane {
 /// }
 /// ```
 pub trait KubeContext {
-    /// Returns a client with the plugin's identity. Its writes carry this term's fencing token, so the API
-    /// server rejects them with a conflict once another instance is the leader (invariant C4).
+    /// Returns a client with the plugin's identity. Its writes carry the fencing token of the plugin's
+    /// current leadership term, so the API server rejects them with a conflict once another instance is the
+    /// leader (invariant C4).
     fn kube_client(&self) -> Result<kube::Client, NotInProcess>;
 }
 
@@ -84,13 +85,14 @@ impl KubeContext for Context {
 
 pub(crate) fn connect(channel: Channel, field_manager: &str, fence: Option<&Fence>) -> kube::Client {
     let mut headers = HeaderMap::new();
-    // The default field manager is the user agent up to its first slash.
+    // Set the field manager through the user agent: the API server defaults it to the text before the first
+    // slash.
     if let Ok(agent) = HeaderValue::from_str(&format!("{field_manager}/kube-rs")) {
         headers.insert(header::USER_AGENT, agent);
     }
     if let Some(fence) = fence {
-        // Fail closed: the server rejects a write with an empty fence, but would accept one without the
-        // header.
+        // If the fencing token is not a valid header value, send an empty one. The server rejects such a
+        // write, but would accept a write without the header.
         let value = HeaderValue::from_str(&fence.to_header()).unwrap_or(HeaderValue::from_static(""));
         headers.insert(Fence::HEADER, value);
     }

@@ -28,8 +28,9 @@
 //! | run without pod and node APIs | [`generic`](Builder::generic) | |
 //!
 //! The scheduler and the controllers are plugins too. Each plugin reaches the API server over an in-memory
-//! channel under its own identity. It is authenticated, authorized and audited like a network client (C1),
-//! and every write that it makes as the leader carries its election's fencing token (C4).
+//! channel under its own identity. It is authenticated, authorized and audited like a network client
+//! (invariant C1), and every write that it makes as the leader carries its election's fencing token
+//! (invariant C4).
 //!
 //! [`ControlPlane::admin`] manages join tokens, members and backups. Key rotation and upgrades are in
 //! [`operations`].
@@ -81,11 +82,11 @@ mod http_proxy;
 mod image_import;
 #[cfg(feature = "node")]
 mod ingress_proxy;
-#[cfg(feature = "pod-logs")]
-mod kept_logs;
 #[cfg(feature = "kube")]
 mod kube_client;
 mod limits;
+#[cfg(feature = "pod-logs")]
+mod log_pipeline;
 mod metrics;
 mod options;
 #[cfg(feature = "console")]

@@ -5,7 +5,8 @@ use std::time::Duration;
 /// Retry delay for startup steps that require a store leader.
 pub(crate) const START_RETRY: Duration = Duration::from_millis(50);
 
-/// Default start timeout. It exceeds [`CRD_TIMEOUT`], whose error is more specific.
+/// Default start timeout. It is longer than [`CRD_TIMEOUT`], so that a stuck CRD installation is reported
+/// with its more specific error.
 pub(crate) const START_TIMEOUT: Duration = Duration::from_secs(300);
 /// Interval at which a starting server logs its stage. A normal start finishes sooner.
 pub(crate) const START_LOG_INTERVAL: Duration = Duration::from_secs(10);
@@ -26,5 +27,5 @@ pub(crate) const CLUSTER_SERVERS_MAX: usize = 9;
 /// can be continued.
 pub(crate) const HISTORY_WINDOW_S: u64 = 600;
 
-/// Minimum history window in seconds. Disconnected watches resume within it.
+/// Minimum history window in seconds, long enough for disconnected watches to resume.
 pub(crate) const HISTORY_WINDOW_S_MIN: u64 = 60;

@@ -30,11 +30,11 @@ async fn of_store(mut routes: Routes) -> Option<String> {
     let response = routes.call(request).await.ok().filter(|response| response.status().is_success())?;
     let page = response.into_body().collect().await.ok()?.to_bytes();
     // Omit process metrics, which the API server already exports for the same process.
-    let is_shown = |line: &&str| {
+    let is_included = |line: &&str| {
         let name = if line.starts_with('#') { line.split(' ').nth(2) } else { Some(*line) };
         name.is_some_and(|name| !name.starts_with("process_"))
     };
-    Some(String::from_utf8_lossy(&page).split_inclusive('\n').filter(is_shown).collect())
+    Some(String::from_utf8_lossy(&page).split_inclusive('\n').filter(is_included).collect())
 }
 
 /// Appends `process_*` and `kubernetes_build_info` in the OpenMetrics text format, without `# EOF`.
@@ -97,7 +97,8 @@ mod tests {
 
     use crate::ControlPlane;
 
-    /// Each metrics path with prefixes of the series that kubernetes-mixin selects.
+    /// Each metrics endpoint, with the prefixes of the series that the kubernetes-mixin dashboards and alerts
+    /// query.
     const PAGES: [(&str, &[&str]); 5] = [
         (
             "/metrics",
@@ -159,7 +160,8 @@ mod tests {
         let (client, mut missing) = (server.kube_client(), Vec::<&&str>::new());
         let all_are_there = async {
             loop {
-                // This fails until the namespace has its service account, and again once the pod exists.
+                // Ignore errors: the create fails until the namespace has its service account, and also once
+                // the pod exists.
                 let _ = server.client().create(&pod).await;
                 missing.clear();
                 for (path, lines) in PAGES {
@@ -183,7 +185,7 @@ mod tests {
                 "{path}"
             );
             for line in get(&client, path).await.unwrap().lines().filter(|line| line.starts_with("# TYPE ")) {
-                // These families appear for every component, with different series.
+                // Every component exports these metric families, each with its own series.
                 let is_shared =
                     ["rest_client_", "workqueue_", "leader_election_"].iter().any(|name| line.contains(name));
                 assert!(families.insert(line.to_owned()) || is_shared, "{line} again at {path}");

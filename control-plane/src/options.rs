@@ -262,8 +262,8 @@ impl Options {
         ranges::check(self.cluster_cidr, self.service_cidr).map_err(Error::options)?;
         let (services, advertise) = (self.service_cidr.primary(), self.advertise);
         if Family::of(services.addr()) != Family::of(advertise) {
-            // The `kubernetes` Service has a cluster IP from this CIDR and the advertised address as its
-            // endpoint.
+            // The address families must match, because the `kubernetes` Service has its cluster IP in this
+            // CIDR and the advertised address as its endpoint.
             return Err(Error::Options(format!(
                 "the advertised address {advertise} must be of the family of the service CIDR {services}"
             )));
@@ -425,7 +425,8 @@ impl Options {
             &backups.s3_ca_file,
             &backups.s3_credentials_file,
         ];
-        // The manifests come last, so that they do not use up the size limit before the other files.
+        // List the manifests directory last, so that it cannot use up the backup's size limit before the
+        // other configuration files are included.
         backups.configuration = named
             .into_iter()
             .flatten()

@@ -96,10 +96,10 @@ impl OwnServer {
 
     fn backup(&self) -> Option<Backup> {
         let status = backup::status(&self.options.data_dir).ok().flatten()?;
-        let made =
+        let created_at =
             |last: &backup::CompletedBackup| Timestamp::from_millisecond(last.unix_ms.try_into().ok()?).ok();
         Some(Backup {
-            last: status.last.as_ref().and_then(made),
+            last: status.last.as_ref().and_then(created_at),
             is_overdue: status.is_overdue(store::clock::now_unix_ms()),
             failure: status.failure,
         })

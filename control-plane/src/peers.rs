@@ -55,13 +55,13 @@ pub(crate) async fn start_wireguard(
     network: &PodNetwork,
 ) -> Result<Option<String>, Error> {
     if let Some(settings) = options.wireguard().filter(|settings| !settings.key_file.exists()) {
-        make_key(&settings.key_file).map_err(Error::network)?;
+        create_key(&settings.key_file).map_err(Error::network)?;
     }
     network.start_wireguard().await.map_err(Error::network)
 }
 
 /// Writes a new private key for WireGuard.
-pub(crate) fn make_key(file: &Path) -> Result<(), crate::FileError> {
+pub(crate) fn create_key(file: &Path) -> Result<(), crate::FileError> {
     let mut key: [u8; 32] = rand::random();
     // Clamp the key as in RFC 7748, so that it matches the key that the WireGuard device reports.
     key[0] &= 0xf8;

@@ -53,7 +53,8 @@ pub(crate) fn host(
     Ok(running)
 }
 
-/// Like `host`, for plugins that start and stop dynamically. Returns their report instead of registering it.
+/// Like `host`, for plugins that start and stop dynamically. Returns their metrics and health report instead
+/// of registering it with the API server.
 pub(crate) fn supervise(
     plugins: Vec<Arc<dyn Plugin>>,
     api: &apiserver::Handle,
@@ -108,7 +109,8 @@ pub(crate) fn supervise(
     Ok((running.boxed(), report))
 }
 
-/// Returns the name of the plugin's leadership group, or the plugin's name if it has no group.
+/// Returns the name of the group with which the plugin shares a leader election, or the plugin's own name if
+/// it has no group.
 fn unit(plugin: &dyn Plugin) -> String {
     match plugin.leadership() {
         Leadership::Group(group) => group,
@@ -116,7 +118,8 @@ fn unit(plugin: &dyn Plugin) -> String {
     }
 }
 
-/// Maps a plugin or group to its pool. All additional plugins share one pool, which bounds the thread count.
+/// Maps a plugin or leader election group to its thread pool. Everything except the scheduler and the
+/// built-in controllers shares one pool, which bounds the thread count.
 fn pool_of(unit: &str) -> &'static str {
     match unit {
         "kube-scheduler" => "scheduler",
@@ -136,7 +139,8 @@ pub(crate) struct Report {
 }
 
 impl Report {
-    /// Writes a pool's metrics. Returns whether any of its plugins is running on this server.
+    /// Writes the metrics of the plugins in one thread pool. Returns whether any of them is running on this
+    /// server.
     fn write_pool(&self, pool: &str, text: &mut String) -> bool {
         self.requests[pool].write(text);
         self.monitor

@@ -1,4 +1,5 @@
-//! Connects a node to the other clusters in its cluster set while the local cluster lists remote nodes.
+//! Connects a node to the other clusters in its cluster set, for as long as the local cluster publishes a
+//! list of remote nodes.
 //!
 //! The node's WireGuard private key file also indicates that the tunnel may be configured in the kernel. A
 //! node without this file has nothing to clean up.
@@ -32,17 +33,17 @@ use tracing::{info, warn};
 
 use crate::{agent::Options, peers};
 
-/// Resync interval for the device and routes. Each resync moves a peer without a session to its next
-/// endpoint, after WireGuard has tried two handshakes.
+/// Resync interval for the WireGuard device and routes. Each resync switches peers that have no session to
+/// their next endpoint. The interval gives WireGuard time for two handshake attempts.
 const RESYNC: Duration = Duration::from_secs(10);
-/// Minimum interval between kernel updates, so that constant changes by a cluster or another process cannot
-/// saturate a core.
+/// Minimum interval between updates of the tunnel's kernel configuration, so that constant changes by a
+/// remote cluster or a local process cannot saturate a CPU core.
 const PAUSE: Duration = Duration::from_millis(500);
 /// Timeout for updating the Node object. Changes to the tunnel's kernel configuration wait for that update.
 /// An update that times out is retried at the next resync.
 const PUBLISH_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long a departed cluster's pod CIDRs stay blocked. Its endpoints are removed at about the same time,
-/// and remaining traffic must not leak through the default route.
+/// How long traffic to a cluster's pod CIDRs stays blocked after it leaves the cluster set. Its endpoints are
+/// removed at about the same time, and remaining traffic must not leak through the default route.
 const LINGER: Duration = Duration::from_secs(60);
 
 /// Manages this node's connection to the cluster set network.
@@ -100,8 +101,8 @@ impl RemoteNodes {
         self.probes.subscribe()
     }
 
-    /// Watches the list of remote nodes. Never returns. An earlier agent's configuration keeps working until
-    /// the list has synced.
+    /// Watches the list of nodes in other clusters. Never returns. The tunnel configured before the agent
+    /// restarted keeps working until that list has synced.
     pub(crate) async fn run(&self, client: &Client, informers: &Informers) {
         // Use a separate informer set, so that other informers do not wait for these to sync.
         let informers = informers.separate();
@@ -122,7 +123,7 @@ impl RemoteNodes {
         }
     }
 
-    /// Maintains the tunnel until the cluster has left its set and cleanup is complete.
+    /// Maintains the WireGuard tunnel until this cluster has left its cluster set and cleanup is complete.
     async fn take_part(&self, maps: &Informer<ConfigMap>, client: &Client, own: &Informer<Node>) {
         let (mut map_changes, mut node_changes) = (maps.later_changes(), own.later_changes());
         let mut resync_at = Instant::now() + RESYNC;
@@ -173,7 +174,8 @@ impl RemoteNodes {
         Plan::new(clusters, &self.addresses, &own_cidrs, &self.internal, &self.servers)
     }
 
-    /// Returns the pod CIDRs of the plan's clusters and of recently departed ones.
+    /// Returns the pod CIDRs of the remote clusters in `plan`, and of clusters that recently left the cluster
+    /// set.
     fn close(&self, plan: &Plan) -> BTreeSet<IpNet> {
         let (mut closed, now) = (self.closed.lock(), Instant::now());
         let overlaps =
@@ -188,7 +190,7 @@ impl RemoteNodes {
         let connected = async {
             if !self.key_file.exists() {
                 public_key = None;
-                peers::make_key(&self.key_file).map_err(|why| ("SetupFailed", chain(&why)))?;
+                peers::create_key(&self.key_file).map_err(|why| ("SetupFailed", chain(&why)))?;
             }
             let guarded = self.tunnel.guard(plan, closed).await;
             if !self.has_built_in_network {
@@ -199,8 +201,8 @@ impl RemoteNodes {
             if public_key.is_none() {
                 public_key = Some(self.tunnel.public_key().await.map_err(unavailable)?);
             }
-            // The key stays published after such a failure, because an earlier agent's configuration still
-            // works.
+            // If this step fails, the public key stays published on the Node, because the tunnel configured
+            // by an earlier agent still works.
             guarded.map_err(|why| ("SetupFailed", chain(&why)))?;
             self.tunnel.connect(plan, is_resync).await.map_err(unavailable)?;
             plan.refused.values().next().map_or(Ok(()), |why| Err(("PodCIDROverlap", why.clone())))

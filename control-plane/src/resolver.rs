@@ -34,7 +34,8 @@ pub(crate) fn resolv_conf() -> PathBuf {
 pub(crate) fn dns_options(options: &Options, address: IpAddr) -> dns::Options {
     let mut listen = vec![address];
     if options.network_namespace.is_some() {
-        // Image pulls query the host's stub addresses, where nothing else listens in this namespace.
+        // Image pulls send DNS queries to the systemd-resolved stub addresses. Nothing else listens on those
+        // addresses in this network namespace, so cluster DNS must.
         listen.extend(stubs());
     }
     dns::Options {

@@ -46,8 +46,8 @@ pub struct Options {
 pub struct Shared {
     /// Pod CIDRs of the cluster.
     pub cluster_cidr: Cidrs,
-    /// Lease duration in seconds; at least 3. These processes have no listener to probe, so a failure is
-    /// detected only by lease expiry.
+    /// Leader election lease duration in seconds; at least 3. A standalone scheduler or controller process
+    /// has no port to probe, so its failure is detected only by lease expiry.
     pub leadership_s: u64,
     /// Node monitor grace period, in seconds. A node that does not renew its Lease for this long is
     /// considered not ready.

@@ -67,7 +67,8 @@ pub(crate) async fn start(mut plan: Plan, startup: &mut Startup) -> Result<Contr
     progress.enter(StartStage::Store);
     let (stop, this) = (tasks.stop.clone(), plan.options.operations());
     let (mut etcd_api, mut peer_routes) = (None, None);
-    // An external etcd has no store level, and therefore no version emulation.
+    // The emulated Kubernetes version comes from the embedded store. With an external etcd, there is no
+    // version emulation.
     let mut version = registry::VersionSource::default();
     let (kv, store, remote): (Arc<dyn Kv>, _, _) = if plan.options.etcd_servers.is_empty() {
         let server = storage::start_member(&mut plan).await?;
@@ -170,7 +171,7 @@ pub(crate) async fn start(mut plan: Plan, startup: &mut Startup) -> Result<Contr
                 .serve(&server);
         tasks.spawn("key rotation", rotator.follow(stop.clone()).map(Ok).boxed());
     }
-    // Joining servers receive the key files, which an in-memory server does not have.
+    // An in-memory server cannot accept joins, because it has no key files to send to a joining server.
     if let Some((member, store)) = etcd_api.filter(|_| !in_memory) {
         let members = Members { options: this.clone(), registry: registry.clone(), member, store };
         server.serve_membership(Box::new(members.clone()));
@@ -246,8 +247,8 @@ pub(crate) async fn start(mut plan: Plan, startup: &mut Startup) -> Result<Contr
         tasks.spawn("the cluster set", ready.then(|_| running).map(Ok).boxed());
     }
     let plugins = plugins::host(plugins, &api, hosting, stop.clone())?;
-    // Plugins wait for bootstrap if they may need the CRDs. In a generic control plane, they also must not
-    // run until the stored data is confirmed to be generic.
+    // Plugins wait for bootstrap if they may need the CRDs. In a generic control plane (one without pods or
+    // nodes), they must also wait for the check that the store holds no objects of unserved kinds.
     let must_wait = !crds.is_empty() || options.apis != registry::Apis::Kubernetes;
     let (bootstrapped, ending) = (must_wait.then(|| is_bootstrapped.clone()), stop.clone());
     let plugins = async move {
@@ -289,10 +290,11 @@ pub(crate) async fn start(mut plan: Plan, startup: &mut Startup) -> Result<Contr
         }
         done.cancel();
         let emulation = upgrade::emulation::end(registry.clone(), version).boxed();
-        let upkeep = futures::future::join(stop.run_until_cancelled(emulation), presence.run(stop.clone()));
+        let maintenance =
+            futures::future::join(stop.run_until_cancelled(emulation), presence.run(stop.clone()));
         tokio::select! {
             biased;
-            _ = upkeep => {}
+            _ = maintenance => {}
             Some(failed) = OptionFuture::from(recorder.map(Recorder::run)) => failed?,
         }
         Ok::<(), Error>(())
@@ -328,7 +330,7 @@ async fn bootstrap(
     crds: crds::Installer,
 ) -> Result<(), Error> {
     let mut has_logged = false;
-    // This can fail only while the store has no leader.
+    // Retry indefinitely, because these requests can fail only while the store has no leader.
     loop {
         let why = match registry.has_unserved_objects().await {
             Ok(true) => return Err(Error::NotGeneric),

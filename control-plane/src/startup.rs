@@ -83,14 +83,14 @@ impl Default for Timeout {
 
 impl Timeout {
     pub(crate) fn begin(self) -> Deadline {
-        Deadline { began: Instant::now(), timeout: self.0 }
+        Deadline { started: Instant::now(), timeout: self.0 }
     }
 }
 
 /// A running [`Timeout`], shared by all stages.
 #[derive(Clone, Copy)]
 pub(crate) struct Deadline {
-    began: Instant,
+    started: Instant,
     timeout: Option<Duration>,
 }
 
@@ -102,7 +102,7 @@ impl Deadline {
         work: BoxFuture<'_, Result<T, Error>>,
     ) -> Result<T, Error> {
         let Some(timeout) = self.timeout else { return work.await };
-        let result = tokio::time::timeout(timeout.saturating_sub(self.began.elapsed()), work).await;
+        let result = tokio::time::timeout(timeout.saturating_sub(self.started.elapsed()), work).await;
         result.unwrap_or_else(|_| Err(Error::StartTimeout { stage: progress.stage(), timeout }))
     }
 }

@@ -57,7 +57,8 @@ fn member_options(plan: &Plan) -> Result<store::Options, Error> {
     if let Start::Resume(peers) | Start::Join(peers) = &plan.start
         && (options.listen_peer.is_some() || plan.host.is_some())
     {
-        // The options name only the members that existed at this server's first start.
+        // The options list only the members that existed at this server's first start, so add those that
+        // joined later.
         let later: Vec<_> =
             peers.iter().filter(|url| store.members.values().all(|known| known != *url)).collect();
         store.members.extend(later.into_iter().map(|url| (url.clone(), url.clone())));

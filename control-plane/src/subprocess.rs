@@ -61,7 +61,8 @@ fn run_ingress_proxy(arguments: impl Iterator<Item = std::ffi::OsString>, start_
 fn run_cluster_dns(arguments: impl Iterator<Item = std::ffi::OsString>, start_log: fn()) -> io::Result<()> {
     let dns = dns_process::Child::enter(arguments)?;
     start_log();
-    // One thread can serve all pods of a node, at a lower cost per query.
+    // A single thread can answer the DNS queries of all pods on a node, and costs less per query than a
+    // multi-threaded runtime.
     run_on(Builder::new_current_thread(), async { dns.run(shutdown_token()?).await })
 }
 

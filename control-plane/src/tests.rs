@@ -67,7 +67,8 @@ impl Plugin for Leader {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_cluster_in_memory_outlives_a_dropped_server() {
     let (sender, mut terms) = mpsc::channel(16);
-    // The plugin replaces a built-in controller; otherwise the duplicate name would be rejected.
+    // The plugin has the name of a built-in controller. Startup succeeds only if it replaces that controller,
+    // because duplicate names are rejected.
     let builder =
         ControlPlane::builder().in_memory().generic().crd(crd()).plugin(Leader("namespace", sender));
     let mut servers = timeout(TEST_TIMEOUT, builder.start_cluster(3)).await.unwrap().unwrap();
@@ -153,7 +154,7 @@ async fn an_invalid_crd_fails_the_start() {
     assert!(matches!(started, Err(Error::Crd { why, .. }) if why.contains("spec.scope")));
 }
 
-/// Measures process-wide resources, so it re-executes the test binary to run alone.
+/// This test measures process-wide resources, so it re-executes the test binary to run without other tests.
 #[cfg(target_os = "linux")]
 #[test]
 fn dropped_servers_leave_nothing_behind() {
@@ -161,7 +162,8 @@ fn dropped_servers_leave_nothing_behind() {
     if std::env::var_os(ALONE).is_none() {
         let mut again = std::process::Command::new(std::env::current_exe().unwrap());
         again.args(["--exact", "tests::dropped_servers_leave_nothing_behind", "--nocapture"]);
-        // Use a single arena, because glibc retains freed memory in each one.
+        // Use a single malloc arena, because glibc retains freed memory in each arena, which would look like
+        // a leak.
         let output = again.env(ALONE, "1").env("MALLOC_ARENA_MAX", "1").output().unwrap();
         let printed = [output.stdout, output.stderr].concat();
         let printed = String::from_utf8_lossy(&printed);
@@ -191,7 +193,7 @@ fn dropped_servers_leave_nothing_behind() {
         line.split_whitespace().next().unwrap().parse::<u64>().unwrap()
     };
     let (warm, last) = (memory_kib_after(20), memory_kib_after(180));
-    // A server uses megabytes, so leaking 180 of them would add hundreds.
+    // Each server uses several megabytes, so leaking 180 servers would add hundreds of megabytes.
     assert!(last < warm + 40 * 1024, "{warm} KiB after 20 servers, {last} KiB after 200");
 }
 

@@ -19,8 +19,8 @@ const RENEW: Duration = Duration::from_millis(500);
 /// A server that cannot serve a read within this time releases the address.
 const READY_TIMEOUT: Duration = Duration::from_secs(2);
 /// The kernel removes the address this long after its last renewal, in case the holder was killed or hangs.
-/// Until then, the old machine also responds for it, and the new holder's announcements correct the neighbor
-/// caches.
+/// Until then, both the old and the new holder respond on the address, and the new holder's announcements
+/// correct the neighbor caches.
 const LIFETIME: Duration = Duration::from_secs(4);
 
 /// Checks that a server with these options can serve on its virtual IP.

@@ -195,7 +195,7 @@ impl Agent {
         self
     }
 
-    /// Probes the neighbors that the control plane assigns, and lets them probe this node.
+    /// Probes the neighbor nodes that the control plane assigns to this node, and lets them probe this node.
     pub fn with_prober(mut self, prober: Arc<dyn Prober>) -> Self {
         self.prober = Some(prober);
         self
@@ -361,7 +361,7 @@ fn spawn_upkeep(
     spawn(parts, "eviction", Watchdog::new(shared(), pods.clone(), orders, hard, soft).run(shutdown()));
     spawn(parts, "plugin watcher", plugin_watcher::run(shared(), shutdown()));
     spawn(parts, "pod resources", pod_resources::run(shared(), pods.clone(), shutdown()));
-    spawn(parts, "storage upkeep", csi::upkeep::run(shared(), pods.clone(), shutdown()));
+    spawn(parts, "volume maintenance", csi::maintenance::run(shared(), pods.clone(), shutdown()));
     spawn(parts, "cgroups", qos_cgroups::run(shared(), shutdown()));
     spawn(parts, "CPUs", cpu::reconcile::run(shared(), shutdown()));
     spawn(parts, "images", gc::images::run(shared(), shutdown()));

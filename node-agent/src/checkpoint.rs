@@ -69,7 +69,8 @@ impl<T: Clone + Default + Serialize + DeserializeOwned> Checkpoints<T> {
         let had = self.pods.lock().remove(uid).is_some();
         let path = self.pods_dir.join(uid).join(self.file);
         if had && let Err(error) = fs::remove_file(&path) {
-            // After a restart, the agent sees that the pod has terminated and retries.
+            // A leftover file is not fatal: after a restart, the agent sees that the pod has terminated and
+            // retries the removal.
             warn!(path = %path.display(), %error, "a checkpoint could not be removed");
         }
         had

@@ -1,7 +1,7 @@
 //! The agent's operations on its machine, other than runtime calls: pod files and connections to pods.
 //!
-//! Pod workers access files, sockets and threads only through [`Host`]. Decisions are made before these
-//! calls, so simulated nodes run the same logic.
+//! Pod workers access files, sockets and threads only through [`Host`]. The decision logic lives outside this
+//! trait, so simulated nodes share it with real ones.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -32,7 +32,8 @@ use crate::{
     volume::{self, Failure, Work, mounts::Images, persistent},
 };
 
-/// The pending work for a pod's claims, by volume name, and the volumes that are already set up.
+/// The pending setup work for a pod's PVCs, by volume name, and the names of the volumes that are already set
+/// up.
 pub type Claims = (BTreeMap<String, Result<Work, Failure>>, BTreeSet<String>);
 
 /// The machine that a node runs on.
@@ -190,7 +191,8 @@ impl Host for Local {
     }
 
     fn link_log(&self, options: &Options, link: &Link) {
-        // The next log check retries and reports any failure.
+        // Ignore a failure. The next periodic check of container logs retries creating the link and reports
+        // any error.
         drop(link.create(&options.log_links_dir()));
     }
 

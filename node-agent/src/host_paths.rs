@@ -112,7 +112,7 @@ pub fn withdraw(options: &Options) -> io::Result<()> {
     for (ours, place) in log_mounts(options, host_root) {
         if is_same(&ours, &place) && Linux.is_mount_point(&place)? {
             Linux.unmount(&place)?;
-            // Another node may already have taken the mount point.
+            // Ignore a failure: another node on this machine may already have mounted its logs here.
             let _ = fs::remove_dir(&place);
         }
     }

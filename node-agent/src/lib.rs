@@ -36,8 +36,8 @@
 //!
 //! # Limits
 //!
-//! All limits are defined in [`limits`]. Workers never wait for their actions, so a pod's task count is
-//! bounded by its number of containers, sandboxes and probes.
+//! All limits are defined in [`limits`]. A pod worker runs its actions as background tasks instead of waiting
+//! for them. The number of tasks per pod is bounded by its number of containers, sandboxes and probes.
 //!
 //! # Non-goals
 //!

@@ -4,7 +4,8 @@ use std::time::Duration;
 
 /// Default maximum pods per node, as upstream. Fits a /24 pod CIDR with headroom for churn.
 pub const PODS_MAX: u32 = 110;
-/// Maximum number of pod workers, including terminating pods. Several times a full node.
+/// Maximum number of pod workers, including those of terminating pods. Several times the pod count of a full
+/// node.
 pub const WORKERS_MAX: usize = 2_048;
 /// Delay before rechecking that a pod's network policies are enforced. The check itself blocks for a few
 /// seconds.
@@ -17,8 +18,8 @@ pub const PULL_PROGRESS_MAX: Duration = Duration::from_secs(5 * 60);
 pub const PULLS_MAX: usize = 4;
 /// Maximum pull secret entries tried for one image. Each costs a registry request.
 pub const PULL_SECRETS_TRIED_MAX: usize = 16;
-/// Maximum number of Secrets and credentials that are recorded as having access to an image. If a pod's entry
-/// was dropped, the pod must authenticate with the registry again.
+/// Maximum number of Secrets and credentials that are recorded as having access to an image. If the entry for
+/// a pod's credentials has been dropped, the pod must authenticate with the registry again.
 pub const PULL_PROOFS_MAX: usize = 200;
 /// How long the runtime may take to finish a pull that the agent abandoned.
 pub const PULL_SETTLE: Duration = Duration::from_secs(5 * 60);
@@ -88,16 +89,17 @@ pub const STATUS_BATCH_MAX: usize = 64;
 /// How long to delay the status update of a new pod that has no IP yet. Most pods get their IP within this
 /// time.
 pub const STATUS_HOLD: Duration = Duration::from_millis(500);
-/// How long events are buffered for batching. A pod with a cached image emits three within this time.
+/// How long Events are buffered for batching. A starting pod whose image is already present emits three
+/// Events within this time.
 pub const EVENT_LINGER: Duration = Duration::from_millis(250);
 /// Initial backoff after a failed status write.
 pub const STATUS_RETRY_MIN: Duration = Duration::from_millis(200);
 /// Maximum backoff after a failed status write.
 pub const STATUS_RETRY_MAX: Duration = Duration::from_secs(10);
-/// Initial backoff for a pod's final deletion.
+/// Initial backoff for deleting a terminated pod from the API.
 pub const DELETE_RETRY: Duration = Duration::from_secs(1);
-/// Maximum backoff for a pod's final deletion. Short, because a StatefulSet's next pod waits for the
-/// deletion.
+/// Maximum backoff for deleting a terminated pod from the API. Short, because a StatefulSet cannot create the
+/// replacement pod until the deletion succeeds.
 pub const DELETE_RETRY_MAX: Duration = Duration::from_secs(10);
 
 /// Maximum bytes in a termination message, as upstream.
@@ -140,12 +142,13 @@ pub const ATTACH_WAIT: Duration = Duration::from_secs(123);
 pub const ATTACH_CHECK_MIN: Duration = Duration::from_millis(100);
 /// Maximum poll interval for a volume attachment.
 pub const ATTACH_CHECK_MAX: Duration = Duration::from_secs(5);
-/// How often to check whether a CSIDriver has set an update period for its volume limit. Equals the shortest
+/// How often to check whether a CSIDriver has set `nodeAllocatableUpdatePeriodSeconds`. Equals the shortest
 /// period that the API allows.
 pub const DRIVER_PERIOD_CHECK: Duration = Duration::from_secs(10);
 /// Interval for expanding CSI volumes and collecting their usage.
 pub const VOLUME_UPKEEP: Duration = Duration::from_secs(60);
-/// Maximum volumes maintained concurrently. A hung driver blocks the others only if it has this many volumes.
+/// Maximum CSI volumes that are expanded or measured concurrently. A hung driver delays other drivers
+/// only if it has at least this many volumes.
 pub const VOLUMES_AT_ONCE_MAX: usize = 16;
 /// Scan interval of the plugin registration directory.
 pub const PLUGINS_CHECK: Duration = Duration::from_secs(1);
@@ -166,8 +169,8 @@ pub const DEVICE_PLUGIN_TIMEOUT: Duration = Duration::from_secs(30);
 pub const DEVICE_PLUGIN_GRACE: Duration = Duration::from_secs(5 * 60);
 /// Timeout for a DRA driver call, as upstream.
 pub const DRA_TIMEOUT: Duration = Duration::from_secs(45);
-/// Delay before deleting a deregistered DRA driver's ResourceSlices, as upstream. Allows its pod to be
-/// replaced.
+/// Delay before deleting a deregistered DRA driver's ResourceSlices, as upstream. Leaves time for the
+/// driver's pod to be replaced.
 pub const DRA_WIPE_DELAY: Duration = Duration::from_secs(30);
 
 /// Size of a container's log file at which it is rotated, as upstream.
@@ -190,7 +193,8 @@ pub const ORDERS_MAX: usize = 64;
 
 /// Interval between log size checks.
 pub const LOG_CHECK: Duration = Duration::from_secs(10);
-/// Timeout for log archive calls, which only link files. The agent continues after a timeout.
+/// Timeout for calls to the container log archive. They only create links to log files, so they are normally
+/// fast. The agent continues after a timeout.
 pub const LOG_ARCHIVE_WAIT: Duration = Duration::from_secs(5);
 /// Poll interval when following a log.
 pub const LOG_POLL: Duration = Duration::from_millis(100);
@@ -200,8 +204,8 @@ pub const LOG_LINE_BYTES_MAX: usize = 256 << 10;
 pub const LOG_LISTING_ENTRIES_MAX: usize = 10_000;
 /// Timeout for reading the filesystem usage of persistent volumes. A network filesystem may hang.
 pub const VOLUME_FILL_TIMEOUT: Duration = Duration::from_secs(10);
-/// Maximum series of `terminated_containers_total`, whose exit codes pods control. Further label combinations
-/// are dropped.
+/// Maximum series of `terminated_containers_total`. A limit is needed because pods control the exit code
+/// label. Further label combinations are dropped.
 pub const TERMINATION_SERIES_MAX: usize = 1_024;
 /// Maximum log chunks buffered per client.
 pub const LOG_CHUNKS_MAX: usize = 16;
@@ -211,8 +215,8 @@ pub const VOLUME_GC: Duration = Duration::from_secs(30);
 /// Maximum concurrent backups. The same limit applies separately to moves and restores combined. Each restic
 /// process needs at least 100 MB. Additional tasks wait.
 pub const VOLUME_TRANSFERS_MAX: usize = 2;
-/// Maximum restores whose snapshot ID is cached. On a cache miss, the last pass of a move reads the whole
-/// staged copy.
+/// Maximum number of restored directories whose snapshot ID is cached. On a cache miss, the last pass of a
+/// volume move rereads everything restored so far.
 pub const STAGED_SNAPSHOTS_MAX: usize = 1024;
 /// Maximum number of volume moves whose block hashes are retained. If any `DELTA_*` limit is exceeded, a move
 /// ends with a full pass instead of a delta.
@@ -222,7 +226,8 @@ pub const DELTA_BASELINES_MAX: usize = 32;
 pub const DELTA_VOLUME_BYTES_MAX: u64 = 256 << 30;
 /// Maximum in-memory size of a volume's file list, enough for about 100,000 files.
 pub const DELTA_METADATA_BYTES_MAX: usize = 32 << 20;
-/// Maximum size of a delta. The source and target nodes each store it in a temporary file.
+/// Maximum size of the delta (the changed blocks) that completes a volume move. The source and target nodes
+/// each store it in a temporary file.
 pub const DELTA_BYTES_MAX: usize = 1 << 30;
 /// Time between two updates of a volume task's status.
 pub const VOLUME_PROGRESS: Duration = Duration::from_secs(2);
@@ -235,14 +240,16 @@ pub const VOLUME_RELEASE_TIMEOUT: Duration = Duration::from_secs(600);
 pub const FREEZE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Maximum freeze timeout that a pod can set. A frozen pod cannot terminate gracefully.
 pub const FREEZE_TIMEOUT_MAX: Duration = Duration::from_secs(600);
-/// Time for a thawed pod to clear its backlog before probe results take effect again.
+/// After a pod was frozen for a backup, how long it may catch up on pending work before its probe results
+/// take effect again.
 pub const PROBE_PAUSE_AFTER_THAW: Duration = Duration::from_secs(2);
 /// Backup hook timeout, in seconds.
 pub const BACKUP_HOOK_TIMEOUT_S: i64 = 60;
-/// Sizes of volumes that a backup may copy without reflinks. restic rereads a smaller volume quickly, and a
-/// larger one takes most of [`FREEZE_TIMEOUT`] to copy at 200 MB/s.
+/// The range of volume sizes for which a backup may make a temporary copy without reflinks. restic rereads a
+/// smaller volume quickly, and a larger one takes most of [`FREEZE_TIMEOUT`] to copy at 200 MB/s.
 pub const BACKUP_COPY_BYTES: std::ops::RangeInclusive<u64> = (64 << 20)..=(4 << 30);
-/// A file modified within this period is expected to change during a backup. Two PostgreSQL checkpoints.
+/// A file modified within this period is expected to change during a backup. The period covers two PostgreSQL
+/// checkpoint intervals.
 pub const BACKUP_COPY_WINDOW: Duration = Duration::from_secs(600);
 /// How long restic may retry requests without progress before its task fails.
 pub const BACKUP_RETRY_TIMEOUT: Duration = Duration::from_secs(20);
@@ -256,7 +263,8 @@ pub const TRASH_SECONDS: u64 = 24 * 3600;
 /// How long a deleted volume stays in the trash under `DiskPressure`. If this were zero, any pod could empty
 /// the trash by filling the disk.
 pub const TRASH_UNDER_PRESSURE: Duration = Duration::from_secs(3600);
-/// Maximum interval between trash sweeps. Each sweep costs two reads and one synced write per deleted volume.
+/// Maximum interval between sweeps of the trash, which holds deleted local volumes. Each sweep costs two
+/// reads and one synced write per deleted volume.
 pub const TRASH_STEP_MAX: Duration = Duration::from_secs(300);
 
 /// Image garbage collection interval.
@@ -278,7 +286,8 @@ pub const SERVER_CONNECTIONS_MAX: usize = 4096;
 /// Maximum connections without an authorized client certificate. A single client IP may hold 768 of them, so
 /// that an API server can open all its streams at once.
 pub const SERVER_UNVERIFIED_CONNECTIONS_MAX: usize = SERVER_CONNECTIONS_MAX / 2;
-/// Maximum request header size on an unverified connection. Fits any bearer token.
+/// Maximum request header size on a connection without an authorized client certificate. Fits any bearer
+/// token.
 pub const SERVER_UNVERIFIED_HEAD_BYTES_MAX: usize = 64 * 1024;
 /// TLS handshake timeout.
 pub const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -300,7 +309,8 @@ pub const DISK_NEGLIGIBLE_FACTOR: u64 = 20;
 pub const DISK_PERCENT_WITHOUT_API: u64 = 5;
 /// Termination grace period of an evicted pod in seconds, as upstream.
 pub const EVICTION_GRACE_S: i64 = 1;
-/// Time after which a node shutdown is considered canceled. Also the retry delay for systemd errors.
+/// If the agent is still running after this long, a node shutdown is considered canceled. Also the retry
+/// delay for systemd errors.
 pub const SHUTDOWN_RETRY: Duration = Duration::from_secs(30);
 /// Interval for measuring ephemeral storage usage, which requires walking every file.
 pub const STORAGE_CHECK: Duration = Duration::from_secs(60);
@@ -308,7 +318,7 @@ pub const STORAGE_CHECK: Duration = Duration::from_secs(60);
 pub const ENV_FILE_BYTES_MAX: u64 = 1 << 20;
 /// Cache TTL of bearer token authorization decisions. Revocations take up to this long to apply.
 pub const TOKEN_DECISION_TTL: Duration = Duration::from_secs(60);
-/// Maximum cached authorization decisions. Sized for a few collectors with a few paths each.
+/// Maximum cached authorization decisions. Sized for a few metrics collectors that each scrape a few paths.
 pub const TOKEN_DECISIONS_MAX: usize = 256;
 /// Maximum concurrent token reviews, so that unauthenticated clients cannot overload the API server through a
 /// node.
@@ -324,25 +334,27 @@ pub const POD_ENV_BYTES_MAX: usize = 64 << 20;
 pub const VARIABLE_BYTES: usize = 128;
 /// Maximum size of an expanded `subPathExpr`. Matches Linux's `PATH_MAX`.
 pub const SUB_PATH_BYTES_MAX: usize = 4_096;
-/// Maximum total size of a pod's ConfigMap, Secret, downward API and projected volume files. Each item can
-/// duplicate a megabyte of data.
+/// Maximum total size of a pod's ConfigMap, Secret, downward API and projected volume files. A limit is
+/// needed because every entry in `items` can add another copy of a one-megabyte value.
 pub const POD_FILES_BYTES_MAX: usize = 64 << 20;
 /// Overhead charged per projected file or directory: one tmpfs page.
 pub const FILE_BYTES: usize = 4_096;
-/// Time between two probes of a neighbor.
+/// Interval between probes of a neighbor, which is another node that the control plane assigns to this node
+/// for reachability checks.
 pub const NEIGHBOR_PROBE_INTERVAL: Duration = Duration::from_secs(1);
-/// Timeout for one neighbor probe attempt. Exceeds a round trip around the Earth.
+/// Timeout for one attempt to probe another node's reachability. Longer than the network round-trip time
+/// between any two places on Earth.
 pub const NEIGHBOR_PROBE_TIMEOUT: Duration = Duration::from_millis(700);
-/// Retries after a failed neighbor probe. At 20% loss, nine consecutive attempts fail once in two million
-/// probes.
+/// Retries after a failed neighbor probe. At 20% packet loss, only one probe in two million fails all nine
+/// attempts.
 pub const NEIGHBOR_RETRIES: u32 = 8;
-/// Interval between the starts of neighbor probe retries. With the three limits above, a dead neighbor is
-/// reported within four seconds.
+/// Interval between the starts of retries when probing another node. Together with the other `NEIGHBOR_*`
+/// limits, it ensures that a dead node is reported within four seconds.
 pub const NEIGHBOR_RETRY_INTERVAL: Duration = Duration::from_millis(200);
 /// Maximum `podCertificate` sources per pod. Each needs a key, and RSA key generation takes seconds.
 pub const POD_CERTIFICATES_MAX: usize = 16;
-/// Delays before the first polls of a new PodCertificateRequest. A healthy signer responds within them, so
-/// the pod starts without a warning.
+/// Delays before the first few polls of a new PodCertificateRequest. A healthy signer responds before the
+/// last of these polls, so the pod starts without a warning.
 pub const POD_CERTIFICATE_WAITS: [Duration; 5] = [
     Duration::from_millis(100),
     Duration::from_millis(200),

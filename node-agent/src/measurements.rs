@@ -160,10 +160,10 @@ impl Measurements {
         plugin: &'static str,
         work: impl Future<Output = Result<T, E>>,
     ) -> Result<T, E> {
-        let began = tokio::time::Instant::now();
+        let started = tokio::time::Instant::now();
         let outcome = work.await;
         let status = if outcome.is_ok() { "success" } else { "fail-unknown" };
-        self.observe(&STORAGE_TIME, &[operation, plugin, status], began.elapsed());
+        self.observe(&STORAGE_TIME, &[operation, plugin, status], started.elapsed());
         self.count(&STORAGE_ERRORS, &[operation, plugin], outcome.is_err().into());
         outcome
     }

@@ -122,7 +122,7 @@ pub struct Options {
     pub status_interval: Duration,
     /// Maximum interval between writes of an unchanged Node status.
     pub status_report_interval: Duration,
-    /// Relist interval while the runtime's event stream works.
+    /// Interval between full listings of the runtime's containers while its event stream is healthy.
     pub relist_interval: Duration,
     /// How often the node's Lease is renewed.
     pub lease_interval: Duration,
@@ -276,7 +276,7 @@ impl Options {
     }
 
     /// The memory that pods may request, in bytes. The hard eviction threshold is subtracted, so that pods
-    /// that stay within their requests never trigger it.
+    /// that stay within their requests never trigger an eviction.
     pub fn allocatable_memory_bytes(&self, facts: &Facts) -> u64 {
         let thresholds = Threshold::parse(&self.eviction_hard).unwrap_or_default();
         let threshold = thresholds.iter().find(|threshold| threshold.signal == eviction::Signal::Memory);

@@ -16,8 +16,11 @@ pub struct AgentPlugin {
 }
 
 impl AgentPlugin {
-    /// Builds the first agent immediately, so that invalid options or a port conflict are reported to the
-    /// caller. Each run replaces the agent's client and informers with those of the plugin context.
+    /// Calls `build` once immediately, so that invalid options or a port conflict are reported to the
+    /// caller. `build` is called again for each restart.
+    ///
+    /// Whichever API client `build` gives the agent, it runs with the client and the shared informers that
+    /// the supervisor passes to `Plugin::run`.
     pub fn new(build: Box<dyn Fn() -> Result<Agent, Error> + Send + Sync>) -> Result<Self, Error> {
         let first = build()?;
         let (node_name, handle, ready) =

@@ -124,8 +124,9 @@ impl Registry {
             self.known.remove(&socket);
             let shared = Arc::clone(&self.shared);
             self.tasks.spawn(async move {
-                // Each handler ignores unknown sockets. Device plugins are removed when their `ListAndWatch`
-                // stream ends.
+                // Deregister the socket as both a CSI and a DRA driver; each call ignores sockets that it
+                // does not know. Device plugins need no call, because they are removed when their
+                // `ListAndWatch` stream ends.
                 csi::registration::deregister(&shared, &socket).await;
                 dra::registration::deregister(&shared, &socket).await;
                 Ok(())
@@ -154,7 +155,7 @@ impl Registry {
         if let Err(error) = &outcome {
             warn!(socket = %socket.display(), error = chain(error), "cannot register node plugin");
         }
-        // The socket may have been replaced in the meantime.
+        // Ignore the result if the socket was replaced while the registration was in progress.
         let Some(plugin) = self.known.get_mut(&socket).filter(|plugin| plugin.identity == identity) else {
             return;
         };
@@ -222,7 +223,8 @@ async fn register(shared: &Shared, socket: &Path) -> Result<(), Error> {
     };
     let error = outcome.as_ref().err().map(|error| chain(error)).unwrap_or_default();
     let status = RegistrationStatus { plugin_registered: outcome.is_ok(), error };
-    // On failure, the registrar sidecar exits and restarts with a new socket.
+    // Report the result to the plugin. If registration failed, the plugin's registrar sidecar exits and
+    // restarts with a new socket.
     let notified =
         call_plugin("NotifyRegistrationStatus", limit, plugin.notify_registration_status(status)).await;
     outcome.and(notified.map(drop).map_err(Error::Call))

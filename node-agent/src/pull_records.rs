@@ -8,8 +8,8 @@
 //! | pulled with a pull secret | pods with that Secret or the same credentials |
 //! | a pull whose completion the agent did not observe | none |
 //!
-//! An intent is persisted before each pull, so that a crash or a canceled pull cannot make a private image
-//! appear preloaded.
+//! A record of the intent to pull is persisted before each pull, so that a crash or a canceled pull cannot
+//! make a private image appear preloaded.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -36,7 +36,7 @@ pub struct PullRecords(Arc<Inner>);
 
 #[derive(Debug)]
 struct Inner {
-    /// `None` for in-memory records.
+    /// The directory in which the records are saved, or `None` if they are kept only in memory.
     directory: Option<PathBuf>,
     state: Mutex<State>,
     /// Serializes file writes so that older state cannot overwrite newer state.
@@ -50,9 +50,9 @@ const FILE: &str = "pulls.json";
 struct State {
     /// Pull records, keyed by image ID and then by source repository.
     images: BTreeMap<String, BTreeMap<String, Access>>,
-    /// Pull intents, by repository.
+    /// Records of pulls that have started but are not known to have finished, by repository.
     intents: BTreeMap<String, Intent>,
-    /// Whether records were lost. If so, an image without a record may still have been pulled.
+    /// Whether pull records were lost. If so, an image without a record cannot be assumed to be preloaded.
     is_incomplete: bool,
     /// Incremented whenever a pull starts or finishes.
     #[serde(skip)]
@@ -105,7 +105,8 @@ impl PullRecords {
         Self(Arc::new(Inner { directory: None, state: Mutex::default(), writing: Mutex::default() }))
     }
 
-    /// Whether a pod with these proofs may use `image`, which it references as `name`.
+    /// Whether a pod may use `image`, which it references as `name`. `proofs` identifies the pod's pull
+    /// Secrets and credentials.
     pub fn allows(&self, name: &Reference, image: &v1::Image, proofs: &[String]) -> bool {
         let state = self.0.state.lock();
         let (requested, known) = (name.name(), repositories(image));
@@ -133,7 +134,8 @@ impl PullRecords {
         self.save().await.map(|()| pull)
     }
 
-    /// Returns the current version. Read it before listing the images for [`Self::prune`].
+    /// Returns a counter that increases whenever a pull starts or finishes. Read it before listing the images
+    /// for [`Self::prune`].
     pub fn version(&self) -> u64 {
         self.0.state.lock().version
     }
@@ -150,7 +152,8 @@ impl PullRecords {
         }
     }
 
-    /// Saves the records and logs any error. A failure is safe, because the stale file is more restrictive.
+    /// Saves the pull records and logs any error. A failure is safe, because the outdated file grants pods
+    /// less access to images than the current records do.
     async fn save_or_warn(&self) {
         if let Err(error) = self.save().await {
             warn!(%error, "cannot save image pull records");
@@ -223,7 +226,8 @@ impl State {
         self.images.entry(id.to_owned()).or_default().entry(repository.to_owned()).or_default()
     }
 
-    /// Marks the repository's images that appeared since its intent as pulled.
+    /// Marks every image of the repository that has appeared since the pull began as pulled, so that it is
+    /// not treated as preloaded.
     fn settle(&mut self, repository: &str, present: &[v1::Image]) {
         let Some(intent) = self.intents.get(repository) else { return };
         let new: Vec<String> = ids_in(repository, present).filter(|id| !intent.before.contains(id)).collect();
@@ -232,7 +236,8 @@ impl State {
         }
     }
 
-    /// Finalizes expired intents and drops the records of removed images. Returns whether anything changed.
+    /// Finalizes the records of abandoned pulls that have timed out, and drops the records of removed images.
+    /// Returns whether anything changed.
     fn prune(&mut self, present: &[v1::Image]) -> bool {
         let is_over = |intent: &Intent| {
             intent.running == 0 && intent.abandoned_at.is_none_or(|at| at.elapsed() >= limits::PULL_SETTLE)

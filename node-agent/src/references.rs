@@ -127,7 +127,8 @@ struct Shared {
 
 struct Watched {
     copy: Copy,
-    /// `None` if the node reached its watch limit, in which case the object is polled.
+    /// This watch's permit from the node's watch limit. `None` if the limit was reached, in which case the
+    /// object is polled.
     _slot: Option<OwnedSemaphorePermit>,
     source: Arc<Throttled>,
     listeners: Arc<Listeners>,

@@ -165,11 +165,11 @@ pub fn of_container(pod: &Pod, container: &Container, node_memory_bytes: u64) ->
 /// Returns a pod's cgroup settings from its pod-level or aggregated container resources. An aggregated limit
 /// applies only if every container has one.
 pub fn of_pod(pod: &Pod) -> LinuxContainerResources {
-    let most = |resource: &str| {
-        let most = pod_level_limit(pod, resource).or_else(|| together(pod, |c| limit(pod, c, resource)))?;
-        Some(most.plus(overhead(pod, resource)))
+    let max = |resource: &str| {
+        let max = pod_level_limit(pod, resource).or_else(|| together(pod, |c| limit(pod, c, resource)))?;
+        Some(max.plus(overhead(pod, resource)))
     };
-    let mut limits = limits(Some(pod_request(pod, "cpu")), most("cpu"), most("memory"));
+    let mut limits = limits(Some(pod_request(pod, "cpu")), max("cpu"), max("memory"));
     limits.unified.insert("pids.max".into(), POD_PROCESSES_MAX.to_string());
     limits
 }
@@ -177,16 +177,16 @@ pub fn of_pod(pod: &Pod) -> LinuxContainerResources {
 /// Returns the peak concurrent total of a per-container quantity. Each init container runs alongside earlier
 /// sidecars, and regular containers run alongside all sidecars.
 pub fn together(pod: &Pod, of: impl Fn(&Container) -> Option<Quantity>) -> Option<Quantity> {
-    let (mut sidecars, mut most) = (Quantity::default(), Quantity::default());
+    let (mut sidecars, mut peak) = (Quantity::default(), Quantity::default());
     for container in spec::init(pod) {
         let with = sidecars.plus(of(container)?);
         if spec::is_sidecar(container) {
             sidecars = with;
         }
-        most = most.max(with);
+        peak = peak.max(with);
     }
     let all = spec::regular(pod).iter().try_fold(sidecars, |sum, c| Some(sum.plus(of(c)?)))?;
-    Some(all.max(most))
+    Some(all.max(peak))
 }
 
 fn limits(
@@ -212,7 +212,8 @@ fn quota(millis: i64) -> i64 {
     if millis == 0 { 0 } else { (millis.saturating_mul(CPU_PERIOD_US) / 1000).max(CPU_QUOTA_US_MIN) }
 }
 
-/// Uses upstream's formula: a larger share of node memory requested gives a lower OOM score.
+/// Returns the OOM score adjustment, using upstream's formula: the larger the share of node memory that a
+/// container requests, the lower its score.
 fn oom_score_adj(pod: &Pod, container: &Container, node_memory_bytes: u64) -> i64 {
     if spec::of(pod).priority_class_name.as_deref() == Some("system-node-critical") {
         return OOM_GUARANTEED;

@@ -50,8 +50,8 @@ pub struct Shared {
     pub health_checks: Vec<HealthCheck>,
     /// Checks that mark the Node as not ready while they fail.
     pub readiness_checks: Vec<HealthCheck>,
-    /// Other node components' metrics, each with its path below `/metrics`. An empty path adds them to the
-    /// agent's own page.
+    /// Other node components' metrics, each with its path below `/metrics`. With an empty path, they are
+    /// served at `/metrics` together with the agent's own.
     pub metrics: Vec<(&'static str, WriteMetrics)>,
     /// The agent's latency and error metrics.
     pub measurements: Measurements,
@@ -64,7 +64,7 @@ pub struct Shared {
     /// A separate recorder for pull progress events, so that they do not exhaust the pod's rate limit for
     /// other events.
     pub progress_recorder: Recorder,
-    /// Access to pod files and connections to pods.
+    /// The interface through which the agent accesses pods' files and opens network connections to pods.
     pub host: Arc<dyn Host>,
     /// Mount and file ownership operations.
     pub kernel: Arc<dyn Kernel>,
@@ -74,7 +74,7 @@ pub struct Shared {
     pub references: References,
     /// CSI drivers and their pending operations.
     pub csi: csi::Drivers,
-    /// Device plugins and device assignments.
+    /// The node's device plugins, and the devices assigned to each pod.
     pub devices: device::Plugins,
     /// DRA drivers and the claims that they have prepared.
     pub dra: dra::Drivers,

@@ -79,7 +79,8 @@ pub fn regular(pod: &Pod) -> &[Container] {
     &of(pod).containers
 }
 
-/// Converts the ephemeral containers to `Container`s. Only the target is lost; see [`target_of`].
+/// Converts the ephemeral containers to `Container`s. Only `targetContainerName` is dropped; see
+/// [`target_of`].
 pub fn ephemeral(pod: &Pod) -> Vec<Container> {
     let all = of(pod).ephemeral_containers.iter().flatten();
     all.filter_map(|e| serde_json::from_value(serde_json::to_value(e).ok()?).ok()).collect()
@@ -171,8 +172,8 @@ pub fn request(container: &Container, resource: &str) -> Option<Quantity> {
     value(resources.requests.as_ref(), resource).or_else(|| value(resources.limits.as_ref(), resource))
 }
 
-/// Whether this is a static pod. Pods from the API never qualify, because any user can set the source
-/// annotation.
+/// Whether this is a static pod. Pods from the API never qualify, because any user can set the
+/// `kubernetes.io/config.source` annotation.
 pub fn is_static(pod: &Pod) -> bool {
     pod.metadata.resource_version.is_none()
         && annotations(&pod.metadata).get(manifest::SOURCE).is_some_and(|source| source == "file")

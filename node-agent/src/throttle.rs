@@ -4,8 +4,8 @@
 //! HTTP/2 server closes the connection once about a hundred small messages are waiting to be read, which
 //! would abort all of the node's other requests.
 //!
-//! All nodes lose their watches at the same time, so each node resumes them one by one. Requests for its
-//! Lease, Node and pods are not throttled.
+//! When an API server restarts, all its nodes lose their watches at the same time. To spread the load, each
+//! node resumes its watches one by one. Requests for the node's Lease, Node and pods are not throttled.
 
 use std::sync::{
     Arc,
@@ -43,8 +43,8 @@ pub struct Pacer {
 }
 
 impl Pacer {
-    /// Waits for the next slot. The guard is held until the server responds, so a slow server reduces the
-    /// rate.
+    /// Waits until the next watch may be resumed. The caller holds the guard until the API server responds,
+    /// so a slow server reduces the rate.
     async fn turn(self: &Arc<Self>) -> MutexGuard<'_, ()> {
         let turn = self.turn.lock().await;
         let watches = u32::try_from(Arc::strong_count(self)).unwrap_or(u32::MAX);

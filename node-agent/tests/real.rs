@@ -107,7 +107,7 @@ async fn a_pod_serves(stage: &mut Stage) {
     assert!(ip.starts_with("10.88.0."), "{ip}");
     let page = stage.get_page(&ip).await;
     assert!(page.contains("hostname: web"), "{page}");
-    let shown = stage
+    let output = stage
         .exec(
             "web",
             "web",
@@ -118,7 +118,7 @@ async fn a_pod_serves(stage: &mut Stage) {
     for part in
         ["ready\n", "blueopenweb\n", "blue n1\n", &format!("{ip}\tweb\n"), "search default.svc.cluster.local"]
     {
-        assert!(shown.contains(part), "{part:?} in {shown}");
+        assert!(output.contains(part), "{part:?} in {output}");
     }
 }
 
@@ -215,7 +215,8 @@ async fn a_restarted_agent_adopts_it(stage: &mut Stage) {
     assert!(stage.get_page(&ip).await.contains("version: 1"), "it serves without an agent");
     stage.start_agent();
     stage.agent.as_mut().unwrap().handle.ready().await;
-    // Once the restarted agent serves the pod's logs, it has had the chance to act on the pod.
+    // Fetch the pod's logs to confirm that the restarted agent has seen the pod, and so has had the chance to
+    // act on it.
     let (code, _) = stage.fetch("/containerLogs/default/web/web?tailLines=1", &[]).await;
     assert_eq!(code, 200);
     tokio::time::sleep(Duration::from_secs(2)).await;

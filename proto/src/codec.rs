@@ -1,8 +1,8 @@
 //! A protobuf codec like [`tonic_prost`], but with buffers sized to the message.
 //!
 //! tonic allocates two 8 KiB buffers for the lifetime of each call or stream. Most messages are a few hundred
-//! bytes, and most watch and keep-alive streams are idle. A member with a thousand calls in flight would
-//! cycle through 16 MB of buffers.
+//! bytes, and most watch and keep-alive streams are idle. With tonic's codec, a server with a thousand calls
+//! in flight would need 16 MB of buffers.
 
 use std::marker::PhantomData;
 

@@ -8,8 +8,8 @@ use crate::codec;
 use crate::member::{Member, MemberId};
 use crate::record::{self, LogId, Membership, Position};
 
-/// Returns the position to store in the initial state of a new group. It is equivalent to initializing
-/// `members` as voters and then compacting the log.
+/// Returns the encoded Raft position (last applied log ID and membership) to store in the initial state of a
+/// new group. Storing it is equivalent to initializing `members` as voters and then compacting the log.
 ///
 /// A member whose state has this position need not call [`initialize`](crate::Handle::initialize). Members
 /// that join later receive a snapshot, because the log cannot reproduce the state. All initial members must

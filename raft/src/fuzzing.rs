@@ -59,7 +59,8 @@ pub fn log_segment_seeds() -> Vec<Vec<u8>> {
     log::segment_seeds()
 }
 
-/// Fuzzes the parser for a peer's incarnation list, and checks that accepted input round-trips.
+/// Fuzzes the parser for a peer's list of incarnations (the random IDs of members' logs), and checks that
+/// accepted input round-trips.
 pub fn incarnations(bytes: &[u8]) {
     let known = Incarnations::new(MemberId(1));
     known.load(1, BTreeMap::new());
@@ -68,8 +69,8 @@ pub fn incarnations(bytes: &[u8]) {
     }
     let again = Incarnations::new(MemberId(1));
     again.load(1, BTreeMap::new());
-    let told = known.as_text(|_| true);
-    assert_eq!(again.check_all(&told).map(|()| again.as_text(|_| true)), Ok(told));
+    let encoded = known.as_text(|_| true);
+    assert_eq!(again.check_all(&encoded).map(|()| again.as_text(|_| true)), Ok(encoded));
 }
 
 /// Feeds chunks to a snapshot receiver until it rejects one.

@@ -55,16 +55,17 @@
 //!    machine receives all available committed commands as one [`Batch`] on a blocking thread, and the
 //!    responses are returned.
 //!
-//! A command's buffer is shared along this path. It is copied only into the log and into the message to each
-//! peer.
+//! A command's buffer is shared from the proposal through to the state machine. It is copied only into the
+//! log and into the message to each peer.
 //!
 //! # Read path
 //!
-//! `read_index` joins the next round, which requests the leader's commit index. The leader first commits an
-//! entry of its own term, and confirms its leadership with a majority after receiving the request. The call
-//! returns once the local state machine has applied that index. This does not rely on clocks: a leader that
-//! was paused for an hour fails the round. Reads that arrive during a round share the next one. A leader that
-//! is the sole voter responds immediately, because it has applied every acknowledged write.
+//! `read_index` joins the next read round, a batch of reads that requests the leader's commit index once. The
+//! leader first commits an entry of its own term, and confirms its leadership with a majority after receiving
+//! the request. The call returns once the local state machine has applied that index. This does not rely on
+//! clocks: a leader that was paused for an hour fails the round. Reads that arrive during a round share the
+//! next one. A leader that is the sole voter responds immediately, because it has applied every acknowledged
+//! write.
 //!
 //! # Snapshots
 //!
@@ -100,11 +101,12 @@
 //! that returns with a different incarnation stops with an error that says to add it under a new ID. Member
 //! IDs are never reused.
 //!
-//! A leader with a stalled disk steps aside within one election timeout, and no member campaigns until its
-//! disk recovers. A full disk is not fatal: space is preallocated before each write, some is reserved for
-//! votes, and proposals fail with [`Error::NoSpace`] while reads continue. The log leaves
-//! [`Options::log_reserve_bytes`] free so that the state machine can flush, which purging requires. The
-//! caller can report low disk space with [`Handle::set_low_disk_space`] to minimize log retention.
+//! A leader with a stalled disk gives up leadership within one election timeout, and a member with a stalled
+//! disk does not campaign until the disk recovers. A full disk is not fatal: space is preallocated before
+//! each write, some is reserved for votes, and proposals fail with [`Error::NoSpace`] while reads continue.
+//! The log leaves [`Options::log_reserve_bytes`] free so that the state machine can still flush, because only
+//! flushed entries can be purged. The caller can report low disk space with [`Handle::set_low_disk_space`] to
+//! minimize log retention.
 //!
 //! # Limits
 //!
@@ -152,7 +154,7 @@ mod node;
 mod options;
 mod state_machine;
 
-// The request path: to the leader, then to the log, the peers and the state machine.
+// The modules that carry a request to the leader, and from there to the log, the peers and the state machine.
 mod adapter;
 mod log;
 mod network;

@@ -1,11 +1,11 @@
-//! All limits of this crate (S8), with their units and rationale. The behavior at each limit is documented
-//! where it is enforced.
+//! All limits of this crate, with their units and rationale. They keep resource usage bounded (invariant S8).
+//! The behavior at each limit is documented where it is enforced.
 
 use std::time::Duration;
 
 // The largest command, plus framing, must fit in every message and record that carries it.
 const _: () = assert!(2 * COMMAND_BYTES_CEILING < RECORD_BYTES_MAX && MESSAGE_BYTES_MAX <= RECORD_BYTES_MAX);
-// The queue must have capacity left for new entries while the writer processes one round.
+// The queue must have capacity left for new entries while the writer processes one batch.
 const _: () = assert!(WRITE_BYTES_MAX < LOG_QUEUE_BYTES_MAX);
 
 /// Upper bound for the configurable command size, in bytes. A message of this size takes about 100 ms on a 1
@@ -68,8 +68,8 @@ pub(crate) const PURGE_ENTRIES_MIN: u64 = 1024;
 /// 10 MB/s. Less is retained when disk space is low.
 pub(crate) const LOG_NEEDED_BYTES_MAX: u64 = 8 << 30;
 
-/// How long to retain the entries after a delivered snapshot, so that log replication to the receiver can
-/// resume.
+/// After a snapshot has been delivered, how long to retain the log entries that follow it, so that log
+/// replication to the receiver can resume.
 pub(crate) const IMAGE_CLAIM_GRACE: Duration = Duration::from_secs(10);
 
 /// Free disk space required in addition to the size of an incoming snapshot, in bytes, so that the state
@@ -80,7 +80,8 @@ pub(crate) const IMAGE_SPARE_BYTES: u64 = 64 << 20;
 /// expensive to create, and space is rarely freed quickly.
 pub(crate) const IMAGE_REFUSED_PAUSE: Duration = Duration::from_secs(15);
 
-/// How long to wait for a size-triggered flush before another one may be requested.
+/// How long to wait for a state machine flush that was triggered by the amount of applied data, before
+/// another such flush may be requested.
 pub(crate) const SNAPSHOT_BY_BYTES_MAX: Duration = Duration::from_secs(10);
 
 /// Maximum commands per state machine batch.
@@ -103,7 +104,7 @@ pub(crate) const API_QUEUE_MAX: u64 = 16 * 1024;
 /// How long openraft's core may take to respond to a probe before it is considered blocked on the disk.
 pub(crate) const CORE_PROBE_TIMEOUT: Duration = Duration::from_millis(50);
 
-/// Maximum proposals that the core batches into one append.
+/// Maximum proposals that openraft's core task batches into one log append.
 pub(crate) const API_BATCH_MAX: u64 = 4096;
 
 /// Maximum in-flight proposals per member. Further ones fail with [`Overloaded`](crate::Error::Overloaded).
@@ -117,11 +118,11 @@ pub(crate) const FORWARD_REQUESTS_MAX: usize = 1024;
 /// Matches the AppendEntries limit.
 pub(crate) const FORWARD_BYTES_MAX: usize = APPEND_BYTES_MAX;
 
-/// Heartbeat intervals before a read round falls back to committing a no-op entry: one for a lost heartbeat,
-/// and two as a margin.
+/// Heartbeat intervals that the leader waits for a quorum to confirm a read before it commits a no-op entry
+/// instead: one for a lost heartbeat, and two as a margin.
 pub(crate) const ROUND_TRIP_INTERVALS: u32 = 3;
 
-/// Maximum reads queued for one round. Further callers wait for queue capacity.
+/// Maximum reads queued to share one read index request. Further callers wait for queue capacity.
 pub(crate) const READERS_MAX: usize = 64 * 1024;
 
 /// Snapshot chunk size in bytes. Large enough to saturate a link, but small enough not to delay other
@@ -192,11 +193,12 @@ pub(crate) const STOP_MAX: Duration = Duration::from_secs(10);
 /// Disables the byte limit of a read, for callers that already limit the number of entries.
 pub(crate) const READ_UNBOUNDED: usize = usize::MAX;
 
-/// How long startup waits for the first status. The timeout lets a member start even if its disk is stalled.
+/// How long startup waits for openraft to report its initial state. The timeout lets a member start even if
+/// its disk is stalled.
 pub(crate) const FIRST_STATUS_MAX: Duration = Duration::from_secs(5);
 
-/// Maximum number of recorded member incarnations, including removed members. Further ones are not recorded.
-/// Replacing one member per day reaches this limit in a decade.
+/// Maximum number of members, including removed ones, whose incarnation (the random ID of a member's log) is
+/// recorded. Further ones are not recorded. Replacing one member per day reaches this limit in a decade.
 pub(crate) const INCARNATIONS_MAX: usize = 4096;
 
 /// How long a follower delays the response to a forwarded command while waiting to apply it locally.
@@ -206,11 +208,12 @@ pub(crate) const LOCAL_APPLY_TIMEOUT: Duration = Duration::from_millis(200);
 /// the former leader responds within one round trip. A paused or partitioned one never responds.
 pub(crate) const FORMER_LEADER_GRACE: Duration = Duration::from_millis(200);
 
-/// Number of recent sync and apply intervals kept to explain the latency of slow requests. At 1,000 per
-/// second, this covers 250 ms.
+/// Number of recent log syncs and state machine applies whose timing is kept to explain the latency of slow
+/// requests. At 1,000 per second, this covers 250 ms.
 pub const SPANS_REMEMBERED: usize = 256;
 
-/// Maximum number of peers with metrics, which may include callers that are not known members.
+/// Maximum number of peers for which metrics are kept. Peers that connect without being known members also
+/// count.
 pub(crate) const PEERS_COUNTED_MAX: usize = 64;
 
 /// How long the sole voter's disk may stall before the member rejects requests. Shorter stalls only add

@@ -59,7 +59,8 @@ async fn a_write_through_a_follower_is_visible_on_it() {
         cluster.handle(follower).propose(command(number)).await.unwrap();
         late += usize::from(cluster.commands(follower).last() != Some(&command(number)));
     }
-    // Allow a few misses: the wait for the local apply has a timeout, which a busy machine can hit.
+    // Tolerate a few commands that are not yet applied on the follower when `propose` returns. The wait for
+    // the local apply has a timeout, which a busy machine can hit.
     assert!(late < 10, "{late} of 200 were not there yet");
 }
 
@@ -99,17 +100,17 @@ async fn use_slow_links() -> (Duration, Duration) {
     let mut read = Duration::ZERO;
     for reader in 1..=3 {
         let proposed = cluster.handle(leader).propose(command(reader)).await.unwrap();
-        let began = Instant::now();
+        let started = Instant::now();
         let index = cluster.handle(reader).read_index().await.unwrap();
         assert!(index >= proposed.index);
-        read = read.max(began.elapsed());
+        read = read.max(started.elapsed());
     }
     let term = cluster.handle(leader).leadership().borrow().term;
     // Stay idle for longer than the election timeout, so that only heartbeats maintain the leadership.
     tokio::time::sleep(Duration::from_secs(2)).await;
-    let began = Instant::now();
+    let started = Instant::now();
     assert_eq!(cluster.handle(leader).propose(command(4)).await.unwrap().term, term, "there was no election");
-    let write = began.elapsed();
+    let write = started.elapsed();
     assert_eq!(cluster.leader().await, leader);
     (read, write)
 }
@@ -183,7 +184,8 @@ async fn a_member_that_fell_far_behind_gets_an_image() {
     for number in 1..200 {
         cluster.handle(leader).propose(command(number)).await.unwrap();
     }
-    // Otherwise the log would retain entries for the recently seen member.
+    // Report low disk space. Otherwise the leader would retain log entries for the lagging member, which
+    // responded recently.
     cluster.handle(leader).set_low_disk_space(true);
     cluster.handle(leader).snapshot().await.unwrap();
     support::wait_for("the log to be purged", || {
@@ -198,7 +200,8 @@ async fn a_member_that_fell_far_behind_gets_an_image() {
     cluster.start(behind).await;
     cluster.handle(behind).read_index().await.unwrap();
     assert_eq!(cluster.commands(behind), (0..200).map(command).collect::<Vec<_>>());
-    // A second image is created if a connection breaks during the first transfer.
+    // Allow more than one snapshot, because the leader creates another if the connection breaks during the
+    // first transfer.
     assert!(cluster.machine(leader).imaged() >= 1);
     assert_eq!(cluster.machine(behind).restored(), 1);
 
@@ -231,7 +234,8 @@ async fn the_state_is_made_durable_after_few_large_commands() {
 async fn the_log_retains_fewer_large_commands() {
     let cluster = Cluster::on_simulated_disks(3).await;
     let leader = cluster.leader().await;
-    // The two retained segments hold three commands each. Without the size limit, ten would be retained.
+    // The size limit retains two log segments, which hold three commands each. Without it, ten commands would
+    // be retained.
     for _ in 0..16 {
         cluster.handle(leader).propose(vec![7; 4 << 20].into()).await.unwrap();
     }
@@ -250,7 +254,7 @@ async fn a_member_low_on_space_retains_a_short_log() {
     for _ in 0..5 {
         cluster.handle(1).propose(vec![7; 4 << 20].into()).await.unwrap();
     }
-    // The log has two segments, but fewer entries than the retention count.
+    // Nothing is purged yet: the log spans two segments, but has fewer entries than `log_keep_entries`.
     assert_eq!(cluster.handle(1).status().purged_index, LogIndex(0));
     cluster.handle(1).set_low_disk_space(true);
     support::wait_for("the log to be purged", || cluster.handle(1).status().purged_index > LogIndex(1)).await;
@@ -305,7 +309,8 @@ async fn only_a_sole_member_reads_locally() {
     cluster.kill(3).await;
     let read = handle.read_index().await;
     assert!(read.is_err(), "{read:?}");
-    // Only the heartbeat task detects quorum loss, and it was sleeping while the group had a single member.
+    // Check that the heartbeat task woke up. It sleeps while the group has a single member, and no other task
+    // detects quorum loss.
     support::wait_for("the loss of the quorum", || handle.leadership().borrow().leader.is_none()).await;
 }
 
@@ -476,7 +481,8 @@ async fn a_member_that_lost_its_disk_cannot_rejoin_under_its_old_id() {
     cluster.kill(wiped).await;
     cluster.wipe(wiped);
     cluster.start(wiped).await;
-    // Without the incarnation check, the wiped member would start from scratch and vote again.
+    // Without the check for lost data, the wiped member would start from scratch under its old ID and could
+    // vote twice in a term.
     let members = cluster.members(3);
     drop(cluster.handle(wiped).initialize(members).await);
     let ended = cluster.wait_end(wiped).await.unwrap_err().to_string();
@@ -635,7 +641,8 @@ async fn a_member_of_another_cluster_is_refused() {
     let mut member = cluster.members(1)[&MemberId(1)].clone();
     member.peer_url = foreign.url();
     cluster.handle(1).add_learner(MemberId(7), member).await.unwrap();
-    // The foreign member never receives the log, so promotion fails without affecting the group.
+    // The member from the other cluster never receives the log, so its promotion fails without affecting the
+    // group.
     let promoted =
         tokio::time::timeout(Duration::from_millis(500), cluster.handle(1).promote(MemberId(7))).await;
     assert!(!matches!(promoted, Ok(Ok(()))));
@@ -653,7 +660,8 @@ async fn a_command_that_is_too_large_is_refused() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_failing_state_machine_stops_the_member() {
-    // Every other batch is applied inline, so `before` covers both paths.
+    // The test state machine alternates between applying batches on the calling thread and on a blocking
+    // thread. Varying `before` injects the fault into each of the two paths.
     for (fault, before) in [(Fails, 0), (Fails, 1), (Panics, 0), (Panics, 1)] {
         let mut cluster = Cluster::new(1).await;
         for number in 0..before {

@@ -43,16 +43,16 @@ pub fn prepare(options: &mut Options, dependencies: &mut Dependencies) -> Result
     options.data_dir.clone_from(&scratch.0);
     dependencies.engine = Some(Arc::new(engine));
     dependencies.raft.disk = disk;
-    // There is no disk I/O, so no threads are needed. The hash check is disabled: it sleeps on its thread and
-    // is meant to detect disk corruption.
+    // Run work inline, because there is no disk I/O to block on. Disable the periodic hash check, which would
+    // sleep on the calling thread and exists to detect disk corruption.
     dependencies.raft.work = raft::Work::Inline;
     options.hash_check_interval_s = 0;
     dependencies.sizes.get_or_insert(IN_MEMORY_SIZES);
     Ok(scratch)
 }
 
-/// A private temporary directory, removed on drop. Raft transfers snapshots as files, so it is used only
-/// while a lagging member catches up.
+/// A private temporary directory, removed on drop. It is needed because Raft transfers snapshots as files,
+/// and is used only while a lagging member catches up.
 pub struct Scratch(PathBuf);
 
 impl Scratch {

@@ -3,8 +3,9 @@
 //! A new version may write or send data that older versions do not understand. Each such feature belongs to a
 //! level and is used only once the cluster has reached it, like etcd's cluster version.
 //!
-//! The leader raises the level with a log command after all members have supported it for some time. Until
-//! then, any member can be rolled back. Afterward, older versions refuse to start and report the reason.
+//! The leader raises the level with a log command after all members have supported the new level for some
+//! time. Until then, any member can be downgraded. Afterward, older versions refuse to start and report the
+//! reason.
 //!
 //! | level | enables |
 //! |---|---|
@@ -46,8 +47,8 @@ pub struct UpgradeTracker {
 }
 
 impl UpgradeTracker {
-    /// Records the level that each member supports (`None` if it did not respond). Returns a level above `at`
-    /// once all members have supported it for `delay`.
+    /// Records the feature level that each member supports (`None` if it did not respond). Returns a level
+    /// above the current level `at` once all members have supported it for `delay`.
     pub fn consider(
         &mut self,
         at: Level,
@@ -59,7 +60,8 @@ impl UpgradeTracker {
         let common = known.iter().flatten().min().copied().filter(|common| *common > at);
         self.common = common.and_then(|common| match self.common {
             Some((level, since)) if level == common => Some((common, since)),
-            // An unresponsive member may have been downgraded.
+            // Start the delay only if all members responded, because an unresponsive member may have been
+            // downgraded.
             Some(_) | None => all_responded.then_some((common, now)),
         });
         let (level, since) = self.common?;
@@ -83,7 +85,7 @@ mod tests {
         let check = |rounds: &[(u64, &[u32], Option<u32>)]| {
             let mut tracker = UpgradeTracker::default();
             for (at_s, known, expected) in rounds {
-                // 0 means no response.
+                // Level 0 stands for a member that did not respond.
                 let known: Vec<_> = known.iter().map(|level| (*level > 0).then_some(Level(*level))).collect();
                 let now = begin + Duration::from_secs(*at_s);
                 let upgrade = tracker.consider(Level(1), &known, Duration::from_secs(DELAY), now);

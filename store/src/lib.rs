@@ -75,7 +75,7 @@
 //! | S7 | an I/O error stops the member, nothing is retried; a damaged member does not start again | [`engine`], [`member`] |
 //! | S8 | all resource use is bounded | [`limits`], [`store_client::limits`] |
 //!
-//! (S6, durability ordering, is guaranteed by the Raft log.)
+//! The Raft log makes votes and entries durable, in order, before they are acknowledged (invariant S6).
 //!
 //! # Limits and non-goals
 //!

@@ -11,9 +11,9 @@ pub const ENGINE_MEMTABLE_BYTES: usize = 32 << 20;
 /// together.
 pub const ENGINE_BLOB_MEMTABLE_BYTES: usize = 16 << 20;
 
-/// Minimum size of a version record that is stored as a blob, separately from its key. For smaller records,
-/// the extra read and key cost more than the write amplification. May be lowered but not raised, because a
-/// deletion looks for a blob only at or above this size.
+/// Minimum size of a version record that is stored as a blob, separately from its key. For smaller records, a
+/// blob's extra read and extra key cost more than the write amplification that it avoids. May be lowered but
+/// not raised, because a deletion looks for a blob only at or above this size.
 pub const ENGINE_BLOB_BYTES_MIN: usize = 512;
 
 /// Fraction of a memtable used for its bloom filter. For 32 MiB this is about 2.7 million bits, or 26 bits
@@ -23,8 +23,9 @@ pub const ENGINE_MEMTABLE_FILTER_RATIO: f64 = 0.01;
 /// Maximum number of unflushed memtables before writes stall.
 pub const ENGINE_MEMTABLES_MAX: i32 = 3;
 
-/// Number of level 0 SST files that triggers a compaction. Level 0 files of keys overlap the entire next
-/// level, so each compaction rewrites that level. Blob files do not overlap and are only moved.
+/// Number of level 0 SST files that triggers a compaction. In the key column family, level 0 files overlap
+/// the entire next level, so each compaction rewrites that level. Blob files do not overlap and are only
+/// moved.
 pub const ENGINE_L0_TABLES_BEFORE_COMPACTION: i32 = 8;
 
 /// Fraction of tombstones at which a table is marked for compaction. In steady state the fraction is about
@@ -80,7 +81,8 @@ pub const BATCH_BYTES_MAX: usize = 64 << 20;
 /// and about six copies of each key are held in memory until the transaction is applied.
 pub const DELETED_KEY_BYTES_PER_TXN_MAX: usize = 64 << 20;
 
-/// Bytes of compared values that count as one examined key in a mutating transaction.
+/// Comparing this many bytes of values counts as one key toward a mutating transaction's limit on scanned
+/// keys.
 pub const BYTES_PER_KEY_EXAMINED: u32 = 4096;
 
 /// Maximum number of keys that one transaction may change. Each takes about a kilobyte of memory on every
@@ -91,8 +93,8 @@ pub const CHANGES_PER_TXN_MAX: usize = 500_000;
 /// about a second.
 pub const KEYS_EXAMINED_PER_TXN_MAX: i64 = 1_000_000;
 
-/// In-flight responses larger than [`RESPONSE_STEP_BYTES`] may together use the process's memory limit
-/// divided by this.
+/// The process's memory limit is divided by this value to get the total budget for in-flight responses larger
+/// than [`RESPONSE_STEP_BYTES`].
 pub const RESPONSE_MEMORY_DIVISOR: usize = 4;
 
 /// Minimum memory budget for in-flight responses.
@@ -111,7 +113,8 @@ pub const RANGE_BYTES_MAX: usize = 512 << 20;
 /// thread.
 pub const INLINE_KEYS_MAX: usize = 16;
 
-/// Maximum number of watches for inline apply, which notifies watches on the same thread.
+/// Maximum number of watches at which commands are still applied directly on an async runtime thread. That
+/// thread also has to notify the watches.
 pub const INLINE_WATCHERS_MAX: usize = 1000;
 
 /// Size limit in bytes for the cache of recently written keys. Fits about 100,000 keys.
@@ -154,7 +157,7 @@ pub const LEASE_TICK_MS: u64 = 250;
 /// lease can expire sooner than this.
 pub const LEASE_IDLE_TICK: Duration = Duration::from_secs(1);
 
-/// All watch queues together should use at most the process's memory limit divided by this.
+/// The process's memory limit is divided by this value to get the total budget for watch queues.
 pub const WATCH_QUEUES_MEMORY_DIVISOR: usize = 8;
 
 /// Maximum revisions queued for one watch before it falls back to reading history.
@@ -180,7 +183,8 @@ pub const WATCHES_MAX: usize = 1_000_000;
 /// Minimum lease TTL in election timeouts, as in etcd. A new leader needs time to receive a renewal.
 pub const LEASE_TTL_ELECTIONS_MIN: f64 = 1.5;
 
-/// Number of compaction checks per history window. History outlives the window by at most one check interval.
+/// Number of automatic compaction checks per history retention period. History is kept at most one check
+/// interval longer than that period.
 pub const HISTORY_SAMPLES: u32 = 12;
 
 /// Free disk space required to accept client writes, in addition to the space needed for RocksDB compactions.
@@ -190,13 +194,13 @@ pub const DISK_HEADROOM_BYTES: u64 = ENGINE_RESERVE_BYTES;
 /// Interval between free disk space checks while space is plentiful.
 pub const SPACE_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Interval between free disk space checks while space is low. Writes should be rejected before the log
-/// reaches the engine's reserve.
+/// Interval between free disk space checks while space is low. It is short so that writes are rejected before
+/// the Raft log reaches the space reserved for the storage engine.
 pub const SPACE_CHECK_INTERVAL_NEAR: Duration = Duration::from_millis(50);
 
-/// Disk space counts as low once it is within this multiple of
-/// [`free_bytes_min`](crate::Options::free_bytes_min) of the threshold at which writes are rejected. That
-/// margin is larger than the amount written between two checks.
+/// Disk space counts as low once the headroom left before writes are rejected falls below this multiple of
+/// [`free_bytes_min`](crate::Options::free_bytes_min). That margin is larger than the amount written between
+/// two checks.
 pub const SPACE_NEAR_FACTOR: u64 = 3;
 
 /// HTTP/2 flow control window for connections and streams.
@@ -208,8 +212,8 @@ pub const JOIN_TIMEOUT: Duration = Duration::from_secs(2);
 /// Timeout for a damaged member's replacement request, which takes several membership changes.
 pub const REPLACE_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Minimum time between replacements of a damaged member. Each costs a full state transfer and a permanently
-/// recorded ID, and repeated damage indicates a faulty disk.
+/// Minimum time between replacements of a damaged member. Each replacement transfers the full state and
+/// permanently records the old member ID, and repeated damage indicates a faulty disk.
 pub const REPLACE_PAUSE: Duration = Duration::from_secs(3600);
 
 /// How long a damaged member retries its replacement request before it gives up.
@@ -222,7 +226,8 @@ pub const CLUSTER_PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Number of times that a joining member tries each peer before it gives up.
 pub const JOIN_ATTEMPTS: u32 = 5;
 
-/// How long a member may respond without progress before the leader checks whether its log was reverted.
+/// How long a member may respond without making replication progress before the leader checks whether that
+/// member's log was reverted to an older state.
 pub const REVERTED_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Allowance for gRPC framing on top of the request size limit, as in etcd.
@@ -241,7 +246,8 @@ pub const KEEP_ALIVES_PER_STREAM: usize = 256;
 /// Maximum bytes that a connection buffers before writing: a few hundred small responses.
 pub const WRITE_BUFFER_BYTES_MAX: usize = 64 << 10;
 
-/// Number of buffered bytes after which a flush yields once more, so that ready tasks can add more data.
+/// Number of bytes in a connection's write buffer after which a flush yields to the runtime once more, so
+/// that ready tasks can add more data.
 pub const WRITE_BUFFER_BYTES_MORE: usize = 1 << 10;
 
 /// Initial capacity of a write buffer.
@@ -287,10 +293,11 @@ pub const IMAGE_CHUNK_BYTES: usize = 256 << 10;
 /// of a command plus a second copy of its key.
 pub const IMAGE_CHUNK_BYTES_MAX: usize = 2 * RECORD_BYTES_MAX;
 
-/// Maximum concurrent image exports per member. Each pins engine files until it finishes.
+/// Maximum concurrent snapshot exports per member. Each keeps the database files that it reads from being
+/// deleted until it finishes.
 pub const IMAGES_MAX: usize = 2;
 
-/// Number of image chunks buffered for the receiver.
+/// Number of chunks of an exported snapshot buffered for the receiver.
 pub const IMAGE_PIECES_IN_FLIGHT: usize = 4;
 
 /// Write batch size during a restore.
@@ -326,18 +333,19 @@ pub const ETCD_REVISION_BYTES_MAX: usize = 256 << 20;
 /// window spaces them further apart, which keeps the time index within a few megabytes.
 pub const TIME_RECORDS_PER_WINDOW: u32 = 86_400;
 
-/// Minimum interval between time records. Each costs a command, and users specify times in seconds.
+/// Minimum interval between the records that map a time to a revision. Each record costs a Raft command, and
+/// users specify times only to the second.
 pub const TIME_RECORD_INTERVAL_MIN: Duration = Duration::from_secs(1);
 
-/// Interval between time records when history is kept forever.
+/// Interval between the records that map a time to a revision, when history is kept forever.
 pub const TIME_RECORD_INTERVAL_UNBOUNDED: Duration = Duration::from_secs(60);
 
 /// How long a leader stops recording revision timestamps while its clock is behind the existing records.
 /// After that, the existing records are assumed to be wrong.
 pub const CLOCK_BEHIND_MAX: Duration = Duration::from_secs(3600);
 
-/// With a divisor of N, a revision's age is underestimated by at most 1/N, so history may be retained that
-/// much longer.
+/// Precision of revision ages. With a divisor of N, an age is underestimated by at most 1/N of its value, so
+/// history may be retained that much longer.
 pub const AGE_PRECISION_DIVISOR: u32 = 16;
 
 /// Interval between saves of the revision ages, which take one or two kilobytes. After a restart, revisions
@@ -350,7 +358,7 @@ pub const DIFFS_MAX: usize = 8;
 /// Size of a batch of differences, unless a single difference is larger.
 pub const DIFF_BYTES_PER_PIECE: usize = 256 << 10;
 
-/// How long an image export or a diff waits for a stalled receiver.
+/// How long a snapshot export or a history diff waits for a stalled receiver.
 pub const STREAM_SEND_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Number of diff batches buffered for the receiver.
@@ -381,7 +389,7 @@ pub const ENGINE_CLOSE_POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// Interval between polls of the members' supported levels while a level upgrade is pending.
 pub const LEVEL_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Timeout for requesting a member's supported level.
+/// Timeout for asking a member which cluster feature level it supports.
 pub const LEVEL_CHECK_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Timeout for requesting a member's state hash. Hashing 16 GiB takes 20 minutes with small values and five
@@ -411,14 +419,14 @@ pub const BACKUP_FILES_MAX: usize = 100_000;
 pub const HEALTH_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// How long a TLS handshake waits for the certificate files to be reloaded. A hung disk must not block
-/// clients while the cached keys are valid.
+/// clients while the cached certificate and key are valid.
 pub const CERTIFICATE_RELOAD_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Interval between checks of the certificate files in the absence of handshakes.
 pub const CERTIFICATE_RELOAD_INTERVAL: Duration = Duration::from_secs(10);
 
-/// How long a new connection waits for an evicted connection to release its slot. The wait is short because
-/// the slot is released as soon as the evicted connection's task runs.
+/// At the connection limit, how long a new connection waits for an evicted connection to release its slot.
+/// The wait is short because the slot is released as soon as the evicted connection's task runs.
 pub const SLOT_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// Maximum number of peer connections. Each peer needs a few; the rest is headroom for reconnects before dead
@@ -431,7 +439,7 @@ pub const FILES_RESERVED: u64 = ENGINE_OPEN_FILES_MAX as u64 + 256;
 /// Idle time before TCP keepalive probes start.
 pub const TCP_KEEPALIVE_IDLE: Duration = Duration::from_secs(60);
 
-/// Interval between TCP keepalive probes. The kernel sends nine.
+/// Interval between TCP keepalive probes. The kernel drops the connection after nine unanswered probes.
 pub const TCP_PROBE_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Delay after a failed accept, which usually means that file descriptors are exhausted.
@@ -504,7 +512,7 @@ pub const TOKEN_RENEWALS_PER_TTL: u32 = 3;
 /// Maximum interval between checks for used and expired tokens.
 pub const TOKEN_TICK: Duration = Duration::from_secs(1);
 
-/// Minimum number of token checks per TTL. Matters for short TTLs.
+/// Minimum number of checks for used and expired auth tokens per token TTL. Matters only for short TTLs.
 pub const TOKEN_TICKS_PER_TTL: u32 = 10;
 
 /// Maximum attempts for a request that races with changes to users or roles.
@@ -542,20 +550,22 @@ pub(crate) const IN_MEMORY_SIZES: crate::Sizes = crate::Sizes {
 #[cfg(not(target_os = "linux"))]
 pub(crate) const MACHINE_MEMORY_BYTES: usize = 2 << 30;
 
-/// Maximum number of key groups that get their own floor (oldest retained revision) because they exceeded
-/// their share of the retention budget. Beyond this limit, the history of the enclosing group is shortened
-/// instead. Half of the floors are reserved for groups flooded with writes, which would cost the enclosing
-/// group the most history.
+/// Maximum number of key prefixes whose history is shortened individually because they exceeded their share
+/// of the retention budget. Beyond this limit, the history of the enclosing prefix is shortened instead. Half
+/// of the limit is reserved for prefixes flooded with writes, which would cost the enclosing prefix the most
+/// history.
 pub const RETENTION_GROUPS_MAX: usize = 4096;
 
 /// A key group is considered flooded if it exceeds its share of the retention budget by more than
 /// `budget / RETENTION_FLOOD_DIVISOR` bytes.
 pub const RETENTION_FLOOD_DIVISOR: u64 = 1024;
 
-/// Maximum length of a group prefix. All prefixes must fit in one record.
+/// Maximum length of the key prefix that identifies a history retention group. All such prefixes must fit in
+/// one database record.
 pub const RETENTION_PREFIX_BYTES_MAX: usize = 512;
 
-/// Per-change overhead (revisions and headers) in addition to the key, the record and the replaced value.
+/// Bytes of overhead (revisions and headers) that each change counts against the retention budget, in
+/// addition to its key, its change log record and the replaced value.
 pub const RETENTION_CHANGE_BYTES: u64 = 32;
 
 /// Limits retained history to `spare / RETENTION_SPARE_DIVISOR` bytes, where `spare` is the disk space left
@@ -574,8 +584,8 @@ pub const RETENTION_CROWDED_DIVISOR: u64 = 256;
 /// before size-based compaction cancels it.
 pub const HISTORY_SIZE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Minimum retention budget, however full the disk is. Freeing this little would not help, and the history is
-/// needed for diagnosis.
+/// Minimum retention budget, even on a full disk. Freeing so little space would not help, and the history is
+/// needed for troubleshooting.
 pub const RETENTION_BYTES_MIN: u64 = 16 << 20;
 
 /// Maximum change log records scanned per page of changes or time lookup: tens of milliseconds of work.
@@ -584,13 +594,13 @@ pub const CHANGES_WORK_PER_PAGE: usize = 100_000;
 /// Maximum records per chunk when the change log is read backward.
 pub const CHANGES_WORK_PER_CHUNK: usize = 4096;
 
-/// The cost of seeking to a chunk, in records.
+/// The cost of one seek in the change log, as an equivalent number of scanned records.
 pub const CHANGES_WORK_PER_SEEK: usize = 8;
 
 /// A change log record counts as one extra unit of scan work per this many bytes, so a page scans fewer
 /// records when keys are long.
 pub const CHANGES_RECORD_BYTES: usize = 256;
 
-/// Tolerated skew between an author's timestamp and the leader's time records when resolving a time to a
-/// revision.
+/// Tolerated skew between the timestamp supplied by a change's author and the leader's time records when
+/// resolving a time to a revision.
 pub const AUTHOR_TIME_SLACK_MS: u64 = 2000;

@@ -15,7 +15,8 @@ use tracing_subscriber::fmt::format::FmtSpan;
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
-/// The binary name. It differs from the package name because the library package is already called this.
+/// The binary name. The package has a different name, because `kontiki-store` is taken by the library
+/// package.
 const NAME: &str = "kontiki-store";
 
 /// A replicated key-value store with watch streams and the etcd v3 API.
@@ -67,7 +68,8 @@ async fn run(Command { flags, action }: Command) -> anyhow::Result<()> {
     let filter = EnvFilter::try_new(flags.log_filter()).context("--log-level")?;
     stderr::start().context("cannot start logging")?;
     let log = tracing_subscriber::fmt().with_env_filter(filter).with_writer(stderr::lines);
-    // Log the duration of each span when it closes. At debug level, this times requests and their waits.
+    // Log the duration of each span when it closes. At debug level, this shows how long requests take and
+    // where they wait.
     let log = log.with_span_events(FmtSpan::CLOSE);
     match flags.logs_json() {
         true => log.json().flatten_event(true).init(),

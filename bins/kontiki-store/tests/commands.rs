@@ -71,8 +71,8 @@ async fn output_and_exit_codes_report_the_outcome() {
         ("kv get", "", 128, "Error: name a key"),
         ("lock l false", "", 1, "exit status 1"),
     ] {
-        let (_, said, exit) = run(url, line, input).await;
-        assert!(exit == code && said.contains(complaint), "{line}: {exit}, {said}");
+        let (_, stderr, exit) = run(url, line, input).await;
+        assert!(exit == code && stderr.contains(complaint), "{line}: {exit}, {stderr}");
     }
 }
 
@@ -81,8 +81,8 @@ async fn a_silent_member_is_not_waited_for() {
     // The kernel accepts the connection, but no server responds.
     let silent = TcpListener::bind("127.0.0.1:0").unwrap();
     let url = silent.local_addr().unwrap().to_string();
-    let (_, said, exit) = run(&url, "kv get a --command-timeout 100ms", "").await;
-    assert!(exit == 1 && said.starts_with("Error: context deadline exceeded"), "{exit}: {said}");
+    let (_, stderr, exit) = run(&url, "kv get a --command-timeout 100ms", "").await;
+    assert!(exit == 1 && stderr.starts_with("Error: context deadline exceeded"), "{exit}: {stderr}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -91,7 +91,7 @@ async fn watch_arguments_are_read_from_the_environment() {
     run(&member.url, "kv put a 1", "").await;
     let mut watch = program();
     watch.env("ETCDCTL_ENDPOINTS", &member.url).env("ETCDCTL_WATCH_KEY", "a");
-    // The watch stops if the command fails.
+    // `kv watch` exits if the command that it runs for each event fails.
     watch.args([
         "kv",
         "watch",
@@ -151,8 +151,8 @@ async fn the_last_lines_of_a_log_are_written_without_colours() {
     let (directory, client) = (tempfile::tempdir().unwrap(), format!("http://{}", free()));
     let mut member = lone_member(&client, directory.path());
     let refused = member.env("ETCD_AUTO_TLS", "true").output().unwrap();
-    let said = String::from_utf8(refused.stderr).unwrap();
-    assert!(said.starts_with("Error: ") && said.contains("auto-tls"), "{said}");
+    let stderr = String::from_utf8(refused.stderr).unwrap();
+    assert!(stderr.starts_with("Error: ") && stderr.contains("auto-tls"), "{stderr}");
 
     let mut member = lone_member(&client, directory.path());
     member.args(["--enable-pprof"]).stderr(Stdio::piped());
@@ -161,13 +161,13 @@ async fn the_last_lines_of_a_log_are_written_without_colours() {
     let healthy = async { while run(&client, "endpoint health", "").await.2 != 0 {} };
     tokio::time::timeout(Duration::from_secs(60), healthy).await.expect("it does not serve");
     assert!(Command::new("kill").arg(stop).status().unwrap().success());
-    let said = String::from_utf8(member.wait_with_output().unwrap().stderr).unwrap();
+    let stderr = String::from_utf8(member.wait_with_output().unwrap().stderr).unwrap();
     let words = ["--enable-pprof is ignored", "serving", "received SIGTERM"];
-    assert!(words.iter().all(|words| said.contains(words)), "{said}");
-    assert!(!said.contains('\u{1b}'), "{said:?}");
+    assert!(words.iter().all(|words| stderr.contains(words)), "{stderr}");
+    assert!(!stderr.contains('\u{1b}'), "{stderr:?}");
 }
 
-/// On a single core, the store uses a different runtime flavor.
+/// On a single core, the store uses a different Tokio runtime flavor, so this case needs its own test.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_member_on_one_core_serves_watches_and_stops() {
     let status = std::fs::read_to_string("/proc/self/status").unwrap();
@@ -185,8 +185,8 @@ async fn a_member_on_one_core_serves_watches_and_stops() {
         .kill_on_drop(true)
         .spawn();
     let mut member = member.unwrap();
-    let mut said = tokio::io::BufReader::new(member.stderr.take().unwrap()).lines();
-    while !said.next_line().await.unwrap().expect("it ends before it serves").contains("serving") {}
+    let mut stderr = tokio::io::BufReader::new(member.stderr.take().unwrap()).lines();
+    while !stderr.next_line().await.unwrap().expect("it ends before it serves").contains("serving") {}
     let mut state = [0; 7];
     socket.as_file().recv(&mut state).await.unwrap();
     assert_eq!(&state, b"READY=1");
@@ -230,10 +230,10 @@ async fn an_etcd_data_directory_is_not_treated_as_empty() {
     let mut member = program();
     member.env("ETCD_CONFIG_FILE", &file);
     let output = output(member, "").await;
-    let said = String::from_utf8(output.stderr).unwrap();
+    let stderr = String::from_utf8(output.stderr).unwrap();
     assert!(
-        said.contains("proxy-read-timeout is ignored") && said.contains("an etcd data directory"),
-        "{said}"
+        stderr.contains("proxy-read-timeout is ignored") && stderr.contains("an etcd data directory"),
+        "{stderr}"
     );
     assert_eq!(output.status.code(), Some(1));
 }

@@ -10,7 +10,7 @@ use store_ctl::Table;
 
 use crate::{location::Location, logs::escape_for_terminal};
 
-/// Lifetime of the token that `init` prints.
+/// Lifetime of the join token that `kontiki clusterset init` prints.
 const TOKEN_TTL: &str = "1h";
 
 /// Manage a cluster set, whose members share Services and workloads.
@@ -77,7 +77,7 @@ impl Clusterset {
     pub fn run(self) -> anyhow::Result<()> {
         let (dir, port) = self.location.find()?;
         let outcome = program::block_on(async { self.command.run(&Administrator::of(&dir, port)?).await })?;
-        // Errors may contain untrusted text from the hub.
+        // Escape errors, because they may contain untrusted text from the hub cluster.
         outcome.map_err(|error| anyhow::Error::msg(escape_for_terminal(&format!("{error:#}"))))
     }
 }

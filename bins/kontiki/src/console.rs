@@ -54,8 +54,8 @@ impl Console {
         let Code { code, port } = issued.context("cannot sign in to the console")?;
         let own = format!("{}:{port}", api.server.host().unwrap_or_default());
         let origin = format!("https://{}", self.address.as_ref().map_or(own, Authority::to_string));
-        // Verify the console here: a browser that does not trust the cluster CA cannot distinguish it from
-        // another process listening on the port.
+        // Verify the console's certificate in the CLI, because a browser that does not trust the cluster CA
+        // cannot distinguish the console from another process listening on its port.
         let console = api.at(origin.parse::<Uri>()?)?;
         let response = console.json::<Value>(Method::GET, "/console/v1/ping", None).await;
         response.with_context(|| {
@@ -72,7 +72,7 @@ pub fn files() -> Option<Files> {
     directory.map(Files::Directory).or_else(|| (!EMBEDDED.is_empty()).then_some(Files::Embedded(EMBEDDED)))
 }
 
-/// Returns the console line of the next steps printed after startup.
+/// Returns the line that explains how to open the console, for the list of next steps printed after startup.
 pub fn hint() -> String {
     let program = std::env::args().next().unwrap_or_else(|| "kontiki".to_owned());
     match files() {

@@ -145,8 +145,8 @@ pub struct Rollback {
 }
 
 impl Selection {
-    /// Connects and encodes the selection as a query. `namespace/NAME` selects the namespace and its
-    /// contents.
+    /// Connects to the API server and encodes the selected objects as a history query. `namespace/NAME`
+    /// selects the namespace and its contents.
     async fn open(&self, all_namespaces: bool) -> anyhow::Result<(Api, Query)> {
         let api = Box::pin(self.cluster.connect()).await?;
         let mut query = Query::default();

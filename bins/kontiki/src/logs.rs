@@ -108,7 +108,7 @@ impl Logs {
             }
             pending.drain(..whole);
             match io::stdout().write_all(text.as_bytes()) {
-                // The reader has exited, as with `| head`.
+                // The process that reads stdout has exited, as with `kontiki logs | head`.
                 Err(error) if error.kind() == io::ErrorKind::BrokenPipe => return Ok(()),
                 written => written?,
             }
@@ -155,13 +155,13 @@ impl Logs {
     fn format(&self, line: &Line) -> anyhow::Result<String> {
         let Line { time, namespace, pod, container, text, .. } = line;
         let text = text.strip_suffix('\r').unwrap_or(text.as_str());
-        let shown = match self.output {
+        let rendered = match self.output {
             Format::Plain => text.to_owned(),
             Format::Text if self.all_namespaces => format!("{time:.3} {namespace}/{pod} {container} {text}"),
             Format::Text => format!("{time:.3} {pod} {container} {text}"),
             Format::Json => serde_json::to_string(line)?,
         };
-        Ok(escape_for_terminal(&shown) + "\n")
+        Ok(escape_for_terminal(&rendered) + "\n")
     }
 }
 
@@ -186,14 +186,14 @@ fn singular(name: &str) -> String {
 /// Escapes control characters and bidirectional overrides in JSON style, so that untrusted text is safe to
 /// print on a terminal.
 pub fn escape_for_terminal(text: &str) -> String {
-    let mut shown = String::with_capacity(text.len());
+    let mut rendered = String::with_capacity(text.len());
     for letter in text.chars() {
         let turns = matches!(letter, '\u{202A}'..='\u{202E}' | '\u{2066}'..='\u{2069}');
         if turns || (letter.is_control() && letter != '\t') {
-            shown += &format!("\\u{:04x}", u32::from(letter));
+            rendered += &format!("\\u{:04x}", u32::from(letter));
         } else {
-            shown.push(letter);
+            rendered.push(letter);
         }
     }
-    shown
+    rendered
 }

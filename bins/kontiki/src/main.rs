@@ -61,7 +61,8 @@ struct Cli {
     command: Command,
 }
 
-// A comment on a variant would replace the longer help text of its struct.
+// Most variants have no doc comment, because clap would show it instead of the longer help text on the
+// variant's struct.
 #[derive(Subcommand)]
 enum Command {
     Up(up::Up),

@@ -36,7 +36,7 @@ pub fn supervised_role() -> Option<Role> {
     Role::ALL.into_iter().find(|role| arguments == [role.as_str(), service::SUPERVISED])
 }
 
-/// Runs a role with flags derived from the configuration file.
+/// Runs the server or the agent with flags derived from the configuration file.
 pub fn supervised(role: Role) -> anyhow::Result<()> {
     let lock = Lock::take(role.as_str())?;
     let run = || -> anyhow::Result<()> {

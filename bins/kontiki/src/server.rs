@@ -155,7 +155,8 @@ struct ConsoleFlags {
 
 impl ConsoleFlags {
     fn apply(self, options: &mut Options, joins: bool) {
-        // A joining server later switches to the wildcard address and the cluster's port.
+        // A joining server with the default listen address later switches to the wildcard address, so the
+        // console must use the wildcard address too.
         let is_open = joins && options.listen == Options::default().listen;
         let address = if is_open { IpAddr::from([0u8; 4]) } else { options.listen.ip() };
         let usual = SocketAddr::new(address, kontiki::console::PORT);
@@ -270,8 +271,9 @@ impl Server {
         }
         kontiki::data_format::check_server(&data_dir)?;
         disk_reserve::release_if_full(&data_dir);
-        // Skip the machine identity check for a supervised server, which was already checked as root, and for
-        // the servers of `kontiki up`, which can only be copied together.
+        // The machine identity check detects a copied data directory. Skip it for a server started by
+        // `kontiki run`, which has already run the check as root, and for the servers of `kontiki up`, which
+        // share one parent directory and can only be copied together.
         let is_local = data_dir.ancestors().any(|dir| dir.join("cluster.json").exists());
         if crate::run::supervised_role().is_none() && !is_local {
             operations::identity::check_server(&data_dir)?;
@@ -305,7 +307,8 @@ impl Server {
             options = program::read_config(path)?;
             has_listen = program::read_config::<serde_json::Value>(path)?.get("listen").is_some();
         }
-        // The library defaults to a free loopback port. A joining server uses the cluster's port.
+        // Listen on port 6443 instead of the library's default, a free loopback port. A joining server with a
+        // configuration file keeps that default, and later adopts the cluster's port.
         if !has_listen && (self.config.is_none() || !self.join.is_requested()) {
             options.listen = SocketAddr::from(([0, 0, 0, 0], 6443));
         }

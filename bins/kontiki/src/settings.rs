@@ -9,7 +9,7 @@ use serde_json::Value;
 /// Keys that determine a machine's role. They are listed first in the help.
 const FIRST: [&str; 2] = ["join", "token"];
 
-/// Static because clap requires `'static` names.
+/// All configuration keys. They are kept in a static because clap requires `'static` flag names.
 static KEYS: LazyLock<Vec<Key>> = LazyLock::new(keys);
 
 /// Configuration keys specified as flags. Their values are not validated yet.

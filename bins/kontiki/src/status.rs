@@ -83,7 +83,7 @@ fn table_of_servers(status: &status::Status) {
             State::Untrusted(_) => "not trusted",
             State::Unreachable(_) => "unreachable",
         };
-        // Until a new leader is elected, members still report the failed one.
+        // After a leader failure, store members keep reporting the failed leader until a new one is elected.
         let (name, votes, leads) = server.member.as_ref().map_or(("-", "-", "-"), |member| {
             (member.name.as_str(), yes(member.votes), yes(member.leads && server.state.is_serving()))
         });

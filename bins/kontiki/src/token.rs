@@ -62,7 +62,8 @@ impl Token {
                 let (role, hours) = if server { (Role::Server, 1) } else { (Role::Node, 24) };
                 let lifetime =
                     Some(ttl.unwrap_or(SignedDuration::from_hours(hours))).filter(|ttl| !ttl.is_zero());
-                // Only the server of an installed machine has a copy of the configuration.
+                // The data directory contains a copy of `config.yaml` only if the server was set up by
+                // `kontiki install`.
                 let is_installed = dir.join("config.yaml").exists();
                 let address = (print_join_command || is_installed)
                     .then(|| program::block_on(admin.join_address()))

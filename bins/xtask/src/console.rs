@@ -17,7 +17,8 @@ pub fn directory() -> anyhow::Result<PathBuf> {
         Some(given) => PathBuf::from(given),
         None => crate::cargo::target_directory()?.join("console"),
     };
-    // Cargo treats a missing directory as changed.
+    // Create the directory, because Cargo treats a missing one as changed and would rerun the build script
+    // every time.
     std::fs::create_dir_all(&directory)?;
     Ok(directory)
 }

@@ -46,7 +46,7 @@ pub fn run() -> anyhow::Result<()> {
 
 /// Returns the help text of a command and all its subcommands.
 fn flags(kontiki: &Path, command: &[&str]) -> anyhow::Result<String> {
-    // Clear the environment, because help texts show the values of variables.
+    // Clear the environment, because clap prints the current values of environment variables in help texts.
     let output = Command::new(kontiki).env_clear().arg("help").args(command).output();
     let output = output.with_context(|| format!("running {}", kontiki.display()))?;
     ensure!(output.status.success(), "kontiki help {} failed", command.join(" "));

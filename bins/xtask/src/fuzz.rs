@@ -83,7 +83,8 @@ fn build(root: &Path) -> anyhow::Result<PathBuf> {
     Ok(target.join("fuzz").join(host).join("release/kontiki-fuzz"))
 }
 
-/// Finds the release build's RocksDB library for reuse. It takes ten minutes to compile and is not fuzzed.
+/// Finds the release build's RocksDB library, so that the fuzzer can reuse it. RocksDB takes ten minutes to
+/// compile and is not fuzzed.
 fn compiled_engine(target: &Path) -> Option<PathBuf> {
     let builds = std::fs::read_dir(target.join("release/build")).ok()?;
     let outputs = builds.filter_map(|build| Some(build.ok()?.path().join("out")));

@@ -5,7 +5,7 @@ use std::process::Command;
 
 use crate::cargo::cargo;
 
-/// Command-line options of these tasks.
+/// Command-line options of the `faults`, `chaos`, `etcd` and `simulate` tasks.
 #[derive(clap::Args)]
 pub struct Options {
     /// Arguments for the test binary, such as --seed 7 or --help.

@@ -106,10 +106,10 @@ const PARTS: &[Part] = &[
     },
 ];
 
-/// Maximum number of seeds per round. The next round starts after them.
+/// Maximum number of seeds per round. Each round starts where the previous round's seed range ends.
 const SEEDS: usize = 10_000;
 
-/// Runs rounds until the time is up. Returns an error at the end if any part failed.
+/// Runs the test suites repeatedly until the time is up. Returns an error at the end if any suite failed.
 pub fn run(options: &Options) -> anyhow::Result<()> {
     let parts = PARTS.iter().filter(|part| options.binaries.is_none() || part.suite.accepts_binaries());
     let parts: Vec<&Part> = parts.filter(|part| is_possible(part)).collect();

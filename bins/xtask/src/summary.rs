@@ -7,7 +7,7 @@ use serde_json::Value;
 
 use crate::machine::is_ci;
 
-/// The results of one or more steps.
+/// The test results of one or more steps of `cargo xtask verify`.
 #[derive(Default, PartialEq)]
 pub struct Summary {
     passed: usize,

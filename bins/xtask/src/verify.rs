@@ -32,12 +32,14 @@ enum Tier {
     Extended,
 }
 
-/// Returns whether the step passed. A step that records no results of its own counts as one test.
+/// One step of `cargo xtask verify`, which returns whether it passed. A step that records no test results
+/// counts as one test.
 type Step = fn(&mut Summary) -> anyhow::Result<bool>;
 
 /// Every step selects the same packages and features, so that cargo compiles them once.
 pub const WORKSPACE: &str = "--workspace --features e2e/etcd-client";
-/// Built separately: cargo unifies features, so the binaries that other tests start would contain these bugs.
+/// Selects the tests that deliberately enable known bugs. They are built separately, because cargo's feature
+/// unification would otherwise compile the bugs into the binaries that other tests start.
 const KNOWN_BUGS: &str = "--package simulation-tests --features known-bugs";
 
 const STEPS: &[(Tier, &str, Step)] = &[
@@ -112,8 +114,8 @@ fn deny(checks: &[&str], summary: &mut Summary) -> anyhow::Result<bool> {
     Ok(Command::new(binary).arg("check").args(checks).status().context("running cargo-deny")?.success())
 }
 
-/// Checks for security advisories. The advisory database is downloaded from the internet and may be
-/// unreachable, even in CI.
+/// Checks the dependencies for security advisories. The advisory database is downloaded from the internet and
+/// may be unreachable, even in CI.
 fn advisories(summary: &mut Summary) -> anyhow::Result<bool> {
     if let Some(binary) = find("cargo-deny")
         && !Command::new(binary).args(["fetch", "db"]).output()?.status.success()

@@ -86,7 +86,7 @@ fn the_install_script_rejects_a_modified_release() {
         assert!(String::from_utf8_lossy(&output.stderr).contains(reason), "{output:?}");
         assert!(!output.status.success() && !prefix.exists());
     };
-    // Trailing zeros leave the archive readable.
+    // Append a zero byte, which changes the archive's checksum but leaves it readable.
     fs::write(archive(&out), [fs::read(archive(&out)).unwrap(), vec![0]].concat()).unwrap();
     rejects("checksum verification failed");
 
@@ -106,7 +106,7 @@ fn checksums_cover_every_artifact_and_detect_corruption() {
     let out = pack(directory.path(), "release");
     let check = || Command::new("sha256sum").args(["-c", "SHA256SUMS"]).current_dir(&out).output().unwrap();
     assert!(check().status.success());
-    // All files except SHA256SUMS and its signature.
+    // The checksums cover all files except SHA256SUMS and its signature.
     assert_eq!(String::from_utf8(check().stdout).unwrap().lines().count(), files(&out).len() - 2);
     fs::write(archive(&out), "damaged").unwrap();
     assert!(!check().status.success());

@@ -5,7 +5,7 @@
 pub const NAMESPACE: &str = "kube-system";
 /// The `type` of bootstrap token Secrets.
 pub const SECRET_TYPE: &str = "bootstrap.kubernetes.io/token";
-/// Prefix of a Secret's name, followed by the token ID.
+/// Name prefix of a bootstrap token Secret. The token ID follows it.
 pub const SECRET_PREFIX: &str = "bootstrap-token-";
 /// Label that prevents an expired token from being deleted. If the token only appears expired because the
 /// clock is wrong, it works again once the clock is corrected.

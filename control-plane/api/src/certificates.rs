@@ -1,7 +1,7 @@
 //! X.509 certificates and PKCS #10 certificate signing requests.
 //!
-//! Invariant C6: a single function parses the subject of certificates and requests, so the approver, the
-//! signer and all authenticators see the same [`Subject`].
+//! A single function parses the subject of certificates and requests, so the approver, the signer and all
+//! authenticators see the same [`Subject`] (invariant C6).
 
 use std::net::IpAddr;
 
@@ -20,8 +20,8 @@ use crate::{Invalid, pem};
 pub const COMMON_NAME: u8 = 3;
 /// Last arc of the organization OID (2.5.4.10).
 pub const ORGANIZATION: u8 = 10;
-/// Last OID arcs of the informational attributes: serial number, country, locality, province, street,
-/// organizational unit and postal code. As in upstream's signer, all others are dropped.
+/// Last OID arcs of the informational subject attributes: serial number, country, locality, province, street,
+/// organizational unit and postal code. As in upstream's signer, unrecognized attributes are dropped.
 const DESCRIPTIONS: [u8; 7] = [5, 6, 7, 8, 9, 11, 17];
 
 /// The subject of a certificate or signing request.
@@ -121,7 +121,8 @@ impl SigningRequest {
     /// Parses a PEM-encoded request and verifies its signature, which proves possession of the private key.
     pub fn read(pem: &[u8]) -> Result<Self, Invalid> {
         let invalid = |why: &dyn std::fmt::Display| Invalid(why.to_string());
-        // Parse strictly, so that external approvers see the same request as the signer.
+        // Parse the PEM strictly, so that an external CSR approver with a different parser sees the same
+        // request as the signer.
         let blocks = pem::strict(pem, "CERTIFICATE REQUEST").unwrap_or_default();
         let [der] = blocks.as_slice() else {
             return Err(invalid(&"PEM block type must be CERTIFICATE REQUEST"));
@@ -232,10 +233,10 @@ mod tests {
 
     #[test]
     fn a_request_that_only_some_parsers_find_is_refused() {
-        let (hidden, shown) = (request().replace('\n', "\r"), request());
-        assert!(SigningRequest::read(format!("comment\n{shown}").replace('\n', "\r\n").as_bytes()).is_ok());
+        let (hidden, visible) = (request().replace('\n', "\r"), request());
+        assert!(SigningRequest::read(format!("comment\n{visible}").replace('\n', "\r\n").as_bytes()).is_ok());
         for text in
-            [format!("\r{hidden}\n{shown}"), format!("{hidden}\n{}", shown.split_once('\n').unwrap().1)]
+            [format!("\r{hidden}\n{visible}"), format!("{hidden}\n{}", visible.split_once('\n').unwrap().1)]
         {
             assert!(SigningRequest::read(text.as_bytes()).is_err(), "{text:?}");
         }

@@ -1,4 +1,4 @@
-//! Discovery: which resources a cluster serves, and which API groups could not be discovered.
+//! API discovery: which resources a cluster serves, and which API groups could not be discovered.
 //!
 //! ```
 //! use kontiki_api::{GroupVersionResource, discovery::{ApiResource, Discovery}};

@@ -1,14 +1,14 @@
 //! User names of nodes and service accounts, and the labels and annotations that record node identity.
 //!
-//! Invariant C6: only this module formats and parses these names, so authentication, authorization, admission
-//! and the CSR approver always agree on a user's identity.
+//! Only this module formats and parses these names, so authentication, authorization, admission and the CSR
+//! approver always agree on a user's identity (invariant C6).
 
 use crate::names::{is_dns_label, is_dns_subdomain};
 
 /// Group of node agents and kubelets.
 pub const NODES: &str = "system:nodes";
-/// Group of the plugins that a supervisor runs. It grants no permissions, but the API server treats its
-/// members as part of the control plane.
+/// User group of the plugins that the server's plugin supervisor runs. It grants no permissions, but the API
+/// server treats its members as part of the control plane.
 pub const PLUGINS: &str = "system:kontiki:plugins";
 /// Group for dry-run requests that check whether admission accepts an object intended for another cluster.
 /// These requests are exempt from quota.
@@ -96,7 +96,8 @@ pub fn service_account_of(user: &str) -> Option<(&str, &str)> {
     (is_dns_label(namespace) && is_dns_subdomain(name)).then_some((namespace, name))
 }
 
-/// Returns the tenant that is charged for a user's use of shared budgets.
+/// Returns the tenant to which a user's requests are attributed when server-wide limits are divided among
+/// users.
 ///
 /// All service accounts in a namespace count as one tenant, because the namespace owner can create any number
 /// of them. Service accounts in `kube-system` belong to independent add-ons and count separately.

@@ -69,7 +69,8 @@ pub fn sorted(map: &Map<String, Value>) -> impl Iterator<Item = (&String, &Value
     entries.chain(reordered)
 }
 
-/// Decodes `map` as an `arbitrary_precision` number if `key`, its first key, is the number marker.
+/// Decodes `map` as a number if its first key, `key`, is the marker that `serde_json` uses for
+/// `arbitrary_precision` numbers.
 pub(crate) fn number_in<'de, A: MapAccess<'de>>(key: &str, map: &mut A) -> Result<Option<f64>, A::Error> {
     static HAS_ARBITRARY_PRECISION: LazyLock<bool> = LazyLock::new(|| "1e999".parse::<Number>().is_ok());
     if key != NUMBER_KEY || !*HAS_ARBITRARY_PRECISION {

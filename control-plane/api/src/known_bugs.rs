@@ -25,7 +25,7 @@ pub enum Bug {
     K4 = 4,
     /// A server that has just started returns 404 for custom resources.
     K5 = 5,
-    /// An informer lists from a stale server and goes back in time (kubernetes#59848).
+    /// An informer lists from a stale server, so its cache reverts to an older state (kubernetes#59848).
     K6 = 6,
     /// A dead node keeps its endpoints until its Lease has expired.
     K7 = 7,

@@ -1,8 +1,8 @@
 //! The network listeners on cluster machines, and their default ports.
 //!
-//! Components take their default port from here. Declaring a listener reserves its port: Services, Gateways
-//! and host ports cannot claim it, even while the feature is disabled. The service proxy queries the kernel
-//! for non-default ports and for ports used by other processes.
+//! Components take their default port from this module. Declaring a listener reserves its port: Services,
+//! Gateways and host ports cannot use it, even while the listener's feature is disabled. To find non-default
+//! ports and ports used by other processes, the service proxy queries the kernel.
 
 /// A socket that listens on a machine's addresses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -11,9 +11,9 @@ pub struct Listener {
     pub protocol: &'static str,
     /// The default port.
     pub port: u16,
-    /// The machines on which it listens.
+    /// The machines on which this listener runs.
     pub scope: Scope,
-    /// The description used in messages.
+    /// What the port is used for, as shown in user-facing messages.
     pub purpose: &'static str,
 }
 

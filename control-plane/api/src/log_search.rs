@@ -14,7 +14,7 @@ pub const PAGE_LINES_MAX: usize = 5_000;
 pub const PAGE_BYTES_MAX: usize = 2 << 20;
 /// Maximum size of a compiled `grep` expression.
 const PATTERN_BYTES_MAX: usize = 1 << 20;
-/// JSON size of a line, excluding its string values.
+/// Size in bytes of a log line serialized as JSON, excluding its string values.
 const LINE_OVERHEAD_BYTES: usize = 192;
 
 /// A log query. An empty string filter matches everything.
@@ -120,7 +120,7 @@ pub struct SearchResponse {
     pub lines: Vec<Line>,
     /// Whether more lines matched than fit in the page.
     pub more: bool,
-    /// The search covered lines older than this time.
+    /// The end of the searched time range: only lines older than this were considered.
     pub horizon: Timestamp,
     /// Whether a matching pod is currently on the node.
     pub live: bool,
@@ -197,7 +197,8 @@ impl Page {
         self.edge = Some(edge);
     }
 
-    /// The position of the nearest excluded line, if any. Lines at or beyond it are rejected.
+    /// The position of the nearest log line that was left out of this page, if any. Lines at or beyond that
+    /// position are not added.
     pub fn edge(&self) -> Option<&Position> {
         self.edge.as_ref()
     }
@@ -216,7 +217,8 @@ impl Page {
 mod tests {
     use super::*;
 
-    /// Pushes lines given as `(second, length)` and returns the seconds of those retained.
+    /// Pushes lines given as `(timestamp in seconds, length)`, and returns the timestamps of the lines that
+    /// the page retains.
     fn kept(mut page: Page, lines: &[(i64, usize)]) -> Vec<i64> {
         for (second, bytes) in lines {
             let time = Timestamp::from_second(*second).unwrap();

@@ -16,7 +16,7 @@ use crate::{discovery::Discovery, resource::GroupVersionResource, status::Status
 pub struct Scope {
     /// The resource.
     pub resource: GroupVersionResource,
-    /// The namespace, or empty.
+    /// The namespace. Empty for all namespaces or for a cluster-scoped resource.
     pub namespace: String,
 }
 
@@ -152,7 +152,8 @@ pub struct WriteOptions {
     pub dry_run: bool,
     /// The manager that owns the written fields.
     pub field_manager: String,
-    /// Reject the write unless the caller is still the leader.
+    /// If set, the write is rejected unless the leadership term that this fencing token identifies is still
+    /// current.
     pub fence: Option<Fence>,
 }
 
@@ -190,8 +191,8 @@ pub enum Write {
 pub trait Objects: Send + Sync + 'static {
     /// All served resources, and the groups that could not be discovered.
     ///
-    /// Polling is cheap: compare [`Discovery::tag`] to detect changes. A server that predates this call
-    /// returns `MethodNotAllowed`.
+    /// Polling discovery is cheap: compare [`Discovery::tag`] to detect changes. An older server that lacks
+    /// this method returns `MethodNotAllowed`.
     async fn discover(&self) -> Result<Arc<Discovery>, Status>;
 
     /// Reads one object, or one of its subresources.

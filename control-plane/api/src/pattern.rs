@@ -15,14 +15,15 @@ const BYTES_MAX: usize = 2 * 1024 * 1024;
 /// `[\p{L}\p{N}]{1,256}`, found in cloud provider CRDs, takes 13 MB. Go compiles a Unicode class to one
 /// instruction, whereas `regex` builds a byte-level automaton.
 const LARGE_BYTES_MAX: usize = 32 * 1024 * 1024;
-/// Maximum number of distinct large patterns per schema.
+/// Maximum number of distinct patterns per schema that may exceed the normal limit on compiled size.
 const LARGE_PATTERNS_MAX: usize = 8;
 /// Go's maximum repetition count.
 const REPETITIONS_MAX: u32 = 1_000;
 
 /// Compiles a pattern with Go semantics. Common errors use Go's wording.
 ///
-/// The [`Regex`] displays the translated pattern. Callers that need the original must keep it.
+/// Displaying the returned [`Regex`] shows the pattern in Rust syntax. Callers that need the original Go
+/// pattern must keep it.
 pub fn compile(pattern: &str) -> Result<Regex, Invalid> {
     compile_within(pattern, BYTES_MAX).map_err(Invalid)
 }
@@ -35,7 +36,7 @@ pub(crate) struct Patterns {
 }
 
 impl Patterns {
-    /// Like [`compile`], but allows a few large patterns.
+    /// Like [`compile`], but lets a few patterns per schema exceed the normal limit on compiled size.
     pub(crate) fn compile(&mut self, pattern: &str) -> Result<Regex, String> {
         if let Some(compiled) = self.compiled.get(pattern) {
             return Ok(compiled.clone());
@@ -222,8 +223,8 @@ fn repetition_fault(pattern: &str) -> Option<String> {
                     let flags = group.split([':', ')', '<']).next().unwrap_or_default();
                     if flags.contains(['x', 'u', 'R']) {
                         let end = start + 2 + flags.len() + 1;
-                        let shown = pattern.get(start..end).unwrap_or(pattern);
-                        return Some(format!("invalid or unsupported Perl syntax: `{shown}`"));
+                        let fragment = pattern.get(start..end).unwrap_or(pattern);
+                        return Some(format!("invalid or unsupported Perl syntax: `{fragment}`"));
                     }
                     // The `?` in `(?:` is not a repetition operator.
                     rest = group;

@@ -52,8 +52,8 @@ pub fn key_blocks(pem: &str) -> impl Iterator<Item = String> {
     })
 }
 
-/// Decodes PEM data that other software also parses. Every block must have `label`, and each marker must be
-/// on its own line.
+/// Decodes PEM data that other software also parses. Every block must have `label`, and each BEGIN or END
+/// marker must be on its own line.
 pub fn strict(pem: &[u8], label: &str) -> Result<Vec<Vec<u8>>, Error> {
     let text = String::from_utf8_lossy(pem);
     for (index, rest) in text.split("-----BEGIN ").skip(1).enumerate() {

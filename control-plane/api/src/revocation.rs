@@ -1,4 +1,4 @@
-//! The client certificate revocation list: a ConfigMap that API servers and node agents watch.
+//! The client certificate revocation list, stored in a ConfigMap that API servers and node agents watch.
 //!
 //! | key | each line |
 //! |---|---|
@@ -13,7 +13,7 @@ use crate::certificates::Certificate;
 
 /// Namespace of the ConfigMap that lists revoked certificates.
 pub const NAMESPACE: &str = "kube-system";
-/// Name of the ConfigMap.
+/// Name of the ConfigMap that lists revoked certificates.
 pub const NAME: &str = "kontiki-revoked-certificates";
 
 const SERIALS: &str = "serials";

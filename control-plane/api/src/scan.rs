@@ -71,7 +71,7 @@ impl Selection {
     fn set<'a>(&mut self, mut path: impl Iterator<Item = &'a str>, keep: bool) {
         match path.next() {
             None => *self = Self::leaf(keep),
-            // A shorter path already covers this one.
+            // Nothing to do: an ancestor of this path is already included or excluded as requested.
             Some(_) if self.keep == keep => {}
             Some(key) => {
                 let at = self.fields.iter().position(|(name, _)| name == key).unwrap_or(self.fields.len());

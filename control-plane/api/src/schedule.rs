@@ -122,7 +122,8 @@ impl Schedule {
         loop {
             at = fields.first_from(at.checked_add(1.minute()).ok()?, year_max)?;
             let found = self.zone.to_ambiguous_timestamp(at).compatible().ok()?;
-            // Local times repeat when daylight saving time ends.
+            // Local times repeat when daylight saving time ends, so a matching local time is not necessarily
+            // later than `after`.
             if found > after {
                 return Some(found);
             }
@@ -155,8 +156,8 @@ impl Fields {
     fn parse(text: &str) -> Result<Self, String> {
         let fields: Vec<&str> = text.split_whitespace().collect();
         let [minutes, hours, days, months, weekdays] = fields.as_slice() else {
-            let (count, shown) = (fields.len(), fields.join(" "));
-            return Err(format!("expected exactly 5 fields, found {count}: [{shown}]"));
+            let (count, rendered) = (fields.len(), fields.join(" "));
+            return Err(format!("expected exactly 5 fields, found {count}: [{rendered}]"));
         };
         let (days, any_day) = field(days, 1, 31, &[])?;
         let (weekdays, any_weekday) = field(weekdays, 0, 6, &DAYS)?;
@@ -276,7 +277,8 @@ mod tests {
             ("30 6 * * mon-fri", "2026-01-02T07:00:00Z", "2026-01-05T06:30:00Z"),
             ("0 12 * * 0", "2026-01-01T00:00:00Z", "2026-01-04T12:00:00Z"),
             ("0 0 13 * fri", "2026-01-01T00:00:00Z", "2026-01-02T00:00:00Z"),
-            // A step counts as restricting the day of month, so either day field may match.
+            // A step such as `*/30` counts as restricting the day of month, so a match on either the day of
+            // month or the day of week is enough.
             ("0 0 */30 * sun", "2026-01-01T00:00:00Z", "2026-01-04T00:00:00Z"),
             ("0 0 29 feb *", "2026-01-01T00:00:00Z", "2028-02-29T00:00:00Z"),
             ("@hourly", "2026-12-31T23:10:00Z", "2027-01-01T00:00:00Z"),

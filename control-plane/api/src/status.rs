@@ -79,7 +79,7 @@ pub enum CauseType {
     NodeCapacity,
     NamespaceTerminating,
     UnsupportedPlatform,
-    /// Kontiki extension: the caller is a node that has left the cluster.
+    /// Kontiki extension: the request came from a node that has left the cluster.
     NodeDeparted,
 }
 
@@ -317,10 +317,10 @@ impl Status {
     /// Creates a 422 error with one cause per invalid field. As in Kubernetes, the error names the kind
     /// instead of the resource.
     pub fn invalid(group: &str, kind: &str, name: &str, mut causes: Vec<Cause>) -> Self {
-        /// Keeps the response from being many times larger than the request.
+        /// Maximum number of causes. Keeps the response from being many times larger than the request.
         const CAUSES_MAX: usize = 1_000;
         causes.truncate(CAUSES_MAX);
-        // Deduplicate the message, but keep duplicates in the causes.
+        // Show each distinct cause once in the message, but keep duplicates in the `causes` list.
         let mut seen = BTreeSet::new();
         let shown = causes.iter().map(|c| format!("{}: {}", c.field, c.message));
         let shown: Vec<String> = shown.filter(|fault| seen.insert(fault.clone())).collect();

@@ -1,9 +1,10 @@
 //! The ownership table for ports on nodes, ports on external addresses, and host names.
 //!
-//! The table is a ConfigMap that tenants cannot write. A controller records each claim when it first appears,
-//! and removes the claim once none of the holder's objects uses it. The first claimant therefore keeps its
-//! claim, even if an older object later makes the same claim. Each node's service proxy and ingress proxy
-//! watch the table. Each line contains a claim and its holder, separated by a space:
+//! The table is a ConfigMap that tenants cannot write. A claim is a port or host name that an object uses. A
+//! controller records each claim with its holder when it first appears, and removes it once none of the
+//! holder's objects uses it. The first holder therefore keeps its claim, even if an older object is later
+//! changed to use the same port or host name. Each node's service proxy and ingress proxy watch the table.
+//! Each line contains a claim and its holder, separated by a space:
 //!
 //! ```text
 //!   TCP/8080 shop/Service/web                 this port at the addresses of all nodes
@@ -15,13 +16,13 @@ use std::{collections::BTreeMap, fmt, net::IpAddr, ops::RangeInclusive};
 
 /// The namespace of the traffic claims ConfigMap.
 pub const NAMESPACE: &str = "kube-system";
-/// The name of the ConfigMap.
+/// The name of the traffic claims ConfigMap.
 pub const NAME: &str = "traffic-claims";
-/// The key that contains the table. Administrators manage the other keys.
+/// The ConfigMap key that lists the owners of ports and host names. Administrators manage the other keys.
 pub const CLAIMS: &str = "claims";
-/// The key that lists the namespaces whose Services may take [`INGRESS_PORTS`].
+/// The ConfigMap key that lists the namespaces whose Services may use [`INGRESS_PORTS`].
 pub const INGRESS_NAMESPACES: &str = "ingress-port-namespaces";
-/// The key that lists shared host names, which have no owner.
+/// The ConfigMap key that lists shared host names, which have no owner.
 pub const SHARED_HOSTS: &str = "shared-hosts";
 
 /// The HTTP and HTTPS ports on which nodes serve Ingress traffic.
@@ -57,12 +58,12 @@ pub fn entries(list: &str) -> impl Iterator<Item = &str> {
     list.split(|c: char| c == ',' || c.is_whitespace()).filter(|entry| !entry.is_empty())
 }
 
-/// The owner of a claim.
+/// The owner of a claimed port or host name.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Holder {
     /// The namespace.
     pub namespace: String,
-    /// The kind of object that made the claim.
+    /// The kind of the object that claimed the port or host name.
     pub kind: String,
     /// The object's name, or empty if the whole namespace holds the claim.
     pub name: String,
@@ -86,10 +87,10 @@ impl fmt::Display for Holder {
     }
 }
 
-/// The holder of each claim.
+/// Maps each claimed port or host name to its owner.
 pub type Table = BTreeMap<String, Holder>;
 
-/// Parses a table, skipping malformed lines.
+/// Parses the table of port and host name owners, skipping malformed lines.
 pub fn parse(text: &str) -> Table {
     let read = |line: &str| {
         let (claim, holder) = line.trim().rsplit_once(' ')?;

@@ -14,7 +14,7 @@ pub struct Context {
     /// Tracks work that continues after the response headers: watches, WebSockets and tunnels.
     pub lifecycle: Arc<Lifecycle>,
     /// The user, after impersonation.
-    pub who: Identity,
+    pub requester: Identity,
     /// The request attributes, used for both authorization and execution.
     pub what: Attributes,
     /// The decoded query parameters.

@@ -67,8 +67,8 @@ pub trait Service: Send + Sync {
         limits::SERVICE_CALLS_MAX
     }
 
-    /// Overrides the request body limit, in bytes, for this caller. The body is then read only after the call
-    /// is admitted.
+    /// Overrides the request body limit, in bytes, for this user. With an override, the body is read only
+    /// after the call has passed the concurrency limit.
     fn upload_bytes_max(&self, _caller: &Caller) -> Option<usize> {
         None
     }
@@ -138,15 +138,15 @@ impl ServiceResponse {
     }
 }
 
-/// A response extension that marks a service response as long-running.
+/// An HTTP response extension that marks the response of a `/kontiki/v1/` service as long-running.
 #[derive(Clone, Copy)]
 pub(crate) struct LongRunning;
 
-/// The services registered with this server, by name.
+/// The in-process services under `/kontiki/v1/`, by name.
 #[derive(Default)]
 pub(crate) struct Services(RwLock<BTreeMap<&'static str, Registered>>);
 
-/// A service and its concurrency limits.
+/// An in-process `/kontiki/v1/` service and its concurrency limits.
 #[derive(Clone)]
 struct Registered {
     service: Arc<dyn Service>,
@@ -168,7 +168,7 @@ impl Services {
             .collect()
     }
 
-    /// Whether a service handles this path.
+    /// Whether an in-process service is registered for this path.
     pub(crate) fn has(&self, path: &str) -> bool {
         self.0.read().contains_key(split(path).0)
     }
@@ -182,7 +182,7 @@ impl Services {
         let Registered { service, calls, streams } =
             self.0.read().get(name).cloned().ok_or_else(Status::no_such_resource)?;
         let (head, body) = request.into_parts();
-        let caller = &context.who.caller;
+        let caller = &context.requester.caller;
         let (body, _permit) = match service.upload_bytes_max(caller) {
             None => (rest::body::read(body).await?, inflight::wait(&calls, caller).await?),
             Some(limit) => {
@@ -194,7 +194,7 @@ impl Services {
             }
         };
         let call = Call {
-            caller: context.who.caller.clone(),
+            caller: context.requester.caller.clone(),
             method: head.method,
             path: path.to_owned(),
             query: context.query.clone(),
@@ -209,7 +209,8 @@ impl Services {
             }
             Content::Whole(body) => reply::bytes(200, content_type, body),
             Content::Stream(pieces) => {
-                let slot = streams.try_acquire(&tenant(&context.who.caller)).ok_or_else(inflight::refused)?;
+                let slot =
+                    streams.try_acquire(&tenant(&context.requester.caller)).ok_or_else(inflight::refused)?;
                 let pieces = pieces.take_until(context.lifecycle.closing.clone().cancelled_owned());
                 let pieces = pieces.map(move |piece| {
                     let _held = &slot;
@@ -232,8 +233,8 @@ fn split(path: &str) -> (&str, &str) {
 }
 
 pub(crate) async fn serve(endpoint: &dyn Endpoint, context: &Context) -> Result<Response, Status> {
-    let Context { who, what, query, .. } = context;
-    let request = Request { caller: &who.caller, verb: what.verb.as_str(), path: &what.path, query };
+    let Context { requester, what, query, .. } = context;
+    let request = Request { caller: &requester.caller, verb: what.verb.as_str(), path: &what.path, query };
     Ok(reply::bytes(200, "application/octet-stream", endpoint.serve(request).await?))
 }
 
@@ -246,7 +247,8 @@ mod tests {
         assert_eq!(split("/kontiki/v1/logs"), ("logs", ""));
         assert_eq!(split("/kontiki/v1/logs/a/b/"), ("logs", "a/b"));
         assert_eq!(split("/metrics/state"), ("/metrics/state", ""));
-        // Permission for the service prefix must not grant access to a path that requires its own rule.
+        // Every authenticated user may access `/kontiki/v1/`. That must not grant access to a path that
+        // requires its own RBAC rule.
         assert_eq!(split("/kontiki/v1//metrics/state").0, "");
     }
 }

@@ -46,7 +46,8 @@ impl Filters {
         self.auditor.begin(sender, None, what, origin).complete(status.code, Some(status));
     }
 
-    /// Starts the audit entry of an action. `acting` is the impersonated user, if any.
+    /// Starts the audit entry for a REST request or one action of a gRPC call. `acting` is the impersonated
+    /// user, if any.
     pub async fn with_audit<'a>(
         &'a self,
         sender: &'a Identity,
@@ -59,19 +60,19 @@ impl Filters {
     }
 
     /// Returns the FlowSchema and priority level for a request.
-    pub fn classify(&self, who: &Identity, what: &Attributes) -> Classification {
-        self.flow_control.classify(who, what)
+    pub fn classify(&self, requester: &Identity, what: &Attributes) -> Classification {
+        self.flow_control.classify(requester, what)
     }
 
     /// Acquires the priority and fairness seats for an action, queuing if necessary.
     pub async fn with_priority_and_fairness(
         &self,
         class: &Classification,
-        who: &Identity,
+        requester: &Identity,
         what: &Attributes,
     ) -> Result<Option<Seats>, Status> {
         let span = traces::stage("priority and fairness");
-        let seats = self.flow_control.enter(&self.registry, class, who, what).instrument(span).await;
+        let seats = self.flow_control.enter(&self.registry, class, requester, what).instrument(span).await;
         seats.inspect_err(|_| _ = self.metrics.rejected.inc())
     }
 
@@ -107,13 +108,16 @@ impl Filters {
     }
 }
 
-/// Asserts that the request is authenticated (invariant C1) and authorized (C2). Called just before the
+/// Asserts that the request is authenticated and authorized (invariants C1 and C2). Called just before the
 /// handler runs.
-pub fn assert_authorized(entry: &Entry<'_>, who: &Identity, what: &Attributes) {
-    assert!(!who.is_anonymous(), "C1: an anonymous request reached a handler");
+pub fn assert_authorized(entry: &Entry<'_>, requester: &Identity, what: &Attributes) {
+    assert!(!requester.is_anonymous(), "C1: an anonymous request reached a handler");
     assert!(entry.is_allowed(), "C1: a request reached a handler without authorization");
     assert!(std::ptr::eq(entry.attributes(), what), "C2: the attributes are not those that were authorized");
-    assert!(entry.user().caller.user == who.caller.user, "C2: the user is not the one who was authorized");
+    assert!(
+        entry.user().caller.user == requester.caller.user,
+        "C2: the user is not the one who was authorized"
+    );
 }
 
 #[cfg(test)]
@@ -129,8 +133,8 @@ mod tests {
         let (what, origin) =
             (Attributes::default(), Origin::new(&http::Uri::default(), &http::HeaderMap::new(), None));
         let entry = auditor.begin(&ann, None, &what, &origin);
-        let passes = |who: &Identity, what: &Attributes| {
-            catch_unwind(AssertUnwindSafe(|| assert_authorized(&entry, who, what))).is_ok()
+        let passes = |requester: &Identity, what: &Attributes| {
+            catch_unwind(AssertUnwindSafe(|| assert_authorized(&entry, requester, what))).is_ok()
         };
         assert!(!passes(&ann, &what));
         entry.authorized(Decision::Allow(String::new())).unwrap();

@@ -50,7 +50,7 @@ async fn connect(proxy: Option<Intercept>, target: Uri) -> io::Result<Box<dyn St
         credentials.map(|value| format!("Proxy-Authorization: {value}\r\n")).unwrap_or_default();
     let request = format!("CONNECT {target} HTTP/1.1\r\nHost: {target}\r\n{credentials}\r\n");
     stream.write_all(request.as_bytes()).await?;
-    // Read one byte at a time, because the data after the headers belongs to the caller.
+    // Read the proxy's response one byte at a time, so that no tunneled data after the headers is consumed.
     let mut response = Vec::new();
     while !response.ends_with(b"\r\n\r\n") {
         if response.len() == RESPONSE_BYTES_MAX {

@@ -1,4 +1,4 @@
-//! Maps callers to tenants, and limits the work that [`crate::flow_control`] cannot count: gRPC messages that
+//! Maps users to tenants, and limits the work that [`crate::flow_control`] cannot count: gRPC messages that
 //! are still being read, open watches, and historical reads.
 
 use api::{Status, identity};
@@ -24,7 +24,7 @@ pub struct Inflight {
 
 impl Default for Inflight {
     fn default() -> Self {
-        // Administrators are not counted in these budgets, so they need no reserve.
+        // These concurrency limits reserve no capacity for administrators, who are exempt from them.
         let budget = |shared: usize, floor: usize, guaranteed: usize| {
             let share = Share::Fair { factor: 1, floor, guaranteed };
             Budget::new(Limits { capacity: shared + floor, share, reserve: 0 })
@@ -50,34 +50,34 @@ impl Default for Inflight {
 impl Inflight {
     /// Acquires a permit to read a gRPC message. Priority and fairness cannot classify the message until it
     /// has been fully read.
-    pub fn enter_message(&self, who: &Identity) -> Result<Option<Permit>, Status> {
-        if is_trusted(who) {
+    pub fn enter_message(&self, requester: &Identity) -> Result<Option<Permit>, Status> {
+        if is_trusted(requester) {
             return Ok(None);
         }
-        self.messages.try_acquire(&tenant(&who.caller)).map(Some).ok_or_else(refused)
+        self.messages.try_acquire(&tenant(&requester.caller)).map(Some).ok_or_else(refused)
     }
 
     /// Waits for a permit for a historical read, which may scan a whole resource.
-    pub async fn enter_past(&self, who: &Identity) -> Result<Permit, Status> {
-        wait(&self.past_reads, &who.caller).await
+    pub async fn enter_past(&self, requester: &Identity) -> Result<Permit, Status> {
+        wait(&self.past_reads, &requester.caller).await
     }
 
     /// Acquires a permit to hold while a watch is open.
-    pub fn enter_watch(&self, who: &Identity) -> Result<Option<Permit>, Status> {
-        if is_trusted(who) {
+    pub fn enter_watch(&self, requester: &Identity) -> Result<Option<Permit>, Status> {
+        if is_trusted(requester) {
             return Ok(None);
         }
-        let budget = match identity::service_account_of(&who.caller.user) {
+        let budget = match identity::service_account_of(&requester.caller.user) {
             Some(("kube-system", _)) => &self.system_watches,
-            None if who.node().is_some() => &self.node_watches,
+            None if requester.node().is_some() => &self.node_watches,
             Some(_) | None => &self.tenant_watches,
         };
-        let permit = budget.try_acquire(&tenant(&who.caller));
+        let permit = budget.try_acquire(&tenant(&requester.caller));
         permit.map(Some).ok_or_else(|| Status::too_many_requests("too many watches", limits::RETRY_AFTER_S))
     }
 }
 
-/// Returns the tenant that is charged for the caller's use of shared budgets.
+/// Returns the tenant that a user's requests count against in the shared concurrency limits.
 pub fn tenant(caller: &Caller) -> Tenant {
     let name = identity::tenant_of(&caller.user).into();
     if is_administrator(caller) { Tenant::Administrator(name) } else { Tenant::Named(name) }
@@ -99,8 +99,8 @@ const CONTROL_PLANE: [&str; 3] =
 
 /// Whether the user is exempt from memory limits. Administrators and control plane components are exempt,
 /// because their privileges already let them do more harm than exhausting memory.
-pub fn is_trusted(who: &Identity) -> bool {
-    is_administrator(&who.caller)
+pub fn is_trusted(requester: &Identity) -> bool {
+    is_administrator(&requester.caller)
 }
 
 fn is_administrator(caller: &Caller) -> bool {
@@ -117,8 +117,8 @@ mod tests {
         let inflight = Inflight::default();
         let account = |name: &str| Identity::new(&format!("system:serviceaccount:{name}"), &[]);
         let node = |name: &str| Identity::new(&format!("system:node:{name}"), &["system:nodes"]);
-        let fill = |who: Identity| -> Vec<_> {
-            (0..limits::WATCHES_MAX).map_while(|_| inflight.enter_watch(&who).ok()).collect()
+        let fill = |requester: Identity| -> Vec<_> {
+            (0..limits::WATCHES_MAX).map_while(|_| inflight.enter_watch(&requester).ok()).collect()
         };
         let first = fill(account("a:one"));
         assert_eq!(first.len(), limits::WATCHES_MAX / 2);
@@ -130,8 +130,8 @@ mod tests {
         assert_eq!(fill(account("b:one")).len(), limits::WATCHES_GUARANTEED);
         let third = fill(node("n1"));
         assert_eq!(third.len(), limits::WATCHES_PER_NODE_MAX);
-        for who in [node("n2"), account("kube-system:dns"), Identity::new("root", &[MASTERS])] {
-            assert!(inflight.enter_watch(&who).is_ok());
+        for requester in [node("n2"), account("kube-system:dns"), Identity::new("root", &[MASTERS])] {
+            assert!(inflight.enter_watch(&requester).is_ok());
         }
         drop(first);
         assert!(inflight.enter_watch(&account("a:two")).is_ok());

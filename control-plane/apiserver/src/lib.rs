@@ -32,11 +32,12 @@
 //!
 //! # Invariants
 //!
-//! * C1: every write passes authentication, authorization and audit once, whether it arrives over the network
-//!   or an in-memory channel.
-//! * C2: a handler executes exactly the attributes that were authorized. `request::Attributes` is built once,
-//!   and the URL is never parsed again. `filters` asserts C1 and C2 before a handler runs.
-//! * S8: every body, stream, queue and wait has a bound in `limits`.
+//! * Invariant C1: every write passes authentication, authorization and audit once, whether it arrives over
+//!   the network or an in-memory channel.
+//! * Invariant C2: a handler executes exactly the attributes that were authorized. `request::Attributes` is
+//!   built once, and the URL is never parsed again. `filters` asserts both of these invariants before a
+//!   handler runs.
+//! * Invariant S8: every body, stream, queue and wait has a bound in `limits`.
 
 #![allow(
     clippy::result_large_err,

@@ -18,7 +18,7 @@ pub const LIST_FRAME_BYTES: usize = 256 * 1024;
 pub const LIST_FRAME_CAPACITY_BYTES: usize = LIST_FRAME_BYTES + LIST_FRAME_BYTES / 8;
 
 /// Number of cached items whose size the protobuf list encoder computes before yielding to other tasks. This
-/// takes about a millisecond.
+/// many items take about a millisecond.
 pub const LIST_ITEMS_PER_YIELD: usize = 4096;
 
 /// Maximum number of item writers that the protobuf list encoder retains. Each writer caches the last item of
@@ -63,7 +63,8 @@ pub const GRPC_UNTRUSTED_MESSAGE_BYTES_MAX: usize = 4 * 1024 * 1024;
 /// Maximum writes in one gRPC batch.
 pub const GRPC_BATCH_WRITES_MAX: usize = 1024;
 
-/// Maximum concurrent writes from one batch: enough to share a group commit.
+/// Maximum number of writes from one gRPC batch that run concurrently. This is enough for the store to commit
+/// them together.
 pub const GRPC_BATCH_PARALLEL: usize = 64;
 
 /// A gRPC watch message is sent once its objects reach this total size. The value is small because each
@@ -73,9 +74,9 @@ pub const GRPC_WATCH_MESSAGE_BYTES: usize = 32 * 1024;
 /// Maximum watches on one gRPC stream. A plugin watches a few dozen kinds.
 pub const GRPC_WATCHES_MAX: usize = 512;
 
-/// Maximum open watches across all tenants, at about 7 KB each. Service accounts in `kube-system` have a
-/// separate budget of the same size. One user's share fits a DaemonSet with 20 watches on each of 5,000
-/// nodes.
+/// Maximum number of open watches across all tenants, at about 7 KB each. Service accounts in `kube-system`
+/// have a separate budget of the same size. A single user's share is large enough for a DaemonSet with 20
+/// watches on each of 5,000 nodes.
 pub const WATCHES_MAX: usize = 200_000;
 
 /// Watches guaranteed to each tenant, regardless of other tenants' use: enough for a few operators.
@@ -112,30 +113,32 @@ pub const LISTEN_BACKLOG: u32 = 8_192;
 /// How long a request waits for the server to finish starting. Shorter than the 30 s client timeout.
 pub const START_WAIT_MAX: Duration = Duration::from_secs(20);
 
-/// Maximum number of pod watches that nodes may resume concurrently after the server starts, which allows at
-/// most 4,000 per second. Resources other than pods, ConfigMaps and Secrets share a second limit of the same
-/// size.
+/// Maximum number of pod watches that nodes may resume concurrently after the server starts. This allows at
+/// most 4,000 watches to resume per second. Resources other than pods, ConfigMaps and Secrets share a second
+/// limit of the same size.
 ///
-/// These two limits and the two [`RESUMING_CONFIG_WATCHES_MAX`] limits add up to only slightly more than the
-/// seats of the nodes' priority level.
+/// The limits on resuming watches, including those for ConfigMaps and Secrets
+/// ([`RESUMING_CONFIG_WATCHES_MAX`]), add up to only slightly more than the number of seats in the nodes'
+/// priority level.
 pub const RESUMING_WATCHES_MAX: usize = 40;
 
 /// Maximum number of ConfigMap watches that may resume concurrently. Secret watches have a separate limit of
 /// the same size. The limit allows 1,000 watches per second, which takes about a tenth of a CPU core.
 pub const RESUMING_CONFIG_WATCHES_MAX: usize = 10;
 
-/// Minimum time that a resuming watch holds its pacing permit.
+/// Minimum time that a resuming watch counts toward its concurrency limit. This caps the rate at which
+/// watches resume.
 pub const RESUME_PAUSE: Duration = Duration::from_millis(10);
 
-/// Maximum time that a resuming watch waits for a permit. Shorter than the 150 s of silence after which
-/// agents abandon a watch.
+/// Maximum time that a resuming watch waits for a permit. Node agents abandon a watch after 150 s without a
+/// message, so this must be shorter.
 pub const RESUME_WAIT_MAX: Duration = Duration::from_secs(100);
 
-/// Retry delay after failing to listen on the shared port.
+/// Retry delay after failing to listen on the port that the servers on one machine share.
 pub const SHARED_PORT_LISTEN_RETRY: Duration = Duration::from_secs(3);
 
-/// Retry delay after a failed check for the shared port. Short, because clients are waiting for the server to
-/// start.
+/// Delay between readiness checks before the server starts listening on the port that it shares with other
+/// servers on this machine. The delay is short because clients are waiting.
 pub const SHARED_PORT_RETRY: Duration = Duration::from_millis(50);
 
 /// Maximum open connections.
@@ -149,8 +152,8 @@ pub const UNAUTHENTICATED_CONNECTIONS_MAX: usize = 4_096;
 /// administrators.
 pub const CONNECTIONS_RESERVE_DIVISOR: usize = 32;
 
-/// Maximum evicted connections that are still closing. Beyond this, new connections wait in the kernel's
-/// backlog.
+/// Maximum number of connections that were evicted by the connection limits but are still closing. Beyond
+/// this, new connections wait in the kernel's backlog.
 pub const CLOSING_MAX: usize = 512;
 
 /// Maximum concurrent streams per HTTP/2 connection. client-go multiplexes all its watches on one connection.
@@ -167,8 +170,8 @@ pub const HTTP2_STREAM_WINDOW_BYTES: u32 = 256 * 1024;
 /// accepts at once.
 pub const GATHERED_BYTES_MAX: usize = 64 * 1024;
 
-/// A connection that wrote within this interval yields before writing again, so that other tasks can add
-/// frames.
+/// An HTTP/2 connection that wrote within this interval yields before writing again, so that other tasks can
+/// add frames to the same write.
 pub const BUSY_CONNECTION_PAUSE_MAX: Duration = Duration::from_millis(1);
 
 /// Maximum size of a header list.
@@ -183,10 +186,12 @@ pub const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(20);
 /// Grace period for in-flight requests after shutdown starts.
 pub const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Timeout for requests canceled after the grace period. They only need to be dropped.
+/// How long shutdown waits for the requests that it cancels after the grace period. This is short, because
+/// their futures only need to be dropped.
 pub const CUT_OFF_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Default total seats, shared by all priority levels: the sum of upstream's two in-flight request limits.
+/// Default total number of priority and fairness seats, shared by all priority levels. It is the sum of
+/// kube-apiserver's two in-flight request limits.
 pub const CONCURRENCY_LIMIT: usize = 600;
 
 /// Maximum configurable concurrency limit. Far more than a machine can serve, but low enough that sums of
@@ -196,12 +201,13 @@ pub const CONCURRENCY_LIMIT_MAX: usize = 1_000_000;
 /// Maximum time that a request waits for seats: a quarter of the request timeout, as upstream.
 pub const QUEUE_WAIT_MAX: Duration = Duration::from_secs(15);
 
-/// Minimum queue length limit for requests from nodes and the control plane, even if their priority level
-/// configures a lower limit. These clients send requests in batches, whereas their Kubernetes counterparts
-/// spread them over time. At this length, a flow's six queues can hold all 1,000 streams of a connection.
+/// Lower bound on the queue length limit for requests from nodes and the control plane, even if their
+/// priority level configures less. Kontiki's components send requests in bursts, whereas their Kubernetes
+/// counterparts spread them over time. At this length, the six queues of one flow can hold a request from
+/// each of a connection's 1,000 HTTP/2 streams.
 pub const SYSTEM_QUEUE_LENGTH_MIN: usize = 256;
 
-/// List size that costs one seat, as upstream.
+/// Number of bytes of a list response that cost one priority and fairness seat, as in Kubernetes.
 pub const LIST_BYTES_PER_SEAT: usize = 100_000;
 
 /// Maximum seats for one list, as upstream for lists streamed from the cache.
@@ -216,19 +222,19 @@ pub const RECONCILE_READ_PAUSE_MAX: Duration = Duration::from_secs(1);
 /// Maximum backoff before retrying a write of an object that the server itself manages.
 pub const RECONCILE_PAUSE_MAX: Duration = Duration::from_secs(60);
 
-/// How long a request waits for its tenant's share of a budget before it gets a 429.
+/// How long a request waits for its tenant's share of a concurrency limit before it gets a 429.
 pub const BUDGET_WAIT_MAX: Duration = Duration::from_secs(10);
 
 /// Maximum number of concurrent historical reads. The registry runs only four scans at a time, so this limits
 /// how many reads can be queued ahead of a tenant's request.
 pub const PAST_READS_MAX: usize = 16;
 
-/// Maximum number of exec, attach, port-forward, log and proxy streams to one node. Even if the budget's
-/// reserve is also in use, a third of the streams in the node's tunnel remain available for webhooks and
-/// metrics.
+/// Maximum number of exec, attach, port-forward, log and proxy streams to one node. Even if the extra
+/// reserved capacity is also used up, a third of the streams in the node's tunnel remain available for
+/// webhooks and metrics.
 pub const NODE_STREAMS_MAX: usize = 512;
 
-/// Default maximum concurrent requests to one service.
+/// Default maximum number of concurrent requests to one in-process service under `/kontiki/v1/`.
 pub const SERVICE_CALLS_MAX: usize = 32;
 
 /// The `Retry-After` value for rejected requests, in seconds.
@@ -268,7 +274,8 @@ pub const TUNNEL_PING_INTERVAL: Duration = Duration::from_secs(5);
 /// often.
 pub const TUNNEL_PROBE_INTERVAL: Duration = Duration::from_secs(60);
 
-/// Timeout for an agent to acknowledge a tunnel ping. Long enough that a busy node keeps its sessions.
+/// Timeout for a node agent to acknowledge a tunnel ping. It is long enough that a busy node does not lose
+/// its tunnel and the sessions in it.
 pub const TUNNEL_PING_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Maximum tunnel lifetime, even if its certificate is valid for longer. Matches the lifetime of node
@@ -284,10 +291,11 @@ pub const TUNNEL_BUFFER_BYTES: usize = 32 * 1024;
 /// Buffer size of an in-memory channel, per direction.
 pub const LOCAL_CHANNEL_BYTES: usize = 1024 * 1024;
 
-/// Default maximum open streaming responses per service: enough for a few hundred console sessions.
+/// Default maximum number of open streaming responses per in-process `/kontiki/v1/` service. This is enough
+/// for a few hundred console sessions.
 pub const SERVICE_STREAMS_MAX: usize = 1024;
 
-/// Maximum size of an API response that a service buffers: one page of a list.
+/// Maximum size of an API response that an in-process service buffers. Large enough for one page of a list.
 pub const NESTED_RESPONSE_BYTES_MAX: usize = 16 * 1024 * 1024;
 
 /// Maximum size of a buffered response from a node agent.
@@ -394,7 +402,8 @@ pub const GRPC_REFLECTION_BYTES_MAX: usize = 4096;
 /// How often an open watch's token is revalidated.
 pub const REAUTHENTICATION_PERIOD: Duration = Duration::from_secs(60);
 
-/// Maximum size of an extension server's response to a plugin. Fits the metrics of 10,000 pods.
+/// Maximum size of an extension server's response that is relayed to a plugin. This fits the metrics of
+/// 10,000 pods.
 pub const EXTENSION_RESPONSE_BYTES_MAX: usize = 8 * 1024 * 1024;
 
 /// Cache TTL of a node's resource usage. Autoscalers poll every 15 s, so they get fresh values each time.
@@ -424,8 +433,8 @@ pub const WEBHOOK_RESPONSE_BYTES_MAX: usize = 64 * 1024 * 1024;
 /// Maximum cached webhook clients, as upstream. Each has a connection pool for one endpoint.
 pub const WEBHOOK_CLIENTS_MAX: usize = 200;
 
-/// Maximum concurrent calls to one webhook: a third of the server's seats, so that calls queue only if the
-/// webhook hangs.
+/// Maximum number of concurrent calls to one webhook. A third of the server's concurrency limit is high
+/// enough that calls queue only if the webhook hangs.
 pub const WEBHOOK_CALLS_MAX: usize = CONCURRENCY_LIMIT / 3;
 
 /// Maximum size of an audit event; larger events omit their objects. Fits a 1.5 MB object in both the request
@@ -498,21 +507,23 @@ pub const AUDIT_ID_BYTES_MAX: usize = 256;
 /// Maximum length of the authorization reason in an audit event. A webhook can return a much longer one.
 pub const AUDIT_REASON_BYTES_MAX: usize = 1024;
 
-/// Maximum reads of secret data audited individually per service request. Further reads are recorded as
-/// cluster-wide.
+/// Maximum number of secret data reads that are audited individually for one request to a `/kontiki/v1/`
+/// service. Further reads are recorded as cluster-wide reads.
 pub const AUDIT_SECRET_READS_MAX: usize = 32;
 
 /// How long a request waits for a starting server to load revocations. Longer than a leader election in the
 /// store.
 pub const REVOCATIONS_WAIT: Duration = Duration::from_secs(30);
 
-/// Delay before reopening the revocation watch. Short, because requests wait for it during startup.
+/// Delay before reopening the watch on revoked credentials. It is short because, during startup, requests
+/// wait until the revocations are loaded.
 pub const REVOCATIONS_RETRY: Duration = Duration::from_millis(50);
 
 /// Timeout for writing the last-used label to a legacy token's Secret. The label is only a hint, so it must
 /// not delay requests for long.
 pub const TOKEN_USE_RECORD_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Maximum combinations of verb, resource, scope and code in request metrics. A busy cluster has a few
-/// hundred, but custom resources come and go. Beyond the limit, requests are counted without their resource.
+/// Maximum number of verb, resource, scope and code combinations in request metrics. A busy cluster has a few
+/// hundred, but deleted custom resources leave series behind. Beyond the limit, requests are counted without
+/// a resource label.
 pub const METRIC_SERIES_MAX: usize = 4096;

@@ -44,7 +44,7 @@ struct RequestLabels {
 /// All series that a request updates, grouped so that it needs only one lookup.
 struct Series {
     requests: Counter,
-    /// `None` for long-running requests, such as watches.
+    /// The request duration histograms. `None` for long-running requests, such as watches.
     durations: Option<[Histogram; 2]>,
 }
 
@@ -100,7 +100,8 @@ impl Metrics {
         let sli = Histograms::new_with_constructor(|| Histogram::new(SLI_BOUNDS_S));
         registry.register_with_unit("apiserver_request_sli_duration", help, Unit::Seconds, sli.clone());
         for scope in ["resource", "namespace", "cluster"] {
-            // Prometheus rules sum the three scopes, and return nothing if one is missing.
+            // Create the series for all three values of the `scope` label up front, because Prometheus rules
+            // add them together and return nothing if one is missing.
             drop(sli.get_or_create_owned(&Operation { verb: "LIST", scope, ..Operation::default() }));
         }
         let expiry = Histogram::new(EXPIRY_BOUNDS_H.map(|hours| hours * 3600.0));
@@ -178,7 +179,8 @@ impl Metrics {
         if known.len() >= limits::METRIC_SERIES_MAX {
             let Operation { verb, scope, .. } = labels.operation;
             labels.operation = Operation { verb, scope, ..Operation::default() };
-            // Round the code to its class, because a proxied pod can return any code.
+            // Round the status code down to its class (such as 400) to bound label cardinality, because a
+            // proxied pod can return any code.
             labels.code = labels.code.min(500) / 100 * 100;
             if let Some(series) = known.get(&labels) {
                 return series.count(took);

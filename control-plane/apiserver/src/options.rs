@@ -111,8 +111,8 @@ pub struct Options {
     pub key: Pem,
     /// The CAs that verify client certificates and the certificates of node agents.
     pub client_ca: Pem,
-    /// Private keys for service account tokens. The first signs and all verify. If empty, service account
-    /// tokens are disabled.
+    /// Private keys for service account tokens. The first key signs new tokens, and all keys are used for
+    /// verification. If empty, service account tokens are disabled.
     pub service_account_keys: Vec<Pem>,
     /// The issuer of service account tokens. Defaults to `https://kubernetes.default.svc.cluster.local`.
     pub service_account_issuer: String,
@@ -142,7 +142,7 @@ pub struct Options {
     pub audit: audit::Options,
     /// Maximum open connections that have not authenticated yet.
     pub strangers_max: usize,
-    /// Total seats shared by all priority levels. Defaults to 600.
+    /// Total number of priority and fairness seats, shared by all priority levels. Defaults to 600.
     pub concurrency_limit: usize,
 }
 

@@ -22,7 +22,7 @@ pub async fn serve(
     if is_review(what) {
         return Box::pin(rest::dispatch(verbs, context, request)).await;
     }
-    let _permit = verbs.inflight.enter_past(&context.who).await?;
+    let _permit = verbs.inflight.enter_past(&context.requester).await?;
     let moment = what.moment.filter(|_| what.is_read_only() && !connect::handles(what));
     let registry = match context.registry.at(moment.ok_or_else(past::read_only)?).await {
         // If the requested point in time is invalid or unavailable, serve the current discovery documents.
@@ -33,14 +33,14 @@ pub async fn serve(
     };
     if let Some(revision) = registry.revision().filter(|_| !what.namespace.is_empty()) {
         let everywhere = Box::new(Attributes { namespace: String::new(), ..what.clone() });
-        if !Box::pin(authorizer.authorize(&context.who, &everywhere)).await.is_allowed() {
+        if !Box::pin(authorizer.authorize(&context.requester, &everywhere)).await.is_allowed() {
             context.registry.check_same_namespace(&what.namespace, revision).await?;
         }
     }
     let then = Context {
         registry,
         lifecycle: context.lifecycle.clone(),
-        who: context.who.clone(),
+        requester: context.requester.clone(),
         what: what.clone(),
         query: context.query.clone(),
         headers: context.headers.clone(),
@@ -59,8 +59,8 @@ pub fn bad_path(path: &str) -> Option<Status> {
     crate::query::decode(moment, false).parse::<PointInTime>().err()
 }
 
-/// Whether the request creates a review. Reviews store nothing and use current state, because current
-/// permissions govern historical reads.
+/// Whether the request creates an authentication or authorization review. Reviews store nothing and always
+/// use the current state, because historical reads are authorized with current permissions.
 fn is_review(what: &Attributes) -> bool {
     what.verb == "create" && matches!(what.group.as_str(), "authentication.k8s.io" | "authorization.k8s.io")
 }

@@ -92,9 +92,9 @@ impl Authority {
         Ok(Self { issuer: Issuer::new(params, key), certificate, key: key_pem })
     }
 
-    /// Creates a new CA and a certificate for it cross-signed by this CA. With that certificate in the chain,
-    /// clients that trust only this CA accept certificates from the new one. `name` must differ from this
-    /// CA's name.
+    /// Creates a new CA, plus a cross-signed certificate for it issued by the current CA. If a chain includes
+    /// the cross-signed certificate, clients that trust only the current CA accept certificates from the new
+    /// CA. `name` must differ from the current CA's name.
     pub fn successor(&self, name: &str) -> Result<(Self, String), Error> {
         let next = Self::create(name)?;
         let mut params = authority_params(name)?;
@@ -199,7 +199,8 @@ fn params(name: &str, groups: &[&str], lifetime: Duration) -> Result<Certificate
     let mut params = CertificateParams::new(Vec::new()).map_err(make("a certificate"))?;
     let mut subject = DistinguishedName::new();
     subject.push(DnType::CommonName, name);
-    // rcgen stores one value per attribute type, so the second group specifies the same attribute by OID.
+    // rcgen stores only one value per `DnType`. To encode a second group, specify the organization attribute
+    // again by its raw OID.
     let names = [DnType::OrganizationName, DnType::CustomDnType(ORGANIZATION.to_vec())];
     if groups.len() > names.len() {
         return Err(Error::Groups(groups.len()));
@@ -222,7 +223,7 @@ fn serial() -> SerialNumber {
     SerialNumber::from_slice(&bytes)
 }
 
-/// Sets the file mode at creation, so that a key is never readable by other users.
+/// Writes a file. The mode is set at creation, so that a key is never readable by other users.
 fn write(path: &Path, text: &str, mode: u32) -> Result<(), Error> {
     let file = |source| Error::File { action: "writing", path: path.into(), source };
     durable_file::Options::new().mode(mode).write(path, text).map_err(file)
@@ -301,9 +302,9 @@ pub fn is_issued_by(certificate: &str, authorities: &str) -> bool {
     pem::certificates(authorities).any(|ca| parse(&ca).is_some_and(|ca| has_signed(&ca, &certificate)))
 }
 
-/// Returns the CAs in `announced` as PEM, provided that there is at least one and all are endorsed. Callers
-/// must trust only the return value, never `announced`, because only the return value is limited to the
-/// verified certificates.
+/// Returns the CAs in `announced` as PEM, provided that there is at least one and each is endorsed by an
+/// already trusted CA. Callers must trust only the return value, because `announced` may contain additional
+/// data that was not verified.
 ///
 /// A CA is endorsed if it appears in `trusted`. Otherwise, it must have the name and key of an anchor and be
 /// signed by an anchor. An anchor is a trusted CA, or a certificate in `cross` that is signed by a trusted
@@ -397,9 +398,9 @@ pub(crate) mod tests {
     fn a_client_certificate_names_its_user_and_groups() {
         let issued = Authority::create("test").unwrap().issue_client("ann", &["dev", "ops"]).unwrap();
         let read = api::certificates::Certificate::read_pem(issued.certificate.as_bytes()).unwrap();
-        let who = crate::authn::x509::identity(&read.subject).unwrap();
+        let requester = crate::authn::x509::identity(&read.subject).unwrap();
         assert_eq!(
-            (who.caller.user.as_str(), &who.caller.groups[..2]),
+            (requester.caller.user.as_str(), &requester.caller.groups[..2]),
             ("ann", &["dev".to_owned(), "ops".to_owned()][..])
         );
     }

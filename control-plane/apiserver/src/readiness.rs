@@ -3,8 +3,9 @@
 //! Decides whether this server may serve requests (invariant C7). Applies to REST, gRPC and in-memory
 //! requests.
 //!
-//! A starting server holds requests until it has loaded all resources and the authorization policy. A stale
-//! server rejects them immediately, so that clients fail over. Health and version are always served.
+//! A starting server delays requests until it has loaded all resources and the authorization policy. A server
+//! whose caches are stale rejects requests immediately, so that clients fail over. The health and version
+//! endpoints are always served.
 
 use std::sync::{Arc, atomic::AtomicBool};
 
@@ -36,7 +37,8 @@ pub struct Readiness {
     pub flow_control: Arc<FlowControl>,
     /// The number of RBAC resources that have completed their initial sync.
     pub rules_filled: watch::Sender<usize>,
-    /// Whether the server is listening on the shared port. `None` if none is configured.
+    /// Whether the server is listening on the port that it shares with other servers on this machine. `None`
+    /// if no such port is configured.
     pub shared_port: Option<AtomicBool>,
     /// Canceled when shutdown starts.
     pub closing: CancellationToken,
@@ -61,7 +63,7 @@ impl Readiness {
 
     async fn started(&self) -> Result<(), Status> {
         self.registry.wait_until(|now| now.is_complete).await;
-        // Both senders live as long as `self`.
+        // These waits cannot fail, because both channels' senders live as long as `self`.
         _ = self.rules_filled.subscribe().wait_for(|filled| *filled >= policy::FILLED).await;
         _ = self.flow_control.is_configured.subscribe().wait_for(|is| *is).await;
         self.revocations.known().await
@@ -75,7 +77,8 @@ impl Readiness {
                 tokio::select! {
                     biased;
                     Ok(()) = self.started() => Ok(()),
-                    // Only remote clients fail fast: in-process plugins cannot fail over.
+                    // If the server is stale, reject only remote clients immediately. In-process plugins keep
+                    // waiting, because they cannot fail over to another server.
                     () = self.registry.wait_until(|now| now.is_stale), if is_remote => Err(STALE),
                     () = self.closing.cancelled() => Err("this server is shutting down"),
                     () = tokio::time::sleep(limits::START_WAIT_MAX) => Err("this server is still starting"),
@@ -90,7 +93,7 @@ impl Readiness {
                 tokio::select! {
                     biased;
                     () = self.authorizer.caught_up() => Ok(()),
-                    // Staleness is handled below.
+                    // Stop waiting if the server becomes stale. The code below handles that case.
                     () = self.registry.wait_until(|now| now.is_stale) => Ok(()),
                     () = self.closing.cancelled() => Err("this server is shutting down"),
                     () = tokio::time::sleep(limits::START_WAIT_MAX) => Err(STALE),
@@ -98,8 +101,8 @@ impl Readiness {
             };
             Box::pin(catch_up).await?;
         }
-        // These metrics help diagnose a stale server. Object state metrics are excluded, because they would
-        // be outdated.
+        // Serve metrics even if the server is stale, because they help diagnose the problem. Object state
+        // metrics are excluded, because they would be outdated.
         let is_metrics = matches!(
             what.path.as_str(),
             "/metrics" | "/metrics/etcd" | "/metrics/scheduler" | "/metrics/controller-manager"

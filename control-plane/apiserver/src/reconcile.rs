@@ -49,7 +49,8 @@ pub async fn forever<const N: usize, F: Future<Output = Result<(), Status>>>(
                 (pause * 2).min(limits::RECONCILE_PAUSE_MAX)
             }
         };
-        // Also covers read failures, whose backoff has a lower cap.
+        // This delay also serves as the backoff after a failed read, which has a lower maximum than the
+        // backoff after a failed write.
         tokio::time::sleep(pause.min(limits::RECONCILE_READ_PAUSE_MAX)).await;
     }
 }
@@ -68,7 +69,8 @@ async fn once<const N: usize, F: Future<Output = Result<(), Status>>>(
         *objects =
             listed.items.iter().filter_map(|item| serde_json::from_slice(&item.json.bytes()).ok()).collect();
         let from = WatchOptions { resource_version: listed.revision.to_string(), ..WatchOptions::default() };
-        // Treat the end of a watch as a change, or later updates would be missed.
+        // Treat the end of a watch as a change, so that the loop lists and watches again. Otherwise, later
+        // updates would be missed.
         watches.push(registry.watch(&scope, &from).await?.map(drop).chain(stream::iter([()])));
     }
     let mut changes = stream::select_all(watches);

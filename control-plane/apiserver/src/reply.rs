@@ -69,8 +69,8 @@ pub fn only_head(response: Response) -> Response {
     Response::from_parts(parts, Empty::new().map_err(|never| match never {}).boxed_unsync())
 }
 
-/// Applies a deadline to a streaming response, which holds the permit until it ends. A buffered response
-/// needs no further work and is returned unchanged.
+/// Applies a deadline to a streaming response, which holds the concurrency permit until it ends. A buffered
+/// response is returned unchanged.
 pub fn until(deadline: Instant, permit: impl Send + Unpin + 'static, response: Response) -> Response {
     if response.body().size_hint().exact().is_some() {
         return response;

@@ -107,7 +107,8 @@ impl Attributes {
         Self { verb: method.as_str().to_ascii_lowercase(), path: path.to_owned(), ..Self::default() }
     }
 
-    /// Builds the attributes of a non-REST action on one object.
+    /// Builds the authorization attributes for an operation on one object that does not come from a REST URL,
+    /// such as a gRPC call.
     pub fn of(verb: &str, target: &Target) -> Self {
         let resource = &target.scope.resource;
         Self {
@@ -125,7 +126,8 @@ impl Attributes {
         }
     }
 
-    /// Builds the attributes of a non-REST action on a collection.
+    /// Builds the authorization attributes for an operation on a collection that does not come from a REST
+    /// URL, such as a gRPC call.
     pub fn of_many(verb: &str, scope: &Scope, field_selector: &str, label_selector: &str) -> Self {
         let target = Target::new(scope.resource.clone(), &scope.namespace, "");
         let mut what = Self::of(verb, &target);
@@ -204,7 +206,8 @@ fn decode_segments(raw: &[&str], head: usize) -> Result<Vec<String>, BadPath> {
         if decoded.is_empty() || decoded == "." || decoded == ".." || decoded.contains(['/', '\\', '\0']) {
             return Err(BadPath);
         }
-        // `proxy` is special only in the subresource position; earlier, it is an ordinary name.
+        // The path segment `proxy` is special only in the subresource position. In earlier positions, it is
+        // an ordinary namespace or object name.
         let ends = decoded == "proxy" && {
             let start = head + usize::from(out.get(head).is_some_and(|first| first == "watch"));
             i == start + if out.get(start).is_some_and(|first| first == "namespaces") { 4 } else { 2 }
@@ -320,7 +323,7 @@ mod tests {
             "/api/v1/pods?fieldSelector=metadata.name%3Dx",
             ["list", "", "v1", "", "pods", "", "x"],
         );
-        // A single term whose value contains a comma, so it selects no name.
+        // The comma is escaped, so the selector is a single `!=` term and does not select an object name.
         check(
             M::GET,
             "/api/v1/pods?fieldSelector=metadata.name%21%3Dx%5C%2Cmetadata.name%3Dmine",

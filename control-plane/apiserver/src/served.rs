@@ -1,4 +1,4 @@
-//! The catalog lookup, shared by REST and gRPC, that decides whether a request can be served.
+//! Checks a request against the catalog of served resources. REST and gRPC share this check.
 //!
 //! Authorization only compares the strings in [`Attributes`]: a rule may allow `create` on `example.com/*`
 //! whether or not such resources exist. Execution must match those attributes exactly (invariant C2), so the
@@ -11,9 +11,9 @@ use registry::{Registry, Resource};
 
 use crate::request::Attributes;
 
-/// Whether a CustomResourceDefinition or APIService that this server has not observed yet could change the
-/// response, as for discovery or a 404. The server must then catch up first, because a stale response could
-/// make a garbage collector delete objects.
+/// Whether the response could depend on a CustomResourceDefinition or APIService that this server has not
+/// observed yet, as discovery and 404 responses do. If so, the server must first catch up with the store,
+/// because a stale response could make a garbage collector delete objects.
 pub fn depends_on_definitions(registry: &Registry, what: &Attributes) -> bool {
     if !what.is_resource() {
         return what.path.starts_with("/apis") || what.path.starts_with("/openapi");

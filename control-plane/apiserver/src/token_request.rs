@@ -37,7 +37,7 @@ pub async fn issue(
     registry: &Registry,
     authorizer: &Authorizer,
     issuer: &Issuer,
-    who: &Identity,
+    requester: &Identity,
     target: &Target,
     body: Value,
 ) -> Result<Value, Status> {
@@ -51,15 +51,16 @@ pub async fn issue(
         ..Kubernetes::default()
     };
     let pod = bind(registry, &mut about, name, spec.get("boundObjectRef")).await?;
-    if let Some(node) = who.node() {
-        let refused = refusal_of_node(registry, authorizer, who, node, &about, pod.as_ref(), &spec).await;
+    if let Some(node) = requester.node() {
+        let refused =
+            refusal_of_node(registry, authorizer, requester, node, &about, pod.as_ref(), &spec).await;
         if let Some(why) = refused {
             let accounts = api::GroupResource { group: String::new(), resource: "serviceaccounts".into() };
             return Err(Status::forbidden(&accounts, name, &why));
         }
     }
     if meta::annotation(&body, identity::LEGACY_TOKEN).is_some() {
-        return for_secret(registry, authorizer, issuer, who, &about).await;
+        return for_secret(registry, authorizer, issuer, requester, &about).await;
     }
     let audiences = audiences(&spec, issuer);
     let now = jiff::Timestamp::now().as_second();
@@ -89,12 +90,13 @@ pub async fn issue(
 }
 
 /// Issues the legacy token that the token controller stores in a Secret, so that no controller needs the
-/// signing key. The caller must be allowed to read and update that Secret, and so gains no additional access.
+/// signing key. The requesting user must already be allowed to read and update that Secret, so receiving the
+/// token grants no additional access.
 async fn for_secret(
     registry: &Registry,
     authorizer: &Authorizer,
     issuer: &Issuer,
-    who: &Identity,
+    requester: &Identity,
     about: &Kubernetes,
 ) -> Result<Value, Status> {
     let secret = about
@@ -103,7 +105,7 @@ async fn for_secret(
         .ok_or_else(|| Status::bad_request("a legacy token must be bound to a Secret"))?;
     let target = Target::new(GroupVersionResource::new("", "v1", "secrets"), &about.namespace, &secret.name);
     for verb in ["get", "update"] {
-        authorizer.require(who, &Attributes::of(verb, &target)).await?;
+        authorizer.require(requester, &Attributes::of(verb, &target)).await?;
     }
     let stored = read(registry, "secrets", &about.namespace, &secret.name).await?;
     let account = meta::annotation(&stored, identity::ACCOUNT_NAME);
@@ -190,7 +192,8 @@ async fn bind(
     about.pod = Some(reference);
     let node = object.pointer("/spec/nodeName").and_then(Value::as_str).unwrap_or_default();
     if !node.is_empty() {
-        // Reading the pod has brought all caches up to date.
+        // The Node can be read from the watch cache, because the consistent read of the pod above waited for
+        // all watch caches to catch up with the store.
         let nodes = registry.cached(&GroupVersionResource::new("", "v1", "nodes"));
         let uid = match nodes {
             Some(nodes) => nodes.get("", node).map(|node| node.uid.clone()),
@@ -207,7 +210,7 @@ async fn bind(
 async fn refusal_of_node(
     registry: &Registry,
     authorizer: &Authorizer,
-    who: &Identity,
+    requester: &Identity,
     node: &str,
     about: &Kubernetes,
     pod: Option<&Value>,
@@ -236,12 +239,12 @@ async fn refusal_of_node(
         name: about.serviceaccount.name.clone(),
         ..Attributes::default()
     };
-    if !audience.is_empty() && authorizer.authorize(who, &permission).await.is_allowed() {
+    if !audience.is_empty() && authorizer.authorize(requester, &permission).await.is_allowed() {
         return None;
     }
     Some(format!(
         "audience {audience:?} not found in pod spec volume, {} is not authorized to request tokens for this audience",
-        who.caller.user
+        requester.caller.user
     ))
 }
 

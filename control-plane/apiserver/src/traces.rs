@@ -10,16 +10,16 @@ use crate::{authn::Identity, request::Attributes};
 const TRUSTED: [&str; 2] = ["system:masters", "system:monitoring"];
 
 /// Creates the span of an authenticated action. Omits the query, because an exec command may contain secrets.
-pub fn request(who: &Identity, what: &Attributes, headers: Option<&HeaderMap>) -> Span {
+pub fn request(requester: &Identity, what: &Attributes, headers: Option<&HeaderMap>) -> Span {
     let header = |name: &str| headers?.get(name)?.to_str().ok();
     tracing::debug_span!(
         target: "kontiki::trace",
         parent: None,
         "request",
         traceparent = header("traceparent"),
-        is_trusted = who.caller.groups.iter().any(|group| TRUSTED.contains(&group.as_str())),
+        is_trusted = requester.caller.groups.iter().any(|group| TRUSTED.contains(&group.as_str())),
         audit_id = header("audit-id"),
-        user = who.caller.user.as_str(),
+        user = requester.caller.user.as_str(),
         verb = what.verb.as_str(),
         group = what.group.as_str(),
         resource = what.resource.as_str(),
@@ -31,7 +31,7 @@ pub fn request(who: &Identity, what: &Attributes, headers: Option<&HeaderMap>) -
     )
 }
 
-/// Creates a span for one stage of the current request.
+/// Creates a tracing span for one stage of handling the current request.
 pub fn stage(stage: &'static str) -> Span {
     tracing::debug_span!(target: "kontiki::trace", "stage", stage)
 }

@@ -1,8 +1,8 @@
 //! Type-checks the expressions of ValidatingAdmissionPolicies against the kinds they match, and reports the
 //! result in `status.typeChecking`.
 //!
-//! The check only produces warnings, because policies are evaluated with dynamic types. It runs once per
-//! generation.
+//! Type checking only produces warnings, because policies are evaluated with dynamic types. It runs once per
+//! `metadata.generation` of a policy.
 
 use api::{GroupVersionKind, GroupVersionResource};
 use expressions::Type;

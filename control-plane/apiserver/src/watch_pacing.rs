@@ -1,9 +1,9 @@
-//! Paces the watches that nodes resume after this server has started.
+//! Throttles the watches that nodes resume after this server has started.
 //!
-//! These watches all arrive at once, and in a large cluster they would overflow the flow control queues. They
-//! wait here first, which leaves CPU for Lease renewals, the scheduler and the controllers. A delayed watch
-//! misses no events. ConfigMap and Secret watches are by far the most numerous and least urgent, so each has
-//! its own slower queue.
+//! After a server starts, nodes resume all their watches at once, which in a large cluster would overflow the
+//! flow control queues. The watches wait here first, leaving CPU for Lease renewals, the scheduler and the
+//! controllers. A delayed watch misses no events. ConfigMap and Secret watches are by far the most numerous
+//! and least urgent, so each has its own slower queue.
 
 use tokio::{
     sync::{Semaphore, SemaphorePermit},
@@ -33,8 +33,8 @@ impl Default for WatchPacing {
 }
 
 impl WatchPacing {
-    /// Waits for a permit to hold until the watch is established. Returns `None` on timeout, leaving the
-    /// decision to flow control.
+    /// Waits for a permit to hold until the watch is established. Returns `None` on timeout, after which the
+    /// watch is subject only to priority and fairness.
     pub(crate) async fn turn(&self, resource: &str) -> Option<SemaphorePermit<'_>> {
         let queue = match resource {
             "pods" => &self.pods,

@@ -1,7 +1,7 @@
 //! Naming and status helpers for CSI volume attachments.
 //!
-//! The attach/detach controller, node agents and CSI sidecars identify each other's objects by these names,
-//! so they must match `pkg/volume/csi`.
+//! The attach/detach controller, node agents and CSI sidecars identify volumes and VolumeAttachments by the
+//! names computed here, so the names must match upstream's `pkg/volume/csi`.
 
 use std::fmt::Write as _;
 

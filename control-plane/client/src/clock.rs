@@ -24,7 +24,7 @@ pub fn micro_time() -> MicroTime {
 #[derive(Clone, Copy, Debug)]
 pub struct Reading {
     wall: Timestamp,
-    /// Uses the standard clock, because tests pause and advance tokio's.
+    /// Uses `std::time::Instant`, because tests pause and advance tokio's clock.
     monotonic: std::time::Instant,
 }
 

@@ -1,4 +1,5 @@
-//! Merges two releases of a CustomResourceDefinition, so that neither prunes data written by the other.
+//! Merges the definitions of one CustomResourceDefinition from two software releases, so that neither schema
+//! prunes data written under the other.
 
 use serde_json::Value;
 
@@ -76,7 +77,8 @@ fn widen_schema(schema: &mut Value, other: &Value, path: &str) -> Result<(), Inc
         }
     }
     for (name, field) in other["properties"].as_object().into_iter().flatten() {
-        // Declaring a field that is preserved as unknown would prune its contents.
+        // Do not add a property to a schema that preserves unknown fields. Once declared, the property's
+        // unknown contents would be pruned.
         if preserves_unknown && schema["properties"][name].is_null() {
             continue;
         }

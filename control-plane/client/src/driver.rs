@@ -79,7 +79,8 @@ pub(crate) async fn run<K: Key>(
     for _ in 0..workers.max(1) {
         tasks.spawn(work(name, controller.clone(), queue.clone()));
     }
-    // Most delays are derived from timestamps in objects, so a wall clock step invalidates them.
+    // Detect jumps of the wall clock. Most requeue delays are computed from timestamps in objects, so a jump
+    // makes them wrong.
     let mut clock = clock::Reading::now();
     while shutdown.run_until_cancelled(tokio::time::sleep(limits::CLOCK_CHECK_PERIOD)).await.is_some() {
         if clock.detect_step() {

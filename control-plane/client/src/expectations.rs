@@ -2,8 +2,9 @@
 //!
 //! Keeps a controller from acting on a cache that does not yet reflect its own writes.
 //!
-//! Upstream counts expected creations and deletions. This module uses revisions instead: an owner waits until
-//! the cache has reached the revision of its writes and reflects its deletions.
+//! Upstream counts expected creations and deletions. This module uses revisions instead: an owner object is
+//! not reconciled until the cache has reached the revision of the children created for it and reflects the
+//! children deleted for it.
 
 use std::collections::HashMap;
 

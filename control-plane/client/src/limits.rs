@@ -20,7 +20,8 @@ pub const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(5);
 pub const LONE_KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(12);
 /// Keepalive timeout for a client with a single server address. See [`LONE_KEEP_ALIVE_INTERVAL`].
 pub const LONE_KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(28);
-/// Minimum interval between reconnects to a single, stale server. Each one costs the server a TLS handshake.
+/// Minimum interval between reconnects when the client's only server is stale. Each reconnect costs the
+/// server a TLS handshake.
 pub const REDIAL_PAUSE: Duration = Duration::from_secs(10);
 /// Minimum time that a client stays with a server before a timeout or a 503 triggers failover. Such failures
 /// often affect all servers, in which case failing over does not help.
@@ -29,8 +30,8 @@ pub const DEGRADED_MOVE_PAUSE: Duration = Duration::from_secs(60);
 pub const WATCH_IDLE_TIMEOUT: Duration = Duration::from_secs(150);
 /// Maximum watches per shared stream; further watches open another stream. Servers allow 512.
 pub const STREAM_WATCHES_MAX: usize = 256;
-/// Maximum bytes buffered for a slow consumer on a shared stream. Beyond this, the watch ends and must be
-/// resumed.
+/// Maximum number of bytes buffered for a slow watch on a multiplexed gRPC stream. Beyond this, the watch
+/// ends and must be resumed.
 pub const WATCH_INBOX_BYTES_MAX: usize = 2 << 20;
 /// How long a new watch on a shared stream waits for the server's first response.
 pub const WATCH_OPEN_WAIT: Duration = Duration::from_secs(30);
@@ -68,17 +69,18 @@ pub const QUEUE_DELAY_MAX: Duration = Duration::from_secs(365 * 24 * 3600);
 /// Maximum keys per queue. Keys are deduplicated, so this exceeds any cluster's object count. Further keys
 /// are rejected and counted.
 pub const QUEUE_KEYS_MAX: usize = 1_000_000;
-/// Minimum queue length at controller startup for the keys to become a low-priority backlog. Shorter queues
-/// drain quickly anyway.
+/// If a controller starts with at least this many queued keys, they become a low-priority backlog. Shorter
+/// queues drain quickly anyway.
 pub const QUEUE_BACKLOG_MIN: usize = 100;
-/// Every Nth key is taken from the backlog even if new changes are waiting, so that the backlog cannot
-/// starve.
+/// Every Nth key is taken from the low-priority startup backlog even if keys for new changes are waiting, so
+/// that the backlog is not starved.
 pub const QUEUE_BACKLOG_TURN: u64 = 4;
 /// Grace period for in-flight work after shutdown or loss of leadership.
 pub const STEP_DOWN_TIMEOUT: Duration = Duration::from_secs(5);
 /// Default number of workers per controller, as in kube-controller-manager.
 pub const WORKERS: usize = 5;
-/// Initial backoff before restarting a failed plugin. It gives informers time to see the failed run's writes.
+/// Initial backoff before restarting a failed plugin. It gives informers time to see the writes that the
+/// plugin made before it failed.
 pub const RESTART_FIRST: Duration = Duration::from_millis(500);
 /// Maximum restart backoff. A run that lasts longer resets it to [`RESTART_FIRST`].
 pub const RESTART_MAX: Duration = Duration::from_secs(30);
@@ -88,11 +90,11 @@ pub const RESIGN_FAILURES: u32 = 5;
 /// A plugin run that lasts at least this long resets the [`RESIGN_FAILURES`] count. The value exceeds common
 /// timeouts, so that runs that fail by timing out still count as consecutive failures.
 pub const STABLE_RUN_MIN: Duration = Duration::from_secs(300);
-/// Minimum interval before the same failing plugin can make its group give up leadership again in this
-/// process. Each resignation also interrupts the group's healthy plugins.
+/// Minimum interval before the same failing plugin can again make this process give up its plugin group's
+/// Lease. Giving up the Lease also interrupts the healthy plugins in the group.
 pub const GROUP_RESIGN_INTERVAL: Duration = Duration::from_secs(600);
-/// Maximum number of queue keys per plugin for which a permission error is tracked. Beyond the limit, a key's
-/// error is recorded when the key is retried and there is room again.
+/// Maximum number of work queue keys per plugin for which a permission error is tracked. An error beyond the
+/// limit is recorded on a later retry, once there is room.
 pub const DENIED_KEYS_MAX: usize = 64;
 /// Initial backoff after failing to write plugin roles. Short, because the first attempts in a new cluster
 /// race with namespace creation.
@@ -112,7 +114,8 @@ pub const LEASE_DURATION_MIN: Duration = Duration::from_secs(2);
 /// Initial backoff after a candidate fails to read or write its Lease. Short, because the store is often
 /// electing a leader at the same time, and a killed leader must be replaced within 2 s.
 pub const CAMPAIGN_RETRY_FIRST: Duration = Duration::from_millis(50);
-/// Maximum campaign backoff, starting from [`CAMPAIGN_RETRY_FIRST`].
+/// Maximum backoff after a candidate fails to read or write its Lease. The backoff starts at
+/// [`CAMPAIGN_RETRY_FIRST`].
 pub const CAMPAIGN_RETRY_MAX: Duration = Duration::from_millis(250);
 /// Minimum timeout for acquiring or renewing a Lease. Longer than a store leader election.
 pub const CAMPAIGN_CALL_TIMEOUT_MIN: Duration = Duration::from_secs(3);

@@ -3,7 +3,8 @@
 //! The protocol between the provisioning controller and the node agents, which store each volume in a
 //! directory.
 //!
-//! They communicate through Node annotations, because nodes may not list or watch PersistentVolumes:
+//! The controller and the agents communicate through Node annotations, because nodes may not list or watch
+//! PersistentVolumes:
 //!
 //! | annotation | written by | meaning |
 //! |---|---|---|
@@ -12,8 +13,8 @@
 //! | [`MISSING`]`NAME` | the agent | a pod needs this volume, but its data is not on the node |
 //! | [`GROWN`]`NAME` | the controller | the volume's new size; the agent applies it, then removes the annotation |
 //!
-//! Each volume has its own annotation, so concurrent updates do not overwrite each other, and an agent finds
-//! all pending requests after downtime.
+//! Each volume has its own Node annotation, so concurrent updates do not overwrite each other, and a node
+//! agent finds all pending requests after downtime.
 
 use k8s_openapi::api::core::v1::Node;
 use serde_json::json;

@@ -11,7 +11,7 @@ use crate::queue;
 const BOUNDS_S: [f64; 15] =
     [0.0001, 0.001, 0.005, 0.025, 0.1, 0.25, 0.5, 1.0, 2.0, 4.0, 8.0, 15.0, 30.0, 60.0, f64::INFINITY];
 
-/// A duration histogram that relies on its owner's lock.
+/// A duration histogram with no synchronization of its own. Its owner must guard it with a lock.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Durations {
     counts: [u64; BOUNDS_S.len()],

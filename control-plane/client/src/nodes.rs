@@ -1,6 +1,6 @@
 //! Node selectors.
 //!
-//! Used for the node affinity of pods and volumes.
+//! Evaluates the node selectors that pods and PersistentVolumes use for node affinity.
 
 use api::selector::Operator;
 use k8s_openapi::api::core::v1::{NodeSelector, NodeSelectorRequirement, NodeSelectorTerm};

@@ -1,7 +1,7 @@
 //! A node's cache of all other nodes' addresses, without their heartbeats.
 //!
-//! The server filters out unrelated changes, so other Node fields would be stale and are dropped. Simulated
-//! nodes are excluded, because they receive no traffic.
+//! The API server does not send updates that change only other Node fields. Those fields would become stale,
+//! so they are not cached. Simulated nodes are excluded, because they receive no traffic.
 
 use std::sync::Arc;
 
@@ -37,8 +37,8 @@ impl Peers {
         Self::select(informers, ADDRESSES_ONLY)
     }
 
-    /// Watches the nodes including their `Ready` condition. This is a separate watch that receives every node
-    /// failure.
+    /// Watches the nodes, including their `Ready` condition. This opens a separate watch, which receives an
+    /// event whenever any node fails.
     pub fn follow_readiness(informers: &Informers) -> Self {
         Self::select(informers, ADDRESSES_AND_READINESS_ONLY)
     }

@@ -1,8 +1,8 @@
 //! Annotations that the hub of a cluster set adds to a Deployment managed by a Placement. The controllers in
 //! the hub cluster read them.
 //!
-//! For such a Deployment, `spec.replicas` is the total that users and autoscalers want across the set, and
-//! the hub writes the aggregated status.
+//! For a Deployment managed by a Placement, `spec.replicas` is the desired total across the whole cluster
+//! set, and the hub cluster writes the aggregated status.
 
 use k8s_openapi::api::apps::v1::Deployment;
 

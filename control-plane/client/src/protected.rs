@@ -14,7 +14,7 @@ pub fn accept<K: Object>(row: &Row, object: Arc<K>) -> Option<Protected<K>> {
 }
 
 impl Client {
-    /// Reads the object of a single-object row.
+    /// Reads the object in the protected class `row`, which must name exactly one object.
     pub async fn protected<K: Object>(&self, row: &Row) -> Result<Option<Protected<K>>, Error> {
         self.find_protected(row, row.namespace, row.name).await
     }
@@ -41,7 +41,7 @@ impl Client {
 }
 
 impl<K: Object> Informer<K> {
-    /// Returns the cached object of a single-object row.
+    /// Returns the cached object in the protected class `row`, which must name exactly one object.
     pub fn protected(&self, row: &Row) -> Option<Protected<K>> {
         self.find_protected(row, row.namespace, row.name)
     }
@@ -53,7 +53,7 @@ impl<K: Object> Informer<K> {
 }
 
 impl Selection {
-    /// Selects the object of a single-object row.
+    /// Selects the object in the protected class `row`, which must name exactly one object.
     pub fn of_row(row: &Row) -> Self {
         Self {
             namespace: row.namespace.to_owned(),

@@ -47,7 +47,7 @@ struct Shared<K> {
 
 struct State<K> {
     ready: VecDeque<K>,
-    /// Popped from the end. Keys that are no longer in `deferred` are skipped.
+    /// Low-priority keys, processed from the end. Keys that are no longer in `deferred` are skipped.
     backlog: Vec<K>,
     deferred: HashSet<K>,
     /// Keys that need processing, with their enqueue times. Each is in `ready` or `deferred`, or is requeued
@@ -120,8 +120,8 @@ impl<K: Key> Queue<K> {
         }
     }
 
-    /// If many keys are queued, moves them to the backlog. The backlog is processed by descending `rank`,
-    /// then newest first. `rank` must not access the queue.
+    /// If many keys are queued, moves them to the low-priority backlog. The backlog is processed by
+    /// descending `rank`, then newest first. `rank` must not access the queue.
     pub fn defer_waiting(&self, rank: impl Fn(&K) -> u64) {
         let state = &mut *self.shared.state.lock();
         if state.ready.len() >= limits::QUEUE_BACKLOG_MIN {
@@ -297,7 +297,8 @@ impl<K: Key> State<K> {
         }
         let key = std::iter::from_fn(|| self.backlog.pop()).find(|key| self.deferred.remove(key));
         if self.deferred.is_empty() {
-            // Release capacity that was sized for every object in the cluster.
+            // The startup backlog is empty, so release the capacity that it needed to hold a key for every
+            // object.
             (self.backlog, self.deferred) = Default::default();
             self.dirty.shrink_to_fit();
         }
@@ -405,12 +406,12 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_long_back_off_can_be_cut_short() {
-        let (queue, began) =
+        let (queue, started) =
             (Queue::new(Backoff { first: Duration::from_secs(60), max: Duration::MAX }), Instant::now());
         queue.retry(1);
         queue.add_after(2, Duration::from_secs(30));
         queue.retry_now();
-        assert_eq!((queue.next().await, began.elapsed().as_secs()), (Some(1), 0));
-        assert_eq!((queue.next().await, began.elapsed().as_secs()), (Some(2), 30));
+        assert_eq!((queue.next().await, started.elapsed().as_secs()), (Some(1), 0));
+        assert_eq!((queue.next().await, started.elapsed().as_secs()), (Some(2), 30));
     }
 }

@@ -54,7 +54,7 @@ pub fn controller_reference<K: Object>(owner: &K) -> OwnerReference {
     }
 }
 
-/// Builds an `ObjectReference`, as used in events.
+/// Builds an `ObjectReference` to `object`, as used in Events.
 pub fn object_reference<K: Object>(object: &K) -> ObjectReference {
     let meta = object.metadata();
     ObjectReference {

@@ -24,7 +24,7 @@ pub const PUBLIC_KEY: &str = "multicluster.kontiki.io/wireguard-public-key";
 pub const ENDPOINT: &str = "multicluster.kontiki.io/wireguard-endpoint";
 /// The Node condition type that reports whether the node's cluster set tunnel is set up.
 pub const CONDITION: &str = "ClusterSetNetworkReady";
-/// The tunnel's UDP port, one above the in-cluster WireGuard port.
+/// The UDP port of the cross-cluster WireGuard tunnel, one above the in-cluster WireGuard port.
 pub const PORT: u16 = api::listeners::CLUSTER_SET.port;
 /// Identifies the source cluster of an imported EndpointSlice.
 pub const SOURCE_CLUSTER: &str = "multicluster.kubernetes.io/source-cluster";
@@ -48,7 +48,7 @@ pub struct Cluster {
 pub struct RemoteNode {
     /// The base64-encoded WireGuard public key.
     pub public_key: String,
-    /// Candidate endpoints, most likely first.
+    /// The endpoints at which the node may be reachable, ordered from most to least likely to work.
     #[serde(default)]
     pub endpoints: Vec<SocketAddr>,
     /// The node's pod CIDRs, at most one per IP family.
@@ -76,7 +76,8 @@ pub fn config_map(clusters: &Clusters) -> ConfigMap {
     }
 }
 
-/// The remote pods that a node can reach. Its proxies avoid all other remote pods.
+/// The pods in other clusters that a node can reach. The node's proxies do not send traffic to any other
+/// remote pods.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Reachability {
     /// The pod CIDRs of the other clusters.

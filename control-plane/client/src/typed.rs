@@ -142,7 +142,7 @@ impl Deletion {
     }
 }
 
-/// A typed API client. Cheap to clone. Every write carries the configured fence and field manager.
+/// A typed API client. Cheap to clone. Every write carries the configured fencing token and field manager.
 #[derive(Clone)]
 pub struct Client {
     objects: Arc<dyn Objects>,
@@ -155,7 +155,8 @@ impl Client {
         Self { objects, options: WriteOptions::default() }
     }
 
-    /// Sets the fence, so that writes are rejected once its leadership term ends.
+    /// Sets the fencing token, so that writes are rejected once the leadership term that it identifies has
+    /// ended.
     pub fn fenced(mut self, fence: Option<Fence>) -> Self {
         self.options.fence = fence;
         self

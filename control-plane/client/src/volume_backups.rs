@@ -15,8 +15,8 @@ pub const STATE: &str = "volumes.kontiki.io/state";
 /// Annotation on a new, unpopulated PersistentVolume. Names the source VolumeSnapshot, which is in the
 /// claim's namespace.
 pub const SOURCE: &str = "volumes.kontiki.io/source";
-/// Annotation that marks a PersistentVolume as restored from a cluster backup. Removed once the volume has
-/// been compared with its [`Catalog`].
+/// Annotation that marks a PersistentVolume as restored from a cluster backup. It is removed once the volume
+/// has been checked against the [`Catalog`] in its backup repository.
 pub const RESTORED: &str = "volumes.kontiki.io/restored";
 /// PVC or StorageClass annotation that sets the backup interval, such as `15m`. `0` disables the schedule.
 pub const INTERVAL: &str = "volumes.kontiki.io/backup-interval";
@@ -29,8 +29,8 @@ pub const RECOVERY: &str = "volumes.kontiki.io/recovery";
 /// An administrator's request.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Request {
-    /// Identifies the request in its [`Outcome`]. It is empty for operations that the controller starts
-    /// itself.
+    /// Identifies the request in its [`Outcome`]. Empty for operations that the volume backup controller
+    /// starts on its own.
     #[serde(default)]
     pub id: String,
     /// The operation.
@@ -70,9 +70,10 @@ pub struct State {
     pub outcome: Option<Outcome>,
     /// The result of the latest operation, if it failed.
     pub failure: Option<Outcome>,
-    /// Whether no node has confirmed that it holds the data since a cluster restore.
+    /// Set after a cluster restore, until a node confirms that it holds the volume's data.
     pub is_unconfirmed: bool,
-    /// When the volume last switched to another copy, or the cluster was restored.
+    /// When the volume last switched to a moved or restored copy of its data, or when the cluster was
+    /// restored.
     pub switched: i64,
 }
 
@@ -80,8 +81,8 @@ pub struct State {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct Operation {
-    /// The operation ID, which increases with each operation. Also used as the epoch of the copy that the
-    /// operation creates.
+    /// The operation ID, which increases with each operation. It is also the epoch (version number) of the
+    /// volume copy that the operation creates.
     pub id: u64,
     /// The request being executed.
     pub request: Request,
@@ -113,13 +114,13 @@ pub enum Trigger {
     Schedule,
     /// The VolumeSnapshot with this UID.
     Snapshot(String),
-    /// The claim's data source.
+    /// The volume is being populated from its PersistentVolumeClaim's data source.
     Source,
     /// The loss of the volume's node or data.
     Recovery,
 }
 
-/// The steps of an [`Operation`], in order. Each operation skips some.
+/// The steps of an [`Operation`], in order. Each kind of operation performs only some of these steps.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Step {
     /// The controller checks the backup location and the nodes.
@@ -127,11 +128,11 @@ pub enum Step {
     Prepare,
     /// The source node uploads the data while pods run.
     Backup,
-    /// The target node downloads the backup.
+    /// The target node downloads the backup into a staged copy of the volume.
     Stage,
-    /// New mounts are forbidden, and the controller lists the pods.
+    /// New mounts are blocked, and the controller lists the pods that use the volume.
     Stop,
-    /// Those pods terminate.
+    /// The pods listed in the `Stop` step terminate.
     Drain,
     /// The source node uploads the changed blocks. If this step or the next fails, the move continues with
     /// `FinalBackup`.
@@ -140,13 +141,15 @@ pub enum Step {
     ApplyDelta,
     /// The source node uploads the remaining changes.
     FinalBackup,
-    /// The controller adds the backup to the catalog.
+    /// The controller adds the backup to the catalog file in the volume's backup repository.
     Record,
     /// The target node downloads the remaining changes.
     FinalStage,
-    /// The volume now points to the target node, which activates its staged copy.
+    /// The PersistentVolume now points to the target node, which makes its downloaded copy of the data the
+    /// active one.
     Activate,
-    /// The controller records the new node in the catalog and retires the old copy.
+    /// The controller records the new node in the backup repository's catalog, and has the old copy of the
+    /// data moved to the trash.
     Publish,
 }
 
@@ -183,11 +186,11 @@ pub struct Backup {
 pub struct Catalog {
     /// The claim, as `namespace/name`.
     pub claim: String,
-    /// The epoch of the valid copy.
+    /// The epoch (version number) of the volume's current copy.
     pub epoch: u64,
-    /// The hostname label of the node that holds the valid copy.
+    /// The hostname label of the node that holds the volume's current copy.
     pub node: String,
-    /// The path of the valid copy.
+    /// The path of the volume's current copy.
     pub path: String,
     /// The consistent backups, oldest first.
     pub backups: Vec<Backup>,

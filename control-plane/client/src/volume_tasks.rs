@@ -1,8 +1,8 @@
 //! The contract between the volume backup controller and the node agents.
 //!
-//! A local volume can have copies on several nodes. Each copy has an epoch, and only the copy with the
-//! PersistentVolume's [`epoch`] may be mounted. The controller creates a [`VolumeTask`] for each step that a
-//! node must perform, and cancels it by deleting it.
+//! A local volume can have copies on several nodes. Each copy has an epoch (a version number), and only the
+//! copy with the PersistentVolume's [`epoch`] may be mounted. The controller creates a [`VolumeTask`] for
+//! each step that a node must perform, and deletes the task to cancel that step.
 
 use k8s_openapi::{
     ClusterResourceScope, Metadata, Resource, api::core::v1::PersistentVolume,
@@ -16,7 +16,8 @@ use crate::volumes::annotation;
 pub const SUPPORTED: &str = "volumes.kontiki.io/tasks";
 /// The value of [`SUPPORTED`] if the agent also supports [`Action::SendDelta`] and [`Action::ApplyDelta`].
 pub const WITH_DELTAS: &str = "deltas";
-/// PersistentVolume annotation that holds the epoch of the valid copy.
+/// PersistentVolume annotation that identifies, by epoch (version number), the only copy of the volume's data
+/// that may be mounted.
 pub const EPOCH: &str = "volumes.kontiki.io/epoch";
 /// PersistentVolume annotation that blocks new mounts. Its value is the reason.
 pub const HOLD: &str = "volumes.kontiki.io/hold";
@@ -46,7 +47,7 @@ pub struct Spec {
     pub node_name: String,
     /// The name of the PersistentVolume.
     pub volume: String,
-    /// The epoch of the copy that the action refers to.
+    /// The epoch (version number) of the volume copy that the action applies to.
     pub epoch: u64,
     /// The work to do.
     pub action: Action,
@@ -56,22 +57,24 @@ pub struct Spec {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "type")]
 pub enum Action {
-    /// Backs up the live copy to the repository that is named after the volume.
+    /// Backs up the volume's live data to the restic repository that is named after the volume.
     Backup {
         /// How concurrent writes are handled.
         mode: Mode,
     },
-    /// Restores a snapshot into the staged copy. The live copy is not modified.
+    /// Restores a snapshot into a separate, staged copy of the volume. The live copy, which pods mount, is
+    /// not modified.
     Restore {
-        /// The source repository. It belongs to another volume if the claim has a data source.
+        /// The restic repository to restore from. If the PVC has a data source, this is the repository of the
+        /// source volume.
         repository: String,
         /// The restic snapshot ID.
         snapshot: String,
     },
-    /// Waits until no pod uses the live copy, and uploads its changed blocks. The resulting snapshot is not a
-    /// backup.
+    /// Waits until no pod uses the volume, and uploads the blocks that changed since the snapshot `base`. The
+    /// resulting snapshot holds only those blocks, so it is not a backup.
     SendDelta {
-        /// The ID of the snapshot that was staged.
+        /// The ID of the snapshot that the target node has already downloaded.
         base: String,
     },
     /// Writes the blocks uploaded by `SendDelta` to the staged copy, and verifies the result.
@@ -79,22 +82,25 @@ pub enum Action {
         /// The ID of the snapshot that contains the changed blocks.
         snapshot: String,
     },
-    /// Makes the staged copy the live one, and moves an older live copy to the trash.
+    /// Makes the staged copy of the volume the one that pods mount, and moves any older live copy to the
+    /// trash.
     Activate,
-    /// Moves a live copy with a lower epoch to the trash.
+    /// Moves this node's copy of the volume to the trash if its epoch (version number) is lower than the
+    /// task's.
     Retire {
         /// Whether the copy must not expire from the trash, because it may contain writes that exist nowhere
         /// else.
         keep: bool,
     },
-    /// Removes the staged copy.
+    /// Removes the staged copy of the volume without activating it.
     Abandon,
 }
 
 /// How a backup handles concurrent writes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Mode {
-    /// Ignores concurrent writes. The snapshot only speeds up a later pass.
+    /// Ignores concurrent writes. The resulting snapshot may be inconsistent, and serves only to speed up a
+    /// later backup pass.
     Live,
     /// Captures a single point in time while pods run.
     Consistent,
@@ -171,7 +177,8 @@ impl Metadata for VolumeTask {
     }
 }
 
-/// The epoch of a volume's valid copy. It is 0 until the volume is first moved or restored.
+/// Returns the epoch (version number) of the volume copy that may be mounted. It is 0 until the volume is
+/// first moved or restored.
 pub fn epoch(volume: &PersistentVolume) -> u64 {
     annotation(&volume.metadata, EPOCH).and_then(|text| text.parse().ok()).unwrap_or(0)
 }

@@ -1,4 +1,5 @@
-//! `POST /kontiki/v1/console` on the API port: exchanges the caller's credential for a sign-in code.
+//! `POST /kontiki/v1/console` on the API port: exchanges the user's credential for a one-time console sign-in
+//! code.
 
 use api::{Reason, Status};
 use apiserver::{

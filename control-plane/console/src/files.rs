@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 use crate::headers;
 
 const INDEX: &str = "index.html";
-/// File names in this directory contain a content hash.
+/// The directory for static files whose names contain a content hash.
 const ASSETS: &str = "assets/";
 const MEDIA_TYPES: [(&str, &str); 7] = [
     ("html", "text/html; charset=utf-8"),

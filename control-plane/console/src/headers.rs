@@ -16,7 +16,7 @@ const SESSION_PROTOCOL: &str = "session.kontiki.io.";
 const PAGE_POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self' data:; \
                            font-src 'self'; connect-src 'self'; manifest-src 'self'; base-uri 'none'; form-action 'none'; \
                            frame-ancestors 'none'";
-/// The content security policy for all other responses.
+/// The content security policy for all responses other than static files.
 const DATA_POLICY: &str = "sandbox; default-src 'none'; frame-ancestors 'none'";
 
 /// Request headers forwarded to the API server. Excludes impersonation headers and session secrets.

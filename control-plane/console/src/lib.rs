@@ -26,12 +26,13 @@
 //! * Only static files can run scripts on this origin. Proxy requests are rejected, and API responses have
 //!   non-executable media types.
 //! * A session cannot obtain a sign-in code, so it cannot extend itself.
-//! * S8: all bounds are in `limits`. Tables use memory only while they are being viewed.
+//! * All resource use is bounded by the constants in `limits` (invariant S8). The UI's resource tables use
+//!   server memory only while they are being viewed.
 //!
 //! # Not supported
 //!
-//! Refresh tokens (an OpenID Connect session expires with its ID token), tables for aggregated APIs, and a
-//! serving certificate other than the API server's.
+//! The console does not support refresh tokens (an OpenID Connect session expires with its ID token), tables
+//! for aggregated APIs, or a serving certificate other than the API server's.
 
 mod codes;
 mod files;

@@ -1,4 +1,4 @@
-//! Console limits (invariant S8).
+//! The limits that bound the console's resource use (invariant S8).
 
 use std::time::Duration;
 
@@ -22,16 +22,17 @@ pub const LISTEN_RETRY: Duration = Duration::from_millis(250);
 
 /// How long a sign-in code is valid.
 pub const CODE_LIFETIME: Duration = Duration::from_secs(60);
-/// Maximum session lifetime, long enough for a working day or a night.
+/// Maximum session lifetime, long enough for a working day or a night shift.
 pub const SESSION_LIFETIME: Duration = Duration::from_secs(12 * 3600);
-/// Maximum unexpired codes, and maximum sessions, per tenant. At the limit, a new code is rejected and a new
-/// session evicts the oldest.
+/// Per-tenant limit that applies separately to unexpired sign-in codes and to sessions. At the limit, a new
+/// code is rejected, and a new session evicts the oldest session.
 pub const RECORDS_PER_TENANT_MAX: usize = 32;
 /// Timeout for one store operation.
 pub const STORE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Interval between session checks for an open stream or shell.
 pub const SESSION_CHECK: Duration = Duration::from_secs(4);
-/// Maximum consecutive inconclusive session checks before a stream is closed.
+/// Maximum number of consecutive session checks that may fail to give an answer, for example during a store
+/// outage, before an open stream is closed.
 pub const SESSION_CHECK_FAILURES_MAX: u32 = 5;
 /// Maximum size of a sign-in request body.
 pub const SIGN_IN_BYTES_MAX: usize = 16 * 1024;
@@ -58,14 +59,15 @@ pub const INDEXED_CELL_BYTES_MAX: usize = 256;
 pub const WORDS_MAX: usize = 8;
 /// Maximum size of a search query.
 pub const SEARCH_BYTES_MAX: usize = 512;
-/// Maximum time that one request spends indexing objects. The next request continues the work.
+/// Maximum time that one table request spends adding objects to the sort and search index. The next request
+/// continues the work.
 pub const READ_TIME_MAX: Duration = Duration::from_millis(400);
 /// Maximum size of the index of live objects. The same limit applies separately to the total size of all
 /// historical tables. A pod takes about 150 bytes in the index and 300 bytes in a historical table.
 pub const INDEX_BYTES_MAX: usize = 64 * 1024 * 1024;
-/// Memory overhead of an index entry, excluding its text.
+/// Memory overhead of one entry in the console's sort and search index, excluding its text.
 pub const ENTRY_BYTES: usize = 96;
-/// Unused index entries are evicted after one to two times this duration.
+/// Unused entries in the console's sort and search index are evicted after one to two times this duration.
 pub const INDEX_IDLE: Duration = Duration::from_secs(30);
 /// Maximum cached historical tables. The least recently used one is evicted.
 pub const PAST_TABLES_MAX: usize = 8;
@@ -73,12 +75,12 @@ pub const PAST_TABLES_MAX: usize = 8;
 pub const PAST_PAGE: usize = 500;
 /// Maximum threads that sort, search and render tables concurrently.
 pub const THREADS_MAX: usize = 2;
-/// Maximum concurrent table requests, and maximum concurrent searches. This bounds the queue for the worker
-/// threads.
+/// Concurrency limit that applies separately to table requests and to searches. This bounds the queue for the
+/// worker threads.
 pub const CALLS_MAX: usize = 8;
 
 /// Average interval between searches that the per-tenant rate limit allows. Searches are rate limited because
-/// each one scans all object names, regardless of the caller's permissions.
+/// each one scans all object names, regardless of the user's permissions.
 pub const SEARCH_INTERVAL: Duration = Duration::from_millis(250);
 /// Search burst size per tenant, enough for one search per keystroke of a long name.
 pub const SEARCH_BURST: u32 = 40;

@@ -61,8 +61,8 @@ pub(crate) async fn accept(listener: TcpListener, site: Arc<Site>, stop: &Cancel
     }
 }
 
-/// Wraps a stream so that it holds its permits, even after an upgrade, and fails when it is evicted or `cut`
-/// is canceled. Dropping the stream cancels `cut`.
+/// Wraps a stream so that it counts toward the connection limits, even after a protocol upgrade. The stream
+/// fails when the connection is evicted or `cut` is canceled. Dropping the stream cancels `cut`.
 fn bounded(
     stream: TcpStream,
     socket: OwnedSemaphorePermit,

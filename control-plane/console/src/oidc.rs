@@ -118,7 +118,8 @@ impl Oidc {
 
 fn read_discovery(document: Value, issuer: &str) -> Result<Discovery, Status> {
     let found: Discovery = serde_json::from_value(document).map_err(unreachable)?;
-    // The browser navigates to this endpoint, so a `javascript:` URL would run in the console's origin.
+    // Require an HTTPS authorization endpoint. The browser navigates to it, so a `javascript:` URL would run
+    // in the console's origin.
     match found.issuer == issuer && found.authorization_endpoint.starts_with("https://") {
         true => Ok(found),
         false => Err(unreachable("its discovery document has a different issuer or a non-HTTPS endpoint")),

@@ -57,7 +57,7 @@ struct Run<'a> {
     items: Vec<Item>,
     authorizations: usize,
     started: Instant,
-    /// Whether any objects that the caller can list were skipped.
+    /// Whether the search skipped any objects that the user may list.
     is_incomplete: bool,
 }
 
@@ -121,8 +121,8 @@ impl Run<'_> {
         Ok(())
     }
 
-    /// Keeps the best-ranked matches that the caller can list. `namespaces` caches authorization decisions,
-    /// and is `None` if the caller can list cluster-wide.
+    /// Keeps the best-ranked matches that the user may list. `namespaces` caches authorization decisions, and
+    /// is `None` if the user may list cluster-wide.
     async fn add(
         &mut self,
         resource: &Resource,

@@ -6,10 +6,10 @@
 //! token  OWNER.SECRET                                  the sign-in code or the session header
 //! ```
 //!
-//! A code's secret is its token. A session's secrets are its token and the browser cookie. Secrets are never
-//! stored, so the store and its backups reveal no credentials. No API resource maps to these keys, so write
-//! access to objects cannot forge a session. The hashes include the cluster ID, which changes on restore, so
-//! restoring a backup does not revive sessions.
+//! A sign-in code has one secret, its token. A session has two: its token and the browser cookie. Secrets are
+//! never stored, so the store and its backups reveal no credentials. No API resource maps to these store
+//! keys, so write access to objects cannot be used to forge a session. The hashes include the cluster ID,
+//! which changes on restore, so restoring a backup does not revive sessions.
 
 use std::{sync::Arc, time::Duration};
 
@@ -54,7 +54,7 @@ pub(crate) struct Secrets {
     pub(crate) cookie: String,
 }
 
-/// The storage key and encryption key of a record.
+/// The store key and the encryption key of a stored session or sign-in code.
 struct RecordKeys {
     owner_prefix: String,
     key: String,
@@ -93,7 +93,8 @@ impl Sessions {
         let keys = self.keys(CODES, code, "").map_err(spent)?;
         // Read first, so that an invalid code causes no write.
         let record = self.get(&keys, now).await.map_err(spent)?;
-        // Keep an empty record until the lease expires, so that used codes count toward the tenant's limit.
+        // Keep an empty record until its store lease expires, so that used sign-in codes still count toward
+        // the tenant's limit.
         let spend = Txn {
             compare: vec![Compare::mod_revision(keys.key.clone(), record.revision)],
             success: vec![keys.put(Bytes::new(), record.lease)],
@@ -161,7 +162,8 @@ impl Sessions {
         let json = keys.cipher.open_in_place(nonce(), aead::Aad::empty(), &mut sealed);
         let record: Record =
             serde_json::from_slice(json.map_err(|_| signed_out())?).map_err(|_| signed_out())?;
-        // Check the expiry explicitly. The lease is only for cleanup, and a leader change may extend it.
+        // Check the expiry time explicitly. The record's store lease only serves to delete it eventually, and
+        // a change of store leader may extend that lease.
         if now < record.expires {
             Ok(Record { lease: stored.lease, revision: stored.mod_revision, ..record })
         } else {
@@ -195,7 +197,8 @@ impl Sessions {
         let mut all = with_timeout(self.kv.range(range)).await?.kvs;
         all.sort_by_key(|record| std::cmp::Reverse(record.create_revision));
         for old in all.into_iter().skip(limits::RECORDS_PER_TENANT_MAX) {
-            // Another server may have revoked it already. Any other failure is retried at the next sign-in.
+            // Ignore errors. Another server may have revoked the lease already, and any other failure is
+            // retried at the next sign-in.
             _ = with_timeout(self.kv.lease_revoke(old.lease)).await;
         }
         Ok(())

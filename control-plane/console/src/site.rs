@@ -170,7 +170,7 @@ impl Site {
         }
     }
 
-    /// Completes when the session ends or after too many consecutive inconclusive checks.
+    /// Completes when the session ends, or when its validity could not be checked too many times in a row.
     fn until_ended(self: Arc<Self>, secrets: Secrets) -> BoxFuture<'static, ()> {
         async move {
             let mut failures = 0;

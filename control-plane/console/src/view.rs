@@ -37,7 +37,8 @@ impl View {
             view.past = Some(point.revision);
             view.now = match moment {
                 PointInTime::Time(time) => time,
-                // An external store does not record revision times.
+                // An external store does not record when a revision was written, so compute ages from the
+                // current time.
                 PointInTime::Revision(_) if point.time == Timestamp::UNIX_EPOCH => now,
                 PointInTime::Revision(_) => point.time,
             };
@@ -45,8 +46,8 @@ impl View {
         Ok(view)
     }
 
-    /// Checks that the caller can list the resource. Historical reads use current permissions and also
-    /// require the `history` verb.
+    /// Checks that the requesting user may list the resource. Historical reads use current permissions and
+    /// also require the `history` verb.
     pub(crate) async fn require_list(
         &self,
         group: &str,

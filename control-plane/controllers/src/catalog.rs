@@ -130,7 +130,8 @@ impl Plugin for Controller {
     fn identity(&self) -> Identity {
         match self.account {
             Some(account) => Identity::service_account("kube-system", account),
-            // Flow schemas count the service accounts of kube-system as part of the control plane.
+            // Use a service account in `kube-system`, because the FlowSchemas treat those accounts as part of
+            // the control plane.
             None => Identity::service_account("kube-system", &format!("kontiki-{}", self.name)),
         }
     }

@@ -77,7 +77,7 @@ pub(crate) struct Claim<K> {
     pub(crate) release: Vec<Arc<K>>,
 }
 
-/// Classifies the candidates for the owner with this UID.
+/// Sorts candidate children into those that the owner with this UID keeps, adopts or releases.
 pub(crate) fn claim<K: Child>(
     owner_uid: &str,
     owner_ends: bool,

@@ -183,8 +183,8 @@ impl Served {
     }
 }
 
-/// Stops the informers, which would otherwise outlive the leadership term. A standby would not notice the
-/// removal of their resources.
+/// Stops the informers when leadership ends. A standby server would not notice when their resources are
+/// removed.
 impl Drop for Served {
     fn drop(&mut self) {
         self.known.values().for_each(|known| self.stop(known));

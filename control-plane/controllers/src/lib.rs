@@ -45,8 +45,8 @@
 //! | `resourcequota` | the enforced limits and usage of ResourceQuotas |
 //! | `garbagecollector` | objects whose owners are gone |
 //!
-//! Invariants: children are matched by their owner's UID; crash recovery is an ordinary reconcile; no write
-//! happens without leadership (C4); every reconcile performs a bounded number of writes (`limits`).
+//! Invariants: children are matched by their owner's UID; crash recovery is an ordinary reconcile; only the
+//! leader writes (invariant C4); every reconcile performs a bounded number of writes (see `limits`).
 
 mod attachdetach;
 mod bare;

@@ -38,7 +38,7 @@ pub const MIRRORED_PAIRS: usize = 100_000;
 /// Maximum bytes of labels and annotations across the slices that mirror one Endpoints object. Each slice has
 /// a copy.
 pub const MIRRORED_METADATA_BYTES: usize = 4 << 20;
-/// Maximum slices that mirror one Endpoints object.
+/// Maximum number of EndpointSlices that mirror one Endpoints object.
 pub const MIRRORED_SLICES: usize = 1_000;
 /// Maximum addresses mirrored from one Endpoints subset. Matches upstream.
 pub const MIRRORED_ADDRESSES: usize = 1_000;
@@ -52,7 +52,8 @@ pub const NAMESPACE_RECHECK: Duration = Duration::from_secs(1);
 /// Maximum number of nodes reconciled concurrently. This is enough to update 500 failed nodes in 16 rounds of
 /// writes, and leaves most seats of the controllers' priority level free.
 pub const NODE_WORKERS: usize = 32;
-/// Minimum interval between node health checks. Also the interval while any node is suspect.
+/// Minimum interval between node health checks. Checks run at this interval while any node is suspected to
+/// have failed.
 pub const NODE_CHECK_INTERVAL_MIN: Duration = Duration::from_millis(500);
 /// If a health check runs late, at most this much of the delay counts toward each node's time without a
 /// heartbeat. Any further delay is attributed to a stall in the controller, not in the nodes.
@@ -77,13 +78,13 @@ pub const NODE_RESPONSE_TIMEOUT: Duration = Duration::from_millis(2500);
 /// Timeout for the controller's direct node probe. Long enough for TCP to retransmit a lost SYN once.
 pub const NODE_PROBE_TIMEOUT: Duration = Duration::from_millis(1200);
 /// Percentage of the grace period that must elapse before a node confirmed as down may be tainted (28 s by
-/// default). The delay prevents evictions during a short network outage, and lets nodes that failed at the
-/// same time become overdue.
+/// default). The delay prevents evictions during a short network outage, and leaves time to notice the
+/// missing heartbeats of other nodes that failed at the same time.
 pub const NODE_DOWN_GRACE_PERCENT: u32 = 70;
 /// Interval for polling the Lease cache for the controller's own write.
 pub const NODE_CACHE_POLL: Duration = Duration::from_millis(20);
-/// Maximum number of node Leases whose neighbor assignments are updated per health check. This limits the
-/// write rate to 200 per second when many nodes join or fail at once.
+/// Maximum number of node Leases per health check in which the list of neighbors to probe is updated. This
+/// limits the write rate to 200 per second when many nodes join or fail at once.
 pub const NEIGHBOR_ASSIGNMENTS: usize = 100;
 /// Interval between scans for orphaned and excess pods. Matches upstream.
 pub const POD_GC_PERIOD: Duration = Duration::from_secs(20);
@@ -113,13 +114,14 @@ pub const REMOVED_VOLUMES_RECHECK: Duration = Duration::from_secs(30);
 /// How long to wait for an unready node to unmount an unneeded volume before force-detaching it. Matches
 /// upstream.
 pub const UNMOUNT_TIMEOUT: Duration = Duration::from_secs(360);
-/// Requeue delay for a Service while the cache does not yet reflect the previous address allocation.
+/// Requeue delay for a LoadBalancer Service while the cache does not yet reflect the previous allocation from
+/// an address pool.
 pub const ADDRESS_CATCH_UP: Duration = Duration::from_millis(20);
 /// Interval between full recalculations of all resource quotas, as upstream. Changes trigger an immediate
 /// recalculation.
 pub const QUOTA_RESYNC_PERIOD: Duration = Duration::from_secs(300);
-/// How long to wait for the cache to reflect a change that a quota already counts, before querying the
-/// server.
+/// How long the quota controller waits for its cache to reflect a change that a ResourceQuota's status
+/// already counts, before it queries the API server.
 pub const QUOTA_CATCH_UP: Duration = Duration::from_millis(50);
 /// Requeue delay for a ServiceCIDR whose deletion is blocked by an IPAddress with no known Service.
 pub const SERVICE_CIDR_RECHECK: Duration = Duration::from_secs(30);

@@ -32,7 +32,7 @@ pub(crate) trait Workload: Object + k8s_openapi::Resource {
     fn required_labels(selector: Self::Selector) -> Option<Labels>;
 }
 
-/// The fields that are decoded for every change.
+/// The subset of a workload's fields that is decoded on every watch event.
 #[derive(Deserialize)]
 struct Head<S> {
     metadata: ObjectMeta,

@@ -45,13 +45,13 @@ impl PodControl {
         build: &(dyn Fn(usize) -> KubePod + Sync),
     ) -> Result<usize, Error> {
         let key = ObjectKey::of(owner.metadata());
-        let (mut made, mut batch) = (0, limits::SLOW_START_FIRST);
+        let (mut created_count, mut batch) = (0, limits::SLOW_START_FIRST);
         // A ReplicaSet's pods are identical, so reuse the encoded body.
         let (mut previous, mut body) = (None::<Box<KubePod>>, Bytes::new());
-        while made < count {
-            let end = count.min(made + batch);
-            let mut pods = Vec::with_capacity(end - made);
-            for pod in (made..end).map(build) {
+        while created_count < count {
+            let end = count.min(created_count + batch);
+            let mut pods = Vec::with_capacity(end - created_count);
+            for pod in (created_count..end).map(build) {
                 let target = typed::target_of(&pod);
                 if previous.as_deref() != Some(&pod) {
                     body = typed::encode(&pod)?;
@@ -73,11 +73,11 @@ impl PodControl {
                 }
                 return Err(error);
             }
-            made = end;
+            created_count = end;
             let fitting = limits::BATCH_BYTES / body.len();
             batch = (batch * 2).min(fitting).clamp(1, limits::BATCH_WRITES);
         }
-        Ok(made)
+        Ok(created_count)
     }
 
     /// Deletes pods, ignoring any that no longer exist.

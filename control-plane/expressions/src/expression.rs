@@ -73,7 +73,8 @@ pub struct Budget {
 }
 
 impl Budget {
-    /// Upstream's budget for all rules or policies on one object: about one second.
+    /// Upstream's CEL cost budget for all rules or policies on one object. It allows about one second of
+    /// evaluation.
     pub const OBJECT: u64 = 10_000_000;
     /// Upstream's budget for the match conditions of one webhook or policy.
     pub const MATCH_CONDITIONS: u64 = 2_500_000;
@@ -170,7 +171,8 @@ impl Expression {
         let mut machine = Machine { variables, locals: Vec::new(), meter };
         let result = machine.evaluate(&self.step);
         let cost = machine.meter.cost();
-        // Report the per-evaluation limit first, unless the remaining budget was smaller.
+        // Charge at most `CALL_COST_MAX`, so that an evaluation that exceeds this limit reports a cost limit
+        // error. It reports `OutOfBudget` only if even the capped cost exceeds the budget.
         if !budget.spend(cost.min(CALL_COST_MAX)) {
             return Err(EvaluationError::OutOfBudget);
         }

@@ -6,19 +6,20 @@ pub const CODE_POINTS_MAX: usize = 100_000;
 /// Maximum nesting depth after macro expansion. Upstream also allows 250, but before expansion. All passes
 /// recurse over the tree and must fit in a 2 MiB stack in debug builds.
 pub const DEPTH_MAX: u16 = 250;
-/// Maximum nodes after macro expansion. `a.optMap(..).optMap(..)` doubles the tree with each call.
+/// Maximum number of syntax tree nodes after macro expansion. In `a.optMap(..).optMap(..)`, each call doubles
+/// the size of the tree.
 pub const NODES_MAX: usize = 200_000;
 /// Maximum errors reported per expression, as upstream.
 pub const ISSUES_MAX: usize = 100;
 /// Maximum length in code points of a source line quoted in an error, as upstream.
 pub const QUOTED_LINE_MAX: usize = 16_384;
 
-/// Maximum components in one type. Types of nested comprehensions can double with each level; larger ones are
-/// checked at runtime instead.
+/// Maximum number of components in one inferred type. A type can double in size with each nested
+/// comprehension. Values whose type exceeds the limit are checked at runtime instead.
 pub const TYPE_WEIGHT_MAX: u32 = 1_000;
 /// Maximum nesting depth of a type. Only adversarial expressions exceed it.
 pub const TYPE_DEPTH_MAX: u16 = 200;
-/// Maximum type inference steps per expression: a fraction of a second.
+/// Maximum number of type inference steps per expression. This many steps take a fraction of a second.
 pub const INFERENCE_STEPS_MAX: u32 = 4_000_000;
 
 /// Maximum cost of one evaluation, as upstream: about 0.1 s.
@@ -48,7 +49,8 @@ pub const RULE_COST_MAX: u64 = 10_000_000;
 pub const SCHEMA_COST_MAX: u64 = 100_000_000;
 /// Maximum rules reported when a schema exceeds its cost limit, as upstream.
 pub const EXPENSIVE_RULES_MAX: usize = 4;
-/// Maximum request size, used to estimate sizes that have no declared limit, as upstream.
+/// The maximum request size. As upstream, cost estimation derives from it the size of values whose schema
+/// declares no limit.
 pub const REQUEST_BYTES_MAX: u64 = 3 * 1024 * 1024;
 /// Maximum size of a `messageExpression` result, as upstream.
 pub const MESSAGE_BYTES_MAX: usize = 5 * 1024;

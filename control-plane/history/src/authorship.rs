@@ -18,7 +18,8 @@ pub enum Author {
     Unknown,
     /// A component of the cluster.
     Cluster,
-    /// Any other user. The owner reference is ignored.
+    /// Any other user. An owner reference written by such a user does not prove that a controller manages the
+    /// object, so it is ignored.
     User,
     /// A service account allowed to write the status of a custom resource that is either the object or its
     /// owner.

@@ -19,9 +19,9 @@
 //! * The crate has no permissions of its own. To see an object's history, a caller needs current read access
 //!   and the `history` verb on it. For a Secret, a reader without that verb sees who changed which key, but
 //!   no values.
-//! * Every write is sent as the caller and passes through authorization, admission and audit (C1).
+//! * Every write is sent as the caller and passes through authorization, admission and audit (invariant C1).
 //! * A restore and its dry run use the same plan, which accounts for how built-in controllers and the garbage
-//!   collector will react. The report lists everything that could not be restored (D3).
+//!   collector will react. The report lists everything that could not be restored (invariant D3).
 //! * A restore is stateless. Repeating the request completes an interrupted restore.
 //!
 //! The crate runs no background tasks and holds no state between requests.

@@ -5,7 +5,8 @@ use std::time::Duration;
 /// Maximum concurrent history requests. Each holds one page of changes.
 pub const HISTORIES_MAX: usize = 16;
 
-/// Maximum concurrent requests for each of the other endpoints. Each may hold [`LOADED_BYTES_MAX`].
+/// Maximum concurrent requests for each endpoint other than `history`. Each request may hold up to
+/// [`LOADED_BYTES_MAX`] bytes in memory.
 pub const COMPARISONS_MAX: usize = 4;
 
 /// Default number of entries in a history page.
@@ -59,7 +60,8 @@ pub const OWNER_DEPTH_MAX: usize = 8;
 /// timeout.
 pub const RESTORE_TIME_MAX: Duration = Duration::from_secs(40);
 
-/// Maximum attempts for a write that fails with a conflict or an already allocated address.
+/// Maximum attempts for a restore write that fails with a conflict, or because a Service's address is already
+/// allocated.
 pub const WRITE_ATTEMPTS_MAX: usize = 8;
 
 /// Maximum time to wait until a restored CRD is served.

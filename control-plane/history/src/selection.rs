@@ -114,7 +114,8 @@ mod tests {
         for name in ["deploy", "Deployment", "deployments.apps", "deployments&group=apps"] {
             assert_eq!(of(&format!("resource={name}&namespace=a")), "deployments.apps a");
         }
-        // A namespaced binding must not grant access to the history of a cluster-scoped resource.
+        // The namespace is dropped for a cluster-scoped resource, so that a RoleBinding cannot grant access
+        // to that resource's history.
         assert_eq!(of("resource=node&namespace=a&name=n"), "nodes ");
         assert_eq!(of("resource=widgets.example.com&namespace=a"), "widgets.example.com a");
         assert_eq!(of("resource=widgets"), "404");

@@ -22,8 +22,8 @@ use crate::{
     wire::{Action, Diff, Difference, Entry, Fields, Gap, History, Object},
 };
 
-/// Resources whose changes are not recorded by default. They are reported as a gap only if the query names
-/// them.
+/// Resources whose changes are not recorded by default. Their missing history is reported only if the query
+/// names them.
 const UNLISTED: [&str; 6] = [
     "endpoints",
     "endpointslices.discovery.k8s.io",
@@ -47,7 +47,8 @@ impl Write {
         Self { change, before, after }
     }
 
-    /// Returns the user-visible action, if any; see [`meaning`]. Binding a claim is also ignored.
+    /// Returns the user-visible action of this write, if any; see [`meaning`]. Also returns `None` for a
+    /// write that only binds a PVC to its volume.
     pub fn meaning(&self) -> Option<Action> {
         if is_claims(&self.change.resource) && self.change.user.starts_with("system:") {
             let (before, after) = (self.before.as_ref().map(unbound), self.after.as_ref().map(unbound));
@@ -132,7 +133,8 @@ impl<'a> Scan<'a> {
             shows_secrets = !name.is_empty() && permissions.read(resource, &namespace, &name).await.is_ok();
         }
         let all = call.query.flag("all");
-        // Most writes in a cluster are pod status updates.
+        // Skip pods in cluster-wide queries by default, because most writes in a cluster are pod status
+        // updates.
         let is_cluster = resource.is_none() && namespace.is_empty();
         let skip = if is_cluster && !all { vec![selection::resource("", "pods")] } else { Vec::new() };
         let next = Some(Changes {
@@ -191,8 +193,8 @@ impl<'a> Scan<'a> {
         for resource in resources {
             let oldest = self.registry.oldest_in(&resource, &namespace).await?;
             let until = self.registry.lists_changes(&resource).then_some(oldest.time);
-            // Always report gaps for a cluster-wide query, because it returns results from individual
-            // namespaces even without cluster-wide permission.
+            // Always report periods of missing history for a cluster-wide query. Even a user without
+            // cluster-wide permission gets results from it, for the namespaces that they may read.
             if (until.is_none() || oldest.revision > after)
                 && (namespace.is_empty()
                     || self.permissions.follow(&resource, &namespace, &name).await.is_ok())
@@ -331,7 +333,7 @@ pub async fn diff(access: &Access, call: &Call) -> Result<Diff, Status> {
 /// Namespace, resource and name.
 type Key = (String, GroupResource, String);
 
-/// Returns the spans of all objects, and whether a limit truncated the scan.
+/// Returns a summary of the writes to each object, and whether a limit truncated the scan.
 async fn spans(scan: &mut Scan<'_>) -> Result<(BTreeMap<Key, Span>, bool), Status> {
     let (catalog, deadline) = (scan.registry.catalog(), Instant::now() + limits::DIFF_SCAN_MAX);
     let (mut spans, mut bytes) = (BTreeMap::<Key, Span>::new(), 0);

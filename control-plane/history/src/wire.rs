@@ -214,6 +214,7 @@ pub struct Report {
 pub struct Purged {
     /// The number of old values removed.
     pub purged: usize,
-    /// The number of Work objects whose copy of the Secret has different data, which may be an old value.
+    /// The number of cluster set Work objects whose copy of the Secret has different data. Such a copy may
+    /// hold an old value.
     pub differing_copies: usize,
 }

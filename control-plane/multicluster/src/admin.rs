@@ -40,7 +40,7 @@ pub enum Error {
     Connect(#[from] ConnectError),
 }
 
-/// The hub address and credentials needed to join a set.
+/// The hub address and credentials needed to join a cluster set.
 pub struct Invitation {
     /// The hub's URL, as `https://HOST:PORT`.
     pub url: String,
@@ -52,14 +52,14 @@ pub struct Invitation {
     pub secret: String,
 }
 
-/// A member's view of its set.
+/// A member cluster's view of its cluster set.
 #[derive(Debug)]
 pub struct Status {
     /// The name of this cluster.
     pub name: String,
     /// The name of the hub.
     pub hub: String,
-    /// Whether the cluster is leaving the set and cleaning up.
+    /// Whether this cluster is leaving the cluster set and cleaning up.
     pub is_leaving: bool,
     /// The error from contacting the hub, if any. `members` is then the last known list.
     pub hub_failure: Option<String>,
@@ -69,7 +69,7 @@ pub struct Status {
     pub members: Vec<Cluster>,
 }
 
-/// Creates a set with this cluster as its hub and first member. Idempotent.
+/// Creates a cluster set with this cluster as its hub and first member. Idempotent.
 #[boxed]
 pub async fn init(client: &Client, name: &str) -> Result<(), Error> {
     let membership = Membership { name: name.to_owned(), set: name.to_owned(), hub: None, is_leaving: false };
@@ -84,7 +84,7 @@ pub async fn init(client: &Client, name: &str) -> Result<(), Error> {
             )));
         }
         install(client, true).await?;
-        // Grant the member permissions first, so that the parts have them at startup.
+        // Grant the member permissions first, so that the cluster set plugins have them at startup.
         manifests::apply(client, &hub::access::of_member(name, "", &runtime::hub_resources(&crate::parts())))
             .await?;
         membership.create(client).await?;
@@ -119,8 +119,8 @@ pub async fn add_token(
     Ok(())
 }
 
-/// Joins a set under this name, or replaces this member's credential. A rejection leaves the cluster and the
-/// token unchanged.
+/// Joins a cluster set under this name or, if this cluster is already a member, replaces its credential. If
+/// the hub rejects the request, this cluster and the join token are unchanged.
 #[boxed]
 pub async fn join(client: &Client, name: &str, invitation: Invitation) -> Result<(), Error> {
     let is_member = Membership::read(client)
@@ -170,8 +170,8 @@ pub async fn join(client: &Client, name: &str, invitation: Invitation) -> Result
     until_healthy(client, name).await
 }
 
-/// Leaves the set. Returns `Some` with the error if the hub could not be notified. The hub then lists this
-/// cluster until it is removed there.
+/// Leaves the cluster set. Returns `Some` with the error if the hub could not be notified. The hub then lists
+/// this cluster until it is removed there.
 #[boxed]
 pub async fn leave(client: &Client) -> Result<Option<String>, Error> {
     let membership = require_member(client).await?;
@@ -190,7 +190,8 @@ pub async fn leave(client: &Client) -> Result<Option<String>, Error> {
     while let Some(current) = Membership::read(client).await? {
         if !current.is_leaving {
             match Membership::update(client, |membership| membership.is_leaving = true).await {
-                // The server also sets this when it notices that the hub has removed the cluster.
+                // Ignore races with the server, which also sets `is_leaving` when it notices that the hub has
+                // removed the cluster.
                 Err(why) if why.is_conflict() || why.is_not_found() => {}
                 updated => updated?,
             }
@@ -229,7 +230,7 @@ pub async fn resume(client: &Client) -> Result<Vec<String>, Error> {
     Ok(restore::resume(client).await?)
 }
 
-/// Returns this cluster's view of the set, and whether the hub is reachable.
+/// Returns this cluster's view of the cluster set, and whether the hub is reachable.
 #[boxed]
 pub async fn status(client: &Client) -> Result<Status, Error> {
     let Membership { name, set, hub, is_leaving } = require_member(client).await?;
@@ -266,7 +267,8 @@ async fn request_join(
         if let Ok(profile) = as_member.get(NAMESPACE, &request.name).await {
             return Ok(profile);
         }
-        // Ignore errors, because the token is revoked when the cluster is admitted.
+        // Ignore read errors. This client uses the join token, which the hub revokes when it admits the
+        // cluster.
         let secret = as_guest.get::<Secret>(namespace, &name).await.unwrap_or_default();
         let refusal = String::from_utf8_lossy(bytes_in(&secret, request::REFUSAL));
         if !refusal.is_empty() {

@@ -1,4 +1,5 @@
-//! This cluster's view of the set's members. All data from other members is validated against it.
+//! This cluster's list of the members of its cluster set. All data from other members is validated against
+//! this list.
 
 use std::{collections::BTreeMap, net::IpAddr};
 
@@ -19,7 +20,7 @@ use crate::{
 /// A member cluster, as recorded by the hub.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Cluster {
-    /// The member's name in the set, a DNS label.
+    /// The member's name in the cluster set, a DNS label.
     pub name: String,
     /// The labels of the member's ClusterProfile. A member cannot set them.
     pub labels: BTreeMap<String, String>,

@@ -47,7 +47,8 @@ pub use self::{
     runtime::{Server, run},
 };
 
-/// Returns the built-in parts, in the order in which they clean up when a cluster leaves.
+/// Returns the built-in parts (cluster set features), in the order in which they clean up when a cluster
+/// leaves.
 pub fn parts() -> Vec<Arc<dyn Part>> {
     vec![Arc::new(services::Services), Arc::new(network::Network), Arc::new(placement::Placements)]
 }

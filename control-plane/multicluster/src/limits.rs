@@ -1,8 +1,9 @@
-//! Membership limits and timeouts. Each part defines its own limits next to its code.
+//! Membership limits and timeouts. Each cluster set feature defines its own limits next to its code.
 
 use std::time::Duration;
 
-/// Maximum members per set. Each watches the objects of all others, so the hub's load grows quadratically.
+/// Maximum members per cluster set. Each watches the objects of all others, so the hub's load grows
+/// quadratically.
 pub const MEMBERS_MAX: usize = 32;
 
 /// Maximum length of a member name, which is embedded in the names of namespaces, Leases and EndpointSlices.
@@ -21,20 +22,20 @@ pub const RENEW_PERIOD: Duration = Duration::from_secs(3);
 /// Timeout for one renewal, so that a lost request does not block the next.
 pub const RENEW_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Time without a renewal after which a member is unhealthy. It spans five renewals, and exceeds the time to
-/// fail over from a dead hub server.
+/// Time without a Lease renewal after which a member is unhealthy. It spans five renewal periods, and exceeds
+/// the time needed to fail over from a dead hub server.
 pub const HEALTH_GRACE: Duration = Duration::from_secs(15);
 
-/// Time without a Lease renewal after which a member counts as quiet. It is shorter than [`HEALTH_GRACE`], so
-/// that if several members are lost together, all of them count as quiet before the first is marked
-/// unhealthy.
+/// Time without a Lease renewal after which a member counts toward the hub's check for mass failure. It is
+/// shorter than [`HEALTH_GRACE`], so that the hub notices that several members were lost together before it
+/// marks the first one unhealthy.
 pub const HEALTH_QUIET: Duration = Duration::from_secs(9);
 
 /// Grace period for members to reconnect after a hub start, stall or network partition.
 pub const HEALTH_RECOVERY: Duration = Duration::from_secs(20);
 
-/// Maximum time that the hub assumes it is isolated when most members are quiet. After that, it marks them
-/// unhealthy.
+/// Maximum time for which the hub assumes that it is isolated when most members stop renewing their Leases.
+/// After that, it marks those members unhealthy.
 pub const HEALTH_HOLD_MAX: Duration = Duration::from_secs(300);
 
 /// Interval between the hub's checks of member Leases.
@@ -46,7 +47,7 @@ pub const RESYNC_PERIOD: Duration = Duration::from_secs(300);
 /// Retry delay after a startup failure, and for a join whose namespace is still terminating.
 pub const RETRY_PERIOD: Duration = Duration::from_secs(2);
 
-/// Polling interval for commands, and for CRDs that are not yet established.
+/// Polling interval while a CLI command waits for its result, or for a CRD to become established.
 pub const POLL_PERIOD: Duration = Duration::from_millis(200);
 
 /// Timeout for one step of a command, and for a CRD to become established.

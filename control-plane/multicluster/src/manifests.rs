@@ -14,7 +14,7 @@ use crate::{Part, limits};
 /// such fields.
 const FIELD_MANAGER: &str = "kontiki-clusterset";
 
-/// Parses a part's manifests.
+/// Parses the manifests of a cluster set feature.
 pub(crate) fn of_part(part: &dyn Part, is_hub: bool) -> Result<Vec<Value>, Error> {
     let mut texts = part.manifests();
     texts.extend(if is_hub { part.hub_manifests() } else { Vec::new() });

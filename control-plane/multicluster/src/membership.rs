@@ -8,12 +8,13 @@ use client::{
 use k8s_openapi::{ByteString, api::core::v1::Secret, apimachinery::pkg::apis::meta::v1::ObjectMeta};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
-/// The namespace of the Secret. Users who can write Secrets there are already cluster administrators.
+/// The namespace of the membership Secret. Users who can write Secrets there are already cluster
+/// administrators.
 pub(crate) const NAMESPACE: &str = "kube-system";
 pub(crate) const NAME: &str = "kontiki-clusterset";
 const KEY: &str = "membership.json";
 
-/// The content of the Secret.
+/// This cluster's membership in a cluster set, as stored in the membership Secret.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct Membership {
@@ -22,7 +23,7 @@ pub(crate) struct Membership {
     pub(crate) set: String,
     /// The hub connection settings. `None` on the hub itself.
     pub(crate) hub: Option<HubAccess>,
-    /// Whether the cluster is leaving. The Secret is deleted once all parts have cleaned up.
+    /// Whether the cluster is leaving. The Secret is deleted once all cluster set features have cleaned up.
     #[serde(default)]
     pub(crate) is_leaving: bool,
 }

@@ -6,7 +6,8 @@ use crate::limits::NAME_LENGTH_MAX;
 /// The API group for Kontiki's multi-cluster kinds.
 pub const GROUP: &str = "multicluster.kontiki.io";
 
-/// The namespace of the ClusterProfiles in every member. Parts may also store their own objects there.
+/// The namespace of the ClusterProfiles in every member. Cluster set features may also store their own
+/// objects there.
 pub const NAMESPACE: &str = "kontiki-clusterset";
 
 /// The Lease in `kube-system` whose holder runs the plugins of the cluster set.

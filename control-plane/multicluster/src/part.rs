@@ -1,4 +1,4 @@
-//! The interface between the cluster set runtime and its parts.
+//! The interface between the cluster set runtime and its features, which are called parts.
 
 use api::GroupVersionResource;
 use async_trait::async_trait;
@@ -85,7 +85,7 @@ impl HubResource {
 /// The cluster set context passed to [`Part::run_member`].
 #[derive(Clone)]
 pub struct Member {
-    /// The name of this cluster in the set.
+    /// The name of this cluster in the cluster set.
     pub name: String,
     /// This cluster's namespace on the hub.
     pub namespace: String,
@@ -98,16 +98,16 @@ pub struct Member {
     /// while the hub is unreachable. Wait for [`Informers::wait_synced`] before treating a missing object as
     /// deleted.
     pub hub_informers: Informers,
-    /// All members, backed by one of the context's informers.
+    /// All members of the cluster set, read from the local ClusterProfile informer.
     pub clusters: Clusters,
 }
 
 /// The cluster set context passed to [`Part::run_hub`].
 #[derive(Clone)]
 pub struct Hub {
-    /// The name of this cluster in the set.
+    /// The name of this cluster in the cluster set.
     pub name: String,
-    /// All members, backed by one of the context's informers.
+    /// All members of the cluster set, read from the local ClusterProfile informer.
     pub clusters: Clusters,
     pub(crate) server: std::sync::Arc<dyn crate::Server>,
 }

@@ -125,7 +125,7 @@ impl ClusterProfile {
     }
 }
 
-/// A property of the local cluster, such as its name in the set.
+/// A property of the local cluster, such as its name in the cluster set.
 #[derive(Clone, Debug, Default, Deserialize, PartialEq, Serialize)]
 #[serde(default)]
 pub struct ClusterProperty {

@@ -91,7 +91,7 @@ pub(crate) fn hub_resources(parts: &[Arc<dyn Part>]) -> Vec<HubResource> {
 struct Runtime {
     server: Arc<dyn Server>,
     parts: Vec<Arc<dyn Part>>,
-    /// A privileged client for applying manifests. It is never passed to a part.
+    /// A privileged client for applying manifests. It is never passed to a cluster set feature.
     administrator: Client,
     secret: Informer<Secret>,
 }
@@ -207,7 +207,7 @@ impl Runtime {
     }
 }
 
-/// The member side or the hub side of a part, as a plugin.
+/// A plugin that runs either the member side or the hub side of a cluster set feature.
 #[derive(Clone)]
 struct PartPlugin {
     name: String,
@@ -219,7 +219,8 @@ struct PartPlugin {
     is_hub: bool,
     administrator: Client,
     server: Arc<dyn Server>,
-    /// Set once the part's manifests are applied. A failure does not block other parts.
+    /// Set once this cluster set feature's manifests are applied. A failure to apply them does not block
+    /// other features.
     installed: Arc<tokio::sync::OnceCell<Value>>,
 }
 

@@ -21,13 +21,13 @@ use crate::{
 /// Which peers a certificate is presented to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CertificateRole {
-    /// Clients of the API.
+    /// The certificate is presented to API clients.
     Clients,
-    /// Node agents, for log and exec requests.
+    /// The certificate is presented to node agents, for log and exec requests.
     Nodes,
-    /// The other members of the store, and its clients.
+    /// The certificate is presented to the other store members and to store clients.
     Members,
-    /// An external store.
+    /// The certificate is presented to an external store.
     Store,
 }
 
@@ -77,10 +77,11 @@ impl CertificateRole {
                 let mut issued =
                     pki.server_with_names(&options.name, &api_addresses(options), &options.domain, &names)?;
                 // Include cross certificates for clients that trust only an earlier CA. Most pods read
-                // `ca.crt` only once.
+                // `ca.crt` only once, so they do not notice a CA rotation.
                 issued.certificate =
                     pki::with_cross_certificates(&issued.certificate, pki.cross_certificates());
-                // Append the CA, because a joining machine knows only its hash.
+                // Append the CA certificate to the chain. A joining machine has only the CA's hash, and needs
+                // the certificate to verify the server.
                 issued.certificate.push_str(pki.ca());
                 issued
             }
@@ -99,7 +100,8 @@ impl CertificateRole {
     pub fn issue(self, options: &ServerOptions, pki: &Pki) -> Result<Files, Error> {
         let Issued { certificate, key } = self.create(options, pki)?;
         let files = self.files(options);
-        // Write the certificate last, because its age determines whether the renewal is retried.
+        // Write the certificate after the key. If this is interrupted, the old certificate is still due for
+        // renewal, so the renewal is retried.
         write_private(&files.key, key.as_bytes())?;
         write_private(&files.certificate, certificate.as_bytes())?;
         Ok(files)
@@ -132,7 +134,8 @@ pub async fn renew(
         for (role, is_new) in &mut all {
             let role = *role;
             let mut renewed = || -> Result<bool, Box<dyn std::error::Error>> {
-                // Keep the flag set if an earlier reload failed, so that it is retried.
+                // Use `|=` so that `is_new` stays set if reloading a renewed certificate failed earlier. The
+                // reload is then retried.
                 *is_new |= role.renew(&options, jiff::Timestamp::now())?;
                 if !*is_new {
                     return Ok(false);

@@ -55,7 +55,7 @@ pub fn free_bytes(directory: &Path) -> io::Result<u64> {
 }
 
 /// Creates a directory and its parents with mode 0700.
-pub fn make_dir(path: &Path) -> Result<(), FileError> {
+pub fn create_dir(path: &Path) -> Result<(), FileError> {
     fs::DirBuilder::new().recursive(true).mode(0o700).create(path).map_err(failed("create directory", path))
 }
 
@@ -65,7 +65,7 @@ pub fn make_dir(path: &Path) -> Result<(), FileError> {
 /// A full disk is not an error if the file already has these contents.
 pub fn write_private(path: &Path, bytes: &[u8]) -> Result<(), FileError> {
     if let Some(dir) = path.parent() {
-        make_dir(dir)?;
+        create_dir(dir)?;
     }
     let owner = inherited_owner(path).filter(|(uid, _)| *uid != 0 && rustix::process::geteuid().is_root());
     let (uid, gid) = owner.unzip();
@@ -83,12 +83,12 @@ pub fn export_private(path: &Path, bytes: &[u8]) -> Result<(), FileError> {
     write_private(path, bytes)
 }
 
-/// Like [`make_dir`], but when run as root, rejects paths through a directory or symlink that another user
+/// Like [`create_dir`], but when run as root, rejects paths through a directory or symlink that another user
 /// created in a shared directory such as `/tmp`. That user would own, or could replace, the files written
 /// there. The user who ran `sudo` is trusted.
 pub fn create_trusted_dir(path: &Path) -> Result<(), FileError> {
     if !rustix::process::geteuid().is_root() {
-        return make_dir(path);
+        return create_dir(path);
     }
     let sudo_user = std::env::var("SUDO_UID").ok().and_then(|id| id.parse::<u32>().ok());
     let mut entry = PathBuf::new();
@@ -98,7 +98,7 @@ pub fn create_trusted_dir(path: &Path) -> Result<(), FileError> {
         let parent = fs::metadata(parent).map_err(failed("examine", parent))?;
         // Create a missing entry before checking it, or another user could create it afterwards.
         if fs::symlink_metadata(&entry).is_err() {
-            make_dir(&entry)?;
+            create_dir(&entry)?;
         }
         let owner = fs::symlink_metadata(&entry).map_err(failed("examine", &entry))?.uid();
         if parent.mode() & 0o022 != 0 && owner != 0 && owner != parent.uid() && Some(owner) != sudo_user {

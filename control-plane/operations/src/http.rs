@@ -63,7 +63,7 @@ pub enum Error {
     /// The response does not have the expected type.
     #[error("cannot parse the server's response: {0}")]
     Decode(serde_json::Error),
-    /// No server is known.
+    /// There is no known server address to send the request to.
     #[error("no server responds")]
     NoServer,
 }

@@ -55,7 +55,8 @@ pub struct Lineage {
     pub generation: i64,
 }
 
-/// How a server starts its store member. The sets contain the other members' peer URLs from the last run.
+/// How a server starts its store member. The `BTreeSet` in a variant holds the other members' peer URLs from
+/// the last run.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Start {
     /// Creates a new cluster.
@@ -97,7 +98,7 @@ pub enum Error {
         /// The recorded cluster.
         expected: String,
     },
-    /// The record cannot be read or written.
+    /// The `lineage.json` file cannot be read or written.
     #[error(transparent)]
     File(#[from] FileError),
 }
@@ -269,8 +270,8 @@ fn has_traces(data_dir: &Path) -> bool {
     TRACES.iter().any(|name| data_dir.join(name).exists())
 }
 
-/// Reads the record. A corrupt one is treated as missing, so that a server with an intact store can still
-/// start.
+/// Reads `lineage.json`. A corrupt file is treated as missing, so that a server with an intact store can
+/// still start.
 fn read(data_dir: &Path) -> Result<Option<Record>, FileError> {
     let path = data_dir.join(FILE);
     let text = match fs::read(&path) {

@@ -15,7 +15,8 @@
 //! During a rotation, `ca.crt` and `store-ca.crt` each contain two certificates. The one that matches the key
 //! is the signer.
 //!
-//! The CAs are separate because a certificate for the API must never grant access to the store.
+//! The cluster CA and the store CA are separate, because a certificate for the API must never grant access to
+//! the store.
 //!
 //! All other certificates are issued on demand and renewed while in use.
 
@@ -58,8 +59,8 @@ pub struct Pki {
 }
 
 impl Pki {
-    /// The files that all servers share. The CA certificate is last, because its presence marks the set as
-    /// complete.
+    /// The key files that all servers share. The CA certificate is last, because its presence indicates that
+    /// all the other files were written.
     pub const FILES: [&str; 10] = [
         "generation",
         "ca-cross.crt",
@@ -94,7 +95,8 @@ impl Pki {
             return Self::load(dir);
         }
         let created = Self::create()?;
-        // Write the CA certificate last, because its presence marks the set as complete.
+        // Write the CA certificate last, because its presence indicates that all the other key files were
+        // written.
         write_private(&signing, created.signing_key.as_bytes())?;
         write_private(&Self::encryption_path(dir), registry::encryption::new_configuration().as_bytes())?;
         write_private(&dir.join("backup.key"), format!("{}\n", crate::backup::Key::generate()).as_bytes())?;

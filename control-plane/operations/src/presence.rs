@@ -35,7 +35,8 @@ const LONE_LIFETIME_S: u64 = 50;
 /// Interval and connect timeout for probing the other servers.
 const PROBE: Duration = Duration::from_secs(1);
 
-/// Annotation on the leader's Lease with its [`lags`] as JSON. Only the leader knows them.
+/// The annotation on the Raft leader's Lease that holds the other members' replication [`lags`] as JSON. Only
+/// the leader can measure them.
 const LAGS: &str = "kontiki.io/lags";
 
 /// Opens a connection.
@@ -176,8 +177,8 @@ impl Presence {
     }
 }
 
-/// Whether a server may [skip the renewal](Registry::may_skip_renewal) of one of its Leases. `member` is its
-/// embedded store, which must have no other members.
+/// Returns whether a server may [skip the renewal](Registry::may_skip_renewal) of one of its Leases. Skipping
+/// requires that `member`, its embedded store member, is the store's only member.
 pub fn may_skip_renewal(
     registry: &Registry,
     member: Option<&store::Handle>,
@@ -274,8 +275,8 @@ async fn upsert(registry: &Registry, resource: GroupVersionResource, object: Val
     }
 }
 
-/// Each server's last Lease renewal time and the number of rounds since it changed. A round takes at least a
-/// second.
+/// Each server's last Lease renewal time, and the number of polling rounds since it changed. A round takes at
+/// least a second.
 #[derive(Default)]
 struct Renewals(BTreeMap<String, (Value, u64)>);
 

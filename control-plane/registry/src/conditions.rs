@@ -93,7 +93,7 @@ impl Conditions {
             .json("object", variables.object)
             .json("oldObject", variables.old)
             .json("request", variables.request)
-            // Conditions are evaluated before the namespace is read.
+            // `namespaceObject` is null, because conditions are evaluated before the namespace is read.
             .json("namespaceObject", &Value::Null)
             .authorizer("authorizer", variables.authorizer)
             .check(

@@ -67,7 +67,7 @@ pub struct Fields {
     selectable: Arc<[Selectable]>,
     /// All values, concatenated.
     values: Box<str>,
-    /// The end offset of each value.
+    /// The end offset of each field's value in the concatenated string of all values.
     ends: Box<[u32]>,
 }
 
@@ -91,7 +91,8 @@ impl Fields {
 }
 
 impl Encoded {
-    /// Wraps an object that is not stored, and so has no revision, name or labels for selectors.
+    /// Wraps an object that is not stored. The result has no revision, and no name or labels for selectors to
+    /// match.
     pub fn unstored(json: impl Into<Json>) -> Self {
         Self {
             json: json.into(),
@@ -160,13 +161,13 @@ pub enum PatchBody {
     Json(Value),
     /// RFC 7396.
     Merge(Value),
-    /// Kubernetes strategic merge.
+    /// A strategic merge patch.
     Strategic(Value),
     /// Server-side apply.
     Apply {
         /// The apply configuration.
         object: Value,
-        /// Take over conflicting fields.
+        /// Whether to take ownership of conflicting fields.
         force: bool,
     },
 }
@@ -194,7 +195,7 @@ pub struct ListOptions {
 pub struct Listed {
     /// The snapshot's revision, returned as `metadata.resourceVersion`.
     pub revision: i64,
-    /// Goes into `metadata.continue`.
+    /// The token for the next page, returned as `metadata.continue`.
     pub continue_token: String,
     /// The value of `metadata.remainingItemCount`, if known.
     pub remaining: Option<usize>,
@@ -217,8 +218,8 @@ pub struct WatchOptions {
     pub send_initial_events: bool,
     /// With `bookmarks`, send a bookmark as soon as a resumed watch has caught up.
     pub starts_with_bookmark: bool,
-    /// Watches with the same phase receive bookmarks at the same time, so one client's bookmarks can be
-    /// batched in a single write.
+    /// Determines when this watch receives its periodic bookmarks. Watches with the same value receive them
+    /// at the same time, so one client's bookmarks can be batched in a single network write.
     pub bookmark_phase: Option<u64>,
 }
 

@@ -1,10 +1,10 @@
 //! Delta compression.
 //!
-//! Encodes bytes as the difference from a similar base. The pods of a workload, and their Events, differ by
-//! only a few hundred bytes.
+//! Stores a byte string as its difference from a similar one, called the base. This saves memory because the
+//! pods of a workload, and their Events, differ by only a few hundred bytes.
 //!
-//! Deltas exist only in memory. A delta consists of the decoded length followed by steps. All numbers are two
-//! bytes long.
+//! Deltas exist only in memory. A delta consists of the decoded length followed by steps, which insert
+//! literal bytes and copy ranges from the base. All numbers are two bytes long.
 //!
 //! | offset in a step | bytes | meaning |
 //! |---|---|---|
@@ -18,9 +18,10 @@ use std::ops::Range;
 /// The size in bytes of the hashed window used to find matches in the base. Shorter sequences repeat too
 /// often in JSON.
 const WINDOW: usize = 16;
-/// The distance in bytes between indexed positions in the base.
+/// The distance in bytes between the positions in the delta base that are hashed to find matches.
 const STRIDE: usize = 8;
-/// The minimum match length in bytes. A shorter copy saves less than the overhead of its step.
+/// The minimum length of a match in the delta base, in bytes. For a shorter match, the copy instruction costs
+/// more than it saves.
 const COPY_MIN: usize = 10;
 const INDEX_BITS: u32 = 11;
 
@@ -35,8 +36,8 @@ pub(crate) fn encode(base: &[u8], text: &[u8], bytes_max: usize) -> Option<Box<[
     }
     let mut delta = Vec::with_capacity(bytes_max);
     put(&mut delta, text.len())?;
-    // `aligned` is the next base offset if the literal is a same-length replacement, such as a UID or
-    // timestamp.
+    // `aligned` is the offset in `base` at which matching resumes if the current literal bytes replace text
+    // of the same length, such as a UID or timestamp.
     let (mut literal, mut at, mut aligned) = (0, 0, 0);
     while let Some(window) = text[at..].first_chunk::<WINDOW>() {
         // Nearly every match candidate inside a literal run fails, so compare the first 8 bytes as a fast
@@ -134,7 +135,8 @@ mod tests {
     fn random_edits_round_trip() {
         let mut random = StdRng::seed_from_u64(1);
         for _ in 0..2_000 {
-            // A small alphabet produces many false matches.
+            // Random text from a small alphabet has many coincidental matches, which exercises the encoder's
+            // match search.
             let letters = random.random_range(1..30u8);
             let base: Vec<u8> =
                 (0..random.random_range(0..600)).map(|_| random.random_range(0..letters)).collect();

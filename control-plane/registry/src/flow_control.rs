@@ -1,7 +1,8 @@
 //! The default FlowSchemas and PriorityLevelConfigurations, with upstream's names and values.
 //!
-//! `exempt` and `catch-all` are mandatory for both kinds, and validation rejects changes to them. The others
-//! are suggested. All defaulted fields are explicit, so that a stored `spec` can be compared directly.
+//! The objects named `exempt` and `catch-all` are mandatory for both kinds, and validation rejects changes to
+//! them. The other objects are the suggested configuration. All defaulted fields are set explicitly, so that
+//! a stored `spec` can be compared directly.
 
 use serde_json::{Value, json};
 

@@ -28,7 +28,8 @@ struct Activity {
 }
 
 impl IdleLeases {
-    /// Records a `get` of any object.
+    /// Called for every `get` request. If the target is a tracked Lease, records the read, which may come
+    /// from another leader election candidate.
     pub(crate) fn record_read(&self, target: &Target) {
         if target.scope.namespace == NAMESPACE
             && target.scope.resource == leases()
@@ -41,7 +42,7 @@ impl IdleLeases {
     fn skip(&self, name: &str) -> bool {
         let mut all = self.0.lock();
         let Some(activity) = all.get_mut(name) else {
-            // Earlier reads were not recorded.
+            // Reads of this Lease have not been tracked so far, so it cannot be considered idle yet.
             all.insert(name.to_owned(), Activity::default());
             return false;
         };
@@ -58,8 +59,8 @@ impl Registry {
     /// unchanged since the holder's write at `revision`, that no client has read it recently, and that no
     /// other API server exists to serve such reads.
     ///
-    /// Renewals are not skipped while the store is full, because a successful renewal tells the holder to
-    /// retry failed work.
+    /// Lease renewals are never skipped while the store is out of space. The holder relies on a successful
+    /// renewal to learn that writes work again, and then retries its failed work.
     pub fn may_skip_renewal(&self, name: &str, revision: u64) -> bool {
         let Some(leases) = self.cached(&leases()) else { return false };
         let servers = leases

@@ -37,7 +37,8 @@ pub enum CachedEncoding {
 #[derive(Debug)]
 pub(crate) struct Base {
     bytes: Bytes,
-    /// The base of each [`CachedEncoding`]. Objects with similar JSON have similar encodings.
+    /// The delta base for each [`CachedEncoding`]. Objects that share a JSON delta base also share these,
+    /// because their other encodings are similar too.
     encodings: [OnceLock<Arc<Base>>; 2],
 }
 
@@ -75,7 +76,8 @@ impl Json {
         self.text.append_to(out, range);
     }
 
-    /// Identifies the group of similar objects that this one was compressed with.
+    /// Returns an ID for the object's family: the group of similar objects that share one delta base. Returns
+    /// `None` if the object is not delta-compressed.
     pub fn family(&self) -> Option<usize> {
         self.base().map(|base| Arc::as_ptr(base).addr())
     }
@@ -122,7 +124,8 @@ impl Json {
         }
     }
 
-    /// Returns the bytes used by this object, excluding a base that it only refers to.
+    /// Returns the memory in bytes that this object's JSON uses, excluding a delta base that belongs to
+    /// another object.
     pub(crate) fn own_len(&self) -> usize {
         self.text.own_len()
     }

@@ -28,20 +28,20 @@
 //!
 //! # Invariants
 //!
-//! - C1: storage accepts only `Admitted` objects, and only `admission` creates them.
-//! - C3: the schema check on decoding either keeps or reports an unknown field.
-//! - C4: a fenced write carries the revision of the lease that was checked.
-//! - C5: list fields whose processing cost is the product of their lengths have size limits, and heavy
-//!   requests do not block the async worker threads; see [`offload`].
-//! - C7: a registry that cannot confirm that it is current closes its watches and reports itself stale; see
-//!   [`Readiness`].
-//! - C9: no read returns a purged value, and no list or watch in a namespace returns objects of an earlier
-//!   namespace of that name.
-//! - S3: a cache applies changes and registers watchers under one lock. A watcher whose queue overflows is
-//!   disconnected, and its client resumes from the last resource version.
-//! - S4: a read without a resource version, or a list or watch with resource version `"0"`, reflects every
-//!   write that was acknowledged before the request.
-//! - S8: the bounds are in [`limits`].
+//! - Invariant C1: storage accepts only `Admitted` objects, and only `admission` creates them.
+//! - Invariant C3: during decoding, the schema check either keeps an unknown field or reports it.
+//! - Invariant C4: a fenced write carries the revision of the Lease that was checked.
+//! - Invariant C5: list fields whose processing cost is the product of their lengths have size limits, and
+//!   heavy requests do not block the async worker threads; see [`offload`].
+//! - Invariant C7: a registry that cannot confirm that it is current closes its watches and reports itself
+//!   stale; see [`Readiness`].
+//! - Invariant C9: no read returns a purged value, and no list or watch in a namespace returns objects of an
+//!   earlier namespace of that name.
+//! - Invariant S3: a cache applies changes and registers watchers under one lock. A watcher whose queue
+//!   overflows is disconnected, and its client resumes from the last resource version.
+//! - Invariant S4: a read without a resource version, or a list or watch with resource version `"0"`,
+//!   reflects every write that was acknowledged before the request.
+//! - Invariant S8: resource use is bounded by the constants in [`limits`].
 //!
 //! Configured resources are encrypted at rest; see [`encryption`]. Every write records its author, and
 //! historical state can be read; see [`past`].

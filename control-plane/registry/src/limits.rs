@@ -34,7 +34,7 @@ pub const WATCHER_QUEUE_MAX: usize = 4_096;
 /// Maximum number of watchers per resource; further clients must retry. The limit is sized for 5,000 nodes
 /// that each open a watch for every ConfigMap that their pods use.
 pub const WATCHERS_MAX: usize = 500_000;
-/// Minimum number of new watchers between sweeps for closed ones.
+/// Minimum number of watchers that are added between two sweeps that remove closed watchers.
 pub const WATCHERS_BETWEEN_SWEEPS_MIN: usize = 16;
 /// Number of cached objects per resource at which delta compression starts. It is not worthwhile for fewer.
 pub const DELTA_OBJECTS_MIN: usize = 64;
@@ -43,18 +43,20 @@ pub const DELTA_OBJECTS_MIN: usize = 64;
 pub const DELTA_OBJECT_BYTES: Range<usize> = 256..32 * 1024;
 /// Maximum delta size, as a percentage of the object size. An object with a larger delta becomes a new base.
 pub const DELTA_PERCENT_MAX: usize = 40;
-/// Delta size in bytes above which a new base is considered. Deltas between running replicas are about half
-/// this size.
+/// Delta size in bytes above which the cache considers giving an object a different delta base. Deltas
+/// between running pods of one workload are about half this size.
 pub const DELTA_REBASE_BYTES: usize = 1024;
-/// Tolerated size difference in bytes between replicas in the same state, whose names, addresses and counters
+/// The granularity, in bytes, at which candidate delta bases are ranked by their size difference from an
+/// object. Even pods of one workload in the same state differ slightly, because names, addresses and counters
 /// vary in length.
 pub const DELTA_SIZE_TOLERANCE_BYTES: usize = 32;
-/// A base is used only if its size differs from the object's by at most the object's size divided by this
-/// value. For example, a pending pod is much smaller than a running pod, and is a poor base for it.
+/// A delta base is used only if its size differs from the object's by at most the object's size divided by
+/// this value. For example, a pending pod is much smaller than a running pod, and is a poor base for it.
 pub const DELTA_BASE_SIZE_DIVISOR: usize = 8;
-/// Maximum recent bases per resource, enough for the pod states of a dozen concurrent rollouts.
+/// Maximum number of recent delta bases kept per resource, enough for the pod states of a dozen concurrent
+/// rollouts.
 pub const DELTA_BASES_MAX: usize = 64;
-/// Maximum bases tried per object. Each attempt takes a few microseconds.
+/// Maximum number of delta bases tried when compressing one object. Each attempt takes a few microseconds.
 pub const DELTA_ATTEMPTS_MAX: usize = 3;
 /// Maximum changes buffered while a cache is loading. On overflow, the load restarts.
 pub const FILL_BUFFER_MAX: usize = 65_536;
@@ -80,31 +82,37 @@ pub const LEASE_READER_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Interval between cache freshness checks. Each costs one round trip between store members.
 pub const FRESHNESS_TICK: Duration = Duration::from_millis(500);
-/// Number of freshness ticks after which a server counts as stale if the store has not responded, or if
-/// lagging caches have made no progress. This equals five seconds, which is long enough for three Raft
-/// elections.
+/// The number of `FRESHNESS_TICK` intervals after which a server counts as stale if the store has not
+/// responded, or if lagging caches have made no progress. This equals five seconds, which is long enough for
+/// three Raft elections.
 pub const STALE_TICKS: u64 = 10;
-/// Maximum ticks that caches may lag while still making progress. Generous, because closing watches adds load
+/// The number of `FRESHNESS_TICK` intervals for which caches may lag while still making progress, before the
+/// server counts as stale. The limit is generous, because a stale server closes its watches, which adds load
 /// to a busy cluster.
 pub const LAG_TICKS_MAX: u64 = 60;
-/// Ticks within which the store must respond for a stale server to recover. Lower than [`STALE_TICKS`] to
-/// prevent flapping.
+/// A stale server recovers once the store responds within this many `FRESHNESS_TICK` intervals. Lower than
+/// [`STALE_TICKS`] to prevent flapping.
 pub const CURRENT_AGAIN_TICKS: u64 = 6;
-/// Ticks without progress before the store watch is restarted, early enough to avoid staleness.
+/// The number of `FRESHNESS_TICK` intervals without progress after which the store watch is restarted. The
+/// restart happens before the server would count as stale.
 pub const FEED_STALL_TICKS: u64 = 4;
 /// Maximum number of revisions to backfill from the store for resumed watches. This covers a few minutes of
 /// writes in a cluster of 5,000 nodes.
 pub const BACKFILL_REVISIONS_MAX: i64 = 200_000;
-/// Timeout for a history backfill. Generous, because the relists after a failure cost more than the backfill.
+/// Timeout for loading older changes from the store into the watch history. It is generous, because a failure
+/// makes the waiting clients relist, which costs more.
 pub const BACKFILL_TIME_MAX: Duration = Duration::from_secs(30);
-/// Delay before retrying a failed backfill. Watches that need it fail with `Expired` in the meantime.
+/// Delay before retrying a failed load of older changes into the watch history. Watches that need those
+/// changes fail with `Expired` in the meantime.
 pub const BACKFILL_RETRY: Duration = Duration::from_secs(2);
-/// Maximum nodes for which the watch history tracks the last evicted change, at about 50 bytes each.
+/// Maximum number of nodes for which the watch history remembers the revision of the last discarded change.
+/// Each entry takes about 50 bytes.
 pub const HISTORY_NODES_MAX: usize = 32_768;
 /// Maximum attempts of a read whose cache is replaced concurrently. A CRD change replaces the cache once or
 /// twice.
 pub const READ_ATTEMPTS_MAX: usize = 4;
-/// Delay before restarting the CRD watch. Requests wait for CRDs during startup.
+/// Delay before restarting a failed CRD watch. It is short because, during startup, requests wait until the
+/// CRDs are loaded.
 pub const DEFINITIONS_RETRY: Duration = Duration::from_millis(100);
 
 /// How long a read waits for the cache to reach the required revision before the client must retry. Matches
@@ -188,7 +196,8 @@ pub const KEY_SERVICE_COOLDOWN: Duration = Duration::from_secs(1);
 pub const WATCHED_KEY_WAIT_MAX: Duration = Duration::from_millis(500);
 /// How long a read waits for a KMS plugin.
 pub const READ_KEY_WAIT_MAX: Duration = Duration::from_secs(10);
-/// Maximum cached unwrapped keys. Each server start and each KMS key rotation creates one.
+/// Maximum number of data encryption keys that are cached after a KMS plugin has decrypted them. Each server
+/// start and each KMS key rotation creates one such key.
 pub const UNWRAPPED_KEYS_MAX: usize = 16_384;
 /// Maximum size of a wrapped key in bytes, as upstream.
 pub const WRAPPED_KEY_BYTES_MAX: usize = 1024;
@@ -209,8 +218,8 @@ pub const AUDIT_ANNOTATIONS_MAX: usize = 256;
 
 /// Maximum size of an audit annotation value in bytes. Matches upstream's limit for admission policies.
 pub const AUDIT_ANNOTATION_BYTES_MAX: usize = 10 * 1024;
-/// Maximum attempts by a node to take over its placeholder Node, which a controller updates once or twice
-/// concurrently.
+/// Maximum attempts by a registering node to take over the placeholder Node that reserves its name. A
+/// controller updates the placeholder once or twice at the same time, which causes conflicts.
 pub const REGISTRATION_ATTEMPTS_MAX: usize = 5;
 /// Maximum JSON size in bytes to which a node may grow its own Node object. This is half of the object size
 /// limit; the other half is reserved for administrators' taints and annotations.
@@ -227,10 +236,11 @@ pub const HEAVY_QUEUES: usize = 16;
 /// Maximum number of concurrent heavy requests per queue. Each request may occupy a thread and use a hundred
 /// times its own size in memory.
 pub const HEAVY_REQUESTS_PER_QUEUE: usize = 4;
-/// Slots per queue for heavy requests that release their permit while waiting for a webhook. If no slot is
-/// free, a request keeps its permit.
+/// The number of slots per queue for heavy requests that are waiting for a webhook. A request that gets a
+/// slot releases its concurrency permit. If no slot is free, it keeps the permit.
 pub const HEAVY_WEBHOOK_PLACES: usize = 16;
-/// Request bytes per webhook slot. All slots together hold one maximum-size body.
+/// The request size in bytes that one webhook wait slot accounts for. A maximum-size request body occupies
+/// all slots of a queue.
 pub const HEAVY_WEBHOOK_PLACE_BYTES: usize = 192 * 1024;
 /// Maximum warnings that admission collects per write. The response may include fewer.
 pub const WARNINGS_MAX: usize = 256;
@@ -283,8 +293,8 @@ pub const NESTED_ITEMS_MAX: [(&str, &str, usize); 6] = [
 pub const PAST_CHUNK: usize = 500;
 /// Size in bytes at which a history page ends, regardless of the requested limit.
 pub const PAST_PAGE_BYTES: usize = 16 << 20;
-/// Minimum history page size in bytes, used when slow readers hold most of [`PAST_HELD_BYTES_MAX`]. Pages
-/// this small are never rejected.
+/// Minimum history page size in bytes, used when slow readers hold most of [`PAST_HELD_BYTES_MAX`]. Requests
+/// for pages of this size are never rejected.
 pub const PAST_PAGE_BYTES_MIN: usize = 256 << 10;
 /// Maximum size in bytes of an unpaginated historical list (about 15,000 pods). Larger lists are rejected.
 pub const PAST_LIST_BYTES_MAX: usize = 64 << 20;
@@ -298,10 +308,10 @@ pub const PAST_SCAN_WAIT_MAX: Duration = Duration::from_secs(10);
 pub const PAST_LOG_CHUNK: usize = 2_000;
 /// Maximum change log reads per page of changes, which take a few hundred milliseconds in total.
 pub const PAST_LOG_READS_MAX: usize = 50;
-/// Maximum cached historical catalogs.
+/// Maximum number of cached catalogs that describe which resources were served at a past revision.
 pub const PAST_VIEWS_MAX: usize = 4;
-/// How long a purge waits for a Secret's last change to propagate to its copies. A cluster set hub normally
-/// needs under a second.
+/// How long a purge of a Secret's history waits for the Secret's last change to reach its copies in cluster
+/// set Work objects. A hub normally needs under a second.
 pub const PURGE_COPIES_WAIT_MAX: Duration = Duration::from_secs(5);
 /// Polling interval while a purge waits for the copies of a Secret.
 pub const PURGE_COPIES_POLL: Duration = Duration::from_millis(250);

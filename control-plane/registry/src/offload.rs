@@ -65,8 +65,8 @@ impl Queues {
                     true => tokio::task::block_in_place(|| request.poll_unpin(context)),
                     false => request.poll_unpin(context),
                 };
-                // Keep the webhook slots until the request completes instead of reacquiring the permit.
-                // Otherwise the request could wait for a permit while holding a lock.
+                // A request that exchanges its concurrency permit for webhook wait slots keeps them until it
+                // completes. Reacquiring the permit could make it wait while holding a lock.
                 if LOAD.with(|load| load.calls_webhook.take()) && places.is_none() {
                     let count =
                         LOAD.with(|load| load.bytes.get()).div_ceil(limits::HEAVY_WEBHOOK_PLACE_BYTES);

@@ -54,8 +54,9 @@ impl Apis {
 pub struct VersionSource(Arc<dyn Fn() -> KubernetesVersion + Send + Sync>);
 
 impl VersionSource {
-    /// `version` must not block. It is called before the registry becomes ready, before reporting that a
-    /// resource does not exist, and by [`Registry::follow_version`](crate::Registry::follow_version).
+    /// Creates a source from a callback, which must not block. The callback runs before the registry becomes
+    /// ready, before the registry reports that a resource does not exist, and in
+    /// [`Registry::follow_version`](crate::Registry::follow_version).
     pub fn new(version: impl Fn() -> KubernetesVersion + Send + Sync + 'static) -> Self {
         Self(Arc::new(version))
     }

@@ -1,4 +1,5 @@
-//! In-memory state for historical reads. `Core` owns it, but must not depend on the `past` module.
+//! In-memory state for historical reads. It is defined here because `Core` owns it and must not depend on the
+//! `past` module.
 
 use std::sync::Arc;
 

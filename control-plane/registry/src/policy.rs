@@ -75,7 +75,7 @@ impl Expressions {
 
     /// Compiles a policy with known object and parameter types.
     fn typed(spec: &Value, object: &Type, parameters: &Type) -> Self {
-        // Match conditions are evaluated before the policy's variables.
+        // Match conditions cannot use `variables`, because they are evaluated before the policy's variables.
         let before = environment(object, spec["paramKind"].is_object().then_some(parameters));
         let conditions = items(spec.get("matchConditions"))
             .map(|condition| Compiled::new(text(condition, "/expression"), &before, &Type::Bool));
@@ -137,7 +137,7 @@ pub(crate) struct Fault {
 pub(crate) fn faults(spec: &Value) -> Vec<Fault> {
     let policy = Expressions::compile(spec);
     let mut faults = Vec::new();
-    let mut look = |path: String, of: &Compiled| {
+    let mut check = |path: String, of: &Compiled| {
         if let Err(why) = of.expression.as_ref()
             && !of.text.is_empty()
         {
@@ -145,21 +145,21 @@ pub(crate) fn faults(spec: &Value) -> Vec<Fault> {
         }
     };
     for (at, (_, variable)) in policy.variables.iter().enumerate() {
-        look(format!("variables[{at}].expression"), variable);
+        check(format!("variables[{at}].expression"), variable);
     }
     for (at, validation) in policy.validations.iter().enumerate() {
-        look(format!("validations[{at}].expression"), &validation.rule);
+        check(format!("validations[{at}].expression"), &validation.rule);
         if let Some(message) = &validation.message_expression {
-            look(format!("validations[{at}].messageExpression"), message);
+            check(format!("validations[{at}].messageExpression"), message);
         }
     }
     for (at, (_, value)) in policy.audit_annotations.iter().enumerate() {
-        look(format!("auditAnnotations[{at}].valueExpression"), value);
+        check(format!("auditAnnotations[{at}].valueExpression"), value);
     }
     for (at, change) in policy.changes.iter().enumerate() {
         match change {
-            Change::Apply(of) => look(format!("mutations[{at}].applyConfiguration.expression"), of),
-            Change::Patch(of) => look(format!("mutations[{at}].jsonPatch.expression"), of),
+            Change::Apply(of) => check(format!("mutations[{at}].applyConfiguration.expression"), of),
+            Change::Patch(of) => check(format!("mutations[{at}].jsonPatch.expression"), of),
         }
     }
     faults

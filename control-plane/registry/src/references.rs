@@ -1,9 +1,9 @@
 //! The objects that a pod references: its service account, Secrets, ConfigMaps and claims.
 //!
-//! Two checks share this list. The node authorizer lets a node read the Secrets that its pods reference.
-//! NodeRestriction therefore rejects mirror pods with references, which would let a node read anything. A
-//! field known to only one of them would be a vulnerability, so a test checks the list against the Pod
-//! schema.
+//! The node authorizer and NodeRestriction share this list. The node authorizer lets a node read the Secrets
+//! that its pods reference. NodeRestriction therefore rejects mirror pods with references, which would let a
+//! node read anything. A field known to only one of the two would be a vulnerability, so a test checks the
+//! list against the Pod schema.
 
 use api::meta;
 use serde_json::Value;

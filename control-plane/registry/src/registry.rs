@@ -139,8 +139,8 @@ impl Registry {
         self.core.follow_version()
     }
 
-    /// Whether clients may be served now (invariant C7). The transport layer must check this; the verbs do
-    /// not.
+    /// Whether the registry is up to date and may serve clients (invariant C7). The transport layer must
+    /// check this, because methods such as `get` and `list` do not.
     pub fn readiness(&self) -> Readiness {
         *self.core.storage.freshness.readiness.borrow()
     }
@@ -159,7 +159,7 @@ impl Registry {
     /// Waits until [`Registry::readiness`] satisfies a condition.
     #[boxed]
     pub async fn wait_until(&self, condition: fn(Readiness) -> bool) {
-        // The sender lives as long as `self`.
+        // `wait_for` fails only if the channel's sender is dropped, and the sender lives as long as `self`.
         _ = self.core.storage.freshness.readiness.subscribe().wait_for(|now| condition(*now)).await;
     }
 
@@ -170,8 +170,8 @@ impl Registry {
         custom::current(&self.core).await
     }
 
-    /// Fails with `Conflict` unless the fence is currently valid. Used for writes that are stored outside the
-    /// registry (invariant C4).
+    /// Fails with `Conflict` unless the fence is valid, which means that the writer is still the leader
+    /// (invariant C4). Used for writes that are stored outside the registry.
     #[boxed]
     pub async fn check_fence(&self, fence: &Fence) -> Result<(), Status> {
         verbs::fence::check(&self.core, fence).await
@@ -411,8 +411,8 @@ async fn keep_complete(core: Arc<Core>) {
     };
     while readiness.wait_for(|now| !now.is_complete).await.is_ok() {
         match read_all().await {
-            // Earlier caches may have been reset while waiting for later ones. Recheck under the lock that a
-            // reset also takes.
+            // A cache that was loaded may have been reset during the wait for the others. Check all of them
+            // again under the lock that a reset also takes.
             Ok(()) => {
                 let caches = needed();
                 let are_filled = || caches.iter().all(|cache| cache.is_filled());

@@ -7,7 +7,7 @@ use ipnet::IpNet;
 
 use crate::backends::Target;
 
-/// The access checks of a rule. A request must pass all of them.
+/// The access checks of a routing rule. A request must pass all of them.
 #[derive(Clone, Debug, Default)]
 pub struct Access {
     /// The allowed client CIDRs. Empty allows all.
@@ -51,7 +51,7 @@ pub struct ClientLimits {
 pub struct Rate {
     /// The interval between requests at the sustained rate.
     pub interval: Duration,
-    /// The number of requests allowed in a burst above that rate.
+    /// The number of requests allowed in a burst above the sustained rate.
     pub burst: u32,
 }
 

@@ -20,7 +20,8 @@ use crate::{Key, behavior::Behavior, key, tls::BackendTls};
 /// The label that names the Service owning an EndpointSlice.
 const SERVICE_NAME: &str = "kubernetes.io/service-name";
 
-/// Marks a remote cluster's slice for a Service that prefers local endpoints.
+/// Marks an EndpointSlice imported from a remote cluster as a fallback, for a Service that prefers local
+/// endpoints.
 const FALLBACK: &str = "multicluster.kontiki.io/fallback";
 
 /// The API group of ServiceImports.
@@ -91,7 +92,7 @@ pub struct Target {
     pub speaks_http2: bool,
     /// The TLS and verification settings, if the backend uses TLS.
     pub tls: Option<Arc<BackendTls>>,
-    /// Overrides the rule's behavior if the backend has its own filters.
+    /// Overrides the routing rule's request processing settings if the backend has its own filters.
     pub behavior: Option<Arc<Behavior>>,
 }
 
@@ -203,12 +204,12 @@ impl<'a> Backends<'a> {
         Self { services, slices: by_service, known, foreign, by_cluster_ip, by_import, read }
     }
 
-    /// Whether a plan depends on this Service for its backends.
+    /// Whether this Service was looked up while resolving backends, so that the routing plan depends on it.
     pub fn has_read_service(&self, service: &Service) -> bool {
         self.read.contains(&key(&service.metadata))
     }
 
-    /// Whether a plan depends on this slice.
+    /// Whether the routing plan depends on this EndpointSlice.
     pub fn has_read_slice(&self, slice: &EndpointSlice) -> bool {
         service_of(slice).is_some_and(|service| self.read.contains(&service))
     }
@@ -281,7 +282,7 @@ impl<'a> Backends<'a> {
                 });
                 pairs.extend(owners.map(|owner| ((key.0.clone(), owner.name.clone()), key.clone())));
             }
-            // If there are several, the first by name wins, as in cluster DNS.
+            // If a ServiceImport controls several Services, the first by name wins, as in cluster DNS.
             pairs.sort();
             pairs.into_iter().rev().collect()
         });
@@ -315,12 +316,13 @@ impl<'a> Backends<'a> {
         }
         let (service, wanted, _) = &id;
         self.read.insert(service.clone());
-        let shown = format!("Service \"{}/{}\"", service.0, service.1);
-        let found = self.services.get(service).ok_or_else(|| format!("{shown} does not exist"))?;
+        let rendered = format!("Service \"{}/{}\"", service.0, service.1);
+        let found = self.services.get(service).ok_or_else(|| format!("{rendered} does not exist"))?;
         let ports = found.spec.iter().flat_map(|spec| spec.ports.iter().flatten());
         let mut ports = ports.filter(|port| port.protocol.as_deref().unwrap_or("TCP") == protocol);
-        let port =
-            ports.find(|port| wanted.names(port)).ok_or_else(|| format!("{shown} has no port {wanted}"))?;
+        let port = ports
+            .find(|port| wanted.names(port))
+            .ok_or_else(|| format!("{rendered} has no port {wanted}"))?;
         let name = port.name.as_deref().unwrap_or_default();
         let slices = self.slices.get(service).into_iter().flatten();
         let mut references =
@@ -411,8 +413,8 @@ mod tests {
             ("ns", "circle", "Service \"ns/circle\" has no port 80"),
         ] {
             let found = backends.find_or_follow((namespace.into(), name.into()), PortRef::Number(80));
-            let shown = found.map(|found| format!("{:?} {:?} {:?}", found.origin, found.pods, found.name));
-            assert_eq!(shown.unwrap_or_else(|why| why), expect);
+            let rendered = found.map(|found| format!("{:?} {:?} {:?}", found.origin, found.pods, found.name));
+            assert_eq!(rendered.unwrap_or_else(|why| why), expect);
         }
         let [first, second] = ["web.ns.svc", "10.96.0.9"]
             .map(|host| backends.find_by_host("other", host, 80).unwrap().unwrap());

@@ -13,7 +13,7 @@ pub struct Canary {
     pub header_value: Option<Text>,
     /// A cookie whose value `always` or `never` selects or bypasses the canary.
     pub cookie: Option<String>,
-    /// The fraction of the remaining requests sent to the canary.
+    /// The fraction of requests sent to the canary when neither the header nor the cookie decides.
     pub weight: Fraction,
 }
 

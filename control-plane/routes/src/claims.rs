@@ -1,7 +1,9 @@
-//! Ownership of hosts and of ports on node addresses. See [`api::traffic_claims`] for the table.
+//! Tracks who owns each hostname, and each port on the node addresses. See [`api::traffic_claims`] for the
+//! table that stores these claims.
 //!
-//! A host belongs, on all ports, to the namespace recorded in the table. An unclaimed host goes to the first
-//! claimant in this plan. A Gateway with dedicated addresses has a separate *scope* of hosts.
+//! On all ports, a host belongs to the namespace recorded in the table. An unclaimed host is assigned to the
+//! first object that claims it while the routing plan is computed. A Gateway with dedicated addresses has its
+//! own set of host claims, called a *scope*.
 //!
 //! | claim | holder |
 //! |---|---|
@@ -29,22 +31,25 @@ pub const TRUSTED_NAMESPACES: &str = "trusted-namespaces";
 /// The ConfigMap key that lists the allowed backend ports for EndpointSlice endpoints that point to a node's
 /// address.
 pub const NODE_BACKEND_PORTS: &str = "node-backend-ports";
-/// The holder kind for a port that Gateways listen on.
+/// The owner kind recorded in the claims table for a port that Gateways listen on.
 pub const GATEWAY: &str = "Gateway";
-/// The holder kind for a host that a route claims on a less specific listener.
+/// The owner kind recorded in the claims table for a host that a route claims through a listener with a less
+/// specific hostname.
 pub(crate) const ROUTE: &str = "Route";
 /// Private top-level domains, which one namespace can own entirely.
 const PRIVATE_DOMAINS: [&str; 9] =
     ["corp", "example", "home", "internal", "invalid", "lan", "local", "localhost", "test"];
-/// The scope for everything served on the node addresses.
+/// The name of the set of host claims shared by everything served on the node addresses. A Gateway with
+/// dedicated addresses has its own set.
 pub(crate) const AT_NODES: &str = "";
 
-/// The stored claims table, and the claims made by one plan.
+/// The stored claims table, and the claims made while computing one routing plan.
 #[derive(Debug, Default)]
 pub struct Claims {
-    /// The stored claims plus those made by this plan.
+    /// The stored host and port claims, plus those made while computing the current routing plan.
     known: Table,
-    /// The claims made by this plan. The controller stores them as the new table.
+    /// The host and port claims made while computing the current routing plan. The controller stores them as
+    /// the new claims table.
     pub made: Table,
     scopes: HashMap<String, Scope>,
     /// Hosts that the administrator opened to all namespaces.
@@ -53,7 +58,7 @@ pub struct Claims {
     trusted: BTreeSet<String>,
     /// See [`NODE_BACKEND_PORTS`].
     pub node_backend_ports: BTreeSet<u16>,
-    /// The number of (host, guest namespace) pairs that each namespace has claimed.
+    /// For each namespace, the number of (host, other namespace) pairs for which it has granted access.
     share_counts: HashMap<String, usize>,
 }
 
@@ -66,7 +71,8 @@ struct Scope {
     of_routes: BTreeMap<String, (String, String)>,
 }
 
-/// The host owners within one claim scope, indexed for checking requests.
+/// The namespace that owns each hostname, indexed for checking requests. Covers either the node addresses or
+/// one Gateway with dedicated addresses.
 #[derive(Debug, Default)]
 pub(crate) struct HostOwners {
     owners: Hosts<HostOwner>,
@@ -124,7 +130,7 @@ impl Claims {
         Self { node_backend_ports: ports.collect(), ..claims.trusting(text(TRUSTED_NAMESPACES)) }
     }
 
-    /// Grants the listed namespaces guest access to every host.
+    /// Allows the listed namespaces to use hosts owned by any other namespace.
     #[must_use]
     pub fn trusting(self, namespaces: &str) -> Self {
         let names = traffic_claims::entries(namespaces).filter(|name| api::names::is_dns_label(name));
@@ -147,7 +153,7 @@ impl Claims {
         Self { known, ..claims }
     }
 
-    /// The owners of all hosts, by scope.
+    /// Returns the host owners for the node addresses and for each Gateway with dedicated addresses.
     pub(crate) fn host_owners(&self) -> HashMap<&str, Arc<HostOwners>> {
         let shared = Arc::new(self.shared.clone());
         let mut by_scope = HashMap::new();
@@ -215,7 +221,8 @@ impl Claims {
                     traffic_claims::NAME
                 ));
             }
-            // A guest gets no claim, so that it loses access when sharing is revoked.
+            // Record no claim for a namespace that uses another's host, so that it loses access when sharing
+            // is revoked.
             if exact.is_some() || !is_admitted {
                 return Ok(());
             }
@@ -243,7 +250,7 @@ impl Claims {
         if owner.is_none_or(|(_, owner)| owner != by.namespace) {
             return;
         }
-        // Validate the names, or an annotation could inject a line into the table.
+        // Validate the namespace names, or an annotation could inject a line into the stored claims table.
         let is_name = |guest: &&str| *guest == "*" || api::names::is_dns_label(guest);
         for guest in guests.take(limits::GUESTS_MAX).filter(is_name).filter(|guest| *guest != by.namespace) {
             let count = self.share_counts.entry(by.namespace.to_owned()).or_default();
@@ -275,7 +282,7 @@ impl Scope {
     }
 }
 
-/// Returns the claim key with which Ingresses receive a port's requests for unclaimed hosts.
+/// Returns the key of the claim that lets Ingresses receive the requests on a port whose host is unclaimed.
 pub(crate) fn default_host(port: i32) -> String {
     format!("default TCP/{port}")
 }

@@ -20,7 +20,8 @@ pub fn read<T: serde::de::DeserializeOwned>(value: Value) -> Arc<T> {
     Arc::new(serde_json::from_value(value).unwrap())
 }
 
-/// Builds an object named `namespace/name`. It has no creation time, so names determine seniority.
+/// Builds an object named `namespace/name`. It has no creation timestamp, so sorting by age falls back to
+/// name order.
 pub fn object<T: serde::de::DeserializeOwned>(key: &str, spec: Value) -> Arc<T> {
     let (namespace, name) = key.split_once('/').unwrap_or(("ns", key));
     read(json!({"metadata": {"namespace": namespace, "name": name}, "spec": spec}))
@@ -61,8 +62,8 @@ pub fn with_backends<T>(plan: impl FnOnce(&mut Backends<'_>) -> T) -> T {
 /// `ca` and `malformed`.
 pub fn lookup(source: &Source) -> Option<Arc<Material>> {
     static PEM: LazyLock<(String, String)> = LazyLock::new(|| {
-        let made = key_pair::self_signed("a.io").unwrap();
-        (made.cert.pem(), made.signing_key.serialize_pem())
+        let certificate = key_pair::self_signed("a.io").unwrap();
+        (certificate.cert.pem(), certificate.signing_key.serialize_pem())
     });
     let (Source::Secret((namespace, name)) | Source::ConfigMap((namespace, name))) = source;
     let data = match name.as_str() {
@@ -90,8 +91,8 @@ pub fn lookup(source: &Source) -> Option<Arc<Material>> {
 /// The rule for a GET of `host/path`.
 pub fn rule<'a>(plan: &'a Plan, port: u16, url: &str) -> Option<&'a Rule> {
     let (host, path) = url.split_at(url.find('/').unwrap());
-    let asked = RequestHead { host, path, query: "", method: &Method::GET, headers: &HeaderMap::new() };
-    plan.ports.get(&port)?.listeners.nearest(host)?.table.find(&asked)
+    let request = RequestHead { host, path, query: "", method: &Method::GET, headers: &HeaderMap::new() };
+    plan.ports.get(&port)?.listeners.nearest(host)?.table.find(&request)
 }
 
 /// Returns the name of the Service that a rule routes to, or the response status code.

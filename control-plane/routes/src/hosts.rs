@@ -37,9 +37,9 @@ impl<T> Hosts<T> {
     }
 
     /// Returns the value of a key, inserting one if it is missing.
-    pub fn get_or_insert(&mut self, key: &str, make: impl FnOnce() -> T) -> &mut T {
+    pub fn get_or_insert(&mut self, key: &str, build: impl FnOnce() -> T) -> &mut T {
         let (form, name) = split(key);
-        self.maps[form as usize].entry(name.to_owned()).or_insert_with(make)
+        self.maps[form as usize].entry(name.to_owned()).or_insert_with(build)
     }
 
     /// Returns the most specific match for a host: exact, then the nearest wildcard, then the catch-all.

@@ -88,8 +88,8 @@ pub struct Plan {
     /// Host and port ownership.
     pub claims: Claims,
     patterns: Patterns,
-    /// Temporary plans for Gateways with dedicated addresses. They use listener port numbers until moved to
-    /// node ports.
+    /// Temporary routing plans for Gateways with dedicated addresses. They are keyed by listener port until
+    /// those ports are remapped to the node ports of the Gateway's Service.
     apart: BTreeMap<Key, Plan>,
 }
 
@@ -112,7 +112,8 @@ impl Plan {
         self
     }
 
-    /// Returns the served Ingresses and routes, once per rule.
+    /// Returns the Ingress or route behind each served rule. An object with several rules appears several
+    /// times.
     pub fn owners(&self) -> impl Iterator<Item = &Arc<Owner>> {
         let listeners =
             self.ports.values().chain(self.udp_ports.values()).flat_map(|port| port.listeners.values());

@@ -48,7 +48,8 @@ pub const REGEX_NAMESPACE_BYTES_MAX: usize = 32 * 1024 * 1024;
 /// the worst case.
 pub const MATCH_WORK_MAX: usize = 1 << 30;
 
-/// Matching cost per query string byte, equal to the size of one automaton state.
+/// The cost of each query string byte, which counts toward `MATCH_WORK_MAX`. It equals the size of one
+/// regex automaton state.
 pub const QUERY_BYTE_WORK: usize = 24;
 
 /// Maximum rules that an Ingress or route can expand to across its hosts and listeners.
@@ -63,5 +64,6 @@ pub const FAULTS_MAX: usize = 32;
 /// Maximum namespaces that one object shares its hosts with. Each adds a claim per host.
 pub const GUESTS_MAX: usize = 32;
 
-/// Maximum host-guest pairs per namespace, roughly the capacity of the claims table.
+/// Maximum number of (host, other namespace) pairs for which one namespace may grant access. This is roughly
+/// the capacity of the table that stores host ownership.
 pub const SHARES_MAX: usize = 8 * 1024;

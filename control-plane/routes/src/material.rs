@@ -33,7 +33,8 @@ impl fmt::Display for Source {
     }
 }
 
-/// Looks up an object's content. Called only for objects that the plan is allowed to read.
+/// Looks up the content of a Secret or ConfigMap. Called only for objects that the referring Ingress or
+/// Gateway API object may use.
 pub type Lookup<'a> = &'a dyn Fn(&Source) -> Option<Arc<Material>>;
 
 /// The parsed content of one version of a Secret or ConfigMap.

@@ -1,8 +1,8 @@
 //! User-supplied regular expressions. Every node compiles the regexes of all namespaces, so each object and
 //! namespace has a budget, and compiled regexes are cached across plans.
 //!
-//! As in RE2, `\w`, `\d` and case-insensitive matching are ASCII-only, like paths and headers. Only the NFA
-//! is built, because faster engines use up to megabytes per regex and thread.
+//! As in RE2, `\w`, `\d` and case-insensitive matching are ASCII-only, which suffices for paths and headers.
+//! Only the NFA is built, because faster engines can use megabytes of memory per regex and thread.
 
 use std::{
     cell::Cell,
@@ -25,12 +25,13 @@ enum Matcher {
 }
 
 impl Pattern {
-    /// Compiles a regex without charging a budget. Returns `None` if it is invalid or too large.
+    /// Compiles a regex without counting it against any namespace's regex memory budget. Returns `None` if it
+    /// is invalid or too large.
     pub fn new(text: &str) -> Option<Self> {
         compile(text).0
     }
 
-    /// Creates a case-insensitive prefix matcher, which needs no budget.
+    /// Creates a case-insensitive prefix matcher. It compiles no regex, so it uses no regex memory budget.
     pub(crate) fn starting_with(text: &str) -> Self {
         Self(Arc::new(Matcher::Start(text.to_owned())))
     }
@@ -66,7 +67,7 @@ impl Pattern {
 pub(crate) struct Work(Cell<usize>);
 
 impl Work {
-    /// Charges `amount`. Returns false if that exceeds the budget.
+    /// Adds `amount` to the request's rule matching cost. Returns false if the total exceeds the limit.
     pub fn spend(&self, amount: usize) -> bool {
         self.0.set(self.0.get().saturating_add(amount));
         !self.is_exhausted()
@@ -80,7 +81,7 @@ impl Work {
 /// A compiled regex (`None` if invalid) and its cost in bytes.
 type Compiled = (Option<Pattern>, usize);
 
-/// The regexes compiled by the last two plans. Reuse one cache across plans.
+/// The regexes compiled for the last two routing plans. Pass the same cache each time the plan is recomputed.
 #[derive(Clone, Debug, Default)]
 pub struct Cache(Arc<Mutex<Generations>>);
 
@@ -155,7 +156,8 @@ impl Budget<'_> {
 }
 
 fn compile(text: &str) -> Compiled {
-    // Charge the maximum on failure, because compilation may have reached the size limit.
+    // A regex that fails to compile counts against the memory budget at the maximum size, because compilation
+    // may have reached the size limit.
     let failed = (None, limits::REGEX_BYTES_MAX);
     if text.len() > limits::REGEX_TEXT_BYTES_MAX || has_foreign_flag(text) {
         return failed;

@@ -195,9 +195,10 @@ pub struct RequestHead<'a> {
 #[derive(Clone, Debug, Default)]
 pub struct Table {
     pub(crate) hosts: Hosts<Vec<Rule>>,
-    /// The claim scope of the table's hosts. See [`crate::claims`].
+    /// Names the set of host claims that applies to this table: that of the node addresses, or that of a
+    /// Gateway with dedicated addresses. See [`crate::claims`].
     pub(crate) scope: String,
-    /// The host owners in that scope.
+    /// The namespace that owns each hostname on the addresses where this table is served.
     pub(crate) owners: Option<Arc<HostOwners>>,
     /// The namespaces of the Gateway and ListenerSet, which control attachment to this listener.
     pub(crate) parent_namespaces: Vec<String>,
@@ -225,8 +226,8 @@ impl Table {
         }
     }
 
-    /// Finds the rule for a request. Returns `None` if the matching budget runs out, because a later rule may
-    /// lack a skipped rule's access controls.
+    /// Finds the rule for a request. If the matching budget runs out, returns `None` instead of trying later
+    /// rules, which may lack the access controls of the skipped rule.
     pub fn find(&self, request: &RequestHead<'_>) -> Option<&Rule> {
         let work = Work::default();
         let mut rules = self.candidates(request.host).take_while(|_| !work.is_exhausted());
@@ -247,7 +248,8 @@ impl Table {
             owner.host != self.ingress_host && !self.parent_namespaces.contains(&owner.namespace)
         });
         self.hosts.matching(host).flat_map(move |rules| {
-            // Rules for exactly the claimed host were checked when they were added.
+            // Skip the ownership check for rules that name exactly the owned host. They were checked when
+            // they were added.
             let owner = owner
                 .filter(|owner| !self.hosts.get(&owner.host).is_some_and(|named| std::ptr::eq(named, rules)));
             rules.iter().filter(move |rule| owner.is_none_or(|owner| owner.allows(&rule.owner.key.0)))

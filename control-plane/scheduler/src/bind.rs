@@ -98,7 +98,7 @@ async fn by_plugin(
 ) -> Vec<(Placed, Result<(), Status>)> {
     let bindings: Vec<Binding<'_>> =
         batch.iter().map(|placed| Binding { pod: &placed.pod, node: &placed.node }).collect();
-    // Called within the future, so that a panic before the plugin's first await is caught too.
+    // Call the binder inside the future, so that a panic before its first await is caught too.
     let call = AssertUnwindSafe(async { binder.bind(&client, &bindings).await }).catch_unwind();
     let outcomes = match tokio::time::timeout(BIND_TIMEOUT, call).await {
         Ok(Ok(outcomes)) => outcomes,

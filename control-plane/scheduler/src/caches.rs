@@ -35,7 +35,8 @@ pub(crate) struct Caches {
     pub(crate) device_classes: Informer<DeviceClass>,
     pub(crate) device_claims: Informer<ResourceClaim>,
     pub(crate) slices: Informer<ResourceSlice>,
-    /// Excluded from `wait_synced`; see [`Caches::wait_for_taint_rules`].
+    /// The DeviceTaintRule informer. `wait_synced` does not wait for it; see
+    /// [`Caches::wait_for_taint_rules`].
     pub(crate) taint_rules: Informer<DeviceTaintRule>,
     pub(crate) workloads: [(Kind, Informer<Workload>); 4],
     /// Used during preemption.

@@ -28,7 +28,8 @@ use crate::{
     storage::{Decision, volume_name},
 };
 
-/// How often to check that the pod still exists. Claims are watched instead of polled.
+/// How often to check that a pod still exists while waiting for its volume or device claims. The claims
+/// themselves are watched.
 const POD_RECHECK: Duration = Duration::from_secs(1);
 
 /// Updates a pod's claims before the pod is bound. The methods for ResourceClaims are in `reserve`.
@@ -138,8 +139,8 @@ impl Claims {
                 }
             }
             Decision::Node(name) => {
-                let is_shown = refs::revision(&claim.metadata) >= written;
-                if is_shown && annotation(&claim.metadata, SELECTED_NODE) != Some(name.as_str()) {
+                let is_observed = refs::revision(&claim.metadata) >= written;
+                if is_observed && annotation(&claim.metadata, SELECTED_NODE) != Some(name.as_str()) {
                     return Err(format!("provisioning failed for PVC {:?}", key.name));
                 }
             }

@@ -111,7 +111,7 @@ pub type Slot = usize;
 /// Labels of namespaces, by name.
 pub type Namespaces = HashMap<String, BTreeMap<String, String>>;
 
-/// Per-node state that every cycle reads, stored separately for fast scanning.
+/// Per-node state that every scheduling cycle reads, stored separately for fast scanning.
 #[derive(Clone, Copy, Debug, Default)]
 struct Summary {
     /// Increases on every change to the node or its pods.
@@ -123,10 +123,11 @@ struct Summary {
 /// All nodes and the pods on them.
 #[derive(Debug, Default)]
 pub struct Cluster {
-    /// Nodes by slot; a freed slot holds an unknown node without pods.
+    /// All nodes, each at a stable index (its slot). An unused slot holds an empty placeholder.
     pub nodes: Vec<Node>,
     summaries: Vec<Summary>,
-    /// `known` and `affine` count the summaries that have the corresponding flag set.
+    /// The number of nodes whose Node object exists. `affine` is the number of nodes that have pods with pod
+    /// affinity or anti-affinity.
     known: usize,
     affine: usize,
     slots: HashMap<String, Slot>,
@@ -176,7 +177,8 @@ impl Cluster {
         found.expect("a scheduler plugin reads only the kinds that it watches")
     }
 
-    /// The generation of each slot.
+    /// Iterates over the nodes' generations in slot order. A generation increases whenever the node or its
+    /// pods change.
     pub fn generations(&self) -> impl Iterator<Item = u64> {
         self.summaries.iter().map(|summary| summary.generation)
     }
@@ -317,7 +319,8 @@ impl Cluster {
             && known.requirements.class == pod.requirements.class
             && known.priority == pod.priority
         {
-            // Nothing that affects filtering or scoring changed, but the start time may have.
+            // The update does not affect filtering or scoring. Store the new pod anyway, because its start
+            // time may have changed.
             *known = Arc::clone(pod);
             return;
         }
@@ -396,7 +399,7 @@ impl Cluster {
         self.priorities.first_key_value().is_some_and(|(lowest, _)| *lowest < priority)
     }
 
-    /// The slot of a node that exists.
+    /// Returns the index of the named node in `nodes`, if its Node object exists.
     pub fn slot_of(&self, name: &str) -> Option<Slot> {
         self.slots.get(name).copied().filter(|slot| self.nodes[*slot].known)
     }

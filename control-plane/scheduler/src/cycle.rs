@@ -42,12 +42,12 @@ pub struct Unschedulable {
     pub resolvable_nodes: Vec<Slot>,
     /// A ResourceClaim that the pod should release, because its allocation rules out a node.
     pub stranded: Option<ObjectKey>,
-    /// The error that aborted the cycle, if any.
+    /// The error that aborted the scheduling cycle, if any.
     pub error: Option<String>,
 }
 
 impl Unschedulable {
-    /// Creates the result of an aborted cycle.
+    /// Creates the result of a scheduling cycle that an error aborted.
     pub(crate) fn failed(why: String) -> Self {
         Self { error: Some(why), ..Self::default() }
     }
@@ -103,14 +103,16 @@ impl std::fmt::Display for Unschedulable {
     }
 }
 
-/// Cached local plugin results for one equivalence class, stored in columns by slot for sequential scans.
+/// Cached per-node filter and score results for pods with identical requirements. Each vector is indexed by
+/// node, for fast sequential scans.
 #[derive(Default)]
 struct Class {
     used: u64,
     generations: Vec<u64>,
     fits: Vec<bool>,
     reasons: Vec<Vec<Reason>>,
-    /// Raw scores, one column per local plugin. A column stays empty while all of its scores are zero.
+    /// Raw scores, indexed by per-node plugin and then by node. A plugin's vector stays empty while all of
+    /// its scores are zero.
     scores: Vec<Vec<i64>>,
 }
 
@@ -126,7 +128,7 @@ struct Feasible {
 /// The plugins of one profile and their cached results.
 pub struct Scheduler {
     profile: Profile,
-    /// The local plugins, as `(plugin, is filter enabled, score weight)`.
+    /// The plugins that evaluate each node in isolation, as `(plugin, is filter enabled, score weight)`.
     locals: Vec<(Box<dyn Local>, bool, i64)>,
     plugins: Vec<Enabled>,
     pub(crate) post_filters: Vec<Arc<dyn SchedulerPlugin>>,
@@ -230,7 +232,7 @@ impl Scheduler {
         Ok(all)
     }
 
-    /// Returns the pod's equivalence class, which covers every field that the local plugins can read.
+    /// Returns the pod's equivalence class: a hash of every field that the per-node plugins can read.
     fn class_of(&self, pod: &Requirements) -> u64 {
         if self.shares_local_class {
             return pod.local_class;
@@ -371,7 +373,8 @@ impl Scheduler {
         Err(refused)
     }
 
-    /// Returns the cycle counter, used to vary choices between cycles.
+    /// Returns the number of scheduling cycles so far, which is used instead of randomness to vary choices
+    /// between cycles.
     pub(crate) fn clock(&self) -> u64 {
         self.clock
     }
@@ -421,7 +424,7 @@ impl Scheduler {
         }
         let best = totals.iter().copied().max().unwrap_or(0);
         let mut ties = slots.iter().zip(&totals).filter(|(_, total)| **total == best);
-        // Break ties with the cycle counter instead of randomly, to keep runs deterministic.
+        // Break ties with the count of scheduling cycles instead of randomly, to keep runs deterministic.
         let turn = usize::try_from(self.clock).unwrap_or(0) % ties.clone().count();
         *ties.nth(turn).expect("the turn is less than the number of ties").0
     }
@@ -465,7 +468,8 @@ impl Scheduler {
             for ((plugin, _, weight), column) in self.locals.iter().zip(&mut class.scores) {
                 let score =
                     if class.fits[slot] && *weight > 0 { plugin.score(pod, node).unwrap_or(0) } else { 0 };
-                // An all-zero column does not affect the ranking, so allocate it lazily.
+                // A plugin that scores every node zero does not affect the ranking, so allocate its score
+                // vector lazily.
                 if score != 0 || !column.is_empty() {
                     column.resize(count, 0);
                     column[slot] = score;

@@ -32,7 +32,7 @@ pub trait Transport: fmt::Debug + Send + Sync {
 pub struct Extender {
     /// The extender's URL, used as its name in messages.
     pub name: String,
-    /// The transport for its requests.
+    /// The transport for requests to the extender.
     pub transport: Arc<dyn Transport>,
     /// The URL suffix for filter calls.
     pub filter_verb: Option<String>,
@@ -40,7 +40,7 @@ pub struct Extender {
     pub prioritize_verb: Option<String>,
     /// The URL suffix for bind calls.
     pub bind_verb: Option<String>,
-    /// The multiplier for its scores.
+    /// The multiplier for the extender's node scores.
     pub weight: i64,
     /// Whether the extender caches nodes, so that only node names are sent.
     pub node_cache_capable: bool,
@@ -120,7 +120,8 @@ impl ExtenderCall {
             for one in response.as_array().into_iter().flatten() {
                 if let Some(total) = field(one, "Host").as_str().and_then(|node| verdict.scores.get_mut(node))
                 {
-                    // Some extenders return scores up to 100, which kube-scheduler accepts.
+                    // Do not clamp to the protocol's maximum of 10. Some extenders return scores up to 100,
+                    // which kube-scheduler accepts.
                     let score = field(one, "Score").as_i64().unwrap_or(0).clamp(0, i64::from(u16::MAX));
                     *total += score * extender.weight * (SCORE_MAX / EXTENDER_SCORE_MAX);
                 }

@@ -56,10 +56,10 @@
 //! Plugins only make decisions. The scheduler carries them out: it evicts preemption victims, delays
 //! incomplete gangs, and records volumes and devices in their claims.
 //!
-//! `queue_sort`, `post_filter`, `permit` and `binder` use a single result. Plugins are called in reverse
-//! order, so custom plugins take precedence over built-in ones. `permit` runs in all profiles, `post_filter`
-//! in those that do not disable it at `postFilter`, and the others in those that enable the plugin's filter
-//! or score.
+//! For `queue_sort`, `post_filter`, `permit` and `binder`, only one plugin's result is used. Plugins are
+//! called in reverse order, so custom plugins take precedence over built-in ones. `permit` runs in all
+//! profiles. `post_filter` runs unless the profile disables the plugin at `postFilter`. The other hooks run
+//! in the profiles that enable the plugin's filter or score.
 //!
 //! A plugin can also [replace](SchedulerPlugin::is_replacement) a built-in one, and then takes its position
 //! in the order.
@@ -184,7 +184,8 @@ pub trait SchedulerPlugin: Send + Sync + 'static {
         None
     }
 
-    /// Like [`pre_enqueue`](Self::pre_enqueue), for a wait that is too short to be reported.
+    /// Returns `false` to delay the pod. Unlike [`pre_enqueue`](Self::pre_enqueue), the delay is not
+    /// reported, so use this for brief waits.
     fn is_ready(&self, _pod: &PodInfo, _cluster: &Cluster) -> bool {
         true
     }
@@ -393,8 +394,8 @@ fn start_informer<K: Object>(informers: &Informers) -> (Box<dyn Any + Send + Syn
 /// Filters and scores each node independently. Results are reused for equivalent pods until the node or its
 /// pods change, so they must depend only on the arguments.
 pub trait Local: Send + Sync {
-    /// Whether the plugin reads only fields covered by [`Requirements::local_class`], which lets more pods
-    /// share its results.
+    /// Whether the plugin reads only the pod fields covered by [`Requirements::local_class`]. If so, pods
+    /// that differ in other fields can share its cached results.
     fn reads_only_local_class(&self) -> bool {
         false
     }
@@ -469,8 +470,8 @@ pub trait Prepared {
     }
 }
 
-/// A filter that [runs last](SchedulerPlugin::prepare_last). It lives for one scheduling cycle, and sees no
-/// [`DryRun`].
+/// A filter that [runs last](SchedulerPlugin::prepare_last). It lives for one scheduling cycle, and does not
+/// take part in a preemption [`DryRun`].
 pub trait LastFilter {
     /// Filters one node. `nodes` is the total number of candidate nodes. Returns a rejection reason, or an
     /// optional raw score that is later normalized relative to the highest score.

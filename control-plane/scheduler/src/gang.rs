@@ -54,8 +54,8 @@ impl Cached for PodGroup {
 /// An index of gang membership.
 #[derive(Debug, Default)]
 pub(crate) struct Gangs {
-    /// Each gang's pod UIDs, and whether each pod has succeeded. Succeeded pods still count, so that a Job's
-    /// last pods are not blocked.
+    /// Each gang's pod UIDs, and whether each pod has succeeded. Succeeded pods still count toward the gang's
+    /// minimum size, so that a Job's last pods are not blocked.
     members: HashMap<ObjectKey, BTreeMap<String, bool>>,
     groups: HashMap<String, ObjectKey>,
 }
@@ -85,7 +85,7 @@ impl Gangs {
         self.members.get(group).map_or(0, BTreeMap::len)
     }
 
-    /// The UID of each member, and whether it has succeeded.
+    /// Iterates over the UID of each pod in a gang, and whether that pod has succeeded.
     pub(crate) fn members(&self, group: &ObjectKey) -> impl Iterator<Item = (&String, bool)> {
         self.members.get(group).into_iter().flatten().map(|(uid, succeeded)| (uid, *succeeded))
     }

@@ -49,7 +49,7 @@ impl Images {
             if kept.binary_search_by(|other| (**other).cmp(name)).is_ok() {
                 continue;
             }
-            // All nodes share one copy of a name.
+            // Reuse the stored image name, so that all nodes share one copy of the string.
             let name =
                 self.by_name.get_key_value(name).map_or_else(|| name.into(), |(name, _)| Arc::clone(name));
             let image =

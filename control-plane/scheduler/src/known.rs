@@ -19,13 +19,14 @@ use crate::{
 #[derive(Deserialize)]
 #[serde(try_from = "Projection")]
 pub(crate) struct CachedPod {
-    /// Only the identity and version fields.
+    /// The pod's metadata, reduced to the fields that identify the pod and its version.
     pub(crate) metadata: ObjectMeta,
-    /// Shared with the scheduler cache.
+    /// The parsed pod, shared with the scheduler's cluster state.
     pub(crate) pod: Arc<Pod>,
     /// The `PodScheduled` condition, if it is false.
     pub(crate) unscheduled: Option<Box<PodCondition>>,
-    /// The digest of the fields from which [`decoder`] read `pod`, if the pod [is steady](is_steady).
+    /// A hash of the fields from which [`decoder`] built `pod`. Set only if the pod's [phase and conditions
+    /// do not affect the result](is_steady).
     digest: Option<u64>,
 }
 
@@ -94,7 +95,8 @@ impl CachedPod {
         self.pod.uid == uid && !self.pod.terminating
     }
 
-    /// Deduplicates the requirements, which are most of a pod's size, against `other` and recently seen pods.
+    /// Saves memory by sharing the pod's requirements with `other` or a recently seen pod, if they are
+    /// identical. The requirements account for most of a cached pod's size.
     pub(crate) fn share(&mut self, other: &Self, recent: &Interner<Requirements>) {
         let (own, theirs) = (&mut Arc::make_mut(&mut self.pod).requirements, &other.pod.requirements);
         if own.class == theirs.class && (Arc::ptr_eq(own, theirs) || *own == *theirs) {

@@ -1,4 +1,5 @@
-//! An index by namespace and label, so that a cycle need not match a selector against a whole namespace.
+//! An index by namespace and label, so that a scheduling cycle does not have to match a selector against
+//! every object in a namespace.
 
 use std::{
     collections::{BTreeSet, HashMap},
@@ -7,7 +8,8 @@ use std::{
 
 use client::labels::Labels;
 
-/// A hash of a namespace and an optional label. Collisions only add candidates.
+/// An index key: the hash of a namespace and an optional label. A collision is harmless, because it only adds
+/// candidates to match against the selector.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Entry(u64);
 
@@ -18,7 +20,7 @@ impl Entry {
         Self(hasher.finish())
     }
 
-    /// Returns one entry per label, plus one for the namespace.
+    /// Returns an object's index keys: one per label, plus one for its namespace.
     pub(crate) fn all(namespace: &str, labels: Option<&Labels>) -> impl Iterator<Item = Self> {
         labels.into_iter().flatten().map(Some).chain([None]).map(move |label| Self::new(namespace, label))
     }

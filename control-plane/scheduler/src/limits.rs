@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-/// Maximum time spent on consecutive cycles before yielding to process API changes and renew leadership.
+/// Maximum time spent on consecutive scheduling cycles before yielding to process API changes and renew
+/// leadership.
 pub const ROUND_MAX: Duration = Duration::from_millis(100);
 /// Maximum `Insufficient` reasons per node and pod. Reasons are cached for each node, and a pod can request
 /// thousands of resources.
@@ -12,8 +13,8 @@ pub const INSUFFICIENT_REASONS_MAX: usize = 16;
 pub const NODE_IMAGE_NAMES_MAX: usize = 1_024;
 /// Maximum devices per claim, as enforced by API validation.
 pub const CLAIM_DEVICES_MAX: usize = 32;
-/// Maximum combined number of requests and devices per pod. The search recurses once for each, on a 2 MiB
-/// stack.
+/// Maximum combined number of device requests and devices per pod. The allocator recurses once for each, and
+/// must fit in a 2 MiB stack.
 pub const SEARCH_DEPTH_MAX: usize = 512;
 /// Maximum number of device search steps per pod across all nodes. This many steps take a fraction of a
 /// second. Without a limit, constraints could make the search take exponential time.
@@ -28,7 +29,8 @@ pub const SELECTOR_COST_MAX: u64 = 10_000_000;
 /// a second, and allows 30 checks per device on 5,000 nodes with 128 devices each. Once the limit is reached,
 /// the remaining nodes are treated as infeasible.
 pub const DEVICE_CHECKS_MAX: usize = 20_000_000;
-/// Maximum alternatives and selectors across a pod's requests. Each selector may need compiling.
+/// Maximum number of `firstAvailable` alternatives and CEL selectors across a pod's device requests. Each
+/// selector may need compiling.
 pub const POD_SELECTORS_MAX: usize = 1_024;
 /// Capacity of the compiled selector cache and of each pool's result cache. A full cache is cleared.
 pub const SELECTORS_MAX: usize = 64;
@@ -47,11 +49,13 @@ pub const EXTENDER_TIMEOUT: Duration = Duration::from_secs(5);
 pub const EXTENDER_RESPONSE_BYTES_MAX: usize = 64 * 1024 * 1024;
 /// Maximum concurrent extender bind calls per batch.
 pub const EXTENDER_BINDINGS_MAX: usize = 16;
-/// Timeout of one plugin's PreBind for one pod, which holds its node resources in the meantime.
+/// Timeout of one plugin's PreBind for one pod. The pod's resources stay reserved on its node during that
+/// time.
 pub const PRE_BIND_TIMEOUT: Duration = Duration::from_secs(60);
 /// Maximum number of pods in PreBind at once, each using one future. Further pods are retried later.
 pub const PRE_BINDING_MAX: usize = 4_096;
-/// Timeout of a batch of bindings. After a timeout, the pod watch reveals the outcome.
+/// Timeout for a batch of bindings. After a timeout, the scheduler learns from its pod watch which pods were
+/// bound.
 pub const BIND_TIMEOUT: Duration = Duration::from_secs(30);
 /// Poll interval while waiting for a newly created claim to reach the informer, which takes a few
 /// milliseconds.

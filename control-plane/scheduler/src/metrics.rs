@@ -22,13 +22,13 @@ pub(crate) enum Outcome {
     Error,
 }
 
-/// The metrics of one run. Series are resolved once to avoid a lookup per update.
+/// The scheduler's metrics. Each series is looked up once at startup instead of on every update.
 pub(crate) struct Metrics {
     /// Indexed by [`Outcome`].
     attempts: [(Counter, Histogram); 3],
     /// Time spent filtering and scoring for one pod.
     pub(crate) algorithm: Histogram,
-    /// Time from a pod's first cycle to its binding.
+    /// Time from a pod's first scheduling attempt to its binding.
     pub(crate) pod: Histogram,
     /// Number of unscheduled pods.
     pub(crate) pending: Gauge,

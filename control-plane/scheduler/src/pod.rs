@@ -102,7 +102,8 @@ pub struct Requirements {
     /// Kind and name of the pod's controller, if default spreading applies to that kind. Does not affect the
     /// pod's equivalence class.
     pub controller: Option<(Kind, String)>,
-    /// Container and volume images. Only set for unscheduled pods, and not part of the class.
+    /// Container and volume images. Set only for unscheduled pods. They do not affect the pod's equivalence
+    /// class.
     pub images: Vec<String>,
     /// Number of containers, including init containers.
     pub containers: u32,

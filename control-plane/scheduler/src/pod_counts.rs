@@ -41,12 +41,12 @@ pub struct Group {
 /// Pod counts by equivalence class and node.
 #[derive(Debug, Default)]
 pub struct PodCounts {
-    /// Keyed by equivalence class.
+    /// The groups of pods with identical scheduling requirements, keyed by the hash of those requirements.
     groups: HashMap<u64, Group>,
     by_label: LabelIndex<u64>,
-    /// The classes that have pod affinity or anti-affinity.
+    /// The keys of the pod groups that have pod affinity or anti-affinity.
     affine: BTreeSet<u64>,
-    /// Indexed by node slot.
+    /// Each node's zone and whether it has a hostname label, by node index.
     locations: Vec<Location>,
     /// Each zone's name and node count. Indexes of empty zones are reused.
     zones: Vec<(String, usize)>,
@@ -109,12 +109,12 @@ impl PodCounts {
         self.zones.len()
     }
 
-    /// The groups that have pod affinity or anti-affinity.
+    /// Iterates over the groups of equivalent pods that have pod affinity or anti-affinity.
     pub fn affine(&self) -> impl Iterator<Item = &Group> {
         self.affine.iter().filter_map(|class| self.groups.get(class))
     }
 
-    /// Returns the groups in `namespace` that match `selector`.
+    /// Returns the groups of equivalent pods in `namespace` that match `selector`.
     pub fn selected<'a>(
         &'a self,
         namespace: &'a str,
@@ -131,7 +131,8 @@ impl PodCounts {
         self.groups.values()
     }
 
-    /// Counts the non-terminating pods in `namespace` that match `selector`, for each of `slots` node slots.
+    /// Counts the non-terminating pods in `namespace` that match `selector` on each node. `slots` is the
+    /// length of the result, which is indexed by node.
     pub fn count(&self, namespace: &str, selector: &LabelSelector, slots: usize) -> Vec<u32> {
         let mut counts = vec![0; slots];
         for group in self.selected(namespace, selector).filter(|group| !group.example.terminating) {

@@ -41,7 +41,8 @@ pub struct FailedCycle<'a> {
     refused: &'a Unschedulable,
     budgets: &'a [Arc<PodDisruptionBudget>],
     cluster: &'a mut Cluster,
-    /// Computed on the first dry run, since most unschedulable pods need none.
+    /// The plugin state and nominated pods that preemption dry runs need. Computed on first use, because most
+    /// unschedulable pods need no dry run.
     prepared: Option<(Vec<Active>, Ahead)>,
 }
 
@@ -66,7 +67,8 @@ impl<'a> FailedCycle<'a> {
         self.cluster
     }
 
-    /// The cycle counter. Use it instead of a random number to keep runs deterministic.
+    /// Returns the number of scheduling cycles so far. Use it instead of a random number to keep scheduling
+    /// deterministic.
     pub fn number(&self) -> u64 {
         self.scheduler.clock()
     }

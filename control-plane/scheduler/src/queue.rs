@@ -1,6 +1,6 @@
-//! The scheduling queue.
-//!
 //! The scheduling queue of pending pods.
+//!
+//! A pod moves between the sub-queues as follows:
 //!
 //! ```text
 //!   add --> active --pop--> (cycle) --bound
@@ -22,7 +22,7 @@ use tokio::time::Instant;
 
 /// Retry backoff for unschedulable pods, as in kube-scheduler.
 pub const BACKOFF: Backoff = Backoff { first: Duration::from_secs(1), max: Duration::from_secs(10) };
-/// Maximum time that an unschedulable pod stays parked without a retry, as in kube-scheduler.
+/// Maximum time that a pod stays parked in the unschedulable queue without a retry, as in kube-scheduler.
 pub const PARKED_MAX: Duration = Duration::from_secs(300);
 
 /// The UID of a queued pod.
@@ -59,10 +59,10 @@ struct Waiting {
     place: SubQueue,
     priority: i64,
     failures: u32,
-    /// A relevant cluster event occurred while the pod was in flight, so it must back off instead of being
-    /// parked.
+    /// Set if a relevant cluster event occurred while the pod was being scheduled. The pod then goes to the
+    /// backoff queue instead of being parked as unschedulable.
     needs_requeue: bool,
-    /// When the pod's first cycle started.
+    /// When the pod's first scheduling attempt started.
     since: Option<Instant>,
 }
 
@@ -74,8 +74,8 @@ pub struct Queue {
     active: BTreeMap<(i64, u64), Uid>,
     next: u64,
     backoff: Backoff,
-    /// A lower bound on the next due time, which lets most ticks skip the scan. `None` if no pod is parked or
-    /// in backoff.
+    /// The earliest time at which a waiting pod could become active. Until then, `tick` skips scanning the
+    /// queue. `None` if no pod is unschedulable or in backoff.
     due: Option<Instant>,
 }
 
@@ -113,7 +113,7 @@ impl Queue {
         }
     }
 
-    /// Takes a pod for scheduling out of order.
+    /// Takes a specific pod for scheduling, regardless of its position in the queue.
     pub fn take(&mut self, uid: &str) {
         let Some(waiting) = self.waiting.get_mut(uid) else { return };
         if let SubQueue::Active { rank } = std::mem::replace(&mut waiting.place, SubQueue::Taken) {
@@ -136,7 +136,7 @@ impl Queue {
         self.active.insert(rank, uid.to_owned());
     }
 
-    /// Activates a pod if it is parked or in backoff.
+    /// Moves a pod from the unschedulable queue or the backoff queue to the active queue.
     pub fn end_wait(&mut self, uid: &str) {
         if self.waiting.get(uid).is_some_and(|waiting| waiting.place.due().is_some()) {
             self.activate(uid);

@@ -65,7 +65,8 @@ impl Registry {
         self.plugins.iter().find(|plugin| plugin.name() == name)
     }
 
-    /// Returns the pod's gang. Profiles are ignored, because members may use different ones.
+    /// Returns the pod's gang. All plugins are consulted regardless of profile, because the pods of a gang
+    /// may use different profiles.
     pub(crate) fn permit(&self, pod: &Pod, cluster: &Cluster) -> Option<Membership> {
         self.plugins.iter().rev().find_map(|plugin| plugin.permit(pod, cluster))
     }

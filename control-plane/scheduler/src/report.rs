@@ -21,7 +21,8 @@ use crate::{known::CachedPod, pod::Pod, profile::Profile};
 
 /// Maximum concurrent status updates. Further ones are queued.
 const REPORTS_MAX: usize = 64;
-/// Maximum attempts on conflict. After that, the update is left to the pod's next cycle.
+/// Maximum attempts at a pod status update that conflicts. After that, the update is left to the pod's next
+/// scheduling attempt.
 const TRIES_MAX: usize = 5;
 
 /// A pending update of a pod's status.

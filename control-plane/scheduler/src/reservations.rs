@@ -24,7 +24,7 @@ impl Reservations {
     /// Runs each plugin's PreBind in order, stopping at the first failure.
     pub(crate) async fn pre_bind(&mut self, client: &Client) -> Result<(), String> {
         for (plugin, reserved) in &mut self.0 {
-            // Called within the future, so that a panic before the plugin's first await is caught too.
+            // Call PreBind inside the future, so that a panic before the plugin's first await is caught too.
             let call = AssertUnwindSafe(async { reserved.pre_bind(client).await }).catch_unwind();
             let why = match tokio::time::timeout(PRE_BIND_TIMEOUT, call).await {
                 Ok(Ok(Ok(()))) => continue,

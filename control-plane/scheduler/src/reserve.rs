@@ -42,8 +42,8 @@ impl Claims {
 
     async fn reserve_all(&self, pod: &Pod, reservations: &mut [Reservation]) -> Result<(), String> {
         for reservation in reservations.iter_mut() {
-            // A write that got no response may have succeeded. Keep retrying, because the devices must stay
-            // assumed until the outcome is known.
+            // A write that got no response may have succeeded. Keep retrying, because the scheduler must
+            // count the devices as in use until the outcome is known.
             loop {
                 match self.write_reservation(pod, reservation).await {
                     Ok(outcome) => break outcome?,
@@ -174,7 +174,8 @@ impl Claims {
 
     async fn leave(&self, pod: &Pod, key: &ObjectKey) -> Result<ResourceClaim, Error> {
         let claim: ResourceClaim = self.client.get(&key.namespace, &key.name).await?;
-        // A binding that got no response may have succeeded.
+        // Check that the pod is still unbound, because a binding request that got no response may have
+        // succeeded.
         let known = self
             .client
             .find::<KubePod>(&pod.namespace, &pod.name)

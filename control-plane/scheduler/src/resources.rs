@@ -61,10 +61,10 @@ impl Resources {
         let refused = status.iter().flat_map(|status| status.conditions.iter().flatten()).any(|condition| {
             condition.type_ == "PodResizePending" && condition.reason.as_deref() == Some("Infeasible")
         });
-        let mut most = if refused { Self::default() } else { requested };
-        most.raise(&Self::read(held.requests.as_ref()));
-        most.raise(&Self::read(row.allocated_resources.as_ref()));
-        most
+        let mut peak = if refused { Self::default() } else { requested };
+        peak.raise(&Self::read(held.requests.as_ref()));
+        peak.raise(&Self::read(row.allocated_resources.as_ref()));
+        peak
     }
 
     /// Like [`Resources::of_pod`], but with defaults for unset requests, so that pods without requests do not
@@ -82,15 +82,15 @@ impl Resources {
         })
     }
 
-    fn aggregate(pod: &Pod, ask: impl Fn(&Container) -> Self) -> Self {
+    fn aggregate(pod: &Pod, requests_of: impl Fn(&Container) -> Self) -> Self {
         let mut total = Self::default();
         let Some(spec) = &pod.spec else { return total };
         for container in &spec.containers {
-            total.add(&ask(container));
+            total.add(&requests_of(container));
         }
         let (mut sidecars, mut peak) = (Self::default(), Self::default());
         for container in spec.init_containers.iter().flatten() {
-            let requested = ask(container);
+            let requested = requests_of(container);
             if container.restart_policy.as_deref() == Some("Always") {
                 sidecars.add(&requested);
                 total.add(&requested);

@@ -60,7 +60,7 @@ impl Default for Options {
     }
 }
 
-/// The scheduler, as a plugin for a supervisor.
+/// The scheduler, packaged as a control plane plugin.
 #[derive(Default)]
 pub struct Scheduling {
     options: Options,
@@ -138,7 +138,8 @@ impl Plugin for Scheduling {
         let mut evictions = FuturesUnordered::new();
         let mut releases = FuturesUnordered::new();
         let mut extender_calls = FuturesUnordered::new();
-        // Pods with ready claims, and gang members, that are waiting for a free binding batch.
+        // Pods that are ready to bind but wait because too many binding batches are in flight: gang members,
+        // and pods whose claims have become ready.
         let mut unbound: Vec<Placed> = Vec::new();
         loop {
             work.queue.tick(Instant::now());

@@ -38,22 +38,22 @@ pub struct Storage {
 }
 
 impl Storage {
-    /// Returns the assumed decision for a claim, if any.
+    /// Returns the binding that the scheduler has chosen for a PVC, if it is not yet visible in the API.
     pub fn decision(&self, claim: &ObjectKey) -> Option<&Decision> {
         self.decided.get(claim)
     }
 
-    /// Whether an assumed decision has reserved the volume.
+    /// Whether the scheduler has chosen this volume for a PVC whose binding is not yet visible in the API.
     pub fn is_promised(&self, volume: &str) -> bool {
         self.decided.values().any(|decision| matches!(decision, Decision::Volume(name) if name == volume))
     }
 
-    /// Assumes decisions until they are visible in the API.
+    /// Records the chosen PVC bindings in the cache until they are visible in the API.
     pub(crate) fn decide(&mut self, decisions: &[(ObjectKey, Decision)]) {
         self.decided.extend(decisions.iter().cloned());
     }
 
-    /// Drops assumed decisions once they are visible in the API or have failed.
+    /// Forgets the chosen PVC bindings once they are visible in the API or have failed.
     pub(crate) fn settle(&mut self, decisions: &[(ObjectKey, Decision)]) {
         for (claim, _) in decisions {
             self.decided.remove(claim);

@@ -36,7 +36,8 @@ fn pod(name: &str, extra: Value) -> Pod {
     });
     merge(&mut pod, &extra);
     let whole = Pod::read(&serde_json::from_value(pod.clone()).unwrap()).unwrap();
-    // This makes every test also verify that the informer decodes the fields it uses.
+    // Also decode the pod as the informer does, so that every test verifies that the informer keeps the
+    // fields that the test relies on.
     let known: crate::known::CachedPod = serde_json::from_value(pod).unwrap();
     assert_eq!(format!("{:?}", known.pod), format!("{whole:?}"));
     whole
@@ -112,14 +113,14 @@ fn requests_of_scheduled_pods_are_counted_and_released() {
 
 #[test]
 fn init_containers_need_their_peak_and_sidecars_add_up() {
-    let asks = |cpu: &str| json!({"requests": {"cpu": cpu}});
+    let requests = |cpu: &str| json!({"requests": {"cpu": cpu}});
     let incoming = pod(
         "p",
         json!({"spec": {
         "initContainers": [
-            {"name": "side", "restartPolicy": "Always", "resources": asks("1")},
-            {"name": "init", "resources": asks("3500m")}],
-        "containers": [{"name": "c", "resources": asks("1")}]}}),
+            {"name": "side", "restartPolicy": "Always", "resources": requests("1")},
+            {"name": "init", "resources": requests("3500m")}],
+        "containers": [{"name": "c", "resources": requests("1")}]}}),
     );
     assert_eq!(incoming.requirements.requests.cpu_m, 4500);
     check(vec![node("a", json!({}))], &[], &incoming, Err("0/1 nodes are available: 1 Insufficient cpu."));
@@ -127,12 +128,12 @@ fn init_containers_need_their_peak_and_sidecars_add_up() {
 
 #[test]
 fn a_container_that_is_resized_counts_with_the_larger_size() {
-    let resized = |asked: &str, held: &str, reason: &str| {
+    let resized = |requested: &str, held: &str, reason: &str| {
         let cpu = |cpu: &str| json!({"requests": {"cpu": cpu}});
         let pending = json!({"type": "PodResizePending", "status": "True", "reason": reason});
         let pod = pod(
             "p",
-            json!({"spec": {"containers": [{"name": "c", "resources": cpu(asked)}]}, "status": {
+            json!({"spec": {"containers": [{"name": "c", "resources": cpu(requested)}]}, "status": {
                 "conditions": [pending], "containerStatuses": [{"name": "c", "image": "", "imageID": "", "ready": true,
                     "restartCount": 0, "resources": cpu(held), "allocatedResources": {"cpu": held}}]}}),
         );
@@ -292,17 +293,17 @@ fn a_removed_node_is_not_chosen_and_its_slot_is_reused() {
 
 #[test]
 fn removing_a_pod_with_saturating_requests_restores_node_totals() {
-    let asking = |name: &str, memory: &str| {
+    let requesting = |name: &str, memory: &str| {
         pod(
             name,
             json!({"spec": {"containers": [{"name": "c", "resources": {"requests": {"memory": memory}}}]}}),
         )
     };
     let mut cluster = cluster(vec![node("a", json!({}))]);
-    cluster.place(&asking("honest", "6Gi"), "a");
-    cluster.place(&asking("greedy", "9223372036854775807"), "a");
+    cluster.place(&requesting("honest", "6Gi"), "a");
+    cluster.place(&requesting("greedy", "9223372036854775807"), "a");
     cluster.displace("greedy");
-    let refused = choose(&mut Scheduler::default(), &mut cluster, &asking("next", "6Gi")).unwrap_err();
+    let refused = choose(&mut Scheduler::default(), &mut cluster, &requesting("next", "6Gi")).unwrap_err();
     assert!(refused.contains("Insufficient memory"), "{refused}");
 }
 

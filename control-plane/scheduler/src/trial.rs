@@ -71,7 +71,8 @@ impl<'a> Trial<'a> {
 
 impl Drop for Trial<'_> {
     fn drop(&mut self) {
-        // After a panic the plugins are dropped anyway, and a second panic would abort the process.
+        // Do not revert during a panic: the plugins are dropped anyway, and a second panic would abort the
+        // process.
         if !std::thread::panicking() {
             for (other, by) in std::mem::take(&mut self.moved) {
                 self.shift(&other, -by);

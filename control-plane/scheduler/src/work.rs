@@ -45,7 +45,7 @@ pub(crate) struct Work {
     pub(crate) pending_pods: Option<Informer<KubePod>>,
     informers: Informers,
     cluster: Cluster,
-    /// Keyed by profile name.
+    /// One scheduler per profile, by profile name.
     schedulers: HashMap<String, Scheduler>,
     gangs: Gangs,
     attempt: Option<Attempt>,
@@ -167,7 +167,8 @@ impl Work {
     pub(crate) fn claimed(&mut self, placed: Placed, outcome: Result<(), String>) -> Option<Placed> {
         self.claiming -= usize::from(placed.has_claims());
         self.pre_binding -= usize::from(!placed.reserved.is_empty());
-        // Refresh the claims and volumes before dropping the assumed decisions.
+        // Refresh the cached PVCs and volumes before forgetting the bindings that the scheduler chose for
+        // them.
         if !placed.claims.is_empty() {
             self.claims_changed(&placed.claims.iter().map(|(key, _)| key.clone()).collect());
             self.volumes_changed(&self.volumes_of(&placed));
@@ -196,7 +197,7 @@ impl Work {
     /// Handles the results of a batch of bindings.
     pub(crate) fn bound(&mut self, outcomes: Vec<(Placed, Result<(), Status>)>) {
         if outcomes.iter().any(|(_, outcome)| outcome.is_ok()) {
-            // Pending pods with pod affinity may have been waiting for one of these.
+            // Pending pods with pod affinity may have been waiting for one of the newly bound pods.
             self.requeue_dependent_pods();
         }
         for (placed, outcome) in outcomes {

@@ -14,13 +14,13 @@ use crate::{
 /// The kinds whose pods are spread by default.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Kind {
-    /// Groups every pod that it selects.
+    /// A Service, whose workload consists of all pods that it selects.
     Service,
-    /// Groups the pods that it owns.
+    /// A ReplicationController, whose workload consists of the pods that it owns.
     ReplicationController,
-    /// Groups the pods that it owns.
+    /// A ReplicaSet, whose workload consists of the pods that it owns.
     ReplicaSet,
-    /// Groups the pods that it owns.
+    /// A StatefulSet, whose workload consists of the pods that it owns.
     StatefulSet,
 }
 
@@ -40,7 +40,7 @@ impl Kind {
 #[derive(Debug, Deserialize)]
 #[serde(from = "RawWorkload")]
 pub struct Workload {
-    /// Only the identity and version fields.
+    /// The object's metadata, reduced to the fields that identify the object and its version.
     metadata: ObjectMeta,
     /// Empty if the object has no selector.
     selector: LabelSelector,

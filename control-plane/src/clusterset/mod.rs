@@ -15,8 +15,8 @@ use crate::{
     plugins::{self, Hosting},
 };
 
-/// Returns a future that runs the plugins while the cluster is in a set, until `stop` is canceled. `port` is
-/// the API port.
+/// Returns a future that runs the multicluster plugins while the cluster is in a cluster set, until `stop` is
+/// canceled. `port` is the API port.
 pub(crate) fn host(
     options: &Options,
     port: u16,
@@ -81,8 +81,8 @@ impl apiserver::Report for Health {
     fn metrics(&self, text: &mut String) {
         let mut all = String::new();
         self.0.lock().write_metrics(&mut all);
-        // The server's other plugins already export the `kontiki_plugin_*` families, and a family may appear
-        // only once.
+        // Omit the `kontiki_plugin_*` metric families. The server's other plugins already export them, and a
+        // family may appear only once per response.
         text.extend(all.split_inclusive('\n').filter(|line| !line.contains("kontiki_plugin_")));
     }
 

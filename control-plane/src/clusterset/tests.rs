@@ -1,4 +1,4 @@
-//! Tests in which in-memory clusters join a set over the network, leave it, or are compromised.
+//! Tests in which in-memory clusters join a cluster set over the network, leave it, or are compromised.
 
 use api::{
     GroupVersionResource, Status,
@@ -57,7 +57,7 @@ impl Cluster {
         self.admin.join(name, &Invitation { address: hub.server.url(), token }).await
     }
 
-    /// Returns the member names, or nothing if the cluster is not in a set.
+    /// Returns the names of the clusters in this cluster's cluster set, or nothing if it is not in one.
     async fn members(&self) -> Vec<String> {
         let members = admin::status(self.admin.client()).await.map(|status| status.members);
         members.unwrap_or_default().into_iter().map(|member| member.name).collect()
@@ -68,7 +68,8 @@ impl Cluster {
         serde_json::from_slice(&secret.data?["membership.json"].0).ok()
     }
 
-    /// Returns the hub token that an attacker would find in this cluster.
+    /// Returns the token with which this cluster authenticates to the hub, as an attacker who compromised the
+    /// cluster would find it.
     async fn credential(&self) -> String {
         self.membership().await.unwrap()["hub"]["token"].as_str().unwrap().to_owned()
     }
@@ -142,7 +143,8 @@ async fn clusters_join_are_refused_leave_and_are_removed() {
     b.join("b", &hub, hub.token().await).await.unwrap();
     let stolen = hub.connect(&b.credential().await);
     call(&stolen, "list", PROFILES, "kontiki-clusterset", Value::Null).await.unwrap();
-    // Open watches are reauthorized as their original user, so a later member `b` must be a different user.
+    // Open watches are reauthorized as the user who opened them, so a cluster that later joins under the name
+    // `b` must get a different user name.
     let binding: RoleBinding = hub.server.client().get("clusterset-b", "member").await.unwrap();
     let subjects: Vec<String> = binding.subjects.unwrap().into_iter().map(|subject| subject.name).collect();
     assert_eq!(subjects, [format!("system:bootstrap:{}", &b.credential().await[..6])]);
@@ -275,7 +277,7 @@ async fn the_hub_limits_what_a_member_exports_and_stores() {
     let status = call(&hostile, "patch", LEASES, "clusterset-b/member", holder).await.unwrap_err();
     assert!(status.message.contains("no holder"), "{status}");
 
-    // The finalizer keeps the hub from deleting this Work, which has no Placement.
+    // The hub deletes a Work that has no Placement, so give this one a finalizer to keep it.
     let works = GroupVersionResource::new("multicluster.kontiki.io", "v1alpha1", "works");
     let work = json!({"metadata": {"name": "shop.web", "finalizers": ["example.com/stay"]}, "spec": {}});
     let (client, target) = (hub.server.client(), Target::new(works, "clusterset-b", ""));
@@ -288,7 +290,7 @@ async fn the_hub_limits_what_a_member_exports_and_stores() {
     let stored = call(&hostile, "patch", WORKS, "clusterset-b/shop.web/status", patch).await.unwrap();
     assert!(stored["status"]["message"] == "written" && !stored.to_string().contains("ballast"), "{stored}");
 
-    // The limit outlives the namespace.
+    // The `export-namespaces` restriction survives the deletion and recreation of the member's namespace.
     let local = hub.as_user("admin", "system:masters");
     call(&local, "patch", WORKS, "clusterset-b/shop.web", json!({"metadata": {"finalizers": null}}))
         .await

@@ -19,7 +19,7 @@ use crate::{
 
 const FIELD_MANAGER: &str = "kontiki-builder";
 
-/// Installs definitions on behalf of one server.
+/// Installs the CRDs that one server was built with.
 pub(crate) struct Installer {
     pub(crate) definitions: Vec<Definition>,
     /// Identifies the server if it is not a member of the store.
@@ -28,7 +28,8 @@ pub(crate) struct Installer {
 }
 
 impl Installer {
-    /// Merges each definition into the stored one, and waits until this server serves its resource.
+    /// Merges each of the server's CRDs into the stored CRD, and waits until this server serves the custom
+    /// resource.
     pub(crate) async fn run(&self, objects: &dyn Objects) -> Result<(), Error> {
         for own in &self.definitions {
             let mut last = "the API did not respond".to_owned();
@@ -77,8 +78,8 @@ impl Installer {
     async fn write(&self, objects: &dyn Objects, target: &Target, own: &Definition) -> Result<Value, Status> {
         let options = WriteOptions { field_manager: FIELD_MANAGER.to_owned(), ..WriteOptions::default() };
         let new = plan::create(own, &self.membership().own).to_string();
-        // Validate the whole CRD even if it already exists, so that a mistake stops a rollout at the first
-        // member instead of the last.
+        // Validate the whole CRD with a dry run even if it already exists. Some changes apply only once all
+        // servers are upgraded, so a mistake would otherwise surface only at the last server.
         let dry_run = WriteOptions { dry_run: true, ..options.clone() };
         match objects.create(target, new.clone().into(), &dry_run).await {
             Err(status) if !status.is(Reason::AlreadyExists) => return Err(status),
@@ -90,8 +91,8 @@ impl Installer {
             }
             stored => parse(&stored?)?,
         };
-        // Get the membership after the linearizable read of the CRD, so that the membership is at least as
-        // new as the member digests recorded in the CRD.
+        // Read the list of Raft members after the linearizable read of the CRD, so that the list is at least
+        // as new as the per-member digests recorded in the CRD.
         let next = plan::update(own, &stored, &self.membership())
             .map_err(|why| Status::bad_request(why.to_string()))?;
         parse(&objects.update(target, next.to_string().into(), &options).await?)
@@ -110,8 +111,8 @@ fn parse(body: &[u8]) -> Result<Value, Status> {
     serde_json::from_slice(body).map_err(Status::internal)
 }
 
-/// Returns whether the CRD is established. Fails if its names conflict with another CRD, because it would
-/// then never become established.
+/// Returns whether the CRD is established. Fails if its names conflict with those of another CRD, because it
+/// would then never become established.
 fn is_established(crd: &Value) -> Result<bool, Status> {
     let conditions = crd["status"]["conditions"].as_array().map(Vec::as_slice).unwrap_or_default();
     let find = |kind: &str, status: &str| {

@@ -1,4 +1,4 @@
-//! Decides how a starting member changes a stored definition. No I/O.
+//! Decides how a starting server merges the CRD that it was built with into the stored CRD. No I/O.
 //!
 //! Each member records a digest of its own definition in the stored CRD. While the digests differ, members
 //! make only additive changes. Once the digests agree, the common definition takes effect, but versions and
@@ -16,7 +16,7 @@ use super::Definition;
 /// Annotation with a JSON map from each member to the digest of the definition that it last started with.
 const MEMBERS: &str = "kontiki.io/member-definitions";
 
-/// The members that must agree.
+/// The servers that must all run with the same CRD before its non-additive changes take effect.
 pub(super) struct Membership {
     pub(super) own: String,
     /// All members, including learners and members that are down. `None` with an external etcd, in which case
@@ -24,7 +24,7 @@ pub(super) struct Membership {
     pub(super) all: Option<BTreeSet<String>>,
 }
 
-/// Why a member cannot start with its definition.
+/// Why a server cannot start with the CRD that it was built with.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum Refusal {
     #[error(transparent)]
@@ -35,7 +35,7 @@ pub(super) enum Refusal {
     Annotation(serde_json::Error),
 }
 
-/// The object to create if none is stored.
+/// Returns the CRD to create if none is stored yet.
 pub(super) fn create(own: &Definition, member: &str) -> Value {
     let mut crd = own.manifest.clone();
     crd["metadata"]["annotations"][MEMBERS] = json!({member: digest(own)}).to_string().into();
@@ -87,7 +87,7 @@ fn adopted_spec(own: &Definition, mut stored: Value) -> Result<Value, Incompatib
     }
     let mut adopted = own.manifest.clone();
     widen(&mut adopted, &stored)?;
-    // A CA injector may have set the bundle.
+    // Unless the manifest sets a `caBundle`, keep the stored one, which a CA injector may have set.
     let client = "/spec/conversion/webhook/clientConfig";
     if let Some(bundle) = stored.pointer(client).and_then(|client| client.get("caBundle"))
         && let Some(client) = adopted.pointer_mut(client).and_then(Value::as_object_mut)

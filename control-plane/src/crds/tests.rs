@@ -38,7 +38,7 @@ fn old() -> Crd {
     release(json!({"size": {"type": "integer"}}))
 }
 
-/// Adds `tier`, and a v2 that renames `size` to `replicas`.
+/// Returns the next release's CRD, which adds the field `tier` and a v2 that renames `size` to `replicas`.
 fn canary() -> Crd {
     let fields =
         ["size", "replicas"].map(|name| json!({name: {"type": "integer"}, "tier": {"type": "string"}}));
@@ -50,7 +50,7 @@ fn canary() -> Crd {
     })
 }
 
-/// Starts one of the members `a` and `b`.
+/// Simulates the start of member `a` or `b` of a two-member cluster with the given CRD.
 fn start(stored: &mut Value, member: &str, crd: Crd) -> Result<(), Refusal> {
     let members = Membership { own: member.to_owned(), all: Some(["a", "b"].map(str::to_owned).into()) };
     *stored = plan::update(&crd.build().unwrap(), stored, &members)?;

@@ -134,8 +134,9 @@ impl Simulation {
         self
     }
 
-    /// Sets the timeout, in fault-free virtual time, for the workload to write again or return. The same
-    /// timeout then applies to the [`eventually`](Self::eventually) checks. The default is two minutes.
+    /// Sets how long the workload may go without writing or returning, counting only virtual time without
+    /// faults. The same timeout then applies to the [`eventually`](Self::eventually) checks. The default is
+    /// two minutes.
     pub fn convergence_timeout(self, convergence_timeout: Duration) -> Self {
         Self { convergence_timeout, ..self }
     }

@@ -28,8 +28,8 @@ impl Call {
         }
     }
 
-    /// Whether the request is for leader election, Events or access reviews. Unless singled out, these
-    /// requests would receive most injected faults.
+    /// Whether the request is for leader election, Events or access reviews. These requests are so frequent
+    /// that they would receive most injected faults if they were treated like the others.
     pub(super) fn is_housekeeping(&self) -> bool {
         matches!(self.resource.as_str(), "leases" | "events")
             || ["accessreviews", "rulesreviews"].iter().any(|suffix| self.resource.ends_with(suffix))

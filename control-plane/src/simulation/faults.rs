@@ -74,7 +74,7 @@ pub(super) enum Target {
     StoreLeader,
     Server(usize),
     Node(usize),
-    /// The controller process that wrote last.
+    /// The controller process that made the most recent write.
     Controller,
 }
 
@@ -135,7 +135,8 @@ impl Faults {
         self
     }
 
-    /// Returns `None` if faults are selected but none applies to this profile.
+    /// Plans the faults for one seed. Returns `None` if fault kinds are selected, but none applies to the
+    /// client activity recorded in `profile`.
     pub(super) fn plan(
         &self,
         seed: u64,

@@ -1,5 +1,5 @@
 //! Injects each planned fault when its triggering write occurs, and records the timeline. The injector is
-//! shared by the proxies and the driver.
+//! shared by the clients' API proxies and the simulation driver.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -29,12 +29,13 @@ pub(super) struct Injector {
     pub(super) has_workload_ended: bool,
     /// The last time at which a fault is in force or the workload makes progress.
     pub(super) busy_until_ms: u64,
-    /// Each in-flight workload request holds a clone. Server faults are postponed while any clone exists.
+    /// Counts the workload's in-flight requests: each holds a clone of this `Arc`. Server faults are
+    /// postponed while any is in flight.
     pub(super) workload_requests: Arc<()>,
     /// The healthy leader, to which the workload may send requests.
     pub(super) workload_server: Option<usize>,
     unstable_until_ms: u64,
-    began_ms: u64,
+    started_ms: u64,
     controllers: Vec<String>,
     last_writer: usize,
     plan: Vec<Injection>,
@@ -47,16 +48,16 @@ struct Scheduled {
     at_ms: u64,
     for_ms: u64,
     how: Disruption,
-    who: FaultTarget,
+    victim: FaultTarget,
 }
 
 impl Injector {
     pub(super) fn new(plan: &[Injection], controllers: Vec<String>) -> Self {
-        Self { plan: plan.to_vec(), controllers, began_ms: now_ms(), ..Self::default() }
+        Self { plan: plan.to_vec(), controllers, started_ms: now_ms(), ..Self::default() }
     }
 
     pub(super) fn note(&mut self, topic: Topic, text: String) {
-        self.events.push(Event { at_ms: now_ms() - self.began_ms, text, topic });
+        self.events.push(Event { at_ms: now_ms() - self.started_ms, text, topic });
     }
 
     /// Returns the name of a controller process, or `workload` for `None`.
@@ -92,14 +93,14 @@ impl Injector {
                     self.fault(format!("caches of {resource} are stale for {for_ms} ms"), for_ms);
                 }
                 Action::Disrupt { how, target, delay_ms } => {
-                    let who = match *target {
+                    let victim = match *target {
                         Target::StoreLeader => FaultTarget::StoreLeader,
                         Target::Server(index) => FaultTarget::Server(index),
                         Target::Node(index) => FaultTarget::Node(index),
                         Target::Controller => FaultTarget::Program(self.last_writer),
                     };
                     self.stay_busy(*delay_ms);
-                    self.scheduled.push(Scheduled { at_ms: now_ms() + delay_ms, for_ms, how: *how, who });
+                    self.scheduled.push(Scheduled { at_ms: now_ms() + delay_ms, for_ms, how: *how, victim });
                 }
             }
             self.triggered.push(injection);
@@ -113,7 +114,7 @@ impl Injector {
             at_ms: 0,
             for_ms,
             how: Disruption::Kill,
-            who: FaultTarget::Program(controller),
+            victim: FaultTarget::Program(controller),
         });
     }
 
@@ -126,7 +127,7 @@ impl Injector {
         self.held_until_ms.get(resource).is_some_and(|until_ms| now_ms() < *until_ms)
     }
 
-    /// Lets the workload proceed once all servers have been ready in the same term for a while.
+    /// Lets the workload proceed once all servers have been ready in the same Raft term for `STABLE_MS`.
     pub(super) fn update_workload_server(&mut self, cluster: &Cluster) {
         let terms: Vec<_> = cluster
             .servers
@@ -151,11 +152,11 @@ impl Injector {
 
     fn next_due(&mut self) -> Option<Scheduled> {
         for index in 0..self.scheduled.len() {
-            let Scheduled { at_ms, for_ms, who, .. } = self.scheduled[index];
+            let Scheduled { at_ms, for_ms, victim, .. } = self.scheduled[index];
             if at_ms > now_ms() {
                 continue;
             }
-            if matches!(who, FaultTarget::Server(_) | FaultTarget::StoreLeader) {
+            if matches!(victim, FaultTarget::Server(_) | FaultTarget::StoreLeader) {
                 self.hold_workload(for_ms);
                 if Arc::strong_count(&self.workload_requests) > 1 {
                     continue;
@@ -170,18 +171,18 @@ impl Injector {
 /// Injects a scheduled fault if one is due. The lock is not held during injection, because killing a process
 /// runs destructors in user code.
 pub(super) fn inject_fault(injector: &Shared, cluster: &mut Cluster) {
-    let Some(Scheduled { for_ms, how, who, .. }) = injector.lock().next_due() else { return };
-    let name = match who {
+    let Some(Scheduled { for_ms, how, victim, .. }) = injector.lock().next_due() else { return };
+    let name = match victim {
         FaultTarget::StoreLeader => "the store's leader".to_owned(),
         FaultTarget::Server(index) => cluster.servers[index].name.clone(),
         FaultTarget::Node(index) => cluster.nodes[index].name.clone(),
         FaultTarget::Program(index) => injector.lock().controllers[index].clone(),
     };
     let (fault, what) = match how {
-        Disruption::Kill => (Fault::Kill(who), "is killed, and down"),
-        Disruption::Pause => (Fault::Pause(who), "is paused"),
+        Disruption::Kill => (Fault::Kill(victim), "is killed, and down"),
+        Disruption::Pause => (Fault::Pause(victim), "is paused"),
         Disruption::Partition => {
-            (Fault::Cut(who, Reach::Servers, Direction::Both), "is partitioned from the servers")
+            (Fault::Cut(victim, Reach::Servers, Direction::Both), "is partitioned from the servers")
         }
     };
     if cluster.inject_fault(fault, for_ms) {

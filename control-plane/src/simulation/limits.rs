@@ -19,13 +19,15 @@ pub(super) const FAULT_MS: Range<u64> = 200..8_000;
 /// Upper bounds in milliseconds for the delay between a write and the fault that it triggers. The three
 /// values place the fault during the write, while controllers react to the write, or later.
 pub(super) const DELAYS_MS: [u64; 3] = [10, 100, 1_000];
-/// Default number of faults per run. Shrinking takes about one extra run per fault.
+/// Default number of faults per run. Minimizing a failing run takes about one extra run per fault.
 pub(super) const FAULTS_PER_RUN: usize = 6;
-/// How often a proxy checks whether a delayed request or event can be released.
+/// How often a simulated client's fault-injecting proxy checks whether a delayed request or watch event can
+/// be released.
 pub(super) const POLL: Duration = Duration::from_millis(10);
-/// Connect timeout, ping interval and ping timeout of a proxy. Short enough to fail over during a fault.
+/// Connect timeout, ping interval and ping timeout of a simulated client's API proxy. Short enough to fail
+/// over to another server during a fault.
 pub(super) const FAILOVER: Duration = Duration::from_secs(2);
-/// The buffer between a client and its proxy. Writers wait while it is full.
+/// Size of the buffer between a simulated client and its API proxy. Writers wait while it is full.
 pub(super) const PIPE_BYTES: usize = 64 << 10;
 /// Maximum number of events per run. Exceeding it indicates a write loop and fails the run.
 pub(super) const EVENTS_MAX: usize = 20_000;

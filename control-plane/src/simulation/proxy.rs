@@ -144,7 +144,7 @@ impl Proxy {
         loop {
             let server = self.injector.lock().workload_server;
             if let Some(server) = server {
-                // An earlier connection may have been broken by a fault.
+                // Open a new connection, because a fault may have broken an earlier one.
                 return (dial(server), self.injector.lock().workload_requests.clone());
             }
             tokio::time::sleep(POLL).await;
@@ -155,7 +155,7 @@ impl Proxy {
         let mut injector = self.injector.lock();
         if let Some(identity) = &self.identity {
             let key = format!("{} {} {}", identity.name(), call.operation(), call.name);
-            // Admission also returns 403, so match the authorizer's wording.
+            // Recognize an RBAC denial by its message, because admission plugins also return 403.
             if status.code() == Code::PermissionDenied && status.message().contains("\" cannot ") {
                 injector.denied.insert(key, status.message().to_owned());
             } else {

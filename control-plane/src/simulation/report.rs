@@ -19,7 +19,7 @@ pub struct Report {
     pub seed: Option<u64>,
     /// The shell command that runs this seed again.
     pub replay: Option<String>,
-    /// The faults that remain after shrinking. The check passes if any one of them is removed.
+    /// A minimal set of faults that reproduces the failure: the check passes if any one of them is removed.
     pub faults: Vec<String>,
     /// The events around each fault and before the failure.
     pub timeline: Vec<String>,
@@ -45,10 +45,11 @@ impl Report {
     pub(super) fn new(failure: Failure, events: &[Event]) -> Self {
         let is_fault = |event: &Event| event.topic == Topic::Fault;
         let line = |(index, event): (usize, &Event)| {
-            // The write that triggers a fault comes shortly before it.
+            // Also show the three events before each fault, because the write that triggers a fault comes
+            // shortly before it.
             let mut near = events.iter().take(index + 4).skip(index.saturating_sub(CONTEXT_EVENTS));
-            let is_shown = index + CONTEXT_EVENTS >= events.len() || near.any(is_fault);
-            if is_shown { event.to_string() } else { "     ...".to_owned() }
+            let is_included = index + CONTEXT_EVENTS >= events.len() || near.any(is_fault);
+            if is_included { event.to_string() } else { "     ...".to_owned() }
         };
         let mut timeline: Vec<String> = events.iter().enumerate().map(line).collect();
         timeline.dedup();

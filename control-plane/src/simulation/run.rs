@@ -56,7 +56,8 @@ pub(super) struct Outcome {
 }
 
 impl<'a> Runner<'a> {
-    /// The runner is leaked, because hosts cannot be dropped outside the simulation.
+    /// Boots the cluster. The runner is deliberately leaked, because simulated hosts cannot be dropped
+    /// outside the simulation.
     pub(super) fn boot(
         simulation: &'a Simulation,
         workload: &'a Workload,
@@ -92,7 +93,8 @@ impl<'a> Runner<'a> {
             if nodes == cluster.nodes.len() && cluster.servers.iter().all(Server::is_recording) {
                 ready_ms += SAMPLE_MS;
             }
-            // The built-in controllers start during this wait, so all runs share one startup.
+            // The built-in controllers start during this wait, so the runs forked from this cluster need not
+            // repeat their startup.
             Ok(ready_ms >= QUIET_MS)
         })?;
         if has_booted {

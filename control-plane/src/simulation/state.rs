@@ -72,7 +72,8 @@ impl State {
     /// description.
     pub(super) fn apply(&mut self, change: &KeyValue) -> Result<Option<(String, String)>, Failure> {
         let before = self.objects.remove(&change.key);
-        // Deletions have no value, and the store also holds internal records.
+        // Skip changes that hold no API object: deletions, which have no value, and the store's internal
+        // records.
         let Some(json) = change.value.strip_prefix(OBJECT_TAG).and_then(|rest| rest.get(4..)) else {
             return Ok(before.map(|stored| stored.describe("is gone")));
         };

@@ -38,7 +38,7 @@ pub(super) fn run(simulate: impl FnOnce() -> Verdict) -> Verdict {
     verdict.map_err(|report| Report { replay: report.seed.map(replay_command), ..report })
 }
 
-/// Returns whether the user selected seeds explicitly, which enables progress and output.
+/// Returns whether the user selected seeds with `KONTIKI_SEED`, which turns on verbose output.
 pub(super) fn is_verbose() -> bool {
     env::var_os(SEED).is_some()
 }
@@ -87,7 +87,7 @@ fn read(file: &Path) -> io::Result<Vec<Verdict>> {
     Ok(serde_json::from_slice(&fs::read(file)?)?)
 }
 
-/// The test harness names each thread after its test.
+/// Returns the current test's name, which the test harness uses as the thread name.
 fn test_name() -> Option<String> {
     let thread = std::thread::current();
     let name = thread.name().unwrap_or("<unnamed>");

@@ -90,7 +90,8 @@ impl Builder {
             }
         }
         let mut cluster = spawn_servers(control_plane, self.servers).await?;
-        // Also watch for failures, because the other servers may be waiting for the failed one.
+        // Stop waiting if a server fails, because the other servers may be waiting for it and never become
+        // ready.
         let settled = tokio::select! {
             settled = cluster.settle() => settled,
             () = cluster.failed() => Err(Error::NoMajority),

@@ -65,7 +65,7 @@ async fn a_faulty_leader_misses_writes_and_catches_up() {
         }
         assert_ne!(cluster.leader().await.unwrap().name(), leader);
         let written = write(&cluster, fault).await;
-        // No new connection goes to the faulty server.
+        // The load balancer must not send new connections to the faulty server.
         for _ in 0..3 {
             timeout(limits::WAIT_MAX, maps(&cluster).get(fault)).await.unwrap().unwrap();
         }

@@ -118,7 +118,8 @@ async fn a_rollback_that_scales_down_keeps_the_claims() {
 
 #[tokio::test]
 async fn a_job_that_finished_after_the_moment_is_not_rerun() {
-    // Without retained history the outcome is unknown, and both commands report that.
+    // If no Job history is retained, the Job's outcome is unknown. `undelete` then reports an incomplete
+    // result, and `history` reports a gap.
     for retention in [&[][..], &["jobs.batch=0"]] {
         let (fixture, path) = (Fixture::start(retention).await, "/apis/batch/v1/namespaces/default/jobs/a");
         let pod = json!({"restartPolicy": "Never", "containers": [{"name": "c", "image": "pay"}]});
@@ -206,10 +207,10 @@ async fn a_false_owner_reference_hides_nothing_and_operators_keep_their_objects(
     }
     let moment = api::meta::resource_version(&deployment);
     for route in ["history", "diff"] {
-        let shown =
+        let response =
             fixture.call("GET", &format!("/kontiki/v1/{route}?namespace=default&from={moment}")).await;
-        let has = |word: &str| shown["items"].to_string().contains(word);
-        assert!(has("forged") && has("hidden") && has("operated") && !has("ReplicaSet"), "{shown}");
+        let has = |word: &str| response["items"].to_string().contains(word);
+        assert!(has("forged") && has("hidden") && has("operated") && !has("ReplicaSet"), "{response}");
     }
     let report = fixture.restore(&format!("rollback?to={moment}&prune=true")).await;
     let steps: Vec<_> =

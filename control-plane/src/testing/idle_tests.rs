@@ -10,7 +10,8 @@ use crate::{Client, ControlPlane};
 
 const NAMESPACE: &str = "kube-system";
 
-/// Reads a Lease through a list, because a `get` would count as a competing candidate.
+/// Reads a Lease with a list request, because the server treats a `get` as a sign of a competing leader
+/// election candidate.
 async fn observe(client: &Client, name: &str) -> Option<LeaseSpec> {
     let leases = client.list::<Lease>(NAMESPACE, "").await.ok()?;
     leases.into_iter().find(|lease| lease.metadata.name.as_deref() == Some(name))?.spec

@@ -8,7 +8,8 @@ pub(super) const NODES_MAX: u32 = 250;
 pub(super) const WAIT_MAX: Duration = Duration::from_secs(60);
 /// Poll interval. Short, because it adds to every test's duration.
 pub(super) const POLL: Duration = Duration::from_millis(5);
-/// Timeout for one probing read, which may have been forwarded to an unresponsive leader.
+/// Timeout for one read that checks whether a server is serving. The read can hang if it is forwarded to an
+/// unresponsive leader.
 pub(super) const PROBE_MAX: Duration = Duration::from_secs(2);
 /// Timeout for a killed server's threads to exit. Only a plugin that blocks its thread takes this long.
 pub(super) const KILL_MAX: Duration = Duration::from_secs(10);

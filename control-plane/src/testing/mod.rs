@@ -191,8 +191,8 @@ impl Cluster {
 
 /// Runs the API server of `kontiki envtest` until it fails.
 ///
-/// envtest starts its tests as soon as `/healthz` responds, so `address` opens only when the default objects
-/// and the nodes are ready.
+/// envtest starts its tests as soon as `/healthz` responds, so connections to `address` are accepted only
+/// once the default objects and the nodes are ready.
 #[doc(hidden)]
 #[boxed]
 pub async fn serve_envtest(

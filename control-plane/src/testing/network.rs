@@ -24,7 +24,8 @@ use crate::limits::CLUSTER_SERVERS_MAX;
 /// The [`source`] addresses of the servers that are cut off from the rest.
 pub(super) type Partition = BTreeSet<IpAddr>;
 
-/// The dialer of each server. Dialers are function pointers, which cannot capture an address.
+/// The function with which each server connects to its peers. Each server needs its own, because a function
+/// pointer cannot capture the source address.
 pub(super) const DIALERS: [store::raft::Dial; CLUSTER_SERVERS_MAX] =
     [dial::<0>, dial::<1>, dial::<2>, dial::<3>, dial::<4>, dial::<5>, dial::<6>, dial::<7>, dial::<8>];
 
@@ -88,7 +89,8 @@ pub(super) async fn link(
                 _ = partition.wait_for(is_cut) => {}
                 _ = forward(&mut stream, target) => return,
             }
-            // The connection has lost data, so it is closed when the partition heals.
+            // Discard this connection's traffic during the partition. Close it once the partition heals,
+            // because its stream has lost data.
             let mut discarded = sink();
             tokio::select! {
                 _ = partition.wait_for(|side| !is_cut(side)) => {}

@@ -20,9 +20,10 @@ pub(super) struct Slot {
     pub(super) process: Option<Process>,
     pub(super) builder: crate::Builder,
     pub(super) api: Port,
-    /// The port of the peer URL, where a [`network::link`] listens.
+    /// The port in the server's Raft peer URL. A [`network::link`] proxy listens on it, so that tests can cut
+    /// the traffic.
     link: Port,
-    /// The port behind the link, where the store member listens.
+    /// The port on which the store member itself listens, behind the proxy that simulates partitions.
     member: Port,
 }
 
@@ -66,7 +67,7 @@ impl Slot {
             (self.builder.clone(), self.index, self.link.address, self.member.address);
         let spawning = process.runtime().spawn(async move {
             let listener = TcpListener::bind(link).await.map_err(Error::Port)?;
-            // The task ends with the runtime.
+            // No handle is kept, because the task ends when the server's runtime shuts down.
             tokio::spawn(network::link(listener, index, member, partition));
             builder.spawn().await.map_err(Error::from)
         });

@@ -147,8 +147,8 @@ async fn deny(request: http::Request<Incoming>) -> Result<http::Response<Full<By
     let response = json!({"uid": review["request"]["uid"], "allowed": false, "status": {"message": message}});
     let review =
         json!({"apiVersion": "admission.k8s.io/v1", "kind": "AdmissionReview", "response": response});
-    let answer = http::Response::builder().header("content-type", "application/json");
-    Ok(answer.body(Full::from(review.to_string())).unwrap())
+    let reply = http::Response::builder().header("content-type", "application/json");
+    Ok(reply.body(Full::from(review.to_string())).unwrap())
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -221,7 +221,7 @@ async fn a_client_in_memory_watches_and_is_authorized() {
     assert_eq!(refusal(maps.get("seen").await), Some(403));
 }
 
-/// Sends the plugin's client to the test in each leadership term.
+/// A plugin that hands its API client to the test each time it becomes the leader.
 struct Lender(mpsc::Sender<kube::Client>);
 
 #[async_trait::async_trait]

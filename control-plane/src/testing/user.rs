@@ -12,7 +12,7 @@ use tower::ServiceBuilder;
 
 use super::Error;
 
-/// Matches the kube-rs default.
+/// The connect timeout, which matches the kube-rs default.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A user with a client certificate for a [`Cluster`](super::Cluster); see
@@ -37,7 +37,8 @@ impl User {
 
     /// A kube-rs client with this user's certificate.
     pub fn client(&self) -> Result<kube::Client, Error> {
-        // `kube::Client::try_from` would install a default rustls provider for the process.
+        // Build the client manually, because `kube::Client::try_from` would install a process-wide default
+        // rustls provider.
         let connect = || -> Result<kube::Client, BoxError> {
             let trust = Trust::bundle(self.ca.as_bytes())?;
             let tls = trust.with_identity(self.issued.certificate.as_bytes(), self.issued.key.as_bytes())?;

@@ -22,7 +22,7 @@ use http::{Request, StatusCode, header};
 use hyper::upgrade::Upgraded;
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use node_agent::cri;
-use operations::join::upkeep;
+use operations::join::maintenance;
 use parking_lot::Mutex;
 use prometheus_text::{Format, Kind, Page};
 use tokio::{
@@ -57,7 +57,7 @@ pub(crate) struct Tunnels {
     state: Mutex<State>,
 }
 
-/// Addresses are `host:port`.
+/// The connection state of the tunnels. All addresses have the form `host:port`.
 #[derive(Default)]
 struct State {
     /// Addresses that are redialed when their tunnel closes.
@@ -98,7 +98,7 @@ impl Tunnels {
         let mut listed: BTreeSet<String> = BTreeSet::new();
         loop {
             let slice = self.slices.find("default", "kubernetes");
-            let servers = slice.map(|slice| upkeep::servers(&slice)).unwrap_or_default();
+            let servers = slice.map(|slice| maintenance::servers(&slice)).unwrap_or_default();
             let servers: BTreeSet<String> = servers.iter().map(ToString::to_string).collect();
             let wanted = self.state.lock().plan(&servers, &given);
             // Servers close connections that use a replaced certificate, so open new tunnels before that
@@ -107,8 +107,8 @@ impl Tunnels {
             let is_renewed = current != certificate;
             certificate = current;
             while tasks.try_join_next().is_some() {}
-            // A server that is no longer listed may still be finishing requests, so its tunnel stays until it
-            // breaks.
+            // A server that is no longer an endpoint of the `kubernetes` Service may still be finishing
+            // requests, so keep its tunnel until it breaks.
             listed.retain(|address| running.contains_key(address));
             listed.extend(servers);
             running.retain(|address, (task, retire)| {
@@ -144,7 +144,7 @@ impl Tunnels {
             let backoff = match opened {
                 Ok(connection) => {
                     info!(server = address, "tunnel to server opened");
-                    let began = Instant::now();
+                    let started = Instant::now();
                     self.state.lock().opened(&address);
                     let ended = Box::pin(streams::serve(connection, destinations.clone(), &retire)).await;
                     self.state.lock().open -= 1;
@@ -153,7 +153,7 @@ impl Tunnels {
                         error = ended.err().map(|why| chain(&why)),
                         "tunnel to server closed"
                     );
-                    failures = if began.elapsed() > RETRY.max { 1 } else { failures };
+                    failures = if started.elapsed() > RETRY.max { 1 } else { failures };
                     RETRY
                 }
                 Err(why) => {

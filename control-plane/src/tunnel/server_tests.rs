@@ -20,7 +20,7 @@ async fn a_server_reaches_a_node_through_its_tunnel_until_its_certificate_is_rev
     let server = ControlPlane::builder().data_dir(&data).create_cluster().start().await.unwrap();
     let admin = crate::ClusterAdmin::new(&data, None);
     let token = admin.create_token(Role::Node, None, "").await.unwrap();
-    // The node's address, 192.0.2.1, is unroutable.
+    // Give the node an unroutable address, so that the server can reach it only through the tunnel.
     let (address, data_dir) = ([192, 0, 2, 1].into(), dir.path().join("n1"));
     let options = agent::Options { name: "n1".to_owned(), address, data_dir, ..Default::default() };
     let options = agent::prepare(options, Some(Invitation { address: server.url(), token })).await.unwrap();

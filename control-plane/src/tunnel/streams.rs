@@ -111,7 +111,7 @@ fn has_address(sandbox: &v1::PodSandboxStatus, node_addresses: &[IpAddr], addres
     all.any(|ip| ip.parse::<IpAddr>() == Ok(address))
 }
 
-/// Serves one tunnel until it breaks, or until its last stream has ended after `retire`.
+/// Serves one tunnel until it breaks, or until `retire` is canceled and the last stream has ended.
 pub(super) async fn serve(
     connection: Upgraded,
     destinations: Arc<Destinations>,
@@ -133,9 +133,10 @@ pub(super) async fn serve(
         .initial_stream_window_size(STREAM_WINDOW_BYTES)
         .initial_connection_window_size(STREAM_WINDOW_BYTES * STREAMS_MAX)
         .max_send_buf_size(SEND_BUFFER_BYTES)
-        // Allow extra streams so that they can be rejected instead of queuing at the server.
+        // Set the HTTP/2 limit above `STREAMS_MAX`, so that excess streams reach this node and are rejected
+        // instead of queuing at the server.
         .max_concurrent_streams(2 * STREAMS_MAX)
-        // A server resets many streams at once when a webhook times out.
+        // Tolerate many stream resets, because a server resets many streams at once when a webhook times out.
         .max_pending_accept_reset_streams(STREAMS_MAX as usize)
         .keep_alive_interval(PING_INTERVAL)
         .keep_alive_timeout(PING_TIMEOUT);
@@ -163,7 +164,7 @@ async fn open(
     let upgrade = hyper::upgrade::on(request);
     let connected = timeout(CONNECT_TIMEOUT, destinations.connect(pod.as_deref(), requested)).await;
     let stream = connected.map_err(|_| StatusCode::GATEWAY_TIMEOUT)??;
-    // The task exits when the tunnel closes, at the latest.
+    // The task needs no handle, because it cannot outlive the tunnel.
     tokio::spawn(join(upgrade, stream).map(move |()| drop(place)));
     Ok(())
 }

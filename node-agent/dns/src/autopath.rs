@@ -7,8 +7,8 @@
 
 use hickory_server::proto::rr::Name;
 
-/// Returns the names that a pod in `namespace` would try after `name`, or `None` if `name` is not its first
-/// attempt.
+/// Returns the names that a pod in `namespace` would try after `name`, or `None` if `name` is not the first
+/// candidate of its search path.
 pub fn next_names(name: &Name, namespace: &str, domain: &Name, host_search: &[Name]) -> Option<Vec<Name>> {
     let services = domain.prepend_label("svc").ok()?;
     let first = services.prepend_label(namespace).ok().filter(|first| first.zone_of(name))?;
@@ -26,8 +26,8 @@ mod tests {
     #[test]
     fn only_the_first_try_of_a_pod_is_continued() {
         let name = |text: &str| Name::from_ascii(text).unwrap();
-        let next = |asked: &str| {
-            let names = next_names(&name(asked), "shop", &name("cluster.local."), &[name("lan")]);
+        let next = |queried: &str| {
+            let names = next_names(&name(queried), "shop", &name("cluster.local."), &[name("lan")]);
             names.iter().flatten().map(ToString::to_string).collect::<Vec<_>>()
         };
         assert_eq!(

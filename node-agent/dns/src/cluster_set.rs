@@ -17,7 +17,7 @@ pub const DOMAIN: &str = "clusterset.local.";
 pub static ZONE: LazyLock<Zone> =
     LazyLock::new(|| Zone { domain: Name::from_ascii(DOMAIN).expect("the domain is a DNS name") });
 
-/// Answers a query for a name in the zone.
+/// Answers a query for a name in the `clusterset.local` zone.
 pub fn answer(table: &Table, name: &Name, kind: RecordType) -> Answer {
     let Some(labels) = zone::labels(name, usize::from(ZONE.domain.num_labels())) else {
         return Answer::default();
@@ -93,7 +93,7 @@ mod tests {
         table
     }
 
-    fn ask(table: &Table, name: &str, kind: RecordType) -> Option<String> {
+    fn query(table: &Table, name: &str, kind: RecordType) -> Option<String> {
         let answer = answer(table, &Name::from_ascii(format!("{name}.{DOMAIN}")).unwrap(), kind);
         let records: Vec<String> = answer.answers.iter().map(|record| record.data.to_string()).collect();
         answer.exists.then(|| records.join(", ").replace(".shop.svc.clusterset.local.", ""))
@@ -122,10 +122,10 @@ mod tests {
             ("api.shop.svc", A, None),
             ("10-1-0-1.shop.pod", A, None),
         ] {
-            assert_eq!(ask(&table, name, kind).as_deref(), expect, "{name} {kind}");
+            assert_eq!(query(&table, name, kind).as_deref(), expect, "{name} {kind}");
         }
         table.apply(br#"["service/shop/d1", null]"#).unwrap();
-        assert_eq!(ask(&table, "web.shop.svc", A), None);
+        assert_eq!(query(&table, "web.shop.svc", A), None);
     }
 
     #[test]

@@ -106,8 +106,8 @@ mod tests {
     #[test]
     fn server_ports_are_optional() {
         let config = read("upstreamNameservers", r#"["192.0.2.1", "fd00::1", "[fd00::1]:8600"]"#).unwrap();
-        let shown: Vec<_> = config.upstream.iter().map(ToString::to_string).collect();
-        assert_eq!(shown, ["192.0.2.1:53", "[fd00::1]:53", "[fd00::1]:8600"]);
+        let rendered: Vec<_> = config.upstream.iter().map(ToString::to_string).collect();
+        assert_eq!(rendered, ["192.0.2.1:53", "[fd00::1]:53", "[fd00::1]:8600"]);
     }
 
     #[test]

@@ -49,7 +49,7 @@ impl Feed {
         }
     }
 
-    /// Appends the metrics that the server last reported.
+    /// Appends the metrics that the DNS server last reported.
     pub fn write_metrics(&self, to: &mut String) {
         to.push_str(&self.metrics.borrow());
     }
@@ -106,7 +106,8 @@ impl Feed {
     }
 }
 
-/// Sends a batch and reads the metrics. The response is untrusted, because the server parses input from pods.
+/// Sends a batch of changes to the DNS server and reads its metrics in response. The response is untrusted,
+/// because that server parses input from pods.
 async fn exchange(server: &mut UnixStream, batch: &str) -> io::Result<String> {
     server.write_all(batch.as_bytes()).await?;
     let length = server.read_u32().await?;
@@ -123,7 +124,7 @@ fn wants_autopath(maps: &Informer<ConfigMap>) -> bool {
     map.and_then(|map| Config::read(map.data.as_ref()?).ok()).is_some_and(|config| config.autopath)
 }
 
-/// Watches one kind and encodes its changes as lines.
+/// Watches one kind and encodes its changes in the line protocol that updates the DNS server.
 struct KindWatch<K> {
     kind: &'static str,
     informer: Informer<K>,
@@ -156,7 +157,7 @@ impl<K: Object> KindWatch<K> {
     }
 }
 
-/// Builds the feed line that lists the internal addresses of all nodes.
+/// Builds the update for the DNS server that lists the internal addresses of all nodes.
 fn nodes(peers: &Peers) -> String {
     let mut by_name = serde_json::Map::new();
     for node in peers.list() {

@@ -35,7 +35,7 @@ use crate::{
 pub struct Host {
     /// The name servers.
     pub servers: Vec<SocketAddr>,
-    /// The search path, which is appended to that of every pod.
+    /// The node's search domains, which are appended to every pod's search path.
     pub search: Vec<Name>,
 }
 
@@ -61,7 +61,7 @@ pub struct Forwarder {
 }
 
 impl Forwarder {
-    /// Creates a forwarder that excludes the addresses in `own`, to prevent loops.
+    /// Creates a forwarder. To prevent loops, it never forwards to this server's own addresses, `own`.
     pub fn new(config: &Config, host: &Host, own: &[SocketAddr]) -> Self {
         let upstream = if config.upstream.is_empty() { &host.servers } else { &config.upstream };
         let root = (Name::root(), upstream.clone());

@@ -48,17 +48,17 @@ pub struct Handler {
 impl Handler {
     /// Returns the encoded response, truncated to `bytes_max`, or `None` if the message is not a query.
     pub async fn answer(&self, client: IpAddr, message: &[u8], bytes_max: u16) -> Option<Vec<u8>> {
-        let asked = Header::read(&mut BinDecoder::new(message)).ok()?.metadata;
-        if asked.message_type != MessageType::Query {
+        let query_header = Header::read(&mut BinDecoder::new(message)).ok()?.metadata;
+        if query_header.message_type != MessageType::Query {
             return None;
         }
-        // Only TCP allows the maximum message length.
+        // Infer the protocol from the size limit: only TCP allows the maximum message length.
         let protocol = if bytes_max == u16::MAX { "tcp" } else { "udp" };
-        let mut response = Message::response(asked.id, asked.op_code);
-        response.metadata = Metadata::response_from_request(&asked);
+        let mut response = Message::response(query_header.id, query_header.op_code);
+        response.metadata = Metadata::response_from_request(&query_header);
         response.queries = Message::from_vec(message).map(|message| message.queries).unwrap_or_default();
         let reply = match &response.queries[..] {
-            [query] if asked.op_code == OpCode::Query => {
+            [query] if query_header.op_code == OpCode::Query => {
                 let (begin, kind) = (Instant::now(), query.query_type());
                 let reply = self.reply(client, &query.name().to_lowercase(), kind).await;
                 self.metrics.record_request(kind, protocol, client);
@@ -75,7 +75,10 @@ impl Handler {
         (response.answers, response.authorities) = (reply.answers, reply.authorities);
         response.additionals = reply.additionals;
         let answer = encode(&response, bytes_max).or_else(|| {
-            encode(&Message::error_msg(asked.id, asked.op_code, ResponseCode::ServFail), bytes_max)
+            encode(
+                &Message::error_msg(query_header.id, query_header.op_code, ResponseCode::ServFail),
+                bytes_max,
+            )
         })?;
         self.metrics.exchanged(protocol, message.len(), answer.len());
         Some(answer)
@@ -101,7 +104,8 @@ impl Handler {
                         .insert(0, Record::from_rdata(name.clone(), TTL_S, RData::CNAME(CNAME(next))));
                     return found;
                 }
-                // Let the client continue the search and handle the failure itself.
+                // On any other result, stop resolving the search path for the client. It then tries the
+                // remaining names and handles the failure itself.
                 _ => break,
             }
         }
@@ -110,7 +114,8 @@ impl Handler {
 
     async fn resolve(&self, forwarder: &Forwarder, name: &Name, kind: RecordType) -> Reply {
         let is_imported = self.is_imported(forwarder, name);
-        // Clients would cache NXDOMAIN, but they retry after SERVFAIL.
+        // Respond with SERVFAIL until the initial snapshot arrives. Clients retry after SERVFAIL, whereas
+        // they would cache NXDOMAIN.
         if !self.table.borrow().is_complete
             && (is_imported || self.zone.domain.zone_of(name) || name.parse_arpa_name().is_ok())
         {

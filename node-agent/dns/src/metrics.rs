@@ -43,7 +43,7 @@ impl Metrics {
         let duration = Family::new_with_constructor(buckets);
         let sizes = || Sizes::new_with_constructor(|| Histogram::new(SIZES));
         let (request_bytes, response_bytes) = (sizes(), sizes());
-        // These labels are constant, but dashboards group by both.
+        // The `server` and `zone` labels are constant here, but CoreDNS dashboards group by both.
         let place = [("server", "dns://:53"), ("zone", ".")].map(|(name, value)| (name.into(), value.into()));
         let mut registry = Registry::with_prefix_and_labels("coredns", place.into_iter());
         registry.register("dns_request_size_bytes", "Size of DNS requests", request_bytes.clone());

@@ -135,7 +135,8 @@ impl Server {
         shutdown.run_until_cancelled(self.follow_resolv_conf()).await;
         listeners.shutdown().await;
         tasks.close();
-        // Only persistent TCP connections outlast the timeout, and their clients reconnect.
+        // Ignore a drain timeout: only persistent TCP connections last that long, and their clients
+        // reconnect.
         _ = timeout(limits::DRAIN_TIMEOUT, tasks.wait()).await;
         Ok(())
     }

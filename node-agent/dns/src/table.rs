@@ -34,7 +34,8 @@ pub const POD: &str = "pod";
 pub const NODES: &str = "nodes";
 pub const CONFIG: &str = "config";
 
-/// A kind that appears only in index keys.
+/// The key prefix for ServiceImports. They have no table entries of their own, and appear only in the
+/// `by_service` index.
 const IMPORT: &str = "import";
 
 pub type WirePort = (String, String, u16);
@@ -49,7 +50,7 @@ pub fn key(kind: &str, namespace: &str, name: &str) -> String {
 pub struct Table {
     entries: HashMap<Arc<str>, Entry>,
     by_ip: BTreeSet<(IpAddr, Arc<str>)>,
-    /// Maps Service keys to their slice keys, and import keys to the key of their derived Service.
+    /// Maps each Service to its EndpointSlices, and each ServiceImport to its derived Service, by table key.
     by_service: BTreeSet<(String, Arc<str>)>,
     /// Whether the initial snapshot has arrived. Until then, a missing name may still exist.
     pub is_complete: bool,
@@ -109,7 +110,7 @@ impl Table {
         key.split('/').nth(1).filter(|_| pods.next().is_none())
     }
 
-    /// The name of the service that is derived from an import.
+    /// Returns the name of the Service that is derived from a ServiceImport.
     pub fn derived_service(&self, namespace: &str, import: &str) -> Option<&str> {
         self.below(key(IMPORT, namespace, import)).next()?.rsplit('/').next()
     }
@@ -162,8 +163,8 @@ impl Entry {
                     None if is_headless => Service::Headless,
                     None => Service::Cluster { ips, ports: ports(wire) },
                 };
-                // The name in an owner reference is not validated, and a dot could create a name in another
-                // namespace.
+                // The ServiceImport's name comes from an owner reference, which is not validated. A dot in it
+                // could create a DNS name in another namespace.
                 let import = import.filter(|name| !name.contains(['.', '/']));
                 Self::Service { service, import: import.map(|name| key(IMPORT, namespace, &name)) }
             }
@@ -244,7 +245,8 @@ impl Source for Table {
                 Entry::Namespace | Entry::Pod(_) | Entry::Nodes(_) | Entry::Config(_) => {}
             }
         }
-        // Prefer local names, so that exporting a Service does not change reverse lookups.
+        // Prefer names in the cluster domain to those in `clusterset.local`, so that exporting a Service does
+        // not change reverse lookups.
         Vec::from_iter(if names.is_empty() { imported } else { names })
     }
 }

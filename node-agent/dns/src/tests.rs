@@ -65,13 +65,13 @@ impl Running {
     }
 
     /// Sends a query and returns the response code and the answer data.
-    async fn ask(&self, name: &str, kind: RecordType) -> (ResponseCode, Vec<String>) {
-        let answer = ask(self.address, name, kind).await;
+    async fn lookup(&self, name: &str, kind: RecordType) -> (ResponseCode, Vec<String>) {
+        let answer = lookup(self.address, name, kind).await;
         (answer.metadata.response_code, answer.answers.iter().map(|record| record.data.to_string()).collect())
     }
 
     async fn wait_for(&self, name: &str, kind: RecordType, expect: &[&str]) {
-        let answered = async { while self.ask(name, kind).await.1 != expect {} };
+        let answered = async { while self.lookup(name, kind).await.1 != expect {} };
         timeout(DEADLINE, answered).await.unwrap_or_else(|_| panic!("{name} never became {expect:?}"));
     }
 }
@@ -93,7 +93,7 @@ fn question(name: &str, kind: RecordType) -> Vec<u8> {
     question.to_vec().unwrap()
 }
 
-async fn ask(server: SocketAddr, name: &str, kind: RecordType) -> Message {
+async fn lookup(server: SocketAddr, name: &str, kind: RecordType) -> Message {
     let (socket, mut buffer) = (UdpSocket::bind("127.0.0.1:0").await.unwrap(), [0; 4096]);
     socket.send_to(&question(name, kind), server).await.unwrap();
     let bytes = timeout(DEADLINE, socket.recv(&mut buffer)).await.unwrap().unwrap();
@@ -106,12 +106,12 @@ async fn other_server(answer: [u8; 4]) -> (SocketAddr, Arc<AtomicUsize>) {
 }
 
 fn serve(socket: UdpSocket, answer: [u8; 4]) -> (SocketAddr, Arc<AtomicUsize>) {
-    let asked = Arc::new(AtomicUsize::new(0));
-    let handles = (socket.local_addr().unwrap(), asked.clone());
+    let queries = Arc::new(AtomicUsize::new(0));
+    let handles = (socket.local_addr().unwrap(), queries.clone());
     tokio::spawn(async move {
         let mut buffer = [0; 512];
         while let Ok((bytes, client)) = socket.recv_from(&mut buffer).await {
-            asked.fetch_add(1, Ordering::SeqCst);
+            queries.fetch_add(1, Ordering::SeqCst);
             let mut message = Message::from_vec(&buffer[..bytes]).unwrap().into_response();
             let name = message.queries[0].name().clone();
             if name.to_string().starts_with("www.") {
@@ -135,9 +135,9 @@ async fn a_service_created_while_running_is_found_in_both_families() {
     dns.client.create::<Service>(&serde_json::from_value(service).unwrap()).await.unwrap();
     let name = "web.default.svc.cluster.local.";
     dns.wait_for(name, RecordType::A, &["10.96.0.9"]).await;
-    assert_eq!(dns.ask(name, RecordType::AAAA).await.1, ["fd00::9"]);
+    assert_eq!(dns.lookup(name, RecordType::AAAA).await.1, ["fd00::9"]);
     let reverse = Name::from("fd00::9".parse::<std::net::IpAddr>().unwrap()).to_string();
-    assert_eq!(dns.ask(&reverse, RecordType::PTR).await.1, [name]);
+    assert_eq!(dns.lookup(&reverse, RecordType::PTR).await.1, [name]);
     let counted = async {
         let mut metrics = String::new();
         while !metrics
@@ -152,7 +152,7 @@ async fn a_service_created_while_running_is_found_in_both_families() {
     timeout(DEADLINE, counted).await.unwrap();
     dns.agent.abort();
     assert_eq!(
-        dns.ask("WEB.default.svc.cluster.local.", RecordType::A).await.1,
+        dns.lookup("WEB.default.svc.cluster.local.", RecordType::A).await.1,
         ["10.96.0.9"],
         "without the agent"
     );
@@ -168,7 +168,7 @@ async fn an_import_is_found_unless_its_zone_is_a_stub_domain() {
     dns.client.create::<Service>(&serde_json::from_value(service).unwrap()).await.unwrap();
     let name = "www.ns.svc.clusterset.local.";
     dns.wait_for(name, RecordType::A, &["10.96.0.9"]).await;
-    let reverse = dns.ask("9.0.96.10.in-addr.arpa.", RecordType::PTR).await;
+    let reverse = dns.lookup("9.0.96.10.in-addr.arpa.", RecordType::PTR).await;
     assert_eq!(reverse.1, [name]);
     let (other, _) = other_server([192, 0, 2, 1]).await;
     dns.configure(json!({"stubDomains": json!({"clusterset.local": [other]}).to_string()})).await;
@@ -179,7 +179,7 @@ async fn an_import_is_found_unless_its_zone_is_a_stub_domain() {
 async fn an_unsynced_server_does_not_return_nxdomain() {
     let stop = CancellationToken::new();
     let (_server, address) = serving(PathBuf::new(), &stop);
-    let answer = ask(address, "web.default.svc.cluster.local.", RecordType::A).await;
+    let answer = lookup(address, "web.default.svc.cluster.local.", RecordType::A).await;
     assert_eq!(answer.metadata.response_code, ResponseCode::ServFail);
 }
 
@@ -193,7 +193,7 @@ async fn an_answer_that_is_too_long_for_udp_comes_whole_over_tcp() {
     let slice = json!({"metadata": metadata, "addressType": "IPv4", "endpoints": endpoints});
     dns.client.create::<EndpointSlice>(&serde_json::from_value(slice).unwrap()).await.unwrap();
     let name = "db.ns.svc.cluster.local.";
-    let truncated = async { while !ask(dns.address, name, RecordType::A).await.metadata.truncation {} };
+    let truncated = async { while !lookup(dns.address, name, RecordType::A).await.metadata.truncation {} };
     timeout(DEADLINE, truncated).await.unwrap();
     let (mut stream, query) = (TcpStream::connect(dns.address).await.unwrap(), question(name, RecordType::A));
     for _ in 0..2 {
@@ -231,23 +231,23 @@ async fn the_longest_stub_domain_is_queried_and_its_answers_are_cached() {
     let dns = Running::start().await;
     let (upstream, _) = other_server([192, 0, 2, 1]).await;
     let (corp, _) = other_server([192, 0, 2, 2]).await;
-    let (lab, asked) = other_server([192, 0, 2, 3]).await;
+    let (lab, queries) = other_server([192, 0, 2, 3]).await;
     let stubs = json!({"corp.test": [corp], "lab.corp.test": [lab]});
     dns.configure(
         json!({"stubDomains": stubs.to_string(), "upstreamNameservers": json!([upstream]).to_string()}),
     )
     .await;
     dns.wait_for("www.other.test.", RecordType::A, &["192.0.2.1"]).await;
-    assert_eq!(dns.ask("www.corp.test.", RecordType::A).await.1, ["192.0.2.2"]);
-    let ask_lab = async || {
-        assert_eq!(dns.ask("www.lab.corp.test.", RecordType::A).await.1, ["192.0.2.3"]);
-        assert_eq!(dns.ask("none.lab.corp.test.", RecordType::A).await.0, ResponseCode::NXDomain);
+    assert_eq!(dns.lookup("www.corp.test.", RecordType::A).await.1, ["192.0.2.2"]);
+    let query_lab = async || {
+        assert_eq!(dns.lookup("www.lab.corp.test.", RecordType::A).await.1, ["192.0.2.3"]);
+        assert_eq!(dns.lookup("none.lab.corp.test.", RecordType::A).await.0, ResponseCode::NXDomain);
     };
     for _ in 0..20 {
-        ask_lab().await;
+        query_lab().await;
     }
     // Expect two queries, plus retransmissions on a slow machine.
-    assert!(asked.load(Ordering::SeqCst) < 20, "{asked:?}");
+    assert!(queries.load(Ordering::SeqCst) < 20, "{queries:?}");
 }
 
 #[tokio::test]
@@ -257,7 +257,7 @@ async fn autopath_answers_the_first_question_of_a_pod() {
     dns.configure(json!({"autopath": "true", "upstreamNameservers": json!([upstream]).to_string()})).await;
     dns.wait_for("www.other.test.", RecordType::A, &["192.0.2.1"]).await;
     let first = "www.other.test.shop.svc.cluster.local.";
-    assert_eq!(dns.ask(first, RecordType::A).await.0, ResponseCode::NXDomain, "the client is no pod");
+    assert_eq!(dns.lookup(first, RecordType::A).await.0, ResponseCode::NXDomain, "the client is no pod");
 
     let pod =
         json!({"metadata": {"namespace": "shop", "name": "p"}, "spec": {"nodeName": "n1", "containers": []}});
@@ -266,13 +266,13 @@ async fn autopath_answers_the_first_question_of_a_pod() {
     dns.client.update_status(&pod).await.unwrap();
     dns.wait_for(first, RecordType::A, &["www.other.test.", "192.0.2.1"]).await;
     for unknown in ["none.shop.svc.cluster.local.", "www.other.test.bank.svc.cluster.local."] {
-        assert_eq!(dns.ask(unknown, RecordType::A).await, (ResponseCode::NXDomain, vec![]), "{unknown}");
+        assert_eq!(dns.lookup(unknown, RecordType::A).await, (ResponseCode::NXDomain, vec![]), "{unknown}");
     }
 }
 
 #[tokio::test]
 async fn a_changed_resolv_conf_is_followed() {
-    // `resolv.conf` cannot specify ports, so use different addresses.
+    // `resolv.conf` cannot specify ports, so give each name server its own IP address.
     let [.., a, b] = std::process::id().to_be_bytes();
     let servers = [1, 2].map(|n| std::net::Ipv4Addr::new(127, 50 + n, a, b));
     for server in servers {
@@ -300,8 +300,8 @@ async fn a_node_name_resolves_unless_it_could_mean_another_host() {
         dns.client.create::<Node>(&serde_json::from_value(node).unwrap()).await.unwrap();
     }
     dns.wait_for("n2.", RecordType::A, &["192.0.2.1"]).await;
-    assert_eq!(dns.ask("n2.", RecordType::AAAA).await, (ResponseCode::NoError, vec![]));
+    assert_eq!(dns.lookup("n2.", RecordType::AAAA).await, (ResponseCode::NoError, vec![]));
     for name in ["example.com.", "localhost.", "alias.", "www.n2."] {
-        assert_ne!(dns.ask(name, RecordType::A).await.1, ["192.0.2.1"], "{name}");
+        assert_ne!(dns.lookup(name, RecordType::A).await.1, ["192.0.2.1"], "{name}");
     }
 }

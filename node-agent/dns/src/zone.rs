@@ -273,8 +273,9 @@ fn record(name: &Name, data: RData) -> Record {
 }
 
 /// Builds the answer for an existing name. Includes `data` only if it has the requested type.
-pub(crate) fn only(asked: bool, name: &Name, data: Vec<RData>) -> Answer {
-    let answers = if asked { data.into_iter().map(|data| record(name, data)).collect() } else { Vec::new() };
+pub(crate) fn only(type_matches: bool, name: &Name, data: Vec<RData>) -> Answer {
+    let answers =
+        if type_matches { data.into_iter().map(|data| record(name, data)).collect() } else { Vec::new() };
     Answer { exists: true, answers, ..Answer::default() }
 }
 
@@ -347,16 +348,16 @@ mod tests {
         }
     }
 
-    fn ask(name: &str, kind: RecordType) -> Option<Answer> {
+    fn query(name: &str, kind: RecordType) -> Option<Answer> {
         let zone = Zone { domain: Name::from_ascii("cluster.local.").unwrap() };
         zone.answer(&Fixed, &Name::from_ascii(name).unwrap(), kind)
     }
 
     fn check(name: &str, kind: RecordType, expect: &[&str]) {
-        let answer = ask(name, kind).unwrap();
+        let answer = query(name, kind).unwrap();
         assert!(answer.exists, "{name} exists");
-        let shown: Vec<String> = answer.answers.iter().map(|record| record.data.to_string()).collect();
-        assert_eq!(shown, expect, "{name} {kind}");
+        let rendered: Vec<String> = answer.answers.iter().map(|record| record.data.to_string()).collect();
+        assert_eq!(rendered, expect, "{name} {kind}");
     }
 
     #[test]
@@ -415,13 +416,13 @@ mod tests {
             "_x._tcp.web.default.svc.cluster.local.",
             "1-2.default.pod.cluster.local.",
         ] {
-            assert!(!ask(name, RecordType::A).unwrap().exists, "{name}");
+            assert!(!query(name, RecordType::A).unwrap().exists, "{name}");
         }
     }
 
     #[test]
     fn names_outside_the_zone_are_not_answered() {
-        assert!(ask("example.com.", RecordType::A).is_none());
-        assert!(ask("1.2.3.4.in-addr.arpa.", RecordType::PTR).is_none());
+        assert!(query("example.com.", RecordType::A).is_none());
+        assert!(query("1.2.3.4.in-addr.arpa.", RecordType::PTR).is_none());
     }
 }

@@ -20,7 +20,7 @@ use operations::{
 
 use crate::config::{Config, Role, SERVER_USER};
 
-/// Marks a directory that an agent has claimed.
+/// The marker file that identifies a directory as an agent's data directory.
 const CLAIM: &str = ".kontiki-agent";
 /// Lists the archives that `kontiki image import` created in `images`. The other files there are the
 /// operator's.
@@ -101,7 +101,8 @@ pub enum Error {
     Mounted(PathBuf),
 }
 
-/// Whether a role has used this directory, or a backup was restored to it.
+/// Whether the server or agent, as selected by `role`, has used this directory, or a backup was restored to
+/// it.
 pub(crate) fn is_claimed(dir: &Path, role: Role) -> bool {
     let has = |names: &[&str]| names.iter().all(|name| dir.join(name).exists());
     match role {
@@ -110,14 +111,15 @@ pub(crate) fn is_claimed(dir: &Path, role: Role) -> bool {
                 || has(&["pki/ca.key", "pki/store-ca.key"])
                 || has(&["store/raft"])
         }
-        // A manually started agent does not write the marker file.
+        // A manually started agent does not write the `.kontiki-agent` marker file, so also look for the
+        // other files that it creates.
         Role::Agent => {
             has(&[CLAIM]) || has(&["joined.json", "pki/client.key"]) || has(&["runtime", "agent/format"])
         }
     }
 }
 
-/// Claims the agent's directory, and creates it if necessary.
+/// Marks the agent's data directory as in use by Kontiki, creating the directory if necessary.
 pub(crate) fn claim_for_agent(config: &Config) -> Result<(), Error> {
     let dir = config.data_dir(Role::Agent);
     if is_claimed(&dir, Role::Agent) {
@@ -129,12 +131,12 @@ pub(crate) fn claim_for_agent(config: &Config) -> Result<(), Error> {
     }
     // The server's data directory may share these parents, so the server's user must be able to traverse
     // them.
-    make_public_parents(&dir)?;
+    create_public_parents(&dir)?;
     Ok(files::write_private(&dir.join(CLAIM), b"")?)
 }
 
 /// Creates the missing parents of a path with mode 0755, regardless of the umask.
-pub(crate) fn make_public_parents(path: &Path) -> Result<(), FileError> {
+pub(crate) fn create_public_parents(path: &Path) -> Result<(), FileError> {
     let is_missing = |dir: &&Path| !dir.as_os_str().is_empty() && !dir.exists();
     let missing: Vec<&Path> = path.ancestors().skip(1).take_while(is_missing).collect();
     for dir in missing.into_iter().rev() {
@@ -219,8 +221,8 @@ fn blocks_clearing(mount: &Path, role: Role) -> bool {
         && mount != Path::new(VOLUMES)
 }
 
-/// Deletes a role's files. The directory itself is deleted only if it is then empty, and neither a symlink
-/// nor a mount point.
+/// Deletes the server's or the agent's files from its data directory. The directory itself is deleted only if
+/// it is then empty, and neither a symlink nor a mount point.
 pub(crate) fn clear(config: &Config, role: Role) -> Result<(), Error> {
     let dir = config.data_dir(role);
     if !is_claimed(&dir, role) {
@@ -331,8 +333,9 @@ pub(crate) fn remove(path: &Path) -> Result<(), Error> {
     }
 }
 
-/// Returns the existing entries whose names are reserved for a role, in table order. The claim marker comes
-/// last, so an interrupted [`clear`] can be retried.
+/// Returns the existing files and directories whose names belong to the server or the agent, in the order of
+/// `SERVER_NAMES` or `AGENT_NAMES`. The file that marks the directory as Kontiki's comes last, so that an
+/// interrupted [`clear`] can be retried.
 fn reserved(config: &Config, role: Role) -> Result<Vec<PathBuf>, FileError> {
     let (dir, names) = (config.data_dir(role), if role == Role::Agent { AGENT_NAMES } else { SERVER_NAMES });
     let entries: Vec<fs::DirEntry> = match fs::read_dir(&dir).and_then(Iterator::collect) {
@@ -342,7 +345,7 @@ fn reserved(config: &Config, role: Role) -> Result<Vec<PathBuf>, FileError> {
     let found = names.iter().flat_map(|name| {
         entries.iter().filter(move |entry| matches(&entry.file_name().to_string_lossy(), name))
     });
-    // These certificates are supplied by the operator.
+    // Exclude `agent-pki-dir`, whose certificates are supplied by the operator.
     let supplied = config.text("agent-pki-dir").map(|keys| files::resolve(keys.as_ref()));
     Ok(found.map(fs::DirEntry::path).filter(|path| Some(files::resolve(path)) != supplied).collect())
 }

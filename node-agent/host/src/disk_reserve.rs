@@ -32,14 +32,14 @@ const START_DIR: &str = "start-reserve";
 /// Number of files in the startup reserve. The reserve is split into many files so that it also reserves
 /// inodes.
 const START_FILES: u64 = 64;
-/// Size of each file: 8 MiB in total.
+/// Size of each file that reserves disk space for startup. Together they take 8 MiB.
 const START_FILE_BYTES: u64 = 128 << 10;
 /// The startup reserve is released when free bytes or free inodes fall below these minimums, and is allocated
 /// when both reach twice the minimum.
 const START_FREE_BYTES_MIN: u64 = 32 << 20;
 const START_FREE_INODES_MIN: u64 = 256;
 
-/// What to do with the reserve.
+/// Whether to allocate or release the reserved disk space.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Step {
     Take,
@@ -83,7 +83,7 @@ pub fn release_if_full(data_dir: &Path) {
     }
 }
 
-/// Maintains the reserves of a role, as free space allows, until `work` completes.
+/// Keeps disk space reserved for the server or the agent, as free space allows, until `work` completes.
 pub async fn hold_during<T>(data_dir: &Path, role: Role, work: impl Future<Output = T>) -> T {
     tokio::select! {
         done = work => done,

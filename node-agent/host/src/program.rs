@@ -129,7 +129,7 @@ fn run_on<T>(runtime: io::Result<Runtime>, future: impl Future<Output = T>) -> R
 /// a file descriptor, and the usual soft limit is 1,024.
 pub fn raise_file_limit() -> Option<u64> {
     let maximum = getrlimit(Resource::Nofile).maximum;
-    // On failure, the process can serve fewer clients.
+    // A failure is not fatal: it only limits how many clients the process can serve.
     let _ = setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum });
     getrlimit(Resource::Nofile).current
 }
@@ -137,7 +137,7 @@ pub fn raise_file_limit() -> Option<u64> {
 /// Raises the node agent's open file limit to match `kontiki.service`. The maximum is avoided because
 /// containers inherit the limit, and some programs allocate memory for every possible descriptor.
 pub fn raise_agent_file_limit() {
-    // On failure, the agent can serve fewer clients.
+    // A failure is not fatal: it only limits how many clients the agent can serve.
     let _ = setrlimit(Resource::Nofile, agent_file_limit(getrlimit(Resource::Nofile)));
 }
 

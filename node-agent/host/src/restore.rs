@@ -35,9 +35,11 @@ pub const CREDENTIALS_COPY: &str = "s3-credentials";
 /// The configuration key for the path of the original S3 credentials file.
 pub const CREDENTIALS_KEY: &str = "backup-s3-credentials-file";
 
-/// Machine-specific keys, which are not restored. Keys with the prefix `agent-` are also machine-specific.
+/// Machine-specific configuration keys, which are not restored from a backup. Keys with the prefix `agent-`
+/// are also machine-specific.
 const MACHINE_KEYS: [&str; 15] = [
-    // Backups are written by servers, which must not be able to choose the upgrade key.
+    // Servers write the backups, so restoring this setting would let a compromised server choose the key that
+    // verifies upgrades.
     config::UPGRADE_KEY,
     "join",
     "token",
@@ -81,7 +83,8 @@ const CLUSTER_KEYS: [(&str, &str); 4] = [
 const CLUSTER_OPTIONS: [&str; 3] = ["domain", "apis", "clusterToken"];
 /// The file for restored options that the old server did not set through configuration keys.
 const OPTIONS_FILE: &str = "/etc/kontiki/server.json";
-/// Files that configure root processes, including the upgrade key. These are never restored from a backup.
+/// Files that configure processes running as root, and that hold the key for verifying upgrades. They are
+/// never restored from a backup.
 const MACHINE_PATHS: [&str; 4] =
     [config::FILE, config::ADDITIONS, config::KUBECONFIG, "/etc/kontiki/registries.yaml"];
 /// Connection timeout for checking whether a server still holds the virtual IP.
@@ -228,11 +231,11 @@ fn s3_options(config: &Config) -> backup::Options {
 
 type Files = BTreeMap<PathBuf, Vec<u8>>;
 
-/// Resolves the paths, and limits new files to [`config::DIR`] and `allowed`. A compromised server can
-/// declare any path as its configuration, so this limit must not come from the backup.
+/// Resolves the paths, and limits new files to [`config::DIR`] and `allowed`. A compromised server can list
+/// any path in its backup as a configuration file, so the allowed paths must not come from the backup.
 ///
-/// Other paths cause an error rather than being skipped, because a server might fail to start without them,
-/// and would prune objects whose manifests are missing.
+/// Files at other paths cause an error rather than being skipped. Without them, the restored server might
+/// fail to start, and would prune the objects whose manifests are missing.
 fn confine(files: Files, allowed: &[PathBuf], progress: &dyn Fn(&str)) -> Result<Files, Error> {
     let (mut accepted, mut refused) = (Files::new(), Vec::new());
     for (path, content) in files {
@@ -242,7 +245,8 @@ fn confine(files: Files, allowed: &[PathBuf], progress: &dyn Fn(&str)) -> Result
         if MACHINE_PATHS.iter().any(|root| is_below(Path::new(root))) {
             progress(&format!("warning: skipping {path:?}, which configures this machine"));
         } else if is_allowed || path.is_file() {
-            // Existing files are only compared, never overwritten.
+            // Accept a path that already exists, because an existing file is only compared with the backup
+            // and never overwritten.
             accepted.insert(path, content);
         } else {
             refused.push(path);
@@ -290,7 +294,7 @@ fn plan(old: &Source, mut files: Files, own: &Config) -> Result<(Config, Files),
         files.insert(OPTIONS_FILE.into(), format!("{:#}\n", Value::Object(options)).into_bytes());
         settings.set("config", OPTIONS_FILE);
     }
-    // Pin the name, because the hostname may change.
+    // Save the machine's name in the configuration, because the hostname that it defaults to may change.
     settings.set("name", own.name());
     for (key, _) in own.iter() {
         settings.remove(key);
@@ -344,7 +348,7 @@ fn put_back(path: &Path, content: &[u8], progress: &dyn Fn(&str)) -> Result<(), 
         }
         return Ok(());
     }
-    crate::data_dir::make_public_parents(path)?;
+    crate::data_dir::create_public_parents(path)?;
     let options = durable_file::Options::new().mode(0o640).owner(None, Some(SERVER_USER));
     Ok(options.write(path, content).map_err(failed("write", path))?)
 }

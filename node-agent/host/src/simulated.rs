@@ -155,7 +155,8 @@ async fn simulate(options: &Options, stop: &CancellationToken) -> Result<(), Err
         async move {
             let objects = objects?;
             tokio::time::sleep_until(started_at + START_PAUSE * index).await;
-            // Opens the connection. On failure, the agent retries and logs the error.
+            // This first request opens the node's connection. If it fails, the agent retries later and logs
+            // the error.
             let found = Client::new(Arc::clone(&objects)).find::<Node>("", machine.name()).await;
             refuse_real(found.ok().flatten().as_ref())?;
             Ok::<_, Error>((index, machine, objects))

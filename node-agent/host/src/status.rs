@@ -70,7 +70,7 @@ pub struct Status {
 /// The server or the agent of this machine.
 #[derive(Debug, Serialize)]
 pub struct Process {
-    /// The role of the process.
+    /// Whether the process is the server or the agent.
     pub role: Role,
     /// The process ID, if running.
     pub pid: Option<u32>,
@@ -182,8 +182,10 @@ fn local_process(role: Role, dir: &Path) -> Process {
 }
 
 /// Formats the age of a backup, such as `3h12m ago`.
-pub fn age(made: &backup::CompletedBackup) -> String {
-    let Some(age_ms) = made.age_ms(now_unix_ms()) else { return "before the clock was set back".to_owned() };
+pub fn age(backup: &backup::CompletedBackup) -> String {
+    let Some(age_ms) = backup.age_ms(now_unix_ms()) else {
+        return "before the clock was set back".to_owned();
+    };
     let minutes = age_ms / 60_000;
     format!("{}h{:02}m ago", minutes / 60, minutes % 60)
 }

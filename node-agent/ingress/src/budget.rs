@@ -1,4 +1,5 @@
-//! Limits how much one namespace adds to a snapshot, so that it cannot exhaust the shared proxy's memory.
+//! Limits the total size of one namespace's objects that the agent sends to the ingress proxy, so that the
+//! namespace cannot exhaust the shared proxy's memory.
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashSet},
@@ -46,7 +47,8 @@ type Filter<'a> = dyn FnMut(&'static str, &ObjectMeta, &dyn Fn() -> usize) -> bo
 /// admitted, which is the same on all nodes.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct Entry {
-    /// Policies sort first: a Service admitted without its policy would be contacted without TLS.
+    /// False for BackendTLSPolicies, so that they sort first. If a Service fit within the size limit but its
+    /// policy did not, the proxy would contact it without TLS.
     is_optional: bool,
     created: Option<Time>,
     id: Id,

@@ -20,7 +20,7 @@ pub struct Capacity {
     bytes: Budget,
 }
 
-/// The budget held by an open connection.
+/// The share of the proxy's connection and memory capacity that an open connection holds.
 pub struct ConnectionPermit {
     client: Tenant,
     _permits: [Permit; 2],
@@ -28,7 +28,7 @@ pub struct ConnectionPermit {
     window: OnceLock<Permit>,
 }
 
-/// The budget held by a request and its response.
+/// The share of the proxy's memory that a request and its response hold.
 pub struct RequestPermit {
     bytes: Arc<Permit>,
     /// The largest response frame size that the permit covers.
@@ -51,7 +51,7 @@ pub fn client_budget(capacity: usize) -> Budget {
     Budget::new(Limits { capacity, share, reserve: 0 })
 }
 
-/// Returns the tenant to which a client's usage is charged.
+/// Returns the key under which a client's connection and memory usage is counted.
 pub fn tenant(client: IpAddr) -> Tenant {
     Tenant::Address(subscriber(client))
 }

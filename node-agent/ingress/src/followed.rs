@@ -1,4 +1,4 @@
-//! Watches the objects from which a plan is built.
+//! Watches the objects from which the routing plan is built.
 
 use std::{collections::BTreeSet, net::IpAddr, sync::Arc};
 

@@ -12,9 +12,9 @@
 //! The proxy parses untrusted input, so it runs as an unprivileged [`process`] without credentials. It
 //! outlives the agent.
 //!
-//! Object changes produce a new plan, which applies to the next request without closing any connection. The
-//! proxy connects directly to pods, bypassing the Service IP. It listens on a port only while one of its
-//! Ingresses or Gateways needs it.
+//! Object changes produce a new routing plan, which applies to the next request without closing any
+//! connection. The proxy connects directly to pods, bypassing the Service IP. It listens on a port only while
+//! one of its Ingresses or Gateways needs it.
 //!
 //! See [`limits`] for resource limits. Bodies are streamed, except that a small body is buffered if its route
 //! enables retries.

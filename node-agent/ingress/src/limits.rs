@@ -37,11 +37,12 @@ pub const SMALL_FRAME_BYTES: usize = 2 * 1024;
 /// leaves at least one sixteenth of the capacity for others.
 pub const CLIENT_SHARE_FACTOR: usize = 15;
 
-/// Each budget reserves its capacity divided by this value for clients with low usage.
+/// A fraction of the proxy's connection and memory capacity, one divided by this value, is reserved for
+/// clients with low usage.
 pub const CLIENT_FLOOR_DIVISOR: usize = 16;
 
-/// The number of clients that share the reserved capacity. With 1 GiB, each gets eight connections: enough
-/// for a browser.
+/// The number of low-usage clients that share the proxy's reserved capacity. With 1 GiB of memory, each gets
+/// eight connections: enough for a browser.
 pub const CLIENTS_GUARANTEED: usize = 32;
 
 /// Memory charged per header for its map entry, in addition to its name and value.
@@ -57,7 +58,8 @@ pub const HEAD_TIMEOUT: Duration = Duration::from_secs(60);
 /// header.
 pub const HEAD_BYTES_MAX: u32 = 64 * 1024;
 
-/// Maximum length of a request or header line that is buffered for repair. nginx rejects longer lines.
+/// Maximum length of a request line or header line that is buffered so that its syntax can be repaired. nginx
+/// rejects longer lines.
 pub const REPAIRED_LINE_BYTES_MAX: usize = 8 * 1024;
 
 /// Maximum headers in an HTTP/1.1 request.
@@ -92,12 +94,12 @@ pub const ACCEPT_RETRY: Duration = Duration::from_millis(50);
 /// Debounce delay before planning, because object changes arrive in bursts.
 pub const PLAN_DELAY: Duration = Duration::from_millis(10);
 
-/// Maximum wait for the Secrets that a new plan references. The old plan stays active meanwhile, so a
+/// Maximum wait for the Secrets that a new routing plan references. The old plan stays active meanwhile, so a
 /// listener that switches Secrets always has a certificate.
 pub const MATERIAL_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Maximum wait for the Secrets of an agent's first plan. This is longer than for later plans, because the
-/// first plan may replace that of a running proxy that already has all its certificates.
+/// Maximum wait for the Secrets of an agent's first routing plan. This is longer than for later plans,
+/// because a proxy left by the previous agent may already be serving with all its certificates.
 pub const FIRST_MATERIAL_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Maximum bytes of Secrets and ConfigMaps per namespace: enough for thousands of certificates. Further

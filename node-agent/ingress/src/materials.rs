@@ -1,5 +1,5 @@
-//! Watches the Secrets and ConfigMaps that plans reference. Each is watched individually, because a node is
-//! not authorized to read the others.
+//! Watches the Secrets and ConfigMaps that the routing plan references. Each is watched by name, because a
+//! node is not authorized to read unreferenced ones.
 
 use std::{cell::RefCell, collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -28,11 +28,11 @@ pub struct Materials {
 
 struct Watched {
     object: Watch,
-    /// Contains only the informer for this object.
+    /// A separate informer set that watches only this Secret or ConfigMap.
     informers: Informers,
     /// The parsed content of the most recently read version.
     material: Option<Arc<Material>>,
-    /// Whether the object fits in its namespace's budget.
+    /// Whether this object fits within its namespace's size limit for Secrets and ConfigMaps.
     is_in_budget: bool,
     _stop: DropGuard,
 }
@@ -48,10 +48,10 @@ impl Materials {
         Self { objects, shutdown, changed, watched: BTreeMap::new() }
     }
 
-    /// Builds a plan and watches exactly the objects that it reads. If it reads new objects, waits up to
-    /// `sync_timeout` for them to sync and plans again.
-    pub async fn plan(&mut self, sync_timeout: Duration, mut make: impl FnMut(Lookup<'_>) -> Plan) -> Plan {
-        let (plan, new) = self.plan_once(&mut make);
+    /// Builds a routing plan and watches exactly the Secrets and ConfigMaps that it reads. If any are newly
+    /// watched, waits up to `sync_timeout` for them to sync and builds the plan again.
+    pub async fn plan(&mut self, sync_timeout: Duration, mut build: impl FnMut(Lookup<'_>) -> Plan) -> Plan {
+        let (plan, new) = self.plan_once(&mut build);
         if new.is_empty() {
             return plan;
         }
@@ -63,7 +63,7 @@ impl Materials {
         if tokio::time::timeout(sync_timeout, synced).await.is_err() {
             tracing::warn!("a Secret or ConfigMap of an Ingress or Gateway cannot be read yet");
         }
-        self.plan_once(&mut make).0
+        self.plan_once(&mut build).0
     }
 
     /// Adds the objects referenced by the most recent plan to `snapshot`.
@@ -76,11 +76,11 @@ impl Materials {
         }
     }
 
-    fn plan_once(&mut self, make: &mut impl FnMut(Lookup<'_>) -> Plan) -> (Plan, Vec<Informers>) {
+    fn plan_once(&mut self, build: &mut impl FnMut(Lookup<'_>) -> Plan) -> (Plan, Vec<Informers>) {
         // The previous watches, the watches that this plan uses, and the newly started informers.
         let state = RefCell::new((std::mem::take(&mut self.watched), BTreeMap::new(), Vec::new()));
         let bytes_by_namespace = RefCell::new(BTreeMap::<String, usize>::new());
-        let plan = make(&|source| {
+        let plan = build(&|source| {
             let (before, used, new) = &mut *state.borrow_mut();
             let watched: &mut Watched = used.entry(source.clone()).or_insert_with(|| {
                 let mut watched = before.remove(source).unwrap_or_else(|| {

@@ -19,7 +19,7 @@ pub type Reply = Response<ReplyBody>;
 /// The body of a [`Reply`].
 pub struct ReplyBody {
     content: Either<Full<Bytes>, BackendBody>,
-    /// Aborts the body when it expires.
+    /// The timer that aborts the response body when its deadline passes.
     deadline: Option<Pin<Box<Sleep>>>,
     /// Counts the request as in flight until dropped.
     pub permit: Option<Permit>,
@@ -78,7 +78,8 @@ impl Body for ReplyBody {
         if let Some(Ok(frame)) = &mut frame
             && let (Some(data), Some(capacity_permit)) = (frame.data_mut(), &mut self.capacity_permit)
         {
-            // Fail instead of waiting for capacity, which would hold buffers that are not accounted for.
+            // Fail instead of waiting for memory to become available, because a waiting response would hold
+            // buffers that no budget accounts for.
             let Some(charged) = capacity_permit.charge(std::mem::take(data), remaining) else {
                 return Poll::Ready(Some(Err("the client exceeded its memory share".into())));
             };

@@ -168,7 +168,8 @@ impl Server {
         }
     }
 
-    /// Returns the static part of the topology, without node addresses and backend ports.
+    /// Returns the cluster's CIDRs and ports that are fixed at startup. Node addresses and allowed backend
+    /// ports are left empty.
     fn topology(&self) -> Topology {
         Topology {
             nodes: BTreeSet::new(),

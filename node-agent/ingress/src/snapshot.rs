@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::upstream::Topology;
 
-/// The inputs of a plan.
+/// The API objects and cluster addresses from which a routing plan is built.
 #[derive(Default, Serialize, Deserialize)]
 pub struct Snapshot {
     pub topology: Topology,

@@ -50,7 +50,8 @@ pub struct Worker {
     tasks: TaskTracker,
     tcp: Open,
     udp: Open,
-    /// Sockets from the previous proxy, held until the first snapshot shows which are still needed.
+    /// Listening sockets inherited from the previous proxy process, held until the agent's first update shows
+    /// which are still needed.
     inherited: Vec<TcpListener>,
     materials: HashMap<Source, Arc<Material>>,
     patterns: pattern::Cache,

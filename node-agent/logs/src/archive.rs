@@ -42,7 +42,7 @@ pub struct Archive {
     removed_bytes: AtomicU64,
     /// Number of consecutive maintenance passes that found the disk full.
     full_upkeeps: AtomicU64,
-    /// Bytes removed before they were forwarded, by protocol.
+    /// Bytes removed before they were forwarded, per forwarding protocol.
     lost_bytes: [AtomicU64; 2],
     /// Whether hard-linking failed because the live log directory and the archive are on different mounts.
     is_across_mounts: AtomicBool,
@@ -64,17 +64,18 @@ pub(crate) struct Segment {
     /// Upper bound on the timestamps in the segment.
     pub last: Timestamp,
     pub state: State,
-    /// Bytes forwarded so far, by protocol.
+    /// Bytes forwarded so far, per forwarding protocol.
     pub sent: [u64; 2],
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum State {
-    /// Hard-linked to the agent's file. The file may still grow and does not count against the budget.
+    /// Hard-linked to the node agent's live log file. The file may still grow, and does not count against the
+    /// archive's size limit.
     Linked {
         inode: u64,
     },
-    /// The agent has removed its link, and the file is not yet compressed.
+    /// The node agent has deleted the live log file, and the archive's copy is not yet compressed.
     Ended,
     Compressed {
         disk_bytes: u64,
@@ -106,8 +107,8 @@ impl Archive {
         loop {
             let now = clock.advance(Timestamp::now(), limits::UPKEEP);
             let (archive, stop) = (Arc::clone(&self), shutdown.clone());
-            let upkeep = tokio::task::spawn_blocking(move || archive.upkeep(now, &stop));
-            if let Err(error) = upkeep.await {
+            let maintenance = tokio::task::spawn_blocking(move || archive.maintenance(now, &stop));
+            if let Err(error) = maintenance.await {
                 warn!(%error, "log archive maintenance was interrupted");
             }
             if shutdown.run_until_cancelled(tokio::time::sleep(limits::UPKEEP)).await.is_none() {
@@ -135,7 +136,8 @@ impl Archive {
         let mut pods = self.pods.lock();
         let known = pods.entry(pod.to_owned()).or_default();
         known.is_live = live.exists();
-        // A pod with a hostPath volume can put anything there, such as a symbolic link to another directory.
+        // Accept only real directories. A pod with a hostPath volume can put anything in the log directory,
+        // such as a symbolic link to another directory.
         for container in entries(&live).filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir())) {
             for file in entries(&container.path()) {
                 // Use the inode from `stat`. On overlayfs, the directory entry may report a different one.
@@ -233,7 +235,7 @@ impl Archive {
         if self.is_across_mounts.load(Relaxed) { Err(SearchError::OtherMount) } else { Ok(()) }
     }
 
-    /// Calls a closure with the index locked.
+    /// Calls a closure with the in-memory index of archived log files, which is locked during the call.
     pub(crate) fn with_index<T>(&self, inspect: impl FnOnce(&BTreeMap<String, Pod>) -> T) -> T {
         inspect(&self.pods.lock())
     }
@@ -242,7 +244,7 @@ impl Archive {
         read_json(&self.root.join(pod).join(IDENTITY)).unwrap_or_else(|| Identity::of_directory(pod))
     }
 
-    /// Opens a segment. Returns `NotFound` if it was removed.
+    /// Opens an archived log file. Returns `NotFound` if it was removed.
     pub(crate) fn source(&self, pod: &str, name: &Name) -> io::Result<Source> {
         let pods = self.pods.lock();
         let segment = pods.get(pod).and_then(|pod| pod.segments.get(name)).ok_or(io::ErrorKind::NotFound)?;
@@ -264,7 +266,8 @@ impl Archive {
         &self.lost_bytes[protocol as usize]
     }
 
-    /// Saves forwarding positions without fsync. Losing one only causes duplicate lines.
+    /// Saves how far each log has been forwarded, without fsync. Losing a position only causes lines to be
+    /// forwarded twice.
     pub(crate) fn save_positions(&self) {
         let unsaved = |(name, pod): (&String, &Pod)| pod.has_unsaved_positions.then(|| name.clone());
         let names: Vec<String> = self.pods.lock().iter().filter_map(unsaved).collect();
@@ -278,12 +281,12 @@ impl Archive {
         }
     }
 
-    pub(crate) fn upkeep(&self, now: Timestamp, stop: &CancellationToken) {
+    pub(crate) fn maintenance(&self, now: Timestamp, stop: &CancellationToken) {
         let oldest = now.checked_sub(self.budget.age).unwrap_or(Timestamp::MIN);
         self.keep_all("");
         self.save_positions();
-        // Sizes are estimates until the files are compressed. This first trim only bounds the work when pods
-        // write faster than logs can be compressed.
+        // Before compression, sizes are only estimates, so trim loosely, to twice the size limit. This bounds
+        // the compression work when pods write logs faster than they can be compressed.
         self.trim(|_| self.budget.bytes.saturating_mul(2), None, oldest);
         let mut ended: Vec<(String, Name)> = Vec::new();
         for (pod, known) in self.pods.lock().iter() {
@@ -375,10 +378,10 @@ impl Archive {
         files.iter().for_each(|file| remove(file));
         for name in over {
             let mut pods = self.pods.lock();
-            // A static pod may have been recreated with the same name.
+            // Check again under the lock: a static pod may have been recreated with the same name.
             if pods.get(&name).is_some_and(|pod| !pod.is_live && pod.segments.is_empty()) {
                 pods.remove(&name);
-                // Leftovers are rediscovered at the next startup.
+                // Ignore errors: the next startup finds any files that could not be removed.
                 let _ = fs::remove_dir_all(self.root.join(&name));
             }
         }
@@ -417,7 +420,8 @@ fn name_link(link: &Path, container: String, restart: u32, pod: &mut Pod) -> io:
         return Ok(());
     };
     let name = Name { first: first.time, container, restart };
-    // The segment already exists if the data directory was copied, which breaks hard links.
+    // The archive may already hold a copy of this file, because copying the data directory breaks hard links.
+    // Keep that copy's forwarding positions.
     let sent = pod.segments.get(&name).map_or([0; 2], |copy| copy.sent);
     let segment = uncompressed(&file.metadata()?, sent);
     let archive_dir = link.parent().unwrap_or(link);
@@ -460,7 +464,7 @@ fn load(archive_dir: &Path) -> Pod {
             remove(&path(archive_dir, &name, &replaced));
         }
     }
-    // The first scan of the live directory corrects `is_live`.
+    // Assume that the pod is still on the node. The first scan of the agent's log directory corrects this.
     Pod { segments, is_live: true, has_unsaved_positions: false }
 }
 

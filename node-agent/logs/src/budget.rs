@@ -7,7 +7,7 @@ use std::{
 
 use jiff::Timestamp;
 
-/// Retention limits for logs that the agent has removed.
+/// Retention limits for archived logs whose original files the node agent has removed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Budget {
     /// Maximum bytes on disk, after compression.

@@ -8,7 +8,8 @@ use std::{fs, path::PathBuf, time::Duration};
 use jiff::{SignedDuration, Timestamp};
 use tracing::debug;
 
-/// Maximum speed relative to real time while the clock catches up, for example after a shutdown.
+/// Maximum speed of the log expiry clock, relative to real time, while it catches up with the wall clock, for
+/// example after the machine was off.
 const CATCH_UP_FACTOR: u32 = 2;
 /// Interval between writes of the clock's state file.
 const SAVE_INTERVAL: SignedDuration = SignedDuration::from_mins(10);

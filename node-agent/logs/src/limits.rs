@@ -23,7 +23,7 @@ pub const FILE_OVERHEAD_BYTES: u64 = 12 << 10;
 pub const COMPRESSION_EXPECTED: u64 = 8;
 /// Size of a compression block. Part of the on-disk format.
 pub const BLOCK_BYTES: u64 = 256 << 10;
-/// Zstandard's default, which compresses hundreds of megabytes a second.
+/// Zstandard's default compression level, which compresses hundreds of megabytes per second.
 pub const COMPRESSION_LEVEL: i32 = 3;
 /// Maximum amount by which a line's timestamp may exceed the file's mtime, which uses a coarse clock.
 pub const MODIFIED_SLACK: SignedDuration = SignedDuration::from_secs(1);
@@ -37,9 +37,10 @@ pub const OWNER_BYTES_MAX: usize = 63 + 253;
 
 /// Maximum concurrent searches. Each uses a thread and a few megabytes.
 pub const SEARCHES_MAX: usize = 4;
-/// Search timeout, including queueing. Shorter than the servers' timeout, so that they receive the error.
+/// Search timeout, including queueing. Shorter than the API servers' timeout, so that they receive this error
+/// before giving up.
 pub const SEARCH_TIMEOUT: Duration = Duration::from_secs(20);
-/// How long a search in follow mode allows for a line to be written after it is timestamped. A line that is
+/// In follow mode, the delay allowed between a line's timestamp and its write to the log file. A line that is
 /// written later can be missed.
 pub const FOLLOW_DELAY: SignedDuration = SignedDuration::from_millis(500);
 

@@ -56,7 +56,8 @@ impl Archive {
     pub async fn search(self: Arc<Self>, search: Search) -> Result<SearchResponse, SearchError> {
         let stop = CancellationToken::new();
         let _stop = stop.clone().drop_guard();
-        // A search of all namespaces requires cluster-wide permissions.
+        // For fair sharing, count a search of all namespaces as an administrator's, because it requires
+        // cluster-wide permissions.
         let tenant = match search.namespace.as_str() {
             "" => Tenant::Administrator("".into()),
             namespace => Tenant::Named(namespace.into()),

@@ -27,7 +27,7 @@ use crate::limits::{BLOCK_BYTES, COMPRESSION_LEVEL};
 const SKIPPABLE: [u8; 8] = [0x50, 0x2A, 0x4D, 0x18, 4, 0, 0, 0];
 const HEADER_BYTES: u64 = 12;
 
-/// Identifies a segment within its pod. Stable across rotation.
+/// Identifies an archived log file within its pod. Stable across rotation.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Name {
     /// The timestamp of the first line.

@@ -62,7 +62,7 @@ impl Node {
     fn delete(&self, pod: &str) {
         self.archive.keep(pod);
         fs::remove_dir_all(self.dir.path().join("pods").join(pod)).unwrap();
-        self.archive.upkeep(Timestamp::now(), &CancellationToken::new());
+        self.archive.maintenance(Timestamp::now(), &CancellationToken::new());
     }
 
     fn kept(&self, pod: &str) -> Vec<String> {
@@ -167,7 +167,7 @@ fn logs_are_removed_for_budget_disk_pressure_and_age() {
     assert!(node.archive.shrink(0));
     assert!(!node.archive.shrink(0), "lasting pressure does not empty the archive");
     assert!(node.texts(&all()).join(" ").starts_with("live quiet noise") && node.texts(&all()).len() <= 9);
-    node.archive.upkeep(Timestamp::now() + BUDGET.age * 2, &CancellationToken::new());
+    node.archive.maintenance(Timestamp::now() + BUDGET.age * 2, &CancellationToken::new());
     assert_eq!(node.texts(&all()), ["live"]);
     assert!(!node.archive.shrink(0) && !node.dir.path().join("kept").join(WEB).exists());
 }

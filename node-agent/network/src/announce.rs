@@ -1,6 +1,7 @@
 //! Virtual IPs.
 //!
-//! A virtual IP moves between machines. Examples are the addresses of the API server and of load balancers.
+//! Assigns and announces virtual IPs, which move between machines. Examples are the addresses of the API
+//! server and of load balancers.
 //!
 //! A virtual IP is assigned to the interface whose subnet contains it, so the kernel responds to ARP requests
 //! and neighbor solicitations for it. A gratuitous ARP request (RFC 5227) or an unsolicited neighbor

@@ -98,8 +98,8 @@ pub async fn delete_of(address: IpAddr) -> io::Result<usize> {
         .map_err(io::Error::other)?
 }
 
-/// Deletes all flows that were translated to a lost endpoint. A connecting client then gets another endpoint,
-/// and a connected client gets a reset instead of hanging.
+/// Deletes all flows that were translated to an endpoint for which `is_lost` returns true. A connecting
+/// client then gets another endpoint, and a connected client gets a reset instead of hanging.
 #[cfg(feature = "proxy")]
 pub async fn delete_translated(
     family: Family,

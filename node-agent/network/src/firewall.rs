@@ -58,7 +58,7 @@ fn detect(rules: &str, needs: &Needs) -> Vec<Blocker> {
         let trust = format!("firewall-cmd --permanent --zone=trusted{sources}");
         add("firewalld", [trust].into_iter().chain(ports).chain(["firewall-cmd --reload".into()]).collect());
     }
-    // `ufw disable` leaves other chains behind, but not these.
+    // Detect ufw by its user chains. `ufw disable` removes those, but leaves other ufw chains behind.
     let ranges = closed(&|line| line.chain.starts_with("ufw-user-") || line.chain.starts_with("ufw6-user-"));
     if !ranges.is_empty() {
         let ways = ["allow from", "route allow from", "route allow to"];
@@ -128,7 +128,8 @@ mod tests {
         assert_eq!(found, expect, "{rules}");
     }
 
-    /// Kontiki's own rules also mention the CIDR.
+    /// Kontiki's own rules, which mention the CIDR but must not be mistaken for a firewall rule that allows
+    /// it.
     const OURS: &str = "table ip kontiki-services-a {\n\tchain postrouting {\n\t\tip saddr != 10.244.0.0/16 masquerade\n\t}\n}\n";
 
     #[test]

@@ -14,8 +14,8 @@ use serde::{Deserialize, Serialize};
 pub struct IngressProxy {
     /// The proxy's UID.
     pub user: u32,
-    /// The `SO_PRIORITY` of the sockets that use the proxy's source address. Its other sockets use a node
-    /// address.
+    /// The `SO_PRIORITY` that marks the ingress proxy's sockets whose traffic gets its dedicated source
+    /// address. The proxy's other sockets use a node address.
     pub priority: u8,
 }
 

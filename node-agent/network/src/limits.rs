@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-/// Maximum pods queued for their policy rules. A node has a few hundred pods at most, and further pods just
-/// wait longer.
+/// Maximum number of new pods queued for the installation of their NetworkPolicy rules. A node has a few
+/// hundred pods at most, and further pods just wait longer.
 #[cfg(feature = "proxy")]
 pub const ARRIVALS_MAX: usize = 256;
 /// Timeout for installing a new pod's policy rules. A transaction normally takes a few milliseconds.
@@ -13,11 +13,12 @@ pub const ISOLATION_TIMEOUT: Duration = Duration::from_secs(5);
 /// of them takes 100 ms.
 #[cfg(feature = "proxy")]
 pub const POLICY_RULES_MAX: usize = 4096;
-/// Maximum address and port ranges in one namespace's policy sets. Every run of nft 1.0.6 reads all ranges of
-/// all tables, at 7 ms per thousand.
+/// Maximum address and port ranges in the nftables sets for one namespace's NetworkPolicies. Every run of nft
+/// 1.0.6 reads all ranges of all tables, at 7 ms per thousand.
 #[cfg(feature = "proxy")]
 pub const POLICY_RANGES_MAX: usize = 8192;
-/// Maximum pod addresses in one namespace's policy sets: ten selectors that each match 20,000 pods.
+/// Maximum pod addresses in the nftables sets for one namespace's NetworkPolicies. This allows ten selectors
+/// that each match 20,000 pods.
 #[cfg(feature = "proxy")]
 pub const POLICY_ADDRESSES_MAX: usize = 200_000;
 /// Maximum label and port name comparisons per plan for one namespace's policies: about 100 ms of work.
@@ -32,8 +33,8 @@ pub const LOAD_RETRY_MAX: Duration = Duration::from_secs(3);
 pub const LOAD_TIMEOUT: Duration = Duration::from_secs(60);
 /// Maximum characters kept from nft's error output, which repeats the offending input.
 pub const STDERR_CHARS_MAX: usize = 400;
-/// Receive buffer for netlink notifications, enough for about 100,000 elements. An overflow counts as an
-/// external change, unless our own tables caused it.
+/// Receive buffer size for netlink notifications, enough for changes to about 100,000 nftables elements. An
+/// overflow is treated as a change by another program, unless Kontiki's own tables caused it.
 pub const NOTIFICATION_BYTES_MAX: usize = 16 * 1024 * 1024;
 /// Timeout for a conntrack response. Responses take microseconds, so a timeout indicates a stuck kernel.
 pub const CONNTRACK_TIMEOUT: Duration = Duration::from_secs(10);
@@ -55,29 +56,34 @@ pub const LISTEN_RETRY: Duration = Duration::from_secs(1);
 /// default.
 #[cfg(feature = "proxy")]
 pub const RULES_BEHIND_MAX: Duration = Duration::from_secs(60);
-/// Maximum map elements per Service: roughly one per combination of address, port and endpoint. nft loads
-/// this many in a second.
+/// Maximum nftables map elements per Service: roughly one per combination of address, port and endpoint. nft
+/// loads this many in a second.
 #[cfg(feature = "proxy")]
 pub const SERVICE_ELEMENTS_MAX: usize = 128 * 1024;
-/// Maximum map elements per namespace: twice the need of 5,000 Services with 50 endpoints each.
+/// Maximum nftables map elements per namespace: twice what 5,000 Services with 50 endpoints each need.
 #[cfg(feature = "proxy")]
 pub const NAMESPACE_ELEMENTS_MAX: usize = 512 * 1024;
-/// Elements charged per endpoint with session affinity, which needs a set and two rules.
+/// The number of nftables map elements that an endpoint with session affinity counts as toward the limits,
+/// because it needs its own set and two rules.
 #[cfg(feature = "proxy")]
 pub const AFFINITY_ELEMENTS: usize = 32;
-/// Maximum endpoints per port that receive traffic. Each distinct endpoint count needs two chains.
+/// Maximum endpoints per Service port that receive traffic. This also bounds the nftables chains, because
+/// each distinct endpoint count needs two.
 #[cfg(feature = "proxy")]
 pub const PORT_ENDPOINTS_MAX: usize = 4096;
-/// How long the initial sync waits for the traffic claims table.
+/// How long the initial sync waits for the traffic claims table, which grants Services their ports on node
+/// addresses.
 #[cfg(feature = "proxy")]
 pub const CLAIMS_TIMEOUT: Duration = Duration::from_secs(5);
 /// Interval for rechecking the ports that host processes listen on, and the Services that nft rejected.
 #[cfg(feature = "proxy")]
 pub const SERVICES_RECHECK: Duration = Duration::from_secs(5);
-/// Delay between an incremental update and the full resync that removes its leftover elements.
+/// Delay between an incremental update of the Service rules and the full resync that removes the stale
+/// nftables elements that the update left behind.
 #[cfg(feature = "proxy")]
 pub const WHOLE_PLAN_DELAY: Duration = Duration::from_secs(30);
-/// Maximum rejected Services retried per recheck. Other changes wait in the meantime.
+/// Maximum number of Services whose rules nft rejected that are retried in one periodic recheck. Other
+/// Service changes wait during the retries.
 #[cfg(feature = "proxy")]
 pub const RECHECKED_SERVICES_MAX: usize = 8;
 /// Interval between probe rounds for remote nodes. Also the reply timeout.
@@ -92,7 +98,7 @@ pub const PROBES_MISSED_MAX: u32 = 4;
 /// because a recovering path can fail again immediately, for example when both ends start a WireGuard
 /// handshake at the same time.
 #[cfg(feature = "proxy")]
-pub const PROBES_ANSWERED_MIN: u32 = 3;
+pub const PROBE_REPLIES_MIN: u32 = 3;
 /// Maximum probes per round, so that the replies fit in a default socket buffer. Additional nodes are probed
 /// in rotation.
 #[cfg(feature = "proxy")]

@@ -39,7 +39,8 @@ impl Subscription {
     pub fn open(protocol: Option<Protocol>, groups: u32) -> io::Result<Self> {
         let flags = SocketFlags::CLOEXEC | SocketFlags::NONBLOCK;
         let socket = net::socket_with(AddressFamily::NETLINK, SocketType::RAW, flags, protocol)?;
-        // In a user namespace, root cannot exceed the system's buffer limit.
+        // Fall back to the ordinary socket option, because root in a user namespace cannot exceed the
+        // system's buffer limit.
         sockopt::set_socket_recv_buffer_size_force(&socket, limits::NOTIFICATION_BYTES_MAX)
             .or_else(|_| sockopt::set_socket_recv_buffer_size(&socket, limits::NOTIFICATION_BYTES_MAX))?;
         net::bind(&socket, &SocketAddrNetlink::new(0, groups))?;

@@ -119,14 +119,14 @@ impl Table {
     }
 }
 
-/// A summary of one batch of notifications.
+/// A summary of one batch of nftables change notifications from the kernel.
 #[derive(Default)]
 struct Tally {
-    /// The sockets that changed the watched table.
+    /// The netlink port IDs of the sockets that changed the watched nftables table.
     writers: BTreeSet<u32>,
     /// The number of notifications about Kontiki tables.
     ours: usize,
-    /// The number of notifications about other tables.
+    /// The number of notifications about nftables tables that do not belong to Kontiki.
     foreign: usize,
 }
 
@@ -225,7 +225,7 @@ impl Transaction {
 
 /// Returns a transaction that deletes an `inet` table. It succeeds even if the table does not exist.
 pub fn removal(table: &str) -> String {
-    // Adding first makes the deletion succeed when there is nothing to delete.
+    // Add the table first, so that deleting it succeeds even if it did not exist.
     format!("add table inet {table}\ndelete table inet {table}\n")
 }
 

@@ -211,12 +211,12 @@ fn cluster(name: &str) -> Option<(InNamespace, [Node; 3])> {
 fn round_trip(client: &UdpSocket, to: SocketAddr, server: &UdpSocket, bytes: usize) -> IpAddr {
     let (mut buffer, mut seen) = (vec![0; bytes], None);
     wait_for(&format!("{server:?} to answer at {to}"), || {
-        // The kernel reports here that an earlier packet was refused, or too large.
+        // Ignore send errors: the kernel uses them to report that an earlier packet was refused or too large.
         let _ = client.send_to(&buffer, to);
         let Ok((received, from)) = server.recv_from(&mut buffer) else { return false };
         seen = Some(from.ip());
         let _ = server.send_to(&buffer[..received], from);
-        client.recv_from(&mut buffer).is_ok_and(|answer| answer == (bytes, to))
+        client.recv_from(&mut buffer).is_ok_and(|response| response == (bytes, to))
     });
     seen.unwrap()
 }
@@ -272,8 +272,8 @@ fn only_nodes_send_packets_into_a_tunnel() {
     let Some((router, [one, _two, three])) = cluster("kontiki-spoof") else { return };
     let victim = three.socket(Family::V4, 7);
     let tunnel = SocketAddr::new(three.peer.addresses[0], pod::VXLAN_PORT);
-    let shown = ip(&three.namespace, "link show kontiki-vxlan4");
-    let mac = shown.split_whitespace().skip_while(|word| *word != "link/ether").nth(1).unwrap();
+    let output = ip(&three.namespace, "link show kontiki-vxlan4");
+    let mac = output.split_whitespace().skip_while(|word| *word != "link/ether").nth(1).unwrap();
     let mac: Vec<u8> = mac.split(':').map(|byte| u8::from_str_radix(byte, 16).unwrap()).collect();
     // VXLAN, Ethernet, IP from 10.244.2.2 to 10.244.3.2, UDP to port 7, and one byte that identifies the
     // sender.
@@ -289,12 +289,12 @@ fn only_nodes_send_packets_into_a_tunnel() {
             send(&one.pod, b'p');
             send(&three.pod, b'p');
             send(&one.namespace, b'n');
-            let (mut sender, mut heard) = ([0], false);
+            let (mut sender, mut received) = ([0], false);
             while victim.recv(&mut sender).is_ok() {
                 assert_eq!(&sender, b"n");
-                heard = true;
+                received = true;
             }
-            heard
+            received
         });
     }
 }
@@ -328,7 +328,7 @@ fn a_udp_client_that_never_pauses_moves_on_to_the_next_pod() {
         [(Family::V4, "10.96.0.5:53", "192.168.1.1:30053"), (Family::V6, "[fd02::5]:53", "[fd00:1::1]:30053")]
     {
         let (pod, outsider) = (one.socket(family, 0), socket_in(&router, family, 0));
-        // The last endpoint is the client itself.
+        // In the last iteration, the Service's endpoint is the client pod itself.
         for node in [&two, &three, &one] {
             let server = node.socket(family, 5353);
             set_endpoint(&client, node.pod_address(family));

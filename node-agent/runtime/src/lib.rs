@@ -7,8 +7,8 @@
 //!
 //! # Guarantees
 //!
-//! Containers survive a crash of the runtime or of the agent that embeds it (N1). After `kill -9` and a
-//! restart with the same directories, every container keeps its process, and its log has no gap.
+//! Containers survive a crash of the runtime or of the agent that embeds it (invariant N1). After `kill -9`
+//! and a restart with the same directories, every container keeps its process, and its log has no gap.
 //!
 //! ```text
 //! agent, crictl ──CRI, unix socket──▶ Server ──┬─▶ shim of pod A ──▶ containers of A

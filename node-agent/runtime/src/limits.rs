@@ -37,7 +37,8 @@ pub const SHIM_HALT_DELAY: Duration = Duration::from_millis(500);
 /// Timeout for a new shim's control socket to respond.
 pub const SHIM_START_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Maximum size of a container's start error, in bytes. Matches the largest atomic pipe write.
+/// Maximum size of the error message from a failed container start, in bytes. Matches the largest atomic pipe
+/// write.
 pub const START_OUTCOME_BYTES_MAX: usize = 4 << 10;
 
 /// Timeout for a container process to execute its command. Shorter than the shim request timeout, so that the
@@ -130,7 +131,8 @@ pub const INDEX_DEPTH_MAX: usize = 4;
 /// Maximum layers unpacked concurrently on a node. Each uses a thread, and all share one disk.
 pub const UNPACKS_AT_ONCE_MAX: usize = 4;
 
-/// Maximum origins recorded for a private layer. An evicted origin causes another download.
+/// Maximum number of sources (registry and blob digest) recorded for a layer that was pulled with
+/// credentials. If a source is dropped from the record, the next pull from it downloads the layer again.
 pub const LAYER_ORIGINS_MAX: usize = 16;
 
 /// Maximum concurrent layer downloads per image, as in containerd.
@@ -157,15 +159,15 @@ pub const RELABEL_DEPTH_MAX: usize = 256;
 /// kilobytes.
 pub const CDI_SPEC_BYTES_MAX: u64 = 8 << 20;
 
-/// Maximum CDI spec files read per directory. Drivers write one for each of a pod's claims.
+/// Maximum CDI spec files read per directory. DRA drivers write one file for each of a pod's ResourceClaims.
 pub const CDI_SPECS_MAX: usize = 4096;
 
 /// Default timeout for a CDI hook. The shim blocks on the hook, so this is shorter than the shim request
 /// timeout.
 pub const CDI_HOOK_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// A writable layer with at most this many inodes is measured on every request, which takes about a
-/// millisecond.
+/// The disk usage of a writable layer with at most this many inodes is measured on every request, which takes
+/// about a millisecond.
 pub const WALK_ALWAYS_INODES_MAX: u64 = 500;
 
 /// How long the disk usage of a large writable layer is cached. Without the cache, the layer would be

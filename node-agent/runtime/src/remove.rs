@@ -1,5 +1,5 @@
 //! Removes the remaining mounts and cgroups of a permanently stopped node. Sandboxes must be removed first.
-//! This module handles their shared resources and anything left by a crash.
+//! This module removes the resources that the sandboxes shared, and anything left by a crash.
 
 use std::{
     io,

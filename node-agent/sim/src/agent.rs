@@ -109,7 +109,8 @@ fn watch_as_the_network_does(informers: &Informers) {
     ] {
         informers.partial(&resource);
     }
-    // Real nodes exclude simulated peers. Include them here, as in a real cluster of this size.
+    // Real nodes exclude simulated nodes from their watch of peer Nodes. Include them here, so that the watch
+    // load matches a real cluster of this size.
     let peers = Selection { labels: client::peers::ADDRESSES_ONLY.into(), ..Selection::default() };
     informers.custom::<PartialObject>(&resource_of::<Node>(), peers);
 }

@@ -23,10 +23,10 @@
 //!
 //! # Non-goals
 //!
-//! No packets are sent, so there is no service proxy, DNS, ingress or network policy; see [`Watches`] for
-//! their load on the API. Logs, `exec`, metrics, static pods, evictions, and storage and device plugins are
-//! not simulated. Image pulls succeed immediately, and every claim can be mounted unless the machine has a
-//! [`Disk`].
+//! No packets are sent, so there is no service proxy, DNS, ingress or network policy. [`Watches`] can
+//! reproduce the load that those components put on the API server. Logs, `exec`, metrics, static pods,
+//! evictions, and storage and device plugins are not simulated. Image pulls succeed immediately, and every
+//! PVC can be mounted unless the machine has a [`Disk`].
 
 mod agent;
 pub mod annotations;

@@ -291,8 +291,8 @@ impl Runtime for Machine {
 }
 
 impl Machine {
-    /// Re-evaluates `find` after each container exit. The machine has no background task, so waiters drive
-    /// its timers.
+    /// Waits until `find` returns a value, re-evaluating it after each container exit. The simulated machine
+    /// has no background task, so the waiting callers process the scheduled exits.
     async fn wait_for<T>(&self, find: impl Fn(&mut State) -> Option<T>) -> T {
         loop {
             let changed = self.0.changed.notified();

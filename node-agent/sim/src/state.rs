@@ -79,7 +79,8 @@ pub(crate) struct State {
     /// Events not yet delivered to observers. Drained after every call.
     pub events: Vec<(Timestamp, PodRef, EventKind)>,
     last_id: u64,
-    /// The last allocated host number. Round-robin allocation delays the reuse of addresses.
+    /// The host part of the last allocated pod IP address. Round-robin allocation delays the reuse of
+    /// addresses.
     last_host: u8,
     /// Scheduled exit times and IDs of running containers.
     exits: BTreeSet<(Timestamp, u64)>,
@@ -88,7 +89,8 @@ pub(crate) struct State {
 /// The per-pod state that a real agent stores on disk.
 #[derive(Default)]
 pub(crate) struct Files {
-    /// The checkpoint, stored only for resized pods. Other pods use the resources in their spec.
+    /// The checkpoint of the pod's allocated resources, stored only for pods that were resized in place.
+    /// Other pods use the resources in their spec.
     pub record: Option<Box<Record>>,
     pub ready_after: Option<Duration>,
     /// The behavior of containers that are about to be created, by name.
@@ -212,7 +214,8 @@ impl State {
 
     fn report(&mut self, sandbox: u64, at: Timestamp, kind: EventKind) {
         let Some(Sandbox { pod, .. }) = self.sandboxes.get(&sandbox) else { return };
-        // The agent initiates all other changes and reads the state when its call returns.
+        // Notify the agent only of container exits. It initiates all other changes itself, and reads the
+        // state when its call returns.
         if matches!(kind, EventKind::ContainerStopped { .. }) {
             self.changed.insert(pod.uid.clone());
         }

@@ -24,11 +24,12 @@ use crate::{
     sys::{snapshot, tree},
 };
 
-/// Safety margin for comparisons with a snapshot's time. It allows for the one-second resolution of
-/// timestamps, and for the last pass's snapshot time being set to one second after that of its warm-up pass.
+/// Safety margin for comparing file timestamps with a snapshot's time. Snapshot times have a resolution of
+/// one second, and the snapshot of the final backup pass is dated one second after that of the preceding
+/// warm-up pass.
 pub(super) const SLACK: Duration = Duration::from_secs(3);
 
-/// Returns the ID of the new snapshot, which old versions of restic abbreviate.
+/// Backs up a volume and returns the new snapshot's ID, which old versions of restic abbreviate.
 pub(super) async fn back_up(session: &Session<'_>, mode: Mode) -> Result<String, Error> {
     let Transfer { path, writers, .. } = session.transfer;
     // This snapshot time is used only with `Mode::Final`. That mode does not need to flush dirty pages first,
@@ -47,8 +48,8 @@ pub(super) async fn back_up(session: &Session<'_>, mode: Mode) -> Result<String,
         && let Some(has_reflinks) = on_files("examine the volume", path, probe).await?
     {
         match Box::pin(from_clone(session, parent.as_ref(), has_reflinks)).await {
-            // Btrfs does not clone files that have copy-on-write disabled, and a slow disk may not copy in
-            // time.
+            // Copying can fail: Btrfs does not clone files that have copy-on-write disabled, and a slow disk
+            // may exceed the freeze timeout.
             Err(error @ (Error::Command { command: "cp", .. } | Error::FreezeTimeout { .. })) => {
                 warn!(error = chain(&error), "cannot clone a volume; backing it up in place");
             }
@@ -57,7 +58,8 @@ pub(super) async fn back_up(session: &Session<'_>, mode: Mode) -> Result<String,
     }
     if mode != Mode::Final {
         let mut warm = warm_up(session, mode, parent.as_ref()).await?;
-        // A long pass accumulates more changes, so warm up again to shorten the freeze.
+        // Many files can change during a long warm-up pass, so run another one to shorten the final pass,
+        // during which the pods are frozen.
         if warm.time + limits::FREEZE_TIMEOUT < Timestamp::now() {
             warm = warm_up(session, mode, Some(&warm)).await?;
         }
@@ -69,9 +71,9 @@ pub(super) async fn back_up(session: &Session<'_>, mode: Mode) -> Result<String,
     }
     let last_pass = async {
         invalidate(path, parent.as_ref()).await?;
-        let began = Timestamp::now();
+        let started = Timestamp::now();
         let id = session.back_up(path, Pass::Exact, parent.as_ref(), time).await?;
-        check_unchanged(session.transfer, began).await?;
+        check_unchanged(session.transfer, started).await?;
         Ok::<_, Error>(id)
     };
     writers.quiesce(Box::pin(last_pass)).await
@@ -86,8 +88,9 @@ pub(super) async fn remove_clone(path: &Path) -> Result<(), Error> {
     on_files("remove the clone", &snapshot::clone_path(path), tree::remove).await
 }
 
-/// Whether a full copy shortens the freeze, and leaves enough space to stay clear of eviction. A local copy
-/// is at least four times as fast as restic, which would reread every modified file.
+/// Whether backing up from a local copy of the volume would keep the pods frozen for less time, and still
+/// leave enough free space to avoid eviction. Copying is at least four times as fast as restic, which would
+/// reread every modified file.
 pub(super) fn is_worth_copying(usage: snapshot::Usage) -> bool {
     limits::BACKUP_COPY_BYTES.contains(&usage.total)
         && usage.modified >= usage.total / 4
@@ -98,8 +101,8 @@ async fn warm_up(session: &Session<'_>, mode: Mode, parent: Option<&Snapshot>) -
     let (path, time) = (&session.transfer.path, Timestamp::now());
     on_files("sync the volume", path, snapshot::sync).await?;
     invalidate(path, parent).await?;
-    // The baseline must be taken after `invalidate`. Otherwise, the delta would include every file modified
-    // since `parent`.
+    // Hash the volume's blocks (the baseline) only after `invalidate`. Otherwise, the delta that completes
+    // the volume move would include every file modified since `parent`.
     let id = if mode == Mode::Live {
         Box::pin(session.back_up_with_baseline(parent, time)).await?
     } else {
@@ -114,7 +117,8 @@ async fn invalidate(path: &Path, parent: Option<&Snapshot>) -> Result<(), Error>
     on_files("mark recently modified files", path, move |path| snapshot::touch_modified(path, since)).await
 }
 
-/// Detects writers that were not frozen, such as a pod that has just started.
+/// Checks that the volume has not changed since `since`. This detects writers that were not frozen, such as a
+/// pod that has just started.
 pub(super) async fn check_unchanged(transfer: &Transfer, since: Timestamp) -> Result<(), Error> {
     let is_changed =
         move |path: &Path| snapshot::any(path, |_, changed| since < changed && changed <= Timestamp::now());
@@ -133,8 +137,8 @@ async fn from_clone(
     let Transfer { path, writers, epoch, .. } = session.transfer;
     let clone = snapshot::clone_path(path);
     on_files("sync the volume", path, snapshot::sync).await?;
-    // Reflinking writes back dirty pages, so any later write updates the file's mtime. A plain copy does not,
-    // so restic must read all of it.
+    // Use the parent snapshot only with reflinks. Reflinking writes back dirty pages, so any later write
+    // updates the file's mtime. A plain copy gives no such guarantee, so restic must read every file.
     let parent = parent.filter(|parent| with_reflinks && parent.tags.contains(&Pass::clone_tag(*epoch)));
     let since = parent.map_or(Timestamp::UNIX_EPOCH, |parent| parent.time - SLACK);
     let take = async {
@@ -145,7 +149,7 @@ async fn from_clone(
         }
         session.clone_volume(&clone, with_reflinks).await?;
         check_unchanged(session.transfer, time).await?;
-        // The next write must fall into a later tick of the kernel's clock.
+        // Wait for the kernel's clock to tick, so that the next write gets a newer timestamp.
         tokio::time::sleep(Duration::from_millis(20)).await;
         // In a clone, restic detects changes only by size and modification time, and a rename or `cp -p` may
         // preserve both. If any file has a recent ctime but an old mtime, back up without a parent snapshot.

@@ -1,10 +1,11 @@
 //! Transfers the final changes of a volume move as small blocks. restic's chunks are about 1 MiB, so
 //! scattered writes would change nearly all of them.
 //!
-//! The source hashes its blocks before the first pass ([`Baseline`]) and later sends the blocks that changed.
-//! The first pass may have captured a write that was later reverted, so the target verifies every block it
-//! keeps in a changed file, and the metadata of all files. The target creates only directories and regular
-//! files. Any other change fails verification, and the move falls back to a full pass.
+//! The source node hashes the volume's blocks before the first restic pass ([`Baseline`]) and later sends the
+//! blocks that changed. The first pass may have captured a write that was later reverted, so the target node
+//! verifies every block it keeps in a changed file, and the metadata of all files. The target creates only
+//! directories and regular files. Any other change fails verification, and the move falls back to a full
+//! restic pass.
 //!
 //! A delta is a [`Header`] as one line of JSON, followed by a record for each block of each changed file:
 //!
@@ -51,7 +52,7 @@ const ENTRY_BYTES: usize = 200;
 const INSIDE: ResolveFlags =
     ResolveFlags::BENEATH.union(ResolveFlags::NO_SYMLINKS).union(ResolveFlags::NO_XDEV);
 
-/// The state of a volume before the first pass.
+/// The block hashes and file versions of a volume, recorded before the first restic pass of a volume move.
 pub(super) struct Baseline {
     key: [u8; 16],
     /// A Unix timestamp, in seconds, from shortly before the volume was read.
@@ -61,8 +62,8 @@ pub(super) struct Baseline {
 }
 
 struct BaselineFile {
-    /// The file's version, or `None` if an unchanged version would not prove that the target has the same
-    /// content.
+    /// The file's inode number and timestamps, or `None` if finding them unchanged later would not prove that
+    /// the target node has the same content.
     version: Option<FileVersion>,
     first_hash: u64,
     hash_count: u64,
@@ -94,7 +95,7 @@ impl Baseline {
     /// Reads a volume that may be in use, and stores its hashes in an empty file.
     pub(super) fn read(path: &Path, hashes: File) -> io::Result<Self> {
         let settled = (Timestamp::now() - SLACK).as_second();
-        // After this, a write to a memory-mapped page updates the change time.
+        // Flush dirty pages, so that any later write to a memory-mapped page updates the file's ctime.
         snapshot::sync(path)?;
         let mut key = [0; 16];
         aws_lc_rs::rand::fill(&mut key).map_err(io::Error::other)?;
@@ -102,7 +103,8 @@ impl Baseline {
         let (mut files, mut count, mut buffer) = (BTreeMap::new(), 0, [0; BLOCK_BYTES]);
         let mut output = BufWriter::new(hashes);
         for (name, entry) in scan(&root)?.into_iter().filter(|(_, entry)| entry.is_file()) {
-            // A file that has vanished or shrunk lacks hashes, so its blocks are sent.
+            // If a file vanishes or shrinks while it is hashed, some of its blocks get no hash. The delta
+            // always includes such blocks.
             let Ok(file) = open(&root, &name, false) else { continue };
             let (metadata, first_hash) = (file.metadata()?, count);
             for (offset, length) in blocks(entry.size) {
@@ -120,9 +122,9 @@ impl Baseline {
         Ok(Self { key, settled, hashes: output.into_inner()?, files })
     }
 
-    /// Marks files as changed if an ancestor directory may have been renamed during the first pass, which
-    /// would then have read different files at those paths. A rename updates the ctime of the directory and
-    /// its parent, but not of its contents.
+    /// Marks files as changed if an ancestor directory may have been renamed during the first restic pass of
+    /// the move, in which case restic read different files at those paths. A rename updates the ctime of the
+    /// directory and its parent, but not of its contents.
     pub(super) fn invalidate_renamed(mut self, path: &Path) -> io::Result<Self> {
         let (root, settled) = (File::open(path)?, self.settled);
         let is_settled = |name: &str| {
@@ -182,7 +184,8 @@ impl Baseline {
     }
 }
 
-/// Durably applies an untrusted delta to a staged copy. On error, the copy's contents are unspecified.
+/// Durably applies an untrusted delta to the volume copy that is staged on the target node. On error, the
+/// copy's contents are unspecified.
 pub(super) fn apply(path: &Path, delta: File) -> io::Result<()> {
     let (root, mut input, mut line) = (File::open(path)?, BufReader::new(delta), Vec::new());
     // Lock the directory. This thread keeps running if its task is canceled, and a later restore of the same
@@ -222,7 +225,8 @@ pub(super) fn apply(path: &Path, delta: File) -> io::Result<()> {
     for name in entries.keys().chain(result.keys()) {
         ensure(entries.get(name) == result.get(name), name, "the metadata differs from the source")?;
     }
-    // A descriptor that is opened after a write error may not report it.
+    // Sync through `root`, which was opened before the writes. A descriptor opened after a write error may
+    // not report that error.
     Ok(syncfs(&root)?)
 }
 
@@ -267,9 +271,9 @@ impl Entry {
     }
 }
 
-/// GMAC as a universal hash, which is ten times as fast as SHA-256 without SHA instructions. A pod cannot
-/// construct a collision, because it sees neither the random key nor a hash. For the same reason, the nonce
-/// can be constant.
+/// Hashes blocks with GMAC, a keyed universal hash that is ten times as fast as SHA-256 on CPUs without SHA
+/// instructions. A pod cannot construct a collision, because it sees neither the random key nor any hash. For
+/// the same reason, the nonce can be constant.
 struct Hasher(LessSafeKey);
 
 impl Hasher {

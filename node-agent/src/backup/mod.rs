@@ -131,7 +131,8 @@ struct Runner {
     pods: Informer<Pod>,
     /// Per-pod locks, so that backups of a pod's volumes do not interleave hooks or thaw the pod prematurely.
     locks: KeyedMutex<String>,
-    /// Per-volume locks, so that a canceled backup does not remove the clone of the next one.
+    /// Per-volume locks, so that the cleanup of a canceled backup does not remove the temporary volume copy
+    /// that the next backup has created.
     clones: KeyedMutex<String>,
     backups: Semaphore,
     /// Separate from `backups`, so that moves and restores do not queue behind scheduled backups.
@@ -230,7 +231,8 @@ impl Runner {
                 let _permit = self.moves.acquire().await;
                 transfer.repository.clone_from(repository);
                 transfer.path = self.on_disk(task, Directory::begin_staging).await?;
-                // Only an empty directory can get a quota project. The first mount sets its limit.
+                // Assign the quota project ID now, because only an empty directory can get one. The quota
+                // limit is set when the volume is first mounted.
                 self.shared.kernel.limit(&transfer.path, 0).map_err(Error::io("assign a quota project"))?;
                 self.engine.restore(transfer, snapshot).await?;
                 self.on_disk(task, Directory::finish_staging).await?;
@@ -274,7 +276,8 @@ impl Runner {
                 transfer.writers = Box::pin(self.writers(&task.volume)).await?;
                 permit
             }
-            // The application is down during the final pass, so skip the transfer queue.
+            // The application is down during the final pass of a volume move, so do not queue behind other
+            // transfers.
             Mode::Final => {
                 self.when_unused(task, |directory, name, _| directory.check_unused(name)).await?;
                 None

@@ -87,14 +87,14 @@ impl Writers {
             groups.push(resources::cgroup_parent(&shared.options.cgroup_root, pod));
             pauses.push(shared.probe_pauses.pause(spec::uid(pod)));
         }
-        let began = tokio::time::Instant::now();
+        let started = tokio::time::Instant::now();
         let frozen = async {
             let freeze = Freeze::begin(Path::new(cgroup::MOUNT), &groups, limit).await;
             let _freeze = freeze.map_err(Error::io("freeze the pods"))?;
             work.await
         };
         let outcome = timeout(limit, frozen).await;
-        info!(cgroups = ?groups, frozen_for = ?began.elapsed(), "thawed pods after a volume backup");
+        info!(cgroups = ?groups, frozen_for = ?started.elapsed(), "thawed pods after a volume backup");
         outcome.map_err(|_| Error::FreezeTimeout { limit })?
     }
 }

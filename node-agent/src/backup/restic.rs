@@ -36,7 +36,7 @@ use crate::{
 /// The exit code of a backup that could not read some files.
 const INCOMPLETE: i32 = 3;
 
-/// The servers through which a node reaches repositories.
+/// The control plane servers through which a node reaches the restic backup repositories.
 #[async_trait]
 pub trait Servers: Send + Sync + 'static {
     /// Finds a server that grants access to a repository.
@@ -85,7 +85,8 @@ pub struct Restic {
     servers: Arc<dyn Servers>,
     /// The ID of the snapshot last restored into each recently used directory.
     restored: Mutex<BTreeMap<PathBuf, String>>,
-    /// Maps each directory being moved to its snapshot ID (possibly abbreviated) and baseline.
+    /// Maps each directory being moved to its snapshot ID (possibly abbreviated) and to the block hashes from
+    /// which the final delta is computed.
     baselines: Mutex<BTreeMap<PathBuf, (String, Baseline)>>,
 }
 
@@ -147,15 +148,16 @@ impl Engine for Restic {
     async fn send_delta(&self, transfer: &Transfer, base: &str) -> Result<String, Error> {
         let found = self.baselines.lock().remove(&transfer.path);
         let (_, baseline) = found.filter(|(id, _)| base.starts_with(id.as_str())).ok_or(Error::NoBaseline)?;
-        let (session, began) = (self.open(transfer).await?, Timestamp::now());
+        let (session, started) = (self.open(transfer).await?, Timestamp::now());
         let diff = move |path: &Path, file: File| baseline.diff(path, file);
         let file = self.with_temporary_file("find the changed blocks", &transfer.path, diff).await?;
         let mut command = session.command("backup", &transfer.path)?;
-        // Backdate the delta so that it is never the latest snapshot.
+        // The delta is stored as a restic snapshot. Backdate that snapshot so that it is never mistaken for
+        // the volume's latest one.
         command.args(["--stdin", "--force", "--host=kontiki", "--tag=delta", "--time=2000-01-01 00:00:00"]);
         command.stdin(file);
         let id = session.upload(command, 0).await?;
-        consistency::check_unchanged(transfer, began).await?;
+        consistency::check_unchanged(transfer, started).await?;
         session.full_id(id).await
     }
 
@@ -291,7 +293,8 @@ impl Session<'_> {
         self.upload(command, if pass == Pass::WarmUp { INCOMPLETE } else { 0 }).await
     }
 
-    /// Runs a warm-up pass that can be the base of a delta.
+    /// Backs up the volume while it is in use, and records its block hashes so that later changes can be sent
+    /// as a delta.
     pub(super) async fn back_up_with_baseline(
         &self,
         parent: Option<&Snapshot>,
@@ -357,7 +360,8 @@ impl Session<'_> {
         let changed = self.run("restic diff", command, 0).await?;
         let mark = move |root: &Path| {
             for name in changed.split_terminator('\0') {
-                // JSON cannot represent every file name.
+                // Reject a name with a replacement character: restic's JSON output cannot represent every
+                // file name.
                 let name =
                     name.strip_prefix("/data/").filter(|name| !name.contains(char::REPLACEMENT_CHARACTER));
                 snapshot::mark_modified(root, name.ok_or(io::ErrorKind::InvalidFilename)?)?;
@@ -387,7 +391,8 @@ impl Session<'_> {
         let mut command = self.confined(&self.restic.binary, path, verb == "restore")?;
         command.env("TZ", "UTC").env("RESTIC_PROGRESS_FPS", "1").env("RESTIC_REPOSITORY", &self.url);
         command.env("RESTIC_CACHE_DIR", self.restic.dir.join("cache"));
-        // Servers limit the size and the number of uploads.
+        // Set the pack size and connection count, because the control plane servers limit the size and the
+        // number of uploads.
         command.args([verb, "--json", "--cleanup-cache", "--pack-size=8", "--option=rest.connections=4"]);
         for (flag, file) in &self.credentials {
             command.arg(format!("{flag}=/proc/{}/fd/{}", std::process::id(), file.as_raw_fd()));
@@ -438,14 +443,16 @@ impl Session<'_> {
                 }
                 self.transfer.report(done, message.total_bytes.max(done));
             } else if !line.is_empty() && !line.starts_with("restoring <") {
-                // Newer restic versions retry for 15 minutes and never switch servers.
+                // Enforce our own retry timeout, because newer restic versions retry for 15 minutes and never
+                // switch servers.
                 let is_stuck = self.version >= Version::INCREMENTAL
                     && line.contains(", retrying after ")
                     && failing_since.get_or_insert_with(Instant::now).elapsed()
                         > limits::BACKUP_RETRY_TIMEOUT;
                 // `restic diff` skips directories that it cannot load and still exits with 0.
                 let is_partial = name == "restic diff" && line.starts_with("error");
-                // The first line usually has the cause, and the last one the conclusion.
+                // Keep only the first error line, which usually has the cause, and the last, which has the
+                // outcome.
                 errors.truncate(1);
                 let text = message.error["message"].as_str().or(message.message.as_deref()).unwrap_or(&line);
                 errors.push(text.trim().chars().take(limits::BACKUP_OUTPUT_CHARS_MAX).collect());
@@ -458,7 +465,7 @@ impl Session<'_> {
             return Ok(result);
         }
         let output = errors.join("; ");
-        // restic does not show the body of a response.
+        // Classify the error by its HTTP status code, because restic does not print the response body.
         Err(if output.contains("(503)") {
             Error::Location(output)
         } else {

@@ -54,7 +54,7 @@ fn sh(dir: &Path, script: &str) -> String {
     String::from_utf8(output.stdout).unwrap()
 }
 
-/// `make test` installs the distribution's restic and a recent one.
+/// Returns the restic binaries to test. `make test` installs the distribution's version and a recent one.
 fn binaries() -> BTreeSet<PathBuf> {
     let dirs = env::var_os("KONTIKI_PEERS").map(PathBuf::from).into_iter().chain(["/usr/bin".into()]);
     let mut found: BTreeSet<PathBuf> = dirs.map(|dir| dir.join("restic")).collect();
@@ -161,7 +161,8 @@ page[0] = 65; open('written', 'w').close(); open('resume').read(); page[0] = 66"
     let mut writer = tokio::process::Command::new("python3");
     let mut writer = writer.args(["-c", script]).current_dir(dir.path()).kill_on_drop(true).spawn().unwrap();
     sh(dir.path(), "cat written");
-    // This pass does not sync, just like the pass that runs while pods are frozen.
+    // A `Mode::Final` backup does not flush dirty pages, just like the backup pass that runs while pods are
+    // frozen.
     node.restic.back_up(&node.source, Mode::Final).await.unwrap();
     sh(dir.path(), ": >resume");
     assert!(writer.wait().await.unwrap().success());
@@ -170,7 +171,7 @@ page[0] = 65; open('written', 'w').close(); open('resume').read(); page[0] = 66"
 
 #[test]
 fn only_a_busy_volume_that_fits_is_copied() {
-    // Mebibytes on a disk of 50,000.
+    // All sizes are in MiB, on a disk of 50,000 MiB.
     for (total, modified, available, expected) in [
         (1000_u64, 250_u64, 20_000_u64, true),
         (1000, 200, 20_000, false),

@@ -148,7 +148,8 @@ impl Cpus {
         let taken = self
             .assigned
             .with_all(|pods| pods.values().flat_map(BTreeMap::values).flatten().copied().collect());
-        // A CPU may have been reserved after it was assigned to a pod.
+        // The shared pool always includes the reserved CPUs, even one that was assigned to a pod before it
+        // became reserved.
         &(&self.topology.cpus() - &taken) | &self.reserved
     }
 }

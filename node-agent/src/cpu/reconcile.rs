@@ -31,7 +31,8 @@ pub async fn run(shared: Arc<Shared>, shutdown: CancellationToken) {
     shutdown.run_until_cancelled(work).await;
 }
 
-/// `applied` holds the cpuset last sent to the runtime, by container ID.
+/// Updates the cpusets of running containers. `applied` holds the cpuset last sent to the runtime, by
+/// container ID.
 async fn reconcile(shared: &Shared, applied: &mut HashMap<String, String>) -> cri::Result<()> {
     let mut running = shared.runtime.list_containers(cri::Selector::new()).await?;
     running.retain(|container| container.state == v1::ContainerState::ContainerRunning as i32);

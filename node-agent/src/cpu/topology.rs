@@ -53,8 +53,8 @@ impl Topology {
         let mut taken = CpuSet::new();
         while taken.len() < count {
             let missing = count - taken.len();
-            // Best fit, which leaves emptier NUMA nodes for larger containers. If no node fits, take all free
-            // CPUs of the emptiest.
+            // Use best fit, which leaves the NUMA nodes with more free CPUs for larger containers. If no NUMA
+            // node has enough, take all free CPUs from the one that has the most.
             let at = nodes.iter().position(|cores| room(cores) >= missing).or(nodes.len().checked_sub(1))?;
             taken.extend(take_from(nodes.remove(at), free, missing));
         }

@@ -10,7 +10,7 @@ pub const POD_NAMESPACE: &str = "io.kubernetes.pod.namespace";
 /// Name of the container in the pod's specification.
 pub const CONTAINER_NAME: &str = "io.kubernetes.container.name";
 
-/// Annotation: a hash of the fields that require a restart to change.
+/// Annotation: a hash of the container spec fields that cannot change without a container restart.
 pub const HASH: &str = "io.kubernetes.container.hash";
 /// Annotation: the container's restart count.
 pub const RESTART_COUNT: &str = "io.kubernetes.container.restartCount";
@@ -26,5 +26,6 @@ pub const RESOURCES: &str = "io.kontiki.container.resources";
 pub const VOLUME_IMAGES: &str = "io.kontiki.container.volumeImages";
 /// Annotation: the pod's grace period in seconds, used when the Pod object is no longer available.
 pub const GRACE: &str = "io.kubernetes.pod.terminationGracePeriod";
-/// Annotation: the number of all-container restarts of the pod before this container was created.
+/// Annotation: how many times all of the pod's containers had been restarted together when this container was
+/// created.
 pub const ROUND: &str = "io.kontiki.container.round";

@@ -21,11 +21,11 @@ macro_rules! calls {
         #[async_trait]
         impl Runtime for Measured {
             $(async fn $call(&self, $($argument: $type),*) -> Result<$output> {
-                let began = Instant::now();
+                let started = Instant::now();
                 let outcome = self.runtime.$call($($argument),*).await;
                 // `NotFound` is expected for objects that were just removed.
                 let has_failed = outcome.as_ref().is_err_and(|error| error.kind != Kind::NotFound);
-                self.measurements.runtime_operation($operation, began.elapsed(), has_failed);
+                self.measurements.runtime_operation($operation, started.elapsed(), has_failed);
                 outcome
             })*
         }

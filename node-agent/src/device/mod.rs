@@ -61,7 +61,7 @@ pub enum Error {
 
 /// The node's device plugins and device assignments.
 pub struct Plugins {
-    /// Keyed by resource name.
+    /// The plugin and devices of each extended resource, keyed by resource name.
     resources: watch::Sender<BTreeMap<String, Resource>>,
     /// Checkpoint of the resources and devices that plugins provide.
     resources_file: PathBuf,
@@ -84,18 +84,19 @@ struct Resource {
     healthy: Ids,
 }
 
-/// A pod's devices of one resource.
+/// The devices of one extended resource that are assigned to a pod.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct Assignment {
-    /// Detects reboots, which invalidate the plugin's device setup.
+    /// The kernel's boot ID at the time of allocation. A different ID indicates a reboot, which invalidates
+    /// the plugin's device setup.
     boot_id: String,
     /// Whether the plugin requires `PreStartContainer` before each container start.
     pre_start: bool,
     containers: BTreeMap<String, Granted>,
 }
 
-/// A container's devices of one resource.
+/// The devices of one extended resource that are assigned to a container.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 struct Granted {
     ids: Ids,
@@ -227,7 +228,7 @@ impl Changes {
     /// Waits for the next change. Cancel-safe.
     pub async fn next(&mut self) {
         if self.0.changed().await.is_err() {
-            // The agent has shut down.
+            // The channel closes only when the agent shuts down, so no further change will arrive.
             std::future::pending::<()>().await;
         }
     }

@@ -30,8 +30,8 @@ pub fn demands(pod: &Pod) -> BTreeMap<String, usize> {
     let names = limits.flat_map(BTreeMap::keys).filter(|name| resources::is_extended(name));
     let demand = |name: &String| {
         let of = |c: &Container| i64::try_from(need(pod, c, name)).ok().map(Quantity::from_units);
-        let most = usize::try_from(resources::together(pod, of)?.units()).ok()?;
-        (most > 0).then(|| (name.clone(), most))
+        let peak = usize::try_from(resources::together(pod, of)?.units()).ok()?;
+        (peak > 0).then(|| (name.clone(), peak))
     };
     names.filter_map(demand).collect()
 }
@@ -107,11 +107,11 @@ mod tests {
 
     #[test]
     fn demand_is_peak_usage_excluding_claimed_devices() {
-        let asking = |name: &str, gpus: &str| json!({"name": name, "resources": {"limits": {"a.com/gpu": gpus, "a.com/nic": "1", "cpu": "1"}}});
+        let requesting = |name: &str, gpus: &str| json!({"name": name, "resources": {"limits": {"a.com/gpu": gpus, "a.com/nic": "1", "cpu": "1"}}});
         let claimed = ["first", "web", "log"]
             .map(|name| json!({"containerName": name, "resourceName": "a.com/nic", "requestName": "r"}));
         let pod = json!({
-            "spec": {"initContainers": [asking("first", "3")], "containers": [asking("web", "1"), asking("log", "1")]},
+            "spec": {"initContainers": [requesting("first", "3")], "containers": [requesting("web", "1"), requesting("log", "1")]},
             "status": {"extendedResourceClaimStatus": {"resourceClaimName": "c", "requestMappings": claimed}},
         });
         assert_eq!(demands(&serde_json::from_value(pod).unwrap()), [("a.com/gpu".to_owned(), 3)].into());

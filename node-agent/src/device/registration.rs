@@ -33,7 +33,7 @@ use crate::{
     sys::socket::{self, CallError},
 };
 
-/// The only version of the protocol.
+/// The only version of the device plugin API.
 const VERSION: &str = "v1beta1";
 
 /// Serves the registration socket and watches the plugins until shutdown.
@@ -65,7 +65,8 @@ pub async fn register(
 
 async fn serve(shared: &Arc<Shared>) {
     let dir = shared.options.root_dir.join("device-plugins");
-    // Plugins re-register when their socket is removed or `kubelet.sock` is recreated.
+    // Remove the existing sockets. Device plugins register again when their socket is removed or
+    // `kubelet.sock` is recreated.
     for entry in fs::read_dir(&dir).into_iter().flatten().flatten() {
         if entry.file_type().is_ok_and(|kind| kind.is_socket())
             && let Err(error) = fs::remove_file(entry.path())

@@ -82,10 +82,13 @@ fn name<'a>(pod: &'a Pod, entry: &'a PodResourceClaim) -> Result<Option<&'a str>
     if let Some(name) = &entry.resource_claim_name {
         return Ok(Some(name));
     }
-    let made =
-        spec::status(pod).resource_claim_statuses.iter().flatten().find(|made| made.name == entry.name);
-    let made = made.ok_or_else(|| Error::NotCreated(entry.name.clone()))?;
-    Ok(made.resource_claim_name.as_deref())
+    let claim_status = spec::status(pod)
+        .resource_claim_statuses
+        .iter()
+        .flatten()
+        .find(|claim_status| claim_status.name == entry.name);
+    let claim_status = claim_status.ok_or_else(|| Error::NotCreated(entry.name.clone()))?;
+    Ok(claim_status.resource_claim_name.as_deref())
 }
 
 /// Selects a container's devices from its pod's prepared claims.

@@ -63,9 +63,9 @@ pub enum Error {
     Checkpoint(#[from] checkpoint::Error),
 }
 
-/// The node's DRA drivers and the claims passed to them.
+/// The node's DRA drivers, and the ResourceClaims that they have been asked to prepare.
 pub struct Drivers {
-    /// Oldest first. A driver appears twice during a rolling update.
+    /// The registered DRA drivers, oldest first. A driver appears twice during a rolling update.
     registered: watch::Sender<Vec<Registered>>,
     claims: Checkpoints<Vec<Claim>>,
     /// Serializes driver calls per claim UID.

@@ -18,7 +18,8 @@ pub async fn prepare(shared: &Shared, pod: &Pod) -> Result<(), Error> {
         let object = object.map_err(|e| Error::Fetch(name.to_owned(), e))?;
         let mut claim = Claim::of(&object, pod)?;
         let mut clients = Vec::new();
-        // Wait before checkpointing, so that a pod whose driver never registers can still be deleted.
+        // Wait for the drivers before checkpointing the claim. A checkpointed claim must be unprepared by its
+        // driver, so a driver that never registers would block the pod's deletion.
         for driver in claim.drivers.keys() {
             clients.push((driver.clone(), drivers.wait_for(driver).await?));
         }

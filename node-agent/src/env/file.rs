@@ -94,7 +94,8 @@ pub fn read(volume: &Path, path: &str) -> io::Result<String> {
     if FileType::from_raw_mode(fstat(&found)?.st_mode) != FileType::RegularFile {
         return Err(io::Error::other("it is not a regular file"));
     }
-    // A blocking open would wait if the file's owner holds a lease on it.
+    // Use `O_NONBLOCK`, because the open would otherwise wait if the file's owner holds an `fcntl` lease on
+    // the file.
     let flags = OFlags::RDONLY | OFlags::NONBLOCK | OFlags::CLOEXEC;
     let file = File::from(open(format!("/proc/self/fd/{}", found.as_raw_fd()), flags, Mode::empty())?);
     let mut bytes = Vec::new();

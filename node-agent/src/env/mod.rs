@@ -82,7 +82,7 @@ pub fn of(
     let mut known: BTreeMap<String, String> = BTreeMap::new();
     let mut ordered: Vec<String> = Vec::new();
     let budget = Budget::of_container("the environment variables", facts.pod);
-    // Each `fileKeyRef` reads its whole file, so limit the total.
+    // Each `fileKeyRef` reads its whole file, so limit the total number of bytes read.
     let files = Budget::new("reading the files of environment variables", limits::POD_ENV_BYTES_MAX);
     let read = |volume: &Volume, path: &str| {
         let text = read(volume, path)?;
@@ -95,7 +95,8 @@ pub fn of(
         let value = match (&variable.value, &variable.value_from) {
             (Some(text), _) if !text.is_empty() => {
                 let lookup = |name: &str| known.get(name).or_else(|| services.get(name)).map(String::as_str);
-                // The expanded value is charged to the main budget below.
+                // Expand with a temporary size budget. The result is charged below to the budget for the
+                // container's whole environment.
                 Some(expand::expand(
                     text,
                     lookup,

@@ -107,12 +107,12 @@ mod tests {
             service("shop", "headless", "None"),
             service("default", "kubernetes", "10.0.0.3"),
         ];
-        let shown = variables("shop", true, &services);
-        assert_eq!(shown["MY_DB_SERVICE_HOST"], "10.0.0.1");
-        assert_eq!(shown["MY_DB_SERVICE_PORT_HTTP"], "80");
-        assert_eq!(shown["MY_DB_PORT_80_TCP"], "tcp://10.0.0.1:80");
-        assert_eq!(shown["KUBERNETES_SERVICE_HOST"], "10.0.0.3");
-        assert!(!shown.keys().any(|k| k.starts_with("DB_") || k.starts_with("HEADLESS_")));
+        let env = variables("shop", true, &services);
+        assert_eq!(env["MY_DB_SERVICE_HOST"], "10.0.0.1");
+        assert_eq!(env["MY_DB_SERVICE_PORT_HTTP"], "80");
+        assert_eq!(env["MY_DB_PORT_80_TCP"], "tcp://10.0.0.1:80");
+        assert_eq!(env["KUBERNETES_SERVICE_HOST"], "10.0.0.3");
+        assert!(!env.keys().any(|k| k.starts_with("DB_") || k.starts_with("HEADLESS_")));
         let without = variables("shop", false, &services);
         assert!(without.keys().all(|k| k.starts_with("KUBERNETES_")));
     }

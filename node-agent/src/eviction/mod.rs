@@ -68,8 +68,8 @@ pub struct Watchdog {
     storage_due: Timestamp,
     clock: Clock,
     started: Instant,
-    /// Whether the pod informer has been synced long enough for workers to start. Until then, a pod without a
-    /// worker would appear terminated.
+    /// Whether the pod informer has been synced long enough for the pod workers to have started. Until then,
+    /// a pod whose worker has not started yet would be mistaken for a terminated pod.
     has_workers: bool,
 }
 
@@ -115,7 +115,8 @@ impl Watchdog {
                 if let Some(evicted) = &evicted {
                     self.wait_for_end_of(evicted).await;
                 }
-                // Some file systems show freed space only after a while.
+                // Also wait after an eviction that removed files, because some file systems report freed
+                // space with a delay.
                 if evicted.is_none_or(|evicted| evicted.discards_files) {
                     let is_synced = self.is_synced();
                     tokio::time::sleep(limits::EVICTION_CHECK).await;
@@ -158,7 +159,8 @@ impl Watchdog {
             observed = self.measure(image_fs.as_deref());
             self.soft.observe(&observed, now);
             (threshold, grace_s) = self.most_urgent(&observed, now)?;
-            // Removing images can take long enough for the ranking to change.
+            // Discard the cached eviction candidates, because pods' disk usage may have changed while the
+            // images were being removed.
             disk_candidates = None;
         }
         let is_disk = threshold.signal.pressure() == Pressure::Disk;
@@ -214,10 +216,10 @@ impl Watchdog {
         self.last_seen.extend(crossed.iter().map(|threshold| (threshold.signal.pressure(), now)));
         self.last_seen.retain(|_, seen| after(*seen, limits::PRESSURE_TRANSITION) > now);
         let present: BTreeSet<Pressure> = self.last_seen.keys().copied().collect();
-        let mut shown = self.shared.pressure.write();
-        if *shown != present {
+        let mut published = self.shared.pressure.write();
+        if *published != present {
             warn!(pressure = ?present, "the node's pressure conditions have changed");
-            *shown = present;
+            *published = present;
         }
     }
 
@@ -250,7 +252,7 @@ impl Watchdog {
         !spec::is_terminal(pod) && self.shared.allocations.holds(spec::uid(pod))
     }
 
-    /// Checks the log directory, which is removed last.
+    /// Whether the pod still has files on disk. Checks its log directory, which is removed last.
     fn has_files(&self, pod: &Pod) -> bool {
         self.shared.options.log_dir_of(pod).exists()
     }
@@ -301,9 +303,10 @@ impl Watchdog {
         })
     }
 
-    /// Frees disk space when the API server has never been reachable, possibly because the full disk prevents
-    /// it from starting. In that state, pods have no workers and their priorities are unknown, so only a pod
-    /// that clearly caused the disk pressure is removed. The pod restarts once the API server is reachable.
+    /// Frees disk space if the agent has not reached the API server since startup, possibly because the full
+    /// disk prevents the API server from starting. In that state, pods have no workers and their priorities
+    /// are unknown, so only a pod that clearly caused the disk pressure is removed. The pod restarts once the
+    /// API server is reachable.
     async fn remove_without_api(&self, candidates: &[Candidate], signal: Signal, observed: &Observations) {
         let used = |candidate: &&Candidate| candidate.share(signal).0;
         let least = observed
@@ -388,7 +391,8 @@ impl Watchdog {
             usage.memory_bytes += memory;
             usage.disk_bytes += disk;
             usage.inodes += layer(|l| l.inodes_used.as_ref());
-            // The running instance is listed first, and limits apply to it.
+            // Keep the first entry for each container name. That is the running instance, to which the limits
+            // apply.
             usage.containers.entry(label(labels::CONTAINER_NAME)).or_insert((memory, disk));
         }
         all

@@ -61,10 +61,10 @@ impl Candidate {
 /// For disk pressure, two rules apply first: pods with comparatively negligible usage are skipped, because
 /// evicting them would free nothing, and the remaining terminated pods are chosen before running ones.
 pub fn choose(mut candidates: Vec<Candidate>, signal: Signal) -> Vec<Candidate> {
-    let most = candidates.iter().map(|candidate| candidate.share(signal).0).max().unwrap_or(0);
+    let max = candidates.iter().map(|candidate| candidate.share(signal).0).max().unwrap_or(0);
     let is_negligible = |candidate: &Candidate| {
         signal.pressure() == Pressure::Disk
-            && candidate.share(signal).0 < most / limits::DISK_NEGLIGIBLE_FACTOR
+            && candidate.share(signal).0 < max / limits::DISK_NEGLIGIBLE_FACTOR
     };
     candidates.retain(|candidate| !is_negligible(candidate));
     if candidates.iter().any(|candidate| candidate.has_ended) {
@@ -93,13 +93,13 @@ pub(super) fn bytes(amount: u64) -> Quantity {
 pub fn message(candidate: &Candidate, threshold: &Threshold, observed: &Observations) -> String {
     let signal = threshold.signal;
     let resource = signal.resource();
-    let shown = |amount: u64| match signal {
+    let render = |amount: u64| match signal {
         Signal::Memory | Signal::Disk | Signal::ImageDisk => bytes(amount).to_string(),
         Signal::Inodes | Signal::ImageInodes | Signal::Processes => amount.to_string(),
     };
     let mut text = format!("The node was low on resource: {resource}. ");
     if let Some(seen) = observed.get(&signal) {
-        let (threshold, available) = (shown(threshold.amount(seen.capacity)), shown(seen.available));
+        let (threshold, available) = (render(threshold.amount(seen.capacity)), render(seen.available));
         text.push_str(&format!("Threshold quantity: {threshold}, available: {available}. "));
     }
     let resource = match signal {

@@ -60,7 +60,7 @@ impl Ledger {
     }
 }
 
-/// Collects images periodically until shutdown.
+/// Periodically garbage collects unused images until shutdown.
 pub async fn run(shared: Arc<Shared>, shutdown: CancellationToken) {
     let work = async {
         let (mut ledger, clock) = (Ledger::default(), shared.clock.monotonic());

@@ -39,7 +39,7 @@ impl Link {
     pub fn create(&self, dir: &Path) -> io::Result<()> {
         match symlink(&self.target, dir.join(&self.name)) {
             Err(e) if e.kind() == io::ErrorKind::AlreadyExists => Ok(()),
-            made => made,
+            result => result,
         }
     }
 }

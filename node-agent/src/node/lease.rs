@@ -25,8 +25,8 @@ use crate::{limits, shared::Shared};
 /// The namespace of node Leases.
 pub const NAMESPACE: &str = "kube-node-lease";
 
-/// Renews the Lease until shutdown. With a prober, the Lease also carries the assigned neighbors and the list
-/// of unreachable ones.
+/// Renews the Lease until shutdown. If `prober` is set, the Lease also lists the neighbor nodes to probe and
+/// those found unreachable.
 pub async fn run(shared: Arc<Shared>, prober: Option<Arc<dyn Prober>>, shutdown: CancellationToken) {
     let (assigned, report) = (watch::Sender::new(Vec::new()), watch::Sender::new(String::new()));
     let requested = Arc::new(Notify::new());
@@ -47,7 +47,7 @@ pub async fn run(shared: Arc<Shared>, prober: Option<Arc<dyn Prober>>, shutdown:
         let interval = shared.options.lease_interval;
         let backoff = Backoff { first: limits::STATUS_RETRY_MIN * 2, max: interval };
         loop {
-            let began = tokio::time::Instant::now();
+            let started = tokio::time::Instant::now();
             let unreachable = prober.is_some().then(|| reports.borrow_and_update().clone());
             let renewed = tokio::select! {
                 biased;
@@ -61,7 +61,7 @@ pub async fn run(shared: Arc<Shared>, prober: Option<Arc<dyn Prober>>, shutdown:
                     assigned.send_replace(client::neighbors::assigned(&lease.metadata));
                     is_owned = lease.metadata.owner_references.is_some_and(|all| !all.is_empty());
                     failures = 0;
-                    aligned(until_next_beat(interval, began.elapsed()), shared.clock.now())
+                    aligned(until_next_beat(interval, started.elapsed()), shared.clock.now())
                 }
                 // Retry well before the Lease expires.
                 Err(error) => {
@@ -80,13 +80,14 @@ pub async fn run(shared: Arc<Shared>, prober: Option<Arc<dyn Prober>>, shutdown:
     shutdown.run_until_cancelled(async { tokio::join!(probing, renewing) }).await;
 }
 
-/// Returns the delay until the next renewal, after one that lasted `took`. Keeps the node on its original
-/// schedule. Otherwise a stalled server that responds to all nodes at once would synchronize their renewals.
+/// Returns the delay until the next Lease renewal, given that the last one lasted `took`. Keeps the node on
+/// its original schedule. Otherwise a stalled API server that responds to all nodes at once would synchronize
+/// their renewals.
 fn until_next_beat(interval: Duration, took: Duration) -> Duration {
     interval.saturating_sub(remainder(took, interval))
 }
 
-/// Shortens `pause` so that it ends on a slot boundary. See [`limits::LEASE_SLOT`].
+/// Shortens `pause` so that it ends at a wall-clock multiple of [`limits::LEASE_SLOT`].
 fn aligned(pause: Duration, now: jiff::Timestamp) -> Duration {
     if pause <= limits::LEASE_SLOT {
         return pause;

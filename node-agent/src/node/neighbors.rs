@@ -1,5 +1,5 @@
-//! Probes the neighbors assigned by the control plane, so that a dead node is removed from Service endpoints
-//! within seconds.
+//! Probes neighbors, the other nodes that the control plane assigns to this one, so that a dead node is
+//! removed from Service endpoints within seconds.
 //!
 //! This module only reports reachability. The node lifecycle controller acts on the reports.
 
@@ -39,8 +39,8 @@ pub struct TcpProber {
 #[async_trait]
 impl Prober for TcpProber {
     async fn reaches(&self, neighbor: &Neighbor) -> bool {
-        // A refused connection proves that the kernel is alive. Local errors, such as running out of
-        // descriptors or ports, prove nothing.
+        // A refused connection proves that the probed node's kernel is running. Local errors, such as running
+        // out of descriptors or ports, say nothing about that node, so they do not count as a failed probe.
         let error = TcpStream::connect(neighbor.address).await.err().map(|error| error.kind());
         !matches!(
             error,
@@ -55,13 +55,15 @@ impl Prober for TcpProber {
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Reach {
-    /// Never reached. Not reported, because a firewall may separate the nodes.
+    /// The neighbor has never responded. It is not reported as unreachable, because a firewall may separate
+    /// the nodes.
     Never,
     Reached,
     Lost,
 }
 
-/// Publishes the comma-separated names of neighbors that became unreachable to `report`.
+/// Probes the nodes in `assigned`, and publishes the comma-separated names of those that became unreachable
+/// to `report`.
 pub(super) async fn run(
     prober: &dyn Prober,
     assigned: &watch::Sender<Vec<Neighbor>>,
@@ -140,15 +142,16 @@ mod tests {
         }
     }
 
-    /// Collects one minute of reports, each with its time in seconds.
+    /// Runs the prober for one minute, and returns each report of unreachable nodes with its time in seconds.
     async fn reports(responds: fn(u32) -> bool) -> Vec<(u64, String)> {
         let neighbor = Neighbor { name: "n2".into(), address: ([192, 0, 2, 2], 10250).into() };
         let (assigned, report) = (watch::Sender::new(vec![neighbor]), watch::Sender::new(String::new()));
-        let (prober, began, mut found) = (Scripted(AtomicU32::new(0), responds), Instant::now(), Vec::new());
+        let (prober, started, mut found) =
+            (Scripted(AtomicU32::new(0), responds), Instant::now(), Vec::new());
         let mut changes = report.subscribe();
         let collect = async {
             while changes.changed().await.is_ok() {
-                found.push((began.elapsed().as_secs(), changes.borrow_and_update().clone()));
+                found.push((started.elapsed().as_secs(), changes.borrow_and_update().clone()));
             }
         };
         _ = timeout(Duration::from_secs(60), async {

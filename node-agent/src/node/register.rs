@@ -28,7 +28,8 @@ pub struct Registrar {
     port: u16,
     ready: watch::Sender<bool>,
     pod_cidr: Option<String>,
-    /// The revision of the last status write. An older copy from the watch is ignored.
+    /// The store revision of the last Node status write. If the watch delivers an older version of the Node,
+    /// that version is ignored.
     written_revision: u64,
 }
 
@@ -83,7 +84,8 @@ impl Registrar {
                 // The Node may have been assigned a pod CIDR or marked unreachable.
                 () = changed => {}
                 () = tokio::time::sleep(pause) => {}
-                // Pods wait until their volumes are listed in `volumesInUse`.
+                // Update the status as soon as the CSI volumes change, because pods wait until their volumes
+                // are listed in `volumesInUse`.
                 () = self.shared.csi.changed() => {}
                 () = devices.next() => {}
                 // Report a shutdown immediately. Otherwise, replacement pods are scheduled to this node and
@@ -157,7 +159,8 @@ impl Registrar {
         let mut status = node.status.clone().unwrap_or_default();
         let advertised = status::advertised(&status, &self.shared.devices.counts());
         if !advertised.is_empty() {
-            // Use a precondition, because an administrator may have changed the capacity again.
+            // Use a resource version precondition, because an administrator may have changed the Node's
+            // capacity since it was read.
             let metadata = json!({"resourceVersion": node.metadata.resource_version});
             let patch = json!({"metadata": metadata, "status": {"allocatable": advertised}});
             match self.shared.client.patch::<Node>("", name, "status", PatchType::Merge, &patch).await {

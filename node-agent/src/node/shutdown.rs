@@ -30,7 +30,7 @@ use crate::{
 /// The D-Bus name, object path and interface of logind.
 const LOGIN: [&str; 3] =
     ["org.freedesktop.login1", "/org/freedesktop/login1", "org.freedesktop.login1.Manager"];
-/// The logind drop-in that sets how long a lock may delay a shutdown.
+/// The logind drop-in file that sets how long an inhibitor lock may delay a shutdown.
 pub const SETTINGS: &str = "/etc/systemd/logind.conf.d/99-kontiki.conf";
 
 /// Handles machine shutdowns until the agent stops.
@@ -70,7 +70,8 @@ pub async fn run(
 
 async fn wait_for_shutdown(period: Duration) -> io::Result<Child> {
     allow_delay(period).await?;
-    // Any local user can emit a signal with this name, so the sender must match too.
+    // Any local user can emit a D-Bus signal with the same name as logind's shutdown signal, so also match on
+    // the sender.
     let [sender, _, interface] = LOGIN;
     let mut command = Command::new("systemd-inhibit");
     command
@@ -83,8 +84,8 @@ async fn wait_for_shutdown(period: Duration) -> io::Result<Child> {
         .stdout(Stdio::piped())
         .stderr(Stdio::null())
         .kill_on_drop(true);
-    // The service uses `KillMode=process`, so the inhibitor lock would otherwise outlive a killed agent and
-    // delay every shutdown.
+    // Tie the inhibitor process to the agent's lifetime. The agent's systemd unit uses `KillMode=process`, so
+    // the inhibitor lock would otherwise outlive a killed agent and delay every shutdown.
     #[expect(unsafe_code, reason = "the closure only makes a system call")]
     unsafe {
         command.pre_exec(|| set_parent_process_death_signal(Some(Signal::KILL)).map_err(io::Error::from));
@@ -137,8 +138,8 @@ async fn allow_delay(period: Duration) -> io::Result<()> {
 async fn stop_all(shared: &Shared, pods: &Informer<Pod>, orders: &mpsc::Sender<Order>) {
     let options = &shared.options;
     let last = options.shutdown_grace_period_critical_pods.min(options.shutdown_grace_period);
-    // If critical pods would consume the entire grace period, give them a quarter so that regular pods also
-    // have time to stop.
+    // If the share for critical pods equals the entire shutdown grace period, reduce it to a quarter so that
+    // regular pods also have time to stop.
     let last = if last == options.shutdown_grace_period { last / 4 } else { last };
     let statics = shared.statics.read().values().cloned().collect::<Vec<_>>();
     let all = pods.list().into_iter().chain(statics).filter(|pod| shared.allocations.holds(spec::uid(pod)));

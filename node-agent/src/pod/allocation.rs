@@ -192,7 +192,7 @@ impl HostPort {
 struct PodAllocation {
     amount: Amount,
     is_burstable: bool,
-    /// Bytes, by resource.
+    /// Allocated huge pages in bytes, by resource name.
     huge_pages: BTreeMap<String, i64>,
     ports: Vec<HostPort>,
 }
@@ -212,7 +212,7 @@ impl PodAllocation {
 #[derive(Debug)]
 pub struct Allocations {
     capacity: Amount,
-    /// Bytes, by resource.
+    /// Huge page capacity in bytes, by resource name.
     huge_pages: BTreeMap<String, i64>,
     /// The agent's own port, which pods cannot use.
     own_port: Option<HostPort>,
@@ -417,22 +417,22 @@ mod tests {
 
     #[test]
     fn huge_pages_are_counted_by_their_size() {
-        let asking = |name: &str, bytes: &str| -> Pod {
+        let requesting = |name: &str, bytes: &str| -> Pod {
             let resources = json!({"limits": {name: bytes}});
             serde_json::from_value(json!({"spec": {"containers": [{"name": "a", "resources": resources}]}}))
                 .unwrap()
         };
         let node = Allocations::new(Amount::default()).with_huge_pages(&[(2 << 20, 3)].into());
-        assert_eq!(node.admit("a", &asking("hugepages-2Mi", "4Mi")), Ok(()));
+        assert_eq!(node.admit("a", &requesting("hugepages-2Mi", "4Mi")), Ok(()));
         assert_eq!(
-            node.admit("b", &asking("hugepages-2Mi", "4Mi")).unwrap_err().reason(),
+            node.admit("b", &requesting("hugepages-2Mi", "4Mi")).unwrap_err().reason(),
             "OutOfhugepages-2Mi"
         );
         assert_eq!(
-            node.admit("b", &asking("hugepages-1Gi", "1Gi")).unwrap_err().reason(),
+            node.admit("b", &requesting("hugepages-1Gi", "1Gi")).unwrap_err().reason(),
             "OutOfhugepages-1Gi"
         );
         node.release("a");
-        assert_eq!(node.admit("b", &asking("hugepages-2Mi", "6Mi")), Ok(()));
+        assert_eq!(node.admit("b", &requesting("hugepages-2Mi", "6Mi")), Ok(()));
     }
 }

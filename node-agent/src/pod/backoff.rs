@@ -52,7 +52,7 @@ impl Retries {
         self.backoff.after(self.entries.get(key).map_or(1, |entry| entry.failures))
     }
 
-    /// Records a retry of the failure at `event`, which increases the next delay.
+    /// Records a retry of the failure that occurred at time `event`, which increases the next delay.
     pub fn next(&mut self, key: &str, event: Timestamp) {
         let failures = match self.entries.get(key) {
             Some(entry) if !self.is_stale(entry, event) => entry.failures.saturating_add(1),

@@ -29,8 +29,8 @@ pub fn of_container(shared: &Shared, pod: &Pod, container: &Container) -> LinuxC
         limits.unified.insert("memory.swap.max".into(), bytes.to_string());
     }
     if facts.cgroup_v2 && !shared.options.single_process_oom_kill {
-        // Kill the whole container on OOM. After losing a single process, it could stay broken and never
-        // restart.
+        // Kill the whole container on OOM. If only one process were killed, the container could keep running
+        // in a broken state and never restart.
         limits.unified.insert("memory.oom.group".into(), "1".into());
     }
     limits

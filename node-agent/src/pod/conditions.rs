@@ -49,7 +49,8 @@ pub fn of(context: Context<'_>, plan: &Plan, status: &PodStatus, last: &PodStatu
     if let (Some(requested), Some(pending)) =
         (&context.memory.resize.pending, all.iter_mut().find(|c| c.type_ == TRANSIENT[0]))
     {
-        // Report the generation that requested the resize. Later generations may request the same resources.
+        // Report the pod generation that first requested the resize, even if later generations request the
+        // same resources.
         pending.observed_generation = requested.generation;
     }
     all

@@ -1,4 +1,5 @@
-//! Executes a worker's actions, except container starts and stops. All decisions are made in the plan.
+//! Executes a pod worker's actions, except container starts and stops. The `plan` module decides which
+//! actions to run.
 
 use std::{io, sync::Arc};
 
@@ -112,10 +113,10 @@ pub(super) async fn sandbox(shared: Arc<Shared>, pod: Arc<Pod>, attempt: u32) ->
     if let Err(why) = Box::pin(dra::prepare::prepare(&shared, &pod)).await {
         return Outcome::Unprepared(why);
     }
-    Outcome::Sandbox(make_sandbox(&shared, &pod, attempt).await)
+    Outcome::Sandbox(create_sandbox(&shared, &pod, attempt).await)
 }
 
-async fn make_sandbox(shared: &Shared, pod: &Pod, attempt: u32) -> cri::Result<()> {
+async fn create_sandbox(shared: &Shared, pod: &Pod, attempt: u32) -> cri::Result<()> {
     let failed = |e: io::Error| cri::Error::new(cri::Kind::Failed, e.to_string());
     if let Some(name) = hosts::oversized_fqdn(pod, &shared.options.cluster_domain) {
         let why = format!(
@@ -201,7 +202,7 @@ pub(super) async fn discard(shared: Arc<Shared>, pod: Arc<Pod>, containers: Vec<
     let (options, uid) = (&shared.options, spec::uid(&pod));
     let pod_dir = options.pod_dir(uid);
     let scratch = volume::scratch(&pod).map(|volume| volume::path(&pod_dir, volume));
-    // Containers can write to their termination messages and their hosts file, too.
+    // Also remove the termination message files and the hosts file, because containers can write to them too.
     let written = scratch.chain(["containers", "etc-hosts"].map(|name| pod_dir.join(name))).collect();
     shared.host.remove_dirs(written).await;
     for id in containers {
@@ -220,8 +221,8 @@ pub(super) async fn tear_down(shared: Arc<Shared>, pod: Arc<Pod>) -> Outcome {
     Outcome::TornDown(release_resources(&shared, spec::uid(&pod)).await)
 }
 
-/// Tears down a pod's volumes and unprepares its ResourceClaims concurrently, so that a slow driver blocks
-/// only one of them.
+/// Tears down a pod's volumes and unprepares its ResourceClaims concurrently, so that a slow driver in one
+/// step does not delay the other.
 pub(super) async fn release_resources(shared: &Arc<Shared>, uid: &str) -> Result<(), TearDownError> {
     let claims = Box::pin(dra::prepare::unprepare(&shared.dra, uid));
     let (volumes, claims) = tokio::join!(shared.host.tear_down_volumes(shared, uid), claims);

@@ -48,7 +48,8 @@ pub struct Container {
     pub name: String,
     /// The restart count of this instance.
     pub restarts: u32,
-    /// The number of all-container restarts of the pod before this instance.
+    /// How many times a `RestartAllContainers` rule had restarted the pod before this container instance was
+    /// created.
     pub round: u32,
     /// The lifecycle state.
     pub state: State,

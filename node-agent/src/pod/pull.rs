@@ -49,7 +49,8 @@ impl Start {
         })?;
         let inspect = |e: cri::Error| Failure::new("ImageInspectError", e.message);
         let present = self.shared.runtime.image(&name).await.map_err(inspect)?;
-        // Watch only for absent images. A present one would end the backoff immediately.
+        // The pull backoff ends early when `missing_image` appears on the node. Set it only if the image is
+        // absent, because the backoff would otherwise end immediately.
         let missing_image = (policy != Policy::Always && present.is_none()).then(|| name.clone());
         if let Some(image) = present.filter(|_| policy != Policy::Always)
             && self.may_use(&reference, &image).await
@@ -107,7 +108,8 @@ impl Start {
     ) -> Result<v1::Image, PullError> {
         events.container(&self.name, "Pulling", format!("Pulling image {requested:?}"));
         let waiting = self.shared.clock.now();
-        // Pulls queue only behind those of the same pod, or of the same namespace and registry.
+        // A pull queues only behind other pulls for the same pod, or from the same namespace to the same
+        // registry.
         let _of_pod = self.shared.pulls.lock(spec::uid(&self.pod).to_owned()).await;
         let _of_registry =
             self.shared.pulls.lock(format!("{}/{}", spec::namespace(&self.pod), reference.registry)).await;
@@ -132,7 +134,8 @@ impl Start {
         let before = runtime.list_images().await?;
         let pull = self.shared.pull_records.begin(reference, &before).await.map_err(PullError::Record)?;
         let outcome = match self.pull_with_credentials(reference, name).await {
-            // Look up the returned ID, because another pull may have moved the tag.
+            // Look up the image by the returned ID instead of by tag, because a concurrent pull may have
+            // moved the tag to another image.
             Ok((pulled, proofs)) => match runtime.image(&pulled).await? {
                 Some(image) => {
                     pull.grant(&image.id, &proofs);
@@ -140,7 +143,7 @@ impl Start {
                 }
                 None => Err(PullError::Missing(name.to_owned())),
             },
-            // The runtime may still be pulling, so leave the pull record open.
+            // The runtime may still be pulling after the timeout, so keep the pull recorded as in progress.
             Err(e) if e.kind == cri::Kind::Timeout => return Err(e.into()),
             Err(e) => Err(e.into()),
         };

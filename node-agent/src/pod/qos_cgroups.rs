@@ -32,16 +32,17 @@ pub async fn run(shared: Arc<Shared>, shutdown: CancellationToken) {
     shutdown.run_until_cancelled(work).await;
 }
 
-/// Applies the limits. Also needed after creating a sandbox, because the runtime removes these cgroups with
-/// their last pod and recreates them with defaults.
+/// Applies the limits of the top-level pod cgroup and the QoS class cgroups. Must also be called after
+/// creating a sandbox, because the runtime removes these cgroups with their last pod and recreates them with
+/// defaults.
 pub fn apply(shared: &Shared) {
-    let began = tokio::time::Instant::now();
+    let started = tokio::time::Instant::now();
     for (group, limits) in plan(&shared.options, &shared.facts, shared.allocations.burstable_cpu_millis()) {
         if let Err(error) = shared.kernel.limit_cgroup(&group, limits) {
             warn!(group, %error, "the limits of a cgroup could not be set");
         }
     }
-    shared.measurements.observe(&measurements::CGROUPS, &["update"], began.elapsed());
+    shared.measurements.observe(&measurements::CGROUPS, &["update"], started.elapsed());
 }
 
 fn plan(options: &Options, facts: &Facts, burstable_cpu_millis: i64) -> [(String, Limits); 3] {

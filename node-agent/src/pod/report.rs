@@ -64,9 +64,10 @@ struct Entry {
     is_static: bool,
     written: Encoded,
     desired: Encoded,
-    /// The revision of the last write, until the watch catches up. Older copies of the pod are stale.
+    /// The revision of the last status write, kept until the watch catches up. A copy of the pod with an
+    /// older revision is stale.
     written_revision: u64,
-    /// The newest copy of the pod received while a write was pending.
+    /// The newest version of the Pod that the watch delivered while a status write was pending.
     observed: Option<Arc<Pod>>,
     /// Delays writes until this time, as long as the status [`is_starting`].
     held_until: Option<Instant>,
@@ -112,7 +113,8 @@ fn is_starting(status: &PodStatus) -> bool {
 }
 
 impl Handle {
-    /// Submits a pod's status. For a new entry, the status in `pod` is the baseline for the first patch.
+    /// Submits a pod's status to be written. The first time that a pod is reported, the patch is computed
+    /// against the status in `pod`.
     pub fn report(&self, pod: &Pod, status: &PodStatus) {
         let desired = encode(status);
         let mut pods = self.shared.pods.lock();
@@ -134,8 +136,8 @@ impl Handle {
         }
     }
 
-    /// Records a pod update from the API and rewrites the status if it diverged. `uid` is the pod's UID on
-    /// the node.
+    /// Records a pod update from the API, and writes the agent's status again if the stored one differs.
+    /// `uid` is the pod's UID on the node, which for a static pod differs from its mirror pod's UID.
     pub fn observed(&self, uid: &str, pod: &Arc<Pod>) {
         if let Some(entry) = self.shared.pods.lock().get_mut(uid) {
             entry.observed = Some(Arc::clone(pod));
@@ -385,7 +387,8 @@ mod tests {
             let metadata = json!({"uid": "u", "resourceVersion": revision.to_string()});
             Arc::new(serde_json::from_value(json!({"metadata": metadata, "status": status})).unwrap())
         };
-        // The agent's write gets revision 5, so an earlier copy is merely stale.
+        // The agent's write gets revision 5, so a copy of the pod with an earlier revision is stale and
+        // triggers no rewrite.
         for (seen, writes) in [(4, 0), (6, 1)] {
             let reporter = Handle::default();
             reporter.report(&pod(1, "False"), spec::status(&pod(1, "True")));

@@ -181,7 +181,8 @@ impl Resize {
 
     async fn limit_pod(&self, limits: LinuxContainerResources) -> cri::Result<()> {
         match self.shared.runtime.update_sandbox(&self.sandbox_id, limits).await {
-            // Such a runtime enforces no pod limits that could conflict.
+            // A runtime that does not implement this call enforces no pod-level limits, so none can conflict
+            // with the containers' limits.
             Err(e) if e.kind == cri::Kind::Unimplemented => Ok(()),
             outcome => outcome,
         }

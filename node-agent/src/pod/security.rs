@@ -117,7 +117,8 @@ pub fn sandbox(pod: &Pod, users: Option<v1::UserNamespace>) -> v1::LinuxSandboxS
         supplemental_groups: supplemental_groups(pod),
         supplemental_groups_policy: policy(&context),
         privileged,
-        // The sandbox process is idle, so the default profile suffices. Containers set their own.
+        // The sandbox process is idle, so the default seccomp profile suffices. Containers set their own
+        // profiles.
         seccomp: Some(v1::SecurityProfile::default()),
         ..v1::LinuxSandboxSecurityContext::default()
     }
@@ -194,7 +195,7 @@ fn verify_non_root(user: Option<i64>, image: &ImageUser) -> Result<(), NonRootEr
         (Some(0), _) => Err(NonRootError::RootUser),
         (Some(_), _) => Ok(()),
         (None, ImageUser::Id(0)) => Err(NonRootError::RootImage),
-        // Another runtime might truncate an out-of-range UID to 0.
+        // Reject an out-of-range UID, because some runtimes might truncate it to 0 (root).
         (None, ImageUser::Id(id)) if !(1..=i64::from(i32::MAX)).contains(id) => {
             Err(NonRootError::InvalidId(*id))
         }

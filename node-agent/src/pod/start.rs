@@ -37,8 +37,8 @@ pub struct Failure {
     pub reason: &'static str,
     /// A human-readable message.
     pub message: String,
-    /// The missing image that caused the failure, if the start could succeed without a pull once that image
-    /// is on the node.
+    /// The missing image that caused the failure. Set only if the container could start without a pull once
+    /// the image is on the node.
     pub missing_image: Option<String>,
 }
 
@@ -81,7 +81,7 @@ pub struct Start {
     pub pod_ips: Vec<String>,
     /// The restart count of the new instance.
     pub restarts: u32,
-    /// The number of all-container restarts so far.
+    /// How many times a `RestartAllContainers` rule has restarted the pod so far.
     pub round: u32,
     /// The container whose PID namespace to join.
     pub target: Option<Target>,
@@ -90,7 +90,8 @@ pub struct Start {
 }
 
 impl Target {
-    /// Joins the target's PID namespace, unless the pod already shares one.
+    /// Makes an ephemeral container join its target container's PID namespace, unless the pod already shares
+    /// one.
     fn share_processes(&self, options: &mut v1::NamespaceOption) -> Result<(), ConfigError> {
         if options.pid == v1::NamespaceMode::Container as i32 {
             let id = self.id.clone();
@@ -189,7 +190,8 @@ impl Start {
                 let text = format!("PostStartHook failed: {why}");
                 events.container_warning(&self.name, "FailedPostStartHook", text.clone());
                 events.container(&self.name, "Killing", "FailedPostStartHook");
-                // A failed stop shows up in the observed container state and is handled from there.
+                // If the stop fails, the pod worker sees that the container is still running and handles it
+                // in its next plan.
                 let stopped = self.shared.runtime.stop_container(id, spec::grace_s(&self.pod)).await;
                 let more = stopped.err().map(|e| format!("; {}", e.message)).unwrap_or_default();
                 Err(Failure::new("PostStartHookError", format!("{text}{more}")))
@@ -285,7 +287,7 @@ impl Start {
         let message_path = termination_path(container);
         if !taken(&mounts, &message_path) {
             let path = termination_file(&pod_dir, &self.name, self.restarts);
-            make_termination_file(&path).map_err(ConfigError::TerminationFile)?;
+            create_termination_file(&path).map_err(ConfigError::TerminationFile)?;
             mounts.push(file_mount(&message_path, &path));
         }
         Ok(mounts)
@@ -325,7 +327,8 @@ impl Start {
     }
 
     pub(super) fn sandbox_config(&self, users: Option<v1::UserNamespace>) -> v1::PodSandboxConfig {
-        // The runtime uses the existing sandbox's DNS configuration.
+        // Pass an empty `resolv.conf`, because the runtime uses the DNS configuration of the existing
+        // sandbox.
         sandbox::config(&self.pod, &self.shared.options, self.sandbox_attempt, "", users)
     }
 
@@ -368,7 +371,7 @@ fn termination_path(container: &Container) -> String {
         .unwrap_or_else(|| "/dev/termination-log".into())
 }
 
-fn make_termination_file(path: &Path) -> io::Result<()> {
+fn create_termination_file(path: &Path) -> io::Result<()> {
     if let Some(parent) = path.parent() {
         fs::create_dir_all(parent)?;
     }

@@ -91,7 +91,7 @@ impl Supervisor {
     pub async fn run(mut self, shutdown: CancellationToken) {
         let work = async {
             let mut changes = self.pods.changes();
-            // Static pods do not wait for the API server, which may be one of them.
+            // Static pods start without waiting for the API server, which may itself be a static pod.
             let mut files = interval_at(Instant::now(), limits::MANIFESTS_CHECK);
             let pods = self.pods.clone();
             let synced = pods.wait_synced();
@@ -125,7 +125,8 @@ impl Supervisor {
                         relist = self.relist_timer();
                     }
                     _ = relist.tick() => {
-                        // A clock jump may have invalidated pods' tokens.
+                        // Wake all pod workers after a wall clock jump, because their service account tokens
+                        // may no longer be valid.
                         if clock.detect_step() {
                             self.workers.values().for_each(Handle::wake);
                         }
@@ -153,7 +154,8 @@ impl Supervisor {
     }
 
     fn on_pod_change(&mut self, key: &ObjectKey, shutdown: &CancellationToken) {
-        // The watch selects this node's pods, but invariant N2 must not depend on server-side filtering.
+        // The watch already selects this node's pods. Check again, so that ignoring other nodes' pods
+        // (invariant N2) does not depend on server-side filtering.
         let node = Some(self.shared.options.node_name.as_str());
         let pod = self.pods.get(key).filter(|pod| spec::of(pod).node_name.as_deref() == node);
         if let Some(uid) = pod.as_ref().and_then(|pod| mirror::hash(pod)) {
@@ -297,12 +299,12 @@ impl Supervisor {
 
     /// Lists the runtime's state, wakes the workers of changed pods, and removes orphans.
     async fn relist(&mut self, shutdown: &CancellationToken) {
-        let began = Instant::now();
-        if let Some(before) = self.relisted_at.replace(began) {
-            self.shared.measurements.observe(&measurements::RELIST_INTERVAL, &[], began - before);
+        let started = Instant::now();
+        if let Some(before) = self.relisted_at.replace(started) {
+            self.shared.measurements.observe(&measurements::RELIST_INTERVAL, &[], started - before);
         }
         let inventory = Inventory::take(&*self.shared.runtime).await;
-        self.shared.measurements.observe(&measurements::RELIST, &[], began.elapsed());
+        self.shared.measurements.observe(&measurements::RELIST, &[], started.elapsed());
         let inventory = match inventory {
             Ok(inventory) => inventory,
             Err(e) => {

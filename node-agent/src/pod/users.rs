@@ -14,8 +14,8 @@ use crate::{cri::v1, options::Options, spec};
 
 /// Number of IDs per pod. Matches upstream's default and covers the IDs commonly used in images.
 const IDS: u32 = 1 << 16;
-/// The allocatable ranges. Excludes the first, which holds the host's users, and the last, which contains the
-/// invalid ID `u32::MAX`.
+/// The indexes of the host ID ranges that can be allocated to pods. Excludes the first range, which holds the
+/// host's users, and the last, which contains the invalid ID `u32::MAX`.
 const RANGES: std::ops::Range<u32> = 1..(u32::MAX / IDS);
 /// The name of the mappings file in a pod's directory.
 const FILE: &str = "userns";
@@ -63,7 +63,8 @@ pub fn of(pod: &Pod, options: &Options) -> io::Result<Option<v1::UserNamespace>>
     Ok(Some(v1::UserNamespace { mode: v1::NamespaceMode::Pod as i32, uids: ids.clone(), gids: ids }))
 }
 
-/// Returns or allocates a pod's range. Scans the sibling pod directories for ranges in use.
+/// Returns the index of a pod's host ID range, allocating one if needed. Scans the other pods' directories
+/// for ranges in use.
 fn choose(pod_dir: &Path) -> io::Result<u32> {
     let _choosing = CHOOSING.lock();
     if let Some(range) = read(pod_dir)? {
@@ -134,7 +135,7 @@ mod tests {
         let ids = json!([{"hostId": 65536, "containerId": 0, "length": 65536}]);
         let written: serde_json::Value = serde_json::from_str(&text).unwrap();
         assert_eq!(written, json!({"uidMappings": ids, "gidMappings": ids}));
-        // A corrupt file could refer to any range, so allocation fails.
+        // Allocation fails if a mappings file is corrupt, because its pod could be using any range.
         fs::write(options.pod_dir("b").join(FILE), "{").unwrap();
         assert!(of(&pod("f", false), &options).unwrap_err().to_string().contains("invalid user namespace"));
     }

@@ -20,7 +20,8 @@ use tracing::debug;
 use super::find::Fault;
 use crate::{limits, shared::Shared};
 
-/// Node subresources. `get` permission on any one of them grants access.
+/// The Node subresources that correspond to a request path. `get` permission on any one of them grants access
+/// to the path.
 type Subresources = &'static [&'static str];
 
 /// Reviews bearer tokens and caches successful authorizations.
@@ -63,7 +64,8 @@ fn token(headers: &HeaderMap) -> Option<&str> {
     scheme.eq_ignore_ascii_case("bearer").then_some(token.trim())
 }
 
-/// Returns the subresources that the kubelet checks for a path, or `None` if tokens cannot access it.
+/// Returns the Node subresources that the kubelet authorizes a path against, or `None` if the path is not
+/// available to bearer token clients.
 fn subresources(path: &[&str]) -> Option<Subresources> {
     match *path.first()? {
         "metrics" => Some(&["metrics"]),

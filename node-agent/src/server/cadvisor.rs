@@ -25,7 +25,7 @@ use crate::{
 /// The statistics of one container.
 struct Container {
     stats: v1::ContainerStats,
-    /// Queries use `image!=""` to distinguish containers from pods.
+    /// The `image` label. Prometheus queries use `image!=""` to distinguish container series from pod series.
     image: String,
     group: Group,
 }

@@ -22,7 +22,8 @@ use crate::{
     limits,
 };
 
-/// Number of file polls between container status checks.
+/// When following a log, the number of times that the file is polled between checks of whether the container
+/// is still running.
 const POLLS_PER_STATUS_CHECK: u32 = 10;
 /// Bytes read at a time.
 const BLOCK_BYTES: usize = 64 << 10;

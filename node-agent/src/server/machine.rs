@@ -115,7 +115,8 @@ fn memory(page: &mut Page, proc: &Path) {
 
 fn network(page: &mut Page, proc: &Path) {
     let own = proc.join("thread-self");
-    // Skip host-side pod interfaces, which would double-count traffic and churn series.
+    // Skip host-side pod interfaces. They would double-count traffic, and add a short-lived time series for
+    // every pod.
     let mut interfaces = counters::interfaces(&own);
     interfaces.retain(|(name, _)| !POD_INTERFACES.iter().any(|prefix| name.starts_with(prefix)));
     for (at, name, _) in INTERFACE_COLUMNS {
@@ -152,7 +153,8 @@ fn disks(page: &mut Page, proc: &Path) {
     }
 }
 
-/// Excludes virtual devices and partitions, which sums would count twice.
+/// Whether `name` is a whole disk. Virtual devices and partitions are excluded, because a sum over all
+/// devices would count their I/O twice.
 fn is_whole_disk(name: &str) -> bool {
     let stem = name.trim_end_matches(|letter: char| letter.is_ascii_digit());
     let begins = |prefixes: &[&str]| prefixes.iter().any(|prefix| name.starts_with(prefix));

@@ -12,7 +12,7 @@ use prometheus_text::{Family, Format, Kind, Page};
 
 use crate::{
     cri::{Selector, labels, v1},
-    csi::upkeep::{Usage, Usages},
+    csi::maintenance::{Usage, Usages},
     shared::Shared,
     spec,
     sys::{clock::to_nanos, facts::Consumption},
@@ -65,7 +65,7 @@ pub async fn of_agent(shared: &Shared, pods: &Informer<Pod>) -> String {
     page.end() + &of_parts(shared, "")
 }
 
-/// Renders the metrics that other node components registered for `page`.
+/// Renders the metrics that other node components registered for the path `/metrics/{page}`.
 pub fn of_parts(shared: &Shared, page: &str) -> String {
     let mut text = String::new();
     shared.metrics.iter().filter(|(known, _)| *known == page).for_each(|(_, write)| write(&mut text));

@@ -106,8 +106,8 @@ impl Server {
     }
 }
 
-/// Serves one connection. `share` counts it toward the per-address limit until the peer presents an
-/// authorized certificate.
+/// Serves one connection. The permit `share` counts it toward the connection limit per client IP until the
+/// peer presents an authorized certificate.
 async fn serve(stream: TcpStream, peer: SocketAddr, share: Permit, identity: &Identity, routes: Arc<Routes>) {
     // Disable Nagle's algorithm, which would delay the small frames of interactive sessions.
     if let Err(e) = stream.set_nodelay(true) {

@@ -63,7 +63,8 @@ fn open(root: &Path, path: &Path) -> io::Result<Entry> {
         openat2(&root, path, flags | OFlags::PATH | OFlags::CLOEXEC, Mode::empty(), resolve)
     };
     let found = match beneath(path, OFlags::empty()) {
-        // The symlinks in `/var/log/containers` have absolute targets.
+        // `RESOLVE_BENEATH` rejects symlinks with absolute targets, such as those in `/var/log/containers`,
+        // so read the link and resolve its target separately.
         Err(Errno::XDEV) => {
             let target = readlinkat(beneath(path, OFlags::NOFOLLOW)?, c"", Vec::new())?;
             let target = Path::new(target.to_str().map_err(io::Error::other)?);

@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 
 use crate::{
     cri::{Selector, labels, v1},
-    csi::upkeep,
+    csi::maintenance,
     shared::Shared,
     sys::{
         clock::{from_nanos, to_nanos},
@@ -98,7 +98,7 @@ fn with_volumes(shared: &Shared, time: &str, mut pods: Vec<Value>) -> Vec<Value>
     for pod in &mut pods {
         let reference = pod["podRef"].clone();
         let Some(volumes) = reference["uid"].as_str().and_then(|uid| usages.get(uid)) else { continue };
-        let row = |usage: &upkeep::Usage| {
+        let row = |usage: &maintenance::Usage| {
             let ([available, capacity, used], [free, inodes, inodes_used]) = (usage.bytes, usage.inodes);
             let mut row = json!({
                 "time": time, "name": usage.volume,

@@ -1,9 +1,9 @@
 //! Accepts gRPC clients that send the socket path as `:authority`, as many device plugins and exporters do.
 //!
-//! The HTTP/2 library always resets such requests, because a path is not a valid host name. The authority is
-//! unused on a Unix socket, so it is rewritten in the HPACK-encoded headers (RFC 7541) before the library
-//! sees it. The replacement is never longer than the original, so the server's dynamic table retains every
-//! entry in the client's table at the same index.
+//! The HTTP/2 library resets any request whose `:authority` is a socket path, because a path is not a valid
+//! host name. The authority is unused on a Unix socket, so it is rewritten in the HPACK-encoded headers
+//! (RFC 7541) before the library sees it. The replacement is never longer than the original, so the server's
+//! HPACK dynamic table never evicts an entry that the client still refers to, and the indexes stay in sync.
 
 use std::{
     io,
@@ -36,7 +36,7 @@ const PAYLOAD_BYTES_MAX: usize = 16_384;
 const HEADERS: u8 = 1;
 /// The PADDED and PRIORITY flags, each with the number of bytes it adds before the header block.
 const PREFIXES: [(u8, usize); 2] = [(0x08, 1), (0x20, 5)];
-/// The HPACK-encoded replacement value: a length byte and one letter.
+/// The HPACK-encoded value that replaces `:authority`: a length byte and one letter.
 const REPLACEMENT: &[u8] = b"\x01a";
 
 /// A client connection that rewrites `:authority` to a valid value.
@@ -130,8 +130,8 @@ impl Fields<'_> {
         }
     }
 
-    /// Reads an HPACK integer with a prefix of `bits` bits. If all are set, each continuation byte adds seven
-    /// bits.
+    /// Reads an HPACK integer with a prefix of `bits` bits. If all prefix bits are set, continuation bytes
+    /// follow, each adding seven bits.
     fn number(&mut self, bits: u8) -> Option<usize> {
         let mask = (1 << bits) - 1;
         let mut number = usize::from(self.byte()?) & mask;
@@ -236,7 +236,8 @@ mod tests {
             .write_all(&[&b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"[..], &frame(4, 0, 0, b"")].concat())
             .await
             .unwrap();
-        // POST, http, the path `/`, and the authority: first as a literal, then as a dynamic table index.
+        // Two HPACK header blocks, each with the method POST, the scheme http, the path `/` and an authority.
+        // The first block has a literal authority, and the second refers to it by dynamic table index.
         for (stream, headers) in
             [(1, &b"\x83\x86\x84\x41\x11/var/kubelet.sock"[..]), (3, b"\x83\x86\x84\xbe")]
         {

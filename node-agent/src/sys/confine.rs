@@ -45,7 +45,8 @@ pub(crate) fn command(
         mount(Some(directory.as_c_str()), DATA, NONE, MsFlags::MS_BIND, NONE)?;
         flags.set(MsFlags::MS_RDONLY, !is_writable);
         mount(NONE, DATA, NONE, flags | MsFlags::MS_BIND | MsFlags::MS_REMOUNT, NONE)?;
-        // Before Linux 5.10, the flag is silently ignored.
+        // Verify that the mount has `nosymfollow`, because kernels before Linux 5.10 silently ignore the
+        // flag.
         if statvfs(DATA)?.f_flag.bits() & ST_NOSYMFOLLOW == 0 {
             return Err(Errno::NOSYS.into());
         }

@@ -63,7 +63,8 @@ impl Group {
             throttling: periods
                 .map(|periods| [periods, keyed(&cpu, "nr_throttled").unwrap_or(0.0), waited.unwrap_or(0.0)]),
             cache_bytes: keyed(&memory, "total_cache").or(keyed(&memory, "file")),
-            // Kernels without swap accounting report neither value.
+            // Kernels without swap accounting report no swap usage at all. Use 0 in that case, provided that
+            // the memory statistics were readable.
             swap_bytes: swap.or(keyed(&memory, "total_swap")).or((!memory.is_empty()).then_some(0.0)),
             disks,
             process: file("memory", "cgroup.procs").lines().next().and_then(|pid| pid.parse().ok()),

@@ -88,7 +88,8 @@ impl Drop for Freeze {
     }
 }
 
-/// Thaws the direct children of a cgroup, in case a watchdog was killed together with its agent.
+/// Thaws the direct children of a cgroup. They may have been left frozen if a previous agent was killed
+/// together with the watchdog script that would have thawed them.
 pub(crate) fn thaw_children(mount: &Path, group: &str) {
     let (directory, freezer) = locate(mount, group);
     for child in fs::read_dir(directory).into_iter().flatten().flatten() {

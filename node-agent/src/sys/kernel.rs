@@ -123,7 +123,8 @@ impl Kernel for Linux {
     }
 
     fn is_mount_point(&self, path: &Path) -> io::Result<bool> {
-        // Comparing device numbers would miss bind mounts from the same filesystem.
+        // Ask `statx` whether the path is a mount point. Comparing its device number with its parent's would
+        // miss bind mounts from the same filesystem.
         match statx(CWD, path, AtFlags::SYMLINK_NOFOLLOW, StatxFlags::empty()) {
             Ok(found) if found.stx_attributes_mask.contains(StatxAttributes::MOUNT_ROOT) => {
                 Ok(found.stx_attributes.contains(StatxAttributes::MOUNT_ROOT))

@@ -1,7 +1,8 @@
 //! Directory size limits through project quotas (ext4 and XFS, mounted with `prjquota`).
 //!
-//! Each directory gets its own project, which new files inherit. Applications see the limit as the filesystem
-//! size. Processes with `CAP_SYS_RESOURCE` can exceed it, but containers lack that capability by default.
+//! Each directory gets its own quota project ID, which new files inherit. Applications see the limit as the
+//! filesystem size. Processes with `CAP_SYS_RESOURCE` can exceed it, but containers lack that capability by
+//! default.
 
 use std::{
     collections::BTreeSet,
@@ -16,9 +17,11 @@ use nix::{
 };
 use rustix::fs::{CWD, Mode, OFlags, openat};
 
-/// The sibling directory that holds deleted volumes, which keep their project IDs.
+/// The directory, next to the volume directories, that holds deleted volumes. They keep their quota project
+/// IDs.
 pub(crate) const TRASH: &str = ".trash";
-/// The project IDs to allocate from. Avoids those of the kubelet (from 2^20) and administrators (from 1).
+/// The range of quota project IDs to allocate from. Avoids the IDs that the kubelet (from 2^20) and
+/// administrators (from 1) use.
 const PROJECTS: std::ops::Range<u32> = 0x4b00_0000..0x4c00_0000;
 /// `FS_XFLAG_PROJINHERIT`: new files inherit the directory's project.
 const INHERITS: u32 = 0x200;
@@ -109,7 +112,8 @@ fn set_limit(directory: &OwnedFd, project: u32, bytes: u64) -> io::Result<bool> 
     supported(Errno::result(set))
 }
 
-/// Returns false if quotas are unsupported or not enabled.
+/// Converts the result of a quota system call. Returns false instead of an error if quotas are unsupported or
+/// not enabled.
 fn supported<T>(outcome: nix::Result<T>) -> io::Result<bool> {
     match outcome {
         Ok(_) => Ok(true),

@@ -49,9 +49,9 @@ pub(crate) fn has_reflinks(path: &Path) -> bool {
 
 /// The disk usage of a directory and its file system, in bytes.
 pub(crate) struct Usage {
-    /// Allocated to all files in the directory.
+    /// Space allocated to all files in the directory.
     pub(crate) total: u64,
-    /// Allocated to the recently modified files.
+    /// Space allocated to the recently modified files.
     pub(crate) modified: u64,
     pub(crate) available: u64,
     pub(crate) capacity: u64,

@@ -45,8 +45,8 @@ pub fn channel(socket: &Path) -> Channel {
     Endpoint::from_static("http://localhost").connect_with_connector_lazy(tower::service_fn(connect))
 }
 
-/// Listens on `socket`, replacing any existing file and creating the directory if needed. Other users get no
-/// access to either.
+/// Listens on `socket`, replacing any existing file and creating the directory if needed. Other users cannot
+/// access the socket or the directory.
 pub fn listen(socket: &Path) -> io::Result<BoxStream<'static, io::Result<Connection>>> {
     socket.parent().map_or(Ok(()), |dir| fs::DirBuilder::new().recursive(true).mode(0o750).create(dir))?;
     match fs::remove_file(socket) {
@@ -72,7 +72,7 @@ fn address(socket: &Path) -> io::Result<(PathBuf, Option<fs::File>)> {
     Ok((Path::new("/proc/self/fd").join(open.as_raw_fd().to_string()).join(name), Some(open)))
 }
 
-/// Awaits a call with a timeout. Boxed because futures hold their requests, some of which are large.
+/// Awaits a call with a timeout. The future is boxed because it contains the request, which can be large.
 pub async fn within<T>(
     limit: Duration,
     call: impl Future<Output = Result<Response<T>, Status>>,

@@ -122,7 +122,8 @@ fn apply_group(file: &OwnedFd, group: u32, read_only: bool) -> rustix::io::Resul
         (_, true) => 0o440,
         (_, false) => 0o660,
     };
-    // Go through the descriptor, because the name may now refer to another file.
+    // Change the mode through the file descriptor, because a container may have replaced the file at this
+    // path.
     let open = format!("/proc/self/fd/{}", file.as_raw_fd());
     chmod(open, Mode::from_raw_mode(before & 0o7777 | shared))
 }
@@ -145,19 +146,19 @@ pub fn measure(path: &Path) -> (u64, u64) {
 
 /// Creates a directory with exactly this mode, unless the path exists. A separate `chmod` could hit a symlink
 /// swapped in by a container, or be lost in a crash.
-pub fn make(at: BorrowedFd<'_>, path: &Path, mode: u32) -> io::Result<()> {
+pub fn create(at: BorrowedFd<'_>, path: &Path, mode: u32) -> io::Result<()> {
     #[expect(unsafe_code, reason = "only unsharing the file descriptor table is unsafe")]
-    let make = || {
+    let create = || {
         // Give this thread its own umask, so that other threads are unaffected.
         unsafe { unshare_unsafe(UnshareFlags::FS) }?;
         umask(Mode::empty());
         match mkdirat(at, path, Mode::from_raw_mode(mode)) {
             Err(Errno::EXIST) => Ok(()),
-            made => made,
+            result => result,
         }
     };
-    let made = std::thread::scope(|scope| scope.spawn(make).join());
-    Ok(made.map_err(|_| io::Error::other("directory creation was interrupted"))??)
+    let result = std::thread::scope(|scope| scope.spawn(create).join());
+    Ok(result.map_err(|_| io::Error::other("directory creation was interrupted"))??)
 }
 
 /// Recursively removes a directory or file. Succeeds if it does not exist. Fails at a mount point instead of
@@ -303,9 +304,9 @@ mod tests {
     fn a_directory_has_its_mode_at_once() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("open");
-        make(CWD, &path, 0o777).unwrap();
+        create(CWD, &path, 0o777).unwrap();
         assert_eq!(fs::metadata(&path).unwrap().mode() & 0o7777, 0o777);
-        make(CWD, &path, 0o700).unwrap();
+        create(CWD, &path, 0o700).unwrap();
         assert_eq!(fs::metadata(&path).unwrap().mode() & 0o7777, 0o777, "what is there stays");
         // The umask of other threads is unchanged.
         let other = dir.path().join("other");

@@ -51,8 +51,9 @@ pub fn write(
     Ok(true)
 }
 
-/// Creates a file to use as a mount point. Its mtime is set to the Unix epoch to mark it as not part of the
-/// payload. Otherwise the extra file would cause the volume to be rewritten, which would detach the mount.
+/// Creates a file to use as a mount point inside a volume. Its mtime is set to the Unix epoch to distinguish
+/// it from the files that the volume projects. Otherwise the extra file would cause the volume to be
+/// rewritten, which would detach the mount.
 pub(super) fn create_mount_point(path: &Path) -> io::Result<()> {
     fs::File::create_new(path)?.set_modified(UNIX_EPOCH)
 }
@@ -112,7 +113,8 @@ fn list(dir: &Path, below: &Path, out: &mut BTreeSet<PathBuf>) -> io::Result<()>
     Ok(())
 }
 
-/// Creates a symlink for each top-level name and removes stale ones.
+/// Creates a symlink in the volume root for each top-level file or directory in `payload`, and removes stale
+/// symlinks.
 fn link_names(volume: &Path, payload: &Payload) -> io::Result<()> {
     let names: BTreeSet<&str> =
         payload.keys().filter_map(|path| path.split('/').find(|p| !p.is_empty())).collect();
@@ -193,7 +195,7 @@ mod tests {
         let failed = || Err(io::Error::other("no owner"));
         assert!(write(dir.path(), &late, Timestamp::UNIX_EPOCH, failed).is_err());
         assert_eq!(fs::read_to_string(dir.path().join("a")).unwrap(), "1");
-        // As after a crash, the next attempt repeats the whole write.
+        // After a failed write, as after a crash, the next attempt repeats the whole write.
         assert!(put(dir.path(), &late));
         assert_eq!(fs::read_to_string(dir.path().join("a")).unwrap(), "2");
     }

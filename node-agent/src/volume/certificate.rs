@@ -1,5 +1,5 @@
-//! Pod certificates. Generates a key, creates a PodCertificateRequest for it, and rotates both at the
-//! signer's refresh time.
+//! Pod certificates. Generates a key, creates a PodCertificateRequest for it, and rotates the key and
+//! certificate at the refresh time that the signer sets.
 //!
 //! Keys are written only to the pod's tmpfs volume. Requests are polled instead of watched, because most
 //! complete immediately and a watch would occupy an HTTP/2 stream.
@@ -202,7 +202,8 @@ impl Slot {
                     return Err(why.into());
                 }
                 RequestState::Issued { chain, refresh_at } => {
-                    // Avoid a request loop if the node's clock is far ahead.
+                    // Enforce a minimum delay before the next renewal. If the node's clock is far ahead,
+                    // every new certificate would otherwise be due immediately, causing a request loop.
                     let refresh_at = refresh_at.max(after(now, limits::POD_CERTIFICATE_RETRY));
                     let issued = Issued { key: key.pem.clone(), chain, refresh_at };
                     *self = Self { issued: Some(Arc::new(issued)), ..Self::default() };

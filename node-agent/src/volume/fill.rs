@@ -1,7 +1,7 @@
 //! Usage statistics for persistent volumes without a CSI driver.
 //!
-//! The values come from the filesystem. They cover only the volume if it has a quota, and the whole disk
-//! otherwise.
+//! The values are filesystem statistics. If the volume has a project quota, they describe the volume alone.
+//! Otherwise they describe the whole disk.
 
 use std::{collections::BTreeMap, path::PathBuf, sync::Arc};
 
@@ -11,7 +11,7 @@ use tokio::{task::JoinHandle, time::Instant};
 
 use super::csi::{
     layout,
-    upkeep::{Usage, Usages},
+    maintenance::{Usage, Usages},
 };
 use crate::{limits, options::Options, spec};
 

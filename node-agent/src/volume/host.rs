@@ -13,8 +13,8 @@ pub fn check(path: &str, r#type: &str) -> Result<(), Error> {
     let not_created = |e| Error::Operation("create", path.into(), e);
     let (is_expected, expected) = match r#type {
         "" => return Ok(()),
-        "DirectoryOrCreate" if kind.is_none() => return make_dir(path).map_err(not_created),
-        "FileOrCreate" if kind.is_none() => return make_file(path).map_err(not_created),
+        "DirectoryOrCreate" if kind.is_none() => return create_dir(path).map_err(not_created),
+        "FileOrCreate" if kind.is_none() => return create_file(path).map_err(not_created),
         "Directory" | "DirectoryOrCreate" => (kind.is_some_and(|k| k.is_dir()), "a directory"),
         "File" | "FileOrCreate" => (kind.is_some_and(|k| k.is_file()), "a file"),
         "Socket" => (kind.is_some_and(|k| k.is_socket()), "a socket file"),
@@ -27,12 +27,12 @@ pub fn check(path: &str, r#type: &str) -> Result<(), Error> {
 
 /// Creates a directory and its parents. Avoids a later `chmod`, which could hit a symlink swapped in by a
 /// pod.
-fn make_dir(path: &str) -> io::Result<()> {
+fn create_dir(path: &str) -> io::Result<()> {
     fs::DirBuilder::new().recursive(true).mode(0o755).create(path)
 }
 
 /// Creates a file but not its parent directories, as upstream.
-fn make_file(path: &str) -> io::Result<()> {
+fn create_file(path: &str) -> io::Result<()> {
     let file = fs::OpenOptions::new().write(true).create_new(true).mode(0o644).open(path);
     match file {
         Err(error) if error.kind() != io::ErrorKind::AlreadyExists => Err(error),

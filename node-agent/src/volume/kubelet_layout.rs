@@ -1,9 +1,10 @@
 //! Bind-mounts local volumes at the kubelet's path,
 //! `volumes/kubernetes.io~local-volume/<PersistentVolume name>`.
 //!
-//! Backup tools such as Velero expect volumes at that path. Containers use the claim's entry in the pod
-//! directory, so they do not depend on this mount. [`super::tear_down`] unmounts it, and
-//! [`crate::sys::tree::remove`] never crosses a mount point (invariant D1).
+//! Backup tools such as Velero expect volumes at the kubelet's path. Containers use the claim's own entry in
+//! the pod directory, so they do not depend on this mount. [`super::tear_down`] unmounts it, and
+//! [`crate::sys::tree::remove`] never crosses a mount point, so removing a pod's directory cannot erase
+//! volume data (invariant D1).
 
 use std::{
     fs, io,
@@ -27,8 +28,8 @@ pub(super) fn record(at: &Path, name: &Path) -> io::Result<()> {
 /// Restores the mount for a claim that is already set up. `ours` is the directory of agent-provisioned
 /// volumes.
 pub(super) fn restore(kernel: &dyn Kernel, at: &Path, ours: &Path) {
-    // Pods started by an older agent have no record, but a provisioned volume's name can be taken from its
-    // directory.
+    // Pods started by an older agent have no recorded PersistentVolume name. For a volume that the agent
+    // provisioned, the name can be taken from the volume's directory instead.
     let provisioned = fs::read_link(at).ok().filter(|target| target.parent() == Some(ours));
     match provisioned {
         Some(target) => mount_as(kernel, at, &target),
@@ -49,7 +50,8 @@ fn mount_as(kernel: &dyn Kernel, at: &Path, name: &Path) {
     let point = volumes.join("kubernetes.io~local-volume").join(name);
     if let Err(error) = bind(kernel, at, &point) {
         warn!(path = %point.display(), %error, "cannot mount a local volume for backup tools");
-        // Remove the empty mount point, because a backup of it would appear to succeed.
+        // Remove the empty mount point. Otherwise a backup tool would back up the empty directory and report
+        // success.
         let _ = fs::remove_dir(&point);
     }
 }
@@ -63,8 +65,8 @@ fn bind(kernel: &dyn Kernel, at: &Path, point: &Path) -> io::Result<()> {
     kernel.bind(source.as_fd(), point)
 }
 
-/// Returns the record's path. It cannot collide with a volume: pod volume names cannot contain a dot, and
-/// PersistentVolume names cannot contain a tilde.
+/// Returns the path at which a claim's PersistentVolume name is recorded. It cannot collide with a volume's
+/// path: pod volume names cannot contain a dot, and PersistentVolume names cannot contain a tilde.
 fn record_path(at: &Path) -> PathBuf {
     at.with_extension("pv~name")
 }

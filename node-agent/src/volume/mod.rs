@@ -255,16 +255,16 @@ fn set_up_one(
     let io = |e| Error::File(at.to_owned(), e);
     match work {
         Work::Files { files, secret } => {
-            make_dir(at, 0o755).map_err(io)?;
+            create_dir(at, 0o755).map_err(io)?;
             if *secret && !kernel.is_mount_point(at).map_err(io)? {
                 kernel.mount_tmpfs(at, Tmpfs { mode: 0o755, ..Tmpfs::default() }).map_err(io)?;
             }
             let share = || group.map_or(Ok(()), |group| kernel.own_by_group(at, group, true));
             atomic::write(at, files, now, share).map(drop).map_err(io)
         }
-        Work::Empty { memory: false, .. } => make_empty(kernel, at, group).map_err(io),
+        Work::Empty { memory: false, .. } => create_empty_dir(kernel, at, group).map_err(io),
         Work::Empty { memory: true, size_bytes } => {
-            make_dir(at, 0o777).map_err(io)?;
+            create_dir(at, 0o777).map_err(io)?;
             if kernel.is_mount_point(at).map_err(io)? {
                 return Ok(());
             }
@@ -273,7 +273,7 @@ fn set_up_one(
             kernel.mount_tmpfs(at, Tmpfs { size_bytes: *size_bytes, mode, group }).map_err(io)
         }
         Work::HugePages { page_bytes } => {
-            make_dir(at, 0o777).map_err(io)?;
+            create_dir(at, 0o777).map_err(io)?;
             if kernel.is_mount_point(at).map_err(io)? {
                 return Ok(());
             }
@@ -290,24 +290,24 @@ fn set_up_one(
 }
 
 /// Creates a directory with exactly this mode, unless it exists.
-fn make_dir(path: &Path, mode: u32) -> io::Result<()> {
+fn create_dir(path: &Path, mode: u32) -> io::Result<()> {
     if path.exists() {
         return Ok(());
     }
     path.parent().map_or(Ok(()), fs::create_dir_all)?;
-    tree::make(rustix::fs::CWD, path, mode)
+    tree::create(rustix::fs::CWD, path, mode)
 }
 
 /// Creates a directory that all of a pod's containers can write to. It is renamed into place when ready, so a
 /// crash cannot leave it half initialized.
-fn make_empty(kernel: &dyn Kernel, at: &Path, group: Option<u32>) -> io::Result<()> {
+fn create_empty_dir(kernel: &dyn Kernel, at: &Path, group: Option<u32>) -> io::Result<()> {
     if at.exists() {
         return Ok(());
     }
     // This cannot collide with another volume, because volume names contain no dots.
     let fresh = at.with_extension("new");
     tree::remove(&fresh)?;
-    make_dir(&fresh, 0o777)?;
+    create_dir(&fresh, 0o777)?;
     group.map_or(Ok(()), |group| kernel.own_by_group(&fresh, group, false))?;
     fs::rename(fresh, at)
 }
@@ -385,7 +385,7 @@ mod tests {
         let at = dir.path().join("kubernetes.io~empty-dir/cache");
         // Simulate leftovers from a crash.
         fs::create_dir_all(at.with_extension("new").join("half")).unwrap();
-        make_empty(&crate::sys::kernel::Fake::default(), &at, Some(7)).unwrap();
+        create_empty_dir(&crate::sys::kernel::Fake::default(), &at, Some(7)).unwrap();
         let mode = std::os::unix::fs::MetadataExt::mode(&fs::metadata(&at).unwrap());
         assert_eq!(mode & 0o7777, 0o777);
         assert_eq!(fs::read_dir(&at).unwrap().count(), 0);

@@ -230,7 +230,7 @@ fn open_inside(root: &Path, sub: &str) -> Result<OwnedFd, Error> {
         path.push(part);
         at = match open(&path) {
             Err(Errno::NOENT) => {
-                tree::make(at.as_fd(), Path::new(part.as_os_str()), mode).map_err(failed)?;
+                tree::create(at.as_fd(), Path::new(part.as_os_str()), mode).map_err(failed)?;
                 open(&path)
             }
             opened => opened,
@@ -256,7 +256,8 @@ fn pinned(kernel: &dyn Kernel, root: &Path, sub: &str, place: &Path) -> Result<P
     match (is_directory, place.is_dir()) {
         (true, true) => {}
         (true, false) => {
-            // The mount point is missing or is a file.
+            // The `subPath` is a directory, but the mount point is missing or is a file, so recreate it as a
+            // directory.
             drop(std::fs::remove_file(place));
             std::fs::create_dir(place).map_err(failed)?;
         }
@@ -340,10 +341,10 @@ mod tests {
             });
             for _ in 0..3_000 {
                 if open_inside(&root, "x").is_ok()
-                    && let Ok(made) = fs::symlink_metadata(root.join("x"))
-                    && made.is_dir()
+                    && let Ok(metadata) = fs::symlink_metadata(root.join("x"))
+                    && metadata.is_dir()
                 {
-                    assert_eq!(made.mode() & 0o777, 0o777);
+                    assert_eq!(metadata.mode() & 0o777, 0o777);
                 }
             }
             is_over.store(true, Ordering::Relaxed);

@@ -137,7 +137,7 @@ fn projected(inputs: &Inputs<'_>, volume: &str, source: &ProjectedVolumeSource) 
     Ok(payload)
 }
 
-/// Builds a single file with the same mode and owner as a token.
+/// Builds a single credential file, with the same mode and owner as a service account token file.
 fn credential(inputs: &Inputs<'_>, path: &str, text: String, mode: Option<i32>) -> Result<Payload, Error> {
     let (mode, owner) = token_access(inputs.facts.pod, mode);
     let mut file = Payload::new();
@@ -202,7 +202,8 @@ fn select(
     missing: fn(String) -> Error,
 ) -> Result<Payload, Error> {
     let mut payload = Payload::new();
-    // Charge for scanning the keys, which takes time even if a source selects none.
+    // Charge the scan of the ConfigMap's or Secret's keys to the pod's volume size budget, because the scan
+    // takes time even if no key is selected.
     inputs.budget.spend(entries.len() * size_of::<(&str, &[u8])>())?;
     match items.filter(|items| !items.is_empty()) {
         None => {

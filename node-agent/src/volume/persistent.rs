@@ -19,7 +19,7 @@ use k8s_openapi::api::core::v1::{
 };
 use tokio_util::sync::CancellationToken;
 
-use super::{ClaimError, Error, Failure, Work, csi, host, kubelet_layout, local, make_dir};
+use super::{ClaimError, Error, Failure, Work, create_dir, csi, host, kubelet_layout, local};
 use crate::{limits, shared::Shared, spec, sys::Kernel};
 
 /// The plugin name in the directory path of a pod's claims.
@@ -103,7 +103,7 @@ pub async fn works(
     let places: Vec<(String, PathBuf)> =
         claims.iter().map(|volume| (volume.name.clone(), super::path(pod_dir, volume))).collect();
     let (kernel, ours) = (Arc::clone(&shared.kernel), shared.options.volumes_dir());
-    // Use a blocking thread, because even this check hangs on an unreachable server.
+    // Use a blocking thread, because even checking a mount point hangs if its file server is unreachable.
     let find_settled = move || {
         let settled =
             places.into_iter().filter(|(_, at)| is_settled(&*kernel, at) && !unlink_if_lost(at, &ours));
@@ -180,8 +180,8 @@ fn is_settled(kernel: &dyn Kernel, at: &Path) -> bool {
 /// Removes the symlink `at` if its local volume is missing, for example because the disk was not mounted
 /// after a reboot. Returns whether the volume is missing.
 ///
-/// Removing the symlink makes [`local::open`] run again, which validates the directory once it reappears and
-/// clears the missing-data report.
+/// Removing the symlink makes [`local::open`] run again. Once the directory reappears, that function
+/// validates it and withdraws the node's report that the volume's data is missing.
 fn unlink_if_lost(at: &Path, ours: &Path) -> bool {
     let is_lost = fs::read_link(at).is_ok_and(|to| to.starts_with(ours) && !to.exists());
     if is_lost {
@@ -301,7 +301,7 @@ pub fn set_up(
                     ownership,
                 );
             }
-            make_dir(at, 0o755).map_err(io)?;
+            create_dir(at, 0o755).map_err(io)?;
             let mounted = kernel.mount_disk(path, fs_type.as_deref(), options, at);
             mounted.map_err(|e| Error::Operation("mount", path.clone(), e))?;
             // Unmount the volume if setting its ownership fails. Otherwise the next attempt would treat the
@@ -315,7 +315,7 @@ pub fn set_up(
             path
         }
         Source::Nfs { share, options } => {
-            make_dir(at, 0o755).map_err(io)?;
+            create_dir(at, 0o755).map_err(io)?;
             return kernel
                 .mount_nfs(share, options, at)
                 .map_err(|e| Error::Operation("mount", share.into(), e));

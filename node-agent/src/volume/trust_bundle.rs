@@ -8,7 +8,7 @@ use super::Error;
 use crate::{budget::Budget, env};
 
 /// Returns the sorted, deduplicated certificates of the selected bundles. `bundles` are those that match the
-/// source's name or signer. A signer without a label selector selects none.
+/// source's name or signer. A source that names a signer but has no label selector selects no bundles.
 pub(super) fn file(
     source: &ClusterTrustBundleProjection,
     bundles: &[Arc<ClusterTrustBundle>],
@@ -60,8 +60,8 @@ mod tests {
             (json!({}), None),
             (json!({"optional": true}), Some(String::new())),
         ] {
-            let made = file(&from_value(source.clone()).unwrap(), &bundles, &Budget::new("files", 1 << 20));
-            assert_eq!(made.ok(), expect, "{source}");
+            let result = file(&from_value(source.clone()).unwrap(), &bundles, &Budget::new("files", 1 << 20));
+            assert_eq!(result.ok(), expect, "{source}");
         }
     }
 }

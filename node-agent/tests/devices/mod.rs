@@ -23,9 +23,9 @@ pub async fn a_plugin_gives_each_device_to_one_pod(stage: &mut Stage) {
     let plugin = Plugin::new(&["a", "b", "c"]);
     let running = register(stage, &plugin).await;
     wait_for_devices(stage, "3", "3").await;
-    let asking = |count: &str| pod(json!({"limits": {RESOURCE: count}}));
+    let requesting = |count: &str| pod(json!({"limits": {RESOURCE: count}}));
     let devices = "echo $ZEROS /dev/zero-*; head -c 2 /dev/zero-* | wc -c";
-    stage.create_pod("first", asking("1")).await;
+    stage.create_pod("first", requesting("1")).await;
     stage.wait_for_pod("first", "ready", ready).await;
     assert_eq!(stage.exec("first", "c", devices).await, "c /dev/zero-c\n2\n");
     assert_eq!(*plugin.calls.lock(), ["allocate c", "reset c"]);
@@ -37,8 +37,8 @@ pub async fn a_plugin_gives_each_device_to_one_pod(stage: &mut Stage) {
     drop(running);
     stage.start_agent();
     wait_for_devices(stage, "3", "0").await;
-    stage.create_pod("second", asking("1")).await;
-    stage.create_pod("greedy", asking("3")).await;
+    stage.create_pod("second", requesting("1")).await;
+    stage.create_pod("greedy", requesting("3")).await;
     let refused = stage.wait_for_pod("greedy", "refused", |pod| phase(pod) == "Failed").await.status.unwrap();
     assert_eq!(refused.reason.as_deref(), Some("UnexpectedAdmissionError"), "{refused:?}");
     let wrong = plugin.start(&stage.path("agent/device-plugins"), "cpu").await.unwrap_err();
@@ -54,7 +54,7 @@ pub async fn a_plugin_gives_each_device_to_one_pod(stage: &mut Stage) {
     stage.wait_for_pod("second", "unhealthy", |pod| health(pod) == unhealthy).await;
 
     remove(stage, &["first", "greedy"]).await;
-    stage.create_pod("third", asking("2")).await;
+    stage.create_pod("third", requesting("2")).await;
     stage.wait_for_pod("third", "ready", ready).await;
     assert_eq!(stage.exec("third", "c", "echo $ZEROS").await, "a,c\n");
     drop(running);
@@ -91,8 +91,8 @@ pub async fn a_claim_is_prepared_for_as_long_as_pods_use_it(stage: &mut Stage) {
     let claimed = resources_of(stage, "two").await.dynamic_resources.remove(0);
     assert_eq!((&*claimed.claim_name, &*claimed.claim_resources[0].device_name), ("gpu", "gpu-0"));
 
-    // A restarted agent knows that the other pod still uses the claim, and can unprepare it after the object
-    // is deleted.
+    // A restarted agent knows that the other pod still uses the claim, and can unprepare the claim even after
+    // the ResourceClaim is deleted.
     stage.stop_agent().await;
     stage.client.delete::<ResourceClaim>("default", "gpu", &Deletion::default()).await.unwrap();
     stage.start_agent();

@@ -55,7 +55,7 @@ pub async fn a_guaranteed_pod_has_a_cpu_to_itself(stage: &mut Stage) {
 
 pub async fn a_soft_threshold_evicts_with_grace(stage: &mut Stage) {
     let mut spec = pod(json!({}));
-    // The container needs longer to exit than a hard eviction allows.
+    // The container takes longer to exit than the grace period of a hard eviction.
     let script = "trap 'sleep 2; exit 7' TERM; httpd -p 8080; while true; do sleep 0.1; done";
     spec["containers"][0]["command"] = json!(["sh", "-c", script]);
     spec["terminationGracePeriodSeconds"] = json!(60);

@@ -101,7 +101,7 @@ impl Stage {
                 serde_json::from_value(json!({"metadata": {"name": namespace}})).unwrap();
             client.create(&namespace).await.unwrap();
         }
-        let (client_tls, anonymous_tls) = make_certificates(dir.path());
+        let (client_tls, anonymous_tls) = create_certificates(dir.path());
         let mut stage = Self { client, agent: None, objects, dir, name, client_tls, anonymous_tls };
         stage.start_agent();
         stage
@@ -292,7 +292,7 @@ where
     (code, String::from_utf8_lossy(&body).into_owned())
 }
 
-fn make_certificates(dir: &Path) -> (Arc<rustls::ClientConfig>, Arc<rustls::ClientConfig>) {
+fn create_certificates(dir: &Path) -> (Arc<rustls::ClientConfig>, Arc<rustls::ClientConfig>) {
     use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer};
     let ca_key = key_pair::generate().unwrap();
     let mut ca = CertificateParams::new(Vec::<String>::new()).unwrap();

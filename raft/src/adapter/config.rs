@@ -11,8 +11,7 @@ use crate::options::Options;
 /// Returns openraft's election timeout and leader lease, in milliseconds.
 ///
 /// An openraft follower first waits for the leader lease (openraft's maximum election timeout) to expire, and
-/// then for an election timeout. [`Options`] specifies the sum of the two waits, so this function splits it
-/// into an election timeout and a lease, in milliseconds.
+/// then for an election timeout. [`Options`] specifies the sum of the two waits, which this function splits.
 pub(super) fn election_timeout_and_lease(options: &Options) -> (u64, u64) {
     let lease = options.election_timeout_max_ms / 2;
     (options.election_timeout_min_ms - lease, lease)
@@ -20,9 +19,9 @@ pub(super) fn election_timeout_and_lease(options: &Options) -> (u64, u64) {
 
 pub(super) fn configuration(options: &Options) -> Result<Config, Error> {
     let (election_timeout_min, election_timeout_max) = election_timeout_and_lease(options);
-    // openraft times out a heartbeat when the next one is due. On a link with a longer round trip, no
-    // heartbeat would be acknowledged and an idle leader would lose its lease. So openraft gets a long
-    // interval, and `Leadership::heartbeat` triggers the heartbeats in between.
+    // openraft times out a heartbeat when the next one is due. If the network round trip exceeded the
+    // interval, no heartbeat would be acknowledged and an idle leader would lose its lease. openraft
+    // therefore gets a long interval, and `Leadership::heartbeat` triggers additional heartbeats in between.
     let heartbeat_interval = (election_timeout_max / 2).min(election_timeout_min.saturating_sub(1));
     let config = Config {
         cluster_name: format!("{:x}", options.cluster_id),
@@ -55,8 +54,9 @@ pub(super) fn configuration(options: &Options) -> Result<Config, Error> {
     };
     #[cfg(feature = "known-bugs")]
     let config = Config {
-        // The injected bugs M1 and M2 make the leader overestimate followers' logs. Allow log reversion, so
-        // that the leader keeps running when it detects the mismatch.
+        // The deliberately injected test bugs M1 and M2 make the leader overestimate how much of the log its
+        // followers have. Allow a follower's log to appear to shrink, so that the leader keeps running when
+        // it detects the mismatch.
         allow_log_reversion: Some([Bug::M1, Bug::M2].into_iter().any(crate::bugs::is_on)),
         ..config
     };

@@ -49,7 +49,8 @@ impl PeerHandler for Inbound {
     }
 
     fn has_followed_leader(&self, ballot: &Bytes) -> bool {
-        // Each founding member writes entry 0 itself, so only later entries come from a leader.
+        // Each initial member of a group writes log entry 0 itself, so only a later entry proves that the
+        // candidate has followed a leader.
         codec::decode_owned(ballot)
             .is_ok_and(|ballot: record::Ballot| ballot.last.is_some_and(|last| last.index > 0))
     }
@@ -65,7 +66,7 @@ impl PeerHandler for Inbound {
                     return Err(Status::unavailable("this member's disk is stalled"));
                 }
                 let record = codec::decode(&frame).map_err(malformed)?;
-                group.leadership.contact().heard_leader();
+                group.leadership.contact().record_leader_contact();
                 convert::append(record, &frame).map_err(malformed)
             });
             // An invalid message closes the stream, and the peer opens a new one.
@@ -146,7 +147,7 @@ impl PeerHandler for Inbound {
     }
 }
 
-/// Writes the received snapshot chunks to the image directory.
+/// Writes the received snapshot chunks to the temporary snapshot directory `image`.
 async fn receive(mut chunks: Chunks, image: &TemporaryImage, work: Work) -> Result<(), Status> {
     let root = image.path.clone();
     let mut receiver = blocking(work, move || Receiver::new(root)).await?;

@@ -2,9 +2,10 @@
 //!
 //! openraft never purges entries that it is replicating, however many there are. But it retains nothing for a
 //! member that is receiving a snapshot, so entries written during the transfer could be purged and the member
-//! would need snapshots forever. The snapshot sender therefore claims the entries that follow the snapshot.
-//! Conversely, if a lagging member makes the log grow too large, its stream is closed and openraft sends it a
-//! snapshot. [`retention`](crate::log::retention) sets the limit.
+//! would need snapshots forever. The snapshot sender therefore registers a claim, which prevents purging the
+//! entries that follow the snapshot. Conversely, if a lagging member makes the log grow too large, its
+//! replication stream is closed and openraft sends it a snapshot. [`retention`](crate::log::retention) sets
+//! the size limit.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,7 +17,7 @@ use tokio_util::sync::CancellationToken;
 use crate::limits;
 use crate::member::MemberId;
 
-/// A cheaply cloneable handle to the shared table of claims and streams.
+/// A cheaply cloneable handle to the shared table of log retention claims and replication streams.
 #[derive(Clone, Default)]
 pub(crate) struct LaggingPeers {
     table: Arc<Mutex<Table>>,
@@ -25,7 +26,7 @@ pub(crate) struct LaggingPeers {
 #[derive(Default)]
 struct Table {
     claims: BTreeMap<MemberId, Claim>,
-    /// The number of claims issued so far, used to identify each one.
+    /// The number of log retention claims issued so far, used to give each claim a unique ID.
     count: u64,
     /// Tokens that close each member's replication stream when canceled.
     streams: BTreeMap<MemberId, CancellationToken>,
@@ -57,11 +58,11 @@ impl LaggingPeers {
         ClaimGuard { lagging: self.clone(), target, number }
     }
 
-    /// Returns the lowest claimed index.
+    /// Returns the lowest log index that must be retained for a snapshot receiver.
     pub(super) fn first_needed(&self) -> Option<u64> {
         let claims = &mut self.table.lock().claims;
-        // Keep a claim for a grace period, until openraft learns that the snapshot arrived and retains the
-        // following entries itself.
+        // After a snapshot transfer ends, keep retaining the entries that follow it for a grace period, until
+        // openraft learns that the snapshot arrived and retains them itself.
         claims.retain(|_, claim| claim.ended.is_none_or(|at| at.elapsed() < limits::IMAGE_CLAIM_GRACE));
         claims.values().map(|claim| claim.first).min()
     }

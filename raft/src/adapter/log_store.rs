@@ -14,7 +14,7 @@ use crate::failure::StorageFailure;
 use crate::limits;
 use crate::log::Log;
 
-/// Adapts the log to openraft. Any failure stops openraft and this member (S7).
+/// Adapts the log to openraft. Any failure stops openraft and this member (invariant S7).
 #[derive(Clone)]
 pub(crate) struct LogStore {
     log: Log,

@@ -68,7 +68,7 @@ pub(super) mod tests {
     use crate::state_machine::{Batch, StateMachineError};
     use bytes::Bytes;
 
-    /// A state machine that stores only its position.
+    /// A state machine that stores only its position: the last applied log ID and the membership.
     #[derive(Default)]
     pub(in crate::adapter) struct Positioned {
         position: Mutex<Option<Bytes>>,
@@ -131,7 +131,8 @@ pub(super) mod tests {
         std::fs::create_dir(&path).unwrap();
         std::fs::write(path.join("position"), codec::encode(&position)).unwrap();
         let received = Arc::new(TemporaryImage { images: machine.images().clone(), path: path.clone() });
-        // Simulate a sender crash: its request is dropped while openraft still holds the image.
+        // Simulate a crash of the member that sent the snapshot: its request is dropped while openraft still
+        // holds the received snapshot files.
         let queued = Image::Received(received.clone());
         drop(received);
         machine.install_snapshot(&convert::snapshot_meta(&position).unwrap(), queued).await.unwrap();

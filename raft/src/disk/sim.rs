@@ -567,7 +567,8 @@ impl File for SimFile {
         });
         let mut state = self.shared.state.lock();
         if synced.is_err() && due && state.fail_after.is_none() {
-            // Like Linux, mark the unwritten data clean. It stays readable but never becomes durable.
+            // Like Linux after a failed fsync, mark the unwritten data as clean. It stays readable but never
+            // becomes durable.
             state.inodes[self.inode].unsynced.clear();
         }
         synced

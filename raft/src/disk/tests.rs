@@ -44,7 +44,8 @@ fn a_small_append_dirties_no_large_folio() {
         let io = std::fs::read_to_string("/proc/thread-self/io").ok()?;
         io.lines().find_map(|line| line.strip_prefix("write_bytes: "))?.parse().ok()
     };
-    // Take the minimum to exclude inode updates. Kernels without I/O accounting report nothing.
+    // Measure several appends and use the one that writes the fewest bytes, because some appends also update
+    // the inode. Kernels without I/O accounting report nothing.
     let cost = |file: &dyn File| {
         let append = |number: u64| {
             file.sync().unwrap();

@@ -30,7 +30,7 @@ fn entry(term: u64, index: u64) -> Entry {
 enum Step {
     Vote(u64),
     Append(u64),
-    /// Appends without waiting, so that one write round contains several jobs.
+    /// Appends without waiting, so that several appends share one disk write.
     Burst(u64),
     Truncate(u64),
     Purge(u64),
@@ -82,7 +82,8 @@ impl Model {
     }
 }
 
-/// The valid states after a crash: the last acknowledged one, followed by each in-flight one.
+/// The log states that are valid after a crash: the state after the last acknowledged write, followed by the
+/// state after each write still in flight.
 struct CrashStates {
     states: Vec<Model>,
     now: Model,
@@ -267,7 +268,8 @@ async fn the_commit_index_never_exceeds_the_log_after_a_crash() {
     for operation in 0..whole.operations() {
         let disk = SimDisk::default();
         disk.crash_after(operation);
-        // The run may succeed, because the last disk operations belong to shutdown.
+        // Ignore the result. The run can succeed despite the injected crash if the crash hits one of the last
+        // disk operations, which happen during shutdown.
         let _crashed = run(&disk).await;
         disk.crash(Crash::Everything);
         let log = start(&disk).unwrap();
@@ -306,8 +308,9 @@ async fn a_second_crash_over_a_torn_tail_resurrects_nothing() {
 async fn every_bit_flip_in_synced_data_is_detected_or_harmless() {
     let disk = SimDisk::default();
     let life = run(&disk, &script()[..20]).await;
-    // Keep unsynced data. The superblock is not synced, so after a power failure a bit flip in the last round
-    // would look like a torn tail.
+    // Let unsynced data survive the crash. The superblock, which records the log's minimum length, is not
+    // synced. If it were lost, a bit flip in the last write would look like an incomplete write and go
+    // undetected.
     disk.crash(Crash::Everything);
     let expected = &life.states[0];
     let mut refused = 0;
@@ -340,7 +343,7 @@ async fn the_first_error_stops_the_log_and_nothing_unsynced_is_acknowledged() {
             }
             acknowledged = index + 1;
         }
-        // The disk has recovered, but the log must still reject writes (S7).
+        // The disk has recovered, but a log that failed once must keep rejecting writes (invariant S7).
         assert!(failure.check().is_err());
         assert!(log.save_vote(Vote { term: 2, member: 1, committed: true }).await.is_err());
         drop(log);
@@ -476,13 +479,13 @@ async fn a_stalled_disk_acknowledges_nothing_until_it_recovers() {
     let disk = SimDisk::default();
     let log = Log::open(&setup(&disk), StorageFailure::new()).unwrap();
     disk.hang(true);
-    let mut told = enqueue(&log, vec![entry(0, 0)]).await.unwrap();
+    let mut flushed = enqueue(&log, vec![entry(0, 0)]).await.unwrap();
     let before = log.backlog();
     tokio::time::sleep(std::time::Duration::from_secs(60)).await;
-    assert!(told.try_recv().is_err());
+    assert!(flushed.try_recv().is_err());
     assert_eq!(log.backlog(), before);
     assert!(before.queued > before.finished);
     disk.hang(false);
-    wait(told).await.unwrap();
+    wait(flushed).await.unwrap();
     assert!(disk.list(Path::new("/data/log")).unwrap().len() >= 2);
 }

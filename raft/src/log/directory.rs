@@ -16,7 +16,7 @@ pub(super) struct LogDirectory {
 }
 
 impl LogDirectory {
-    /// Like [`File::preallocate`], but reports a full disk instead of using the reserve.
+    /// Like [`File::preallocate`], but reports a full disk if less than `reserve_bytes` would remain free.
     pub(super) fn preallocate(&self, file: &dyn File, size: u64) -> io::Result<()> {
         let more = size.saturating_sub(file.size()?);
         if more > 0 && self.has_less_free_than(self.reserve_bytes.saturating_add(more))? {

@@ -9,7 +9,8 @@ use crate::disk::File;
 /// Each anchor uses 24 bytes of memory.
 const ENTRIES_PER_ANCHOR: u64 = 64;
 
-/// The disk position of an entry. Later entries up to the next anchor are in the same segment.
+/// The disk position of an entry in the sparse index. The entries between this one and the next indexed entry
+/// are in the same segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Anchor {
     pub(super) index: u64,
@@ -25,7 +26,7 @@ pub(super) struct Segment {
     pub(super) file: Arc<dyn File>,
 }
 
-/// A run of consecutive entries on disk, starting at an anchor.
+/// A run of consecutive entries on disk, starting at an entry whose file offset is indexed.
 pub(super) struct Run {
     pub(super) anchor: Anchor,
     pub(super) file: Arc<dyn File>,
@@ -87,7 +88,8 @@ impl Index {
         self.segments.pop_front_if(|segment| segment.number < needed)
     }
 
-    /// Returns the first index in the newest `segments` segments, or `None` if there are no older segments.
+    /// Returns the first log index stored in the newest `segments` segment files.
+    /// Returns `None` if there are no older segments.
     pub(super) fn first_of_newest(&self, segments: usize) -> Option<u64> {
         let oldest = self.segments.len().checked_sub(segments).filter(|older| *older > 0)?;
         let number = self.segments.get(oldest)?.number;

@@ -45,8 +45,8 @@
 //!   value so that a client cannot forge a record inside a command.
 //! - `durable` distinguishes an unacknowledged torn tail from corruption. A record must exist if a later
 //!   record reports it as durable.
-//! - An entry's CRC covers its index to detect misplaced entries. The chain detects an entry that was written
-//!   after a different predecessor.
+//! - An entry's CRC covers its index to detect misplaced entries. Its chain checksum also covers the
+//!   preceding entries, which detects an entry that was written after a different predecessor.
 
 use bytes::Bytes;
 
@@ -90,7 +90,7 @@ pub(super) struct Head {
     pub(super) vote: Option<Vote>,
     pub(super) purged: Option<LogId>,
     pub(super) committed: Option<LogId>,
-    /// The last entry. `chain` is its chain checksum.
+    /// The ID of the last entry. `chain` is the cumulative checksum of the log up to that entry.
     pub(super) last: Option<LogId>,
     pub(super) chain: u32,
 }
@@ -214,7 +214,8 @@ pub(super) fn seal(entry: &Entry, previous_chain: u32, out: &mut Vec<u8>) -> u32
     chain
 }
 
-/// Appends a length-prefixed sealed entry to a record body, and returns its chain checksum.
+/// Appends an entry with its length prefix and checksums to a record body, and returns the entry's chain
+/// checksum.
 pub(super) fn seal_with_length(entry: &Entry, previous_chain: u32, body: &mut Vec<u8>) -> u32 {
     let start = body.len();
     body.extend([0; LENGTH_BYTES]);
@@ -254,7 +255,7 @@ pub(super) fn entries(kind: Kind, body: Bytes) -> impl Iterator<Item = Result<Se
     })
 }
 
-/// Splits the first length-prefixed sealed entry off `rest`.
+/// Splits the first length-prefixed entry, including its checksums, off `rest`.
 fn split_first(rest: &mut Bytes) -> Result<Bytes, String> {
     let length = rest.first_chunk().map(|bytes| LENGTH_BYTES + u32::from_le_bytes(*bytes) as usize);
     match length.filter(|length| *length <= rest.len()) {
@@ -263,7 +264,7 @@ fn split_first(rest: &mut Bytes) -> Result<Bytes, String> {
     }
 }
 
-/// Decodes a sealed entry and verifies its CRC.
+/// Decodes an entry that is stored with its checksums, and verifies its CRC.
 fn open(value: &Bytes) -> Result<Sealed, String> {
     if value.len() <= SEAL_BYTES {
         return Err(format!("entry of {} bytes is too short", value.len()));

@@ -9,7 +9,8 @@ use crate::record::{LogId, Vote};
 /// this fraction of the cache because only lagging members still need them.
 const COMMITTED_DIVISOR: usize = 16;
 
-/// The in-memory log state. Cached entries are contiguous and end at `last` (S6).
+/// The in-memory log state. Cached entries are contiguous and end at `last`, because the log has no gaps
+/// (invariant S6).
 #[derive(Default)]
 pub(super) struct Memory {
     entries: VecDeque<Entry>,
@@ -73,8 +74,8 @@ impl Memory {
         self.entries.push_back(entry);
     }
 
-    /// Marks all entries below `next` as durable, and evicts the oldest while the cache exceeds its limit
-    /// (S8).
+    /// Marks all entries below `next` as durable, and evicts the oldest ones to keep the cache within its
+    /// limit (invariant S8).
     pub(super) fn written_below(&mut self, next: u64) {
         self.written = next.min(self.next_index());
         self.evict();

@@ -5,13 +5,14 @@
 //!  read   ──► memory, else segments
 //! ```
 //!
-//! This module makes entries and votes durable (S2, S6, S7). It must not depend on consensus logic or
+//! This module makes entries and votes durable before they are acknowledged (invariants S2 and S6), and stops
+//! the member on an I/O error or corruption (invariant S7). It must not depend on consensus logic or
 //! openraft.
 //!
-//! RocksDB is not used for three reasons. It needs 2.5 us of CPU per 300-byte entry in batches of 16 and 1.8
-//! us in batches of 256, versus 0.4 and 0.2 us here (see `cost`, measured on an in-memory file system). By
-//! default it drops everything after a corrupted record. And it supports neither simulation nor reserving
-//! space.
+//! The log does not use RocksDB, for three reasons. RocksDB needs 2.5 us of CPU per 300-byte entry in batches
+//! of 16 and 1.8 us in batches of 256, versus 0.4 and 0.2 us for this log (see the `cost` benchmark, measured
+//! on an in-memory file system). By default it drops everything after a corrupted record. And it can neither
+//! run on a simulated disk nor reserve disk space.
 //!
 //! | module | responsibility |
 //! |---|---|
@@ -123,8 +124,8 @@ pub(crate) struct Ends {
 }
 
 impl Log {
-    /// Opens or creates the log and verifies it (S7). Blocks. With [`Work::Inline`] it must be called on a
-    /// runtime.
+    /// Opens or creates the log, and fails if it is corrupted (invariant S7). Blocking. With [`Work::Inline`]
+    /// it must be called within a Tokio runtime.
     pub(crate) fn open(setup: &Setup, failure: StorageFailure) -> Result<Self, Error> {
         let directory = LogDirectory {
             disk: Arc::clone(&setup.environment.disk),
@@ -182,7 +183,7 @@ impl Log {
         Ok(Self { shared: Arc::new(shared) })
     }
 
-    /// Subscribes to whether the disk is full. While it is, jobs wait for space.
+    /// Subscribes to the disk-full flag. While it is set, write jobs wait for space.
     pub(crate) fn full(&self) -> watch::Receiver<bool> {
         self.shared.full.subscribe()
     }
@@ -208,7 +209,7 @@ impl Log {
         self.shared.memory.lock().vote
     }
 
-    /// Saves the vote, and returns when it is durable (S6).
+    /// Saves the vote, and returns only once it is durable (invariant S6).
     pub(crate) async fn save_vote(&self, vote: Vote) -> Result<(), Error> {
         self.shared.memory.lock().vote = Some(vote);
         if let Some(observer) = &self.shared.observer {
@@ -229,7 +230,7 @@ impl Log {
     }
 
     /// Appends entries that continue the log. They are readable when this returns, and durable when `done` is
-    /// called. Waits while the queue is full (S8).
+    /// called. Waits while the bounded write queue is full (invariant S8).
     pub(crate) async fn append(&self, entries: Vec<Entry>, done: Done) -> Result<(), Error> {
         self.shared.queue.room().await;
         self.shared.failure.check()?;
@@ -275,7 +276,8 @@ impl Log {
         self.shared.index.lock().first_of_newest(usize::try_from(segments).unwrap_or(usize::MAX))
     }
 
-    /// Deletes all entries up to and including `upto`, which must be durable in the state machine (S2).
+    /// Deletes all entries up to and including `upto`. They must be durable in the state machine, so that
+    /// acknowledged writes survive a crash (invariant S2).
     pub(crate) fn purge(&self, upto: LogId) {
         let mut memory = self.shared.memory.lock();
         memory.purge(upto);

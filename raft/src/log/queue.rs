@@ -1,5 +1,5 @@
-//! The ordered job queue of the [`writer`](super::writer). Its size in bytes is bounded (S8), so appends wait
-//! for capacity.
+//! The ordered job queue of the [`writer`](super::writer). Its size in bytes is bounded (invariant S8), so
+//! appends wait for capacity.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -16,8 +16,9 @@ use crate::record::{LogId, Vote};
 
 /// An operation for the writer.
 pub(super) enum Job {
-    /// Append entries, together with the committed ID as of when they were queued. A newer committed ID could
-    /// refer to entries still in the queue, and after a crash the log must not end before its committed ID.
+    /// Append entries, and record the log ID that was committed when they were queued. A newer committed ID
+    /// could refer to entries still in the queue, and after a crash the log must not end before its committed
+    /// ID.
     Append { entries: Vec<Entry>, committed: Option<LogId>, done: Done },
     /// Write the vote.
     Vote { vote: Vote, done: Done },

@@ -1,4 +1,4 @@
-//! Reads evicted entries from disk.
+//! Reads log entries from disk after they have been evicted from the in-memory cache.
 
 use parking_lot::Mutex;
 
@@ -14,8 +14,8 @@ fn damaged(detail: impl Into<String>) -> Error {
     Error::damaged("reading the log", detail)
 }
 
-/// Calls `take` for each of the run's entries in `from..to` until it returns false. Returns the index of the
-/// first entry not taken.
+/// Calls `take` for each entry of `run` in `from..to` until it returns false. Returns the index of the first
+/// entry not taken.
 fn scan(run: Run, from: u64, to: u64, mut take: impl FnMut(Sealed) -> bool) -> Result<u64, Error> {
     let mut next = run.anchor.index;
     let mut reader = Reader::new(run.file, run.anchor.number, run.anchor.offset);

@@ -1,7 +1,7 @@
 //! Opens the log by reading and verifying all records and locating its end.
 //!
 //! A crash may tear unacknowledged records at the tail, and these are dropped. Any other loss or corruption
-//! prevents startup, because a member that lost votes or entries must not rejoin (S7).
+//! prevents startup, because a member that lost votes or entries must not rejoin (invariant S7).
 
 use std::io;
 use std::sync::Arc;
@@ -172,8 +172,9 @@ impl Replay {
         Ok(active)
     }
 
-    /// Distinguishes corruption from a torn tail. Fails if a valid record at or after `offset` reports that a
-    /// record which could not be recovered was already durable.
+    /// Distinguishes corruption from an incomplete final write. Each record states how much of the log was
+    /// durable when it was written. Fails if a valid record at or after `offset` shows that an unreadable
+    /// record had already been durable.
     fn check_rest(&self, segment: &Segment, offset: u64) -> Result<(), Error> {
         #[cfg(feature = "known-bugs")]
         if crate::bugs::is_on(crate::bugs::Bug::M18) {

@@ -48,7 +48,8 @@ impl Retention {
     }
 
     /// Returns the first index to retain, or `None` if a purge would remove too few entries. It never exceeds
-    /// [`LogPositions::durable`], because crash recovery replays unflushed entries from the log (S2).
+    /// [`LogPositions::durable`], because crash recovery needs the unflushed entries to restore acknowledged
+    /// writes (invariant S2).
     pub(crate) fn first_kept(&self, positions: &LogPositions) -> Option<u64> {
         let LogPositions { durable, purged, within_bytes, needed, claimable } = *positions;
         let within_bytes = within_bytes.unwrap_or(0).min(durable);
@@ -58,7 +59,8 @@ impl Retention {
             Some(_) | None => wanted,
         };
         assert!(first <= durable, "unflushed entries stay in the log (S2)");
-        // The byte limit counts whole segments, and freeing a segment always justifies a purge.
+        // The byte limit is measured in whole segment files. A purge that frees a segment is always
+        // worthwhile, however few entries it removes.
         let frees_segment = within_bytes.min(first) > purged;
         let batch = PURGE_ENTRIES_MIN.min(self.entries.max(1));
         (frees_segment || first >= purged + batch).then_some(first)

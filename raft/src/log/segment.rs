@@ -53,8 +53,8 @@ impl Reader {
         Ok(Some(Record { kind: header.kind, sequence: header.sequence, epoch: header.epoch, body, offset }))
     }
 
-    /// Scans the rest of the segment for a valid record in `epochs` that shows that record `sequence` was
-    /// durable.
+    /// Scans the rest of the segment for evidence that the record numbered `sequence` was durable: a valid
+    /// record, with an epoch in `epochs`, whose header says so.
     pub(super) fn proves_durable_beyond(
         mut self,
         sequence: u64,

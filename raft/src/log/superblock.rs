@@ -1,9 +1,9 @@
 //! The superblock stores the log's owner and minimum length in a separate file.
 //!
-//! A log that lost its tail looks like an intact shorter log. To distinguish the two, the superblock stores
-//! the log's length (S7). The stored length is updated after each log sync, so it is never too high. The
-//! update is not synced, so the length may be too low after a power failure. It never decreases, because it
-//! counts records, and even a truncation is written as a new record.
+//! A log that lost its tail looks like an intact shorter log. The superblock stores the log's length, so that
+//! this corruption is detected (invariant S7). The stored length is updated after each log sync, so it is
+//! never too high. The update is not synced, so the length may be too low after a power failure. It never
+//! decreases, because it counts records, and even a truncation is written as a new record.
 //!
 //! The file `mark` holds two copies of the superblock, 512 bytes apart. The first is written when the log is
 //! opened, and the second is updated continuously. A sync always separates a write to one copy from a write
@@ -28,7 +28,8 @@ use crate::record::Owner;
 
 const BYTES: usize = 40;
 
-/// Offsets of the copy written on open and of the copy that is updated continuously.
+/// File offsets of the two copies of the superblock: one is written when the log is opened, and the other is
+/// updated continuously.
 const OPENED: u64 = 0;
 const RAISED: u64 = 512;
 
@@ -52,7 +53,7 @@ fn damaged(detail: &str) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, detail)
 }
 
-/// Reads one copy, or returns `None` if it is truncated or corrupted.
+/// Reads one of the superblock's two copies, or returns `None` if it is truncated or corrupted.
 fn read(file: &dyn File, at: u64) -> io::Result<Option<Fields>> {
     let mut bytes = [0; BYTES];
     let read = file.read_at(at, &mut bytes)?;
@@ -76,7 +77,8 @@ impl Superblock {
     pub(super) fn create(disk: &dyn Disk, directory: &Path, owner: Owner) -> io::Result<Self> {
         let fresh = directory.join("mark.new");
         let incarnation = RandomState::new().build_hasher().finish();
-        // Start at a random epoch, because a client that knew it could forge a record inside a command.
+        // Start at a random epoch. Every log record carries the epoch, so a client that knew it could embed a
+        // forged record in a command.
         let epoch = (incarnation >> 33) as u32;
         let fields = Fields { owner, next: 1, epoch, incarnation };
         let superblock = Self { file: disk.create(&fresh)?, fields };
@@ -98,7 +100,8 @@ impl Superblock {
         Ok(Self { file, fields })
     }
 
-    /// Durably starts a new, unused epoch and returns it.
+    /// Durably starts a new, unused epoch and returns it. Each log record carries its epoch, which lets
+    /// recovery ignore unacknowledged records left over from an earlier crash.
     pub(super) fn begin_epoch(&mut self) -> io::Result<u32> {
         let next = self.fields.epoch.checked_add(1);
         self.fields.epoch = next.ok_or_else(|| damaged("the log epoch overflowed"))?;

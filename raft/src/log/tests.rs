@@ -39,9 +39,9 @@ pub(super) type Pending = oneshot::Receiver<Result<(), Error>>;
 
 /// Appends without waiting for durability.
 pub(super) async fn enqueue(log: &Log, entries: Vec<Entry>) -> Result<Pending, Error> {
-    let (done, told) = completion();
+    let (done, flushed) = completion();
     log.append(entries, done).await?;
-    Ok(told)
+    Ok(flushed)
 }
 
 pub(super) async fn append_durably(log: &Log, entries: Vec<Entry>) -> Result<(), Error> {
@@ -135,7 +135,7 @@ async fn completions_come_in_order_and_entries_are_readable_at_once() {
     let order = Arc::new(Mutex::new(Vec::new()));
     let mut last = None;
     for index in 0..200 {
-        let (tell, told) = completion();
+        let (tell, flushed) = completion();
         let order = Arc::clone(&order);
         let done = Box::new(move |result| {
             order.lock().push(index);
@@ -144,7 +144,7 @@ async fn completions_come_in_order_and_entries_are_readable_at_once() {
         scene.log.append(vec![entry(1, index)], done).await.unwrap();
         assert_eq!(scene.log.ends().last, id(1, index));
         assert_eq!(ids(&scene.log, index, index + 1).await, [LogId { term: 1, index }]);
-        last = Some(told);
+        last = Some(flushed);
     }
     last.unwrap().await.unwrap().unwrap();
     assert_eq!(*order.lock(), (0..200).collect::<Vec<_>>());
@@ -343,18 +343,18 @@ async fn purged_segments_are_recycled() {
     let scene = scene(0);
     scene.vote(1).await;
     let path = scene.directory.path().join("log");
-    let mut most = 0;
+    let mut peak = 0;
     for round in 0..40_u64 {
         scene.append_durably(1, round * 20..round * 20 + 20).await;
         if round >= 5 {
             scene.log.purge(LogId { term: 1, index: (round - 5) * 20 });
             scene.vote(1).await;
         }
-        most = most.max(fs::read_dir(&path).unwrap().count());
+        peak = peak.max(fs::read_dir(&path).unwrap().count());
         let from = round.saturating_sub(5) * 20 + 1;
         assert_eq!(ids(&scene.log, from, u64::MAX).await.len() as u64, round * 20 + 20 - from);
     }
-    assert!(most <= 9, "{most} files");
+    assert!(peak <= 9, "{peak} files");
     let newest = segments(&path).pop().unwrap();
     assert!(layout::segment_number(newest.file_name().unwrap().to_str().unwrap()).unwrap() > 6);
     let log = open_at(&scene.crash("crash"), 0).unwrap();

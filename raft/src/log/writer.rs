@@ -1,8 +1,9 @@
 //! The log's single writer.
 //!
 //! In each round, the writer writes the queued jobs in order, syncs once, and only then completes them in the
-//! same order (S2, S6). Writes and syncs are never retried: the first error stops this member (S7). Only
-//! space allocation, which precedes the write, is retried.
+//! same order, so every acknowledged write is durable (invariants S2 and S6). Writes and syncs are never
+//! retried: the first error stops this member (invariant S7). Only space allocation, which precedes the
+//! write, is retried.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -79,7 +80,7 @@ impl Writer {
         self.end();
     }
 
-    /// Runs the writer as an async task, waiting for the disk to be ready before each round.
+    /// Runs the writer as an async task, waiting for the disk to be ready before each batch of writes.
     pub(super) async fn run_inline(mut self, disk: Arc<dyn Disk>) {
         let queue = Arc::clone(&self.queue);
         loop {
@@ -104,7 +105,7 @@ impl Writer {
         }
     }
 
-    /// Writes one round, if any jobs are pending.
+    /// Writes one batch of jobs, if any are pending.
     fn turn(&mut self) -> Next {
         self.queue.take(&mut self.jobs);
         match self.try_turn() {
@@ -195,7 +196,7 @@ impl Writer {
         matches!(job, Job::Purge { upto } if upto.index < self.journal.next())
     }
 
-    /// Preallocates space for upcoming rounds and updates the disk-full flag.
+    /// Preallocates space for upcoming writes and updates the disk-full flag.
     fn headroom(&mut self, next: Next) -> Result<Next, Error> {
         let full = !self.journal.keep_headroom()?;
         self.set_full(full);
@@ -219,7 +220,8 @@ impl Writer {
         #[cfg(feature = "known-bugs")]
         let jobs = self.votes_last(jobs, round);
         for queued in jobs {
-            // Register the job even after an error, so that its caller is notified.
+            // Add the job's completion callback to the batch even after an error, so that its caller is
+            // notified.
             result = result.and_then(|()| self.collect(&queued.job));
             round.register(queued);
         }
@@ -253,7 +255,8 @@ impl Writer {
         self.journal.maintain(round.closing)
     }
 
-    /// Bug M3: votes are acknowledged at once, and written when there are no entries to write.
+    /// Implements the deliberately injected test bug M3: acknowledges votes immediately, but writes them only
+    /// when there are no entries to write.
     #[cfg(feature = "known-bugs")]
     fn votes_last(&mut self, jobs: Vec<Queued>, round: &mut Round) -> Vec<Queued> {
         if !crate::bugs::is_on(crate::bugs::Bug::M3) {

@@ -64,7 +64,8 @@ impl Histogram {
     }
 }
 
-/// The last `SPANS_REMEMBERED` intervals of an operation, used to explain the latency of slow requests.
+/// The start and end times of an operation's last `SPANS_REMEMBERED` runs, used to explain the latency of
+/// slow requests.
 #[derive(Debug, Default)]
 pub struct Recent {
     spans: Mutex<VecDeque<(Instant, Instant)>>,
@@ -92,7 +93,7 @@ impl Recent {
 pub struct Timed {
     /// The distribution of durations.
     pub histogram: Histogram,
-    /// The most recent intervals.
+    /// The start and end times of the operation's most recent runs.
     pub recent: Recent,
 }
 

@@ -92,8 +92,8 @@ impl Metrics {
         self.shared.leader_changes.load(Ordering::Relaxed)
     }
 
-    /// Returns a peer's metrics, which hot paths should cache. Peers beyond [`PEERS_COUNTED_MAX`] get
-    /// untracked metrics.
+    /// Returns a peer's metrics, which hot paths should cache. Once [`PEERS_COUNTED_MAX`] peers are tracked,
+    /// further peers get metrics that are not exported.
     pub(crate) fn peer(&self, id: MemberId) -> Arc<PeerMetrics> {
         if let Some(known) = self.shared.peers.read().get(&id) {
             return Arc::clone(known);

@@ -56,8 +56,8 @@ impl Identity {
     }
 }
 
-/// Adds this member's incarnation, and those of the members selected by `selector`, to request or response
-/// metadata.
+/// Adds this member's incarnation (the random ID of its log), and those of the members selected by
+/// `selector`, to request or response metadata.
 pub(crate) fn attach_incarnations(
     metadata: &mut MetadataMap,
     incarnations: &Incarnations,
@@ -71,12 +71,13 @@ pub(crate) fn attach_incarnations(
     }
 }
 
-/// Returns the sender's incarnation from request or response metadata, if present.
+/// Returns the sender's incarnation (the random ID of its log) from request or response metadata, if present.
 pub(crate) fn incarnation(metadata: &MetadataMap) -> Option<u64> {
     number(metadata, INCARNATION).ok()
 }
 
-/// Checks the caller's incarnation and those that it reports for other members, including this one.
+/// Detects members that lost their data, by checking the incarnations (random log IDs) that the calling peer
+/// reports for itself and for other members, including this one.
 pub(crate) fn check_incarnations(
     metadata: &MetadataMap,
     from: MemberId,

@@ -1,4 +1,4 @@
-//! Rejects members that rejoin after losing their data (S7).
+//! Rejects members that rejoin after losing their data (invariant S7).
 //!
 //! A member that lost its disk has lost its votes and entries. Under its old ID, it could vote twice in a
 //! term or elect a leader that lacks acknowledged entries. So each log gets a random incarnation number when
@@ -134,7 +134,8 @@ impl Incarnations {
             version.borrow_and_update();
             let known = self.shared.known.lock().clone();
             disk.ready().await;
-            // A failure is not fatal, because later requests carry the same information.
+            // A failure to save the file is not fatal, because later peer requests carry the same
+            // incarnations again.
             if let Err(error) = write(&*disk, &directory, &known) {
                 tracing::warn!(%error, "failed to persist member incarnations");
             }

@@ -161,7 +161,8 @@ impl Peers {
             .max_encoding_message_size(limits::MESSAGE_BYTES_MAX))
     }
 
-    /// Builds a request that carries this member's identity and the known incarnations.
+    /// Builds a request that carries this member's identity and the known incarnations (random log IDs) of
+    /// the members.
     pub(crate) fn request<T>(&self, to: MemberId, message: T) -> Request<T> {
         let mut request = self.shared.identity.request(to, message);
         let known = self.shared.known.lock();
@@ -170,7 +171,8 @@ impl Peers {
         request
     }
 
-    /// Checks the incarnation in a response against the one recorded for the member.
+    /// Checks that the responding member has not lost its data: its incarnation (the random ID of its log)
+    /// must match the recorded one.
     pub(crate) fn check_response(&self, id: MemberId, response: &MetadataMap) -> Result<(), CallError> {
         let met = identity::incarnation(response)
             .map_or(Ok(()), |incarnation| self.shared.incarnations.check(id, incarnation));
@@ -180,7 +182,7 @@ impl Peers {
         })
     }
 
-    /// The known incarnations of all members.
+    /// The known incarnations (random log IDs) of all members, which reveal a member that lost its data.
     pub(crate) fn incarnations(&self) -> &Incarnations {
         &self.shared.incarnations
     }

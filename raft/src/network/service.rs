@@ -108,9 +108,10 @@ impl Service {
         admitted.map(|from| (from, self.metrics.peer(from)))
     }
 
-    /// Detects a rolled-back disk on a sole voter. No member can join without that voter, so a request from
-    /// an unknown member proves that the disk was reverted. The voter must stop (S7): it forms a quorum by
-    /// itself and may already have committed entries that conflict with the group's log.
+    /// Detects that this member's disk was rolled back to a state in which it was the sole voter. No member
+    /// can join without the sole voter's knowledge, so a request from an unknown member proves the rollback.
+    /// This member must then stop (invariant S7): it forms a quorum by itself and may already have committed
+    /// entries that conflict with the group's log.
     fn check_reverted(&self, from: MemberId) -> Result<(), Status> {
         if self.incarnations.has_met(from) || !self.handler.is_sole_voter_without(from) {
             return Ok(());
@@ -121,7 +122,7 @@ impl Service {
     }
 
     /// Rejects a request with an incarnation mismatch. If the mismatch shows that the local member lost its
-    /// data, also stops the local member (S7).
+    /// data, also stops the local member (invariant S7).
     fn refuse(&self, wrong: WrongIncarnation) -> Status {
         match wrong {
             WrongIncarnation::Peer(_) => {}
@@ -132,7 +133,8 @@ impl Service {
         Status::permission_denied(wrong.to_string())
     }
 
-    /// Adds this member's incarnation to a response.
+    /// Adds this member's incarnation (the random ID of its log) to a response, so that the peer can detect
+    /// whether this member has lost its data.
     fn with_incarnation<T>(&self, mut response: Response<T>) -> Response<T> {
         super::identity::attach_incarnations(response.metadata_mut(), &self.incarnations, |_| false);
         response

@@ -1,5 +1,5 @@
 //! Detects a stalled log disk. A leader with a stalled disk would keep sending heartbeats without committing
-//! anything, so it steps aside and does not campaign until the disk recovers.
+//! anything, so it gives up leadership and does not campaign until the disk recovers.
 //!
 //! A slow disk is not considered stalled as long as it completes a write within each election timeout.
 

@@ -96,8 +96,8 @@ impl Handle {
     }
 
     /// Waits until the local state machine has applied every command that any member acknowledged before this
-    /// call (S4). A quorum confirms the leader each time, unless it is the sole voter, so no clock is
-    /// trusted. Cancel-safe.
+    /// call (invariant S4). A quorum confirms the leader each time, unless it is the sole voter, so
+    /// correctness does not depend on clocks. Cancel-safe.
     pub async fn read_index(&self) -> Result<LogIndex, Error> {
         if let Some(index) = self.router.group.reads.index_as_only_voter() {
             return Ok(LogIndex(index));

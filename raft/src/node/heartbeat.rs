@@ -20,9 +20,10 @@ pub(super) async fn send(group: Arc<Group>, interval: Duration, silence_max: Dur
             metrics.heartbeat_late();
         }
         sent = leads.then(Instant::now);
-        reachability.look(leads, &metrics, || group.status());
-        // A single-member group needs no heartbeats, so sleep until the membership changes. The member must
-        // already report itself as the leader, because only a heartbeat restores quorum contact.
+        reachability.observe(leads, &metrics, || group.status());
+        // A single-member group needs no heartbeats, so sleep until the membership changes. Do so only once
+        // the member reports itself as the leader. That requires recorded quorum contact, which only the
+        // heartbeat step updates.
         if group.reads.is_whole_group() && group.leadership.now().is_self {
             let alone = async {
                 while timeout(silence_max, changes.next()).await.is_err() && group.reads.is_whole_group() {}

@@ -10,7 +10,7 @@ use crate::member::{Leadership, Member, MemberId};
 use crate::metrics::Metrics;
 use crate::network::Peers;
 
-/// Publishes that there is no leader on drop, including when the task is aborted.
+/// A guard that publishes "no leader" when it is dropped, including when the task is aborted.
 struct Publisher(watch::Sender<Leadership>);
 
 impl Drop for Publisher {
@@ -103,7 +103,8 @@ fn log_change(
         Some(Change::SteppedDown(None)) => {
             tracing::warn!(term, "this member stepped down and no leader is known");
         }
-        // A winning candidate is reported as the leader shortly before it enters the leader state.
+        // Do not log this member as another leader. A winning candidate is reported as the leader shortly
+        // before it enters the leader state.
         Some(Change::NewLeader(leader)) if leader == own => {}
         Some(Change::NewLeader(leader)) => {
             tracing::info!(%leader, name = name(leader), term, "following a new leader");

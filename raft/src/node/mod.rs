@@ -102,7 +102,8 @@ fn open(
 }
 
 impl Node {
-    /// Opens and verifies the log and the state machine (S7), and joins the group recorded in them.
+    /// Opens the log and the state machine, and joins the group recorded in them. Fails if verification finds
+    /// corruption (invariant S7).
     ///
     /// Peers cannot reach this member until [`service`](Self::service) is served on its `peer_url`. When
     /// `tls` changes, new connections use the new credentials.
@@ -192,8 +193,8 @@ impl Node {
 
     /// Applies all remaining entries of a stopped member's log, committed or not, to a copy of its state.
     /// This is for disaster recovery after the other members are permanently lost. The original state must
-    /// stay untouched, because the others may have committed different entries that the member would need to
-    /// apply.
+    /// stay untouched: the other members may have committed different entries, which this member would have
+    /// to apply if it rejoined them.
     #[boxed]
     pub async fn replay(options: Options, copy: Arc<dyn StateMachine>) -> Result<(), Error> {
         options.validate()?;
@@ -229,7 +230,7 @@ impl Node {
 
     /// Runs until `shutdown`, then transfers leadership and flushes and closes the log and the state machine.
     /// Keep serving [`service`](Self::service) until this returns. Returns an error as soon as storage fails
-    /// (S7), after which the process must exit and may be restarted.
+    /// (invariant S7), after which the process must exit and may be restarted.
     #[boxed]
     pub async fn run(mut self, shutdown: CancellationToken) -> Result<(), Error> {
         let ended = tokio::select! {

@@ -12,24 +12,27 @@ use crate::state_machine::Term;
 pub(super) struct Tracker {
     /// How long a member may be unresponsive before it is considered unreachable.
     silence_max: Duration,
-    looked: Option<Instant>,
+    last_check: Option<Instant>,
     /// The term and start time of this member's leadership, if it is the leader.
     leads: Option<(Term, Instant)>,
 }
 
 impl Tracker {
     pub(super) fn new(silence_max: Duration) -> Self {
-        Self { silence_max, looked: None, leads: None }
+        Self { silence_max, last_check: None, leads: None }
     }
 
     /// Updates reachability at most twice per `silence_max`. Call it on every heartbeat. Only the leader logs
     /// changes, because only it hears from all members.
-    pub(super) fn look(&mut self, leads: bool, metrics: &Metrics, status: impl FnOnce() -> Status) {
+    pub(super) fn observe(&mut self, leads: bool, metrics: &Metrics, status: impl FnOnce() -> Status) {
         let now = Instant::now();
-        if self.looked.is_some_and(|looked| now.saturating_duration_since(looked) < self.silence_max / 2) {
+        if self
+            .last_check
+            .is_some_and(|last_check| now.saturating_duration_since(last_check) < self.silence_max / 2)
+        {
             return;
         }
-        self.looked = Some(now);
+        self.last_check = Some(now);
         let status = status();
         self.leads = match self.leads {
             _ if !leads => None,

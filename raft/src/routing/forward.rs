@@ -119,8 +119,8 @@ impl Forwarded {
     }
 }
 
-fn respond_all(answered: &mut VecDeque<(Forwarded, Bytes)>) {
-    answered.drain(..).for_each(|(forwarded, payload)| forwarded.respond(Ok(payload)));
+fn respond_all(completed: &mut VecDeque<(Forwarded, Bytes)>) {
+    completed.drain(..).for_each(|(forwarded, payload)| forwarded.respond(Ok(payload)));
 }
 
 /// Requests that are sent in one message.
@@ -165,10 +165,10 @@ impl LeaderClient {
     /// Sends a batch and delivers a result to each caller.
     async fn send(self, batch: Batch) {
         let Batch { leader, until, mut requests, .. } = batch;
-        let mut answered = VecDeque::new();
+        let mut completed = VecDeque::new();
         let failed = tokio::select! {
             biased;
-            ended = timeout_at(until, self.call(leader, &mut requests, &mut answered)) => match ended {
+            ended = timeout_at(until, self.call(leader, &mut requests, &mut completed)) => match ended {
                 Ok(Ok(())) => CallError::Lost("the leader closed the stream with responses outstanding".into()),
                 Ok(Err(failed)) => failed,
                 Err(_) => CallError::Lost(format!("timed out waiting for member {leader}")),
@@ -178,7 +178,7 @@ impl LeaderClient {
             () = self.wait_successor(leader) => CallError::Lost(format!("member {leader} is no longer the leader")),
         };
         // Deliver the responses that were received, even if the call then failed.
-        respond_all(&mut answered);
+        respond_all(&mut completed);
         if !requests.is_empty() {
             self.peers.metrics().peer(leader).failed();
         }
@@ -187,13 +187,13 @@ impl LeaderClient {
         }
     }
 
-    /// Sends the requests. Each moves from `requests` to `answered` when its response arrives, and stays
+    /// Sends the requests. Each moves from `requests` to `completed` when its response arrives, and stays
     /// there until it is delivered.
     async fn call(
         &self,
         leader: MemberId,
         requests: &mut VecDeque<Forwarded>,
-        answered: &mut VecDeque<(Forwarded, Bytes)>,
+        completed: &mut VecDeque<(Forwarded, Bytes)>,
     ) -> Result<(), CallError> {
         let mut client = self.peers.client(leader, Lane::Forward)?;
         let cluster_id = self.peers.identity().cluster;
@@ -210,19 +210,19 @@ impl LeaderClient {
                 let forwarded = requests.pop_front();
                 let forwarded = forwarded
                     .ok_or_else(|| CallError::Lost("received more responses than requests".into()))?;
-                answered.push_back((forwarded, payload));
+                completed.push_back((forwarded, payload));
             }
-            if let Some((_, last)) = answered.back() {
+            if let Some((_, last)) = completed.back() {
                 self.wait_applied(last).await;
             }
-            respond_all(answered);
+            respond_all(completed);
         }
         Ok(())
     }
 
-    /// Waits until a command is also applied locally, so that the caller can read its own write. Responses
-    /// are ordered, so waiting for a message's last one is enough. The timeout is short because this member
-    /// may be lagging.
+    /// Waits until a forwarded command is also applied locally, so that the caller can read its own write.
+    /// Responses are ordered, so it is enough to wait for the last response in each message. The timeout is
+    /// short because this member may be lagging.
     async fn wait_applied(&self, response: &[u8]) {
         if let Ok(Response::Applied { id, .. }) = codec::decode(response) {
             let mut applied = self.applied.clone();

@@ -1,7 +1,7 @@
 //! Routes a request to the leader, whether local or remote.
 //!
-//! The router waits for a leader and retries a request only if it definitely had no effect. It must not know
-//! what requests do.
+//! The router waits for a leader and retries a request only if it definitely had no effect. It must not
+//! depend on how requests are executed.
 
 pub(crate) mod forward;
 pub(crate) mod read_index;

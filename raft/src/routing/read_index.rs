@@ -1,8 +1,9 @@
 //! Batched linearizable reads using Raft's ReadIndex (thesis, section 6.4).
 //!
-//! Each round requests the leader's commit index, which a quorum confirms after the round starts. Reads that
-//! arrive during a round share the next one, because the current round's index may miss writes acknowledged
-//! since it started (S4).
+//! Each ReadIndex round requests the leader's commit index, which a quorum confirms after the round starts.
+//! Reads that arrive during a round wait for the next one. They cannot use the current round's index, because
+//! it may miss writes acknowledged since the round started, and a linearizable read must see those (invariant
+//! S4).
 
 use std::pin::pin;
 use std::time::Duration;
@@ -72,7 +73,8 @@ impl ReadQueue {
             }
             Err(TrySendError::Closed(_)) => return Err(Error::Stopped),
         }
-        // No timeout is needed here. The loop enforces all deadlines of a round with one timer.
+        // No timeout is needed here. `ReadLoop` enforces the deadlines of all reads in a batch with one
+        // timer.
         replied.await.unwrap_or(Err(Error::Stopped))
     }
 }
@@ -99,7 +101,8 @@ impl ReadLoop {
     }
 }
 
-/// Completes each read with the round's result, or with a timeout if its deadline passes first.
+/// Completes each read with the result of the shared ReadIndex request `round`, or with a timeout if the
+/// read's deadline passes first.
 async fn finish(
     round: impl Future<Output = Result<u64, Error>>,
     reads: &mut Vec<Read>,

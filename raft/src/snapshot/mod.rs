@@ -48,12 +48,12 @@ impl Images {
         self.root.join(format!("{kind}-{number}"))
     }
 
-    /// Returns an unused path for an outgoing image.
+    /// Returns an unused directory path for an outgoing snapshot.
     pub(crate) fn outgoing(&self) -> PathBuf {
         self.fresh("outgoing")
     }
 
-    /// Returns an unused path for an incoming image.
+    /// Returns an unused directory path for an incoming snapshot.
     pub(crate) fn incoming(&self) -> PathBuf {
         self.fresh("incoming")
     }
@@ -75,7 +75,7 @@ impl Images {
     }
 }
 
-/// An image directory that is deleted on drop.
+/// A directory of snapshot files that is deleted on drop.
 pub(crate) struct TemporaryImage {
     pub(crate) images: Images,
     pub(crate) path: PathBuf,

@@ -9,7 +9,7 @@ use proto::raft::SnapshotChunk;
 
 use crate::limits;
 
-/// Writes a received image to disk. All methods block.
+/// Writes a received snapshot to disk. All methods block.
 pub(crate) struct Receiver {
     root: PathBuf,
     open: Option<Open>,
@@ -29,7 +29,7 @@ fn refuse(detail: String) -> io::Error {
 }
 
 impl Receiver {
-    /// Creates the image directory `root`, which must not exist yet.
+    /// Creates the snapshot directory `root`, which must not exist yet.
     pub(crate) fn new(root: PathBuf) -> io::Result<Self> {
         std::fs::create_dir(&root)?;
         Ok(Self { root, open: None, files: 0, finished: false })
@@ -66,7 +66,7 @@ impl Receiver {
         Ok(())
     }
 
-    /// Whether the final chunk was received, which means that the image is complete and durable.
+    /// Whether the final chunk was received, which means that the snapshot is complete and durable.
     pub(crate) fn is_finished(&self) -> bool {
         self.finished
     }

@@ -11,7 +11,7 @@ use proto::raft::SnapshotChunk;
 use crate::environment::Work;
 use crate::limits;
 
-/// The read position within an image.
+/// The read position within the files of a snapshot.
 struct Cursor {
     /// The header, until it has been sent as the first chunk.
     header: Option<Vec<u8>>,
@@ -32,7 +32,7 @@ struct Open {
     crc: u32,
 }
 
-/// Streams the image in `root` as lazily read chunks. The first chunk carries `header`.
+/// Streams the snapshot files in `root` as lazily read chunks. The first chunk carries `header`.
 pub(crate) fn chunks(
     root: PathBuf,
     header: Vec<u8>,

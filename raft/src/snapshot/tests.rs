@@ -1,4 +1,4 @@
-//! Tests that an image is either received intact or rejected.
+//! Tests that a snapshot is either received intact or rejected.
 
 use std::path::Path;
 

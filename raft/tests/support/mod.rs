@@ -84,7 +84,7 @@ impl Journal {
         self.restored.load(Ordering::Relaxed)
     }
 
-    /// The number of images created from this state machine.
+    /// The number of snapshots of this state machine that were written to files.
     pub fn imaged(&self) -> usize {
         self.imaged.load(Ordering::Relaxed)
     }
@@ -311,7 +311,7 @@ pub struct Cluster {
 /// A TCP proxy that delays all data by `delay`.
 async fn relay(listener: TcpListener, to: SocketAddr, delay: Duration) {
     while let Ok((near, _)) = listener.accept().await {
-        // The target member has stopped.
+        // Drop the connection if the target member has stopped.
         let Ok(far) = TcpStream::connect(to).await else { continue };
         let ((near_in, near_out), (far_in, far_out)) = (near.into_split(), far.into_split());
         tokio::spawn(later(near_in, far_out, delay));

@@ -38,7 +38,7 @@ pub enum Error {
     /// The store is out of space. Reads still work, but writes are rejected.
     #[error("no space: {0}")]
     NoSpace(String),
-    /// This member cannot currently serve the request, but another member may be able to.
+    /// This store member cannot currently serve the request, but another member may be able to.
     #[error("store unavailable: {0}")]
     Outage(Outage),
     /// The connection failed or a limit is reached. The outcome of a write is unknown.
@@ -61,7 +61,7 @@ pub enum Outage {
     /// Too many requests are waiting. The request had no effect.
     #[error("too many requests")]
     Busy,
-    /// The member is a learner. The request had no effect.
+    /// The store member is a Raft learner (a non-voting member). The request had no effect.
     #[error("rpc not supported for learner")]
     Learner,
     /// The member is shutting down. The outcome of a write is unknown.

@@ -1,7 +1,8 @@
 //! The client interface of the revisioned key-value store.
 //!
-//! The registry accesses storage through [`Kv`]. `store::Handle` implements it in process without
-//! serialization, [`remote`] implements it over the etcd v3 gRPC API, and [`memory`] implements it for tests.
+//! The API server's registry layer accesses storage through [`Kv`]. `store::Handle` implements it in process
+//! without serialization, [`remote`] implements it over the etcd v3 gRPC API, and [`memory`] implements it
+//! for tests.
 //!
 //! This crate deals with keys, values, revisions and leases. It must not depend on Raft, storage engines or
 //! Kubernetes.
@@ -400,7 +401,7 @@ pub trait Kv: Send + Sync + 'static {
         false
     }
 
-    /// Watches a range (invariant S3).
+    /// Watches a range. Changes are delivered in revision order, without gaps or duplicates (invariant S3).
     async fn watch(&self, watch: Watch) -> Result<WatchStream, Error>;
 
     /// Returns a revision that includes every write acknowledged before the call. Costs one round trip to a

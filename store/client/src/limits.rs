@@ -1,4 +1,4 @@
-//! All limits of this crate, with their units and rationale (invariant S8).
+//! All limits of this crate, with their units and rationale. They keep resource usage bounded (invariant S8).
 
 use std::time::Duration;
 
@@ -9,8 +9,8 @@ pub const TXN_OPS_MAX: usize = 4096;
 /// Maximum transaction nesting depth. Deep nesting is not useful, and recursion must be bounded.
 pub const TXN_DEPTH_MAX: usize = 16;
 
-/// Maximum key size in bytes. etcd limits only the request size, but keys are held in memory per watch and
-/// per change.
+/// Maximum key size in bytes. etcd limits only the request size, but a separate limit is needed here because
+/// every watch and every change holds its key in memory.
 pub const KEY_BYTES_MAX: usize = 64 * 1024;
 
 /// Maximum bytes of keys and values per transaction. Leaves headroom above the largest Kubernetes object (3
@@ -42,9 +42,9 @@ pub const REMOTE_LOGIN_TIMEOUT: Duration = Duration::from_secs(5);
 /// tokens keep being rejected, more will not help.
 pub const REMOTE_LOGINS_MAX: usize = 3;
 
-/// Maximum author length in bytes, enough for two user names. It must never be lowered, because existing logs
-/// may contain commands with authors this long.
+/// Maximum length in bytes of the author name recorded with a transaction, enough for two user names. It must
+/// never be lowered, because existing Raft logs may contain commands with authors this long.
 pub const AUTHOR_BYTES_MAX: usize = 600;
 
-/// Maximum changes per history page. They carry no values, so a page is about 1 MB.
+/// Maximum changes per page of history. The changes carry no values, so a page is about 1 MB.
 pub const CHANGES_PER_PAGE_MAX: usize = 10_000;

@@ -17,7 +17,8 @@ use crate::{
 /// The timeout for expected events. It is generous because it only guards against hangs.
 pub const DEADLINE: Duration = Duration::from_secs(30);
 
-/// The first seed, if this is a soak run. `cargo xtask soak` sets a different one in each round.
+/// Returns the first random seed if this is a soak test run. `cargo xtask soak` sets a different seed in each
+/// iteration.
 pub fn soak() -> Option<u64> {
     std::env::var("KONTIKI_SOAK").ok().map(|seed| seed.parse().unwrap())
 }
@@ -29,27 +30,27 @@ pub fn seeds(count: u64) -> Span<u64> {
 }
 
 /// Runs every test of the suite, each against a new and empty store.
-pub async fn suite<K, F>(mut make: impl FnMut() -> F)
+pub async fn suite<K, F>(mut new_store: impl FnMut() -> F)
 where
     K: Kv,
     F: Future<Output = K>,
 {
-    writes_get_consecutive_revisions_from_two(&make().await).await;
-    versions_count_from_creation(&make().await).await;
-    ranges_respect_bounds_limits_and_projections(&make().await).await;
-    old_revisions_stay_readable(&make().await).await;
-    a_transaction_is_atomic_and_has_one_revision(&make().await).await;
-    conditions_choose_the_branch(&make().await).await;
-    nested_transactions_decide_before_they_write(&make().await).await;
-    a_refused_transaction_changes_nothing(&make().await).await;
-    compaction_keeps_the_newest_revision(&make().await).await;
-    a_watch_delivers_history_then_live_changes(&make().await).await;
-    a_watch_of_a_compacted_revision_is_told_so(&make().await).await;
-    a_watch_may_start_in_the_future(&make().await).await;
-    a_watch_carries_previous_values(&make().await).await;
-    progress_overtakes_changes_elsewhere(&make().await).await;
-    leases_hold_and_release_keys(&make().await).await;
-    an_expired_lease_deletes_its_keys(&make().await).await;
+    writes_get_consecutive_revisions_from_two(&new_store().await).await;
+    versions_count_from_creation(&new_store().await).await;
+    ranges_respect_bounds_limits_and_projections(&new_store().await).await;
+    old_revisions_stay_readable(&new_store().await).await;
+    a_transaction_is_atomic_and_has_one_revision(&new_store().await).await;
+    conditions_choose_the_branch(&new_store().await).await;
+    nested_transactions_decide_before_they_write(&new_store().await).await;
+    a_refused_transaction_changes_nothing(&new_store().await).await;
+    compaction_keeps_the_newest_revision(&new_store().await).await;
+    a_watch_delivers_history_then_live_changes(&new_store().await).await;
+    a_watch_of_a_compacted_revision_is_told_so(&new_store().await).await;
+    a_watch_may_start_in_the_future(&new_store().await).await;
+    a_watch_carries_previous_values(&new_store().await).await;
+    progress_overtakes_changes_elsewhere(&new_store().await).await;
+    leases_hold_and_release_keys(&new_store().await).await;
+    an_expired_lease_deletes_its_keys(&new_store().await).await;
 }
 
 /// Writes one key and returns the revision.

@@ -60,7 +60,8 @@ pub fn lease_grant(ttl_s: i64) -> Result<(), Error> {
     Ok(())
 }
 
-/// Checks that a single key is not empty and that no key is too long.
+/// Validates a key selection: a single-key selection must not have an empty key, and no key may exceed the
+/// length limit.
 pub fn keys(keys: &KeyRange) -> Result<(), Error> {
     match keys {
         KeyRange::Key(only) => key(only),

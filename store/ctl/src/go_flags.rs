@@ -30,7 +30,7 @@ pub fn parse<P: Parser>() -> P {
         if !is_about_output_format(&error) {
             error.exit();
         }
-        // If standard error is closed, there is nowhere to report that.
+        // Ignore a failure to print: if standard error is closed, there is nowhere to report it.
         drop(error.print());
         std::process::exit(BAD_FORMAT_EXIT_CODE.into())
     })
@@ -38,7 +38,8 @@ pub fn parse<P: Parser>() -> P {
 
 /// Parses the arguments. The last occurrence of a flag wins, even for list flags.
 fn parse_words(program: &Command, words: &[OsString]) -> Result<ArgMatches, clap::Error> {
-    // Each clone of the command tree takes 1 MB, so create the second one only if needed.
+    // Each clone of the clap command tree takes 1 MB, so clone it for a second parsing attempt only if that
+    // attempt is needed.
     let copy = || program.clone().args_override_self(true);
     match copy().try_get_matches_from(words) {
         // clap reports this error when a boolean flag is given a value.
@@ -91,7 +92,7 @@ pub(crate) fn boolean(text: &str) -> Result<bool, String> {
     }
 }
 
-/// Rewrites a single-dash long server flag to use two dashes.
+/// Rewrites a long server flag with a single dash, which Go programs accept, to use two dashes.
 fn with_two_dashes(program: &Command, word: OsString) -> OsString {
     let Some(text) = word.to_str().filter(|text| !text.starts_with("--")) else { return word };
     let Some(name) = text.strip_prefix('-').map(|long| long.split_once('=').map_or(long, |(name, _)| name))
@@ -120,8 +121,8 @@ fn move_global_flags_behind_command(
             seen.push(word);
             continue;
         }
-        // Global flags take precedence, because `kontiki-store` has server flags with the same names, which
-        // it accepts in any position.
+        // Look for a global flag first, because `kontiki-store` also has server flags with the same names,
+        // and accepts those in any position.
         let (flag, to) = match (flag(&global, &word), flag(command, &word)) {
             (Some(flag), _) => (flag, &mut moved),
             (None, Some(flag)) => (flag, &mut seen),
@@ -239,7 +240,7 @@ mod tests {
             ),
             ("kontiki -wjson kv put a -- -1", "kontiki kv put -wjson a -- -1"),
             ("kontiki --insecure-transport kv get a", "kontiki kv get --insecure-transport a"),
-            // A flag of `endpoint` stays where it is.
+            // `--cluster` belongs to the `endpoint` command and is not a global flag, so it is not moved.
             ("kontiki --hex endpoint --cluster status", "kontiki endpoint --cluster status --hex"),
             ("kontiki --hex lock a -- make --hex", "kontiki lock --hex a -- make --hex"),
             ("kontiki --discovery-srv a.b kv get a", "kontiki kv get --discovery-srv a.b a"),

@@ -1,7 +1,7 @@
 //! The store's command-line interface: etcd's server flags, and the etcdctl and etcdutl commands.
 //!
-//! This crate is for the `kontiki` and `kontiki-store` binaries. Embedding a member requires only [`store`],
-//! and a client requires only [`store_client`]. Neither depends on this crate.
+//! This crate is for the `kontiki` and `kontiki-store` binaries. Embedding a store member in another program
+//! requires only [`store`], and a client requires only [`store_client`]. Neither depends on this crate.
 //!
 //! Scripts and unit files written for etcd keep working: flags, environment variables, configuration files,
 //! output and exit codes match etcd 3.6. The one difference is that key commands are under `kv`, so

@@ -1,4 +1,4 @@
-//! All limits of this crate, with their units and rationale (invariant S8).
+//! All limits of this crate, with their units and rationale. They keep resource usage bounded (invariant S8).
 
 use std::time::Duration;
 

@@ -11,7 +11,8 @@
 //! | grant a lease | none, but the caller must be authenticated |
 //! | compaction, users, roles, members, maintenance | the root role |
 //!
-//! The check uses the exact command that is executed, and the users and roles at the time of execution (C2).
+//! Authorization checks the exact command that is executed, against the users and roles in effect when it
+//! executes (invariant C2).
 
 use bytes::Bytes;
 use store_client::{Denial, KeyRange, LeaseId, Op, Txn};
@@ -71,8 +72,8 @@ impl State {
         }
     }
 
-    /// Requires the root role. As in etcd, an older auth revision is accepted, unless the name belonged to a
-    /// different user at that revision.
+    /// Requires the root role. As in etcd, a caller authenticated at an older auth revision is accepted,
+    /// unless the user has been recreated or has changed passwords since then.
     pub fn root(&self, caller: &Caller) -> Result<(), Denial> {
         let Some(identity) = self.require_user(caller)? else { return Ok(()) };
         let user = self.users.get(&identity.name).ok_or(Denial::UserNotFound)?;
@@ -188,7 +189,8 @@ impl Permissions<'_> {
             Op::Put { key, lease, prev_kv, value: _, ignore_value: _, ignore_lease: _ } => {
                 let key = KeyRange::Key(key.clone());
                 self.write(&key)?;
-                // Attaching a key to a lease affects who may revoke the lease.
+                // Revoking a lease requires write access to all its keys, so attaching a key changes who may
+                // revoke it.
                 self.write_lease(*lease, leases)?;
                 if *prev_kv { Ok(self.read(&key)?) } else { Ok(()) }
             }

@@ -46,7 +46,8 @@ pub struct Identity {
     pub revision: u64,
     /// The credentials that the user presented.
     pub credentials: Credentials,
-    /// Whether the revision comes from a signed token, in which case reauthenticating cannot refresh it.
+    /// Whether the auth revision comes from a signed token (JWT). If so, verifying the token again cannot
+    /// refresh the revision.
     pub signed: bool,
 }
 

@@ -80,7 +80,7 @@ pub enum Change {
     TokensExpire {
         /// The term of the proposing leader.
         term: u64,
-        /// The tokens, each with the log index of the last renewal known to the leader.
+        /// The tokens to expire, each with the log index of its last renewal known to the leader.
         tokens: Vec<(TokenId, u64)>,
     },
 }

@@ -53,19 +53,20 @@ impl Current {
         self.state.load_full()
     }
 
-    /// Returns a ticket, or `None` while a change is in progress.
+    /// Returns a snapshot of the auth state, or `None` while that state is being changed.
     pub fn ticket(&self) -> Option<Ticket> {
         let sequence = self.sequence.load(Ordering::SeqCst);
         let ticket = Ticket { state: self.state.load_full(), sequence };
         (sequence.is_multiple_of(2) && self.is_current(&ticket)).then_some(ticket)
     }
 
-    /// Whether no change has started since the ticket was taken.
+    /// Whether the auth state has not started to change since the ticket was taken.
     pub fn is_current(&self, ticket: &Ticket) -> bool {
         self.sequence.load(Ordering::SeqCst) == ticket.sequence
     }
 
-    /// Marks the start of a state change. Must be followed by [`Current::put`], unless the member stops.
+    /// Marks the start of an auth state change. Must be followed by [`Current::put`], unless the member
+    /// stops.
     pub fn begin(&self) {
         self.sequence.fetch_add(1, Ordering::SeqCst);
     }
@@ -75,7 +76,7 @@ impl Current {
         self.enabled.store(true, Ordering::Relaxed);
     }
 
-    /// Publishes the new state after it has been written.
+    /// Publishes the new auth state after it has been written to the database.
     pub fn put(&self, state: Arc<State>) {
         self.enabled.store(state.enabled, Ordering::Relaxed);
         self.state.store(state);

@@ -189,7 +189,7 @@ mod tests {
 
     #[test]
     fn algorithm_confusion_is_rejected() {
-        // X3: algorithm confusion. An attacker uses the public key as an HMAC secret.
+        // Algorithm confusion attack: the attacker uses the public key as an HMAC secret.
         let pair = key(&rcgen::PKCS_RSA_SHA256);
         let public = pair.public_key_pem();
         let member = Signer::new(&settings("RS256", None, Some(public.clone()))).unwrap();

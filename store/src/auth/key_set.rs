@@ -19,8 +19,8 @@ pub struct Span {
 const LEAST: &[u8] = &[0];
 
 impl Span {
-    /// Converts a key range. An inverted range is treated as its start key, so that an empty range cannot
-    /// bypass authorization.
+    /// Converts a key range to a span. A range that ends before it starts is treated as its start key, so
+    /// that an empty range cannot bypass authorization.
     pub fn of(keys: &KeyRange) -> Self {
         match keys {
             KeyRange::Key(key) => Self::point(key),
@@ -189,8 +189,8 @@ mod tests {
         }
     }
 
-    /// Models a range as a finite set. Each key of the universe represents both itself and the longer keys
-    /// between it and its successor.
+    /// Models a range as a finite set. Each key in `universe` represents both itself and the longer keys that
+    /// sort between it and the next key.
     fn stands_for(range: &KeyRange, universe: &[Bytes]) -> BTreeSet<(Bytes, bool)> {
         let mut found = BTreeSet::new();
         for key in universe {
@@ -201,7 +201,8 @@ mod tests {
         found
     }
 
-    /// M20: authorization matches a plain set of keys, however the grants are split.
+    /// Checks that range authorization agrees with a simple set-of-keys model, regardless of how the grants
+    /// are split into ranges.
     #[test]
     fn covering_agrees_with_sets_of_keys() {
         let universe = universe();

@@ -21,10 +21,10 @@
 //!
 //! # Intentional differences from etcd
 //!
-//! Simple tokens are replicated like leases, whereas each etcd member keeps its own. A token is therefore
-//! valid on all members and across restarts. A watch is canceled when its user loses read permission. An
-//! inverted range is authorized like its start key. A deleted and recreated user is a new user, and the old
-//! tokens are invalid.
+//! Simple tokens are replicated like leases, so a token is valid on all members and across restarts. (In
+//! etcd, each member keeps its own tokens.) A watch is canceled when its user loses read permission. A range
+//! that ends before it starts requires permission on its start key. Deleting and recreating a user
+//! invalidates the user's old tokens.
 //!
 //! This module deals with names, key ranges and commands. It must not depend on gRPC.
 

@@ -183,11 +183,12 @@ impl Hasher {
         self.run(move || PasswordHash::of(&password, steps)).await
     }
 
-    /// Verifies a password. Takes equally long if `hashed` is `None`, so that timing does not reveal which
-    /// users exist. The exception is a queue that is at least half full, in which case such a request is
+    /// Verifies a password. Takes equally long for an unknown user (`hashed` is `None`), so that timing does
+    /// not reveal which users exist. However, if the hashing queue is at least half full, unknown users are
     /// rejected immediately.
     pub async fn compare(&self, hashed: Option<PasswordHash>, password: String) -> Result<bool, Error> {
-        // Otherwise logins with made-up names could fill the queue and lock out real users.
+        // Reject unknown users early. Otherwise logins with made-up names could fill the queue and lock out
+        // real users.
         if hashed.is_none() && self.waiting.load(Ordering::Relaxed) >= PASSWORDS_WAITING_MAX / 2 {
             return Ok(false);
         }

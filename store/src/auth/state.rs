@@ -104,8 +104,8 @@ pub struct User {
     pub password: Option<PasswordHash>,
     /// The names of the user's roles, sorted.
     pub roles: Vec<String>,
-    /// The auth revision at which the user was added or the password last changed. Earlier authentications
-    /// under this name do not apply to this user.
+    /// The auth revision at which the user was added or the password last changed. Logins under this name
+    /// from before that revision are no longer valid.
     pub since: u64,
 }
 

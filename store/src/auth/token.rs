@@ -1,8 +1,8 @@
 //! Format and expiration of simple tokens.
 //!
 //! As in etcd, a token has the form `RANDOM.INDEX`: sixteen letters and the index of the log entry that
-//! issued it. The index lets a member that receives an unknown token detect that it is lagging. The random
-//! part is secret, and only its SHA-256 is stored.
+//! issued it. A member that receives an unknown token can tell from the index whether it has yet to apply
+//! that entry. The random part is secret, and only its SHA-256 is stored.
 //!
 //! As with leases, the set of valid tokens is replicated and the timers are local. Each member starts a
 //! token's timer when it applies the command that issues or renews the token. A member that sees a token in

@@ -85,7 +85,7 @@ pub enum Bucket {
 }
 
 impl Bucket {
-    /// Copies the bytes, so that they do not keep a whole page in memory.
+    /// Copies an inline bucket's bytes, so that they do not keep the whole parent page in memory.
     fn into_owned(self) -> Result<Self, Error> {
         match self {
             Self::Inline(offset, bytes) if bytes.len() as u64 > BOLT_BRANCH_BYTES_MAX => {
@@ -145,7 +145,7 @@ impl<R: Read + Seek> Bolt<R> {
         while let Some((name, item)) = entries.next()? {
             match item {
                 Item::Bucket(bucket) if found.len() < BOLT_BUCKETS_MAX => {
-                    // Copied, because a slice would keep the whole page in memory.
+                    // Copy the name, because a slice would keep the whole page in memory.
                     found.push((Bytes::copy_from_slice(&name), bucket.into_owned()?));
                 }
                 Item::Bucket(_) => return Err(damaged(0, "too many buckets")),

@@ -174,9 +174,10 @@ impl Directory {
         check_space: impl FnOnce(u64) -> Result<(), Error>,
     ) -> Result<BackupSummary, Error> {
         remove(scratch)?;
-        let made = machine.engine().checkpoint(scratch, &meta::revisions_key()).map_err(Error::from);
+        let checkpoint = machine.engine().checkpoint(scratch, &meta::revisions_key()).map_err(Error::from);
         let ends = || machine.is_ending();
-        let added = made.and_then(|now| self.copy_files(scratch, now.as_deref(), origin, check_space, &ends));
+        let added =
+            checkpoint.and_then(|now| self.copy_files(scratch, now.as_deref(), origin, check_space, &ends));
         remove(scratch)?;
         added
     }
@@ -270,8 +271,8 @@ impl Directory {
             Retention::Count(count) => count.max(1),
             Retention::Seconds(seconds) => {
                 let oldest = now_unix_ms.saturating_sub(seconds.saturating_mul(1000));
-                // Remove at most one backup at a time, because a brief forward clock jump makes all of them
-                // look old.
+                // Remove at most one backup per call, because a brief forward clock jump would make all
+                // backups look expired.
                 self.younger(&names, oldest).max(names.len().saturating_sub(1)).max(1)
             }
         };
@@ -304,7 +305,7 @@ impl Directory {
         for name in self.names()? {
             match self.manifest(&name) {
                 Ok(manifest) => used.extend(manifest.files.into_iter().map(|part| part.sha256)),
-                // Any of the files might belong to the unreadable backup.
+                // Remove nothing, because any of the files might belong to the unreadable backup.
                 Err(error) => {
                     tracing::warn!(name, %error, "cannot read a backup manifest; skipping removal of unreferenced files");
                     return Ok(());
@@ -392,13 +393,13 @@ impl Directory {
         private_files::create_work_dir(scratch).map_err(Error::file("create", scratch))?;
         let database = scratch.join("db-0");
         private_files::create_dir(&database).map_err(Error::file("create", &database))?;
-        let made = self.assemble(&manifest, &database).and_then(|()| {
+        let saved = self.assemble(&manifest, &database).and_then(|()| {
             let engine = engine::open(scratch, false)?;
             let Manifest { cluster_id, member_id, made_unix_ms, .. } = manifest;
             file::save(engine.reader().as_ref(), Origin { cluster_id, member_id, made_unix_ms }, image)
         });
         remove(scratch)?;
-        made
+        saved
     }
 
     fn assemble(&self, manifest: &Manifest, into: &Path) -> Result<(), Error> {
@@ -464,15 +465,15 @@ mod tests {
             let origin = Origin { cluster_id: 1, member_id: 1, made_unix_ms };
             directory.back_up(&machine, origin, &scratch.path().join("image"), |_| Ok(())).unwrap().name
         };
-        let made = [now, now + 8760 * HOUR_MS, now + HOUR_MS, now + 2 * HOUR_MS].map(add);
-        assert_eq!(directory.names().unwrap(), made);
+        let names = [now, now + 8760 * HOUR_MS, now + HOUR_MS, now + 2 * HOUR_MS].map(add);
+        assert_eq!(directory.names().unwrap(), names);
         let kept = |retention| {
             directory.retain(retention, now + 3 * HOUR_MS).unwrap();
             directory.names().unwrap()
         };
-        assert_eq!(kept(Retention::Seconds(5 * 3600)), made);
-        assert_eq!(kept(Retention::Seconds(5 * 3600 / 2)), made[1..]);
-        assert_eq!(kept(Retention::Count(2)), made[2..], "the newest by the order in which they came");
-        assert_eq!(kept(Retention::Seconds(3 * 3600 / 2)), made[3..]);
+        assert_eq!(kept(Retention::Seconds(5 * 3600)), names);
+        assert_eq!(kept(Retention::Seconds(5 * 3600 / 2)), names[1..]);
+        assert_eq!(kept(Retention::Count(2)), names[2..], "the newest by the order in which they came");
+        assert_eq!(kept(Retention::Seconds(3 * 3600 / 2)), names[3..]);
     }
 }

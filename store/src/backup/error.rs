@@ -30,7 +30,7 @@ pub enum Error {
     /// The operation was rejected.
     #[error("{0}")]
     Refused(String),
-    /// The state could not be read or written.
+    /// The store's database could not be read or written.
     #[error(transparent)]
     State(#[from] mvcc::Error),
 }

@@ -11,7 +11,7 @@ use crate::mvcc::hash::Content;
 use crate::mvcc::layout;
 use crate::mvcc::meta::{self, Revisions};
 
-/// The source and creation time of an image.
+/// The source member and creation time of a snapshot file.
 #[derive(Clone, Copy, Debug)]
 pub struct Origin {
     /// The ID of the source cluster.
@@ -36,28 +36,28 @@ pub fn export(reader: &dyn Reader, origin: Origin, sink: &mut Sink<'_>) -> Resul
     let mut cursor = reader.scan_cursor(b"", &END);
     let header = survey(cursor.as_mut(), origin)?;
     let mut left = header.bytes;
-    let mut give = |bytes: Bytes| {
+    let mut emit = |bytes: Bytes| {
         left -= bytes.len() as u64;
         sink(bytes, left)
     };
     let mut encoder = Encoder::default();
-    if give(encoder.header(&header)).is_break() {
+    if emit(encoder.header(&header)).is_break() {
         return Ok(None);
     }
     let mut ended = false;
     visit(cursor.as_mut(), &mut |key, value| {
         if let Some(chunk) = encoder.entry(key, value) {
-            ended = give(chunk).is_break();
+            ended = emit(chunk).is_break();
         }
         Ok(if ended { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
     })?;
-    if ended || give(encoder.finish()).is_break() {
+    if ended || emit(encoder.finish()).is_break() {
         return Ok(None);
     }
     Ok(Some(header))
 }
 
-/// Computes the header in a first pass over the state.
+/// Computes the snapshot file's header in a first pass over the database.
 fn survey(cursor: &mut dyn Cursor, origin: Origin) -> Result<Header, Error> {
     let Revisions { current: revision, compacted } = current_revisions(cursor)?;
     let mut content = Content::new(compacted, revision);
@@ -88,7 +88,7 @@ pub(super) fn current_revisions(cursor: &mut dyn Cursor) -> Result<Revisions, Er
 
 type Visit<'v> = dyn FnMut(&[u8], &[u8]) -> Result<ControlFlow<()>, Error> + 'v;
 
-/// Calls `take` for every entry that belongs in an image.
+/// Calls `take` for every database entry that belongs in a snapshot file.
 fn visit(cursor: &mut dyn Cursor, take: &mut Visit<'_>) -> Result<(), Error> {
     let position = meta::position_key();
     cursor.seek(b"")?;

@@ -57,7 +57,7 @@ pub fn rename(from: &Path, to: &Path) -> Result<(), Error> {
     durable_file::rename(from, to).map_err(Error::file("name", to))
 }
 
-/// Saves an image of `reader` to a file.
+/// Saves the contents of `reader` as a snapshot file.
 pub fn save(reader: &dyn Reader, origin: Origin, path: &Path) -> Result<Header, Error> {
     let mut draft = Draft::create(path)?;
     let mut failed = None;
@@ -75,7 +75,7 @@ pub fn save(reader: &dyn Reader, origin: Origin, path: &Path) -> Result<Header, 
     }
 }
 
-/// Whether a file starts with the image magic number.
+/// Whether a file starts with the magic number of Kontiki's snapshot format.
 pub fn is_image(path: &Path) -> Result<bool, Error> {
     let mut first = Vec::new();
     let file = File::open(path).map_err(Error::file("open", path))?;
@@ -121,16 +121,16 @@ pub fn verify(path: &Path, mut see: impl FnMut(&[u8], &[u8]) -> Result<(), Error
     Ok(header)
 }
 
-/// A summary of a verified image.
+/// A summary of a verified snapshot file.
 #[derive(Clone, Copy, Debug)]
 pub struct Status {
     /// The image header.
     pub header: Header,
-    /// The oldest revision that can be restored from the image.
+    /// The oldest revision that can be restored from the snapshot file.
     pub oldest: i64,
 }
 
-/// [Verifies](verify) an image and returns its status.
+/// [Verifies](verify) a snapshot file and returns its status.
 pub fn status(path: &Path) -> Result<Status, Error> {
     let mut oldest = 1;
     let header = verify(path, |key, value| {

@@ -58,7 +58,7 @@ pub struct Header {
     pub cluster_id: u64,
     /// The ID of the source member.
     pub member_id: u64,
-    /// The newest revision in the image.
+    /// The newest revision in the snapshot file.
     pub revision: i64,
     /// The oldest revision that can be restored.
     pub compacted: i64,

@@ -4,8 +4,9 @@
 //! verify the image ──► write the state beside the target ──► flush, read back, compare the hash ──► member.json ──► rename
 //! ```
 //!
-//! The directory is renamed into place once all of its content is durable. An earlier crash leaves a hidden
-//! sibling directory, which the next attempt empties.
+//! The data directory is built under a hidden name next to its target, and renamed into place once its
+//! content is durable. A crash before the rename leaves the hidden directory behind, and the next attempt
+//! empties it.
 //!
 //! A restore changes the state as follows:
 //!
@@ -37,11 +38,11 @@ use crate::mvcc::layout::{self, LeaseRecord, Version};
 use crate::mvcc::meta::{self, Revisions};
 use crate::mvcc::times;
 
-/// The default amount by which a restore increases the revision. Enough for an old cluster that served 1,000
-/// writes per second for eleven days after the snapshot was taken.
+/// The default amount by which a restore increases the revision. The new cluster stays ahead of the old one
+/// even if that served 1,000 writes per second for eleven days after the snapshot was taken.
 pub const BUMP_DEFAULT: i64 = 1_000_000_000;
 
-/// The point in the image's history to restore.
+/// The point in the snapshot's history to restore.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PointInTime {
     /// The newest revision.
@@ -55,7 +56,7 @@ pub enum PointInTime {
 /// The parameters of a restore.
 #[derive(Clone, Debug)]
 pub struct Plan {
-    /// The path of the image.
+    /// The path of the snapshot file to restore.
     pub image: PathBuf,
     /// The data directory to create. Must be absent or empty.
     pub data_dir: PathBuf,
@@ -132,7 +133,7 @@ fn check(plan: &Plan) -> Result<(), Error> {
     }
 }
 
-/// The result of the first pass over the image.
+/// The result of the first pass over the snapshot file.
 struct ImageSummary {
     header: Header,
     /// The oldest revision in the image, including history that clients have compacted.
@@ -295,7 +296,7 @@ struct Writer<'a> {
     at: i64,
     keep_times: bool,
     leases: &'a HashSet<i64>,
-    /// The last key group whose newest version has been written.
+    /// The encoded key whose newest version was most recently written.
     head: Bytes,
 }
 
@@ -309,10 +310,10 @@ impl Writer<'_> {
             // Skip the lease attachments. They are rebuilt from the key versions, because different keys may
             // have been attached to the leases at the restored revision.
             Some(&layout::ATTACHMENTS) => Ok(()),
-            // Alarms refer to members of the old cluster.
+            // Skip alarms, because they refer to members of the old cluster.
             Some(&layout::ALARMS) => Ok(()),
             Some(&layout::LEASES) => {
-                // Renewal indexes refer to the old cluster's log.
+                // Reset the index of the lease's last renewal, because it refers to the old cluster's log.
                 let record = LeaseRecord { renewed: 0, ..LeaseRecord::decode(&value)? };
                 self.put(key, record.encode())
             }

@@ -27,9 +27,9 @@ pub async fn image(data_dir: &Path, image: &Path, scratch: &Path) -> Result<Head
     let _lock = data_dir::lock(data_dir).map_err(|error| refuse(&error))?;
     damage::check(data_dir).map_err(|error| refuse(&error))?;
     directory::remove(scratch)?;
-    let made = replayed(data_dir, record.identity(), image, scratch).await;
+    let result = replayed(data_dir, record.identity(), image, scratch).await;
     directory::remove(scratch)?;
-    made
+    result
 }
 
 async fn replayed(

@@ -1,6 +1,6 @@
 //! The `damaged` marker file, which prevents a member with a corrupt log or state from restarting.
 //!
-//! A damaged member must not vote, lead or serve clients, even after a restart, so it records the corruption
+//! A damaged member must not vote, lead or serve clients, even after a restart, so it writes the marker file
 //! before it stops.
 
 use std::fs;
@@ -29,7 +29,8 @@ pub fn found_at(directory: &Path) -> Option<SystemTime> {
     fs::metadata(directory.join(FILE)).and_then(|mark| mark.modified()).ok()
 }
 
-/// Marks the member as damaged if `error` indicates corruption. Other errors may be transient.
+/// Marks the member as damaged if `error` indicates corruption. Other errors are not recorded, because they
+/// may be transient.
 pub fn record(directory: &Path, error: &Error) {
     let Some(detail) = of_error(error) else { return };
     match write(&directory.join(FILE), &detail) {
@@ -38,7 +39,7 @@ pub fn record(directory: &Path, error: &Error) {
     }
 }
 
-/// Removes the marker after the member has been replaced.
+/// Removes the `damaged` marker file after the member has been replaced.
 pub fn clear(directory: &Path) -> io::Result<()> {
     fs::remove_file(directory.join(FILE))
 }

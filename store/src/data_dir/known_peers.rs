@@ -1,7 +1,7 @@
 //! The peer URLs of the other members, written into `others.json` while the member runs.
 //!
-//! A member with a damaged state cannot read the membership, and its options may list only the long-gone
-//! initial members. This file lets it find peers that can replace it.
+//! A member with a damaged state cannot read the membership, and its options may list only initial members
+//! that have since been removed. This file lets it find current peers, so that it can rejoin as a new member.
 
 use std::collections::BTreeSet;
 use std::fs;

@@ -34,8 +34,8 @@ pub const STATE: &str = "state";
 
 const SUBDIRECTORIES: [&str; 2] = [RAFT, STATE];
 
-/// etcd's subdirectories under `--data-dir`. Its WAL may be elsewhere, so either one identifies an etcd
-/// directory.
+/// etcd's subdirectories under `--data-dir`. etcd's WAL may be stored elsewhere, so either subdirectory is
+/// enough to identify an etcd data directory.
 const ETCD_SUBDIRECTORIES: [&str; 2] = ["member/snap", "member/wal"];
 
 /// Opens or creates a member's data directory. It stays locked while the returned file is open.

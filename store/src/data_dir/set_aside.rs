@@ -19,7 +19,8 @@ pub fn replace_member(directory: &Path, new: Identity, cluster_token: &str) -> i
     private_files::create_dir(&aside)?;
     for subdirectory in SUBDIRECTORIES {
         let path = directory.join(subdirectory);
-        // Keep a symlink or mount point and remove only its content.
+        // If the subdirectory is a symlink or a mount point, leave it in place and delete its contents
+        // instead.
         if path.exists() && (path.is_symlink() || std::fs::rename(&path, aside.join(subdirectory)).is_err()) {
             remove_content(&path)?;
         }
@@ -27,7 +28,8 @@ pub fn replace_member(directory: &Path, new: Identity, cluster_token: &str) -> i
     identity::write(directory, new, cluster_token)
 }
 
-/// Returns the time of the last replacement, if `set-aside/` still exists.
+/// Returns when a damaged member in this directory was last replaced, if its data in `set-aside/` still
+/// exists.
 pub fn replaced_at(directory: &Path) -> Option<SystemTime> {
     std::fs::metadata(directory.join(DIRECTORY)).and_then(|aside| aside.modified()).ok()
 }

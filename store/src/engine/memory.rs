@@ -180,7 +180,8 @@ impl Cursor for MemoryCursor {
         Ok(())
     }
 
-    /// Returns only the guaranteed prefix of a value, so that tests catch callers that rely on more.
+    /// Returns only the value prefix that every engine must provide, so that tests catch callers that rely on
+    /// more.
     fn entry(&self) -> Option<(&[u8], &[u8])> {
         let (key, value) = self.entry.as_ref()?;
         let at_hand = if key.first() == Some(&VERSIONS) { FRONT_BYTES.min(value.len()) } else { value.len() };

@@ -12,8 +12,8 @@
 //!
 //! # Invariants
 //!
-//! - S7: an I/O error stops the member and is not retried, because the disk state after a failed flush is
-//!   unknown. The only exception is a [would-block](Error::is_would_block) error.
+//! - An I/O error stops the member and is not retried, because the disk state after a failed flush is unknown
+//!   (invariant S7). The only exception is a [would-block](Error::is_would_block) error.
 //!
 //! This module deals with bytes. It must not depend on store keys, revisions or leases.
 
@@ -35,15 +35,16 @@ use bytes::Bytes;
 /// engine may use prefix filters to check quickly whether a group exists.
 pub const GROUP_END: [u8; 2] = [0x00, 0x01];
 
-/// The first byte of version keys. Such a key is written once and ends with a descending sequence number of
-/// [`SEQUENCE_BYTES`]. An engine may therefore store large values separately in write order, in which case
-/// [`Cursor::entry`] returns only a prefix of the value.
+/// The first byte of the engine keys that hold MVCC versions. Such a key is written once and ends with a
+/// descending sequence number of [`SEQUENCE_BYTES`]. An engine may therefore store large values separately in
+/// write order, in which case [`Cursor::entry`] returns only a prefix of the value.
 pub const VERSIONS: u8 = b'k';
 
 /// Length of the version key suffix that encodes the write order.
 pub const SEQUENCE_BYTES: usize = 8;
 
-/// Length of the prefix of a version's value that a cursor always provides inline.
+/// The number of leading bytes of an MVCC version's value that a cursor provides even if the rest is stored
+/// separately.
 pub const FRONT_BYTES: usize = 32;
 
 /// Whether a call may wait for the disk.
@@ -183,8 +184,8 @@ pub trait Engine: Send + Sync + 'static {
     /// Makes all writes durable. Returns `false`, with no effect, if there is not enough disk space.
     fn flush(&self) -> Result<bool, Error>;
 
-    /// Like [`flush`](Engine::flush), with the number of garbage-collected bytes whose disk space should be
-    /// reclaimed soon.
+    /// Like [`flush`](Engine::flush), but also tells the engine how many bytes were garbage-collected, so
+    /// that it can reclaim their disk space soon.
     fn flush_deletions(&self, _bytes: u64) -> Result<bool, Error> {
         self.flush()
     }

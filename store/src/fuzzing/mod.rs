@@ -124,15 +124,15 @@ fn with_checksums(mut image: Vec<u8>) -> Vec<u8> {
     image
 }
 
-/// Returns an engine's image, prefixed with each mode byte of [`image`].
+/// Returns fuzzing seeds for [`image`]: a snapshot of `engine`, once for each value of the leading mode byte.
 pub fn image_seeds(engine: &dyn Engine) -> Vec<Vec<u8>> {
     let origin = Origin { cluster_id: 1, member_id: 2, made_unix_ms: 1_700_000_000_000 };
     let mut image = Vec::new();
-    let made = export(engine.reader().as_ref(), origin, &mut |bytes, _| {
+    let result = export(engine.reader().as_ref(), origin, &mut |bytes, _| {
         image.extend_from_slice(&bytes);
         ControlFlow::Continue(())
     });
-    let header = made.expect("the engine can be read").expect("the sink never aborts");
+    let header = result.expect("the engine can be read").expect("the sink never aborts");
     assert_eq!(header.bytes, image.len() as u64);
     assert_eq!(with_checksums(image.clone()), image, "its checksums are correct");
     [0, 1].map(|how| [&[how], &image[..]].concat()).into()

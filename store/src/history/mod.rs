@@ -109,7 +109,8 @@ impl History<'_> {
             .ok_or_else(|| Refusal::Unavailable(format!("{DIFFS_MAX} diffs are already in progress")))?;
         let machine = self.member.machine().clone();
         self.member.auth().check_keys(&keys, Access::Read).await?;
-        // Checked again below, but failing here returns the error directly instead of through the stream.
+        // The background scan also checks that both revisions are readable. Checking here returns the error
+        // directly instead of through the stream.
         machine.check_past(&keys, from)?;
         machine.check_past(&keys, to)?;
         let (sender, pieces) = mpsc::channel(DIFF_PIECES_IN_FLIGHT);

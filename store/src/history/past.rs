@@ -61,9 +61,9 @@ impl Past for Handle {
 impl Handle {
     /// Returns the oldest readable revisions for a key range.
     ///
-    /// Keys with zero retention expire at the compaction revision, which is replicated, so all members agree.
-    /// Each member removes the expired versions later, based on its local [revision ages](crate::mvcc::ages),
-    /// which do not advance while it is down.
+    /// The history of keys with zero retention ends at the compacted revision. That revision is replicated,
+    /// so all members agree on what is readable. Each member deletes the expired versions later, based on its
+    /// local [revision ages](crate::mvcc::ages), which do not advance while the member is down.
     fn oldest_readable(&self, keys: &KeyRange) -> Oldest {
         let compacted = self.compacted_revision().0;
         let rules = self.options().history_retention.rules.iter();

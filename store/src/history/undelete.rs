@@ -5,8 +5,8 @@
 //!                                                                              against concurrent changes
 //! ```
 //!
-//! A single transaction is used if all keys fit in one. Keys are restored as new keys without their old
-//! lease, which may have expired.
+//! An undelete uses a single transaction if all keys fit in one. Keys are restored as new keys without their
+//! old lease, which may have expired.
 
 use std::ops::ControlFlow;
 
@@ -79,7 +79,8 @@ impl History<'_> {
                 full.map_or(ControlFlow::Continue(()), &mut send)
             })?;
             if !batch.lost.is_empty() {
-                // If the send fails, an earlier write failed, and that error is returned.
+                // The send fails only if an earlier batch could not be written, and the caller receives that
+                // write error.
                 let _taken_or_not = send(batch);
             }
             Ok(())

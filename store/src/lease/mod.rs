@@ -50,8 +50,8 @@ pub struct Deadlines {
 #[derive(Debug, Default)]
 struct Table {
     leases: HashMap<LeaseId, Lease>,
-    /// Scheduled expiration checks. Most leases are renewed before their check, and a renewal does not
-    /// reorder this set.
+    /// Scheduled expiration checks, ordered by time. Most leases are renewed before their check is due, and a
+    /// renewal leaves the check in place to avoid reordering the set.
     checks: BTreeSet<(Instant, LeaseId)>,
     /// Leases that were reported as expired, for which an expiration command may be in flight. They cannot be
     /// renewed locally, only through the Raft log.
@@ -128,8 +128,9 @@ impl Deadlines {
 
     /// Returns up to `max` expired leases, each with its last renewal index.
     ///
-    /// To avoid holding the lock for long, returns `None` if too many renewed leases had to be rescheduled.
-    /// The caller should then yield and call again. This happens after startup, when all TTLs start at once.
+    /// Returns `None` if too many renewed leases had to be rescheduled, to avoid holding the lock for long.
+    /// The caller should then yield and call again. This happens after startup, when all leases start their
+    /// TTLs at the same time.
     pub fn due(&self, now: Instant, max: usize) -> Option<Vec<(LeaseId, u64)>> {
         let mut table = self.table.lock();
         let Table { leases, checks, ending } = &mut *table;
@@ -259,11 +260,13 @@ mod tests {
         assert_eq!(deadlines.renew(LeaseId(3), after(5)), None);
         assert_eq!(deadlines.due(after(14), 9), Some(vec![]));
         assert_eq!(deadlines.due(after(15), 9), Some(vec![(LeaseId(1), 5)]));
-        // The renewal's timestamp may have been taken before the lease expired.
+        // A lease reported as expired cannot be renewed locally, even with a timestamp from before its
+        // deadline.
         assert_eq!(deadlines.renew(LeaseId(1), after(14)), None);
         assert_eq!(deadlines.renew(LeaseId(2), after(14)), Some(20));
         assert_eq!(deadlines.renew(LeaseId(2), after(34)), None);
-        // The expiration command may still be in the log.
+        // Resetting the TTLs does not make the lease renewable, because its expiration command may still be
+        // in the log.
         deadlines.extend_all(after(35));
         assert_eq!(deadlines.renew(LeaseId(1), after(36)), None);
         deadlines.apply(&[Event::Renewed(LeaseId(1), record(10, 7))], after(37));

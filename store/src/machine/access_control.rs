@@ -26,7 +26,7 @@ impl Machine {
         }
         if !self.auth.enabled() {
             let result = read();
-            // Auth may have been enabled in the same batch as the data that was read.
+            // Check again after the read, because the batch that wrote this data may also have enabled auth.
             return if self.auth.enabled() { Err(Denial::UserEmpty.into()) } else { result };
         }
         let ticket = self.auth.ticket().ok_or(Denial::OldRevision)?;

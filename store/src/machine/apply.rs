@@ -30,7 +30,7 @@ impl Default for ApplyState {
 }
 
 impl ApplyState {
-    /// Clears the cached data after the state has been replaced.
+    /// Clears the cached data after a Raft snapshot has replaced the state.
     pub(super) fn reset(&mut self) {
         self.key_cache.clear();
         self.last_index = LogIndex(0);
@@ -171,7 +171,8 @@ impl From<ApplyError> for StateMachineError {
             ApplyError::Mvcc(error @ (mvcc::Error::Format { .. } | mvcc::Error::Level { .. })) => {
                 Self::Storage { action: "read the state", source: Box::new(error) }
             }
-            // Not corruption: the log has its own checksums, so the command was written by a later version.
+            // An undecodable command must come from a newer version, because the Raft log's checksums rule
+            // out corruption.
             ApplyError::Codec(error) => Self::Storage { action: "read a command", source: Box::new(error) },
         }
     }

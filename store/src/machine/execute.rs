@@ -117,7 +117,7 @@ fn execute(
     Ok(Response::Done(Revision(write_txn.read_revision())))
 }
 
-/// Whether known bug M15 is enabled.
+/// Whether the deliberately injected bug that lets a deposed leader expire leases (M15) is enabled.
 fn old_leaders_end_leases() -> bool {
     #[cfg(feature = "known-bugs")]
     return raft::bugs::is_on(raft::bugs::Bug::M15);

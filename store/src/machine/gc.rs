@@ -39,7 +39,7 @@ pub struct GarbageCollector {
     collector: Mutex<Option<Collector>>,
     /// The revision ages, loaded on first use.
     ages: Mutex<Option<Ages>>,
-    /// How far the ages have advanced since they were last saved.
+    /// The time added to the revision ages since they were last saved.
     unsaved: Mutex<Duration>,
     /// Notified when there may be more to remove.
     work: Notify,
@@ -83,14 +83,15 @@ impl GarbageCollector {
     pub fn step_by(&self, plan: &Plan) -> Result<GcStep, mvcc::Error> {
         let _no_replacement = self.storage.lock_removal();
         let mut unflushed = self.unflushed.lock();
-        // Tombstones take space until the tables are compacted, and a full disk may not have room for all of
-        // them.
+        // Flush periodically and stop if there is no space. Tombstones take disk space until RocksDB compacts
+        // them, and a full disk may not have room for all of them.
         if unflushed.written_bytes >= GC_BYTES_PER_FLUSH && !self.flush(&mut unflushed)? {
             return Ok(GcStep::NoSpace);
         }
         let begin = Instant::now();
         let (storage, mut kept) = (self.storage.as_ref(), self.collector.lock());
-        // Take the collector, so that an error discards its unwritten progress.
+        // Move the collector out of its slot, so that an error drops it together with any progress that was
+        // not written.
         let mut collector = match kept.take() {
             Some(collector) => collector,
             None => Collector::open(storage.reader().as_ref())?,
@@ -146,7 +147,7 @@ impl GarbageCollector {
         Ok(flushed)
     }
 
-    /// Discards all progress after the state has been replaced.
+    /// Discards all garbage collection progress after a Raft snapshot has replaced the state.
     pub(super) fn reset(&self) {
         *self.unflushed.lock() = Unflushed::default();
         *self.collector.lock() = None;

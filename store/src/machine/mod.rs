@@ -23,10 +23,11 @@
 //!
 //! # Invariants
 //!
-//! - S1: each transaction that changes keys gets one new revision, in log order. [`mvcc::WriteTxn`] assigns
-//!   it; this module asserts the command order and that no revision is skipped.
-//! - S5, a response and its effects depend on the commands alone.
-//! - S7, an engine error or an undecodable command stops the member.
+//! - Each transaction that changes keys gets one new revision, in log order (invariant S1).
+//!   [`mvcc::WriteTxn`] assigns it; this module asserts that commands arrive in order and that no revision is
+//!   skipped.
+//! - Responses and state changes depend only on the commands (invariant S5).
+//! - An engine error or an undecodable command stops the member (invariant S7).
 //!
 //! This module deals with commands and their effects. It must not depend on the proposer, the consensus
 //! protocol or the client protocol.
@@ -84,7 +85,7 @@ pub struct Machine {
     token_deadlines: auth::token::Deadlines,
     alarms: Mutex<Arc<BTreeSet<Alarm>>>,
     level: AtomicU32,
-    /// The highest level that this binary supports.
+    /// The highest cluster feature level that this binary supports.
     known_level: Level,
     work: Work,
     response_memory: ResponseMemory,
@@ -162,7 +163,7 @@ impl Machine {
         self.level.store(level.0, Ordering::Release);
     }
 
-    /// Returns the highest level that this binary supports.
+    /// Returns the highest cluster feature level that this binary supports.
     pub fn known_level(&self) -> Level {
         self.known_level
     }

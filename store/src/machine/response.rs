@@ -215,7 +215,7 @@ mod tests {
     use super::*;
     use crate::limits::RECORD_BYTES_MAX;
 
-    /// Small keys take many times their encoded size in memory.
+    /// Decoding must allow for small keys, which take many times their encoded size in memory.
     #[test]
     fn a_response_with_many_small_keys_decodes() {
         let kv = |number: u32| KeyValue {

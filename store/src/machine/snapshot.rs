@@ -18,7 +18,7 @@ impl Machine {
     pub(super) fn write_image(&self, into: &Path) -> Result<Option<Bytes>, StateMachineError> {
         match self.storage.engine().checkpoint(into, &meta::position_key()) {
             Err(error) if error.is_full() => Err(StateMachineError::NoSpace),
-            made => Ok(made.map_err(ApplyError::from)?),
+            result => Ok(result.map_err(ApplyError::from)?),
         }
     }
 
@@ -44,8 +44,8 @@ impl Machine {
         );
         self.set_level(level);
         self.set_alarms(alarms);
-        // Must precede publishing the new revisions, or a watch without a start revision could appear to
-        // start at a compacted one.
+        // Advance the watch hub before publishing the new revisions. Otherwise, a watch without a start
+        // revision could appear to start at a compacted revision.
         self.hub.skip_to(revisions.current);
         if auth.enabled {
             self.auth.close();

@@ -9,9 +9,9 @@
 //!
 //! # Invariants
 //!
-//! - S4: a linearizable read is never older than a write acknowledged before it started. This module ensures
-//!   that the visible revision never decreases and includes a batch before its responses are returned.
-//!   [`member`](crate::member) makes reads wait for writes acknowledged by other members.
+//! - A linearizable read is never older than a write acknowledged before it started (invariant S4). This
+//!   module ensures that the visible revision never decreases and includes a batch before its responses are
+//!   returned. [`member`](crate::member) makes reads wait for writes acknowledged by other members.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -32,7 +32,8 @@ pub(super) struct Storage {
     floors: RwLock<Floors>,
     /// No version of any key has been removed or purged from this revision onward.
     untouched: AtomicI64,
-    /// Incremented at the start and at the end of a state replacement, so odd while one is in progress.
+    /// Incremented before and after a Raft snapshot replaces the state, so it is odd while a replacement is
+    /// in progress.
     replacements: AtomicU64,
     /// Held while versions are removed and while the state is replaced.
     removal: Mutex<()>,
@@ -164,7 +165,8 @@ impl Storage {
                 return Ok((revisions, result));
             }
             if blocking == Blocking::Allowed {
-                // Garbage collection could starve the read, so block it during the retry.
+                // Block garbage collection during the retry. Otherwise it could invalidate every attempt and
+                // starve the read.
                 let _no_removal = self.lock_removal();
                 if !self.is_being_replaced() {
                     let reader = self.engine.reader_at(blocking);
@@ -222,7 +224,7 @@ impl Storage {
         !self.replacements.load(Ordering::Acquire).is_multiple_of(2)
     }
 
-    /// Starts a state replacement.
+    /// Starts replacing the state with a Raft snapshot.
     pub(super) fn begin_replacement(&self) -> Replacement<'_> {
         let no_removal = self.lock_removal();
         self.replacements.fetch_add(1, Ordering::AcqRel);
@@ -245,7 +247,8 @@ impl Readers for Storage {
     fn begin_removal(&self, collected: &Floors) {
         self.untouched.fetch_max(collected.highest(), Ordering::AcqRel);
         let mut floors = self.floors.write();
-        // After a restore, the floors may be higher than the collected revisions.
+        // After a restore, the oldest retained revisions (floors) may be higher than the revisions that
+        // garbage collection has reached.
         collected.groups().for_each(|(group, _)| floors.split(group));
         floors.raise(|group| collected.group_of(group).1);
         floors.merge();
@@ -264,27 +267,29 @@ pub(super) struct Replacement<'a> {
 }
 
 impl Replacement<'_> {
-    /// Replaces the engine's content with an image, and returns the new revisions and floors.
+    /// Replaces the engine's content with a Raft snapshot. Returns the snapshot's revisions and the oldest
+    /// revisions that it retains.
     pub(super) fn replace_content(&self, image: &Path) -> Result<(Revisions, Floors), mvcc::Error> {
         self.storage.engine.restore(image)?;
         let reader = self.storage.reader();
         Ok((meta::read(reader.as_ref())?, meta::read_oldest(reader.as_ref())?))
     }
 
-    /// Sets the revisions that readers see once the replacement ends.
+    /// Sets the revisions that readers see once the Raft snapshot is installed.
     pub(super) fn set_revisions(&self, revisions: Revisions, floors: Floors) {
         self.storage.set_revisions(revisions);
         self.storage.untouched.store(floors.highest(), Ordering::Release);
         *self.storage.floors.write() = floors;
     }
 
-    /// Completes the replacement and unblocks readers.
+    /// Completes the installation of the Raft snapshot and unblocks readers.
     pub(super) fn end(self) {
         self.storage.replacements.fetch_add(1, Ordering::AcqRel);
     }
 }
 
-/// Bug M12: returns the highest revision at which any key was written.
+/// Returns the highest revision at which any key was written. Used only by a bug that tests inject
+/// deliberately (M12).
 #[cfg(feature = "known-bugs")]
 fn newest_of_keys(reader: &dyn Reader) -> Result<i64, mvcc::Error> {
     let (mut newest, keys) = (0, KeyRange::From(bytes::Bytes::new()));

@@ -115,7 +115,8 @@ impl<'a> Auth<'a> {
             let issue = Command::Auth(Change::TokenIssue { user, revision, token: token::id(&random) });
             match self.member.acting_for(Caller::Trusted).propose_once(&issue).await {
                 Ok((_, issued)) => return Ok(token::text(&random, issued)),
-                // The auth state changed during verification, so the password may be stale.
+                // Users or roles changed while the password was being verified, so retry in case the password
+                // changed too.
                 Err(Error::Denied(Denial::OldRevision)) => wait_for_change(self.member, before).await,
                 Err(error) => return Err(error),
             }

@@ -29,7 +29,7 @@ pub(crate) use retry_if_auth_changes;
 /// The state of [`retry_if_auth_changes`].
 pub(crate) struct AuthRetry {
     member: Handle,
-    /// The auth sequence number before this attempt.
+    /// The auth state's change counter, as read before this attempt.
     before: u64,
     attempts_left: u32,
 }

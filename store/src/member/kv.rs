@@ -1,7 +1,8 @@
 //! Reading, writing and watching keys.
 //!
-//! S4: a linearizable read first [waits](Handle::read_index) until this member has applied all previously
-//! acknowledged writes. S2: a write is acknowledged only after a quorum has it on disk.
+//! A linearizable read first [waits](Handle::read_index) until this member has applied all previously
+//! acknowledged writes (invariant S4). A write is acknowledged only after a quorum has it on disk (invariant
+//! S2).
 
 use async_trait::async_trait;
 use futures::{StreamExt as _, stream};
@@ -106,7 +107,8 @@ impl Kv for Handle {
 impl Handle {
     /// Ends a watch with an error when the member stops.
     fn end_on_stop(&self, messages: WatchStream) -> WatchStream {
-        // Use a child token so that watches do not contend for one lock.
+        // Give each watch a child cancellation token, so that watches do not contend for the lock inside the
+        // shared token.
         Box::pin(stream::unfold(Some((messages, self.shared.stop.child_token())), |state| async move {
             let (mut messages, stop) = state?;
             let next = stop.run_until_cancelled(messages.next()).await;
@@ -144,7 +146,8 @@ impl Handle {
         }
         let (machine, caller) = (self.machine().clone(), self.caller().clone());
         if let KeyRange::Key(_) = range.keys {
-            // A single key is usually cached, which avoids a switch to a blocking thread.
+            // Try a non-blocking read first. A single key is usually cached, so this avoids switching to a
+            // blocking thread.
             let taken = machine.response_memory().reserve();
             if let Some(result) = self.immediate(machine.range(&caller, &range, Blocking::Never, &taken)) {
                 hold(taken.into_permit());
@@ -224,7 +227,8 @@ fn has_put(txn: &Txn) -> bool {
     })
 }
 
-/// A nested transaction is always linearizable, as in etcd. Lock-guarded transactions rely on this.
+/// Whether an operation is a serializable read. As in etcd, a nested transaction is always linearizable,
+/// which transactions run through a `Lock` rely on.
 fn is_serializable(op: &Op) -> bool {
     matches!(op, Op::Range(range) if range.serializable)
 }

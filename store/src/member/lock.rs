@@ -42,14 +42,14 @@ impl Lock {
         Ok(self.key.guarded(&self.session.member, Op::put(to_bytes(key), value)).await?.revision)
     }
 
-    /// Like [`Handle::delete`], with the same guard as [`put`](Self::put).
+    /// Like [`Handle::delete`], but fails unless the lock is still held, as [`put`](Self::put) does.
     pub async fn delete(&self, key: impl AsRef<[u8]>) -> Result<bool, LockError> {
         let result = self.key.guarded(&self.session.member, Op::delete(to_bytes(key))).await?;
         Ok(has_deleted(&result.results))
     }
 
-    /// Runs a transaction with the same guard as [`put`](Self::put). If the lock is lost, neither branch
-    /// runs.
+    /// Runs a transaction only if the lock is still held, like [`put`](Self::put). If the lock is lost,
+    /// neither branch runs.
     pub async fn txn(&self, txn: Txn) -> Result<TxnResult, LockError> {
         let mut outer = self.key.guarded(&self.session.member, Op::Txn(txn)).await?;
         let Some(OpResult::Txn(inner)) = outer.results.pop() else {

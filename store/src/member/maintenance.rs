@@ -38,8 +38,8 @@ impl<'a> Maintenance<'a> {
         Self { member }
     }
 
-    /// Hashes all data readable at `revision` (0 for the latest). The hash is the same on all members (S5).
-    /// Returns the hash, the compacted revision and the hashed revision.
+    /// Hashes all data readable at `revision` (0 for the latest). The hash is the same on all members
+    /// (invariant S5). Returns the hash, the compacted revision and the hashed revision.
     pub async fn hash(self, revision: Revision) -> Result<(u32, Revision, Revision), Error> {
         let machine = self.member.machine().clone();
         let (hash, revisions) = self.member.run_read(move || machine.hash(revision)).await?;

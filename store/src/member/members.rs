@@ -114,7 +114,8 @@ impl<'a> Members<'a> {
             }
             Ok(())
         };
-        // Run in a task, because canceling between the steps would leave a learner that is never promoted.
+        // Run in a separate task. Cancellation between adding the learner and requesting its promotion would
+        // leave it a learner forever.
         in_task(adding).await?;
         Ok((id, added))
     }
@@ -153,7 +154,8 @@ impl<'a> Members<'a> {
         peer_url: String,
     ) -> Result<MemberId, MembershipError> {
         let handle = self.member.clone();
-        // Run in a task, because the requesting member may cancel between the steps.
+        // Run in a separate task, so that the replacement completes even if the damaged member cancels its
+        // request midway.
         in_task(async move { replace(&handle, damaged, peer_url).await }).await
     }
 
@@ -177,7 +179,7 @@ impl<'a> Members<'a> {
             alarm: Alarm { member: id.0, kind: PROMOTION_REQUEST, by_hand: true },
             on: requested,
         };
-        // Retry here: no other member would record the request, and it is idempotent.
+        // Retry here, because no other member would record the promotion request. Recording it is idempotent.
         for _ in 1..PROMOTION_REQUEST_ATTEMPTS {
             match trusted.propose(&request).await {
                 Err(error) if error.is_retryable() => tokio::time::sleep(RETRY_INTERVAL).await,
@@ -244,14 +246,16 @@ async fn replace(handle: &Handle, damaged: MemberId, peer_url: String) -> Result
     handle.read_index().await?;
     let status = handle.raft().status();
     let is_alive = damaged == handle.member_id() || status.responsive.contains(&damaged);
-    // Only the leader knows which members respond. The damaged member will try the next peer.
+    // Only the leader can tell that the damaged member is down. If this member refuses, the damaged member
+    // asks the next peer.
     if !handle.leadership_now().is_self || is_alive {
         return Err(MembershipError::NotReplaceable(damaged));
     }
     let mut members = status.members;
     let old = members.remove(&damaged);
     let there = members.iter().find(|(_, (member, _))| member.peer_url == peer_url);
-    // A voter or a member with a name has been started, so it is not a replacement from an earlier attempt.
+    // A member that is a voter or has a name has already started, so it cannot be a replacement left by an
+    // earlier attempt.
     if there.is_some_and(|(_, (member, votes))| *votes || !member.name.is_empty()) {
         return Err(MembershipError::UrlInUse(peer_url));
     }

@@ -1,5 +1,5 @@
 //! The write path: a command is proposed to Raft and completes once a quorum has logged it and this member
-//! has applied it (S2).
+//! has applied it (invariant S2).
 
 use std::pin::pin;
 
@@ -23,7 +23,8 @@ impl Handle {
     pub(crate) async fn propose(&self, command: &Command) -> Result<Response, Error> {
         let outcome = match self.caller() {
             Caller::Trusted | Caller::Anonymous => self.propose_once(command).await,
-            // Boxed so that this large future does not inflate the future for other callers.
+            // Box this large future, so that proposals from trusted and anonymous callers do not pay for its
+            // size.
             Caller::User(_) => Box::pin(self.propose_as_user(command)).await,
         };
         outcome.map(|(response, _)| response)

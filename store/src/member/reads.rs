@@ -18,7 +18,7 @@ use crate::watch::History;
 
 impl Handle {
     /// Waits until this member has applied all writes acknowledged before the call, which makes subsequent
-    /// reads linearizable (S4).
+    /// reads linearizable (invariant S4).
     ///
     /// As in etcd, this requests the leader's commit index, and the leader confirms its leadership with a
     /// quorum. Concurrent reads share one round.
@@ -75,7 +75,8 @@ impl Handle {
         }
     }
 
-    /// Reports that the state is unreadable, which stops this member (S7). Returns the error for the client.
+    /// Reports that the state is unreadable, which stops this member (invariant S7). Returns the error for
+    /// the client.
     pub(crate) fn stop_unreadable(&self, error: mvcc::Error) -> Error {
         History::failed(&**self.machine(), error)
     }
@@ -93,7 +94,8 @@ impl Handle {
             Ok(Ok(())) => ControlFlow::Continue(()),
             Ok(Err(_unread)) => ControlFlow::Break(()),
             Err(stopped) => {
-                // The client must not mistake the partial response for a complete one.
+                // End the stream with an error, so that the client does not mistake the partial response for
+                // a complete one.
                 let sender = sender.clone();
                 runtime.spawn(
                     async move { sender.send_timeout(Err(stopped), STREAM_SEND_TIMEOUT).await.is_ok() },

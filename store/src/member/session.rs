@@ -1,7 +1,9 @@
-//! Sessions: leases that are renewed in the background, and the queue keys attached to them.
+//! Sessions: leases that are renewed in the background. The keys in the wait queues of locks and elections
+//! are attached to these leases.
 //!
-//! An abandoned key would block its queue for as long as the lease is renewed. Each key therefore belongs to
-//! a task that outlives a canceled caller, and that either deletes the key or ends the session.
+//! An abandoned key would block a lock's wait queue for as long as the session's lease is renewed. Each key
+//! is therefore owned by a task that keeps running if the caller is canceled. That task either deletes the
+//! key or ends the session.
 
 use std::fmt;
 use std::sync::Arc;
@@ -38,7 +40,8 @@ pub struct Session {
     pub(super) member: Handle,
     lease: LeaseId,
     ended: CancellationToken,
-    /// Gives every acquisition its own key, so that tasks that share the session exclude each other.
+    /// A counter that gives every lock acquisition its own key, so that tasks sharing the session still
+    /// exclude each other.
     sequence: Arc<AtomicU64>,
     _end: Arc<DropGuard>,
 }

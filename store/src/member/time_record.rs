@@ -9,10 +9,11 @@ use super::Handle;
 use crate::auth::Caller;
 use crate::machine::command::Command;
 
-/// Allows one write to record its time.
+/// A single-use permit that lets a write also record the wall-clock time of its revision.
 #[derive(Default)]
 pub(super) struct Permit {
-    /// The verified clock reading in Unix milliseconds, or 0 if there is no permit.
+    /// A clock reading in Unix milliseconds that is not behind the recorded revision times, or 0 if no permit
+    /// is available.
     unix_ms: AtomicU64,
     /// The newest revision when the permit was last granted.
     revision: AtomicI64,
@@ -21,8 +22,8 @@ pub(super) struct Permit {
 impl Permit {
     /// Grants the permit. The caller has verified that `unix_ms` is not behind the recorded times.
     ///
-    /// Allows a write to propose a time record. At most one permit is granted per revision. Otherwise, no-op
-    /// writes would keep adding time records that compaction cannot remove.
+    /// The permit allows one write to propose a time record. At most one permit is granted per revision.
+    /// Otherwise, no-op writes would keep adding time records that compaction cannot remove.
     pub(super) fn grant(&self, revision: i64, unix_ms: u64) {
         if self.revision.swap(revision, Ordering::Relaxed) != revision {
             self.unix_ms.store(unix_ms, Ordering::Relaxed);

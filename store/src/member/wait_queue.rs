@@ -93,7 +93,8 @@ impl QueueKey {
                 let guard = DeleteOnDrop { handle, key: is_new.then(|| key.clone()), written };
                 (key, guard)
             });
-            // If the receiver is gone, the guard is dropped here.
+            // If the caller was canceled, the send fails and drops the guard, which deletes a newly created
+            // key.
             drop(sender.send(put));
         });
         let stopped = |_| Error::Outage(Outage::Stopped);
@@ -102,8 +103,9 @@ impl QueueKey {
 
     /// Puts the queue key. Returns the key, whether it was newly created, and the revision of the write.
     ///
-    /// An existing key is rewritten with the new value, which changes its mod revision. If an earlier attempt
-    /// is stuck on another member, that attempt's cleanup can then no longer delete the key.
+    /// An existing key is rewritten, which changes its mod revision. This protects the key from an earlier
+    /// attempt that is stuck on another member, because that attempt's cleanup deletes the key only if it is
+    /// unmodified.
     pub(super) async fn try_put(
         handle: &Handle,
         name: &[u8],
@@ -151,7 +153,8 @@ impl QueueKey {
         name: &[u8],
         mut guard: DeleteOnDrop,
     ) -> Result<Revision, LockError> {
-        // A pre-existing key may hold the lock, so arm its deletion only once the key is known to be waiting.
+        // A pre-existing key may already hold the lock, so enable delete-on-drop only once the key is known
+        // to be waiting in the queue.
         let revision = self.wait_first(handle, name, Some(&mut guard)).await?;
         guard.key = None;
         Ok(revision)
@@ -166,7 +169,8 @@ impl QueueKey {
     ) -> Result<Revision, LockError> {
         loop {
             let read = Range { keys_only: true, ..Range::new(KeyRange::prefix(prefix(name))) };
-            // Use a separate context to release the response memory before the potentially long wait.
+            // Read in a separate request context, so that the memory reserved for the response is released
+            // before the potentially long wait.
             let queue = in_context(Arc::default(), handle.range(read)).await?;
             if !queue.kvs.iter().any(|kv| kv.key == self.key && kv.create_revision == self.created) {
                 return Err(LockError::Lost);

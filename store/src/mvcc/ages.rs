@@ -1,9 +1,9 @@
 //! Revision ages, measured in the member's running time.
 //!
-//! History expires by these ages rather than by [wall-clock time](super::times), so a wrong clock cannot
+//! History expires by revision age rather than by [wall-clock time](super::times), so a wrong clock cannot
 //! erase it. Ages are lower bounds: downtime does not count, and a crash loses the time since the last flush.
 //! Like garbage collection progress, ages are local to a member and are copied with its state. No command
-//! reads them (invariant S5).
+//! reads them, so applying stays deterministic (invariant S5).
 //!
 //! The record lists the samples, oldest first: varint revision, varint age in seconds.
 

@@ -1,8 +1,8 @@
-//! Divides the byte budget of [retention](super::retention) among tenants, and each tenant's share among its
-//! groups.
+//! Divides the byte budget for history [retention](super::retention) among tenants, and each tenant's share
+//! among its groups of keys.
 //!
-//! Both divisions are max-min fair: a tenant that uses no more than an equal share loses nothing, however
-//! many keys and groups another tenant writes.
+//! The budget is divided with max-min fairness among tenants and within each tenant. A tenant that uses no
+//! more than an equal share loses no history, however many keys another tenant writes.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -12,8 +12,8 @@ use store_client::past::Retention;
 
 use crate::limits::RETENTION_PREFIX_BYTES_MAX;
 
-/// Bytes of retained changes by [group](group_of). Every entry stands for at least one change that counts
-/// against the budget, so the budget bounds this table too.
+/// Bytes of retained changes per [group](group_of). Each entry represents at least one change that counts
+/// against the budget, so the budget also bounds the size of this map.
 #[derive(Debug, Default)]
 pub(super) struct Usage(BTreeMap<Bytes, u64>);
 
@@ -40,7 +40,7 @@ impl Usage {
         from.map(|(group, _)| group).take_while(move |group| group.starts_with(prefix))
     }
 
-    /// Returns how many bytes each group must free for the total to fit the budget.
+    /// Returns how many bytes of history each key group must free for the total to fit the retention budget.
     pub(super) fn excess(&self, retention: &Retention) -> BTreeMap<Bytes, u64> {
         let mut excess = BTreeMap::new();
         if self.0.values().sum::<u64>() <= retention.bytes_max {
@@ -62,7 +62,8 @@ impl Usage {
     }
 }
 
-/// Returns the prefix to which a key's changes are charged. A group never spans two retention rules.
+/// Returns the key's retention group: the prefix whose share of the budget the key's changes count against. A
+/// group never spans two retention rules.
 pub(super) fn group_of<'a>(retention: &Retention, key: &'a [u8]) -> &'a [u8] {
     let by_tenant = segment_end(key, retention.group_depth + 1).filter(|_| retention.has_tenants);
     let by_depth = by_tenant.or_else(|| segment_end(key, retention.group_depth)).unwrap_or(0);

@@ -54,8 +54,8 @@ pub fn page(
     Ok(page)
 }
 
-/// Reads a range's changes from `low` to `high` and returns them with the work spent. Returns `None` for the
-/// changes if a multi-revision chunk exceeds the work limit.
+/// Reads a key range's changes from revision `low` to `high`, and returns them with the scan cost in change
+/// log records. The changes are `None` if the scan covers several revisions and exceeds the cost limit.
 fn chunk(
     reader: &dyn Reader,
     keys: &KeyRange,

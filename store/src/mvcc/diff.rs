@@ -88,7 +88,7 @@ fn exists(cursor: &dyn Cursor) -> Result<bool, Error> {
     })
 }
 
-/// Returns the version at the cursor if it belongs to `group`.
+/// Returns the version at the cursor if it belongs to the key whose encoded form is `group`.
 fn in_group(cursor: &dyn Cursor, group: &[u8]) -> Result<Option<KeyValue>, Error> {
     let Some(entry) = Entry::at(cursor)?.filter(|entry| entry.group == group) else { return Ok(None) };
     entry.written()?.map(|written| written.key_value(written.key(), true)).transpose()

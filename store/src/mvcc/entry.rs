@@ -9,7 +9,7 @@ use crate::engine::Cursor;
 
 /// The key version at a cursor's position.
 pub struct Entry<'c> {
-    /// The key's group; see [`layout::group_key`].
+    /// The prefix shared by all versions of the key; see [`layout::group_key`].
     pub group: &'c [u8],
     /// The revision that wrote or deleted the key.
     pub revision: i64,

@@ -43,13 +43,14 @@ pub fn step(engine: &dyn Engine, compacted: i64) -> Result<Step, Error> {
     Collector::open(engine.reader().as_ref())?.step(engine, &Plan::uniform(compacted), compacted, &())
 }
 
-/// The collection target for each group that has a floor.
+/// The garbage collection target for each key group that has its own floor (oldest retained revision).
 pub(super) type Sweep = BTreeMap<Bytes, Target>;
 
-/// The target for raising a group's floor.
+/// How far garbage collection should advance a key group's oldest retained revision.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Target {
-    /// The revision to collect up to. It is already compacted and lies above the group's floor.
+    /// The revision to collect up to. It is already compacted and is newer than the key group's oldest
+    /// retained revision.
     pub revision: i64,
     /// Collection stops before `revision` once this many [bytes](kept_bytes) have been freed.
     pub bytes: u64,
@@ -68,8 +69,9 @@ pub(super) struct SweepBatch {
     pub freed: Usage,
 }
 
-/// Walks the change log for the group that is furthest behind, collecting other groups along the way. Lowers
-/// the target revision of each group that has freed enough bytes.
+/// Collects one batch of garbage, reading the change log from the position of the key group that is furthest
+/// behind and collecting other groups along the way. Lowers the target revision of each group that has freed
+/// enough bytes.
 pub(super) fn sweep(
     reader: &dyn Reader,
     floors: &Floors,
@@ -100,7 +102,8 @@ pub(super) fn sweep(
         if let Some(target) =
             sweep.get_mut(group).filter(|target| (floor..=target.revision).contains(&revision))
         {
-            // The batch that ended at the floor already removed the versions replaced at that revision.
+            // An earlier batch already removed the versions that were replaced at `floor`, the oldest
+            // retained revision.
             if revision > floor {
                 swept.remove_replaced(&logged, revision)?;
                 let bytes = kept_bytes(record, &logged);
@@ -145,7 +148,8 @@ impl SweepBatch {
     }
 }
 
-/// Injects known bug M11 if it is enabled.
+/// Whether a deliberately injected bug (M11) applies to this change. The bug removes a deletion at the
+/// compacted revision, which watches still need.
 fn removes_last_deletion(_logged: &ChangeLogRecord<'_>) -> bool {
     #[cfg(feature = "known-bugs")]
     return _logged.done == Done::Deleted && raft::bugs::is_on(raft::bugs::Bug::M11);

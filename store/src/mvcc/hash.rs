@@ -23,8 +23,8 @@ pub fn content(reader: &dyn Reader, compacted: i64, revision: i64) -> Result<u32
 }
 
 /// A throttled [`content`] that starts from a cursor at the beginning of the versions table. `pace` receives
-/// the bytes hashed since its last call and may sleep or abort. Large values contribute their stored CRC
-/// without being read, so their corruption is not detected.
+/// the number of bytes hashed since its last call and may sleep or abort. Large values are not read. Their
+/// stored CRC is hashed instead, so corruption of those values is not detected.
 pub fn paced(
     cursor: &mut dyn Cursor,
     revisions: Revisions,

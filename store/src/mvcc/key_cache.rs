@@ -4,8 +4,8 @@
 //! put's CPU time, or most of the time if on-disk tables hold versions of the key. Most writes are to
 //! recently written keys.
 //!
-//! The cache has two generations and a size limit (invariant S8). An accessed key moves to the young
-//! generation. When that is full, it replaces the old one. This is cheaper than an LRU list.
+//! The cache's size is bounded (invariant S8) by keeping two generations. An accessed key moves to the young
+//! generation. When the young generation is full, it replaces the old one. This is cheaper than an LRU list.
 //!
 //! The cache is local and must always match the engine, so that it never affects a command's result
 //! (invariant S5).

@@ -36,7 +36,7 @@ pub use crate::engine::VERSIONS;
 pub const LOG: u8 = b'r';
 /// Tag of the lease table.
 pub const LEASES: u8 = b'l';
-/// Tag of the attachment table.
+/// Tag of the table that records which keys are attached to each lease.
 pub const ATTACHMENTS: u8 = b'a';
 /// Tag of the time index.
 pub const TIMES: u8 = b't';

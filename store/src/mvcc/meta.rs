@@ -90,7 +90,7 @@ pub fn decode_revisions(now: &[u8]) -> Result<Revisions, Error> {
     let field =
         |at: usize| now.get(at..at + 8).and_then(|bytes| bytes.try_into().ok()).map(i64::from_le_bytes);
     match (field(0), field(8)) {
-        // The bound is unreachable in practice and leaves headroom against overflow.
+        // Real revisions never reach this upper bound, which leaves headroom against overflow.
         (Some(current), Some(compacted)) if (0..=current).contains(&compacted) && current < i64::MAX / 2 => {
             Ok(Revisions { current, compacted })
         }

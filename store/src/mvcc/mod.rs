@@ -20,10 +20,10 @@
 //!
 //! # Invariants
 //!
-//! - S1, a revision is assigned once, in log order, one for each transaction that changes keys:
+//! - Each transaction that changes keys gets exactly one new revision, in log order (invariant S1).
 //!   [`WriteTxn::command`] assigns it.
-//! - S5, applying is deterministic: nothing here depends on clocks, randomness or hash map order. Members at
-//!   the same revision have the same [hash](mod@hash).
+//! - Applying commands is deterministic (invariant S5). Nothing here depends on clocks, randomness or hash
+//!   map order. Members at the same revision have the same [hash](mod@hash).
 //!
 //! This module deals with revisions and lease attachments. It must not depend on Raft, clocks or watchers.
 

@@ -51,7 +51,8 @@ pub struct Reservation {
     /// The shared budget, or `None` for an unlimited reservation.
     free: Option<Arc<Semaphore>>,
     bytes_max: usize,
-    /// The response size covered so far. The first step is free.
+    /// The response size that the reservation covers so far. The first `RESPONSE_STEP_BYTES` do not count
+    /// against the budget.
     bytes: Cell<usize>,
     permit: RefCell<Option<OwnedSemaphorePermit>>,
 }

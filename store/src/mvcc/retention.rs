@@ -5,11 +5,13 @@
 //!                floor of A    floor of B           counted   compacted
 //! ```
 //!
-//! Each key group has a floor, its oldest retained revision. The floor rises when changes exceed the age
-//! limit of the group's rule, or when the total exceeds the budget and the group uses more than its fair
-//! share. The collector measures each change after it is compacted, so commands incur no cost. Only the
-//! floors are persisted; sizes are recounted at startup. A group shares its rule's floor until the budget
-//! shortens its history, so idle tenants need no floor.
+//! Each key group has a floor, which is its oldest retained revision. The floor rises when changes exceed the
+//! age limit of the group's retention rule, or when all history exceeds the byte budget and the group uses
+//! more than its fair share.
+//!
+//! The garbage collector measures each change after it is compacted, so the accounting does not slow down
+//! writes. Only the floors are persisted; sizes are recounted at startup. Groups under the same rule share
+//! one floor until the budget shortens a group's history, so idle tenants need no floor of their own.
 
 use std::collections::BTreeMap;
 
@@ -29,7 +31,7 @@ pub struct Plan {
     /// The revision up to which keys without a retention rule are collected. A rule can only lower this
     /// revision for its keys.
     pub until: i64,
-    /// The minimum floor for all keys.
+    /// The revision up to which all keys are collected, regardless of retention rules.
     pub least: i64,
     /// The retention rules, with the byte budget limited by disk space.
     pub retention: Retention,
@@ -47,7 +49,7 @@ impl Plan {
         Self { until, least: 0, retention, revisions_ago: BTreeMap::new(), kept_since_ms: u64::MAX }
     }
 
-    /// Returns a group's target floor, ignoring the byte budget.
+    /// Returns the oldest revision that a key group should retain, ignoring the byte budget.
     fn floor_of(&self, group: &[u8]) -> i64 {
         let rule = self.retention.rule_of(group).filter(|rule| rule.seconds > 0);
         let by_rule = rule.map(|rule| self.revisions_ago.get(&rule.seconds).copied().unwrap_or(0));
@@ -57,7 +59,8 @@ impl Plan {
 
 /// Notifies readers before the collector modifies the engine.
 pub trait Readers {
-    /// Called before versions below these floors are removed.
+    /// Called before removing the versions older than `floors`, the new oldest retained revision of each key
+    /// group.
     fn begin_removal(&self, floors: &Floors);
 
     /// Called before values that were replaced before `revision` are purged.
@@ -71,14 +74,15 @@ impl Readers for () {
     fn begin_purge(&self, _: i64) {}
 }
 
-/// The garbage collector's progress. While in use, it must be the only remover of versions.
+/// The garbage collector's progress. Nothing else may remove versions while a collector is in use.
 #[derive(Debug)]
 pub struct Collector {
     /// The revision up to which each group has been collected.
     floors: Floors,
     /// Revisions below this one predate a restore.
     history_start: i64,
-    /// The size in bytes of each group's changes between its floor and revision `counted`.
+    /// The size in bytes of each key group's changes, from its oldest retained revision to revision
+    /// `counted`.
     usage: Usage,
     counted: i64,
 }
@@ -110,7 +114,8 @@ impl Collector {
         self.floors.merge();
         plan.retention.rules.iter().for_each(|rule| self.floors.split(rule.prefix.as_bytes()));
         self.counted = self.counted.max(self.floors.lowest());
-        // Count first, so that nothing is removed uncounted and no purge is missed.
+        // Run size accounting before removal, so that every removed change has been counted and no purge
+        // request is missed.
         if has_rules && self.counted < compacted {
             let written = self.count(engine, &plan.retention, compacted, readers)?;
             if self.counted < compacted || written > 0 {
@@ -134,7 +139,8 @@ impl Collector {
         Ok(Step { more, versions, bytes, written: gc::bytes_of(&batch) })
     }
 
-    /// Selects the expired changes or, if there are none, those over the budget.
+    /// Selects the changes to remove next: the expired ones or, if there are none, those that exceed the
+    /// retention budget.
     fn next_sweep(&mut self, plan: &Plan, compacted: i64) -> Option<Sweep> {
         let due = self.floors.groups().filter_map(|(group, floor)| {
             let revision = plan.floor_of(group).max(self.history_start).min(compacted);
@@ -145,14 +151,15 @@ impl Collector {
         (!sweep.is_empty()).then_some(sweep)
     }
 
-    /// Plans a sweep of the oldest changes in groups that exceed their share of the budget. Assigns those
-    /// groups separate floors.
+    /// Plans the removal of the oldest changes in key groups that exceed their share of the retention budget.
+    /// Each such group gets its own floor (oldest retained revision).
     fn over_budget(&mut self, retention: &Retention) -> Sweep {
         let mut excess: BTreeMap<Bytes, u64> = BTreeMap::new();
         for (group, bytes) in self.usage.excess(retention) {
             let is_flood = bytes > retention.bytes_max / RETENTION_FLOOD_DIVISOR;
             let groups_max = if is_flood { RETENTION_GROUPS_MAX } else { RETENTION_GROUPS_MAX / 2 };
-            // Split off nested groups too, so that raising this group's floor does not raise theirs.
+            // Track the oldest retained revision of nested key groups separately, so that trimming this
+            // group's history does not shorten theirs.
             for nested in self.usage.groups_within(&group) {
                 if self.floors.groups().len() < groups_max {
                     self.floors.split(nested);
@@ -162,14 +169,16 @@ impl Collector {
         }
         let movable = self.floors.groups().filter(|(_, floor)| *floor < self.counted);
         let targets = movable.filter_map(|(prefix, _)| {
-            // Previous retention rules may have left separate floors for prefixes within a group.
+            // Fall back to the enclosing key group, because earlier retention rules may have left prefixes
+            // inside it that are tracked separately.
             let bytes = *excess.get(prefix).or_else(|| excess.get(budget::group_of(retention, prefix)))?;
             Some((prefix.clone(), Target { revision: self.counted, bytes }))
         });
         targets.collect()
     }
 
-    /// Counts one batch of changes and executes the purge requests among them. Returns the bytes written.
+    /// Adds the sizes of one batch of changes to the retention usage, and executes the purge requests among
+    /// them. Returns the bytes written.
     fn count(
         &mut self,
         engine: &dyn Engine,
@@ -222,7 +231,8 @@ fn purge(engine: &dyn Engine, key: &[u8], revision: i64) -> Result<u64, Error> {
         {
             let age = entry.revision - kv.create_revision.0;
             let place = layout::version_key(key, entry.revision).freeze();
-            // A put alone would leave the blob of a large value behind.
+            // Delete the version first, because overwriting it would leave the separately stored blob of a
+            // large value behind.
             batch.delete(place.clone());
             batch.put(place, Version::Written { age, version: 0, lease: 0, value: b"" }.encode());
         }

@@ -78,11 +78,12 @@ pub fn oldest(reader: &dyn Reader, revision: i64) -> Result<Option<RevisionTime>
     Ok(Some(oldest))
 }
 
-/// Whether the clock reading `unix_ms` is behind, in which case recording it would remove correct entries.
+/// Whether the clock that read `unix_ms` is running behind. Recording such a time would remove correct
+/// entries from the time index.
 ///
-/// Entries later than `unix_ms` mean that either this clock is behind or the clock that recorded them was
-/// ahead. If this clock is correct, they were all recorded between the last entry before `unix_ms` and now.
-/// This clock is therefore considered behind if they span more time than that interval.
+/// Time records later than `unix_ms` mean that either this clock is behind or the clock that wrote them was
+/// ahead. If this clock is correct, all those records were written between the last record before `unix_ms`
+/// and now. If their timestamps span more than that interval, this clock is considered behind.
 pub fn is_behind(reader: &dyn Reader, unix_ms: u64) -> Result<bool, Error> {
     let Some(last) = at(reader, u64::MAX)?.filter(|last| last.unix_ms > unix_ms) else { return Ok(false) };
     let Some(before) = at(reader, unix_ms)? else { return Ok(true) };

@@ -48,7 +48,8 @@ impl WriteTxn<'_> {
         Ok(Plan { succeeded, steps })
     }
 
-    /// Validates the operations in execution order, because etcd 3.6 reports the first error.
+    /// Validates the operations in execution order, so that the first error reported is the same as in etcd
+    /// 3.6.
     fn check(&mut self, plan: &Plan<'_>) -> Result<(), Failure> {
         for step in &plan.steps {
             match step {

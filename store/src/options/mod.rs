@@ -96,8 +96,8 @@ pub struct Options {
     /// The number of log entries after which the state is flushed, which bounds replay at restart. 24 MiB of
     /// commands also trigger a flush. Default: 100,000.
     pub snapshot_entries: u64,
-    /// Whether a member with corrupt data has its peers replace it at startup, reusing the directory. The
-    /// corrupt data is kept while space allows. Default: true.
+    /// Whether a member that finds corrupt data at startup asks its peers to replace it with a new member in
+    /// the same directory. The corrupt data is kept while space allows. Default: true.
     pub replace_damaged: bool,
     /// How long every revision stays readable, in seconds. Revisions that clients compact earlier remain
     /// available through [`history`](crate::history). 0 keeps everything until a client compacts. Default:
@@ -106,8 +106,8 @@ pub struct Options {
     /// The number of past revisions to keep when compacting by count, regardless of age. 0 disables this
     /// limit.
     pub history_revisions: i64,
-    /// Rules that retain the history of some keys beyond the window. Each member applies its own rules, so
-    /// configure all members alike. Default: none.
+    /// Rules that retain the history of some keys for longer than `history_window_s`. Each member applies its
+    /// own rules, so configure all members alike. Default: none.
     pub history_retention: store_client::past::Retention,
     /// Maximum operations per transaction from an etcd client. Default: 128, as in etcd.
     pub txn_ops_max: usize,
@@ -156,9 +156,9 @@ pub struct Options {
     /// How long all members must run a new version before the cluster enables its formats, in seconds. Until
     /// then, members can be rolled back. A newly bootstrapped cluster does not wait. Default: 86,400.
     pub upgrade_delay_s: u64,
-    /// While this file exists, this member does not raise the cluster level. Removing the file skips the
-    /// upgrade delay. Set this option on all members, because only the current leader's file has an effect.
-    /// Default: `None`.
+    /// While this file exists, this member does not enable a new version's formats (raise the cluster level).
+    /// Removing the file skips the upgrade delay. Set this option on all members, because only the current
+    /// leader's file has an effect. Default: `None`.
     pub upgrade_hold_file: Option<PathBuf>,
     /// The directory for this member's scheduled backups. `None` disables them.
     pub backup_dir: Option<PathBuf>,
@@ -255,8 +255,8 @@ impl Options {
 
     /// Returns the idle time before a ping, or `None` if pings are disabled.
     pub(crate) fn keepalive_interval(&self) -> Option<Duration> {
-        let asks = self.keepalive_interval_ms > 0 && self.keepalive_timeout_ms > 0;
-        asks.then(|| Duration::from_millis(self.keepalive_interval_ms))
+        let is_enabled = self.keepalive_interval_ms > 0 && self.keepalive_timeout_ms > 0;
+        is_enabled.then(|| Duration::from_millis(self.keepalive_interval_ms))
     }
 
     /// Returns the timeout for a ping response.

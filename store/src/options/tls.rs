@@ -13,7 +13,7 @@ use crate::Error;
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Tls {
-    /// This side's certificate chain.
+    /// The certificate chain that this member presents.
     pub cert_pem: String,
     /// The private key for the certificate.
     pub key_pem: String,
@@ -32,11 +32,11 @@ pub struct Tls {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct TlsFiles {
-    /// This side's certificate chain.
+    /// The file with the certificate chain that this member presents.
     pub cert: PathBuf,
     /// The private key for the certificate.
     pub key: PathBuf,
-    /// The CA certificates for verifying the other side.
+    /// The file with the CA certificates for verifying clients or peers.
     pub ca: Option<PathBuf>,
     /// The certificate revocation list, in PEM or, as in etcd, DER format.
     pub crl: Option<PathBuf>,

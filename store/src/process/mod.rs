@@ -1,7 +1,8 @@
-//! Process-level support: the runtime, the memory limit and logging.
+//! Helpers for the operating system process that hosts the store: setting up the Tokio runtime, detecting the
+//! memory limit, and logging.
 //!
-//! This module does not depend on the member. An embedding service with its own runtime and logging does not
-//! need this module.
+//! Nothing here depends on the `member` module. An application that embeds the store and sets up its own
+//! Tokio runtime and logging does not need to call these helpers.
 
 pub(crate) mod log_throttle;
 pub(crate) mod memory;

@@ -54,7 +54,7 @@ pub fn use_color() -> bool {
 /// Writes text and flushes the queue with a timeout, so that the text survives an imminent process exit.
 pub fn write_message(text: &str) {
     if QUEUE.state.lock().is_served {
-        // Flush first, because nothing is queued while lines are being dropped.
+        // Flush first: once the queue has overflowed, it drops all new lines until it has been drained.
         QUEUE.flush(STDERR_FLUSH_TIMEOUT);
         QUEUE.push(text.as_bytes());
         QUEUE.flush(STDERR_FLUSH_TIMEOUT);
@@ -113,7 +113,8 @@ impl Queue {
 
     fn push(&self, line: &[u8]) {
         let mut state = self.state.lock();
-        // Keep dropping lines until the gap has been reported, so that the output stays in order.
+        // Keep dropping lines until the count of dropped lines has been written, so that the output stays in
+        // order.
         if state.left_out > 0 || state.text.len() + line.len() > STDERR_QUEUE_BYTES_MAX {
             state.left_out += 1;
             state.left_out_ever += 1;

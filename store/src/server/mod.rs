@@ -105,12 +105,12 @@ impl Server {
         let is_new = !machine.has_position()?;
         let may_found = bootstrap::is_bootstrap_start(&options) && is_new;
         let identity = bootstrap::identify(&options, dial, is_new).await?;
-        // If the member was assigned a different identity, the cluster already existed.
+        // If this member's ID is not the one derived for an initial member, an existing cluster assigned it.
         let has_bootstrapped = may_found && bootstrap::is_founder(&options, &identity);
         let peer_tls = peer_certificates.as_ref().map(|certificates| certificates.for_peers());
         let node =
             bootstrap::start_raft(&options, &identity, machine.clone(), peer_tls, dependencies).await?;
-        // An unreachable member never transfers snapshots.
+        // A member whose peer URL has port 0 is unreachable, so it needs no directory for snapshot transfers.
         let scratch = scratch.filter(|_| !options.peer_url.ends_with(":0"));
         let (raft, peer_service) = (node.handle(), node.service());
 
@@ -191,7 +191,7 @@ impl Server {
     }
 
     /// Serves until `shutdown` is canceled, then stops gracefully. Returns an error if a fatal failure
-    /// stopped the member (S7).
+    /// stopped the member (invariant S7).
     #[boxed]
     pub async fn run(mut self, shutdown: CancellationToken) -> Result<(), Error> {
         let first = tokio::select! {

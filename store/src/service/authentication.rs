@@ -8,8 +8,8 @@
 //! | a token in the metadata `token`, or else `authorization`, with or without `Bearer ` | the user that it was issued to |
 //! | a client certificate, if one is required | its common name |
 //!
-//! A token takes precedence over a certificate. The certificate is ignored for JSON gateway requests (marked
-//! by the `grpcgateway-accept` metadata), because it may be the gateway's own.
+//! A token takes precedence over a client certificate. The certificate is ignored for JSON gateway requests
+//! (marked by the `grpcgateway-accept` metadata), because it may identify the gateway rather than the user.
 
 use std::borrow::Cow;
 use std::future::Future;
@@ -56,12 +56,12 @@ impl Api {
     ) -> impl Future<Output = Result<Cow<'_, Self>, Status>> + Send + use<'_, T> {
         let credentials = self.handle.auth().is_required().then(|| self.credentials(request));
         let lacks_leader = needs_leader(request.metadata()) && self.handle.leadership_now().leader.is_none();
-        let lacks_vote = !local && self.handle.raft().is_learner();
+        let is_learner = !local && self.handle.raft().is_learner();
         async move {
             if lacks_leader {
                 return Err(error::no_leader());
             }
-            if lacks_vote {
+            if is_learner {
                 return Err(error::learner());
             }
             let Some(credentials) = credentials else { return Ok(Cow::Borrowed(self)) };

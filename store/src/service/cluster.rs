@@ -73,7 +73,8 @@ impl pb::cluster_server::Cluster for Api {
     ) -> GrpcResult<pb::MemberListResponse> {
         self.authorize(&request, Allow::AnyUser).await?;
         if request.into_inner().linearizable {
-            // Clients connect to the URLs in this list, so it should include the responding member's.
+            // Clients connect to the URLs in this list, so wait until this member's own client URLs have been
+            // published.
             self.handle.members().announced().await;
             self.handle.read_index().await.map_err(error::status)?;
         }
@@ -91,8 +92,8 @@ impl pb::cluster_server::Cluster for Api {
     }
 }
 
-/// A read-only Cluster service for peers, which need the member list before they join. It rejects changes
-/// because the peer URL requires only a certificate, not a password.
+/// A read-only Cluster service for peers, which need the member list before they join. It rejects membership
+/// changes because peer connections are authenticated only by a certificate, without a password.
 pub struct ReadOnly(pub(super) Api);
 
 const NOT_HERE: &str = "kontiki: membership changes must be sent to one of the client URLs";

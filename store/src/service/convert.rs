@@ -95,7 +95,7 @@ impl Shaping {
                 && within(kv.create_revision, self.min_create, self.max_create)
         });
         if let Some((target, descending)) = self.sort {
-            // Stable in both directions: ties stay in key order, as in etcd.
+            // The sort is stable in both ascending and descending order: ties stay in key order, as in etcd.
             result.kvs.sort_by(|a, b| {
                 let (a, b) = if descending { (b, a) } else { (a, b) };
                 match target {
@@ -145,7 +145,7 @@ pub fn delete(request: pb::DeleteRangeRequest) -> Result<Op, Status> {
     Ok(Op::Delete { keys: some_keys(request.key, request.range_end)?, prev_kv: request.prev_kv })
 }
 
-/// The post-processing for each operation in a transaction's branches.
+/// The sorting and filtering to apply to the result of each operation in a transaction's branches.
 #[derive(Debug, Default)]
 pub struct TxnShaping {
     success: Vec<OpShaping>,
@@ -162,13 +162,13 @@ enum OpShaping {
 /// Converts a transaction request, and returns the post-processing for its result.
 pub fn txn(request: pb::TxnRequest, ops_max: usize, depth: usize) -> Result<(Txn, TxnShaping), Status> {
     let lengths = [request.compare.len(), request.success.len(), request.failure.len()];
-    let most = lengths.into_iter().max().unwrap_or(0);
-    if most > ops_max || depth > store_client::limits::TXN_DEPTH_MAX {
+    let longest = lengths.into_iter().max().unwrap_or(0);
+    if longest > ops_max || depth > store_client::limits::TXN_DEPTH_MAX {
         return Err(error::invalid(validate::TOO_MANY_OPS));
     }
     let compare = request.compare.into_iter().map(compare).collect::<Result<_, _>>()?;
     // Nested transactions get the remainder of the operation limit.
-    let left = ops_max - most;
+    let left = ops_max - longest;
     let (success, success_shaping) = branch(request.success, left, depth)?;
     let (failure, failure_shaping) = branch(request.failure, left, depth)?;
     let shaping = TxnShaping { success: success_shaping, failure: failure_shaping };

@@ -84,12 +84,12 @@ impl pb::history_server::History for Api {
     ) -> Result<Response<pb::UndeleteResponse>, Status> {
         let api = self.authorize(&request, Allow::ByKeys).await?;
         let requested = request.into_inner();
-        let ask = Undelete {
+        let command = Undelete {
             keys: keys(requested.key, requested.range_end)?,
             at: requested.at.map(|at| moment(Some(at))),
             force: requested.force,
         };
-        let done = api.handle.history().undelete(ask).await.map_err(error::history)?;
+        let done = api.handle.history().undelete(command).await.map_err(error::history)?;
         Ok(Response::new(pb::UndeleteResponse {
             revision: done.revision.0,
             keys: done.keys,

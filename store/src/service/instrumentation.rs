@@ -150,7 +150,7 @@ impl Call {
             timed.recent.within(begin, end)
         };
         let (sync, apply) = (of(handle.raft().metrics().syncs()), of(&handle.machine().metrics().applies));
-        // The remainder was spent in queues, on the network or on other members.
+        // The rest of the proposal's latency was spent in queues, on the network or on other members.
         let elsewhere = waited.propose.saturating_sub(sync + apply);
         tracing::warn!(
             service = self.method.service,

@@ -130,7 +130,8 @@ impl StreamedRange {
         let left = if self.range.limit == 0 { usize::MAX } else { self.range.limit };
         let requested = Range {
             limit: left.min(RANGE_STREAM_KEYS),
-            // The first page already ensured that this member is up to date.
+            // Later pages can be serializable, because reading the first page already ensured that this
+            // member is up to date.
             serializable: self.range.serializable || self.pinned.is_some(),
             revision: self.pinned.map_or(self.range.revision, |(at, _)| at),
             ..self.range.clone()

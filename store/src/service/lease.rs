@@ -79,7 +79,8 @@ impl pb::lease_server::Lease for Api {
         if !needs_leader {
             return Ok(Response::new(Box::pin(responses)));
         }
-        // The client has to renew its lease in time, and should use another member if this one has no leader.
+        // End the stream if this member loses its leader, so that the client can still renew its lease in
+        // time through another member.
         let lost = Box::pin(leader_lost(self.handle.clone()));
         let responses = stream::unfold(Some((Box::pin(responses), lost)), |state| async move {
             let (mut responses, mut lost) = state?;

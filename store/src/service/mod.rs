@@ -101,7 +101,8 @@ impl Services {
             .add_service(HistoryServer::new(api.clone()))
             .add_service(v3lockpb::lock_server::LockServer::new(api.clone()))
             .add_service(v3electionpb::election_server::ElectionServer::new(api.clone()))
-            // Always reports serving, as a liveness check. Use /readyz for readiness.
+            // The gRPC health service always reports `SERVING`, so it is only a liveness check. Use `/readyz`
+            // for readiness.
             .add_service(tonic_health::server::health_reporter().1)
             .add_service(pb::cluster_server::ClusterServer::new(api.clone()));
         let options = self.handle.options();

@@ -18,9 +18,9 @@
 //!
 //! # Invariants
 //!
-//! - S3: a watcher sees every change from its start revision exactly once and in order, or gets a compaction
-//!   error. [`Hub::publish`] asserts that no revision is skipped, and a [`Subscription`] asserts that
-//!   delivered revisions increase.
+//! - A watcher sees every change from its start revision exactly once and in order, or gets a compaction
+//!   error (invariant S3). [`Hub::publish`] asserts that no revision is skipped, and a [`Subscription`]
+//!   asserts that delivered revisions increase.
 //!
 //! This module deals with revisions and key ranges. It must not depend on engines, gRPC or Raft.
 
@@ -76,7 +76,8 @@ pub trait History: Send + Sync + 'static {
 #[derive(Debug)]
 pub struct Hub {
     registry: Mutex<Registry>,
-    /// All changes up to this revision have been queued or marked as missed.
+    /// Every watcher has either queued the changes up to this revision or been marked to read them from
+    /// history.
     published: AtomicI64,
     /// The number of watchers that must catch up from history.
     slow: AtomicUsize,
@@ -159,8 +160,8 @@ impl Hub {
         notified.into_iter().chain(&registry.progress).for_each(|watcher| watcher.wake());
     }
 
-    /// Advances to `revision` after a state replacement. Every watcher reads the skipped revisions from
-    /// history.
+    /// Advances to `revision` after a Raft snapshot has replaced the state. Every watcher reads the skipped
+    /// revisions from history.
     pub fn skip_to(&self, revision: i64) {
         let registry = self.registry.lock();
         let from = self.published() + 1;

@@ -158,7 +158,8 @@ impl Subscription {
                 }
                 Step::Wait => match self.watcher.wakeups() {
                     Some(wakeups) => wakeups.any().await,
-                    // Poll again afterward, because earlier changes cause no wakeup.
+                    // Register for wakeups and then poll again, because changes queued before the
+                    // registration cause no wakeup.
                     None => self.set_wakeups(Arc::default(), 0),
                 },
                 Step::Ended => return None,
@@ -166,8 +167,8 @@ impl Subscription {
         }
     }
 
-    /// Whether everything up to a revision is delivered. The revision must be one that the hub has
-    /// [settled](super::Hub::settled) on.
+    /// Whether all changes up to `revision` have been delivered. `revision` must be fully published, as
+    /// returned by [`settled`](super::Hub::settled).
     pub fn has_delivered(&self, revision: i64) -> bool {
         let is_live = match &self.phase {
             Phase::Live => true,
@@ -248,7 +249,8 @@ impl Subscription {
     async fn piece(&self, next: i64, end: i64) -> Result<HistoryChunk, Refusal> {
         let (history, keys) = (self.history.clone(), self.keys());
         let piece = self.outcome(self.history.work().run(move || history.changes(&keys, next, end)).await)?;
-        // S3: revisions compacted during the read may be missing from the result.
+        // Revisions that were compacted during the read may be missing from the result, and a watch must
+        // never skip changes (invariant S3).
         if next < self.history.compacted() {
             return Err(self.compacted());
         }
@@ -258,8 +260,8 @@ impl Subscription {
 
     /// Takes the next revision from the queue.
     fn live(&mut self) -> Live {
-        // Order matters: changes published after the poll starts wake the task, and those published by now
-        // are in the queue.
+        // Rearm the wakeup before reading the published revision, so that every change either wakes the task
+        // or is already in the queue.
         self.watcher.begin_poll();
         let published = self.history.hub().published();
         match self.watcher.pop() {
@@ -488,7 +490,8 @@ mod tests {
     use crate::limits::WATCH_QUEUE_REVISIONS_MAX;
     use crate::watch::Hub;
 
-    /// A member may have 100,000 subscriptions, each stored in its stream's table.
+    /// The size matters because a member may have 100,000 subscriptions, each stored in its watch stream's
+    /// table.
     #[test]
     fn a_subscription_takes_48_bytes() {
         assert!(size_of::<Option<Subscription>>() <= 48, "{}", size_of::<Option<Subscription>>());

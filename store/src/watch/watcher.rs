@@ -23,8 +23,8 @@ pub(super) struct Watcher {
     progress_requested: AtomicBool,
     /// Whether the task has been woken since the subscription last polled.
     woken: AtomicBool,
-    /// Whether work remained after the last pop. Initially true, because changes queued before a task was
-    /// registered caused no wakeup.
+    /// Whether undelivered changes remained after the queue was last read. Initially true, because changes
+    /// queued before a task was registered caused no wakeup.
     has_left: AtomicBool,
     /// Changes are delivered with the previous values.
     pub prev_kv: bool,
@@ -36,7 +36,7 @@ pub(super) struct Watcher {
 struct Inbox {
     /// Allocated on the first change, because most watchers never receive one.
     queue: Option<Box<Queue>>,
-    /// The wakeup target and this watcher's ID in it.
+    /// The `Wakeups` of the task that serves this watcher, and the ID that the task assigned to the watcher.
     wakeups: Option<(Arc<Wakeups>, i64)>,
 }
 
@@ -64,9 +64,9 @@ impl Queue {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Pushed {
     Queued,
-    /// This is the first revision that did not fit.
+    /// The watcher's queue is full, and this is the first revision that did not fit.
     Missed,
-    /// The revision was already pushed, or an earlier one was missed.
+    /// Nothing was queued: the revision was already pushed, or the queue overflowed at an earlier one.
     Nothing,
 }
 
@@ -116,8 +116,8 @@ impl Watcher {
     /// Rearms the wakeup. Call before polling the queue, so that each change is either seen or causes a
     /// wakeup.
     pub fn begin_poll(&self) {
-        // A plain store could be reordered after the queue read, and a change in between would be neither
-        // seen nor signaled.
+        // Use a swap, because a plain store could be reordered after the queue is read. A change queued in
+        // between would then be neither seen nor signaled.
         self.woken.swap(false, Ordering::AcqRel);
     }
 
@@ -127,7 +127,8 @@ impl Watcher {
         self.wake();
     }
 
-    /// Whether more may be deliverable after the last pop without a new wakeup.
+    /// Whether the watcher should be polled again without waiting for a wakeup, because it may have more to
+    /// deliver.
     pub fn may_have_more(&self) -> bool {
         self.progress
             || self.has_left.load(Ordering::Relaxed)
@@ -153,7 +154,8 @@ impl Watcher {
             }
             return Pushed::Nothing;
         }
-        // The short queue only makes bug M10 easier to trigger; it is not the bug itself.
+        // Make the queue overflow early, so that a deliberately injected watch bug (M10) is easier to
+        // trigger. The short queue is not itself the bug.
         #[cfg(feature = "known-bugs")]
         if queue.change_sets.len() >= 8 && raft::bugs::is_on(raft::bugs::Bug::M10) {
             return Pushed::Missed;
@@ -184,7 +186,8 @@ impl Watcher {
         is_first
     }
 
-    /// Clears the missed marker when catch-up starts or the watch is removed. Returns whether it was set.
+    /// Clears the record of a queue overflow when catch-up starts or the watch is removed. Returns whether
+    /// the queue had overflowed.
     pub fn clear_missed(&self) -> bool {
         self.inbox.lock().queue.as_mut().is_some_and(|queue| queue.missed_from.take().is_some())
     }

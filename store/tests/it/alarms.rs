@@ -27,8 +27,8 @@ async fn alarm(channel: &Channel, action: AlarmAction, member_id: u64, alarm: i3
 async fn put(channel: &Channel) -> Result<(), (Code, String)> {
     let mut kv = pb::kv_client::KvClient::new(channel.clone());
     let put = pb::PutRequest { key: "k".into(), value: "v".into(), ..Default::default() };
-    let told = |status: tonic::Status| (status.code(), status.message().to_owned());
-    kv.put(put).await.map(drop).map_err(told)
+    let summarize = |status: tonic::Status| (status.code(), status.message().to_owned());
+    kv.put(put).await.map(drop).map_err(summarize)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

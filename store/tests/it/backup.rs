@@ -96,7 +96,7 @@ async fn a_restored_member_serves_the_data_at_unused_revisions() {
     assert_eq!(list(&new, "", 0).await, before);
     assert_eq!(new.maintenance().hash(Revision(0)).await.unwrap().0, restored.hash);
     let stale = new.watch(watch_prefix("k", newest.0 + 1)).await.map(drop);
-    let told = match stale {
+    let failure = match stale {
         Err(error) => error,
         Ok(()) => {
             let mut stream = new.watch(watch_prefix("k", newest.0 + 1)).await.unwrap();
@@ -107,14 +107,14 @@ async fn a_restored_member_serves_the_data_at_unused_revisions() {
             }
         }
     };
-    assert!(matches!(told, Refusal::Compacted { .. }), "a watcher of the old cluster is told: {told}");
+    assert!(matches!(failure, Refusal::Compacted { .. }), "a watcher of the old cluster is told: {failure}");
     let lease = new.lease_time_to_live(LeaseId(7), true).await.unwrap();
     assert_eq!(lease.keys, ["l7"]);
     new.lease_revoke(LeaseId(7)).await.unwrap();
     assert!(list(&new, "l7", 0).await.is_empty(), "keys still hang on their leases");
     assert_eq!(put(&new, "next", "1").await, Revision(restored.revision + 2));
     server.stop().await.unwrap();
-    // The garbage-collected member returns the same data after a restart.
+    // After garbage collection and a restart, the member returns the same data.
     drop(new);
     let server = crate::single::restart(quick(Options::single(&target))).await;
     assert_eq!(list(&server.handle(), "next", 0).await, ["next=1"]);
@@ -385,7 +385,7 @@ fn directory_backups_are_incremental_and_each_restores() {
     let mut wrong = Vec::new();
     assert_eq!(directory.verify(|_, detail| wrong.push(detail)).unwrap(), 0);
     assert!(wrong.len() == 1 && wrong[0].contains(&table.name), "{wrong:?}");
-    // The member still has the table file, so the next backup repairs the corrupted one.
+    // The member still has an intact copy of the SST file, so the next backup replaces the corrupted copy.
     assert!(add(3_000_000).bytes_new >= table.size);
     assert_eq!(directory.verify(|name, detail| panic!("{name}: {detail}")).unwrap(), 2);
 }

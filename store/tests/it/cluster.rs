@@ -432,7 +432,8 @@ async fn a_remote_watch_resumes_on_another_member() {
     let revision = put_with_retries(&kv, "k", "second").await;
     for stream in &mut streams {
         let mut seen = next_changes(stream).await;
-        // An earlier attempt whose response was lost may also have been applied, and appears first.
+        // If the put was retried, an earlier attempt may also have been applied. The watch delivers that
+        // change first.
         while !seen.last().unwrap().starts_with(&format!("{}:", revision.0)) {
             seen.extend(next_changes(stream).await);
         }

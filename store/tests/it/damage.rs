@@ -57,7 +57,8 @@ async fn a_corrupt_identity_blocks_startup_and_a_missing_one_is_rebuilt() {
         assert!(refused.to_string().contains(named), "{damaged:?}: {refused}");
     }
 
-    // The member ID is derived from the cluster configuration and confirmed by the log's owner.
+    // Without `member.json`, the member ID is derived from the cluster configuration and checked against the
+    // member ID recorded in the Raft log.
     std::fs::remove_file(&file).unwrap();
     let server = restart(options).await;
     let kv = server.handle();
@@ -203,9 +204,9 @@ async fn two_of_three_corrupt_members_cause_no_acks_or_wrong_responses() {
     put.unwrap_err();
     read.unwrap_err();
     let all = Range { serializable: true, ..Range::new(KeyRange::prefix("k")) };
-    let told = kv.range(all).await.unwrap();
-    assert_eq!(told.kvs.len(), 50);
-    assert!(told.kvs.iter().all(|kv| kv.value == "right"), "{told:?}");
+    let response = kv.range(all).await.unwrap();
+    assert_eq!(response.kvs.len(), 50);
+    assert!(response.kvs.iter().all(|kv| kv.value == "right"), "{response:?}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -227,7 +228,7 @@ async fn a_corrupt_member_rejoins_under_a_new_id_if_allowed() {
     let refused = refusal(&options).await;
     assert!(matches!(refused, Error::Raft(raft::Error::Damaged { .. })), "{refused}");
 
-    // A member that bootstrapped the cluster alone lists only itself as an initial member.
+    // List only this member as an initial member, as if it had bootstrapped the cluster alone.
     let founders = options.members.clone();
     let alone = founders.clone().into_iter().filter(|(name, _)| *name == victim).collect();
     let options = Options { replace_damaged: true, members: alone, ..options };
@@ -235,7 +236,7 @@ async fn a_corrupt_member_rejoins_under_a_new_id_if_allowed() {
     assert!(options.data_dir.join("set-aside/raft/log").exists(), "what was damaged can be looked at");
 
     // Restart the member with a wiped disk and the flags of an initial member that has since been removed. In
-    // the second case, it has also adopted the removed member's identity, as happens if no peer responds
+    // the second iteration, it also starts with the removed member's ID, as it would if no peer responded
     // during its first start.
     let options = Options { members: founders, ..options };
     let mut last = new;

@@ -13,7 +13,7 @@ use tokio::time::{sleep, timeout};
 use crate::cluster::{Cluster, retry, simulated_disk};
 use crate::single::{quick, serve};
 
-/// Longer than [`DEADLINE`], so that expiry cannot hide a missing release.
+/// The session TTL. It exceeds [`DEADLINE`], so that lease expiry cannot mask a lock that was never released.
 const TTL: Duration = Duration::from_secs(60);
 
 async fn in_memory() -> (Server, Handle) {
@@ -137,7 +137,8 @@ async fn members_are_added_listed_and_removed() {
     let (_server, store) = in_memory().await;
     let members = store.members();
     assert!(matches!(members.add("no-scheme:1".into(), true).await, Err(MembershipError::InvalidUrl)));
-    // The new server's own announcement is a concurrent membership change.
+    // Retry, because the new server may still be publishing its URLs, which is a concurrent membership
+    // change.
     let (id, _) = retry(|| members.add("http://127.0.0.1:1".into(), true)).await;
     assert!(members.list().await.unwrap().iter().any(|member| member.id == id && !member.is_voter));
     retry(|| members.remove(id)).await;

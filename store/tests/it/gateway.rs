@@ -38,7 +38,7 @@ fn head(response: &mut impl BufRead) -> u16 {
     status
 }
 
-fn ask(address: SocketAddr, path: &str, body: &str) -> (u16, Value) {
+fn post_blocking(address: SocketAddr, path: &str, body: &str) -> (u16, Value) {
     let mut response = open(address, "POST", path, body);
     let status = head(&mut response);
     let mut text = String::new();
@@ -47,7 +47,7 @@ fn ask(address: SocketAddr, path: &str, body: &str) -> (u16, Value) {
 }
 
 async fn post(address: SocketAddr, path: &'static str, body: &'static str) -> (u16, Value) {
-    tokio::task::spawn_blocking(move || ask(address, path, body)).await.unwrap()
+    tokio::task::spawn_blocking(move || post_blocking(address, path, body)).await.unwrap()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -75,7 +75,7 @@ async fn keys_are_written_and_read_as_json() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn body_size_is_limited() {
     let (server, address, _scratch) = start().await;
-    let asked = tokio::task::spawn_blocking(move || {
+    let task = tokio::task::spawn_blocking(move || {
         let value = "A".repeat(4 << 20);
         let mut stream = TcpStream::connect(address).unwrap();
         let body = format!(r#"{{"key":"Zm9v","value":"{value}"}}"#);
@@ -85,7 +85,7 @@ async fn body_size_is_limited() {
         let mut response = vec![0; 12];
         stream.read_exact(&mut response).map(|()| String::from_utf8(response).unwrap())
     });
-    assert_eq!(asked.await.unwrap().unwrap(), "HTTP/1.0 400");
+    assert_eq!(task.await.unwrap().unwrap(), "HTTP/1.0 400");
     server.stop().await.unwrap();
 }
 
@@ -97,8 +97,8 @@ async fn a_watch_streams_one_line_per_message() {
         assert_eq!(head(&mut response), 200);
         let mut lines = response.lines().map(|line| serde_json::from_str::<Value>(&line.unwrap()).unwrap());
         assert_eq!(lines.next().unwrap()["result"]["created"], json!(true));
-        ask(address, "/v3/kv/put", r#"{"key":"Zm9v","value":"YmFy"}"#);
-        ask(address, "/v3/kv/deleterange", r#"{"key":"Zm9v"}"#);
+        post_blocking(address, "/v3/kv/put", r#"{"key":"Zm9v","value":"YmFy"}"#);
+        post_blocking(address, "/v3/kv/deleterange", r#"{"key":"Zm9v"}"#);
         let put = lines.next().unwrap();
         assert_eq!(put["result"]["events"][0]["kv"]["value"], json!("YmFy"));
         assert_eq!(put["result"]["events"][0].get("type"), None, "PUT is the default and left out");
@@ -146,7 +146,9 @@ impl Etcd {
         let etcd = Self { process, address, _scratch: scratch };
         let until = std::time::Instant::now() + store_client::testing::DEADLINE;
         loop {
-            if TcpStream::connect(address).is_ok() && ask(address, "/v3/maintenance/status", "{}").0 == 200 {
+            if TcpStream::connect(address).is_ok()
+                && post_blocking(address, "/v3/maintenance/status", "{}").0 == 200
+            {
                 return Some(etcd);
             }
             assert!(std::time::Instant::now() < until, "etcd does not start");
@@ -164,7 +166,7 @@ impl Drop for Etcd {
 
 /// Reads a watch's first `count` items (events, creations and cancellations), regardless of how they are
 /// batched.
-fn told(response: &mut impl BufRead, count: usize) -> Vec<Value> {
+fn read_messages(response: &mut impl BufRead, count: usize) -> Vec<Value> {
     assert_eq!(head(response), 200);
     let mut facts = Vec::new();
     for line in response.lines() {
@@ -213,14 +215,14 @@ async fn responses_match_the_etcd_gateway() {
     let story = tokio::task::spawn_blocking(move || {
         for (path, body) in STORY {
             let ((status, response), (expected_status, expected)) =
-                (ask(ours, path, body), ask(theirs, path, body));
+                (post_blocking(ours, path, body), post_blocking(theirs, path, body));
             assert_eq!(comparable(response), comparable(expected), "{path} {body}");
             // etcd 3.4 returns 412 where etcd 3.6 and Kontiki return 400.
             let expected_status = if expected_status == 412 { 400 } else { expected_status };
             assert_eq!(status, expected_status, "{path} {body}");
         }
         for (body, count) in STREAMS {
-            let facts = |address| told(&mut open(address, "POST", "/v3/watch", body), *count);
+            let facts = |address| read_messages(&mut open(address, "POST", "/v3/watch", body), *count);
             assert_eq!(facts(ours), facts(theirs), "{body}");
         }
     });

@@ -244,7 +244,8 @@ async fn noted(handle: &Handle, revision: Revision) -> u64 {
     let machine = handle.clone();
     let until = tokio::time::Instant::now() + store_client::testing::DEADLINE;
     loop {
-        // Query just before now, because a query for now succeeds without a time record.
+        // Query a time just before now, because a query for the current time succeeds even if no revision
+        // timestamp has been recorded.
         let now = store::clock::now_unix_ms() - 1;
         if let Ok(found) = machine.history().revision_at(now).await
             && found.revision == revision.0
@@ -275,8 +276,8 @@ async fn the_window_holds_after_a_restart() {
     assert_eq!(kv.history().revision_at(start_unix_ms + 600_000).await.unwrap().revision, old.0);
     assert_eq!(list(&kv, "k", old.0).await, ["k=old"]);
     wait_until_noted(&kv, start_unix_ms + 1_800_000, new).await;
-    // History ages only while the member is running. Neither this run nor the next lasts a full history
-    // window on its own.
+    // History ages only while the member is running. The uptime before and after the next restart must add
+    // up, because neither alone covers the history window.
     skip(2400).await;
     wait_until_noted(&kv, start_unix_ms + 4_200_000, put(&kv, "other", "1").await).await;
     server.stop().await.unwrap();
@@ -344,14 +345,15 @@ async fn compacted_revisions_remain_until_expired_or_removed() {
 #[tokio::test]
 async fn a_write_to_a_quiet_lone_member_records_its_own_time() {
     let scratch = tempfile::tempdir().unwrap();
-    // With this window, the periodic task records the time once an hour.
+    // With a history window this long, the periodic task records a revision's timestamp only once an hour.
     let options = Options { history_window_s: 3600 * 86_400, ..quick(Options::single(scratch.path())) };
     let started = tokio::time::Instant::now();
     let server = restart_with(options, clock_from(1_000_000)).await;
     let kv = server.handle();
     put(&kv, "k", "first").await;
     for attempt in 1..=20 {
-        // The first tick records earlier writes, and the second finds the store idle.
+        // Let the periodic timestamp task run twice: first to record the time of the earlier writes, then to
+        // find the store idle.
         for _ in 0..2 {
             skip(3600).await;
             tokio::time::sleep(std::time::Duration::from_millis(50 * attempt)).await;
@@ -385,8 +387,8 @@ fn clock_from(start_unix_ms: u64) -> Dependencies {
 async fn wait_until_noted(kv: &Handle, started_unix_ms: u64, revision: Revision) {
     let started = tokio::time::Instant::now();
     loop {
-        // Query a time slightly behind the member's clock, because a query for the current time would succeed
-        // even without a time record.
+        // Query a time slightly behind the member's clock, because a query for the current time succeeds even
+        // if no revision timestamp has been recorded.
         let time = started_unix_ms + started.elapsed().as_millis() as u64;
         if kv.history().revision_at(time).await.ok().map(|noted| noted.revision) == Some(revision.0) {
             return;
@@ -407,17 +409,17 @@ async fn history_is_available_to_clients_in_other_languages() {
     let mut client = HistoryClient::connect(format!("http://{address}")).await.unwrap();
     let moment =
         |revision: Revision| Some(pb::Moment { moment: Some(pb::moment::Moment::Revision(revision.0)) });
-    let ask =
+    let request =
         pb::DiffRequest { key: "k".into(), range_end: Bytes::new(), from: moment(first), to: moment(second) };
-    let stream = client.diff(ask.clone()).await.unwrap().into_inner();
+    let stream = client.diff(request.clone()).await.unwrap().into_inner();
     let responses: Vec<_> = stream.map(Result::unwrap).collect().await;
     let differences: Vec<_> = responses.iter().flat_map(|response| &response.differences).collect();
     assert_eq!(differences.len(), 1);
     assert_eq!(differences[0].before.as_ref().unwrap().value, "1");
     assert_eq!(differences[0].after.as_ref().unwrap().value, "2");
-    let ask = pb::UndeleteRequest { key: "k".into(), ..pb::UndeleteRequest::default() };
-    assert_eq!(client.undelete(ask.clone()).await.unwrap().into_inner().keys, 1);
-    assert_eq!(client.undelete(ask).await.unwrap_err().code(), tonic::Code::NotFound);
+    let request = pb::UndeleteRequest { key: "k".into(), ..pb::UndeleteRequest::default() };
+    assert_eq!(client.undelete(request.clone()).await.unwrap().into_inner().keys, 1);
+    assert_eq!(client.undelete(request).await.unwrap_err().code(), tonic::Code::NotFound);
     let before = client.revision_at(pb::RevisionAtRequest { unix_ms: 5 }).await.unwrap_err();
     assert_eq!(before.code(), tonic::Code::OutOfRange, "{before}");
     let future = u64::MAX / 4;
@@ -434,17 +436,17 @@ async fn disk_use_is_bounded_by_live_data_and_the_window() {
     let server = Server::start(options).await.unwrap();
     let kv = server.handle();
     let mut chance = StdRng::seed_from_u64(1);
-    let mut most = 0;
+    let mut peak = 0;
     for number in 0..400 {
         let mut value = vec![0; VALUE_BYTES];
         chance.fill(&mut value[..]);
         let success = vec![Op::put(KEYS[number % 4], value)];
         kv.txn(Txn { success, ..Txn::default() }).await.unwrap();
         tokio::time::sleep(std::time::Duration::from_millis(20)).await;
-        most = most.max(bytes_of(&scratch.path().join("state")));
+        peak = peak.max(bytes_of(&scratch.path().join("state")));
     }
     // Allow for a few seconds of history, plus deleted data whose space is not yet reclaimed.
-    assert!(most < 250 << 20, "{most}");
+    assert!(peak < 250 << 20, "{peak}");
     // Check the oldest retained revision instead of the disk usage. The newest RocksDB tables mix values and
     // tombstones, and are not compacted out of level 0 until more tables accumulate.
     let (last, until) = (kv.revision().0, tokio::time::Instant::now() + DEADLINE);

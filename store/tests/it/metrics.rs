@@ -23,14 +23,14 @@ async fn start(adjust: impl FnOnce(Options) -> Options) -> (Server, SocketAddr, 
 
 /// Fetches `/metrics` with the given `Accept` header line, and returns the response head and body.
 async fn fetch(address: SocketAddr, accept: &'static str) -> (String, String) {
-    let asked = tokio::task::spawn_blocking(move || {
+    let task = tokio::task::spawn_blocking(move || {
         let mut stream = TcpStream::connect(address).unwrap();
         write!(stream, "GET /metrics HTTP/1.0\r\n{accept}\r\n").unwrap();
         let mut response = String::new();
         stream.read_to_string(&mut response).unwrap();
         response
     });
-    let response = asked.await.unwrap();
+    let response = task.await.unwrap();
     let (head, body) = response.split_once("\r\n\r\n").unwrap();
     (head.to_owned(), body.to_owned())
 }
@@ -197,7 +197,7 @@ const MIXIN: &[(&str, &[&str])] = &[
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn etcd_alert_and_dashboard_metrics_exist_and_report_a_lost_member() {
     let scratch = tempfile::tempdir().unwrap();
-    // The unreachability timeout must exceed the pauses of a busy machine.
+    // Use a simulated disk, so that a stall on a busy machine does not make a peer appear unreachable.
     let mut cluster = Cluster::start_on(scratch.path(), |options| options, simulated_disk()).await;
     let leader = cluster.leader().await;
     let address = cluster.options[&leader].listen_client[0];
@@ -273,10 +273,10 @@ async fn a_slow_request_is_logged_without_its_payload() {
     }
     server.stop().await.unwrap();
     let log = String::from_utf8(log.0.lock().unwrap().clone()).unwrap();
-    let told: Vec<_> = log.lines().filter(|line| line.contains("request took too long")).collect();
-    assert_eq!(told.len(), 1, "one for all within the interval: {log}");
+    let warnings: Vec<_> = log.lines().filter(|line| line.contains("request took too long")).collect();
+    assert_eq!(warnings.len(), 1, "one for all within the interval: {log}");
     for part in ["method=\"Put\"", "code=Ok", "request_bytes=20", "revision=2", "sync_ms=", "apply_ms="] {
-        assert!(told[0].contains(part), "{part} in {}", told[0]);
+        assert!(warnings[0].contains(part), "{part} in {}", warnings[0]);
     }
     assert!(!log.contains("whose") && !log.contains("secret"), "{log}");
 }

@@ -97,7 +97,7 @@ impl Generator {
     }
 
     fn txn(&mut self, newest: i64, depth: usize) -> Txn {
-        let mut ops = |most| (0..self.0.random_range(0..=most)).map(|_| self.op(newest, depth)).collect();
+        let mut ops = |max| (0..self.0.random_range(0..=max)).map(|_| self.op(newest, depth)).collect();
         let (success, failure) = (ops(3), ops(2));
         let compare = (0..self.0.random_range(0..2)).map(|_| self.compare(newest)).collect();
         Txn { compare, success, failure }
@@ -302,7 +302,7 @@ fn a_batch_with_oversized_responses_is_split() {
     assert!(
         matches!(refused, Err(StateMachineError::BatchTooLarge)),
         "{:?}",
-        refused.map(|answers| answers.len())
+        refused.map(|responses| responses.len())
     );
     assert_eq!(local.machine.revisions(), before);
     assert_ne!(local.machine.position().unwrap().unwrap(), [9; 8].as_slice());

@@ -12,15 +12,15 @@ use store_client::Kv;
 use crate::single::{advertise, listen, quick};
 
 /// Sends an HTTP/1.1 request and returns the status line and body.
-async fn ask(address: std::net::SocketAddr, request: &'static str) -> (String, String) {
-    let asked = tokio::task::spawn_blocking(move || {
+async fn http_request(address: std::net::SocketAddr, request: &'static str) -> (String, String) {
+    let task = tokio::task::spawn_blocking(move || {
         let mut stream = TcpStream::connect(address)?;
         write!(stream, "{request} HTTP/1.1\r\nhost: store\r\nconnection: close\r\n\r\n")?;
         let mut response = String::new();
         stream.read_to_string(&mut response)?;
         Ok::<_, std::io::Error>(response)
     });
-    let response = asked.await.unwrap().unwrap();
+    let response = task.await.unwrap().unwrap();
     let (head, body) = response.split_once("\r\n\r\n").unwrap();
     (head.lines().next().unwrap().to_owned(), body.to_owned())
 }
@@ -40,21 +40,21 @@ async fn a_member_reports_its_health() {
 
     let ok = "HTTP/1.1 200 OK";
     assert_eq!(
-        ask(address, "GET /health").await,
+        http_request(address, "GET /health").await,
         (ok.to_owned(), r#"{"health":"true","reason":""}"#.to_owned())
     );
-    assert_eq!(ask(address, "GET /livez").await, (ok.to_owned(), "ok\n".to_owned()));
-    let (status, body) = ask(address, "GET /readyz?verbose").await;
+    assert_eq!(http_request(address, "GET /livez").await, (ok.to_owned(), "ok\n".to_owned()));
+    let (status, body) = http_request(address, "GET /readyz?verbose").await;
     let all = ["data_corruption", "serializable_read", "linearizable_read", "non_learner"];
     let lines: String = all.iter().map(|check| format!("[+]{check} ok\n")).collect();
     assert_eq!((status.as_str(), body), (ok, lines + "ok\n"));
-    assert_eq!(ask(address, "GET /readyz/data_corruption").await.0, ok);
-    assert_eq!(ask(address, "GET /health?exclude=NOSPACE").await.0, ok);
+    assert_eq!(http_request(address, "GET /readyz/data_corruption").await.0, ok);
+    assert_eq!(http_request(address, "GET /health?exclude=NOSPACE").await.0, ok);
     for nowhere in ["GET /readyz/nonsense", "GET /v2/keys", "GET /nonsense"] {
-        assert_eq!(ask(address, nowhere).await.0, "HTTP/1.1 404 Not Found", "{nowhere}");
+        assert_eq!(http_request(address, nowhere).await.0, "HTTP/1.1 404 Not Found", "{nowhere}");
     }
-    assert!(ask(address, "GET /version").await.1.contains(r#""etcdserver":"3.6.0""#));
-    let (_, metrics) = ask(address, "GET /metrics").await;
+    assert!(http_request(address, "GET /version").await.1.contains(r#""etcdserver":"3.6.0""#));
+    let (_, metrics) = http_request(address, "GET /metrics").await;
     for line in [
         "etcd_server_has_leader 1\n",
         "etcd_server_is_leader 1\n",
@@ -62,7 +62,7 @@ async fn a_member_reports_its_health() {
     ] {
         assert!(metrics.contains(line), "{line} in {metrics}");
     }
-    assert_eq!(ask(address, "POST /health").await.0, "HTTP/1.1 405 Method Not Allowed");
+    assert_eq!(http_request(address, "POST /health").await.0, "HTTP/1.1 405 Method Not Allowed");
     server.stop().await.unwrap();
 }
 
@@ -71,15 +71,19 @@ async fn a_member_without_a_quorum_is_unhealthy() {
     let scratch = tempfile::tempdir().unwrap();
     let (server, address) = without_quorum(scratch.path()).await;
 
-    let (status, body) = ask(address, "GET /health").await;
+    let (status, body) = http_request(address, "GET /health").await;
     assert_eq!(status, "HTTP/1.1 503 Service Unavailable");
     assert_eq!(body, r#"{"health":"false","reason":"RAFT NO LEADER"}"#);
-    assert_eq!(ask(address, "GET /health?serializable=true").await.0, "HTTP/1.1 200 OK", "it can still read");
-    assert_eq!(ask(address, "GET /livez").await.0, "HTTP/1.1 200 OK");
-    let (status, body) = ask(address, "GET /readyz").await;
+    assert_eq!(
+        http_request(address, "GET /health?serializable=true").await.0,
+        "HTTP/1.1 200 OK",
+        "it can still read"
+    );
+    assert_eq!(http_request(address, "GET /livez").await.0, "HTTP/1.1 200 OK");
+    let (status, body) = http_request(address, "GET /readyz").await;
     assert_eq!(status, "HTTP/1.1 503 Service Unavailable");
     assert!(body.contains("[-]linearizable_read failed"), "{body}");
-    assert_eq!(ask(address, "GET /readyz?exclude=linearizable_read").await.0, "HTTP/1.1 200 OK");
+    assert_eq!(http_request(address, "GET /readyz?exclude=linearizable_read").await.0, "HTTP/1.1 200 OK");
     server.stop().await.unwrap();
 }
 
@@ -117,8 +121,12 @@ async fn metrics_have_a_listener_of_their_own() {
     let options = quick(Options { listen_metrics: vec![address], ..Options::single(scratch.path()) });
     let server = Server::start(options).await.unwrap();
     server.handle().read_revision().await.unwrap();
-    assert_eq!(ask(address, "GET /health").await.0, "HTTP/1.1 200 OK");
-    assert!(ask(address, "GET /metrics").await.1.contains("etcd_server_has_leader 1\n"));
-    assert_eq!(ask(address, "POST /v3/kv/range").await.0, "HTTP/1.1 404 Not Found", "and nothing else");
+    assert_eq!(http_request(address, "GET /health").await.0, "HTTP/1.1 200 OK");
+    assert!(http_request(address, "GET /metrics").await.1.contains("etcd_server_has_leader 1\n"));
+    assert_eq!(
+        http_request(address, "POST /v3/kv/range").await.0,
+        "HTTP/1.1 404 Not Found",
+        "and nothing else"
+    );
     server.stop().await.unwrap();
 }

@@ -23,18 +23,19 @@ impl Stream {
         Self { requests, responses }
     }
 
-    async fn ask(&self, union: pb::watch_request::RequestUnion) {
+    async fn send_request(&self, union: pb::watch_request::RequestUnion) {
         self.requests.send(pb::WatchRequest { request_union: Some(union) }).await.unwrap();
     }
 
-    async fn ask_progress(&self) {
-        self.ask(pb::watch_request::RequestUnion::ProgressRequest(pb::WatchProgressRequest {})).await;
+    async fn request_progress(&self) {
+        self.send_request(pb::watch_request::RequestUnion::ProgressRequest(pb::WatchProgressRequest {}))
+            .await;
     }
 
     async fn create(&self, key: &'static str, start_revision: i64, prev_kv: bool) {
         let create =
             pb::WatchCreateRequest { key: key.into(), start_revision, prev_kv, ..Default::default() };
-        self.ask(pb::watch_request::RequestUnion::CreateRequest(create)).await;
+        self.send_request(pb::watch_request::RequestUnion::CreateRequest(create)).await;
     }
 
     async fn next(&mut self) -> pb::WatchResponse {
@@ -51,15 +52,15 @@ async fn an_early_progress_request_succeeds_when_repeated() {
     stream.create("b", 4, false).await;
     let ids = [stream.next().await.watch_id, stream.next().await.watch_id];
     // The second watch starts at a future revision.
-    stream.ask_progress().await;
+    stream.request_progress().await;
     client.put("a", "1").await;
     let event = stream.next().await;
     assert_eq!((event.watch_id, event.events.len()), (ids[0], 1), "nobody was told anything else");
     client.put("a", "2").await;
     assert_eq!(stream.next().await.watch_id, ids[0]);
-    stream.ask_progress().await;
-    let told = stream.next().await;
-    assert_eq!((told.watch_id, told.header.unwrap().revision), (-1, 3));
+    stream.request_progress().await;
+    let received = stream.next().await;
+    assert_eq!((received.watch_id, received.header.unwrap().revision), (-1, 3));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -72,7 +73,7 @@ async fn oversized_responses_are_fragmented() {
     let (key, range_end) = ("f".into(), "g".into());
     let create =
         pb::WatchCreateRequest { key, range_end, prev_kv: true, fragment: true, ..Default::default() };
-    stream.ask(pb::watch_request::RequestUnion::CreateRequest(create)).await;
+    stream.send_request(pb::watch_request::RequestUnion::CreateRequest(create)).await;
     assert!(stream.next().await.created);
     let all = pb::DeleteRangeRequest { key: "f".into(), range_end: "g".into(), ..Default::default() };
     client.kv.delete_range(all).await.unwrap();
@@ -92,9 +93,9 @@ async fn catch_up_events_are_batched_with_previous_values() {
     }
     let mut stream = Stream::open(&mut client).await;
     stream.create("p", 2, true).await;
-    let (mut responses, mut told) = (0, 0);
-    while told < PUTS + 1 {
-        if told == PUTS {
+    let (mut responses, mut received) = (0, 0);
+    while received < PUTS + 1 {
+        if received == PUTS {
             // The watch has caught up. Live events must also carry the previous value.
             client.put("p", "last").await;
         }
@@ -103,9 +104,9 @@ async fn catch_up_events_are_batched_with_previous_values() {
         let newest = response.header.unwrap().revision;
         for event in response.events {
             let before = event.prev_kv.map(|kv| String::from_utf8(kv.value.to_vec()).unwrap());
-            assert_eq!(before, (told > 0).then(|| told.to_string()));
-            told += 1;
-            assert!(event.kv.unwrap().mod_revision == told + 1 && newest > told);
+            assert_eq!(before, (received > 0).then(|| received.to_string()));
+            received += 1;
+            assert!(event.kv.unwrap().mod_revision == received + 1 && newest > received);
         }
     }
     assert!(responses < 10, "{responses}");
@@ -116,13 +117,13 @@ async fn an_idle_watch_gets_progress_notifications() {
     let mut client = client().await;
     let mut stream = Stream::open(&mut client).await;
     let create = pb::WatchCreateRequest { key: "quiet".into(), progress_notify: true, ..Default::default() };
-    stream.ask(pb::watch_request::RequestUnion::CreateRequest(create)).await;
+    stream.send_request(pb::watch_request::RequestUnion::CreateRequest(create)).await;
     let id = stream.next().await.watch_id;
     let newest = client.put("other", "1").await;
     loop {
-        let told = stream.next().await;
-        assert_eq!((told.watch_id, told.events.len(), told.canceled), (id, 0, false));
-        if told.header.unwrap().revision == newest {
+        let received = stream.next().await;
+        assert_eq!((received.watch_id, received.events.len(), received.canceled), (id, 0, false));
+        if received.header.unwrap().revision == newest {
             break;
         }
     }
@@ -147,14 +148,14 @@ async fn stream_progress_covers_every_watch_and_is_monotonic() {
     let mut next = BTreeMap::new();
     let (mut newest, mut responses, mut created) = (0, 0, 0);
     while newest < PUTS + 1 {
-        stream.ask_progress().await;
-        let told = stream.next().await;
-        let revision = told.header.unwrap().revision;
-        if told.created {
+        stream.request_progress().await;
+        let received = stream.next().await;
+        let revision = received.header.unwrap().revision;
+        if received.created {
             // Creation responses arrive in request order.
-            next.insert(told.watch_id, 2 + created % 2);
+            next.insert(received.watch_id, 2 + created % 2);
             created += 1;
-        } else if told.watch_id == -1 {
+        } else if received.watch_id == -1 {
             assert!(revision >= newest, "{revision} after {newest} was told");
             let behind = next.iter().find(|(_, next)| **next <= revision);
             assert_eq!(behind, None, "not everything up to {revision} was told");
@@ -164,9 +165,9 @@ async fn stream_progress_covers_every_watch_and_is_monotonic() {
                 stream.create("b", 2, false).await;
             }
         } else {
-            for event in told.events {
+            for event in received.events {
                 let revision = event.kv.unwrap().mod_revision;
-                assert_eq!(next.insert(told.watch_id, revision + 2), Some(revision));
+                assert_eq!(next.insert(received.watch_id, revision + 2), Some(revision));
                 newest = newest.max(revision);
             }
         }

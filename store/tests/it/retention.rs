@@ -66,14 +66,14 @@ fn at(keys: KeyRange, revision: i64) -> Range {
 }
 
 fn all_changes(local: &Local, keys: &KeyRange, limit: usize) -> Vec<Record> {
-    let mut asked = Changes { keys: keys.clone(), after: Revision(0), until: Revision(0), limit };
+    let mut request = Changes { keys: keys.clone(), after: Revision(0), until: Revision(0), limit };
     let mut records = Vec::new();
     loop {
-        let page = local.machine.past_changes(&Caller::Trusted, &asked).unwrap();
+        let page = local.machine.past_changes(&Caller::Trusted, &request).unwrap();
         records.extend(page.records);
         let Some(next) = page.next else { return records };
-        assert!(asked.until.0 == 0 || next < asked.until, "each page gets further");
-        asked.until = next;
+        assert!(request.until.0 == 0 || next < request.until, "each page gets further");
+        request.until = next;
     }
 }
 
@@ -136,8 +136,8 @@ async fn compare(local: &Local, model: &MemoryKv, context: &str) {
                 Err(other) => panic!("{context}: {other:?}"),
             }
         }
-        let asked = Changes { keys: keys.clone(), after: Revision(0), until: Revision(0), limit: 0 };
-        let mut expected = model.changes(asked).await.unwrap().records;
+        let request = Changes { keys: keys.clone(), after: Revision(0), until: Revision(0), limit: 0 };
+        let mut expected = model.changes(request).await.unwrap().records;
         expected.retain(|record| {
             record.revision > local.machine.oldest_of(&KeyRange::Key(record.key.clone())).all
         });
@@ -259,7 +259,8 @@ fn a_tenant_that_floods_many_groups_shortens_only_its_own_history() {
         let puts = (0..100).map(|tenant| Op::put(format!("0/t{batch}-{tenant}/k"), ""));
         local.run(Command::Txn(of(puts.collect()))).unwrap();
     }
-    // The quiet tenant's group is larger than any single group of the flooding tenant.
+    // The quiet tenant writes more history to its one key group than the flooding tenant writes to any single
+    // group.
     for _ in 0..100 {
         write(&local, "0/quiet/k", vec![7; 1000]);
     }
@@ -282,8 +283,8 @@ fn a_page_of_changes_limits_scanning_of_other_keys() {
         write(&local, &long, "");
     }
     let first = |keys| {
-        let asked = Changes { keys, after: Revision(0), until: Revision(0), limit: 10 };
-        let page = local.machine.past_changes(&Caller::Trusted, &asked).unwrap();
+        let request = Changes { keys, after: Revision(0), until: Revision(0), limit: 10 };
+        let page = local.machine.past_changes(&Caller::Trusted, &request).unwrap();
         (page.records.len(), page.next.is_some())
     };
     assert_eq!(first(KeyRange::prefix("r")), (0, true), "S8");
@@ -420,8 +421,9 @@ async fn put_by_ann(kv: &Handle, key: &'static str, value: &'static str) -> Revi
 }
 
 async fn authors(kv: &Handle, key: &'static str) -> Vec<Option<Bytes>> {
-    let asked = Changes { keys: KeyRange::Key(key.into()), after: Revision(0), until: Revision(0), limit: 0 };
-    let records = kv.past().unwrap().changes(asked).await.unwrap().records;
+    let request =
+        Changes { keys: KeyRange::Key(key.into()), after: Revision(0), until: Revision(0), limit: 0 };
+    let records = kv.past().unwrap().changes(request).await.unwrap().records;
     records.into_iter().map(|record| record.author.map(|author| author.name)).collect()
 }
 

@@ -193,8 +193,8 @@ impl Script {
                 Some(Ok(Delivery::Changes(revised))) => {
                     let changes = subscription.changes(&revised).await?;
                     if !changes.is_empty() {
-                        let shown: Vec<_> = changes.iter().map(show_change).collect();
-                        writeln!(out, "@{} {}", revised.revision.0, shown.join(", ")).unwrap();
+                        let rendered: Vec<_> = changes.iter().map(show_change).collect();
+                        writeln!(out, "@{} {}", revised.revision.0, rendered.join(", ")).unwrap();
                     }
                 }
             }
@@ -273,7 +273,7 @@ fn compare(text: &str) -> Compare {
 
 fn show_kv(kv: &KeyValue) -> String {
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-    let mut shown = format!(
+    let mut rendered = format!(
         "{}={} (created {}, modified {}, version {}",
         text(&kv.key),
         text(&kv.value),
@@ -282,19 +282,19 @@ fn show_kv(kv: &KeyValue) -> String {
         kv.version
     );
     if kv.lease.0 != 0 {
-        write!(shown, ", lease {}", kv.lease.0).unwrap();
+        write!(rendered, ", lease {}", kv.lease.0).unwrap();
     }
-    shown + ")"
+    rendered + ")"
 }
 
 fn show_change(change: &Change) -> String {
-    let shown = match change.kind {
+    let rendered = match change.kind {
         ChangeKind::Put => show_kv(&change.kv),
         ChangeKind::Delete => format!("{} deleted", String::from_utf8_lossy(&change.kv.key)),
     };
     match &change.prev_kv {
-        Some(before) => format!("{shown} before {}", show_kv(before)),
-        None => shown,
+        Some(before) => format!("{rendered} before {}", show_kv(before)),
+        None => rendered,
     }
 }
 

@@ -1,5 +1,5 @@
-//! Tests mixed-version clusters. The previous release is simulated by a member that supports one feature
-//! level less.
+//! Tests mixed-version clusters. A member whose highest supported feature level is one lower simulates the
+//! previous release.
 
 use std::time::Duration;
 

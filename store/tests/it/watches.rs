@@ -65,7 +65,8 @@ async fn a_restored_image_is_read_from_history() {
         assert_eq!(hash(&follower), hash(&leader), "S5");
     };
     agree();
-    // The next version number must not be based on the follower's state from before the restore.
+    // The key's next version number must not be derived from the state that the follower had before the
+    // restore.
     for local in [&leader, &follower] {
         put(local, 1);
     }
@@ -88,14 +89,14 @@ async fn a_put_and_delete_in_one_transaction_reach_late_watchers() {
         local.apply(std::slice::from_ref(command));
     }
     let mut late = local.subscribe(watch_prefix("k", 2)).unwrap();
-    let told = changes(&mut live).await;
-    assert_eq!(told.len(), 7, "{told:?}");
-    assert_eq!(changes(&mut late).await, told, "S3");
+    let received = changes(&mut live).await;
+    assert_eq!(received.len(), 7, "{received:?}");
+    assert_eq!(changes(&mut late).await, received, "S3");
 
     // Changes at the compacted revision are retained.
     local.compact(Revision(4)).await.unwrap();
     let mut later = local.subscribe(watch_prefix("k", 4)).unwrap();
-    assert_eq!(changes(&mut later).await, told[4..], "S3");
+    assert_eq!(changes(&mut later).await, received[4..], "S3");
 }
 
 async fn changes(subscription: &mut Subscription) -> Vec<String> {

@@ -27,7 +27,7 @@ use crate::{
 
 const PODS: &str = "/api/v1/namespaces/default/pods";
 
-/// The key in the output of measure.mjs, the description, and the goal.
+/// The result rows: each has its key in the output of `measure.mjs`, a description and a goal.
 const ROWS: [(&str, &str, Option<f64>); 7] = [
     ("firstRows", "from a reload to the first rows, ms", Some(1000.0)),
     ("tab", "memory of the tab after sorting, 20 pages and a search, MB", Some(200.0)),

@@ -45,10 +45,10 @@ const PREFIX: &str = "/bench/failover/";
 const PREFIX_END: &str = "/bench/failover0";
 /// How long to write before killing the leader.
 const BEFORE: Duration = Duration::from_millis(300);
-/// How long to keep writing after the first write succeeds again.
+/// How long to keep writing after writes start succeeding again following the leader's death.
 const AFTER: Duration = Duration::from_millis(200);
 
-/// The results of one writer across all kills.
+/// The results of one writer across all leader kills.
 #[derive(Default)]
 struct WriterResults {
     gaps: Samples,
@@ -122,7 +122,7 @@ async fn settled(cluster: &Cluster) -> anyhow::Result<Vec<Server>> {
 }
 
 /// Starts a write every few milliseconds. Stops shortly after the first success of a write that started after
-/// the kill.
+/// the leader was killed.
 async fn write_on<F, O>(
     killed: &Cell<Option<Instant>>,
     seen: &mut WriterResults,

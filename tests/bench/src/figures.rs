@@ -10,9 +10,9 @@ use crate::{
 /// The goal for a metric.
 #[derive(Clone, Copy, Debug)]
 pub enum Goal {
-    /// The maximum ratio of Kontiki to the peer.
+    /// The maximum ratio of Kontiki's value to the reference implementation's.
     AtMost(f64),
-    /// The minimum ratio of Kontiki to the peer.
+    /// The minimum ratio of Kontiki's value to the reference implementation's.
     AtLeast(f64),
     /// The maximum absolute value.
     OwnAtMost(f64),
@@ -37,7 +37,7 @@ pub struct Row<F> {
 }
 
 impl<F> Row<F> {
-    /// Creates a result table row without a baseline.
+    /// Creates a result table row without a hardware baseline (`floor`).
     pub const fn new(
         figure: F,
         target: &'static str,
@@ -53,7 +53,7 @@ impl<F> Row<F> {
 #[derive(Debug)]
 pub struct Figures<F> {
     measured: BTreeMap<(F, usize), Vec<f64>>,
-    /// Maps each skipped target to the reason.
+    /// Maps each skipped performance target to the reason for skipping it.
     absent: BTreeMap<&'static str, String>,
 }
 

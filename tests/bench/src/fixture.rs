@@ -1,8 +1,8 @@
 //! Measures the cost of a test cluster. Compares `kontiki up --ephemeral` and `kontiki::testing` (in a
 //! separate process) with kube-apiserver and etcd, which envtest starts.
 //!
-//! Unlike the peer, Kontiki also runs the scheduler and controllers, and generates its keys within the
-//! measured time.
+//! Unlike kube-apiserver with etcd, Kontiki also runs the scheduler and controllers, and generates its keys
+//! within the measured time.
 
 use std::{
     path::{Path, PathBuf},

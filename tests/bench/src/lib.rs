@@ -1,8 +1,8 @@
 //! Benchmarks that make every published Kontiki measurement reproducible.
 //!
-//! A slow result is never a failure. Each benchmark starts real processes in its own directory, prints the
-//! environment and a result table, and cleans up. Every wait has a timeout in [`limits`], and each run has an
-//! overall deadline.
+//! A slow result never makes a benchmark fail. Each benchmark starts real processes in its own directory,
+//! prints the environment and a result table, and cleans up. Every wait has a timeout in [`limits`], and each
+//! run has an overall deadline.
 //!
 //! ```text
 //!                    start  pod  failover  api  store        one module each; also fixture, scheduler, net, overhead and scale

@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-/// Overall timeout of a benchmark. The longest, `store --full` with a peer, takes several hours.
+/// Overall timeout of a benchmark. The longest run, `store --full` including the comparison with etcd, takes
+/// several hours.
 pub const PROGRAM_MAX: Duration = Duration::from_secs(8 * 60 * 60);
 /// Timeout for starting or stopping a cluster: ten times what a loaded machine needs.
 pub const CLUSTER_MAX: Duration = Duration::from_secs(120);

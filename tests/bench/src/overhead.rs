@@ -1,9 +1,10 @@
 //! Measures the overhead of history, monitoring, the console and log retention on a single-node cluster that
 //! does not use them.
 //!
-//! A shared machine's speed drifts by more than the 5% to be detected, so both clusters run concurrently and
-//! receive short write bursts alternately. A round sums many pairs of bursts, including the pauses between
-//! them. Periodic background work therefore appears in every round, and the median does not hide it.
+//! The speed of a shared machine drifts by more than the 5% overhead that this benchmark must detect. The
+//! measured cluster and the baseline cluster therefore run concurrently and receive short write bursts
+//! alternately. A round sums many pairs of bursts, including the pauses between them, so periodic background
+//! work appears in every round and the median does not hide it.
 
 use std::{
     cell::Cell,
@@ -54,7 +55,7 @@ const CLIENTS: usize = 32;
 const BURST: u64 = 280;
 /// Number of writes per single-client burst.
 const BURST_ALONE: u64 = 8;
-/// Time from one pair of bursts to the next.
+/// Interval between pairs of write bursts. A pair is one burst to each of the two clusters.
 const PAIR_INTERVAL: Duration = Duration::from_millis(250);
 
 const ROWS: [Row<usize>; 4] = [
@@ -75,7 +76,7 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
         Some(baseline) => (baseline, &[][..]),
         None => (&kontiki, &["--disable", PARTS][..]),
     };
-    // The idle period covers two sampling intervals of the charts.
+    // The idle period covers two sampling intervals of the monitoring charts.
     let (settle_s, idle_s, rounds, pairs) = if options.quick { (1, 2, 1, 2) } else { (20, 120, 9, 40) };
     let (settle, rounds) = (Duration::from_secs(settle_s), options.rounds.unwrap_or(rounds).max(1));
     let both = [Subject::start(&kontiki, &[]).await?, Subject::start(baseline, off).await?];
@@ -129,7 +130,8 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Alternates which cluster goes first, because the second competes with the first's background work.
+/// Alternates which cluster receives its write burst first, because the second burst competes with the first
+/// cluster's background work.
 fn order(pair: u64) -> [usize; 2] {
     if pair.is_multiple_of(2) { [0, 1] } else { [1, 0] }
 }

@@ -31,8 +31,8 @@ pub(crate) enum Program {
 
 /// The control plane's processes, which are killed on drop.
 pub(crate) struct Server {
-    /// The API endpoint, as a user bound to `cluster-admin`, so that requests go through authorization and
-    /// API Priority and Fairness.
+    /// The API endpoint, with credentials of a user bound to `cluster-admin`, so that requests go through
+    /// authorization and API Priority and Fairness.
     pub(crate) target: Target,
     /// The addresses of all API servers, starting with `target`.
     pub(crate) addresses: Vec<SocketAddr>,
@@ -103,9 +103,11 @@ impl Server {
             }
             Program::Upstream { path, etcd, .. } => {
                 let etcd = Members::start(etcd, 1, pinned).await?;
-                let shown = pki.server("kube-apiserver", &[address.ip()], "cluster.local")?;
-                let (certificate, key) =
-                    (write("server.crt", &shown.certificate)?, write("server.key", &shown.key)?);
+                let serving_cert = pki.server("kube-apiserver", &[address.ip()], "cluster.local")?;
+                let (certificate, key) = (
+                    write("server.crt", &serving_cert.certificate)?,
+                    write("server.key", &serving_cert.key)?,
+                );
                 let mut command = process::command(path, pinned);
                 command.args([
                     format!("--etcd-servers=http://{}", etcd.targets[0].address),
@@ -114,8 +116,8 @@ impl Server {
                     format!("--tls-cert-file={certificate}"),
                     format!("--tls-private-key-file={key}"),
                     format!("--client-ca-file={}", write("ca.crt", pki.ca())?),
-                    // kube-apiserver cannot derive the public key from a PKCS #8 private key. Any matching
-                    // certificate and key will do.
+                    // kube-apiserver cannot derive the service account public key from a PKCS #8 private key,
+                    // so pass it a certificate. Any matching certificate and key work.
                     format!("--service-account-key-file={certificate}"),
                     format!("--service-account-signing-key-file={key}"),
                 ]);
@@ -235,7 +237,7 @@ const UPSTREAM_FLAGS: [&str; 7] = [
     "--request-timeout=30m",
 ];
 
-/// The components that run beside kube-apiserver in a whole control plane.
+/// The upstream control plane components other than kube-apiserver and etcd.
 pub(crate) const UPSTREAM_PLUGINS: [&str; 2] = ["kube-controller-manager", "kube-scheduler"];
 
 const UPSTREAM_PLUGIN_FLAGS: [&str; 4] =

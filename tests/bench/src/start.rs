@@ -91,7 +91,8 @@ async fn start(kontiki: &Path, agents: &str, figures: &mut Figures) -> anyhow::R
         nodes.find(|change| is_ready(&change.object).then_some(())).await?;
         Ok((readyz, Some(begin.elapsed())))
     };
-    // Wait concurrently, so that a failed start cancels the wait for readiness.
+    // Wait for `kontiki up` and for readiness concurrently, so that a failed start cancels the wait for
+    // readiness.
     let returned = async {
         cluster::finish(up).await?;
         anyhow::Ok(begin.elapsed())

@@ -316,14 +316,14 @@ async fn a_port_in_use_does_not_stop_the_server_and_is_bound_later() -> anyhow::
 /// Starts an OpenID provider that issues an ID token for the code `granted` with the verifier `right`.
 /// Returns its URL.
 async fn provider(pki: &Pki, expires: jiff::Timestamp) -> anyhow::Result<String> {
-    let shown = pki.server("provider", &[[127, 0, 0, 1].into()], "example")?;
+    let serving_cert = pki.server("provider", &[[127, 0, 0, 1].into()], "example")?;
     let tls =
         rustls::ServerConfig::builder_with_provider(rustls::crypto::aws_lc_rs::default_provider().into())
             .with_safe_default_protocol_versions()?
             .with_no_client_auth()
             .with_single_cert(
-                vec![CertificateDer::from_pem_slice(shown.certificate.as_bytes())?],
-                PrivateKeyDer::from_pem_slice(shown.key.as_bytes())?,
+                vec![CertificateDer::from_pem_slice(serving_cert.certificate.as_bytes())?],
+                PrivateKeyDer::from_pem_slice(serving_cert.key.as_bytes())?,
             )?;
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await?;
     let url = format!("https://{}", listener.local_addr()?);

@@ -72,8 +72,8 @@ fn kill_leader(service: &mut Service, leader: &str, tenant: &str) -> Result<()> 
     service.start(leader, 1)
 }
 
-/// Invariant D2: the first replica must not create a second cluster, whether the others are down, leaderless
-/// or healthy.
+/// After losing its disk, the first replica must not create a second cluster, whether the others are down,
+/// leaderless or healthy (invariant D2).
 fn lose_disks(service: &mut Service) -> Result<()> {
     service.running.clear();
     service.wipe("a")?;
@@ -124,7 +124,7 @@ fn roll_back_canary(service: &mut Service) -> Result<()> {
     Ok(())
 }
 
-/// Restores onto the last replica, so that the first one has to join.
+/// Restores the backup onto the last replica, so that the first replica has to join an existing cluster.
 fn restore(service: &mut Service) -> Result<()> {
     let archive = wait_for("a backup", || service.run("b", &["backup"]))?;
     let mut restore = service.command("c", &["restore", archive.trim()])?;

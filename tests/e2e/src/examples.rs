@@ -71,7 +71,7 @@ fn an_ephemeral_cluster_prints_its_kubeconfig_and_leaves_nothing() -> anyhow::Re
     let mut line = String::new();
     let read = BufReader::new(child.stdout.take().context("its output is piped")?).read_line(&mut line);
     let file = std::fs::read_to_string(dir.path().join("config"));
-    // The file is in use, and a second cluster must not take it.
+    // The kubeconfig file is in use, so a second cluster must not overwrite it.
     let second = file.is_ok().then(|| command.stderr(Stdio::piped()).output());
     kill_process(Pid::from_child(&child), Signal::TERM)?;
     ensure!(child.wait()?.success());

@@ -11,7 +11,7 @@ fn a_local_cluster_is_diagnosed_and_only_its_own_files_are_deleted() -> anyhow::
         return Ok(());
     }
     let cluster = Cluster::up(1, 0)?;
-    // The exit status also depends on the speed of this machine's disk.
+    // Check only the output, because the exit status also depends on the speed of this machine's disk.
     let expect = |command: &str, text: &str| -> anyhow::Result<()> {
         let printed = String::from_utf8(cluster.command(&[command]).output()?.stdout)?;
         ensure!(printed.contains(text), "{printed}");

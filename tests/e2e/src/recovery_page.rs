@@ -19,7 +19,7 @@ fn every_command_has_a_scenario() -> anyhow::Result<()> {
         let name = section.lines().next().unwrap_or_default().to_lowercase().replace(' ', "_");
         let function = script.split_once(&format!("\n{name}() {{"));
         let (_, body) = function.with_context(|| format!("scenarios.sh lacks the function {name}"))?;
-        // A call has the form `page MACHINE 'WORDS'`.
+        // `scenarios.sh` runs a documented command with a line of the form `page MACHINE 'WORDS'`.
         let calls = body.lines().take_while(|line| *line != "}").filter_map(|line| line.split_once("page"));
         let selectors: Vec<_> = calls.filter_map(|(_, arguments)| arguments.split('\'').nth(1)).collect();
         let mut selected = Vec::new();
@@ -38,7 +38,8 @@ fn every_command_has_a_scenario() -> anyhow::Result<()> {
 fn every_subcommand_and_flag_exists() -> anyhow::Result<()> {
     let page = fs::read_to_string(source(PAGE))?;
     for (_, arguments) in commands(&page).filter_map(|command| command.split_once("kontiki ")) {
-        // The parser rejects an unknown argument before it reaches `--help`.
+        // Appending `--help` validates the arguments without running the command, because the parser rejects
+        // an unknown argument first.
         output(Command::new(kontiki()?).args(arguments.split_whitespace()).arg("--help"))?;
     }
     Ok(())

@@ -47,7 +47,7 @@ fn main() -> Result {
             Ok(Err(error)) => failed.push(format!("{name}: {error:?}")),
             Err(_) => failed.push(format!("{name}: panicked")),
         };
-    // Run the simulation first, because its child process re-executes all preceding code.
+    // Run the simulation first, because it starts a child process that runs `main` again up to this point.
     check("simulation", &simulation::the_controller_survives_one_seed);
     process::record_logs();
     check("failover", &plugins_work_and_fail_over);
@@ -149,8 +149,8 @@ async fn the_controller_has_only_its_declared_permissions(term: &Context) -> Res
     Ok(())
 }
 
-/// A paused or partitioned leader may still reach a server and believe that it is the leader, so this check
-/// writes to a running server.
+/// Checks that a running server rejects writes from a controller's former leadership term. A paused or
+/// partitioned leader may still believe that it leads, so the server itself must enforce the fencing.
 async fn the_old_term_cannot_write(old: &Context, new: &Context) -> Result {
     let mut backup = new.client.get::<Backup>("default", "monday").await?;
     backup.status = Some(BackupStatus { started_by: "somebody else".into() });

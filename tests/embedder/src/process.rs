@@ -17,7 +17,7 @@ use tracing_subscriber::{Layer, layer::Context, prelude::*};
 
 use crate::Result;
 
-/// Does not compile if the library declares an allocator too.
+/// Declaring a global allocator here fails to compile if the Kontiki library also declares one.
 #[global_allocator]
 static ALLOCATOR: System = System;
 

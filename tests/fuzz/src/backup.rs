@@ -1,4 +1,4 @@
-//! Fuzz targets for state images and backups, as read by a restore, sent by a peer or found in a backup
+//! Fuzz targets for the snapshots that a restore reads or a peer sends, and for the manifests in a backup
 //! directory.
 
 use std::sync::Arc;
@@ -9,7 +9,7 @@ use store::machine::Machine;
 
 use crate::machine;
 
-/// Returns images of a valid state.
+/// Returns seed inputs: snapshot files of a valid store.
 pub fn image_seeds() -> Vec<Vec<u8>> {
     store::fuzzing::image_seeds(&state())
 }
@@ -20,7 +20,8 @@ pub fn manifest(bytes: &[u8]) {
     store::fuzzing::manifest(bytes, directory.path());
 }
 
-/// Imports the input as an engine image from a peer and opens it. Invalid input must return an error.
+/// Imports the input as a storage engine checkpoint from a peer and opens it. Invalid input must return an
+/// error.
 pub fn engine_image(bytes: &[u8]) {
     let directory = tempfile::tempdir().expect("there is a place for temporary files");
     let image = directory.path().join("image");
@@ -35,7 +36,7 @@ pub fn engine_image(bytes: &[u8]) {
     drop(Machine::open(Arc::new(engine)));
 }
 
-/// Returns the engine's image of a valid state.
+/// Returns a seed input: a storage engine checkpoint of a valid store.
 pub fn engine_image_seeds() -> Vec<Vec<u8>> {
     let directory = tempfile::tempdir().expect("there is a place for temporary files");
     let image = directory.path().join("image");

@@ -1,5 +1,5 @@
-//! Arbitrary state contents, as after corruption that checksums missed. Opening and reading them may return
-//! errors, but must not panic.
+//! Fuzzes the store's database contents, to model corruption that checksums missed. Opening and reading the
+//! database may return errors, but must not panic.
 //!
 //! An input is a sequence of records. Each record is a key and a value, both prefixed with a one-byte length.
 

@@ -60,7 +60,7 @@ pub const TARGETS: &[Target] = &[
     Target { name: "command", run: records::command, seeds: records::command_seeds },
     Target { name: "state-record", run: records::state_record, seeds: records::state_record_seeds },
     Target { name: "state-content", run: content::run, seeds: content::seeds },
-    // A state image, read as during a restore.
+    // A store snapshot file, read as during a restore.
     Target { name: "image", run: store::fuzzing::image, seeds: backup::image_seeds },
     Target { name: "engine-image", run: backup::engine_image, seeds: backup::engine_image_seeds },
     Target { name: "backup-manifest", run: backup::manifest, seeds: store::fuzzing::manifest_seeds },

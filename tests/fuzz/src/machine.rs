@@ -33,7 +33,8 @@ fn commands(mut bytes: &[u8]) -> Vec<Bytes> {
         let command = Bytes::copy_from_slice(command);
         // Skip undecodable commands, which stop a member by design. Another target covers decoding.
         match Command::decode(&command) {
-            // An unknown feature level also stops a member.
+            // Skip commands that raise the cluster to an unknown feature level, because they stop a member by
+            // design.
             Ok(Command::RaiseLevel(level)) if level > Level::KNOWN => {}
             Ok(_) => commands.push(command),
             Err(_) => {}

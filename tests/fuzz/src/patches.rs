@@ -30,7 +30,7 @@ pub fn json(input: &[u8]) {
     let (mut object, patch) = (deployment(), document(input, JSON_PATCHES));
     let Ok(result) = api::patch::json(&object, &patch) else { return };
     let operations: json_patch::Patch = serde_json::from_value(patch).expect("it was accepted as a patch");
-    // Use the variant without rollback, which can panic when a patch has several operations.
+    // Use the variant without rollback, because the rollback can panic when a patch has several operations.
     if json_patch::patch_unsafe(&mut object, &operations).is_ok() {
         assert_eq!(result, object);
     }
@@ -76,7 +76,8 @@ fn assert_unnamed_fields_stay(object: &Value, patch: &Value, result: &Value) {
     for (name, value) in fields {
         match changes.get(name) {
             None => assert_eq!(&result[name], value, "{name}"),
-            // The schema may say that other fields are replaced as a whole.
+            // Recurse only into `metadata`, because the schema may specify that other fields are replaced as
+            // a whole.
             Some(change) if name == "metadata" => assert_unnamed_fields_stay(value, change, &result[name]),
             Some(_) => {}
         }

@@ -2,8 +2,8 @@
 
 use routes::path::{alternative_interpretations, normalize, unmerged};
 
-/// Normalization is idempotent and leaves nothing to resolve, and the path sent to the backend has the same
-/// normal form.
+/// Checks that path normalization is idempotent and complete, and that the path sent to the backend
+/// normalizes to the same result.
 pub fn run(input: &[u8]) {
     let path = String::from_utf8_lossy(input);
     let Some(normal) = normalize(&path) else { return };

@@ -46,7 +46,8 @@ pub fn command_seeds() -> Vec<Vec<u8>> {
     records.map(|bytes| bytes.expect("seeds are small").to_vec()).chain([deep()]).collect()
 }
 
-/// Encodes transactions nested far deeper than clients may send, and than the stack could hold.
+/// Encodes transactions nested far more deeply than clients are allowed to send, and deeply enough to
+/// overflow the stack.
 fn deep() -> Vec<u8> {
     const DEPTH: usize = 10_000;
     // Each level encodes zero comparisons and one operation, a nested transaction.

@@ -1,4 +1,5 @@
-//! Snapshot streams from a peer. No input may cause a write outside the image directory.
+//! Fuzzes Raft snapshot streams from a peer. No input may cause a write outside the directory that receives
+//! the snapshot.
 //!
 //! The input is a list of protobuf-encoded chunks, each with a two-byte length prefix.
 

@@ -52,7 +52,7 @@ pub fn client_request_seeds() -> Vec<Vec<u8>> {
     (0_u8..).zip(kinds).map(|(kind, request)| [&[kind][..], &request].concat()).collect()
 }
 
-/// Signs and verifies the JWTs of the token target.
+/// Signs and verifies JWTs for the auth token fuzz target.
 static SIGNER: LazyLock<Signer> = LazyLock::new(|| {
     let secret = Some("secret".to_owned());
     let settings = Settings { method: "HS256".to_owned(), public_pem: None, private_pem: secret, ttl_s: 60 };
@@ -63,8 +63,8 @@ static SIGNER: LazyLock<Signer> = LazyLock::new(|| {
 pub fn token(bytes: &[u8]) {
     let Ok(text) = std::str::from_utf8(bytes) else { return };
     let _known_by = token::parse(text);
-    if let Some(who) = SIGNER.verify(text, 0) {
-        assert_eq!(who, ("ann".to_owned(), 7), "a token cannot be forged without the key");
+    if let Some(identity) = SIGNER.verify(text, 0) {
+        assert_eq!(identity, ("ann".to_owned(), 7), "a token cannot be forged without the key");
     }
 }
 

@@ -38,7 +38,8 @@ pub struct Credentials {
 }
 
 impl Cluster {
-    /// [Isolates](isolate) the test and starts a cluster whose nodes have both versions of the example image.
+    /// [Isolates](isolate) the test and starts a cluster whose nodes have both versions of the
+    /// `kontiki-hello` container image preloaded.
     pub fn up(servers: u16, agents: u16) -> anyhow::Result<Self> {
         Self::up_with(servers, agents, &[])
     }

@@ -29,7 +29,7 @@ pub fn peer(path: &str) -> Option<PathBuf> {
 
 /// Reports each unmet prerequisite with [`skip`]. If this returns `true`, the test should return early.
 pub fn missing(needs: &[Need]) -> bool {
-    let lacks = |need: &Need| match need {
+    let is_missing = |need: &Need| match need {
         Need::Root => !is_root(),
         Need::Ipv6 => std::net::UdpSocket::bind("[::1]:0").is_err(),
         Need::Kubectl => program("kubectl").is_none(),
@@ -40,7 +40,7 @@ pub fn missing(needs: &[Need]) -> bool {
         Need::Program(name) => program(name).is_none(),
         Need::Peer(path) => peer(path).is_none(),
     };
-    let missing: Vec<_> = needs.iter().filter(|need| lacks(need)).collect();
+    let missing: Vec<_> = needs.iter().filter(|need| is_missing(need)).collect();
     for need in &missing {
         skip(match need {
             Need::Root => "root",

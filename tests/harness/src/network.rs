@@ -51,7 +51,8 @@ fn enter_namespaces() -> anyhow::Result<()> {
     // No mount propagates to the machine, but mounts still propagate between a node and its containers.
     run("mount --make-rslave /")?;
     run("mount --make-rshared /")?;
-    // Some CI systems keep their workspace in /var/lib.
+    // Do not mount over a directory that contains files needed by the test. Some CI systems keep their
+    // workspace in /var/lib.
     let needed = [env::current_exe()?, env::current_dir()?, env::temp_dir()];
     for dir in PRIVATE_DIRS.iter().filter(|dir| !needed.iter().any(|path| path.starts_with(dir))) {
         fs::create_dir_all(dir)?;
@@ -86,7 +87,7 @@ impl Bridge {
 
     /// A command that runs on a host.
     pub fn command(host: &str, program: impl AsRef<OsStr>) -> Command {
-        // `ip netns exec` would also hide the cgroups.
+        // Use `nsenter`, because `ip netns exec` would hide the cgroup mounts.
         let mut command = Command::new("nsenter");
         command.arg(format!("--net=/run/netns/{host}")).arg(program);
         command

@@ -2,7 +2,7 @@
 //! command line.
 //!
 //! The simulations are separate binaries, because they override the C library's clocks and randomness
-//! differently. For the same reason, this library must not reference `mad_turmoil`, which would link its
+//! differently. This library must not reference the `mad_turmoil` crate, because that would link the crate's
 //! overrides into both binaries.
 //!
 //! The store simulation runs on turmoil. The cluster simulation runs on [`kontiki::simulation::engine`].
@@ -13,7 +13,7 @@ pub mod store;
 use api::known_bugs::Bug;
 pub use driver::Report;
 
-/// The known bugs that the cluster simulation must detect.
+/// The injectable bugs that the cluster simulation must detect.
 pub const CLUSTER_BUGS: [Bug; 8] = [Bug::K1, Bug::K2, Bug::K3, Bug::K4, Bug::K5, Bug::K6, Bug::K7, Bug::K8];
-/// The known bugs of the recovery simulation.
+/// The injectable bugs that the recovery simulation must detect.
 pub const RECOVERY_BUGS: [Bug; 4] = [Bug::R1, Bug::R2, Bug::R3, Bug::R4];

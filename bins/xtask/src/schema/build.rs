@@ -20,7 +20,8 @@ pub struct Output {
     pub docs: Vec<u8>,
 }
 
-/// Generates the files. `previous` holds the definitions of the previous minor version.
+/// Generates the schema table and the descriptions. `previous` holds the OpenAPI definitions of the previous
+/// Kubernetes minor version.
 pub fn build(
     definitions: &Map<String, Value>,
     previous: &Map<String, Value>,

@@ -1,4 +1,4 @@
-//! Static defaults, recorded by hand from upstream behavior.
+//! Static default values of API fields, recorded by hand from upstream behavior.
 
 use std::collections::BTreeMap;
 

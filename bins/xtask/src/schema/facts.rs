@@ -9,7 +9,7 @@ use anyhow::Context;
 pub struct Fact<'a> {
     /// Dot-separated protobuf field numbers, outermost message first, or `-` for none.
     pub proto: &'a str,
-    /// Any of the flags `p`, `e` and `z`, or `-` for none.
+    /// Any of the flags `p` (pointer), `e` (omitempty) and `z` (omitzero), or `-` for none.
     pub flags: &'a str,
     /// The field's Go type, or empty if the schema implies it.
     pub go_type: &'a str,

@@ -7,7 +7,7 @@
 //! data/defaults.json (static defaults)  --+         \-> docs.zz    (descriptions, deflated, loaded on demand)
 //! ```
 //!
-//! The output is deterministic.
+//! The generated schema table is deterministic.
 
 mod build;
 mod defaults;

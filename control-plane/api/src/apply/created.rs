@@ -1,7 +1,7 @@
 //! Writes the `fieldsV1` of a new object directly as text.
 //!
-//! The result is the same as serializing the diff against an empty object, but avoids building a [`Set`] with
-//! one node per field.
+//! Writing `fieldsV1` directly gives the same result as serializing the diff against an empty object, but
+//! avoids building a [`Set`] with one node per field.
 
 use serde_json::{Map, Value};
 
@@ -71,7 +71,7 @@ impl Writer<'_> {
                 }
                 items.sort_unstable_by(|a, b| a.0.cmp(&b.0));
                 if items.windows(2).any(|pair| pair[0].0 == pair[1].0) {
-                    // The fields of items with the same key are merged.
+                    // List items with the same merge key share one entry, so their field sets must be merged.
                     return self.serialize(&Set { here, ..named(table, ty, value) });
                 }
                 let prefix = if keys.is_some() { "k:" } else { "v:" };
@@ -113,7 +113,7 @@ impl Writer<'_> {
         here || has_members
     }
 
-    /// Writes a key, its set and a comma, or nothing if the set is empty.
+    /// Writes a `fieldsV1` key, its nested field set and a comma. Writes nothing if the nested set is empty.
     fn member(&mut self, prefix: &str, name: &str, write_set: impl FnOnce(&mut Self) -> bool) {
         let start = self.out.len();
         self.out.push('"');

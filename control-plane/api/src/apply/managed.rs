@@ -11,7 +11,7 @@ use crate::{pointer::Pointer as _, status::Status};
 pub enum Operation {
     /// Server-side apply.
     Apply,
-    /// A create, an update or any other patch type.
+    /// A create, an update, or any patch other than server-side apply.
     Update,
 }
 
@@ -215,7 +215,8 @@ impl Managers {
         }
     }
 
-    /// Removes the manager's `Apply` entry, if any, and returns its fields.
+    /// Removes the field manager's `Apply` entry from `managedFields`, if there is one, and returns the
+    /// fields that it owned.
     pub fn take_apply(&mut self, manager: &Manager<'_>) -> Option<Set> {
         let at = self.entries.iter().position(|entry| {
             entry.operation == Operation::Apply
@@ -248,7 +249,7 @@ impl Managers {
             .collect()
     }
 
-    /// Removes `fields` from every entry.
+    /// Removes `fields` from every `managedFields` entry.
     pub fn disown(&mut self, fields: &Set) {
         if fields.is_empty() {
             return;

@@ -74,7 +74,8 @@ pub fn apply(
     let live = live.unwrap_or(&empty);
     let mut managers = Managers::read(live)?;
     if managers.is_empty() && !live.as_object().is_some_and(serde_json::Map::is_empty) {
-        // Existing fields have no recorded owner, so attribute them to a placeholder manager.
+        // The object has no `managedFields`, so attribute its existing fields to the placeholder manager
+        // `before-first-apply`.
         let mut fields = walk::fields(table, ty, live);
         fields.strip_identity();
         managers.add_update(&Manager { name: BEFORE_FIRST_APPLY, ..manager.clone() }, fields);
@@ -85,7 +86,8 @@ pub fn apply(
     let mut merged = walk::merge(table, ty, live, applied);
     if let Some(before) = &before {
         let stale = before.minus(&named).minus(&managers.union());
-        // Include the applied fields, identity fields too, so that their parents are not pruned.
+        // Keep all applied fields, including those that identify the object, so that their parents are not
+        // pruned.
         let mut kept = managers.union();
         kept.add(walk::fields(table, ty, applied));
         walk::remove(table, ty, &mut merged, &stale, &kept);
@@ -145,7 +147,7 @@ fn update_last_applied(object: &mut Value, applied: &Value) {
     if let Some(Value::Object(annotations)) = applied.pointer_mut("/metadata/annotations") {
         annotations.remove(LAST_APPLIED);
     }
-    // Match kubectl's encoding, so that reapplying the same configuration is a no-op.
+    // Escape the annotation's JSON as kubectl does, so that reapplying the same configuration is a no-op.
     let note = format!("{applied}\n").replace('<', "\\u003c").replace('>', "\\u003e").replace('&', "\\u0026");
     annotations.insert(LAST_APPLIED.to_owned(), Value::String(note));
     let bytes: usize =
@@ -253,7 +255,7 @@ fn conflict(conflicts: &[(String, Set)]) -> Status {
             });
         }
     }
-    let shown: Vec<String> = conflicts
+    let rendered: Vec<String> = conflicts
         .iter()
         .map(|(manager, fields)| {
             let paths = fields.paths();
@@ -265,7 +267,7 @@ fn conflict(conflicts: &[(String, Set)]) -> Status {
         .collect();
     let count = causes.len();
     let plural = if count == 1 { "conflict" } else { "conflicts" };
-    let message = format!("Apply failed with {count} {plural}: {}", shown.join("\n"));
+    let message = format!("Apply failed with {count} {plural}: {}", rendered.join("\n"));
     let mut status = Status::failure(Reason::Conflict, message);
     status.details = Some(Box::new(Details { causes, ..Details::default() }));
     status

@@ -7,7 +7,8 @@
 //! | `Item` | `v:"a"` | an item of a list of type set |
 //! | `Index` | `i:3` | an item by position (only read, never written) |
 //!
-//! A set is a tree. A `.` key means that the path itself is a member, in addition to its children.
+//! A field set is a tree of path elements. In `fieldsV1`, a `.` key means that the enclosing path is itself
+//! in the set, in addition to its children.
 
 use std::{
     collections::{BTreeMap, btree_map::Entry},
@@ -67,7 +68,7 @@ impl Element {
 /// handcrafted entries.
 const DEPTH_MAX: usize = 128;
 
-/// A set of paths.
+/// A set of field paths.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Set {
     /// Whether the path to this node is itself a member.
@@ -77,7 +78,7 @@ pub struct Set {
 }
 
 impl Set {
-    /// Returns a set that contains only its own path.
+    /// Returns a leaf node: its path is a member of the set, and it has no children.
     pub fn leaf() -> Self {
         Self { here: true, below: BTreeMap::new() }
     }

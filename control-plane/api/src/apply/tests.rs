@@ -180,7 +180,8 @@ fn kubectl_server_side_apply_updates_the_last_applied_annotation() {
     assert!(text.contains(r"\u003cb\u003e") && text.ends_with("}\n"), "{text}");
     assert_eq!(serde_json::from_str::<Value>(&text).unwrap(), config(spec.clone()));
 
-    // The annotation is not added if it was absent, and is removed if it would be too large.
+    // Server-side apply does not add a missing last-applied annotation, and removes one that would become too
+    // large.
     assert_eq!(noted(&applied(None, config(spec), "kubectl", false).unwrap()), None);
     let large = config(json!({"template": {"metadata": {"labels": {"a": "x".repeat(256 * 1024)}}}}));
     assert_eq!(noted(&applied(Some(&live), large, "kubectl", true).unwrap()), None);
@@ -237,8 +238,8 @@ fn text_and_tree_tracking_produce_the_same_managed_fields() {
     assert_eq!(owned(&tree.unwrap(), "you"), Value::Null);
 }
 
-/// Asserts that the text-based and tree-based implementations record the same `managedFields` after each
-/// write.
+/// Asserts that tracking ownership on JSON text and on parsed values yields the same `managedFields` after
+/// each write.
 fn assert_same_records(kind: &str, writes: impl IntoIterator<Item = (String, Value)>) {
     let table = Table::builtin();
     let ty = table.kind(&GroupVersionKind::new("", "v1", kind)).unwrap();

@@ -1,5 +1,5 @@
-//! Rejects undeclared fields and duplicate list items in an applied configuration. Their ownership cannot be
-//! tracked, so they are rejected regardless of the request's `fieldValidation`.
+//! Rejects undeclared fields and duplicate list items in an applied configuration, regardless of the
+//! request's `fieldValidation`, because their ownership cannot be tracked.
 
 use std::collections::BTreeSet;
 

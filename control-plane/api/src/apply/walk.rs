@@ -346,7 +346,8 @@ fn removed(table: &Table, ty: Option<TypeId>, value: &mut Value, stale: &Set, ke
                 let Element::Field(name) = element else { continue };
                 let kept = kept.and_then(|kept| kept.below.get(element)).filter(|kept| !kept.is_empty());
                 let declared = field_type(table, id, name).1;
-                // Like a list item, a map entry is removed even if other managers own fields in it.
+                // A stale map entry is removed even if other managers own fields inside it. The same applies
+                // to list items.
                 if if declared { kept.is_none() } else { below.here } {
                     map.remove(name);
                 } else if let Some(child) = map.get_mut(name) {

@@ -1,4 +1,5 @@
-//! The protobuf encoding of a v2 document (`application/com.github.proto-openapi.spec.v2.v1.0+protobuf`).
+//! The protobuf encoding of an OpenAPI v2 document
+//! (`application/com.github.proto-openapi.spec.v2.v1.0+protobuf`).
 //!
 //! Field numbers follow gnostic's `openapiv2/OpenAPIv2.proto`. Only the fields that [`v2`](super::v2) emits
 //! are encoded:

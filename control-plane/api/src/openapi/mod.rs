@@ -12,7 +12,7 @@
 //! Table ------schema---> {schemas}   --+--> v3 | v2 --> JSON --gnostic--> protobuf
 //! ```
 //!
-//! Generating a document takes up to tens of milliseconds, so callers should cache the result.
+//! Generating an OpenAPI document takes up to tens of milliseconds, so callers should cache the result.
 
 pub mod gnostic;
 mod paths;
@@ -27,7 +27,7 @@ mod tests;
 use crate::GroupVersionKind;
 use crate::schema::Table;
 
-/// The Kubernetes version reported in the documents.
+/// The Kubernetes version reported in the OpenAPI documents.
 pub const LEVEL: &str = "v1.37.0";
 
 /// One served resource.

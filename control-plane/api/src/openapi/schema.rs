@@ -111,8 +111,8 @@ impl Schemas {
             None => self.definition(table, id),
         };
         if self.is_plain(table) && schema.remove(PRESERVE).is_some() {
-            // Omit even `apiVersion`, `kind` and `metadata`: kubectl would treat them as the only allowed
-            // fields.
+            // List no properties, not even `apiVersion`, `kind` and `metadata`, because kubectl would treat
+            // them as the only allowed fields.
             schema = object(json!({"type": "object"}));
         }
         set_text(&mut schema, "description", table.doc(definition.doc));
@@ -131,7 +131,8 @@ impl Schemas {
         let Ok(Value::Object(mut schema)) = serde_json::from_str(published) else { return None };
         if self.dialect == Dialect::V2 {
             if schema.get("x-kubernetes-preserve-unknown-fields") == Some(&Value::Bool(true)) {
-                // If any properties were listed, clients would reject all others.
+                // Publish a schema without properties. If any were listed, clients would reject all other
+                // fields.
                 return Some(object(json!({"type": "object"})));
             }
             version_2::simplify(&mut schema);
@@ -257,7 +258,7 @@ impl Schemas {
                     Some(Format::Other(format)) => set_text(&mut schema, "format", format),
                     None => {}
                 }
-                // Upstream publishes enums in v3 only.
+                // Kubernetes publishes enum values only in OpenAPI v3.
                 if v3 && !enum_values.is_empty() {
                     schema.insert("enum".into(), json!(enum_values));
                 }
@@ -283,7 +284,7 @@ impl Schemas {
     }
 }
 
-/// `{"group", "version", "kind"}`.
+/// Converts a kind identifier to a JSON object with `group`, `version` and `kind` fields.
 pub(super) fn gvk_value(gvk: &GroupVersionKind) -> Value {
     json!({"group": gvk.group, "version": gvk.version, "kind": gvk.kind})
 }

@@ -42,7 +42,7 @@ pub fn path(group: &str, version: &str) -> String {
     if group.is_empty() { format!("api/{version}") } else { format!("apis/{group}/{version}") }
 }
 
-/// Hashes a document for the index. Clients use the hash as a cache key.
+/// Hashes an OpenAPI document for the `/openapi/v3` index. Clients use the hash as a cache key.
 pub fn hash(document: &[u8]) -> String {
     let mut hasher = DefaultHasher::new();
     hasher.write(document);
@@ -67,7 +67,8 @@ fn write(operation: &Operation, resource: &ResourceDoc<'_>, schemas: &mut Schema
         "operationId": operation.id,
         "responses": responses(operation, resource, schemas),
     });
-    // Go omits empty lists, so a document that contains one would not round-trip.
+    // Omit an empty parameter list. Go clients drop empty lists when they re-encode the document, so it would
+    // not round-trip.
     if !operation.parameters.is_empty() {
         out["parameters"] = operation.parameters.iter().map(|p| parameter(p)).collect();
     }

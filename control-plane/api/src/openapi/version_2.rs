@@ -14,7 +14,7 @@ pub(super) fn simplify(schema: &mut Map<String, Value>) {
     let is_open = schema.get("x-kubernetes-preserve-unknown-fields") == Some(&Value::Bool(true));
     let is_nullable = schema.remove("nullable") == Some(Value::Bool(true));
     if is_open || is_nullable {
-        // If any properties were listed, clients would reject all others.
+        // Remove the declared properties. If the schema listed any, clients would reject all other fields.
         schema.remove("items");
         schema.remove("properties");
     }

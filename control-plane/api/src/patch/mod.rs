@@ -62,8 +62,8 @@ fn apply_one(
 /// back.
 const NESTING_MAX: usize = 100;
 
-/// Maximum total depth of all `move` and `copy` destinations. Each operation can further nest the previous
-/// result, which would eventually overflow the stack.
+/// Maximum total depth of all `move` and `copy` destinations. Without a limit, each operation could nest the
+/// previous result more deeply and eventually overflow the stack.
 const MOVED_DEPTH_MAX: usize = 1000;
 
 fn nesting_is_bounded(patch: &json_patch::Patch) -> Result<(), Status> {
@@ -98,7 +98,8 @@ fn copies_are_bounded(object: &Value, patch: &json_patch::Patch) -> Result<(), S
     if copies == 0 {
         return Ok(());
     }
-    // Each copy at most doubles the size, which bounds the worst case without applying the patch.
+    // Each `copy` operation at most doubles the object's size, so the worst case can be computed without
+    // applying the patch.
     let size = object.to_string().len() + serde_json::to_string(patch).map_or(0, |text| text.len());
     let worst =
         u32::try_from(copies).ok().and_then(|n| 1usize.checked_shl(n)).and_then(|f| size.checked_mul(f));

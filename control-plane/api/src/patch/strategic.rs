@@ -211,7 +211,8 @@ impl Merger<'_> {
                 ))
             })?;
             if item.get(DIRECTIVE).is_some_and(|d| d == "delete") {
-                // Leave a null placeholder, so that the other indexes stay valid during the merge.
+                // Replace a deleted list item with a null placeholder, so that the indexes of the other items
+                // stay valid during the merge.
                 positions.remove(&id).into_iter().flatten().for_each(|at| merged[at] = Value::Null);
                 continue;
             }
@@ -280,7 +281,7 @@ fn identity(key: Option<&str>, item: &Value) -> String {
 /// items that preceded it in the server's list. Newly added items are placed before such items, so a
 /// container added by a patch comes first, as in Kubernetes.
 fn ordered(key: Option<&str>, merged: Vec<Value>, wanted: &Positions, server: &Positions) -> Vec<Value> {
-    // Pair each item with its position in the server's list, if any.
+    // Pair each item with its position in the list before the patch, if it had one.
     let (mut named, mut kept) = (Vec::new(), Vec::new());
     for item in merged {
         let id = identity(key, &item);

@@ -1,12 +1,13 @@
-//! The table of protected data (invariants C8 and C9).
+//! The table of protected data: objects that only specific users may write (invariant C8) or whose content is
+//! secret (invariant C9).
 //!
 //! RBAC grants permissions by resource, and many add-ons may write ConfigMaps and Leases. Some of those
 //! objects determine what the cluster trusts. Each [`Row`] selects such objects and specifies their writers,
 //! whether they are secret, and when a restore may modify them.
 //!
-//! The registry checks every write against the table, in addition to authorization. Code that bases a trust
-//! decision on an object requires a [`Protected`] value, which only a [`Row`] can produce, so it cannot rely
-//! on an unguarded object.
+//! In addition to authorization, the registry checks every write against the protected data table. Code that
+//! makes a trust decision based on an object takes a [`Protected`] value. Only a [`Row`] can produce such a
+//! value, so that code cannot accidentally trust an unprotected object.
 
 mod table;
 #[cfg(test)]
@@ -37,16 +38,18 @@ pub struct Row {
     pub kind: &'static str,
     /// The namespace pattern.
     pub namespace: &'static str,
-    /// The name pattern, or empty if only `markers` select objects.
+    /// The pattern that object names must match. Empty if objects are selected only by the label or content
+    /// conditions in `markers`.
     pub name: &'static str,
-    /// An object in the namespace that matches any marker is selected regardless of its name.
+    /// Label or content conditions. An object in the namespace that meets any of them is protected regardless
+    /// of its name.
     pub markers: &'static [Marker],
-    /// The allowed writers, in addition to administrators, which include API servers.
+    /// The users who may write these objects. Administrators, including API servers, may always write them.
     pub writers: &'static [Writer],
     /// Whether a controller recreates the ConfigMap. If so, users who are not allowed writers may still
     /// delete the ConfigMap or change its metadata.
     pub is_republished: bool,
-    /// Whether the content is secret. The value is the same in every [`Row`] for a given resource.
+    /// Whether the objects' content is secret. The value is the same in every [`Row`] for a given resource.
     pub is_secret: bool,
     /// When a rollback or an undelete may write the objects.
     pub restore: Restore,
@@ -87,10 +90,11 @@ pub enum Writer {
 /// requesting user, who must be an allowed writer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Restore {
-    /// In any restore, including that of the object's namespace or owner.
+    /// The object may be restored by any rollback or undelete, including one that targets its namespace or
+    /// owner.
     Always,
-    /// Restore the object only if the request names it explicitly, because its earlier state could undo a
-    /// revocation.
+    /// The object is restored only if the request names it explicitly, because its earlier state could
+    /// reinstate revoked access.
     ByName,
 }
 
@@ -114,7 +118,7 @@ pub trait Selectable {
     fn namespace(&self) -> &str;
     /// The name, or empty.
     fn name(&self) -> &str;
-    /// Whether the marker applies to the object.
+    /// Whether the object meets the label or content condition `marker`.
     fn has(&self, marker: Marker) -> bool;
 }
 
@@ -187,8 +191,8 @@ pub fn forbidding_row(
 }
 
 impl Row {
-    /// Wraps `object` as [`Protected`] if it belongs to this class. The object must have been read from the
-    /// cluster.
+    /// Wraps `object` as [`Protected`] if it belongs to this class of protected objects. The object must have
+    /// been read from the cluster.
     pub fn accept(&self, object: Arc<Value>) -> Option<Protected<Value>> {
         self.contains(&*object).then_some(Protected(object))
     }
@@ -222,12 +226,13 @@ impl Row {
             && old["spec"]["nodeName"].as_str().is_some_and(|node| Writer::Node.includes(requester, node))
     }
 
-    /// Whether this write is permitted even if the user is not an allowed writer. That is the case if it
-    /// deletes a republished ConfigMap or leaves its data unchanged, or if it is a no-op rewrite by the
-    /// storage version migrator.
+    /// Whether this write is permitted even if the user is not an allowed writer. If a controller recreates
+    /// the ConfigMap, users may delete it or make changes that leave its data intact. The storage version
+    /// migrator may also rewrite an object unchanged.
     ///
-    /// Other users may not perform no-op rewrites. Even a `managedFields` change creates a revision, which
-    /// causes update conflicts and keeps a dead leader's Lease from expiring.
+    /// Apart from the storage version migrator, a user who is not an allowed writer may not even rewrite an
+    /// object unchanged. A change to `managedFields` alone creates a revision, which causes update conflicts
+    /// and keeps a dead leader's Lease from expiring.
     fn is_harmless(&self, requester: &dyn Requester, old: &Value, new: Option<&Value>) -> bool {
         if self.is_republished {
             let fields = ["data", "binaryData", "immutable"];
@@ -251,7 +256,8 @@ impl Writer {
             }
             Self::Plugin(plugin) => user.strip_prefix("system:kontiki:plugin:") == Some(plugin),
             Self::Node => identity::node_of(user, requester.groups()) == Some(name),
-            // This case depends on the contents of the write, so `Row::is_node_report` checks it.
+            // Whether the assigned node may write depends on the contents of the write, so
+            // `Row::is_node_report` checks it separately.
             Self::AssignedNode => false,
             Self::NodePermission(verb, resource) => requester.may(verb, "", resource, name),
         }

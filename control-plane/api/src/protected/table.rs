@@ -1,4 +1,4 @@
-//! The protected data rows, documented for administrators in docs/security.md.
+//! The classes of protected objects. They are documented for administrators in docs/security.md.
 
 use super::{
     Marker::{Label, NoData},
@@ -65,7 +65,7 @@ table! {
         Plugin("clusterset-network"),
         Plugin("clusterset-leave"),
     ]);
-    /// The owners of ports, external addresses and host names.
+    /// The ConfigMap that records who owns each port, external address and host name.
     TRAFFIC_CLAIMS = row("traffic-claims", CONFIG_MAP, traffic_claims::NAMESPACE, traffic_claims::NAME, &[
         Controller("kontiki-traffic-claims"),
     ]);
@@ -79,7 +79,7 @@ table! {
     /// later Kontiki version would trust after an upgrade.
     RESERVED = row("reserved", CONFIG_MAP, SYSTEM, "kontiki-*", &[]);
 
-    /// The addresses of the API servers.
+    /// The Leases in which the API servers publish their addresses.
     SERVERS = Row {
         markers: &[Label(identity::SERVER_LEASE, "true")],
         ..row("servers", LEASE, SYSTEM, "kontiki-*", &[])
@@ -121,7 +121,7 @@ table! {
     UPGRADES = row("upgrades", UPGRADE, "*", "*", &[Plugin("upgrade")]);
     /// VolumeTasks, which give a node access to a volume's backups.
     VOLUME_TASKS = row("volume-tasks", VOLUME_TASK, "*", "*", &[Plugin("volume-backups"), AssignedNode]);
-    /// Nodes, which hold the key that their machine joined with.
+    /// Node objects, which record the public key with which each machine joined the cluster.
     NODES = row("nodes", NODE, "*", "*", &[Authorized]);
     /// The members of a cluster set.
     CLUSTER_PROFILES = row("cluster-profiles", CLUSTER_PROFILE, "kontiki-clusterset", "*", &[
@@ -138,7 +138,7 @@ table! {
     FRONT_PROXY_CA = row("front-proxy-ca", SECRET, SYSTEM, "front-proxy-ca", &[]);
     /// The objects that each server has applied from its manifests, and may therefore prune.
     MANIFEST_INVENTORIES = row("manifest-inventories", SECRET, SYSTEM, "kontiki-manifests-*", &[Plugin("manifests")]);
-    /// Identifies the hub from which this cluster receives workloads and routes.
+    /// The Secrets that identify the cluster set hub from which this cluster receives workloads and routes.
     MEMBERSHIP = row("membership", SECRET, SYSTEM, "kontiki-clusterset*", &[
         Plugin("clusterset-membership"),
         Plugin("clusterset-leave"),

@@ -87,8 +87,8 @@ impl Decoder<'_> {
             }
         }
         self.depth -= 1;
-        // Count the object if the encoded message is non-empty. The decoded map may be empty after zero
-        // values are removed, but it still holds its allocation.
+        // Count every non-empty message toward the limit on decoded objects. Its map may be empty after zero
+        // values are removed, but it still occupies memory.
         self.objects += usize::from(!message.is_empty());
         if self.objects > DOCUMENT_OBJECTS_MAX {
             return Err(DecodeError::TooManyObjects);
@@ -110,7 +110,8 @@ impl Decoder<'_> {
             match (fields.iter().find(|field| field.proto.starts_with(above)), wire) {
                 (Some(field), wire) if field.proto.len() == above.len() => self.field(field, wire, map)?,
                 (Some(_), Wire::Bytes(inner)) => self.level(fields, above, inner, map)?,
-                // Skip unknown fields from newer versions. They have no name to report.
+                // Silently skip unknown fields from newer API versions. Protobuf does not encode field names,
+                // so there is no name to report.
                 (_, _) => {}
             }
             above.pop();

@@ -425,8 +425,8 @@ impl<'de> Visitor<'de> for Value<'_> {
             Shape::String { format: Some(Format::Time | Format::MicroTime), .. } => {
                 self.out.message(number, |out| write_time(out, text));
             }
-            // `Object` covers the names in a `JSONSchemaPropsOrStringArray`, whose items are typed as
-            // schemas.
+            // A string can have the `Object` shape, because the items of a `JSONSchemaPropsOrStringArray` are
+            // typed as schemas even when they are property names.
             Shape::String { .. } | Shape::Object { .. } => self.out.bytes(number, text.as_bytes()),
             Shape::Bytes => {
                 let bytes = base64::engine::general_purpose::STANDARD.decode(text).unwrap_or_default();

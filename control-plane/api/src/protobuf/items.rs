@@ -13,7 +13,8 @@ use crate::schema::{Field, Shape, Table, TypeId};
 
 /// Maximum recursion depth: enough to reach a container in a Deployment's pod template.
 const DEPTH_MAX: usize = 6;
-/// Number of cache slots per nested list. Further items share the last slot.
+/// Maximum number of items per nested list whose encoding is cached separately. Further items share the last
+/// cache slot.
 const LIST_ITEMS_MAX: usize = 16;
 /// Input bytes after which the cache is cleared, to bound its memory.
 const INPUT_BYTES_MAX: usize = 4 * 1024 * 1024;
@@ -55,8 +56,8 @@ impl<'a> ItemWriter<'a> {
 
 /// The last value seen at one field path, and its encoding.
 ///
-/// Each method consumes a value from the start of its input and returns the remaining input. It returns
-/// `None` if the input is not compact JSON or contains an unknown field.
+/// Each encoding method consumes one JSON value from the start of its input and returns the remaining input.
+/// It returns `None` if the input is not compact JSON or contains an unknown field.
 #[derive(Default)]
 struct Previous {
     json: String,
@@ -100,7 +101,7 @@ impl Previous {
         self.json.clear();
         // Metadata differs for every item, so it is not worth caching.
         let is_unique = depth == 0 && matches!(path, [METADATA]);
-        // Do not cache numbers: one could be a prefix of another.
+        // Do not cache numbers, because a cached `1` would wrongly match the start of `12`.
         if !is_unique && !text.starts_with(|first: char| first == '-' || first.is_ascii_digit()) {
             self.json.push_str(&text[..text.len() - rest.len()]);
             self.encoded.clear();

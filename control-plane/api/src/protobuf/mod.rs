@@ -37,7 +37,7 @@ pub const MEDIA_TYPE: &str = "application/vnd.kubernetes.protobuf";
 /// Media type for protobuf watch streams. Each event has a four-byte, big-endian length prefix.
 pub const WATCH_MEDIA_TYPE: &str = "application/vnd.kubernetes.protobuf;stream=watch";
 
-/// The prefix of every body.
+/// The magic number at the start of every Kubernetes protobuf body.
 const MAGIC: &[u8] = b"k8s\0";
 
 /// Maximum message nesting depth, the same as for JSON.

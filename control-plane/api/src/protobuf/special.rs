@@ -27,7 +27,7 @@ impl Union {
     }
 }
 
-/// The name of the schema type that unions hold.
+/// The name of the `JSONSchemaProps` type, which the `JSONSchemaPropsOr*` union types contain.
 pub(super) const JSON_SCHEMA: &str =
     "io.k8s.apiextensions-apiserver.pkg.apis.apiextensions.v1.JSONSchemaProps";
 

@@ -93,7 +93,7 @@ impl Amounts {
         Self(self.0.iter().filter(|(name, _)| keep(name)).map(|(n, a)| (n.clone(), *a)).collect())
     }
 
-    /// Returns the names present in both lists whose amount is greater in `self`.
+    /// Returns the resource names that are in both `self` and `other` and have a greater amount in `self`.
     pub fn exceeding(&self, other: &Self) -> BTreeSet<&str> {
         let more =
             |(name, amount): &(&String, &Quantity)| other.0.get(*name).is_some_and(|max| *amount > max);

@@ -8,19 +8,20 @@ use serde_json::Value;
 use super::{amounts::Amounts, items, pod, text};
 use crate::{GroupResource, quantity::Quantity};
 
-/// Devices charged for allocation mode `All`: the maximum that one claim can be allocated.
+/// Number of devices charged to quota for allocation mode `All`. This is the most devices that one claim can
+/// be allocated.
 const DEVICES_OF_ALL: i64 = 32;
 /// Separates the storage class from the resource in a quota resource name.
 const STORAGE_CLASS: &str = ".storageclass.storage.k8s.io/";
-/// Follows the device class in a quota resource name.
+/// The suffix that follows the device class in a quota resource name.
 const DEVICE_CLASS: &str = ".deviceclass.resource.k8s.io/devices";
 
 /// The quota usage and scope attributes of an object.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Cost {
-    /// Usage charged for as long as the object exists.
+    /// Quota usage that is charged for as long as the object exists.
     pub(super) stored: Amounts,
-    /// Usage charged until the object terminates or `until` passes.
+    /// Quota usage that is charged until the object terminates or the time `until` passes.
     pub(super) running: Amounts,
     pub(super) until: Option<Timestamp>,
     pub(super) attributes: ScopeAttributes,
@@ -29,7 +30,7 @@ pub struct Cost {
 /// The object attributes that quota scopes match on.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) enum ScopeAttributes {
-    /// No scope applies to this kind.
+    /// No quota scope applies to this kind of object.
     #[default]
     None,
     Pod {
@@ -69,7 +70,8 @@ impl Cost {
         all
     }
 
-    /// Returns the time at which the usage drops without any change to the object.
+    /// Returns the time at which the quota usage drops without a write to the object, such as a terminating
+    /// pod's deletion deadline.
     pub fn ends(&self) -> Option<Timestamp> {
         self.until.filter(|_| !self.running.is_empty())
     }
@@ -179,10 +181,11 @@ fn devices(claim: &Value, amounts: &mut Amounts) {
         devices
     };
     for request in items(claim, "/spec/devices/requests") {
-        let mut most = Amounts::default();
-        // Any one alternative may be allocated, so charge the maximum.
-        items(request, "/firstAvailable").for_each(|alternative| most.raise(&of(alternative)));
-        request.get("exactly").into_iter().for_each(|exactly| most.raise(&of(exactly)));
-        amounts.add(&most);
+        let mut max = Amounts::default();
+        // Any of the alternative requests may be the one that is allocated, so charge the maximum over all of
+        // them.
+        items(request, "/firstAvailable").for_each(|alternative| max.raise(&of(alternative)));
+        request.get("exactly").into_iter().for_each(|exactly| max.raise(&of(exactly)));
+        amounts.add(&max);
     }
 }

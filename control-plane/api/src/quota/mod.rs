@@ -6,8 +6,8 @@
 //!   ResourceQuota --Quota::of---+--> Quota::measure: `status.used` from all objects
 //! ```
 //!
-//! Admission charges each write, and the controller recomputes usage from the existing objects. Rules and
-//! messages follow `pkg/quota/v1` and the ResourceQuota admission plugin.
+//! Admission charges each write against the quota, and the quota controller recomputes usage from the
+//! existing objects. Rules and messages follow upstream's `pkg/quota/v1` and ResourceQuota admission plugin.
 
 mod amounts;
 mod cost;
@@ -49,7 +49,8 @@ impl Charge<'_> {
             ("", "pods", "resize") | ("", "services", "") | ("resource.k8s.io", "resourceclaims", "") => true,
             ("", "persistentvolumeclaims", "" | "status") => true,
             ("", "pods", "") => {
-                // In a regular update, only `activeDeadlineSeconds` can move a pod to another scope.
+                // In a regular update, only a change to `activeDeadlineSeconds` can move a pod to another
+                // quota scope.
                 let deadline =
                     |pod: &Value| pod.pointer("/spec/activeDeadlineSeconds").is_some_and(|s| !s.is_null());
                 self.old.is_some_and(|old| deadline(old) != deadline(self.new))
@@ -137,7 +138,8 @@ impl Quota {
         }
         let mut used = self.used.clone();
         used.add(&requested);
-        // Status updates report existing usage, so they may exceed the quota.
+        // A status update only reports resources that are already in use, so it is allowed to exceed the
+        // quota.
         if charge.subresource != "status" {
             let wanted = used.within(&requested);
             let exceeded = wanted.exceeding(&self.hard);

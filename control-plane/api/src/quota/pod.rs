@@ -45,7 +45,7 @@ pub enum Basis {
 }
 
 impl ResourceField {
-    /// Reads the selected list from `resources`.
+    /// Reads the requests or the limits from a `resources` field.
     pub fn of(self, resources: Option<&Value>) -> Amounts {
         let field = if self == Self::Requests { "requests" } else { "limits" };
         Amounts::read(resources.and_then(|r| r.get(field)))
@@ -165,7 +165,7 @@ pub fn pod_total(pod: &Value, resource_field: ResourceField, basis: Basis) -> Am
     for container in items(pod, "/spec/containers") {
         sum.add(&effective(container, &of_containers));
     }
-    let (mut sidecars, mut most) = (Amounts::default(), Amounts::default());
+    let (mut sidecars, mut peak) = (Amounts::default(), Amounts::default());
     let of_sidecars = statuses("/status/initContainerStatuses");
     for container in items(pod, "/spec/initContainers") {
         if text(container, "/restartPolicy") == "Always" {
@@ -173,15 +173,16 @@ pub fn pod_total(pod: &Value, resource_field: ResourceField, basis: Basis) -> Am
             sum.add(&own);
             sidecars.add(&own);
         } else {
-            // Resources specified only by sidecars are already in the sum.
+            // Consider only the resources that this init container specifies. Those specified only by
+            // sidecars are already included in `sum`.
             let mut alone = Amounts::default();
             for (name, own) in resource_field.of(container.get("resources")).iter() {
                 alone.set(name, sidecars.get(name).map_or(own, |beside| own.plus(beside)));
             }
-            most.raise(&alone);
+            peak.raise(&alone);
         }
     }
-    sum.raise(&most);
+    sum.raise(&peak);
     for (name, amount) in
         resource_field.of(pod.pointer("/spec/resources")).iter().filter(|(name, _)| is_pod_level(name))
     {
@@ -193,7 +194,7 @@ pub fn pod_total(pod: &Value, resource_field: ResourceField, basis: Basis) -> Am
     let overhead = Amounts::read(pod.pointer("/spec/overhead"));
     match resource_field {
         ResourceField::Requests => sum.add(&overhead),
-        // Overhead is added only to limits that are set.
+        // Pod overhead is added only to the limits that are set.
         ResourceField::Limits => {
             sum.add(&overhead.filtered(|name| sum.get(name).is_some_and(|amount| !amount.is_zero())));
         }

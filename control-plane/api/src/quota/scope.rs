@@ -10,8 +10,8 @@ use crate::selector::LabelSelector;
 pub(super) struct Scope {
     name: String,
     operator: String,
-    /// The selector for scopes that match class names. `None` if the selector is invalid, in which case the
-    /// scope matches nothing.
+    /// The selector for quota scopes that match class names, such as `PriorityClass`. `None` if the selector
+    /// is invalid, in which case the scope matches nothing.
     names: Option<LabelSelector>,
 }
 

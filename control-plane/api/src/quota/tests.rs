@@ -21,9 +21,9 @@ fn container(requests: Value, limits: Value) -> Value {
 fn pods_are_charged_their_peak_resources() {
     let check = |pod: Value, expect: &str| {
         let all = Cost::of(&resource("pods"), &pod).at(NOW);
-        let shown =
+        let rendered =
             all.filtered(|name| !matches!(name, "count/pods" | "pods") && !name.starts_with("requests."));
-        assert_eq!(shown.to_string(), expect, "{pod}");
+        assert_eq!(rendered.to_string(), expect, "{pod}");
     };
     let cpu = |amount: &str| container(json!({"cpu": amount}), json!({}));
     let sidecar = |amount: &str| {

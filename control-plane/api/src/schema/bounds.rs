@@ -1,5 +1,5 @@
-//! Structural limits for objects of any kind. They ensure that an accepted object can be read back at a
-//! bounded cost.
+//! Structural limits for objects of any kind. They ensure that any accepted object can later be parsed in
+//! bounded time and memory.
 
 use serde_json::Value;
 

@@ -1,7 +1,7 @@
 //! Static defaults.
 //!
-//! Non-pointer struct fields always exist in Go, so they are created here: their own fields may have
-//! defaults, and clients expect to see them (`resources: {}`).
+//! Defaulting also creates missing non-pointer struct fields, which always exist in Go. Their nested fields
+//! may have defaults, and clients expect empty structs such as `resources: {}`.
 
 use serde_json::{Map, Value};
 
@@ -46,7 +46,8 @@ fn fill_object(
     within: Option<TypeId>,
     map: &mut Map<String, Value>,
 ) {
-    // Compute all defaults before setting any, because rules depend on the original sibling values.
+    // Compute all defaults before setting any, because conditional defaults depend on the original values of
+    // sibling fields.
     let missing: Vec<(&Field, Value)> = fields
         .iter()
         .filter(|field| !field.rules.is_empty() || field.default.is_some() || embedded(table, field))

@@ -8,8 +8,8 @@
 //! | type | name, shape, documentation, kinds (`group/version/Kind`, separated by spaces) |
 //! | field, begins with a tab | name, type, flags, documentation, protobuf numbers (dotted), merge key, Go type, default rules (JSON) |
 //!
-//! Shapes are `object`, `quantity`, `intorstring`, `time`, `microtime` and `any`, marked with `!` when
-//! atomic.
+//! A type's shape is `object`, `quantity`, `intorstring`, `time`, `microtime` or `any`, marked with `!` if it
+//! is atomic.
 //!
 //! Types are `@name`, `[kind]type` (where `kind` is empty, `set` or the map keys), `{}type`, `{!}type` when
 //! atomic, `string(A|B)` for enums, `bytes`, `int32`, `int64`, `number` and `boolean`.
@@ -47,8 +47,8 @@ pub(super) fn builtin(version: KubernetesVersion) -> Table {
     for line in lines.lines().filter(|l| !l.is_empty()) {
         match (line.strip_prefix('\t'), &mut current) {
             (Some(field), Some((_, fields))) => {
-                // Parse the field even if it is skipped, so that anonymous types get the same IDs in every
-                // version.
+                // Parse the field even if this Kubernetes version lacks it, so that anonymous types get the
+                // same IDs in every version.
                 let read = loader.field(field);
                 if since(field).is_none_or(|minor| minor <= version.minor()) {
                     fields.push(read);

@@ -158,10 +158,10 @@ pub struct Field {
 pub struct DefaultRule {
     /// The default value.
     pub value: Value,
-    /// Applies if this sibling field's explicit or default value is in the list. The empty string matches an
-    /// unset field.
+    /// The default applies only if the named sibling field's explicit or default value is in the list. The
+    /// empty string matches an unset field.
     pub when: Option<(String, Vec<String>)>,
-    /// Applies if the field's struct is nested directly in this type.
+    /// The default applies only if the field's struct is nested directly in this type.
     pub within: Option<TypeId>,
 }
 

@@ -120,7 +120,8 @@ impl Aggregator {
         for (name, outages) in all.iter() {
             family.value(&[("name", name)], f64::from(u8::from(outages.is_unavailable)));
         }
-        // Exposed as a gauge: in OpenMetrics, a counter's family name would collide with the gauge above.
+        // Expose `aggregator_unavailable_apiservice_total` as a gauge. In OpenMetrics, a counter's family
+        // name omits `_total`, so it would collide with `aggregator_unavailable_apiservice`.
         let help = "Number of times an extension server became unavailable.";
         let mut family = page.family("aggregator_unavailable_apiservice_total", Kind::Gauge, help);
         for (name, outages) in all.iter() {
@@ -160,7 +161,8 @@ async fn probe_all(aggregator: &Aggregator, seen: &mut Revisions) -> bool {
     let name = |one: &Registered| api::meta::name(&one.api_service).to_owned();
     aggregator.outages.lock().retain(|known, _| all.iter().any(|one| name(one) == *known));
     let probe = |one: Registered| async move {
-        // Update discovery before clients can observe the condition.
+        // Refresh discovery before setting the `Available` condition, so that clients that see the condition
+        // also see the updated discovery data.
         let learned = refresh_discovery(aggregator, &one).await;
         let reason = learned.as_ref().err().map(|(reason, _)| *reason);
         aggregator.outages.lock().entry(name(&one)).or_default().note(reason);
@@ -228,11 +230,12 @@ async fn fetch_discovery(
         }
         ResolveError::Read(_) | ResolveError::Decode(_) => failed(why.to_string()),
     };
-    let who = own_identity();
+    let requester = own_identity();
     let work = async {
-        // Resolve the Service first: a pooled connection would keep working after it is deleted.
+        // Resolve the Service first to check that it exists. A pooled connection would keep working after the
+        // Service is deleted.
         Endpoints::new(aggregator.registry.downgrade()).resolve(service).await.map_err(unresolved)?;
-        let response = proxy::read(aggregator, &who, backend, path, limits::DISCOVERY_BYTES_MAX).await;
+        let response = proxy::read(aggregator, &requester, backend, path, limits::DISCOVERY_BYTES_MAX).await;
         let (code, body) = response.map_err(failed)?;
         if !code.is_success() {
             return Err(failed(format!("bad status: {}", code.as_u16())));
@@ -274,7 +277,8 @@ async fn set_condition(
     let options = WriteOptions { field_manager: "kube-apiserver".into(), ..WriteOptions::default() };
     let written: Result<_, Status> =
         aggregator.registry.update(&caller(), &target, api_service, &options).await;
-    // Other servers write the same condition. After a conflict, the next check follows in 30 seconds.
+    // A conflict is harmless: other API servers write the same condition, and the next availability check
+    // runs in 30 seconds.
     let written = written.inspect_err(
         |why| tracing::debug!(name, %why, "failed to update the availability of the APIService"),
     );

@@ -2,7 +2,8 @@
 //!
 //! Extension servers authenticate this server by a client certificate from a dedicated CA.
 //!
-//! The cluster CA is not suitable: any holder of a client certificate could then impersonate other users.
+//! If extension servers trusted the cluster CA instead of a dedicated front-proxy CA, any holder of a client
+//! certificate could impersonate other users.
 
 use std::sync::Arc;
 
@@ -14,7 +15,7 @@ use serde_json::{Value, json};
 
 use crate::pki::Authority;
 
-/// The Secret that stores the CA, shared by all servers.
+/// The Secret that stores the front-proxy CA, which all API servers share.
 const SECRET: &str = "front-proxy-ca";
 /// The ConfigMap from which extension servers read their authentication configuration.
 const CONFIG: &str = "extension-apiserver-authentication";
@@ -59,7 +60,7 @@ pub async fn load_or_create(
                 .await
             {
                 Err(status) if !status.is(Reason::AlreadyExists) => return Err(status),
-                // Another server may have created the Secret first.
+                // Another API server may have created the front-proxy CA Secret first.
                 _ => read(registry, &secret)
                     .await?
                     .ok_or_else(|| Status::not_found(&registry_secrets(), SECRET))?,

@@ -7,8 +7,8 @@
 //!                                             no --> registry            availability ------'  probes each one every 30 seconds
 //! ```
 //!
-//! The extension server trusts the headers because the connection presents a client certificate from the
-//! dedicated front-proxy CA ([`identity`]). It reads that CA from the standard ConfigMap
+//! The extension server trusts the headers that identify the user because the connection presents a client
+//! certificate from the dedicated front-proxy CA ([`identity`]). It reads that CA from the standard ConfigMap
 //! `kube-system/extension-apiserver-authentication`.
 
 mod availability;
@@ -42,7 +42,7 @@ pub struct Aggregator {
     clients: Clients,
     /// The front-proxy certificate, loaded or created at startup. No requests are sent until it is set.
     identity: ArcSwap<Option<FrontProxy>>,
-    /// The result of the last probe of each server, by group and version.
+    /// The result of the last probe of each extension server, by group and version.
     discovered: Mutex<BTreeMap<(String, String), DiscoveryResult>>,
     /// The availability and outage counts of each existing APIService, by name.
     outages: Mutex<BTreeMap<String, availability::Outages>>,
@@ -52,7 +52,7 @@ pub struct Aggregator {
 struct DiscoveryResult {
     /// The revision of the APIService at the time of the probe.
     revision: i64,
-    /// `None` if the probe failed.
+    /// The extension server's discovery data, or `None` if the probe failed.
     served: Option<Served>,
 }
 
@@ -107,7 +107,8 @@ const OVERRIDABLE_GROUP: &str = "metrics.k8s.io";
 pub struct ExtensionServer {
     /// The server's connection settings.
     pub backend: Backend,
-    /// False until a probe succeeds, and after one fails. Requests then fail immediately.
+    /// Whether the last probe succeeded; false before the first probe. While this is false, requests fail
+    /// immediately.
     pub is_available: bool,
 }
 

@@ -12,8 +12,8 @@ use super::{Aggregator, Backend, availability::own_identity, extension_server, p
 use crate::limits;
 
 async fn fetch(aggregator: &Aggregator, backend: &Backend, path: &str) -> Result<Bytes, String> {
-    let who = own_identity();
-    let read = proxy::read(aggregator, &who, backend, path, limits::EXTENSION_RESPONSE_BYTES_MAX);
+    let requester = own_identity();
+    let read = proxy::read(aggregator, &requester, backend, path, limits::EXTENSION_RESPONSE_BYTES_MAX);
     let response = tokio::time::timeout(limits::AVAILABILITY_TIMEOUT, read).await;
     let (code, body) = response.map_err(|_| "context deadline exceeded")??;
     if code.is_success() { Ok(body) } else { Err(format!("bad status: {}", code.as_u16())) }

@@ -1,6 +1,7 @@
 //! Proxies requests to the extension server of an APIService.
 //!
-//! As upstream, proxy errors are returned as plain text, for which clients generate their own messages.
+//! As in Kubernetes, proxy errors are returned as plain text instead of a `Status`. Clients generate their
+//! own error message for such responses.
 
 use api::Status;
 use bytes::Bytes;
@@ -52,7 +53,8 @@ pub async fn serve(
         Err(why) => return Ok(plain(503, &format!("error trying to reach service: {why}"))),
     };
     if parts.status.is_redirection() && parts.headers.contains_key(header::LOCATION) {
-        // A redirect would let the backend send clients, with their credentials, to any address.
+        // Reject redirects. They would let the extension server send clients, with their credentials, to any
+        // address.
         return Ok(plain(502, "the backend attempted to redirect this request, which is not permitted"));
     }
     parts.headers = forwarding::response_headers(&parts.headers);
@@ -73,28 +75,33 @@ fn outgoing(
     request: &Request<RequestBody>,
 ) -> Result<Request<Body>, String> {
     let path = request.uri().path_and_query().map_or("/", |path| path.as_str());
-    let mut outgoing = self::request(request.method().clone(), backend, path, &context.who)?;
+    let mut outgoing = self::request(request.method().clone(), backend, path, &context.requester)?;
     outgoing.headers_mut().extend(forwarding::request_headers(context, request));
     Ok(outgoing)
 }
 
 /// Builds a request with an empty body on behalf of a user.
-fn request(method: Method, backend: &Backend, path: &str, who: &Identity) -> Result<Request<Body>, String> {
+fn request(
+    method: Method,
+    backend: &Backend,
+    path: &str,
+    requester: &Identity,
+) -> Result<Request<Body>, String> {
     let host = host(backend);
     let uri = format!("https://{host}:{}{path}", backend.service.port);
     let mut request = tunnel::request(method, &uri, &host).map_err(|status| status.message)?;
-    request.headers_mut().extend(identity(who)?);
+    request.headers_mut().extend(identity(requester)?);
     Ok(request)
 }
 
 /// Sends a GET request to the extension server on behalf of a user and returns the body.
 pub async fn get(
     aggregator: &Aggregator,
-    who: &Identity,
+    requester: &Identity,
     backend: &Backend,
     path: &str,
 ) -> Result<Bytes, Status> {
-    let result = read(aggregator, who, backend, path, limits::EXTENSION_RESPONSE_BYTES_MAX).await;
+    let result = read(aggregator, requester, backend, path, limits::EXTENSION_RESPONSE_BYTES_MAX).await;
     let (code, body) = result.map_err(|why| {
         tracing::debug!(host = host(backend), why, "request to an extension server failed");
         Status::unavailable("service unavailable")
@@ -109,14 +116,14 @@ pub async fn get(
 /// Sends a request on behalf of a user and waits for the response headers.
 pub(crate) async fn call(
     aggregator: &Aggregator,
-    who: &Identity,
+    requester: &Identity,
     backend: &Backend,
     method: Method,
     path: &str,
     headers: HeaderMap,
     body: Bytes,
 ) -> Result<Response, String> {
-    let mut outgoing = request(method, backend, path, who)?;
+    let mut outgoing = request(method, backend, path, requester)?;
     outgoing.headers_mut().extend(headers);
     *outgoing.body_mut() = Full::new(body).map_err(|never| match never {}).boxed_unsync();
     let response = send(aggregator, backend, outgoing).await?;
@@ -126,12 +133,12 @@ pub(crate) async fn call(
 /// Sends a GET request and returns the status and body. Fails if the body exceeds `bytes_max`.
 pub(super) async fn read(
     aggregator: &Aggregator,
-    who: &Identity,
+    requester: &Identity,
     backend: &Backend,
     path: &str,
     bytes_max: usize,
 ) -> Result<(http::StatusCode, Bytes), String> {
-    let mut request = request(Method::GET, backend, path, who)?;
+    let mut request = request(Method::GET, backend, path, requester)?;
     request.headers_mut().insert(header::ACCEPT, HeaderValue::from_static(reply::JSON));
     let response = send(aggregator, backend, request).await?;
     let code = response.status();
@@ -158,8 +165,8 @@ async fn send(
 
 /// Encodes the user as `X-Remote-*` headers. Fails if any header is invalid, because omitting it could change
 /// the user's identity. The error text matches that of Go's HTTP client.
-fn identity(who: &Identity) -> Result<HeaderMap, String> {
-    let caller = &who.caller;
+fn identity(requester: &Identity) -> Result<HeaderMap, String> {
+    let caller = &requester.caller;
     let mut fields = vec![("x-remote-user".to_owned(), &caller.user)];
     fields.extend((!caller.uid.is_empty()).then(|| ("x-remote-uid".to_owned(), &caller.uid)));
     fields.extend(caller.groups.iter().map(|group| ("x-remote-group".to_owned(), group)));

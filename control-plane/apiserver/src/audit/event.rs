@@ -41,7 +41,7 @@ pub struct Event {
     /// The impersonated user, if any.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub impersonated_user: Option<User>,
-    /// The source addresses. All but the last are supplied by the client.
+    /// The request's source IP addresses. All but the last come from client-supplied headers.
     #[serde(rename = "sourceIPs", skip_serializing_if = "Vec::is_empty")]
     pub source_ips: Vec<String>,
     /// The user agent reported by the client.
@@ -83,10 +83,10 @@ pub struct User {
 
 impl User {
     /// Copies the user information from an authenticated identity.
-    pub fn new(who: &Identity) -> Self {
-        let caller = &who.caller;
+    pub fn new(requester: &Identity) -> Self {
+        let caller = &requester.caller;
         let (username, uid, groups) = (caller.user.clone(), caller.uid.clone(), caller.groups.clone());
-        Self { username, uid, groups, extra: who.caller.extra.clone() }
+        Self { username, uid, groups, extra: requester.caller.extra.clone() }
     }
 }
 

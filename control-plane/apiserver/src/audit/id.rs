@@ -21,7 +21,8 @@ pub fn id_of(headers: &HeaderMap) -> HeaderValue {
 }
 
 pub(super) fn new_id() -> String {
-    // `Uuid::new_v4` would make a system call each time.
+    // Use the user-space random number generator, because `Uuid::new_v4` would make a system call for each
+    // ID.
     uuid::Builder::from_random_bytes(rand::random()).into_uuid().to_string()
 }
 

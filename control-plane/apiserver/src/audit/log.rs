@@ -34,7 +34,7 @@ const BACKUP_TIME_FORMAT: &str = "%Y-%m-%dT%H-%M-%S%.3f";
 
 enum Message {
     Line(Bytes),
-    /// Acknowledged once all earlier events are written.
+    /// A flush request, acknowledged once all earlier audit events are written.
     Flush(oneshot::Sender<()>),
     /// Like `Flush`, but closes the file before acknowledging.
     Close(oneshot::Sender<()>),
@@ -45,7 +45,8 @@ enum Message {
 struct Backlog {
     lines: AtomicUsize,
     bytes: AtomicUsize,
-    /// Whether the last write failed, in which case delaying requests would not help.
+    /// Whether the last write to the audit log failed. If so, requests are not delayed, because waiting would
+    /// not shrink the queue.
     is_refused: AtomicBool,
 }
 
@@ -60,7 +61,8 @@ impl Backlog {
         self.bytes.fetch_sub(bytes, Ordering::Relaxed);
     }
 
-    /// Whether the queue is over half full. The other half is reserved for in-flight requests.
+    /// Whether the audit queue is over half full. The other half is reserved for events from requests that
+    /// are already in flight.
     fn is_long(&self) -> bool {
         let (lines, bytes) = (self.lines.load(Ordering::Relaxed), self.bytes.load(Ordering::Relaxed));
         lines > limits::AUDIT_QUEUE_EVENTS / 2 || bytes > limits::AUDIT_QUEUE_BYTES / 2
@@ -117,7 +119,8 @@ impl Log {
         let (done, written) = oneshot::channel();
         let flushed = async {
             let mut message = message(done);
-            // Retry while the queue is full: that is when a flush matters most.
+            // If the audit queue is full, retry instead of giving up, because that is when the most events
+            // are waiting to be flushed.
             while let Err(TrySendError::Full(back)) = self.queue.try_send(message) {
                 message = back;
                 tokio::time::sleep(limits::AUDIT_BACKPRESSURE_POLL).await;
@@ -241,7 +244,8 @@ impl Rotating {
             age_max: Duration::from_secs(options.log_age_days_max * 24 * 3600),
         };
         log.reopen()?;
-        // Prune by count only, not by age: just after boot, the clock may be years ahead.
+        // At startup, prune rotated logs by count only. Just after boot, the clock may be years ahead, which
+        // would make all of them look too old.
         log.sweep(Timestamp::UNIX_EPOCH);
         Ok(log)
     }
@@ -294,7 +298,8 @@ impl Rotating {
     fn rotate(&mut self, now: Timestamp) -> io::Result<()> {
         let backup_path = self.backup_path(now);
         if let Err(why) = fs::rename(&self.path, &backup_path) {
-            // An oversized log is better than none. Retry after another `size_max` bytes.
+            // Rotation failed. Keep writing to the oversized file instead of losing events, and retry after
+            // another `size_max` bytes.
             self.full_at = self.size + self.size_max;
             tracing::warn!(path = %self.path.display(), %why, "the audit log cannot be rotated");
             return Ok(());
@@ -315,7 +320,7 @@ impl Rotating {
         (0..1000).map(name).find(|path| !path.exists()).unwrap_or_else(|| name(0))
     }
 
-    /// Removes outdated backups. Failures are retried at the next rotation.
+    /// Removes outdated rotated log files. Failures are retried at the next rotation.
     fn sweep(&self, now: Timestamp) {
         let Some(dir) = self.path.parent() else { return };
         let dir = if dir.as_os_str().is_empty() { Path::new(".") } else { dir };
@@ -334,7 +339,8 @@ fn names(path: &Path) -> (String, String) {
     (text(path.file_stem()), if end.is_empty() { end } else { format!(".{end}") })
 }
 
-/// Returns the backups that exceed the count or age limit. Zero means unlimited, as in upstream's flags.
+/// Returns the rotated log files that exceed the count or age limit. Zero means unlimited, as in upstream's
+/// flags.
 fn outdated(
     path: &Path,
     names_there: Vec<String>,

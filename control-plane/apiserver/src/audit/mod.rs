@@ -129,8 +129,8 @@ pub struct Origin {
     /// The client-supplied `X-Forwarded-For` and `X-Real-Ip` headers.
     named: [Option<HeaderValue>; 2],
     pub(crate) remote: Option<SocketAddr>,
-    /// The request's audit ID, which the first audit entry takes. If a gRPC call performs several actions,
-    /// the entries for the later actions get new IDs.
+    /// The request's audit ID, which is used for its first audit entry. If a gRPC call performs several
+    /// actions, the entries for the later actions get new IDs.
     id: Mutex<Option<HeaderValue>>,
 }
 
@@ -276,8 +276,8 @@ impl Auditor {
     }
 
     /// Whether an event may be recorded for this user. Events for unauthenticated users are rate limited.
-    fn may_be_recorded(&self, who: &Identity, now: jiff::Timestamp) -> bool {
-        let is_known = !who.is_anonymous() && !who.caller.user.is_empty();
+    fn may_be_recorded(&self, requester: &Identity, now: jiff::Timestamp) -> bool {
+        let is_known = !requester.is_anonymous() && !requester.caller.user.is_empty();
         let may = is_known || self.anonymous_limit.lock().may_be_recorded(now.as_second());
         if !may {
             self.unrecorded.inc();
@@ -376,7 +376,8 @@ impl Entry<'_> {
     /// Completes the entry with the response code and error, if any. Returns the request duration.
     pub fn complete(mut self, code: u16, failure: Option<&Status>) -> Duration {
         let mut outcome = failure.map_or_else(|| ResponseStatus::code(code), ResponseStatus::of);
-        // Error messages from parsers, patches and webhooks can quote the object.
+        // For secret data, omit the error message from the audit event, because errors from parsers, patches
+        // and webhooks can quote the object.
         if self.is_secret.load(Ordering::Relaxed) && self.is_allowed() {
             outcome.message.clear();
         }
@@ -411,7 +412,8 @@ impl Entry<'_> {
         let took = self.started.elapsed();
         self.outcome = Some(ResponseStatus::code(code));
         if self.decision.level == Level::None {
-            // A proxied backend may have denied the request, which may still need recording.
+            // Finish the entry even at audit level `None`. The policy may still record denied requests, and a
+            // proxied backend may have denied this request.
             self.finish(code);
             return (None, took);
         }

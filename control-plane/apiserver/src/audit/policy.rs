@@ -130,13 +130,13 @@ impl Policy {
     }
 
     /// Evaluates the policy for a user and request.
-    pub fn decide(&self, who: &Identity, what: &Attributes) -> Decision {
-        let rule = self.rules.iter().find(|rule| rule.matches(who, what));
+    pub fn decide(&self, requester: &Identity, what: &Attributes) -> Decision {
+        let rule = self.rules.iter().find(|rule| rule.matches(requester, what));
         let own = rule.map(|rule| rule.omit_stages.as_slice()).unwrap_or_default();
         let level = rule.map_or(Level::None, |rule| rule.level);
         Decision {
-            // Invariant C9: log at most metadata for secret data, because the audit log is unencrypted and is
-            // not covered by purges.
+            // Log at most metadata for secret data (invariant C9), because the audit log is unencrypted and
+            // is not affected when a Secret's history is purged.
             level: if what.is_secret() { level.min(Level::Metadata) } else { level },
             omit_managed_fields: rule
                 .and_then(|rule| rule.omit_managed_fields)
@@ -184,10 +184,11 @@ impl Rule {
         Ok(())
     }
 
-    fn matches(&self, who: &Identity, what: &Attributes) -> bool {
+    fn matches(&self, requester: &Identity, what: &Attributes) -> bool {
         let has = |list: &[String], value: &str| list.is_empty() || list.iter().any(|one| one == value);
-        let in_group = self.user_groups.is_empty() || self.user_groups.iter().any(|group| who.is_in(group));
-        if !has(&self.users, &who.caller.user) || !in_group || !has(&self.verbs, &what.verb) {
+        let in_group =
+            self.user_groups.is_empty() || self.user_groups.iter().any(|group| requester.is_in(group));
+        if !has(&self.users, &requester.caller.user) || !in_group || !has(&self.verbs, &what.verb) {
             return false;
         }
         if !self.namespaces.is_empty() || !self.resources.is_empty() {

@@ -1,8 +1,9 @@
-//! Audits secret data that a service reads on behalf of its caller (invariant C9).
+//! Audits the secret data that an in-process service (a handler under `/kontiki/v1/`) reads on behalf of its
+//! caller (invariant C9).
 //!
-//! The audit policy cannot tell from a service's URL which objects the service reads. However, services must
-//! authorize every read, so this module collects the successful authorizations and audits them like direct
-//! reads. New services are covered automatically.
+//! The audit policy cannot tell from an in-process service's URL which objects the service reads. However,
+//! these services must authorize every read, so this module collects the successful authorizations and audits
+//! them like direct reads. New services are covered automatically.
 
 use std::cell::RefCell;
 
@@ -29,7 +30,8 @@ fn add(reads: &mut Vec<Attributes>, mut what: Attributes) {
         what.namespace.clear();
         what.name.clear();
     } else if reads.iter().any(|read| Attributes { namespace: String::new(), ..read.clone() } == what) {
-        // Skip duplicates: history reads authorize again to check whether a permission is cluster-wide.
+        // Skip a read that has already been recorded with its namespace. The history service authorizes each
+        // read a second time without a namespace, only to learn whether the permission is cluster-wide.
         return;
     }
     if !reads.contains(&what) {

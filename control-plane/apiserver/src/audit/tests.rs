@@ -110,15 +110,15 @@ async fn events_for_anonymous_writes_are_rate_limited() {
     let what = request::parse(&Method::POST, PODS, &Query::default()).unwrap();
     let origin = Origin::new(&http::Uri::from_static(PODS), &HeaderMap::new(), None);
     let ann = Identity::new("ann", &[]);
-    for who in [Identity::anonymous(), Identity::default(), ann.clone()] {
+    for requester in [Identity::anonymous(), Identity::default(), ann.clone()] {
         for _ in 0..100 {
-            auditor.begin(&who, None, &what, &origin).complete(401, None);
+            auditor.begin(&requester, None, &what, &origin).complete(401, None);
         }
     }
     auditor.flush().await;
     let text = std::fs::read_to_string(log_path).unwrap();
     let of_ann = text.lines().filter(|line| line.contains("\"ann\"")).count();
-    // The requests may span two one-second windows.
+    // The requests may span two of the rate limiter's one-second windows.
     let anonymous_count = text.lines().count() - of_ann;
     assert!(
         of_ann == 100 && anonymous_count <= 2 * limits::AUDIT_ANONYMOUS_PER_S,

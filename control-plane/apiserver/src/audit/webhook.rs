@@ -25,7 +25,7 @@ use crate::{limits, webhook::kubeconfig::Endpoint};
 
 enum Message {
     Line(Bytes),
-    /// Acknowledged once all earlier events are sent or dropped.
+    /// A flush request, acknowledged once all earlier audit events have been sent or dropped.
     Flush(oneshot::Sender<()>),
 }
 
@@ -50,7 +50,8 @@ struct BatchClient {
 }
 
 impl Webhook {
-    /// Reads a kubeconfig. Records are sent once [`BatchSender::run`] runs.
+    /// Creates the webhook backend from a kubeconfig file. No events are sent until [`BatchSender::run`] is
+    /// started.
     pub(crate) fn open(path: &Path, lost: Counter) -> Result<(Self, BatchSender), String> {
         let service = Endpoint::read(path)?;
         let (queue, events) = mpsc::channel(limits::AUDIT_QUEUE_EVENTS);
@@ -92,7 +93,7 @@ impl BatchSender {
             while in_flight.len() > rest {
                 in_flight.join_next().await;
             }
-            // The caller may have timed out.
+            // Ignore a failed send: the task that requested the flush may have timed out.
             flush.map(|flush| flush.send(()));
         }
         in_flight.join_all().await;

@@ -29,13 +29,15 @@ pub(super) async fn authenticate(
     let cached = registry.cached(&secrets).and_then(|all| Some(all.get(NAMESPACE, &name)?.json.bytes()));
     let stored = match cached {
         Some(json) => Some(json),
-        // The Secret may have just been created through another server.
+        // On a cache miss, read from the store, because the Secret may have just been created through another
+        // API server.
         None => registry.get(&Target::new(secrets, NAMESPACE, &name), "").await.ok(),
     };
     let stored: Option<Value> = stored.and_then(|json| serde_json::from_slice(&json).ok());
-    // TokenReviews expose the error, so it must not reveal whether the ID exists.
-    let who = stored.and_then(|stored| identity(&stored, id, secret, Timestamp::now()));
-    who.ok_or_else(|| TokenError::Invalid("no such bootstrap token, or it has expired".to_owned()))
+    // Return the same error for an unknown token ID and a wrong secret. TokenReviews expose the error, and it
+    // must not reveal whether the ID exists.
+    let requester = stored.and_then(|stored| identity(&stored, id, secret, Timestamp::now()));
+    requester.ok_or_else(|| TokenError::Invalid("no such bootstrap token, or it has expired".to_owned()))
 }
 
 /// Validates a token against its Secret at time `now` and returns the token's user.
@@ -63,8 +65,8 @@ fn identity(stored: &Value, id: &str, secret: &str, now: Timestamp) -> Option<Id
     Some(Identity::new(&format!("system:bootstrap:{id}"), &groups))
 }
 
-/// Whether `group` is a valid extra group. Write access to the Secret must not grant arbitrary groups, such
-/// as `system:masters`.
+/// Whether a bootstrap token may have `group` as an extra group. Write access to the token's Secret must not
+/// grant arbitrary groups, such as `system:masters`.
 fn is_extra_group(group: &str) -> bool {
     let is_plain = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit();
     let rest = group.strip_prefix(GROUP).and_then(|rest| rest.strip_prefix(':'));
@@ -94,7 +96,7 @@ mod tests {
         stored
     }
 
-    fn who(stored: &Value) -> Option<Identity> {
+    fn requester(stored: &Value) -> Option<Identity> {
         identity(stored, "abcdef", SECRET, "2026-01-01T00:00:00Z".parse().unwrap())
     }
 
@@ -102,14 +104,14 @@ mod tests {
     fn a_token_is_a_user_in_the_groups_that_its_secret_names() {
         let more =
             [("auth-extra-groups", "system:bootstrappers:a-1"), ("expiration", "2026-01-01T00:00:01Z")];
-        let caller = who(&stored(&more)).unwrap().caller;
+        let caller = requester(&stored(&more)).unwrap().caller;
         assert_eq!(caller.user, "system:bootstrap:abcdef");
         assert_eq!(caller.groups, [GROUP, "system:bootstrappers:a-1", "system:authenticated"]);
     }
 
     #[test]
     fn a_token_that_does_not_match_its_secret_is_rejected() {
-        assert!(who(&stored(&[])).is_some());
+        assert!(requester(&stored(&[])).is_some());
         for change in [
             ("token-secret", "0123456789abcdee"),
             ("token-id", "abcdee"),
@@ -119,12 +121,12 @@ mod tests {
             ("auth-extra-groups", "system:masters"),
             ("auth-extra-groups", "system:bootstrappers:a,system:bootstrappers:"),
         ] {
-            assert_eq!(who(&stored(&[change])), None, "{change:?}");
+            assert_eq!(requester(&stored(&[change])), None, "{change:?}");
         }
         let (mut opaque, mut deleted) = (stored(&[]), stored(&[]));
         opaque["type"] = "Opaque".into();
         deleted["metadata"]["deletionTimestamp"] = "2025-12-31T00:00:00Z".into();
-        assert_eq!((who(&opaque), who(&deleted)), (None, None));
+        assert_eq!((requester(&opaque), requester(&deleted)), (None, None));
     }
 
     #[test]

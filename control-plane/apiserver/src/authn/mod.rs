@@ -58,9 +58,10 @@ impl Identity {
         remote: Option<std::net::IpAddr>,
     ) -> Option<Self> {
         (resource == "certificatesigningrequests" && self.node().is_some()).then(|| {
-            let (mut who, source) = (self.clone(), remote.iter().map(|ip| ip.to_canonical().to_string()));
-            who.caller.extra.insert(api::identity::SOURCE_ADDRESS.to_owned(), source.collect());
-            who
+            let (mut requester, source) =
+                (self.clone(), remote.iter().map(|ip| ip.to_canonical().to_string()));
+            requester.caller.extra.insert(api::identity::SOURCE_ADDRESS.to_owned(), source.collect());
+            requester
         })
     }
 
@@ -121,7 +122,12 @@ pub struct StaticTokens(HashMap<[u8; 32], Identity>);
 impl StaticTokens {
     /// Builds the set from pairs of token and user.
     pub fn new(tokens: impl IntoIterator<Item = (String, Identity)>) -> Self {
-        Self(tokens.into_iter().map(|(token, who)| (digest(&token), who.authenticated())).collect())
+        Self(
+            tokens
+                .into_iter()
+                .map(|(token, requester)| (digest(&token), requester.authenticated()))
+                .collect(),
+        )
     }
 
     fn find(&self, digest: &token::checked::Digest) -> Option<Identity> {
@@ -204,20 +210,20 @@ impl Authenticator {
         }
         match peer {
             Peer::Ambiguous => return Err(unauthorized()),
-            // An explicit token overrides the channel's identity.
+            // A bearer token overrides the fixed identity of an in-memory channel.
             Peer::Fixed(_) if headers.contains_key(header::AUTHORIZATION) => {}
-            Peer::Fixed(who) => return Ok(who.clone()),
-            Peer::Certificate(who) => return Ok(who.clone()),
+            Peer::Fixed(requester) => return Ok(requester.clone()),
+            Peer::Certificate(requester) => return Ok(requester.clone()),
             Peer::FrontProxy(itself) => {
-                if let Some(who) = self.headers.identity(headers)?.or_else(|| itself.clone()) {
-                    return Ok(who);
+                if let Some(requester) = self.headers.identity(headers)?.or_else(|| itself.clone()) {
+                    return Ok(requester);
                 }
             }
             Peer::Unknown => {}
         }
         match bearer(headers)? {
             None => Ok(Identity::anonymous()),
-            Some(token) => self.token(&token, &[]).await.map(|(who, _)| who).map_err(|why| {
+            Some(token) => self.token(&token, &[]).await.map(|(requester, _)| requester).map_err(|why| {
                 tracing::debug!(%why, "bearer token refused");
                 unauthorized()
             }),
@@ -232,16 +238,17 @@ impl Authenticator {
         audiences: &[String],
     ) -> Result<(Identity, Vec<String>), token::TokenError> {
         let mut known = self.known_token(token, audiences).await;
-        // The pod or service account may have just been created through another server.
+        // The token's pod or service account may have just been created through another API server, so retry
+        // once this server has caught up.
         if matches!(known, Err(token::TokenError::Unbound(_))) && self.registry.ready().await.is_ok() {
             known = Box::pin(self.known_token(token, audiences)).await;
         }
         if known.is_err()
             && token.len() <= limits::TOKEN_BYTES_MAX
             && let Some(custom) = self.custom.get()
-            && let Some(who) = Box::pin(custom::review(&**custom, token)).await?
+            && let Some(requester) = Box::pin(custom::review(&**custom, token)).await?
         {
-            return Ok((who, self.own_audiences(audiences)?));
+            return Ok((requester, self.own_audiences(audiences)?));
         }
         match (known, &self.webhook) {
             (Err(_), Some(webhook)) if token.len() <= limits::TOKEN_BYTES_MAX => {
@@ -262,34 +269,34 @@ impl Authenticator {
             return Err(token::TokenError::Malformed);
         }
         let digest = digest(token);
-        if let Some(who) = self.tokens.find(&digest) {
-            return Ok((who, audiences.to_vec()));
+        if let Some(requester) = self.tokens.find(&digest) {
+            return Ok((requester, audiences.to_vec()));
         }
         if let Some((id, secret)) = api::bootstrap_token::split(token) {
-            let who = Box::pin(bootstrap_token::authenticate(&self.registry, id, secret)).await?;
-            return Ok((who, self.own_audiences(audiences)?));
+            let requester = Box::pin(bootstrap_token::authenticate(&self.registry, id, secret)).await?;
+            return Ok((requester, self.own_audiences(audiences)?));
         }
-        if let Some(who) = Box::pin(self.others.load_full().authenticate(token)).await {
+        if let Some(requester) = Box::pin(self.others.load_full().authenticate(token)).await {
             // The token has already matched the audiences configured for its issuer, so it also counts as
             // valid for the API server's audiences.
-            return Ok((who?, self.own_audiences(audiences)?));
+            return Ok((requester?, self.own_audiences(audiences)?));
         }
         let issuer = self.issuer.as_ref().ok_or(token::TokenError::Malformed)?;
-        let (who, valid_for) = if audiences.is_empty() {
+        let (requester, valid_for) = if audiences.is_empty() {
             let (checked, is_new) = self.check(issuer, token, digest)?;
             if is_new && token::legacy::is_legacy(&checked.claims) {
                 Box::pin(token::legacy::record_use(&self.registry, &checked.claims)).await;
             }
-            (checked.who.clone(), checked.audiences.clone())
+            (checked.requester.clone(), checked.audiences.clone())
         } else {
             let claims = issuer.verify(token, audiences, jiff::Timestamp::now())?;
             token::bound::check(&self.registry, &claims, token)?;
             (token::bound::identity(&claims), issuer.audiences_of(&claims, audiences))
         };
-        if let Some(node) = self.revocations.departed_node(&who) {
+        if let Some(node) = self.revocations.departed_node(&requester) {
             return Err(token::TokenError::Unbound(format!("node {node} has left the cluster")));
         }
-        Ok((who, valid_for))
+        Ok((requester, valid_for))
     }
 
     /// Intersects the requested audiences with the API server's. Fails if some were requested and none match.
@@ -325,8 +332,8 @@ impl Authenticator {
         };
         let seen = token::bound::check(&self.registry, &claims, token)
             .inspect_err(|_| self.checked.remove(&digest))?;
-        let (who, audiences) = (token::bound::identity(&claims), issuer.audiences_of(&claims, &[]));
-        let checked = Arc::new(Checked { claims, who, audiences, seen, generation });
+        let (requester, audiences) = (token::bound::identity(&claims), issuer.audiences_of(&claims, &[]));
+        let checked = Arc::new(Checked { claims, requester, audiences, seen, generation });
         self.checked.insert(digest, Arc::clone(&checked));
         Ok((checked, is_new))
     }
@@ -367,8 +374,8 @@ mod tests {
     #[test]
     fn static_tokens_are_found_by_their_digest() {
         let tokens = StaticTokens::new([("secret".into(), Identity::new("ann", &["dev"]))]);
-        let who = tokens.find(&digest("secret")).expect("known");
-        assert_eq!(who.caller.groups, ["dev", AUTHENTICATED]);
+        let requester = tokens.find(&digest("secret")).expect("known");
+        assert_eq!(requester.caller.groups, ["dev", AUTHENTICATED]);
         assert!(tokens.find(&digest("Secret")).is_none());
     }
 

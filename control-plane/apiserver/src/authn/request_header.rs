@@ -10,7 +10,7 @@ use registry::Caller;
 use super::{Identity, delegated::Options, unauthorized};
 use crate::query;
 
-/// The configured header names.
+/// The names of the headers in which an authenticating proxy passes the user.
 #[derive(Debug, Default)]
 pub(super) struct Names {
     user: Vec<HeaderName>,

@@ -15,7 +15,9 @@ pub async fn token_review(authenticator: &Authenticator, mut body: Value) -> Val
     let token = body.pointer("/spec/token").and_then(Value::as_str).unwrap_or_default().to_owned();
     let audiences = strings(body.pointer("/spec/audiences"));
     let status = match authenticator.token(&token, &audiences).await {
-        Ok((who, valid_for)) => json!({"authenticated": true, "user": user(&who), "audiences": valid_for}),
+        Ok((requester, valid_for)) => {
+            json!({"authenticated": true, "user": user(&requester), "audiences": valid_for})
+        }
         Err(why) => json!({"authenticated": false, "user": {}, "error": why.to_string()}),
     };
     body["status"] = status;
@@ -23,20 +25,20 @@ pub async fn token_review(authenticator: &Authenticator, mut body: Value) -> Val
 }
 
 /// Fills in the status of a SelfSubjectReview (`kubectl auth whoami`).
-pub fn self_subject_review(who: &Identity, mut body: Value) -> Value {
+pub fn self_subject_review(requester: &Identity, mut body: Value) -> Value {
     body["metadata"] =
         json!({"creationTimestamp": jiff::Timestamp::now().strftime("%Y-%m-%dT%H:%M:%SZ").to_string()});
-    body["status"] = json!({"userInfo": user(who)});
+    body["status"] = json!({"userInfo": user(requester)});
     body
 }
 
-fn user(who: &Identity) -> Value {
-    let mut user = json!({"username": who.caller.user, "groups": who.caller.groups});
-    if !who.caller.uid.is_empty() {
-        user["uid"] = who.caller.uid.clone().into();
+fn user(requester: &Identity) -> Value {
+    let mut user = json!({"username": requester.caller.user, "groups": requester.caller.groups});
+    if !requester.caller.uid.is_empty() {
+        user["uid"] = requester.caller.uid.clone().into();
     }
-    if !who.caller.extra.is_empty() {
-        user["extra"] = json!(who.caller.extra);
+    if !requester.caller.extra.is_empty() {
+        user["extra"] = json!(requester.caller.extra);
     }
     user
 }

@@ -33,7 +33,7 @@ const NODE_OF_TOKEN: &str = "authentication.kubernetes.io/node-name";
 #[derive(Clone, Debug, Default)]
 pub struct Revocations(watch::Sender<State>);
 
-/// Each field is `None` until its initial load.
+/// The revoked certificates and departed nodes. Each field is `None` until it is first loaded.
 #[derive(Debug, Default)]
 struct State {
     certificates: Option<List>,
@@ -73,9 +73,9 @@ impl Revocations {
 
     /// Returns the node name if the identity belongs to a node that has left the cluster, or to a pod that
     /// ran on such a node. Pods are included because the machine also has their tokens.
-    pub fn departed_node<'a>(&self, who: &'a Identity) -> Option<&'a str> {
-        let of_token = || who.caller.extra.get(NODE_OF_TOKEN)?.first().map(String::as_str);
-        who.node().or_else(of_token).filter(|node| self.has_left(node))
+    pub fn departed_node<'a>(&self, requester: &'a Identity) -> Option<&'a str> {
+        let of_token = || requester.caller.extra.get(NODE_OF_TOKEN)?.first().map(String::as_str);
+        requester.node().or_else(of_token).filter(|node| self.has_left(node))
     }
 
     /// Returns a future that resolves when an update shows that the certificate is revoked or that its node

@@ -88,8 +88,8 @@ impl TokenWebhook {
 }
 
 impl ReviewStatus {
-    /// Converts the status to an identity. A status without audiences is valid for the API server's
-    /// audiences.
+    /// Converts a TokenReview's status to an identity. If the status lists no audiences, the token is valid
+    /// for the API server's audiences.
     fn identity(self, wanted: &[String], own: &[String]) -> Result<(Identity, Vec<String>), TokenError> {
         let Some(user) = self.user.filter(|user| self.authenticated && !user.username.is_empty()) else {
             return Err(self

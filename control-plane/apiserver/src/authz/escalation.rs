@@ -35,14 +35,14 @@ fn is_rbac(resource: &str) -> bool {
 /// The escalation check for one write by one user.
 pub struct Guard<'a> {
     authorizer: &'a Authorizer,
-    who: &'a Identity,
+    requester: &'a Identity,
     target: &'a Target,
 }
 
 impl<'a> Guard<'a> {
-    /// Creates an escalation check for a write to `target` by the user `who`.
-    pub fn new(authorizer: &'a Authorizer, who: &'a Identity, target: &'a Target) -> Self {
-        Self { authorizer, who, target }
+    /// Creates an escalation check for a write to `target` by the user `requester`.
+    pub fn new(authorizer: &'a Authorizer, requester: &'a Identity, target: &'a Target) -> Self {
+        Self { authorizer, requester, target }
     }
 
     /// Checks an object before it is created.
@@ -50,10 +50,10 @@ impl<'a> Guard<'a> {
         if concerns(self.target) { self.check(None, body).await } else { Ok(()) }
     }
 
-    /// Checks an update for privilege escalation and returns the body to write. If the body has no resource
-    /// version, it gets that of the stored object used in the check.
+    /// Checks an update for privilege escalation and returns the body to write. A body without a resource
+    /// version is pinned to the version of the stored object that the check used.
     pub async fn check_update(&self, mut body: Value) -> Result<Value, Status> {
-        if !concerns(self.target) || self.who.is_in(MASTERS) {
+        if !concerns(self.target) || self.requester.is_in(MASTERS) {
             return Ok(body);
         }
         let current = self.current().await?;
@@ -67,8 +67,8 @@ impl<'a> Guard<'a> {
     /// Patches a role or binding and checks the outcome before it is stored.
     pub async fn patch(&self, patch: PatchBody, options: &WriteOptions) -> Result<Written, Status> {
         let registry = &self.authorizer.registry;
-        if self.who.is_in(MASTERS) {
-            return registry.patch(&self.who.caller, self.target, patch, options).await;
+        if self.requester.is_in(MASTERS) {
+            return registry.patch(&self.requester.caller, self.target, patch, options).await;
         }
         let mut attempt = 0;
         loop {
@@ -76,14 +76,15 @@ impl<'a> Guard<'a> {
             let current = self.current().await?;
             let pinned = pin(patch.clone(), current.as_ref());
             let trial = WriteOptions { dry_run: true, ..options.clone() };
-            let outcome = match registry.patch(&self.who.caller, self.target, pinned.clone(), &trial).await {
-                Ok(tried) => {
-                    let result: Value = serde_json::from_slice(&tried.json).map_err(Status::internal)?;
-                    self.check(current.as_ref(), &result).await?;
-                    registry.patch(&self.who.caller, self.target, pinned, options).await
-                }
-                Err(status) => Err(status),
-            };
+            let outcome =
+                match registry.patch(&self.requester.caller, self.target, pinned.clone(), &trial).await {
+                    Ok(tried) => {
+                        let result: Value = serde_json::from_slice(&tried.json).map_err(Status::internal)?;
+                        self.check(current.as_ref(), &result).await?;
+                        registry.patch(&self.requester.caller, self.target, pinned, options).await
+                    }
+                    Err(status) => Err(status),
+                };
             match outcome {
                 Err(status)
                     if status.is(Reason::Conflict) && !names_version(&patch) && attempt < PATCH_ATTEMPTS => {}
@@ -101,7 +102,7 @@ impl<'a> Guard<'a> {
     }
 
     async fn check(&self, before: Option<&Value>, after: &Value) -> Result<(), Status> {
-        if self.who.is_in(MASTERS) {
+        if self.requester.is_in(MASTERS) {
             return Ok(());
         }
         match self.target.scope.resource.resource.as_str() {
@@ -112,16 +113,17 @@ impl<'a> Guard<'a> {
 
     async fn check_role(&self, before: Option<&Value>, after: &Value) -> Result<(), Status> {
         let same = |field: &str| before.is_some_and(|b| b[field] == after[field]);
-        // Labels matter too, because aggregated roles select by label.
+        // A label change can also escalate privileges, because aggregated ClusterRoles select other roles by
+        // label.
         let labels = |object: &Value| object.pointer("/metadata/labels").cloned();
         let same_labels = before.is_some_and(|before| labels(before) == labels(after));
         if same("rules") && same("aggregationRule") && same_labels {
             return Ok(());
         }
         let name = if self.target.name.is_empty() { meta::name(after) } else { &self.target.name };
-        let mut ask = Attributes::of("escalate", self.target);
-        ask.name = name.to_owned();
-        if self.authorizer.authorize(self.who, &ask).await.is_allowed() {
+        let mut attributes = Attributes::of("escalate", self.target);
+        attributes.name = name.to_owned();
+        if self.authorizer.authorize(self.requester, &attributes).await.is_allowed() {
             return Ok(());
         }
         let role: Role = serde_json::from_value(after.clone())
@@ -144,7 +146,7 @@ impl<'a> Guard<'a> {
         let reference: RoleRef = serde_json::from_value(after.get("roleRef").cloned().unwrap_or_default())
             .map_err(|e| Status::bad_request(format!("the roleRef cannot be read: {e}")))?;
         let namespace = &self.target.scope.namespace;
-        let ask = Attributes {
+        let attributes = Attributes {
             verb: "bind".into(),
             group: GROUP.into(),
             version: "v1".into(),
@@ -153,14 +155,15 @@ impl<'a> Guard<'a> {
             name: reference.name.clone(),
             ..Attributes::default()
         };
-        if self.authorizer.authorize(self.who, &ask).await.is_allowed() {
+        if self.authorizer.authorize(self.requester, &attributes).await.is_allowed() {
             return Ok(());
         }
         let name = if self.target.name.is_empty() { meta::name(after) } else { &self.target.name };
         match self.authorizer.read(|policy| policy.rules_behind(&reference, namespace)) {
             Some(rules) => self.require_held(name, &rules),
             None => {
-                let resource = api::GroupResource { group: GROUP.into(), resource: ask.resource.clone() };
+                let resource =
+                    api::GroupResource { group: GROUP.into(), resource: attributes.resource.clone() };
                 Err(Status::not_found(&resource, &reference.name))
             }
         }
@@ -181,13 +184,16 @@ impl<'a> Guard<'a> {
     }
 
     fn refused(&self, name: &str, why: &str) -> Status {
-        let message = format!("user {:?} (groups={:?}) {why}", self.who.caller.user, self.who.caller.groups);
+        let message = format!(
+            "user {:?} (groups={:?}) {why}",
+            self.requester.caller.user, self.requester.caller.groups
+        );
         Status::forbidden(&self.target.scope.resource.group_resource(), name, &message)
     }
 
     /// Whether the user's rules cover every permission in `wanted`.
     fn holds(&self, namespace: &str, wanted: &[Rule]) -> bool {
-        let owned = self.authorizer.read(|policy| policy.rules_for(&self.who.caller, namespace));
+        let owned = self.authorizer.read(|policy| policy.rules_for(&self.requester.caller, namespace));
         wanted.iter().all(|rule| covers(&owned, rule))
     }
 }

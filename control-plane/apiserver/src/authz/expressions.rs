@@ -11,7 +11,8 @@ use registry::{Caller, outbound::Authorization};
 use super::{Decision as Verdict, rbac};
 use crate::{authn::MASTERS, request::Attributes};
 
-/// An RBAC-only authorizer. It holds no reference to the registry, because the registry owns it.
+/// An RBAC-only authorizer. The registry owns this authorizer, so it must not hold a reference back to the
+/// registry.
 pub struct ByRoles(pub(super) Arc<RwLock<rbac::Policy>>);
 
 impl Authorization for ByRoles {

@@ -86,46 +86,47 @@ fn text(name: &str, value: &HeaderValue) -> Result<String, Status> {
 }
 
 fn permissions(wanted: &Identity) -> Vec<Attributes> {
-    let ask = |group: &str, resource: &str, subresource: &str, namespace: &str, name: &str| Attributes {
-        verb: "impersonate".into(),
-        group: group.into(),
-        version: "v1".into(),
-        resource: resource.into(),
-        subresource: subresource.into(),
-        namespace: namespace.into(),
-        name: name.into(),
-        ..Attributes::default()
-    };
+    let attributes =
+        |group: &str, resource: &str, subresource: &str, namespace: &str, name: &str| Attributes {
+            verb: "impersonate".into(),
+            group: group.into(),
+            version: "v1".into(),
+            resource: resource.into(),
+            subresource: subresource.into(),
+            namespace: namespace.into(),
+            name: name.into(),
+            ..Attributes::default()
+        };
     let mut all = Vec::new();
     match identity::service_account_of(&wanted.caller.user) {
-        Some((namespace, name)) => all.push(ask("", "serviceaccounts", "", namespace, name)),
-        None => all.push(ask("", "users", "", "", &wanted.caller.user)),
+        Some((namespace, name)) => all.push(attributes("", "serviceaccounts", "", namespace, name)),
+        None => all.push(attributes("", "users", "", "", &wanted.caller.user)),
     }
-    all.extend(wanted.caller.groups.iter().map(|g| ask("", "groups", "", "", g)));
+    all.extend(wanted.caller.groups.iter().map(|g| attributes("", "groups", "", "", g)));
     if !wanted.caller.uid.is_empty() {
-        all.push(ask("authentication.k8s.io", "uids", "", "", &wanted.caller.uid));
+        all.push(attributes("authentication.k8s.io", "uids", "", "", &wanted.caller.uid));
     }
     for (key, values) in &wanted.caller.extra {
-        all.extend(values.iter().map(|v| ask("authentication.k8s.io", "userextras", key, "", v)));
+        all.extend(values.iter().map(|v| attributes("authentication.k8s.io", "userextras", key, "", v)));
     }
     all
 }
 
-fn with_implied_groups(mut who: Identity) -> Identity {
-    let account = identity::service_account_of(&who.caller.user);
-    if let (Some((namespace, _)), true) = (account, who.caller.groups.is_empty()) {
-        who.caller.groups = identity::service_account_groups(namespace);
+fn with_implied_groups(mut impersonated: Identity) -> Identity {
+    let account = identity::service_account_of(&impersonated.caller.user);
+    if let (Some((namespace, _)), true) = (account, impersonated.caller.groups.is_empty()) {
+        impersonated.caller.groups = identity::service_account_groups(namespace);
     }
-    if who.is_anonymous() {
-        if !who.is_in(UNAUTHENTICATED) {
-            who.caller.groups.push(UNAUTHENTICATED.into());
+    if impersonated.is_anonymous() {
+        if !impersonated.is_in(UNAUTHENTICATED) {
+            impersonated.caller.groups.push(UNAUTHENTICATED.into());
         }
-        return who;
+        return impersonated;
     }
-    if !who.is_in(AUTHENTICATED) {
-        who.caller.groups.push(AUTHENTICATED.into());
+    if !impersonated.is_in(AUTHENTICATED) {
+        impersonated.caller.groups.push(AUTHENTICATED.into());
     }
-    who
+    impersonated
 }
 
 #[cfg(test)]
@@ -155,7 +156,9 @@ mod tests {
             for (name, value) in lines {
                 headers.append(*name, HeaderValue::from_bytes(value).unwrap());
             }
-            wanted(&headers).map(|who| who.map(|who| who.caller.user)).map_err(|status| status.code)
+            wanted(&headers)
+                .map(|found| found.map(|identity| identity.caller.user))
+                .map_err(|status| status.code)
         };
         assert_eq!(read(&[]), Ok(None));
         assert_eq!(read(&[(USER, b"lea")]), Ok(Some("lea".into())));

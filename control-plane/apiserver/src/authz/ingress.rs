@@ -1,7 +1,7 @@
 //! Determines which Secrets and ConfigMaps every node may read in order to serve Ingresses and Gateways.
 //!
-//! The rules mirror the `routes` crate: an Ingress or Gateway of the built-in class must reference the
-//! object, and a cross-namespace reference requires a ReferenceGrant in the target namespace.
+//! The rules mirror the `routes` crate: an Ingress or Gateway of the built-in class must reference the Secret
+//! or ConfigMap, and a cross-namespace reference requires a ReferenceGrant in the target namespace.
 
 use api::{GroupVersionResource, meta::annotation, pointer::text, selector::LabelSelector};
 use registry::Registry;

@@ -45,7 +45,7 @@ pub enum Decision {
     NoOpinion(String),
     /// Denied, without consulting later authorizers.
     Deny(String),
-    /// A denial because the caller is a node that has left the cluster.
+    /// Denied, because the request came from a node that has left the cluster.
     Departed(String),
     /// No authorizer allowed the request, and one failed.
     Failed(String),
@@ -63,12 +63,12 @@ impl Decision {
 
     /// Converts the decision to a result. Returns the standard Kubernetes 403 error if the request is not
     /// allowed, or a 500 error if an authorizer failed.
-    pub fn require(&self, who: &Identity, what: &Attributes) -> Result<(), Status> {
+    pub fn require(&self, requester: &Identity, what: &Attributes) -> Result<(), Status> {
         match self {
             Self::Allow(_) => Ok(()),
-            Self::NoOpinion(why) | Self::Deny(why) => Err(forbidden(who, what, why)),
+            Self::NoOpinion(why) | Self::Deny(why) => Err(forbidden(requester, what, why)),
             Self::Departed(why) => {
-                let mut status = forbidden(who, what, why);
+                let mut status = forbidden(requester, what, why);
                 let cause =
                     Cause { kind: CauseType::NodeDeparted, message: why.clone(), field: String::new() };
                 status.details.get_or_insert_default().causes.push(cause);
@@ -123,15 +123,15 @@ impl Authorizer {
         expressions::ByRoles(Arc::clone(&self.policy))
     }
 
-    /// Authorizes a request. Waits only if a webhook must be called. A historical read also requires the
-    /// `history` verb.
-    pub async fn authorize(&self, who: &Identity, what: &Attributes) -> Decision {
-        let decision = self.decide(who, what).await;
+    /// Authorizes a request. Waits only if a webhook must be called. Reading an object's past state also
+    /// requires the `history` verb.
+    pub async fn authorize(&self, requester: &Identity, what: &Attributes) -> Decision {
+        let decision = self.decide(requester, what).await;
         if !(decision.is_allowed() && what.moment.is_some() && what.is_resource() && what.is_read_only()) {
             return decision;
         }
         let history = Box::new(Attributes { verb: past::VERB.to_owned(), ..what.clone() });
-        match Box::pin(self.decide(who, &history)).await {
+        match Box::pin(self.decide(requester, &history)).await {
             Decision::NoOpinion(_) => {
                 Decision::NoOpinion(format!("historical reads also require the verb {:?}", past::VERB))
             }
@@ -139,26 +139,26 @@ impl Authorizer {
         }
     }
 
-    async fn decide(&self, who: &Identity, what: &Attributes) -> Decision {
-        if let Some(node) = self.revocations.departed_node(who) {
+    async fn decide(&self, requester: &Identity, what: &Attributes) -> Decision {
+        if let Some(node) = self.revocations.departed_node(requester) {
             return Decision::Departed(format!(
                 "node {node:?} has left the cluster: join it with a token, or delete the ConfigMap {LEFT_NAMESPACE}/{node}"
             ));
         }
-        if who.is_in(MASTERS) {
+        if requester.is_in(MASTERS) {
             return Decision::Allow(String::new());
         }
         let chain = self.chain.load_full();
         let mut outcome = Decision::NoOpinion(String::new());
         for step in &chain.0 {
-            let decision = match (step, who.node()) {
+            let decision = match (step, requester.node()) {
                 (Step::Node, Some(name)) => node::authorize(&self.registry, &self.graph, name, what),
                 (Step::Node, None) => continue,
                 (Step::Rbac, Some(_)) if node::governs(what) && chain.has_node() => continue,
-                (Step::Rbac, _) => self.policy.read().authorize(&who.caller, what),
+                (Step::Rbac, _) => self.policy.read().authorize(&requester.caller, what),
                 (Step::AlwaysAllow, _) => Decision::Allow(String::new()),
                 (Step::AlwaysDeny, _) => Decision::NoOpinion("Everything is forbidden.".into()),
-                (Step::Webhook(webhook), _) => match Box::pin(webhook.authorize(who, what)).await {
+                (Step::Webhook(webhook), _) => match Box::pin(webhook.authorize(requester, what)).await {
                     Ok(decision) => decision,
                     Err(why) if webhook.denies_on_failure() => return Decision::Failed(why),
                     Err(why) => Decision::Failed(why),
@@ -174,8 +174,8 @@ impl Authorizer {
     }
 
     /// Like [`Authorizer::authorize`], but returns a result. See [`Decision::require`].
-    pub async fn require(&self, who: &Identity, what: &Attributes) -> Result<(), Status> {
-        self.authorize(who, what).await.require(who, what)
+    pub async fn require(&self, requester: &Identity, what: &Attributes) -> Result<(), Status> {
+        self.authorize(requester, what).await.require(requester, what)
     }
 
     /// Whether RBAC alone determines the permissions of users other than nodes.
@@ -201,7 +201,7 @@ impl Authorizer {
 
     /// Waits until [`Authorizer::is_behind`] is false.
     pub(crate) async fn caught_up(&self) {
-        // The sender lives as long as `self`.
+        // This wait cannot fail, because `self` owns the channel's sender.
         _ = self.behind.subscribe().wait_for(|behind| *behind == 0).await;
     }
 
@@ -210,9 +210,9 @@ impl Authorizer {
         self.changes.send_replace(());
     }
 
-    /// Runs a closure with read access to the RBAC policy.
-    pub fn read<T>(&self, look: impl FnOnce(&rbac::Policy) -> T) -> T {
-        look(&self.policy.read())
+    /// Calls `read_fn` with read access to the RBAC policy.
+    pub fn read<T>(&self, read_fn: impl FnOnce(&rbac::Policy) -> T) -> T {
+        read_fn(&self.policy.read())
     }
 
     fn change(&self, apply: impl FnOnce(&mut rbac::Policy)) {
@@ -222,8 +222,8 @@ impl Authorizer {
 }
 
 /// Returns a 403 status with upstream's message.
-pub fn forbidden(who: &Identity, what: &Attributes, why: &str) -> Status {
-    let user = &who.caller.user;
+pub fn forbidden(requester: &Identity, what: &Attributes, why: &str) -> Status {
+    let user = &requester.caller.user;
     let mut message = if !what.is_resource() {
         format!("User {user:?} cannot {} path {:?}", what.verb, what.path)
     } else {
@@ -255,7 +255,7 @@ mod tests {
 
     #[test]
     fn forbidden_messages_match_upstream() {
-        let who = Identity::new("x", &[]);
+        let requester = Identity::new("x", &[]);
         let mut what = Attributes {
             verb: "list".into(),
             version: "v1".into(),
@@ -263,9 +263,9 @@ mod tests {
             namespace: "default".into(),
             ..Attributes::default()
         };
-        let says = |what: &Attributes, why: &str| forbidden(&who, what, why).message;
+        let message = |what: &Attributes, why: &str| forbidden(&requester, what, why).message;
         assert_eq!(
-            says(&what, ""),
+            message(&what, ""),
             r#"pods is forbidden: User "x" cannot list resource "pods" in API group "" in the namespace "default""#
         );
         what = Attributes {
@@ -278,10 +278,10 @@ mod tests {
             ..what
         };
         assert_eq!(
-            says(&what, "because"),
+            message(&what, "because"),
             r#"deployments.apps "d" is forbidden: User "x" cannot get resource "deployments/scale" in API group "apps" at the cluster scope: because"#
         );
         let path = Attributes { verb: "get".into(), path: "/metrics".into(), ..Attributes::default() };
-        assert_eq!(says(&path, ""), r#"forbidden: User "x" cannot get path "/metrics""#);
+        assert_eq!(message(&path, ""), r#"forbidden: User "x" cannot get path "/metrics""#);
     }
 }

@@ -170,7 +170,8 @@ fn own_attachment(registry: &Registry, name: &str, what: &Attributes) -> Decisio
     if node_of(registry, what).as_deref() == Some(name) { allow() } else { refuse(no_relationship(name)) }
 }
 
-/// Limits a node to its own ResourceSlices. NodeRestriction admission validates creates.
+/// Limits a node to its own ResourceSlices. Create requests are checked by the NodeRestriction admission
+/// plugin instead.
 fn own_slices(registry: &Registry, name: &str, what: &Attributes) -> Decision {
     if !what.subresource.is_empty() {
         return refuse("cannot authorize ResourceSlice subresources");
@@ -186,7 +187,8 @@ fn own_slices(registry: &Registry, name: &str, what: &Attributes) -> Decision {
     }
 }
 
-/// Limits a node to its own PodCertificateRequests. NodeRestriction admission validates creates.
+/// Limits a node to its own PodCertificateRequests. Create requests are checked by the NodeRestriction
+/// admission plugin instead.
 fn own_certificate_requests(registry: &Registry, name: &str, what: &Attributes) -> Decision {
     match (what.verb.as_str(), what.subresource.as_str()) {
         ("create", "") => allow(),
@@ -199,8 +201,8 @@ fn own_certificate_requests(registry: &Registry, name: &str, what: &Attributes) 
     }
 }
 
-/// Authorizes a node's access to its own volume tasks. A node may never write a task's spec, because a task
-/// grants access to backups.
+/// Authorizes a node's access to the VolumeTasks assigned to it. A node may never write a task's spec,
+/// because the spec determines which backups the node can access.
 fn own_volume_tasks(registry: &Registry, name: &str, what: &Attributes) -> Decision {
     let is_own = match (what.verb.as_str(), what.subresource.as_str()) {
         ("list" | "watch", "") => selects_node(&what.field_selector, name),
@@ -250,7 +252,7 @@ fn of_volume(registry: &Registry, graph: &Graph, node: &str, what: &Attributes) 
     let Some(volumes) = registry.cached(&GroupVersionResource::new("", "v1", "persistentvolumes")) else {
         return false;
     };
-    // Most volumes reference no Secret, so decode only those whose JSON contains the name.
+    // Most volumes reference no Secret, so decode only those whose JSON contains the Secret's name.
     let has_name = |volume: &Encoded| {
         let json = volume.json.bytes();
         let text = std::str::from_utf8(&json).unwrap_or_default();

@@ -66,7 +66,8 @@ impl Graph {
         let cached = self.0.read();
         for pod in pods {
             let edges = cached.get(&*pod.uid);
-            // References rarely change, so an outdated entry predicts which pod is worth parsing first.
+            // If a pod has changed since its references were cached, it must be parsed again. References
+            // rarely change, so start with the pods whose stale cache entry references the requested object.
             match edges.map(|edges| (edges.revision == pod.revision, edges.contains(resource, name))) {
                 Some((true, true)) => return true,
                 Some((true, false)) => {}
@@ -107,7 +108,8 @@ impl Edges {
             targets.extend(references::of(&pod).into_iter().map(|target| (target.resource, target.name)));
             targets.extend(ephemeral.iter().map(|claim| ("persistentvolumeclaims", claim.as_str())));
         }
-        // Generated ResourceClaims are named in status fields that only the control plane writes.
+        // The names of generated ResourceClaims come from pod status fields. They can be trusted because only
+        // the control plane writes those fields.
         let statuses = pod.pointer("/status/resourceClaimStatuses").and_then(Value::as_array);
         let statuses =
             statuses.into_iter().flatten().chain(pod.pointer("/status/extendedResourceClaimStatus"));

@@ -68,7 +68,7 @@ pub async fn follow(
     }
 }
 
-/// The count that [`follow`] reports once all resources have synced.
+/// The number of watched RBAC resources. [`follow`] reports this count once all of them have synced.
 pub const FILLED: usize = SOURCES.len();
 
 async fn once(

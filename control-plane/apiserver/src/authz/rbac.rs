@@ -143,13 +143,13 @@ pub struct Subject {
 }
 
 impl Subject {
-    fn is(&self, who: &Caller, binding_namespace: &str) -> bool {
+    fn is(&self, requester: &Caller, binding_namespace: &str) -> bool {
         match self.kind.as_str() {
-            "User" => self.name == who.user,
-            "Group" => who.groups.contains(&self.name),
+            "User" => self.name == requester.user,
+            "Group" => requester.groups.contains(&self.name),
             "ServiceAccount" => {
                 let namespace = if self.namespace.is_empty() { binding_namespace } else { &self.namespace };
-                api::identity::service_account_of(&who.user) == Some((namespace, self.name.as_str()))
+                api::identity::service_account_of(&requester.user) == Some((namespace, self.name.as_str()))
             }
             _ => false,
         }
@@ -233,9 +233,9 @@ impl Policy {
     }
 
     /// Allows the request if any rule bound to the user matches. Otherwise returns no opinion.
-    pub fn authorize(&self, who: &Caller, what: &Attributes) -> Decision {
+    pub fn authorize(&self, requester: &Caller, what: &Attributes) -> Decision {
         let mut missing = Vec::new();
-        let bindings = self.bindings_of(who, &what.namespace);
+        let bindings = self.bindings_of(requester, &what.namespace);
         for (binding, namespace) in bindings {
             let Some(role) = self.resolve(&binding.role_ref, namespace) else {
                 missing.push(missing_role(&binding.role_ref));
@@ -253,9 +253,9 @@ impl Policy {
     }
 
     /// Returns the user's cluster-wide rules, plus those in `namespace` if it is not empty.
-    pub fn rules_for(&self, who: &Caller, namespace: &str) -> Vec<Rule> {
+    pub fn rules_for(&self, requester: &Caller, namespace: &str) -> Vec<Rule> {
         let mut out = Vec::new();
-        for (binding, of) in self.bindings_of(who, namespace) {
+        for (binding, of) in self.bindings_of(requester, namespace) {
             if let Some(role) = self.resolve(&binding.role_ref, of) {
                 out.extend(self.rules_of(role).cloned());
             }
@@ -270,11 +270,12 @@ impl Policy {
 
     fn bindings_of<'a>(
         &'a self,
-        who: &'a Caller,
+        requester: &'a Caller,
         namespace: &'a str,
     ) -> impl Iterator<Item = (&'a Binding, &'a str)> {
-        let is_for =
-            |binding: &&Binding| binding.subjects.iter().any(|s| s.is(who, &binding.metadata.namespace));
+        let is_for = |binding: &&Binding| {
+            binding.subjects.iter().any(|s| s.is(requester, &binding.metadata.namespace))
+        };
         let cluster = self.cluster_bindings.values().filter(is_for).map(|b| (b, ""));
         let here = self.bindings.get(namespace).into_iter().flat_map(HashMap::values);
         cluster.chain(here.filter(is_for).map(move |b| (b, namespace)))
@@ -442,12 +443,12 @@ mod tests {
             (Caller::new("system:serviceaccount:a:bot", &[]), "create pods a/", true),
             (Caller::new("system:serviceaccount:b:bot", &[]), "create pods a/", false),
         ];
-        for (who, requested, expect) in table {
+        for (requester, requested, expect) in table {
             assert_eq!(
-                policy().authorize(&who, &what(requested)).is_allowed(),
+                policy().authorize(&requester, &what(requested)).is_allowed(),
                 expect,
                 "{} {requested}",
-                who.user
+                requester.user
             );
         }
     }

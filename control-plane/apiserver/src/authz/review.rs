@@ -12,8 +12,8 @@ use crate::{
 };
 
 /// Evaluates a SelfSubjectAccessReview.
-pub async fn for_self(authorizer: &Authorizer, who: &Identity, body: Value) -> Result<Value, Status> {
-    decide(authorizer, who, body).await
+pub async fn for_self(authorizer: &Authorizer, requester: &Identity, body: Value) -> Result<Value, Status> {
+    decide(authorizer, requester, body).await
 }
 
 /// Evaluates a SubjectAccessReview, or a LocalSubjectAccessReview restricted to the namespace `local`.
@@ -42,13 +42,13 @@ pub async fn for_subject(authorizer: &Authorizer, body: Value, local: Option<&st
     let extra = spec.get("extra").cloned().and_then(|extra| serde_json::from_value(extra).ok());
     let caller =
         Caller { user, uid: text("uid"), groups, extra: extra.unwrap_or_default(), ..Caller::default() };
-    let who = Identity { caller };
-    decide(authorizer, &who, body).await
+    let subject = Identity { caller };
+    decide(authorizer, &subject, body).await
 }
 
-async fn decide(authorizer: &Authorizer, who: &Identity, mut body: Value) -> Result<Value, Status> {
+async fn decide(authorizer: &Authorizer, subject: &Identity, mut body: Value) -> Result<Value, Status> {
     let what = attributes(&body)?;
-    body["status"] = match authorizer.authorize(who, &what).await {
+    body["status"] = match authorizer.authorize(subject, &what).await {
         Decision::Allow(why) if why.is_empty() => json!({"allowed": true}),
         Decision::Allow(why) => json!({"allowed": true, "reason": why}),
         Decision::NoOpinion(why) if why.is_empty() => json!({"allowed": false}),
@@ -92,13 +92,13 @@ fn invalid(body: &Value, cause: Cause) -> Status {
 }
 
 /// Evaluates a SelfSubjectRulesReview.
-pub fn rules(authorizer: &Authorizer, who: &Identity, mut body: Value) -> Result<Value, Status> {
+pub fn rules(authorizer: &Authorizer, requester: &Identity, mut body: Value) -> Result<Value, Status> {
     let namespace = body.pointer("/spec/namespace").and_then(Value::as_str).unwrap_or_default().to_owned();
     if namespace.is_empty() {
         return Err(Status::bad_request("no namespace on request"));
     }
-    let mut rules = authorizer.read(|policy| policy.rules_for(&who.caller, &namespace));
-    if who.is_in(MASTERS) {
+    let mut rules = authorizer.read(|policy| policy.rules_for(&requester.caller, &namespace));
+    if requester.is_in(MASTERS) {
         rules.extend(everything());
     }
     rules.dedup();
@@ -107,7 +107,7 @@ pub fn rules(authorizer: &Authorizer, who: &Identity, mut body: Value) -> Result
     body["status"] = json!({
         "resourceRules": resources,
         "nonResourceRules": paths,
-        "incomplete": who.node().is_some() || !authorizer.is_rbac_only(),
+        "incomplete": requester.node().is_some() || !authorizer.is_rbac_only(),
     });
     Ok(body)
 }

@@ -56,14 +56,18 @@ impl Webhook {
     }
 
     /// Returns the webhook's decision. Fails if the call or a match condition fails.
-    pub(super) async fn authorize(&self, who: &Identity, what: &Attributes) -> Result<Decision, String> {
+    pub(super) async fn authorize(
+        &self,
+        requester: &Identity,
+        what: &Attributes,
+    ) -> Result<Decision, String> {
         let Settings { name, timeout, authorized_ttl, unauthorized_ttl, is_beta, conditions, .. } =
             &self.settings;
         let failed = |why: String| {
             tracing::warn!(name, why, "authorization webhook failed");
             format!("authorization webhook {name:?}: {why}")
         };
-        let mut spec = spec(who, what);
+        let mut spec = spec(requester, what);
         if !matches(conditions, &spec).map_err(failed)? {
             return Ok(Decision::NoOpinion(String::new()));
         }
@@ -105,8 +109,8 @@ fn matches(conditions: &[Expression], spec: &Value) -> Result<bool, String> {
 /// Builds the SubjectAccessReview spec. Empty fields are included so that match conditions can reference
 /// them. The label selector is omitted. This is safe because the webhook must then authorize access to all
 /// objects, not just the selected ones.
-fn spec(who: &Identity, what: &Attributes) -> Value {
-    let caller = &who.caller;
+fn spec(requester: &Identity, what: &Attributes) -> Value {
+    let caller = &requester.caller;
     let mut spec =
         json!({"user": caller.user, "uid": caller.uid, "groups": caller.groups, "extra": caller.extra});
     if !what.is_resource() {

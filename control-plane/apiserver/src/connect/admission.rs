@@ -10,7 +10,7 @@ pub async fn admit(context: &Context) -> Result<(), Status> {
     let what = &context.what;
     let options = options(&what.resource, &what.subresource, &context.query, &what.rest);
     let audit = context.audit.annotations();
-    context.registry.admit_connect(&context.who.caller, &what.target(), options, audit).await
+    context.registry.admit_connect(&context.requester.caller, &what.target(), options, audit).await
 }
 
 fn options(resource: &str, subresource: &str, params: &Query, path: &str) -> Value {

@@ -21,7 +21,7 @@ use tonic::body::Body as RequestBody;
 use self::node::NodeClient;
 use crate::{authz::Authorizer, context::Context, reply::Reply, request::Attributes};
 
-/// Whether this module handles the request.
+/// Whether the request is for a log, exec, attach, port-forward or proxy subresource.
 pub fn handles(what: &Attributes) -> bool {
     matches!(
         (what.group.as_str(), what.resource.as_str(), what.subresource.as_str()),
@@ -46,7 +46,8 @@ pub async fn dispatch(
             pod::stream(nodes, context, request).await
         }
         ("pods" | "services", "proxy") => {
-            // As upstream, an upgrade to an application counts as a read if it uses GET.
+            // As in Kubernetes, a protocol upgrade that is proxied to an application is authorized as a read
+            // if it uses GET.
             if context.what.verb != "get" && tunnel::is_upgrade(request.headers()) {
                 require_create(authorizer, context).await?;
             }
@@ -57,7 +58,8 @@ pub async fn dispatch(
             }
         }
         ("nodes", "proxy") => {
-            // Plain requests, such as for metrics, are reads. An upgrade can run commands.
+            // Ordinary requests to the node agent, such as metrics scrapes, are reads. A protocol upgrade can
+            // run commands, so it requires the `create` verb.
             if tunnel::is_upgrade(request.headers()) {
                 require_create(authorizer, context).await?;
             }
@@ -73,5 +75,5 @@ pub async fn dispatch(
 async fn require_create(authorizer: &Authorizer, context: &Context) -> Result<(), Status> {
     let mut what = context.what.clone();
     what.verb = "create".into();
-    authorizer.require(&context.who, &what).await
+    authorizer.require(&context.requester, &what).await
 }

@@ -39,7 +39,7 @@ pub struct NodeClient {
     tls: ArcSwapOption<ClientConfig>,
     dialer: Arc<Dialer>,
     tasks: TaskTracker,
-    /// The concurrency limit for user streams, per node.
+    /// Per-node limits on the number of concurrent streams that users open, such as logs and exec.
     streams: Mutex<HashMap<String, Budget>>,
 }
 
@@ -65,7 +65,8 @@ impl NodeClient {
         self.tls.store(Some(tls));
     }
 
-    /// Waits until the caller's tenant may open another stream to a node or to its pods.
+    /// Waits until the limit on concurrent streams allows the requesting user's tenant to open another stream
+    /// to a node or its pods.
     pub async fn admit(&self, node: &str, caller: &Caller) -> Result<Permit, Status> {
         let budget = {
             let mut streams = self.streams.lock();
@@ -115,7 +116,8 @@ impl NodeClient {
     }
 
     async fn handshake(&self, stream: Box<dyn Stream>, permit: Option<Permit>) -> Result<Sender, Status> {
-        // The stream owns the permit, because an upgraded stream outlives the task below.
+        // The stream holds the concurrency permit, because an upgraded stream outlives the HTTP connection
+        // task spawned below.
         let stream = InspectReader::new(stream, move |_: &[u8]| {
             let _held = &permit;
         });

@@ -54,7 +54,7 @@ pub async fn log(nodes: &NodeClient, context: &Context, request: Request<Request
     }
     let address = node::locate(&context.registry, node_of(&pod)).await?;
     let uri = format!("{}?{}", path("containerLogs", &pod, Some(&container)), query.encode());
-    let permit = nodes.admit(&address.node, &context.who.caller).await?;
+    let permit = nodes.admit(&address.node, &context.requester.caller).await?;
     let mut sender = nodes.connect(&address, Some(permit)).await?;
     let outgoing = tunnel::request(Method::GET, &uri, &address.ip.to_string())?;
     let result = node::send(&mut sender, outgoing).await?;
@@ -130,7 +130,7 @@ pub async fn stream(nodes: &NodeClient, context: &Context, request: Request<Requ
         return Err(Status::bad_request(format!("pod {} does not have a host assigned", meta::name(&pod))));
     }
     let address = node::locate(&context.registry, node_of(&pod)).await?;
-    let permit = nodes.admit(&address.node, &context.who.caller).await?;
+    let permit = nodes.admit(&address.node, &context.requester.caller).await?;
     let sender = nodes.connect(&address, Some(permit)).await?;
     let uri = format!("{path}?{}", query.encode());
     tunnel::upgrade(context, request, sender, &uri, &address.ip.to_string()).await

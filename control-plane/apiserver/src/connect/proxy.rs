@@ -127,7 +127,7 @@ pub async fn node(nodes: &NodeClient, context: &Context, request: Request<Reques
     if let Some(redirect) = without_slash(context, &request) {
         return Ok(redirect);
     }
-    let permit = nodes.admit(&address.node, &context.who.caller).await?;
+    let permit = nodes.admit(&address.node, &context.requester.caller).await?;
     let sender = nodes.connect(&address, Some(permit)).await.map_err(unreached)?;
     forward(context, request, sender, &address.ip.to_string()).await
 }
@@ -146,7 +146,7 @@ async fn to_pod(
         return Ok(redirect);
     }
     let node = to.placement.as_ref().map_or("", |placement| placement.node.as_str());
-    let permit = nodes.admit(node, &context.who.caller).await?;
+    let permit = nodes.admit(node, &context.requester.caller).await?;
     let sender = match named.scheme {
         "https" => nodes.connect_unverified(&to, permit).await,
         _ => nodes.connect_plain(&to, permit).await,

@@ -39,7 +39,7 @@ pub struct Placement {
 }
 
 impl Placement {
-    /// Returns the placement of an endpoint of an EndpointSlice in `namespace`.
+    /// Returns the node and pod behind an endpoint of an EndpointSlice in `namespace`.
     ///
     /// The namespace in `targetRef` is ignored. Otherwise, the author of an EndpointSlice could reach pods in
     /// other namespaces, because network policies always allow traffic from a node to its pods.

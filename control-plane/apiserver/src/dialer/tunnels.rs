@@ -63,7 +63,7 @@ pub struct NodeCertificate {
 pub enum Outcome {
     /// The agent attempted the connection, with this result.
     Attempted(io::Result<Box<dyn Stream>>),
-    /// The agent declined to attempt the connection.
+    /// The node agent declined to open the connection.
     Declined,
     /// The node has no working tunnel.
     NoTunnel,
@@ -91,7 +91,8 @@ struct Tunnel {
 /// An executor that runs a tunnel's tasks until the tunnel is closed or the node's certificate expires.
 /// Revoking the certificate closes the underlying connection.
 ///
-/// Shutdown does not wait for these tasks, because draining requests still need tunnels to call webhooks.
+/// Shutdown does not wait for tunnel tasks, because requests that are still draining need the tunnels to call
+/// webhooks.
 #[derive(Clone)]
 struct Lifetime {
     close: CancellationToken,
@@ -115,7 +116,7 @@ impl Tunnels {
     pub fn accept(&self, context: &Context, mut request: Request<RequestBody>) -> Result<Response, Status> {
         let certificate = request.extensions_mut().remove::<NodeCertificate>();
         let Some(NodeCertificate { node, not_after }) =
-            certificate.filter(|certificate| context.who.node() == Some(certificate.node.as_str()))
+            certificate.filter(|certificate| context.requester.node() == Some(certificate.node.as_str()))
         else {
             return Err(Status::failure(
                 Reason::Forbidden,
@@ -230,8 +231,8 @@ impl Tunnels {
     }
 }
 
-/// Periodically sends a request that the agent declines. Keepalive pings run only while a stream is open, so
-/// an idle tunnel to a dead node would otherwise never close. Never returns.
+/// Periodically sends a dummy request through the tunnel, which the node agent declines. Keepalive pings run
+/// only while a stream is open, so an idle tunnel to a dead node would otherwise never close. Never returns.
 async fn probe(mut sender: SendRequest<Empty<Bytes>>) {
     loop {
         sleep(limits::TUNNEL_PROBE_INTERVAL).await;

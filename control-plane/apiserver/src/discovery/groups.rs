@@ -100,7 +100,8 @@ pub fn all_groups(registry: &Registry) -> Vec<(String, Vec<String>)> {
     all
 }
 
-/// Returns the non-core groups in catalog order, each with its versions in order of preference.
+/// Returns the non-core API groups in the order in which the resource catalog lists them, each with its
+/// versions in order of preference.
 pub fn groups(catalog: &Catalog) -> Vec<(String, Vec<String>)> {
     let mut found: Vec<(String, Vec<String>)> = Vec::new();
     for row in catalog.rows().iter().filter(|row| !row.group.is_empty()) {

@@ -60,7 +60,8 @@ pub async fn serve(server: &Readiness, context: &Context) -> Response {
             return reply::text(404, "404 page not found\n");
         }
     } else if endpoint == "livez" {
-        // A restart would fix none of these checks, so omit failures: the process is alive.
+        // Omit failed checks from the liveness result, because the process is alive and a restart would not
+        // fix them.
         checks.retain(|(_, ok)| *ok);
     }
     let excluded: Vec<&str> = context.query.all("exclude").collect();
@@ -99,8 +100,8 @@ fn verdict(endpoint: &str, checks: Vec<(&str, Option<&str>)>) -> Response {
 /// only to users who may get `/metrics`.
 pub async fn plugins(handler: &Handler, context: &Context, single: &str) -> Response {
     let metrics = Attributes::of_path(&http::Method::GET, "/metrics");
-    let shows_reasons = !context.who.is_anonymous()
-        && handler.readiness.authorizer.authorize(&context.who, &metrics).await.is_allowed();
+    let shows_reasons = !context.requester.is_anonymous()
+        && handler.readiness.authorizer.authorize(&context.requester, &metrics).await.is_allowed();
     let mut checks: Vec<_> = handler.reports.read().iter().flat_map(|report| report.health()).collect();
     checks.retain(|(name, _)| single.is_empty() || name == single);
     if checks.is_empty() && !single.is_empty() {
@@ -132,8 +133,8 @@ pub async fn indicators(server: &Readiness) -> Response {
 
 /// Runs the checks of an endpoint.
 async fn checks(server: &Readiness, endpoint: &str) -> Vec<(&'static str, bool)> {
-    // The serving threads write the log themselves, so reaching this point proves that logging is not
-    // blocked.
+    // The `log` check always passes. Request threads write log lines synchronously, so if logging were
+    // blocked, this handler would not be running.
     let mut checks = vec![("ping", true), ("log", true)];
     let store = !server.registry.readiness().is_stale
         && matches!(tokio::time::timeout(CHECK_TIMEOUT, server.registry.ready()).await, Ok(Ok(())));

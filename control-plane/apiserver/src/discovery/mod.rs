@@ -44,7 +44,7 @@ pub struct Handler {
     pub readiness: Arc<Readiness>,
     /// The metrics served at `/metrics`.
     pub metrics: Arc<Metrics>,
-    /// The hashes of the OpenAPI documents, computed once per catalog.
+    /// The hashes of the OpenAPI documents, recomputed when the set of served resources changes.
     pub documents: openapi::Documents,
     /// Adds and removes servers, if the embedding application supports it.
     pub membership: OnceLock<Box<dyn Membership>>,
@@ -55,7 +55,7 @@ pub struct Handler {
 }
 
 impl Handler {
-    /// The paths that `GET /` does not list.
+    /// Returns the paths of the additional endpoints, which `GET /` does not list.
     pub fn endpoint_paths(&self) -> Vec<String> {
         self.endpoints
             .read()
@@ -224,7 +224,8 @@ pub fn tagged(context: &Context, content_type: &'static str, document: bytes::By
     let known = sent.split(',').any(|t| t.trim() == quoted || t.trim() == tag);
     let mut response = if known { reply::empty(304) } else { reply::bytes(200, content_type, document) };
     if known {
-        // Clients overwrite their cached headers with those of a 304.
+        // Omit `Content-Type`, because clients overwrite their cached headers with the headers of a 304
+        // response.
         response.headers_mut().remove(header::CONTENT_TYPE);
     }
     if let Ok(value) = HeaderValue::from_str(&quoted) {

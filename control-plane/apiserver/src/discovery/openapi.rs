@@ -24,7 +24,7 @@ use crate::{
     rest::negotiate,
 };
 
-/// A cache of the OpenAPI document hashes for the current catalog.
+/// A cache of the OpenAPI document hashes, valid until the set of served resources changes.
 #[derive(Default)]
 pub struct Documents(Mutex<Option<CachedHashes>>);
 
@@ -133,7 +133,8 @@ pub async fn v3_index(handler: &Handler, context: &Context) -> Reply {
     let hashes = hashes(handler, context).await?;
     aggregation::catch_up(&handler.aggregator).await;
     let others = aggregation::openapi::v3_index(&handler.aggregator);
-    // For duplicate paths the last entry wins. Local documents go last, because they are the ones served.
+    // If a path appears twice in the index, the last entry wins. List this server's own documents after those
+    // of extension servers, because they take precedence when served.
     let index = openapi::v3::index(
         others.iter().chain(hashes.iter()).map(|(path, hash)| (path.as_str(), hash.as_str())),
     );

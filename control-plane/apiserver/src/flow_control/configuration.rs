@@ -29,7 +29,8 @@ const REQUEST_PERCENT_MAX: usize = 15;
 pub(super) struct Configuration {
     /// Sorted by matching precedence, then by name.
     routes: Vec<Arc<Route>>,
-    /// The fallback for callers in neither of the groups that the `catch-all` FlowSchema matches.
+    /// The fallback for users that even the `catch-all` FlowSchema does not match, because they are in
+    /// neither `system:authenticated` nor `system:unauthenticated`.
     catch_all: Arc<Route>,
 }
 
@@ -96,9 +97,9 @@ impl Configuration {
         }
     }
 
-    /// Returns the first matching route, or the catch-all.
-    pub(super) fn route(&self, who: &Caller, what: &Attributes) -> &Arc<Route> {
-        self.routes.iter().find(|route| route.schema.matches(who, what)).unwrap_or(&self.catch_all)
+    /// Returns the first matching FlowSchema with its priority level, or the `catch-all` one if none matches.
+    pub(super) fn route(&self, requester: &Caller, what: &Attributes) -> &Arc<Route> {
+        self.routes.iter().find(|route| route.schema.matches(requester, what)).unwrap_or(&self.catch_all)
     }
 
     /// Removes the metric series of FlowSchemas that are absent from `next`, so that they do not accumulate.
@@ -115,7 +116,7 @@ impl Configuration {
     }
 }
 
-/// Divides the server's seats among the levels in proportion to their shares.
+/// Divides the server's seats among the priority levels in proportion to their concurrency shares.
 fn limits(levels: &BTreeMap<&str, &Value>, concurrency_limit: usize) -> BTreeMap<String, Limits> {
     fn part(level: &Value) -> &Value {
         &level["spec"][if level["spec"]["type"] == "Exempt" { "exempt" } else { "limited" }]

@@ -15,7 +15,7 @@ use tokio_util::sync::CancellationToken;
 use super::FlowControl;
 use crate::reconcile;
 
-/// kube-apiserver's field managers for the default objects and for the condition.
+/// The field manager names that kube-apiserver uses for the default objects and for the `Dangling` condition.
 const PRODUCER: &str = "api-priority-and-fairness-config-producer-v1";
 const CONSUMER: &str = "api-priority-and-fairness-config-consumer-v1";
 
@@ -53,13 +53,14 @@ async fn write(registry: &Registry, resource: &GroupVersionResource, object: Val
     }
 }
 
-/// Returns the default objects that are missing or whose `spec` must be reset.
+/// Returns the default FlowSchemas or priority levels that are missing or whose `spec` must be reset.
 fn repairs(wanted: Vec<Value>, stored: &[Value]) -> Vec<Value> {
     let repair = |wanted: Value| {
         let Some(stored) = stored.iter().find(|stored| meta::name(stored) == meta::name(&wanted)) else {
             return Some(wanted);
         };
-        // Without the annotation, the server manages an object only until it is first modified.
+        // If the auto-update annotation is absent, the server manages the object only until it is first
+        // modified.
         let is_ours = match stored["metadata"]["annotations"][AUTO_UPDATE]
             .as_str()
             .and_then(|configured| configured.parse().ok())
@@ -67,7 +68,7 @@ fn repairs(wanted: Vec<Value>, stored: &[Value]) -> Vec<Value> {
             Some(configured) => configured,
             None => stored["metadata"]["generation"] == 1,
         };
-        // Administrators may change the shares of the exempt level.
+        // Never reset the `exempt` priority level, because administrators may change its concurrency shares.
         let differs = stored["spec"] != wanted["spec"] && wanted["spec"]["type"] != "Exempt";
         (is_ours && differs).then(|| {
             let mut repaired = stored.clone();

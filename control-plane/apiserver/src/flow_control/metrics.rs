@@ -163,7 +163,7 @@ impl Metrics {
 
 impl Series {
     /// Records that a request started executing.
-    pub(super) fn began(&self, seats: usize, is_read_only: bool, waited: Duration) {
+    pub(super) fn record_start(&self, seats: usize, is_read_only: bool, waited: Duration) {
         self.dispatched.inc();
         self.executing.inc();
         self.executing_seats.inc_by(seats as i64);

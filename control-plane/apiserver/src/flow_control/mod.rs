@@ -101,8 +101,8 @@ impl FlowControl {
     }
 
     /// Finds the first FlowSchema that matches.
-    pub fn classify(&self, who: &Identity, what: &Attributes) -> Classification {
-        Classification(Arc::clone(self.configuration.load().route(&who.caller, what)))
+    pub fn classify(&self, requester: &Identity, what: &Attributes) -> Classification {
+        Classification(Arc::clone(self.configuration.load().route(&requester.caller, what)))
     }
 
     /// Acquires seats for a request, queuing if its level allows it. Logs, exec and proxy requests take no
@@ -111,7 +111,7 @@ impl FlowControl {
         &self,
         registry: &Registry,
         Classification(route): &Classification,
-        who: &Identity,
+        requester: &Identity,
         what: &Attributes,
     ) -> Result<Option<Seats>, Status> {
         if what.is_long_running() && what.verb != "watch" {
@@ -127,9 +127,11 @@ impl FlowControl {
         };
         let Some(level) = route.level else { return Ok(Some(seats.execute(None))) };
         seats.count = seats::estimate(registry, what).min(route.seats_max);
-        let is_system = inflight::is_trusted(who) || who.node().is_some();
+        let is_system = inflight::is_trusted(requester) || requester.node().is_some();
         let request = Request {
-            flow: self.hasher.hash_one((&route.schema_name, route.schema.distinguisher(&who.caller, what))),
+            flow: self
+                .hasher
+                .hash_one((&route.schema_name, route.schema.distinguisher(&requester.caller, what))),
             seats: seats.count,
             queue_length_min: if is_system { limits::SYSTEM_QUEUE_LENGTH_MIN } else { 0 },
         };
@@ -171,7 +173,7 @@ pub struct Seats {
     route: Arc<Route>,
     is_read_only: bool,
     count: usize,
-    /// `None` for exempt requests.
+    /// The request's handle in the dispatcher, or `None` if its priority level is exempt.
     ticket: Option<(Shared, Ticket)>,
     is_queued: bool,
     executes_since: Option<Instant>,
@@ -183,7 +185,7 @@ impl Seats {
         if std::mem::take(&mut self.is_queued) {
             series.queued.dec();
         }
-        series.began(
+        series.record_start(
             self.count,
             self.is_read_only,
             queued_since.map(|since| now - since).unwrap_or_default(),

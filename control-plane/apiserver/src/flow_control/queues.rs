@@ -60,7 +60,7 @@ impl<W> Queues<W> {
         self.waiting == 0
     }
 
-    /// Returns the index and length of the shortest queue in the flow's hand.
+    /// Returns the index and length of the shortest of the queues that shuffle sharding assigns to `flow`.
     pub(super) fn shortest(&self, flow: u64, queuing: Queuing) -> Option<(u32, usize)> {
         let length = |at: u32| self.queues.get(&at).map_or(0, |queue| queue.waiting.len());
         hand(flow, queuing).into_iter().map(|at| (at, length(at))).min_by_key(|(_, length)| *length)
@@ -74,7 +74,8 @@ impl<W> Queues<W> {
             start: 0,
         });
         if queue.waiting.is_empty() {
-            // An empty queue does not accumulate credit.
+            // Advance an empty queue to the current virtual time, so that it does not gain priority from
+            // having been idle.
             queue.start = queue.start.max(self.now);
         }
         queue.waiting.push_back(request);

@@ -71,9 +71,9 @@ struct PathRule {
 
 impl Schema {
     /// Whether any rule matches both the caller and the request.
-    pub(super) fn matches(&self, who: &Caller, what: &Attributes) -> bool {
+    pub(super) fn matches(&self, requester: &Caller, what: &Attributes) -> bool {
         self.rules.iter().any(|rule| {
-            rule.subjects.iter().any(|subject| subject.matches(who))
+            rule.subjects.iter().any(|subject| subject.matches(requester))
                 && match what.is_resource() {
                     true => rule.resource_rules.iter().any(|rule| rule.matches(what)),
                     false => rule.non_resource_rules.iter().any(|rule| rule.matches(what)),
@@ -82,11 +82,12 @@ impl Schema {
     }
 
     /// Returns the flow distinguisher of a request.
-    pub(super) fn distinguisher<'a>(&self, who: &'a Caller, what: &'a Attributes) -> &'a str {
+    pub(super) fn distinguisher<'a>(&self, requester: &'a Caller, what: &'a Attributes) -> &'a str {
         match self.distinguisher_method {
-            // Distinguish flows by tenant. Kubernetes uses the user name, which lets a tenant gain an
-            // additional flow for each service account that it creates.
-            Some(Distinguisher::ByUser) => api::identity::tenant_of(&who.user),
+            // Distinguish flows by tenant, so that the service accounts of a tenant's namespace share one
+            // flow. Kubernetes uses the user name, which gives a tenant an additional flow for each service
+            // account that it creates.
+            Some(Distinguisher::ByUser) => api::identity::tenant_of(&requester.user),
             Some(Distinguisher::ByNamespace) => &what.namespace,
             None => "",
         }
@@ -102,12 +103,14 @@ fn has(patterns: &[String], word: &str) -> bool {
 }
 
 impl Subject {
-    fn matches(&self, who: &Caller) -> bool {
+    fn matches(&self, requester: &Caller) -> bool {
         match self {
-            Self::User { user } => is(&user.name, &who.user),
-            Self::Group { group } => group.name == "*" || who.groups.contains(&group.name),
-            Self::ServiceAccount { service_account: wanted } => api::identity::service_account_of(&who.user)
-                .is_some_and(|(namespace, name)| namespace == wanted.namespace && is(&wanted.name, name)),
+            Self::User { user } => is(&user.name, &requester.user),
+            Self::Group { group } => group.name == "*" || requester.groups.contains(&group.name),
+            Self::ServiceAccount { service_account: wanted } => {
+                api::identity::service_account_of(&requester.user)
+                    .is_some_and(|(namespace, name)| namespace == wanted.namespace && is(&wanted.name, name))
+            }
         }
     }
 }

@@ -1,9 +1,10 @@
 //! Work estimation.
 //!
-//! A request takes one seat. A list can take more, because it keeps the server busy for longer.
+//! Most requests take one priority and fairness seat. A list can take more, because it keeps the server busy
+//! for longer.
 //!
-//! Unlike upstream, writes take no extra seats for the watchers they notify, because each event is encoded
-//! only once.
+//! Unlike in Kubernetes, a write takes no extra priority and fairness seats for the watchers that it
+//! notifies, because each event is encoded only once.
 
 use api::selector::FieldSelector;
 use registry::Registry;

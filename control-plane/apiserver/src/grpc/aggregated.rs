@@ -81,8 +81,8 @@ pub async fn list(
 /// Sends a create, update, patch or delete to the aggregated API server. `patch` holds the patch type and the
 /// force flag.
 ///
-/// The fence is checked before the write is sent. The extension server cannot enforce it transactionally, so
-/// a write in flight when leadership is lost may still succeed.
+/// The leader's fencing token is checked before the write is sent. The extension server cannot enforce the
+/// token transactionally, so a write that is in flight when leadership is lost may still succeed.
 #[boxed]
 pub async fn write(
     call: &Call,
@@ -165,7 +165,7 @@ async fn send(
     headers.insert(header::CONTENT_TYPE, HeaderValue::from_static(outgoing.content_type));
     let aggregator = &call.handler.aggregator;
     let sent =
-        aggregation::call(aggregator, &call.who, &server.backend, method, &uri, headers, outgoing.body);
+        aggregation::call(aggregator, &call.requester, &server.backend, method, &uri, headers, outgoing.body);
     let response = tokio::time::timeout(limits::AGGREGATED_TIMEOUT, sent).await.map_err(|_| too_slow())?;
     let response =
         response.map_err(|why| unavailable(what, &format!("error trying to reach service: {why}")))?;
@@ -299,7 +299,8 @@ impl Events {
             let event = events.receive().await?;
             Some((event, events))
         });
-        // Limit the watch's lifetime, because synthetic bookmarks would hide a dead connection forever.
+        // Limit the watch's lifetime. This server generates bookmarks itself, so the client would never
+        // notice a dead connection to the extension server.
         events.take_until(tokio::time::sleep(limits::AGGREGATED_WATCH_LIFETIME)).boxed()
     }
 

@@ -19,7 +19,7 @@ const STATUS: &str = "kontiki-status-bin";
 /// Maximum size of a Status in gRPC metadata. A larger one is sent without its details.
 const STATUS_BYTES_MAX: usize = 6 * 1024;
 
-/// Converts a [`Status`] to a gRPC status. This is the only such mapping.
+/// Converts a [`Status`] to a gRPC status. All such conversions go through this function.
 pub fn failure(status: &Status) -> tonic::Status {
     let code = match status.reason {
         Some(Reason::NotFound) => Code::NotFound,

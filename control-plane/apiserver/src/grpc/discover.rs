@@ -15,7 +15,8 @@ use crate::{aggregation, discovery::groups, request::Attributes};
 /// The non-resource URL used to authorize and audit the call.
 pub const PATH: &str = "/apis";
 
-/// Returns all served resources, or only the tag if the client's copy is current.
+/// Returns all served resources. If the client's cached copy is current, returns only the discovery tag,
+/// which works like an ETag.
 pub async fn discover(call: &Call, request: wire::DiscoverRequest) -> Result<wire::DiscoverResponse, Status> {
     let what = Attributes::of_path(&Method::GET, PATH);
     let action = async {

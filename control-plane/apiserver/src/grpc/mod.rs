@@ -67,7 +67,7 @@ pub struct Handler {
     pub inflight: Arc<Inflight>,
     /// Counts the open watches.
     pub watches: Gauge,
-    /// Paces node watches that resume after a server start.
+    /// Throttles the watches that nodes resume after this server starts.
     pub watch_pacing: WatchPacing,
 }
 
@@ -77,7 +77,8 @@ pub struct CallOrigin {
     pub sender: Option<Identity>,
     /// Request metadata for audit events.
     pub origin: audit::Origin,
-    /// Set for a stream that may outlive its token or its permission to impersonate.
+    /// The credentials to recheck periodically. Set only for a stream that may outlive its token or its
+    /// permission to impersonate.
     pub credentials: Option<Arc<Credentials>>,
 }
 
@@ -89,12 +90,12 @@ pub fn is_watch(request: &Request<RequestBody>) -> bool {
 /// Handles one authenticated gRPC request.
 pub async fn serve(
     handler: &Arc<Handler>,
-    who: Identity,
+    requester: Identity,
     sent: CallOrigin,
     request: Request<RequestBody>,
 ) -> Response {
-    let call = Call { handler: handler.clone(), who: who.clone(), sent: Arc::new(sent) };
-    let bytes_max = match inflight::is_trusted(&who) {
+    let call = Call { handler: handler.clone(), requester: requester.clone(), sent: Arc::new(sent) };
+    let bytes_max = match inflight::is_trusted(&requester) {
         true => limits::GRPC_MESSAGE_BYTES_MAX,
         false => limits::GRPC_UNTRUSTED_MESSAGE_BYTES_MAX,
     };
@@ -108,7 +109,7 @@ pub async fn serve(
         return into_response(objects(call).oneshot(request).await);
     }
     let deadline = tokio::time::Instant::now() + limits::REQUEST_TIMEOUT;
-    let request = match handler.inflight.enter_message(&who) {
+    let request = match handler.inflight.enter_message(&requester) {
         Ok(permit) => request.map(|body| Timed::new(deadline, permit, body)),
         Err(status) => return refusal(&status),
     };
@@ -136,7 +137,7 @@ pub fn refusal(status: &Status) -> Response {
 #[derive(Clone)]
 pub(crate) struct Call {
     handler: Arc<Handler>,
-    who: Identity,
+    requester: Identity,
     sent: Arc<CallOrigin>,
 }
 
@@ -229,8 +230,8 @@ impl Call {
     async fn begin<'a>(&'a self, what: &'a Attributes) -> audit::Entry<'a> {
         let CallOrigin { sender, origin, .. } = &*self.sent;
         let (sender, acting) = match sender {
-            Some(sender) => (sender, Some(&self.who)),
-            None => (&self.who, None),
+            Some(sender) => (sender, Some(&self.requester)),
+            None => (&self.requester, None),
         };
         self.handler.filters.with_audit(sender, acting, what, origin).await
     }
@@ -242,20 +243,20 @@ impl Call {
         action: impl FnOnce(Option<ExtensionServer>) -> F,
     ) -> Result<T, Status> {
         let filters = &self.handler.filters;
-        let class = filters.classify(&self.who, what);
-        let span = traces::request(&self.who, what, None);
+        let class = filters.classify(&self.requester, what);
+        let span = traces::request(&self.requester, what, None);
         let failed = |status: &Status| _ = span.record("code", status.code);
         let seats = filters
-            .with_priority_and_fairness(&class, &self.who, what)
+            .with_priority_and_fairness(&class, &self.requester, what)
             .instrument(span.clone())
             .await
             .inspect_err(failed)?;
         filters.with_authorization(entry).instrument(span.clone()).await.inspect_err(failed)?;
         let server = self.route(what).await.inspect_err(failed)?;
-        // A watch holds its seat until it is established. Release it early for an aggregated API server,
-        // whose latency is unpredictable.
+        // A watch normally holds its priority and fairness seat until it is established. Release the seat
+        // early if an aggregated API server serves the watch, because that server's latency is unpredictable.
         let _seats = seats.filter(|_| !(what.is_long_running() && server.is_some()));
-        filters::assert_authorized(entry, &self.who, what);
+        filters::assert_authorized(entry, &self.requester, what);
         let deadline = tokio::time::Instant::now() + limits::REQUEST_TIMEOUT;
         let action = std::pin::pin!(action(server));
         let outcome = filters.with_timeout(deadline, &what.namespace, action).instrument(span.clone()).await;

@@ -12,7 +12,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::request::Attributes;
 
-/// Whether the request lists or watches `podaddresses`, which has no catalog entry.
+/// Whether the request lists or watches `podaddresses`, a virtual resource that is not in the registry's
+/// resource catalog.
 pub fn is_requested(what: &Attributes) -> bool {
     let resource = (what.group.as_str(), what.version.as_str(), what.resource.as_str());
     resource == ("networking.kontiki.io", "v1", "podaddresses")
@@ -37,7 +38,8 @@ impl View {
             return Ok((if metadata_only { Self::Metadata } else { Self::Whole }, what.scope()));
         }
         if !what.field_selector.is_empty() {
-            // Field selector matches would leak the values of hidden fields.
+            // Reject field selectors, because the set of matching pods would reveal the values of hidden
+            // fields.
             return Err(Status::bad_request("podaddresses cannot be selected by fields"));
         }
         Ok((
@@ -74,7 +76,7 @@ struct Head<'a> {
     metadata: &'a serde_json::value::RawValue,
 }
 
-/// The exposed fields, at the same paths as in a Pod.
+/// The pod fields that `podaddresses` exposes, at the same paths as in a Pod.
 #[derive(Default, Deserialize, Serialize)]
 #[serde(default)]
 struct Pod {

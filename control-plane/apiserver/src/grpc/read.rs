@@ -39,9 +39,9 @@ pub async fn get(call: &Call, request: wire::GetRequest) -> Result<Bytes, Status
 
 /// Reads a path that is not backed by the store: resource metrics, or an extension server's API.
 pub async fn path(call: &Call, sent: &str) -> Result<Bytes, Status> {
-    // Invariant C2: reject fragments, which would be included in authorization but not forwarded. For
-    // example, `boats/#a` would be authorized as one object, but the extension server would return the whole
-    // collection.
+    // Reject URL fragments, which would be authorized but not forwarded, so the executed request would differ
+    // from the authorized one (invariant C2). For example, `boats/#a` would be authorized as one object, but
+    // the extension server would return the whole collection.
     if sent.contains('#') || !sent.starts_with('/') {
         return Err(Status::bad_request("the path must start with a slash and must not contain a fragment"));
     }
@@ -54,7 +54,7 @@ pub async fn path(call: &Call, sent: &str) -> Result<Bytes, Status> {
             _ if what.is_long_running() => {
                 Err(Status::bad_request("long-running requests are not supported by Read"))
             }
-            Some(to) => aggregation::get(&handler.aggregator, &call.who, &to.backend, sent).await,
+            Some(to) => aggregation::get(&handler.aggregator, &call.requester, &to.backend, sent).await,
             None if what.group == resource_metrics::GROUP => {
                 resource_metrics::read(&handler.resource_metrics, what).await
             }

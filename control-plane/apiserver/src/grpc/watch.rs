@@ -64,8 +64,8 @@ impl Multiplexer {
                 }
                 let stop = self.call.handler.lifecycle.closing.child_token();
                 self.stops.insert(id, stop.clone());
-                // Open the watch in a task. Otherwise a client that stops reading would keep holding its
-                // seat.
+                // Open the watch in a separate task. Otherwise, a client that stops reading would stall the
+                // setup while the watch holds a priority and fairness seat.
                 let opening =
                     self.call.handler.lifecycle.tasks.spawn(open(Arc::clone(&self.call), start, stop));
                 self.watches.push(Watch { id, state: State::Opening(AbortOnDropHandle::new(opening)) });
@@ -210,17 +210,20 @@ async fn open(call: Arc<Call>, start: wire::WatchStart, stop: CancellationToken)
         resource_version: start.resource_version,
         bookmarks: start.bookmarks,
         send_initial_events: start.send_initial_events,
-        // The initial bookmark tells a new leader that its informers are up to date.
+        // The initial bookmark tells a controller that has just won leader election that its informers are up
+        // to date.
         starts_with_bookmark: true,
-        bookmark_phase: Some(BuildHasherDefault::<DefaultHasher>::default().hash_one(&call.who.caller.user)),
+        bookmark_phase: Some(
+            BuildHasherDefault::<DefaultHasher>::default().hash_one(&call.requester.caller.user),
+        ),
     };
     let metadata_only = start.metadata_only;
     let (view, scope) = View::of(&what, metadata_only)?;
-    let review = Review::new(call.handler.authorizer.clone(), call.who.clone(), what.clone());
+    let review = Review::new(call.handler.authorizer.clone(), call.requester.clone(), what.clone());
     let watch = {
         let (call, what, scope, options) = (&*call, &what, &scope, &options);
         move |server: Option<ExtensionServer>| async move {
-            let slot = call.handler.inflight.enter_watch(&call.who)?;
+            let slot = call.handler.inflight.enter_watch(&call.requester)?;
             let source = match server {
                 Some(server) => {
                     Source::Aggregated(aggregated::watch(call, server, what, options, metadata_only).await?)
@@ -232,8 +235,9 @@ async fn open(call: Arc<Call>, start: wire::WatchStart, stop: CancellationToken)
     };
     let turn =
         stop.run_until_cancelled(wait_for_turn(&call, &what.resource, &options.resource_version)).await;
-    // Invariant C7: the server was up to date when the stream opened, but may have become stale while this
-    // watch waited. Returning an error makes the client open a new stream.
+    // Do not start a watch on a stale server (invariant C7). The server was up to date when the gRPC stream
+    // opened, but may have fallen behind while this watch waited to start. The error makes the client open a
+    // new stream.
     if call.handler.authorizer.is_behind() || call.handler.registry.readiness().is_stale {
         return Err(Status::unavailable("this server is not up to date"));
     }
@@ -258,14 +262,15 @@ async fn open(call: Arc<Call>, start: wire::WatchStart, stop: CancellationToken)
     Ok(Open { source, end: end.boxed() })
 }
 
-/// Paces a node's watch if it resumes from a resource version older than this server's start. Other watches
-/// do not wait.
+/// Throttles a node's watch if it resumes from a resource version that predates this server's startup. Other
+/// watches do not wait.
 async fn wait_for_turn<'a>(call: &'a Call, resource: &str, version: &str) -> Option<SemaphorePermit<'a>> {
-    if call.who.node().is_none() || !call.handler.registry.is_from_before_start(version) {
+    if call.requester.node().is_none() || !call.handler.registry.is_from_before_start(version) {
         return None;
     }
-    // Count a waiting watch as open, so that one node cannot fill the queue.
-    let _slot = call.handler.inflight.enter_watch(&call.who).ok()?;
+    // Count a throttled watch toward the node's limit on open watches, so that one node cannot fill the
+    // throttling queue.
+    let _slot = call.handler.inflight.enter_watch(&call.requester).ok()?;
     call.handler.watch_pacing.turn(resource).await
 }
 
@@ -304,7 +309,7 @@ mod tests {
         let origin = Origin::new(&http::Uri::default(), &http::HeaderMap::new(), None);
         let call = Call {
             handler,
-            who: Identity::new("system:node:n1", &["system:nodes"]),
+            requester: Identity::new("system:node:n1", &["system:nodes"]),
             sent: Arc::new(CallOrigin { sender: None, origin, credentials: None }),
         };
         let secrets =

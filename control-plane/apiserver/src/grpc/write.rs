@@ -26,7 +26,7 @@ pub async fn create(call: &Call, request: wire::CreateRequest) -> Result<Bytes, 
     let name = if subresource.is_empty() { String::new() } else { name };
     let what = Attributes::of("create", &convert::target(resource, namespace, name, subresource)?);
     let target = what.target();
-    let options = convert::options(dry_run, field_manager, fence, &call.who.caller.user);
+    let options = convert::options(dry_run, field_manager, fence, &call.requester.caller.user);
     let handler = &call.handler;
     call.exchange(&what, &body, |audit, server| async {
         if let Some(server) = server {
@@ -42,7 +42,7 @@ pub async fn create(call: &Call, request: wire::CreateRequest) -> Result<Bytes, 
             let response = review::evaluate(
                 &handler.authenticator,
                 &handler.authorizer,
-                &call.who,
+                &call.requester,
                 &target.scope.namespace,
                 &row,
                 body,
@@ -50,11 +50,11 @@ pub async fn create(call: &Call, request: wire::CreateRequest) -> Result<Bytes, 
             .await?;
             return serde_json::to_vec(&response).map(Bytes::from).map_err(Status::internal);
         }
-        Guard::new(&handler.authorizer, &call.who, &target).check_create(&body).await?;
+        Guard::new(&handler.authorizer, &call.requester, &target).check_create(&body).await?;
         let remote = call.sent.origin.remote.map(|remote| remote.ip());
-        let node = call.who.with_source_address(&what.resource, remote);
-        let who = node.as_ref().unwrap_or(&call.who);
-        Ok(handler.registry.create(&who.caller, &target, body, &options).await?.json)
+        let node = call.requester.with_source_address(&what.resource, remote);
+        let requester = node.as_ref().unwrap_or(&call.requester);
+        Ok(handler.registry.create(&requester.caller, &target, body, &options).await?.json)
     })
     .await
 }
@@ -65,7 +65,7 @@ async fn token(call: &Call, target: &Target, body: serde_json::Value) -> Result<
         &call.handler.registry,
         &call.handler.authorizer,
         issuer,
-        &call.who,
+        &call.requester,
         target,
         body,
     )
@@ -79,7 +79,7 @@ pub async fn update(call: &Call, request: wire::UpdateRequest) -> Result<Bytes, 
         request;
     let what = Attributes::of("update", &convert::target(resource, namespace, name, subresource)?);
     let target = what.target();
-    let options = convert::options(dry_run, field_manager, fence, &call.who.caller.user);
+    let options = convert::options(dry_run, field_manager, fence, &call.requester.caller.user);
     let handler = &call.handler;
     call.exchange(&what, &body, |audit, server| async {
         if let Some(server) = server {
@@ -88,11 +88,12 @@ pub async fn update(call: &Call, request: wire::UpdateRequest) -> Result<Bytes, 
         let options = WriteOptions { audit, ..options };
         let row = handler.registry.catalog().get(&target.scope.resource).cloned();
         if row.is_some_and(|row| row.strategy.create_on_update()) {
-            upsert::check(&handler.authorizer, &call.who, &target).await?;
+            upsert::check(&handler.authorizer, &call.requester, &target).await?;
         }
-        let body =
-            Guard::new(&handler.authorizer, &call.who, &target).check_update(convert::body(&body)?).await?;
-        Ok(handler.registry.update(&call.who.caller, &target, body, &options).await?.json)
+        let body = Guard::new(&handler.authorizer, &call.requester, &target)
+            .check_update(convert::body(&body)?)
+            .await?;
+        Ok(handler.registry.update(&call.requester.caller, &target, body, &options).await?.json)
     })
     .await
 }
@@ -113,7 +114,7 @@ pub async fn patch(call: &Call, request: wire::PatchRequest) -> Result<Bytes, St
     } = request;
     let what = Attributes::of("patch", &convert::target(resource, namespace, name, subresource)?);
     let target = what.target();
-    let options = convert::options(dry_run, field_manager, fence, &call.who.caller.user);
+    let options = convert::options(dry_run, field_manager, fence, &call.requester.caller.user);
     let handler = &call.handler;
     call.exchange(&what, &body, |audit, server| async {
         if let Some(server) = server {
@@ -122,11 +123,11 @@ pub async fn patch(call: &Call, request: wire::PatchRequest) -> Result<Bytes, St
         let options = WriteOptions { audit, ..options };
         let patch = read_patch(kind, force, &body)?;
         if matches!(patch, PatchBody::Apply { .. }) {
-            upsert::check(&handler.authorizer, &call.who, &target).await?;
+            upsert::check(&handler.authorizer, &call.requester, &target).await?;
         }
         let written = match escalation::concerns(&target) {
-            true => Guard::new(&handler.authorizer, &call.who, &target).patch(patch, &options).await?,
-            false => handler.registry.patch(&call.who.caller, &target, patch, &options).await?,
+            true => Guard::new(&handler.authorizer, &call.requester, &target).patch(patch, &options).await?,
+            false => handler.registry.patch(&call.requester.caller, &target, patch, &options).await?,
         };
         Ok(written.json)
     })
@@ -153,7 +154,7 @@ pub async fn delete(call: &Call, request: wire::DeleteRequest) -> Result<Bytes, 
     let wire::DeleteRequest { resource, namespace, name, options: body, fence } = request;
     let what = Attributes::of("delete", &convert::target(resource, namespace, name, String::new())?);
     let target = what.target();
-    let options = convert::options(false, String::new(), fence, &call.who.caller.user);
+    let options = convert::options(false, String::new(), fence, &call.requester.caller.user);
     call.exchange(&what, &body, |audit, server| async {
         if let Some(server) = server {
             return aggregated::write(call, server, &what, None, &body, &options).await;
@@ -161,7 +162,7 @@ pub async fn delete(call: &Call, request: wire::DeleteRequest) -> Result<Bytes, 
         let options = WriteOptions { audit, ..options };
         let delete_options = convert::delete_options(&body)?;
         let registry = &call.handler.registry;
-        match registry.delete(&call.who.caller, &target, delete_options, &options).await?.deleted {
+        match registry.delete(&call.requester.caller, &target, delete_options, &options).await?.deleted {
             Deleted::Gone(status) => Ok(convert::json(&status).into()),
             Deleted::Removed(json) | Deleted::Terminating(json) => Ok(json),
         }
@@ -175,7 +176,7 @@ pub async fn delete_collection(call: &Call, request: wire::DeleteCollectionReque
     let what =
         Attributes::of_many("deletecollection", &requested, &request.field_selector, &request.label_selector);
     let scope = what.scope();
-    let options = convert::options(false, String::new(), request.fence, &call.who.caller.user);
+    let options = convert::options(false, String::new(), request.fence, &call.requester.caller.user);
     let selection = ListOptions {
         label_selector: request.label_selector,
         field_selector: request.field_selector,
@@ -188,14 +189,15 @@ pub async fn delete_collection(call: &Call, request: wire::DeleteCollectionReque
         let options = WriteOptions { audit, ..options };
         let body = convert::delete_options(&request.options)?;
         let registry = &call.handler.registry;
-        registry.delete_collection(&call.who.caller, &scope, &selection, body, &options).await?;
+        registry.delete_collection(&call.requester.caller, &scope, &selection, body, &options).await?;
         let done = Status::success(&scope.resource.group_resource(), "", "");
         Ok(convert::json(&done).into())
     })
     .await
 }
 
-/// Runs the writes concurrently, so that they share commits. Results are in request order.
+/// Runs a batch of writes concurrently, so that the store can commit them together. Results are in request
+/// order.
 pub async fn batch(call: &Call, request: wire::BatchRequest) -> Result<wire::BatchResponse, Status> {
     if request.writes.len() > limits::GRPC_BATCH_WRITES_MAX {
         return Err(Status::bad_request(format!(

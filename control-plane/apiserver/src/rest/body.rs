@@ -46,7 +46,8 @@ pub struct Decoded {
     pub value: Value,
     /// Messages for `Warning` headers.
     pub warnings: Vec<String>,
-    /// Whether `warnings` already covers unknown fields, so that they are not reported twice.
+    /// Whether `warnings` already lists the body's unknown fields, so that the registry need not report them
+    /// again.
     pub is_checked: bool,
 }
 

@@ -57,8 +57,8 @@ async fn all(context: &Context) -> Vec<Value> {
     all
 }
 
-/// Checks that a Lease's holder is alive. If the holder runs in this server, `skipped` is the time since it
-/// last skipped a renewal.
+/// Checks that the holder of a leader election Lease is alive. A holder that runs in this server may renew
+/// the Lease without writing it; `skipped` is the time since the last such renewal.
 fn check_leader(lease: &Value, skipped: Option<Duration>, now: Timestamp) -> Result<(), String> {
     let renewed = lease.pointer("/spec/renewTime").and_then(Value::as_str);
     let renewed: Option<Timestamp> = renewed.and_then(|time| time.parse().ok());

@@ -53,7 +53,8 @@ impl Form {
         })
     }
 
-    /// Returns the form for list items. As upstream, custom resource items keep `apiVersion` and `kind`.
+    /// Returns the JSON representation to use for list items. As in Kubernetes, custom resource items keep
+    /// `apiVersion` and `kind`.
     pub(super) fn of_items(
         context: &Context,
         row: &Resource,
@@ -102,7 +103,9 @@ impl Form {
                     out.push(b'{');
                     out.extend_from_slice(rest);
                 }
-                // Objects converted from another version have a different field order.
+                // The object does not start with the expected `apiVersion` and `kind` prefix, so parse it to
+                // remove those fields. Objects converted from another API version have a different field
+                // order.
                 None => {
                     let mut fields: BTreeMap<&str, &RawValue> =
                         serde_json::from_slice(object).map_err(Status::internal)?;

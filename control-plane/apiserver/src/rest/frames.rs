@@ -1,7 +1,7 @@
 //! A cache of encoded watch events, shared by all watchers that use the same expensive representation.
 //!
-//! When a thousand agents watch in protobuf, they all receive a change at once. The first encodes it, and the
-//! others reuse the bytes. Entries are short-lived and evicted in FIFO order.
+//! When a thousand clients watch in protobuf, they all receive the same change at once. The first watch
+//! encodes the event, and the others reuse the bytes. Entries are short-lived and evicted in FIFO order.
 
 use std::{
     collections::{HashMap, VecDeque},
@@ -46,17 +46,17 @@ struct FrameCache {
 pub struct Frames(Mutex<FrameCache>);
 
 impl Frames {
-    /// Returns the encoded event for `object`, calling `make` on a cache miss.
+    /// Returns the encoded event for `object`, calling `build` on a cache miss.
     pub(super) fn get(
         &self,
         object: &Arc<Encoded>,
         kind: &'static str,
         frame_format: FrameFormat,
-        make: impl FnOnce() -> Bytes,
+        build: impl FnOnce() -> Bytes,
     ) -> Bytes {
         let key = (Arc::as_ptr(object) as usize, kind, frame_format);
         let frame = self.0.lock().frame(key, object);
-        frame.bytes.get_or_init(make).clone()
+        frame.bytes.get_or_init(build).clone()
     }
 }
 

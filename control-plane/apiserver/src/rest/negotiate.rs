@@ -46,7 +46,8 @@ pub struct Representation {
 /// The representations that an endpoint supports, besides full objects in JSON, YAML and CBOR.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Offer {
-    /// Full objects in protobuf. Only built-in kinds have field numbers.
+    /// Whether full objects are available as protobuf. This is true only for built-in kinds, which have
+    /// protobuf field numbers.
     pub protobuf: bool,
     /// Tables of stored objects.
     pub tables: bool,
@@ -130,7 +131,8 @@ fn serve(range: &Range, offer: Offer) -> Option<Representation> {
     ) {
         return None;
     }
-    // A request for another shape must specify its kind, group and version.
+    // A request for a Table or `PartialObjectMetadata` must specify the kind, group and version (`as`, `g`
+    // and `v`).
     let is_whole = ["as", "g", "v"].iter().all(|key| range.parameter(key).is_empty());
     let shape = match (range.parameter("as"), range.parameter("g")) {
         _ if is_whole && (encoding != Encoding::Protobuf || offer.protobuf) => Shape::Object,

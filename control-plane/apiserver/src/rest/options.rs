@@ -155,8 +155,8 @@ pub fn write(query: &Query, headers: &HeaderMap, kind: &str) -> Result<WriteOpti
     Ok(WriteOptions { dry_run, field_manager, field_validation, fence, ..WriteOptions::default() })
 }
 
-/// Parses the fence header. An invalid fence fails the write: ignoring it would let a former leader write
-/// (invariant C4).
+/// Parses the header that carries a leader's fencing token. An invalid token fails the write, because
+/// ignoring it would let a former leader write (invariant C4).
 pub fn fence(headers: &HeaderMap) -> Result<Option<Fence>, Status> {
     let mut values = headers.get_all(Fence::HEADER).iter();
     let Some(value) = values.next() else { return Ok(None) };

@@ -35,14 +35,16 @@ enum Source {
     Cached,
     /// The metadata field within the cached encoding of the whole object.
     Metadata(Range<usize>),
-    /// An encoding that cannot be cached.
+    /// The bytes that were encoded when the list's length was computed. They are held here because they
+    /// cannot be cached with the object.
     Retained(Box<[u8]>),
-    /// Not retained, because the list reached its memory limit. The item is encoded again.
+    /// The encoded bytes were discarded because the list reached its memory limit, so the item must be
+    /// encoded again.
     Dropped,
 }
 
 impl Items {
-    /// Runs the first pass, which encodes and caches the items. `encoding` must match the output of
+    /// Encodes and caches the items to compute the list's total length. `encoding` must match the output of
     /// `encoder`.
     pub(super) async fn encode(
         encoder: Encoder,
@@ -95,7 +97,8 @@ impl Items {
 
     pub(super) fn next_frame(&mut self) -> Result<Option<Bytes>, EncodeError> {
         const CACHED: &str = "a cached encoding lives as long as its object";
-        // These writers last for one frame, so that a slow client does not pin their memory.
+        // Create the item writers anew for each frame, so that a slow client does not keep their caches in
+        // memory.
         let mut writers = Writers { encoder: &self.encoder, recent: VecDeque::new() };
         let mut frame = Vec::with_capacity(self.bytes.min(limits::LIST_FRAME_CAPACITY_BYTES));
         while frame.len() < limits::LIST_FRAME_BYTES
@@ -140,7 +143,7 @@ fn field_bytes(length: usize) -> usize {
 /// an item shares with the writer's previous item, so it is fastest when its items are similar.
 struct Writers<'a> {
     encoder: &'a Encoder,
-    /// The most recently used writer is first.
+    /// The item writers, most recently used first.
     recent: VecDeque<(Option<usize>, ItemWriter<'a>)>,
 }
 

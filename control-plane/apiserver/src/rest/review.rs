@@ -16,7 +16,7 @@ use crate::{
 pub async fn evaluate(
     authenticator: &Authenticator,
     authorizer: &Authorizer,
-    who: &Identity,
+    requester: &Identity,
     namespace: &str,
     row: &Resource,
     mut body: Value,
@@ -32,11 +32,11 @@ pub async fn evaluate(
     }
     match row.kind.as_str() {
         "TokenReview" => Ok(identities::token_review(authenticator, body).await),
-        "SelfSubjectReview" => Ok(identities::self_subject_review(who, body)),
-        "SelfSubjectAccessReview" => permissions::for_self(authorizer, who, body).await,
+        "SelfSubjectReview" => Ok(identities::self_subject_review(requester, body)),
+        "SelfSubjectAccessReview" => permissions::for_self(authorizer, requester, body).await,
         "SubjectAccessReview" => permissions::for_subject(authorizer, body, None).await,
         "LocalSubjectAccessReview" => permissions::for_subject(authorizer, body, Some(namespace)).await,
-        "SelfSubjectRulesReview" => permissions::rules(authorizer, who, body),
+        "SelfSubjectRulesReview" => permissions::rules(authorizer, requester, body),
         _ => Err(Status::no_such_resource()),
     }
 }
@@ -48,7 +48,7 @@ pub async fn token(handler: &Handler, context: &Context, body: Value) -> Result<
         &context.registry,
         &handler.authorizer,
         issuer,
-        &context.who,
+        &context.requester,
         &context.what.target(),
         body,
     )

@@ -46,8 +46,8 @@ pub async fn watch(
     let lifetime = lifetime(context)?;
     let mut writer =
         Writer::new(Arc::clone(&handler.frames), context, row, wanted, options.send_initial_events)?;
-    let slot = handler.inflight.enter_watch(&context.who)?;
-    let review = Review::new(handler.authorizer.clone(), context.who.clone(), context.what.clone());
+    let slot = handler.inflight.enter_watch(&context.requester)?;
+    let review = Review::new(handler.authorizer.clone(), context.requester.clone(), context.what.clone());
     if from_now {
         let one =
             ListOptions { limit: 1, resource_version: options.resource_version, ..ListOptions::default() };
@@ -58,13 +58,14 @@ pub async fn watch(
     let gauge = GaugeGuard::new(handler.watches.clone());
     let closing = context.lifecycle.closing.clone();
     let lapsed = request.extensions().get::<Arc<Credentials>>().cloned().map(|credentials| {
-        // Run the check in its own task, because the stream is polled only while the client reads. Otherwise
-        // a paused client could drain the events queued after its token expired while the check is pending.
+        // Recheck the credentials in a separate task, because the stream is polled only while the client
+        // reads. Otherwise, a client could pause until its token has expired, then read all queued events
+        // before the check completes.
         let lapsed = credentials.lapsed(handler.authenticator.clone(), handler.authorizer.clone());
         AbortOnDropHandle::new(tokio::spawn(lapsed))
     });
-    // Always end without an error event, so that client-go resumes with its latest token instead of
-    // relisting.
+    // Always end the watch without an error event, so that client-go resumes it, using its latest bearer
+    // token, instead of relisting.
     let end = only_when_woken(async move {
         tokio::select! {
             () = tokio::time::sleep(lifetime) => {}
@@ -132,27 +133,28 @@ impl Drop for GaugeGuard {
 pub struct Review {
     authorizer: Authorizer,
     changes: watch::Receiver<()>,
-    who: Identity,
+    requester: Identity,
     what: Attributes,
 }
 
 impl Review {
-    /// Subscribes to rule changes. Call this before opening the stream, which can take seconds, so that no
-    /// change is missed.
-    pub fn new(authorizer: Authorizer, who: Identity, what: Attributes) -> Self {
-        Self { changes: authorizer.changes(), authorizer, who, what }
+    /// Subscribes to changes of the authorization rules. Call this before opening the watch, which can take
+    /// seconds, so that no change is missed.
+    pub fn new(authorizer: Authorizer, requester: Identity, what: Attributes) -> Self {
+        Self { changes: authorizer.changes(), authorizer, requester, what }
     }
 
-    /// Resolves once a rule change revokes the user's access.
+    /// Resolves once a change to the authorization rules revokes the user's access.
     pub async fn refused(&self) {
         let mut changes = self.changes.clone();
         // `self` holds the authorizer, so the sender is never dropped.
         while changes.changed().await.is_ok() {
-            if !Box::pin(self.authorizer.authorize(&self.who, &self.what)).await.is_allowed() {
+            if !Box::pin(self.authorizer.authorize(&self.requester, &self.what)).await.is_allowed() {
                 return;
             }
-            // Sleep after the check, not before. This future is polled only while the client reads, so a
-            // paused client could otherwise drain the events queued after it lost access.
+            // Sleep after the check, not before it. This future is polled only while the client reads, so a
+            // client that had paused could otherwise use the delay to read events queued after it lost
+            // access.
             tokio::time::sleep(limits::WATCH_REVIEW_INTERVAL).await;
         }
     }
@@ -187,8 +189,8 @@ struct Writer {
     /// The object encoder, if the watch uses protobuf.
     encoder: Option<protobuf::Encoder>,
     columns_sent: bool,
-    /// Whether initial events are being sent. They bypass the frame cache, because no other watcher is at the
-    /// same position.
+    /// Whether the watch is still sending its initial events. These bypass the shared cache of encoded
+    /// events, because no other watcher is sending the same objects at the same time.
     is_initial: bool,
 }
 
@@ -232,8 +234,8 @@ impl Writer {
                 out.put_slice(&self.frame(kind, &object.json.bytes(), with_columns))
             }
             Some(object) => {
-                let make = || self.frame(kind, &object.json.bytes(), with_columns);
-                out.put_slice(&self.frames.get(object, kind, self.frame_format(with_columns), make));
+                let build = || self.frame(kind, &object.json.bytes(), with_columns);
+                out.put_slice(&self.frames.get(object, kind, self.frame_format(with_columns), build));
             }
             None => out.put_slice(&self.frame(kind, self.bookmark(&event).as_bytes(), with_columns)),
         }
@@ -267,7 +269,8 @@ impl Writer {
     /// Wraps a JSON object in a JSON or CBOR watch event.
     fn around(&self, kind: &str, rendered: &[u8]) -> Bytes {
         if self.wanted.encoding == Encoding::Cbor {
-            // Wrapping an object in a table can exceed the parser's depth limit.
+            // Transcoding to CBOR can fail, because an object nested in a Table may exceed the JSON parser's
+            // depth limit.
             let failed = |why| self.around("ERROR", &json_of(&Status::internal(why)));
             return cbor::watch_event(kind, rendered).map_or_else(failed, Bytes::from);
         }

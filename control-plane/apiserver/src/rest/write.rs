@@ -24,7 +24,7 @@ pub async fn create(handler: &Handler, context: &Context, row: &Resource, incomi
         let response = review::evaluate(
             &handler.authenticator,
             &handler.authorizer,
-            &context.who,
+            &context.requester,
             &context.what.namespace,
             row,
             decoded.value,
@@ -40,9 +40,9 @@ pub async fn create(handler: &Handler, context: &Context, row: &Resource, incomi
     }
     let target = context.what.target();
     let authorizer = &handler.authorizer;
-    Guard::new(authorizer, &context.who, &target).check_create(&decoded.value).await?;
+    Guard::new(authorizer, &context.requester, &target).check_create(&decoded.value).await?;
     let registry = &context.registry;
-    let written = registry.create(&context.who.caller, &target, decoded.value, &options).await?;
+    let written = registry.create(&context.requester.caller, &target, decoded.value, &options).await?;
     finish(context, row, wanted, 201, written, decoded.warnings)
 }
 
@@ -60,10 +60,10 @@ pub async fn update(handler: &Handler, context: &Context, row: &Resource, incomi
     }
     let authorizer = &handler.authorizer;
     if row.strategy.create_on_update() {
-        upsert::check(authorizer, &context.who, &target).await?;
+        upsert::check(authorizer, &context.requester, &target).await?;
     }
-    let value = Guard::new(authorizer, &context.who, &target).check_update(decoded.value).await?;
-    let written = context.registry.update(&context.who.caller, &target, value, &options).await?;
+    let value = Guard::new(authorizer, &context.requester, &target).check_update(decoded.value).await?;
+    let written = context.registry.update(&context.requester.caller, &target, value, &options).await?;
     let code = if written.created { 201 } else { 200 };
     finish(context, row, wanted, code, written, decoded.warnings)
 }
@@ -79,11 +79,11 @@ pub async fn patch(handler: &Handler, context: &Context, row: &Resource, incomin
     let target = context.what.target();
     let authorizer = &handler.authorizer;
     if matches!(patch, PatchBody::Apply { .. }) {
-        upsert::check(authorizer, &context.who, &target).await?;
+        upsert::check(authorizer, &context.requester, &target).await?;
     }
     let written = match escalation::concerns(&target) {
-        true => Guard::new(authorizer, &context.who, &target).patch(patch, &options).await?,
-        false => context.registry.patch(&context.who.caller, &target, patch, &options).await?,
+        true => Guard::new(authorizer, &context.requester, &target).patch(patch, &options).await?,
+        false => context.registry.patch(&context.requester.caller, &target, patch, &options).await?,
     };
     let code = if written.created { 201 } else { 200 };
     finish(context, row, wanted, code, written, warnings)
@@ -121,7 +121,8 @@ fn read_patch(
             (PatchBody::Apply { object: decoded.value, force: force.unwrap_or(false) }, decoded.warnings)
         }
         _ => {
-            // Only built-in kinds define list merge strategies.
+            // Strategic merge patch is supported only for built-in kinds, because only they define list merge
+            // strategies.
             let strategic = match api::schema::Table::builtin().kind(&row.gvk()) {
                 Some(_) => " application/strategic-merge-patch+json,",
                 None => "",
@@ -148,7 +149,7 @@ pub async fn delete(context: &Context, row: &Resource, incoming: RequestBody) ->
         || delete_options.get("orphanDependents") == Some(&Value::Bool(false));
     let registry = &context.registry;
     let target = context.what.target();
-    let deletion = registry.delete(&context.who.caller, &target, delete_options, &options).await?;
+    let deletion = registry.delete(&context.requester.caller, &target, delete_options, &options).await?;
     let mut response = match deletion.deleted {
         Deleted::Gone(status) => {
             object::write(200, wanted.encoding, &serde_json::to_vec(&status).map_err(Status::internal)?)
@@ -168,7 +169,7 @@ pub async fn delete_collection(context: &Context, row: &Resource, incoming: Requ
     let (delete_options, options) = delete_options(context, incoming).await?;
     let selection = options::list(&context.query)?;
     let (registry, scope) = (&context.registry, context.what.scope());
-    let caller = &context.who.caller;
+    let caller = &context.requester.caller;
     let deleted = registry.delete_collection(caller, &scope, &selection, delete_options, &options).await?;
     list::respond(context, row, wanted, deleted).await
 }

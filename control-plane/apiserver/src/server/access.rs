@@ -88,7 +88,7 @@ impl Access {
         &self.registry
     }
 
-    /// Whether the caller is authorized for the action.
+    /// Whether the user `caller` is authorized for the action.
     pub async fn may(&self, caller: &Caller, action: Action<'_>) -> bool {
         self.require(caller, action).await.is_ok()
     }
@@ -96,27 +96,27 @@ impl Access {
     /// Authorizes the action, failing with the same status as a direct request would. An allowed read of
     /// secret data is audited if this future is awaited within [`Service::serve`].
     pub fn require(&self, caller: &Caller, action: Action<'_>) -> BoxFuture<'static, Result<(), Status>> {
-        let (chain, who, what) = (self.chain(), identity(caller), action.attributes());
+        let (chain, requester, what) = (self.chain(), identity(caller), action.attributes());
         async move {
             let chain = chain?;
-            chain.readiness.authorizer.require(&who, &what).await?;
+            chain.readiness.authorizer.require(&requester, &what).await?;
             secret_reads::note(what);
             Ok(())
         }
         .boxed()
     }
 
-    /// Resolves once a rule change forbids the action. Call this before [`Access::require`], so that no
-    /// change is missed.
+    /// Resolves once a change to the authorization rules forbids the action. Call this before
+    /// [`Access::require`], so that no change is missed.
     pub fn until_forbidden(&self, caller: &Caller, action: Action<'_>) -> BoxFuture<'static, ()> {
         let Ok(chain) = self.chain() else { return std::future::ready(()).boxed() };
         let review = Review::new(chain.readiness.authorizer.clone(), identity(caller), action.attributes());
         async move { review.refused().await }.boxed()
     }
 
-    /// Executes a nested request as the caller, through authorization, admission and audit. The nested
-    /// request takes no flow control seat: the outer request already holds one, and waiting for a second seat
-    /// could deadlock.
+    /// Executes a nested API request as the user `caller`, through authorization, admission and audit. The
+    /// nested request takes no flow control seat: the outer request already holds one, and waiting for a
+    /// second seat could deadlock.
     #[boxed]
     pub async fn request(
         &self,

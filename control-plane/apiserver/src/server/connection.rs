@@ -44,7 +44,7 @@ pub struct Connection {
     pub is_nested: bool,
     /// The client certificate chain, if one was presented.
     pub chain: Option<Arc<[CertificateDer<'static>]>>,
-    /// Whether the connection came through a [`frontend`](super::frontend).
+    /// Whether the connection came through the browser-facing listener; see [`frontend`](super::frontend).
     pub is_browser: bool,
     permit: Option<ConnectionPermit>,
     close: Notify,
@@ -52,9 +52,9 @@ pub struct Connection {
 
 impl Connection {
     /// Creates an in-memory connection with a fixed identity.
-    pub fn local(who: Identity) -> Self {
+    pub fn local(requester: Identity) -> Self {
         Self {
-            peer: Peer::Fixed(who),
+            peer: Peer::Fixed(requester),
             certificate: None,
             not_after: None,
             node: None,
@@ -68,9 +68,9 @@ impl Connection {
     }
 
     /// Attributes the connection to an authenticated user, for connection limits.
-    pub fn belongs_to(&self, who: &Identity) {
-        if let Some(permit) = self.permit.as_ref().filter(|_| !who.is_anonymous()) {
-            permit.belongs_to(&who.caller);
+    pub fn belongs_to(&self, requester: &Identity) {
+        if let Some(permit) = self.permit.as_ref().filter(|_| !requester.is_anonymous()) {
+            permit.belongs_to(&requester.caller);
         }
     }
 
@@ -139,8 +139,8 @@ pub async fn serve_tls(
         permit: Some(permit),
         close: Notify::new(),
     };
-    if let Peer::Certificate(who) = &connection.peer {
-        connection.belongs_to(who);
+    if let Peer::Certificate(requester) = &connection.peer {
+        connection.belongs_to(requester);
     }
     let stream = Revocable::new(stream, revoked);
     if !is_http2 {
@@ -154,8 +154,8 @@ pub async fn serve_tls(
 }
 
 fn node_certificate(peer: &Peer, not_after: Option<jiff::Timestamp>) -> Option<NodeCertificate> {
-    let Peer::Certificate(who) = peer else { return None };
-    Some(NodeCertificate { node: who.node()?.to_owned(), not_after: not_after? })
+    let Peer::Certificate(requester) = peer else { return None };
+    Some(NodeCertificate { node: requester.node()?.to_owned(), not_after: not_after? })
 }
 
 fn expiry(chain: Option<&[CertificateDer<'_>]>) -> Option<jiff::Timestamp> {
@@ -232,7 +232,8 @@ fn builder(tasks: &TaskTracker) -> Builder<Tracked> {
     builder
         .http2()
         .timer(TokioTimer::new())
-        // Fixed windows: an adaptive window would send a ping for every node heartbeat.
+        // Use fixed flow control windows, because adaptive windows would send an HTTP/2 ping for every node
+        // heartbeat.
         .initial_connection_window_size(limits::HTTP2_CONNECTION_WINDOW_BYTES)
         .initial_stream_window_size(limits::HTTP2_STREAM_WINDOW_BYTES)
         .max_concurrent_streams(limits::HTTP2_STREAMS_MAX)

@@ -7,8 +7,8 @@
 //! connection evicts the oldest connection from the IP address with the most unauthenticated connections. A
 //! client that floods the server thus evicts only its own connections, never authenticated ones.
 //!
-//! Each tenant may hold only a share of the authenticated budget. Its further connections stay in the
-//! unauthenticated budget and are served until evicted.
+//! Each tenant may use only a share of the limit on authenticated connections. A tenant's additional
+//! connections continue to count as unauthenticated: they are served, but may be evicted.
 
 use std::{
     collections::{BTreeMap, HashMap},
@@ -33,7 +33,8 @@ pub struct Connections {
 
 #[derive(Debug, Default)]
 struct State {
-    /// The eviction tokens of unauthenticated connections, by address, oldest first.
+    /// Tokens that close the unauthenticated connections when canceled, grouped by client address, oldest
+    /// first.
     unauthenticated: HashMap<IpAddr, BTreeMap<u64, CancellationToken>>,
     unauthenticated_count: usize,
     next: u64,
@@ -102,13 +103,14 @@ pub struct ConnectionPermit {
     address: IpAddr,
     id: u64,
     closed: CancellationToken,
-    /// Set once the client authenticates. Holds `None` if its tenant's share was exhausted.
+    /// The connection's permit from its tenant's share of authenticated connections, set once the client
+    /// authenticates. Holds `None` if that share was exhausted.
     known: OnceLock<Option<Permit>>,
 }
 
 impl ConnectionPermit {
-    /// Moves the connection to the budget of the caller's tenant, if there is room. Only the first call has
-    /// an effect.
+    /// Counts the connection as authenticated if the user's tenant has not used up its share of connections.
+    /// Only the first call has an effect.
     pub fn belongs_to(&self, caller: &Caller) {
         self.known.get_or_init(|| {
             let permit = self.connections.known.try_acquire(&inflight::tenant(caller))?;

@@ -1,12 +1,12 @@
 //! Support for a second listener that serves the API to browsers, which present neither a client certificate
 //! nor a bearer token.
 //!
-//! A service takes its caller's [`Credential`] from the call's extensions and stores it. [`Frontend::serve`]
-//! then presents that credential with each browser request, and the API server verifies it every time. The
-//! listener makes no authentication decisions.
+//! An in-process service, such as the console's sign-in, takes the user's [`Credential`] from the request's
+//! extensions and stores it. [`Frontend::serve`] then presents that credential with each browser request, and
+//! the API server verifies it every time. The browser-facing listener makes no authentication decisions.
 //!
-//! Browser requests can reach the API and services, but not proxies: a page served by a pod would run with
-//! the privileges of the listener's origin.
+//! Browser requests can reach the API and the services under `/kontiki/v1/`, but not `proxy` subresources. A
+//! page served by a pod would otherwise run in this listener's web origin, with that origin's privileges.
 
 use std::{net::SocketAddr, sync::Arc};
 
@@ -105,8 +105,9 @@ impl Frontend {
         let (chain, mut headers) = (&self.0.chain, HeaderMap::new());
         let from = self.present(credential, &mut headers)?;
         chain.readiness.admit_request(true, &Attributes::default()).await.map_err(Status::unavailable)?;
-        let who = chain.authenticator.authenticate(&from.peer, from.certificate.as_ref(), &headers).await?;
-        if who.is_anonymous() { Err(unauthorized()) } else { Ok(who.caller) }
+        let requester =
+            chain.authenticator.authenticate(&from.peer, from.certificate.as_ref(), &headers).await?;
+        if requester.is_anonymous() { Err(unauthorized()) } else { Ok(requester.caller) }
     }
 
     /// Serves a request, including upgrades, as if it had arrived at the API port with this credential.

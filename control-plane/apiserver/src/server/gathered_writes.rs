@@ -81,7 +81,8 @@ impl<S: AsyncWrite + Unpin> Buffered<S> {
             return Poll::Ready(Ok(()));
         }
         let now = Instant::now();
-        // An idle connection does not yield: that would wake another thread without gaining any frames.
+        // Yield only if the connection is busy. On an idle connection, yielding would wake another thread
+        // without collecting more frames to write.
         let is_busy = self.flushed_at.is_some_and(|at| now.duration_since(at) < BUSY_CONNECTION_PAUSE_MAX);
         if is_busy && !std::mem::replace(&mut self.has_yielded, true) {
             context.waker().wake_by_ref();
@@ -177,7 +178,8 @@ mod tests {
         };
         stream.write_all(b"a").await.unwrap();
         assert_eq!(turn(), "a");
-        // Keep the connection busy regardless of how long the test takes.
+        // Set the last flush time in the future, so that the connection counts as busy however long the test
+        // takes.
         flusher.0.lock().flushed_at = Some(Instant::now() + std::time::Duration::from_secs(3_600));
         stream.write_all(b"b").await.unwrap();
         stream.flush().await.unwrap();

@@ -8,8 +8,8 @@
 //!                                                                                        └─ grpc: filters for each action
 //! ```
 //!
-//! Only this module depends on all stages. Each stage receives its own dependencies and has no reference to
-//! the chain.
+//! Only this module depends on all request processing stages. Each stage receives its own dependencies and
+//! has no reference to the handler chain.
 
 use std::{
     panic::AssertUnwindSafe,
@@ -72,7 +72,8 @@ pub(crate) struct HandlerChain {
     pub(crate) grpc: Arc<grpc::Handler>,
 }
 
-/// Marks a nested request, which takes no seat because its outer request holds one.
+/// Marks a request that is made while serving another request. It takes no priority and fairness seat,
+/// because the outer request holds one.
 #[derive(Clone, Copy)]
 struct Nested;
 
@@ -93,7 +94,8 @@ impl HandlerChain {
         registry.set_webhooks(Arc::new(webhook::Caller::new(services, dialer.clone())));
         let (auditor, audit_webhook) = Auditor::open(&options.audit, &metrics)?;
         if let Some(audit_webhook) = audit_webhook {
-            // Not tracked: the sender must outlive all other tasks to deliver their final events.
+            // Spawn the audit webhook sender outside the task tracker, because it must outlive all other
+            // tasks to deliver their final audit events.
             tokio::spawn(audit_webhook.run());
         }
         let auditor = Arc::new(auditor);
@@ -168,7 +170,7 @@ impl HandlerChain {
     /// Handles one request. Errors and panics are converted to responses.
     pub(super) async fn handle(&self, from: &Connection, mut request: Request<RequestBody>) -> Response {
         let is_head = request.method() == Method::HEAD;
-        // Set the ID on the request, so that the audit entry and proxied backends see it.
+        // Set the audit ID on the request, so that the audit entry and proxied backends see it.
         let id = audit::id_of(request.headers());
         request.headers_mut().insert(audit::AUDIT_ID, id.clone());
         if let Some(node) = &from.node {
@@ -226,17 +228,22 @@ impl HandlerChain {
                 Err(status) => return refused(&sender, &status),
             },
         };
-        let who = acting.as_ref().unwrap_or(&sender);
+        let requester = acting.as_ref().unwrap_or(&sender);
         let is_watch = if is_grpc { grpc::is_watch(&request) } else { what.verb == "watch" };
         let credentials = if is_watch { Credentials::of(&from.peer, &headers, &sender) } else { None };
         if is_grpc {
-            if who.is_anonymous() {
+            if requester.is_anonymous() {
                 return refused(&sender, &unauthorized());
             }
-            let who = who.clone();
+            let requester = requester.clone();
             let sender = acting.is_some().then_some(sender);
-            return grpc::serve(&self.grpc, who, grpc::CallOrigin { sender, origin, credentials }, request)
-                .await;
+            return grpc::serve(
+                &self.grpc,
+                requester,
+                grpc::CallOrigin { sender, origin, credentials },
+                request,
+            )
+            .await;
         }
         if !is_path {
             return refused(&sender, &past::bad_path(&what.path).unwrap_or_else(Status::no_such_resource));
@@ -256,15 +263,16 @@ impl HandlerChain {
             request.extensions_mut().insert(credentials);
         }
         let remote = from.remote.map(|remote| remote.ip());
-        let who = who.with_source_address(&what.resource, remote).unwrap_or_else(|| who.clone());
+        let requester =
+            requester.with_source_address(&what.resource, remote).unwrap_or_else(|| requester.clone());
         let (registry, lifecycle) = (self.registry.clone(), self.lifecycle.clone());
         let audit = audit::Objects::default();
-        let mut context = Context { registry, lifecycle, who, what, query, headers, remote, audit };
+        let mut context = Context { registry, lifecycle, requester, what, query, headers, remote, audit };
         let what = &context.what;
         let entry = self.filters.with_audit(&sender, acting.as_ref(), what, &origin).await;
         context.audit = entry.objects();
-        let class = self.filters.classify(&context.who, what);
-        let span = traces::request(&context.who, what, Some(&context.headers));
+        let class = self.filters.classify(&context.requester, what);
+        let span = traces::request(&context.requester, what, Some(&context.headers));
         let result = self.with_filters(&context, &class, &entry, request).instrument(span.clone()).await;
         let (mut response, code, took) = match result {
             Ok(response)
@@ -302,7 +310,7 @@ impl HandlerChain {
     ) -> Result<Response, Status> {
         let what = &context.what;
         let is_open = request::is_open_to_all(what);
-        if context.who.is_anonymous() && !is_open {
+        if context.requester.is_anonymous() && !is_open {
             return Err(unauthorized());
         }
         let long = what.is_long_running();
@@ -310,7 +318,7 @@ impl HandlerChain {
         let is_nested = request.extensions().get::<Nested>().is_some();
         let seats = match is_nested {
             true => None,
-            false => self.filters.with_priority_and_fairness(class, &context.who, what).await?,
+            false => self.filters.with_priority_and_fairness(class, &context.requester, what).await?,
         };
         if is_open {
             return Ok(present(context, Box::pin(discovery::serve(&self.discovery, context)).await?));
@@ -323,16 +331,17 @@ impl HandlerChain {
             self.registry.definitions_current().await?;
             extension_server = aggregation::extension_server(&self.registry, &what.path);
         }
-        // A watch holds its seat until it is established. Release it early for an aggregated API server,
-        // whose latency is unpredictable.
+        // A watch normally holds its priority and fairness seat until it is established. Release the seat
+        // early if an aggregated API server serves the watch, because that server's latency is unpredictable.
         let seats = seats.filter(|_| !(long && extension_server.is_some()));
-        filters::assert_authorized(entry, &context.who, what);
+        filters::assert_authorized(entry, &context.requester, what);
         if what.path == dialer::PATH {
             return self.dialer.tunnels.accept(context, request);
         }
         let work = async {
             if let Some(backend) = extension_server {
-                // No post-processing: the extension server has already applied the client's preferences.
+                // Skip pretty-printing and compression, because the extension server has already applied the
+                // client's preferences.
                 return Box::pin(aggregation::serve(&self.aggregator, context, &backend, request)).await;
             }
             let response = match what.is_resource() {
@@ -356,7 +365,8 @@ impl HandlerChain {
         Ok(if is_streaming(&response) { response } else { reply::until(deadline, seats, response) })
     }
 
-    /// Calls a service and audits its reads of secret data before the response is sent.
+    /// Calls an in-process `/kontiki/v1/` service, and audits its reads of secret data before the response is
+    /// sent.
     async fn with_secret_reads(
         &self,
         context: &Context,
@@ -394,11 +404,13 @@ fn not_ready<B>(
     unavailable.details.clone_from(&retry.details);
     if is_grpc {
         let mut response = grpc::refusal(&unavailable);
-        // Tells our client that the request was not executed, so it can retry even a write on another server.
+        // This header tells Kontiki's client that the request was not executed, so even a write is safe to
+        // retry on another server.
         response.headers_mut().insert("kontiki-not-ready", HeaderValue::from_static("true"));
         return response;
     }
-    // client-go resumes a watch after a 429. After a 503, all clients would relist at once.
+    // Reject a watch with 429, after which client-go resumes it. After a 503, all clients would relist at
+    // once.
     let mut response = reply::status(if what.verb == "watch" { &retry } else { &unavailable });
     // Close the connection: behind a Service, load balancer or shared port, a client must reconnect to reach
     // another server.

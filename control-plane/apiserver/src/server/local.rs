@@ -11,13 +11,14 @@ use super::{
 };
 use crate::{authn::Identity, lifecycle::STOPPED, limits};
 
-/// Returns a channel that lazily connects to `chain` as `who`. It does not keep a stopped server in memory.
-pub fn channel(chain: Weak<HandlerChain>, who: Identity) -> Channel {
+/// Returns a channel that lazily connects to `chain` as `requester`. It does not keep a stopped server in
+/// memory.
+pub fn channel(chain: Weak<HandlerChain>, requester: Identity) -> Channel {
     let connect = tower::service_fn(move |_| {
         let Some(chain) = chain.upgrade().filter(|chain| !chain.lifecycle.closed.is_cancelled()) else {
             return ready(Err(io::Error::new(io::ErrorKind::ConnectionRefused, STOPPED)));
         };
-        let connection = Connection::local(who.clone());
+        let connection = Connection::local(requester.clone());
         let (ours, theirs) = tokio::io::duplex(limits::LOCAL_CHANNEL_BYTES);
         let tasks = chain.lifecycle.tasks.clone();
         tasks.spawn(connection::serve(chain, ours, connection));

@@ -121,7 +121,7 @@ pub struct Handle {
 }
 
 impl Server {
-    /// Loads certificates and keys, and binds the listeners.
+    /// Loads the server's certificates and keys, and binds its listeners.
     #[boxed]
     pub async fn bind(options: Options, registry: Registry) -> Result<Self, Error> {
         let mut server = Self::without_listener(options, registry)?;
@@ -256,8 +256,8 @@ impl Handle {
     /// Returns an in-memory `kontiki.objects.v1` channel authenticated as `caller`. Calls are authorized like
     /// network requests.
     pub fn local_channel(&self, caller: Caller) -> tonic::transport::Channel {
-        let who = Identity { caller }.authenticated();
-        local::channel(Arc::downgrade(&self.chain), who)
+        let requester = Identity { caller }.authenticated();
+        local::channel(Arc::downgrade(&self.chain), requester)
     }
 
     /// Serves HTTP on a connection from `remote` that the embedding application has accepted, and has
@@ -304,7 +304,8 @@ impl Handle {
         self.tls.reload(&self.options)
     }
 
-    /// Replaces the service account keys (PEM). The first signs, and all verify.
+    /// Replaces the service account keys (PEM). The first key signs new tokens, and all keys are used for
+    /// verification.
     pub fn replace_service_account_keys(&self, keys: &[String]) -> Result<(), Error> {
         Ok(self.chain.authenticator.issuer().ok_or(token::KeyError::None)?.replace_keys(keys)?)
     }

@@ -13,7 +13,8 @@ use tokio_util::sync::CancellationToken;
 use super::{Admission, Handle, accept};
 use crate::{limits, readiness::Readiness};
 
-/// The shared port. It stays bound while the server is not listening, so that no other process takes it.
+/// The port that all API servers on this machine share. It stays bound while this server is not listening, so
+/// that no other process takes it.
 pub(super) struct SharedPort {
     address: SocketAddr,
     _reservation: TcpSocket,

@@ -132,11 +132,11 @@ impl Settings {
 
     /// Resolves when a reload removes the CA that issued this certificate chain.
     pub async fn distrusted(self: Arc<Self>, chain: Vec<CertificateDer<'static>>) {
-        let (mut settings, shown_at) = (self, UnixTime::now());
+        let (mut settings, presented_at) = (self, UnixTime::now());
         while let Some((leaf, intermediates)) = chain.split_first() {
             settings.is_replaced.cancelled().await;
             let Some(next) = settings.next.get().cloned() else { break };
-            if next.verifier.verify_client_cert(leaf, intermediates, shown_at).is_err() {
+            if next.verifier.verify_client_cert(leaf, intermediates, presented_at).is_err() {
                 return;
             }
             settings = next;
@@ -155,7 +155,7 @@ impl Settings {
             authority.verify_client_cert(leaf, intermediates, UnixTime::now()).is_ok()
         };
         let is_allowed = proxy.allowed_names.is_empty()
-            || named.as_ref().is_some_and(|who| proxy.allowed_names.contains(&who.caller.user));
+            || named.as_ref().is_some_and(|requester| proxy.allowed_names.contains(&requester.caller.user));
         let user = named.filter(|_| is_of(&*proxy.of_users));
         match is_allowed && is_of(&*proxy.of_proxies) {
             true => Peer::FrontProxy(user),

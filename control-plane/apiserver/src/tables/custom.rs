@@ -5,7 +5,8 @@ use serde_json::{Value, json};
 
 use super::{Row, cell};
 
-/// Maximum path steps used to select the fields to parse. Bounds recursion on a CRD-supplied path.
+/// Maximum number of JSONPath steps used to decide which fields to parse. This bounds recursion, because the
+/// path comes from a CRD.
 const SELECTION_DEPTH_MAX: usize = 8;
 
 /// One declared column.

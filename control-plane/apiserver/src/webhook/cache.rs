@@ -71,7 +71,7 @@ mod tests {
 
     const TTL: Duration = Duration::from_secs(10);
 
-    async fn says(response: u32) -> Result<(u32, Duration), String> {
+    async fn respond(response: u32) -> Result<(u32, Duration), String> {
         tokio::task::yield_now().await;
         Ok((response, TTL))
     }
@@ -81,19 +81,21 @@ mod tests {
         let (cache, now) = (Cache::new(8), Instant::now());
         assert_eq!(cache.get(b"a", now, TTL, async { Err("down".into()) }).await, Err("down".into()));
         assert!(cache.get(b"a", now, Duration::ZERO, std::future::pending()).await.is_err());
-        let together =
-            futures::future::join(cache.get(b"a", now, TTL, says(1)), cache.get(b"a", now, TTL, says(2)));
+        let together = futures::future::join(
+            cache.get(b"a", now, TTL, respond(1)),
+            cache.get(b"a", now, TTL, respond(2)),
+        );
         assert_eq!(together.await, (Ok(1), Ok(1)));
-        assert_eq!(cache.get(b"a", now + TTL / 2, TTL, says(3)).await, Ok(1));
-        assert_eq!(cache.get(b"b", now, TTL, says(4)).await, Ok(4));
-        assert_eq!(cache.get(b"a", now + TTL, TTL, says(5)).await, Ok(5));
+        assert_eq!(cache.get(b"a", now + TTL / 2, TTL, respond(3)).await, Ok(1));
+        assert_eq!(cache.get(b"b", now, TTL, respond(4)).await, Ok(4));
+        assert_eq!(cache.get(b"a", now + TTL, TTL, respond(5)).await, Ok(5));
     }
 
     #[tokio::test]
     async fn the_cache_is_bounded() {
         let cache = Cache::new(8);
         for number in 0..100_u32 {
-            cache.get(&number.to_le_bytes(), Instant::now(), TTL, says(number)).await.unwrap();
+            cache.get(&number.to_le_bytes(), Instant::now(), TTL, respond(number)).await.unwrap();
             assert!(cache.entries.lock().len() <= 8);
         }
     }

@@ -47,10 +47,10 @@ impl Clients {
     pub(crate) fn of(&self, to: &Destination) -> Result<Arc<Client>, String> {
         let key =
             Key { authority: to.authority.clone(), service: to.service.clone(), bundle: to.bundle.clone() };
-        self.known.get(&key, || self.make(to).map(Arc::new))
+        self.known.get(&key, || self.build(to).map(Arc::new))
     }
 
-    fn make(&self, to: &Destination) -> Result<Client, String> {
+    fn build(&self, to: &Destination) -> Result<Client, String> {
         let tls = match to.bundle.as_slice() {
             [] => Arc::clone(self.system.get_or_init(|| Arc::new(Trust::system().anonymous()))),
             bundle => Arc::new(Trust::bundle(bundle).map_err(|why| why.to_string())?.anonymous()),

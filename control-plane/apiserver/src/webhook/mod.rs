@@ -38,7 +38,7 @@ pub struct Caller {
 }
 
 impl Caller {
-    /// Creates a caller that resolves Services through `services`.
+    /// Creates a webhook client that resolves Services through `services`.
     pub fn new(services: Arc<dyn ServiceResolver>, dialer: Arc<Dialer>) -> Self {
         Self { clients: Clients::new(services, dialer) }
     }

@@ -24,8 +24,8 @@ impl<K: Eq + Hash + Clone, V: Clone> LruCache<K, V> {
         Self { count_max, known: Mutex::new(Lru { values: HashMap::new(), uses: 0 }) }
     }
 
-    /// Returns the value for `key`, calling `make` on a miss.
-    pub(crate) fn get<E>(&self, key: &K, make: impl FnOnce() -> Result<V, E>) -> Result<V, E> {
+    /// Returns the value for `key`, calling `build` on a miss.
+    pub(crate) fn get<E>(&self, key: &K, build: impl FnOnce() -> Result<V, E>) -> Result<V, E> {
         let mut known = self.known.lock();
         known.uses += 1;
         let now = known.uses;
@@ -35,7 +35,7 @@ impl<K: Eq + Hash + Clone, V: Clone> LruCache<K, V> {
         }
         // Release the lock while creating the value.
         drop(known);
-        let value = make()?;
+        let value = build()?;
         let mut known = self.known.lock();
         if known.values.len() >= self.count_max {
             let oldest = known.values.iter().min_by_key(|(_, (used, _))| *used).map(|(key, _)| key.clone());

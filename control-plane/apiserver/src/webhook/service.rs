@@ -40,7 +40,7 @@ pub trait ServiceResolver: Send + Sync {
 /// Selects ready endpoints in round-robin order. Unlike cluster IPs, endpoints are reachable from every
 /// server.
 pub struct Endpoints {
-    /// Weak, because the registry owns the webhook caller.
+    /// A weak reference avoids a cycle, because the registry owns the webhook client that uses this resolver.
     registry: WeakRegistry,
     turn: AtomicUsize,
 }

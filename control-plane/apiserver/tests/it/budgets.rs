@@ -1,4 +1,5 @@
-//! Every service gets per-tenant limits without implementing them itself.
+//! Tests that the API server enforces per-tenant limits on every in-process service, so that services need
+//! not implement their own.
 
 use std::sync::Arc;
 

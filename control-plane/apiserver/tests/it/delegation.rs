@@ -51,7 +51,7 @@ async fn webhook(dir: &Path, judge: fn(&Value) -> Value) -> (PathBuf, RequestLog
 }
 
 /// Returns the client's user name, taken from a 403 message. Empty if it is not authenticated.
-async fn who(client: &mut Client) -> String {
+async fn whoami(client: &mut Client) -> String {
     let response = client.get("/api/v1/secrets").await;
     match response.code.as_u16() {
         401 => String::new(),
@@ -75,7 +75,7 @@ async fn the_token_webhook_is_called_once_per_unknown_token() {
         [("good", "kim", 1), ("bad", "", 1), (crate::harness::ANN, "ann", 0), ("breaks", "", 6)]
     {
         let mut client = cluster.with_token(token).await;
-        assert_eq!([who(&mut client).await, who(&mut client).await], [user, user]);
+        assert_eq!([whoami(&mut client).await, whoami(&mut client).await], [user, user]);
         let requests = std::mem::take(&mut *requests.lock());
         assert_eq!(requests.len(), calls, "{token}");
         assert!(requests.iter().all(|review| review["apiVersion"] == "authentication.k8s.io/v1beta1"));
@@ -100,9 +100,9 @@ async fn only_a_proxy_with_the_right_certificate_names_users_in_headers() {
     ] {
         let mut client =
             Client::connect(&cluster, Some(&issued.unwrap())).await.with("x-remote-user", header);
-        assert_eq!(who(&mut client).await, expected);
+        assert_eq!(whoami(&mut client).await, expected);
     }
-    assert_eq!(who(&mut cluster.without_certificate().await.with("x-remote-user", "kim")).await, "");
+    assert_eq!(whoami(&mut cluster.without_certificate().await.with("x-remote-user", "kim")).await, "");
     let proxy = Client::connect(&cluster, Some(&proxies.issue_client("proxy", &[]).unwrap())).await;
     let mut root = proxy.with("x-remote-user", "kim").with("x-remote-group", masters[0]);
     assert_eq!(root.get("/api/v1/secrets").await.code, 200);

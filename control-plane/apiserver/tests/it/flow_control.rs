@@ -129,7 +129,7 @@ async fn open_watches_hold_no_seats() {
     options.concurrency_limit = 1;
     let cluster = Cluster::start_with(options, Default::default()).await;
     let mut open = Vec::new();
-    // Open more watches than the level has seats, including borrowed ones.
+    // Open more watches than the priority level has seats, even counting the seats that it can borrow.
     for _ in 0..10 {
         let mut node = cluster.as_user("system:node:n", &["system:nodes"]).await;
         let watch = node.open(Method::GET, "/api/v1/services?watch=1", "", "").await;

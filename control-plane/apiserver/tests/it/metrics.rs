@@ -55,6 +55,7 @@ async fn an_extension_server_takes_the_metrics_over() {
     let theirs = json!({"spec": {"service": {"name": "metrics-server", "namespace": "kube-system"}}});
     assert_eq!(admin.merge(service, theirs.to_string()).await.code, 200);
     let nodes = format!("{METRICS}/nodes");
-    // The APIService has no backend, so a 503 shows that requests are routed to it.
+    // The APIService has no backend, so a 503 shows that requests are routed to the APIService instead of the
+    // built-in metrics API.
     wait_for("routing to the extension server", async || admin.get(&nodes).await.code == 503).await;
 }

@@ -73,10 +73,12 @@ async fn status_codes(supervisor: Supervisor, identity: Identity, leadership: Le
 async fn a_plugin_has_only_its_declared_permissions_from_its_first_request() {
     let cluster = Cluster::start().await;
     let api = cluster.handle.clone();
-    let supervisor = Supervisor::new("test", Arc::new(cluster.remote())).identities(move |who: &Identity| {
-        let caller = Caller { user: who.name().to_owned(), groups: who.groups(), ..Caller::default() };
-        Ok(Connection::in_memory(api.local_channel(caller)))
-    });
+    let supervisor =
+        Supervisor::new("test", Arc::new(cluster.remote())).identities(move |identity: &Identity| {
+            let caller =
+                Caller { user: identity.name().to_owned(), groups: identity.groups(), ..Caller::default() };
+            Ok(Connection::in_memory(api.local_channel(caller)))
+        });
     assert_eq!(status_codes(supervisor, Identity::plugin("lister"), Leadership::Elected).await, STATUS_CODES);
 }
 
@@ -87,9 +89,12 @@ async fn the_controller_manager_can_give_controllers_their_identities_by_imperso
     let own = Remote::from_channel(cluster.channel_as(USER, &[]));
     let granter = Identity::service_account("kube-system", "kontiki-plugin-supervisor");
     let supervisor = Supervisor::new("test", Arc::new(own.impersonating(granter.name(), &granter.groups())));
-    let supervisor = supervisor.identities(move |who: &Identity| {
-        let remote =
-            if who.name() == USER { own.clone() } else { own.impersonating(who.name(), &who.groups()) };
+    let supervisor = supervisor.identities(move |identity: &Identity| {
+        let remote = if identity.name() == USER {
+            own.clone()
+        } else {
+            own.impersonating(identity.name(), &identity.groups())
+        };
         Ok(Connection::new(Arc::new(remote)))
     });
     let group = Leadership::Group("kube-controller-manager".to_owned());

@@ -116,7 +116,8 @@ async fn a_node_leaves_room_for_its_removal() {
         let refused = node.merge(path, full.to_string()).await;
         assert!(refused.message().contains("this large"), "{path}: {}", refused.code);
     }
-    // A large write by another user must not block the node's own updates.
+    // A node can still update its status after an administrator has grown the Node object beyond the size
+    // limit that applies to writes by nodes.
     let written = cluster.admin().await.merge("/api/v1/nodes/n1", with(200_000, 1).to_string()).await;
     assert_eq!(written.code, 200);
     let status = json!({"status": {"images": [{"names": ["x".repeat(2_000)]}]}});

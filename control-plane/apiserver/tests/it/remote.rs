@@ -44,8 +44,9 @@ async fn discovery_is_resent_only_when_changed() {
     let api_service = json!({"apiVersion": "apiregistration.k8s.io/v1", "kind": "APIService",
         "metadata": {"name": "v1.down.io"}, "spec": {"group": "down.io", "version": "v1", "insecureSkipTLSVerify": true,
             "service": {"name": "none", "namespace": "default"}, "groupPriorityMinimum": 1000, "versionPriority": 15}});
-    let made = cluster.admin().await.post("/apis/apiregistration.k8s.io/v1/apiservices", &api_service).await;
-    assert_eq!(made.code, 201, "{}", made.message());
+    let created =
+        cluster.admin().await.post("/apis/apiregistration.k8s.io/v1/apiservices", &api_service).await;
+    assert_eq!(created.code, 201, "{}", created.message());
     let after = remote.discover().await.unwrap();
     assert!(after.has_failed("down.io") && after.tag != before.tag);
 }

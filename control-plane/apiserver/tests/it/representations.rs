@@ -110,9 +110,9 @@ async fn cbor_responses_match_json() {
     let (mut plain, mut client) =
         (cluster.admin().await, cluster.admin().await.with("accept", cbor::MEDIA_TYPE));
     let in_cbor = |value: Value| cbor::from_json(value.to_string().as_bytes()).unwrap();
-    let made = client.send(Method::POST, CONFIG_MAPS, cbor::MEDIA_TYPE, in_cbor(config_map("a"))).await;
+    let created = client.send(Method::POST, CONFIG_MAPS, cbor::MEDIA_TYPE, in_cbor(config_map("a"))).await;
     let path = format!("{CONFIG_MAPS}/a");
-    assert_eq!(from_cbor(&made.body), plain.get(&path).await.json());
+    assert_eq!(from_cbor(&created.body), plain.get(&path).await.json());
 
     let applied = format!("{path}?fieldManager=test");
     for (patch, key) in [("apply-patch", "x"), ("strategic-merge-patch", "y")] {

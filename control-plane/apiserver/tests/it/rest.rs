@@ -214,10 +214,10 @@ async fn roles_grant_permissions_and_denials_match_upstream() {
 #[tokio::test]
 async fn impersonation_requires_permission() {
     let cluster = Cluster::start().await;
-    let who = "/apis/authentication.k8s.io/v1/selfsubjectreviews";
+    let review_path = "/apis/authentication.k8s.io/v1/selfsubjectreviews";
     let review = json!({"apiVersion": "authentication.k8s.io/v1", "kind": "SelfSubjectReview"});
     let mut admin = cluster.admin().await.with("impersonate-user", "bob").with("impersonate-group", "ops");
-    let response = admin.post(who, &review).await;
+    let response = admin.post(review_path, &review).await;
     assert_eq!(response.code, 201, "{:?}", response.body);
     let user = response.json()["status"]["userInfo"].clone();
     assert_eq!((&user["username"], &user["groups"][0]), (&json!("bob"), &json!("ops")));
@@ -351,7 +351,8 @@ async fn a_node_reaches_only_what_its_pods_refer_to() {
     assert_eq!(n1.get(&secret("other")).await.code, 200);
     assert_eq!(n2.get(&secret("other")).await.code, 403);
 
-    // A node may read and mark its own local volumes, but may make no other changes.
+    // A node may read its own local volumes and set their `CREATED_ON` annotation, but may make no other
+    // changes.
     let (local, disk) = ("/api/v1/persistentvolumes/local", "/api/v1/persistentvolumes/disk");
     assert_eq!(n1.get(local).await.code, 404);
     let on_n1 = json!({"key": "kubernetes.io/hostname", "operator": "In", "values": ["n1"]});

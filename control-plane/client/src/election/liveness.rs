@@ -25,12 +25,13 @@ const HOLDER_ADDRESS: &str = "kontiki.io/holder-address";
 /// Opens a TCP connection and closes it again.
 pub type Connect = Arc<dyn Fn(SocketAddr) -> BoxFuture<'static, io::Result<()>> + Send + Sync>;
 
-/// Counts consecutive failed probes of a holder that was previously reachable.
+/// Counts consecutive failed probes of a Lease holder that was previously reachable.
 #[derive(Clone, Default)]
 pub(super) struct FailedProbes(Arc<AtomicU32>);
 
 impl FailedProbes {
-    /// Whether the machine is down or partitioned. A paused or slow process still accepts connections.
+    /// Whether the Lease holder's machine is down or partitioned. A paused or slow process does not count,
+    /// because its kernel still accepts connections.
     pub(super) fn is_unreachable(&self) -> bool {
         self.0.load(Ordering::Relaxed) >= limits::LIVENESS_FAILURE_THRESHOLD
     }
@@ -51,13 +52,13 @@ impl Liveness {
         annotations.insert(HOLDER_ADDRESS.to_owned(), format!("{identity}@{}", self.address));
     }
 
-    /// Returns a future that completes when the holder's process has exited, or `None` if the holder
+    /// Returns a future that completes when the Lease holder's process has exited, or `None` if the holder
     /// published no address.
     ///
-    /// A firewall can also refuse connections, which would make candidates on opposite sides of it take the
-    /// Lease from each other forever. A refused connection therefore counts as an exit only if an earlier
-    /// probe succeeded. The exception is the first holder observed, which may have exited before this process
-    /// started.
+    /// A refused connection counts as an exit only if an earlier probe succeeded. Otherwise, candidates
+    /// separated by a firewall that refuses connections would take the Lease from each other forever. The
+    /// first holder that this process observes is exempt from this rule, because it may have exited before
+    /// this process started.
     pub(super) fn ended(
         &self,
         lease: &Lease,
@@ -67,7 +68,8 @@ impl Liveness {
     ) -> Option<BoxFuture<'static, ()>> {
         let published = lease.metadata.annotations.as_ref()?.get(HOLDER_ADDRESS)?;
         let address: SocketAddr = published.strip_prefix(holder)?.strip_prefix('@')?.parse().ok()?;
-        // This process could not have bound the address if its predecessor were still running.
+        // If the holder published this process's own address, it was an earlier process on this machine. It
+        // must have exited, or this process could not have bound the address.
         let is_predecessor = is_first && address == self.address;
         let (connect, mut was_alive) = (self.connect.clone(), is_first);
         Some(Box::pin(async move {

@@ -1,21 +1,23 @@
 //! Leader election.
 //!
-//! Uses a `coordination.k8s.io/v1` Lease and fences all of the leader's writes.
+//! Uses a `coordination.k8s.io/v1` Lease. Each of the leader's writes carries a fencing token (a "fence"),
+//! which the API server checks against the Lease.
 //!
 //! This module is independent of the work that leaders do. Each term increments `leaseTransitions`, even when
-//! the same holder is re-elected, so a fence (holder, transitions) identifies exactly one term (invariant
-//! C4). A former leader's writes are rejected regardless of its clock.
+//! the same holder is re-elected, so the fencing token (holder identity and `leaseTransitions`) identifies
+//! exactly one term (invariant C4). A former leader's writes are rejected regardless of its clock.
 //!
-//! Because its writes are fenced, a slow leader keeps its term until it observes that it no longer holds the
-//! Lease. A sole candidate therefore never loses leadership. A standby takes over:
+//! A slow leader does not step down until it observes that it has lost the Lease. This is safe because the
+//! API server checks the fencing token of each write. A sole candidate therefore never loses leadership. A
+//! standby takes over:
 //!
 //! - immediately, when the holder has released the Lease or its process has exited (see [`Liveness`]);
 //! - when the holder has missed a renewal and its machine is unreachable;
 //! - when the Lease has not changed for its duration, measured on the standby's clock and only while the
 //!   standby can read the Lease.
 //!
-//! Informers outlive leadership terms and stay synced on standbys. All other leader state is dropped when the
-//! term ends.
+//! Informers outlive leadership terms and stay synced on standbys. All other leader state is dropped when
+//! leadership is lost.
 
 mod liveness;
 #[cfg(test)]
@@ -84,7 +86,7 @@ pub(crate) struct Resources {
     /// Called while trying to acquire the Lease. Receives the server's error message if access is forbidden,
     /// or `None` if it is allowed.
     pub on_access: Option<Arc<OnAccess>>,
-    /// Allows skipping renewals. If `None`, every renewal is written.
+    /// Decides whether the leader may skip a Lease renewal. If `None`, every renewal is written.
     pub may_skip_renewal: Option<MaySkipRenewal>,
 }
 
@@ -106,7 +108,8 @@ pub(crate) struct Elector {
     holder_ended: Fuse<BoxFuture<'static, ()>>,
     /// Failed probes of the holder, updated while `holder_ended` is polled.
     failed_probes: FailedProbes,
-    /// The highest `leaseTransitions` observed. Keeps fences unique if the Lease is deleted.
+    /// The highest `leaseTransitions` value observed. Keeps fencing tokens unique if the Lease is deleted and
+    /// recreated.
     transitions: i32,
     /// Whether no holder, including this candidate, has been observed yet.
     is_new: bool,
@@ -158,8 +161,9 @@ impl Elector {
     /// `lead` can resign by canceling its `shutdown`. The candidate then releases the Lease and pauses so
     /// that a standby can acquire it.
     ///
-    /// A candidate that starts as a standby calls `lead` once with an already expired term in which writes
-    /// fail. This starts the informers, so that their caches are warm when a real term begins.
+    /// A candidate that starts as a standby calls `lead` once with an already expired leadership term, in
+    /// which all writes fail. That call starts the informers, so that their caches are warm when the
+    /// candidate is elected.
     pub async fn run<F, Fut>(mut self, mut lead: F)
     where
         F: FnMut(Context) -> Fut,
@@ -188,7 +192,8 @@ impl Elector {
                 () = shutdown.cancelled() => Ended::Shutdown,
                 _ = renewals.join_next() => Ended::Lost,
                 () = term.cancelled() => Ended::Resigned,
-                // Work on another thread may resign and return between these two polls.
+                // Check again whether the leadership term was canceled. The leader's work may have resigned
+                // on another thread and finished after the cancellation branch above was polled.
                 () = &mut work => if term.is_cancelled() { Ended::Resigned } else { Ended::Finished },
             };
             term.cancel();
@@ -202,7 +207,8 @@ impl Elector {
                 Ended::Lost => warn!(lease = name, term = fence.transitions, "leadership lost"),
                 Ended::Resigned => {
                     self.lock.release(&fence).boxed().await;
-                    // Wait long enough for each standby to read the Lease twice.
+                    // After resigning, wait long enough for each standby to read the Lease twice, so that one
+                    // of them can acquire it.
                     shutdown.run_until_cancelled(tokio::time::sleep(self.lock.options.retry * 2)).await;
                 }
             }
@@ -234,7 +240,8 @@ impl Elector {
                     Ok(Ok(None)) if was_new => return None,
                     Ok(Ok(None)) => {
                         failures = 0;
-                        // An unreachable holder is replaced as soon as it misses a renewal.
+                        // Poll faster while the holder is unreachable, so that it is replaced as soon as it
+                        // misses a renewal.
                         let pause = if self.failed_probes.is_unreachable() { retry / 8 } else { retry };
                         pause.mul_f64(rand::random_range(0.8..1.0))
                     }
@@ -391,7 +398,8 @@ impl Lock {
             self.client.update(&lease).await.map(Some)
         };
         match write(lease.clone()).await {
-            // An earlier renewal may have succeeded although its response was lost.
+            // A conflict does not prove that the Lease is lost: an earlier renewal may have succeeded
+            // although its response never arrived.
             Err(error) if error.is_conflict() || error.is_not_found() => match self.read().await? {
                 Some(lease) if is_term(&lease, fence) => write(lease).await,
                 _ => Ok(None),

@@ -1,13 +1,13 @@
 //! Event correlation.
 //!
-//! Decides whether a report creates an event, increments an existing event's count, or is dropped. The caller
-//! supplies the time.
+//! Decides whether a reported occurrence creates an Event, increments an existing Event's count, or is
+//! dropped. The caller supplies the time.
 //!
 //! The thresholds match client-go. Events that differ only in their message are aggregated after ten
 //! occurrences in ten minutes. Each object is limited to a burst of 25 events, then one every five minutes.
 //!
-//! To save memory, only hashes and counts are stored: a node reports three events for every pod that it
-//! starts.
+//! To save memory, only the hashes and counts of events are stored, because a node reports three events for
+//! every pod that it starts.
 
 use std::{
     collections::HashMap,
@@ -40,7 +40,7 @@ pub(super) enum Outcome {
 pub(super) struct Correlator {
     component: String,
     host: String,
-    /// Randomly keyed to prevent crafted collisions between reports.
+    /// Randomly keyed, so that an attacker cannot craft events whose hashes collide.
     hasher: RandomState,
     series: Bounded<Series>,
     similar: Bounded<Messages>,

@@ -2,7 +2,7 @@
 //!
 //! Recording never blocks or fails: if the queue is full, the event is dropped and counted. Repeated events
 //! increment a count, similar events are combined, and each object is rate limited. This module must not
-//! depend on any reporting component.
+//! depend on any component that records events.
 
 mod correlate;
 
@@ -231,7 +231,7 @@ impl Writer {
         let meta = &event.metadata;
         let (namespace, name) = (meta.namespace.as_deref().unwrap_or(""), meta.name.as_deref().unwrap_or(""));
         match self.client.merge::<Event>(namespace, name, &patch).await {
-            // The event expired, so recreate it.
+            // The existing Event has expired, so recreate it.
             Err(error) if error.is_not_found() => self.client.create(event).await.map(|_| ()),
             other => other.map(|_| ()),
         }

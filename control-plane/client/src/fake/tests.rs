@@ -35,11 +35,11 @@ async fn a_stale_resource_version_and_a_foreign_uid_are_conflicts() {
 #[tokio::test]
 async fn status_and_spec_update_separately_and_generation_tracks_the_spec() {
     let (_, client) = client();
-    let made =
+    let created =
         client.create(&pod(json!({"metadata": {"generateName": "a-", "namespace": "ns"}}))).await.unwrap();
-    let name = made.metadata.name.clone().unwrap();
+    let name = created.metadata.name.clone().unwrap();
     assert!(name.starts_with("a-") && name.len() == 7);
-    let mut changed = made.clone();
+    let mut changed = created.clone();
     changed.status = Some(serde_json::from_value(json!({"phase": "Running"})).unwrap());
     changed.spec = Some(serde_json::from_value(json!({"nodeName": "n", "containers": []})).unwrap());
     let with_status = client.update_status(&changed).await.unwrap();

@@ -1,7 +1,7 @@
 //! API server endpoints and failover between them.
 //!
-//! All calls and watches of a client use the same server and fail over together (invariant C7). A node that
-//! renews its Lease therefore also receives its pod updates.
+//! All calls and watches of a client use the same server and fail over together (invariant C7). A node
+//! therefore cannot keep renewing its Lease through one server while its pod watch is stuck on another.
 
 use std::{net::IpAddr, path::PathBuf, time::Duration};
 
@@ -100,7 +100,7 @@ pub(super) struct Route {
 pub(super) struct Endpoints {
     state: RwLock<State>,
     dial: Dial,
-    /// Time of the last watch attempt during an outage.
+    /// When a watch last tried to connect while all API servers were unavailable.
     watch_tried: Mutex<Instant>,
 }
 
@@ -110,7 +110,8 @@ struct State {
     tls: Option<ClientTls>,
     current: usize,
     left: CancellationToken,
-    /// Incremented on each counted failure, so that concurrent failures count only once.
+    /// Incremented whenever a server failure is recorded, so that concurrent calls that fail together are
+    /// counted only once.
     attempt: u64,
     moved_at: Option<Instant>,
     /// Failures since the last response from any server.
@@ -154,8 +155,8 @@ impl Endpoints {
 
     /// Replaces the server list. The current connection is kept even if its server is no longer listed,
     /// because all nodes receive a new list at the same time and would otherwise reconnect at once. The
-    /// connection is replaced only if the certificate has changed, or if it uses the long timeouts meant for
-    /// a single server and that server is no longer the only one.
+    /// client reconnects only if its certificate has changed, or if its server was the only one and no longer
+    /// is, because a connection to a sole server uses longer timeouts.
     pub(super) fn replace(&self, addresses: &[String], tls: &ClientTls) -> Result<(), ConnectError> {
         let mut servers = open(addresses, Some(tls), self.dial)?;
         let mut state = self.state.write();
@@ -243,8 +244,9 @@ impl Endpoints {
         }
     }
 
-    /// During an outage, serializes a client's watch attempts, with delays that grow with the outage. Jitter
-    /// spreads out the reconnects of many clients. Other attempts wait until the guard is dropped.
+    /// While all API servers are unavailable, lets only one of the client's watches try to connect at a time;
+    /// the others wait until the returned guard is dropped. The delay between attempts grows with the length
+    /// of the outage, and jitter spreads out the reconnects of many clients.
     pub(super) async fn turn_to_watch(&self) -> Option<MutexGuard<'_, Instant>> {
         self.outage()?;
         let mut tried = self.watch_tried.lock().await;

@@ -2,8 +2,8 @@
 //!
 //! Handles endpoints, failover and status encoding, and treats objects as opaque. It keeps one lazily opened
 //! connection per API server. Calls and watches use one server until it fails, then all move to the next
-//! (invariant C7). Reads are tried once on every server. A write is retried elsewhere only if no server has
-//! processed it.
+//! (invariant C7). A failed read is retried on each remaining server. A write is retried elsewhere only if no
+//! server has processed it.
 //!
 //! A server reports when it is partitioned from the store. HTTP/2 pings detect a frozen server or a dead
 //! connection, and missing bookmarks reveal a stuck watch. Watches of a single object or node share a stream.
@@ -235,7 +235,7 @@ impl Remote {
             let result = tokio::select! {
                 biased;
                 result = tokio::time::timeout(limits::CALL_TIMEOUT, call(client(route.channel.clone(), headers.clone()))) => result,
-                // Do not cancel writes on failover, because their outcome would be unknown.
+                // On failover, cancel and retry only reads. The outcome of a canceled write would be unknown.
                 () = route.left.cancelled(), if repeatable != Repeatable::IfNeverSent => continue,
             };
             let mut verdict = match result {
@@ -292,7 +292,8 @@ impl Objects for Remote {
         let send = |mut client: Stub, request| async move { client.discover(request).await };
         let mut response = self.call("GET", Repeatable::Always, request.clone(), send).await;
         if response.as_ref().is_err_and(|status| status.is(Reason::MethodNotAllowed)) {
-            // During an upgrade, another server may already support this RPC.
+            // The current server does not implement this RPC. During an upgrade, another server may already
+            // support it.
             let headers = self.headers().await?;
             for channel in self.endpoints.others() {
                 let attempt = Box::pin(send(client(channel, headers.clone()), request.clone()));

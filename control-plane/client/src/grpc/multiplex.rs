@@ -27,8 +27,8 @@ use super::{convert, status, stream};
 use crate::limits;
 
 /// Whether a watch can use a shared stream. It must select one object or one node, because wider watches need
-/// their own flow control. It must also resume with bookmarks, so that the server acknowledges its start with
-/// a bookmark.
+/// their own flow control. It must also resume from a resource version and request bookmarks, so that the
+/// server acknowledges its start with a bookmark.
 pub(super) fn is_suitable(options: &WatchOptions) -> bool {
     let is_narrow = |term: &str| match term.split_once('=') {
         Some(("metadata.name" | "spec.nodeName", value)) => !value.trim_start_matches('=').is_empty(),
@@ -56,14 +56,14 @@ pub(super) struct Watch {
 struct Table {
     state: Mutex<State>,
     requests: stream::Requests,
-    /// Tells the reader that there are watches to stop.
+    /// Notifies the task that reads the stream that there are watches to stop.
     stopping: Notify,
 }
 
 struct State {
     inboxes: HashMap<u64, Inbox>,
     last_id: u64,
-    /// Number of watches still open on the server, including those being stopped.
+    /// Number of this stream's watches that are still open on the server, including those being stopped.
     open: usize,
     /// IDs of watches whose stop request is pending.
     to_stop: Vec<u64>,
@@ -130,15 +130,15 @@ impl Watch {
         self.boxed()
     }
 
-    /// Calls `look` once the inbox has an event or has ended.
-    fn poll_inbox<T>(&self, context: &Context<'_>, look: impl FnOnce(&mut Inbox) -> T) -> Poll<Option<T>> {
+    /// Calls `read_fn` once this watch has a buffered event or has ended.
+    fn poll_inbox<T>(&self, context: &Context<'_>, read_fn: impl FnOnce(&mut Inbox) -> T) -> Poll<Option<T>> {
         let mut state = self.stream.table.state.lock();
         let Some(inbox) = state.inboxes.get_mut(&self.id) else { return Poll::Ready(None) };
         if inbox.events.is_empty() && !inbox.has_ended {
             inbox.consumer = Some(context.waker().clone());
             return Poll::Pending;
         }
-        Poll::Ready(Some(look(inbox)))
+        Poll::Ready(Some(read_fn(inbox)))
     }
 }
 
@@ -199,7 +199,7 @@ async fn read(table: Arc<Table>, opened: stream::Watch) {
     }
     let mut state = table.state.lock();
     state.is_retired = true;
-    // Notify in start order to keep simulations deterministic.
+    // Notify the watches in the order in which they were started, to keep simulations deterministic.
     let mut inboxes: Vec<_> = state.inboxes.iter_mut().collect();
     inboxes.sort_unstable_by_key(|(id, _)| **id);
     for (_, inbox) in inboxes {
@@ -242,7 +242,8 @@ impl Table {
         let mut state = self.state.lock();
         for watch_id in std::mem::take(&mut state.to_stop) {
             let action = Some(Action::Stop(wire::WatchStop {}));
-            // If the server is not reading requests, retire the stream; closing it ends the watch.
+            // If the stop request cannot be sent because the server is not reading, accept no new watches on
+            // this stream. The watch then ends when the stream closes.
             state.is_retired |= self.requests.try_send(wire::WatchRequest { watch_id, action }).is_err();
         }
     }

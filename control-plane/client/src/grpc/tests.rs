@@ -219,8 +219,8 @@ async fn every_verb_round_trips() {
     let objects = fake::Objects::new();
     let channel = serve(&objects, Arc::default()).await;
     let client = Client::new(Arc::new(Remote::from_channel(channel)));
-    let made = client.create_many(&[config("a"), config("b"), config("a")]).await.unwrap();
-    assert!(made[0].is_ok() && made[1].is_ok() && made[2].as_ref().unwrap_err().is_already_exists());
+    let created = client.create_many(&[config("a"), config("b"), config("a")]).await.unwrap();
+    assert!(created[0].is_ok() && created[1].is_ok() && created[2].as_ref().unwrap_err().is_already_exists());
     assert_eq!(client.list::<ConfigMap>("ns", "").await.unwrap().len(), 2);
     let scope = Scope { resource: resource_of::<ConfigMap>(), namespace: String::new() };
     let from = |rv: &str| WatchOptions { resource_version: rv.into(), ..WatchOptions::default() };

@@ -1,4 +1,5 @@
-//! A plugin's shared informer factory, with one informer per resource and selection.
+//! A plugin's shared informer factory, with one informer per combination of resource, namespace and
+//! selectors.
 
 use std::{
     any::TypeId,
@@ -135,13 +136,15 @@ impl Informers {
         Self { term: Some(Term { revision, ended }), ..self.separate() }
     }
 
-    /// Returns a view for one run of a plugin within the term. Its handlers are removed when the run ends.
+    /// Returns a view of this informer factory for one run of a plugin, which lasts until the plugin stops or
+    /// is restarted. Handlers registered through the view are removed when the run ends.
     pub(crate) fn for_run(&self, ended: CancellationToken) -> Self {
         self.for_term(self.term.as_ref().map_or(0, |term| term.revision), ended)
     }
 
-    /// Returns a view that shares the informers but has an independent [`Self::wait_synced`] set. Use it for
-    /// resources that may never sync, such as custom resources whose conversion webhook is down.
+    /// Returns a factory that shares the same informers, but whose [`Self::wait_synced`] tracks them
+    /// separately. Use it for resources that may never sync, such as custom resources whose conversion
+    /// webhook is down.
     pub fn separate(&self) -> Self {
         Self { handed_out: Arc::default(), ..self.clone() }
     }
@@ -168,7 +171,8 @@ impl Informers {
         all.iter().for_each(|informer| informer.drop_handlers(false));
     }
 
-    /// Marks this view's informers as unsynced until they reflect all writes made so far.
+    /// Marks the informers requested through this handle as unsynced until they reflect all writes made so
+    /// far.
     pub(crate) async fn catch_up(&self) -> Result<(), Status> {
         let handed_out = self.handed_out.lock().clone();
         let mut running = self.shared.running.lock().clone();
@@ -181,7 +185,8 @@ impl Informers {
             let options = ListOptions { label_selector, field_selector, limit: 1, ..ListOptions::default() };
             match self.shared.objects.list(&Scope { resource, namespace }, &options).await {
                 Ok(page) => informer.await_revision(page.resource_version.parse().unwrap_or(0)),
-                // Errors such as not found or forbidden are persistent and must not block the plugin.
+                // Ignore errors such as not found or forbidden. They will not go away on retry and must not
+                // block the plugin.
                 Err(status) if status.code < 429 => {}
                 Err(status) => return Err(status),
             }
@@ -189,7 +194,8 @@ impl Informers {
         Ok(())
     }
 
-    /// Returns the server's message for the first informer in this view whose list or watch is forbidden.
+    /// Returns the server's error message if an informer requested through this handle is forbidden to list
+    /// or watch.
     pub(crate) fn denial(&self) -> Option<String> {
         let handed_out = self.handed_out.lock();
         handed_out.iter().filter(|one| !one.stop.is_cancelled()).find_map(|one| one.denial.lock().clone())

@@ -9,8 +9,9 @@
 //! Each object is stored once in an `Arc`, without managed fields. [`Informer`] is a typed wrapper around a
 //! type-erased core that is compiled once for all kinds.
 //!
-//! Invariant C5: an undecodable object is logged, reported in an event, and treated as deleted until it can
-//! be decoded. If a handler or an index function panics on one object, processing continues with the next.
+//! A bad object does not affect other objects (invariant C5). An undecodable object is logged, reported in an
+//! event, and treated as deleted until it can be decoded. If a handler or an index function panics on one
+//! object, processing continues with the next.
 
 mod factory;
 mod interner;
@@ -155,8 +156,9 @@ impl<K: Cached> Change<K> {
         ObjectKey::of(self.object().meta())
     }
 
-    /// Returns the keys of the object's controller before and after the change, if the controller has kind
-    /// `O`. Other owner references are ignored, so that one object cannot flood a queue (invariant C5).
+    /// Returns the keys of the object's controlling owner before and after the change, if that owner has kind
+    /// `O`. Other owner references are ignored, so that an object with many owners cannot flood a work queue
+    /// (invariant C5).
     pub fn owners<O: Object>(&self) -> Vec<ObjectKey> {
         let is_cluster_scoped = TypeId::of::<O::Scope>() == TypeId::of::<ClusterResourceScope>();
         let namespace = self.object().meta().namespace.as_deref().filter(|_| !is_cluster_scoped);
@@ -175,7 +177,8 @@ type Handler<C> = Box<dyn Fn(&C) + Send + Sync>;
 
 struct Listener {
     handler: Handler<AnyChange>,
-    /// The listener expires when this subscriber is dropped. `None` if it is not tied to one.
+    /// The `Changes` subscription that this listener feeds, if any. The listener is removed when the
+    /// subscription is dropped.
     alive: Option<Weak<Pending>>,
     /// The listener expires when this leadership term ends.
     term: Option<CancellationToken>,

@@ -153,7 +153,8 @@ impl Reflector {
         let mut page = self.objects.list(&self.scope, &options).await?;
         while !page.continue_token.is_empty() {
             options.continue_token = std::mem::take(&mut page.continue_token);
-            // Prefetch the next page. Decoding yields so that the request can be sent.
+            // Fetch the next page while decoding this one. The decoding loop yields to the runtime so that
+            // the request can be sent.
             let decode = async {
                 for bodies in page.items.chunks(limits::DECODE_OBJECTS) {
                     tokio::task::yield_now().await;
@@ -260,9 +261,9 @@ pub(super) fn retry_delay(status: &Status, failures: u32, is_usually_absent: boo
     retry_after.mul_f64(rand::random_range(1.0..2.0)).max(BACKOFF.jittered(failures))
 }
 
-/// Whether the informer must relist: its resource version is compacted, or is in the future after a restore
-/// from backup. A merely lagging server returns neither error. The relist is linearizable, so it never goes
-/// back in time (kubernetes#59848).
+/// Whether the informer must relist because its resource version has been compacted, or is ahead of the
+/// server's after a restore from backup. A server that is only lagging returns neither error. The relist is
+/// linearizable, so the cache never goes back in time (kubernetes#59848).
 fn needs_list(status: &Status) -> bool {
     let mut causes = status.details.iter().flat_map(|details| &details.causes);
     status.is(Reason::Expired)

@@ -1,7 +1,8 @@
 //! An informer's object store and indexes. Uses no clock and no I/O.
 //!
-//! The sets hold the objects directly, ordered by namespace and name. Keys are not stored separately, so each
-//! entry costs one pointer. Objects are type-erased so that this code is compiled once for all kinds.
+//! The store and its indexes are sets of objects, ordered by namespace and name. Keys are not stored
+//! separately, so each entry costs one pointer. Objects are type-erased so that this code is compiled once
+//! for all kinds.
 
 use std::{
     any::Any,
@@ -144,7 +145,8 @@ impl Store {
             return None;
         }
         if let Some(share) = &self.share {
-            // Children of one owner share a name prefix, so a neighbor is usually a sibling.
+            // Try to share memory with the adjacent objects in name order. Objects with the same owner have
+            // the same name prefix, so neighbors usually have similar content.
             let after = self.objects.range::<dyn Named, _>((Bound::Excluded(name), Bound::Unbounded)).next();
             for other in [after, before].map(|entry| entry.map(Entry::object)).into_iter().flatten() {
                 share_unique(share, &mut object, &*other);
@@ -239,7 +241,8 @@ fn owner_uids(object: &dyn Stored) -> Vec<String> {
     object.stored_meta().owner_references.iter().flatten().map(|owner| owner.uid.clone()).collect()
 }
 
-/// Applies `share` to a newly decoded object, provided that it has no other references.
+/// Runs the memory deduplication hook `share` on a newly decoded object, provided that the object has no
+/// other references.
 pub(super) fn share_unique(share: &Share, object: &mut Arc<dyn Stored>, other: &dyn Stored) {
     if let Some(object) = Arc::get_mut(object) {
         share(object, other);
@@ -328,7 +331,7 @@ mod tests {
         map.data.iter().flatten().map(|(_, color)| color.clone()).collect()
     }
 
-    fn shown(objects: &[Arc<dyn Stored>]) -> Vec<String> {
+    fn render(objects: &[Arc<dyn Stored>]) -> Vec<String> {
         let show = |map: &Arc<dyn Stored>| {
             format!("{}@{}", ObjectKey::of(map.stored_meta()), crate::refs::revision(map.stored_meta()))
         };
@@ -341,9 +344,9 @@ mod tests {
         store.add_index("color", Box::new(colors));
         let listed = vec![map("a-b", "x", 1, "red"), map("a", "y", 2, "blue"), map("a", "x", 3, "red")];
         assert_eq!((store.replace(listed, 7).len(), store.revision()), (3, 7));
-        assert_eq!(shown(&store.all()), ["a/x@3", "a/y@2", "a-b/x@1"]);
+        assert_eq!(render(&store.all()), ["a/x@3", "a/y@2", "a-b/x@1"]);
         store.put(map("a", "y", 8, "red"));
-        assert_eq!(shown(&store.by_index("color", "red")), ["a/x@3", "a/y@8", "a-b/x@1"]);
+        assert_eq!(render(&store.by_index("color", "red")), ["a/x@3", "a/y@8", "a-b/x@1"]);
         assert_eq!(store.index_len("color", "blue"), 0);
     }
 
@@ -358,8 +361,8 @@ mod tests {
             store.put(map(namespace, name, version, color));
         }
         assert!(store.put(map("a", "x", 5, "green")).is_none());
-        assert_eq!(shown(&store.by_index("color", "red")), ["a/y@2", "b/x@4"]);
-        assert_eq!(shown(&store.in_namespace("a")), ["a/x@5", "a/y@2"]);
+        assert_eq!(render(&store.by_index("color", "red")), ["a/y@2", "b/x@4"]);
+        assert_eq!(render(&store.in_namespace("a")), ["a/x@5", "a/y@2"]);
         assert_eq!(Vec::from_iter(store.index_values("color")), ["green", "red"]);
 
         assert_eq!(store.replace(vec![map("b", "x", 4, "red")], 9).len(), 2);

@@ -24,17 +24,18 @@ pub(super) struct Term {
     pub(super) ended: CancellationToken,
 }
 
-/// The revision that a new leader waits for.
+/// The revision that an informer must reach before a newly elected leader may use its cache.
 #[derive(Default)]
 pub(super) struct Barrier {
     /// The awaited revision, or zero if there is none.
     awaited: watch::Sender<u64>,
-    /// Interrupts the watch, or the back-off after a failure.
+    /// Notified when a leader starts waiting for a revision. Interrupts the informer's watch, or its backoff
+    /// after a failure.
     raised: Notify,
 }
 
 impl Barrier {
-    /// Releases the barrier if `revision` has reached the awaited one.
+    /// Stops waiting if the informer's `revision` has reached the revision that the leader is waiting for.
     pub(super) fn reached(&self, revision: u64) {
         let is_over = |awaited: u64| (1..=revision).contains(&awaited);
         // This runs for every change, so check under the cheaper read lock first.
@@ -48,7 +49,8 @@ impl Barrier {
     }
 }
 
-/// Tracks whether an informer has synced and passed its barrier.
+/// Tracks whether an informer has completed its initial sync and reached the revision that the leader is
+/// waiting for.
 pub(super) struct Progress {
     synced: watch::Receiver<bool>,
     awaited: watch::Receiver<u64>,
@@ -74,7 +76,8 @@ impl Shared {
         self.listeners.lock().retain(|listener: &Listener| !all && listener.is_alive());
     }
 
-    /// Marks the informer as unsynced until it reaches `revision`, such as that of an election.
+    /// Marks the informer as unsynced until its cache reaches `revision`, such as the revision at which a
+    /// leader was elected.
     pub(super) fn await_revision(&self, revision: u64) {
         let Self { store, barrier, .. } = self;
         let raise = |awaited: &mut u64| {
@@ -107,17 +110,18 @@ impl Shared {
     }
 
     /// Wraps a watch so that it ends when the informer is waiting to reach a newer revision. The watch is
-    /// then restarted, because the server sends a prompt bookmark only on a new watch.
+    /// then restarted, because only a new watch gets an immediate bookmark from the server.
     pub(super) fn until_behind(self: &Arc<Self>, events: WatchStream) -> WatchStream {
         let informer = self.clone();
         let raised = async move {
             informer.barrier_raised().await;
-            // Also skip the backoff that follows.
+            // Notify again, so that the watch restarts without a backoff delay.
             informer.barrier.raised.notify_one();
         };
         let state = (events.take_until(raised).boxed(), self.clone(), false);
         let events = futures::stream::unfold(state, |(mut events, shared, was_bookmark)| async move {
-            // The bookmark came from a server that had not yet seen the election.
+            // If a bookmark is older than the revision at which the leader was elected, the API server had
+            // not yet caught up to that revision. End the watch, so that it restarts and gets a new bookmark.
             if was_bookmark && shared.barrier.awaited() > 0 {
                 return None;
             }

@@ -17,16 +17,17 @@ use crate::{Client, Informers, election::Connect, error::chain, events::Recorder
 
 /// The client, informers and shutdown signal for one run of a plugin. Cheap to clone.
 ///
-/// Tasks, informer handlers and metrics created through it are removed when the run ends.
+/// Tasks, informer handlers and metrics created through this context are removed when the plugin stops or is
+/// restarted.
 #[derive(Clone)]
 pub struct Context {
     /// A client authenticated as the plugin. With leader election, its writes are rejected once the plugin
     /// loses leadership (invariant C4).
     pub client: Client,
-    /// Shared informers, which outlive the run. [`Informers::wait_synced`] waits for those that this run has
-    /// requested.
+    /// Shared informers, which survive plugin restarts. [`Informers::wait_synced`] waits for those requested
+    /// since the plugin last started.
     pub informers: Informers,
-    /// Canceled when the process shuts down, the term ends, or a task panics.
+    /// Canceled when the process shuts down, the leadership term ends, or one of the plugin's tasks panics.
     pub shutdown: CancellationToken,
     /// Probes a TCP address from this machine. Set for elected plugins whose supervisor has a
     /// [`crate::election::Liveness`].
@@ -86,7 +87,7 @@ impl Context {
         Self { client: self.client.clone().fenced(Some(fence)), informers, shutdown: term, ..self.clone() }
     }
 
-    /// Derives the context for one run of a plugin within the term.
+    /// Derives the context for one run of a plugin within the current leadership term.
     pub(super) fn for_run(&self, plugin: &str, manager: &str, connection: &Connection) -> Self {
         let shutdown = self.shutdown.child_token();
         let informers = match known_bugs::is_on(Bug::K2) {
@@ -114,7 +115,8 @@ impl Context {
         &self.instance
     }
 
-    /// The fence attached to the writes of `client`, or `None` if the plugin does not use leader election.
+    /// The fencing token attached to the writes of `client`, or `None` if the plugin does not use leader
+    /// election.
     pub fn fence(&self) -> Option<&Fence> {
         self.client.write_options().fence.as_ref()
     }
@@ -153,7 +155,8 @@ impl Context {
         self.recovered.notified()
     }
 
-    /// Exports a metric as `PLUGIN_name` while this run lasts. Register each name once per run.
+    /// Exports a metric as `PLUGIN_name` until the plugin stops or is restarted. Register each name only once
+    /// per plugin start.
     pub fn register_metric(&self, name: &str, help: &str, metric: impl Metric) {
         self.run.report.metrics.lock().register(name, help, metric);
     }
@@ -164,13 +167,14 @@ impl Context {
         self.run.report.standard_metrics.lock().register(name, help, metric);
     }
 
-    /// Sets the plugin's health. Each run starts healthy. An unhealthy plugin is not restarted.
+    /// Sets the plugin's reported health, which is reset to healthy whenever the plugin starts. Being
+    /// unhealthy does not cause a restart.
     pub fn set_health(&self, health: api::Health) {
         *self.run.report.health.lock() = health;
     }
 
     pub(super) fn spawn_driver(&self, work: BoxFuture<'static, ()>, retry_now: Box<dyn Fn() + Send>) {
-        // Backoffs grow to a minute during an outage, so retry as soon as it ends.
+        // Retry failed keys as soon as an outage ends, because their backoff may have grown to a minute.
         let recovered = self.recovered.clone();
         self.spawn(async move {
             loop {

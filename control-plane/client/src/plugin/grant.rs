@@ -1,8 +1,8 @@
 //! Stores plugin permissions as RBAC roles and bindings, and waits for them to take effect.
 //!
-//! Different versions of a plugin may declare different permissions. Therefore only the leader removes rules,
-//! under its fence, and other processes only add them. A leader writes its own permissions at the start of
-//! its term.
+//! Different versions of a plugin may declare different permissions. So that they do not undo each other's
+//! changes, only the elected leader removes RBAC rules, using writes that carry its fencing token. Other
+//! processes only add rules. A leader writes its own permissions when it is elected.
 //!
 //! Namespaced permissions also use a ClusterRole, bound by a RoleBinding. If they used a Role, a namespace
 //! administrator could escalate privileges by removing the Role's rules, binding it to their own user, and
@@ -39,12 +39,13 @@ pub(super) struct Grant {
     pub(super) permissions: Permissions,
 }
 
-/// Kind, namespace and name.
+/// The kind, namespace and name of an RBAC role or binding.
 type Key = (&'static str, String, String);
 
 /// Writes the RBAC roles and bindings for one plugin or plugin group.
 pub(super) struct Granter {
-    /// If the client is fenced, stale rules and objects are removed too.
+    /// The client used for writes. If it has a leader's fencing token, stale rules and objects are also
+    /// removed.
     client: Client,
     owner: String,
     wanted: BTreeMap<Key, Value>,
@@ -77,7 +78,8 @@ impl Granter {
         }
     }
 
-    /// Periodically restores the grants in case a role or its namespace is deleted. Never returns.
+    /// Periodically restores the plugins' roles and bindings, in case they or their namespace are deleted.
+    /// Never returns.
     pub(super) async fn maintain(&self, tried: &CancellationToken) {
         loop {
             self.store(tried).await;
@@ -117,7 +119,7 @@ impl Granter {
         Ok(())
     }
 
-    /// Reads those of the desired RoleBindings that exist.
+    /// Reads the desired RoleBindings, skipping any that do not exist yet.
     async fn role_bindings(&self) -> Result<Vec<(Key, Value)>, Status> {
         let mut reads = Vec::new();
         for key in self.wanted.keys().filter(|key| key.0 == "RoleBinding") {
@@ -135,7 +137,8 @@ impl Granter {
         }
     }
 
-    /// Lists the objects of all plugins, because a plugin may have moved to another group.
+    /// Lists the RBAC objects of this kind for all plugins, not only for this plugin group, because a plugin
+    /// may have moved between groups.
     async fn list(&self, kind: &'static str) -> Result<Vec<(Key, Value)>, Status> {
         let scope = Scope { resource: resource(kind), namespace: String::new() };
         let options = ListOptions { label_selector: OWNER.to_owned(), ..ListOptions::default() };
@@ -233,7 +236,8 @@ fn objects(owner: &str, grant: &Grant) -> Vec<(Key, Value)> {
     all
 }
 
-/// Waits until the authorizer applies the grant's rules. `objects` must authenticate as the grant's identity.
+/// Waits until the API server's authorizer honors the RBAC rules in `grant`. `objects` must authenticate as
+/// the user that receives them.
 ///
 /// After a timeout, the plugin starts even if some permissions are missing. This avoids a deadlock: an
 /// admission webhook may block role writes until its own pods run, and those pods need the plugins in order
@@ -262,10 +266,11 @@ pub(super) async fn wait_until_effective(objects: &Arc<dyn Objects>, grant: &Gra
     }
 }
 
-/// Returns the caller's permissions in a namespace, using a SelfSubjectRulesReview.
+/// Returns the permissions that the user of `objects` has in a namespace, using a SelfSubjectRulesReview.
 async fn review(objects: &dyn Objects, namespace: &str) -> Result<Vec<Rule>, Status> {
     let reviews = GroupVersionResource::new("authorization.k8s.io", "v1", "selfsubjectrulesreviews");
-    // A review requires a namespace. Cluster-wide rules apply in any of them.
+    // A rules review requires a namespace. Any namespace will do for cluster-wide rules, because they apply
+    // in all namespaces.
     let namespace = if namespace.is_empty() { "default" } else { namespace };
     let request = json!({"apiVersion": "authorization.k8s.io/v1", "kind": "SelfSubjectRulesReview",
         "spec": {"namespace": namespace}});

@@ -30,7 +30,8 @@ pub(super) struct Member {
 }
 
 impl Member {
-    /// Runs the plugin until the term ends. `tried` is canceled after the first attempt to write its roles.
+    /// Runs the plugin until the leadership term ends. `tried` is canceled after the first attempt to write
+    /// the plugin's RBAC roles.
     pub(super) async fn supervise(self: Arc<Self>, term: Context, tried: Option<CancellationToken>) {
         if let Some(tried) = tried {
             let in_force = async {
@@ -42,12 +43,12 @@ impl Member {
         let backoff = Backoff { first: limits::RESTART_FIRST, max: limits::RESTART_MAX };
         let (mut failures, mut streak) = (0u32, 0u32);
         while !term.shutdown.is_cancelled() {
-            let began = Instant::now();
+            let started = Instant::now();
             let context = self.context(&term);
             let informers = context.informers.clone();
             let Some(failure) = self.run_once(&term, context).await else { break };
-            failures = if began.elapsed() > limits::RESTART_MAX { 1 } else { failures.saturating_add(1) };
-            streak = if began.elapsed() > limits::STABLE_RUN_MIN { 1 } else { streak.saturating_add(1) };
+            failures = if started.elapsed() > limits::RESTART_MAX { 1 } else { failures.saturating_add(1) };
+            streak = if started.elapsed() > limits::STABLE_RUN_MIN { 1 } else { streak.saturating_add(1) };
             self.state.restarts.inc();
             if streak >= limits::RESIGN_FAILURES && self.may_resign() {
                 error!(
@@ -56,7 +57,8 @@ impl Member {
                     "a plugin keeps failing and gives up its Lease"
                 );
                 *self.resigned_at.lock() = Some(Instant::now());
-                // The plugin stays unhealthy until the elector campaigns again.
+                // Resign leadership. The plugin is reported as unhealthy until this process next tries to
+                // acquire the Lease.
                 term.shutdown.cancel();
                 break;
             }
@@ -69,8 +71,8 @@ impl Member {
             );
             term.informers.drop_ended_handlers();
             term.shutdown.run_until_cancelled(tokio::time::sleep(pause)).await;
-            // Wait for the caches to reflect the failed run's writes, or the next run could create duplicate
-            // pods.
+            // Before restarting the plugin, wait until the caches reflect the writes that it made before it
+            // failed. Otherwise, it could create duplicate pods.
             let catch_up = async {
                 while let Err(error) = informers.catch_up().await {
                     warn!(plugin = self.plugin.name(), %error, "waiting for the API server before restarting a plugin");
@@ -98,7 +100,7 @@ impl Member {
         }
     }
 
-    /// Runs the plugin once. Returns its failure, or `None` if the term has ended.
+    /// Runs the plugin once. Returns the reason for its failure, or `None` if the leadership term has ended.
     async fn run_once(&self, term: &Context, context: Context) -> Option<String> {
         assert_eq!(
             context.fence().is_some(),
@@ -114,12 +116,13 @@ impl Member {
         context.spawn_task(async move { plugin.run(own).await }.boxed());
         let mut failed = run.failure.subscribe();
         let failed = async move {
-            // The sender lives as long as `run`.
+            // This wait cannot fail, because `run` owns the channel's sender.
             let _ = failed.wait_for(|failure| failure.is_some()).await;
         };
         shutdown.run_until_cancelled(failed).await;
         let failure = run.failure.borrow().clone();
-        // Treat self-cancellation as a failure, or the plugin would stay stopped for the rest of the term.
+        // If the plugin canceled its own shutdown token, treat that as a failure. Otherwise, it would stay
+        // stopped for the rest of the leadership term.
         let failure = failure.unwrap_or_else(|| "cancelled its own shutdown token".to_owned());
         let failure = (!term.shutdown.is_cancelled()).then_some(failure);
         self.state.failure.lock().clone_from(&failure);

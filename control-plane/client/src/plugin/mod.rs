@@ -85,8 +85,8 @@ pub trait Plugin: Send + Sync + 'static {
         Leadership::Elected
     }
 
-    /// Called once in a process that starts as a standby. Informers requested here are warm when a term
-    /// begins.
+    /// Called once in a process that starts as a standby. Informers requested here are already synced when
+    /// the process is elected leader.
     ///
     /// The context is already canceled: it starts no tasks, registers no handlers, and its writes are
     /// rejected.
@@ -106,15 +106,16 @@ pub trait Plugin: Send + Sync + 'static {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Leadership {
-    /// Runs in the process that holds the Lease `kube-system/NAME`. Writes are fenced (invariant C4).
+    /// The plugin runs in the process that holds the Lease `kube-system/NAME`. Its writes are rejected once
+    /// that process loses the Lease (invariant C4).
     Elected,
-    /// Runs with the other members of the group in the process that holds the Lease `kube-system/GROUP`.
-    /// Writes are fenced.
+    /// All plugins in the group run in the process that holds the Lease `kube-system/GROUP`. Their writes are
+    /// rejected once that process loses the Lease.
     ///
     /// Plugins in a group share informers, which authenticate as `system:GROUP`. The group should contain the
     /// same plugins in every process.
     Group(String),
-    /// Runs in every process, without a fence.
+    /// The plugin runs in every process, without leader election. Its writes carry no fencing token.
     None,
 }
 

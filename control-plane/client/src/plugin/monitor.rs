@@ -32,7 +32,7 @@ pub(super) struct State {
     /// its Lease.
     pub(super) failure: Mutex<Option<String>>,
     pub(super) current: Mutex<Option<Arc<Report>>>,
-    /// The informers of the current run.
+    /// The informers that the plugin has requested since it last started.
     pub(super) informers: Mutex<Option<Informers>>,
 }
 
@@ -51,7 +51,7 @@ impl State {
     }
 }
 
-/// The health and metrics reported by one run.
+/// The health and metrics that a plugin has reported since it last started.
 pub(super) struct Report {
     pub(super) health: Mutex<Health>,
     pub(super) metrics: Mutex<Registry>,

@@ -162,7 +162,7 @@ impl Supervisor {
     }
 
     /// Shares the process's existing informers with plugins that do not use leader election. These informers
-    /// read as the process's user.
+    /// use the process's credentials instead of the plugin's.
     pub fn informers(mut self, informers: Informers) -> Self {
         self.informers = Some(informers);
         self
@@ -181,8 +181,8 @@ impl Supervisor {
         self
     }
 
-    /// Lets leaders skip renewals while there is no other candidate. Only a process that sees all Lease reads
-    /// can determine that.
+    /// Lets leaders skip Lease renewals while there is no other candidate. Only a process that sees all reads
+    /// of the Lease can tell that no other candidate exists.
     pub fn may_skip_renewal(mut self, decide: MaySkipRenewal) -> Self {
         self.may_skip_renewal = Some(decide);
         self
@@ -367,8 +367,8 @@ impl Unit {
             let (granter, tried) =
                 (Granter::new(administrator, &self.name, &[&*self.grant]), CancellationToken::new());
             let is_tried = tried.clone().cancelled_owned();
-            // Standbys also maintain these permissions. If access to the Lease were lost, no candidate could
-            // become the leader and restore that access.
+            // Standbys also maintain the RBAC roles for the informers and the election. If only the leader
+            // did, losing permission to access the Lease would leave no leader to restore it.
             granting.spawn(async move { granter.maintain(&tried).await });
             let in_force = async {
                 is_tried.await;
@@ -399,7 +399,7 @@ impl Unit {
         }
     }
 
-    /// Runs this unit's plugins until the leadership term ends.
+    /// Runs this plugin group or standalone plugin until the leadership term ends.
     fn lead(self: Arc<Self>, term: Context) -> BoxFuture<'static, ()> {
         Box::pin(async move {
             if term.shutdown.is_cancelled() {

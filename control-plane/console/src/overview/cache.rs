@@ -15,7 +15,7 @@ use super::{
     problem::{Kind, Topic},
 };
 
-/// The objects that a rule can look up.
+/// The objects that a problem detection rule can look up.
 pub(super) trait Objects {
     /// Lists the objects in `namespace`, or in all namespaces if it is empty.
     fn list(&self, kind: Kind, namespace: &str) -> Vec<Arc<Encoded>>;

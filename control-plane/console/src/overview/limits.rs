@@ -2,14 +2,15 @@
 
 use std::time::Duration;
 
-/// Minimum time for which a survey result is cached.
+/// Minimum time for which the result of a survey (a scan of the cluster for problems) is cached.
 pub(super) const SURVEY_REUSE_MIN: Duration = Duration::from_secs(1);
-/// The result of a survey (a scan of the cluster for problems) is cached for this many times as long as the
-/// survey took. This limits surveys to a tenth of a CPU core.
+/// The result of a scan for cluster problems is cached for the scan's duration multiplied by this factor.
+/// This limits scanning to a tenth of a CPU core.
 pub(super) const SURVEY_REUSE_FACTOR: u32 = 10;
-/// Maximum problems per namespace in a survey, so that one tenant cannot hide the problems of others.
+/// Maximum number of problems that one cluster scan records per namespace, so that one tenant cannot crowd
+/// out the problems of others.
 pub(super) const PROBLEMS_PER_NAMESPACE_MAX: usize = 200;
-/// Maximum problems in a survey.
+/// Maximum number of problems that one cluster scan records.
 pub(super) const PROBLEMS_MAX: usize = 10_000;
 /// Maximum problems in a response.
 pub(super) const PROBLEMS_SHOWN_MAX: usize = 100;
@@ -26,19 +27,21 @@ pub(super) const CAUSE_CHARS_MAX: usize = 400;
 
 /// Seconds that a pod may take to start and become ready before it is reported.
 pub(super) const START_GRACE_S: i64 = 120;
-/// Seconds that a pod may stay unscheduled before it is reported, long enough to bind a new claim.
+/// Seconds that a pod may stay unscheduled before it is reported. This leaves time to bind a new
+/// PersistentVolumeClaim.
 pub(super) const SCHEDULING_GRACE_S: i64 = 15;
 /// Seconds for which a restarted container still counts as crashing.
 pub(super) const CRASH_MEMORY_S: i64 = 120;
 /// Seconds past its deletion timestamp after which an object counts as stuck.
 pub(super) const DELETION_GRACE_S: i64 = 120;
-/// Seconds after which a claim without a backup is reported.
+/// Seconds after which a PersistentVolumeClaim without a backup is reported.
 pub(super) const BACKUP_GRACE_S: i64 = 3600;
 /// Seconds for which a failed Job is reported.
 pub(super) const JOB_MEMORY_S: i64 = 24 * 3600;
 /// Warning and critical thresholds for disk and volume usage, in percent.
 pub(super) const FULL_PERCENT: (f64, f64) = (90.0, 97.0);
-/// Maximum log entries by which a server may lag the leader before it is reported.
+/// Number of Raft log entries by which a server may lag behind the leader before the console reports a
+/// problem.
 pub(super) const LAG_ENTRIES_MAX: u64 = 5000;
 /// Seconds before a new object is checked for misconfiguration, because the objects that it references may be
 /// applied later.
@@ -48,5 +51,6 @@ pub(super) const CONFIGURATION_GRACE_S: i64 = 20;
 pub(super) const SELECTORS_PER_NAMESPACE_MAX: usize = 200;
 /// Poll interval while waiting for a cache to fill.
 pub(super) const FILL_POLL: Duration = Duration::from_millis(10);
-/// Maximum cache polls per survey. A cache that takes longer to fill is read by a later survey.
+/// Maximum number of times that one scan for problems polls for watch caches to fill. A cache that takes
+/// longer is read by a later scan.
 pub(super) const FILL_POLLS_MAX: u32 = 100;

@@ -6,10 +6,10 @@
 //!   Source -------+--> rules --> survey (shared) --> filter --> response
 //! ```
 //!
-//! Rules are pure functions of the objects and the current time. A survey applies them to the whole cluster
-//! on demand, and its result is cached briefly for all callers. Each problem records the kinds that it was
-//! derived from and is visible only to callers who can list those kinds in its namespace. Servers,
-//! certificates and backups are visible to callers who can list nodes.
+//! Problems are detected by rules, which are pure functions of the objects and the current time. On demand, a
+//! scan called a survey applies the rules to the whole cluster, and its result is cached briefly for all
+//! users. Each problem records the kinds that it was derived from, and is visible only to users who can list
+//! those kinds in its namespace. Servers, certificates and backups are visible to users who can list nodes.
 
 mod cache;
 mod limits;
@@ -74,7 +74,7 @@ pub struct NodeUsage {
     pub disk: Gauge,
 }
 
-/// The cached survey and its expiry time.
+/// The cached result of the last scan for cluster problems, and its expiry time.
 type LastSurvey = Option<(Instant, Arc<Survey>)>;
 
 /// Serves `/kontiki/v1/overview`.
@@ -104,8 +104,8 @@ impl Overview {
                 registry.list(&Scope { resource, namespace: String::new() }, &options).await?;
             }
         }
-        // The blocking task owns the lock, so that a canceled request does not let a second survey run
-        // concurrently.
+        // Move the lock into the blocking task. The task outlives a canceled request, and a second cluster
+        // scan must not start while it runs.
         let taken = tokio::task::spawn_blocking(move || {
             let started = Instant::now();
             let survey =
@@ -168,7 +168,7 @@ impl Service for Overview {
     }
 }
 
-/// A caller's `list` permissions, cached by kind and namespace.
+/// The requesting user's `list` permissions, cached by kind and namespace.
 struct Permissions<'a> {
     access: &'a Access,
     caller: &'a Caller,
@@ -178,7 +178,8 @@ struct Permissions<'a> {
 impl Permissions<'_> {
     async fn may_see(&mut self, problem: &Problem) -> bool {
         for kind in &problem.sources {
-            // A RoleBinding grants nothing on cluster-scoped objects.
+            // Check cluster-scoped kinds without a namespace, because a RoleBinding must not grant access to
+            // them.
             let is_global =
                 [Kind::VOLUME.any(), Kind::INGRESS_CLASS.any(), Kind::STORAGE_CLASS.any()].contains(kind);
             if !self.may_list(kind, if is_global { "" } else { problem.namespace() }).await {
@@ -214,8 +215,8 @@ impl Permissions<'_> {
 }
 
 /// Keeps only the first problem of each object. For example, a stuck rollout already reports its failing
-/// pods, so the separate pod problem is redundant. This runs after authorization, so that a caller who can
-/// only list pods still sees the pod problem.
+/// pods, so the separate pod problem is redundant. This runs after authorization, so that a user who can list
+/// only pods still sees the pod problem.
 fn one_per_object(mut problems: Vec<&Problem>) -> Vec<&Problem> {
     let mut named = HashSet::new();
     problems.retain(|&problem| problem.object.as_ref().is_none_or(|object| named.insert(object)));

@@ -1,5 +1,5 @@
-//! The parts of an object that the rules read. The rest, such as `managedFields` and templates, is skipped by
-//! the parser.
+//! The parts of an object that the problem detection rules read. The parser skips the rest, such as
+//! `managedFields` and templates.
 
 use jiff::Timestamp;
 use registry::Encoded;

@@ -35,9 +35,10 @@ pub(super) struct Fault {
     pub(super) topic: Option<Topic>,
 }
 
-/// Whether a pod may be unhealthy and must be parsed. Skipping the rest keeps surveys fast.
+/// Returns whether a pod may be unhealthy and must therefore be parsed. Skipping all other pods keeps the
+/// cluster scan fast.
 pub(super) fn is_suspect(phase: &str, json: &[u8]) -> bool {
-    // Stored JSON has no white space, and quotes inside of strings are escaped.
+    // Matching on the raw text is safe: stored JSON has no whitespace, and quotes inside strings are escaped.
     static SIGNS: LazyLock<[Regex; 2]> = LazyLock::new(|| {
         [r#"deletionTimestamp":"#, r#"deletionTimestamp":|status":"False"|lastState":\{"terminated"#]
             .map(|pattern| Regex::new(pattern).expect("the pattern is a constant"))
@@ -142,7 +143,8 @@ fn of_container(container: &Value, probe: Option<&str>, now: Timestamp) -> Optio
 
 /// Returns the pod's top-level workload, or the pod itself if no built-in controller owns it.
 pub(super) fn workload(pod: &Object) -> Reference {
-    // Names in owner references are not validated and may be megabytes long.
+    // Ignore an owner with an invalid name. The API does not validate names in owner references, so they may
+    // be megabytes long.
     let controller = pod.metadata.owner_references.iter().find(|owner| owner.controller);
     let owned = controller.filter(|owner| is_dns_subdomain(&owner.name)).and_then(|owner| {
         let kinds = [Kind::REPLICA_SET, Kind::STATEFUL_SET, Kind::DAEMON_SET, Kind::JOB];

@@ -8,7 +8,7 @@ use serde::Serialize;
 
 use super::limits::CAUSE_CHARS_MAX;
 
-/// A built-in kind that the rules read.
+/// A built-in kind that the problem detection rules read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Kind {
     pub(super) group: &'static str,
@@ -123,14 +123,14 @@ pub(super) struct Problem {
     pub(super) pod: Option<String>,
     /// The ConfigMaps and Secrets that `pod` uses. A change to one of them may also be the cause.
     pub(super) uses: Vec<Reference>,
-    /// The kinds that the problem was derived from. A caller must be able to list all of them in the
-    /// problem's namespace to see it.
+    /// The kinds that the problem was derived from. To see the problem, a user must be able to list all of
+    /// them in its namespace.
     #[serde(skip)]
     pub(super) sources: Vec<AnyKind>,
     /// Selects Events that may give more detail about the cause.
     #[serde(skip)]
     pub(super) topic: Option<Topic>,
-    /// The newest Event message for `topic`, shown to callers who can list Events.
+    /// The message of the newest Event that matches `topic`, shown only to users who can list Events.
     #[serde(skip)]
     pub(super) event: Option<String>,
 }
@@ -143,7 +143,7 @@ pub(super) struct Topic {
 }
 
 impl Problem {
-    /// Creates a server problem, visible to callers who can list nodes.
+    /// Creates a problem about a server, visible to users who can list nodes.
     pub(super) fn of_server(severity: Severity, reason: &'static str, summary: String) -> Self {
         let (cause, uses, sources) = (String::new(), Vec::new(), vec![Kind::NODE.any()]);
         Self {

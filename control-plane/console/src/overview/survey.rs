@@ -1,4 +1,5 @@
-//! A survey: one pass of all rules over the watch cache, independent of any caller.
+//! Runs all problem detection rules over the watch cache, regardless of any user's permissions. One such pass
+//! is called a survey.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -24,8 +25,8 @@ const WORKLOADS: [Kind; 4] = [Kind::DEPLOYMENT, Kind::STATEFUL_SET, Kind::DAEMON
 /// Kinds besides pods and workloads that are checked for stuck deletions.
 const DELETABLE: [Kind; 3] = [Kind::NAMESPACE, Kind::CLAIM, Kind::VOLUME];
 
-/// Returns the kinds whose caches must be filled before a survey. Excludes Events, which are cached on
-/// demand, and Secrets, whose cache stays empty while a KMS provider is down.
+/// Returns the kinds whose watch caches must be filled before scanning for problems. Excludes Events, which
+/// are cached on demand, and Secrets, whose cache stays empty while a KMS provider is down.
 pub(super) fn needed() -> Vec<Kind> {
     let read = [
         Kind::POD,
@@ -55,7 +56,7 @@ pub(super) struct Survey {
 }
 
 impl Survey {
-    /// Runs a survey. Blocks while it scans every pod.
+    /// Scans the whole cluster for problems. Blocks while it examines every pod.
     pub(super) fn take(
         registry: &Registry,
         control_plane: ControlPlane,
@@ -107,7 +108,8 @@ impl Survey {
             problem.event = event.as_deref().map(shortened);
             problem.uses = problem.pod.as_ref().map(|pod| uses(problem.namespace(), pod)).unwrap_or_default();
         }
-        // The sort is stable, so causes stay ahead of their effects: servers, nodes, rollouts, pods.
+        // Problems were added with causes before their effects: servers, nodes, rollouts, then pods. The
+        // stable sort keeps that order within each severity.
         survey.problems.sort_by_key(|problem| problem.severity);
         survey
     }
@@ -138,7 +140,8 @@ impl Survey {
                     kind: row.kind.clone().into(),
                     resource: row.plural.clone().into(),
                 };
-                // Starts filling all caches before waiting for any.
+                // Requesting a resource's watch cache starts filling it. Request all of them before waiting
+                // for any, so that they fill concurrently.
                 custom.insert(kind, (row.gvr(), registry.cached(&row.gvr())));
             }
         }

@@ -42,7 +42,8 @@ pub(super) fn problem(
             cannot_create().because(text(&failure["message"])).since(time(&failure["lastTransitionTime"])),
         );
     }
-    // A StatefulSet also lacks pods while it waits for a failing pod, in which case the Event may be stale.
+    // Use the `FailedCreate` Event only if no pod is failing. A StatefulSet also has too few pods while it
+    // waits for a failing one, and the Event may then be stale.
     if let Some(refusal) = refusal.filter(|_| fault.is_none() && lacks_pods(kind, workload)) {
         return Some(Problem {
             sources: vec![kind.any(), Kind::EVENT.any()],

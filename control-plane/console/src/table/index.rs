@@ -13,7 +13,8 @@ use super::columns::Cells;
 
 /// Table cells, keyed by a hash of the object's identity and revision.
 pub(super) struct Index {
-    /// The flag records whether the entry was used since the last sweep.
+    /// The cells of each object, with a flag that records whether they were used since the last eviction
+    /// pass.
     entries: HashMap<u64, (Cells, bool)>,
     hasher: RandomState,
     bytes: usize,
@@ -23,9 +24,9 @@ pub(super) struct Index {
 /// Counts of objects that are not indexed yet.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Unread {
-    /// Deferred because the request ran out of time.
+    /// The number of objects left unindexed because the request ran out of time.
     pub(super) pending: usize,
-    /// Skipped because the index is full.
+    /// The number of objects left unindexed because the index is full.
     pub(super) skipped: usize,
 }
 

@@ -1,8 +1,8 @@
 //! `GET /kontiki/v1/table`: one page of any resource with the API server's columns, searched and sorted.
 //!
 //! When a table is sorted by name, only the objects on the requested page are parsed. Sorting by another
-//! column or searching requires the cells of all objects. To bound latency, each request indexes some of the
-//! missing objects and reports how many remain.
+//! column or searching requires the cells of all objects, which are cached in an index. To bound latency,
+//! each request adds only some of the missing objects to the index, and reports how many remain.
 
 mod columns;
 mod index;
@@ -105,7 +105,8 @@ impl Request {
             GroupVersionResource::new(&query.text("group"), &query.text("version"), &query.text("resource"));
         let scope = Scope { resource: name, namespace: query.text("namespace") };
         view.require_list(&scope.resource.group, &scope.resource.resource, &scope.namespace).await?;
-        // A namespaced permission must not grant access to a cluster-scoped resource.
+        // Reject a cluster-scoped resource if the request names a namespace, because a permission in that
+        // namespace must not grant access to it.
         let resource = view.registry.resource(&scope.resource).await;
         let resource = resource.filter(|row| row.namespaced || scope.namespace.is_empty());
         let resource = resource.ok_or_else(Status::no_such_resource)?;
@@ -204,7 +205,7 @@ impl Tables {
         for target in targets {
             match view.registry.get(&target, "").await {
                 Ok(json) => selected.objects.push(json.into()),
-                // The object was purged after it was listed.
+                // The history of this secret object was purged after the object was listed.
                 Err(status)
                     if status.code == 410
                         && api::protected::is_secret(&request.resource.group, &request.resource.plural) => {}

@@ -18,7 +18,7 @@ use crate::{limits, words::Subject};
 #[derive(Default)]
 pub(super) struct Listings(VecDeque<Listing>);
 
-/// A list at one revision, possibly only partly read.
+/// The cached table rows for a list at a past revision. The list may have been read only in part.
 pub(super) struct Listing {
     revision: i64,
     scope: Scope,
@@ -39,7 +39,7 @@ pub(super) struct Row {
 }
 
 impl Listings {
-    /// Gets or creates the listing for these parameters.
+    /// Gets or creates the cached historical table for this revision, collection and selectors.
     pub(super) fn open(&mut self, revision: i64, scope: &Scope, selectors: &ListOptions) -> &mut Listing {
         let is_same = |listing: &Listing| {
             (listing.revision, &listing.scope) == (revision, scope)
@@ -68,7 +68,7 @@ impl Listings {
         self.0.back_mut().expect("one was just added")
     }
 
-    /// Evicts listings unused since the last sweep. Returns whether any remain.
+    /// Evicts the historical tables that were not used since the previous call. Returns whether any remain.
     pub(super) fn sweep(&mut self) -> bool {
         self.0.retain_mut(|listing| std::mem::take(&mut listing.is_used));
         !self.0.is_empty()

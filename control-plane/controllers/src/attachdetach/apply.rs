@@ -114,12 +114,13 @@ impl Controller {
             status: None,
         };
         match self.client.create(&attachment).await {
-            Ok(made) => {
-                // Until the cache has the attachment, the volume would appear free for another node.
-                self.written.note(&ObjectKey::new("", subject.name), refs::revision(&made.metadata));
+            Ok(created) => {
+                // Make the next reconcile wait until the cache has this attachment. Otherwise the volume
+                // would appear free to attach to another node.
+                self.written.note(&ObjectKey::new("", subject.name), refs::revision(&created.metadata));
                 info!(volume, node, "requested volume attachment");
             }
-            // An earlier reconcile created it.
+            // An earlier reconcile already created the VolumeAttachment.
             Err(error) if error.is_already_exists() => {}
             Err(error) => return Err(error),
         }

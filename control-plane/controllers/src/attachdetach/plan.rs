@@ -72,7 +72,7 @@ impl State {
     }
 }
 
-/// The action for one node.
+/// The attach or detach action to take for a volume on one node.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum Step {
     /// Create a VolumeAttachment.
@@ -219,7 +219,8 @@ mod tests {
         check(&["a"], &[("a", State::Attached)], false, reported, &[]);
         check(&[], &[("a", State::Attached)], false, reported, &[("a", Step::Detach)]);
         check(&[], &[("a", State::Attached)], false, using, &[("a", Step::Wait)]);
-        // A new attachment would have the same name, so it waits for the deletion.
+        // A new attachment would have the same name as the one being deleted, so the controller waits for the
+        // deletion to finish.
         check(&["a"], &[("a", State::Detaching)], false, host, &[]);
     }
 

@@ -51,7 +51,8 @@ struct Controller {
     /// The cluster CA. Signing is disabled if it has no key.
     ca: tokio::sync::watch::Receiver<crate::ClusterCa>,
     pod_ranges: Vec<ipnet::IpNet>,
-    /// Serializes address claims, so that two nodes cannot claim the same address.
+    /// Serializes the recording of addresses for node serving certificates, so that two nodes cannot be
+    /// granted the same address.
     claiming: tokio::sync::Semaphore,
 }
 
@@ -148,7 +149,7 @@ impl Controller {
             }
             (Step::Fail(why), Role::Signer) => self.fail(object, why).await,
             (Step::Sign, Role::Signer) => {
-                // The CA was validated when the controllers were created.
+                // Errors can be ignored here, because the CA was validated when the controllers were created.
                 let authority = self.ca.borrow().authority().ok().flatten();
                 let Some(authority) = authority else { return Ok(()) };
                 self.sign(object, &request, &authority).await

@@ -1,6 +1,6 @@
 //! Automatic approval of nodes' CSRs.
 //!
-//! A request is approved only for an unused node name, or for a name that the requester still holds.
+//! A request is approved only if the node name is unused or still belongs to the requester.
 //!
 //! In contrast, upstream's approver lets a bootstrap token holder request any node name.
 
@@ -37,8 +37,8 @@ pub(super) async fn denial_reason(
     if is_in(NODE_TOKENS) {
         reserve(client, &joining(name, request, is_in(SERVER_TOKENS))).await
     } else if object.spec.username.as_ref() == Some(&request.subject.common_name) {
-        // The node is renewing its own certificate. An agent whose Node was deleted registers again, unless
-        // its departure is recorded.
+        // The node is renewing its own certificate, which requires its Node to exist. An agent whose Node was
+        // deleted recreates it, unless the node is recorded as having left the cluster.
         let node = client.find::<Node>("", name).await?;
         Ok(node.is_none().then(|| no_node(name)))
     } else {
@@ -47,7 +47,7 @@ pub(super) async fn denial_reason(
 }
 
 /// Builds the Node for a joining machine. If the machine joined with a server token, the Node gets the
-/// control plane label, which allows it to use a server's address.
+/// control plane label, which allows its serving certificate to include a server's address.
 fn joining(name: &str, request: &SigningRequest, is_server: bool) -> Node {
     let metadata = ObjectMeta {
         name: Some(name.to_owned()),
@@ -64,15 +64,16 @@ fn joining(name: &str, request: &SigningRequest, is_server: bool) -> Node {
     Node { metadata, ..Node::default() }
 }
 
-/// Reserves the name by creating the Node, which succeeds for only one requester. A retry with the same key
-/// also succeeds.
+/// Reserves a node name by creating the Node, which succeeds for only one requester. A retry with the same
+/// public key also succeeds.
 async fn reserve(client: &Client, node: &Node) -> Result<Option<String>, Error> {
     let name = refs::name(node);
     if !api::names::is_dns_subdomain(name) {
         return Ok(Some(format!("{name:?} is not a valid node name")));
     }
     let key = |node: &Node| annotation(&node.metadata, JOIN_KEY).map(str::to_owned);
-    // A departed machine may still have its certificate, and could impersonate a new node with the same name.
+    // Do not reuse the name of a node that has left the cluster. That machine may still have its certificate
+    // and could impersonate the new node.
     let left = client.find::<ConfigMap>(LEFT_NAMESPACE, name).await?;
     let left = left.and_then(|map| client::protected::accept(&DEPARTED_NODES, Arc::new(map)));
     if left.as_ref().is_some_and(|left| annotation(&left.metadata, JOIN_KEY) != key(node).as_deref()) {
@@ -83,7 +84,7 @@ async fn reserve(client: &Client, node: &Node) -> Result<Option<String>, Error> 
     }
     let stored = match client.create(node).await {
         Err(error) if error.is_already_exists() => client.get::<Node>("", name).await?,
-        made => made?,
+        result => result?,
     };
     if key(&stored) != key(node) {
         return Ok(Some(format!(

@@ -214,9 +214,9 @@ mod tests {
 
     #[test]
     fn serving_csr_is_auto_approved_only_for_own_name_and_ips() {
-        let asked = object(NODE_SERVER, &["digital signature", "server auth"], json!([]));
+        let csr = object(NODE_SERVER, &["digital signature", "server auth"], json!([]));
         let is_approved = |user: &str, names: &[Name]| {
-            matches!(next(&asked, Some(&request(user, "system:nodes", names))), Step::Approve(_))
+            matches!(next(&csr, Some(&request(user, "system:nodes", names))), Step::Approve(_))
         };
         let names = [Name::Address([10, 0, 0, 11].into()), Name::Dns("kubernetes".to_owned())];
         assert!(is_approved("system:node:n1", &names[..1]));
@@ -227,13 +227,11 @@ mod tests {
     #[test]
     fn node_client_csrs_are_auto_approved() {
         let usages = ["digital signature", "client auth"];
-        let approved = |signer: &str, asked: &SigningRequest| match next(
-            &object(signer, &usages, json!([])),
-            Some(asked),
-        ) {
-            Step::Approve(permissions) => permissions.into_iter().map(|(right, _)| right).collect(),
-            _ => Vec::new(),
-        };
+        let approved =
+            |signer: &str, csr: &SigningRequest| match next(&object(signer, &usages, json!([])), Some(csr)) {
+                Step::Approve(permissions) => permissions.into_iter().map(|(right, _)| right).collect(),
+                _ => Vec::new(),
+            };
         let of = |user: &str| request(user, "system:nodes", &[]);
         assert_eq!(approved(NODE_CLIENT, &of("system:node:n1")), ["selfnodeclient", "nodeclient"]);
         assert_eq!(approved(NODE_CLIENT, &of("system:node:n2")), ["nodeclient"]);

@@ -27,7 +27,7 @@ struct Controller {
 pub(crate) fn permissions() -> Permissions {
     Permissions::new()
         .allow(READ, "rbac.authorization.k8s.io", &["clusterroles"])
-        // The controller writes rules that it does not hold itself.
+        // `escalate` is required because the controller writes rules for permissions that it does not have.
         .allow(&["patch", "escalate"], "rbac.authorization.k8s.io", &["clusterroles"])
 }
 
@@ -37,7 +37,8 @@ pub(crate) fn start(context: &Context, _: &Options) {
         .controller("clusterrole")
         .watches(&roles, {
             let roles = roles.clone();
-            // Any role can be aggregated into any other, and aggregated roles are few, so enqueue them all.
+            // A change to any ClusterRole can affect any aggregated ClusterRole. There are few aggregated
+            // ones, so enqueue them all.
             move |change| {
                 let all = roles.list();
                 let others =

@@ -24,10 +24,10 @@ impl Controller {
             self.delete(cron, job).await?;
         }
         if let Some(job) = &plan.create
-            && let Some(made) = self.create(cron, job).await?
+            && let Some(created) = self.create(cron, job).await?
         {
-            self.created.note(&key, refs::revision(&made.metadata));
-            plan.status.active.get_or_insert_default().push(reference(&made));
+            self.created.note(&key, refs::revision(&created.metadata));
+            plan.status.active.get_or_insert_default().push(reference(&created));
         }
         // Write the status after creating the Job. The Job's deterministic name makes a retry harmless,
         // whereas writing the status first could lose a run.
@@ -42,9 +42,13 @@ impl Controller {
     /// Creates the Job. Returns `None` if it already exists.
     async fn create(&self, cron: &CronJob, job: &Job) -> Result<Option<Job>, Error> {
         match self.client.create(job).await {
-            Ok(made) => {
-                self.recorder.normal(cron, "SuccessfulCreate", format!("Created job {}", refs::name(&made)));
-                Ok(Some(made))
+            Ok(created) => {
+                self.recorder.normal(
+                    cron,
+                    "SuccessfulCreate",
+                    format!("Created job {}", refs::name(&created)),
+                );
+                Ok(Some(created))
             }
             Err(error) if error.is_already_exists() => Ok(None),
             Err(error) => {

@@ -38,9 +38,9 @@ impl Controller {
         Ok(recheck(&pods, spec.min_ready_seconds.unwrap_or(0)))
     }
 
-    /// Collects the nodes and pods needed for planning. The caches are read while the survey lock is held, so
-    /// that a concurrent change is not lost: its handler runs afterward and marks the node to be examined
-    /// again.
+    /// Collects the nodes and pods needed for planning. The caches are read while holding the lock on the set
+    /// of nodes to examine. A concurrent change is therefore not lost: its handler runs afterward and marks
+    /// the node to be examined again.
     fn examine(&self, key: &ObjectKey, set: &DaemonSet, hash: &str) -> Examined {
         let (uid, mut surveys) = (refs::uid(set), self.surveys.lock());
         let mut survey = surveys.remove(key).filter(|survey| survey.is_of(set, hash)).unwrap_or_else(|| {

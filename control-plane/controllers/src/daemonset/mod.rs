@@ -100,7 +100,8 @@ pub(crate) fn start(context: &Context, _: &Options) {
                 if old == new {
                     return Vec::new();
                 }
-                // A DaemonSet without a survey will examine all nodes anyway.
+                // Make each DaemonSet examine this node in its next reconcile. A DaemonSet that has not been
+                // reconciled yet examines all nodes anyway.
                 let mut surveys = surveys.lock();
                 surveys.values_mut().for_each(|survey| survey.reopen(refs::name(&**change.object())));
                 surveys.keys().cloned().collect()

@@ -41,7 +41,7 @@ pub(super) struct Plan {
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Settled {
     pub(super) nodes: usize,
-    /// The number of these nodes whose pod has the current revision.
+    /// The number of nodes counted in `nodes` whose pod has the DaemonSet's current revision.
     pub(super) updated: usize,
 }
 
@@ -243,16 +243,16 @@ impl Counts {
     }
 
     fn status(&self, set: &DaemonSet) -> DaemonSetStatus {
-        let shown = |count: usize| Some(number(count)).filter(|n| *n > 0);
+        let nonzero = |count: usize| Some(number(count)).filter(|n| *n > 0);
         let before = set.status.clone().unwrap_or_default();
         DaemonSetStatus {
             current_number_scheduled: number(self.current),
             desired_number_scheduled: number(self.desired),
             number_misscheduled: number(self.misscheduled),
             number_ready: number(self.ready),
-            number_available: shown(self.available),
-            number_unavailable: shown(self.desired.saturating_sub(self.available)),
-            updated_number_scheduled: shown(self.updated),
+            number_available: nonzero(self.available),
+            number_unavailable: nonzero(self.desired.saturating_sub(self.available)),
+            updated_number_scheduled: nonzero(self.updated),
             observed_generation: set.metadata.generation,
             collision_count: before.collision_count,
             conditions: before.conditions,

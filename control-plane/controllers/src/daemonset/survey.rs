@@ -18,7 +18,7 @@ use crate::{
     pods::{self, Pod},
 };
 
-/// The node states for one generation of a DaemonSet.
+/// Tracks which nodes the next reconcile must examine, for one generation of a DaemonSet.
 pub(super) struct Survey {
     /// The DaemonSet's UID, generation and revision hash.
     basis: (String, Option<i64>, String),
@@ -28,7 +28,7 @@ pub(super) struct Survey {
     open: BTreeSet<String>,
 }
 
-/// The input to a plan.
+/// The nodes and pods from which a DaemonSet reconcile is planned.
 #[derive(Default)]
 pub(super) struct Examined {
     /// The examined nodes, sorted by name.
@@ -45,12 +45,12 @@ pub(super) struct Examined {
 pub(super) type Observed = (Option<Arc<Node>>, Vec<Arc<Pod>>);
 
 impl Survey {
-    /// Creates a survey in which all `nodes` are open.
+    /// Creates the initial state, in which the next reconcile must examine all `nodes`.
     pub(super) fn new(set: &DaemonSet, hash: &str, nodes: BTreeSet<String>) -> Self {
         Self { basis: basis(set, hash), settled: BTreeMap::new(), open: nodes }
     }
 
-    /// Returns whether the survey matches the DaemonSet's current UID, generation and revision.
+    /// Returns whether this state was built for the DaemonSet's current UID, generation and revision.
     pub(super) fn is_of(&self, set: &DaemonSet, hash: &str) -> bool {
         self.basis == basis(set, hash)
     }
@@ -152,12 +152,12 @@ mod tests {
             let (mut survey, now) = (Survey::new(&set, "new", all.keys().cloned().collect()), Timestamp::MAX);
             let mut status = None;
             for step in 0..200 {
-                let looks = Cell::new(0);
+                let lookups = Cell::new(0);
                 let examined = survey.examine(&set, now, |name| {
-                    looks.set(looks.get() + 1);
+                    lookups.set(lookups.get() + 1);
                     all[name].clone()
                 });
-                assert!(step == 0 || looks.get() <= 12, "{} nodes in step {step}", looks.get());
+                assert!(step == 0 || lookups.get() <= 12, "{} nodes in step {step}", lookups.get());
                 let plan = plan::plan(&set, &examined.nodes, &examined.pods, examined.rest, "new", now);
                 let nodes: Vec<_> = all.values().filter_map(|(node, _)| node.clone()).collect();
                 let every: Vec<_> = all.values().flat_map(|(_, own)| own.clone()).collect();

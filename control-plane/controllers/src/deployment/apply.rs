@@ -50,7 +50,8 @@ impl Controller {
         Err(error)
     }
 
-    /// Handles a name collision, caused by an earlier attempt or by another template with the same hash.
+    /// Handles the case where a new ReplicaSet's name is already taken, either by an earlier attempt to
+    /// create it or by another template with the same hash.
     async fn settle_collision(
         &self,
         deployment: &Deployment,
@@ -103,7 +104,8 @@ impl Controller {
         if deployment.status.as_ref() == Some(&status) {
             return Ok(());
         }
-        // The cluster set's hub writes the status, aggregated across all clusters.
+        // For a Deployment placed in a cluster set, the hub cluster writes the status, aggregated across all
+        // clusters.
         if client::placement::local_replicas(deployment).is_some() {
             if deployment.status.as_ref().and_then(|old| old.collision_count) != status.collision_count {
                 let patch = json!({"metadata": {"uid": refs::uid(deployment)}, "status": {"collisionCount": status.collision_count}});

@@ -141,7 +141,8 @@ impl Reconcile for Controller {
         }
         let (uid, ends) = (refs::uid(&deployment), refs::is_terminating(&deployment));
         let required = spec.selector.match_labels.as_ref();
-        // Read orphans first, so that a concurrently adopted ReplicaSet is not missed.
+        // Read orphaned ReplicaSets before owned ones, so that a ReplicaSet that is adopted between the two
+        // reads is not missed.
         let mut candidates = label_index::labeled(&self.sets, ORPHANS, &key.namespace, required);
         let owned = self.sets.owned_by(uid);
         candidates.retain(|orphan| owned.iter().all(|set| set.metadata.name != orphan.metadata.name));

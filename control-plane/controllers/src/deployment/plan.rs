@@ -11,7 +11,7 @@ use k8s_openapi::api::apps::v1::{Deployment, DeploymentStatus, ReplicaSet};
 
 use super::{revision, rolling, scaling, status};
 
-/// The input to a plan.
+/// The observed state from which a Deployment's next step is planned.
 pub(super) struct Observed<'a> {
     pub(super) deployment: &'a Deployment,
     /// The ReplicaSets that the Deployment controls.
@@ -54,10 +54,11 @@ pub(super) fn plan(observed: Observed<'_>) -> Plan {
         return plan_whole(observed);
     };
     let mut local = observed.deployment.clone();
-    // Cap the share at `spec.replicas`. Any user who can edit the Deployment can set the annotation, and
-    // could otherwise use it to bypass a policy that limits `spec.replicas`.
+    // Cap this cluster's share of the replicas at `spec.replicas`. The share comes from an annotation that
+    // anyone who can edit the Deployment can set, and could otherwise bypass a policy that limits
+    // `spec.replicas`.
     local.spec.replicas = Some(share.min(local.spec.replicas.unwrap_or(1)));
-    // The stored status counts the pods of all clusters, so compute a local one.
+    // The stored status counts the pods in the whole cluster set, so compute a status for this cluster alone.
     let collision_count = local.status.as_ref().and_then(|status| status.collision_count);
     let blank = DeploymentStatus { collision_count, ..DeploymentStatus::default() };
     let new = observed.sets.iter().position(|set| revision::has_template(set, &local.spec.template));

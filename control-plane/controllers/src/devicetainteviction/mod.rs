@@ -50,8 +50,8 @@ pub(crate) fn start(context: &Context, _: &Options) {
         recorder: context.recorder("device-taint-eviction-controller"),
         claims: context.informers.get(),
         slices: context.informers.get(),
-        // Do not wait for this cache to sync. The resource is absent when emulating 1.36, and a late rule
-        // only delays eviction.
+        // Do not wait for this cache to sync. The resource is absent when emulating Kubernetes 1.36, and
+        // seeing a rule late only delays an eviction.
         rules: context.informers.separate().get::<DeviceTaintRule>().usually_absent(),
         evictions: Arc::default(),
     };
@@ -105,8 +105,8 @@ impl Reconcile for Controller {
         }
         let consumers = claim.status.iter().flat_map(|status| status.reserved_for.iter().flatten());
         for consumer in consumers.filter(|consumer| consumer.resource == "pods") {
-            // Read from the API: evictions are rare, and the cache may lack a pod that the claim already
-            // references.
+            // Read the pod from the API server, because the cache may lack a pod that the ResourceClaim
+            // already references. Evictions are rare, so the extra request is cheap.
             let pod = self.client.find::<Pod>(&key.namespace, &consumer.name).await?;
             if let Some(pod) = pod.filter(|pod| refs::uid(pod) == consumer.uid && pods::is_active(pod)) {
                 self.evict(&pod).await?;

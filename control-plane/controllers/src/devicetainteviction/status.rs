@@ -99,9 +99,11 @@ impl Reconcile for Reporter {
         let mut conditions = rule.status.take().and_then(|status| status.conditions).unwrap_or_default();
         let before =
             conditions.iter().position(|one| one.type_ == IN_PROGRESS).map(|at| conditions.remove(at));
-        // The dry-run result of a non-evicting rule is reported once per generation.
-        let is_said = before.as_ref().is_some_and(|one| one.observed_generation == rule.metadata.generation);
-        if is_said && !plan::evicts(&rule) || conditions.len() >= CONDITIONS_MAX {
+        // If a DeviceTaintRule's effect is not `NoExecute`, its condition reports what would be evicted. That
+        // report is written only once per generation.
+        let is_reported =
+            before.as_ref().is_some_and(|one| one.observed_generation == rule.metadata.generation);
+        if is_reported && !plan::evicts(&rule) || conditions.len() >= CONDITIONS_MAX {
             return Ok(After::Change);
         }
         let condition = condition(&rule, &self.impact(&rule), before.as_ref());

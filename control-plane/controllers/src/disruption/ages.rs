@@ -1,8 +1,8 @@
 //! Tracks the age of each `disruptedPods` entry on the local clock.
 //!
-//! The timestamp in an entry is not used, because it comes from an API server's clock. If that clock were two
-//! minutes behind, an eviction in progress would appear abandoned, and its share of the disruption budget
-//! would be spent twice.
+//! The timestamp in a `disruptedPods` entry is not used, because it comes from an API server's clock. If that
+//! clock were two minutes behind, an eviction in progress would appear abandoned, and its share of the
+//! disruption budget would be spent twice.
 
 use std::{collections::BTreeMap, time::Duration};
 

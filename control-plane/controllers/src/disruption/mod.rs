@@ -1,6 +1,7 @@
 //! The disruption controller. Computes how many voluntary disruptions each PodDisruptionBudget allows.
 //!
-//! Owns the PodDisruptionBudget status, whose allowance the eviction subresource decrements.
+//! Owns the PodDisruptionBudget status. The eviction subresource decrements `disruptionsAllowed` in that
+//! status.
 
 mod ages;
 mod plan;
@@ -76,7 +77,8 @@ pub(crate) fn start(context: &Context, _: &Options) {
     context
         .controller_with_queue("disruption", queue)
         .reconciles(&controller.budgets)
-        // Percentages depend on the workload's replica count.
+        // Also watch workloads, because a budget that is given as a percentage depends on their replica
+        // counts.
         .watches(&controller.deployments, {
             let budgets = controller.budgets.clone();
             move |change| resized(&budgets, change, |d: &Packed<Deployment>| d.replicas)

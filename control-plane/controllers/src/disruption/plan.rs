@@ -46,7 +46,7 @@ pub(super) fn plan(
     (status, recheck)
 }
 
-/// Disruptions that were allowed and have not happened yet.
+/// Returns the `disruptedPods` entries whose eviction was granted but whose pod has not been deleted yet.
 fn announced(
     before: BTreeMap<String, Time>,
     selected: &[Arc<Pod>],
@@ -68,10 +68,10 @@ fn announced(
 /// Returns the expected pod count and the desired healthy count.
 fn goal(budget: &PodDisruptionBudget, present: i32, wanted: Option<i32>) -> (i32, i32) {
     let spec = budget.spec.as_ref();
-    if let Some(most) = spec.and_then(|s| s.max_unavailable.as_ref()) {
+    if let Some(max_unavailable) = spec.and_then(|s| s.max_unavailable.as_ref()) {
         // Allow no disruptions if the expected count is unknown.
         let Some(expected) = wanted else { return (present, present) };
-        return (expected, (expected - scaled(most, expected)).max(0));
+        return (expected, (expected - scaled(max_unavailable, expected)).max(0));
     }
     match spec.and_then(|s| s.min_available.as_ref()) {
         Some(IntOrString::Int(least)) => (present, *least),

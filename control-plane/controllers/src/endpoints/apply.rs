@@ -55,12 +55,12 @@ impl Controller {
 
     async fn write_slices(&self, key: &ObjectKey, plan: slices::Plan) -> Result<(), Error> {
         for slice in &plan.create {
-            let made = self.client.create(slice).await?;
-            self.written.note(key, refs::revision(&made.metadata));
+            let written = self.client.create(slice).await?;
+            self.written.note(key, refs::revision(&written.metadata));
         }
         for slice in &plan.update {
-            let made = self.client.update(slice).await?;
-            self.written.note(key, refs::revision(&made.metadata));
+            let written = self.client.update(slice).await?;
+            self.written.note(key, refs::revision(&written.metadata));
         }
         delete_slices(&self.client, key, &plan.delete).await
     }

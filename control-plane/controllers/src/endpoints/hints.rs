@@ -164,12 +164,16 @@ mod tests {
         };
         let mut all: Vec<Endpoint> = endpoints.chars().enumerate().map(endpoint).collect();
         add(&serde_json::from_value(service.clone()).unwrap(), &topology, all.iter_mut());
-        let shown = |endpoint: Endpoint| {
+        let render = |endpoint: Endpoint| {
             let Some(hints) = endpoint.hints else { return "-".to_owned() };
             let nodes = hints.for_nodes.into_iter().flatten().map(|node| node.name);
             hints.for_zones.into_iter().flatten().map(|zone| zone.name).chain(nodes).collect()
         };
-        assert_eq!(all.into_iter().map(shown).collect::<Vec<_>>().join(" "), expect, "{nodes:?} {endpoints}");
+        assert_eq!(
+            all.into_iter().map(render).collect::<Vec<_>>().join(" "),
+            expect,
+            "{nodes:?} {endpoints}"
+        );
     }
 
     #[test]
@@ -187,7 +191,8 @@ mod tests {
         check(&auto, &[("a", 4), ("b", 4)], "abA", "a b -");
         check(&auto, &[("a", 4), ("b", 4)], "aaab", "a a b b");
         check(&auto, &[("a", 12), ("b", 4)], "aabb", "a a b a");
-        // One endpoint would get half of the traffic instead of a third.
+        // No hints are set, because with hints the only endpoint in zone `b` would get half of the traffic
+        // instead of a third.
         check(&auto, &[("a", 4), ("b", 4)], "aab", "- - -");
         check(&auto, &[("a", 4), ("b", 4)], "", "");
         check(&auto, &[("a", 4)], "aa", "- -");

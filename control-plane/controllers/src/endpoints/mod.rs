@@ -79,8 +79,8 @@ pub(crate) fn start(context: &Context, _: &Options) {
         .services
         .add_index(AUTOMATIC, |service| hints::is_automatic(service).then(String::new).into_iter().collect());
     let queue = Queue::default();
-    // Nearly all slice changes are our own writes. Reconcile immediately only if a reconcile is waiting to
-    // observe one.
+    // Nearly all slice changes are this controller's own writes. Enqueue the Service immediately only if its
+    // reconcile is waiting for such a write to reach the cache.
     controller.slices.on_change({
         let (queue, written) = (queue.clone(), controller.written.clone());
         move |change| {
@@ -141,7 +141,8 @@ fn moved(services: &Informer<Service>, pods: &Informer<Pod>, change: &Change<Nod
     }
     let automatic = services.by_index(AUTOMATIC, "");
     let mut keys: Vec<ObjectKey> = automatic.iter().map(|service| ObjectKey::of(&service.metadata)).collect();
-    // An added or deleted node either has no pods, or its pods change too.
+    // Skip node additions and deletions: such a node either has no pods, or the changes to its pods trigger a
+    // reconcile.
     if change.old.is_some() && change.new.is_some() && old.0 != new.0 {
         let there = pods.by_index(pods::BY_NODE, refs::name(&**change.object()));
         keys.extend(there.iter().flat_map(|pod| selecting(services, pod)));

@@ -80,8 +80,8 @@ pub(super) fn plan(
     plan
 }
 
-/// Distributes one group's endpoints. Existing endpoints stay in place. New ones fill free space first, then
-/// go into new slices.
+/// Distributes endpoints with the same address family and ports across EndpointSlices. Existing endpoints
+/// stay in their slice. New ones fill free space first, then go into new slices.
 fn pack(
     service: &Service,
     group: &Group,
@@ -126,7 +126,8 @@ fn pack(
     }
 }
 
-/// Returns whether the group is empty, which occurs only as the placeholder for a Service without pods.
+/// Returns whether the endpoint group has no ports, which marks the placeholder slice of a Service without
+/// pods.
 fn plan_is_placeholder(group: &Group) -> bool {
     group.1.is_empty()
 }

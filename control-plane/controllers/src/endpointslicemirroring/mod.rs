@@ -126,12 +126,12 @@ impl Reconcile for Controller {
         }
         // Create no slices for Endpoints that are being deleted.
         for slice in plan.create.iter().filter(|_| !refs::is_terminating(&*endpoints)) {
-            let made = self.client.create(slice).await?;
-            self.written.note(key, refs::revision(&made.metadata));
+            let written = self.client.create(slice).await?;
+            self.written.note(key, refs::revision(&written.metadata));
         }
         for slice in &plan.update {
-            let made = self.client.update(slice).await?;
-            self.written.note(key, refs::revision(&made.metadata));
+            let written = self.client.update(slice).await?;
+            self.written.note(key, refs::revision(&written.metadata));
         }
         delete_slices(&self.client, key, &plan.delete).await?;
         Ok(After::Change)

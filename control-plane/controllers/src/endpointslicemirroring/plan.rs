@@ -138,7 +138,8 @@ fn repacked<'a>(
         let ready = subset.addresses.iter().flatten().map(|address| (address, true));
         let not_ready = subset.not_ready_addresses.iter().flatten().map(|address| (address, false));
         for (address, ready) in ready.chain(not_ready) {
-            // Every address-port pair holds a copy of the target UID, which can be long.
+            // An address with a long `targetRef` UID counts more toward the mirroring limit, because every
+            // address-port pair holds a copy of the UID.
             let uid_bytes =
                 address.target_ref.as_ref().and_then(|target| target.uid.as_ref()).map_or(0, String::len);
             let Some(left) = pairs_left.checked_sub(ports.len() * (1 + uid_bytes / 64)) else {
@@ -228,7 +229,7 @@ mod tests {
     }
 
     /// Formats each slice like `IPv4 80,81: 10.0.0.1 !10.0.0.2`.
-    fn shown(slices: &[EndpointSlice]) -> Vec<String> {
+    fn render(slices: &[EndpointSlice]) -> Vec<String> {
         let ports = |slice: &EndpointSlice| {
             slice_ports(slice).iter().map(|port| port.number.to_string()).collect::<Vec<_>>().join(",")
         };
@@ -246,7 +247,7 @@ mod tests {
     #[test]
     fn slices_mirror_endpoints() {
         let check = |subsets: Value, expect: &[&str]| {
-            assert_eq!(shown(&plan(&endpoints(subsets.clone()), &[]).create), expect, "{subsets}");
+            assert_eq!(render(&plan(&endpoints(subsets.clone()), &[]).create), expect, "{subsets}");
         };
         check(json!([{"ports": [{"port": 80}], "addresses": [{"ip": "10.0.0.1"}]}]), &["IPv4 80: 10.0.0.1"]);
         check(json!([{"addresses": [{"ip": "10.0.0.1"}]}]), &["IPv4 : 10.0.0.1"]);

@@ -50,7 +50,7 @@ pub(crate) fn start(context: &Context, _: &Options) {
                 .collect()
         })
         .watches(&controller.claims, |change| {
-            // The claim was deleted.
+            // If a pod's PVC is deleted, reconcile the pod.
             let owner = refs::controller_of(&change.object().metadata).filter(|owner| owner.kind == "Pod");
             let pod = owner.filter(|_| change.new.is_none());
             pod.map(|pod| ObjectKey::new(refs::namespace(&**change.object()), &pod.name))

@@ -41,7 +41,8 @@ impl Controller {
             }
             match state {
                 Some(state) => owners.push((owner, state)),
-                // The kind is unknown, possibly only for now. Assume that the owner exists and recheck later.
+                // The owner's kind is not in discovery, but may appear later. Assume that the owner exists,
+                // and check again.
                 None => {
                     unresolved = true;
                     owners.push((owner, plan::Owner::Solid));
@@ -97,7 +98,8 @@ impl Controller {
                 let same = found.metadata.uid.as_ref() == Some(&owner.uid);
                 Ok(Some(if same { present(&found.metadata) } else { plan::Owner::Absent }))
             }
-            // An aggregated API server that is being removed or replaced returns 404 for the whole resource.
+            // Do not treat a 404 that names no object as proof that the owner is gone. An aggregated API
+            // server that is being removed or replaced returns 404 for the whole resource.
             Err(status) if kind.aggregated && !discovery::names_object(&status) => {
                 Err(failed(&item, "get owner", status))
             }
@@ -201,8 +203,8 @@ impl Controller {
         let Err(status) = objects.patch(&target(item), PatchType::Merge, body, options).await else {
             return Ok(());
         };
-        // A server that does not serve the resource yet returns 404, even though the dependent still
-        // references its owner.
+        // A 404 alone does not prove that the object is gone. A server that does not serve the resource yet
+        // also returns 404, while the dependent still exists and references its owner.
         let is_gone = discovery::proves_absence(&**objects, &item.resource, &status).await;
         if is_gone { Ok(()) } else { Err(failed(item, "patch", status)) }
     }

@@ -83,7 +83,8 @@ pub(crate) fn start(context: &Context, _: &Options) {
     let own = context.clone();
     context.spawn(discovery::follow(context.client.clone(), context.informers.clone(), move |kinds| {
         graph.update(kinds, &own.informers, &queue);
-        // Start after the first discovery, so that the workers wait for the caches of the built-in resources.
+        // Start the workers only after the first discovery has created the informers, so that they wait for
+        // the caches of the built-in resources to sync.
         if let Some(controller) = controller.take() {
             own.controller_with_queue("garbagecollector", queue.clone()).run(controller);
         }
@@ -110,10 +111,11 @@ impl Graph {
             .filter(|&(resource, cache)| !followed.get(resource).is_some_and(|now| Arc::ptr_eq(now, cache)));
         let owners: Vec<String> = ended.flat_map(|(_, cache)| cache.uids()).collect();
         *self.followed.write() = followed;
-        // An owner deleted between stopping one cache and its replacement's first list produces no
-        // notification.
+        // Recheck the dependents of all objects in the stopped caches. There is no notification for an owner
+        // that is deleted after its cache stops and before the replacement cache is filled.
         owners.iter().flat_map(|uid| self.dependents(uid)).for_each(|dependent| queue.add(dependent));
-        // Subscribe last, or every cached object would appear to have no owner.
+        // Register the change handlers only after all caches have been added. Otherwise, the owners of cached
+        // objects would appear to be missing.
         for (resource, cache) in added {
             let (graph, queue) = (self.clone(), queue.clone());
             cache.subscribe(Box::new(move |old, new| graph.note(&resource, old, new, &queue)));
@@ -139,7 +141,7 @@ impl Graph {
         new: Option<&ObjectMeta>,
         queue: &Queue<Item>,
     ) {
-        // Most changes are pod status updates and Lease renewals.
+        // Skip changes that do not affect ownership. Most changes are pod status updates and Lease renewals.
         if old.map(plan::ownership) == new.map(plan::ownership) {
             return;
         }

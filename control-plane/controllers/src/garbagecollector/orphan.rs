@@ -1,9 +1,9 @@
 //! Orphan deletion. Removes the owner reference from all dependents before the owner is deleted.
 //!
-//! A missed dependent would later be garbage collected. A custom resource's cache is therefore trusted only
-//! if it has reached the owner's revision. Otherwise the resource is listed, and the finalizer stays until
-//! that succeeds. Only the owner's namespace is listed, so an unavailable conversion webhook does not block
-//! namespaces with nothing to convert.
+//! A dependent that kept its owner reference would later be garbage collected, so none may be missed. A
+//! custom resource's cache is therefore trusted only if it has reached the owner's revision. Otherwise the
+//! resource is listed, and the owner keeps its finalizer until the list succeeds. Only the owner's namespace
+//! is listed, so an unavailable conversion webhook does not block namespaces that have no objects to convert.
 //!
 //! Resources of an aggregated API server are always listed, because their resource versions cannot be
 //! compared with the cluster's. If the list fails, the cache is used, as in Kubernetes. Otherwise, one
@@ -28,7 +28,8 @@ use crate::{
     limits,
 };
 
-/// The time of the last list timeout per scope. Retries are delayed so that they do not occupy all workers.
+/// The time of the last list timeout, by resource and namespace. Retries are delayed so that they do not
+/// occupy all workers.
 #[derive(Default)]
 pub(super) struct TimedOut(Mutex<HashMap<Scope, Instant>>);
 

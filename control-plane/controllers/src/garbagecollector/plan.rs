@@ -97,7 +97,7 @@ pub(super) fn judge(meta: &ObjectMeta, owners: &[(&OwnerReference, Owner)], has_
     if of(Owner::Waiting).next().is_some() && has_dependents {
         return Verdict::Delete(Propagation::Foreground);
     }
-    // A policy already requested through a finalizer takes precedence.
+    // If the object already has a finalizer that requests a propagation policy, use that policy.
     Verdict::Delete(if has_finalizer(meta, ORPHAN) {
         Propagation::Orphan
     } else if has_finalizer(meta, FOREGROUND) {

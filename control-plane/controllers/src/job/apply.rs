@@ -88,7 +88,8 @@ impl Controller {
                     break;
                 }
                 Err(error) if error.is_not_found() => break,
-                // The node has just updated the pod's status.
+                // Reread the pod and retry. The conflict usually means that the node has just updated the
+                // pod's status.
                 Err(error) if error.is_conflict() && tries < limits::CONFLICT_TRIES => {
                     let fresh = self.client.find::<Pod>(refs::namespace(&*pod), refs::name(&*pod)).await?;
                     match fresh.filter(|fresh| refs::uid(fresh) == refs::uid(&*pod)) {

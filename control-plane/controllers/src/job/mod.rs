@@ -125,7 +125,8 @@ impl Reconcile for Controller {
             self.released.forget(key);
             return Ok(After::Change);
         };
-        // This Job may have replaced a deleted Job with the same name.
+        // This new Job may have replaced a deleted Job with the same name, whose pods still need their
+        // tracking finalizer removed.
         if job.status.as_ref().is_none_or(|status| status.start_time.is_none()) {
             self.release_abandoned(key, Some(refs::uid(&*job))).await?;
         }

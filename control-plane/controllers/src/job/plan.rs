@@ -47,7 +47,8 @@ pub(super) struct Plan {
 pub(super) struct New {
     /// The completion index, for an Indexed Job.
     pub(super) index: Option<i32>,
-    /// The index's counted and ignored failures so far, if `backoffLimitPerIndex` is set.
+    /// The numbers of counted and ignored pod failures so far for this completion index, if
+    /// `backoffLimitPerIndex` is set.
     pub(super) failures: Option<(i32, i32)>,
 }
 
@@ -230,14 +231,15 @@ fn completed(seen: &JobSnapshot<'_>, plan: &Plan) -> Option<Verdict> {
     (enough && idle).then(|| Verdict::new(true, "CompletionsReached", message))
 }
 
-/// Sets the interim condition for the outcome, and the terminal condition once the last pod has finished.
+/// Sets the Job's interim condition (`SuccessCriteriaMet` or `FailureTarget`), and its terminal condition
+/// once the last pod has finished.
 fn conclude(spec: &JobSpec, verdict: &Verdict, now: Timestamp, plan: &mut Plan) {
     let (target, end) =
         if verdict.success { (SUCCESS_TARGET, "Complete") } else { (FAILURE_TARGET, "Failed") };
     let (reason, message) = (verdict.reason.as_str(), verdict.message.as_str());
     set(&mut plan.status, target, "True", reason, message, now);
     let idle = plan.status.terminating.unwrap_or(0) == 0 && plan.status.active.is_none();
-    // Pods released in this reconcile are not counted until the next one.
+    // Pods whose finalizer is removed in this reconcile are not counted until the next reconcile.
     if !idle || !plan.release.is_empty() || !tracking::is_settled(&plan.status) {
         return;
     }

@@ -65,7 +65,8 @@ fn wanted(seen: &JobSnapshot<'_>, active: i32) -> i32 {
     let parallelism = seen.spec.parallelism.unwrap_or(1);
     match seen.spec.completions {
         _ if seen.spec.suspend == Some(true) => 0,
-        // One success is enough, but running pods are allowed to finish.
+        // Without `spec.completions`, one successful pod is enough. Start no more pods, but let the running
+        // ones finish.
         None if seen.succeeded > 0 => active,
         None => parallelism,
         Some(completions) => parallelism.min(completions - seen.succeeded).max(0),
@@ -78,7 +79,7 @@ fn surplus(spec: &JobSpec, active: &[Arc<Pod>], at_least: i32) -> Vec<Arc<Pod>> 
     let mut sorted = active.to_vec();
     sorted.sort_by_key(|p| {
         let bound = !pods::node_name(p).is_empty();
-        // Untracked pods are deleted first.
+        // Pods without the Job's tracking finalizer are deleted first.
         (!tracking::is_tracked(p), !bound, phase(p) != "Running", !pods::is_ready(p))
     });
     let (completions, mut taken) = (spec.completions.unwrap_or(0), BTreeSet::new());

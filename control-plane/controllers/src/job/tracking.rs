@@ -23,7 +23,8 @@ use crate::{
 
 /// The finalizer that blocks a pod's deletion until it is counted.
 pub(super) const FINALIZER: &str = "batch.kubernetes.io/job-tracking";
-/// Pod annotations with the prior counted and ignored failures of the pod's index.
+/// Pod annotations that hold the numbers of counted and ignored failures of earlier pods with the same
+/// completion index.
 pub(super) const FAILURES: &str = "batch.kubernetes.io/job-index-failure-count";
 pub(super) const IGNORED_FAILURES: &str = "batch.kubernetes.io/job-index-ignored-failure-count";
 
@@ -74,7 +75,8 @@ pub(super) struct JobSnapshot<'a> {
 }
 
 impl<'a> JobSnapshot<'a> {
-    /// Moves released pods from the status's uncounted lists to its counters, and computes the totals.
+    /// Moves pods whose finalizer has been removed from `status.uncountedTerminatedPods` to the status
+    /// counters, and computes the totals.
     pub(super) fn new(spec: &'a JobSpec, pods: &'a [Arc<Pod>], status: &mut JobStatus) -> Self {
         let held: BTreeSet<&str> = pods.iter().filter(|p| is_tracked(p)).map(|p| refs::uid(&**p)).collect();
         let settle = |uids: &mut Option<Vec<String>>, total: &mut Option<i32>| -> i32 {

@@ -110,7 +110,8 @@ impl Reconcile for Controller {
         let balancer = ingress.status.as_ref().and_then(|status| status.load_balancer.as_ref());
         let given = balancer.into_iter().flat_map(|balancer| balancer.ingress.iter().flatten());
         if !is_ours(&ingress, &self.classes.list()) {
-            // If the Ingress has an address, another controller is serving it without an IngressClass.
+            // Report a missing IngressClass only if the Ingress has no address. An address shows that another
+            // controller is serving it anyway.
             if given.count() == 0 {
                 self.report_missing_class(&ingress);
             }

@@ -50,7 +50,7 @@ struct Controller {
     slices: Informer<EndpointSlice>,
     pools: Informer<ConfigMap>,
     claims: Informer<ConfigMap>,
-    /// The cached claims table and its resource version.
+    /// The cached table of port owners, and the resource version of its ConfigMap.
     table: parking_lot::Mutex<(Option<String>, Arc<Table>)>,
     has_cloud: bool,
     /// The revision of the last pool allocation. Allocation holds this lock and waits for the informer to

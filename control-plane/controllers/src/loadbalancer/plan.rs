@@ -100,8 +100,9 @@ pub(super) fn plan(
                 || traffic_claims::reserved(protocol, port).is_some()
                 || traffic_claims::is_ingress_port(protocol, port)
         };
-        // If a port is in use, assign no addresses; the claims controller has recorded an event about the
-        // conflict. If all ports are free, wait for the claims controller to claim them.
+        // Some of the Service's ports are not reserved for it yet. If one is in use elsewhere, assign no
+        // addresses; the traffic claims controller has recorded an event about the conflict. If all are free,
+        // wait for that controller to reserve them.
         return if missing.iter().any(is_used) {
             Assignment::Addresses(Vec::new())
         } else {
@@ -276,7 +277,7 @@ mod tests {
         };
         web.status = status("10.0.0.1");
         assert_eq!(plan(&web, &nodes(), &claims(), &[]), Assignment::Leave);
-        // An address that we assigned from a since deleted node is replaced.
+        // An address that this controller assigned is replaced once its node has been deleted.
         web.status = status("203.0.113.9");
         assert_eq!(plan(&web, &nodes(), &claims(), &[]), addresses(&["10.0.0.1", "198.51.100.2"]));
     }

@@ -20,7 +20,7 @@ use routes::gateway::ADDRESS_POOL;
 
 use super::plan::{Assignment, age, given, has_foreign_address, is_announced};
 
-/// The namespace and name of the ConfigMap.
+/// The namespace and name of the ConfigMap that defines the address pools.
 pub(super) const NAMESPACE: &str = ADDRESS_POOLS.namespace;
 const NAME: &str = ADDRESS_POOLS.name;
 
@@ -29,7 +29,7 @@ const DEFAULT: &str = "default";
 
 type Ranges = Vec<RangeInclusive<IpAddr>>;
 
-/// Each pool's ranges, or its invalid entry, by pool name.
+/// Maps each pool name to its address ranges, or to the entry that failed to parse.
 pub(super) struct Pools(BTreeMap<String, Result<Ranges, String>>);
 
 impl Pools {
@@ -47,7 +47,8 @@ impl Pools {
         match (service.metadata.annotations.as_ref().and_then(|all| all.get(ADDRESS_POOL)), wanted(service)) {
             (Some(name), _) => Some(name),
             (None, Some(wanted)) => self.pool_of(wanted, own.contains(&wanted)),
-            // Clients use the existing addresses, so a new default pool does not replace them.
+            // A Service that already has node addresses keeps them when a default pool is added, because
+            // clients may be using them.
             (None, None) if own.is_empty() && !given(service).is_empty() => None,
             (None, None) => self.0.contains_key(DEFAULT).then_some(DEFAULT),
         }
@@ -67,7 +68,8 @@ impl Pools {
         }
         let ranges = match self.0.get(name) {
             Some(Ok(ranges)) => ranges,
-            // A typo in the ConfigMap must not revoke an address.
+            // The pool's definition is invalid. Keep the Service's address, so that a typo in the ConfigMap
+            // does not revoke it.
             Some(Err(_)) if !own.is_empty() => return Some(Assignment::Leave),
             Some(Err(word)) => {
                 return Some(Assignment::Refuse(format!(

@@ -33,7 +33,8 @@ impl Controller {
             Provision::Create(volume) => {
                 match self.client.create(&*volume).await {
                     Ok(_) => {}
-                    // An earlier reconcile created it, and the binder has not seen it yet.
+                    // An earlier reconcile created the volume, and the PersistentVolume controller has not
+                    // seen it yet.
                     Err(error) if error.is_already_exists() => return Ok(After::Change),
                     Err(error) => return Err(error),
                 }
@@ -64,7 +65,8 @@ impl Controller {
         match plan::retire(&volume) {
             Retire::Nothing => return Ok(After::Change),
             Retire::Adopt => {
-                // A node that is down still has the removal request from the earlier deletion.
+                // The volume was restored after a deletion, so cancel that deletion's request to remove the
+                // data. The request is still pending if the node is down.
                 if let Some(node) = node.filter(|_| !known_bugs::is_on(Bug::R3)) {
                     if_found(
                         local_volumes::annotate(&self.client, refs::name(&*node), REMOVED, name, None).await,
@@ -86,7 +88,8 @@ impl Controller {
                 return Ok(After::Change);
             }
             Retire::Remove => {
-                // A deleted node has no agent to remove the data.
+                // Ask the node's agent to remove the data. If the Node has been deleted, there is no agent to
+                // ask.
                 if let Some(node) = node {
                     if local_volumes::removed(&node).count() >= limits::REMOVED_VOLUMES {
                         return Ok(After::Delay(limits::REMOVED_VOLUMES_RECHECK));
@@ -114,11 +117,13 @@ impl Controller {
             Some((namespace, name)) => self.client.find::<PersistentVolumeClaim>(namespace, name).await?,
             None => None,
         };
-        // If the volume references the claim by UID, an authorized client has already bound them.
+        // A recreated PVC may get the volume back only if its namespace has not been recreated too. Skip that
+        // check if the volume references the PVC by UID, because an authorized client has then already bound
+        // them.
         let remembered = reference.and_then(|reference| reference.uid.as_deref());
         if let Some(new) = claim.as_ref().filter(|claim| remembered != Some(refs::uid(*claim))) {
             let namespace = self.client.find::<Namespace>("", refs::namespace(new)).await?;
-            if !namespace.is_some_and(|namespace| plan::is_made_in(volume, &namespace)) {
+            if !namespace.is_some_and(|namespace| plan::was_created_in(volume, &namespace)) {
                 claim = None;
             }
         }
@@ -174,7 +179,7 @@ mod tests {
         let known: PersistentVolume = client.create(&serde_json::from_value(volume).unwrap()).await.unwrap();
         let policy = |policy: &str| json!({"spec": {"persistentVolumeReclaimPolicy": policy}});
         client.merge::<PersistentVolume>("", "v", &policy("Retain")).await.unwrap();
-        let look = async || {
+        let reconcile = async || {
             controller.retire(&known).await.unwrap();
             let doomed = local_volumes::removed(&client.get::<Node>("", "n").await.unwrap()).count();
             (
@@ -182,16 +187,16 @@ mod tests {
                 doomed,
             )
         };
-        assert_eq!(look().await, (Some(false), 0));
+        assert_eq!(reconcile().await, (Some(false), 0));
         client.merge::<PersistentVolume>("", "v", &policy("Delete")).await.unwrap();
-        assert_eq!(look().await, (Some(true), 0));
-        assert_eq!(look().await, (None, 1));
+        assert_eq!(reconcile().await, (Some(true), 0));
+        assert_eq!(reconcile().await, (None, 1));
 
         let mut undeleted = known.clone();
         (undeleted.metadata.uid, undeleted.metadata.resource_version) = (None, None);
         undeleted.metadata.finalizers = None;
         controller.retire(&client.create(&undeleted).await.unwrap()).await.unwrap();
-        assert_eq!(look().await, (Some(false), 0), "an undelete withdraws the order");
+        assert_eq!(reconcile().await, (Some(false), 0), "an undelete withdraws the order");
         let adopted: PersistentVolume = client.get("", "v").await.unwrap();
         assert_eq!(adopted.metadata.finalizers.unwrap(), [FINALIZER]);
     }

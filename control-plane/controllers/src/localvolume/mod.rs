@@ -80,8 +80,8 @@ pub(crate) fn start(context: &Context, options: &Options) {
     controller.nodes.on_change({
         let (queue, volumes) = (queue.clone(), controller.volumes.clone());
         move |change| {
-            if change.new.as_deref().is_some_and(plan::lacks_disk)
-                && !change.old.as_deref().is_some_and(plan::lacks_disk)
+            if change.new.as_deref().is_some_and(plan::has_disk_pressure)
+                && !change.old.as_deref().is_some_and(plan::has_disk_pressure)
             {
                 let waiting =
                     volumes.list().into_iter().filter(|volume| plan::retire(volume) == plan::Retire::Remove);

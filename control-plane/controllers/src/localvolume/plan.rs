@@ -57,8 +57,8 @@ pub(super) fn provision(
     if spec.volume_mode.as_deref() == Some("Block") {
         return Provision::Refuse("volumes of this class are directories, not block devices".into());
     }
-    // A volume populator fills its own temporary claim, which we provision, and then rebinds that volume to
-    // this claim.
+    // Leave a PVC with a custom data source to its volume populator. The populator fills a temporary PVC,
+    // which this controller provisions, and then rebinds that volume to the original PVC.
     let group = spec.data_source_ref.as_ref().and_then(|source| source.api_group.as_deref());
     if group.is_some_and(|group| !matches!(group, "" | "snapshot.storage.k8s.io")) {
         return Provision::Nothing;
@@ -98,8 +98,8 @@ pub(super) fn provision(
         },
     });
     if let Some(snapshot) = snapshot {
-        // An older agent would ignore the annotation that blocks mounts, and start the pod on an empty
-        // directory.
+        // A node agent without volume task support would ignore the annotation that blocks mounts, and start
+        // the pod before the snapshot is restored.
         if annotation(&node.metadata, volume_tasks::SUPPORTED).is_none() {
             return Provision::Reschedule(format!("node {selected:?} cannot restore snapshots"));
         }
@@ -120,7 +120,7 @@ pub(super) fn provision(
 pub(super) enum Retire {
     /// Keep the volume.
     Nothing,
-    /// Add the missing finalizer to an undeleted or recovered volume.
+    /// Add the missing finalizer to a volume that was recovered, or restored after deletion.
     Adopt,
     /// Let the volume's deletion complete, but retain its data.
     Forget,
@@ -151,25 +151,25 @@ pub(super) fn retire(volume: &PersistentVolume) -> Retire {
 pub(super) enum RetainReason {
     /// The volume can be deleted now.
     None,
-    /// The claim can still be undeleted for this duration.
+    /// The deleted claim can still be restored for this long.
     Wait(Duration),
     /// The claim was recreated with this UID.
     Rebind(String),
-    /// The volume already references the recreated claim, or a user has freed it for one. The binder
-    /// completes the binding.
+    /// The volume already references the recreated claim, or a user has made the volume available for binding
+    /// again. The volume binder completes the binding.
     Rebound,
 }
 
 /// Returns whether the namespace existed when the volume was created. A recreated namespace may belong to
 /// another tenant.
-pub(super) fn is_made_in(volume: &PersistentVolume, namespace: &Namespace) -> bool {
+pub(super) fn was_created_in(volume: &PersistentVolume, namespace: &Namespace) -> bool {
     let times =
         namespace.metadata.creation_timestamp.as_ref().zip(volume.metadata.creation_timestamp.as_ref());
     times.is_some_and(|(namespace, volume)| namespace.0 <= volume.0)
 }
 
-/// Decides whether to keep a released volume. `claim` is the claim named by its `claimRef`, if the namespace
-/// passes [`is_made_in`]. `node` holds the data.
+/// Decides whether to keep a released volume. `claim` is the claim named by the volume's `claimRef`, provided
+/// that the claim's namespace passes [`was_created_in`]. `node` is the node that stores the volume's data.
 pub(super) fn reprieve(
     volume: &PersistentVolume,
     claim: Option<&PersistentVolumeClaim>,
@@ -196,7 +196,7 @@ pub(super) fn reprieve(
             RetainReason::Rebind(uid.to_owned())
         };
     }
-    if node.is_some_and(lacks_disk) || annotation(&volume.metadata, EPHEMERAL).is_some() {
+    if node.is_some_and(has_disk_pressure) || annotation(&volume.metadata, EPHEMERAL).is_some() {
         return RetainReason::None;
     }
     let Some(released) = volume.status.as_ref().and_then(|status| status.last_phase_transition_time.as_ref())
@@ -209,7 +209,7 @@ pub(super) fn reprieve(
 }
 
 /// Whether the node has the condition `DiskPressure`.
-pub(super) fn lacks_disk(node: &Node) -> bool {
+pub(super) fn has_disk_pressure(node: &Node) -> bool {
     has_condition(node, "DiskPressure")
 }
 
@@ -261,7 +261,7 @@ mod tests {
         assert!(crate::storage::is_on(&volume, &n1));
 
         let selected = "/metadata/annotations|volume.kubernetes.io/selected-node";
-        let asked = "/metadata/annotations|volume.kubernetes.io/storage-provisioner";
+        let provisioner_key = "/metadata/annotations|volume.kubernetes.io/storage-provisioner";
         assert!(matches!(of(json!({}), None), Provision::Reschedule(_)));
         assert!(matches!(of(json!({}), Some(&node(None))), Provision::Reschedule(_)));
         assert!(matches!(of(json!({selected: null}), Some(&n1)), Provision::Refuse(_)));
@@ -282,7 +282,7 @@ mod tests {
         assert_eq!(annotation(&held.metadata, volume_backups::SOURCE), Some("s"));
         assert_eq!(of(from("populators.example.com"), Some(&n1)), Provision::Nothing);
         assert_eq!(of(json!({"/spec|volumeName": "v"}), Some(&n1)), Provision::Nothing);
-        assert_eq!(of(json!({asked: "example.com/disk"}), Some(&n1)), Provision::Nothing);
+        assert_eq!(of(json!({provisioner_key: "example.com/disk"}), Some(&n1)), Provision::Nothing);
     }
 
     #[test]
@@ -310,9 +310,10 @@ mod tests {
 
     #[test]
     fn recreated_namespace_is_distinct() {
-        let made = |year: u16| json!({"metadata": {"creationTimestamp": format!("{year}-01-01T00:00:00Z")}});
-        let volume: PersistentVolume = serde_json::from_value(made(2026)).unwrap();
-        let of = |year: u16| is_made_in(&volume, &serde_json::from_value(made(year)).unwrap());
+        let created_in =
+            |year: u16| json!({"metadata": {"creationTimestamp": format!("{year}-01-01T00:00:00Z")}});
+        let volume: PersistentVolume = serde_json::from_value(created_in(2026)).unwrap();
+        let of = |year: u16| was_created_in(&volume, &serde_json::from_value(created_in(year)).unwrap());
         assert_eq!([of(2025), of(2026), of(2027)], [true, true, false]);
     }
 

@@ -34,7 +34,7 @@ pub(super) fn has_finalizer(namespace: &Namespace) -> bool {
     finalizers.is_some_and(|f| f.iter().any(|f| f == FINALIZER))
 }
 
-/// The namespace without our finalizer.
+/// Returns the namespace without the `kubernetes` finalizer.
 pub(super) fn without_finalizer(namespace: &Namespace) -> Namespace {
     let mut namespace = namespace.clone();
     if let Some(finalizers) = namespace.spec.as_mut().and_then(|s| s.finalizers.as_mut()) {

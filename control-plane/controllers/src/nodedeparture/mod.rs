@@ -62,8 +62,8 @@ async fn record(client: &Client, name: &str, metadata: ObjectMeta) -> Result<boo
         Err(error) if error.is_already_exists() => {}
         created => return created.map(|_| true),
     }
-    // Any add-on could have created an immutable ConfigMap with this name, which must not prevent the node
-    // from leaving.
+    // Patch only the metadata. An add-on could have created an immutable ConfigMap with this name, and that
+    // must not prevent the node from leaving.
     let patch = json!([
         {"op": "add", "path": "/metadata/labels", "value": {LEFT_LABEL: "true"}},
         {"op": "add", "path": "/metadata/annotations", "value": record.metadata.annotations},

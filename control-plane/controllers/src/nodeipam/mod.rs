@@ -104,7 +104,7 @@ impl Reconcile for Controller {
         let patch = json!({"spec": {"podCIDR": cidrs.first(), "podCIDRs": cidrs}});
         match self.client.merge_if_unchanged(&*node, patch).await {
             Ok(_) => tracing::info!(node = refs::name(&*node), ?cidrs, "pod CIDR allocated"),
-            // The retry reuses the same reservation.
+            // The pod CIDRs stay reserved for this node, so the retry assigns the same ones.
             Err(error) => return Err(error),
         }
         Ok(After::Change)

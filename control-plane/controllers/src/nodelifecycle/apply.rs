@@ -30,7 +30,8 @@ impl Controller {
                 "NodeNotReady",
                 format!("Node {} status is now: NodeNotReady", refs::name(&node)),
             );
-            // The update requeues this node behind the other nodes that are waiting to be marked.
+            // The status update requeues this node, so the remaining steps run in a later reconcile. This
+            // lets other lost nodes have their conditions set to `Unknown` first.
             return Ok(None);
         }
         if let Some(taints) = taints::wanted(&node, eviction, now) {

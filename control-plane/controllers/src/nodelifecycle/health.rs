@@ -28,7 +28,8 @@ impl Heartbeat {
         let created = node.metadata.creation_timestamp.as_ref().map(|t| t.0);
         let heartbeat = condition(node, READY).and_then(|c| c.last_heartbeat_time.as_ref()).map(|t| t.0);
         let renewed = lease.and_then(|l| l.spec.as_ref()?.renew_time.as_ref()).map(|t| t.0);
-        // Marking a node that never reported sets its heartbeat time to its creation time.
+        // Default to the creation time. The controller writes that value as the heartbeat time of a node that
+        // never reported, and this write must not look like a heartbeat.
         Self { created, renewed, heartbeat: heartbeat.or(created) }
     }
 }
@@ -53,8 +54,8 @@ pub(super) fn readiness(node: &Node) -> &str {
     condition(node, READY).map_or("Unknown", |c| c.status.as_str())
 }
 
-/// Whether the control plane and the node's neighbors agreed that it is down. The condition survives a change
-/// of leader.
+/// Whether the control plane and the node's neighbors agreed that the node is down. This is recorded in the
+/// node's Ready condition, so it survives a change of leader.
 ///
 /// A node gains no privilege by forging this condition reason, because it can already delete its own pods
 /// (invariant C8).

@@ -43,7 +43,7 @@ pub(super) struct Plan {
     pub(super) probes: Vec<Neighbor>,
     /// Node names and the neighbor lists to write to their Leases.
     pub(super) assignments: Vec<(String, String)>,
-    /// Whether a decision about a node is pending, so that the next check should run soon.
+    /// Whether it is still undecided if some node is down. If so, the next health check should run soon.
     pub(super) is_in_doubt: bool,
 }
 
@@ -67,7 +67,7 @@ struct Record {
     /// When a heartbeat was requested. Cleared once the node is no longer suspect.
     heartbeat_requested: Option<Duration>,
     turn: Turn,
-    /// When the last overdue heartbeat arrived.
+    /// When the node's most recent late heartbeat arrived.
     late_at: Option<Duration>,
     /// Whether a controller probe has ever succeeded. If not, a firewall may be blocking probes.
     was_reached: bool,
@@ -146,7 +146,7 @@ impl Monitor {
         probes.retain(|node| {
             let (record, report) = (&self.records[&node.name], reported.get(node.name.as_str()).copied());
             suspects.extend(report.filter(|_| record.has_failed_probe));
-            // Until the first success, try once per heartbeat.
+            // Until a probe has reached the node for the first time, probe it once per heartbeat.
             if record.was_reached {
                 report.is_some() && !record.has_failed_probe
             } else {
@@ -217,7 +217,8 @@ impl Monitor {
         self.records = listened.collect();
     }
 
-    /// Marks lost nodes, and returns the suspects that need a heartbeat request first.
+    /// Marks lost nodes. Returns the nodes that are suspected of being down but must be asked for a heartbeat
+    /// before they can be marked.
     fn judge(&mut self, nodes: &[Observed<'_>], suspects: &BTreeSet<&str>) -> Vec<String> {
         let mut requests = Vec::new();
         let factor = if self.are_many_late() { limits::NODE_GRACE_FACTOR_WHEN_LATE } else { 1 };
@@ -234,8 +235,8 @@ impl Monitor {
                     {
                         record.liveness = Liveness::Unreachable;
                     }
-                    // A node that responded gets no further requests while it renews its Lease, even if
-                    // failure reports continue.
+                    // A node that answered a heartbeat request gets no further requests while it renews its
+                    // Lease, even if its neighbors keep reporting it as unreachable.
                     Some(at) if record.heartbeat_at <= at || silence <= self.overdue => {}
                     Some(_) | None => requests.push(name.clone()),
                 }
@@ -258,7 +259,7 @@ impl Monitor {
     fn schedule_evictions(&mut self, nodes: &[Observed<'_>]) {
         let is_halted = self.count(nodes, |node, _| health::readiness(node) != "True").cluster.is_all_lost();
         if std::mem::replace(&mut self.is_halted, is_halted) && !is_halted {
-            // The first node has recovered from a full outage. Give the others a new grace period.
+            // All nodes were lost, and the first one has now recovered. Give the others a new grace period.
             for record in self.records.values_mut() {
                 (record.heartbeat_at, record.liveness, record.heartbeat_requested) =
                     (self.clock, Liveness::Alive, None);

@@ -1,7 +1,7 @@
 //! Marks the pods on unready nodes as not ready, so that Services stop routing to them.
 //!
-//! Uses a separate queue and workers, so that in a mass failure, pod updates do not delay the marking of
-//! nodes.
+//! Uses a separate queue and workers, so that in a mass failure, pod updates do not delay node condition
+//! updates.
 
 use async_trait::async_trait;
 use client::{

@@ -16,11 +16,11 @@ use crate::pods::{self, Pod};
 /// The `tolerationSeconds` that admission sets by default.
 const DEFAULT_TOLERATION_S: i64 = 300;
 
-/// Whether the pod is a stateless replica of `set` with only the default toleration.
+/// Returns whether the pod may be replaced early: it is a stateless replica of `set` with only the default
+/// toleration.
 ///
-/// Returns whether the pod may be replaced early. The ReplicaSet's template is checked to distinguish an
-/// explicit toleration from the identical default one. The pod itself is checked to detect changes made by
-/// webhooks or later edits.
+/// The ReplicaSet's template is checked to distinguish an explicit toleration from the identical default one.
+/// The pod itself is checked to detect changes made by webhooks or later edits.
 pub(super) fn is_allowed(pod: &Pod, set: &ReplicaSet) -> bool {
     let template = set.spec.template.as_ref().and_then(|template| template.spec.as_ref());
     let (Some(template), Some(spec)) = (template, &pod.spec) else { return false };

@@ -22,7 +22,7 @@ use crate::joining::CONTROL_PLANE;
 pub(super) struct Member<'a> {
     name: &'a str,
     address: SocketAddr,
-    /// This node's entry in other nodes' assignment annotations.
+    /// The text that identifies this node in the neighbor lists annotated on other nodes' Leases.
     entry: String,
     assigned: &'a str,
     unreachable: &'a str,
@@ -88,7 +88,7 @@ impl<'a> Ring<'a> {
     }
 
     /// Returns the nodes reported as unreachable by a majority of their observers, and by at least two. A
-    /// sole observer suffices only if it is a server.
+    /// sole observer suffices only if it is a control plane node.
     pub(super) fn suspects(&self, reported: &BTreeSet<&str>) -> BTreeSet<&'a str> {
         let mut suspects = BTreeSet::new();
         for (at, member) in self.members.iter().enumerate().filter(|(_, m)| reported.contains(m.name)) {
@@ -96,7 +96,7 @@ impl<'a> Ring<'a> {
             for observer_at in (1..=self.width).map(|back| at + self.members.len() - back) {
                 let observer = self.member(observer_at);
                 if observer.reports(member) {
-                    // An observer that reaches no neighbor is probably partitioned itself.
+                    // An observer that cannot reach any of its neighbors is probably partitioned itself.
                     let is_cut_off = self.width > 1 && self.targets(observer_at).all(|t| observer.reports(t));
                     missing += usize::from(!is_cut_off);
                 } else if !reported.contains(observer.name) {
@@ -114,8 +114,8 @@ impl<'a> Ring<'a> {
         suspects
     }
 
-    /// Returns the nodes that are probed by a single neighbor that is not a server. The controller acts as
-    /// their second observer.
+    /// Returns the nodes whose only probing neighbor is not a control plane node. The controller probes these
+    /// nodes itself to get a second report.
     pub(super) fn lacking_observers(&self) -> Vec<Neighbor> {
         let members = self.members.iter().enumerate();
         members
@@ -137,8 +137,8 @@ impl<'a> Ring<'a> {
 mod tests {
     use super::*;
 
-    /// Returns the suspects in a ring of `a`, `b`, `c` and so on, given each member's report. Only `a` is a
-    /// server.
+    /// Returns the nodes suspected of being down in a probe ring of nodes `a`, `b`, `c` and so on, given each
+    /// node's failure report. Only `a` is a control plane node.
     fn suspects(reports: &[&'static str]) -> String {
         let member = |(name, unreachable): (&'static str, &&'static str)| Member {
             name,

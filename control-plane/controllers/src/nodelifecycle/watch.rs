@@ -59,14 +59,14 @@ impl Watch {
             };
             is_in_doubt = plan.is_in_doubt;
             let mut is_busy = is_in_doubt || !plan.assignments.is_empty();
-            let began = Instant::now();
+            let started = Instant::now();
             self.publish(plan.verdicts);
             for node in self.request_heartbeats(plan.requests).await {
                 monitor.heartbeat_requested(&node);
             }
-            // The time spent sending requests does not count against the nodes, unless it was long enough to
-            // be treated as an outage.
-            since = if began.elapsed() < limits::NODE_CHECK_OUTAGE { Instant::now() } else { began };
+            // The time that the controller spent sending requests does not count toward the nodes' heartbeat
+            // timeouts, unless it reached `NODE_CHECK_OUTAGE`.
+            since = if started.elapsed() < limits::NODE_CHECK_OUTAGE { Instant::now() } else { started };
             self.assign(plan.assignments).await;
             is_busy |= self.probe(&mut monitor, &plan.probes).await;
             planned = if is_busy { limits::NODE_CHECK_INTERVAL_MIN } else { self.period };
@@ -151,7 +151,8 @@ impl Watch {
         *verdicts = new;
     }
 
-    /// Returns the nodes whose request was written. The next plan retries the others.
+    /// Asks each node for a heartbeat, and returns the nodes for which the request was written. The next
+    /// health check retries the others.
     async fn request_heartbeats(&self, nodes: Vec<String>) -> Vec<String> {
         let now = clock::now().to_string();
         let requests = nodes.into_iter().map(|node| (node, now.clone())).collect();

@@ -58,11 +58,11 @@ impl NodeCounts {
     }
 
     pub(super) fn disruption(self, cluster: Self, options: &NodeEviction) -> Disruption {
-        let is_most =
+        let is_unhealthy =
             self.lost > 2 && self.lost as f64 / self.nodes as f64 >= options.unhealthy_zone_threshold;
         match () {
             () if cluster.is_all_lost() => Disruption::Full,
-            () if is_most && !self.is_all_lost() => Disruption::Partial,
+            () if is_unhealthy && !self.is_all_lost() => Disruption::Partial,
             () => Disruption::None,
         }
     }
@@ -86,7 +86,8 @@ pub(super) struct Limiter {
 }
 
 impl Limiter {
-    /// Adds the tokens for `step`. The capacity is one token or one step's worth, whichever is larger.
+    /// Adds the tokens earned at `rate` during the interval `step`. The bucket holds at most that many
+    /// tokens, or one token if that is more.
     pub(super) fn refill(&mut self, rate: f64, step: Duration) {
         let earned = rate * step.as_secs_f64();
         self.tokens = if rate > 0.0 { (self.tokens + earned).min(earned.max(1.0)) } else { 0.0 };

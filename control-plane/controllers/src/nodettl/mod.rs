@@ -55,7 +55,8 @@ impl Reconcile for Controller {
 
     async fn reconcile(&self, key: &ObjectKey) -> Result<After, Error> {
         let Some(node) = self.nodes.get(key) else { return Ok(After::Change) };
-        // The race between workers is benign: the next node change corrects a wrong step.
+        // Workers may race on `self.step`. This is harmless, because the next node change corrects a wrong
+        // TTL step.
         let step = step(self.step.load(Ordering::Relaxed), self.nodes.len());
         self.step.store(step, Ordering::Relaxed);
         let wanted = STEPS[step].2.to_string();

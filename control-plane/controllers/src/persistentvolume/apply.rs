@@ -56,8 +56,8 @@ impl Controller {
         }
     }
 
-    /// Binds the volume and the claim. The volume's `claimRef` is written first, which decides between
-    /// competing claims.
+    /// Binds the volume and the claim. The volume's `claimRef` is written first, because only one of several
+    /// competing claims can succeed in that write.
     async fn bind(&self, volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> Result<(), Error> {
         let reference = volume.spec.as_ref().and_then(|spec| spec.claim_ref.as_ref());
         let is_named = reference.is_some_and(|reference| reference.uid.as_deref() == Some(refs::uid(claim)));
@@ -150,7 +150,8 @@ impl Controller {
         if let (Some(key), Some(uid)) = (&claim_key, uid.filter(|uid| !uid.is_empty()))
             && claim.as_ref().is_none_or(|claim| refs::uid(claim) != uid)
         {
-            // Confirm with the server that the claim is gone before releasing data.
+            // The cache may be stale, so confirm with the API server that the claim is gone before releasing
+            // its volume.
             claim = self.client.find::<PersistentVolumeClaim>(&key.namespace, &key.name).await?;
         }
         match plan::next_of_volume(volume, claim.as_ref()) {

@@ -100,7 +100,8 @@ fn pending(claims: &Informer<PersistentVolumeClaim>) -> impl Iterator<Item = Arc
     claims.list().into_iter().filter(is_pending)
 }
 
-/// Returns the claim that a volume references or, if it is unbound, the pending claims of its class.
+/// Returns the claim that a volume references. For an unbound volume, returns the pending claims of its
+/// StorageClass.
 fn concerned(change: &Change<PersistentVolume>, claims: &Informer<PersistentVolumeClaim>) -> Vec<ObjectKey> {
     if let Some(key) = claim_key(change.object()) {
         return vec![key];

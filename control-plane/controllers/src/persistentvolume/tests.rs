@@ -26,7 +26,7 @@ fn class(name: &str, more: Value) -> Arc<StorageClass> {
     Arc::new(serde_json::from_value(merge(&class, &more).unwrap()).unwrap())
 }
 
-fn shown(step: ClaimStep) -> String {
+fn render(step: ClaimStep) -> String {
     match step {
         ClaimStep::Bind(volume) => format!("bind {}", refs::name(&*volume)),
         ClaimStep::Classify(class) => format!("class {class}"),
@@ -44,7 +44,7 @@ fn a_claim_gets_the_smallest_volume_that_fits() {
     let taken = json!({"spec": {"claimRef": {"name": "other", "namespace": "ns", "uid": "o"}}});
     let check = |volumes: &[Arc<PersistentVolume>], more: Value, expect: &str| {
         let world = World { volumes, classes: &[], waiting: Vec::new() };
-        assert_eq!(shown(next(&claim(more.clone()), &world)), expect, "{more}");
+        assert_eq!(render(next(&claim(more.clone()), &world)), expect, "{more}");
     };
     let volumes = [
         volume("small", "1Gi", json!({})),
@@ -85,7 +85,7 @@ fn an_unbound_claim_waits_or_requests_provisioning() {
     let check = |more: Value, waiting: &[&str], expect: &str| {
         let waiting = waiting.iter().map(|pod| (*pod).to_owned()).collect();
         let world = World { volumes: &volumes, classes: &classes, waiting };
-        assert_eq!(shown(next(&claim(more.clone()), &world)), expect, "{more}");
+        assert_eq!(render(next(&claim(more.clone()), &world)), expect, "{more}");
     };
     check(json!({}), &[], "ask example.com/disk");
     check(json!({"spec": {"storageClassName": "none"}}), &[], "ProvisioningFailed");
@@ -109,7 +109,7 @@ fn a_bound_claim_notices_that_its_volume_is_gone() {
     {
         let done =
             json!({"metadata": {"annotations": {BIND_COMPLETED: "yes"}}, "spec": {"volumeName": name}});
-        assert_eq!(shown(next(&claim(done), &world)), expect);
+        assert_eq!(render(next(&claim(done), &world)), expect);
     }
 }
 

@@ -5,7 +5,8 @@
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::autoscaling::v2::{HPAScalingPolicy, HPAScalingRules, HorizontalPodAutoscalerBehavior};
 
-/// History retention, equal to the longest window that the API accepts.
+/// How long recommendations and scaling events are retained. Equals the longest stabilization window that the
+/// API accepts.
 const HISTORY_RETENTION: SignedDuration = SignedDuration::from_secs(3600);
 
 /// Recent recommendations and scaling events.
@@ -180,8 +181,8 @@ fn simple(
 ) -> Settled {
     let stable = history.since(downscale, now).fold(wanted, i32::max);
     let fastest = bounds.current.saturating_mul(2).max(4);
-    let (most, why) = if bounds.max > fastest { (fastest, TOO_FAST_UP) } else { (bounds.max, TOO_MANY) };
-    let (replicas, limit) = if stable < bounds.min { (bounds.min, TOO_FEW) } else { (stable.min(most), why) };
+    let (max, why) = if bounds.max > fastest { (fastest, TOO_FAST_UP) } else { (bounds.max, TOO_MANY) };
+    let (replicas, limit) = if stable < bounds.min { (bounds.min, TOO_FEW) } else { (stable.min(max), why) };
     settled(stable, wanted, DOWN_STABILIZED, replicas, limit)
 }
 

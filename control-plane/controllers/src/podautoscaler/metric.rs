@@ -30,7 +30,7 @@ pub(super) struct Evaluation {
 /// A failure to evaluate a metric.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct MetricError {
-    /// The reason in the condition and the event.
+    /// The `reason` to report in the autoscaler's status condition and event.
     pub(super) reason: &'static str,
     /// The operation that failed.
     pub(super) doing: String,

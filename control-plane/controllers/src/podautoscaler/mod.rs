@@ -217,8 +217,8 @@ impl Controller {
         Some(pods)
     }
 
-    /// Returns how many replicas each local pod represents. For a Deployment placed in a cluster set, only
-    /// this cluster's pods are measured.
+    /// Returns how many replicas each pod in this cluster represents. A Deployment can be spread across a
+    /// cluster set, but only this cluster's pods are measured.
     fn weight(&self, key: &ObjectKey, autoscaler: &HorizontalPodAutoscaler, size: &Size) -> f64 {
         let target = &autoscaler.spec.scale_target_ref;
         let deployment =

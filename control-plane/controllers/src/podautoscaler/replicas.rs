@@ -66,8 +66,8 @@ pub(super) struct Calculator<'a> {
     pub(super) wanted: i32,
     /// The target's `status.replicas`.
     pub(super) running: i32,
-    /// The number of replicas that each local pod represents. Greater than one if replicas also run in other
-    /// clusters of a set.
+    /// The number of replicas that each pod in this cluster represents. Greater than one if replicas also run
+    /// in other clusters of a cluster set.
     pub(super) weight: f64,
     pub(super) tolerances: Tolerances,
     /// The period after pod start in which CPU usage may reflect initialization.

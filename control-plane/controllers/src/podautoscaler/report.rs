@@ -19,7 +19,7 @@ pub(super) struct Report {
 }
 
 impl Report {
-    /// Starts from the autoscaler's current status.
+    /// Creates a report that is initialized with the autoscaler's current status.
     pub(super) fn new(autoscaler: &HorizontalPodAutoscaler, now: Timestamp) -> Self {
         let status = autoscaler.status.clone().unwrap_or_default();
         Self { now, status, events: Vec::new(), metrics: Vec::new() }

@@ -63,7 +63,8 @@ impl Sources<'_> {
         let api_version = object.api_version.as_deref().unwrap_or_default();
         let (name, selector) = (encode(&metric.name), metric_selector(metric));
         let path = if object.kind == "Namespace" && !api_version.contains('/') {
-            // Always use the autoscaler's own namespace, regardless of the referenced name.
+            // For a metric that describes a Namespace, always query the autoscaler's own namespace,
+            // regardless of the referenced name.
             format!("metrics/{name}?{selector}")
         } else {
             let kind = self.kinds.find_kind(group_of(api_version), &object.kind);

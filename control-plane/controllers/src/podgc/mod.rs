@@ -23,7 +23,8 @@ use crate::{
     writes::if_found,
 };
 
-/// Index of terminated and terminating pods. The key is the empty string.
+/// The name of the informer index of terminated and terminating pods. All of them share the empty string as
+/// their index key.
 const INACTIVE: &str = "inactive";
 
 struct Controller {
@@ -85,7 +86,8 @@ impl Controller {
         }
     }
 
-    /// Returns the nodes that have been missing for the quarantine period, after confirming with the API.
+    /// Returns the nodes that have been missing from the cache for the whole quarantine period, and whose
+    /// absence the API server confirms.
     async fn gone_nodes(&self) -> Vec<String> {
         let suspects: Vec<String> = {
             let mut missing = self.missing.lock();
@@ -111,7 +113,8 @@ impl Controller {
     async fn remove(&self, pod: &Pod, why: plan::DeletionReason) -> Result<(), Error> {
         let (namespace, name) = (refs::namespace(pod), refs::name(pod));
         if !pods::is_terminal(pod) {
-            // No node will report a terminal phase, and the pod's owner may be waiting for one.
+            // Mark the pod as `Failed` before deleting it. No node will report a terminal phase, and the
+            // pod's owner may be waiting for one.
             if_found(pods::write_state(&self.client, &failed(pod, why)).await)?;
         }
         if why == plan::DeletionReason::NodeGone {

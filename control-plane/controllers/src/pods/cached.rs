@@ -52,7 +52,7 @@ struct Written {
     status: Option<PodStatus>,
 }
 
-/// A list that pods can share.
+/// A list that cached pods with identical values can share, to save memory.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize)]
 #[serde(transparent)]
 pub(crate) struct List<T>(Arc<[T]>);
@@ -63,7 +63,7 @@ pub(crate) struct PodSpec {
     pub(crate) node_name: Option<String>,
     pub(crate) hostname: Option<String>,
     pub(crate) subdomain: Option<String>,
-    /// Retained only while the pod is unscheduled.
+    /// The pod's affinity. It is cached only while the pod is unscheduled.
     pub(crate) affinity: Option<Affinity>,
     pub(crate) tolerations: Option<List<Toleration>>,
     pub(crate) containers: List<Container>,
@@ -108,7 +108,8 @@ pub(crate) struct PodStatus {
     pub(crate) phase: Option<String>,
     pub(crate) reason: Option<String>,
     pub(crate) start_time: Option<Time>,
-    /// Stored with all fields, because they are written back. Only Job pods retain [`ROUTINE_CONDITIONS`].
+    /// Conditions keep all their fields, because controllers write them back to the API. Only Job pods retain
+    /// [`ROUTINE_CONDITIONS`].
     pub(crate) conditions: Option<Vec<PodCondition>>,
     #[serde(rename = "podIP")]
     pub(crate) pod_ip: Option<String>,
@@ -151,7 +152,7 @@ impl Pod {
         self.labels.as_deref()
     }
 
-    /// One of `metadata.annotations`.
+    /// Returns the value of an annotation.
     pub(crate) fn annotation(&self, key: &str) -> Option<&String> {
         self.annotations.iter().flatten().find(|(name, _)| name == key).map(|(_, value)| value)
     }

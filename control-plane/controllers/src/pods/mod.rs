@@ -66,7 +66,8 @@ pub(crate) fn available_in_seconds(pod: &Pod, min_ready_seconds: i32, now: Times
     Some((since.as_second() + i64::from(min_ready_seconds) - now.as_second()).max(0))
 }
 
-/// Schedules a requeue for when the next ready pod becomes available, which no watch reports.
+/// Schedules a requeue for when the next ready pod becomes available, because that transition produces no
+/// watch event.
 pub(crate) fn recheck(all: &[Arc<Pod>], min_ready_seconds: i32) -> After {
     let waits = all.iter().filter_map(|p| available_in_seconds(p, min_ready_seconds, clock::now()));
     let next = waits.filter(|s| *s > 0 && min_ready_seconds > 0).min().and_then(|s| u64::try_from(s).ok());
@@ -133,7 +134,8 @@ pub(crate) async fn write_states(client: &Client, pods: &[Pod]) -> Result<Vec<Re
     client.patch_many("status", PatchType::Strategic, &patches).await
 }
 
-/// Builds the status patch. Conditions merge by type, so uncached ones are preserved.
+/// Builds the pod's status patch. The server merges conditions by type, so conditions that the pod cache
+/// omits are preserved.
 fn state_patch(pod: &Pod) -> Value {
     let status = pod.status.as_ref();
     json!({

@@ -19,7 +19,8 @@ use crate::{
 const REPLICA_FAILURE: &str = "ReplicaFailure";
 
 impl<S: Replicated> Controller<S> {
-    /// Scales the set and updates its status. `view` is `set` converted to a ReplicaSet.
+    /// Scales a ReplicaSet or ReplicationController and updates its status. `view` is `set` converted to a
+    /// ReplicaSet.
     pub(super) async fn apply(&self, set: &S, view: &ReplicaSet, pods: &[Arc<Pod>]) -> Result<After, Error> {
         let now = clock::now();
         let managed = match plan(view, pods, || self.neighbors(set), now) {

@@ -20,7 +20,7 @@ use crate::packed::Workload;
 pub(super) trait Replicated: Workload {
     /// The controller name in logs.
     const NAME: &'static str;
-    /// The source component of its events.
+    /// The source component in the events that the controller records.
     const COMPONENT: &'static str;
 
     /// Returns the object as a ReplicaSet.

@@ -34,8 +34,8 @@ pub(super) struct ForPods {
     pub(super) pods: Informer<Pod>,
     pub(super) claims: Informer<ResourceClaim>,
     pub(super) templates: Informer<ResourceClaimTemplate>,
-    /// Creations that the cache must reflect. Names are generated, so a stale cache would cause duplicate
-    /// claims.
+    /// Tracks created ResourceClaims until they appear in the cache. Their names are generated, so acting on
+    /// a stale cache would create duplicates.
     pub(super) created: Written,
 }
 
@@ -196,7 +196,7 @@ impl Release {
         let pod = self.client.find::<Pod>(namespace, &consumer.name).await?;
         let is_needed = pod.is_some_and(|pod| refs::uid(&pod) == consumer.uid && !plan::is_done(&pod));
         if is_needed {
-            // After a relist, the cache may never report this pod.
+            // Recheck later: if the cache relists, it may never deliver a notification for this pod.
             *after = After::Delay(CACHE_RECHECK);
         }
         Ok(is_needed)

@@ -15,7 +15,7 @@ use crate::pods::{self, Pod};
 
 /// The finalizer on claims allocated by the scheduler.
 pub(super) const FINALIZER: &str = "resource.kubernetes.io/delete-protection";
-/// The annotation on a generated claim that holds its name in the pod spec.
+/// The annotation on a generated ResourceClaim that names its entry in the pod's `spec.resourceClaims`.
 const POD_CLAIM_NAME: &str = "resource.kubernetes.io/pod-claim-name";
 /// The maximum `generateName` length in bytes, so that the full name fits in a label.
 const PREFIX_BYTES_MAX: usize = 57;
@@ -117,8 +117,8 @@ pub(super) struct Release {
     pub(super) removes_finalizer: bool,
 }
 
-/// Plans a claim's release. `remaining` is the number of consumers that still need it. An allocation without
-/// the finalizer belongs to another allocator and is kept.
+/// Plans the release of a ResourceClaim. `remaining` is the number of consumers that still need it. If the
+/// claim lacks the scheduler's finalizer, another component allocated it, and the allocation is kept.
 pub(super) fn release(claim: &ResourceClaim, remaining: usize) -> Release {
     let some_left = remaining < consumers(claim).len();
     let is_ours = claim.metadata.finalizers.iter().flatten().any(|name| name == FINALIZER);
@@ -141,15 +141,15 @@ mod tests {
 
     #[test]
     fn a_claim_is_created_once_and_reused_after_a_crash() {
-        let made =
+        let created =
             [Arc::new(claim(json!({"name": "p-gpu-x", "annotations": {POD_CLAIM_NAME: "gpu"}}), json!({})))];
         let recorded = json!([{"name": "gpu", "resourceClaimName": "p-gpu-x"}]);
         for (statuses, owned, expect) in [
-            (json!([]), &made[..0], Need::Create("t")),
-            (json!([]), &made[..], Need::Record("p-gpu-x")),
-            (recorded.clone(), &made[..], Need::Nothing),
-            (recorded, &made[..0], Need::Create("t")),
-            (json!([{"name": "gpu"}]), &made[..0], Need::Nothing),
+            (json!([]), &created[..0], Need::Create("t")),
+            (json!([]), &created[..], Need::Record("p-gpu-x")),
+            (recorded.clone(), &created[..], Need::Nothing),
+            (recorded, &created[..0], Need::Create("t")),
+            (json!([{"name": "gpu"}]), &created[..0], Need::Nothing),
         ] {
             let pod: Pod = serde_json::from_value(json!({"status": {"resourceClaimStatuses": statuses},
                 "spec": {"containers": [], "resourceClaims": [{"name": "gpu", "resourceClaimTemplateName": "t"}]}}))

@@ -141,7 +141,8 @@ impl Controller {
         Ok((differs, ends.map_or(After::Change, after)))
     }
 
-    /// Measures a resource's usage. The result is at least as new as the quota, or equals its recorded usage.
+    /// Measures a resource's usage. The measurement either is at least as recent as the ResourceQuota object,
+    /// or matches the usage already recorded in that object.
     async fn measure(
         &self,
         object: &ResourceQuota,

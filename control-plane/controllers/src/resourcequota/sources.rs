@@ -154,7 +154,7 @@ impl Source for Counted {
     }
 }
 
-/// The sources for all watched resources. Cheap to clone.
+/// The caches that measure quota usage, one per watched resource. Cheap to clone.
 #[derive(Clone)]
 pub(super) struct Sources {
     shared: Arc<Shared>,
@@ -172,7 +172,8 @@ struct Shared {
 impl Sources {
     pub(super) fn new(context: &Context, quotas: Informer<ResourceQuota>, queue: Queue<Item>) -> Self {
         let shared = Shared {
-            // Use separate informers, so that each usage calculation waits only for its own source to sync.
+            // Use a separate group of informers, so that a usage calculation waits only for the cache of the
+            // resource that it measures.
             informers: context.informers.separate(),
             quotas,
             queue,
@@ -277,7 +278,8 @@ impl Sources {
         }
     }
 
-    /// Enqueues quotas with no recorded usage for a resource. They may have been waiting for its CRD.
+    /// Enqueues the quotas that have no recorded usage for `resource` yet, for example because its CRD was
+    /// not installed.
     fn measure_first(&self, resource: &GroupVersionResource) {
         for quota in self.shared.quotas.list() {
             let used = quota.status.as_ref().and_then(|status| status.used.as_ref());

@@ -145,7 +145,8 @@ impl Controller {
             .create(&target, typed::encode(&request)?, self.client.write_options())
             .await;
         let response: Value = typed::decode(&response.map_err(|why| failed(why.message))?)?;
-        // An API server that does not know the annotation issues a token that expires.
+        // A token stored in a Secret must not expire. An API server that ignores the annotation on the token
+        // request issues an expiring token, so reject that.
         let token = response["status"]["token"]
             .as_str()
             .filter(|_| response["status"]["expirationTimestamp"].is_null());

@@ -84,7 +84,7 @@ impl Reconcile for Controller {
     async fn reconcile(&self, key: &ObjectKey) -> Result<After, Error> {
         let Some(cidr) = self.cidrs.get(key) else { return Ok(After::Change) };
         let apply = async {
-            // This range may cover the addresses of a terminating one.
+            // Recheck the terminating ServiceCIDRs, because this one may cover their addresses.
             terminating(&self.cidrs).into_iter().for_each(|key| self.queue.add(key));
             self.report(&cidr).await.map(|()| After::Change)
         };
@@ -93,7 +93,8 @@ impl Reconcile for Controller {
 }
 
 impl Controller {
-    /// Allows a range's deletion to complete, unless that would leave an address outside all ranges.
+    /// Allows a ServiceCIDR's deletion to complete, unless that would leave an allocated Service IP outside
+    /// every ServiceCIDR.
     async fn release(&self, cidr: &ServiceCIDR) -> Result<Cleanup, Error> {
         let (all, services) = (self.cidrs.list(), self.services.list());
         if plan::is_needed(cidr, &all, services.iter().flat_map(|service| addresses(service))) {

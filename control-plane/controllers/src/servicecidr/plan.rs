@@ -25,8 +25,8 @@ pub(super) fn is_needed(
     addresses.any(|address| covers(&own, address) && !covers(&staying, address))
 }
 
-/// Returns the ServiceCIDR with an updated `Ready` condition, or `None` if unchanged. Call it for a
-/// terminating range only if that range is still needed.
+/// Returns the ServiceCIDR with an updated `Ready` condition, or `None` if unchanged. Pass a terminating
+/// ServiceCIDR only if Services still depend on it.
 pub(super) fn with_condition(cidr: &ServiceCIDR, now: Time) -> Option<ServiceCIDR> {
     let (status, reason, message) = match refs::is_terminating(cidr) {
         false => ("True", "", "Kubernetes Service CIDR is ready"),

@@ -61,8 +61,8 @@ impl Controller {
         let (name, owner) = (refs::name(&wanted), refs::name(set));
         self.create_claims(set, ordinal, name).await?;
         match self.client.create(&wanted).await {
-            Ok(made) => {
-                self.expectations.created(&ObjectKey::of(&set.metadata), std::iter::once(&made));
+            Ok(created) => {
+                self.expectations.created(&ObjectKey::of(&set.metadata), std::iter::once(&created));
                 let message = format!("Create Pod {name} in StatefulSet {owner} successful");
                 self.recorder.normal(set, "SuccessfulCreate", message);
                 Ok(())

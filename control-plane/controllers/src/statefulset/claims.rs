@@ -50,7 +50,7 @@ pub(super) fn is_stale(set: &StatefulSet, pod: &str, claim: &PersistentVolumeCla
 pub(super) fn owners(set: &StatefulSet, pod: &Pod, claim: &PersistentVolumeClaim) -> Owners {
     let all = claim.metadata.owner_references.as_deref().unwrap_or(&[]);
     let is_ours = |o: &&OwnerReference| means(o, set) || means(o, pod);
-    // A claim owned by an earlier set or pod with the same name is left to the garbage collector.
+    // A PVC owned by an earlier StatefulSet or pod with the same name is left to the garbage collector.
     if all.iter().filter(is_ours).any(|o| o.uid != refs::uid(set) && o.uid != refs::uid(pod)) {
         return Owners::Keep;
     }
@@ -99,7 +99,7 @@ mod tests {
         let by_set = owner("StatefulSet", "db", "set");
         let (first, second) = (owner("Pod", "db-0", "pod"), owner("Pod", "db-1", "pod"));
         let foreign = owner("Backup", "b", "x");
-        // `whenScaled`, `whenDeleted`, pod, current owners and expected owners.
+        // Each case is (`whenScaled`, `whenDeleted`, pod, current owners, expected owners).
         let cases: [(&str, &str, &str, Value, Option<Value>); 10] = [
             ("Retain", "Retain", "db-0", json!([]), None),
             ("Retain", "Retain", "db-0", json!([by_set]), Some(json!([]))),

@@ -37,14 +37,14 @@ pub(super) fn ordinal(set: &str, pod: &str) -> Option<i32> {
     digits.parse().ok().filter(|_| canonical)
 }
 
-/// The ordinals the set should have.
+/// Returns the range of pod ordinals that the StatefulSet should have.
 fn range(set: &StatefulSet) -> std::ops::Range<i32> {
     let spec = &set.spec;
     let start = spec.ordinals.as_ref().and_then(|o| o.start).unwrap_or(0);
     start..start.saturating_add(spec.replicas.unwrap_or(1))
 }
 
-/// Whether the set should have a pod of this name.
+/// Whether the StatefulSet should have a pod with this name.
 pub(super) fn is_wanted(set: &StatefulSet, pod: &str) -> bool {
     ordinal(refs::name(set), pod).is_some_and(|ordinal| range(set).contains(&ordinal))
 }

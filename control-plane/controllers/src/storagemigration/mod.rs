@@ -172,8 +172,8 @@ impl Migrator {
         let (objects, options) = (self.client.objects(), self.client.write_options());
         let patch = || objects.patch(&target, PatchType::Merge, Bytes::from_static(b"{}"), options);
         let mut outcome = patch().await;
-        // Retry here: an error aborts the reconcile, and some transient failures are expected among many
-        // writes.
+        // Retry the write instead of returning the error, which would abort the whole reconcile. Some
+        // transient failures are expected among so many writes.
         for wait in limits::MIGRATION_RETRY_WAITS {
             if outcome.as_ref().is_err_and(|status| !status.is(Reason::NotFound) && !plan::is_final(status)) {
                 tokio::time::sleep(wait).await;

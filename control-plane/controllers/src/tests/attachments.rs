@@ -44,9 +44,9 @@ impl Cluster {
 
     /// Simulates the driver's external-attacher.
     async fn attach(&self, node: &str) {
-        let made = self.wait("the attachment", async |c| c.attachment(node).await).await;
-        assert_eq!((made.spec.attacher.as_str(), made.spec.node_name.as_str()), ("d", node));
-        let name = made.metadata.name.unwrap();
+        let attachment = self.wait("the attachment", async |c| c.attachment(node).await).await;
+        assert_eq!((attachment.spec.attacher.as_str(), attachment.spec.node_name.as_str()), ("d", node));
+        let name = attachment.metadata.name.unwrap();
         self.merge_status::<VolumeAttachment>("", &name, json!({"attached": true})).await;
     }
 
@@ -77,7 +77,7 @@ async fn volume_moves_after_the_previous_node_unmounts_it() {
     assert_eq!(cluster.messages("SuccessfulAttachVolume").await.len(), 1);
 
     cluster.end_pod("one").await;
-    // Keep this short: the node sends no heartbeats, and would be considered lost.
+    // Keep this sleep short. The test node sends no heartbeats, so a long wait would mark it as lost.
     tokio::time::sleep(std::time::Duration::from_secs(5)).await;
     assert!(cluster.attachment("n1").await.is_some(), "the node still uses it");
     cluster.merge_status::<Node>("", "n1", json!({"volumesInUse": []})).await;

@@ -1,4 +1,4 @@
-//! The cluster CA is published as a ClusterTrustBundle.
+//! Tests that the cluster CA is published as a ClusterTrustBundle.
 
 use k8s_openapi::api::certificates::v1::ClusterTrustBundle;
 use serde_json::json;

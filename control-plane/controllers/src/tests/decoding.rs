@@ -62,7 +62,7 @@ fn sample(table: &Table, ty: TypeId, scalars: Scalars, above: &mut Vec<TypeId>) 
         Shape::Boolean => pick(json!(false), json!(true)),
         Shape::Quantity => pick(json!(-1.5), json!("9e30")),
         Shape::Bytes => pick(json!(""), json!("//\n8=")),
-        // The table accepts any value for these unions. CRD validation checks them instead.
+        // The schema table accepts any value for these union types. CRD validation checks them instead.
         Shape::Any if table.get(ty).name.contains("JSONSchemaProps") => None,
         Shape::Any => pick(json!(false), json!({"a": [null, 1.5]})),
     };

@@ -65,7 +65,7 @@ async fn an_older_service_gets_a_port_only_after_its_release() {
 }
 
 /// Waits until the status field at `pointer` has the expected value.
-async fn says<K: client::Object + WithStatus>(
+async fn wait_for_status<K: client::Object + WithStatus>(
     cluster: &Cluster,
     namespace: &str,
     pointer: &str,
@@ -100,25 +100,28 @@ async fn statuses_track_referenced_objects_and_converge() {
         json!({"targetRefs": [{"group": "", "kind": "Service", "name": "x"}], "validation": validation});
     cluster.create::<BackendTLSPolicy>(object(policy)).await;
 
-    says::<GatewayClass>(&cluster, "", "/supportedFeatures/0/name", json!("BackendTLSPolicy")).await;
-    says::<Gateway>(&cluster, "ns", "/attachedListenerSets", json!(1)).await;
-    says::<Gateway>(&cluster, "ns", "/conditions/1/reason", json!("AddressNotAssigned")).await;
-    says::<ListenerSet>(&cluster, "ns", "/listeners/0/attachedRoutes", json!(1)).await;
-    says::<TLSRoute>(&cluster, "ns", "/parents/0/conditions/1/reason", json!("BackendNotFound")).await;
+    wait_for_status::<GatewayClass>(&cluster, "", "/supportedFeatures/0/name", json!("BackendTLSPolicy"))
+        .await;
+    wait_for_status::<Gateway>(&cluster, "ns", "/attachedListenerSets", json!(1)).await;
+    wait_for_status::<Gateway>(&cluster, "ns", "/conditions/1/reason", json!("AddressNotAssigned")).await;
+    wait_for_status::<ListenerSet>(&cluster, "ns", "/listeners/0/attachedRoutes", json!(1)).await;
+    wait_for_status::<TLSRoute>(&cluster, "ns", "/parents/0/conditions/1/reason", json!("BackendNotFound"))
+        .await;
     cluster.create::<Service>(object(json!({"ports": [{"port": 80}]}))).await;
-    says::<TLSRoute>(&cluster, "ns", "/parents/0/conditions/1/reason", json!("ResolvedRefs")).await;
+    wait_for_status::<TLSRoute>(&cluster, "ns", "/parents/0/conditions/1/reason", json!("ResolvedRefs"))
+        .await;
 
     const ACCEPTED: &str = "/ancestors/0/conditions/0/reason";
-    says::<BackendTLSPolicy>(&cluster, "ns", ACCEPTED, json!("NoValidCACertificate")).await;
+    wait_for_status::<BackendTLSPolicy>(&cluster, "ns", ACCEPTED, json!("NoValidCACertificate")).await;
     let pem = key_pair::self_signed("x.io").unwrap().cert.pem();
     cluster
         .create::<ConfigMap>(json!({"metadata": {"namespace": "ns", "name": "x"}, "data": {"ca.crt": pem}}))
         .await;
-    says::<BackendTLSPolicy>(&cluster, "ns", ACCEPTED, json!("Accepted")).await;
+    wait_for_status::<BackendTLSPolicy>(&cluster, "ns", ACCEPTED, json!("Accepted")).await;
     cluster.client.merge::<ConfigMap>("ns", "x", &json!({"data": {"ca.crt": "?"}})).await.unwrap();
-    says::<BackendTLSPolicy>(&cluster, "ns", ACCEPTED, json!("NoValidCACertificate")).await;
+    wait_for_status::<BackendTLSPolicy>(&cluster, "ns", ACCEPTED, json!("NoValidCACertificate")).await;
 
-    // Paused time advances only when the controllers have stopped writing.
+    // Wait for the controllers to go idle. Tokio's paused clock advances only once they have stopped writing.
     tokio::time::sleep(Duration::from_secs(1)).await;
 }
 
@@ -161,7 +164,13 @@ async fn every_condition_follows_the_generation_of_its_object() {
     cluster.create::<HTTPRoute>(object(route)).await;
     let policy = json!({"targetRefs": [{"group": "", "kind": "Service", "name": "x"}], "validation": validation("a.io")});
     cluster.create::<BackendTLSPolicy>(object(policy)).await;
-    says::<BackendTLSPolicy>(&cluster, "ns", "/ancestors/0/conditions/0/observedGeneration", json!(1)).await;
+    wait_for_status::<BackendTLSPolicy>(
+        &cluster,
+        "ns",
+        "/ancestors/0/conditions/0/observedGeneration",
+        json!(1),
+    )
+    .await;
 
     // For these three changes, only `observedGeneration` differs in the status.
     change::<HTTPRoute>(&cluster, json!({"hostnames": ["a.io"]}), 2).await;
@@ -171,8 +180,8 @@ async fn every_condition_follows_the_generation_of_its_object() {
     change::<ListenerSet>(&cluster, json!({"listeners": [listener(90), listener(91)]}), 2 + 2 * 4).await;
     change::<Gateway>(&cluster, json!({"listeners": [listener(80), listener(81)]}), 3 + 2 * 4).await;
     change::<Gateway>(&cluster, json!({"listeners": [listener(81)]}), 3 + 4).await;
-    says::<Gateway>(&cluster, "ns", "/listeners/0/name", json!("p81")).await;
-    says::<Gateway>(&cluster, "ns", "/listeners/0/attachedRoutes", json!(1)).await;
+    wait_for_status::<Gateway>(&cluster, "ns", "/listeners/0/name", json!("p81")).await;
+    wait_for_status::<Gateway>(&cluster, "ns", "/listeners/0/attachedRoutes", json!(1)).await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -199,13 +208,13 @@ async fn the_second_gateway_on_a_port_gets_a_service_and_then_an_address_of_a_po
     let port = json!({"name": "tcp-80", "protocol": "TCP", "port": 80, "targetPort": 80, "nodePort": 30_080});
     let allocated = json!({"spec": {"clusterIPs": ["10.96.0.9"], "ipFamilies": ["IPv4"], "ports": [port]}});
     cluster.client.merge::<Service>("ns", "x-ours", &allocated).await.unwrap();
-    says::<Gateway>(&cluster, "ns", "/addresses/0/value", json!("10.96.0.9")).await;
+    wait_for_status::<Gateway>(&cluster, "ns", "/addresses/0/value", json!("10.96.0.9")).await;
     let slice = async |c: &Cluster| c.client.find::<EndpointSlice>("ns", "x-ours-ipv4-0").await.unwrap();
     assert_eq!(json!(cluster.wait("its slice", slice).await)["ports"][0]["port"], 30_080);
 
     let pools = json!({"metadata": {"namespace": "kube-system", "name": "address-pools"}, "data": {"default": "192.0.2.1"}});
     cluster.create::<ConfigMap>(pools).await;
-    says::<Gateway>(&cluster, "ns", "/addresses/0/value", json!("192.0.2.1")).await;
+    wait_for_status::<Gateway>(&cluster, "ns", "/addresses/0/value", json!("192.0.2.1")).await;
 
     cluster
         .client

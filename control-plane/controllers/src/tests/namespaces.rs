@@ -27,7 +27,7 @@ async fn a_namespace_gets_a_service_account_and_is_deleted_with_its_content() {
     assert!(cluster.client.list::<Deployment>("ns", "").await.unwrap().is_empty());
 }
 
-/// `kubectl delete -f` deletes a typical manifest in this order.
+/// For a typical manifest, `kubectl delete -f` deletes the namespace first and then the objects in it.
 #[tokio::test(start_paused = true)]
 async fn namespace_content_is_deleted_after_a_delay() {
     let cluster = Cluster::start().await;

@@ -31,7 +31,8 @@ fn boats() -> GroupVersionResource {
 }
 
 impl Cluster {
-    /// The ConfigMap `ns/owner` owns the custom resource `ns/boat`, which the new leader cannot list.
+    /// Starts a cluster in which the ConfigMap `ns/owner` owns the custom resource `ns/boat`, which the
+    /// garbage collector cannot list.
     async fn with_unlisted_dependent() -> Self {
         let cluster = Self::without_leader().await;
         cluster.create_untyped(definitions(), "", boat_definition("boats")).await;
@@ -74,7 +75,7 @@ async fn an_owner_stays_until_its_custom_resources_can_be_orphaned() {
     assert!(cluster.client.find::<ConfigMap>("ns", "owner").await.unwrap().is_some());
     assert!(cluster.messages("FailedOrphan").await[0].contains("boats.example.com"));
 
-    // A namespace without such objects is not blocked.
+    // Deletion is not blocked in a namespace that has no objects of the resource that cannot be listed.
     cluster.create::<ConfigMap>(json!({"metadata": {"name": "owner", "namespace": "other"}})).await;
     cluster.delete_owner("other", Propagation::Orphan).await;
     cluster.gone::<ConfigMap>("other", "owner").await;
@@ -105,10 +106,10 @@ async fn a_dependent_that_a_stale_cache_lacks_is_orphaned_too() {
 
 #[tokio::test(start_paused = true)]
 async fn a_foreground_deletion_waits_only_a_while_for_custom_resources() {
-    let (cluster, began) = (Cluster::with_unlisted_dependent().await, Instant::now());
+    let (cluster, started) = (Cluster::with_unlisted_dependent().await, Instant::now());
     cluster.delete_owner("ns", Propagation::Foreground).await;
     cluster.gone::<ConfigMap>("ns", "owner").await;
-    assert!(began.elapsed() >= limits::DEPENDENTS_SYNC_TIMEOUT);
+    assert!(started.elapsed() >= limits::DEPENDENTS_SYNC_TIMEOUT);
     cluster.objects.fail_conversion(&boats(), false);
     cluster.wait("the boat to go", async |c| c.boat().await.is_none().then_some(())).await;
 }
@@ -222,8 +223,8 @@ async fn the_informer_of_a_deleted_definition_stops() {
 }
 
 impl Cluster {
-    /// The ConfigMap `ns/owner` owns `ns/boat`, which is served by an aggregated API server without
-    /// `deletecollection`.
+    /// Starts a cluster in which the ConfigMap `ns/owner` owns `ns/boat`, an object on an aggregated API
+    /// server that does not support `deletecollection`.
     async fn with_aggregated_dependent() -> Self {
         let cluster = Self::without_leader().await;
         let mut served =
@@ -273,7 +274,7 @@ impl Cluster {
         sleep(Duration::from_secs(1)).await;
     }
 
-    /// The Boat `ns/boat` owns the ConfigMap `ns/cargo`.
+    /// Creates the custom resource `ns/boat` and the ConfigMap `ns/cargo` that it owns.
     async fn create_boat_with_cargo(&self, plural: &str) {
         let resource = GroupVersionResource::new("example.com", "v1", plural);
         let boat = json!({"metadata": {"name": "boat", "namespace": "ns"}});

@@ -114,18 +114,22 @@ async fn taint_rule_reports_a_dry_run_and_then_evicts() {
         let spec = json!({"deviceSelector": {"device": device}, "taint": {"key": "hot", "effect": effect}});
         cluster.create::<DeviceTaintRule>(json!({"metadata": {"name": name}, "spec": spec})).await;
     }
-    let says = async |name: &str, reason: &str| {
-        let said = async |c: &Cluster| {
+    let wait_for_status = async |name: &str, reason: &str| {
+        let reported = async |c: &Cluster| {
             let rule = c.client.get::<DeviceTaintRule>("", name).await.unwrap();
             rule.status?.conditions?.pop().filter(|one| one.reason == reason)
         };
-        cluster.wait(reason, said).await.message
+        cluster.wait(reason, reported).await.message
     };
-    says("other", "NotStarted").await;
-    assert!(says("this", "NoEffect").await.contains("1 allocated device selected. 1 pod would be evicted"));
+    wait_for_status("other", "NotStarted").await;
+    assert!(
+        wait_for_status("this", "NoEffect")
+            .await
+            .contains("1 allocated device selected. 1 pod would be evicted")
+    );
     assert!(!client::refs::is_terminating(&cluster.pods().await[0]));
     let evict = json!({"spec": {"taint": {"effect": "NoExecute"}}});
     cluster.client.merge::<DeviceTaintRule>("", "this", &evict).await.unwrap();
-    assert_eq!(says("this", "Completed").await, "1 pod evicted since starting the controller.");
+    assert_eq!(wait_for_status("this", "Completed").await, "1 pod evicted since starting the controller.");
     assert!(client::refs::is_terminating(&cluster.pods().await[0]));
 }

@@ -32,7 +32,7 @@ impl Cluster {
         .await;
     }
 
-    /// Deletes a range, and asserts that its deletion is blocked.
+    /// Deletes a ServiceCIDR, and asserts that its deletion is blocked.
     async fn range_is_kept(&self, name: &str) {
         self.client.delete::<ServiceCIDR>("", name, &Deletion::default()).await.unwrap();
         tokio::time::sleep(Duration::from_secs(100)).await;

@@ -44,7 +44,8 @@ impl Controller {
         self.nodes.list().into_iter().find(|node| is_on(volume, node))
     }
 
-    /// Starts an expansion. The claim is updated last, so that all steps are repeated after a crash.
+    /// Starts expanding a volume. The PVC is updated last, so a crash partway through causes all steps to be
+    /// repeated.
     async fn grow(
         &self,
         claim: &PersistentVolumeClaim,

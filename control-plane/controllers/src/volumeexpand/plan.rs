@@ -39,20 +39,20 @@ pub(super) fn next(claim: &PersistentVolumeClaim, volume: &PersistentVolume) -> 
     {
         return Step::Nothing;
     }
-    let (asks, has, offers) = (volumes::requested(claim), size(claim), volumes::capacity(volume));
+    let (requested, has, offers) = (volumes::requested(claim), size(claim), volumes::capacity(volume));
     if annotation(&volume.metadata, PROVISIONED_BY) != Some(local_volumes::PROVISIONER) {
         let is_foreign = volume.spec.as_ref().is_some_and(|spec| spec.csi.is_some());
         let kind = if is_foreign { EventType::Normal } else { EventType::Warning };
-        return if asks > has { Step::Wait(kind) } else { Step::Nothing };
+        return if requested > has { Step::Wait(kind) } else { Step::Nothing };
     }
     let is_remembered = annotation(&volume.metadata, PRE_RESIZE_CAPACITY).is_some();
     let pending = status.allocated_resource_statuses.as_ref().and_then(|all| all.get("storage"));
-    match (has >= asks && has >= offers, is_remembered) {
+    match (has >= requested && has >= offers, is_remembered) {
         (true, true) => Step::Forget,
         (true, false) => Step::Nothing,
-        (false, _) if offers >= asks && pending.is_some() => Step::Finish,
+        (false, _) if offers >= requested && pending.is_some() => Step::Finish,
         // A volume never shrinks, even if the request is lowered during expansion.
-        (false, _) if offers > asks => Step::Grow(offers.to_string()),
+        (false, _) if offers > requested => Step::Grow(offers.to_string()),
         (false, _) => Step::Grow(volumes::requested_text(claim).to_owned()),
     }
 }
@@ -99,16 +99,21 @@ mod tests {
     fn expansion_proceeds_step_by_step() {
         let local = json!({PROVISIONED_BY: local_volumes::PROVISIONER});
         let remembered = json!({PROVISIONED_BY: local_volumes::PROVISIONER, PRE_RESIZE_CAPACITY: "1Gi"});
-        let check = |asks: &str, has: &str, offers: &str, annotations: &Value, status: &str, expect: Step| {
+        let check = |requested: &str,
+                     has: &str,
+                     offers: &str,
+                     annotations: &Value,
+                     status: &str,
+                     expect: Step| {
             let statuses = if status.is_empty() { json!({}) } else { json!({"storage": status}) };
             let claim = json!({"metadata": {"name": "c", "namespace": "ns", "uid": "u"},
-                "spec": {"volumeName": "v", "resources": {"requests": {"storage": asks}}},
+                "spec": {"volumeName": "v", "resources": {"requests": {"storage": requested}}},
                 "status": {"phase": "Bound", "capacity": {"storage": has}, "allocatedResourceStatuses": statuses}});
             let volume = json!({"metadata": {"name": "v", "annotations": annotations}, "spec": {
                 "capacity": {"storage": offers}, "claimRef": {"name": "c", "namespace": "ns", "uid": "u"}}});
             let (claim, volume) =
                 (serde_json::from_value(claim).unwrap(), serde_json::from_value(volume).unwrap());
-            assert_eq!(next(&claim, &volume), expect, "{asks} {has} {offers} {annotations} {status:?}");
+            assert_eq!(next(&claim, &volume), expect, "{requested} {has} {offers} {annotations} {status:?}");
         };
         check("1Gi", "1Gi", "1Gi", &local, "", Step::Nothing);
         check("2Gi", "1Gi", "1Gi", &local, "", Step::Grow("2Gi".to_owned()));

@@ -87,7 +87,7 @@ impl Reconcile for Controller {
 
 impl Controller {
     /// Returns whether any pod uses the claim. Confirms a negative result with the server, because the cache
-    /// may lack a recent binding.
+    /// may not yet show that a pod was scheduled.
     async fn is_used(&self, claim: &PersistentVolumeClaim) -> Result<bool, Error> {
         let known = self.pods.by_index(pods::BY_CLAIM, &ObjectKey::of(&claim.metadata).to_string());
         if known.iter().any(|pod| uses(pod, claim)) {

@@ -85,7 +85,8 @@ impl Literals<'_> {
                 self.patterns.insert((&**text).into(), Arc::new(compiled));
             }
             Err(_) if function == "matches" => self.fault(node, "invalid matches argument".to_owned()),
-            // As upstream, this error is reported when the program is planned.
+            // For functions other than `matches`, Kubernetes reports an invalid regular expression later,
+            // when the expression is compiled into a program.
             Err(_) => {}
         }
     }

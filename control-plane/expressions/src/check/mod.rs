@@ -15,7 +15,7 @@ use crate::syntax::{Fold, Id, Issue, Kind, Literal, Node, Tree, qualified};
 use crate::types::Type;
 use crate::value::Patterns;
 
-/// The type checker's results for each node.
+/// The type checker's results for each node of the syntax tree.
 #[derive(Debug, Default)]
 pub(crate) struct Checked {
     pub types: Vec<Type>,

@@ -61,7 +61,7 @@ impl Inference {
         }
     }
 
-    /// Counts a step. Returns false if the step or depth limit is exceeded.
+    /// Counts one type inference step. Returns false if the step limit or the depth limit is exceeded.
     fn step(&mut self, depth: u16) -> bool {
         self.steps = self.steps.saturating_add(1);
         depth <= TYPE_DEPTH_MAX && !self.is_exhausted()

@@ -54,7 +54,7 @@ pub(crate) fn before(cost: Cost, args: &[Value<'_>]) -> Result<u64, Failure> {
         }
         Cost::Sort | Cost::Distinct => compared(args.first())?,
         Cost::SortBy => compared(args.get(1))?,
-        // These are charged by result size, or have no cost of their own.
+        // The CEL cost of these functions either depends on their result, which is not known yet, or is zero.
         Cost::Join | Cost::Slice | Cost::Range | Cost::Reverse | Cost::Logic | Cost::Choice => 0,
     })
 }
@@ -68,7 +68,8 @@ pub(crate) fn after(cost: Cost, result: &Value<'_>) -> u64 {
     }
 }
 
-/// The cost of parsing a selector, which may have one requirement per two characters.
+/// Returns the CEL cost of parsing a label or field selector, assuming the worst case of one requirement per
+/// two characters.
 pub(super) fn selector(length: u64) -> u64 {
     LIST + scale(length, TRAVERSAL) + scale(scale(length, 0.5), (LIST + RECORD) as f64)
 }

@@ -54,7 +54,8 @@ pub(super) fn estimate(cost: Cost, args: &[Operand]) -> Estimate {
         }
         Cost::Template | Cost::Parse => (read(0), None),
         Cost::ParseTwice => (size(0).scaled(2.0 * TRAVERSAL), None),
-        // Upstream estimates by the affix's length, but charges at runtime by the receiver's.
+        // Kubernetes estimates the cost from the length of the prefix or suffix, but charges at runtime by
+        // the length of the receiver string.
         Cost::Affix => (read(1), None),
         Cost::Contains => (read(0).times(read(1)), None),
         Cost::Matches => (searched(), None),

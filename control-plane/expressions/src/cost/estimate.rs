@@ -13,7 +13,7 @@ use crate::types::{Form, Schema, Type};
 /// Where a value comes from in the schema.
 #[derive(Clone, Debug, Default)]
 enum Origin {
-    /// Created by the expression.
+    /// The value is created by the expression, so it has no schema.
     #[default]
     Nowhere,
     /// Nested in a value that the schema does not describe.

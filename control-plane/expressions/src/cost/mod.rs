@@ -10,15 +10,15 @@ pub(crate) use actual::{after, before};
 pub(crate) use estimate::estimate;
 pub(crate) use range::Range;
 
-/// The cost of each byte that is read.
+/// The CEL cost units charged for each byte that a function reads.
 pub(crate) const TRAVERSAL: f64 = 0.1;
 /// The cost per byte of a regular expression.
 pub(crate) const PATTERN: f64 = 0.25;
-/// The cost of creating a list, a map and an object.
+/// The CEL costs of creating a list, a map and an object, respectively.
 pub(crate) const LIST: u64 = 10;
 pub(crate) const MAP: u64 = 30;
 pub(crate) const RECORD: u64 = 40;
-/// The cost of an authorization check. The per-expression limit allows two.
+/// The cost of an authorization check. The per-expression cost limit allows two checks.
 const AUTHORIZE: u64 = 350_000;
 
 /// How the cost of a function depends on its arguments.
@@ -55,7 +55,7 @@ pub(crate) enum Cost {
     Find,
     /// Traverses a list or string.
     Traverse,
-    /// Scans the argument and returns a result of the same size.
+    /// The function scans its argument and returns a result of the same size.
     Scan,
     /// Scans the receiver string and returns a result of the same size.
     Rewrite,
@@ -67,7 +67,7 @@ pub(crate) enum Cost {
     Template,
     /// Parses the argument.
     Parse,
-    /// Parses the argument and formats it again.
+    /// The function parses its argument and then formats it, so it traverses the text twice.
     ParseTwice,
     ContainsIp {
         text: bool,

@@ -90,7 +90,8 @@ pub(super) const ROWS: &[Row] = &[
     }),
 ];
 
-/// Sets one field of a check. Returns an error message if the value is invalid.
+/// A function that sets one field of an authorization check. It returns an error message if the value is
+/// invalid.
 type Change = fn(&mut Check<'_>, String) -> Option<&'static str>;
 
 fn set(field: &mut String, text: String) -> Option<&'static str> {

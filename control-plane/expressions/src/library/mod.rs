@@ -5,7 +5,6 @@ mod authorizer;
 mod conversions;
 mod formats;
 mod lists;
-mod moments;
 mod network;
 mod operators;
 mod optionals;
@@ -17,6 +16,7 @@ mod sets;
 mod signature;
 mod strings;
 mod templates;
+mod timestamps;
 mod url;
 
 use std::collections::HashMap;
@@ -60,7 +60,7 @@ pub(crate) struct Overload {
 const TABLES: [&[Row]; 17] = [
     operators::ROWS,
     conversions::ROWS,
-    moments::ROWS,
+    timestamps::ROWS,
     optionals::ROWS,
     strings::ROWS,
     templates::ROWS,

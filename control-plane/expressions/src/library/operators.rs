@@ -173,7 +173,8 @@ fn join<'a>(meter: &mut Meter, args: &mut [Value<'a>]) -> EvalResult<'a> {
     if !matches!((&*first, &*second), (Value::List(_), Value::List(_))) {
         return Err(Failure::Overload);
     }
-    // Take ownership, so that a comprehension appends in place.
+    // Take ownership of the left list, so that a comprehension can append to its accumulator without copying
+    // it.
     let (Value::List(left), Value::List(right)) = (std::mem::replace(first, Value::Null), second) else {
         return Err(Failure::Overload);
     };

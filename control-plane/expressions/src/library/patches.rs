@@ -4,7 +4,8 @@ use super::{Row, row};
 use crate::cost::Cost;
 use crate::value::{Failure, Value};
 
-/// The one function that is always registered but callable only if mutations are enabled.
+/// The name of the only function that requires mutations to be enabled in the environment. It is registered
+/// in the library either way.
 pub(crate) const MUTATIONS_ONLY: &str = "jsonpatch.escapeKey";
 
 pub(super) const ROWS: &[Row] = &[row(MUTATIONS_ONLY, &["(string) string"], Cost::Scan, |meter, args| {

@@ -1,5 +1,5 @@
 //! Parsing and formatting of times, IP addresses, URLs, versions and names. This module must not depend on
-//! expressions.
+//! the code that compiles and evaluates expressions.
 
 pub(crate) mod formats;
 pub(crate) mod network;

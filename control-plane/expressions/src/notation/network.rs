@@ -98,7 +98,7 @@ pub fn is_link_local_unicast(address: &IpAddr) -> bool {
     }
 }
 
-/// Private addresses count as global, as in Go.
+/// Returns whether the address is a global unicast address. As in Go, this includes private addresses.
 pub fn is_global_unicast(address: &IpAddr) -> bool {
     let broadcast = matches!(address, IpAddr::V4(address) if address.is_broadcast());
     let special = address.is_unspecified() || address.is_loopback() || address.is_multicast();

@@ -71,7 +71,8 @@ impl<'a> Machine<'a> {
         if matches!(result, Err(Failure::Cost)) {
             return Err(Failure::Cost);
         }
-        // Without a short-circuit condition, no later element can override an error.
+        // If the loop cannot short-circuit, an error in this iteration is final, because no later element can
+        // replace it with a result.
         let lost = result.is_err() && matches!(fold.condition, Step::Constant(_));
         self.locals[accumulator] = result;
         Ok(!lost)

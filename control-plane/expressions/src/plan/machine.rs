@@ -73,7 +73,8 @@ impl<'a> Machine<'a> {
         }
     }
 
-    /// Like [`Self::evaluate`], for positions where upstream does not charge for the root variable.
+    /// Like [`Self::evaluate`], but without the CEL cost of reading the root variable (`a` in `a.b.c`).
+    /// Upstream omits that cost in `?:` branches and index keys.
     fn resolve(&mut self, step: &'a Step) -> EvalResult<'a> {
         let result = self.evaluate(step);
         if step.pays_for_root() {
@@ -166,8 +167,8 @@ impl<'a> Machine<'a> {
         }
     }
 
-    /// Evaluates `||` (`decisive` is true) or `&&` (false). An error is returned only if no operand equals
-    /// `decisive`.
+    /// Evaluates `||` if `decisive` is true, or `&&` if it is false. An error is returned only if no operand
+    /// equals `decisive`.
     #[inline(never)]
     fn logic(&mut self, terms: &'a [Step; 2], decisive: bool) -> EvalResult<'a> {
         let mut failure = None;
@@ -286,7 +287,7 @@ impl<'a> Machine<'a> {
     }
 }
 
-/// Unwraps the optional of a `?element`.
+/// Unwraps the optional value of a `?element` entry in a list or map literal.
 fn present(value: Value<'_>) -> Result<Option<Value<'_>>, Failure> {
     match value {
         Value::Optional(value) => Ok(value.map(|nested| nested.value.clone())),

@@ -108,8 +108,8 @@ pub(crate) struct Fold {
 }
 
 impl Step {
-    /// Whether this step charges one unit for its root variable. Upstream omits that charge in `?:` branches
-    /// and index keys.
+    /// Whether this step adds one CEL cost unit for reading its root variable (`a` in `a.b.c`). Upstream
+    /// omits that cost in `?:` branches and index keys.
     fn pays_for_root(&self) -> bool {
         match self {
             Self::Variable(_) | Self::Local(_) => true,
@@ -127,7 +127,8 @@ impl Step {
         }
     }
 
-    /// Whether upstream treats a selection on this step as part of the same attribute chain.
+    /// Whether upstream's cost model treats a field selection on this step's result as continuing an
+    /// attribute chain, such as `a.b.c`.
     fn is_chain(&self) -> bool {
         matches!(self, Self::Variable(_) | Self::Local(_) | Self::Choose(_) | Self::Index(_))
             || matches!(self, Self::Select(select) if select.kind != Selection::Present)

@@ -16,7 +16,8 @@ const ROOT: &str = "openAPIV3Schema";
 const REASONS: [&str; 4] =
     ["FieldValueDuplicate", "FieldValueForbidden", "FieldValueInvalid", "FieldValueRequired"];
 
-/// Returns the compiled rules and all errors. For a `stored` schema, rules are compiled despite errors.
+/// Compiles a schema's validation rules, and returns them with all errors. `stored` means that the CRD was
+/// already accepted, in which case the rules are compiled despite errors.
 pub(super) fn compile(schema: &Json, stored: bool) -> (Node, Vec<Cause>) {
     let mut compiler = Compiler { stored, ..Compiler::default() };
     let of = Arc::new(Schema::structural(schema, true));
@@ -37,8 +38,8 @@ pub(super) fn compile(schema: &Json, stored: bool) -> (Node, Vec<Cause>) {
 #[derive(Default)]
 struct Compiler {
     stored: bool,
-    /// Errors found without compiling. Rules at or above the affected node are skipped, because their errors
-    /// would be misleading.
+    /// Errors in rule definitions that are found without compiling the CEL expression. Rules on the affected
+    /// schema node and its ancestors are not compiled, because their errors would be misleading.
     schema_faults: Vec<Cause>,
     faults: Vec<Cause>,
     total: Total,
@@ -52,8 +53,8 @@ struct SchemaPosition {
     cardinality: Option<u64>,
     /// The path of an ancestor list whose elements cannot be correlated with the old object.
     uncorrelatable: Option<String>,
-    /// Whether errors and costs count toward CRD validation. Rules inside `allOf` take effect only when an
-    /// object is written.
+    /// Whether the errors and costs of rules at this position can make the CRD invalid. False inside `allOf`,
+    /// whose rules take effect only when an object is written.
     counts: bool,
     depth: usize,
 }
@@ -248,7 +249,7 @@ impl Compiler {
     }
 }
 
-/// Returns the minimum serialized size of `self` in bytes.
+/// Returns the minimum size in bytes of the JSON for the CEL variable `self`.
 fn schema_bytes(environment: &Environment) -> u64 {
     match environment.variables.first() {
         Some((_, Type::Schema(schema))) => schema.bytes_min,

@@ -69,7 +69,8 @@ pub(super) fn below(cardinality: Option<u64>, schema: &Json) -> Option<u64> {
     Some(cardinality?.saturating_mul(factor))
 }
 
-/// Returns the declared cardinality, or else the number of minimal values that fit in a request.
+/// Returns how often a value can occur in one object: `known` if the schema bounds it, or else the number of
+/// values of size `bytes_min` that fit in a request.
 pub(super) fn cardinality(known: Option<u64>, bytes_min: u64) -> u64 {
     known.unwrap_or(REQUEST_BYTES_MAX / (bytes_min + 1))
 }

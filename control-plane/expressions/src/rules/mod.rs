@@ -35,7 +35,8 @@ pub struct Rules {
 pub struct Outcome {
     /// The violations that reject the object.
     pub causes: Vec<Cause>,
-    /// Ratcheted violations, on values that the update leaves unchanged. They do not reject the object.
+    /// Violations on values that the update leaves unchanged. Under validation ratcheting, they do not reject
+    /// the object.
     pub warnings: Vec<String>,
 }
 

@@ -51,7 +51,8 @@ pub(super) struct Pair<'j> {
     above: Option<(&'j Json, &'j Json, &'j Schema)>,
 }
 
-/// Comparison results, cached by address. Many rules under an unchanged list compare the same list.
+/// Caches whether an old and a new value are equal, keyed by their memory addresses. Without it, the rules on
+/// a list's elements would compare the same list many times.
 #[derive(Default)]
 pub(super) struct Compared(RefCell<HashMap<(usize, usize), bool>>);
 
@@ -63,7 +64,7 @@ impl<'j> Pair<'j> {
     /// Descends into a field or map entry.
     pub fn field(self, name: &str) -> Self {
         let Some((new, old, schema)) = self.current else { return self };
-        // These differ between API versions, so comparing them is meaningless.
+        // `apiVersion` and `kind` may differ between API versions, so comparing them is meaningless.
         if self.above.is_none() && matches!(name, "apiVersion" | "kind") {
             return Self::default();
         }
@@ -79,7 +80,8 @@ impl<'j> Pair<'j> {
         Self { current: items.and_then(|items| Some((new, old?, items))), above: self.current }
     }
 
-    /// Keeps only the ancestor pair, for rules inside `allOf`.
+    /// Drops the current old and new values, so that ratcheting compares only those of the nearest ancestor.
+    /// Used for rules inside `allOf`.
     pub fn only_above(self) -> Self {
         Self { current: None, ..self }
     }

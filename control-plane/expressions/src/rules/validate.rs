@@ -136,7 +136,8 @@ impl Run<'_> {
         }
     }
 
-    /// Reports a failed rule, as a warning if the value is unchanged.
+    /// Reports a violated validation rule. If the update leaves the value unchanged, the violation is only a
+    /// warning.
     fn broken<'v>(&mut self, node: &'v Node, rule: &'v Rule, values: &Values<'v>, bindings: &Bindings<'v>) {
         let path = if rule.field_path.is_empty() {
             display(values.path).to_owned()

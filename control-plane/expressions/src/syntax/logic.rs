@@ -3,7 +3,7 @@
 use super::source::Issue;
 use super::tree::{Node, Tree};
 
-/// The operands of a chain and the source positions of its operators.
+/// The operands of a chain of `&&` or `||`, and the source positions of its operators.
 pub(super) struct Chain {
     pub function: &'static str,
     pub terms: Vec<Node>,

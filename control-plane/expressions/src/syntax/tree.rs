@@ -7,7 +7,7 @@ use std::sync::Arc;
 use super::source::Issue;
 use crate::limits::{DEPTH_MAX, NODES_MAX};
 
-/// A node's index in the tables of later passes.
+/// The ID of a syntax tree node. Later compiler passes use it to index their per-node tables.
 pub(crate) type Id = usize;
 
 #[derive(Clone, Debug)]

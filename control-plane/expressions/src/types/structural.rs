@@ -16,8 +16,8 @@ const DURATION_BYTES: (u64, u64) = (3, 32);
 const RESOURCE_FIELDS: [&str; 2] = ["apiVersion", "kind"];
 
 impl Schema {
-    /// Converts a structural schema node. A resource, including an embedded one, always gets its type and
-    /// name fields.
+    /// Converts a structural schema node. A resource, including an embedded one, always gets the fields
+    /// `apiVersion`, `kind`, `metadata.name` and `metadata.generateName`.
     pub(crate) fn structural(schema: &Json, is_resource: bool) -> Self {
         read(schema, is_resource, "selfType", 0)
     }

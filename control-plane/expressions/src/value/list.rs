@@ -31,7 +31,7 @@ impl<'a> List<'a> {
         Ok(Value::List(Self { items: Items::Built(Arc::new(values), depth), kind: &ListKind::Atomic }))
     }
 
-    /// Builds a list of strings, which cannot exceed the depth limit.
+    /// Builds a list of strings. This cannot fail, because a flat list never exceeds the nesting depth limit.
     pub(crate) fn texts(texts: impl Iterator<Item = String>) -> Value<'a> {
         let values = texts.map(Value::text).collect();
         Value::List(Self { items: Items::Built(Arc::new(values), 1), kind: &ListKind::Atomic })

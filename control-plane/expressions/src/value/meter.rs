@@ -34,7 +34,8 @@ impl From<String> for Failure {
     }
 }
 
-/// Tracks upstream-compatible cost, and work in bytes, which bounds time and memory.
+/// Tracks two quantities: the cost as Kubernetes defines it, and the work in bytes, which bounds time and
+/// memory.
 #[derive(Debug, Default)]
 pub(crate) struct Meter {
     cost: u64,
@@ -60,7 +61,7 @@ impl Meter {
         if self.cost > CALL_COST_MAX { Err(Failure::Cost) } else { Ok(()) }
     }
 
-    /// Refunds one unit for a variable read that upstream does not charge.
+    /// Subtracts one CEL cost unit, for a variable read that is free in upstream's cost model.
     pub fn refund(&mut self) {
         self.cost = self.cost.saturating_sub(1);
     }
@@ -71,8 +72,8 @@ impl Meter {
         if self.work > WORK_MAX { Err(Failure::Cost) } else { Ok(()) }
     }
 
-    /// Charges work for reading a value from JSON. Bytes are charged because base64 is decoded on every read,
-    /// and errors are charged because they quote the input.
+    /// Counts a value that was read from JSON against the work limit. A `bytes` value counts because its
+    /// base64 is decoded on every read, and an error counts because it quotes the input.
     pub fn read<'a>(&mut self, result: EvalResult<'a>) -> EvalResult<'a> {
         match &result {
             Ok(Value::Bytes(bytes)) => self.work(bytes.len())?,

@@ -46,7 +46,7 @@ impl<'a> Opaque<'a> {
         }
     }
 
-    /// The size used for costs.
+    /// Returns the size of the value in the CEL cost model.
     pub fn size(&self) -> u64 {
         match self {
             Self::Ip(IpAddr::V4(_)) => 4,

@@ -20,10 +20,11 @@ fn schema() -> Json {
 fn estimates_follow_from_the_schema() {
     let environment = object(&schema());
     let cases = [
-        // One unit each for the variable, the field and the comparison.
+        // The variable read, the field selection and the comparison each cost one CEL cost unit.
         ("self.count > 1", 3),
         ("has(self.name)", 1),
-        // An unbounded string may fill a request, so comparing it costs a tenth of 3 MiB.
+        // A string without `maxLength` can be as large as a request (3 MiB), and comparing it costs 0.1 units
+        // per byte.
         ("self.name == self.name", 314_577),
         ("self.short == self.short", 8),
         ("self.short.matches('^[a-z]+$')", 12),

@@ -22,7 +22,8 @@ fn survive(name: &str, text: &str) -> String {
             )
         }
     };
-    // Debug builds on busy machines are slow; without bounds, these would take hours.
+    // The deadline is generous because debug builds on busy machines are slow. Without the evaluation limits,
+    // these expressions would take hours.
     assert!(started.elapsed() < Duration::from_secs(60), "{name} took {:?}", started.elapsed());
     outcome
 }

@@ -111,7 +111,8 @@ fn violations_in_unchanged_values_are_warnings() {
         outcome.warnings,
         ["spec.list[0]: Invalid value: 0: positive", "spec.name: Invalid value: \"bad\": bad"]
     );
-    // A list without key fields is ratcheted as a whole.
+    // Validation ratcheting treats a list without key fields as one value, so any change to the list
+    // revalidates all of its elements.
     let longer = json!({"spec": {"name": "bad", "list": [0, 1], "other": 1}});
     assert_eq!(causes(&schema, &longer, Some(&old)), ["spec.list[0]: Invalid value: 0: positive"]);
 }

@@ -163,7 +163,7 @@ fn unescape(mut text: &str) -> Vec<u8> {
     let mut bytes = Vec::new();
     while let Some((plain, escape)) = text.split_once('\\') {
         bytes.extend(plain.bytes());
-        let (from, most, radix) = match escape.as_bytes()[0] {
+        let (from, digits_max, radix) = match escape.as_bytes()[0] {
             b'x' | b'X' => (1, 2, 16),
             b'u' => (1, 4, 16),
             b'U' => (1, 8, 16),
@@ -175,9 +175,10 @@ fn unescape(mut text: &str) -> Vec<u8> {
                 continue;
             }
         };
-        let end = from + escape[from..].chars().take(most).take_while(|digit| digit.is_digit(radix)).count();
+        let end =
+            from + escape[from..].chars().take(digits_max).take_while(|digit| digit.is_digit(radix)).count();
         let number = u32::from_str_radix(&escape[from..end], radix).expect("an escape has digits");
-        if most > 3 {
+        if digits_max > 3 {
             bytes.extend(char::from_u32(number).expect("it is a character").to_string().bytes());
         } else {
             bytes.push(number as u8);

@@ -1,5 +1,5 @@
-//! Applies a restore plan by sending requests as the caller. A failed step does not stop the others unless
-//! they depend on its object.
+//! Applies a restore plan by sending API requests as the requesting user. A failed step does not stop the
+//! others unless they depend on its object.
 
 use std::collections::BTreeSet;
 
@@ -35,7 +35,7 @@ pub struct Writer<'a> {
     /// The oldest revision that the restore reads.
     oldest: i64,
     dry_run: bool,
-    /// Whether the root is a namespace or CRD that this restore created.
+    /// Whether the object named in the request is a namespace or CRD that this restore created.
     is_container_new: bool,
     /// Report notes for the current step.
     notes: Vec<String>,
@@ -102,7 +102,7 @@ impl<'a> Writer<'a> {
         for task in tasks {
             let Task { key, item, verb, fields, notes, shortfall, amended, spared, collected } = task;
             if let Err(refusal) = self.may_read(key).await {
-                // The caller is not allowed to see even the name.
+                // The requesting user may not read this object, so the report must not reveal even its name.
                 if (verb != Verb::Skip || shortfall.is_some()) && refused.insert(key.resource.clone()) {
                     let kind = Key::new(key.resource.clone(), "", "");
                     steps.push(failed(&kind, &item.row, refusal.message));
@@ -163,16 +163,16 @@ impl<'a> Writer<'a> {
             }
         }
         for Gap { key, row, why, is_expected } in gaps {
-            let shown = self.redact(&key).await;
+            let redacted = self.redact(&key).await;
             if is_expected {
                 steps.push(noted(
                     Verb::Skip,
-                    &shown,
+                    &redacted,
                     &row,
                     format!("objects without a controller are not restored: {why}"),
                 ));
-            } else if shown == key || refused.insert(key.resource) {
-                steps.push(failed(&shown, &row, why));
+            } else if redacted == key || refused.insert(key.resource) {
+                steps.push(failed(&redacted, &row, why));
             }
         }
         Ok(steps)
@@ -207,7 +207,8 @@ impl<'a> Writer<'a> {
             || self.is_pending(&namespace)
             || prerequisite(key, then).is_some_and(|other| self.is_pending(&other))
         {
-            // Admission would reject the object, because a dry run does not create its prerequisites.
+            // Check the permissions and the namespace without sending the request. Admission would reject the
+            // object, because a dry run does not create its prerequisites.
             self.permissions.require("create", &key.resource, &key.namespace, "").await?;
             if row.namespaced && !self.is_pending(&namespace) {
                 let target =
@@ -223,8 +224,8 @@ impl<'a> Writer<'a> {
         if !owners.is_empty() {
             object["metadata"]["ownerReferences"] = owners.into();
         }
-        // Patch the volume before creating the claim, so that the data survives if the restore is interrupted
-        // here.
+        // Patch the PersistentVolume before creating the PVC, so that the volume's data survives if the
+        // restore is interrupted between the two writes.
         if let Some(volume) = volume.filter(|_| !self.dry_run) {
             let patch = json!({
                 "metadata": {"resourceVersion": meta::resource_version(&volume)},
@@ -255,7 +256,7 @@ impl<'a> Writer<'a> {
         Ok(has_owners)
     }
 
-    /// Whether this is a dry run that would have created the object by now.
+    /// Returns whether this is a dry run in which an earlier step would have created the object.
     fn is_pending(&self, key: &Key) -> bool {
         self.dry_run && self.created.contains(key)
     }
@@ -304,8 +305,8 @@ impl<'a> Writer<'a> {
     /// Returns the old object's references to owners that still exist, updated to the owners' current UIDs.
     /// With a stale UID, the garbage collector would delete the object immediately.
     ///
-    /// A new UID is filled in only if the caller may read the owner, because any client can write a reference
-    /// to any object.
+    /// An owner's new UID is filled in only if the requesting user may read that owner. Any client can write
+    /// a reference to any object, so the reference alone does not prove access.
     async fn owners(&mut self, key: &Key, then: &Value) -> Result<Vec<Value>, Status> {
         let catalog = self.access.registry().catalog();
         let (references, mut found): (Vec<Value>, _) = (content::owners(then).cloned().collect(), Vec::new());
@@ -334,7 +335,7 @@ impl<'a> Writer<'a> {
         Ok(found)
     }
 
-    /// Adds references to the owners that were created after the object.
+    /// Adds the object's owner references for owners that this restore created after the object itself.
     async fn adopt(&mut self, key: &Key, row: &Resource, then: &Value) -> Result<(), Status> {
         let owners = self.owners(key, then).await?;
         if !owners.is_empty() {

@@ -30,7 +30,8 @@ const JOB_FIELDS: [&[&str]; 5] = [
 
 const POD_FIELDS: [&[&str]; 2] = [&["spec", "nodeName"], &["spec", "ephemeralContainers"]];
 
-/// Token fields that must be reissued, because a token contains the UID of its ServiceAccount.
+/// The fields of a service account token Secret that must be generated again, because the token contains the
+/// UID of its ServiceAccount.
 const TOKEN_FIELDS: [&[&str]; 2] =
     [&["data"], &["metadata", "annotations", "kubernetes.io/service-account.uid"]];
 
@@ -146,7 +147,8 @@ fn assigned(resource: &GroupResource, object: &Value) -> Vec<&'static [&'static 
     ASSIGNED.iter().chain(of_kind).copied().collect()
 }
 
-/// Prepares an old object for re-creation by removing its assigned fields and owner references.
+/// Prepares an old object for re-creation by removing its owner references and the fields that the cluster
+/// assigns, such as the UID and status.
 pub fn for_create(resource: &GroupResource, then: &Value) -> Value {
     let mut object = then.clone();
     for path in assigned(resource, then) {
@@ -156,7 +158,8 @@ pub fn for_create(resource: &GroupResource, then: &Value) -> Value {
     object
 }
 
-/// Combines the old content with the assigned fields of the current object.
+/// Builds the object for a rollback update: the old content, with the current values of the fields that the
+/// cluster assigns.
 pub fn for_update(resource: &GroupResource, then: &Value, now: &Value) -> Value {
     let mut kept = assigned(resource, then);
     let has_address = |service: &Value| service["spec"]["type"] != "ExternalName";
@@ -239,7 +242,8 @@ pub fn clear_rejected_address(service: &mut Value, refusal: &Status) -> Option<S
 pub enum Rebinding {
     /// The volume is available or reserved for this claim, so controllers bind the two.
     Automatic,
-    /// The volume still references the old claim's UID. The caller needs `patch` permission to clear it.
+    /// The volume still references the old claim's UID. The user who requested the restore needs `patch`
+    /// permission on the volume to clear it.
     ByCaller,
     /// The volume no longer exists or is bound to another claim.
     Impossible,

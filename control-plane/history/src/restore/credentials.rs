@@ -11,7 +11,8 @@ use super::plan::Key;
 /// Returns whether the object records which identities the cluster trusts. A restore writes or deletes such
 /// an object only if the request names it explicitly.
 pub fn is_record(key: &Key) -> bool {
-    // Use only the key, so that the result is the same for every revision.
+    // Decide from the object's resource, namespace and name instead of its content, so that the result is the
+    // same for every revision.
     let named = json!({"metadata": {"namespace": key.namespace, "name": key.name}});
     protected::row_of(&key.resource.group, &key.resource.resource, &named)
         .is_some_and(|row| row.restore == Restore::ByName)

@@ -29,8 +29,9 @@ pub fn needs_present(task: &Task<'_>) -> bool {
     }
 }
 
-/// Amends or refuses the tasks that would lose data. `present` holds the current objects that the tasks can
-/// affect. StatefulSets are complete, and other objects are reduced by `content::outline`.
+/// Amends or refuses the restore tasks that would lose data. `present` holds the current objects that the
+/// tasks can affect. It has StatefulSets in full, and only the metadata that `content::outline` keeps for
+/// other objects.
 pub fn review<'a>(mut tasks: Vec<Task<'a>>, items: &Items, present: &'a Items) -> Vec<Task<'a>> {
     if known_bugs::is_on(Bug::R4) {
         return tasks;
@@ -79,7 +80,8 @@ fn review_deletion<'a>(task: &mut Task<'a>, now: &'a Value, items: &Items, colle
             collected.push((key, item));
         }
     }
-    // The StatefulSet controller may not have set owner references on the claims yet.
+    // Also check each StatefulSet's retention policy, because its controller may not have set owner
+    // references on the claims yet.
     for (key, set) in victims.iter().map(|&(key, _, object)| (key, object)).chain([(task.key, now)]) {
         if set["spec"][RETENTION]["whenDeleted"] == "Delete" {
             task.spared.extend(claims(key, set, collector.present).into_iter().map(|(claim, _)| claim));

@@ -1,5 +1,5 @@
 //! Loads the past and current states of the objects in a restore. Performs no authorization: objects that the
-//! caller may not read are omitted when the plan is applied.
+//! requesting user may not read are omitted later, when the plan is applied.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -30,8 +30,8 @@ use crate::{
 
 /// Transient records that are never restored.
 const NEVER: [&str; 3] = ["events", "events.events.k8s.io", "leases.coordination.k8s.io"];
-/// Resources that are nearly always created by controllers and have short history retention. Expired history
-/// is not a failure for them.
+/// Resources that are nearly always created by controllers and have short history retention. A restore does
+/// not treat their expired history as a failure.
 const SHORT_LIVED: [&str; 3] = ["pods", "endpoints", "endpointslices.discovery.k8s.io"];
 
 /// An object whose history cannot be read. An empty name stands for all objects of the kind.
@@ -163,7 +163,7 @@ impl<'a> Loader<'a> {
         Ok(affected)
     }
 
-    /// Loads all objects of a kind, except those that the cluster has derived from others.
+    /// Loads all objects of a kind, except those that a controller routinely creates and replaces.
     async fn kind(&mut self, row: &Arc<Resource>, namespace: &str) -> Result<(), Status> {
         if NEVER.contains(&row.group_resource().to_string().as_str()) {
             return Ok(());
@@ -189,7 +189,8 @@ impl<'a> Loader<'a> {
                 self.gaps.push(gap);
             }
         }
-        // An object that was adopted or orphaned in the meantime is fully loaded in only one of the two
+        // Controller-owned objects are listed with their metadata only. An object that was adopted or
+        // orphaned since the restore point is therefore complete in only one of the past and current
         // listings.
         for (key, then) in then.whole {
             let now = match now.outlines.remove(&key).is_some() {
@@ -228,7 +229,7 @@ impl<'a> Loader<'a> {
         Ok(())
     }
 
-    /// The value of [`Item::author`].
+    /// Determines [`Item::author`] for an object.
     async fn author(&self, row: &Resource, key: &Key, object: &Value) -> Result<Author, Status> {
         let Some(owner) = content::controller(object).filter(|_| self.mode == Mode::Rollback) else {
             return Ok(Author::Cluster);
@@ -292,7 +293,8 @@ impl<'a> Loader<'a> {
         Ok(())
     }
 
-    /// Lists a kind at the restore point. Unreadable parts become gaps.
+    /// Lists the objects of a kind at the restore point. Objects whose history cannot be read are recorded as
+    /// gaps.
     async fn list_past(
         &mut self,
         row: &Arc<Resource>,

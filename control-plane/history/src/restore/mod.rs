@@ -1,5 +1,5 @@
 //! Undelete and rollback: resolves the restore point, loads the past and current objects, builds a plan and
-//! applies it as the caller.
+//! applies it as the requesting user.
 
 mod apply;
 mod content;

@@ -109,7 +109,7 @@ pub struct Task<'a> {
     pub shortfall: Option<String>,
     /// The state to write instead, if restoring the earlier state unchanged would lose data.
     pub amended: Option<Value>,
-    /// The objects protected by amending or refusing the task.
+    /// The objects that would have been deleted if this restore task had not been amended or refused.
     pub spared: Vec<&'a Key>,
     /// The dependents that the garbage collector deletes after this task.
     pub collected: Vec<(&'a Key, &'a Item)>,
@@ -172,8 +172,8 @@ pub fn plan<'a>(items: &'a Items, intent: Intent<'_>) -> Vec<Task<'a>> {
         }
     }
     tasks.sort_by_cached_key(|task| {
-        // A controller replaces a missing claim or password with an empty or new one, so restore these before
-        // their owners.
+        // Restore PVCs and password Secrets before their owners. Otherwise the owner's controller would
+        // create an empty PVC or generate a new password.
         let then = task.item.then.as_ref().filter(|then| !content::holds_state(&task.key.resource, then));
         let name = task.key.resource.to_string();
         let rank = |name: &str| ORDER.iter().position(|listed| *listed == name);
@@ -310,7 +310,7 @@ fn caveat(resource: &GroupResource, then: &Value, now: &Value) -> Option<&'stati
     }
 }
 
-/// Skips or flags a write that can undo a revocation.
+/// Skips a restore task, or adds a warning to it, if it could make a revoked credential valid again.
 fn guard_credentials(task: &mut Task<'_>, items: &Items, intent: Intent<'_>) {
     let (key, item) = (task.key, task.item);
     let (then, now) = (item.then.as_ref(), item.now.as_ref());

@@ -32,8 +32,8 @@ fn tasks<'a>(items: &'a Items, mode: Mode, prune: bool, named: &str) -> Vec<Task
     effects::review(plan(items, Intent { mode, prune, root }), items, items)
 }
 
-/// Formats each step, with `!` if it makes the restore incomplete, followed by the spared or
-/// garbage-collected objects.
+/// Plans a restore and formats each step as a line. `!` marks a step that makes the restore incomplete. The
+/// line ends with the objects that the step protects from deletion or leaves to the garbage collector.
 fn steps(items: &Items, mode: Mode, prune: bool, named: &str) -> Vec<String> {
     let line = |task: &Task<'_>| {
         let mark = if task.shortfall.is_some() { "!" } else { "" };

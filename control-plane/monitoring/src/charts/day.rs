@@ -30,8 +30,9 @@ pub fn key(resource: &str, namespace: &str, name: &str) -> String {
 #[derive(Debug)]
 pub struct Day([Budget; 2]);
 
-/// Invariant: `room` plus the cost of all series is at most `bytes`. Each series counts as `points_max`
-/// points, or as one point if it was added after the last [`Budget::fit`].
+/// A group of series that share a memory budget. Invariant: `room` plus the memory cost of all series is at
+/// most `bytes`. Each series counts as `points_max` points, or as one point if it was added after the last
+/// [`Budget::fit`].
 #[derive(Debug)]
 struct Budget {
     bytes: usize,
@@ -78,7 +79,7 @@ impl Day {
         }
     }
 
-    /// Redistributes the budget among the series. Call this after each round.
+    /// Redistributes the memory budget among the series. Call this after each sampling round.
     pub fn fit(&mut self, minute: u32) {
         self.0.iter_mut().for_each(|budget| budget.fit(minute));
     }
@@ -144,7 +145,7 @@ impl Budget {
     }
 
     fn fit(&mut self, minute: u32) {
-        // Reserve an eighth for series added in the next round.
+        // Reserve an eighth of the memory budget for series added in the next sampling round.
         let planned = self.bytes / 8 * 7;
         self.series.retain(|_, series| series.seen.abs_diff(minute) <= DAY_MINUTES);
         // After a restart, treat the most recently sampled series as live.

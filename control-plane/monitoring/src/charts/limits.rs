@@ -15,15 +15,15 @@ pub const SERIES_BYTES: usize = 144;
 /// Minimum points per series: one day in 128-minute steps. If the budget cannot cover this, some objects get
 /// no series.
 pub const POINTS_MIN: usize = 13;
-/// Maximum series of terminated objects per budget; the oldest are evicted first. The low limit keeps churn
-/// from reducing resolution in a small cluster.
+/// Maximum number of series of terminated objects in each memory budget; the oldest are evicted first. The
+/// limit is low so that, in a small cluster, pod churn does not reduce the resolution of the other series.
 pub const ENDED_MAX: usize = 4_000;
 
 /// Delay before the first sampling round, so that the local agent can start.
 pub const FIRST_ROUND: Duration = Duration::from_secs(10);
 /// Interval between sampling rounds.
 pub const ROUND: Duration = Duration::from_secs(60);
-/// Time after which a round skips the nodes that it has not yet scraped.
+/// Time after which a sampling round skips the nodes that it has not yet scraped.
 pub const SCRAPE_TIME_MAX: Duration = Duration::from_secs(45);
 /// Maximum nodes scraped concurrently.
 pub const NODES_PARALLEL: usize = 64;
@@ -37,10 +37,10 @@ pub const SUMMARY_PARTS_MAX: usize = 50_000;
 
 /// Rounds between saves to disk. A killed server loses up to this many minutes of samples.
 pub const SAVE_ROUNDS: u32 = 15;
-/// Series saved per lock acquisition.
+/// The number of series saved to disk each time the lock on the chart data is held.
 pub const SAVE_BATCH_SERIES: usize = 256;
 
-/// Fraction of used bytes or inodes at which a volume is reported.
+/// The fraction of used bytes or inodes at which a volume is reported as nearly full.
 pub const NEARLY_FULL: f64 = 0.8;
 /// Maximum volumes reported. The fullest take priority.
 pub const VOLUMES_MAX: usize = 1_000;

@@ -110,8 +110,8 @@ impl Charts {
         let (mut nodes, mut phase_s) = (HashMap::new(), None);
         for number in 1_u32.. {
             ticks.tick().await;
-            // Align rounds to the middle of their minute, so that a late round is not attributed to the next
-            // minute.
+            // Offset the clock so that an on-time sampling round falls in the middle of a minute. A slightly
+            // late round then still counts toward the same minute.
             let now_s = Timestamp::now().as_second();
             let round = Round::new(minute(now_s - *phase_s.get_or_insert(now_s % 60) + 30));
             let round = self.scrape_all(access, round, &mut nodes, started).await;

@@ -23,8 +23,8 @@ pub async fn chart(
     // Align to the step, so that the points do not shift between requests.
     let start_s = start_s / step_s * step_s;
     let queries = queries(subject, step_s);
-    let asked = join_all(queries.iter().map(|query| prometheus.query_range(query, start_s, end_s, step_s)));
-    let responses = tokio::time::timeout(limits::PROMETHEUS_TIMEOUT, asked).await.ok()?;
+    let pending = join_all(queries.iter().map(|query| prometheus.query_range(query, start_s, end_s, step_s)));
+    let responses = tokio::time::timeout(limits::PROMETHEUS_TIMEOUT, pending).await.ok()?;
     let mut rows: Vec<(i64, Sample)> =
         (0..=(end_s - start_s) / step_s).map(|at| (start_s + at * step_s, Sample::default())).collect();
     for (column, response) in responses.into_iter().enumerate() {

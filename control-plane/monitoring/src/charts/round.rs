@@ -61,13 +61,13 @@ pub struct VolumeUsage {
     pub fill: FilesystemUsage,
 }
 
-/// Per-node state carried between rounds. It has entries for exactly the node's current pods.
+/// Per-node state carried between sampling rounds. It has entries for exactly the node's current pods.
 #[derive(Debug, Default)]
 pub struct NodeState {
     /// The time of the last scrape, if it failed.
     pub failed_at: Option<Instant>,
     /// When the previous round processed this node.
-    looked_s: Option<f64>,
+    last_round_s: Option<f64>,
     counters: Counters,
     /// Per-pod state, keyed by UID.
     pods: HashMap<Box<str>, PodState>,
@@ -132,14 +132,14 @@ impl Round {
         let reported: HashMap<(&str, &str), &Stats> =
             reported.map(|pod| ((pod.pod_ref.namespace.as_str(), pod.pod_ref.name.as_str()), pod)).collect();
         let mut before = std::mem::replace(&mut memory.pods, HashMap::with_capacity(pods.len()));
-        let looked_s = memory.looked_s.replace(now_s);
+        let last_round_s = memory.last_round_s.replace(now_s);
         let mut node = memory.counters.advance(summary.map(|summary| &summary.node), now_s);
         let (mut sums, disk) = ([0.0; 3], summary.and_then(|summary| summary.node.fs));
         for pod in pods {
             let known = before.remove(pod.uid.as_str());
-            let is_comparable = known.is_some() || looked_s.is_some();
+            let is_comparable = known.is_some() || last_round_s.is_some();
             // The counters of a pod created since the last round start at zero.
-            let counters = Counters(looked_s.map(|then_s| (then_s, [Some(0.0); 3])));
+            let counters = Counters(last_round_s.map(|then_s| (then_s, [Some(0.0); 3])));
             let mut known = known.unwrap_or(PodState { counters, ..PodState::default() });
             let restarts = known.facts.restarts;
             if known.revision != pod.revision {

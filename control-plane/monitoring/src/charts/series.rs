@@ -46,7 +46,7 @@ pub struct Series {
     shift: u8,
     /// The number of samples merged into the last point.
     samples: u8,
-    /// The last point covers the step that contains `seen`.
+    /// The points, oldest first. The last one covers the time step that contains the minute `seen`.
     points: Vec<Point>,
 }
 
@@ -146,7 +146,8 @@ impl Series {
         self.shift += 1;
     }
 
-    /// Halves the step. Merged points are duplicated; only new samples gain resolution.
+    /// Halves the time step of the series. Each existing point is split into two copies, so only new samples
+    /// gain resolution.
     fn refine(&mut self) {
         let halves = |point: &Point| {
             let mut second = *point;
@@ -252,7 +253,7 @@ fn decode(column: usize, number: u16) -> Option<f64> {
 mod tests {
     use super::*;
 
-    /// A minute aligned to every step length.
+    /// A start time, in minutes since the Unix epoch, that is a multiple of every possible time step.
     const START: u32 = 128 * 200_000;
     const ALL: usize = DAY_MINUTES as usize + 1;
 

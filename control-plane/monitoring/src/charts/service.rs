@@ -97,9 +97,9 @@ impl Service for UsageService {
         }
         let all = self.charts.usage();
         let list = Action { verb: "list", ..Action::default() };
-        let mut shown = Usage { time: all.time, ..Usage::default() };
+        let mut visible = Usage { time: all.time, ..Usage::default() };
         if self.access.may(&call.caller, Action { resource: "nodes", ..list }).await {
-            shown.nodes.clone_from(&all.nodes);
+            visible.nodes.clone_from(&all.nodes);
         }
         let mut allowed = BTreeMap::new();
         for volume in &all.volumes {
@@ -112,9 +112,9 @@ impl Service for UsageService {
                 }
             };
             allowed.insert(namespace, may);
-            shown.volumes.extend(may.then(|| volume.clone()));
+            visible.volumes.extend(may.then(|| volume.clone()));
         }
-        ServiceResponse::json(&shown)
+        ServiceResponse::json(&visible)
     }
 }
 

@@ -60,7 +60,8 @@ impl Service for Logs {
         let action = Action { namespace: &namespace, name: &pod, ..anywhere };
         let forbidden = self.access.until_forbidden(&call.caller, action);
         self.access.require(&call.caller, action).await?;
-        // An earlier namespace of the same name may have belonged to another tenant.
+        // Without cluster-wide permission, return only lines written since the namespace was created. An
+        // earlier namespace of the same name may have belonged to another tenant.
         if !namespace.is_empty() && !self.access.may(&call.caller, anywhere).await {
             let created = self.created(&namespace).unwrap_or(now);
             search.after = search.after.take().max(Some(Position::before(created)));

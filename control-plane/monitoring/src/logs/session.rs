@@ -19,7 +19,8 @@ const CLOCK_SKEW: SignedDuration = SignedDuration::from_secs(60);
 
 pub struct Session {
     nodes: Arc<dyn Nodes>,
-    /// The next request to the nodes. `after` applies to nodes that have not responded yet.
+    /// The parameters of the next request to the nodes. Its `after` position is used only for nodes that have
+    /// not responded yet.
     search: Search,
     started: Timestamp,
     known: BTreeMap<String, Node>,
@@ -28,7 +29,7 @@ pub struct Session {
 }
 
 struct Node {
-    /// The position up to which this node's lines were sent.
+    /// The position up to which this node's log lines were sent to the client.
     after: Option<Position>,
     state: State,
     /// The last round in which the node was queried.
@@ -147,7 +148,8 @@ impl Session {
 
     /// Queries the nodes that are due and merges their lines into `page`.
     async fn fetch(&self, page: &mut Page) -> Vec<(String, Result<Summary, String>)> {
-        // If many nodes are behind, most of a full page from each would be discarded.
+        // Request fewer lines per node when many nodes have unsent lines, because most lines would not fit in
+        // the merged page.
         let share = (2 * PAGE_LINES_MAX / self.behind().max(1)).max(limits::LINES_PER_NODE_MIN);
         let lines = if self.round == 1 { self.search.lines } else { share.min(PAGE_LINES_MAX) };
         let (mut due, deadline) = (self.due().into_iter(), Instant::now() + limits::ROUND_TIMEOUT);
@@ -223,7 +225,8 @@ fn merge(page: &mut Page, node: &str, found: SearchResponse, newest: bool) -> Su
     let SearchResponse { lines, more, horizon, live } = found;
     let last = lines.iter().map(Line::position).max();
     if let Some(last) = last.as_ref().filter(|_| more && !newest) {
-        // Later lines from other nodes must wait for this node's next page.
+        // This node has more lines, which may precede lines from other nodes. End the merged page after this
+        // node's last line to keep the output in order.
         page.cut(Position { time: last.time, id: format!("{}\0", last.id) });
     }
     for line in lines {
@@ -239,8 +242,8 @@ mod tests {
 
     use super::*;
 
-    /// Maps node names to line timestamps in seconds. `mute` never responds, and `liar` always reports more
-    /// lines but sends none.
+    /// Maps node names to line timestamps in seconds. The node `mute` never responds, and the node `liar`
+    /// always reports more lines but sends none.
     struct Fake(Mutex<BTreeMap<String, Vec<i64>>>);
 
     fn at(second: i64) -> Timestamp {
@@ -277,7 +280,8 @@ mod tests {
         (fake.clone(), Session::new(fake, search, at(10)))
     }
 
-    /// Summarizes the items up to the next `Current`.
+    /// Summarizes the search results up to the next `Current` item, which signals that the search has caught
+    /// up.
     async fn until_current(session: &mut Session) -> Vec<String> {
         let mut seen = Vec::new();
         loop {

@@ -1,8 +1,8 @@
 //! Exports object state as metrics, using the metric names of kube-state-metrics.
 //!
-//! Nothing is computed or cached between scrapes. The format requires the series of a family to be
-//! contiguous, and parsing dominates the cost. Each object is therefore parsed once, and each family buffers
-//! its text in compressed form.
+//! Nothing is computed or cached between scrapes. The Prometheus text format requires all series of a metric
+//! family to be contiguous, but parsing the objects again for each family would be too expensive. Each object
+//! is therefore parsed once, and each family buffers its text in compressed form.
 //!
 //! Reading the metrics requires `get` on the non-resource URL [`PATH`]. A collector needs no permission to
 //! list workloads, which would expose their environment variables.

@@ -92,7 +92,7 @@ pub(super) fn compressed(table: &Table, objects: impl Iterator<Item = Bytes>) ->
         let batch: Vec<Value> = objects.by_ref().take(BATCH_OBJECTS).collect();
         for ((ending, source), encoder) in table.families.iter().zip(&mut encoders) {
             let text = family(table, ending, source, &batch);
-            // The first two lines are `HELP` and `TYPE`.
+            // Emit the `HELP` and `TYPE` lines, which are the first two, only once per metric family.
             let text = if is_first { text.as_str() } else { text.splitn(3, '\n').nth(2).unwrap_or_default() };
             encoder.write(text)?;
         }

@@ -23,7 +23,8 @@ use tracing::{
 };
 use tracing_subscriber::{Layer, filter::filter_fn, layer::Context, registry::LookupSpan};
 
-/// The targets whose spans are exported: API server spans, and wait spans of the in-process store.
+/// The `tracing` targets whose spans are exported: the API server's spans, and the spans for time spent
+/// waiting in the in-process store.
 const TARGETS: [&str; 2] = ["kontiki::trace", "kontiki_store::metrics::request_context"];
 
 /// The trace collector and sampling options.
@@ -132,8 +133,8 @@ impl<S: Subscriber + for<'a> LookupSpan<'a>> Layer<S> for Exporting {
             attributes.record(&mut fields);
             let parent = fields.0.remove("traceparent").as_deref().and_then(parent_of);
             let is_trusted = fields.0.remove("is_trusted").as_deref() == Some("true");
-            let asked = parent.filter(|_| is_trusted).map(|(_, _, is_sampled)| is_sampled);
-            if !asked.unwrap_or_else(|| rand::random::<f64>() < self.options.ratio) {
+            let parent_sampled = parent.filter(|_| is_trusted).map(|(_, _, is_sampled)| is_sampled);
+            if !parent_sampled.unwrap_or_else(|| rand::random::<f64>() < self.options.ratio) {
                 return;
             }
             parent.map_or_else(|| (rand::random::<u128>(), None), |(trace, span, _)| (trace, Some(span)))
@@ -209,7 +210,8 @@ mod tests {
 
     const PARENT: &str = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01";
 
-    /// Simulates `requests` requests and returns the spans that fit in a queue of four.
+    /// Simulates the given number of API requests, and returns the spans that reached the export queue, which
+    /// holds four.
     fn exported(ratio: f64, traceparent: &str, is_trusted: bool, requests: usize) -> Vec<Span> {
         let (sender, mut spans) = mpsc::channel(4);
         let options =

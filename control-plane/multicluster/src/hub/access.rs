@@ -116,7 +116,7 @@ fn policies() -> Vec<Value> {
                 "!has(object.metadata.annotations) || request.resource.resource == 'leases' && size(object.metadata.annotations) <= 8",
                 "a member may set no annotations",
             ),
-            // These fields have no length limit.
+            // Forbid the Lease's holder fields, because they have no length limit.
             check(
                 "request.resource.resource != 'leases' || !has(object.spec) || !has(object.spec.holderIdentity) && !has(object.spec.preferredHolder)",
                 "a member may set no holder on its Lease",
@@ -138,15 +138,16 @@ fn policies() -> Vec<Value> {
         },
         "validations": [check(&is_allowed, &refusal)],
     });
-    // TLS bootstrapping guides allow the whole `system:bootstrappers` group to request node certificates.
+    // Deny CSRs from members. Members authenticate with bootstrap tokens, and TLS bootstrapping guides allow
+    // the whole `system:bootstrappers` group to request node certificates.
     let certificates = json!({
         "matchConstraints": {
             "resourceRules": [{"apiGroups": ["certificates.k8s.io"], "apiVersions": ["*"], "resources": ["certificatesigningrequests"], "operations": ["CREATE"]}],
         },
         "validations": [check("false", "a cluster set member may not request certificates")],
     });
-    // Forbid metadata changes to a request Secret. By adding a member label and a finalizer, a requester
-    // could make the Secret look like a credential that cannot be revoked.
+    // Forbid metadata changes to the Secret that holds a join request. By adding a member label and a
+    // finalizer, the requester could make that Secret look like a credential that cannot be revoked.
     let is_unchanged = ["labels", "annotations", "finalizers", "ownerReferences"].map(|field| {
         let (new, old) = (format!("object.metadata.{field}"), format!("oldObject.metadata.{field}"));
         format!("(has({new}) ? has({old}) && {new} == {old} : !has({old}))")

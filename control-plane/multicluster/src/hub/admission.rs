@@ -143,8 +143,8 @@ mod tests {
             is_member: false,
         };
         for (address, is_refused) in [("10.2.0.7", true), ("::ffff:10.2.0.7", true), ("10.3.0.7", false)] {
-            let said = check_nodes(&request, &[("b".to_owned(), address.parse().unwrap())]);
-            assert_eq!(said.is_err_and(|why| why.contains("the member b")), is_refused, "{address}");
+            let result = check_nodes(&request, &[("b".to_owned(), address.parse().unwrap())]);
+            assert_eq!(result.is_err_and(|why| why.contains("the member b")), is_refused, "{address}");
         }
     }
 
@@ -164,8 +164,8 @@ mod tests {
             ("b", "10.2.0.0/16,fe80::/64", "10.96.0.0/16", 1, "reserved range fe80::/10"),
             ("b", "192.168.0.0/16", "10.96.0.0/16", 1, "the hub's address"),
         ] {
-            let said = verdict(name, pods, services, members);
-            assert!(said.contains(expected), "{name} {pods} {services}: {said}");
+            let result = verdict(name, pods, services, members);
+            assert!(result.contains(expected), "{name} {pods} {services}: {result}");
         }
     }
 }

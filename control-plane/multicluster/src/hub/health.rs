@@ -85,8 +85,8 @@ mod tests {
 
     use super::*;
 
-    /// Simulates 500 seconds of a set with hub `a`, and returns the health changes. Each member stops
-    /// renewing during its range of seconds.
+    /// Simulates 500 seconds of a cluster set with hub `a`, and returns the health changes. `silences` gives
+    /// the range of seconds during which each member does not renew its Lease.
     fn changes(silences: &[(&str, std::ops::Range<u64>)], is_healthy: bool) -> Vec<String> {
         let start = Instant::now();
         let (mut health, mut changes) = (Health::new("a", start), Vec::new());

@@ -34,7 +34,8 @@ use crate::{
     request::{self, Request},
 };
 
-/// The ClusterProfile annotation with the ID of the join token. It allows an interrupted admission to resume.
+/// The ClusterProfile annotation with the ID of the join token. It lets the hub resume a join that was
+/// interrupted.
 const TOKEN_ID: &str = "multicluster.kontiki.io/join-token";
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -47,7 +48,7 @@ pub(super) enum Task {
 
 pub(super) struct Controller {
     pub(super) client: Client,
-    /// The hub's name in the set.
+    /// The hub's name in the cluster set.
     pub(super) hub: String,
     pub(super) resources: Vec<HubResource>,
 }
@@ -79,7 +80,8 @@ impl Controller {
         let Some(stored) = stored.filter(|one| bytes_in(one, request::REFUSAL).is_empty()) else {
             return Ok(After::Change);
         };
-        // The request briefly outlives its token, and must not readmit a removed member.
+        // Ignore a request whose token is gone. The request Secret briefly outlives its token, and must not
+        // readmit a removed member.
         let Some(owner) = self.client.find::<Secret>(namespace, &token).await? else {
             return Ok(After::Change);
         };
@@ -157,7 +159,8 @@ impl Controller {
         if self.client.find::<Secret>(bootstrap_token::NAMESPACE, &credential).await?.is_some() {
             return Ok(Decision::Refuse("the credential ID is already in use: use another token".to_owned()));
         }
-        // Users with permissions in a preexisting namespace could impersonate the member.
+        // The member's hub namespace must not exist yet. Users who already had permissions in it could
+        // impersonate the member.
         let namespace = namespace_of(&request.name);
         Ok(match self.client.find::<Namespace>("", &namespace).await? {
             None => Decision::Admit,

@@ -30,9 +30,9 @@ use crate::{
 
 /// The hub's plugin.
 pub(crate) struct Members {
-    /// The hub's name in the set.
+    /// The hub's name in the cluster set.
     pub(crate) name: String,
-    /// The hub resources of all parts.
+    /// The hub resources that members use, across all cluster set features.
     pub(crate) resources: Vec<HubResource>,
 }
 

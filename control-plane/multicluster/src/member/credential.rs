@@ -54,8 +54,8 @@ async fn step(client: &Client, member: &Member, is_due: bool, is_cut_off: bool) 
         }
         Ok(_) => Ok(false),
         Err(why) if why.is(Reason::Unauthorized) => {
-            // Try previous tokens only when disconnected from the hub. Just after a renewal, a server with a
-            // stale cache would still accept them.
+            // Try previous tokens only when disconnected from the hub. Just after a renewal, a hub server
+            // with a stale cache would still accept an old token, and the member would switch back to it.
             let previous = if is_cut_off { &access.previous_tokens[..] } else { &[] };
             for token in access.next_token.iter().chain(previous) {
                 let candidate = switched(&access, token);

@@ -96,8 +96,8 @@ impl Controller {
             self.cluster_ca.protected(&protected::CLUSTER_CA).as_ref().and_then(|map| map.data.as_ref())
         {
             let text = |key: &str| data.get(key).map_or("", String::as_str);
-            // Require endorsement by the current CA, so that write access to the ConfigMap is not enough to
-            // take over members.
+            // Accept a new CA only if the current CA has cross-signed it, so that write access to the
+            // ConfigMap is not enough to take over members.
             if let Some(ca) = self.server.endorsed(text("ca.crt"), &access.ca, text("cross.crt")) {
                 access.ca = ca;
             }

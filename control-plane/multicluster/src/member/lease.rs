@@ -46,7 +46,8 @@ async fn renew(member: &Member, claims: &Value) -> Result<(), String> {
         .map_err(|why| chain(&why))
 }
 
-/// Records hub reachability on the member's own profile, to show whether the local copies are current.
+/// Records in this cluster's own ClusterProfile whether the hub is reachable. This shows whether the local
+/// copies of the hub's objects are current.
 async fn report(client: &Client, own: &ClusterProfile, failure: Option<String>) {
     let (reason, message) = match &failure {
         Some(why) => ("LeaseNotRenewed", why.as_str()),

@@ -9,7 +9,7 @@ use k8s_openapi::api::core::v1::Secret;
 
 use crate::{Part, membership, names::ELECTION};
 
-/// Runs the cleanup of these parts, in order.
+/// The plugin that runs the cleanup of these cluster set features, in order.
 pub(crate) struct Leave(pub(crate) Vec<Arc<dyn Part>>);
 
 #[async_trait]

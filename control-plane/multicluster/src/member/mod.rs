@@ -23,7 +23,7 @@ use crate::{
 /// Manifests for the namespace and kinds that all cluster set features require.
 pub(crate) const MANIFESTS: &str = include_str!("manifests.yaml");
 
-/// The membership tasks, implemented as a part.
+/// Runs the membership tasks through the same `Part` interface as the cluster set features.
 pub(crate) struct Presence {
     pub(crate) membership: Membership,
     pub(crate) server: Arc<dyn Server>,

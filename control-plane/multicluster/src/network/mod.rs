@@ -4,9 +4,10 @@
 //!   Nodes of a ──publish──▶ ClusterNetwork at the hub ──validate──▶ ConfigMap in b ──▶ node agents of b
 //! ```
 //!
-//! Node agents manage the tunnels. This part distributes keys, endpoints and pod CIDRs, and accepts a pod
-//! CIDR only if it is within the publisher's ClusterProfile. A remote node is removed when its cluster stops
-//! listing it or leaves the set, never because the hub is unavailable.
+//! Node agents manage the WireGuard tunnels. This module distributes keys, endpoints and pod CIDRs, and
+//! accepts a node's pod CIDR only if it is within the CIDRs in the publishing cluster's ClusterProfile. A
+//! remote node is removed when its cluster stops listing it or leaves the cluster set, never because the hub
+//! is unavailable.
 
 mod limits;
 mod plan;

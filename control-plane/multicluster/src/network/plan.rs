@@ -42,7 +42,8 @@ fn own_node(node: &Node) -> Option<RemoteNode> {
     Some(RemoteNode { public_key, endpoints, pod_cidrs: pod_cidrs.collect() })
 }
 
-/// Returns the other members with their valid nodes. Above the limit, the longest lists are truncated.
+/// Returns the other members with their valid nodes. If the total exceeds `REMOTE_NODES_MAX`, the longest
+/// node lists are truncated.
 pub fn remote_clusters(others: &[Cluster], claims: &remote_nodes::Clusters) -> remote_nodes::Clusters {
     let nodes = |cluster: &Cluster| claims.get(&cluster.name).map(|claim| valid(cluster, &claim.nodes));
     let mut all: Vec<_> =

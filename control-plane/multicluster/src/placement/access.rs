@@ -18,8 +18,8 @@ use serde_json::Value;
 
 use super::kinds::Resource;
 
-/// Roles and bindings are never placed: the hub cannot verify that their author has the same permissions in a
-/// member.
+/// The RBAC API group. Placements never copy its objects, because the hub cannot verify that their author has
+/// the same permissions in a member cluster.
 const RBAC: &str = "rbac.authorization.k8s.io";
 
 /// An untyped client for one cluster.

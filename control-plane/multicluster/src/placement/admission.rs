@@ -46,7 +46,8 @@ pub(super) fn policies() -> Vec<Value> {
     author.into_iter().chain(VERBS.into_iter().flat_map(pair)).collect()
 }
 
-/// Rejects reserved namespaces. Members reject them too, but only after receiving the hub's own Secrets.
+/// Builds the validation that rejects Placements in reserved namespaces. Members reject them too, but by then
+/// the hub's own Secrets would already have been sent.
 fn not_reserved() -> Value {
     json!({
         "expression": format!("!{}.exists(prefix, request.namespace.startsWith(prefix))", json!(RESERVED_PREFIXES)),

@@ -1,4 +1,5 @@
-//! Tracks an object's holders: the Placements that keep it in a member. Performs no I/O.
+//! Tracks the holders of an object in a member cluster: the Placements that require the object to exist
+//! there. Performs no I/O.
 //!
 //! An annotation on the object lists the Placements that hold it. A Placement is removed from that list only
 //! if its Work exists and no longer contains the object. A missing Work therefore never causes a deletion.
@@ -70,7 +71,7 @@ mod tests {
 
     #[test]
     fn only_its_own_work_takes_a_placement_off_an_object() {
-        // Recorded holders, Works that list the object, other Works, and expected holders.
+        // Each case is (recorded holders, Works that list the object, other Works, expected holders).
         let rows = [
             ("", "web", "", "web"),
             ("web", "", "", "web"),

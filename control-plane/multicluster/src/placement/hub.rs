@@ -31,7 +31,8 @@ use super::{
 };
 use crate::{Hub, names};
 
-/// Blocks a Placement's deletion until the hub runs all replicas again.
+/// Blocks a Placement's deletion until the replicas that it distributed to member clusters are assigned back
+/// to the hub.
 const FINALIZER: &str = "multicluster.kontiki.io/placement";
 
 struct Controller {
@@ -96,7 +97,7 @@ pub(super) fn start(context: &Context, hub: Hub) {
     context.controller_with_queue("placement", queue).run(controller);
 }
 
-/// Returns all Deployment replicas to this cluster, and removes the finalizer from all Placements.
+/// Moves all Deployment replicas back to this cluster, and removes the finalizer from all Placements.
 pub(super) async fn release_all(api: &Access) -> Result<(), Error> {
     for deployment in api.list::<PartialObject>(&kinds::deployments(), "", "").await? {
         if placed_by(&deployment.metadata).is_some() {
@@ -291,7 +292,8 @@ impl Controller {
         sources: &mut Sources,
     ) -> Result<(), Error> {
         let of = Resource::parse("deployments.apps");
-        // If selecting Deployments failed, already placed ones are read by name and keep their shares.
+        // If listing Deployments by selector failed, read the already placed ones by name, so that they keep
+        // their per-cluster replica counts.
         let is_unread = sources.unread.remove(&of);
         let mut known = self.claimed(key);
         known.extend(placement.status.workloads.iter().map(|one| one.name.clone()));
@@ -373,7 +375,8 @@ impl Controller {
         Ok(())
     }
 
-    /// Annotates the Deployment with the hub's share, and writes the aggregated status.
+    /// Annotates the Deployment with the number of replicas that the hub itself runs, and writes the status
+    /// aggregated across clusters.
     async fn write_deployment(&self, key: &ObjectKey, deployment: &Value, plan: &Plan) -> Result<(), Error> {
         let own = ObjectKey::new(&key.namespace, meta::name(deployment));
         let is_claimed = meta::annotation(deployment, PLACED_BY).is_some();

@@ -89,7 +89,8 @@ pub(super) struct Failover {
     pub(super) return_after_seconds: i64,
 }
 
-/// The totals shown to users, and all state that the next plan needs.
+/// A Placement's status: the totals shown to users, and the state that the hub's controller needs in its next
+/// reconcile.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub(super) struct Status {
@@ -113,11 +114,11 @@ pub(super) struct ClusterStatus {
 pub(super) enum State {
     #[default]
     Healthy,
-    /// Unreachable, and its replicas have not failed over.
+    /// The cluster is unreachable, but its replicas have not failed over.
     Unreachable,
-    /// Unreachable, and other clusters run its share.
+    /// The cluster is unreachable, and other clusters run its replicas.
     FailedOver,
-    /// Reachable again, but other clusters still run its share.
+    /// The cluster is reachable again, but other clusters still run its replicas.
     Returning,
 }
 

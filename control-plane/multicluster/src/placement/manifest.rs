@@ -118,7 +118,8 @@ mod tests {
             patch,
         };
         let overrides = [one("b", patch), one("c", json!([{"op": "remove", "path": "/spec"}]))];
-        render(&Manifest { of: Resource::parse("services"), object }, &overrides, "b").map(|made| made.object)
+        render(&Manifest { of: Resource::parse("services"), object }, &overrides, "b")
+            .map(|rendered| rendered.object)
     }
 
     #[test]

@@ -44,8 +44,8 @@ const PLACED: &str = "multicluster.kontiki.io/placed";
 const MANAGER: &str = "kontiki-placement";
 /// A namespace label that blocks placement when set to `refuse`.
 const POLICY: &str = "multicluster.kontiki.io/placement";
-/// Namespace annotation that lists the resources to prune. Needed because a Work may be emptied while the
-/// member is down.
+/// The namespace annotation that lists the resource types placed in the namespace. It tells the member where
+/// to look for objects to prune, even if their Work was emptied while the member was down.
 const INVENTORY: &str = "multicluster.kontiki.io/placed-resources";
 
 /// Objects by [`Manifest::id`].
@@ -233,9 +233,9 @@ impl Controller {
                 tracing::debug!(namespace = name, error = why.as_str(), "cannot prune yet");
                 self.queue.add_after(name.to_owned(), limits::RETRY_PERIOD);
                 // Report the error, or the hub would consider the empty Work complete and delete it.
-                for (work, said) in works.iter().zip(&mut statuses) {
+                for (work, reported) in works.iter().zip(&mut statuses) {
                     if work.spec.manifests.is_empty() {
-                        *said = status(work, Some(&why), &objects);
+                        *reported = status(work, Some(&why), &objects);
                     }
                 }
             }
@@ -276,10 +276,11 @@ impl Controller {
         Ok(())
     }
 
-    /// Updates each object's holders, and deletes objects that have none left, also from `objects`.
+    /// Updates each object's list of holding Placements. Objects with no holder left are deleted from the
+    /// cluster and removed from `objects`.
     ///
     /// Changes are first confirmed with the hub, because the cache may be stale, and because a member that is
-    /// being removed from the set must keep its objects.
+    /// being removed from the cluster set must keep its objects.
     async fn prune(&self, namespace: &str, orders: &Orders, objects: &mut Objects) -> Result<(), Error> {
         let mut changes = Vec::new();
         for (id, (resource, object)) in objects.iter() {

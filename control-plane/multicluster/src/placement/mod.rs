@@ -10,9 +10,10 @@
 //! replicas, which is set through the annotations in [`client::placement`].
 //!
 //! 1. A cluster scales down only to the extent that the other clusters' assigned replicas are available.
-//! 2. An unreachable cluster or a failed read never shrinks a share or removes an object.
-//! 3. Failover timers do not run while more than half of the set is unreachable.
-//! 4. Failover never changes the shares of a Deployment with volumes.
+//! 2. An unreachable cluster or a failed read never reduces the replicas assigned to a cluster, and never
+//!    removes an object.
+//! 3. Failover timers do not run while more than half of the clusters in the cluster set are unreachable.
+//! 4. Failover never moves the replicas of a Deployment with volumes to another cluster.
 //! 5. The hub's only state is the Placement's status, which it writes before acting on it.
 //! 6. A member modifies and deletes only objects that it created, and never deletes a claim or a namespace. A
 //!    StatefulSet's own policy may delete its claims.

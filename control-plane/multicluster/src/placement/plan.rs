@@ -20,7 +20,7 @@ use super::{
     shares::{self, Workload},
 };
 
-/// A cluster of the set.
+/// A member of the cluster set, as input to placement planning.
 pub(super) struct Cluster {
     pub(super) name: String,
     pub(super) labels: Option<Labels>,
@@ -45,7 +45,8 @@ pub(super) struct Sources {
     pub(super) deselected: BTreeSet<String>,
     /// Resources that could not be read. Members keep their existing copies.
     pub(super) unread: BTreeSet<Resource>,
-    /// Whether the author lacks a required permission. If so, members keep their existing objects.
+    /// Whether the Placement's author lacks a required permission. If so, members keep their existing
+    /// objects.
     pub(super) is_unauthorized: bool,
     /// Admission errors from the hub, keyed by cluster and [`Manifest::id`]. The member keeps its existing
     /// version of a rejected object.
@@ -61,7 +62,8 @@ pub(super) struct Plan {
     pub(super) status: Status,
     /// The desired Works by cluster. The Works of other clusters are emptied and then deleted.
     pub(super) works: BTreeMap<String, WorkSpec>,
-    /// The placed Deployments by name. Other source Deployments are released to the hub.
+    /// The Deployments that remain distributed across clusters, by name. For all other source Deployments,
+    /// the hub runs all replicas again.
     pub(super) deployments: BTreeMap<String, Placed>,
 }
 
@@ -158,7 +160,8 @@ impl Observed<'_> {
         };
         let mut selected: Vec<&Cluster> = self.clusters.iter().filter(matches).collect();
         if selected.is_empty() {
-            // This is more likely a misspelled label than an intent to remove everything.
+            // If no cluster matches, keep the objects. A misspelled label is more likely than an intent to
+            // remove everything.
             problems.push("no cluster matches spec.clusters, so the objects stay where they are".to_owned());
             selected = self.clusters.iter().filter(|one| known(one).is_some()).collect();
         }
@@ -170,8 +173,8 @@ impl Observed<'_> {
         selected.into_iter().map(step).collect()
     }
 
-    /// Computes a Deployment's shares. Returns `None` once it is no longer placed and all replicas are back
-    /// on the hub.
+    /// Divides a Deployment's replicas among the clusters. Returns `None` once the Deployment is no longer
+    /// placed and all replicas are back on the hub.
     fn divide(&self, source: &Manifest, selected: &[ClusterStatus]) -> Option<Placed> {
         let Placement { spec, status, .. } = self.placement;
         let (name, object) = (source.name(), &source.object);
@@ -180,7 +183,8 @@ impl Observed<'_> {
         let local = Counts::local(object, &self.sources.sets);
         let mut overridden =
             self.clusters.iter().filter_map(|one| manifest::render(source, &spec.overrides, &one.name).ok());
-        // Also check the manifests already sent, which a member keeps if its override fails.
+        // Also look for volumes in the manifests already sent to members, because a member keeps its old
+        // manifest if an override cannot be applied.
         let mut sent = self.clusters.iter().flat_map(Cluster::manifests);
         let has_volumes = manifest::has_volumes(object)
             || overridden.any(|one| manifest::has_volumes(&one.object))
@@ -189,7 +193,7 @@ impl Observed<'_> {
         let mut previous = match status.workloads.iter().find(|one| one.name == name) {
             Some(known) => known.shares.clone(),
             None => {
-                // A pod that is not ready may still have data.
+                // If the Deployment has volumes, count unready pods too, because they may hold data.
                 let running = if has_volumes { local.replicas } else { local.available };
                 (running > 0).then(|| (self.hub.to_owned(), running)).into_iter().collect()
             }
@@ -296,8 +300,8 @@ impl Observed<'_> {
             if !has_applied(cluster, &plan.works) {
                 return not("Applying", &format!("cluster {} has not applied the objects yet", cluster.name));
             }
-            let said = cluster.work.as_ref().and_then(|work| work.status["message"].as_str());
-            if let Some(message) = said.filter(|message| !message.is_empty()) {
+            let reported = cluster.work.as_ref().and_then(|work| work.status["message"].as_str());
+            if let Some(message) = reported.filter(|message| !message.is_empty()) {
                 return not("ApplyFailed", &format!("cluster {} reports: {message}", cluster.name));
             }
         }
@@ -433,7 +437,8 @@ mod tests {
 
     #[test]
     fn a_share_returns_only_on_a_report_from_after_the_quiet_time() {
-        // The state of `c`, its Work's `failed_over`, its observed generation, and the expected share of `b`.
+        // Each case is (state of cluster `c`, `failed_over` in its Work, its observed generation, expected
+        // replicas in cluster `b`).
         for (state, failed_over, observed, expected) in [
             ("Returning", true, 2, 4),
             ("Healthy", true, 2, 4),
@@ -505,7 +510,8 @@ mod tests {
         given_back.deselected.insert("web".to_owned());
         assert_eq!(replan(changes, &given_back, "").works["c"], settled["c"]);
 
-        // A user who can write the status can list any Deployment in it.
+        // A user who can write a Placement's status can forge an entry for any Deployment, so the status must
+        // not be trusted.
         let mut forged = sources();
         forged.objects[0].object["metadata"]["name"] = json!("other");
         forged.deselected.insert("other".to_owned());

@@ -1,5 +1,5 @@
-//! Reads and aggregates replica counts. Performs no I/O. Members are untrusted, so their counts are capped
-//! based on their assigned share.
+//! Reads and aggregates replica counts. Performs no I/O. Member clusters are untrusted, so the counts that
+//! they report are capped based on the number of replicas assigned to them.
 
 use jiff::Timestamp;
 use serde_json::{Value, json};

@@ -97,7 +97,7 @@ pub(super) async fn refusals(
     plan: &Plan,
 ) -> BTreeMap<(String, String), String> {
     let mut refused = BTreeMap::new();
-    // Without an author, the plan has no new objects.
+    // A Placement without an author sends no new objects to members, so there is nothing to review.
     let Some(author) = &observed.placement.author else { return refused };
     for source in &observed.sources.objects {
         // Cache the admission results, because most clusters get the same object.

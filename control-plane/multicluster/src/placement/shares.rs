@@ -11,7 +11,7 @@ use super::kinds::{ClusterStatus, Failover, Shares, Spec, State, Strategy};
 pub(super) struct Workload<'a> {
     pub(super) replicas: i32,
     pub(super) has_volumes: bool,
-    /// The result of the last plan.
+    /// The replica count that the previous reconcile assigned to each cluster.
     pub(super) previous: &'a Shares,
     /// Available replicas in the reachable clusters that have applied the last plan.
     pub(super) available: &'a Shares,
@@ -61,7 +61,7 @@ pub(super) fn is_replaced(state: State) -> bool {
     }
 }
 
-/// Computes the next shares. If `clusters` is empty, all replicas return to the hub.
+/// Computes the next replica count for each cluster. If `clusters` is empty, all replicas return to the hub.
 ///
 /// Assigned replica counts increase immediately, but decrease only to the extent that the other clusters'
 /// assigned replicas are available.
@@ -89,8 +89,8 @@ pub(super) fn plan(spec: &Spec, clusters: &[ClusterStatus], hub: &str, workload:
     shares
 }
 
-/// Returns the steady-state shares. A failed-over cluster keeps its share, because it may still be serving
-/// clients.
+/// Returns each cluster's steady-state replica count. A failed-over cluster keeps its replicas, because it
+/// may still be serving clients.
 fn targets(
     spec: &Spec,
     clusters: &[ClusterStatus],
@@ -166,7 +166,8 @@ mod tests {
 
     #[test]
     fn shares_grow_at_once_and_shrink_when_the_others_are_available() {
-        // Description, weights, clusters, replicas, volumes, previous, available, expected. The hub is `a`.
+        // Each case is (description, weights, clusters, replicas, has volumes, previous shares, available
+        // replicas, expected shares). The hub is `a`.
         let rows = [
             ("new", "", "a b c", 6, false, "", "", "a2 b2 c2"),
             ("weights", "a3 c0", "a b c", 9, false, "", "", "a7 b2 c0"),

@@ -26,7 +26,8 @@ struct Exporter {
 pub fn start(context: &Context, cache: Cache) {
     let queue = Queue::default();
     cache.follow(context, &queue, &cache.exports);
-    // Exports need this cluster's profile for its pod CIDRs.
+    // Requeue the ServiceExports when this cluster's ClusterProfile changes, because exporting depends on its
+    // pod CIDRs.
     let (exports, queued, own) = (cache.exports.clone(), queue.clone(), cache.member.name.clone());
     cache.member.clusters.on_change(move |name| {
         if name == own {
@@ -38,7 +39,7 @@ pub fn start(context: &Context, cache: Cache) {
         .run(Exporter { client: context.client.clone(), cache });
 }
 
-/// Updates all exports after leaving the set: sets `Ready` to false and removes `Conflict`.
+/// Updates all ServiceExports after leaving the cluster set: sets `Ready` to false and removes `Conflict`.
 pub async fn withdraw_conditions(client: &Client) -> Result<(), Error> {
     for export in list::<ServiceExport>(client, "").await? {
         let left = Verdict::new(false, "Pending", "the cluster is not in a cluster set");

@@ -124,7 +124,8 @@ impl Importer {
     /// Truncates the exports of other members that exceed their total endpoint limit. Returns the `Ready`
     /// condition for the completed import.
     ///
-    /// Earlier complete imports were within the limit, and are kept until they change.
+    /// An import that was written before its source member exceeded the endpoint limit is not truncated until
+    /// it next changes.
     fn reduce(&self, exports: &mut [Export]) -> (Verdict, After) {
         let (mut message, mut after) = ("the Service is imported".to_owned(), After::Change);
         for export in exports.iter_mut().filter(|export| export.cluster.name != self.cache.member.name) {

@@ -22,7 +22,7 @@ pub const MEMBER_ENDPOINTS_MAX: usize = 20_000;
 /// reachable.
 pub const REDUCED_SLICE_ENDPOINTS_MAX: usize = 20;
 
-/// Interval for rechecking whether the member behind a truncated import is within its limit again.
+/// Interval for rechecking whether a member whose exports were truncated is within its endpoint limit again.
 pub const REDUCED_IMPORT_RETRY: Duration = Duration::from_secs(60);
 
 /// Maximum exported labels and, separately, exported annotations.
@@ -41,7 +41,7 @@ pub const HUB_WRITE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Polling interval while waiting for the initial list of the hub's exports.
 pub const HUB_LIST_POLL: Duration = Duration::from_millis(250);
 
-/// Retry delay when a cache does not yet have an existing object.
+/// Retry delay when an object exists on the API server but is not in the informer cache yet.
 pub const STALE_CACHE_RETRY: Duration = Duration::from_millis(500);
 
 /// Retry delay when an unrelated object has a name that an import needs.

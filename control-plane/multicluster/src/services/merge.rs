@@ -40,7 +40,8 @@ pub fn reduce(export: &mut Export) -> bool {
     is_large
 }
 
-/// Merges ranked exports into an import with the properties of the oldest and the union of all ports.
+/// Merges a Service's exports, sorted oldest first, into an import. The import has the properties of the
+/// oldest export and the ports of all of them.
 pub fn import(exports: &[Export], own: &Cluster) -> Option<(ImportSpec, ExportedMetadata)> {
     let oldest = &exports.first()?.object.spec;
     let mut ports: Vec<Port> = Vec::new();
@@ -51,8 +52,8 @@ pub fn import(exports: &[Export], own: &Cluster) -> Option<(ImportSpec, Exported
             ports.push(port.clone());
         }
     }
-    // Use this cluster's family order, so that the cluster set IP is stable when another export becomes the
-    // oldest.
+    // Order the IP families as in this cluster instead of as in the oldest export, so that the cluster set IP
+    // does not change when another export becomes the oldest.
     let families = own.pod_cidrs.iter().map(|cidr| api::Family::of(cidr.addr()).name().to_owned());
     let ip_families = families.filter(|family| oldest.service.ip_families.contains(family)).collect();
     let spec = ImportSpec { ports, ip_families, ips: Vec::new(), ..oldest.service.clone() };

@@ -54,7 +54,7 @@ fn import_in(own: &str, exports: &[Export]) -> ServiceImport {
 }
 
 /// Formats a slice like `a http:8080 10.1.0.1 !10.1.0.2`, where `!` marks an unready endpoint.
-fn shown(slice: &EndpointSlice) -> String {
+fn render(slice: &EndpointSlice) -> String {
     let mut words = vec![label(&slice.metadata, SOURCE_CLUSTER).unwrap().to_owned()];
     words.extend(label(&slice.metadata, FALLBACK).map(|_| "fallback".to_owned()));
     for port in slice.ports.iter().flatten() {
@@ -70,7 +70,7 @@ fn shown(slice: &EndpointSlice) -> String {
 /// Returns the slices that cluster `z`, which exports nothing, derives from the exports.
 fn slices(exports: Vec<Export>) -> Vec<String> {
     let exports = merge::ranked(exports);
-    derived::slices(&import_in("z", &exports), "z", None, &exports).values().map(shown).collect()
+    derived::slices(&import_in("z", &exports), "z", None, &exports).values().map(render).collect()
 }
 
 fn local_slice(endpoints: Value) -> EndpointSlice {
@@ -142,7 +142,7 @@ fn other_clusters_are_the_fallback_of_a_service_that_prefers_near_endpoints() {
     let slices = vec![Arc::new(local_slice(json!([{"addresses": ["10.2.0.7"]}])))];
     let local = LocalExport { spec: exports[1].object.spec.service.clone(), slices };
     let planned = derived::slices(&import_in("b", &exports), "b", Some(&local), &exports);
-    let planned: Vec<String> = planned.values().map(shown).collect();
+    let planned: Vec<String> = planned.values().map(render).collect();
     assert_eq!(planned, ["a fallback http:8080 10.1.0.1", "b http:8080 10.2.0.7"]);
 }
 
@@ -242,7 +242,7 @@ impl Running {
     /// Returns the imported slices. Time is paused, so the controllers are idle after the sleep.
     async fn imported(&self) -> Vec<String> {
         tokio::time::sleep(Duration::from_secs(120)).await;
-        self.client.list::<EndpointSlice>("shop", IMPORTED).await.unwrap().iter().map(shown).collect()
+        self.client.list::<EndpointSlice>("shop", IMPORTED).await.unwrap().iter().map(render).collect()
     }
 
     async fn conditions(&self) -> Vec<String> {

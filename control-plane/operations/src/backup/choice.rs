@@ -1,7 +1,8 @@
 //! Chooses the backup to restore from a location.
 //!
-//! Backups are ranked by revision, because the timestamp in a name depends on the server's clock. If they do
-//! not form a single history, the operator must choose.
+//! Backups are ranked by store revision, because the timestamp in a backup's name depends on the server's
+//! clock. If the backups come from different clusters, or from both a cluster and its restored copy, the
+//! operator must choose.
 
 use std::collections::BTreeMap;
 

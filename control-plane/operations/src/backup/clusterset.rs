@@ -15,7 +15,8 @@ pub async fn suspend_members(data_dir: &Path, registry: &Registry) -> Result<(),
     if !super::restore::is_from_backup(data_dir).map_err(Status::internal)? {
         return Ok(());
     }
-    // Clusters that are not hubs must start even if their Secrets cannot be decrypted yet.
+    // Check the namespaces to see whether this cluster is a hub before reading any Secret. Other clusters
+    // must start even if their Secrets cannot be decrypted yet.
     let mut is_hub = false;
     let mut note = |namespace: &mut Value| is_hub |= names::member_of(meta::name(namespace)).is_some();
     registry.edit_restored("namespaces", &mut note).await?;

@@ -35,7 +35,8 @@ pub(super) struct Job {
 }
 
 impl Job {
-    /// Creates a backup. One with undecryptable objects replaces only the previous such backup, `unverified`.
+    /// Creates a backup. If some objects in it cannot be decrypted, no verified backup is pruned. It then
+    /// replaces only `unverified`, the previous backup that had the same problem.
     pub(super) fn run(&self, unverified: Option<&str>) -> Result<CompletedBackup, Error> {
         let key = Key::of_cluster(&self.pki_dir)?;
         let options = &self.source.backups;
@@ -90,8 +91,8 @@ impl Job {
             None => Err(Error::TooSlow),
         };
         let (mut piece, mut left) = next()?;
-        // The snapshot has now been taken. It may contain Secrets encrypted with a key that a rotation added
-        // after the keys were read.
+        // Check that the keys did not change while the snapshot was taken. Otherwise, it could contain
+        // Secrets encrypted with a new key that the archive lacks.
         if self.keys()? != keys {
             return Err(Error::KeysChanged);
         }

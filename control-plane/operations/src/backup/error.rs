@@ -17,10 +17,11 @@ pub enum Error {
     /// The server was started without backups.
     #[error("backups are not enabled on this server: start it with `Builder::backups`")]
     Disabled,
-    /// Communication over the socket in this data directory failed.
+    /// Communication with the server over the backup socket failed. Contains the data directory and the
+    /// error.
     #[error("cannot reach the server in {0} ({1}): it must be running, and root is required")]
     Unreachable(PathBuf, io::Error),
-    /// The server closed the socket without a result.
+    /// The server closed the backup socket without sending a result.
     #[error("the server stopped before the backup completed")]
     Interrupted,
     /// An error reported by the server over the socket.
@@ -106,7 +107,7 @@ pub enum Error {
         "{0} exists, and a restore overwrites nothing. To replace this server, run `systemctl stop kontiki` and move {1} away"
     )]
     NotEmpty(PathBuf, PathBuf),
-    /// This path is locked.
+    /// Another process has locked this path.
     #[error("{0} is in use by another process")]
     InUse(PathBuf),
     /// A member of the old cluster responds at this peer URL.
@@ -121,7 +122,8 @@ pub enum Error {
          creates a second cluster: stop it, or add --force if you are sure that it is stopped"
     )]
     MayBeRunning(String, ProbeError),
-    /// The known servers are stopped, but there may be others.
+    /// The known servers of the old cluster are stopped, but it may have other servers that are still
+    /// running.
     #[error(
         "{0}. If such a server is still running, a restore creates a second cluster: add --force if \
          you are sure that all old servers are stopped"
@@ -133,13 +135,14 @@ pub enum Error {
          `kontiki leave --server NAME` there, and join a new one"
     )]
     HasQuorum(String),
-    /// The member at this peer URL has a higher revision.
+    /// The store member at this peer URL has a higher revision than this server, so the cluster should be
+    /// recovered from that member.
     #[error(
         "the server at {0} also survived and has newer data: run this command there. To discard that \
          data, stop that server first"
     )]
     NewerSurvivor(String),
-    /// A single-member cluster cannot lose quorum.
+    /// This is the cluster's only server, so it cannot have lost quorum and needs no recovery.
     #[error("this is the cluster's only server: it can start without any other")]
     OnlyServer,
     /// The server has no peer URL.

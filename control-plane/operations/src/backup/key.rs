@@ -49,7 +49,8 @@ impl Key {
         hex(self.derive(&format!("volume/{volume}")).as_ref())
     }
 
-    /// Computes the MAC for a volume's catalog. Nodes cannot derive the MAC from the repository password.
+    /// Computes the MAC that authenticates a volume's backup catalog. Nodes know the volume's restic
+    /// repository password, but cannot derive the MAC from it.
     pub(crate) fn catalog_mac(&self, volume: &str, json: &str) -> String {
         hex(self.derive(&format!("catalog/{volume}/{json}")).as_ref())
     }

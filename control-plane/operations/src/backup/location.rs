@@ -18,7 +18,7 @@ use super::{
     Error, Key, Options, Verified, archive,
     s3::{Bucket, Download, S3Error, Upload},
 };
-use crate::files::{failed, free_bytes, make_dir};
+use crate::files::{create_dir, failed, free_bytes};
 
 const PREFIX: &str = "kontiki-";
 const SUFFIX: &str = ".backup";
@@ -103,7 +103,8 @@ impl Location {
         Ok(Self { text: text.trim_end_matches('/').to_owned(), kind })
     }
 
-    /// Opens the location of `text`. If `text` refers to a single archive, also returns its name.
+    /// Opens the backup location that the path or URL `text` refers to. If `text` names a single archive,
+    /// also returns the archive's name.
     pub fn of_archive(text: &str, options: &Options) -> Result<(Self, Option<String>), Error> {
         let is_one = if text.contains("://") { text.ends_with(SUFFIX) } else { !Path::new(text).is_dir() };
         if !is_one {
@@ -158,8 +159,9 @@ impl Location {
     pub(super) fn create(&self, entry: &Entry, bytes: u64) -> Result<Writer, Error> {
         match &self.kind {
             Kind::Directory(dir) => {
-                make_dir(dir)?;
-                // Create the draft before checking space: this removes the leftovers of interrupted backups.
+                create_dir(dir)?;
+                // Create the temporary file before checking free space, because creating it removes the
+                // leftovers of interrupted backups.
                 let draft = Draft::create(&dir.join(&entry.name))?;
                 check_free_space(dir, bytes)?;
                 Ok(Writer::File(draft, dir.clone()))

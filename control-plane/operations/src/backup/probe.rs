@@ -20,8 +20,8 @@ use crate::{
 
 /// Probe timeout. Linux takes three seconds to report an unreachable neighbor.
 pub(super) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
-/// Number of attempts for an address that times out. Linux takes up to a minute to report a lost neighbor: 53
-/// s until its cache entry fails, 3 s for a new lookup, and timer slack.
+/// Number of attempts for an address that times out. Linux takes up to a minute to report a host on the local
+/// network as unreachable: 53 s until its neighbor cache entry fails, 3 s for a new lookup, and timer slack.
 const SILENT_ATTEMPTS: usize = 15;
 
 /// The transport for connecting to members.
@@ -76,7 +76,8 @@ pub enum ProbeError {
     Rejected(String),
 }
 
-/// Whether at least one of these members rejects the keys in `pki_dir`, and none accepts them.
+/// Returns whether at least one of the store members at `urls` rejects the TLS credentials in `pki_dir`, and
+/// none accepts them.
 #[boxed]
 pub async fn is_rejected(pki_dir: &Path, urls: &[String]) -> Result<bool, pki::Error> {
     let tls = tls_of(&Pki::load(pki_dir)?)?;

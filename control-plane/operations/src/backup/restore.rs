@@ -40,7 +40,7 @@ use super::{
     probe::{self, Dialer, Outcome},
 };
 use crate::{
-    files::{failed, make_dir, write_private},
+    files::{create_dir, failed, write_private},
     pki::Pki,
     presence::{self, delete_object},
 };
@@ -53,7 +53,8 @@ const STAGING: &str = "restoring";
 /// Marker file in a restored store, containing `FROM_BACKUP` or `FROM_SURVIVOR`. It is removed once the old
 /// servers' objects are deleted.
 const MARKER: &str = "restored";
-/// Marker file in a restored store, containing the name of a Node to delete at the first start.
+/// Marker file in a restored store. It contains the name of a Node to delete when the restored server first
+/// starts.
 const NODE_MARKER: &str = "replaced-node";
 const FROM_BACKUP: &str = "backup";
 const FROM_SURVIVOR: &str = "survivor";
@@ -74,7 +75,8 @@ pub struct Archive {
     are_servers_off: bool,
 }
 
-/// A later backup or its location cannot be read, so the list of old servers may be incomplete.
+/// The list of the old cluster's servers may be incomplete, because the backup location or a backup newer
+/// than the one being restored cannot be read.
 #[derive(Clone, Debug, thiserror::Error)]
 #[error("cannot check {path} for servers that joined after this backup ({})", chain(.cause))]
 pub struct Unreadable {
@@ -90,7 +92,8 @@ pub struct Member {
     pub peer_url: String,
 }
 
-/// An uncommitted restore whose data is in place. Dropping it removes the data.
+/// A restore whose files have been written to the data directory, but that is not committed yet. Dropping it
+/// removes those files.
 pub struct Pending {
     data_dir: PathBuf,
     is_finished: bool,
@@ -113,8 +116,8 @@ impl Archive {
         self.unreadable.as_ref()
     }
 
-    /// Fails if an old server is or may be running. `force` overrides only inconclusive probes. Takes about a
-    /// minute if an address times out.
+    /// Fails if a server of the backed-up cluster is or may be running. `force` overrides only inconclusive
+    /// probes. Takes about a minute if an address times out.
     #[boxed(?Send)]
     pub async fn check_old_servers(&mut self, force: bool) -> Result<(), Error> {
         let keys = archive::decode(&self.manifest.keys)?;
@@ -142,7 +145,7 @@ impl Archive {
     /// Extracts `pki` and `store` into a data directory that has neither. Calls
     /// [`check_old_servers`](Self::check_old_servers), unless that has already succeeded.
     pub fn restore(mut self, data_dir: &Path, member: Member) -> Result<Pending, Error> {
-        make_dir(data_dir)?;
+        create_dir(data_dir)?;
         let lock = lock(data_dir)?;
         check_empty(data_dir)?;
         if !self.are_servers_off {
@@ -150,7 +153,7 @@ impl Archive {
         }
         undo(data_dir)?;
         let staging = data_dir.join(STAGING);
-        make_dir(&staging)?;
+        create_dir(&staging)?;
         let pending = Pending { data_dir: data_dir.to_owned(), is_finished: false, _lock: lock };
         for (path, content) in archive::decode(&self.manifest.keys)? {
             if !path.components().all(|part| matches!(part, Component::Normal(_))) {
@@ -167,7 +170,7 @@ impl Archive {
         }
         draft.finish()?;
         let token = &self.manifest.source.cluster_token;
-        make_store(&snapshot, &staging.join("store"), member, token, FROM_BACKUP)?;
+        create_store(&snapshot, &staging.join("store"), member, token, FROM_BACKUP)?;
         for name in ["pki", "store"] {
             file::rename(&staging.join(name), &data_dir.join(name))?;
         }
@@ -215,8 +218,8 @@ pub fn check_empty(data_dir: &Path) -> Result<(), Error> {
     }
 }
 
-/// Whether the directory contains an unfinished restore. A store with a Raft log has already run, so it never
-/// counts as one.
+/// Returns whether the directory contains an unfinished restore. If the store has a Raft log, a server has
+/// already run on it, so the restore counts as finished.
 pub fn is_unfinished(data_dir: &Path) -> bool {
     data_dir.join(STAGING).exists() && matches!(data_dir.join("store/raft").try_exists(), Ok(false))
 }
@@ -258,7 +261,7 @@ pub fn check_quorum_is_lost(data_dir: &Path, force: bool) -> Result<(), Error> {
 /// any error that may have left the list incomplete.
 fn later_servers(location: &Location, name: &str, key: &Key) -> (BTreeSet<String>, Option<Unreadable>) {
     let head = |name: &str| archive::head(location.read(name)?, key);
-    // If the revision is unknown, every backup counts as later.
+    // If the revision of the backup being restored cannot be read, treat every other backup as newer.
     let revision = head(name).map_or(0, |(_, snapshot)| snapshot.revision);
     let (mut servers, mut unreadable) = (BTreeSet::new(), None);
     let entries = match location.list() {
@@ -318,11 +321,11 @@ pub fn from_survivor(data_dir: &Path) -> Result<(Header, PathBuf), Error> {
     let kept = data_dir.join(format!("store-before-{}", jiff::Timestamp::now().strftime("%Y%m%dT%H%M%SZ")));
     let recover = || -> Result<Header, Error> {
         remove(&work)?;
-        make_dir(&work)?;
+        create_dir(&work)?;
         let snapshot = work.join("snapshot");
         block_on(Box::pin(stopped::image(&store, &snapshot, &work.join("scratch"))))??;
         let member = Member { name, peer_url };
-        let header = make_store(&snapshot, &work.join("store"), member, &cluster_token, FROM_SURVIVOR)?;
+        let header = create_store(&snapshot, &work.join("store"), member, &cluster_token, FROM_SURVIVOR)?;
         let _store_lock = lock(&store.join("lock"))?;
         file::rename(&work.join("store"), &kept)?;
         renameat_with(CWD, &kept, CWD, &store, RenameFlags::EXCHANGE).map_err(|why| {
@@ -337,7 +340,13 @@ pub fn from_survivor(data_dir: &Path) -> Result<(Header, PathBuf), Error> {
     Ok((recovered?, kept))
 }
 
-fn make_store(snapshot: &Path, dir: &Path, member: Member, token: &str, from: &str) -> Result<Header, Error> {
+fn create_store(
+    snapshot: &Path,
+    dir: &Path,
+    member: Member,
+    token: &str,
+    from: &str,
+) -> Result<Header, Error> {
     let header = file::open(snapshot)?.header();
     let restored = restore::run(&Plan {
         image: snapshot.to_owned(),
@@ -380,7 +389,8 @@ pub async fn clean_up(data_dir: &Path, registry: &Registry) {
     let delete = async {
         let node_marker = marker.with_file_name(NODE_MARKER);
         if let Ok(name) = fs::read_to_string(&node_marker) {
-            // Try only once: at a later start, the Node belongs to this machine.
+            // Remove the marker first, so that the deletion is attempted only once. By the next start, this
+            // machine may have registered its own Node with that name.
             fs::remove_file(&node_marker).map_err(Status::internal)?;
             let nodes = GroupVersionResource::new("", "v1", "nodes");
             delete_object(registry, Target::new(nodes, "", name.as_str())).await?;
@@ -391,7 +401,8 @@ pub async fn clean_up(data_dir: &Path, registry: &Registry) {
             let upgrades = GroupVersionResource::new("kontiki.io", "v1", "upgrades");
             let crds = GroupVersionResource::new("apiextensions.k8s.io", "v1", "customresourcedefinitions");
             delete_object(registry, Target::new(upgrades, "", "cluster")).await?;
-            // Also delete the CRD, because its resource may not be served yet. The next upgrade recreates it.
+            // Also delete the Upgrade CRD. Its resource may not be served yet, in which case its objects
+            // cannot be deleted directly. The next upgrade recreates the CRD.
             delete_object(registry, Target::new(crds, "", "upgrades.kontiki.io")).await?;
         }
         fs::remove_file(&marker).map_err(Status::internal)
@@ -453,7 +464,7 @@ mod tests {
         let scratch = tempfile::tempdir().unwrap();
         let dir = scratch.path();
         for name in [STAGING, "store/superseded", "store/restored"] {
-            make_dir(&dir.join(name)).unwrap();
+            create_dir(&dir.join(name)).unwrap();
         }
         std::os::unix::fs::symlink("raft", dir.join("store/raft")).unwrap();
         assert!(!is_unfinished(dir));
@@ -473,7 +484,7 @@ mod tests {
     #[test]
     fn the_revision_of_a_later_restore_is_higher_whichever_backup_it_takes() {
         const MADE: u64 = 1_800_000_000_000;
-        let restored = |revision: i64, made, now| revision + bump(revision, made, now);
+        let restored = |revision: i64, created_at, now| revision + bump(revision, created_at, now);
         let first = restored(500, MADE, MADE + 1000);
         let after_writes = first + 5000;
         for (case, revision) in [

@@ -103,15 +103,15 @@ impl Service {
                 continue;
             }
             peers = current;
-            let is_made = self.back_up().await.is_ok();
-            due = Instant::now() + if is_made { interval } else { interval.min(RETRY) };
+            let succeeded = self.back_up().await.is_ok();
+            due = Instant::now() + if succeeded { interval } else { interval.min(RETRY) };
         }
     }
 
     /// Creates a backup and records the result.
     pub(super) async fn back_up(self: &Arc<Self>) -> Result<CompletedBackup, Error> {
         let _turn = self.turn.lock().await;
-        let completed = self.make().await;
+        let completed = self.create_backup().await;
         match &completed {
             Ok(CompletedBackup { location, revision, bytes, .. }) => {
                 info!(%location, revision, bytes, "backup created")
@@ -138,7 +138,7 @@ impl Service {
         completed
     }
 
-    async fn make(self: &Arc<Self>) -> Result<CompletedBackup, Error> {
+    async fn create_backup(self: &Arc<Self>) -> Result<CompletedBackup, Error> {
         let store = &self.job.store;
         let catch_up = async {
             let revision = store.read_revision().await.ok()?;
@@ -166,8 +166,8 @@ impl apiserver::Report for Service {
     fn metrics(&self, text: &mut String) {
         let (status, failures) = self.status.lock().clone();
         // If there is no backup, measure the age from the Unix epoch so that age-based alerts fire.
-        let made_s = status.last.map_or(0, |last| last.unix_ms / 1000);
-        let age_s = (now_unix_ms() / 1000).abs_diff(made_s);
+        let last_backup_s = status.last.map_or(0, |last| last.unix_ms / 1000);
+        let age_s = (now_unix_ms() / 1000).abs_diff(last_backup_s);
         let mut page = Page::new(Format::OpenMetrics);
         for (name, kind, help, value) in [
             ("kontiki_backup_age_seconds", Kind::Gauge, "Age of this server's last verified backup.", age_s),
@@ -175,7 +175,7 @@ impl apiserver::Report for Service {
                 "kontiki_backup_last_success_timestamp_seconds",
                 Kind::Gauge,
                 "Unix time of this server's last verified backup.",
-                made_s,
+                last_backup_s,
             ),
             ("kontiki_backup_failures_total", Kind::Counter, "Number of failed backups.", failures),
         ] {

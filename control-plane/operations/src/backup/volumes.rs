@@ -2,8 +2,9 @@
 //!
 //! A volume that was pending erasure in the restored data may have been put back into use since, and may have
 //! no backup. Before a restored server serves its first request, such volumes therefore get the `Retain`
-//! reclaim policy, and erase requests are removed from Nodes. The node-local trash is not sufficient: it does
-//! not cover CSI volumes, and cannot detect that a policy changed after the backup.
+//! reclaim policy, and erase requests are removed from Nodes. The trash in which nodes temporarily keep
+//! erased volumes is not sufficient: it does not cover CSI volumes, and cannot detect that a policy changed
+//! after the backup.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -25,9 +26,11 @@ use tracing::warn;
 
 use crate::lineage::GENERATION;
 
-/// Marker file in a restored store, containing the new generation. Removed once [`protect`] succeeds.
+/// Marker file in a restored store. It contains the restored cluster's new generation, and is removed once
+/// [`protect`] succeeds.
 pub(super) const MARKER: &str = "unchecked-volumes";
-/// Number of retries, one second apart. The store's only member must first elect itself.
+/// The number of retries, one second apart. Requests fail until the restored store's only member has elected
+/// itself leader.
 const RETRIES: usize = 30;
 
 /// Cancels pending erasures and publishes the [`GENERATION`] at the first start after a restore. The server
@@ -78,8 +81,8 @@ async fn edit_objects(registry: &Registry, generation: &str) -> Result<(), Statu
 /// Protects a volume from pending erasure. `claims` maps each non-terminating PVC's UID to whether the PVC
 /// has an owner.
 fn retain(volume: &mut Value, claims: &BTreeMap<String, bool>) {
-    // Any of the claim's transitive owners may have been deleted just before the backup, and a deleted CSI
-    // volume cannot be recovered from the trash.
+    // Also retain CSI volumes whose claim has an owner. Any of the claim's transitive owners may have been
+    // deleted just before the backup, and a deleted CSI volume cannot be recovered from a node's trash.
     let is_csi = volume["spec"]["csi"].is_object();
     let may_be_deleted = |uid: &str| claims.get(uid).is_none_or(|has_owner| *has_owner && is_csi);
     let is_ending = meta::is_terminating(volume)
@@ -94,8 +97,8 @@ fn retain(volume: &mut Value, claims: &BTreeMap<String, bool>) {
     }
 }
 
-/// Marks a local volume as restored, because it may have moved since the backup. Drops any pending request,
-/// which may already have been executed.
+/// Marks a local PersistentVolume as restored, because its data may have moved to another node since the
+/// backup. Drops any pending request annotation, because the request may already have been executed.
 pub(crate) fn mark_restored(volume: &mut Value) {
     let Some(Value::Object(annotations)) = volume.pointer_mut("/metadata/annotations") else { return };
     annotations.remove(REQUEST);

@@ -103,8 +103,8 @@ impl Network {
 struct Record {
     address: IpAddr,
     is_given: bool,
-    /// Whether the address was ever assigned to an interface. A NAT address never is, and must not count as
-    /// lost.
+    /// Whether the address was ever assigned to a local interface. An external NAT address never is, so its
+    /// absence must not be reported as a lost address.
     was_local: bool,
     /// The previous address, which was replaced because the machine lost it.
     previous: Option<IpAddr>,
@@ -126,7 +126,8 @@ impl Record {
 /// The machine's address is no longer assigned to any interface.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum AddressLost {
-    /// The address was configured with this flag.
+    /// The lost address was configured explicitly. Contains the address and the command-line flag that set
+    /// it.
     #[error(
         "this machine no longer has the address {0} configured with {1}: specify the new one, or \
          remove the setting to detect it automatically"
@@ -160,8 +161,8 @@ impl OwnAddress {
         let path = data_dir.join(FILE);
         let (stored, wanted) = (read_json::<Record>(&path)?, given.unwrap_or(last));
         let is_meant = |stored: &Record| {
-            // The process may have exited after recording a change in this file but before recording it
-            // elsewhere.
+            // The process may have exited after recording an address change in `address.json` but before
+            // updating its other files, so `last` can still be the old address.
             let has_left_it = given.is_none() && stored.previous == Some(wanted);
             let is_of_family = wanted.is_unspecified() && stored.address.is_ipv4() == wanted.is_ipv4();
             stored.address == wanted || has_left_it || is_of_family && !stored.is_given

@@ -13,8 +13,8 @@ use k8s_openapi::api::core::v1::{ConfigMap, Node};
 pub(crate) const NAMESPACE: &str = CLUSTER_CA.namespace;
 /// Node annotation with the CA generation that the node has adopted.
 pub(crate) const CONFIRMED: &str = "kontiki.io/ca-generation";
-/// Time for new tunnels to open and for requests on old tunnels to finish. Servers close the old tunnels once
-/// all nodes have confirmed.
+/// Time for the node to open new tunnels to the servers, and for requests on its old tunnels to finish.
+/// Servers close the old tunnels once all nodes have confirmed the new CA.
 const DRAIN: std::time::Duration = std::time::Duration::from_secs(5);
 
 /// Contents of the cluster CA ConfigMap. All certificates are PEM-encoded.
@@ -48,8 +48,8 @@ impl Announcement {
         }
     }
 
-    /// Writes the node's CA file, renews certificates issued by another CA, and confirms the generation.
-    /// Idempotent.
+    /// Writes the node's CA file, renews certificates issued by another CA, and annotates the Node with the
+    /// adopted CA generation. Idempotent.
     pub(crate) async fn adopt(
         &self,
         options: &crate::NodeOptions,
@@ -99,7 +99,7 @@ impl Announcement {
         if !self.signer.is_empty() && self.signer != self.trusted {
             tokio::time::sleep(DRAIN).await;
         }
-        // Confirm over a new connection, which proves that the new files work.
+        // Annotate the Node over a new connection, which proves that the new CA file and certificates work.
         let patch = &serde_json::json!({"metadata": {"annotations": {CONFIRMED: self.generation}}});
         let (session, name) = (signing::session(options)?, options.name.as_str());
         session.call(|api| async move { api.merge::<Node>("", name, patch).await }).await?;

@@ -1,4 +1,5 @@
-//! `kontiki clusterset`: clusters join a set with the same token format that machines use to join a cluster.
+//! `kontiki clusterset`: clusters join a cluster set with the same token format that machines use to join a
+//! cluster.
 
 use std::{net::SocketAddr, path::Path, sync::Arc};
 
@@ -42,7 +43,7 @@ pub enum Error {
     Set(#[from] admin::Error),
 }
 
-/// Administers one cluster's set membership. Operations that need only [`Self::client`] are in
+/// Administers a cluster's membership in a cluster set. Operations that need only [`Self::client`] are in
 /// [`multicluster::admin`].
 pub struct Administrator {
     admin: Admin,
@@ -70,7 +71,7 @@ impl Administrator {
         &self.client
     }
 
-    /// Makes the cluster the hub of a new set. Returns the join address.
+    /// Makes this cluster the hub of a new cluster set. Returns the join address.
     #[boxed]
     pub async fn init(&self, name: &str) -> Result<String, Error> {
         self.check_version().await?;
@@ -95,7 +96,7 @@ impl Administrator {
         Ok(token)
     }
 
-    /// Joins the set whose hub is at the invitation's address.
+    /// Joins the cluster set whose hub is at the invitation's address.
     #[boxed]
     pub async fn join(&self, name: &str, invitation: &Invitation) -> Result<(), Error> {
         self.check_version().await?;
@@ -112,7 +113,8 @@ impl Administrator {
         Ok(admin::join(&self.client, name, invitation).await?)
     }
 
-    /// Requires Kubernetes 1.37, because a rollback would return to a binary without cluster set support.
+    /// Requires Kubernetes 1.37. Until that upgrade is finished, the cluster could be rolled back to a binary
+    /// without cluster set support.
     async fn check_version(&self) -> Result<(), Error> {
         let version: Info =
             self.admin.request_json(Method::GET, "/version").await.map_err(super::Error::from)?;

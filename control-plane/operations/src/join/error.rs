@@ -42,7 +42,8 @@ pub enum Error {
     /// Joining would overwrite the keys in this directory.
     #[error("{0} contains the keys of another cluster")]
     ForeignKeys(PathBuf),
-    /// A server has already created a cluster in this directory.
+    /// The server was told to join a cluster, but its data directory holds a cluster that the server created
+    /// itself.
     #[error("{0} contains the data of a server that has not joined: omit --join, or use another directory")]
     HasData(PathBuf),
     /// A server with another name has joined from this directory.
@@ -66,7 +67,8 @@ pub enum Error {
     /// This data directory is locked.
     #[error("{0} is in use by another process")]
     InUse(PathBuf),
-    /// The configured port differs from this port, which all servers in the cluster must use.
+    /// The configured port differs from the port that all servers in the cluster must use. Contains the
+    /// required port.
     #[error("the servers of this cluster listen on port {0}: set it with --listen")]
     Port(u16),
     /// The joining server lacks the encryption configuration needed to decrypt the cluster's Secrets.
@@ -75,10 +77,11 @@ pub enum Error {
     /// The settings of the cluster are malformed.
     #[error("cannot parse the ConfigMap kube-public/cluster-info: {0}")]
     ClusterInfo(serde_json::Error),
-    /// There is no route to the cluster, and this flag is not set.
+    /// There is no route to the cluster, and no address is configured. Contains the flag that sets the
+    /// address.
     #[error("cannot detect the address of this machine: specify it with {0}")]
     NoAddress(&'static str),
-    /// There is no default route, and this flag was not given.
+    /// There is no default route, and no address is configured. Contains the flag that sets the address.
     #[error("this machine has no default route: specify its address with {0}")]
     NoDefaultRoute(&'static str),
     /// The peer listen address is not assigned to any local interface.
@@ -93,7 +96,7 @@ pub enum Error {
     /// A CertificateSigningRequest was denied or failed, with this message in its condition.
     #[error("cannot obtain a node certificate: {0}")]
     CertificateDenied(String),
-    /// A rotation announces a CA without a cross certificate.
+    /// The new CA announced during a CA rotation is not cross-signed by a CA that this node trusts.
     #[error("the announced CA is not signed by a CA that this node trusts")]
     UnendorsedCa,
     /// A certificate renewed during a rotation was issued by the wrong CA.

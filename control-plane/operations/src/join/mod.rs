@@ -21,6 +21,7 @@ mod error;
 pub mod identity;
 mod invitation;
 mod local_server;
+pub mod maintenance;
 pub mod membership;
 pub mod node;
 pub mod peer_url;
@@ -34,7 +35,6 @@ mod spare;
 pub(crate) mod tests;
 mod token;
 pub mod tokens;
-pub mod upkeep;
 
 use std::path::Path;
 

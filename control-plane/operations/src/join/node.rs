@@ -150,8 +150,8 @@ async fn establish_identity(options: NodeOptions, invitation: Option<Invitation>
     let ownership = identity::check(&options.data_dir)?;
     spare::select(&options, Timestamp::now())?;
     if let (true, Some(invitation)) = (Usage::Client.is_due(&options, Timestamp::now())?, &invitation) {
-        // After a year offline, the certificate has expired and cannot renew itself, so use the token. The
-        // key is still bound to the node name.
+        // After a year offline, the client certificate has expired and cannot authenticate its own renewal,
+        // so use the join token. The node name is still reserved for this node's key.
         let renewed = async { Usage::Client.obtain(&options, &invitation.accept().await?.0).await };
         if let Err(why) = renewed.await {
             info!(%why, "cannot renew the node's certificate with the token");
@@ -198,7 +198,8 @@ async fn join(
     Usage::Client.obtain(&options, &session).await?;
     // A certificate left over from before the join may have been issued for another node name.
     remove(&spare::path(&options))?;
-    // Refresh the server list: a newly restored server briefly lists the lost ones.
+    // Refresh the server list, because a newly restored server briefly still lists the servers that were
+    // lost.
     if let Ok((_, current)) = Box::pin(invitation.accept()).await {
         joined.cluster.servers = current.servers;
     }
@@ -277,7 +278,8 @@ pub(super) async fn delete_node(options: &NodeOptions) -> Result<(), Error> {
     while Instant::now() < deadline {
         match response {
             Ok(_) => tokio::time::sleep(LEAVE_POLL).await,
-            // Once its departure is recorded, the node loses read access, and the deletion follows.
+            // Once the controllers have recorded the node's departure, the node can no longer read its Node.
+            // Treat that as success, because they delete the Node next.
             Err(why) if why.is(404) || why.has_cause(CauseType::NodeDeparted) => return Ok(()),
             Err(why) => return Err(why.into()),
         }

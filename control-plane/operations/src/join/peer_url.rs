@@ -48,7 +48,8 @@ pub async fn maintain(members: Members, port: u16) {
         let (own, others): (Vec<_>, Vec<_>) = known.iter().partition(|member| member.id == id);
         let is_wrong = own.iter().any(|member| member.peer_ur_ls != [url.as_str()]);
         let has_leader = members.member.leadership_now().leader.is_some();
-        // A member without a leader may have missed a change of its own URL.
+        // Also request the update if this member has no leader, because its local membership data may then
+        // lack a change to its own peer URL.
         if is_wrong || !(has_leader || had_leader || own.is_empty()) {
             let others = others.iter().filter_map(|member| api_address(member.peer_ur_ls.first()?, port));
             let joined = members.options.join_address.as_deref().map(host_and_port);

@@ -121,8 +121,8 @@ pub async fn prepare(
     let has_moved = joined.move_to(own.get(), options.listen_peer);
     check_peer_listener(&own, joined.listen_peer)?;
     if has_moved {
-        // Reject a non-local address now. Otherwise a mistyped address would persist even after the setting
-        // is removed.
+        // Reject a non-local peer address before it is saved in the join state. Otherwise a mistyped address
+        // would persist even after the setting is removed.
         let listener = joined.listen_peer.map(|listen| listen.ip());
         if let Some(ip) = listener.filter(|ip| !ip.is_unspecified() && !is_local(*ip)) {
             return Err(Error::NotLocal(ip));
@@ -198,7 +198,8 @@ async fn join(mut options: ServerOptions, invitation: &Invitation) -> Result<Joi
         options.advertise = invitation.own_address(&cluster, FLAG).await?;
     }
     options.listen_peer.get_or_insert(SocketAddr::new(options.advertise, PEER_PORT));
-    // The `kubernetes` Service uses one port for all its endpoints.
+    // All servers must listen on the same port, because the `kubernetes` Service uses one port for all its
+    // endpoints.
     if ![0, cluster.port].contains(&options.listen.port()) {
         return Err(Error::Port(cluster.port));
     }
@@ -229,7 +230,8 @@ async fn join(mut options: ServerOptions, invitation: &Invitation) -> Result<Joi
 #[boxed]
 pub async fn check_invitation(invitation: &Invitation) -> Result<(), Error> {
     let (session, _) = invitation.accept().await?;
-    // A request without a name is authorized first, and then rejected as invalid.
+    // Test the token with a request that has no server name. The server authorizes such a request first, and
+    // then rejects it as invalid.
     match session.request_json::<serde_json::Value>(Method::POST, PATH).await {
         Err(why) if why.is(403) => Err(Error::NodeToken),
         Err(why) if !why.is(400) => Err(why.into()),
@@ -250,7 +252,8 @@ pub async fn remove_own_member(data_dir: &Path, name: &str, invitation: &Invitat
     let Ok(Servers { servers, .. }) = admin.request_json::<Servers>(Method::GET, PATH).await else {
         return Ok(false);
     };
-    // After a restore or on a cloned disk, the name may belong to another machine.
+    // Remove the member only if its peer URL points to this machine. After a restore or on a cloned disk, the
+    // same name may belong to another machine.
     let is_here =
         |server: &ServerSummary| socket_address(&server.peer_url).is_some_and(|peer| is_local(peer.ip()));
     let is_member = servers.iter().any(|server| server.name == name && is_here(server));

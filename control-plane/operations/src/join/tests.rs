@@ -15,12 +15,12 @@ use tempfile::TempDir;
 use super::{
     Error, Invitation, Token,
     cluster_ca::Announcement,
+    maintenance::NodeMaintenance,
     node,
     revocation::{RevocationTarget, Revocations},
     server,
     signing::Usage,
     tokens::Role,
-    upkeep::NodeMaintenance,
 };
 use crate::{NodeOptions, ServerOptions};
 
@@ -127,14 +127,15 @@ async fn a_node_renews_its_certificates_and_cannot_rejoin_after_leaving() {
     let token = cluster.token(Role::Node).await;
     let options = cluster.join(1, "n1", &token).await.unwrap();
     let remote = remote(&options);
-    let (upkeep, client) = (NodeMaintenance::new(&options, remote.clone()).unwrap(), Client::new(remote));
+    let (maintenance, client) =
+        (NodeMaintenance::new(&options, remote.clone()).unwrap(), Client::new(remote));
     let certificates =
         || [Usage::Client, Usage::Serving].map(|usage| std::fs::read(usage.files(&options).0).unwrap());
     let after = |days: i64| Timestamp::now() + SignedDuration::from_hours(24 * days);
     let before = certificates();
-    upkeep.renew(after(240)).await.unwrap();
+    maintenance.renew(after(240)).await.unwrap();
     assert_eq!(certificates(), before);
-    upkeep.renew(after(250)).await.unwrap();
+    maintenance.renew(after(250)).await.unwrap();
     assert!(certificates().iter().zip(&before).all(|(new, old)| new != old));
     client.get::<Node>("", "n1").await.unwrap();
 
@@ -147,17 +148,17 @@ async fn a_node_renews_its_certificates_and_cannot_rejoin_after_leaving() {
     again.metadata.annotations = Some(annotations);
     admin.delete::<Node>("", "n1", &Deletion::default()).await.unwrap();
     let before = certificates();
-    assert_error_contains(upkeep.renew(after(250)).await, "the cluster has no node n1");
+    assert_error_contains(maintenance.renew(after(250)).await, "the cluster has no node n1");
     assert_eq!(certificates(), before);
     client.create(&again).await.unwrap();
-    upkeep.renew(after(250)).await.unwrap();
+    maintenance.renew(after(250)).await.unwrap();
 
     node::delete_node(&options).await.unwrap();
     let before = certificates();
     while admin.find::<Node>("", "n1").await.unwrap().is_some() {
         tokio::task::yield_now().await;
     }
-    assert_error_contains(upkeep.renew(after(250)).await, "has left the cluster");
+    assert_error_contains(maintenance.renew(after(250)).await, "has left the cluster");
     assert_eq!(certificates(), before);
     // Leaving a second time succeeds, although the node is no longer allowed to read its Node.
     node::delete_node(&options).await.unwrap();
@@ -202,9 +203,9 @@ async fn a_node_and_the_membership_follow_a_lone_server_to_its_new_address() {
     server.stop().await.unwrap();
 
     let (server, stranger) = (start(2).await.unwrap(), Cluster::start().await);
-    let upkeep = NodeMaintenance::new(&options, remote(&options)).unwrap();
+    let maintenance = NodeMaintenance::new(&options, remote(&options)).unwrap();
     assert_error_contains(
-        upkeep.fetch_servers(&stranger.server.url()).await,
+        maintenance.fetch_servers(&stranger.server.url()).await,
         "is not a server of this cluster",
     );
     let port = server.address().port();
@@ -212,7 +213,7 @@ async fn a_node_and_the_membership_follow_a_lone_server_to_its_new_address() {
         while node::JoinState::read(&options.data_dir).unwrap().unwrap().cluster.urls()
             != [format!("https://198.51.100.2:{port}")]
         {
-            upkeep.fetch_servers(&server.url()).await.unwrap();
+            maintenance.fetch_servers(&server.url()).await.unwrap();
         }
         while !admin.members().await.unwrap().servers[0].peer_url.contains("127.0.0.2") {}
     };
@@ -298,15 +299,15 @@ async fn a_forged_cluster_info_adds_no_ca_and_does_not_hide_the_real_server() {
 async fn forged_servers_and_cas_do_not_replace_the_working_ones() {
     let cluster = Cluster::start().await;
     let options = cluster.join(1, "n1", &cluster.token(Role::Node).await).await.unwrap();
-    let upkeep = NodeMaintenance::new(&options, remote(&options)).unwrap();
-    let confirmed = async { while !upkeep.probe_servers().await {} };
+    let maintenance = NodeMaintenance::new(&options, remote(&options)).unwrap();
+    let confirmed = async { while !maintenance.probe_servers().await {} };
     tokio::time::timeout(std::time::Duration::from_secs(30), confirmed).await.unwrap();
     let after_restart =
         || node::JoinState::read(&options.data_dir).unwrap().unwrap().options(&options.data_dir).servers;
     let open_port = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-    upkeep.set_servers(&[open_port.local_addr().unwrap()]).await;
+    maintenance.set_servers(&[open_port.local_addr().unwrap()]).await;
     assert!(after_restart().contains(&options.servers[0]));
-    upkeep.set_servers(&[cluster.server.address()]).await;
+    maintenance.set_servers(&[cluster.server.address()]).await;
     assert_eq!(after_restart(), options.servers);
 
     let pki = cluster.server.pki();

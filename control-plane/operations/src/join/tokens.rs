@@ -18,7 +18,7 @@ use crate::ClusterAdmin;
 pub enum Role {
     /// A node.
     Node,
-    /// A node or a server. A server receives all cluster keys.
+    /// The token lets a machine join as a node or as a server. A server receives all cluster keys.
     Server,
 }
 

@@ -27,7 +27,7 @@ pub(super) struct Manifest {
     pub(super) object: Value,
 }
 
-/// The parsed contents of a listing.
+/// The parsed contents of the files in a manifest directory.
 #[derive(Default)]
 pub(super) struct Content {
     /// Manifests in apply order.
@@ -144,7 +144,7 @@ pub fn documents(file: &Path) -> Result<Vec<Value>, Box<dyn std::error::Error + 
     let options = serde_saphyr::options! {
         strict_booleans: false,
         legacy_octal_numbers: true,
-        // An error snippet could expose Secret data.
+        // Omit source snippets from parse errors, because they could expose Secret data.
         with_snippet: false,
         budget: serde_saphyr::budget! {
             max_nodes: limits::YAML_NODES_MAX,

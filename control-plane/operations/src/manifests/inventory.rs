@@ -1,5 +1,5 @@
-//! Stores each server's inventory of manifest objects in a Secret, because inventories contain hashes of
-//! Secrets.
+//! Stores each server's inventory, the list of objects in its manifest directory. The inventory is kept in a
+//! Secret, because it contains hashes of Secret manifests.
 
 use std::collections::BTreeMap;
 

@@ -19,10 +19,10 @@ pub(super) const POLL: Duration = Duration::from_secs(1);
 pub(super) const PRUNE_DELAY: Duration = Duration::from_secs(10);
 /// Interval between drift checks.
 pub(super) const RESYNC: Duration = Duration::from_secs(30);
-/// Backoff after a pass with errors.
+/// The backoff after an attempt to apply the manifests has errors.
 pub(super) const RETRY: Backoff = Backoff { first: POLL, max: RESYNC };
-/// Number of consecutive failed passes before errors are reported. The first failures are often transient,
-/// because a new CRD is not served immediately.
+/// The number of consecutive failed attempts to apply the manifests before errors are reported. The first
+/// failures are often transient, because a new CRD is not served immediately.
 pub(super) const REPORT_AFTER: u32 = 3;
 /// Maximum number of errors reported per pass.
 pub(super) const REPORTS_MAX: usize = 10;

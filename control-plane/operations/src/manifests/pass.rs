@@ -230,7 +230,8 @@ fn was_created(key: &Key, object: &Value) -> bool {
     meta::annotation(object, CREATED) == Some(key.to_string().as_str())
 }
 
-/// Sets or removes [`CREATED`]. A manifest that was exported from a cluster may have it already.
+/// Sets the [`CREATED`] annotation if `is_ours`, and removes it otherwise. A manifest that was exported from
+/// a cluster may already contain it.
 fn mark(key: &Key, manifest: &mut Value, is_ours: bool) {
     let annotations = &manifest["metadata"]["annotations"];
     if is_ours && (annotations.is_null() || annotations.is_object()) {

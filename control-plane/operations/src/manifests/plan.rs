@@ -20,8 +20,8 @@ impl fmt::Display for Key {
 pub(super) struct Entry {
     /// Hash of the manifest; `None` once it is removed from the directory.
     pub(super) hash: Option<String>,
-    /// Logical clock. When its manifest changes, a server picks a generation above those of all other
-    /// servers.
+    /// A logical clock that orders the servers' manifests for this object. When a server's manifest changes,
+    /// it picks a generation above those of all other servers.
     pub(super) generation: u64,
 }
 
@@ -30,15 +30,16 @@ pub(super) type Inventory = BTreeMap<Key, Entry>;
 
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Plan {
-    /// Must be stored before applying, so that a crash leaves no object untracked.
+    /// This server's updated inventory. It must be stored before the manifests are applied, so that a crash
+    /// leaves no object untracked.
     pub(super) inventory: Inventory,
     /// Objects that are not applied, each with the server that has a newer manifest.
     pub(super) overruled: BTreeMap<Key, String>,
     /// Objects marked as removed in an earlier pass. Each is paired with a server that still has its
     /// manifest, if any.
     ///
-    /// Objects are marked first so that, if two servers remove one concurrently, at least one sees the
-    /// other's removal.
+    /// An object is marked in the inventory one pass before it is deleted. If two servers lose its manifest
+    /// concurrently, at least one then sees the other's mark and deletes the object.
     pub(super) removed: Vec<(Key, Option<String>)>,
 }
 

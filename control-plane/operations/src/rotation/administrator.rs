@@ -16,7 +16,8 @@ const USER: &str = "kontiki-rotate";
 const POLL: Duration = Duration::from_millis(500);
 /// Interval between step requests once a phase takes longer than usual.
 const SLOW_POLL: Duration = Duration::from_secs(5);
-/// Delay before reporting the machines that are blocking a phase. Servers normally take 11 seconds.
+/// Delay before reporting the machines that are blocking a key rotation phase. Servers normally take 11
+/// seconds to confirm a phase.
 const PHASE_USUAL: Duration = Duration::from_secs(20);
 /// How long to retry an unreachable or failing server.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(60);
@@ -118,7 +119,8 @@ async fn call_endpoint<T: DeserializeOwned>(
     use crate::http::Error::{Connection, Refused};
     let (deadline, is_step) = (Instant::now() + RETRY_TIMEOUT, method == Method::POST);
     loop {
-        // Recreate the client each time, because the CA that issues its certificate changes.
+        // Recreate the admin client for each request, because a CA rotation changes the CA that must issue
+        // its certificate.
         let admin = Admin::of(data_dir, port, USER)?;
         let has_begun = is_step && !request.may_begin;
         match admin.request_json(method.clone(), &request.path()).await {

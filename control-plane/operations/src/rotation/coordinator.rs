@@ -169,7 +169,8 @@ impl Rotator {
                 };
                 Ok((now < at).then_some(Waiting::Tokens(at)))
             }
-            // Reissue again, to cover `--now` and Secrets written with an old token in the meantime.
+            // Reissue the tokens in Secrets in this phase too. This covers rotations started with `--now`,
+            // and Secrets written with an old token in the meantime.
             (Key::ServiceAccountKey, 2) => {
                 let is_done = tokens::reissue_in_secrets(&self.client, &self.api).await?;
                 Ok((!is_done).then_some(Waiting::Objects))
@@ -186,7 +187,7 @@ impl Rotator {
         }
     }
 
-    /// Announces the phase to the nodes through the cluster CA ConfigMap.
+    /// Announces the current CA rotation phase to the nodes through the cluster CA ConfigMap.
     async fn announce(&self, state: &State) -> Result<(), Status> {
         let (client, dir) = (&self.client, self.options.pki_dir.clone());
         // Read the ConfigMap before the keys and state, so that a slow request cannot overwrite a later

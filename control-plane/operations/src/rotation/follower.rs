@@ -16,8 +16,8 @@ use crate::{certificates::CertificateRole, pki::Pki};
 
 /// Retry delay after a failure.
 const RETRY: Duration = Duration::from_secs(2);
-/// Time until polled files are reloaded: the store checks its certificates every ten seconds, and the
-/// registry checks the encryption configuration every five.
+/// How long to wait for components to reload changed key files. The store checks its certificates every ten
+/// seconds, and the registry checks the encryption configuration every five.
 const SETTLING: Duration = Duration::from_secs(11);
 
 impl Rotator {
@@ -49,8 +49,8 @@ impl Rotator {
             if !state.is_in_progress() || self.is_behind(&state)? {
                 continue;
             }
-            // Also check the files: after a restore, they may be older than this server's confirmation in the
-            // store.
+            // Check the key files as well as the store. After a restore, the store may record that this
+            // server confirmed a phase that its files do not reflect.
             if state::has_confirmed(store, member, state.generation()).await?
                 && plan::generation(&self.options.pki_dir)? >= state.generation()
             {

@@ -1,7 +1,7 @@
 //! Rotation phases, each represented as files to write to the PKI directory.
 //!
-//! No phase changes a key together with its certificates, so the directory stays usable if a crash leaves a
-//! phase partially written.
+//! No rotation phase changes both a key and its certificates, so the PKI directory stays usable if a crash
+//! leaves a phase partially written.
 
 use std::{collections::BTreeMap, fs::File, path::Path};
 
@@ -75,7 +75,8 @@ fn encryption(current: &str) -> Result<(String, String), Status> {
     let used = with_keys_changed(&added, KeyChange::Use).map_err(refused)?;
     let old = keys_by_rule(current).unwrap_or_default().concat();
     let rules = keys_by_rule(&used).unwrap_or_default();
-    // The `Use` phase does not change which encryption provider comes first.
+    // Check that the new key becomes the write key. `KeyChange::Use` does not change which encryption
+    // provider comes first.
     let new_key_writes = |keys: &Vec<Value>| keys.first().is_some_and(|writer| !old.contains(writer));
     if !rules.iter().filter(|keys| keys.iter().any(|key| !old.contains(key))).all(new_key_writes) {
         return Err(Status::bad_request(
@@ -140,7 +141,8 @@ pub(super) fn write(dir: &Path, base: u64, phases: &[Phase]) -> Result<(), Statu
         for (name, text) in phase.iter().filter(|(name, _)| Pki::FILES.contains(&name.as_str())) {
             write_private(&dir.join(name), text.as_bytes()).map_err(internal)?;
         }
-        // Write the generation last, so that it never covers files lost in a power failure.
+        // Write the generation last, so that after a power failure it never records a phase whose files were
+        // lost.
         write_private(&dir.join("generation"), format!("{number}\n").as_bytes()).map_err(internal)?;
     }
     Ok(())
@@ -180,8 +182,8 @@ fn lock(dir: &Path) -> Result<File, Status> {
     Ok(directory)
 }
 
-/// Encrypts phases for the store, whose snapshots and history must not reveal keys. Returns nonce and
-/// ciphertext in Base64.
+/// Encrypts the key files of the rotation phases before they are written to the store, whose snapshots and
+/// history must not reveal keys. Returns the nonce and ciphertext in Base64.
 pub(super) fn seal(key: Key, dir: &Path, phases: &[Phase]) -> Result<String, Status> {
     let (nonce, mut bytes) =
         (rand::random::<[u8; NONCE_LEN]>(), serde_json::to_vec(phases).map_err(internal)?);

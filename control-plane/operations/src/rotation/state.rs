@@ -10,7 +10,8 @@ use super::{Key, internal};
 pub(super) const PREFIX: &str = "/kontiki/rotation/";
 /// The store key that holds the [`State`].
 const STATE: &str = "/kontiki/rotation/state";
-/// Key prefix, followed by a member ID, for the generation that each server has confirmed.
+/// The store key prefix under which each server records the key generation that it has confirmed. The
+/// server's member ID follows the prefix.
 const CONFIRMED: &str = "/kontiki/rotation/servers/";
 
 /// The current or most recent rotation.
@@ -18,11 +19,12 @@ const CONFIRMED: &str = "/kontiki/rotation/servers/";
 #[serde(rename_all = "camelCase")]
 pub(super) struct State {
     pub(super) key: Key,
-    /// The generation of the pki directories before the first phase.
+    /// The generation of the PKI directories before this rotation. A directory's generation counts all
+    /// rotation phases that were ever applied to it.
     pub(super) base: u64,
     /// Zero-based index of the current phase.
     pub(super) phase: usize,
-    /// The encrypted phases. They are removed when the rotation is complete.
+    /// The key files of all rotation phases, encrypted. They are removed when the rotation is complete.
     pub(super) sealed: Option<String>,
     /// When pods will have renewed their tokens, in Unix seconds.
     pub(super) tokens_renewed_at: Option<i64>,

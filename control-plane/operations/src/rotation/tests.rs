@@ -15,9 +15,9 @@ use crate::{
     NodeOptions,
     join::{
         Admin, Invitation,
+        maintenance::NodeMaintenance,
         tests::{prepare, remote},
         tokens::Role,
-        upkeep::NodeMaintenance,
     },
     pki::Pki,
 };
@@ -71,7 +71,7 @@ async fn scenario() {
     assert!(is_accepted(&old_node, &server).await);
     let (remote, stop) = (remote(&options), CancellationToken::new());
     let informers = Informers::new(remote.clone(), stop.clone());
-    let upkeep =
+    let maintenance =
         tokio::spawn(Box::pin(NodeMaintenance::new(&options, remote).unwrap().run(informers, stop.clone())));
     rotate(&data, &server, Key::Ca, |now| now.phase.is_none()).await;
     let new = Pki::load(&data.join("pki")).unwrap();
@@ -98,7 +98,7 @@ async fn scenario() {
     assert!(is_accepted(&pod(token_in_secret(&admin).await), &server).await);
     let accounts = api::GroupVersionResource::new("", "v1", "serviceaccounts");
     let target = api::objects::Target::new(accounts, "default", "default").subresource("token");
-    let asking = Admin::of(&data, Some(server.address().port()), "test").unwrap();
+    let client = Admin::of(&data, Some(server.address().port()), "test").unwrap();
     let body = json!({"apiVersion": "authentication.k8s.io/v1", "kind": "TokenRequest", "spec": {}});
     let response = admin.objects().create(&target, body.to_string().into(), admin.write_options()).await;
     let response: Value = serde_json::from_slice(&response.unwrap()).unwrap();
@@ -113,7 +113,7 @@ async fn scenario() {
     // `--now` retires the key first, and the Secret's token is reissued afterward.
     let key = Key::ServiceAccountKey;
     let mut urgent = Request { key, may_begin: true, skipped_nodes: Vec::new(), is_urgent: true };
-    while asking.request_json::<Progress>(Method::POST, &urgent.path()).await.unwrap().phase.is_some() {
+    while client.request_json::<Progress>(Method::POST, &urgent.path()).await.unwrap().phase.is_some() {
         urgent.may_begin = false;
         tokio::time::sleep(PAUSE).await;
     }
@@ -121,7 +121,7 @@ async fn scenario() {
     assert!(is_accepted(&pod(token_in_secret(&admin).await), &server).await);
 
     stop.cancel();
-    upkeep.await.unwrap().unwrap();
+    maintenance.await.unwrap().unwrap();
     server.stop().await.unwrap();
 }
 
@@ -136,7 +136,8 @@ async fn a_server_with_reverted_keys_gets_the_current_ones_from_its_peer() {
     let [original, first, second] = ["original", "a", "b"].map(|name| scratch.path().join(name));
     Pki::open(&original).unwrap();
     let revert = |dir: &std::path::Path| {
-        // Write the generation file last, so that the repair cannot start before the revert is complete.
+        // Write the generation file last, so that the server cannot start fetching the current keys before
+        // all files are reverted.
         for name in Pki::FILES.into_iter().rev() {
             let text = std::fs::read(original.join(name)).unwrap_or_default();
             crate::files::write_private(&dir.join("pki").join(name), &text).unwrap();
@@ -157,7 +158,7 @@ async fn a_server_with_reverted_keys_gets_the_current_ones_from_its_peer() {
         let servers = futures::future::try_join_all(starting).await.unwrap();
         rotate(&first, &servers[0], Key::ServiceAccountKey, |now| now.phase.is_none()).await;
         revert(&second);
-        // Any change wakes the follower, as a restart does.
+        // Any change to the rotation state makes the server recheck its keys, as a restart does.
         super::state::confirm(&servers[0].store().unwrap(), 0, 0).await.unwrap();
         let key = |dir: &std::path::Path| std::fs::read(dir.join("pki/sa.key")).unwrap();
         while key(&second) != key(&first) {

@@ -150,7 +150,7 @@ impl Administrator {
         }
     }
 
-    /// Requests a rollback or finalization, and removes the nodes in `skip` from the upgrade.
+    /// Requests that the upgrade be rolled back or finalized, and removes the nodes in `skip` from it.
     #[boxed]
     pub async fn set_goal(&self, goal: Goal, skip: &[String]) -> Result<Spec, Error> {
         let started = Instant::now();

@@ -12,7 +12,8 @@ use tokio::time::timeout;
 use super::{Instruction, Machine, PATH, Report};
 use crate::join::{Admin, Error, node};
 
-/// Per-server timeouts for an instruction or report, and for a part of the binary.
+/// The per-server timeouts for fetching an upgrade instruction or sending a report, and for downloading one
+/// chunk of the new binary.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 const PART_TIMEOUT: Duration = Duration::from_secs(70);
 
@@ -52,7 +53,8 @@ impl Connection {
         }
     }
 
-    /// Fetches this machine's instruction, or `None` if there has been no upgrade.
+    /// Fetches the upgrade instruction for this machine. Returns `None` if the cluster has never been
+    /// upgraded.
     #[boxed]
     pub async fn instruction(&mut self) -> Result<Option<Instruction>, Error> {
         let response = self.send_request(Method::GET, Query::default(), RESPONSE_TIMEOUT).await?;

@@ -1,8 +1,9 @@
 //! Version emulation (KEP-4330): a server serves the previous Kubernetes version until no member can roll
 //! back to the old binary.
 //!
-//! The store's [level](store::level) determines the version, so all servers switch at the same log entry, and
-//! the old binary rejects the data as soon as it may contain anything new.
+//! The store's feature [level](store::level) determines the served Kubernetes version, so all servers switch
+//! at the same Raft log entry. Once the store may contain data specific to the new version, the old binary
+//! refuses to open it.
 
 use api::KubernetesVersion;
 use registry::{Registry, VersionSource};

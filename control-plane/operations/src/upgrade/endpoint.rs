@@ -29,8 +29,9 @@ pub const PATH: &str = "/kontiki/upgrade";
 const PART_BYTES_MAX: u64 = 4 << 20;
 /// Report messages are truncated to this many characters.
 const MESSAGE_CHARS_MAX: usize = 300;
-/// Minimum interval between reports from one machine. Writes to the object use optimistic concurrency, so a
-/// node that reported continuously would starve all other machines and the administrator's rollback.
+/// Minimum interval between upgrade reports from one machine. Writes to the Upgrade object use optimistic
+/// concurrency, so a node that reported continuously would starve all other machines and the administrator's
+/// rollback.
 const REPORT_INTERVAL_MIN: Duration = Duration::from_secs(1);
 
 /// The handler for the upgrade endpoint.
@@ -105,7 +106,8 @@ impl Endpoint {
             return Err(Status::too_many_requests(format!("{machine} is reporting too frequently"), 1));
         }
         let patch = upgrade.patch("status", &json!({"reports": {machine.to_string(): report}}));
-        // The machine has no permissions on the object, so the server writes its entry on its behalf.
+        // The reporting machine has no permissions on the Upgrade object, so the server records the report
+        // under its own identity.
         let (server, options) = (presence::server_identity(), presence::write_options());
         self.registry.patch(&server, &Upgrade::location(), PatchBody::Merge(patch), &options).await.map(drop)
     }

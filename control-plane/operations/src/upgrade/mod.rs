@@ -11,8 +11,9 @@
 //! write it. Machines never access the object directly: a server sends each machine its instruction, and
 //! records the machine's report under the name in the machine's certificate.
 //!
-//! Until an upgrade is finalized, supervisors run the old version while servers run the new one or a mix. The
-//! object and the endpoint may therefore gain optional fields, but must not change otherwise.
+//! Until an upgrade is finalized, each machine's supervisor process runs the old version, while servers may
+//! run either version. The Upgrade object and the upgrade endpoint may therefore gain optional fields, but
+//! must not change otherwise.
 
 mod administrator;
 pub(crate) mod cluster;
@@ -41,9 +42,9 @@ pub const DIRECTORY: &str = "/var/lib/kontiki-upgrade";
 /// Whether a rollback is no longer possible, so that data specific to this version may be stored: a new kind,
 /// field or API version, or a new on-disk format on a node.
 ///
-/// Call this before each such write, because the result changes at runtime. It needs no API access and costs
-/// one `stat` of the pending-upgrade marker file, which also gates the store's feature level. Lower-level
-/// crates receive this function as a callback.
+/// Call this before every write of data that the previous version cannot read, because the result changes at
+/// runtime. It needs no API access and costs one `stat` of the pending-upgrade marker file, which also gates
+/// the store's feature level. Lower-level crates receive this function as a callback.
 pub fn is_finalized() -> bool {
     pending_file().try_exists().is_ok_and(|exists| !exists)
 }

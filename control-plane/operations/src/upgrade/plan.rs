@@ -8,13 +8,13 @@ use super::{Cluster, Goal, Machine, Phase, Progress, State, Upgrade};
 
 /// Timeout for a machine's first report. Machines poll for instructions every few seconds.
 const SILENCE_MAX: Duration = Duration::from_secs(60);
-/// Time after which preparation fails if no download has advanced. A machine that still reaches a server
-/// reports a stall earlier.
+/// The `Preparing` phase fails if no machine's download has advanced for this long. A machine that can still
+/// reach a server reports its own stalled download sooner.
 const STALL_MAX: Duration = Duration::from_secs(10 * 60);
 /// Time allowed per machine in addition to the health timeouts of the new and the old binary. It covers
 /// stopping the process twice, and polling delays.
 const TURN_MARGIN: Duration = Duration::from_secs(120);
-/// The node count divided by this is the number of agents that restart at once (at least one).
+/// The number of agents that restart at once is the node count divided by this value, and at least one.
 const NODE_BATCH_DIVISOR: usize = 10;
 /// Maximum number of machine names in a message.
 const NAMED_MAX: usize = 5;
@@ -131,8 +131,8 @@ impl<'a> Plan<'a> {
         }
     }
 
-    /// Handles the `Upgraded` phase. Only a server failure triggers a rollback: a node must not be able to
-    /// restart the servers at will.
+    /// Handles the `Upgraded` phase. Only a server failure triggers a rollback. A rollback restarts the
+    /// servers, and a node must not be able to cause that by reporting a failure.
     fn hold(&mut self) {
         if let Some(failure) = self.failure(|machine| machine.server_name().is_some()) {
             self.give_up(failure);

@@ -26,7 +26,8 @@ use super::{
 use crate::{ClusterAdmin, join};
 
 const POLL: Duration = Duration::from_millis(200);
-/// Maximum time without progress. It exceeds the controller's timeout for stopping pods.
+/// How long the admin client waits for a volume operation that makes no progress. This exceeds the volume
+/// controller's timeout for stopping pods.
 const STALL_TIMEOUT: Duration = Duration::from_secs(15 * 60);
 /// Maximum number of resubmissions after a conflict with the controller.
 const CONFLICTS_MAX: usize = 5;
@@ -214,7 +215,8 @@ impl Plan {
             let activity = match polled {
                 Ok(Progress::Done(message)) => return Ok(message),
                 Ok(Progress::Running(activity)) => activity,
-                // The operation survives a restart of the server.
+                // Keep polling after an API error, because the volume operation survives a restart of the
+                // server.
                 Err(Error::Api(error)) if !error.is_not_found() => chain(&error),
                 Err(error) => return Err(error),
             };

@@ -32,7 +32,8 @@ use super::{
 pub(super) const IDLE_POLL: Duration = Duration::from_secs(10);
 /// Poll interval for running operations. A completed task advances its operation immediately.
 const BUSY_POLL: Duration = Duration::from_secs(2);
-/// How often terminating pods are checked. This adds to the downtime of a move.
+/// How often the controller checks whether a volume's pods have terminated. This interval adds to the
+/// downtime when a volume is moved.
 const DRAIN_POLL: Duration = Duration::from_millis(250);
 const SWEEP_PERIOD: Duration = Duration::from_secs(30);
 /// Seconds after a volume switches nodes during which a scheduler with a stale cache may still bind pods to

@@ -32,8 +32,8 @@ const LISTING: &str = "application/vnd.x.restic.rest.v2";
 const KINDS: [&str; 5] = ["data", "index", "keys", "locks", "snapshots"];
 /// Maximum number of concurrent requests. Each holds one file in memory.
 const CALLS_MAX: usize = 16;
-/// Delays before rechecking a node's access. A node can see its task before this server's cache does, and
-/// restic does not retry a denied request.
+/// Delays before rechecking whether a node may access a restic repository. The node can see the VolumeTask
+/// that grants access before this server's cache does, and restic does not retry a denied request.
 const CACHE_WAITS_MS: [u64; 4] = [20, 100, 400, 1500];
 
 pub(super) struct Endpoint {
@@ -136,8 +136,8 @@ pub(super) async fn execute(
     let empty = || ServiceResponse::bytes(BINARY, Bytes::new());
     match (call.method.as_str(), grant) {
         ("GET", _) if path == "password" => {
-            // On a task's first request, detect that this server's backup location differs from the
-            // controller's.
+            // The controller has already written the volume's catalog. If it is missing here, this server
+            // uses a different backup location, so fail the VolumeTask on its first request.
             storage.size(&format!("{volume}/{CATALOG}")).await?.ok_or(Error::NoCatalog)?;
             Ok(ServiceResponse::bytes("text/plain", storage.password(volume).await?))
         }

@@ -10,8 +10,8 @@
 //!
 //! 1. A volume switches to a new copy in one update of its PersistentVolume, after that copy is complete. An
 //!    earlier failure leaves the old copy in use.
-//! 2. A node can access a repository only while it has a task for that repository, and cannot delete or
-//!    overwrite a backup.
+//! 2. A node can access a volume's restic repository only while it has a VolumeTask for that repository, and
+//!    cannot delete or overwrite a backup.
 //! 3. Only snapshots in the repository's catalog are restored. The catalog also records which copy of the
 //!    volume is valid, so a cluster that was restored to an older state can be corrected.
 //!

@@ -31,14 +31,14 @@ const INTERVAL_MIN: i64 = 60;
 pub(super) const RETRY: i64 = 30;
 /// Retry delay for scheduled backups.
 const SCHEDULE_RETRY: i64 = 300;
-/// Timeout for a step during which pods cannot start.
+/// The timeout, in seconds, for a step of a volume operation that blocks pods from mounting the volume.
 const HELD_TIMEOUT: i64 = 600;
 /// Timeout for steps that do not block pods, which may copy a whole volume.
 const COPY_TIMEOUT: i64 = DAY;
 /// After a cluster restore, a node has this long to register before its volumes are restored elsewhere.
 pub(super) const REJOIN_GRACE: i64 = 60;
-/// Minimum volume size for a delta transfer. Below it, a full pass is about as fast and also creates a
-/// backup.
+/// Minimum volume size for a delta transfer during a move. For smaller volumes, a regular backup and restore
+/// is about as fast, and also leaves a backup.
 const DELTA_VOLUME_BYTES_MIN: u64 = 16 << 20;
 
 /// A volume and the objects that affect it.
@@ -75,8 +75,9 @@ impl View {
         self.nodes.iter().map(|node| &**node).find(|node| refs::name(*node) == name)
     }
 
-    /// Returns the name of the node that holds the valid copy. Node labels must not determine access to
-    /// backups, because a node can change its own labels.
+    /// Returns the name of the node that holds the volume's current data, taken from the PV's node affinity.
+    /// The name is not matched against node labels, because a node could change its own labels to gain access
+    /// to backups.
     pub(super) fn holder(&self) -> &str {
         affinity(&self.volume).unwrap_or_default()
     }
@@ -162,7 +163,8 @@ pub(super) fn start(view: &View) -> Option<Operation> {
         None if view.is_backup_due() => (automatic(Verb::Backup), Trigger::Schedule),
         None => return None,
     };
-    // A restore may replace an operation that has switched copies but cannot finish.
+    // A restore may replace an operation that has already switched the volume to the new copy but cannot
+    // finish.
     let may_replace = |running: &Operation| {
         running.step >= Step::Activate && view.state.failure.is_some() && request.verb == Verb::Restore
     };
@@ -186,7 +188,8 @@ pub(super) fn start(view: &View) -> Option<Operation> {
 pub(super) fn check(view: &View, operation: &Operation) -> Result<(), Error> {
     if operation.step < Step::Activate {
         let is_canceled = view.request().is_some_and(|request| request.verb == Verb::Cancel);
-        // A source node that has recovered holds newer data than the backup.
+        // If the volume's original node has recovered, its data is newer than the backup that this operation
+        // would restore.
         let is_back = view.node(&operation.from).is_some_and(is_ready) && !view.is_missing();
         if is_canceled || operation.trigger == Trigger::Recovery && is_back {
             return Err(Error::Canceled);
@@ -223,8 +226,9 @@ pub(super) fn is_delta(step: Step) -> bool {
     matches!(step, Step::SendDelta | Step::ApplyDelta)
 }
 
-/// Whether a move can use a delta transfer. A delta creates no backup, so an earlier backup is required: if
-/// the target node fails after the switch, a restore is the only way to recover.
+/// Whether a volume move can use a delta transfer instead of a backup and restore. A delta transfer creates
+/// no backup, so an earlier backup must exist: if the target node fails after the volume has switched to it,
+/// a restore is the only way to recover.
 fn can_use_delta(view: &View, operation: &Operation) -> bool {
     let is_supported = |name: &str| {
         view.node(name).is_some_and(|node| annotation(&node.metadata, SUPPORTED) == Some(WITH_DELTAS))
@@ -240,7 +244,7 @@ pub(super) fn holds(operation: &Operation) -> bool {
     operation.request.verb != Verb::Backup && operation.step >= Step::Stop
 }
 
-/// The task of the current step, if a node performs it.
+/// Returns the VolumeTask spec for the operation's current step, or `None` if no node performs that step.
 pub(super) fn task(view: &View, operation: &Operation) -> Option<Spec> {
     let back_up = |mode| (&operation.from, view.epoch(), Action::Backup { mode });
     let (node, epoch, action) = match operation.step {

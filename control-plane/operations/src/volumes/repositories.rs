@@ -11,8 +11,8 @@ use tokio::io::AsyncReadExt as _;
 use super::{Error, storage::Storage};
 
 pub(super) const CATALOG: &str = "kontiki.json";
-/// Maximum age of a live lock. restic renews its lock every five minutes, so an older lock belongs to a dead
-/// process.
+/// The maximum age of a restic repository lock that is still in use. restic renews its lock every five
+/// minutes, so an older lock belongs to a dead process.
 const LOCK_SECONDS_MAX: i64 = 15 * 60;
 /// Timeout for pruning a repository. The volume's backups are blocked during a prune.
 const PRUNE_TIMEOUT: Duration = Duration::from_secs(3600);
@@ -40,7 +40,8 @@ pub trait Repositories: Send + Sync {
 impl Repositories for Storage {
     async fn catalog(&self, volume: &str) -> Result<Option<Catalog>, Error> {
         if let Some(json) = self.read(&format!("{volume}/{CATALOG}"), None).await? {
-            // The MAC also covers fields that this version does not know (invariant C10).
+            // Parse the catalog as untyped JSON, so that the MAC check also covers fields that this version
+            // does not know (invariant C10).
             let file: Value = serde_json::from_slice(&json)?;
             let catalog = file["catalog"].to_string();
             let expected = self.key().await?.catalog_mac(volume, &catalog);
@@ -48,7 +49,8 @@ impl Repositories for Storage {
                 .map_err(|_| Error::ForgedCatalog)?;
             return Ok(Some(serde_json::from_str(&catalog)?));
         }
-        // A new catalog would expire all existing snapshots (invariant D2).
+        // Fail if snapshots exist without a catalog. Starting a new catalog would cause all of them to be
+        // deleted as expired (invariant D2).
         if self.snapshots(volume).await?.is_empty() { Ok(None) } else { Err(Error::NoCatalog) }
     }
 
@@ -68,8 +70,8 @@ impl Repositories for Storage {
     }
 
     async fn unlock(&self, volume: &str) -> Result<(), Error> {
-        // Use the catalog's modification time, because the backup location's clock may differ from this
-        // server's.
+        // Use the catalog file's modification time as the current time. Lock timestamps come from the backup
+        // location's clock, which may differ from this server's.
         let Some((_, now)) = self.stat(&format!("{volume}/{CATALOG}")).await? else { return Ok(()) };
         for lock in self.list(&format!("{volume}/locks")).await? {
             if now - lock.modified_s > LOCK_SECONDS_MAX {

@@ -1,5 +1,5 @@
-//! The effects of each step. A step ends with a conditional update of the PersistentVolume, so everything
-//! before that update may run twice.
+//! Performs the steps of volume operations. A step ends with a conditional update of the PersistentVolume. If
+//! that update fails, the step is repeated, so everything before it may run twice.
 
 use client::{
     error::chain,
@@ -275,7 +275,8 @@ impl Shared {
         }
         if has_moved {
             self.retire(view, view.holder(), catalog.epoch, true).await?;
-            // Even an authentic catalog must not be able to mount an arbitrary host directory.
+            // Force the last path component to be the volume name, so that even an authentic catalog cannot
+            // make pods mount an arbitrary host directory.
             let directory = catalog.path.rsplit_once('/').unwrap_or_default().0;
             patch = switch(catalog.epoch, &catalog.node, &format!("{directory}/{}", view.name()));
         }
@@ -354,15 +355,16 @@ impl Shared {
         if let Trigger::Snapshot(uid) = &operation.trigger {
             snapshots::report(&self.client, uid, Err(message.as_str())).await?;
         }
-        // Abandon the staged copy only after the update: until then, the operation could still switch to it.
+        // Discard the copy staged on the target node only after the PersistentVolume records the failure.
+        // Until then, the operation could still switch the volume to that copy.
         if state.operation.is_none() {
             self.abandon(view, operation).await?;
         }
         Ok(())
     }
 
-    /// Patches the volume with `state`, the corresponding hold annotation and `patch`, then deletes the
-    /// previous state's task.
+    /// Patches the volume with `state` and `patch`, and updates the annotation that blocks mounts to match
+    /// `state`. Then deletes the previous state's task.
     async fn save(&self, view: &View, state: &State, mut patch: Value) -> Result<(), client::Error> {
         let annotations = &mut patch["metadata"]["annotations"];
         let is_unfilled = view.annotation(SOURCE).is_some() && annotations.get(SOURCE).is_none();
@@ -390,8 +392,8 @@ impl Shared {
         tasks::clean_up(&self.client, view.name(), &operation.to, operation.id, Action::Abandon).await
     }
 
-    /// Deletes the pods that are bound to a node without the valid copy, so that their controllers replace
-    /// them.
+    /// Deletes the volume's pods that are bound to a node that does not hold its current data, so that their
+    /// controllers replace them.
     pub(super) async fn delete_misplaced_pods(&self, view: &View) -> Result<(), client::Error> {
         for pod in self.pods(view).await? {
             if let Some(node) = plan::node_of(&pod).filter(|node| *node != view.holder()) {

@@ -20,7 +20,7 @@ use tokio::{process::Command, task::spawn_blocking, time::Instant};
 use super::Error;
 use crate::{
     backup::{self, Key, Options, check_free_space, s3},
-    files::{failed, make_dir},
+    files::{create_dir, failed},
 };
 
 /// Maximum file size. restic's packs are about 16 MiB by default.
@@ -219,7 +219,7 @@ fn read_file(path: &Path, range: Range<u64>) -> io::Result<Bytes> {
 fn write_file(path: &Path, content: &[u8]) -> Result<(), Error> {
     let directory = path.parent().unwrap_or(path);
     let missing = directory.ancestors().take_while(|ancestor| !ancestor.exists()).count();
-    make_dir(directory)?;
+    create_dir(directory)?;
     for parent in directory.ancestors().skip(1).take(missing) {
         durable_file::sync_directory(parent).map_err(failed("sync", parent))?;
     }

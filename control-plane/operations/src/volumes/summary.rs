@@ -74,7 +74,7 @@ pub async fn list(client: &Client) -> Result<Vec<Summary>, client::Error> {
             node: plan::affinity(volume).unwrap_or_default().to_owned(),
             backup_age_seconds: state.last_backup.map(|backup| now.abs_diff(backup.time)),
             activity: state.operation.as_ref().map(activity),
-            // The message can contain the output of a pod's hook.
+            // Replace control characters, because the message can contain the output of a pod's hook.
             failure: state.failure.map(|failure| failure.message.replace(char::is_control, " ")),
         });
     }

@@ -32,8 +32,8 @@ enum Limited {
     Claim,
 }
 
-/// Returns the constrained kind that the request writes, if any. A pod's resources change only through
-/// `resize`.
+/// Returns whether the request writes a pod or a PVC that LimitRanges constrain. An existing pod's resources
+/// can change only through the `resize` subresource.
 fn limited(request: &Request<'_>) -> Option<Limited> {
     if request.old_object().is_some_and(meta::is_terminating) {
         return None;
@@ -147,9 +147,9 @@ fn claim_faults(range: &Value, claim: &Value) -> Vec<String> {
         for (name, least) in Amounts::read(limit.get("min")).iter() {
             faults.add(below(KIND, name, least, requests.get(name), None));
         }
-        for (name, most) in Amounts::read(limit.get("max")).iter() {
-            // A claim has no limits, so the maximum applies to its request.
-            faults.add(above(KIND, name, most, "request", requests.get(name), None));
+        for (name, max) in Amounts::read(limit.get("max")).iter() {
+            // A PVC has no resource limits, so the LimitRange's maximum applies to its storage request.
+            faults.add(above(KIND, name, max, "request", requests.get(name), None));
         }
     }
     faults.0
@@ -168,8 +168,8 @@ impl Faults {
         for (name, least) in Amounts::read(limit.get("min")).iter() {
             self.add(below(kind, name, least, requests.get(name), limits.get(name)));
         }
-        for (name, most) in Amounts::read(limit.get("max")).iter() {
-            self.add(above(kind, name, most, "limit", limits.get(name), requests.get(name)));
+        for (name, max) in Amounts::read(limit.get("max")).iter() {
+            self.add(above(kind, name, max, "limit", limits.get(name), requests.get(name)));
         }
         for (name, ratio) in Amounts::read(limit.get("maxLimitRequestRatio")).iter() {
             self.add(unbalanced(kind, name, ratio, requests.get(name), limits.get(name)));
@@ -192,32 +192,32 @@ fn below(
     limit.filter(|limit| *limit < least).map(|limit| format!("{rule}, but limit is {limit}"))
 }
 
-/// Returns a violation message if a value exceeds the maximum `most`. `first` must be set, and the message
-/// refers to it as `word`. `other` is a resource request that is checked only if set.
+/// Returns a violation message if `first` is missing, or if `first` or `other` exceeds `max`. `word` is the
+/// name of `first` in the message, such as `request`. `other` is an optional resource request.
 fn above(
     kind: &str,
     name: &str,
-    most: Quantity,
+    max: Quantity,
     word: &str,
     first: Option<Quantity>,
     other: Option<Quantity>,
 ) -> Option<String> {
-    let rule = format!("maximum {name} usage per {kind} is {most}");
+    let rule = format!("maximum {name} usage per {kind} is {max}");
     let Some(first) = first else { return Some(format!("{rule}.  No {word} is specified")) };
-    if first > most {
+    if first > max {
         return Some(format!("{rule}, but {word} is {first}"));
     }
-    other.filter(|request| *request > most).map(|request| format!("{rule}, but request is {request}"))
+    other.filter(|request| *request > max).map(|request| format!("{rule}, but request is {request}"))
 }
 
 fn unbalanced(
     kind: &str,
     name: &str,
-    most: Quantity,
+    max: Quantity,
     request: Option<Quantity>,
     limit: Option<Quantity>,
 ) -> Option<String> {
-    let rule = format!("{name} max limit to request ratio per {kind} is {most}");
+    let rule = format!("{name} max limit to request ratio per {kind} is {max}");
     let given = |amount: Option<Quantity>| amount.filter(|amount| !amount.is_zero());
     let Some(request) = given(request) else {
         return Some(format!("{rule}, but no request is specified or request is 0"));
@@ -226,7 +226,7 @@ fn unbalanced(
         return Some(format!("{rule}, but no limit is specified or limit is 0"));
     };
     let ratio = ratio(limit, request);
-    (ratio > ratio_of(most)).then(|| format!("{rule}, but provided ratio is {ratio:.6}"))
+    (ratio > ratio_of(max)).then(|| format!("{rule}, but provided ratio is {ratio:.6}"))
 }
 
 /// Returns the limit-to-request ratio. Like upstream, uses milli-units unless they would overflow.
@@ -239,8 +239,8 @@ fn ratio(limit: Quantity, request: Quantity) -> f64 {
     }
 }
 
-fn ratio_of(most: Quantity) -> f64 {
-    most.millis() as f64 / 1000.0
+fn ratio_of(max: Quantity) -> f64 {
+    max.millis() as f64 / 1000.0
 }
 
 #[cfg(test)]

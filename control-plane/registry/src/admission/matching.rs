@@ -35,7 +35,7 @@ pub(crate) struct Constraints {
 }
 
 impl Constraints {
-    /// Reads the constraints of a webhook. Without rules it is never called.
+    /// Reads a webhook's match criteria. A webhook without rules matches no request.
     pub(crate) fn of_webhook(webhook: &Value) -> Self {
         Self { rules: Some(rules(webhook.get("rules"))), excluded: Vec::new(), ..Self::selectors(webhook) }
     }

@@ -4,10 +4,10 @@
 //!   request --> mutate --> defaults, managed fields, validation --> validate --> protected data --> ResourceQuota --> storage
 //! ```
 //!
-//! Both phases run the plugins of a [`Registry`] in order: built-in plugins in kube-apiserver's order, then
-//! [registered](Registry::register) plugins, then admission policies and webhooks. A registered plugin's
-//! changes are therefore defaulted and validated like client input, and are visible to PodSecurity, policies,
-//! webhooks and quota.
+//! The mutating and validating phases both run the plugins of a [`Registry`] in order: built-in plugins in
+//! kube-apiserver's order, then [registered](Registry::register) plugins, then admission policies and
+//! webhooks. A registered plugin's changes are therefore defaulted and validated like client input, and are
+//! visible to PodSecurity, policies, webhooks and quota.
 //!
 //! ```
 //! # extern crate kontiki_registry as registry;
@@ -142,7 +142,8 @@ pub(crate) trait Lookup: Send + Sync {
     /// Converts an object to the version of the equivalent resource `through`, and to the subresource's kind.
     async fn view(&self, request: &Request<'_>, through: &Resource, object: &Value) -> Result<Value, Status>;
 
-    /// Reverses `view`: applies the modified view `viewed` to the object `before`.
+    /// The inverse of `view`: converts the mutated object `viewed` back from the equivalent resource, and
+    /// applies it to the original object `before`.
     async fn merge_view(
         &self,
         request: &Request<'_>,
@@ -202,7 +203,7 @@ impl Mutated {
         &self.object
     }
 
-    /// Returns the object for modification between the two phases.
+    /// Returns the object for modification between the mutating and validating admission phases.
     pub(crate) fn object_mut(&mut self) -> &mut Value {
         &mut self.object
     }
@@ -281,8 +282,8 @@ pub(crate) async fn validate(request: &Request<'_>, mutated: Mutated) -> Result<
     Ok(Admitted(object, unparsed))
 }
 
-/// Runs both phases for a request that stores no object: a deletion, binding, eviction or connection. `body`
-/// is null if absent.
+/// Runs mutating and validating admission for a request that stores no object: a deletion, binding, eviction
+/// or connection. `body` is null if absent.
 pub(crate) async fn admit(request: &Request<'_>, mut body: Value) -> Result<Value, Status> {
     assert!(!request.stores_object(), "C1: an object that is stored is validated between the phases");
     request.options.admission.mutate(request, &mut body).await?;

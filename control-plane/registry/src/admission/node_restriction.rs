@@ -105,8 +105,8 @@ pub(super) async fn check_registration(request: &Request<'_>) -> Result<(), Stat
     )))
 }
 
-/// Signers trust the pod identity in a PodCertificateRequest, so a node may request certificates only for its
-/// own pods, and only from the signers that the pod references.
+/// Restricts a node to requesting certificates for its own pods, and only from the signers that the pod
+/// references. This is needed because signers trust the pod identity in a PodCertificateRequest.
 pub(super) async fn check_pod_certificate(request: &Request<'_>, new: &Value) -> Result<(), Status> {
     let Some(node) = node_of(request) else { return Ok(()) };
     if !request.is_for("certificates.k8s.io", "podcertificaterequests") {
@@ -229,7 +229,7 @@ fn owned_by_node(request: &Request<'_>, node: &str, owners: &[&Value]) -> Option
 fn pod_status(node: &str, old: &Value, new: &Value) -> Option<String> {
     let differs = |pointer: &str| !same(old.at(pointer), new.at(pointer));
     if differs("/metadata/labels") {
-        // Labels determine which Services select the pod.
+        // A node must not change a pod's labels, because they determine which Services select the pod.
         return Some(format!("node {node:?} cannot update labels through pod status"));
     }
     if differs("/status/resourceClaimStatuses") {
@@ -280,7 +280,8 @@ fn own_node(request: &Request<'_>, node: &str, new: Option<&Value>) -> Option<St
         .then(|| format!("node {node:?} is not allowed to modify labels: {}", forbidden.join(", ")))
 }
 
-/// Whether this write takes over the placeholder Node that reserved the name, and preserves all its taints.
+/// Returns whether this write is the node's registration over the placeholder Node that reserved its name,
+/// and keeps all of the placeholder's taints.
 fn adds_taints_at_registration(old: &Value, new: &Value) -> bool {
     meta::annotation(old, RESERVED).is_some()
         && meta::annotation(new, RESERVED).is_none()

@@ -1,9 +1,10 @@
 //! ReservedAddresses: prevents workloads from intercepting traffic to the API server or a node agent.
 //!
-//! A Service that lists such an address in `externalIPs`, or a pod that uses such a port as its `hostPort`,
-//! would receive that traffic, including client credentials. Upstream relies on Pod Security and
-//! DenyServiceExternalIPs, which are off by default. This plugin rejects only these address and port
-//! combinations. [`api::traffic_claims`] decides whether an admitted address is actually served.
+//! A Service that lists the address of an API server or node agent in `externalIPs`, or a pod that uses the
+//! port of either as a `hostPort`, would receive that component's traffic, including client credentials.
+//! Upstream relies on Pod Security and DenyServiceExternalIPs, which are off by default. This plugin rejects
+//! only these address and port combinations. [`api::traffic_claims`] decides whether an admitted address is
+//! actually served.
 
 use std::{collections::BTreeSet, net::IpAddr, sync::Arc};
 
@@ -129,7 +130,8 @@ async fn pod(request: &Request<'_>, pod: &Value, node: &str) -> Result<Option<St
     }))
 }
 
-/// The listener whose traffic a pod would receive through a host port.
+/// Returns the cluster component's listener, if any, whose traffic the pod would intercept through a host
+/// port.
 fn shadowed_listener(pod: &Value, is_server: bool) -> Option<&'static Listener> {
     listeners::ALL.iter().find(|listener| {
         let is_here = match listener.scope {

@@ -204,7 +204,8 @@ impl Entry {
         if request.options.disabled_admission_plugins.iter().any(|name| name == self.plugin.name()) {
             return Ok(false);
         }
-        // A webhook or policy created during this write applies only to later writes.
+        // The spec is only partially parsed because no webhook or policy matched when this write began. Skip
+        // any that were created since then; they apply to later writes.
         if request.has_partial_spec
             && BuiltIn::DYNAMIC.iter().any(|plugin| plugin.name() == self.plugin.name())
         {

@@ -1,4 +1,4 @@
-//! Enforces the rules in [`api::protected`] (invariant C8).
+//! Enforces the rules in [`api::protected`], which restrict who may write protected objects (invariant C8).
 //!
 //! This check is not a plugin, so it cannot be disabled or replaced. It runs on the object as it will be
 //! stored, including any generated name.

@@ -66,17 +66,17 @@ pub struct Request<'a> {
     /// Whether this write results from an already admitted request, such as the pod update caused by a
     /// binding.
     pub(crate) is_admitted: bool,
-    /// Whether the request body is posted to an object but not stored, as for a binding, an eviction or
-    /// connect options.
+    /// Whether the request sends a body to a subresource without storing that body, as for a binding, an
+    /// eviction or connect options.
     pub(crate) is_posted: bool,
     /// Whether parts of the old and new object's spec were left unparsed. This is done only if no webhook or
     /// policy matched the request when the request started.
     pub(crate) has_partial_spec: bool,
     pub(crate) rounds: Rounds,
-    /// The webhook client, once the transport layer has installed it.
+    /// The webhook client. `None` until the API server has provided it.
     pub(crate) webhooks: Option<&'a dyn Webhooks>,
     pub(crate) warnings: &'a Warnings,
-    /// The authorizer, once the transport layer has installed it.
+    /// The authorizer. `None` until the API server has provided it.
     pub(crate) authorizer: Option<&'a dyn Authorization>,
 }
 
@@ -160,8 +160,8 @@ impl<'a> Request<'a> {
         !self.is_posted && matches!(self.operation, Operation::Create | Operation::Update)
     }
 
-    /// Whether the request body is posted to an object but not stored, as for a binding, an eviction or
-    /// connect options.
+    /// Whether the request sends a body to a subresource without storing that body, as for a binding, an
+    /// eviction or connect options.
     pub fn is_posted(&self) -> bool {
         self.is_posted
     }

@@ -1,5 +1,6 @@
-//! Additional authorization checks for ResourceClaim writes. Upstream runs them in its strategy and reports
-//! validation errors; they are here because they need the namespace and the authorizer.
+//! Additional authorization checks for ResourceClaim writes. Upstream runs these checks in the registry
+//! strategy and reports failures as validation errors. Here they run in admission, because they need the
+//! namespace and the authorizer.
 
 use std::collections::BTreeSet;
 
@@ -63,7 +64,7 @@ fn admin_result(claim: &Value) -> Option<String> {
 /// Authorizes a status update. Drivers must not allocate devices or change the device status of other
 /// drivers.
 fn status_permission_errors(request: &Request<'_>, old: &Value, new: &Value) -> Vec<Cause> {
-    // Patches are indistinguishable from updates at this point, so accept either permission.
+    // Admission cannot distinguish a patch from an update, so accept permission for either verb.
     let may = |subresource: &str, prefix: &str, namespace: &str, name: &str| {
         let resource = format!("resourceclaims/{subresource}");
         request.user().groups.iter().any(|group| group == "system:masters")
@@ -77,7 +78,8 @@ fn status_permission_errors(request: &Request<'_>, old: &Value, new: &Value) -> 
         let why = "changing status.allocation or status.reservedFor requires resource=\"resourceclaims/binding\", verb=\"update\" permission";
         causes.push(Cause::forbidden("status", why));
     }
-    // Device status requires an allocation, and is removed along with it.
+    // Skip the per-driver permission checks if the claim has no allocation. Device status cannot exist
+    // without one, and is removed along with it.
     if new["status"]["allocation"].is_null() {
         return causes;
     }

@@ -110,7 +110,7 @@ fn covers(wide: &Value, narrow: &Value) -> bool {
     }
     let seconds = |toleration: &Value| toleration.get("tolerationSeconds").and_then(Value::as_i64);
     if text(wide, "/effect") == "NoExecute"
-        && seconds(wide).is_some_and(|most| seconds(narrow).is_none_or(|wanted| wanted > most))
+        && seconds(wide).is_some_and(|max| seconds(narrow).is_none_or(|wanted| wanted > max))
     {
         return false;
     }

@@ -79,9 +79,9 @@ async fn account(request: &Request<'_>, name: &str) -> Result<Value, Status> {
 }
 
 fn mounts_token(pod: &Value, account: &Value) -> bool {
-    let says = |value: Option<&Value>| value.and_then(Value::as_bool);
-    says(pod.at("/spec/automountServiceAccountToken"))
-        .or_else(|| says(account.get("automountServiceAccountToken")))
+    let as_bool = |value: Option<&Value>| value.and_then(Value::as_bool);
+    as_bool(pod.at("/spec/automountServiceAccountToken"))
+        .or_else(|| as_bool(account.get("automountServiceAccountToken")))
         .unwrap_or(true)
 }
 

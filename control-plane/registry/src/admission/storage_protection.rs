@@ -12,7 +12,7 @@ const FINALIZERS: [(&str, &str, &str); 3] = [
     ("storage.k8s.io", "volumeattributesclasses", "kubernetes.io/vac-protection"),
 ];
 
-/// Adds the finalizer to a new object.
+/// Adds the protection finalizer to a new object.
 pub(super) fn apply(request: &Request<'_>, object: &mut Value) {
     if !request.server_options().protect_storage_in_use
         || request.operation() != Operation::Create

@@ -76,8 +76,8 @@ fn unless_refused(name: &str, written: Result<(), Status>) -> Result<(), Status>
     }
 }
 
-/// Creates the default classes only if no class exists, because users with their own classes may have deleted
-/// the defaults.
+/// Creates the default StorageClasses or IngressClass, but only if no class of that kind exists. Users who
+/// have their own classes may have deleted the defaults deliberately.
 async fn create_first(
     registry: &Registry,
     group: &str,

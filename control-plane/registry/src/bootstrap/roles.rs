@@ -43,8 +43,8 @@ fn at(version: KubernetesVersion, text: &str) -> Option<String> {
     Some(kept.join("\n"))
 }
 
-/// Whether to create a role. A role that references an unserved resource belongs to a component that does not
-/// run. User-facing roles and the shared controller role are always created.
+/// Whether to create a role. A role that references an unserved resource is skipped, because its component
+/// does not run. User-facing roles and the shared controller role are always created.
 fn is_needed(role: &Value, apis: Apis) -> bool {
     let is_served = |rule: &Value| {
         let words = |field: &'static str| {
@@ -59,7 +59,7 @@ fn is_needed(role: &Value, apis: Apis) -> bool {
         || items(role.get("rules")).all(is_served)
 }
 
-/// Parses one role and its bindings from the table.
+/// Parses one role and its bindings from their entry in `roles.txt`.
 fn read(text: &str) -> Vec<Value> {
     let mut lines = text.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with('#'));
     let title = lines.next().expect("a role has a name");

@@ -1,6 +1,6 @@
 //! Conversion for the few built-in kinds whose served and storage versions differ.
 //!
-//! The verbs process built-in objects in their storage version. Custom resources are processed in the
+//! Request handlers process built-in objects in their storage version. Custom resources are processed in the
 //! requested version, whose schema and rules apply, and are converted when read from or written to the store.
 
 use serde_json::{Value, json};
@@ -11,7 +11,7 @@ use crate::{
     tree::{set, take},
 };
 
-/// Converts an object from the storage version to the version that `row` serves.
+/// Converts an object from the storage version to the served API version that the resource `row` describes.
 pub(crate) fn to_served(row: &Resource, object: &mut Value) {
     if !matches!(row.conversion, Conversion::Builtin) || !row.is_converted() {
         return;
@@ -24,7 +24,7 @@ pub(crate) fn to_served(row: &Resource, object: &mut Value) {
     set(object, &["apiVersion"], row.api_version());
 }
 
-/// Converts an object from the version that `row` serves to the storage version.
+/// Converts an object from the served API version that the resource `row` describes to the storage version.
 pub(crate) fn to_stored(row: &Resource, object: &mut Value) {
     let is_ours = matches!(row.conversion, Conversion::Builtin) && row.is_converted();
     let Some(location) = row.location.as_ref().filter(|_| is_ours) else { return };
@@ -36,12 +36,14 @@ pub(crate) fn to_stored(row: &Resource, object: &mut Value) {
     set(object, &["apiVersion"], location.kind.api_version());
 }
 
-/// Returns the storage version's name for a selectable field of `row`, if it differs.
+/// Translates a field selector path from the served API version of `row` to the storage version. Returns
+/// `None` if the path is the same in both.
 pub(crate) fn stored_field(row: &Resource, field: &str) -> Option<String> {
     if row.group == "events.k8s.io" { event::core_field(field) } else { None }
 }
 
-/// Fields that `v1` cannot represent round-trip through annotations, as upstream.
+/// The annotations that preserve HorizontalPodAutoscaler fields that `autoscaling/v1` cannot represent, as
+/// upstream.
 const METRICS: &str = "autoscaling.alpha.kubernetes.io/metrics";
 const BEHAVIOR: &str = "autoscaling.alpha.kubernetes.io/behavior";
 
@@ -71,7 +73,7 @@ fn scaler_to_v1(object: &mut Value) {
         set(object, &["status", "currentCPUUtilizationPercentage"], used);
     }
     take(object, &["status", "conditions"]);
-    // Only `v2` omits this field when it is zero.
+    // `autoscaling/v2` omits this status field when it is zero, but `autoscaling/v1` always includes it.
     if let Some(status) = object.get_mut("status").and_then(Value::as_object_mut) {
         status.entry("currentReplicas").or_insert(json!(0));
     }

@@ -34,7 +34,7 @@ pub(crate) async fn by_webhook(
     // Upstream returns a plain error here, so the status has no reason.
     let failed = |why: String| {
         let mut status =
-            Status::failure(Reason::Unknown, format!("conversion webhook for {} {why}", shown(&kind)));
+            Status::failure(Reason::Unknown, format!("conversion webhook for {} {why}", format_kind(&kind)));
         status.reason = None;
         status
     };
@@ -62,7 +62,7 @@ pub(crate) async fn by_webhook(
     checked.collect()
 }
 
-fn shown(kind: &GroupVersionKind) -> String {
+fn format_kind(kind: &GroupVersionKind) -> String {
     format!("{}/{}, Kind={}", kind.group, kind.version, kind.kind)
 }
 
@@ -90,7 +90,11 @@ fn read(version: &str, uid: &str, body: &[u8]) -> Result<Vec<Value>, String> {
     // The kind and UID of `v1beta1` responses are not validated.
     let is_strict = version == "v1";
     if is_strict && declared != expected {
-        return Err(format!("expected webhook response of {}, got {}", shown(&expected), shown(&declared)));
+        return Err(format!(
+            "expected webhook response of {}, got {}",
+            format_kind(&expected),
+            format_kind(&declared)
+        ));
     }
     let response = reply.response.ok_or("no response provided")?;
     if is_strict && response.uid != uid {

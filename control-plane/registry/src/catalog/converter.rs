@@ -33,7 +33,8 @@ impl Converter {
     /// that it can convert.
     pub const ANNOTATION: &str = "kontiki.io/conversion-function";
 
-    /// Whether a definition is converted in process. A conversion webhook takes precedence.
+    /// Whether a CRD's objects are converted by an in-process function. A conversion webhook takes
+    /// precedence.
     pub fn is_required_by(definition: &Value) -> bool {
         meta::annotation(definition, Self::ANNOTATION).is_some()
             && definition["spec"]["conversion"]["strategy"] != "Webhook"

@@ -103,7 +103,7 @@ pub(crate) fn again(row: &Resource, object: &mut Value) -> Result<(), Status> {
     Ok(())
 }
 
-/// Applies defaults to a checked object and converts it to the version that the verbs process.
+/// Applies defaults to a checked object and converts it to the version that the request handlers operate on.
 pub(crate) fn to_stored(row: &Resource, object: &mut Value) {
     if let Some(schema) = &row.schema {
         schema::apply_defaults(schema.table(), schema.ty, object);

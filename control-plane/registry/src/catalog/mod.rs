@@ -1,5 +1,5 @@
-//! The catalog of served resources. It describes each kind, as data, for routing, discovery, RBAC, the verbs
-//! and the watch cache. To add a kind, add a row (see [`rows`]).
+//! The catalog of served resources. It describes each kind in a table used by routing, discovery, RBAC, the
+//! request handlers and the watch cache. To add a kind, add a row (see [`rows`]).
 
 pub(crate) mod conversion;
 pub(crate) mod conversion_review;
@@ -272,8 +272,8 @@ impl Catalog {
         Self::from_rows(self.version, rows)
     }
 
-    /// Returns a copy without resources that are computed on read, such as metrics, because they have no
-    /// history.
+    /// Returns a copy of the catalog without the resources that are computed on read, such as metrics. Such
+    /// resources have no history.
     pub(crate) fn without_live_readings(&self) -> Self {
         let has_past = |row: &&Arc<Resource>| row.location.is_some() || !row.serves("list");
         Self::from_rows(self.version, self.rows.iter().filter(has_past).cloned().collect())

@@ -29,8 +29,8 @@ pub(super) struct Sub {
 }
 
 impl Row {
-    /// Whether objects are persisted. Create-only reviews and read-only component statuses and metrics are
-    /// not.
+    /// Whether objects are persisted. This is false for reviews, which are create-only, and for component
+    /// statuses and metrics, which are read-only.
     pub(super) const fn is_stored(&self) -> bool {
         self.verbs.len() > 2
     }

@@ -1,6 +1,6 @@
 //! Finalization of CustomResourceDefinitions.
 //!
-//! A CRD is removed only after all its custom resources have been deleted and finalized.
+//! A deleted CRD is removed only after all its custom resources have been deleted and finalized.
 
 use std::sync::Arc;
 

@@ -9,7 +9,7 @@ use crate::strategy::{
     rules::{self, entries, items, text},
 };
 
-/// The parts of a schema that lead to embedded objects.
+/// The subtree of a CRD schema that contains the fields marked `x-kubernetes-embedded-resource`.
 #[derive(Default)]
 pub(super) struct Embedded {
     is_here: bool,
@@ -19,7 +19,7 @@ pub(super) struct Embedded {
 }
 
 impl Embedded {
-    /// `None` if the schema declares no embedded object.
+    /// Finds the embedded objects that a schema declares. Returns `None` if there are none.
     pub(super) fn of(schema: &Value) -> Option<Self> {
         let properties = entries(schema.get("properties"));
         let elements = schema.get("items").or_else(|| schema.get("additionalProperties"));

@@ -51,8 +51,9 @@ pub(super) const PLURAL: &str = "customresourcedefinitions";
 /// A cached CRD without its schemas.
 struct CachedDefinition {
     brief: Value,
-    /// The inputs that `rows` was built from. The rows are rebuilt when these change.
-    made_from: (i64, Value, bool, bool),
+    /// The CRD state from which the served resources in `rows` were built. They are rebuilt when this state
+    /// changes.
+    built_from: (i64, Value, bool, bool),
     rows: Vec<Arc<Resource>>,
 }
 
@@ -124,7 +125,8 @@ impl Follower {
             }
         }
         if seen.is_some() {
-            // Initial events are ordered by name, so their revisions do not indicate progress.
+            // A watch's initial events are ordered by name rather than by revision, so they must not advance
+            // the revision up to which CRDs count as processed.
             return;
         }
         self.core.followed.send_if_modified(|reached| {
@@ -139,7 +141,7 @@ impl Follower {
         let name = meta::name(&definition).to_owned();
         let others = self.known.values().map(|known| &known.brief);
         let settled = names::settle(&definition, others, &clock::now());
-        let made_from = (
+        let built_from = (
             meta::generation(&settled),
             settled["status"]["acceptedNames"].clone(),
             meta::is_terminating(&settled),
@@ -152,7 +154,7 @@ impl Follower {
         let before = self.known.remove(&name).filter(|known| meta::uid(&known.brief) == meta::uid(&brief));
         let converter = self.core.options.converters.get(&name).cloned().unwrap_or_default();
         let rows = match before {
-            Some(known) if known.made_from == made_from => known.rows,
+            Some(known) if known.built_from == built_from => known.rows,
             _ if !is_served => Vec::new(),
             _ if self.core.options.compile_inline => rows(&settled, revision, converter),
             // Compiling large schemas is slow, so use a blocking thread.
@@ -161,7 +163,7 @@ impl Follower {
                 .unwrap_or_default(),
         };
         self.known
-            .insert(name.clone(), CachedDefinition { brief: brief.clone(), made_from, rows: rows.clone() });
+            .insert(name.clone(), CachedDefinition { brief: brief.clone(), built_from, rows: rows.clone() });
         self.publish();
         if is_changed {
             self.update_status(&name).await;
@@ -170,8 +172,8 @@ impl Follower {
         if meta::is_terminating(&brief) && has_finalizer && self.cleaning.insert(name.clone()) {
             let core = Arc::clone(&self.core);
             self.cleanups.push(Box::pin(async move {
-                // Prefer the storage version: it needs no conversion webhook, and the webhook is often
-                // uninstalled before the CRD.
+                // Delete the custom resources through the storage version if possible. It needs no conversion
+                // webhook, and the webhook is often uninstalled before the CRD.
                 let is_stored = |row: &&Arc<Resource>| {
                     row.location.as_ref().is_some_and(|location| location.kind.version == row.version)
                 };

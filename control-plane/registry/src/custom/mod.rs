@@ -1,5 +1,5 @@
-//! Custom resources. Each CustomResourceDefinition adds resources to the catalog, which are served by the
-//! same verbs as built-in ones.
+//! Custom resources. Each CustomResourceDefinition adds resources to the catalog. They are served by the same
+//! request handlers as built-in resources.
 //!
 //! ```text
 //!  watch of definitions --> names: which are free? --> rows --> catalog --> verbs, discovery, OpenAPI, tables

@@ -100,7 +100,8 @@ fn finalizer_warning(name: &str) -> Option<String> {
     ))
 }
 
-/// Returns the value at a scale path. Fails if an intermediate value is not an object.
+/// Returns the value at one of the field paths configured for the `scale` subresource. Fails if an
+/// intermediate value is not an object.
 fn scaled<'v>(path: &[String], object: &'v Value) -> Result<Option<&'v Value>, String> {
     let mut at = object;
     for (depth, key) in path.iter().enumerate() {
@@ -118,7 +119,7 @@ fn scaled<'v>(path: &[String], object: &'v Value) -> Result<Option<&'v Value>, S
 
 /// Formats a type error like Go's `unstructured` accessors.
 fn mistyped(path: &[String], value: &Value, expected: &str) -> String {
-    let (shown, found) = match value {
+    let (bad_value, found) = match value {
         Value::Null => ("<nil>".to_owned(), "<nil>"),
         Value::Bool(_) => (value.to_string(), "bool"),
         Value::Number(number) => (value.to_string(), if number.is_i64() { "int64" } else { "float64" }),
@@ -126,13 +127,13 @@ fn mistyped(path: &[String], value: &Value, expected: &str) -> String {
         Value::Array(_) => (value.to_string(), "[]interface {}"),
         Value::Object(_) => (value.to_string(), "map[string]interface {}"),
     };
-    format!(".{} accessor error: {shown} is of the type {found}, expected {expected}", path.join("."))
+    format!(".{} accessor error: {bad_value} is of the type {found}, expected {expected}", path.join("."))
 }
 
 /// Validates that the replica count at `path` is a non-negative 32-bit integer.
 fn count(path: &[String], object: &Value, causes: &mut Vec<Cause>) {
-    let mut invalid = |shown: i64, why: &str| {
-        causes.push(Cause::invalid(format!(".{}", path.join(".")), &shown.into(), why));
+    let mut invalid = |bad_value: i64, why: &str| {
+        causes.push(Cause::invalid(format!(".{}", path.join(".")), &bad_value.into(), why));
     };
     let value = match scaled(path, object) {
         Ok(None) => return,

@@ -22,8 +22,8 @@ use crate::{
 
 const VERBS: [&str; 8] = ["delete", "deletecollection", "get", "list", "patch", "create", "update", "watch"];
 
-/// Returns one resource per served version. `at` is the CRD's revision. A version that fails to compile,
-/// because it was stored before the relevant validation existed, is not served.
+/// Returns one resource per served version. `at` is the CRD's revision. A version that fails to compile is
+/// not served. This can happen if the CRD was stored before the relevant validation existed.
 pub(super) fn rows(definition: &Value, at: i64, converter: Converter) -> Vec<Arc<Resource>> {
     let names = definition.pointer("/status/acceptedNames").unwrap_or(&Value::Null);
     let (group, plural) = (text(definition, "/spec/group"), text(names, "/plural"));

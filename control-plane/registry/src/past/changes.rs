@@ -117,7 +117,8 @@ fn is_namespaces(resource: &GroupResource) -> bool {
 
 /// See [`crate::Registry::changes`].
 pub(super) async fn page(core: &Core, query: &Changes) -> Result<Page, Status> {
-    // A request authorized for one object must not resolve to another object's key (invariant C2).
+    // Reject key separators in the name and namespace, so that a request authorized for one object cannot
+    // resolve to another object's store key (invariant C2).
     if query.name.contains(['/', '\0']) || query.namespace.contains(['/', '\0']) {
         return Err(Status::bad_request("a name or a namespace cannot contain a slash"));
     }

@@ -1,6 +1,7 @@
 //! The keys of objects in the store.
 //!
-//! The name of an object is its key without `/registry/`, such as `apps/deployments/default/web`.
+//! In this module, an object's "name" means its store key without `/registry/`, such as
+//! `apps/deployments/default/web`.
 
 use api::GroupResource;
 use store_client::KeyRange;

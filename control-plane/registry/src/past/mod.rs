@@ -145,8 +145,8 @@ impl Registry {
         changes::page(&self.core, query).await
     }
 
-    /// Makes all past values of a secret object and its copies unreadable. Current values, authors and
-    /// timestamps are kept.
+    /// Makes all past values of a secret-bearing object unreadable, including those of its copies in cluster
+    /// set Work objects. Current values, authors and timestamps are kept.
     #[boxed]
     pub async fn purge(
         &self,

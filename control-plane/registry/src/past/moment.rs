@@ -42,7 +42,8 @@ impl PointInTime {
     }
 }
 
-/// Does not accept relative ages, which would resolve differently for each request.
+/// Parses a revision or a timestamp. Relative ages such as `-10m` are rejected, because they would resolve
+/// differently for each request.
 impl FromStr for PointInTime {
     type Err = Status;
 

@@ -169,7 +169,8 @@ async fn page(
     let mut listed =
         Listed { revision: view.revision, continue_token: String::new(), remaining: None, items: Vec::new() };
     let (mut unreadable, mut bytes) = (Vec::new(), 0);
-    // Pages shrink with the remaining budget, so stalled watches cannot exhaust it.
+    // Scale the page size with the remaining memory budget for historical reads, so that stalled watches,
+    // which each hold a page, cannot exhaust it.
     let share = core.past.held_kib.available_permits() * 1024
         / (limits::PAST_HELD_BYTES_MAX / limits::PAST_PAGE_BYTES);
     let page_bytes = share.max(limits::PAST_PAGE_BYTES_MIN);
@@ -205,7 +206,7 @@ async fn page(
     Ok((listed, unreadable))
 }
 
-/// The JSON of a list's last object, which holds the memory permit for the whole list.
+/// The JSON of a list's last object, together with the memory permit for the whole list.
 struct BudgetedJson {
     json: Bytes,
     _share: OwnedSemaphorePermit,

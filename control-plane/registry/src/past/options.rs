@@ -92,7 +92,7 @@ impl Options {
         }
     }
 
-    /// Whether the changes of a resource are listed.
+    /// Whether change log queries include this resource.
     pub(super) fn lists_changes(&self, resource: &GroupResource) -> bool {
         let name = resource.to_string();
         self.resources.get(&name).map_or_else(|| !NOISE.contains(&name.as_str()), |time| !time.is_zero())

@@ -1,4 +1,5 @@
-//! Purges the old values of a secret object, and those of its copies.
+//! Purges the old values of a secret-bearing object from the history, along with those of its copies in
+//! cluster set Work objects.
 //!
 //! A purge writes a marker that hides the purged values immediately. Every store member erases the values
 //! once the marker is older than the store's compaction window.
@@ -33,8 +34,8 @@ pub(super) const WHY: &str = "its value was purged";
 pub struct Purged {
     /// The number of old values of the object that became unreadable.
     pub values: usize,
-    /// The number of current copies whose data differs from the object's. A purge never removes a current
-    /// value.
+    /// The number of cluster set Work objects that currently hold a copy of the Secret with different data. A
+    /// purge never removes a current value, so these may still expose old data.
     pub differing_copies: usize,
 }
 
@@ -53,7 +54,7 @@ pub(super) async fn run(
     let values = Box::pin(mark(core, format!("{prefix}{namespace}/{name}"))).await?;
     let mut differing_copies = 0;
     let catalog = core.catalog.load_full();
-    // Secrets are the originals, and the secret resources outside the core group hold their copies.
+    // Also purge the copies of a Secret, which are held by secret-bearing resources outside the core group.
     for row in catalog.rows() {
         if resource.group.is_empty() && !row.group.is_empty() && protected::is_secret(&row.group, &row.plural)
         {
@@ -136,8 +137,8 @@ async fn holder_keys(core: &Core, holders: &Cache, namespace: &str) -> Result<BT
 async fn mark(core: &Core, key: String) -> Result<usize, Status> {
     let is_counted = timeline::source(core)?.is_some();
     let mark = format!("{PURGED}{key}");
-    // Read the marker first and compare it on write, so that a slow purge cannot lower the marker set by a
-    // later purge.
+    // Read the purge marker first and make the write conditional on it, so that a slow purge cannot lower the
+    // revision recorded by a later purge.
     let (marked, _) = read::one(core, &mark).await?;
     let (present, newest) = read::one(core, &key).await?;
     let kept = present.as_ref().map_or(newest + 1, |kv| kv.mod_revision.0);
@@ -145,9 +146,9 @@ async fn mark(core: &Core, key: String) -> Result<usize, Status> {
     let mut purged = 0;
     if is_counted {
         purged = Box::pin(replaced(core, key, kept_before, kept.min(newest))).await?;
-        // A count of zero is not enough to skip the marker, because another member may retain more values
-        // than this one. Skip it only if it is already up to date, or if the key does not exist, because
-        // markers are never removed.
+        // Write the purge marker even if this store member has no old values, because another member may
+        // retain more. Skip the write only if the marker is already up to date, or if the object does not
+        // exist, because a marker is never removed once written.
         if purged == 0 && (present.is_none() || kept == kept_before) {
             return Ok(0);
         }

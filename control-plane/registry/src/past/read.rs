@@ -25,7 +25,8 @@ impl Found {
     /// Returns `None` if the key is not an object key.
     pub(super) fn of(kv: KeyValue) -> Option<Self> {
         let name = layout::name_of(&kv.key)?.to_owned();
-        // Some external stores always report version 0, so check the value too.
+        // The built-in store returns a purged value as empty with version 0. Some external stores always
+        // report version 0, so check both.
         let is_erased = kv.version == 0 && kv.value.is_empty();
         let value = if is_erased { Err(purge::WHY.to_owned()) } else { Ok(kv.value) };
         Some(Self { name, revision: kv.mod_revision.0, value })
@@ -43,7 +44,8 @@ pub(crate) struct Scan<'a> {
 }
 
 impl<'a> Scan<'a> {
-    /// Scans the names under `prefix`, which must end with a slash, beginning at `start`.
+    /// Scans the objects whose store keys, without `/registry/`, start with `prefix`. The scan begins at
+    /// `start`. `prefix` must end with a slash.
     pub(crate) async fn of_prefix(
         core: &'a Core,
         revision: i64,
@@ -85,8 +87,8 @@ impl<'a> Scan<'a> {
     }
 }
 
-/// Hides purged values and decrypts the rest. A missing encryption key affects only its own values (invariant
-/// C5). `found` must be sorted by name.
+/// Hides purged values and decrypts the rest. A missing encryption key affects only the values encrypted with
+/// it (invariant C5). `found` must be sorted by name.
 pub(super) async fn open(core: &Core, found: &mut [Found]) -> Result<(), Status> {
     purge::hide(core, found).await?;
     for one in found {
@@ -99,7 +101,7 @@ pub(super) async fn open(core: &Core, found: &mut [Found]) -> Result<(), Status>
     Ok(())
 }
 
-/// Acquires a scan permit. Fails with 429 on timeout.
+/// Acquires one of the permits that limit concurrent historical reads. Fails with 429 on timeout.
 pub(super) async fn turn(core: &Core) -> Result<SemaphorePermit<'_>, Status> {
     let turn = tokio::time::timeout(limits::PAST_SCAN_WAIT_MAX, core.past.scans.acquire()).await;
     turn.ok()

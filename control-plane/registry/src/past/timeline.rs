@@ -77,8 +77,8 @@ pub(super) async fn point(core: &Core, revision: i64) -> Result<Point, Status> {
     Ok(Point { revision, time: time(unix_us) })
 }
 
-/// Returns the oldest readable revision of `resource`, or of any resource if `None`. Never returns 0, which
-/// would mean the latest.
+/// Returns the oldest readable revision of `resource`, or of any resource if `None`. Never returns 0, because
+/// the store interprets 0 as the latest revision.
 async fn floor(core: &Core, resource: Option<&GroupResource>, namespace: &str) -> Result<i64, Status> {
     let Some(past) = source(core)? else { return Box::pin(uncompacted(core)).await };
     let keys = resource.map_or_else(|| KeyRange::prefix(OBJECTS), |of| layout::keys_in(of, namespace));

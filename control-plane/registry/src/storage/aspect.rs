@@ -23,7 +23,8 @@ pub(crate) enum Aspect {
 impl Aspect {
     pub(crate) const ALL: [Self; 2] = [Self::Addresses, Self::AddressesAndReadiness];
 
-    /// Returns the aspect requested by a label selector, if any.
+    /// Parses a watch's label selector for the special term that restricts the watch to modifications of
+    /// certain fields. Returns that set of fields, if any.
     pub(crate) fn of(selector: &str) -> Option<Self> {
         selector.split(',').find_map(|term| match term.trim() {
             "!watch.kontiki.io/addresses-only" => Some(Self::Addresses),
@@ -32,7 +33,8 @@ impl Aspect {
         })
     }
 
-    /// Whether two encoded objects differ in this aspect. Unparsable objects always differ.
+    /// Whether two encoded objects differ in the fields that this `Aspect` covers. Unparsable objects always
+    /// differ.
     pub(crate) fn differs(self, before: &[u8], after: &[u8]) -> bool {
         let read = |json: &[u8]| {
             let mut object: Object = serde_json::from_slice(json).ok()?;

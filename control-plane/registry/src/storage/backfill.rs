@@ -1,8 +1,8 @@
 //! Backfills a resource's watch history from the store.
 //!
-//! A cache records only the changes since it was loaded. After a restart, or for a resource not yet cached on
-//! this server, every resumed watch would expire and all clients would relist at once. Instead, the first
-//! such watch extends the history for all of them.
+//! A watch cache records only the changes since it was loaded. After a restart, or for a resource not yet
+//! cached on this server, every resumed watch would expire and all clients would relist at once. Instead, the
+//! first resumed watch loads the older changes from the store, and later watches reuse them.
 
 use std::sync::Arc;
 
@@ -15,7 +15,8 @@ use tokio::time::Instant;
 use super::{Cache, Change, Storage, codec, encryption::is_sealed, history::History, selection::Selection};
 use crate::limits;
 
-/// Limits learned from earlier backfill attempts.
+/// The results of earlier attempts to load older changes into the watch history, kept to avoid repeating
+/// attempts that would fail.
 #[derive(Default)]
 pub(super) struct Limit {
     /// The history cannot be extended back to this revision.

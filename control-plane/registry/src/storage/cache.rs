@@ -41,7 +41,8 @@ pub(crate) struct Cache {
     filled: watch::Sender<bool>,
     /// Whether the cache was replaced or removed, and will never be loaded again.
     retired: AtomicBool,
-    /// The backfill limits. Locked for the duration of a backfill.
+    /// The results of earlier attempts to backfill the watch history. Locked for the duration of a backfill,
+    /// so only one runs at a time.
     pub(super) backfill_limit: tokio::sync::Mutex<backfill::Limit>,
     /// Whether loading has been requested.
     pub(super) is_wanted: AtomicBool,
@@ -148,7 +149,8 @@ impl Cache {
         if self.is_filled() { Ok(read) } else { Err(error::replaced()) }
     }
 
-    /// Returns a current snapshot. `reached` is the revision that the feed has delivered to all caches.
+    /// Returns a current snapshot. `reached` is the revision up to which the shared store watch has delivered
+    /// changes to all caches.
     pub(crate) fn snapshot(&self, reached: i64) -> Snapshot {
         let state = self.state.lock();
         state.snapshot(reached)
@@ -165,7 +167,7 @@ impl Cache {
         self.state.lock().objects.by_key.get(key(namespace, name).as_str()).cloned()
     }
 
-    /// Keeps a snapshot for the next page.
+    /// Pins a snapshot, so that the next page of a paginated list can be served from it.
     pub(crate) fn pin(&self, snapshot: &Snapshot) {
         let mut state = self.state.lock();
         let now = Instant::now();
@@ -179,7 +181,7 @@ impl Cache {
         state.pins.push_back(Pin { at: now, snapshot: snapshot.clone() });
     }
 
-    /// The snapshot of exactly this revision, if it is still kept.
+    /// Returns the snapshot at exactly this revision, if it is still available.
     pub(crate) fn pinned(&self, revision: i64, reached: i64) -> Option<Snapshot> {
         let mut state = self.state.lock();
         state.forget_old_pins(Instant::now());
@@ -223,8 +225,8 @@ impl Cache {
         self.state.lock().history.has_changes(namespace, after, before)
     }
 
-    /// Returns the revision up to which a backfill must read, if a backfill would let this watch resume from
-    /// `revision`.
+    /// Returns the revision up to which older changes must be loaded from the store into the watch history,
+    /// if that would let a watch with these selectors resume from `revision`.
     pub(super) fn extensible_floor(&self, revision: i64, selection: &Selection) -> Option<i64> {
         self.state.lock().history.extensible_floor(revision, selection)
     }
@@ -234,7 +236,8 @@ impl Cache {
         self.state.lock().history.prepend(floor, older);
     }
 
-    /// Applies store changes in order. Applies none and returns `false` if one could not be decrypted.
+    /// Applies store changes in order. If any change could not be decrypted, applies nothing and returns
+    /// `false`.
     pub(super) fn apply(&self, changes: Vec<StoreChange>) -> bool {
         let is_readable = !changes.iter().any(|change| is_sealed(&change.kv.value));
         let mut guard = self.state.lock();
@@ -254,7 +257,8 @@ impl Cache {
         if !is_readable {
             return false;
         }
-        // Only the feed applies changes, so decoding outside the lock cannot reorder them.
+        // Only the task that runs the shared store watch applies changes, so decoding outside the lock cannot
+        // reorder them.
         let decoded: Vec<_> = changes.into_iter().map(|change| self.decode(change)).collect();
         let mut state = self.state.lock();
         // Pinned snapshots keep replaced objects alive. Expire them here, because there may be no further
@@ -315,7 +319,8 @@ impl Cache {
         String::from_utf8_lossy(rest).into()
     }
 
-    /// Starts buffering changes and returns the load's ticket. Call this before reading the store.
+    /// Starts buffering changes and returns a ticket that identifies this load attempt. Call this before
+    /// reading the store.
     pub(super) fn begin_filling(&self) -> u64 {
         let mut state = self.state.lock();
         state.buffer = Some(Vec::new());
@@ -324,7 +329,7 @@ impl Cache {
         state.ticket
     }
 
-    /// Completes the load `ticket` with the objects read at `revision`.
+    /// Completes the load attempt identified by `ticket`, with the objects read at `revision`.
     pub(super) fn fill(&self, ticket: u64, objects: Objects, revision: i64) -> LoadOutcome {
         let mut guard = self.state.lock();
         let state = &mut *guard;
@@ -390,8 +395,8 @@ impl State {
 
     fn apply(&mut self, change: Decoded) {
         let Decoded { name, revision, object } = change;
-        // The watch may lag behind the initial load. Replaying old changes would briefly resurrect deleted
-        // objects and expose them to lists.
+        // Skip changes that the initial load already includes; the store watch may lag behind that load.
+        // Replaying them would briefly resurrect deleted objects and expose them to lists.
         if revision <= self.filled {
             return;
         }
@@ -413,7 +418,8 @@ impl State {
                 (Change { revision, object, before: Some(before), deleted: true }, compressed)
             }
         };
-        // Current watchers share the uncompressed JSON, which is freed once they have sent it.
+        // Keep the compressed object in the watch history. Current watchers share the uncompressed JSON,
+        // which is freed once they have sent it.
         self.history.push(Arc::new(Change { object: compressed, before: change.before.clone(), ..change }));
         self.watchers.notify(&Arc::new(change));
     }
@@ -439,7 +445,7 @@ mod tests {
             state.apply(Decoded { name: "a".into(), revision, object });
             state.objects.by_key.len()
         };
-        // The watch lags behind the initial load.
+        // The store watch delivers changes that are older than the initial load. The cache must ignore them.
         assert_eq!(apply(5, true), 0);
         assert_eq!(apply(8, false), 0);
         assert_eq!(apply(11, true), 1);

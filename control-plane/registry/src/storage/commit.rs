@@ -1,6 +1,6 @@
 //! The last step of a write: a compare-and-swap transaction.
 //!
-//! [`Live`] executes the transaction; [`Dry`] only checks whether it would succeed. The verbs use both
+//! [`Live`] executes the transaction; [`Dry`] only checks whether it would succeed. Request handlers use both
 //! through the same trait.
 
 use api::Status;
@@ -40,14 +40,16 @@ pub(crate) enum Outcome {
     },
     /// The key was modified concurrently. Contains its current value.
     Conflict(Option<KeyValue>),
-    /// The object is unchanged, but an additional condition failed.
+    /// The object was not modified concurrently, but another condition of the transaction failed, such as an
+    /// address allocation or a leader fence.
     SideConflict,
 }
 
 /// Performs writes.
 #[async_trait]
 pub(crate) trait Commit: Send + Sync {
-    /// Writes `object` if the key is unchanged since `expected` (0: does not exist).
+    /// Writes `object` if the key is unchanged since revision `expected`. If `expected` is 0, the key must
+    /// not exist.
     async fn put(
         &self,
         key: Bytes,

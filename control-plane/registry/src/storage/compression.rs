@@ -1,7 +1,7 @@
 //! Decides whether a large cache stores an object as a delta against a similar one, or in full as a new base.
 //!
-//! A base is about as large as the objects that refer to it. Even if every object keeps a separate base
-//! alive, the cache therefore uses less than twice the objects' total size.
+//! A delta base is about as large as each object that is compressed against it. Even if every object keeps a
+//! separate base alive, the cache therefore uses less than twice the objects' total size.
 
 use std::{collections::VecDeque, ops::Bound, sync::Arc};
 
@@ -11,14 +11,15 @@ use crate::{Json, catalog::StorageLocation, contract::Encoded, delta, json::Base
 /// Compresses the objects of one resource.
 #[derive(Debug, Default)]
 pub(super) struct Compressor {
-    /// Recently used bases, most recent first.
+    /// Recently used delta bases, most recent first.
     recent: VecDeque<Arc<Base>>,
     is_off: bool,
 }
 
 impl Compressor {
-    /// Creates a compressor. Compression is disabled for Secrets: a Secret used as a base would stay in
-    /// memory after its deletion, and the time taken to encode a delta would leak information about the base.
+    /// Creates a compressor. Compression is disabled for Secrets: a Secret used as a delta base would stay in
+    /// memory after its deletion, and the time taken to encode a delta would leak information about that
+    /// Secret.
     pub(super) fn new(location: &StorageLocation) -> Self {
         Self { recent: VecDeque::new(), is_off: location.is_secret() }
     }
@@ -43,7 +44,8 @@ impl Compressor {
             return Arc::clone(object);
         }
         let text = object.json.bytes();
-        // Replicas of the same workload are adjacent in name order.
+        // The preceding object's delta base is a good candidate, because pods of the same workload are
+        // adjacent in name order.
         let mut preceding = objects.by_key.range::<_, str>((Bound::Unbounded, Bound::Excluded(key)));
         let sibling = preceding.next_back().map(|(_, sibling)| sibling);
         let mut neighbours = objects.by_key.get(key).into_iter().chain(sibling);
@@ -64,7 +66,8 @@ impl Compressor {
     }
 }
 
-/// Compresses the final state of a deleted object against the base of its previous version.
+/// Delta-compresses the final state of a deleted object, reusing the delta base that its previous version,
+/// `before`, was compressed against.
 pub(super) fn compress_deleted(object: &Arc<Encoded>, before: &Encoded) -> Arc<Encoded> {
     find_delta(before.json.base().into_iter(), &object.json.bytes())
         .map_or_else(|| Arc::clone(object), |json| Arc::new(object.with_json(json)))
@@ -94,8 +97,9 @@ fn find_delta<'a>(bases: impl Iterator<Item = &'a Arc<Base>>, text: &[u8]) -> Op
     best
 }
 
-/// Whether an object is much more similar to its sibling than to its base. Without a new base, every further
-/// replica would repeat the same large delta.
+/// Whether an object should become a new delta base, because it is much more similar to the neighboring
+/// object `sibling` than to its current base. Otherwise every further replica would repeat the same large
+/// delta.
 fn needs_own_base(json: &Json, text: &[u8], sibling: &Json) -> bool {
     json.own_len() > limits::DELTA_REBASE_BYTES
         && limits::DELTA_OBJECT_BYTES.contains(&sibling.len())

@@ -89,12 +89,13 @@ impl Feed {
     }
 
     async fn start_over(&self) {
-        // Admission and authorization must not treat empty caches as authoritative.
+        // Mark the registry as not ready before clearing the caches, so that admission and authorization do
+        // not treat empty caches as authoritative.
         self.freshness.set_incomplete();
         for cache in self.caches.by_prefix.read().values() {
             cache.reset();
         }
-        // Set it again, in case the caches were marked complete during the reset.
+        // Mark the caches incomplete again, in case they were marked complete during the reset.
         self.freshness.set_incomplete();
         self.reached.send_replace(0);
         // A full channel means that a reload is already pending.
@@ -103,8 +104,8 @@ impl Feed {
 
     async fn follow(&self) -> Error {
         let reached = *self.reached.borrow();
-        // Wait for a starting member to replay its log. An earlier watch would receive all those changes,
-        // which the initial load reads anyway.
+        // Wait for a starting store member to replay its log. A watch opened earlier would receive all
+        // replayed changes, which the initial load reads anyway.
         if reached == 0
             && let Err(error) = self.kv.read_revision().await
         {
@@ -151,8 +152,8 @@ impl Feed {
         }
         for (cache, batch) in batches {
             if !cache.apply(batch) {
-                // The cache would miss a change that cannot be decrypted yet. Reload it, which makes readers
-                // wait.
+                // A change in this batch cannot be decrypted yet, and skipping it would leave the cache
+                // incorrect. Reload the cache instead; readers wait until that succeeds.
                 cache.reset();
                 _ = self.refill.try_send(());
             }

@@ -25,7 +25,7 @@ use crate::limits;
 pub struct Readiness {
     /// Whether CRDs and the resources needed for admission and authorization have been loaded.
     pub is_complete: bool,
-    /// Whether the caches' freshness has been unconfirmed for several seconds.
+    /// Whether the server has been unable to confirm for several seconds that its caches are up to date.
     pub is_stale: bool,
 }
 
@@ -33,7 +33,7 @@ pub struct Readiness {
 #[derive(Default)]
 pub(crate) struct Freshness {
     pub(crate) readiness: watch::Sender<Readiness>,
-    /// Canceled while the server is stale.
+    /// The parent cancellation token of all client watches. It stays canceled while the server is stale.
     watches: Mutex<CancellationToken>,
     /// Notified when reads succeed but the store watch makes no progress. The watch should restart, possibly
     /// on another member.
@@ -102,14 +102,17 @@ impl Freshness {
     }
 }
 
-/// The staleness state machine. Times are in ticks.
+/// The state machine that decides whether this server's caches are stale. Times are counted in
+/// `FRESHNESS_TICK` intervals.
 #[derive(Debug, Default)]
 struct Detector {
     now: u64,
-    /// When the latest successful read was sent. `newest` is its result.
+    /// The tick at which the latest successful read of the store's revision was sent. `newest` is the
+    /// revision that it returned.
     confirmed_at: u64,
     newest: i64,
-    /// The cache revision. `moved_at` is when it last advanced or was caught up.
+    /// The revision that the caches have reached. `moved_at` is the last tick at which they advanced or were
+    /// up to date.
     reached: i64,
     moved_at: u64,
     /// A revision that the caches must reach. `target_at` is when it was set.
@@ -143,8 +146,8 @@ impl Detector {
         };
     }
 
-    /// Whether to restart the feed. Backs off exponentially, so that a slow watch has time to deliver its
-    /// first message.
+    /// Whether to restart the stalled store watch. Backs off exponentially, so that a slow watch has time to
+    /// deliver its first message.
     fn should_restart_feed(&self) -> bool {
         let stalled = self.now - self.moved_at;
         stalled >= limits::FEED_STALL_TICKS && stalled.is_power_of_two()

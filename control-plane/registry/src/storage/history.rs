@@ -24,15 +24,15 @@ pub(crate) struct Change {
 
 impl Change {
     fn bytes(&self) -> usize {
-        // Count compressed objects at their uncompressed size, because the history may hold the last
-        // reference to their bases.
+        // Count delta-compressed objects at their uncompressed size, because the history may be all that
+        // keeps their delta bases in memory.
         self.before.as_ref().map_or(0, |before| before.json.len()).max(self.object.json.len())
             + if self.deleted { self.object.json.len() } else { 0 }
             + 128
     }
 }
 
-/// Changes after `floor`, in order.
+/// A resource's watch history: its changes after the revision `floor`, oldest first.
 #[derive(Debug, Default)]
 pub(super) struct History {
     changes: VecDeque<Arc<Change>>,
@@ -41,9 +41,9 @@ pub(super) struct History {
     hashes: VecDeque<[u64; 3]>,
     bytes: usize,
     floor: i64,
-    /// The revision of each node's last evicted change since `nodes_floor`. An idle node's watch can be at a
-    /// resource version from a minute ago, which the pod history of a busy cluster no longer covers. The
-    /// watch can still resume if no later change for that node was evicted.
+    /// For each node, the revision of its last change that was evicted from the history since `nodes_floor`.
+    /// An idle node's watch can be at a resource version from a minute ago, which the pod history of a busy
+    /// cluster no longer covers. The watch can still resume if no later change for that node was evicted.
     dropped_by_node: HashMap<Box<str>, i64>,
     nodes_floor: i64,
     has_dropped: bool,
@@ -92,16 +92,16 @@ impl History {
         }
     }
 
-    /// Returns the revision up to which a backfill must read, if a backfill would let this watch resume from
-    /// `revision`.
+    /// Returns the revision up to which older changes must be loaded from the store, if that would let a
+    /// watch with these selectors resume from `revision`.
     pub(super) fn extensible_floor(&self, revision: i64, selection: &Selection) -> Option<i64> {
         let has_dropped =
             selected_node(selection).map_or(self.has_dropped, |node| self.dropped_by_node.contains_key(node));
         (!has_dropped && revision < self.nodes_floor).then_some(self.nodes_floor)
     }
 
-    /// Prepends `older`, which ends at `floor`, if this history still starts there. Changes that do not fit
-    /// still update the per-node eviction record.
+    /// Prepends the history `older`, which ends at revision `floor`, if `nodes_floor` still equals it.
+    /// Changes that exceed the size limits are dropped, but are still recorded in `dropped_by_node`.
     pub(super) fn prepend(&mut self, floor: i64, mut older: Self) {
         if self.nodes_floor != floor {
             return;

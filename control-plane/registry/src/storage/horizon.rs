@@ -2,7 +2,7 @@
 //! minutes ago.
 //!
 //! The store may retain much more history, but a client paginating for that long would unknowingly read stale
-//! data. As upstream, it gets an error and can continue at the current revision.
+//! data. As in upstream, such a client gets an error and can continue at the current revision.
 
 use std::collections::VecDeque;
 

@@ -8,7 +8,7 @@
 //!
 //! [`encryption`] sits between these components and the store, and encrypts the configured resources.
 //!
-//! This module is independent of kinds, except for the paths of their selectable fields.
+//! This module has no kind-specific logic, except that it reads each kind's selectable fields.
 
 mod aspect;
 pub(crate) mod author;

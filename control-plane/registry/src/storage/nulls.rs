@@ -1,5 +1,6 @@
-//! The fields that kube-apiserver writes as `null` when they are unset: times that are not pointers, and
-//! pointers, lists and maps without `omitempty`. Clients that read plain JSON rely on these keys.
+//! The fields that kube-apiserver writes as `null` when they are unset. In the Go types, these are
+//! non-pointer timestamps, as well as pointers, lists and maps without `omitempty`. Clients that read plain
+//! JSON rely on these keys.
 //!
 //! The nulls exist only in encoded objects. Encoding adds them, so reads can simply copy bytes. Parsing
 //! removes them, so request handlers see the same value whether or not the object was stored with nulls.
@@ -74,7 +75,8 @@ impl Serialize for WithNulls<'_> {
     }
 }
 
-/// Returns the object as clients see it.
+/// Returns the object as clients see it, with an explicit `null` for each unset field that kube-apiserver
+/// serializes that way.
 pub(crate) fn with_nulls(object: &Value) -> serde_json::Result<Value> {
     serde_json::to_value(WithNulls::new(object))
 }

@@ -31,7 +31,7 @@ struct Paths<'a> {
     labels: &'a mut Vec<(String, String)>,
 }
 
-/// A key, which is copied only if it has escapes.
+/// A JSON object key, which is copied only if it contains escape sequences.
 #[derive(serde::Deserialize)]
 #[serde(transparent)]
 struct Key<'a>(#[serde(borrow)] Cow<'a, str>);

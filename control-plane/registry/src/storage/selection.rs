@@ -77,7 +77,8 @@ impl Selection {
             && (self.fields.is_empty() || self.fields.matches_with(|field| field_value(object, field)))
     }
 
-    /// Returns the event type that a change produces for this selection, or `None` if it is not visible.
+    /// Returns the type of watch event that a change produces for a watch with these selectors, or `None` if
+    /// it produces no event.
     pub(crate) fn event(&self, change: &Change) -> Option<EventKind> {
         let before = change.before.as_ref().is_some_and(|object| self.matches(object));
         let after = !change.deleted && self.matches(&change.object);

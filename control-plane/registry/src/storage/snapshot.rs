@@ -53,7 +53,8 @@ impl Snapshot {
         self.only(self.objects.by_node.get(node).cloned().unwrap_or_default())
     }
 
-    /// Uses the name or node index to narrow the snapshot to a superset of the selection's matches.
+    /// Uses the name or node index to narrow the snapshot for a request's field selector. The result contains
+    /// every matching object, and possibly others.
     pub(crate) fn narrowed(&self, selection: &Selection) -> Self {
         let has_namespaces = || self.iter().next().is_some_and(|object| !object.namespace.is_empty());
         let name = selection.required("metadata.name");

@@ -39,7 +39,8 @@ mod tests {
 
     #[test]
     fn an_object_that_is_split_is_stored_as_the_same_bytes() {
-        // The scanner gives up at an escaped key.
+        // The fast JSON scanner does not handle keys with escape sequences, so such a key causes the whole
+        // spec to be parsed.
         for (key, unparsed_count) in [("b", 3), ("b\"", 0)] {
             let spec =
                 json!({"a": ["]\\"], key: 1, "c": {"d": "}"}, "metadata": {"managedFields": 1}, "z": []});

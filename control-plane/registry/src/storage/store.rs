@@ -26,7 +26,7 @@ use super::{
 };
 use crate::{catalog::StorageLocation, contract::Encoded, limits};
 
-/// The storage layer below the verbs. Cheap to clone.
+/// The storage layer used by the request handlers. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct Storage {
     /// The store, with transparent encryption and decryption.
@@ -35,7 +35,7 @@ pub(crate) struct Storage {
     pub(crate) encrypted: Arc<Encrypted>,
     caches: Arc<Caches>,
     reached: watch::Receiver<i64>,
-    /// The revision at which the feed first started.
+    /// The revision at which the shared store watch first started.
     pub(crate) first_revision: Arc<OnceLock<i64>>,
     tasks: TaskTracker,
     shutdown: CancellationToken,
@@ -104,7 +104,8 @@ impl Storage {
         }
         let cache = Arc::new(Cache::new(location.clone()));
         let before = caches.insert(location.prefix.as_bytes().into(), Arc::clone(&cache));
-        // Retire under the lock, so that the feed cannot advance while the old cache still appears live.
+        // Retire the replaced cache while holding the lock. Otherwise the store watch could advance without
+        // updating that cache, and readers would take it to be current.
         if let Some(before) = before {
             before.retire();
         }
@@ -170,8 +171,8 @@ impl Storage {
         let Some(revision) = version.filter(|revision| *revision > 0) else {
             return self.wait_current(cache).await;
         };
-        // C9: a value that is current in a lagging cache may have been replaced and purged through another
-        // server.
+        // No read may return a purged value (invariant C9). A value that is current in a lagging cache may
+        // have been replaced and purged through another server, so catch up first.
         if cache.location.is_secret() {
             self.catch_up().await.map_err(|_| error::behind())?;
         }

@@ -14,7 +14,7 @@ pub(crate) struct Token {
     /// Revision of the first page; -1 for the newest.
     #[serde(default)]
     pub(crate) rv: i64,
-    /// First key of the page, within the resource.
+    /// The store key of the page's first object, without the resource's key prefix.
     pub(crate) start: String,
     /// The number of objects from `start` on, cached to avoid recounting on every page. A client that tampers
     /// with this value affects only the `remainingItemCount` in its own responses.

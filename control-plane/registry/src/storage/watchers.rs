@@ -13,7 +13,8 @@ use crate::{contract::Encoded, limits};
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 enum Bucket {
     All,
-    /// All objects, but only some of their modifications.
+    /// Watchers of all objects that receive a modification only if it changes the fields that this `Aspect`
+    /// covers.
     Aspect(Aspect),
     Namespace(String),
     /// A namespace (empty for all) and a name. The name alone is too broad, since every namespace has a
@@ -46,7 +47,7 @@ fn node(object: &Encoded) -> Option<&str> {
 pub(super) struct Watchers {
     buckets: HashMap<Bucket, Vec<mpsc::Sender<Arc<Change>>>>,
     count: usize,
-    /// The number of watchers that can be added before the next full sweep.
+    /// The number of watchers that can be added before all buckets are scanned to remove closed watchers.
     until_sweep: usize,
 }
 

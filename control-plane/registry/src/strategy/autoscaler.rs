@@ -125,8 +125,12 @@ fn goal(kind: &str, path: &str, target: &Value, causes: &mut Vec<Cause>) {
         }
     }
     if target["averageUtilization"].as_i64().is_some_and(|percent| percent < 1) {
-        let shown = &target["averageUtilization"];
-        causes.push(Cause::invalid(format!("{path}.averageUtilization"), shown, "must be greater than 0"));
+        let bad_value = &target["averageUtilization"];
+        causes.push(Cause::invalid(
+            format!("{path}.averageUtilization"),
+            bad_value,
+            "must be greater than 0",
+        ));
     }
     let has = |field: &str| !target[field].is_null();
     // The valid target fields of each metric type, and the errors for setting neither or both.

@@ -1,7 +1,8 @@
 //! Cluster-wide exclusive allocations (claims): the cluster IPs and node ports of Services.
 //!
-//! A claim is a key in the store. It is allocated and released in the transaction that writes the object, so
-//! servers cannot allocate it twice, and a crash can neither leak nor lose it.
+//! Each allocated cluster IP or node port is a key in the store. The key is created and deleted in the
+//! transaction that writes the Service, so servers cannot allocate a value twice, and a crash can neither
+//! leak nor lose it.
 
 use std::collections::BTreeSet;
 
@@ -11,7 +12,7 @@ use serde_json::Value;
 
 use crate::{Options, Snapshot};
 
-/// An exclusively allocated value.
+/// A cluster IP or node port that only one Service can hold.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Claim {
     /// A cluster IP, reserved by an `IPAddress` object named after the address.
@@ -30,7 +31,8 @@ impl Claim {
     }
 }
 
-/// The current allocations according to the caches. Only a hint: the transaction is authoritative.
+/// The allocated cluster IPs and node ports, according to the watch caches. This is only a hint: the write
+/// transaction decides whether a value is free.
 pub struct Allocations {
     pub(crate) addresses: Snapshot,
     pub(crate) ports: Snapshot,
@@ -49,13 +51,13 @@ impl Allocations {
     }
 }
 
-/// The allocation behavior of a kind.
+/// Defines how objects of a kind allocate cluster IPs and node ports.
 pub trait Claims: Send + Sync {
     /// Returns the values allocated to an object.
     fn of(&self, object: &Value) -> BTreeSet<Claim>;
 
-    /// Picks free values for the allocations that the object needs but does not specify. `old` is the
-    /// previous object in an update.
+    /// Picks free cluster IPs and node ports where the object needs them but does not specify them. `old` is
+    /// the previous object in an update.
     fn choose(
         &self,
         options: &Options,

@@ -62,8 +62,12 @@ impl Strategy for Event {
             own == about || is_timed
         };
         if !fits {
-            let shown = Value::from(about);
-            causes.push(Cause::invalid("involvedObject.namespace", &shown, "does not match event.namespace"));
+            let bad_value = Value::from(about);
+            causes.push(Cause::invalid(
+                "involvedObject.namespace",
+                &bad_value,
+                "does not match event.namespace",
+            ));
         }
         if !is_timed {
             return;

@@ -209,7 +209,8 @@ impl Strategy for PriorityLevel {
                 }
             }
         }
-        // For `exempt`, the checks above already cover every field that could differ from the fixed spec.
+        // Compare only `catch-all` with its mandatory spec. For the `exempt` priority level, the checks above
+        // already cover every field that must not change.
         if name == CATCH_ALL {
             mandatory(object, &flow_control::priority_levels(), causes);
         }
@@ -261,7 +262,8 @@ mod tests {
 
     use super::*;
 
-    /// Replaces one field of the named default object and returns the paths that fail validation.
+    /// Replaces one field of the named default FlowSchema or PriorityLevelConfiguration, and returns the
+    /// field paths that then fail validation.
     fn faults(
         strategy: &dyn Strategy,
         all: &[Value],

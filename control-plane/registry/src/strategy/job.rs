@@ -370,7 +370,8 @@ pub(super) fn validate_change(old: &Value, new: &Value, causes: &mut Vec<Cause>)
     template_change(old, new, causes);
 }
 
-/// The template is immutable, except for the scheduling directives and resources of a suspended Job.
+/// Validates an update to a Job's pod template. The template is immutable, except for the scheduling
+/// directives and resources of a suspended Job.
 fn template_change(old: &Value, new: &Value, causes: &mut Vec<Cause>) {
     const DIRECTIVES: [&[&str]; 6] = [
         &["metadata", "annotations"],

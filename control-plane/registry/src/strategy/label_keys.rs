@@ -1,6 +1,7 @@
 //! `matchLabelKeys` and `mismatchLabelKeys`, which select other pods by this pod's label values at creation.
 //!
-//! These keys are merged into the adjacent label selector, so consumers of the pod need not handle them.
+//! When a pod is created, these keys are merged into the `labelSelector` of the same affinity term or spread
+//! constraint, so components that read the pod need not handle them.
 
 use serde_json::{Value, json};
 
@@ -32,7 +33,8 @@ fn merge(term: &mut Value, labels: &Value) {
     let mut requirements = Vec::new();
     for (field, operator) in [("matchLabelKeys", "In"), ("mismatchLabelKeys", "NotIn")] {
         for key in term.get(field).and_then(Value::as_array).into_iter().flatten().filter_map(Value::as_str) {
-            // Validation rejects oversized values later. Avoid copying one thousands of times before that.
+            // Skip oversized label values. Validation rejects them later, but by then such a value could have
+            // been copied into thousands of selector terms.
             if let Some(value) =
                 labels.get(key).filter(|value| text(value, "").len() <= api::names::LABEL_BYTES_MAX)
             {

@@ -108,11 +108,11 @@ const ORDER: [([&str; 2], [&str; 2], &str, &str); 6] = [
 fn in_order(path: &str, limit: &Value, causes: &mut Vec<Cause>) {
     let amounts = |field: &str| Amounts::read(limit.get(field));
     for ([low, low_word], [high, high_word], blamed, shown) in ORDER {
-        let most = amounts(high);
-        for (name, least) in amounts(low).iter() {
-            let Some(most) = most.get(name).filter(|most| least > *most) else { continue };
-            let why = format!("{low_word} value {least} is greater than {high_word} value {most}");
-            let shown = if shown == low { least } else { most };
+        let maximum = amounts(high);
+        for (name, minimum) in amounts(low).iter() {
+            let Some(maximum) = maximum.get(name).filter(|maximum| minimum > *maximum) else { continue };
+            let why = format!("{low_word} value {minimum} is greater than {high_word} value {maximum}");
+            let shown = if shown == low { minimum } else { maximum };
             causes.push(Cause::invalid(format!("{path}.{blamed}[{name}]"), &shown.to_string().into(), &why));
         }
     }

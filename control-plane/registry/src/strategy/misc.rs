@@ -144,7 +144,8 @@ impl Strategy for IpAddress {
     }
 
     fn validate_update(&self, old: &Value, new: &Value, causes: &mut Vec<Cause>) {
-        // Compare field by field: the allocator stores an empty `group`, which all other writes omit.
+        // Compare `parentRef` field by field, treating empty and absent as equal. The Service IP allocator
+        // stores an empty `group`, which all other writes omit.
         let is_same = |field: &&str| {
             rules::same(old["spec"]["parentRef"].get(field), new["spec"]["parentRef"].get(field))
         };

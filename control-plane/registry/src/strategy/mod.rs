@@ -1,7 +1,7 @@
 //! Strategies: the only extension point for kind-specific behavior. Every method has a default.
 //!
 //! A strategy operates on JSON values and performs no I/O. A kind requests additional allocations (addresses,
-//! ports) through [`Strategy::claims`], and the verbs add them to the write's transaction.
+//! ports) through [`Strategy::claims`], and the request handlers add them to the write's transaction.
 
 use std::{borrow::Cow, ops::Deref, sync::Arc};
 
@@ -244,7 +244,8 @@ pub trait Strategy: Send + Sync {
         None
     }
 
-    /// The kind's cluster-wide exclusive allocations, if any.
+    /// Returns the allocator for values that must be unique across the cluster, such as a Service's cluster
+    /// IPs and node ports, if the kind has any.
     fn claims(&self) -> Option<&'static dyn Claims> {
         None
     }

@@ -1,6 +1,6 @@
 //! Ingresses and NetworkPolicies.
 //!
-//! Rules and messages follow `pkg/apis/networking/validation` (v1.36).
+//! Validation rules and messages follow upstream's `pkg/apis/networking/validation` (v1.36).
 
 use api::status::Cause;
 use ipnet::IpNet;

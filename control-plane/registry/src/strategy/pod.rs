@@ -115,7 +115,8 @@ impl Strategy for Pod {
         let own = object.at("/spec/terminationGracePeriodSeconds").and_then(Value::as_i64).unwrap_or(30);
         let period = requested.unwrap_or(own);
         let finished = matches!(text(object, "/status/phase"), "Failed" | "Succeeded");
-        // No node is running the pod, so none would confirm the deletion.
+        // Delete an unscheduled or finished pod immediately. No node is running it, so no node would confirm
+        // a graceful deletion.
         if text(object, "/spec/nodeName").is_empty() || finished {
             return Grace::None;
         }
@@ -127,8 +128,8 @@ impl Strategy for Pod {
     }
 }
 
-/// Preserves the claim status fields, which older clients drop on update. Without them the pod's claims could
-/// never be released.
+/// Preserves the pod status fields that name its ResourceClaims, which older clients drop on update. Without
+/// them, those claims could never be released.
 fn keep_claim_statuses(old: &Value, new: &mut Value) {
     for field in ["resourceClaimStatuses", "extendedResourceClaimStatus"] {
         if new["status"][field].is_null() {
@@ -210,7 +211,7 @@ fn validate_spec_change(old: &Value, new: &Value, causes: &mut Vec<Cause>) {
     }
 }
 
-/// Validates that an update to a gated pod only narrows its node selection.
+/// Validates that an update to a pod with scheduling gates only narrows the set of nodes that it can run on.
 fn narrowed(before: &Value, after: &Value, causes: &mut Vec<Cause>) {
     let selector = after.get("nodeSelector").unwrap_or(&Value::Null);
     if !entries(before.get("nodeSelector")).all(|(key, value)| selector.get(key) == Some(value)) {
@@ -232,7 +233,8 @@ fn narrowed(before: &Value, after: &Value, causes: &mut Vec<Cause>) {
     for (at, (old, new)) in old.into_iter().zip(new).enumerate() {
         let list = |term, field: &str| items(Value::get(term, field)).collect::<Vec<_>>();
         let keeps = |field: &str| list(new, field).starts_with(&list(old, field));
-        // An empty term matches no node, so adding to it widens the selection.
+        // An empty node selector term matches no node, so adding requirements to it would let the pod run on
+        // more nodes.
         let widens = same(Some(old), None) && !same(Some(new), None);
         if widens || !keeps("matchExpressions") || !keeps("matchFields") {
             let why = "only additions are allowed (no mutations or deletions)";

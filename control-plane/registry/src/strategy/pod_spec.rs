@@ -25,8 +25,8 @@ pub(crate) fn defaults(spec: &mut Value) {
     if let Some(account) =
         spec.get("serviceAccountName").filter(|a| a.as_str().is_some_and(|a| !a.is_empty())).cloned()
     {
-        // Keep the deprecated alias in sync, or its old value would return when `serviceAccountName` is
-        // removed.
+        // Keep the deprecated `serviceAccount` field in sync. Otherwise its old value would take effect again
+        // when `serviceAccountName` is removed.
         set(spec, &["serviceAccount"], account);
     } else if let Some(account) = spec.get("serviceAccount").cloned() {
         set_default(spec, &["serviceAccountName"], account);

@@ -43,9 +43,9 @@ impl Strategy for Role {
                     ));
                 }
                 if has("apiGroups") || has("resources") || has("resourceNames") {
-                    let shown = rule.get("nonResourceURLs").unwrap_or(&Value::Null);
+                    let bad_value = rule.get("nonResourceURLs").unwrap_or(&Value::Null);
                     let why = "rules cannot apply to both regular resources and non-resource URLs";
-                    causes.push(Cause::invalid(format!("{path}.nonResourceURLs"), shown, why));
+                    causes.push(Cause::invalid(format!("{path}.nonResourceURLs"), bad_value, why));
                 }
                 continue;
             }
@@ -109,8 +109,8 @@ impl Strategy for Binding {
             if given != group {
                 causes.push(Cause::not_supported(format!("{path}.apiGroup"), &given.into(), &[group]));
             }
-            // A service account defaults to the binding's namespace, which a ClusterRoleBinding does not
-            // have.
+            // The namespace of a service account subject defaults to the binding's namespace. A
+            // ClusterRoleBinding has none, so the subject must specify it.
             if group.is_empty() && is_for_all && text(subject, "/namespace").is_empty() {
                 causes.push(Cause::required(format!("{path}.namespace"), ""));
             }

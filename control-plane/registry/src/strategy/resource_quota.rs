@@ -90,8 +90,8 @@ impl Strategy for ResourceQuota {
             items(object.pointer("/spec/scopes")).filter_map(Value::as_str).map(str::to_owned).collect()
         };
         if scopes(old) != scopes(new) {
-            let shown = new.pointer("/spec/scopes").unwrap_or(&Value::Null);
-            causes.push(Cause::invalid("spec.scopes", shown, IMMUTABLE));
+            let bad_value = new.pointer("/spec/scopes").unwrap_or(&Value::Null);
+            causes.push(Cause::invalid("spec.scopes", bad_value, IMMUTABLE));
         }
     }
 
@@ -123,8 +123,8 @@ fn amounts(path: &str, map: Option<&Value>, causes: &mut Vec<Cause>) {
     }
 }
 
-fn scopes(path: &str, shown: Option<&Value>, names: &[&str], spec: &Value, causes: &mut Vec<Cause>) {
-    let mut invalid = |why: &str| causes.push(Cause::invalid(path, shown.unwrap_or(&Value::Null), why));
+fn scopes(path: &str, bad_value: Option<&Value>, names: &[&str], spec: &Value, causes: &mut Vec<Cause>) {
+    let mut invalid = |why: &str| causes.push(Cause::invalid(path, bad_value.unwrap_or(&Value::Null), why));
     for scope in names {
         if scope_fits(scope, "").is_none() {
             invalid("unsupported scope");
@@ -143,10 +143,10 @@ fn scopes(path: &str, shown: Option<&Value>, names: &[&str], spec: &Value, cause
 fn operator(expression: &Value, causes: &mut Vec<Cause>) {
     let path = |field: &str| format!("spec.scopeSelector.matchExpressions.{field}");
     let (scope, operator) = (text(expression, "/scopeName"), text(expression, "/operator"));
-    let shown = Value::from(operator);
+    let bad_value = Value::from(operator);
     if operator != "Exists" && !matches!(scope, "PriorityClass" | "VolumeAttributesClass") {
         let why = "must be 'Exists' when scope is any of ResourceQuotaScopeTerminating, ResourceQuotaScopeNotTerminating, ResourceQuotaScopeBestEffort, ResourceQuotaScopeNotBestEffort or ResourceQuotaScopeCrossNamespacePodAffinity";
-        causes.push(Cause::invalid(path("operator"), &shown, why));
+        causes.push(Cause::invalid(path("operator"), &bad_value, why));
     }
     let has_values = items(expression.get("values")).next().is_some();
     match operator {
@@ -159,7 +159,7 @@ fn operator(expression: &Value, causes: &mut Vec<Cause>) {
             causes.push(Cause::invalid(path("values"), &expression["values"], why));
         }
         "In" | "NotIn" | "Exists" | "DoesNotExist" => {}
-        _ => causes.push(Cause::invalid(path("operator"), &shown, "not a valid selector operator")),
+        _ => causes.push(Cause::invalid(path("operator"), &bad_value, "not a valid selector operator")),
     }
 }
 

@@ -192,8 +192,12 @@ fn owners(list: Option<&Value>, causes: &mut Vec<Cause>) {
     for owner in items(list) {
         let kind = GroupVersionKind::from_api_version(text(owner, "/apiVersion"), text(owner, "/kind"));
         if kind.version.is_empty() {
-            let shown = text(owner, "/apiVersion").into();
-            causes.push(Cause::invalid(format!("{PATH}.apiVersion"), &shown, "version must not be empty"));
+            let bad_value = text(owner, "/apiVersion").into();
+            causes.push(Cause::invalid(
+                format!("{PATH}.apiVersion"),
+                &bad_value,
+                "version must not be empty",
+            ));
         }
         for field in ["kind", "name", "uid"] {
             if text(owner, &format!("/{field}")).is_empty() {
@@ -254,8 +258,8 @@ pub(crate) fn non_negative(path: &str, value: Option<&Value>, causes: &mut Vec<C
 pub(crate) fn port(path: &str, value: Option<&Value>, causes: &mut Vec<Cause>) {
     let value = value.unwrap_or(&Value::Null);
     if !value.as_i64().is_some_and(|n| (1..=65_535).contains(&n)) {
-        let shown = if value.is_null() { Value::from(0) } else { value.clone() };
-        causes.push(Cause::invalid(path, &shown, "must be between 1 and 65535, inclusive"));
+        let bad_value = if value.is_null() { Value::from(0) } else { value.clone() };
+        causes.push(Cause::invalid(path, &bad_value, "must be between 1 and 65535, inclusive"));
     }
 }
 

@@ -21,7 +21,7 @@ pub(super) struct ServiceCidr;
 
 impl Strategy for ServiceCidr {
     fn validate(&self, object: &Value, causes: &mut Vec<Cause>) {
-        let (cidrs, shown) = (cidrs(object), &object["spec"]["cidrs"]);
+        let (cidrs, bad_value) = (cidrs(object), &object["spec"]["cidrs"]);
         match cidrs.len() {
             0 => causes.push(Cause::required(PATH, "at least one CIDR required")),
             1 | 2 => {
@@ -29,13 +29,13 @@ impl Strategy for ServiceCidr {
                     canonical(&format!("{PATH}[{at}]"), cidr, causes);
                 }
             }
-            _ => causes.push(Cause::invalid(PATH, shown, "may only hold up to 2 values")),
+            _ => causes.push(Cause::invalid(PATH, bad_value, "may only hold up to 2 values")),
         }
         let families: Vec<bool> = ranges(object).map(|range| range.addr().is_ipv4()).collect();
         if cidrs.len() == 2 && matches!(families[..], [first, second] if first == second) {
             let why =
                 "may specify no more than one IP for each IP family, i.e 192.168.0.0/24 and 2001:db8::/64";
-            causes.push(Cause::invalid(PATH, shown, why));
+            causes.push(Cause::invalid(PATH, bad_value, why));
         }
     }
 

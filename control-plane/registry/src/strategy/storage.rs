@@ -21,7 +21,8 @@ pub(super) struct StorageClass;
 /// The VolumeAttributesClass strategy.
 pub(super) struct VolumeAttributesClass;
 
-/// The annotation that identifies the valid copy of a local volume.
+/// The annotation that identifies which copy of a local volume's data is current. Its value increases
+/// whenever the volume switches to a new copy.
 const EPOCH: &str = "volumes.kontiki.io/epoch";
 
 /// The PersistentVolume spec fields that are not volume sources.
@@ -78,8 +79,8 @@ impl Strategy for PersistentVolume {
             causes.push(Cause::required("spec.capacity", ""));
         }
         if entries(capacity).count() != 1 || entries(capacity).any(|(name, _)| name != "storage") {
-            let shown = capacity.unwrap_or(&Value::Null);
-            causes.push(Cause::not_supported("spec.capacity", shown, &["storage"]));
+            let bad_value = capacity.unwrap_or(&Value::Null);
+            causes.push(Cause::not_supported("spec.capacity", bad_value, &["storage"]));
         }
         quantities("spec.capacity", capacity, causes);
         for (name, amount) in
@@ -157,8 +158,8 @@ impl Strategy for PersistentVolume {
         }
         let affinity = "/spec/nodeAffinity";
         if !has_moved && old.pointer(affinity).is_some() && old.pointer(affinity) != new.pointer(affinity) {
-            let shown = new.pointer(affinity).unwrap_or(&Value::Null);
-            causes.push(Cause::invalid("nodeAffinity", shown, IMMUTABLE));
+            let bad_value = new.pointer(affinity).unwrap_or(&Value::Null);
+            causes.push(Cause::invalid("nodeAffinity", bad_value, IMMUTABLE));
         }
     }
 }
@@ -231,7 +232,8 @@ impl Strategy for PersistentVolumeClaim {
         let storage =
             |object: &Value, pointer: &str| object.pointer(pointer).and_then(quantity).unwrap_or_default();
         let requested = |object: &Value| storage(object, "/spec/resources/requests/storage");
-        // A volume cannot shrink, but a failed expansion request may be reduced.
+        // A PVC's storage request may be reduced to recover from a failed expansion, but must stay above the
+        // current capacity, because a volume cannot shrink.
         if requested(new) < requested(old) && requested(new) <= storage(old, "/status/capacity/storage") {
             let why = "field can not be less than status.capacity";
             causes.push(Cause::forbidden("spec.resources.requests.storage", why));

@@ -1,4 +1,5 @@
-//! StorageVersionMigrations. The target resource and a terminal outcome are immutable.
+//! StorageVersionMigrations. The target resource is immutable, and so is the outcome once the migration has
+//! finished.
 
 use api::status::Cause;
 use serde_json::Value;

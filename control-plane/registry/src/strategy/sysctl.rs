@@ -33,19 +33,19 @@ pub(super) fn validate(path: &str, spec: &Value, causes: &mut Vec<Cause>) {
     for (at, sysctl) in items(spec.pointer("/securityContext/sysctls")).enumerate() {
         let path = format!("{path}.securityContext.sysctls[{at}].name");
         let name = text(sysctl, "/name");
-        let shown = Value::from(name);
+        let bad_value = Value::from(name);
         if name.is_empty() {
             causes.push(Cause::required(path.clone(), ""));
         } else if !is_name(name) {
-            causes.push(Cause::invalid(path.clone(), &shown, SHAPE));
+            causes.push(Cause::invalid(path.clone(), &bad_value, SHAPE));
         } else if !names.insert(name) {
-            causes.push(Cause::duplicate(path.clone(), &shown));
+            causes.push(Cause::duplicate(path.clone(), &bad_value));
         }
         let dotted = dotted(name);
         if shares("hostNetwork") && dotted.starts_with("net.") {
-            causes.push(Cause::invalid(path, &shown, "may not be specified when 'hostNetwork' is true"));
+            causes.push(Cause::invalid(path, &bad_value, "may not be specified when 'hostNetwork' is true"));
         } else if shares("hostIPC") && (IPC.contains(&dotted.as_str()) || dotted.starts_with("fs.mqueue.")) {
-            causes.push(Cause::invalid(path, &shown, "may not be specified when 'hostIPC' is true"));
+            causes.push(Cause::invalid(path, &bad_value, "may not be specified when 'hostIPC' is true"));
         }
     }
 }

@@ -1,8 +1,8 @@
 //! MutatingWebhookConfigurations and ValidatingWebhookConfigurations.
 //!
-//! Rules and messages follow `pkg/apis/admissionregistration/validation` (v1.36). Upstream lets an update
-//! keep invalid values that were stored before a rule was introduced. No object stored by Kontiki predates
-//! these rules, so updates are validated like creates.
+//! The validation rules and error messages follow upstream's `pkg/apis/admissionregistration/validation`
+//! (v1.36). Upstream lets an update keep invalid values that were stored before a rule was introduced. No
+//! object stored by Kontiki predates these rules, so updates are validated like creates.
 
 use std::collections::BTreeSet;
 

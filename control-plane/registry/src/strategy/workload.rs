@@ -194,7 +194,8 @@ impl Strategy for Workload {
     }
 
     fn validate_update(&self, old: &Value, new: &Value, causes: &mut Vec<Cause>) {
-        // A StatefulSet's selector is covered by the check of its whole spec.
+        // Skip StatefulSets here, because a separate immutability check of their whole spec already covers
+        // the selector.
         if self.selector != Selector::Map && self.kind != Kind::StatefulSet {
             immutable("spec.selector", "/spec/selector", old, new, causes);
         }
@@ -226,7 +227,7 @@ impl Workload {
             if self.kind != Kind::DaemonSet {
                 causes.push(Cause::required("spec.selector", ""));
             }
-            // An absent selector matches nothing.
+            // An absent selector matches nothing, so it does not match the template's labels either.
             if self.selector == Selector::Object {
                 causes.push(Cause::invalid(LABELS, labels, DIFFERENT));
             }
@@ -277,7 +278,8 @@ fn completed(object: &Value) -> Value {
     take(&mut template, &["spec", "subdomain"]);
     let own = items(template.at("/spec/volumes")).filter(|own| !claims.contains(text(own, "/name")));
     let volume = |name: &&str| json!({"name": name, "persistentVolumeClaim": {"claimName": name}});
-    // Append the claim volumes last, to preserve the indexes in error paths.
+    // Append the volumes for `volumeClaimTemplates` last, so that the user's own volumes keep their indexes
+    // in error paths.
     let volumes: Vec<Value> = own.cloned().chain(claims.iter().map(volume)).collect();
     set(&mut template, &["spec", "volumes"], volumes);
     template
@@ -489,10 +491,10 @@ fn stateful_set(object: &Value, causes: &mut Vec<Cause>) {
             }
         }
         _ => {
-            let shown = object.at("/spec/updateStrategy").unwrap_or(&Value::Null);
+            let bad_value = object.at("/spec/updateStrategy").unwrap_or(&Value::Null);
             causes.push(Cause::invalid(
                 "spec.updateStrategy",
-                shown,
+                bad_value,
                 "must be 'RollingUpdate' or 'OnDelete'",
             ));
         }

@@ -17,7 +17,7 @@ use crate::{Resource, contract::Encoded, limits};
 /// The outcome of one write attempt.
 pub(super) enum Attempt<T> {
     Done(T),
-    /// The write is a no-op, provided that the state it saw is current.
+    /// The write changes nothing, provided that the object it was computed from is still current.
     Unchanged(T),
     /// A concurrent write won. Contains the current object.
     LostRace(Option<Arc<Encoded>>),

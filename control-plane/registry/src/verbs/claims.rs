@@ -1,4 +1,5 @@
-//! Allocates and releases an object's claims in the transaction that writes it.
+//! Allocates and releases an object's claims (cluster IPs and node ports) in the transaction that writes the
+//! object.
 
 use std::collections::BTreeSet;
 
@@ -17,8 +18,9 @@ use crate::{
 };
 
 impl Core {
-    /// Picks values for an object's unspecified claims, and returns the transaction operations that allocate
-    /// and release them. Fails if an explicitly requested value is taken.
+    /// Picks the cluster IPs and node ports that a Service leaves unspecified, and returns the transaction
+    /// operations that allocate its new ones and release its old ones. Fails if an explicitly requested value
+    /// is taken.
     pub(crate) async fn claim(
         &self,
         claims: &dyn Claims,
@@ -36,7 +38,8 @@ impl Core {
         let foreign =
             |allocations: &Allocations| named.difference(&own).find(|claim| allocations.has(claim)).cloned();
         if foreign(&allocations).is_some() {
-            // The cache may not have seen the release yet.
+            // The requested IP or port may have been released too recently for the cache to show it, so let
+            // the cache catch up and check again.
             self.storage.catch_up().await?;
             allocations = self.allocations().await?;
             if let Some(claim) = foreign(&allocations) {
@@ -51,7 +54,7 @@ impl Core {
         self.exchange(&own, &claims.of(object), object)
     }
 
-    /// Returns the transaction operations that release all of an object's claims.
+    /// Returns the transaction operations that release all of an object's cluster IPs and node ports.
     pub(crate) fn release(&self, row: &Resource, object: &Value) -> Result<TxnExtras, Status> {
         match row.strategy.claims() {
             Some(claims) => self.exchange(&claims.of(object), &BTreeSet::new(), object),
@@ -76,13 +79,14 @@ impl Core {
         Ok(Allocations { addresses: addresses.snapshot(reached), ports: ports.snapshot(reached), ranges })
     }
 
-    /// Reconciles allocations with Services. Both are written atomically, so they differ only after manual
-    /// edits.
+    /// Reconciles the stored cluster IP and node port allocations with the Services. A Service and its
+    /// allocations are written in one transaction, so they differ only after manual edits.
     pub(crate) async fn repair_claims(&self) -> Result<(), Status> {
         let services = api::GroupVersionResource::new("", "v1", "services");
         let Some(row) = self.catalog.load().get(&services).cloned() else { return Ok(()) };
         let Some(claims) = row.strategy.claims() else { return Ok(()) };
-        // Read allocations first, so that the later Service snapshot includes the owner of each.
+        // Read the allocations before the Services, so that the Service snapshot includes the owner of every
+        // allocation.
         let allocations = self.allocations().await?;
         let cache = self.cache(&row)?;
         let services = self.storage.current(&cache).await?;
@@ -154,8 +158,8 @@ impl Core {
     }
 }
 
-/// Builds the stored record of a claim. For an address, it is the `IPAddress` object that upstream would
-/// create.
+/// Builds the stored record of a cluster IP or node port allocation. For a cluster IP, it is the `IPAddress`
+/// object that upstream would create.
 fn record(claim: &Claim, holder: &Value) -> Value {
     let parent = json!({"resource": "services", "namespace": api::meta::namespace(holder),
         "name": api::meta::name(holder)});

@@ -104,7 +104,7 @@ impl Write<'_> {
     ) -> Result<Mutated, Status> {
         if let Some(Err(cause)) = self.stored_schema().map(|schema| list_limits::check(&schema, old, &object))
         {
-            return Err(Status::invalid(&self.row.group, &self.row.kind, shown_name(&object), vec![cause]));
+            return Err(Status::invalid(&self.row.group, &self.row.kind, display_name(&object), vec![cause]));
         }
         offload::checkpoint().await;
         let mut mutated = admission::mutate(&self.request(operation, old), object).await?;
@@ -148,8 +148,8 @@ impl Write<'_> {
         Ok(!is_seen && !self.is_restore() && !admission::is_inspected(&self.request(operation, None)).await?)
     }
 
-    /// The fields of the spec that may stay unparsed, provided that the write [can be
-    /// split](Self::can_split).
+    /// Returns the spec fields that this write does not read. They may stay unparsed if the write [allows
+    /// partial parsing](Self::can_split).
     pub(super) fn unused_spec_fields(&self) -> &'static [&'static str] {
         let is_status =
             self.facet == Facet::Status && matches!(self.target.subresource.as_str(), "status" | "binding");
@@ -164,7 +164,8 @@ impl Write<'_> {
         self.options.field_manager == past_state::FIELD_MANAGER
     }
 
-    /// Records field ownership, in `apart` if `managedFields` are unparsed and otherwise in the object.
+    /// Records field ownership. It is written to `apart` if `managedFields` were left unparsed, and to the
+    /// object otherwise.
     pub(super) fn track(
         &self,
         old: Option<&Value>,
@@ -178,7 +179,8 @@ impl Write<'_> {
         let api_version = self.row.api_version();
         let manager = self.manager(&api_version);
         if self.is_restore() && object.at("/metadata/managedFields").is_some() {
-            // Comparing the object with itself validates the entries and attributes nothing to the writer.
+            // Compare the object with itself. This validates the `managedFields` entries without assigning
+            // any fields to the writer.
             let same = object.clone();
             return apply::track(schema.table(), schema.ty, Some(&same), object, &manager);
         }
@@ -261,7 +263,7 @@ impl Write<'_> {
             mutated.is_validated = true;
             return Ok(());
         }
-        Err(Status::invalid(&self.row.group, &self.row.kind, shown_name(object), causes))
+        Err(Status::invalid(&self.row.group, &self.row.kind, display_name(object), causes))
     }
 
     /// Runs validating admission.
@@ -274,7 +276,8 @@ impl Write<'_> {
         admission::validate(&self.request(operation, old), mutated).await
     }
 
-    /// Allocates claims, runs validating admission, and commits the write with its quota charge.
+    /// Allocates any cluster IPs and node ports, runs validating admission, and commits the write together
+    /// with its quota usage.
     pub(super) async fn put(
         &self,
         old: Option<&Value>,
@@ -299,8 +302,8 @@ impl Write<'_> {
             true => admitted.in_version(|object| self.core.to_be_stored(self.row, object)).await?,
             false => admitted,
         };
-        // Read the fence after the webhooks. Otherwise a webhook slower than the Lease renewal interval would
-        // fail every attempt.
+        // Read the leader election Lease for the fence only after the webhooks have run. Otherwise a webhook
+        // slower than the Lease renewal interval would make every attempt fail.
         let side = side.and(fence::side(self.core, self.options.fence.as_ref(), retry).await?);
         let resource = self.row.group_resource();
         let charge = Charge {
@@ -323,7 +326,7 @@ impl Write<'_> {
             .await
     }
 
-    /// Removes an object from the store and releases its claims.
+    /// Removes an object from the store and releases any cluster IPs and node ports that it holds.
     pub(super) async fn remove(&self, old: &Value, expected: i64, retry: bool) -> Result<Outcome, Status> {
         let side = self.core.release(self.row, old)?;
         let side = side.and(fence::side(self.core, self.options.fence.as_ref(), retry).await?);
@@ -375,7 +378,7 @@ impl Core {
 }
 
 /// Returns the name for error messages, falling back to `generateName`.
-fn shown_name(object: &Value) -> &str {
+fn display_name(object: &Value) -> &str {
     match meta::name(object) {
         "" => object.at("/metadata/generateName").and_then(Value::as_str).unwrap_or(""),
         name => name,

@@ -100,7 +100,8 @@ impl Drop for Run<'_> {
     fn drop(&mut self) {
         let mut running = self.of.running.lock();
         let is_ours = running.get(self.key).is_some_and(|cell| Arc::ptr_eq(cell, &self.cell));
-        // The map holds one of the references.
+        // The map of in-flight conversions holds one reference, so a count of two means that no other caller
+        // is waiting.
         let is_last = Arc::strong_count(&self.cell) <= 2;
         if is_ours && (is_last || self.cell.initialized()) {
             running.remove(self.key);

@@ -1,5 +1,5 @@
-//! Version conversion between the verbs and the store, where a custom resource may be stored in any of its
-//! versions.
+//! Converts objects between the requested version and the stored version. A custom resource may be stored in
+//! any of its versions.
 
 use std::{ops::Range, sync::Arc};
 
@@ -16,15 +16,15 @@ use crate::{
     tree::set,
 };
 
-/// Whether the selection's fields can be evaluated only after converting objects to the version of `row`.
+/// Whether the field selectors can be evaluated only after converting objects to the requested API version.
 pub(crate) fn is_selected_converted(row: &Resource, selection: &Selection) -> bool {
     matches!(row.conversion, Conversion::Webhook(_) | Conversion::Function(_))
         && selection.names_declared_fields()
 }
 
 impl Core {
-    /// Parses a stored object for the verbs. Custom resources are converted to the version of `row`; built-in
-    /// objects are not converted.
+    /// Parses a stored object for a request handler. Custom resources are converted to the requested API
+    /// version; built-in objects are not converted.
     pub(super) async fn parse_in_request_version(
         &self,
         row: &Resource,
@@ -77,7 +77,7 @@ impl Core {
         }
     }
 
-    /// Converts cached objects to the version that `row` serves, preserving their order.
+    /// Converts cached objects to the requested API version, preserving their order.
     pub(crate) async fn served(
         &self,
         row: &Resource,
@@ -174,9 +174,10 @@ impl Core {
         served.iter().map(read).collect()
     }
 
-    /// Converts a change to the version that `row` serves.
+    /// Converts the objects in a watch change to the requested API version.
     pub(super) async fn served_change(&self, row: &Resource, change: &Change) -> Result<Change, Status> {
-        // If the object stops matching, its previous state is sent at the revision of the change.
+        // If the object stops matching a watch's selectors, its previous state is sent at the revision of the
+        // change.
         let before = change.before.as_ref().map(|before| codec::at_revision(before, change.revision));
         let objects = [Some(Arc::clone(&change.object)), before].into_iter().flatten().collect();
         let mut served = self.served_to_select(row, objects).await?.into_iter();

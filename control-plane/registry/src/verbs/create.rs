@@ -90,8 +90,8 @@ pub(super) async fn create_object(
         let target = Target { name, ..target.clone() };
         let admission_warnings = Warnings::default();
         let write = Write { target: &target, applied, ..call.write(row, &now, &admission_warnings) };
-        // Record ownership before admission. If the client owned fields added by admission, a later apply
-        // that omits them would remove them.
+        // Record field ownership before admission. If the client owned fields added by admission, a later
+        // apply that omits them would remove them.
         let mut apart = (!applied && write.can_split(Operation::Create).await?).then(Unparsed::default);
         write.track(None, &mut draft, apart.as_mut())?;
         let mut mutated = write.mutate(Operation::Create, None, draft).await?;

@@ -20,16 +20,16 @@ impl Core {
         }
         let name = row.group_resource().to_string();
         if self.options.converters.contains_key(&name) {
-            // Clients of an embedding application may use a new field as soon as any upgraded server has
-            // started.
+            // This CRD is built into an application that embeds the server. Its clients may use a new field
+            // as soon as any upgraded server has started, so wait for the latest CRD.
             Box::pin(self.storage.catch_up()).await?;
         }
         Box::pin(self.definition_compiled(&name, &row)).await?;
         self.row(scope)
     }
 
-    /// Fails with a retryable status if an object of this revision may have been written with a newer schema
-    /// than that of `row`.
+    /// Fails with a retryable status if an object stored at `revision` may have been written with a newer CRD
+    /// schema than the one this request uses.
     pub(super) async fn check_schema_covers(
         &self,
         scope: &Scope,

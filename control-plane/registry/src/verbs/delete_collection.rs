@@ -32,8 +32,8 @@ pub(crate) async fn delete_collection(
     let mut write = write.clone();
     write.dry_run |= items(delete_options.get("dryRun")).any(|stage| stage == "All");
     let listed = list::list(core, scope, options).await?;
-    // Acquire the heavy request permit now. Waiting later would suspend in-flight deletions while they hold
-    // locks and their webhooks time out.
+    // Acquire the concurrency permit for large requests now. Waiting for it later would suspend in-flight
+    // deletions while they hold locks, and their webhook calls could time out.
     crate::offload::weigh(listed.items.iter().map(|object| object.json.len()).max().unwrap_or(0)).await;
     let (row, parsed_options, write) = (&row, &parsed_options, &write);
     stream::iter(listed.items.iter().cloned())

@@ -40,7 +40,8 @@ pub(super) async fn evict(call: Call<'_>, mut body: Value) -> Result<Written, St
     let body = posted::admit(call, &row, Operation::Create, body, &mut warnings).await?;
     let mut wanted = delete::ParsedOptions::parse(body.get("deleteOptions").unwrap_or(&Value::Null))?;
     wanted.is_admitted = true;
-    // Dry-run the deletion first, so that a rejected eviction neither consumes budget nor modifies the pod.
+    // Dry-run the deletion first, so that a rejected eviction neither consumes the disruption budget nor
+    // modifies the pod.
     let trial = WriteOptions { dry_run: true, ..options.clone() };
     delete::one(Call { target: &pod_target, options: &trial, ..call }, &row, &wanted).await?;
     let cache = core.cache(&row)?;
@@ -66,7 +67,8 @@ pub(super) async fn evict(call: Call<'_>, mut body: Value) -> Result<Written, St
             delete::one(Call { target: &pod_target, ..call }, &row, &parsed_options).await
         };
         match deletion.await {
-            // The pod may be running now and subject to a budget, so retry.
+            // The pending pod has changed and may now be running and subject to a PodDisruptionBudget, so
+            // retry.
             Err(status) if is_exact && is_pending && status.is(Reason::Conflict) => {}
             // Eviction clients retry after a 429, but not after a conflict.
             Err(status) if is_exact && status.is(Reason::Conflict) => {

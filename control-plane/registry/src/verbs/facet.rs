@@ -75,8 +75,8 @@ impl Facet {
     pub(super) fn to_stored(self, row: &Resource, body: &mut Value) {
         match self {
             Self::Scale => {}
-            // Apply defaults to a custom resource's status before validation. Readers see the defaults, and
-            // omitting a field must not bypass a rule.
+            // Apply defaults to a custom resource's status before validation. Readers see the defaulted
+            // values, so omitting a field must not bypass its validation rules.
             _ if self == Self::Main || row.is_custom() => decode::to_stored(row, body),
             _ => conversion::to_stored(row, body),
         }
@@ -101,8 +101,8 @@ impl Facet {
         }
     }
 
-    /// Like [`Self::merge`], for the result of a patch, in which missing metadata counts as removed. A
-    /// cloud-controller-manager relies on this to remove a Service's last finalizer.
+    /// Like [`Self::merge`], but for the result of a patch: a metadata field that is missing from it is
+    /// removed. A cloud-controller-manager relies on this to remove a Service's last finalizer.
     pub(super) fn merge_patched(self, row: &Resource, old: &Value, patched: Value) -> Result<Value, Status> {
         let writes_metadata = matches!(self, Self::Status | Self::Finalize | Self::Approval);
         let is_removed = |field: &&str| {
@@ -179,7 +179,8 @@ fn resized(old: &Value, body: &Value) -> Value {
     for list in ["/spec/containers", "/spec/initContainers"] {
         let names = |pod: &Value| items(pod.at(list)).map(|c| c.get("name").cloned()).collect::<Vec<_>>();
         if names(old) != names(body) {
-            // Copy the mismatched list so that validation rejects it.
+            // The body's container list does not match the pod's. Copy it anyway, so that validation rejects
+            // it.
             copy(body, &mut new, &["spec", list.trim_start_matches("/spec/")]);
             continue;
         }

@@ -16,8 +16,8 @@ use crate::{
     strategy::rules::text,
 };
 
-/// Checks the fence and returns a transaction condition that its Lease is unchanged. A concurrent renewal
-/// causes a retry; a new leader fails the write.
+/// Checks that the client still holds its leader election Lease, and returns a transaction condition that the
+/// Lease is unchanged. A concurrent renewal causes a retry; a new leader fails the write.
 pub(super) async fn side(core: &Core, fence: Option<&Fence>, fresh: bool) -> Result<TxnExtras, Status> {
     let Some(fence) = fence.filter(|_| !known_bugs::is_on(Bug::K8)) else { return Ok(TxnExtras::default()) };
     let lost = || {

@@ -12,7 +12,7 @@ use crate::{
     limits::{ITEMS_MAX, NESTED_ITEMS_MAX},
 };
 
-/// The smallest limit. Fields with fewer items skip the table lookup.
+/// The smallest of the list length limits. For a field with fewer items, no limit needs to be looked up.
 const LOWEST: usize = 100;
 const ROWS: usize = ITEMS_MAX.len() + NESTED_ITEMS_MAX.len();
 
@@ -48,7 +48,8 @@ impl Excess {
 
 struct Counter<'a> {
     table: &'a Table,
-    /// For each limit, the largest over-limit count in the stored object.
+    /// For each list length limit, the length of the longest list in the stored object that already exceeds
+    /// it.
     tolerated: [usize; ROWS],
     /// Whether this pass counts the stored object, which is never rejected.
     is_stored: bool,

@@ -32,7 +32,7 @@ pub(super) struct Proposal {
     pub(super) applied: bool,
 }
 
-/// The parts of the current object that a change needs. The rest may be left unparsed.
+/// The parts of the stored object that an update or patch needs to read. The rest may be left unparsed.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Reads {
     /// Everything but `managedFields` and [`Write::unused_spec_fields`].
@@ -181,7 +181,7 @@ fn propose_on(
 ) -> Result<Proposal, Status> {
     let Some(unparsed) = apart.as_mut() else { return propose(old) };
     let mut proposal = match propose(old) {
-        // The error message may quote the object.
+        // The error message may quote the object, so parse the full spec and run the change again.
         Err(_) if !unparsed.spec.is_empty() => {
             unparsed.restore_spec(old)?;
             propose(old)?
@@ -247,7 +247,8 @@ fn is_same_record(a: &Value, b: &Value) -> bool {
     let timeless = |record: &Value| -> Vec<Value> {
         let mut entries: Vec<Value> = items(Some(record)).cloned().collect();
         entries.iter_mut().for_each(|entry| _ = take(entry, &["time"]));
-        // Ignore the order, because an apply moves its entry to the end even if nothing changed.
+        // Ignore the order of `managedFields`, because an apply moves its manager's entry to the end even if
+        // nothing changed.
         entries.sort_by_cached_key(Value::to_string);
         entries
     };

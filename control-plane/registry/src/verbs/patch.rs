@@ -44,8 +44,8 @@ pub(crate) async fn patch(call: Call<'_>, mut body: PatchBody) -> Result<Written
     if let PatchBody::Apply { object, .. } = &mut body {
         decode::check_applied(&patcher.kind, patcher.schema.as_ref(), object)?;
         metadata::identify(&row, target, object)?;
-        // Drop the part that this facet cannot write, so that the manager does not own it. Manifests exported
-        // from a cluster contain both spec and status.
+        // Drop the spec or status if this endpoint cannot write it, so that the field manager does not own
+        // it. Manifests exported from a cluster contain both.
         match facet {
             Facet::Main if row.has_status() => drop(take(object, &["status"])),
             Facet::Status => drop(take(object, &["spec"])),
@@ -91,10 +91,10 @@ fn reads(body: &PatchBody) -> Reads {
     if ignores_spec { Reads::Facet } else { Reads::Spec }
 }
 
-/// Returns the 422 error for a patch that produces a wrong type or unknown fields. `shown` is the patch or
-/// its result.
-fn invalid_patch(shown: String, why: &str) -> Status {
-    Status::invalid("", "", "", vec![Cause::invalid("patch", &Value::String(shown), why)])
+/// Returns the 422 error for a patch that produces a wrong type or unknown fields. `bad_value` is the patch
+/// or its result.
+fn invalid_patch(bad_value: String, why: &str) -> Status {
+    Status::invalid("", "", "", vec![Cause::invalid("patch", &Value::String(bad_value), why)])
 }
 
 struct Patcher<'a> {

@@ -40,7 +40,8 @@ impl Ledgers {
     fn of(&self, namespace: &str) -> Ledger {
         let mut all = self.by_namespace.lock();
         if all.len() >= limits::QUOTA_LEDGERS_MAX {
-            // Evict unused ledgers. The cache has caught up with them by now.
+            // Evict the entries that no request is using. By now, the watch cache reflects the writes that
+            // they record.
             all.retain(|_, ledger| Arc::strong_count(ledger) > 1);
         }
         Arc::clone(all.entry(namespace.to_owned()).or_default())
@@ -76,7 +77,7 @@ where
         let quotas = read(core, &cache, namespace, &mut known, attempt > 0).await?;
         let revisions: Vec<i64> = quotas.iter().map(|quota| quota.revision).collect();
         if compared.as_ref() == Some(&revisions) {
-            // The quotas are unchanged, so another condition caused the conflict.
+            // The ResourceQuotas are unchanged, so the transaction failed on one of its other conditions.
             return Ok(Outcome::SideConflict);
         }
         let costs = match costs(&quotas, charge) {

@@ -15,8 +15,8 @@ use crate::{
     tree::{copy, set},
 };
 
-/// Merges `node` into the existing Node if that is a reservation. Otherwise returns `exists`, the error from
-/// the failed create.
+/// Merges `node` into the existing Node if that is only a placeholder that reserves the name. Otherwise
+/// returns `exists`, the error from the failed create.
 pub(super) async fn take_over(call: Call<'_>, node: &Value, exists: Status) -> Result<Written, Status> {
     let target = Target { name: meta::name(node).to_owned(), ..call.target.clone() };
     for _ in 0..limits::REGISTRATION_ATTEMPTS_MAX {
@@ -39,7 +39,8 @@ pub(super) async fn take_over(call: Call<'_>, node: &Value, exists: Status) -> R
     Err(Status::unavailable("the Node that reserves this name keeps changing"))
 }
 
-/// Builds the merge patch that adds the node's own fields. The reservation's taints are preserved.
+/// Builds the merge patch that adds the kubelet's fields to the placeholder Node. The placeholder's taints
+/// are preserved.
 fn changes(reservation: &Value, node: &Value) -> Value {
     let mut changes =
         json!({"metadata": {"resourceVersion": meta::resource_version(reservation)}, "spec": {}});

@@ -21,7 +21,7 @@ pub(crate) async fn update(call: Call<'_>, mut body: Value) -> Result<Written, S
     let unconditional = matches!(meta::resource_version(&body), "" | "0");
     facet.to_stored(&row, &mut body);
     if facet == Facet::Status {
-        // The spec is ignored, so drop it to avoid copying it on each attempt.
+        // This subresource ignores the spec, so drop it to avoid copying it on each attempt.
         take(&mut body, &["spec"]);
     }
     let modify = call.modify(&row, facet);

@@ -44,8 +44,8 @@ pub(crate) async fn watch(
     let converted = is_selected_converted(&row, &selection).then(|| selection.clone());
     let selection = if converted.is_some() { selection.without_fields() } else { selection };
     let subscription = match cache.subscribe(&selection, begin, core.storage.reached()) {
-        // As upstream, report expiry as the watch's only event. Clients restart after an error event, but
-        // give up if the request is rejected.
+        // As upstream, report an expired resource version as the watch's only event. Clients restart after an
+        // error event, but give up if the request is rejected.
         Err(status) if status.is(Reason::Expired) => {
             return Ok(Box::pin(stream::once(async { Err(status) })));
         }
@@ -70,9 +70,9 @@ pub(crate) async fn watch(
 
 struct Watcher {
     row: Arc<Resource>,
-    /// The selection applied to stored objects.
+    /// The selectors applied to objects in their storage version.
     selection: Selection,
-    /// An additional selection applied after conversion.
+    /// Additional selectors, applied after conversion to the requested API version.
     converted: Option<Selection>,
     core: Arc<Core>,
     /// The objects still to be sent as initial events.
@@ -86,7 +86,7 @@ struct Watcher {
     due: Option<i64>,
     /// The newest revision that was delivered or skipped.
     delivered: i64,
-    /// Canceled when the server is stale.
+    /// Canceled when this server can no longer keep up with the store.
     stale: CancellationToken,
     /// Whether the watch ends after delivering the queued events and the pending bookmark.
     is_ending: bool,
@@ -176,8 +176,8 @@ impl Watcher {
                     continue;
                 }
                 () = self.stale.cancelled() => {
-                    // Invariant C7: end with a bookmark and no error, so that the client resumes on another
-                    // server without relisting.
+                    // A stale server closes its watches (invariant C7). End with a bookmark and no error, so
+                    // that the client resumes on another server without relisting.
                     self.due = self.bookmarks.is_some().then(|| self.core.storage.reached().max(self.delivered));
                     self.is_ending = true;
                     continue;
@@ -197,11 +197,11 @@ impl Watcher {
         }
     }
 
-    /// Converts a change to an event, or returns `None` if the selection excludes it.
+    /// Converts a change to a watch event, or returns `None` if the watch's selectors exclude it.
     async fn event_for(&mut self, change: &Change) -> Result<Option<Event>, Status> {
         self.delivered = self.delivered.max(change.revision);
         let Some(selection) = &self.converted else {
-            let Some((kind, object)) = shown(&self.selection, change) else { return Ok(None) };
+            let Some((kind, object)) = to_event(&self.selection, change) else { return Ok(None) };
             // Box the conversion, or each of thousands of watch futures would reserve space for a webhook
             // call.
             let object = match self.row.is_converted() {
@@ -214,7 +214,7 @@ impl Watcher {
             return Ok(None);
         }
         let change = Box::pin(self.core.served_change(&self.row, change)).await?;
-        let event = shown(selection, &change);
+        let event = to_event(selection, &change);
         Ok(event.map(|(kind, object)| Event { kind, object: Some(object), revision: change.revision }))
     }
 }
@@ -226,11 +226,12 @@ async fn tick(interval: &mut Option<Interval>) {
     }
 }
 
-/// Returns the event type and object that a change produces for a selection.
-fn shown(selection: &Selection, change: &Change) -> Option<(EventKind, Arc<Encoded>)> {
+/// Returns the event type and object that a change produces for a watch with the given selectors.
+fn to_event(selection: &Selection, change: &Change) -> Option<(EventKind, Arc<Encoded>)> {
     let kind = selection.event(change)?;
     let object = match kind {
-        // The object stopped matching. Send its last matching state at the revision of the change.
+        // The object no longer matches the selectors. Send its last matching state at the revision of the
+        // change.
         EventKind::Deleted if !change.deleted => {
             change.before.as_ref().map(|before| codec::at_revision(before, change.revision))?
         }

@@ -19,7 +19,8 @@ use crate::{
     storage::{Cache, Change, selection::Selection},
 };
 
-/// Whether a page at an exact revision must be refused.
+/// Whether a list page at an exact revision must be refused, because it could expose purged values or objects
+/// of a deleted namespace with the same name.
 pub(super) async fn in_list(
     core: &Core,
     row: &Resource,
@@ -45,7 +46,8 @@ pub(super) async fn in_replay(
         Some(name) if row.group.is_empty() && row.plural == "namespaces" => name,
         _ => selection.namespace.as_str(),
     };
-    // Include changes that the selectors exclude. Otherwise the result would leak names and labels.
+    // Also consider changes that the selectors exclude. Otherwise, whether the watch is refused would reveal
+    // the names and labels of withheld objects.
     if let Some(created) = created_after(core, namespace, revision).await?
         && (replay.front().is_some_and(|first| first.revision < created)
             || cache.has_changes(namespace, revision, created))

@@ -1,6 +1,6 @@
-//! The fields for which Go writes a zero value when they are unset: structs and quantities that are not
-//! pointers, and scalars without `omitempty`. For kube-apiserver and its clients, such a field is the same
-//! whether it is absent or zero.
+//! The fields for which Go writes a zero value when they are unset: non-pointer structs and quantities, and
+//! scalars without `omitempty`. kube-apiserver and its clients do not distinguish an absent field of this
+//! kind from its zero value.
 
 use api::schema::{Field, Shape, Table, TypeId};
 use serde_json::{Map, Value};
@@ -30,7 +30,8 @@ pub(super) fn align(table: &Table, ty: TypeId, old: &Value, new: &mut Value) {
         }
         (Shape::Object { fields, .. }, Value::Object(old), Value::Object(new)) => {
             for field in fields {
-                // Defaulting adds structs to both objects.
+                // A struct never counts as zero here, because defaulting adds it to both the old and the new
+                // object.
                 let is_zero =
                     |value: &Value| !value.is_object() && zero(table, field).as_ref() == Some(value);
                 match (old.get(&field.name), new.get_mut(&field.name)) {

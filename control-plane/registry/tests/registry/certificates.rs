@@ -27,17 +27,20 @@ async fn the_requester_is_set_by_the_server_and_immutable() {
     let extra = [("authentication.kubernetes.io/pod-name".to_owned(), vec!["p".to_owned()])].into();
     let ann = Caller { user: "ann".into(), extra, ..Caller::default() };
     let object = request("example.com/own", "dev");
-    let made = world.registry.create(&ann, &at(""), object, &World::strict()).await.unwrap();
-    let made: Value = serde_json::from_slice(&made.json).unwrap();
-    assert_eq!(made["spec"]["username"], "ann");
-    assert!(made["spec"]["groups"].is_null());
-    assert_eq!(made["spec"]["extra"], json!({"authentication.kubernetes.io/pod-name": ["p"]}));
+    let created = world.registry.create(&ann, &at(""), object, &World::strict()).await.unwrap();
+    let created: Value = serde_json::from_slice(&created.json).unwrap();
+    assert_eq!(created["spec"]["username"], "ann");
+    assert!(created["spec"]["groups"].is_null());
+    assert_eq!(created["spec"]["extra"], json!({"authentication.kubernetes.io/pod-name": ["p"]}));
     // Spec fields omitted by an older client are preserved.
-    let mut changed = made.clone();
-    changed["spec"] = json!({"request": made["spec"]["request"], "signerName": "example.com/own"});
+    let mut changed = created.clone();
+    changed["spec"] = json!({"request": created["spec"]["request"], "signerName": "example.com/own"});
     changed["metadata"]["annotations"] = json!({"note": "x"});
     let updated = world.update_at(&at("r"), changed).await.unwrap();
-    assert_eq!((&updated["spec"], &updated["metadata"]["annotations"]["note"]), (&made["spec"], &json!("x")));
+    assert_eq!(
+        (&updated["spec"], &updated["metadata"]["annotations"]["note"]),
+        (&created["spec"], &json!("x"))
+    );
 }
 
 #[tokio::test]
@@ -100,9 +103,9 @@ async fn a_trust_bundle_has_distinct_cas_and_the_name_of_a_signer_that_its_autho
         ("empty", "", "text".to_owned(), "at least one trust anchor"),
     ] {
         let bundle = json!({"metadata": {"name": name}, "spec": {"signerName": signer, "trustBundle": pem}});
-        let made =
+        let created =
             world.registry.create(&ann, &of("clustertrustbundles", "", ""), bundle, &World::strict()).await;
-        let refusal = made.err().map(|status| status.message).unwrap_or_default();
+        let refusal = created.err().map(|status| status.message).unwrap_or_default();
         assert!(refusal.contains(expect) && refusal.is_empty() == expect.is_empty(), "{name}: {refusal}");
     }
 }
@@ -148,8 +151,8 @@ async fn a_node_requests_only_certificates_that_its_pods_reference() {
         let mut request = json!({"metadata": {"name": "r"}, "spec": spec});
         request["spec"].as_object_mut().unwrap().extend(change.as_object().unwrap().clone());
         let target = of("podcertificaterequests", "d", "");
-        let made = world.registry.create(&as_node(node), &target, request, &World::strict()).await;
-        let refusal = made.err().map(|status| status.message).unwrap_or_default();
+        let created = world.registry.create(&as_node(node), &target, request, &World::strict()).await;
+        let refusal = created.err().map(|status| status.message).unwrap_or_default();
         assert!(refusal.contains(expect) && refusal.is_empty() == expect.is_empty(), "{change}: {refusal}");
     }
 }
@@ -158,8 +161,8 @@ async fn a_node_requests_only_certificates_that_its_pods_reference() {
 async fn a_pod_certificate_is_issued_once_by_its_signer_to_the_requested_key() {
     let (world, key) = (world().await, key_pair::generate().unwrap());
     let request = json!({"metadata": {"name": "r"}, "spec": pod_request(&world, &key).await});
-    let made = world.create_at(&of("podcertificaterequests", "d", ""), request).await.unwrap();
-    let now: jiff::Timestamp = made["metadata"]["creationTimestamp"].as_str().unwrap().parse().unwrap();
+    let created = world.create_at(&of("podcertificaterequests", "d", ""), request).await.unwrap();
+    let now: jiff::Timestamp = created["metadata"]["creationTimestamp"].as_str().unwrap().parse().unwrap();
     let issued = |key: &KeyPair, life_s: u64, refresh_s: u64| {
         let seconds = std::time::Duration::from_secs;
         let mut params = CertificateParams::default();

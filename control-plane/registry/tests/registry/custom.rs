@@ -82,11 +82,12 @@ async fn a_defined_resource_is_served_as_soon_as_it_is_established() {
     assert_eq!(defined["status"]["acceptedNames"]["listKind"], "BoatList");
     assert_eq!(defined["status"]["storedVersions"], json!(["v1"]));
     assert!(world.registry.resource(&boats("v1", "").scope.resource).await.is_some());
-    let made = world.create_at(&boats("v1", ""), boat("kon-tiki", json!({"sail": "square"}))).await.unwrap();
-    assert_eq!((&made["spec"]["crew"], &made["metadata"]["generation"]), (&json!(6), &json!(1)));
+    let created =
+        world.create_at(&boats("v1", ""), boat("kon-tiki", json!({"sail": "square"}))).await.unwrap();
+    assert_eq!((&created["spec"]["crew"], &created["metadata"]["generation"]), (&json!(6), &json!(1)));
     // Read the same object in the other API version.
     let other = world.read(&boats("v1beta1", "kon-tiki")).await.unwrap();
-    assert_eq!((&other["apiVersion"], &other["spec"]), (&json!("example.com/v1beta1"), &made["spec"]));
+    assert_eq!((&other["apiVersion"], &other["spec"]), (&json!("example.com/v1beta1"), &created["spec"]));
 }
 
 #[tokio::test]
@@ -106,8 +107,8 @@ async fn the_schema_prunes_and_validates() {
         "Boat.example.com \"a\" is invalid: [spec.crew: Invalid value: 0: spec.crew in body should be greater than or equal to 1, spec.sail: Required value]"
     );
     let cargo = json!({"sail": "gaff", "cargo": {"coconuts": 200}});
-    let made = world.create_at(&boats("v1", ""), boat("a", cargo)).await.unwrap();
-    assert_eq!(made["spec"]["cargo"]["coconuts"], 200);
+    let created = world.create_at(&boats("v1", ""), boat("a", cargo)).await.unwrap();
+    assert_eq!(created["spec"]["cargo"]["coconuts"], 200);
 }
 
 #[tokio::test]
@@ -191,7 +192,7 @@ async fn a_definition_that_is_not_structural_is_refused() {
     assert!(message.contains("must have exactly one version marked as storage version"), "{message}");
 }
 
-/// Converts ports between `at: "HOST:PORT"` of v1 and `host` of v2.
+/// A conversion webhook that converts between the v1 field `at: "HOST:PORT"` and the v2 field `host`.
 struct Ports;
 
 #[async_trait]

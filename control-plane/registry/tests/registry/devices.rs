@@ -20,7 +20,7 @@ async fn status(world: &World, status: Value) -> Result<Value, Status> {
     world.merge(&target("resourceclaims", "c").subresource("status"), patch).await
 }
 
-fn asking(exactly: Value) -> Value {
+fn requesting(exactly: Value) -> Value {
     json!({"devices": {"requests": [{"name": "gpu", "exactly": exactly}]}})
 }
 
@@ -43,7 +43,7 @@ fn refused(outcome: Result<Value, Status>, part: &str) {
 async fn unallocatable_specs_are_rejected() {
     let world = world().await;
     let selecting = |text: &str| json!({"selectors": [{"cel": {"expression": text}}]});
-    let mut constrained = asking(json!({"deviceClassName": "gpu"}));
+    let mut constrained = requesting(json!({"deviceClassName": "gpu"}));
     constrained["devices"]["constraints"] = json!([{"requests": ["nic"], "matchAttribute": "numa"}]);
     let mut nowhere = slice("n", json!([]));
     nowhere["allNodes"] = json!(true);
@@ -52,14 +52,14 @@ async fn unallocatable_specs_are_rejected() {
         ("resourceclaims", json!({"devices": {"requests": [{"name": "a"}]}}), "exactly one of `exactly` or"),
         (
             "resourceclaims",
-            asking(json!({"deviceClassName": "gpu", "count": -1})),
+            requesting(json!({"deviceClassName": "gpu", "count": -1})),
             "must be greater than zero",
         ),
         ("resourceclaims", constrained.clone(), "constraints[0].requests[0]: Invalid value: \"nic\""),
         ("resourceclaims", constrained, "a fully qualified name must be a domain and a name"),
         (
             "resourceclaimtemplates",
-            json!({"spec": asking(json!({"deviceClassName": "gpu", "allocationMode": "All", "count": 2}))}),
+            json!({"spec": requesting(json!({"deviceClassName": "gpu", "allocationMode": "All", "count": 2}))}),
             "spec.spec.devices.requests[0].exactly.count",
         ),
         ("resourceslices", nowhere, "but multiple fields are set"),
@@ -103,7 +103,7 @@ async fn the_slices_of_a_node_can_be_selected_and_stay_with_it() {
 #[tokio::test]
 async fn a_claim_keeps_its_allocation_until_released() {
     let world = world().await;
-    create(&world, "resourceclaims", "c", asking(json!({"deviceClassName": "gpu"}))).await.unwrap();
+    create(&world, "resourceclaims", "c", requesting(json!({"deviceClassName": "gpu"}))).await.unwrap();
     let pod = json!([{"resource": "pods", "name": "p", "uid": "u"}]);
     refused(
         status(&world, json!({"reservedFor": pod})).await,
@@ -115,10 +115,10 @@ async fn a_claim_keeps_its_allocation_until_released() {
     );
     status(&world, json!({"allocation": allocation("gpu", "a"), "reservedFor": pod})).await.unwrap();
     refused(status(&world, json!({"allocation": allocation("gpu", "b")})).await, "field is immutable");
-    let said =
+    let reported =
         |device: &str| json!({"devices": [{"driver": "gpu.example.com", "pool": "n", "device": device}]});
-    refused(status(&world, said("b")).await, "must be an allocated device in the claim");
-    status(&world, said("a")).await.unwrap();
+    refused(status(&world, reported("b")).await, "must be an allocated device in the claim");
+    status(&world, reported("a")).await.unwrap();
     let freed = status(&world, json!({"allocation": null, "reservedFor": null})).await.unwrap();
     assert!(freed["status"]["devices"].is_null(), "{freed}");
 }
@@ -126,24 +126,24 @@ async fn a_claim_keeps_its_allocation_until_released() {
 #[tokio::test]
 async fn status_write_permission_does_not_permit_allocation() {
     let mut world = world().await;
-    create(&world, "resourceclaims", "c", asking(json!({"deviceClassName": "gpu"}))).await.unwrap();
+    create(&world, "resourceclaims", "c", requesting(json!({"deviceClassName": "gpu"}))).await.unwrap();
     status(&world, json!({"allocation": allocation("gpu", "a")})).await.unwrap();
     world.caller = Caller { user: "driver".into(), ..Caller::default() };
     refused(status(&world, json!({"allocation": null})).await, "resourceclaims/binding");
-    let said = json!({"devices": [{"driver": "gpu.example.com", "pool": "n", "device": "a"}]});
-    refused(status(&world, said).await, "resourceclaims/driver");
+    let reported = json!({"devices": [{"driver": "gpu.example.com", "pool": "n", "device": "a"}]});
+    refused(status(&world, reported).await, "resourceclaims/driver");
 }
 
 #[tokio::test]
 async fn admin_access_needs_a_label_on_the_namespace() {
     let world = world().await;
-    let spec = asking(json!({"deviceClassName": "gpu", "adminAccess": true}));
+    let spec = requesting(json!({"deviceClassName": "gpu", "adminAccess": true}));
     let part = "admin access to devices requires";
     refused(create(&world, "resourceclaims", "c", spec.clone()).await, part);
     refused(create(&world, "resourceclaimtemplates", "c", json!({"spec": spec})).await, part);
     let label = json!({"metadata": {"labels": {"resource.kubernetes.io/admin-access": "true"}}});
     world.merge(&at("namespaces", "d"), label).await.unwrap();
-    // Plugins read the cache. A consistent list waits for it to catch up.
+    // Admission plugins read the watch cache. A consistent list waits for that cache to catch up.
     world.list("namespaces", ListOptions::default()).await.unwrap();
     create(&world, "resourceclaims", "c", spec).await.unwrap();
 }

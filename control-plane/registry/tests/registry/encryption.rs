@@ -24,7 +24,8 @@ use crate::support::{World, names, scope};
 
 const PREFIX: &str = "/registry/core/secrets/d/";
 
-/// An in-memory KMS plugin whose keys are numbers and wrap by addition.
+/// An in-memory KMS plugin. Its key encryption keys are numbers, and it wraps data by adding the number to
+/// it.
 #[derive(Default)]
 struct Service {
     is_down: AtomicBool,

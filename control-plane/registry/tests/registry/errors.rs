@@ -66,10 +66,10 @@ async fn type_errors_are_reported_on_the_patch() {
         (json!({"spec": 1}), "map[spec:1]", "cannot restore struct from: int64"),
         (json!({"odd": 1}), "map[odd:1]", "strict decoding error: unknown field \"odd\""),
     ];
-    for (patch, shown, why) in strategic {
+    for (patch, bad_value, why) in strategic {
         let status = refused(PatchBody::Strategic(patch)).await;
         assert_eq!(status.code, 422);
-        assert_eq!(status.message, format!(" \"\" is invalid: patch: Invalid value: \"{shown}\": {why}"));
+        assert_eq!(status.message, format!(" \"\" is invalid: patch: Invalid value: \"{bad_value}\": {why}"));
     }
     let status = refused(PatchBody::Merge(json!({"metadata": {"labels": "x"}}))).await;
     assert_eq!(status.code, 422);

@@ -33,7 +33,8 @@ impl World {
         Ok(serde_json::from_slice::<Value>(&json).unwrap()["data"]["k"].clone())
     }
 
-    /// Compacts the store, so that only per-resource retention preserves history.
+    /// Compacts the store, so that old values survive only for resources that have their own history
+    /// retention.
     pub async fn outlive_window(&self) {
         self.kv.compact(self.kv.revision()).await.unwrap();
     }
@@ -268,7 +269,8 @@ async fn a_purge_takes_the_old_values_of_one_secret_and_leaves_their_authors() {
     assert!(changes.iter().all(|change| change.user == "alice" && change.unreadable.is_some()));
     assert!(changes[0].before.is_none() && changes[0].after.is_some() && changes[1].after.is_none());
 
-    // Another member may retain old values of a Secret even if this one has none.
+    // An existing Secret gets a purge marker even if this store member has no old values of it, because
+    // another member may have some.
     for name in ["b", "never"] {
         assert_eq!(world.purge(name).await.values, 0);
     }

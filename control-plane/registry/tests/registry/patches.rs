@@ -121,7 +121,7 @@ async fn kubectl_migrates_client_side_applied_fields() {
     let (changed, _) = apply(&world, "kubectl", wanted.clone(), false).await.unwrap();
     assert_eq!(changed["data"]["k"], "2");
 
-    // A field since changed by another manager causes a conflict.
+    // Applying a field that another manager has changed in the meantime causes a conflict.
     world.merge(&at("configmaps", "a"), json!({"data": {"l": "9"}})).await.unwrap();
     let refused = apply(&world, "kubectl", wanted, false).await.unwrap_err();
     assert_eq!(refused.reason, Some(Reason::Conflict));
@@ -133,8 +133,8 @@ async fn responses_match_stored_state_under_rapid_reverts() {
     world.create("configmaps", config_map("a", json!({}))).await.unwrap();
     for value in ["1", "2"].into_iter().cycle().take(200) {
         let patch = json!({"data": {"k": value}});
-        let answered = world.merge(&at("configmaps", "a"), patch).await.unwrap();
-        assert_eq!(answered["data"]["k"], value);
+        let response = world.merge(&at("configmaps", "a"), patch).await.unwrap();
+        assert_eq!(response["data"]["k"], value);
     }
     assert_eq!(world.get("configmaps", "a").await.unwrap()["data"]["k"], "2");
 }

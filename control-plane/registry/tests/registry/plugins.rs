@@ -48,11 +48,11 @@ async fn a_claim_gets_the_default_class_and_grows_only_where_that_can() {
     let created = world.create("persistentvolumeclaims", claim).await.unwrap();
     assert_eq!(created["spec"]["storageClassName"], "fast");
     let target = at("persistentvolumeclaims", "c");
-    let ask = |size: &str| {
+    let resize = |size: &str| {
         let patch = json!({"spec": {"resources": {"requests": {"storage": size}}}});
         world.merge(&target, patch)
     };
-    let grow = || ask("2Gi");
+    let grow = || resize("2Gi");
     assert!(grow().await.unwrap_err().message.contains("for bound claims"));
     let bound = json!({"status": {"phase": "Bound", "capacity": {"storage": "1Gi"}}});
     world.merge(&at("persistentvolumeclaims", "c").subresource("status"), bound).await.unwrap();
@@ -67,9 +67,9 @@ async fn a_claim_gets_the_default_class_and_grows_only_where_that_can() {
     world.merge(&at("storageclasses", "fast"), able).await.unwrap();
     world.get("storageclasses", "fast").await.unwrap();
     grow().await.unwrap();
-    // The request can be reduced until the expansion has completed.
-    ask("1500Mi").await.unwrap();
-    assert!(ask("1Gi").await.unwrap_err().message.contains("field can not be less than status.capacity"));
+    // The storage request can still be reduced while the expansion is incomplete.
+    resize("1500Mi").await.unwrap();
+    assert!(resize("1Gi").await.unwrap_err().message.contains("field can not be less than status.capacity"));
 }
 
 #[tokio::test]
@@ -146,7 +146,7 @@ async fn a_standalone_server_does_not_mutate_pods() {
     let created = world.create("pods", pod("p")).await.unwrap();
     assert_eq!(created.pointer("/spec/serviceAccountName"), None);
     assert_eq!(created.pointer("/spec/tolerations"), None);
-    // Nothing was added, so replacing the pod with its manifest leaves the spec unchanged.
+    // Admission added nothing to the pod, so replacing it with its manifest leaves the spec unchanged.
     let mut again = pod("p");
     again["metadata"]["labels"]["new"] = json!("label");
     world.update_at(&at("pods", "p"), again).await.unwrap();

@@ -11,7 +11,7 @@ async fn warned(world: &World, plural: &str, object: Value) -> Vec<String> {
 }
 
 /// Labels the namespace, waits for the cache to catch up, and returns the warnings.
-async fn ask_for(world: &World, level: &str) -> Vec<String> {
+async fn set_level(world: &World, level: &str) -> Vec<String> {
     let labels =
         PatchBody::Merge(json!({"metadata": {"labels": {"pod-security.kubernetes.io/enforce": level}}}));
     let written = world.registry.patch(&world.caller, &at("namespaces", "d"), labels, &World::strict()).await;
@@ -27,7 +27,7 @@ async fn the_namespace_standard_is_enforced() {
     world.create("pods", open.clone()).await.unwrap();
     world.get("pods", "open").await.unwrap();
     assert_eq!(
-        ask_for(&world, "baseline").await,
+        set_level(&world, "baseline").await,
         [
             "existing pods in namespace \"d\" violate the new PodSecurity enforce level \"baseline:latest\"",
             "open: host namespaces"
@@ -60,7 +60,7 @@ async fn the_namespace_standard_is_enforced() {
 #[tokio::test]
 async fn violating_pod_templates_produce_warnings() {
     let world = world().await;
-    ask_for(&world, "restricted").await;
+    set_level(&world, "restricted").await;
     let warnings = warned(&world, "deployments", deployment("web")).await;
     let [warning] = warnings.as_slice() else { panic!("{warnings:?}") };
     let start = "would violate PodSecurity \"restricted:latest\": allowPrivilegeEscalation != false (containers \"web\", \"side\" must";

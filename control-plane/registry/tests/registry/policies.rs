@@ -121,8 +121,8 @@ async fn a_mutating_policy_changes_objects_by_configuration_and_by_patch() {
             "expression": "[JSONPatch{op: 'add', path: '/metadata/labels/' + jsonpatch.escapeKey('x.io/y'), value: object.metadata.labels.team}]"}},
     ]});
     bind(&world, "mutating", "teams", spec, json!({})).await;
-    let made = world.create("configmaps", config_map("c", json!({}))).await.unwrap();
-    assert_eq!(made["metadata"]["labels"], json!({"team": "a", "x.io/y": "a"}));
+    let created = world.create("configmaps", config_map("c", json!({}))).await.unwrap();
+    assert_eq!(created["metadata"]["labels"], json!({"team": "a", "x.io/y": "a"}));
 }
 
 #[tokio::test]

@@ -33,8 +33,8 @@ async fn concurrent_writers_on_two_servers_never_exceed_the_quota() {
         let world = &world;
         async move { registry.create(&world.caller, &at("configmaps", ""), object, &World::strict()).await }
     });
-    let (made, refused): (Vec<_>, Vec<_>) = join_all(creations).await.into_iter().partition(Result::is_ok);
-    assert_eq!(made.len(), 7);
+    let (created, refused): (Vec<_>, Vec<_>) = join_all(creations).await.into_iter().partition(Result::is_ok);
+    assert_eq!(created.len(), 7);
     assert!(refused.iter().all(|outcome| outcome.as_ref().is_err_and(|status| status.is(Reason::Forbidden))));
     assert_eq!(used(&world).await, json!({"configmaps": "7"}));
     assert_eq!(world.list("configmaps", Default::default()).await.unwrap().items.len(), 7);

@@ -1,4 +1,5 @@
-//! A second server on the same store that is partitioned, lagging or slow (invariant C7).
+//! Checks that a server that cannot stay up to date closes its watches and becomes unready (invariant C7).
+//! The tests use a second server whose connection to the store is partitioned, lagging or slow.
 
 use std::{sync::Arc, time::Duration};
 
@@ -26,7 +27,7 @@ struct Faults {
     ranges: bool,
     /// Puts are rejected, as on a full disk.
     puts: bool,
-    /// Transactions are committed, but time out, as when the leader is lost.
+    /// Transactions commit, but their responses time out, as when the Raft leader is lost.
     responses: bool,
 }
 
@@ -121,7 +122,8 @@ async fn c7_a_partition_closes_watches_with_a_bookmark_but_an_election_does_not(
     hold.send_replace(Faults { quorum: true, changes: true, ranges: true, ..Faults::default() });
     tokio::time::sleep(Duration::from_secs(3)).await;
     hold.send_replace(Faults::default());
-    // Pausing the whole process must not make the server stale either.
+    // A pause of the whole process must not make the server consider itself out of date and close its
+    // watches.
     tokio::time::advance(Duration::from_secs(20)).await;
     create(&world, "a").await;
     let (_, name, revision) = next(&mut watch).await;
@@ -131,13 +133,13 @@ async fn c7_a_partition_closes_watches_with_a_bookmark_but_an_election_does_not(
         Faults { quorum: true, changes: true, ranges: true, ..Faults::default() },
         Faults { changes: true, ..Faults::default() },
     ] {
-        let began = tokio::time::Instant::now();
+        let started = tokio::time::Instant::now();
         hold.send_replace(faults);
         world.create("secrets", json!({"metadata": {"generateName": "unseen-"}})).await.unwrap();
         let (kind, _, last) = next(&mut watch).await;
         assert!(kind == EventKind::Bookmark && last >= revision && last < world.kv.revision().0);
         assert!(watch.next().await.is_none() && server.readiness().is_stale);
-        assert!(began.elapsed() < Duration::from_secs(7));
+        assert!(started.elapsed() < Duration::from_secs(7));
         hold.send_replace(Faults::default());
         server.wait_until(|now| !now.is_stale).await;
         watch = server.watch(&scope("configmaps"), &from(last)).await.unwrap();
@@ -220,7 +222,7 @@ async fn a_read_that_waits_for_a_cache_follows_it_through_a_change_of_the_defini
         let patch = PatchBody::Json(json!([{"op": "remove", "path": "/spec/versions/1"}]));
         world.patch(&definitions("boats.example.com"), patch).await.unwrap();
         server.definitions_current().await.unwrap();
-        // This replaces the cache that the first read waits for.
+        // This lookup replaces the watch cache that the pending read is waiting for.
         assert!(server.cached(&target.scope.resource).is_none());
         hold.send_replace(Faults::default());
     };

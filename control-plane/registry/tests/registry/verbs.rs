@@ -147,7 +147,7 @@ async fn every_stored_kind_can_be_listed_and_its_row_is_complete() {
     let catalog = world.registry.catalog();
     assert!(catalog.rows().len() > 60);
     for row in catalog.rows() {
-        // Metrics are defined outside of Kubernetes' own API.
+        // The metrics API is not part of the built-in Kubernetes schema.
         assert!(row.schema.is_some() || row.group == "metrics.k8s.io", "{row:?} has no schema");
         if row.location.is_some() {
             let scope = api::objects::Scope { resource: row.gvr(), namespace: String::new() };

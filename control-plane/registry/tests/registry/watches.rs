@@ -69,7 +69,7 @@ async fn a_watch_resumes_from_the_past_without_a_gap() {
 #[tokio::test]
 async fn a_watch_from_a_compacted_revision_expires() {
     let world = world().await;
-    // This first list loads the cache, so it has no earlier history.
+    // The watch cache is loaded only by this first list, so it holds no changes from before it.
     world.list("podtemplates", ListOptions::default()).await.unwrap();
     store_client::Kv::compact(&world.kv, world.kv.revision()).await.unwrap();
     let options = WatchOptions { resource_version: "1".into(), ..Default::default() };
@@ -113,7 +113,8 @@ async fn a_resumed_watch_can_tell_at_once_that_it_has_caught_up() {
     world.create("configmaps", config_map("a", json!({}))).await.unwrap();
     let options =
         WatchOptions { resource_version, bookmarks: true, starts_with_bookmark: true, ..Default::default() };
-    let (mut watch, began) = (world.watch("configmaps", options).await.unwrap(), tokio::time::Instant::now());
+    let (mut watch, started) =
+        (world.watch("configmaps", options).await.unwrap(), tokio::time::Instant::now());
     world.create("configmaps", config_map("b", json!({}))).await.unwrap();
     tokio::time::sleep(std::time::Duration::from_millis(10)).await;
     assert_eq!(next(&mut watch).await.1, "a");
@@ -121,7 +122,7 @@ async fn a_resumed_watch_can_tell_at_once_that_it_has_caught_up() {
     assert_eq!(name, "b");
     let (kind, _, revision) = next(&mut watch).await;
     assert_eq!((kind, revision), (EventKind::Bookmark, delivered), "a bookmark never goes back");
-    assert_eq!(began.elapsed().as_secs(), 0);
+    assert_eq!(started.elapsed().as_secs(), 0);
 }
 
 #[tokio::test]

@@ -154,7 +154,7 @@ async fn validating_webhooks_refuse_writes_and_deletions() {
     let written = world.registry.patch(&world.caller, &target, good, &WriteOptions::default()).await.unwrap();
     assert_eq!(written.warnings, ["mind the gap"]);
     fake.requests();
-    // Wait for the cache. If it lacked the patch, the update would be admitted twice.
+    // Wait until the cache reflects the patch. Otherwise the update would go through admission twice.
     world.get("configmaps", "c").await.unwrap();
     world.update("configmaps", bad()).await.unwrap_err();
     assert_eq!(fake.requests().len(), 1, "the webhook is called once per object version");
@@ -195,7 +195,8 @@ async fn labels_of_namespace_and_object_select() {
     world.create("configmaps", config_map("a", json!({}))).await.unwrap();
     assert_eq!(fake.names(), [""; 0]);
     world.create("configmaps", config_map("b", json!({"a": "1"}))).await.unwrap();
-    // Removing the label still matches, because the old object had it.
+    // The update that removes the label still matches the webhook's selector, because the old object has the
+    // label.
     world.update("configmaps", config_map("b", json!({}))).await.unwrap();
     assert_eq!(fake.names(), ["object", "object"]);
 }
@@ -360,8 +361,8 @@ async fn custom_resource_fields_added_by_a_webhook_are_pruned() {
     .await;
     world.define().await;
     configure(&world, "mutating", "a", json!([webhook("m", &["boats"], json!({}))])).await;
-    let made = world.create_at(&boats("v1", ""), boat("a", json!({"sail": "gaff"}))).await.unwrap();
-    assert_eq!(made["spec"], json!({"sail": "gaff", "crew": 2}));
+    let created = world.create_at(&boats("v1", ""), boat("a", json!({"sail": "gaff"}))).await.unwrap();
+    assert_eq!(created["spec"], json!({"sail": "gaff", "crew": 2}));
     let received = fake.requests().remove(0);
     assert_eq!((&received["kind"]["kind"], &received["object"]["spec"]["crew"]), (&json!("Boat"), &json!(6)));
 }

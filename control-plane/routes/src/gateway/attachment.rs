@@ -61,8 +61,8 @@ pub(super) fn attach(
     Some(kept.map(|()| found))
 }
 
-/// Returns the intersection of a listener's and a route's hostnames as table keys. An empty string matches
-/// all hosts.
+/// Returns the intersection of a listener's and a route's hostnames as routing table keys. An empty string
+/// matches all hosts.
 pub(super) fn common_hosts(listener: Option<&str>, route: &[String]) -> Vec<String> {
     let listener = listener.unwrap_or_default();
     if route.is_empty() {

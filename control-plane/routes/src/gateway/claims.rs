@@ -1,4 +1,4 @@
-//! The host and node port claims of listeners and routes.
+//! The claims that listeners and routes make on hosts, and on ports of the node addresses.
 
 use api::traffic_claims::{self, Holder};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
@@ -27,7 +27,8 @@ pub(super) struct NodeListeners<'a> {
 }
 
 impl<'a> NodeListeners<'a> {
-    /// Loads the claims recorded in the table. They take precedence regardless of object age.
+    /// Loads the stored claims of listeners, and of Ingress rules without a host. They win conflicts
+    /// regardless of object age.
     pub fn recorded(objects: &'a Objects, claims: &Claims) -> Self {
         let gateways =
             objects.ours().map(|one| (key(&one.metadata), "Gateway", &one.metadata, &one.spec.listeners));

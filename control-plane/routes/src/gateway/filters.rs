@@ -16,7 +16,8 @@ use crate::{
 /// The specification's default preflight cache time, in seconds.
 const CORS_MAX_AGE_SECONDS: u64 = 5;
 
-/// Adds filters to a behavior. `find` resolves a mirror's backend, or returns `None` if it is unusable.
+/// Adds route filters to a rule's processing settings. `find` resolves a mirror's backend, or returns `None`
+/// if it is unusable.
 pub(super) fn add(
     behavior: &mut Behavior,
     filters: &[Value],

@@ -31,7 +31,7 @@ pub(super) struct Parent<'a> {
     pub is_at_nodes: bool,
 }
 
-/// A listener of one of our Gateways.
+/// A listener of a Gateway that this controller manages.
 pub(super) struct Open<'a> {
     pub parent: Owner,
     pub gateway: Key,
@@ -84,7 +84,7 @@ fn protocol(listener: &Listener) -> Option<Protocol> {
 }
 
 impl<'a> Parent<'a> {
-    /// Adds listeners to the plan.
+    /// Adds the listeners of a Gateway or ListenerSet to the routing plan.
     pub fn open(
         &self,
         plan: &mut Plan,
@@ -112,7 +112,8 @@ impl<'a> Parent<'a> {
                     if !is_valid {
                         faults.push(Condition::no("Programmed", "Invalid", "see the other conditions"));
                     }
-                    // A conflict is the most informative condition, so it takes precedence.
+                    // If a listener has several problems, report a host or port conflict first, because it is
+                    // the most informative.
                     let taken = self
                         .claim_host(&mut plan.claims, listener)
                         .and_then(|()| self.may_have_port(&plan.claims, node_listeners, listener))
@@ -224,7 +225,7 @@ fn kinds(listener: &Listener, protocol: Protocol, faults: &mut Vec<Condition>) -
 }
 
 /// Assigns a listener its port and host, or returns the conflict. `siblings` are the listeners of the same
-/// object.
+/// Gateway or ListenerSet.
 fn take_port(
     plan: &mut Plan,
     listener: &Listener,
@@ -272,7 +273,7 @@ pub(super) fn covers(wide: &str, narrow: &str) -> bool {
         || wide.strip_prefix('*').is_some_and(|end| narrow.ends_with(end) && narrow != end)
 }
 
-/// Returns whether the listener uses an Ingress port with a different protocol.
+/// Returns whether the listener uses one of the ports that serve Ingresses, but with a different protocol.
 pub(super) fn misuses_ingress_port(listener: &Listener) -> bool {
     let Some(Protocol { transport, .. }) = protocol(listener) else { return false };
     let mut theirs = INGRESS_PORTS.into_iter().zip([Transport::Http, Transport::Tls]);

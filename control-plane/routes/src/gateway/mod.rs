@@ -1,7 +1,7 @@
 //! Plans Gateways and their routes, in the order of the specification: listeners, route attachment, rules.
 //!
-//! Gateways share the node addresses as long as no request could match two of them. Otherwise the newer one
-//! is served behind a dedicated Service: see [`Placement`].
+//! Gateways share the node addresses as long as no request could match two of them. If two Gateways overlap,
+//! the newer one is served behind a dedicated Service: see [`Placement`].
 
 mod attachment;
 mod backend_tls;
@@ -146,7 +146,7 @@ impl Plan {
             return Vec::new();
         }
         let read = rules::read(route, objects, backends, policies, &mut self.patterns);
-        // Two references may select the same listener.
+        // Deduplicate, because two parent references may select the same listener.
         let listeners: BTreeSet<usize> =
             parents.iter().flat_map(|(_, found)| found).flatten().copied().collect();
         let (mut attached, mut refusals, mut added) = (BTreeSet::new(), BTreeMap::new(), 0);

@@ -20,7 +20,7 @@ impl GatewayClass {
     }
 }
 
-/// Opens the listeners of all Gateways and then of all ListenerSets, oldest first.
+/// Adds the listeners of all Gateways, and then of all ListenerSets, to the routing plan, oldest first.
 pub(super) fn open<'a>(
     plan: &mut Plan,
     objects: &'a Objects,

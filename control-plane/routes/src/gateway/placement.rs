@@ -5,7 +5,7 @@
 //!   client --> the Service's address, port 80 --service proxy, same node--> the node listens on the node port
 //! ```
 //!
-//! A controller creates the Service, and the API server allocates unique node ports to it.
+//! A controller creates each dedicated Service, and the API server allocates unique node ports to it.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -96,7 +96,8 @@ impl Objects {
         })
     }
 
-    /// Places a Gateway. It uses the node addresses only if it overlaps no other Gateway or Ingress there.
+    /// Decides where a Gateway is served. It uses the node addresses only if it overlaps no other Gateway or
+    /// Ingress there.
     pub(super) fn place(&self, gateway: &Gateway, node_listeners: &NodeListeners<'_>) -> Placement {
         let mut placement = Placement { service: self.service_of(gateway).cloned(), ..Placement::default() };
         let own = key(&gateway.metadata);
@@ -112,8 +113,8 @@ impl Objects {
 }
 
 impl Plan {
-    /// Returns the plan that holds a Gateway's ports: this one if it uses the node addresses, and otherwise
-    /// its separate plan.
+    /// Returns the plan that holds a Gateway's ports: `self` if the Gateway uses the node addresses, and
+    /// otherwise the Gateway's separate plan.
     pub(super) fn of(&mut self, gateway: &Key) -> &mut Self {
         if !self.apart.contains_key(gateway) {
             return self;

@@ -55,8 +55,8 @@ impl Objects {
         Ok((namespace.clone(), to.name.clone()))
     }
 
-    /// Returns whether an object in namespace `own` allows attachment from `other`. `usual` is the default
-    /// for `from`.
+    /// Returns whether an object in namespace `own` allows attachment from namespace `other`. `usual` applies
+    /// if `allowed.from` is unset.
     pub(super) fn allows_attachment(
         &self,
         allowed: &AllowedNamespaces,

@@ -87,7 +87,7 @@ impl Reader<'_, '_, '_> {
         self.owner.kind == "GRPCRoute"
     }
 
-    /// Adds one rule for each match.
+    /// Adds one proxy routing rule for each entry in the route rule's `matches`.
     fn rule(&mut self, rule: &RouteRule, to: &mut Vec<Rule>) -> Result<(), String> {
         let (behavior, shares, mut result) = match self.action(rule) {
             Ok((behavior, shares)) => (behavior, shares, Ok(())),
@@ -111,7 +111,7 @@ impl Reader<'_, '_, '_> {
         result
     }
 
-    /// Returns a rule's behavior and weighted backends.
+    /// Returns a route rule's request processing settings and weighted backends.
     fn action(&mut self, rule: &RouteRule) -> Result<(Behavior, Shares), String> {
         let mut behavior = Behavior {
             timeouts: filters::timeouts(rule, self.is_grpc())?,
@@ -146,7 +146,7 @@ impl Reader<'_, '_, '_> {
         Some(target)
     }
 
-    /// Returns the backend and its policy target key.
+    /// Resolves a backend reference. Also returns the key under which its BackendTLSPolicy is looked up.
     fn find(&mut self, one: &ObjectRef) -> Result<(Key, Target), Condition> {
         let not_found = |why: String| Condition::unresolved("BackendNotFound", why);
         let (named, service) = if one.is("Service") {

@@ -56,7 +56,8 @@ const FEATURES: &[&str] = &[
     "UDPRoute",
 ];
 
-/// Returns the features supported with a release channel. The standard channel's CRDs have no retry field.
+/// Returns the features supported with a Gateway API release channel. The standard channel's CRDs have no
+/// retry field.
 pub fn features(is_experimental: bool) -> impl Iterator<Item = &'static str> {
     FEATURES.iter().copied().filter(move |name| is_experimental || !name.starts_with("HTTPRouteRetry"))
 }
@@ -66,7 +67,7 @@ pub fn features(is_experimental: bool) -> impl Iterator<Item = &'static str> {
 pub struct Statuses {
     /// The status of each Gateway and ListenerSet.
     pub summaries: BTreeMap<Owner, Summary>,
-    /// The placement of each Gateway that was not rejected.
+    /// Where each accepted Gateway is served: on the node addresses or behind a dedicated Service.
     pub placements: BTreeMap<Key, Placement>,
     /// The parent statuses of each route.
     pub routes: BTreeMap<Owner, Vec<ParentStatus>>,

@@ -59,7 +59,8 @@ pub(super) fn resolve(sites: &mut [Site]) {
     let mut rule_counts = HashMap::<String, usize>::new();
     for entry in sites.iter().flat_map(|site| &site.entries).filter(|entry| entry.alias.is_none()) {
         *rule_counts.entry(entry.host.clone()).or_default() += 1;
-        // The Ingress that cert-manager adds for a challenge must not switch an alias off.
+        // An ACME challenge path does not count as a rule of the alias. Otherwise the Ingress that
+        // cert-manager adds for a challenge would disable the alias.
         if !entry.path.as_ref().is_some_and(|path| path.starts_with(ACME_CHALLENGES)) {
             taken.insert(entry.host.clone());
         }
@@ -97,14 +98,16 @@ pub(super) fn resolve(sites: &mut [Site]) {
 fn renamed(entry: &Entry, name: &str) -> Entry {
     let mut copy = Entry { host: name.to_owned(), ..entry.clone() };
     let server = entry.rule.behavior.access.external.as_ref();
-    // With a wildcard host, a client could choose its own authentication server.
+    // If `auth-url` uses `$host` and the alias is a wildcard, a client could choose its own authentication
+    // server.
     if name.starts_with('*') && server.is_some_and(|server| server.host == "$host") {
         copy.rule.behavior = Arc::new(Behavior { refusal: Some(UNPROTECTED), ..Behavior::default() });
     }
     copy
 }
 
-/// Parses `server-alias`. Unlike nginx, rejects regular expressions, because they cannot have an owner.
+/// Parses `server-alias`. Unlike nginx, rejects regular expressions, because a namespace cannot claim
+/// ownership of the hosts that they match.
 pub(super) fn parse(value: &str) -> Option<Vec<String>> {
     let is_label = |label: &str| {
         (1..=63).contains(&label.len())

@@ -9,8 +9,8 @@ use crate::limits;
 /// The recognized annotation prefixes, in order of precedence.
 const PREFIXES: [&str; 3] = ["kontiki.io/", "nginx.ingress.kubernetes.io/", "ingress.kubernetes.io/"];
 
-/// Name fragments that identify a *guard*: a possibly security-relevant annotation. They also catch most
-/// misspellings.
+/// Name fragments that identify a *guard*, which is an annotation that may be security-relevant. Matching on
+/// fragments also catches most misspelled names.
 const GUARDS: [&str; 13] = [
     "auth",
     "whitelist",
@@ -27,7 +27,7 @@ const GUARDS: [&str; 13] = [
     "ssl-passthrough",
 ];
 
-/// Prefixes of names that resemble guards, but can be ignored without granting more access.
+/// Prefixes of annotation names that look security-relevant, but can be ignored without granting more access.
 const HARMLESS: [&str; 6] = [
     "auth-signin",
     "auth-cache-",
@@ -88,9 +88,11 @@ impl<'a> Annotations<'a> {
                 .filter_map(|(key, value)| Some((key.strip_prefix(prefix)?, (key.as_str(), value.trim()))));
             unread.extend(named);
         }
-        // `kontiki.io/prune` is for the manifests directory, and may be on an object of any kind.
+        // `kontiki.io/prune` is not an Ingress setting. It applies to objects of any kind that come from the
+        // manifests directory.
         unread.retain(|_, (key, _)| *key != "kontiki.io/prune");
-        // Store foreign annotations under their full key, so that they remain unread.
+        // Store other ingress controllers' annotations under their full key, so that no lookup consumes them
+        // and they are reported as unsupported.
         let foreign = all.into_iter().flatten().filter(|(key, _)| is_foreign(key));
         unread.extend(foreign.map(|(key, value)| (key.as_str(), (key.as_str(), value.trim()))));
         let has_guard = unread.keys().any(|name| is_guard(name));

@@ -101,8 +101,8 @@ fn external(
 ) -> Option<ExternalAuthentication> {
     let (is_secure, host, port, path) = of.read("auth-url", url)?;
     let method = of.parse("auth-method").unwrap_or(Method::GET);
-    // These headers are stripped from each request first. Stripping `CDN-Loop` would allow endless proxy
-    // loops.
+    // Headers copied from the authentication response are first stripped from each request. Stripping
+    // `CDN-Loop` would allow endless proxy loops.
     let header = |name: &str| {
         name.parse::<HeaderName>().ok().filter(|name| !matches!(name.as_str(), "cdn-loop" | "cdn_loop"))
     };
@@ -133,7 +133,7 @@ fn url(text: &str) -> Option<(bool, String, u16, String)> {
         return None;
     }
     let (scheme, rest) = text.split_once("://")?;
-    // Treat these as `$host`, because they may include a client-controlled port.
+    // Replace these variables with `$host`, because their values may include a client-controlled port.
     let mut spellings = ["$http_host", "$best_http_host", "$server_name", "${host}"].into_iter();
     let rest = spellings
         .find_map(|name| rest.strip_prefix(name))

@@ -60,7 +60,7 @@ pub fn class_name(ingress: &Ingress) -> Option<&String> {
 pub struct HostAccess(Arc<HostOwners>);
 
 impl HostAccess {
-    /// Reads each host's owner and guest namespaces from the claims.
+    /// Reads from the host claims which namespace owns each host, and which others may use it.
     pub fn new(claims: &Claims) -> Self {
         Self(claims.host_owners().remove(AT_NODES).unwrap_or_default())
     }
@@ -77,7 +77,8 @@ impl HostAccess {
 }
 
 impl Plan {
-    /// Adds this controller's Ingresses on an HTTP and an HTTPS port. Add Gateways first.
+    /// Adds this controller's Ingresses to the plan, on an HTTP and an HTTPS port. Call this after adding the
+    /// Gateways.
     pub fn add_ingresses(
         &mut self,
         ingresses: &[Arc<Ingress>],

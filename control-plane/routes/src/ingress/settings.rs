@@ -36,7 +36,7 @@ pub(super) struct Settings {
     pub passes_through: bool,
     /// The canary settings, if this Ingress is a canary.
     pub canary: Option<Canary>,
-    /// Aliases for the first host.
+    /// Additional hostnames for the first host of the Ingress, from `server-alias`.
     pub aliases: Vec<String>,
     /// Whether each host's `www.` or non-`www.` counterpart redirects to it.
     pub redirects_www: bool,

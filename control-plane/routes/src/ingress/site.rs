@@ -61,7 +61,8 @@ impl Site {
         let mut annotations = Annotations::new(ingress.metadata.annotations.as_ref());
         let access = guards::read(&mut annotations, &owner.key.0, backends, lookup);
         if access.external.as_ref().is_some_and(|server| server.host == "$host") && !names_all_hosts(spec) {
-            // A client could choose its own authentication server.
+            // Unless every rule names an exact host, `$host` would let a client choose its own authentication
+            // server.
             annotations.broken.push("auth-url may have $host only if all rules name an exact host".into());
         }
         let mut budget = patterns.budget(&owner.key.0);
@@ -115,8 +116,8 @@ impl Site {
                         if !has_guard {
                             continue;
                         }
-                        // Dropping the rule would let its requests fall through to a broader, unprotected
-                        // rule.
+                        // Keep the invalid rule and reject its requests. Dropping it would let them fall
+                        // through to a broader, unprotected rule.
                         let refusing = Behavior { refusal: Some(UNPROTECTED), ..Behavior::default() };
                         Rule::new(&self.owner, plain_start(text), shares, &Arc::new(refusing))
                     }

@@ -183,7 +183,7 @@ fn a_namespace_does_not_take_the_host_of_another() {
         }
         assert_eq!(get(&planned(&[("share-hosts-with", "friend, other")]), 443, theirs), "c");
     }
-    // Listing a host only in `spec.tls` does not take it over either.
+    // Listing another namespace's host only in `spec.tls` does not take over the host either.
     let mut plain = Arc::unwrap_or_clone(site("owner", "a.io/", "a", &[]));
     plain.spec.as_mut().unwrap().tls = None;
     let thief = object(

@@ -22,7 +22,7 @@ pub(crate) const FINALIZER: &str = "resource.kubernetes.io/delete-protection";
 /// Maximum alternatives per request, as enforced by API validation.
 const ALTERNATIVES_MAX: usize = 8;
 
-/// Builds one allocation per claim. `share_id` generates the ID for each share of a shared device.
+/// Builds one allocation per claim. `share_id` generates the `shareID` of each allocation on a shared device.
 pub(crate) fn build(
     requests: &Requests<'_>,
     choices: &[Choice<'_>],
@@ -44,8 +44,8 @@ pub(crate) fn build(
     (0..requests.claims.len()).map(of_claim).collect()
 }
 
-/// Scores the choices, favoring earlier `firstAvailable` alternatives. Returns `None` if no request has
-/// alternatives.
+/// Scores the chosen devices, favoring earlier `firstAvailable` alternatives. Returns `None` if no request
+/// has alternatives.
 pub(crate) fn score(requests: &Requests<'_>, choices: &[Choice<'_>]) -> Option<i64> {
     let firsts = choices.chunk_by(|a, b| a.request == b.request).map(|of_request| &of_request[0]);
     let ranked = firsts.filter(|choice| requests.requests[choice.request].alternatives.len() > 1);
@@ -82,8 +82,8 @@ fn result(
     }
 }
 
-/// Collects the class configurations, then the claim's, because drivers let later entries win. Entries for
-/// unselected alternatives are omitted.
+/// Collects the DeviceClass configurations, followed by those of the claim, because drivers give later
+/// entries precedence. Entries for unselected alternatives are omitted.
 fn configurations(
     requests: &Requests<'_>,
     claim: usize,

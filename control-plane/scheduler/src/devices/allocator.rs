@@ -48,9 +48,9 @@ pub(super) struct Offer<'a> {
     /// The device's index in the pool.
     pub(super) at: usize,
     usage: Option<&'a Usage>,
-    /// Whether the alternative tolerates the device's taints.
+    /// Whether the device request tolerates the device's taints.
     is_tolerated: bool,
-    /// The capacity that the alternative consumes, if the device is shared.
+    /// The capacity that the device request would consume, if the device is shared.
     pub(super) consumed: Amounts,
 }
 
@@ -69,7 +69,7 @@ impl<'a> Offer<'a> {
     }
 }
 
-/// The candidate devices for one alternative.
+/// The candidate devices for a device request, or for one of its `firstAvailable` alternatives.
 struct Offers<'a> {
     all: Vec<Offer<'a>>,
     /// The error that stopped the search for matching devices, if any. It is reported only if the devices
@@ -152,7 +152,8 @@ fn offers_for<'a>(
                 return Offers { all, error: Some(Failure::Error(why)) };
             }
         }
-        // Cached results are keyed by selector text, so a long selector counts as several checks.
+        // Looking up a cached result hashes the selector's text, so a long selector counts as several checks
+        // against the pod's device matching budget.
         let checks: usize = wanted.selectors.iter().map(|(_, text, _)| 1 + text.len() / 128).sum();
         let Some(left) = budget.checks.checked_sub(pool.len() * (1 + checks)) else {
             return Offers { all, error: Some(TIMED_OUT) };
@@ -214,7 +215,7 @@ struct Chosen<'s, 'a> {
 /// The search state. All constraints are derived from `chosen`, so backtracking is a `pop`.
 struct Search<'s, 'a> {
     requests: &'s Requests<'s>,
-    /// Indexed by request, then by alternative.
+    /// The candidate devices, indexed by device request and then by `firstAvailable` alternative.
     offers: &'s [Vec<Offers<'a>>],
     devices: &'a Devices,
     chosen: Vec<Chosen<'s, 'a>>,
@@ -305,7 +306,7 @@ impl<'s, 'a> Search<'s, 'a> {
         &self.requests.requests[chosen.request].alternatives[chosen.alternative]
     }
 
-    /// Returns the choices that consume resources, which excludes those with admin access.
+    /// Returns the chosen devices that count as in use, which excludes those allocated with admin access.
     fn consuming(&self) -> impl Iterator<Item = &'s Offer<'a>> {
         self.chosen.iter().filter(|chosen| !self.wanted(chosen).has_admin_access).map(|chosen| chosen.offer)
     }

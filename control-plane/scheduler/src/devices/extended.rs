@@ -30,7 +30,7 @@ const ANNOTATION: &str = "resource.kubernetes.io/extended-resource-claim";
 /// Maximum length of the pod name prefix in a claim's name, to stay within the name length limit.
 const POD_NAME_BYTES_MAX: usize = 200;
 
-/// The name of the class that provides each resource.
+/// The name of the DeviceClass that provides each extended resource.
 pub(crate) type Providers = BTreeMap<String, String>;
 
 /// Maps resources to classes. If several classes provide a resource, the newest wins, and ties go to the
@@ -100,7 +100,8 @@ impl ExtendedClaim {
             let Some(class) = node.provider_of(resource) else { continue };
             (resource, class).hash(&mut hasher);
             let shares = || pod.shares.iter().filter(|share| share.resource == resource);
-            // A container gets all devices of a request, so split requests at every share boundary.
+            // A container gets all devices of a request, so start a new request at every boundary of a
+            // container's device range.
             let (mut start, ends) = (0, shares().map(|share| share.devices.end).collect::<BTreeSet<_>>());
             for end in ends {
                 let name = format!("request-{}", requests.len());
@@ -173,12 +174,12 @@ mod tests {
         let pod = Pod::read(&pod).unwrap();
         let providers = Arc::new([("a.io/gpu".to_owned(), "gpu".to_owned())].into());
         let mut node = Node { providers, ..Node::default() };
-        let made = ExtendedClaim::of(&pod, &node).unwrap();
-        let requests = made.claim.spec.unwrap().devices.unwrap().requests.unwrap();
+        let extended = ExtendedClaim::of(&pod, &node).unwrap();
+        let requests = extended.claim.spec.unwrap().devices.unwrap().requests.unwrap();
         let counts: Vec<_> = requests.into_iter().map(|one| one.exactly.unwrap().count.unwrap()).collect();
         assert_eq!(counts, [1, 2, 1, 1]);
         let users =
-            made.mappings.iter().map(|one| format!("{} {}", one.container_name, &one.request_name[8..]));
+            extended.mappings.iter().map(|one| format!("{} {}", one.container_name, &one.request_name[8..]));
         assert_eq!(users.collect::<Vec<_>>(), ["side 0", "init 1", "a 1", "init 2", "b 2", "b 3"]);
 
         node.allocatable.extended.insert("a.io/gpu".to_owned(), 1);

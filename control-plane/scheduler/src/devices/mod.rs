@@ -100,7 +100,7 @@ impl Devices {
         }
     }
 
-    /// The class of each extended resource.
+    /// Returns the DeviceClass that provides each extended resource.
     pub(crate) fn providers(&self) -> Providers {
         extended::providers(self.classes.iter().map(|(name, class)| (name, &**class)))
     }
@@ -169,7 +169,7 @@ impl Devices {
         self.claims.get(key)
     }
 
-    /// Returns a claim's actual or assumed allocation.
+    /// Returns a ResourceClaim's allocation, including one that the scheduler has chosen but not yet written.
     pub fn allocation(&self, key: &ObjectKey) -> Option<&Arc<AllocationResult>> {
         self.counted.get(key)
     }
@@ -179,7 +179,7 @@ impl Devices {
         self.assumed.get(key).map_or(0, |(_, pods)| *pods)
     }
 
-    /// Counts devices as used until [`Devices::settle`].
+    /// Counts the reserved devices as in use until [`Devices::settle`] is called.
     pub(crate) fn assume(&mut self, reservations: &[Reservation]) {
         for Reservation { key, allocation, .. } in reservations {
             self.assumed.entry(key.clone()).or_insert_with(|| (Arc::clone(allocation), 0)).1 += 1;

@@ -78,7 +78,7 @@ type CachedMatch = Option<Result<bool, EvaluationError>>;
 pub(super) struct Pool {
     pub(super) id: PoolId,
     pub(super) state: State,
-    /// The slices of all generations, by name.
+    /// The pool's ResourceSlices by name, including those of outdated pool generations.
     slices: BTreeMap<String, Arc<ResourceSlice>>,
     /// The devices of the newest generation, as `(slice, index)`.
     devices: Vec<(Arc<ResourceSlice>, usize)>,
@@ -142,7 +142,7 @@ impl Pool {
         self.slices
     }
 
-    /// Returns the node name shared by all slices, or an empty string.
+    /// Returns the node name if all of the pool's ResourceSlices name the same node, or else an empty string.
     pub(super) fn node(&self) -> &str {
         let mut names = self.slices.values().map(|slice| slice.spec.node_name.as_deref().unwrap_or(""));
         let first = names.next().unwrap_or("");

@@ -1,4 +1,4 @@
-//! Device requests, resolved once per cycle with their classes and compiled selectors.
+//! Device requests, resolved once per scheduling cycle with their DeviceClasses and compiled selectors.
 
 use std::{cell::RefCell, collections::HashMap, sync::Arc};
 
@@ -45,7 +45,7 @@ pub(super) struct Request<'a> {
     /// The index of the claim that contains this request.
     pub(super) claim: usize,
     pub(super) name: &'a str,
-    /// In order of preference. A request without `firstAvailable` has exactly one.
+    /// The alternatives, in order of preference. A request without `firstAvailable` has exactly one.
     pub(super) alternatives: Vec<Alternative<'a>>,
 }
 

@@ -96,7 +96,8 @@ pub(crate) fn apply(plugin: &str, args: Value, profile: &mut Profile) -> Result<
             profile.hard_pod_affinity_weight = written.hard_pod_affinity_weight.map_or(1, i64::from);
         }
         "PodTopologySpread" => profile.default_spread = spread(typed(args)?)?,
-        // The remaining arguments are only timeouts and preemption candidate counts.
+        // Other plugins' arguments only set timeouts and preemption candidate counts, so they are safe to
+        // ignore.
         _ => warn!(plugin, profile = profile.name, "the settings of this scheduler plugin have no effect"),
     }
     Ok(())

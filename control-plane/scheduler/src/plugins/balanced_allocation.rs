@@ -31,12 +31,14 @@ impl Local for BalancedAllocation {
             Some((node.requested.get(name).min(all) as f64 / all as f64, after as f64 / all as f64))
         });
         let (before, after): (Vec<f64>, Vec<f64>) = shares.unzip();
-        // As in kube-scheduler, an unchanged balance scores 75.
+        // As in kube-scheduler, a node scores 75 if the pod leaves the balance of its resource utilization
+        // unchanged.
         Some(SCORE_MAX / 2 + (SCORE_MAX / 2 + balance(&after) - balance(&before)) / 2)
     }
 }
 
-/// Returns [`SCORE_MAX`] for equal utilization, reduced by the standard deviation.
+/// Scores how evenly a node's resources are utilized: [`SCORE_MAX`] if utilization is equal, and less as the
+/// standard deviation grows.
 fn balance(shares: &[f64]) -> i64 {
     let deviation = match shares {
         [] | [_] => 0.0,

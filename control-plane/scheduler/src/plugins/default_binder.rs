@@ -14,7 +14,7 @@ use serde_json::json;
 
 use crate::framework::{Binder, Binding};
 
-/// A single shared instance, so that all pods are batched together.
+/// The shared default binder. Only pods with the same binder instance are bound in one batch.
 pub(super) static BINDER: LazyLock<Arc<dyn Binder>> = LazyLock::new(|| Arc::new(DefaultBinder));
 
 struct DefaultBinder;

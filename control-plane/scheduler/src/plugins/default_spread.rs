@@ -27,7 +27,7 @@ pub enum Defaults {
 }
 
 impl Defaults {
-    /// Returns the listed constraints with the pod's workload selector filled in.
+    /// Returns the profile's default spread constraints, with the selector of the pod's workload filled in.
     pub fn constraints(&self, pod: &Requirements, cluster: &Cluster) -> Vec<TopologySpreadConstraint> {
         let Self::List(list) = self else { return Vec::new() };
         let selector = if list.is_empty() { None } else { cluster.workloads.selector(pod) };
@@ -57,14 +57,15 @@ pub fn score(pod: &Requirements, feasible: &[Slot], cluster: &Cluster) -> Option
     let on_host = pod_counts.count(&pod.namespace, &cluster.workloads.selector(pod)?, cluster.nodes.len());
     let mut in_zone = vec![0_u32; pod_counts.zones()];
     for (slot, count) in on_host.iter().enumerate().filter(|(_, count)| **count > 0) {
-        // Only nodes that match the pod's node affinity count toward their zone.
+        // A node's pods count toward its zone only if the node matches the incoming pod's node affinity.
         if let Some(zone) = pod_counts.location(slot).zone
             && node_affinity::matches(pod, &cluster.nodes[slot])
         {
             in_zone[zone] += count;
         }
     }
-    // A pod's weight grows with the number of domains. Nodes without a zone form one extra domain.
+    // The score penalty for each matching pod grows with the number of topology domains. Nodes without a zone
+    // form one extra domain.
     let mut is_feasible = vec![false; pod_counts.zones() + 1];
     feasible
         .iter()
@@ -72,7 +73,7 @@ pub fn score(pod: &Requirements, feasible: &[Slot], cluster: &Cluster) -> Option
     let weight = |domains: usize| (domains as f64 + 2.0).ln();
     let (host_weight, zone_weight) =
         (weight(feasible.len()), weight(is_feasible.iter().filter(|is| **is).count()));
-    // A node that lacks one of the labels is scored by the other alone.
+    // A node that lacks either the hostname label or the zone label is scored by the other alone.
     let raw_score = |slot: &Slot| {
         let location = pod_counts.location(*slot);
         let host = if location.has_hostname {
@@ -84,9 +85,9 @@ pub fn score(pod: &Requirements, feasible: &[Slot], cluster: &Cluster) -> Option
         (host + zone + 0.5) as i64
     };
     let mut scores: Vec<i64> = feasible.iter().map(raw_score).collect();
-    let (least, most) = (*scores.iter().min()?, *scores.iter().max()?);
+    let (min, max) = (*scores.iter().min()?, *scores.iter().max()?);
     for score in &mut scores {
-        *score = if *score == least { SCORE_MAX } else { SCORE_MAX * (most + least - *score) / most };
+        *score = if *score == min { SCORE_MAX } else { SCORE_MAX * (max + min - *score) / max };
     }
     Some(scores)
 }

@@ -55,7 +55,7 @@ pub(super) fn reserve(pod: &Pod, view: &View<'_>, claims: &mut ClaimReservations
     true
 }
 
-/// The claims of one pod.
+/// The DynamicResources filter state for one pod's ResourceClaims.
 pub(crate) struct DynamicResources<'a> {
     pod: &'a Pod,
     devices: &'a Devices,
@@ -167,10 +167,10 @@ impl<'a> DynamicResources<'a> {
         let choices =
             allocator::allocate(&self.requests, node, self.devices, SEARCH_STEPS_MAX, &mut self.budget)
                 .ok()?;
-        let made =
+        let allocated =
             allocation::build(&self.requests, &choices, &node.name, &|| uuid::Uuid::new_v4().to_string());
         let kept = self.allocated.iter().map(|(claim, allocation)| (&***claim, Arc::clone(allocation)));
-        let all = kept.chain(self.unallocated.iter().copied().zip(made.into_iter().map(Arc::new)));
+        let all = kept.chain(self.unallocated.iter().copied().zip(allocated.into_iter().map(Arc::new)));
         Some(all.map(|(claim, allocation)| Reservation::new(claim, allocation)).collect())
     }
 }

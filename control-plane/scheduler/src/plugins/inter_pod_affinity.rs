@@ -12,8 +12,8 @@ use crate::{
     selectors::labels_match,
 };
 
-/// Counts by topology key and value. There are few keys but possibly one value per node, so lookups use the
-/// node's labels.
+/// Counts per topology key and label value. There are few keys but possibly one value per node, so a lookup
+/// iterates over the keys and finds the value in the node's labels.
 #[derive(Default)]
 struct Domains(Vec<Term>);
 
@@ -116,8 +116,8 @@ fn terms(pod: &Requirements) -> impl Iterator<Item = &PodAffinityTerm> {
     required_near(pod).iter().chain(required_far(pod)).chain(preferred(pod).map(|(_, term)| term))
 }
 
-/// Returns the pod groups that match one of this pod's terms or have a term that matches this pod, keyed by
-/// class.
+/// Returns the groups of equivalent pods that match one of this pod's affinity terms, or that have a term
+/// that matches this pod. They are keyed by equivalence class.
 fn related<'a>(pod: &'a Requirements, cluster: &'a Cluster) -> BTreeMap<u64, &'a Group> {
     let (pod_counts, namespaces) = (&cluster.pod_counts, &cluster.namespaces);
     let matches_incoming = |group: &&Group| {
@@ -176,7 +176,8 @@ impl InterPodAffinity {
                 term.add(node, by);
             }
         }
-        // Unlike affinity terms, anti-affinity terms match independently.
+        // Another pod counts for each anti-affinity term that it matches. For affinity, it must match all
+        // terms.
         for (term, written) in self.far.iter_mut().zip(required_far(incoming)) {
             if term_matches(written, incoming, other, namespaces) {
                 term.add(node, by);

@@ -30,7 +30,7 @@ struct Constraint {
     min_domains: usize,
     /// The number of matching pods on eligible nodes, per topology domain.
     domains: HashMap<String, i64>,
-    /// The cached minimum of `domains`. Reset when they change.
+    /// The cached minimum of the counts in `domains`. Reset whenever a count changes.
     fewest: OnceCell<i64>,
     counts_itself: i64,
 }
@@ -105,7 +105,7 @@ fn count(
 }
 
 impl Constraint {
-    /// Whether the pods of a node are counted.
+    /// Whether the pods on a node count toward this spread constraint.
     fn counts(&self, pod: &Requirements, node: &Node) -> bool {
         let hard = |effect: &str| matches!(effect, "NoSchedule" | "NoExecute");
         node.known
@@ -187,12 +187,12 @@ impl Prepared for Spread {
                 .sum()
         };
         let raw_scores: Vec<Option<i64>> = feasible.iter().map(raw_score).collect();
-        let least = raw_scores.iter().flatten().copied().min().unwrap_or(0);
-        let most = raw_scores.iter().flatten().copied().max().unwrap_or(0);
+        let min = raw_scores.iter().flatten().copied().min().unwrap_or(0);
+        let max = raw_scores.iter().flatten().copied().max().unwrap_or(0);
         let score = |raw_score: Option<i64>| match raw_score {
             None => 0,
-            Some(_) if most == 0 => SCORE_MAX,
-            Some(raw_score) => SCORE_MAX * (most + least - raw_score) / most,
+            Some(_) if max == 0 => SCORE_MAX,
+            Some(raw_score) => SCORE_MAX * (max + min - raw_score) / max,
         };
         Some(raw_scores.into_iter().map(score).collect())
     }

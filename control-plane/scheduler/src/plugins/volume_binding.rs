@@ -86,8 +86,8 @@ struct Waiting {
     decision: Option<Decision>,
     /// Volumes that are available in the claim's class or pre-bound to the claim.
     candidates: Vec<Arc<PersistentVolume>>,
-    /// The capacity objects with enough space for the claim, or `None` if the driver does not report
-    /// capacity.
+    /// The CSIStorageCapacity objects with enough space for the claim, or `None` if the driver does not
+    /// report capacity.
     room: Option<Vec<Arc<CSIStorageCapacity>>>,
 }
 
@@ -172,8 +172,8 @@ fn candidates(claim: &PersistentVolumeClaim, storage: &Storage) -> Vec<Arc<Persi
     found
 }
 
-/// Returns the capacity objects that can hold the claim. `maximumVolumeSize` takes precedence over the total
-/// capacity.
+/// Returns the CSIStorageCapacity objects with enough space for the claim. `maximumVolumeSize` takes
+/// precedence over the total capacity.
 fn room(
     claim: &PersistentVolumeClaim,
     class: &StorageClass,
@@ -185,8 +185,10 @@ fn room(
     }
     let size = volumes::requested(claim);
     let is_enough = |pool: &CSIStorageCapacity| {
-        let most = pool.maximum_volume_size.as_ref().or(pool.capacity.as_ref());
-        most.and_then(|most| most.0.parse::<Quantity>().ok()).is_some_and(|most| most >= size)
+        let size_max = pool.maximum_volume_size.as_ref().or(pool.capacity.as_ref());
+        size_max
+            .and_then(|size_max| size_max.0.parse::<Quantity>().ok())
+            .is_some_and(|size_max| size_max >= size)
     };
     let pools = storage.capacities.values();
     Some(

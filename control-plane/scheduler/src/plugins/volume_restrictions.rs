@@ -11,7 +11,7 @@ use crate::{
 struct Exclusive {
     /// The incoming pod's `ReadWriteOncePod` claims.
     claims: Vec<String>,
-    /// Number of placed pods that use one of these claims.
+    /// Number of bound or assumed pods that use one of the incoming pod's `ReadWriteOncePod` claims.
     users: i64,
 }
 

@@ -36,7 +36,7 @@ pub fn prepare(pod: &Requirements, storage: &Storage) -> Option<Box<dyn Prepared
             let zones =
                 label.iter().flat_map(|label| label.split(SEPARATOR)).map(|zone| zone.trim().to_owned());
             let zones: Vec<String> = zones.collect();
-            // Upstream ignores labels that are malformed, too.
+            // Ignore malformed labels, as upstream does.
             if !zones.is_empty() && !zones.iter().any(String::is_empty) {
                 places.push((name, newer, zones));
             }

@@ -28,21 +28,21 @@ fn publish(cluster: &mut Cluster, name: &str, node: &str, more: Value) {
     cluster.devices.put_slice(name, Some(Arc::new(serde_json::from_value(json!({"spec": spec})).unwrap())));
 }
 
-/// Devices `d0`, `d1` and so on, on these NUMA nodes.
+/// Builds devices named `d0`, `d1` and so on, one for each NUMA node ID in `numa`.
 fn gpus(numa: &[i64]) -> Value {
     let device =
         |(at, numa): (usize, &i64)| json!({"name": format!("d{at}"), "attributes": {"numa": {"int": numa}}});
     json!({"devices": numa.iter().enumerate().map(device).collect::<Vec<_>>()})
 }
 
-fn asking(more: Value) -> Value {
+fn requesting(more: Value) -> Value {
     let mut request = json!({"deviceClassName": "gpu"});
     merge(&mut request, &more);
     request
 }
 
 fn exactly(more: Value) -> Value {
-    json!({"requests": [{"name": "r", "exactly": asking(more)}]})
+    json!({"requests": [{"name": "r", "exactly": requesting(more)}]})
 }
 
 fn selecting(expression: &str) -> Value {
@@ -69,12 +69,12 @@ fn allocation(
 
 /// Formats the allocation as `node: request=device ...`, or returns the failure message.
 fn allocate(cluster: &mut Cluster, name: &str, devices: Value) -> String {
-    let shown = |(node, found): (String, AllocationResult)| {
+    let render = |(node, found): (String, AllocationResult)| {
         let devices =
             allocation::results(&found).iter().map(|one| format!(" {}={}", one.request, one.device));
         format!("{node}:{}", devices.collect::<String>())
     };
-    allocation(cluster, name, devices).map_or_else(|why| why, shown)
+    allocation(cluster, name, devices).map_or_else(|why| why, render)
 }
 
 #[test]
@@ -99,17 +99,18 @@ fn a_device_is_allocated_to_one_claim_and_released() {
 #[test]
 fn allocation_honors_selectors_constraints_and_alternatives() {
     let pair = |constraint: Value| {
-        json!({"requests": [{"name": "x", "exactly": asking(json!({}))}, {"name": "y", "exactly": asking(json!({}))}],
+        json!({"requests": [{"name": "x", "exactly": requesting(json!({}))}, {"name": "y", "exactly": requesting(json!({}))}],
             "constraints": [constraint]})
     };
     let alternatives = |first: i64| {
         json!({"requests": [{"name": "r", "firstAvailable": [
-            asking(json!({"name": "many", "count": first})), asking(json!({"name": "one"}))]}]})
+            requesting(json!({"name": "many", "count": first})), requesting(json!({"name": "one"}))]}]})
     };
     let on_one = "device.attributes['gpu.io'].numa == 1";
-    // The first candidate for `x` is the only device that satisfies `y`.
-    let crossed = json!({"requests": [{"name": "x", "exactly": asking(json!({}))},
-        {"name": "y", "exactly": asking(selecting("device.attributes['gpu.io'].numa == 0"))}]});
+    // The first device that matches request `x` is the only one that satisfies request `y`, so the allocator
+    // must backtrack.
+    let crossed = json!({"requests": [{"name": "x", "exactly": requesting(json!({}))},
+        {"name": "y", "exactly": requesting(selecting("device.attributes['gpu.io'].numa == 0"))}]});
     for (devices, expect) in [
         (exactly(selecting(on_one)), "b: r=d1"),
         (crossed, "b: x=d1 y=d0"),
@@ -225,7 +226,7 @@ fn an_allocation_has_a_node_selector_and_configuration() {
     );
     let config = |request: &str| json!({"requests": [request], "opaque": {"driver": "gpu.io", "parameters": {"for": request}}});
     let devices = json!({"config": [config("r/two"), config("r/one")], "requests": [{"name": "r", "firstAvailable": [
-        asking(json!({"name": "two", "count": 2})), asking(json!({"name": "one"}))]}]});
+        requesting(json!({"name": "two", "count": 2})), requesting(json!({"name": "one"}))]}]});
     let (node, found) = allocation(&mut cluster, "c", devices).unwrap();
     assert_eq!((node.as_str(), json!(found.node_selector)), ("b", rack));
     let expect = json!([
@@ -242,10 +243,10 @@ fn an_exponential_search_is_bounded() {
     publish(&mut cluster, "s", "n0", gpus(&[0; 20]));
     // With one more request than devices, an unbounded search would try every permutation.
     let requests: Vec<Value> =
-        (0..21).map(|at| json!({"name": format!("r{at}"), "exactly": asking(json!({}))})).collect();
+        (0..21).map(|at| json!({"name": format!("r{at}"), "exactly": requesting(json!({}))})).collect();
     let why = allocate(&mut cluster, "c", json!({"requests": requests}));
     assert!(why.contains("1 timed out trying to allocate devices"), "{why}");
-    let wordy = asking(json!({"selectors": vec![json!({"cel": {"expression": "true"}}); 32]}));
+    let wordy = requesting(json!({"selectors": vec![json!({"cel": {"expression": "true"}}); 32]}));
     let requests: Vec<Value> =
         (0..32).map(|at| json!({"name": format!("r{at}"), "exactly": wordy})).collect();
     let why = allocate(&mut cluster, "c", json!({"requests": requests}));

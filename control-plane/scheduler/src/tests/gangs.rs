@@ -30,7 +30,8 @@ async fn gang_scheduling_is_all_or_nothing() {
     assert_eq!(api.all_bound().await, ["a1", "a2", "a3"]);
     member(&api, "b3", &gang("b", 3)).await;
     api.event("FailedScheduling", "of 3 pods together: 0/1 nodes are available: 1 Insufficient cpu.").await;
-    // The second gang's tentative placement was released, and a running gang can add single pods.
+    // The second gang's tentative placement has been released. The first gang is already running, so an
+    // additional member is scheduled on its own.
     member(&api, "a4", &gang("a", 3)).await;
     assert_eq!(api.all_bound().await, ["a1", "a2", "a3", "a4"]);
     let now = client::typed::Deletion { grace_seconds: Some(0), ..Default::default() };

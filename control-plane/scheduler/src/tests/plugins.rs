@@ -12,8 +12,8 @@ use crate::{
     framework::{Local, NodeInfo, Requirements},
 };
 
-/// Requires the node to have the data set named by the pod's hostname, according to an annotation or a
-/// ConfigMap. Prefers the node named in `args`.
+/// A test plugin that treats a pod's `hostname` as the name of a data set. It accepts only nodes that have
+/// that data set, according to an annotation or a ConfigMap, and prefers the node named in `args`.
 struct NearData;
 
 impl SchedulerPlugin for NearData {
@@ -56,7 +56,8 @@ fn wanting(data: &str) -> Value {
 #[tokio::test(start_paused = true)]
 async fn a_rejected_pod_is_retried_when_plugin_inputs_change() {
     let api = start(json!([])).await;
-    // These pods are equivalent for the built-in plugins.
+    // The built-in plugins cannot tell these pods apart, so only the custom plugin can place them
+    // differently.
     for name in ["a", "b", "panic"] {
         api.pod(name, wanting(name)).await;
     }
@@ -100,7 +101,7 @@ async fn profiles_disable_weigh_and_configure_a_registered_plugin() {
     }
 }
 
-/// Rejects pods by a label, which is not part of their local class.
+/// Rejects pods based on a label. Labels are not covered by `Requirements::local_class`.
 struct ByLabel;
 
 impl Local for ByLabel {

@@ -143,19 +143,19 @@ fn a_dry_run_matches_a_real_placement() {
         let mut cluster = cluster(vec![zone("a"), zone("b")]);
         cluster.place(&labelled("first", rule("podAntiAffinity")), "a");
         let mut global = Scheduler::default().prepare(&incoming, &cluster);
-        let says = |cluster: &Cluster, global: &[Active]| -> Vec<_> {
-            let says = |node| global.iter().find_map(|plugin| plugin.filter(node, cluster));
-            cluster.nodes.iter().map(says).collect()
+        let rejection = |cluster: &Cluster, global: &[Active]| -> Vec<_> {
+            let rejection = |node| global.iter().find_map(|plugin| plugin.filter(node, cluster));
+            cluster.nodes.iter().map(rejection).collect()
         };
-        let before = says(&cluster, &global);
+        let before = rejection(&cluster, &global);
         for other in &others {
             let mut trial = Trial::new(&incoming, 1, &mut cluster, &mut global);
             trial.place(other);
             let shifted = trial.refusal();
             drop(trial);
-            assert_eq!(says(&cluster, &global), before, "{spec}");
+            assert_eq!(rejection(&cluster, &global), before, "{spec}");
             cluster.place(other, "b");
-            let fresh = says(&cluster, &Scheduler::default().prepare(&incoming, &cluster));
+            let fresh = rejection(&cluster, &Scheduler::default().prepare(&incoming, &cluster));
             assert_eq!(shifted, fresh[1], "{spec} {}", other.name);
             cluster.displace(&other.uid);
         }

@@ -14,8 +14,8 @@ use crate::{
     limits::PRE_BIND_TIMEOUT,
 };
 
-/// A plugin that logs its calls and behaves according to the pod's name. In a reservation, `pod` holds that
-/// name.
+/// A plugin that logs its calls and behaves according to the pod's name. When the value is used as a
+/// reservation, `pod` holds that name.
 #[derive(Clone, Default)]
 struct Scripted {
     log: Arc<Mutex<Vec<String>>>,
@@ -33,7 +33,7 @@ impl Scripted {
         self.log.lock().push(format!("{} {call}", self.pod));
     }
 
-    /// The first three calls for a pod.
+    /// Returns the first three plugin calls logged for a pod.
     fn calls(&self, pod: &str) -> Vec<String> {
         let (log, prefix) = (self.log.lock(), format!("{pod} "));
         log.iter().filter_map(|line| line.strip_prefix(&prefix)).take(3).map(str::to_owned).collect()

@@ -181,7 +181,7 @@ async fn many_unschedulable_pods_get_their_condition_promptly() {
 
 /// Applies a binding decision to a claim and returns the result.
 async fn bind_claim(api: &Api, name: &str, decision: Decision) -> Result<(), String> {
-    // The scheduler ignores this pod.
+    // The pod names another scheduler, so the running one ignores it.
     let pod: Pod = api.pod("user", json!({"schedulerName": "none"})).await;
     let (objects, shutdown) = (Arc::new(api.objects.clone()), CancellationToken::new());
     let context = Context::new(objects, "test", shutdown.clone());

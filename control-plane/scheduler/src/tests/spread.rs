@@ -100,7 +100,8 @@ fn hosts_are_scored_by_the_pods_that_stay_there() {
     ] {
         cluster.place(&pod, node);
     }
-    // Each pod weighs ln 5 and the skew adds 2, so the raw scores are 5, 4 and 2.
+    // Each pod on a node adds ln(5) to its raw score, and the `maxSkew` term adds 2. The raw scores are
+    // therefore 5, 4 and 2.
     assert_eq!(scores(&cluster, &replica("p")), Some(vec![40, 60, 100]));
     cluster.place(&replica_with("2", leaving()), "a");
     cluster.displace("3");
@@ -117,7 +118,8 @@ fn zones_are_scored_by_the_nodes_that_they_have_now() {
     let mut cluster = cluster(vec![in_zone("a1", "a"), in_zone("a2", "a"), in_zone("b1", "b")]);
     add_replica_set(&mut cluster);
     cluster.place(&replica("1"), "a1");
-    // A pod weighs ln 4 in its zone and the skews add 6, so the raw scores are 9, 7 and 6.
+    // Each pod in a zone also adds ln(4), and the two `maxSkew` terms add 6. The raw scores are therefore 9,
+    // 7 and 6.
     assert_eq!(scores(&cluster, &replica("p")), Some(vec![66, 88, 100]));
     let confined = replica_with("p", json!({"spec": {"nodeSelector": {"kubernetes.io/hostname": "a2"}}}));
     assert_eq!(default_spread::score(&confined.requirements, &[1, 2], &cluster), Some(vec![100, 100]));
@@ -134,7 +136,7 @@ fn replicas_spread_across_zones_then_hosts() {
     let mut cluster = cluster(vec![in_zone("a1", "a"), in_zone("a2", "a"), in_zone("b1", "b")]);
     add_replica_set(&mut cluster);
     cluster.place(&replica("1"), "a1");
-    // By resources alone the empty node would win.
+    // Load `b1` with an unrelated pod, so that resource scoring alone would prefer an empty node.
     cluster.place(&pod("other", json!({"spec": {"containers": [{"name": "c"}]}})), "b1");
     let mut scheduler = Scheduler::default();
     let chosen = ["2", "3"].map(|name| choose(&mut scheduler, &mut cluster, &replica(name)).unwrap());
@@ -177,8 +179,8 @@ async fn a_pod_that_must_spread_follows_when_another_node_has_caught_up() {
     assert_eq!(api.bound("first").await, "n");
     create("second", None).await;
     api.event("FailedScheduling", "didn't match pod topology spread constraints").await;
-    let began = tokio::time::Instant::now();
+    let started = tokio::time::Instant::now();
     create("by-hand", Some("closed")).await;
     assert_eq!(api.bound("second").await, "n");
-    assert!(began.elapsed().as_secs() < 10, "it was not woken, and waited {:?}", began.elapsed());
+    assert!(started.elapsed().as_secs() < 10, "it was not woken, and waited {:?}", started.elapsed());
 }

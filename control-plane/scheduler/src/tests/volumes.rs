@@ -124,7 +124,8 @@ fn claims_that_wait_get_free_volumes_or_new_ones() {
     assert_eq!(decide(&cluster, "a"), Ok(vec![small(free.clone()), made("a")]));
     assert_eq!(decide(&cluster, "b"), Ok(vec![small(Decision::Node("b".to_owned())), made("b")]));
 
-    // An assumed binding also applies to the next pod, and no other claim gets the volume.
+    // A PVC binding that is chosen but not yet written also applies to the next pod, and no other PVC gets
+    // the volume.
     cluster.storage.decide(&[(ObjectKey::new("default", "small"), free.clone())]);
     assert_eq!(decide(&cluster, "a"), Ok(vec![small(free), made("a")]));
     assert!(decide(&cluster, "b").is_err());
@@ -190,8 +191,8 @@ fn volumes_are_provisioned_where_there_is_capacity() {
         let pool = Arc::new(serde_json::from_value(pool).unwrap());
         storage.capacities.insert(ObjectKey::new("csi", host), pool);
     };
-    let driver = |storage: &mut Storage, says: bool| {
-        let driver = json!({"metadata": {"name": "disk.example.com"}, "spec": {"storageCapacity": says}});
+    let driver = |storage: &mut Storage, enabled: bool| {
+        let driver = json!({"metadata": {"name": "disk.example.com"}, "spec": {"storageCapacity": enabled}});
         storage
             .provisioners
             .insert("disk.example.com".to_owned(), Arc::new(serde_json::from_value(driver).unwrap()));

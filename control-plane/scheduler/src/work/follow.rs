@@ -47,7 +47,8 @@ impl Work {
                 if self.pending_pods.is_some()
                     && let Some(slot) = self.cluster.slot_of(&key.name)
                 {
-                    // A plugin may look at any field.
+                    // Plugins that read full objects may depend on any field of the Node, so requeue their
+                    // pods on every change.
                     self.cluster.nodes[slot].object = Some(node);
                     self.requeue(|pod| pod.object.is_some());
                 }
@@ -180,12 +181,12 @@ impl Work {
         self.cluster.place_shared(pod, &pod.node);
         let (before, now) = (before.as_deref(), &pod.requirements);
         if before.is_some_and(|before| before.requests.exceeds(&now.requests)) {
-            // The pod was resized down, which frees resources for others.
+            // The pod was resized down, which frees resources for pending pods.
             self.queue.requeue(Instant::now());
         } else if before
             .is_none_or(|before| before.labels != now.labels || before.terminating != now.terminating)
         {
-            // This may affect pods with affinity or spread constraints.
+            // A new or changed pod on a node may affect pending pods with affinity or spread constraints.
             self.requeue_dependent_pods();
         }
     }
@@ -212,7 +213,7 @@ impl Work {
         // current.
         let nominated = match known {
             None => self.cluster.slot_of(&pod.nominated),
-            // Nominate it again, because its requirements may have changed.
+            // Renew the pod's nomination to its node, because the pod's requirements may have changed.
             Some(_) => self.cluster.nomination(&pod.uid),
         };
         if let Some(slot) = nominated {

@@ -20,19 +20,20 @@ pub(super) struct Attempt {
     min_member: usize,
     /// Number of additional members that must get a node to reach `min_member`.
     missing: usize,
-    /// UIDs of all members that had no node.
+    /// UIDs of the gang's pods that had no node when this attempt began.
     members: Vec<String>,
     untried: VecDeque<String>,
     pub(super) held: Vec<Placed>,
     /// The failure message of the last unschedulable member.
     pub(super) refusal: String,
-    /// Whether a cycle failed with an error, which may resolve without any cluster change.
+    /// Whether scheduling one of the gang's pods failed with an error, which may resolve without any cluster
+    /// change.
     pub(super) has_failed: bool,
 }
 
 impl Work {
-    /// Whether a dequeued pod should be scheduled individually. If not, it has been requeued or its gang's
-    /// attempt has started.
+    /// Whether a dequeued pod should be scheduled individually. If not, it has been requeued, or an attempt
+    /// to schedule its whole gang has started.
     pub(super) fn schedules_individually(&mut self, pod: &Pod) -> bool {
         let membership = self.options.registry.permit(pod, &self.cluster);
         let Some(Membership { group, min_member }) = membership else { return true };
@@ -43,8 +44,8 @@ impl Work {
         };
         let size = self.gangs.size(&group);
         if size < min_member && !self.queue.has_failed(&pod.uid) {
-            // The other members are probably still being created. Reporting now would cost two needless
-            // writes per member.
+            // The gang's other pods are probably still being created. Reporting the gang as incomplete now
+            // would cost two needless API writes per pod.
             self.queue.retry(&pod.uid, Instant::now());
             return false;
         }
@@ -80,7 +81,8 @@ impl Work {
         false
     }
 
-    /// The next member to place. Ends the attempt when its outcome is certain.
+    /// Returns the gang's next pod to schedule. Ends the attempt once the gang is certain to reach, or to
+    /// miss, its minimum size.
     pub(super) fn next_member(&mut self, round: &mut Round) -> Option<Pod> {
         let mut attempt = self.attempt.take()?;
         if attempt.held.len() >= attempt.missing {

@@ -50,7 +50,8 @@ impl Work {
         while round.placed.len() + round.claiming.len() < pods && self.is_ready() && Instant::now() < deadline
         {
             if let Some((pod, extender_result)) = self.next(&mut round) {
-                // Without isolation, a pod that causes a panic would crash the server after every restart.
+                // Catch panics. Otherwise a pod that triggers one would crash the server again after every
+                // restart.
                 let uid = pod.uid.clone();
                 if isolated("scheduling a pod", || self.schedule(pod, extender_result, &mut round)).is_none()
                 {
@@ -69,7 +70,7 @@ impl Work {
         }
     }
 
-    /// Returns the next pod to schedule, or `None` if the dequeued pod needs no cycle.
+    /// Returns the next pod to schedule, or `None` if the dequeued pod needs no scheduling cycle.
     fn next(&mut self, round: &mut Round) -> Option<(Pod, Option<ExtenderResult>)> {
         if let ExtenderState::Completed(uid, extender_result) =
             std::mem::replace(&mut self.extender_state, ExtenderState::No)
@@ -174,7 +175,8 @@ impl Work {
             begun,
             first_tried,
         });
-        // Gangs are exempt from the limit, because a larger gang could otherwise never be scheduled.
+        // Gangs are exempt from `claiming_max`. Otherwise a gang larger than that limit could never be
+        // scheduled.
         let has_room = self.claiming < self.options.claiming_max || self.attempt.is_some();
         let Some(mut placed) = placed.filter(|placed| has_room || !placed.has_claims()) else {
             return self.queue.retry(&uid, Instant::now());

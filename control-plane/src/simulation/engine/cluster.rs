@@ -1,4 +1,4 @@
-//! The driver's view of the simulated cluster: hosts, virtual time and per-step checks.
+//! The simulated cluster as the simulation driver sees it: hosts, virtual time and per-step checks.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -19,7 +19,8 @@ use super::limits::{CA_BYTES, CALL_MS, CONTAINERS_MS, FLUSH_MS, SAMPLE_MS};
 use super::server::{self, Server};
 use super::{Coverage, Failure, HostId, Node, PANIC, Program, Trace, World, log, record_first_panic, system};
 
-/// Observes state that is not visible through the API. Its methods run on the clients' host.
+/// Observes state that is not visible through the API. Its methods run on the simulated host that runs the
+/// test workloads.
 pub trait Observer {
     /// Called when a fault starts or ends.
     fn disturbed(&self, has_started: bool);
@@ -51,7 +52,7 @@ pub struct Cluster {
     pub(super) strikes: u64,
     /// The simulation driver's random number generator.
     pub chance: StdRng,
-    /// The events so far.
+    /// The simulation events recorded so far.
     pub trace: Trace,
     /// Counts of faults and other events.
     pub coverage: Coverage,

@@ -70,24 +70,24 @@ pub enum Direction {
 }
 
 impl Fault {
-    /// Returns the name of the fault's coverage counter.
+    /// Returns the name under which occurrences of this fault are counted in the coverage report.
     pub fn name(self) -> String {
-        let (what, who) = match self {
+        let (what, target) = match self {
             Self::Blackout => return "fault: all servers lose power".to_owned(),
-            Self::Kill(who) => ("is killed", who),
-            Self::PowerOff(who) => ("loses power", who),
-            Self::Pause(who) => ("is paused", who),
-            Self::Cut(who, _, Direction::In | Direction::Out) => ("is cut off one way", who),
-            Self::Cut(who, Reach::Servers, Direction::Both) => ("is cut from the servers", who),
-            Self::Cut(who, Reach::All, Direction::Both) => ("is cut from all", who),
-            Self::CutLink(who, ..) => ("is cut from one server", who),
-            Self::Delay(who, _) => ("has slow links", who),
-            Self::Lose(who, _) => ("loses packets", who),
-            Self::SlowDisk(who, _) => ("has a slow disk", who),
-            Self::HungDisk(who) => ("has a hung disk", who),
-            Self::Clock(who, _) => ("has a wrong clock", who),
+            Self::Kill(target) => ("is killed", target),
+            Self::PowerOff(target) => ("loses power", target),
+            Self::Pause(target) => ("is paused", target),
+            Self::Cut(target, _, Direction::In | Direction::Out) => ("is cut off one way", target),
+            Self::Cut(target, Reach::Servers, Direction::Both) => ("is cut from the servers", target),
+            Self::Cut(target, Reach::All, Direction::Both) => ("is cut from all", target),
+            Self::CutLink(target, ..) => ("is cut from one server", target),
+            Self::Delay(target, _) => ("has slow links", target),
+            Self::Lose(target, _) => ("loses packets", target),
+            Self::SlowDisk(target, _) => ("has a slow disk", target),
+            Self::HungDisk(target) => ("has a hung disk", target),
+            Self::Clock(target, _) => ("has a wrong clock", target),
         };
-        let host = match who {
+        let host = match target {
             FaultTarget::Server(_) | FaultTarget::StoreLeader => "server",
             FaultTarget::Node(_) => "node",
             FaultTarget::Program(_) => "program",
@@ -146,41 +146,41 @@ impl Cluster {
 
     fn apply_fault(&mut self, fault: Fault) -> Option<Vec<Repair>> {
         Some(match fault {
-            Fault::Kill(who) => vec![self.kill(who, false)?],
-            Fault::PowerOff(who) => self.power_off(who)?,
+            Fault::Kill(target) => vec![self.kill(target, false)?],
+            Fault::PowerOff(target) => self.power_off(target)?,
             Fault::Blackout => (0..self.servers.len())
                 .filter_map(|index| self.power_off(FaultTarget::Server(index)))
                 .flatten()
                 .collect(),
-            Fault::Pause(who) => {
-                let host = self.host(who).filter(|host| self.world.is_running(*host))?;
+            Fault::Pause(target) => {
+                let host = self.host(target).filter(|host| self.world.is_running(*host))?;
                 self.world.pause(host);
                 vec![Repair::Resume(host)]
             }
-            Fault::Cut(who, reach, direction) => {
-                self.impair(self.host(who)?, self.hosts(reach), direction, CUT)
+            Fault::Cut(target, reach, direction) => {
+                self.impair(self.host(target)?, self.hosts(reach), direction, CUT)
             }
-            Fault::CutLink(who, server, direction) => {
-                self.impair(self.host(who)?, vec![self.servers[server].host], direction, CUT)
+            Fault::CutLink(target, server, direction) => {
+                self.impair(self.host(target)?, vec![self.servers[server].host], direction, CUT)
             }
-            Fault::Delay(who, delay_ms) => {
-                self.impair_all(self.host(who)?, Impairment { delay_ms, ..Impairment::default() })
+            Fault::Delay(target, delay_ms) => {
+                self.impair_all(self.host(target)?, Impairment { delay_ms, ..Impairment::default() })
             }
-            Fault::Lose(who, loss_percent) => {
-                self.impair_all(self.host(who)?, Impairment { loss_percent, ..Impairment::default() })
+            Fault::Lose(target, loss_percent) => {
+                self.impair_all(self.host(target)?, Impairment { loss_percent, ..Impairment::default() })
             }
-            Fault::SlowDisk(who, ms) => {
-                let index = self.server(who)?;
+            Fault::SlowDisk(target, ms) => {
+                let index = self.server(target)?;
                 self.servers[index].disk.set_latency(Duration::from_millis(ms));
                 vec![Repair::Disk(index)]
             }
-            Fault::HungDisk(who) => {
-                let index = self.server(who)?;
+            Fault::HungDisk(target) => {
+                let index = self.server(target)?;
                 self.servers[index].disk.hang(true);
                 vec![Repair::Disk(index)]
             }
-            Fault::Clock(who, by_ms) => {
-                let host = self.host(who)?;
+            Fault::Clock(target, by_ms) => {
+                let host = self.host(target)?;
                 self.world.shift_clock(host, by_ms);
                 vec![Repair::Clock(host, by_ms)]
             }
@@ -206,19 +206,21 @@ impl Cluster {
         }
     }
 
-    fn server(&self, who: FaultTarget) -> Option<usize> {
-        match who {
+    fn server(&self, target: FaultTarget) -> Option<usize> {
+        match target {
             FaultTarget::Server(index) => Some(index),
             FaultTarget::StoreLeader => self.store_leader(),
             FaultTarget::Node(_) | FaultTarget::Program(_) => None,
         }
     }
 
-    fn host(&self, who: FaultTarget) -> Option<HostId> {
-        match who {
+    fn host(&self, target: FaultTarget) -> Option<HostId> {
+        match target {
             FaultTarget::Node(index) => Some(self.nodes[index].host),
             FaultTarget::Program(index) => Some(self.programs[index].host),
-            FaultTarget::Server(_) | FaultTarget::StoreLeader => Some(self.servers[self.server(who)?].host),
+            FaultTarget::Server(_) | FaultTarget::StoreLeader => {
+                Some(self.servers[self.server(target)?].host)
+            }
         }
     }
 
@@ -237,11 +239,11 @@ impl Cluster {
         }
     }
 
-    fn kill(&mut self, who: FaultTarget, loses_power: bool) -> Option<Repair> {
-        if let FaultTarget::Program(index) = who {
+    fn kill(&mut self, target: FaultTarget, loses_power: bool) -> Option<Repair> {
+        if let FaultTarget::Program(index) = target {
             return self.programs[index].kill(&mut self.world).then_some(Repair::StartProgram(index));
         }
-        if let FaultTarget::Node(index) = who {
+        if let FaultTarget::Node(index) = target {
             let node = Some(&mut self.nodes[index]).filter(|node| node.is_up)?;
             node.kill(&mut self.world);
             if loses_power {
@@ -249,7 +251,7 @@ impl Cluster {
             }
             return Some(Repair::StartNode(index));
         }
-        let index = self.server(who).filter(|index| self.servers[*index].is_up)?;
+        let index = self.server(target).filter(|index| self.servers[*index].is_up)?;
         let (server, chance) = (&mut self.servers[index], &mut self.chance);
         server.kill(&mut self.world);
         let crash = match (loses_power, chance.random()) {
@@ -265,9 +267,9 @@ impl Cluster {
         Some(Repair::StartServer(index))
     }
 
-    fn power_off(&mut self, who: FaultTarget) -> Option<Vec<Repair>> {
-        let host = self.host(who)?;
-        let mut repairs = vec![self.kill(who, true)?];
+    fn power_off(&mut self, target: FaultTarget) -> Option<Vec<Repair>> {
+        let host = self.host(target)?;
+        let mut repairs = vec![self.kill(target, true)?];
         self.world.network().discard_from(host);
         repairs.extend(self.impair_all(host, CUT));
         Some(repairs)

@@ -31,7 +31,7 @@ use super::{
 /// `simulate` runs on a new thread, so that no library's thread-local state predates the seed. It cannot
 /// borrow from the caller, because after a fork glibc reuses the stacks of all other threads for new threads.
 pub fn isolate<T: Send>(seed: u64, simulate: impl FnOnce(&Path) -> T + Send + 'static) -> Result<T, Failure> {
-    // Prefer tmpfs, where fsync is free.
+    // Prefer tmpfs, where fsync takes no time.
     let directory = tempfile::tempdir_in("/dev/shm").ok();
     let directory = directory.filter(|one| free_bytes(one.path()).is_ok_and(|free| free >= FREE_BYTES_MIN));
     let directory = directory.map_or_else(tempfile::tempdir, Ok).map_err(Failure::setup)?;
@@ -91,7 +91,8 @@ impl Checkpoint {
     /// Calls `run` in a forked child process and returns the result. The child's memory changes are
     /// discarded.
     pub fn fork<T: Serialize + DeserializeOwned>(&self, run: impl FnOnce() -> T) -> Result<T, Failure> {
-        // Recreate the files, so that this process's locks on the old ones do not apply.
+        // Recreate the cluster's files, so that the file locks held by this parent process do not block the
+        // forked child.
         self.files.write(&self.directory).map_err(Failure::setup)?;
         let (reader, mut writer) = io::pipe().map_err(Failure::setup)?;
         let ForkResult::Parent { child } = system::fork().map_err(Failure::setup)? else {

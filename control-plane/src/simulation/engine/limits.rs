@@ -16,13 +16,13 @@ pub const RETRANSMISSION_MS: u64 = 200;
 pub const TRACE_TAIL: usize = 60;
 /// Timeout for all nodes of a new cluster to become ready.
 pub const BOOT_MS: u64 = 60_000;
-/// Timeout for a driver call to a cluster without faults.
+/// Timeout for an API call that the simulation driver makes while no fault is active.
 pub const CALL_MS: u64 = 30_000;
 /// Flush interval of the storage engines. Between flushes, they retain every version that could survive a
 /// crash.
 pub const FLUSH_MS: u64 = 5_000;
-/// Sizes that let a server catch up from the log. Segments are small, so that a simulated disk's memory grows
-/// smoothly.
+/// Size settings that retain enough of the Raft log for a lagging server to catch up from it. Segments are
+/// small, so that a simulated disk's memory use grows smoothly.
 pub const LONG_LOG: Sizes = Sizes {
     log_segment_bytes: 64 << 10,
     log_keep_bytes: 64 << 20,
@@ -31,7 +31,7 @@ pub const LONG_LOG: Sizes = Sizes {
 };
 /// Poll interval for failures reported by the workloads.
 pub const SAMPLE_MS: u64 = 100;
-/// Interval between reports of running containers when none starts or exits.
+/// Interval between reports of the running containers while no container starts or exits.
 pub const CONTAINERS_MS: u64 = 500;
 /// Real time in seconds after which a seed counts as hung. A normal run takes a few seconds.
 pub const HANG_S: u32 = 300;

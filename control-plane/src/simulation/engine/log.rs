@@ -19,7 +19,7 @@ pub fn start() {
         let now_ms = ambient::monotonic().unwrap_or_default().as_millis();
         write!(line, "{now_ms:>6} {}", RUNNING.get().map(|host| format!("{host:?}")).unwrap_or_default())
     };
-    // The test may have installed its own subscriber.
+    // Ignore errors, because the test may have installed its own subscriber.
     _ = tracing_subscriber::fmt().with_env_filter(filter).with_ansi(false).with_timer(prefix).try_init();
 }
 

@@ -11,8 +11,8 @@
 //!                                        network: connections in memory, over links that delay or hold packets
 //! ```
 //!
-//! Unlike turmoil, a [`World`] can stop a process including its timers, has a wall clock for each host, and
-//! skips idle hosts.
+//! Unlike the `turmoil` crate, a [`World`] can pause a process including its timers, has a wall clock for
+//! each host, and skips idle hosts.
 
 pub mod ambient;
 mod cluster;

@@ -32,7 +32,7 @@ pub struct Network(Arc<Mutex<State>>);
 /// The faults of a link. They are additive, so that they can overlap.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Impairment {
-    /// Number of active cuts. The link delivers nothing while this is nonzero.
+    /// Number of active partitions that affect this link. The link delivers nothing while this is nonzero.
     pub cuts: u32,
     /// Additional latency in milliseconds.
     pub delay_ms: u64,

@@ -31,7 +31,7 @@ pub struct Node {
     updates: Arc<Mutex<NodeUpdates>>,
 }
 
-/// Node events since the driver's last poll.
+/// What happened on a node since the simulation driver last polled it.
 #[derive(Default)]
 pub(super) struct NodeUpdates {
     /// Sandbox and container start and stop events.

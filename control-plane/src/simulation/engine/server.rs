@@ -132,7 +132,8 @@ impl Server {
             sizes: Some(self.sizes),
             ..store::Dependencies::default()
         };
-        // The server checks that its database directory exists, although the database is in memory here.
+        // Create the database directory, because the server checks that it exists even though the simulated
+        // database is in memory.
         let directory = self.options.data_dir.join("store");
         if directory.exists() {
             std::fs::create_dir_all(directory.join("state")).expect("the simulation's directory is writable");
@@ -200,7 +201,8 @@ async fn serve(
             api.serve_connection(Box::new(stream), SocketAddr::new(from, 0), caller(from));
         }
     };
-    // Use separate tasks, so that a connection does not poll the whole server.
+    // Run the listeners in their own tasks, so that activity on a connection does not poll the whole server's
+    // future.
     let mut listeners = JoinSet::new();
     listeners.spawn(clients);
     listeners.spawn(grpc::serve(Listener::bind(PEER_PORT), routes));

@@ -23,13 +23,15 @@ macro_rules! __install_simulation {
         const _: () = {
             #[unsafe(no_mangle)]
             unsafe extern "C" fn getrandom(buffer: *mut u8, length: usize, flags: u32) -> isize {
-                // SAFETY: both functions have the same contract.
+                // SAFETY: This wrapper has the same safety requirements as the `getrandom` replacement that
+                // it calls.
                 unsafe { $crate::simulation::engine::system::getrandom(buffer, length, flags) }
             }
 
             #[unsafe(no_mangle)]
             unsafe extern "C" fn clock_gettime(clock: i32, into: *mut ::std::ffi::c_void) -> i32 {
-                // SAFETY: both functions have the same contract.
+                // SAFETY: This wrapper has the same safety requirements as the `clock_gettime` replacement
+                // that it calls.
                 unsafe { $crate::simulation::engine::system::clock_gettime(clock, into) }
             }
         };
@@ -40,14 +42,15 @@ macro_rules! __install_simulation {
 static RANDOM: AtomicU64 = AtomicU64::new(0);
 
 /// Derives all subsequent randomness from `seed`: `HashMap` order, UIDs, jitter and `select!` choices.
-/// Existing thread-local random state is unaffected, so the first call must precede the simulation thread.
+/// Existing thread-local random state is unaffected, so make the first call before starting the simulation
+/// thread.
 pub fn seed(seed: u64) {
     RANDOM.store(mix(seed) | 1, Ordering::SeqCst);
 }
 
-/// Forks this process. Only the simulation thread is active, and no other holds a lock.
+/// Forks this process. Only the simulation thread is active, and no other thread holds a lock.
 pub(super) fn fork() -> nix::Result<ForkResult> {
-    // SAFETY: the other threads only wait for this one, and allocators have handlers for fork.
+    // SAFETY: The other threads are only waiting for this one, and the allocators register fork handlers.
     unsafe { nix::unistd::fork() }
 }
 

@@ -16,8 +16,8 @@ pub(super) struct Browser {
 }
 
 impl Browser {
-    /// Exchanges a client certificate for a code and the code for a session, as `kontiki console` and the web
-    /// UI do.
+    /// Uses a client certificate to get a sign-in code, and exchanges the code for a session, as
+    /// `kontiki console` and the web UI do.
     pub(super) async fn sign_in(server: &ControlPlane, user: &Caller) -> Self {
         let groups: Vec<_> = user.groups.iter().map(String::as_str).collect();
         let (ca, certificate) = (server.pki().ca(), server.pki().client(&user.user, &groups).unwrap());
@@ -31,7 +31,8 @@ impl Browser {
         browser.headers.insert("origin", browser.connection.origin.parse().unwrap());
         let response =
             browser.send(Request::post("/console/v1/session").body(code.to_string().into()).unwrap()).await;
-        // The console treats the cookie's attributes as unknown cookies and ignores them.
+        // Send the whole `Set-Cookie` value back. The console treats its attributes as unknown cookies and
+        // ignores them.
         browser.headers.insert("cookie", response.headers()["set-cookie"].clone());
         let session = json(response).await;
         browser.headers.insert("x-kontiki-session", session["token"].as_str().unwrap().parse().unwrap());

@@ -52,8 +52,8 @@ impl Connection {
         let uri = format!("{origin}{}", request.uri());
         *request.uri_mut() = uri.parse().unwrap();
         let response = sender.send_request(request.map(Full::new));
-        // A request that is queued while hyper's connection task exits fails only when the last sender is
-        // dropped.
+        // Drop the sender before waiting. Otherwise, a request that is queued while hyper's connection task
+        // exits would hang instead of failing.
         drop(sender);
         Ok(timeout(RESPONSE_TIMEOUT, response).await.unwrap_or_else(|_| panic!("no response from {uri}"))?)
     }

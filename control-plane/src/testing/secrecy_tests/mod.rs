@@ -1,5 +1,5 @@
-//! Invariant C9 on every route: plants markers in a Secret and in its copy, and looks for them in all
-//! responses and audit records.
+//! Checks that no route leaks secret data (invariant C9). The test plants marker strings in a Secret and in a
+//! multicluster Work object that embeds it, and searches all responses and audit records for them.
 //!
 //! The requests are generated from the catalog, the registered endpoints, the console's routes and the gRPC
 //! descriptors, so they include any new route.
@@ -33,7 +33,7 @@ const CURRENT: &str = "marker-current!";
 const LAST: &str = "zz-last-object";
 const SECRETS: &str = "/api/v1/namespaces/shop/secrets";
 const WORKS: &str = "/apis/multicluster.kontiki.io/v1alpha1/namespaces/shop/works";
-/// The name of both the Secret and the Work.
+/// The name of both the Secret and the Work object that holds its copy.
 const NAME: &str = "shop.db";
 /// Users and their roles in the namespace. Only `owner` has the `history` verb on Secrets.
 const TENANTS: [(&str, &str); 3] = [("owner", "cluster-admin"), ("editor", "edit"), ("viewer", "view")];
@@ -58,7 +58,7 @@ struct Probe {
     label: String,
 }
 
-/// A response that contained a marker.
+/// A response that contained one of the marker strings planted in the Secret.
 struct Sighting {
     phase: Phase,
     user: String,
@@ -153,7 +153,8 @@ fn failures(sightings: &[Sighting], audit_log: &str) -> Vec<String> {
             .iter()
             .flat_map(|route| protected::secret_resources().map(move |(_, resource)| (*route, resource)))
         {
-            // No tenant may write a Work, even as a dry run.
+            // For Work objects, use the administrator as the user who must see the data. Some requests are
+            // writes, and no tenant may write a Work, even as a dry run.
             let reader = if resource == "secrets" { "owner" } else { "admin" };
             let mut own = sightings
                 .iter()
@@ -275,7 +276,7 @@ fn rest_probes(collection: &str, everywhere: &str, &Revisions { empty, old }: &R
     let token =
         URL_SAFE_NO_PAD.encode(json!({"v": "meta.k8s.io/v1", "rv": old, "start": "shop/a"}).to_string());
     let dry_run = format!("{object}?dryRun=All");
-    // The error message quotes the invalid label.
+    // Use the secret marker string as an invalid label value, so that the error message quotes it.
     let invalid = json!({"metadata": {"labels": {"a": CURRENT}}}).to_string();
     let mut probes = vec![
         get(&format!("{object}?resourceVersion={old}")),
@@ -348,7 +349,7 @@ fn grpc_frame(message: &[u8]) -> Bytes {
     [&[0][..], &length[..], message].concat().into()
 }
 
-/// Builds messages by filling in fields by name, one message per `oneof` alternative.
+/// Builds gRPC request messages by filling in fields by name, one message per `oneof` alternative.
 fn messages(descriptor: &MessageDescriptor, values: &Value) -> Vec<Value> {
     let (mut common, mut alternatives) = (json!({}), Vec::new());
     for field in descriptor.fields().filter(|field| field.name() != "fence") {
@@ -419,7 +420,7 @@ async fn send(
         .unwrap();
     let response = if let Some(browser) = browser {
         let response = browser.send(request).await;
-        // The console does not let a browser choose the ID.
+        // The console does not let a browser choose the audit ID, so read it from the response.
         if let Some(id) = response.headers().get("audit-id") {
             audit_id = id.to_str().unwrap().to_owned();
         }

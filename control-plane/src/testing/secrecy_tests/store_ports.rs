@@ -1,5 +1,5 @@
-//! The store has no RBAC or audit log for Kubernetes users, so its ports must reject all such users, and it
-//! must hold only ciphertext.
+//! The store has no RBAC or audit log for Kubernetes users. These tests check that its ports reject all such
+//! users, and that it holds secret data only as ciphertext.
 
 use std::collections::BTreeSet;
 

@@ -11,7 +11,8 @@ use serde_json::Value;
 
 use super::{Config, Error, Role, UPGRADE_KEY, items, scalar};
 
-/// Keys that select the machine's roles. They have no corresponding flag.
+/// Configuration keys that select whether the machine runs a server, an agent or both. They have no
+/// corresponding flag.
 const ROLE_KEYS: [&str; 2] = ["server", "no-node"];
 
 /// A configuration validation error.
@@ -72,9 +73,10 @@ pub struct Flags {
 
 /// A configuration key.
 pub struct Key<'a> {
-    /// The corresponding flag. If both roles have the flag, this is the server's definition.
+    /// The flag for this configuration key. If both `kontiki server` and `kontiki agent` have it, this is the
+    /// server's definition.
     pub flag: &'a Arg,
-    /// The roles to which the key applies.
+    /// Whether the key applies to the server, the agent or both.
     pub roles: Vec<Role>,
 }
 
@@ -182,7 +184,8 @@ fn contradictions(config: &Config) -> Vec<Fault> {
     if config.roles().is_empty() {
         faults.push(Fault::NoRole);
     }
-    // The server's user gets ownership of everything in its directory, which would include pod volumes.
+    // The server's user takes ownership of everything in the server's data directory, so that directory must
+    // not contain the agent's pod volumes.
     let [server, agent] = Role::ALL.map(|role| operations::files::resolve(&config.data_dir(role)));
     if server.starts_with(&agent) || agent.starts_with(&server) {
         faults.push(Fault::NestedDirectories);
@@ -196,8 +199,8 @@ fn contradictions(config: &Config) -> Vec<Fault> {
     faults
 }
 
-/// Returns the configuration key for a flag. If the two roles cannot share a value, the agent's key has the
-/// prefix `agent-`.
+/// Returns the configuration key for a flag. If the server and the agent cannot share a value, the agent's
+/// key has the prefix `agent-`.
 fn key(role: Role, flag: &str) -> Option<String> {
     match (role, flag) {
         (_, "help" | "version" | "clean-up") => None,
@@ -215,7 +218,7 @@ fn words(flag: &Arg, value: &Value) -> Result<Vec<String>, KeyError> {
     let values: Option<Vec<String>> = items(value).iter().map(scalar).collect();
     let mut values = values.ok_or(KeyError::Nested)?;
     if values.len() > 1 && !matches!(flag.get_action(), ArgAction::Append) {
-        // For example, dual-stack CIDRs.
+        // Join the list into one comma-separated value, as for dual-stack CIDRs.
         values = vec![values.join(",")];
     }
     Ok(values.iter().map(|value| format!("--{long}={value}")).collect())

@@ -34,8 +34,8 @@ pub const LOCAL_DIR: &str = ".kontiki";
 /// The UID and GID of an installed server. It is the next number after the IDs of the ingress proxy and
 /// cluster DNS.
 pub const SERVER_USER: u32 = 60_582;
-/// The setting that pins the public key for upgrades. The supervisor reads it, so it is not a flag of either
-/// role.
+/// The setting that pins the public key for upgrades. Only the process that supervises the server and the
+/// agent reads it, so neither has a flag for it.
 pub const UPGRADE_KEY: &str = "upgrade-key";
 
 /// Maximum size of a configuration file, in bytes.
@@ -74,7 +74,7 @@ pub enum Role {
 }
 
 impl Role {
-    /// Both roles, in startup order.
+    /// The server and the agent, in startup order.
     pub const ALL: [Self; 2] = [Self::Server, Self::Agent];
 
     /// Returns the name of the role's subcommand.
@@ -148,11 +148,12 @@ impl Config {
 
     /// Merges one file: `key` replaces the earlier value, `key+` appends to it, and a null value removes it.
     fn add(&mut self, yaml: &str, origin: &Path) -> Result<(), Error> {
-        // Parse `off` and `no` as strings.
+        // Parse `off` and `no` as strings instead of YAML 1.1 booleans.
         let options = serde_saphyr::options! { strict_booleans: true };
         let parsed: Option<BTreeMap<String, Value>> =
             serde_saphyr::from_slice_with_options(yaml.as_bytes(), options).map_err(|why| {
-                // The remaining lines quote the file, which may contain a token.
+                // Keep only the first line of the error. The remaining lines quote the file, which may
+                // contain a token.
                 let message = why.to_string().lines().next().unwrap_or_default().to_owned();
                 Error::Syntax { path: origin.to_owned(), message }
             })?;
@@ -317,7 +318,8 @@ pub(crate) fn edit(text: &str, settings: &Config, origin: &Path) -> Result<Strin
     Ok(if is_right { edited } else { wanted.to_yaml() })
 }
 
-/// Formats one YAML line. The value is unquoted if that round-trips, and otherwise JSON, which is valid YAML.
+/// Formats one YAML line. The value is left unquoted if it parses back unchanged. Otherwise it is written as
+/// JSON, which is valid YAML.
 fn line(key: &str, value: &Value) -> String {
     let plain = value.as_str().map(|text| format!("{key}: {text}\n"));
     let is_same =

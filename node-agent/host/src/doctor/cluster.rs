@@ -106,7 +106,7 @@ pub(super) fn backups(subject: &Subject) -> Result<Verdict, Skip> {
     let backup = subject.status()?.backup.as_ref().ok_or(Skip::NoBackup)?;
     let last = backup.last.as_ref().map_or_else(
         || "no backup exists yet".to_owned(),
-        |made| format!("the last backup was created {}", status::age(made)),
+        |completed| format!("the last backup was created {}", status::age(completed)),
     );
     let problem = match &backup.failure {
         Some(why) => Some(format!("Backups to {} are failing ({why}), and {last}", backup.location)),
@@ -147,7 +147,7 @@ pub(super) fn rotation(subject: &Subject) -> Result<Verdict, Skip> {
                 let problem = format!("The rotation of the {key} is incomplete");
                 return Ok(Verdict::new("", [Finding::new(problem, format!("kontiki rotate {key}"))]));
             }
-            // A different key is being rotated.
+            // The rotation in progress is for a different key, so go on to the next key.
             Err(Refused { code: 409, .. }) => {}
             Err(why) => return Err(why.into()),
         }
@@ -155,7 +155,7 @@ pub(super) fn rotation(subject: &Subject) -> Result<Verdict, Skip> {
     Ok(Verdict::new("none in progress", None))
 }
 
-/// The part of the console's overview that is printed.
+/// The part of the web console's cluster overview that `kontiki doctor` prints.
 #[derive(Deserialize)]
 pub(super) struct Problems {
     problems: Vec<Problem>,

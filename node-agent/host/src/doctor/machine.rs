@@ -20,7 +20,7 @@ use crate::{
     service::{UNIT, node_client},
 };
 
-/// Twice the free space below which the store rejects writes.
+/// Minimum free disk space: twice the threshold below which the store rejects writes.
 const FREE_BYTES_MIN: u64 = 512 << 20;
 /// Minimum free inodes. A single image layer can contain this many files.
 const FREE_INODES_MIN: u64 = 5000;
@@ -55,8 +55,8 @@ pub(super) fn config(subject: &Subject) -> Result<Verdict, Skip> {
     Ok(Verdict::new(config::FILE, findings))
 }
 
-/// Reports the pinned upgrade key. A missing key is not a problem: the machine is healthy and can still be
-/// upgraded manually.
+/// Reports the public key that is pinned for verifying upgrades. A missing key is not a problem: the machine
+/// is healthy and can still be upgraded manually.
 pub(super) fn upgrade_key(subject: &Subject) -> Result<Verdict, Skip> {
     subject.installed()?;
     Ok(Verdict::new(crate::upgrade::signature::UpgradeKey::pinned()?.to_string(), None))
@@ -267,13 +267,14 @@ pub(super) fn certificates(subject: &Subject) -> Result<Verdict, Skip> {
             Err(_) => {}
         }
     }
-    // `kontiki up` reissues node certificates on every start.
+    // Skip the node certificates of a `kontiki up` cluster, which reissues them on every start.
     if let (Some(node), None) = (&subject.node, &subject.local) {
         let (ca, serving) = (node.ca.display(), node.server_certificate.display());
         files.extend([
             (node.ca.clone(), format!("scp SERVER:{}/pki/ca.crt {ca} && {RESTART}", config::SERVER_DIR)),
             (node.client_certificate.clone(), REJOIN.to_owned()),
-            // An agent that starts without a serving certificate requests a new one.
+            // Deleting the serving certificate fixes this, because an agent that starts without one requests
+            // a new one.
             (node.server_certificate.clone(), format!("rm -f {serving} && {RESTART}")),
         ]);
     }
@@ -312,7 +313,7 @@ pub(super) fn service(subject: &Subject) -> Result<Verdict, Skip> {
     }
     subject.installed()?;
     let mut findings = Vec::new();
-    // The service may run under a service manager other than systemd.
+    // A failure of `systemctl` is not a finding, because another service manager may be running Kontiki.
     if let Ok(unit) = probe::run(&["systemctl", "show", "--property=ActiveState,UnitFileState", UNIT]) {
         let has = |wanted: &str| unit.lines().any(|line| line == wanted);
         if has("UnitFileState=disabled") {

@@ -332,8 +332,8 @@ fn cached<T>(
     cell.get_or_init(|| compute().map_err(Arc::new)).as_ref().map_err(|why| Skip::Cached(Arc::clone(why)))
 }
 
-/// Infers the roles from the data directories when the configuration is unreadable, so that the other checks
-/// can still run.
+/// Infers from the data directories whether this machine runs a server, an agent or both. This lets the other
+/// checks run when the configuration is unreadable.
 fn roles_on_disk() -> Config {
     let mut config = Config::default();
     config.set("join", "unknown");

@@ -248,7 +248,7 @@ pub(super) fn dns(subject: &Subject) -> Result<Verdict, Skip> {
         })
         .map_err(|why| Skip::Send("a query", why))?;
     let finding = match response.as_deref() {
-        // No error, and at least one record.
+        // The response code is NOERROR and there is at least one answer record.
         Some([_, _, _, code, _, _, _, 1..=u8::MAX, ..]) if code.trailing_zeros() >= 4 => None,
         Some(_) => Some(Finding::new(format!("Cluster DNS at {server} cannot resolve {name}"), RESTART)),
         None => Some(Finding::new(

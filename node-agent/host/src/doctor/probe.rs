@@ -59,7 +59,7 @@ pub(super) enum Error {
 pub(super) fn wait<T>(future: impl Future<Output = T>) -> Result<T, Error> {
     let runtime = Builder::new_current_thread().enable_all().build()?;
     let done = runtime.block_on(Box::pin(future));
-    // A name lookup may still be waiting for a DNS server.
+    // Do not wait for background tasks: a name lookup may still be blocked on a DNS server.
     runtime.shutdown_background();
     Ok(done)
 }

@@ -34,7 +34,8 @@ pub(super) fn check(subject: &Subject) -> Result<Verdict, Skip> {
     Ok(Verdict::new("nothing is missing", findings))
 }
 
-/// Whether this machine's server is down and absent from a non-empty member list.
+/// Whether this machine's server is down and missing from the store's member list. False if that list is
+/// empty.
 fn is_unlisted(subject: &Subject) -> bool {
     let (Ok(status), Some(name)) = (subject.status(), subject.config.text("name")) else { return false };
     let members: Vec<_> = status.servers.iter().filter_map(|server| server.member.as_ref()).collect();
@@ -45,7 +46,7 @@ fn is_unlisted(subject: &Subject) -> bool {
 
 fn examine(dir: &Path, keys: &Path, has_peers: bool) -> Result<Option<Finding>, Skip> {
     if dir.join("tls/store-client.crt").exists() {
-        // The store is external.
+        // With an external store, the server has no local store data to check.
         return Ok(None);
     }
     if let Err(why) = fence::check_marker(dir) {

@@ -28,9 +28,9 @@ pub(super) fn install(cache: Option<PathBuf>, options: &str) -> Result<PathBuf, 
     let mut hasher = DefaultHasher::new();
     commands.hash(&mut hasher);
     let directory = cache.join(format!("{}-{:016x}", env!("CARGO_PKG_VERSION"), hasher.finish()));
-    files::make_dir(&directory)?;
+    files::create_dir(&directory)?;
     for (name, command) in commands {
-        // `exec` keeps the test process as the parent.
+        // `exec` replaces the shell, so that the server is a direct child of the test process.
         let (path, script) = (directory.join(name), format!("#!/bin/sh\nexec {command} \"$@\"\n"));
         if !fs::read_to_string(&path).is_ok_and(|existing| existing == script) {
             durable_file::Options::new()

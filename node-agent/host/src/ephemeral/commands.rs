@@ -6,8 +6,8 @@ use kontiki::testing::{self, Cluster};
 use serde_json::{Value, json};
 use tokio::sync::mpsc;
 
-/// Maximum command length in bytes. Nine server names need less than 100. A longer line is read as several
-/// commands.
+/// Maximum command length in bytes. A command that names nine servers needs fewer than 100. A longer line is
+/// read as several commands.
 const LINE_BYTES_MAX: u64 = 4096;
 
 /// Streams lines from standard input. Uses an OS thread, because a pending Tokio stdin read would delay

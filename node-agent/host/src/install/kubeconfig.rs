@@ -22,7 +22,8 @@ use crate::config::{Config, KUBECONFIG, Role};
 
 /// The client certificate is reissued at this age, long before it expires.
 const AGE_MAX: Duration = Duration::from_secs(30 * 24 * 3600);
-/// Interval between renewal checks. With multiple servers, a CA rotation phase takes eleven seconds.
+/// Interval between checks of whether the kubeconfig needs renewal. It is shorter than a CA rotation phase
+/// (eleven seconds with multiple servers), so that no phase is missed.
 const CHECK: Duration = Duration::from_secs(5);
 /// Retry delay after a failed renewal.
 const RETRY: Duration = Duration::from_secs(600);
@@ -37,7 +38,7 @@ pub async fn write_kubeconfig(config: &Config) -> Result<Vec<PathBuf>, Error> {
     if !user.uid.is_root() {
         let given = lchown(KUBECONFIG, Some(user.uid.as_raw()), Some(user.gid.as_raw()));
         given.map_err(failed("change the owner of", KUBECONFIG))?;
-        // For `sudo kubectl`.
+        // Also link root's `~/.kube/config`, so that `sudo kubectl` works.
         by_id(0).as_ref().and_then(link_for);
     }
     paths.extend(link_for(&user));
@@ -47,10 +48,10 @@ pub async fn write_kubeconfig(config: &Config) -> Result<Vec<PathBuf>, Error> {
 /// Links the user's `~/.kube/config` to the kubeconfig. Best effort: the home directory may be missing or
 /// inaccessible to root.
 fn link_for(user: &User) -> Option<PathBuf> {
-    let give = |path: &Path| lchown(path, Some(user.uid.as_raw()), Some(user.gid.as_raw()));
+    let chown = |path: &Path| lchown(path, Some(user.uid.as_raw()), Some(user.gid.as_raw()));
     let (dir, link) = (user.dir.join(".kube"), user.dir.join(".kube/config"));
-    let _ = fs::create_dir(&dir).and_then(|()| give(&dir));
-    let _ = symlink(KUBECONFIG, &link).and_then(|()| give(&link));
+    let _ = fs::create_dir(&dir).and_then(|()| chown(&dir));
+    let _ = symlink(KUBECONFIG, &link).and_then(|()| chown(&link));
     is_ours(&link).then_some(link)
 }
 

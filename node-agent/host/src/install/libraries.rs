@@ -1,4 +1,5 @@
-//! A service that runs as root must not load code that another user can replace.
+//! Checks the permissions of shared libraries. A service that runs as root must not load code that another
+//! user can replace.
 
 use std::{collections::BTreeSet, fs, os::unix::fs::MetadataExt as _, path::Path};
 

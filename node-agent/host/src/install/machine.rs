@@ -66,7 +66,8 @@ pub(crate) fn has_binary(binary: &str) -> bool {
     SERVICE_PATH.iter().any(|dir| Path::new(dir).join(binary).exists())
 }
 
-/// Returns the ports that stopped roles need but other processes are using, each with its purpose.
+/// Returns the ports that the server or agent needs in order to start but that other processes are using,
+/// each with its purpose. A server or agent that is already running is not checked.
 pub(crate) fn taken_ports(config: &Config) -> Vec<(u16, &'static str)> {
     let is_taken = |address: &SocketAddr| {
         TcpListener::bind(address).is_err_and(|why| why.kind() == std::io::ErrorKind::AddrInUse)

@@ -44,13 +44,14 @@ const UNIT_TEXT: &str = include_str!("kontiki.service");
 /// The first lines of a new configuration file.
 const CONFIG_HEADER: &str = "# Each key is a flag of `kontiki server` or `kontiki agent`.\n\
     # After a change: kontiki config check && systemctl restart kontiki\n";
-/// Timeout for a role to become ready. A joining server must first fetch all data.
+/// Timeout for the server or the agent to become ready. A joining server must first fetch all data.
 const READY_TIMEOUT: Duration = Duration::from_secs(300);
-/// Interval between readiness probes. Shorter than the restart delay of an exited child.
+/// Interval between readiness probes. Shorter than the delay before the service restarts a server or agent
+/// that has exited.
 const READY_POLL: Duration = Duration::from_millis(200);
 /// Interval between progress messages.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(15);
-/// Number of process exits after which waiting for a role fails.
+/// Number of times the server or agent process may exit before waiting for its readiness fails.
 const EXITS_MAX: u32 = 2;
 /// Number of log lines to include in an error.
 const LOG_LINES: &str = "15";
@@ -66,7 +67,8 @@ pub fn preview(settings: &Config) -> Result<Config, Error> {
         let file = config.origin(key).unwrap_or(file).to_owned();
         return Err(Error::Overridden { key: key.to_owned(), file });
     }
-    // Clear the origin, so that errors in these settings are not attributed to the file.
+    // Set the values again without a source file, so that errors in them are not attributed to the
+    // configuration file.
     for (key, value) in settings.iter().filter(|(_, value)| !value.is_null()) {
         config.set(key, value.clone());
     }
@@ -96,7 +98,8 @@ pub fn complete(mut settings: Config) -> Result<Config, Error> {
     }
     let has_service = Path::new(UNIT_DIR).join(UNIT).exists() && Path::new(BINARY).exists();
     if (is_server || is_node) && has_service && !is_running() && !is_installed_binary() {
-        // The running binary may come from an old package and be unable to read the data.
+        // The binary running this command may come from an old package and be unable to read the existing
+        // data.
         return Err(Error::OtherBinary);
     }
     if is_server && !after.has(Role::Server) {
@@ -126,11 +129,11 @@ pub fn complete(mut settings: Config) -> Result<Config, Error> {
         return Err(Error::Renamed { name: before.name() });
     }
     if is_new && after.get("name").is_none() {
-        // Pin the name, because the hostname may change.
+        // Save the machine's name in the configuration, because the hostname that it defaults to may change.
         settings.set("name", after.name());
     }
     if after.has(Role::Server) && after.get("server").is_none() {
-        // Keeps the server role if `join` is added later.
+        // Set the server role explicitly, so that the machine remains a server if `join` is added later.
         settings.set("server", true);
     }
     Ok(settings)
@@ -147,7 +150,7 @@ pub fn creates_cluster(config: &Config) -> bool {
 /// Allows this machine's server to create a cluster on its next start.
 pub fn create_cluster(config: &Config) -> Result<(), Error> {
     let dir = config.data_dir(Role::Server);
-    crate::data_dir::make_public_parents(&dir)?;
+    crate::data_dir::create_public_parents(&dir)?;
     service::claim(&dir)?;
     Ok(lineage::create(&dir)?)
 }
@@ -166,11 +169,11 @@ pub fn write(settings: &Config) -> Result<Config, Error> {
     }
     // The server's user must be able to read the files that the configuration refers to.
     for dir in [config::DIR, UNIT_DIR].into_iter().filter(|dir| !Path::new(dir).exists()) {
-        make_public_dir(Path::new(dir))?;
+        create_public_dir(Path::new(dir))?;
     }
     let manifests = Path::new(config::DIR).join("manifests");
     if config.has(Role::Server) && !manifests.exists() {
-        make_public_dir(&manifests)?;
+        create_public_dir(&manifests)?;
     }
     let (file, text) = (Path::new(config::FILE), edited(settings)?);
     if config::read(file)? != text {
@@ -191,7 +194,7 @@ pub fn place_binary(from: &Path) -> Result<(), Error> {
         return Ok(());
     }
     if let Some(dir) = to.parent().filter(|dir| !dir.exists()) {
-        make_public_dir(dir)?;
+        create_public_dir(dir)?;
     }
     Ok(durable_file::Options::new().mode(0o755).copy(from, to).map_err(failed("copy the binary to", to))?)
 }
@@ -220,10 +223,10 @@ pub fn is_current() -> bool {
     is_running() && service::started("run") > changed && systemctl(&["is-enabled", UNIT]).is_ok()
 }
 
-/// Enables the service, starts or restarts it, and waits until every role is healthy.
+/// Enables the service, starts or restarts it, and waits until this machine's server and agent are healthy.
 #[boxed]
 pub async fn start(config: &Config, progress: &(dyn Fn(&str) + Sync)) -> Result<(), Error> {
-    // Do not block, so that a failure can be reported as soon as it happens.
+    // Do not wait for systemd to finish the start, so that a failure can be reported as soon as it happens.
     start_in_background()?;
     wait(config, progress).await
 }
@@ -261,18 +264,18 @@ pub fn start_in_background() -> Result<(), Error> {
     systemctl(&["start", "--no-block", UNIT]).map(drop)
 }
 
-/// Waits until every role of the running service is healthy.
+/// Waits until the server and the agent of the running service are healthy.
 #[boxed]
 pub async fn wait(config: &Config, progress: &(dyn Fn(&str) + Sync)) -> Result<(), Error> {
     for role in config.roles() {
         progress(&format!("waiting for the {role}"));
-        let began = Instant::now();
-        let (mut explained, mut exits, mut had_exited) = (began, 0, false);
+        let started = Instant::now();
+        let (mut explained, mut exits, mut had_exited) = (started, 0, false);
         while let Err(why) = service::health(config, role).await {
             let has_exited = service::last_error(role).is_some();
             exits += u32::from(has_exited && !had_exited);
             had_exited = has_exited;
-            if exits >= EXITS_MAX || began.elapsed() > READY_TIMEOUT {
+            if exits >= EXITS_MAX || started.elapsed() > READY_TIMEOUT {
                 return Err(if has_exited {
                     why.into()
                 } else {
@@ -306,7 +309,7 @@ pub fn stop() -> Result<(), Error> {
     if has_systemd() && Path::new(UNIT_DIR).join(UNIT).exists() {
         systemctl(&["stop", UNIT])?;
     }
-    // A killed supervisor leaves its children running.
+    // Kill the server and agent explicitly, because they keep running if their supervisor process was killed.
     service::kill_children();
     Ok(())
 }
@@ -344,7 +347,7 @@ fn is_same_file(a: &Path, b: &Path) -> bool {
 }
 
 /// Creates a directory with mode 0755, regardless of the umask.
-fn make_public_dir(dir: &Path) -> Result<(), kontiki::FileError> {
+fn create_public_dir(dir: &Path) -> Result<(), kontiki::FileError> {
     fs::create_dir_all(dir).map_err(failed("create directory", dir))?;
     fs::set_permissions(dir, fs::Permissions::from_mode(0o755)).map_err(failed("change the mode of", dir))
 }

@@ -36,7 +36,7 @@ pub async fn reset_server(
         return Err(config::Error::OnlyNode.into());
     }
     let (dir, node) = (before.data_dir(Role::Server), agent::last_options(&before.data_dir(Role::Agent))?);
-    // On a cloned machine, a reset would remove the original machine's member.
+    // Refuse to run on a cloned machine, where a reset would remove the original machine's store member.
     operations::identity::check_server(&dir)?;
     let settings =
         settings(invitation, node.as_ref().map_or_else(|| before.name(), |node| node.name.clone()));
@@ -119,7 +119,7 @@ fn set_aside(dir: &Path) -> Result<PathBuf, FileError> {
     {
         let from = dir.join(&name);
         if from.exists() {
-            files::make_dir(&kept.join("pki"))?;
+            files::create_dir(&kept.join("pki"))?;
             durable_file::rename(&from, &kept.join(name)).map_err(failed("move", &from))?;
         }
     }

@@ -152,7 +152,8 @@ pub async fn uninstall(consent: Consent, progress: &(dyn Fn(&str) + Sync)) -> Re
                 Err(why) if !consent.force => {
                     return Err(Refusal::NodeCannotLeave(Box::new(why)).into());
                 }
-                // On a cloned machine, the advice below would delete the original machine's Node.
+                // On a cloned machine, do not advise deleting the Node, because that Node belongs to the
+                // original machine.
                 _ if identity::is_from_another_machine(&agent_dir) => {}
                 Err(_) => {
                     progress(&format!("the cluster may still have the node: kubectl delete node {name}"))
@@ -192,8 +193,8 @@ pub async fn uninstall(consent: Consent, progress: &(dyn Fn(&str) + Sync)) -> Re
     remove_files(&config, &unit, progress)
 }
 
-/// Explains how to remove an abandoned member. A cloned machine shares its name with the original, which must
-/// remain a member.
+/// Explains how to remove a store member that could not leave the cluster. A cloned machine shares its name
+/// with the original, which must remain a member.
 fn abandonment_advice(server_dir: &Path, name: &str) -> String {
     if identity::is_from_another_machine(server_dir) {
         format!("the server {name} stays a member: it belongs to another machine")
@@ -202,8 +203,8 @@ fn abandonment_advice(server_dir: &Path, name: &str) -> String {
     }
 }
 
-/// Requires consent to delete backups. A server that lost its store cannot tell whether the cluster survives
-/// elsewhere.
+/// Requires the operator's consent to delete backups. They may be the only copy of the cluster: a server that
+/// lost its store cannot tell whether other servers survive.
 fn check_backups(server_dir: &Path, consent: Consent) -> Result<(), Refusal> {
     let may_delete = consent.force || consent.delete_cluster || server_dir.join(LEFT).exists();
     if !may_delete && data_dir::has_backups(server_dir) {
@@ -231,8 +232,8 @@ fn remaining_node(config: &Config) -> Result<Option<agent::Options>, Error> {
     {
         return Ok(agent::last_options(&data_dir)?);
     }
-    // A node with operator-supplied certificates never joined, so it has no saved options. The server is not
-    // contacted.
+    // A node with operator-supplied certificates never joined, so it has no saved options. The server URL is
+    // a placeholder and is never contacted.
     let servers = vec![format!("https://127.0.0.1:{}", config.api_port())];
     let mut options = agent::Options { name: config.name(), data_dir, servers, ..agent::Options::default() };
     let cidrs = |key| config.text(key).and_then(|text| text.parse().ok());
@@ -296,10 +297,11 @@ fn remove_files(config: &Config, unit: &Path, progress: &(dyn Fn(&str) + Sync)) 
         data_dir::remove(path)?;
     }
     data_dir::remove(node_agent::node::shutdown::SETTINGS.as_ref())?;
-    // A symlink may point into the operator's repository, where the file must be preserved.
+    // If the configuration directory is a symlink, remove only the link. It may point into the operator's
+    // repository, where the configuration file must be preserved.
     data_dir::remove(if config_dir.is_symlink() { config_dir } else { config::FILE.as_ref() })?;
     for dir in [config_dir.join("manifests"), config::ADDITIONS.into(), config_dir.into()] {
-        // Fails unless the directory is empty.
+        // Remove the directory only if it is empty.
         let _ = fs::remove_dir(dir);
     }
     let settings = [config_dir.to_owned(), unit.with_extension("service.d")];
@@ -309,7 +311,7 @@ fn remove_files(config: &Config, unit: &Path, progress: &(dyn Fn(&str) + Sync)) 
         progress(&format!("{} contains other files, which were not deleted", dir.display()));
     }
     systemctl(&["daemon-reload"])?;
-    // Returns an error unless the unit was in the failed state.
+    // Ignore the result: this command succeeds only if the unit was in the failed state.
     let _ = systemctl(&["reset-failed", UNIT]);
     Ok(data_dir::remove(BINARY.as_ref())?)
 }

@@ -8,7 +8,7 @@ use crate::data_dir;
 use async_recursion::async_recursion as boxed;
 use operations::{files::failed, lineage, pki::Pki};
 
-/// The files in the directory of each process.
+/// The files that `kontiki up` keeps in the directory of each server or agent process.
 const PROCESS_FILES: [&str; 3] = ["config.json", "log", "pid"];
 
 /// Stops the cluster and returns the number of processes stopped. Succeeds if some or all of them are not
@@ -112,7 +112,8 @@ async fn clean_up(dir: &Path, name: &str, progress: &(dyn Fn(&str) + Sync)) -> R
         .await
         .map_err(failed("run", &program))?;
     if output.status.success() {
-        // Clean up only once: any state found later belongs to something else.
+        // Remove the configuration so that cleanup does not run again: any kernel state found later no longer
+        // belongs to this agent.
         return Ok(std::fs::remove_file(&config).map_err(failed("remove", &config))?);
     }
     let output_text = String::from_utf8_lossy(&output.stderr).trim().to_owned();

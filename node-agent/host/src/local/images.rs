@@ -66,7 +66,7 @@ impl Nodes {
 #[boxed]
 pub async fn import(nodes: &Nodes, file: &Path) -> Result<Vec<String>, Error> {
     let name = file.file_name().ok_or_else(|| Error::NoArchive(file.to_owned()))?;
-    state::make_dir(&nodes.archives)?;
+    state::create_dir(&nodes.archives)?;
     let names = names_in(&nodes.archives.with_file_name("importing"), file)?;
     crate::data_dir::record_import(&nodes.archives, name.as_ref())?;
     let copied = durable_file::Options::new().copy(file, &nodes.archives.join(name));

@@ -216,7 +216,8 @@ pub async fn status(data_dir: &Path) -> Result<Status, Error> {
         nodes: cluster.simulated_nodes,
         ready: ready::count_simulated(&cluster, &ready),
     });
-    // A server with a shared port reports ready only while it is listening on that port.
+    // If the servers share an API port, every ready server is listening on it. Otherwise, the cluster's URL
+    // leads only to the first server.
     let behind = servers.iter().take(if cluster.shared_port.is_some() { servers.len() } else { 1 });
     let answering = behind.filter(|server| server.ready).map(|server| server.name.clone()).collect();
     let (data_dir, kubeconfig) = (layout.root().to_owned(), layout.kubeconfig());

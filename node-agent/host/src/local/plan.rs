@@ -44,7 +44,8 @@ pub struct Cluster {
     /// Number of simulated nodes, in addition to the agents.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub simulated_nodes: u32,
-    /// Whether the keys predate the cluster. If so, they are kept when the cluster is deleted.
+    /// Whether the cluster's PKI keys existed before the cluster was created. If so, they are kept when the
+    /// cluster is deleted.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_supplied_keys: bool,
 }
@@ -147,7 +148,8 @@ fn node_bits(nodes: u64) -> u8 {
 impl Ranges {
     /// Fills in unset CIDRs, with enough room for `nodes` nodes.
     pub fn for_nodes(self, nodes: u32, routed: &[Ipv4Net]) -> Result<Self, Error> {
-        // Too many nodes are rejected later, with a clearer error than "no free range".
+        // Cap the node count here. An excessive count is rejected later, with a clearer error than "no free
+        // range".
         let more_bits = node_bits(nodes.min(NODES_MAX).into()).saturating_sub(8);
         let (pods, services) = self.complete(routed, more_bits)?;
         Ok(Self { cluster_cidr: Some(pods), service_cidr: Some(services) })

@@ -41,7 +41,7 @@ fn runs_from(dir: &str, command: &[u8], stat: &str) -> bool {
 
 /// Starts a background process that outlives the caller and writes its output to `DIR/log`.
 pub fn start(program: &Path, arguments: &[String], dir: &Path) -> Result<u32, Error> {
-    state::make_dir(dir)?;
+    state::create_dir(dir)?;
     let log_path = dir.join("log");
     let log = fs::OpenOptions::new()
         .create(true)
@@ -52,7 +52,7 @@ pub fn start(program: &Path, arguments: &[String], dir: &Path) -> Result<u32, Er
     let child = Command::new(program)
         .args(arguments)
         .current_dir(dir)
-        // Otherwise each thread gets its own malloc arena, which retains its peak memory usage.
+        // Limit the malloc arenas. Otherwise each thread gets its own, which retains its peak memory usage.
         .env("MALLOC_ARENA_MAX", "2")
         .stdin(Stdio::null())
         .stdout(log)

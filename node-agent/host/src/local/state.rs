@@ -5,7 +5,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-pub use operations::files::{make_dir, write_private};
+pub use operations::files::{create_dir, write_private};
 
 use super::{
     Error,
@@ -21,7 +21,8 @@ pub struct Layout {
 impl Layout {
     /// Creates the layout for a directory, which need not exist.
     pub fn new(root: &Path) -> Self {
-        // Resolve the path, because processes are identified by their directory.
+        // Canonicalize the path, because running processes are recognized by finding it in their command
+        // line.
         Self { root: operations::files::resolve(root) }
     }
 

@@ -27,7 +27,7 @@ const POLL: Duration = Duration::from_millis(20);
 const SERVERS_TIMEOUT: Duration = Duration::from_secs(60);
 /// Timeout for all nodes to become ready, including image imports.
 const NODES_TIMEOUT: Duration = Duration::from_secs(120);
-/// Added per simulated node to the readiness timeout and to the polling interval, respectively.
+/// Extra readiness timeout per simulated node. `SIMULATED_POLL` likewise extends the polling interval.
 const SIMULATED_TIMEOUT: Duration = Duration::from_millis(100);
 const SIMULATED_POLL: Duration = Duration::from_millis(1);
 
@@ -81,7 +81,7 @@ pub async fn up(request: Request, progress: &(dyn Fn(&str) + Sync)) -> Result<St
         true => reuse(&layout, &request, progress).await?,
         false => create(&layout, &request, progress).inspect_err(|_| {
             if is_new_dir {
-                // Other commands would mistake an empty directory for a cluster.
+                // Remove the directory if it is empty, because other commands would mistake it for a cluster.
                 _ = std::fs::remove_dir(layout.root());
             }
         })?,
@@ -199,7 +199,7 @@ async fn reuse(
     }
     progress(&format!("existing cluster in {}", layout.root().display()));
     if cluster != before {
-        // Running processes still use the old addresses.
+        // Stop the running processes, because they still use the machine's old address.
         for agent in &before.agents {
             process::stop(&layout.agent(&agent.name)).await?;
         }
@@ -296,7 +296,7 @@ fn write_agent_keys(keys: &Path, agent: &Agent, address: IpAddr, pki: &Pki) -> R
 }
 
 fn copy_images(layout: &Layout, images: &[PathBuf]) -> Result<(), Error> {
-    state::make_dir(&layout.images())?;
+    state::create_dir(&layout.images())?;
     for image in images {
         let Some(name) = image.file_name() else {
             return Err(Error::NoArchive(image.clone()));

@@ -37,8 +37,8 @@ const TOKEN_LIFETIME: SignedDuration = SignedDuration::from_mins(5);
 /// Interval at which a server's own node polls for the server to become ready.
 const SERVER_POLL: Duration = Duration::from_millis(250);
 
-/// Reads the configuration and returns the flags for a role. A server also drops root privileges, so call
-/// this before starting a runtime.
+/// Reads the configuration and returns the flags for the server or the agent. For the server, this also drops
+/// root privileges, so call it before starting an async runtime.
 pub fn prepare_child(role: Role, flags: &Flags) -> Result<Vec<String>, Error> {
     let mut config = Config::load()?;
     flags.check(&config)?;
@@ -55,7 +55,8 @@ fn prepare_server(config: &mut Config) -> Result<(), Error> {
     claim(&dir)?;
     // Check before dropping privileges, because reading the firmware UUID requires root.
     operations::identity::check_server(&dir)?;
-    // Copy the configuration for backups, because the server cannot read the original.
+    // Copy the configuration into the data directory for backups, because the unprivileged server cannot read
+    // the original.
     let mut copy = config.clone();
     copy.remove("token");
     let (path, text) = (dir.join(restore::CONFIG_COPY), copy.to_yaml());
@@ -66,14 +67,14 @@ fn prepare_server(config: &mut Config) -> Result<(), Error> {
         program::print_error(&format!("backups will contain an outdated configuration: {}\n", chain(&why)));
     }
     if let Some(keys) = config.text("pki-dir").filter(|_| !dir.join("pki").exists()) {
-        // CLI commands expect the keys in the data directory.
+        // Link the key directory into the data directory, where CLI commands expect it.
         symlink(keys, dir.join("pki")).map_err(failed("create the symlink", dir.join("pki")))?;
     }
     if let Err(why) = prepare_backups(config, &dir) {
         program::print_error(&format!("backups may fail: {}\n", chain(&why)));
     }
     if let Err(why) = chown_to_server(&files::resolve(&dir)) {
-        // This can happen on a network volume for backups that squashes root.
+        // Changing the owner can fail if backups are on a network volume with root squashing.
         program::print_error(&format!(
             "cannot change the owner of some files in {} to the server's user: {why}\n",
             dir.display()
@@ -83,7 +84,8 @@ fn prepare_server(config: &mut Config) -> Result<(), Error> {
     config.set("data-dir", dir.display().to_string());
     set_default(config, "listen-etcd", STORE_ADDRESS);
     set_default(config, "manifests-dir", &format!("{}/manifests", config::DIR));
-    // The first server can also have `join` set, if the other servers changed addresses.
+    // `join` alone does not identify a joining server: the first server can also have it set, if the other
+    // servers changed addresses.
     let is_founder =
         config.get("join").is_none() || dir.join("store").exists() || operations::lineage::of(&dir).is_some();
     if is_founder && !dir.join("joined.json").exists() {
@@ -125,9 +127,9 @@ pub(crate) fn claim(dir: &Path) -> Result<(), Error> {
         // Create the parents with default permissions, so that the server's user can traverse them.
         fs::create_dir_all(parent).map_err(failed("create directory", parent))?;
     }
-    files::make_dir(dir)?;
+    files::create_dir(dir)?;
     let mut entries = fs::read_dir(dir).map_err(failed("read", dir))?.flatten();
-    // The operator may supply the CA.
+    // Also accept a directory that no server has used yet if the operator has placed a CA in it.
     let is_ours = data_dir::is_claimed(dir, Role::Server) || dir.join("pki/ca.key").exists();
     if !is_ours && entries.any(|entry| entry.file_name() != "lost+found") {
         return Err(Error::SharedDirectory(dir.to_owned()));
@@ -176,7 +178,8 @@ fn become_server(kept: CapabilitySet) -> io::Result<()> {
     let (user, group) = (Uid::from_raw(SERVER_USER), Gid::from_raw(SERVER_USER));
     thread::set_no_new_privs(true)?;
     thread::set_keep_capabilities(true)?;
-    // Use libc, which applies the change to all threads, including the allocator's.
+    // Change the IDs through libc, which applies the change to all threads, including those of the memory
+    // allocator.
     unistd::setgroups(&[])?;
     unistd::setresgid(group, group, group)?;
     unistd::setresuid(user, user, user)?;

@@ -18,7 +18,7 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a node Lease stays valid after renewal.
 const LEASE_DURATION: Duration = Duration::from_secs(40);
 
-/// Why a role is not healthy.
+/// Why this machine's server or agent is not healthy.
 #[derive(Debug, thiserror::Error)]
 #[expect(missing_docs, reason = "the messages describe the variants")]
 pub enum Unhealthy {
@@ -56,8 +56,8 @@ pub enum ProbeError {
     NodeCondition { message: String },
 }
 
-/// Probes a role once. A server is healthy when it is ready. An agent is healthy when its Node is ready and
-/// the current process has renewed the Node's Lease. Requires root.
+/// Probes the server or the agent once. A server is healthy when it is ready. An agent is healthy when its
+/// Node is ready and the current process has renewed the Node's Lease. Requires root.
 #[boxed]
 pub async fn health(config: &Config, role: Role) -> Result<(), Unhealthy> {
     if let Some(mismatch) = identity::diagnose(&config.data_dir(role)) {
@@ -99,7 +99,7 @@ async fn server(config: &Config) -> Result<(), ProbeError> {
 async fn agent(config: &Config) -> Result<(), ProbeError> {
     let options = node_options(config)?;
     let client = node_client(&options)?;
-    // Probe concurrently, because a powered-off server would consume the whole timeout.
+    // Probe concurrently, so that one powered-off server does not consume the whole timeout.
     let probes: Vec<_> =
         options.servers.iter().map(|url| Box::pin(node_at(&client, url, &options))).collect();
     if probes.is_empty() {

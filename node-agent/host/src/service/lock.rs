@@ -1,4 +1,5 @@
-//! Ensures one process per role, using a POSIX lock on a file in the run directory.
+//! Ensures that at most one server and one agent run on this machine, using POSIX locks on files in the run
+//! directory.
 //!
 //! The kernel reports which process holds a POSIX lock, and child processes do not inherit it. The file's
 //! modification time is the process's start time, and its content is the error with which the process exited.
@@ -30,7 +31,7 @@ pub struct Lock(File);
 impl Lock {
     /// Acquires the lock. Fails if another process is running this subcommand.
     pub fn take(subcommand: &str) -> Result<Self, Error> {
-        operations::files::make_dir(Path::new(RUN_DIR))?;
+        operations::files::create_dir(Path::new(RUN_DIR))?;
         let path = path(subcommand);
         let file = File::options().create(true).append(true).open(&path).map_err(failed("open", &path))?;
         if fcntl_lock(&file, FlockOperation::NonBlockingLockExclusive).is_err() {
@@ -47,12 +48,13 @@ impl Lock {
     }
 }
 
-/// Returns the PID of a role's process, if it is running.
+/// Returns the PID of the server or agent process, if it is running.
 pub fn pid(role: Role) -> Option<u32> {
     u32::try_from(holder(role)?.as_raw_nonzero().get()).ok()
 }
 
-/// Returns the error with which a role's last process exited. It is cleared when the next process starts.
+/// Returns the error with which the server or agent process last exited. It is cleared when the next process
+/// starts.
 pub fn last_error(role: Role) -> Option<String> {
     fs::read_to_string(path(role.as_str())).ok().filter(|text| !text.is_empty())
 }
@@ -60,7 +62,7 @@ pub fn last_error(role: Role) -> Option<String> {
 /// Clears the recorded errors of exited children before a restart.
 pub(crate) fn forget_errors() {
     for role in Role::ALL.into_iter().filter(|role| pid(*role).is_none()) {
-        // There is no file before the first start.
+        // Ignore errors, because the lock file does not exist before the first start.
         let _ = File::options().write(true).truncate(true).open(path(role.as_str()));
     }
 }

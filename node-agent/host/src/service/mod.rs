@@ -89,9 +89,11 @@ pub enum Error {
     DataDir(#[from] crate::data_dir::Error),
 }
 
-/// Runs this machine's roles until `stop` is canceled, and then stops them. Containers keep running.
+/// Runs this machine's server and agent, as configured, until `stop` is canceled, and then stops them.
+/// Containers keep running.
 ///
-/// `first_binary` returns the binary from which to start a role, or `None` for the installed binary.
+/// `first_binary` returns the binary from which to start the server or the agent, or `None` for the installed
+/// binary.
 #[boxed]
 pub async fn run(
     first_binary: fn(Role) -> Option<PathBuf>,
@@ -127,7 +129,7 @@ pub fn find_nodes(data_dir: Option<PathBuf>) -> Result<Nodes, config::Error> {
     Ok(Nodes::of_cluster(&data_dir.unwrap_or_else(|| config::LOCAL_DIR.into()))?)
 }
 
-/// Reports startup progress to `systemctl status` until every role has become healthy.
+/// Reports startup progress to `systemctl status` until this machine's server and agent have become healthy.
 async fn report_readiness(supervisor: Supervisor) {
     for role in supervisor.config().roles() {
         while let Err(why) = supervisor.health(role).await {

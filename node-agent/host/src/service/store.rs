@@ -31,7 +31,7 @@ pub fn use_installed_store() -> Result<(), Error> {
         return Ok(());
     }
     let Ok(Some(config)) = Config::installed() else { return Ok(()) };
-    // Some commands work on files, and need no server.
+    // Missing keys are not an error, because some store commands work on files and need no server.
     let Ok(pki) = Pki::load(&config.data_dir(Role::Server).join("pki")) else { return Ok(()) };
     let listen = config.text("listen-etcd").unwrap_or_else(|| STORE_ADDRESS.to_owned());
     let Ok(mut address) = listen.parse::<SocketAddr>() else { return Ok(()) };

@@ -1,4 +1,4 @@
-//! Keeps one process running for each role.
+//! Keeps this machine's server and agent processes running.
 
 use std::{
     os::unix::process::CommandExt as _,
@@ -28,11 +28,11 @@ const RESTART: Backoff = Backoff { first: Duration::from_millis(500), max: Durat
 /// The backoff resets after a child has run for this long.
 const STABLE: Duration = Duration::from_secs(60);
 
-/// The supervisor of this machine's roles. Cheap to clone.
+/// The supervisor of this machine's server and agent processes. Cheap to clone.
 #[derive(Clone)]
 pub struct Supervisor(Arc<Shared>);
 
-/// The state of one role.
+/// The state of the supervised server or agent process.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Child {
     /// The process ID, if running.
@@ -105,13 +105,13 @@ impl Supervisor {
         state.start()
     }
 
-    /// Probes a role once; see [`health`](super::health()).
+    /// Probes the server or the agent once; see [`health`](super::health()).
     #[boxed]
     pub async fn health(&self, role: Role) -> Result<(), Unhealthy> {
         super::health(self.config(), role).await
     }
 
-    /// The state of a role.
+    /// Returns the state of the server or agent process.
     pub fn child(&self, role: Role) -> Child {
         let state = self.slot(role).state();
         let process = state.process.as_ref();
@@ -255,7 +255,7 @@ impl State {
     fn start(&mut self) -> Result<(), Error> {
         let mut command = Command::new(&self.binary);
         command.args([self.role.as_str(), SUPERVISED]).env_remove("NOTIFY_SOCKET").stdin(Stdio::null());
-        // `reap` waits by PID, as it does for an adopted process.
+        // Only the PID is kept, because `reap` waits by PID for both spawned and adopted processes.
         let pid = command.spawn().map_err(failed("execute", &self.binary))?.id();
         info!(role = %self.role, pid, binary = %self.binary.display(), "started");
         self.process = Some(Process { pid, binary: self.binary.clone(), since: Instant::now() });

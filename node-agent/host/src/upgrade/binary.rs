@@ -32,10 +32,10 @@ pub(super) fn path(spec: &Spec) -> Result<PathBuf, Error> {
 }
 
 /// Creates the upgrade directory, readable by the unprivileged server.
-pub(super) fn make_directory() -> Result<(), Error> {
-    let made = fs::create_dir_all(DIRECTORY)
+pub(super) fn create_directory() -> Result<(), Error> {
+    let created = fs::create_dir_all(DIRECTORY)
         .and_then(|()| fs::set_permissions(DIRECTORY, Permissions::from_mode(0o755)));
-    Ok(made.map_err(failed("create directory", DIRECTORY))?)
+    Ok(created.map_err(failed("create directory", DIRECTORY))?)
 }
 
 /// Computes the SHA-256 of a file on a blocking thread, so that the supervisor stays responsive.
@@ -121,7 +121,7 @@ pub(super) fn remove_except(kept: &[PathBuf]) {
         if let Some(path) =
             entry.file_name().to_str().and_then(binary_file).filter(|path| !kept.contains(path))
         {
-            // A leftover file only wastes space, which is checked next.
+            // Ignore errors: a leftover file only wastes disk space, and free space is checked next.
             let _ = fs::remove_file(path);
         }
     }
@@ -210,7 +210,8 @@ mod tests {
     use super::*;
     use crate::upgrade::signature;
 
-    /// A script that reports this version, and creates a file with the extension `ran`.
+    /// Writes a fake release binary: a script that reports `version` and records its execution in a file with
+    /// the extension `ran`.
     fn release(path: PathBuf, version: &str) -> Partial {
         let file = Partial(path);
         writeln!(file.create().unwrap(), "#!/bin/sh\n: >\"$0.ran\"\necho kontiki {version}").unwrap();

@@ -32,7 +32,7 @@ impl Candidate {
             return Err(Error::TooLarge);
         }
         let (key, signature) = (UpgradeKey::pinned()?, signature::read(file)?);
-        binary::make_directory()?;
+        binary::create_directory()?;
         // Verify a private copy, so that the file cannot change after verification.
         let copy = Partial::upload();
         binary::check_space(size_bytes, 2)?;

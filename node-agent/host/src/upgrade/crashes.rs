@@ -1,23 +1,25 @@
-//! Detects repeated crashes of a binary that has passed its trial.
+//! Detects repeated crashes of a new binary after it has passed its initial health checks.
 
 use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// This many crashes within [`WINDOW`] fail the binary, even if it was healthy between them.
+/// After this many crashes within [`WINDOW`], the new binary is considered failed, even if it was healthy
+/// between them.
 const CRASHES_MAX: usize = 3;
 const WINDOW: Duration = Duration::from_secs(3600);
 
 /// The recent crashes of one binary.
 #[derive(Default)]
 pub(super) struct Crashes {
-    /// The supervisor's exit count at the last observation.
+    /// The number of unexpected process exits that the supervisor had counted at the last check.
     exits: u32,
     times: Vec<Instant>,
 }
 
 impl Crashes {
-    /// Records the supervisor's exit count, and returns whether the crash limit has been reached.
+    /// Records how many unexpected process exits the supervisor has counted, and returns whether the crash
+    /// limit has been reached.
     pub(super) fn observe(&mut self, exits: u32, now: Instant) -> bool {
         let new = exits.saturating_sub(self.exits) as usize;
         self.exits = exits;
@@ -33,9 +35,9 @@ mod tests {
 
     #[test]
     fn a_binary_is_abandoned_for_crashing_every_minute_but_not_daily() {
-        let check = |looks: [(u32, u64); 4]| {
+        let check = |samples: [(u32, u64); 4]| {
             let (start, mut crashes) = (Instant::now(), Crashes::default());
-            looks.map(|(exits, at_s)| crashes.observe(exits, start + Duration::from_secs(at_s)))
+            samples.map(|(exits, at_s)| crashes.observe(exits, start + Duration::from_secs(at_s)))
         };
         assert_eq!(check([(1, 60), (2, 120), (2, 150), (3, 180)]), [false, false, false, true]);
         assert_eq!(check([(1, 0), (2, 86_400), (3, 172_800), (4, 259_200)]), [false; 4]);

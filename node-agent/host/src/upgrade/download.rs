@@ -1,8 +1,8 @@
 //! Downloads the new binary in short time slices.
 //!
-//! Between slices, both roles report progress and fetch their instructions. A slow link therefore neither
-//! makes the machine appear unresponsive nor delays a rollback. There is no overall timeout as long as data
-//! arrives.
+//! Between slices, this machine's server and agent report progress and fetch their upgrade instructions. A
+//! slow link therefore neither makes the machine appear unresponsive nor delays a rollback. There is no
+//! overall timeout as long as data arrives.
 
 use std::{fs::File, io::Write as _, time::Duration};
 
@@ -19,7 +19,7 @@ use super::{Error, binary::Partial};
 
 /// Length of one download time slice. The slice ends at the first response after this duration.
 const SLICE: Duration = Duration::from_secs(10);
-/// Target transfer time for each part, well below the request timeout.
+/// Target transfer time for each downloaded chunk of the binary, well below the request timeout.
 const PART_TIME: Duration = Duration::from_secs(4);
 /// Size of the first part and of retried parts. Small enough to avoid a timeout at 8 kbit/s.
 const PART_BYTES_MIN: u64 = 64 << 10;
@@ -131,7 +131,8 @@ mod tests {
     async fn download(mut link: Link) -> Result<u64, Error> {
         let (dir, spec) = (tempfile::tempdir().unwrap(), Spec { size_bytes: SIZE, ..Spec::default() });
         let mut download = Download::new(&spec, Partial(dir.path().join("download")))?;
-        // The controller gives up on a machine that is silent for a minute.
+        // Each download step must return quickly, because the upgrade controller gives up on a machine that
+        // does not report for a minute.
         while !tokio::time::timeout(Duration::from_secs(30), download.advance(&mut link)).await.unwrap()? {}
         Ok(download.file.metadata().unwrap().len())
     }

@@ -28,14 +28,16 @@ use crate::{
     service::{self, BINARY, Supervisor, Unhealthy},
 };
 
-/// Intervals for polling instructions: while this machine awaits its turn, and when idle.
+/// Intervals for polling the cluster for upgrade instructions: `BUSY_POLL` while this machine awaits its turn
+/// in an upgrade, and `IDLE_POLL` otherwise.
 const BUSY_POLL: Duration = Duration::from_secs(1);
 const IDLE_POLL: Duration = Duration::from_secs(3);
-/// The health probe interval during a trial, and how long the probes must succeed continuously.
+/// The health probe interval after a restart during an upgrade, and how long the probes must succeed
+/// continuously.
 const PROBE: Duration = Duration::from_millis(500);
 const STABLE: Duration = Duration::from_secs(5);
-/// A server that becomes unhealthy after passing its health checks with the new binary rolls back on its own
-/// if no server has responded for this long. During such an outage, the cluster cannot instruct it to roll
+/// If an upgraded server becomes unhealthy after passing its initial health checks, it rolls back on its own
+/// once no server has responded for this long. During such an outage, the cluster cannot instruct it to roll
 /// back.
 const OUTAGE_MAX: Duration = Duration::from_secs(600);
 
@@ -45,10 +47,11 @@ pub async fn participate(supervisor: Supervisor) {
     let roles = supervisor.config().roles();
     let mut participants: Vec<Participant> =
         roles.into_iter().map(|role| Participant::new(&supervisor, role)).collect();
-    // Both roles need the same binary, so they share one download.
+    // The server and the agent need the same binary, so they share one download.
     let mut download = None;
     loop {
-        // Check all roles before sending requests, which can be slow and depend on the local server.
+        // Check that the server and the agent run the right binaries before sending any API requests, which
+        // can be slow and depend on the local server.
         for participant in &mut participants {
             participant.guard().await;
         }
@@ -112,13 +115,13 @@ enum Failure {
     Timeout(Duration, #[source] Unhealthy),
 }
 
-/// The upgrade state of one role on this machine.
+/// The upgrade state of this machine's server or agent.
 struct Participant {
     supervisor: Supervisor,
     role: Role,
     record: Option<Record>,
     crashes: Crashes,
-    /// The last time that the role was healthy or a server responded.
+    /// The last time that the supervised process was healthy or any server responded.
     last_contact: Instant,
     /// Whether the installed binary has become newer than this process.
     has_finalized: bool,
@@ -194,7 +197,7 @@ impl Participant {
         let instruction = missed.unwrap_or(instruction);
         let is_over = matches!(instruction.target, Target::Finalized | Target::RolledBack);
         if !is_over && is_finalized() {
-            binary::make_directory()?;
+            binary::create_directory()?;
             write_private(&pending_file(), b"")?;
         }
         let state = self.report_on(&instruction).map(|report| report.state);
@@ -246,7 +249,7 @@ impl Participant {
         if download.is_none() {
             let running = Role::ALL.map(|role| self.supervisor.child(role).binary);
             let kept: Vec<PathBuf> = running.into_iter().chain([new.clone()]).collect();
-            binary::make_directory()?;
+            binary::create_directory()?;
             binary::remove_except(&kept);
             if binary::is_present(spec).await? {
                 binary::check_space(spec.size_bytes, 1)?;
@@ -267,13 +270,15 @@ impl Participant {
 
     async fn try_new(&mut self, instruction: &Instruction) -> Result<(), Error> {
         let new = binary::path(&instruction.spec)?;
-        // The key may have been replaced since the preflight check.
+        // Verify the signature again, because the pinned public key may have been replaced since the
+        // preflight check.
         let verified = async { UpgradeKey::pinned()?.verify(&new, &instruction.spec.signature).await };
         if let Err(why) = verified.await {
             self.remember(instruction, State::Failed, chain(&why));
             return Ok(());
         }
-        // Unlike other states, this one must be persisted before continuing.
+        // The `Trying` state must be on disk before the new binary starts, so a write error fails this step.
+        // For other states, it is only logged.
         let report = Report { state: State::Trying, message: String::new() };
         Record { instruction: instruction.clone(), report }.write(self.role)?;
         info!(role = %self.role, version = instruction.spec.version, "trying the new binary");
@@ -299,14 +304,15 @@ impl Participant {
 
     async fn commit(&mut self, instruction: &Instruction) -> Result<(), Error> {
         if !binary::is_present(&instruction.spec).await? {
-            // Removing the record repeats the download and the trial.
+            // Delete the saved upgrade state, so that this machine repeats the download and tries the new
+            // binary again.
             self.record = None;
             return Record::remove(self.role);
         }
         let (new, has_passed) = (binary::path(&instruction.spec)?, self.state() == Some(State::Upgraded));
         if !has_passed {
-            // The earlier failure may have been the preflight check, which a commit instruction must not
-            // bypass.
+            // Run the preflight check again. It may be what failed earlier, and an instruction to commit the
+            // upgrade must not bypass it.
             let key = UpgradeKey::pinned()?;
             binary::preflight(&new, &instruction.spec.signature, &key, Path::new(BINARY)).await?;
         }
@@ -318,13 +324,14 @@ impl Participant {
         Ok(())
     }
 
-    /// Restarts the role from `binary`. A leader transfers leadership as it stops.
+    /// Restarts the server or agent from `binary`. A server that leads the store transfers leadership as it
+    /// stops.
     async fn restart(&mut self, binary: &Path) -> Result<(), service::Error> {
         (self.crashes, self.last_contact) = (Crashes::default(), Instant::now());
         self.supervisor.restart(self.role, binary).await
     }
 
-    /// Restarts the role from `binary`, and waits until it has been healthy for a while.
+    /// Restarts the server or agent from `binary`, and waits until it has stayed healthy for `STABLE`.
     async fn prove(&mut self, binary: &Path, instruction: &Instruction) -> Result<(), Failure> {
         self.restart(binary).await?;
         let (started, limit) = (Instant::now(), Duration::from_secs(instruction.spec.timeout_seconds));

@@ -1,4 +1,5 @@
-//! The persistent upgrade state of each role, and the choice of the next step.
+//! The persistent upgrade state of this machine's server and agent, and the choice of their next upgrade
+//! step.
 
 use std::{
     fs,
@@ -31,7 +32,7 @@ impl Record {
     }
 
     pub(super) fn write(&self, role: Role) -> Result<(), Error> {
-        binary::make_directory()?;
+        binary::create_directory()?;
         Ok(write_private(&path(role), serde_json::json!(self).to_string().as_bytes())?)
     }
 
@@ -64,8 +65,8 @@ impl Record {
     }
 }
 
-/// Returns the new binary if this role has passed its health checks with it and the upgrade is not yet
-/// finalized.
+/// Returns the new binary if the server or agent has passed its health checks with it and the upgrade is not
+/// yet finalized.
 pub fn binary_to_start(role: Role) -> Option<PathBuf> {
     let record = Record::read(role).filter(|record| record.report.state == State::Upgraded)?;
     binary::path(&record.instruction.spec).ok()
@@ -98,7 +99,8 @@ pub(super) fn next(state: Option<State>, target: Target) -> Option<Step> {
         (Some(Prepared), Target::New | Target::Commit) => Some(Step::Try),
         (Some(Upgraded), Target::Prepare | Target::Old | Target::RolledBack) => Some(Step::Return),
         (Some(Upgraded), Target::Commit | Target::Finalized) => Some(Step::Commit),
-        // This machine rolled back just as the others committed, and they are waiting for it.
+        // This machine rolled back just as the other machines committed the upgrade. It must commit too,
+        // because they are waiting for it.
         (Some(Failed | Returned), Target::Commit) => Some(Step::Commit),
         (
             None | Some(Fetching | Prepared | Failed | Returned | Committed),

@@ -55,7 +55,7 @@ impl Passwords {
 
 fn credentials(headers: &HeaderMap) -> Option<(String, Vec<u8>)> {
     let mut all = headers.get_all(header::AUTHORIZATION).iter();
-    // Reject multiple headers: the pod might trust the one that was not checked.
+    // Reject multiple `Authorization` headers, because the backend pod might trust one that was not checked.
     let (Some(only), None) = (all.next(), all.next()) else { return None };
     let (_, encoded) =
         only.to_str().ok()?.split_once(' ').filter(|(scheme, _)| scheme.eq_ignore_ascii_case("basic"))?;

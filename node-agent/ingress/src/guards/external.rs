@@ -95,8 +95,8 @@ impl Authenticator<'_> {
         let mut failure = BoxError::from("the server has no address");
         for address in target.backend.tries().take(limits::TRIES_MAX) {
             match self.pool.send(address, dialer, request).await {
-                Ok(answer) => {
-                    let (auth_response, body) = answer.into_parts();
+                Ok(response) => {
+                    let (auth_response, body) = response.into_parts();
                     _ = Limited::new(body, limits::AUTHENTICATION_BODY_BYTES_MAX).collect().await;
                     return Ok(auth_response);
                 }

@@ -14,7 +14,8 @@ use tokio::time::Instant;
 
 use crate::limits;
 
-/// An Ingress and a client address. `None` is shared by all clients that do not fit in the table.
+/// The key for rate limiting: an Ingress and a client address. Once the maximum number of clients is tracked,
+/// all further clients share the address `None`.
 type Key = (Arc<Owner>, Option<IpAddr>);
 
 /// Tracks usage per client. Cheap to clone.
@@ -22,7 +23,8 @@ type Key = (Arc<Owner>, Option<IpAddr>);
 pub struct RateLimiter(Arc<Mutex<HashMap<Key, ClientUsage>>>);
 
 struct ClientUsage {
-    /// The theoretical arrival time for each rate.
+    /// For the per-second and the per-minute limit, when the client's next request would be due at the
+    /// sustained rate.
     due: [Instant; 2],
     open: u32,
 }

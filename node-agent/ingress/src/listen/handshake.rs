@@ -56,7 +56,7 @@ impl Hello {
 /// Terminates TLS.
 pub struct Terminator {
     /// The base configuration for listeners without client certificates. They share its session cache, which
-    /// outlives plans.
+    /// persists across routing plan updates.
     common: ServerConfig,
     /// A self-signed certificate for hosts that have none. Clients do not trust it, but may choose to
     /// proceed.
@@ -66,10 +66,11 @@ pub struct Terminator {
 impl Terminator {
     /// Creates a terminator. Fails only if key generation fails.
     pub fn new() -> io::Result<Self> {
-        let made = key_pair::self_signed("ingress.local").map_err(io::Error::other)?;
-        let key = PrivateKeyDer::try_from(made.signing_key.serialize_der()).map_err(io::Error::other)?;
+        let certificate = key_pair::self_signed("ingress.local").map_err(io::Error::other)?;
+        let key =
+            PrivateKeyDer::try_from(certificate.signing_key.serialize_der()).map_err(io::Error::other)?;
         let key = any_supported_type(&key).map_err(io::Error::other)?;
-        let fallback = Arc::new(CertifiedKey::new(vec![made.cert.der().clone()], key));
+        let fallback = Arc::new(CertifiedKey::new(vec![certificate.cert.der().clone()], key));
         let builder = ServerConfig::builder_with_provider(Arc::new(default_provider()));
         let builder = builder.with_safe_default_protocol_versions().map_err(io::Error::other)?;
         let common = builder
@@ -96,7 +97,8 @@ impl Terminator {
                 verifier = Arc::new(InsecureFallback(verifier));
             }
             config = builder.with_client_cert_verifier(verifier).with_cert_resolver(config.cert_resolver);
-            // A resumed session would not be checked against the current CAs.
+            // Disable session resumption, because a resumed session's client certificate would not be checked
+            // against the current CAs.
             config.session_storage = Arc::new(NoServerSessionStorage {});
         }
         config.cert_resolver = cert_resolver;

@@ -75,8 +75,8 @@ impl<S: AsyncRead + Unpin> AsyncRead for Lenient<S> {
             } else if let Some((length, repaired)) = state.step(input) {
                 let original = input.split_to(length);
                 *output = repaired.map_or(original, Bytes::from);
-                // Dropped lines would bypass hyper's header limit, so pass excess lines through for hyper to
-                // reject.
+                // Header lines dropped here would not count toward hyper's header limit. Once there are too
+                // many lines, stop repairing and let hyper reject the request.
                 lines += 1;
                 if lines > HEADERS_MAX {
                     *state = State::Opaque;
@@ -140,7 +140,7 @@ impl State {
         let first = input.first()?;
         let (next, length, repaired) = match *self {
             Self::Opaque => (Self::Opaque, input.len(), None),
-            // Not HTTP, so a line break may never come.
+            // The input is not HTTP, so do not wait for a line break that may never come.
             Self::RequestLine if !first.is_ascii_graphic() && !b"\r\n".contains(first) => {
                 (Self::Opaque, input.len(), None)
             }
@@ -258,7 +258,7 @@ mod tests {
     const ODD: &str = "GET /< HTTP/1.1\r\n\r\n";
     const REPAIRED: &str = "GET /%3C HTTP/1.1\r\n\r\n";
 
-    /// The result must not depend on how the input is split into reads.
+    /// Checks that `input` is repaired to `expected`, regardless of how it is split into reads.
     async fn check(input: &str, expected: &str) {
         for at in 0..input.len().min(200) {
             let (first, second) = input.as_bytes().split_at(at);

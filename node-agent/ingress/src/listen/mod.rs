@@ -21,7 +21,7 @@ use crate::{limits, proxy::Proxy};
 pub struct Socket {
     /// The listen address.
     pub address: SocketAddr,
-    /// The port's configuration in the current plan.
+    /// The port's listeners and rules in the current routing plan.
     pub port: Arc<ArcSwap<Port>>,
     /// State shared by all ports.
     pub proxy: Arc<Proxy>,

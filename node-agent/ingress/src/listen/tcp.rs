@@ -31,8 +31,8 @@ use crate::{
     upstream::Dialer,
 };
 
-/// How to handle a connection once its listener is known. Holds no reference to the plan, which may be large
-/// and may be replaced many times during the connection.
+/// How to handle a connection once its listener is known. Holds no reference to the routing plan, which may
+/// be large and may be replaced many times during the connection.
 enum Next {
     /// Serve HTTP requests.
     Requests(Box<dyn Stream>),
@@ -144,7 +144,7 @@ impl Socket {
             return Err("the route denies the connection".into());
         }
         let mut target = rule.backends.pick(rand::random()).ok_or("the route has no backend")?.clone();
-        // Passthrough traffic is already encrypted.
+        // Do not add TLS toward the backend, because passthrough traffic is already encrypted.
         target.tls.take_if(|_| listener.mode == Mode::Passthrough);
         let dialer = Dialer::new(&self.proxy.destinations, &target, listener, behavior);
         let mut failure = BoxError::from("the backend has no pods");
@@ -192,7 +192,8 @@ impl Socket {
         });
         let mut connection =
             Box::pin(builder.serve_connection_with_upgrades(TokioIo::new(Lenient::new(stream)), serve_http));
-        // hyper applies no timeout until it has detected the HTTP version.
+        // Close a connection that sends no request in time, because hyper applies no timeout until it has
+        // detected the HTTP version.
         let silence = async {
             tokio::time::sleep(limits::HEAD_TIMEOUT).await;
             if has_request.load(Ordering::Relaxed) {

@@ -1,4 +1,5 @@
-//! The proxy process: drops root privileges, then serves the snapshots that agents send.
+//! The proxy process: drops root privileges, then routes traffic according to the snapshots of API objects
+//! that the node agent sends.
 
 use std::{
     ffi::OsString,

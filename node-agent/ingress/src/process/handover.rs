@@ -23,7 +23,8 @@ use rustix::{
     process::{PidfdGetfdFlags, pidfd_getfd},
 };
 
-/// The kernel's limit on file descriptors per message. Further ports are closed briefly.
+/// The kernel's limit on file descriptors per message. Listeners beyond this limit are not handed over, so
+/// their ports close briefly.
 const LISTENERS_MAX: usize = 253;
 
 /// Duplicates the listening sockets of a process. Sockets that cannot be duplicated are skipped, and the

@@ -39,7 +39,8 @@ const BINARY: &str = "/proc/self/exe";
 const ENVIRONMENT: [&str; 6] =
     ["RUST_LOG", "NO_COLOR", "LD_LIBRARY_PATH", "MALLOC_ARENA_MAX", "SSL_CERT_FILE", "SSL_CERT_DIR"];
 
-/// The latest snapshot, or `None` if there is nothing to serve.
+/// The latest encoded snapshot of the API objects that the proxy needs, or `None` if there is nothing to
+/// serve.
 type Snapshots = watch::Receiver<Option<Bytes>>;
 
 /// Keeps a proxy running while there is something to serve. Runs it in-process if `process` is `None`. A

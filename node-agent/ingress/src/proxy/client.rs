@@ -27,7 +27,8 @@ pub struct Client {
 pub struct Session {
     server_name: String,
     certificates: Vec<CertificateDer<'static>>,
-    /// The version of the validation settings that the certificates last passed.
+    /// The version of the client validation settings against which the certificates were last verified
+    /// successfully.
     passed: Mutex<Option<Arc<str>>>,
 }
 

@@ -38,7 +38,8 @@ pub(super) struct Exchange<'a> {
     pub host: &'a Host,
     pub listener: &'a Listener,
     pub rule: &'a Rule,
-    /// The backend's settings if it has any, otherwise the rule's.
+    /// The request processing settings: the backend's if it has its own filters, and otherwise the routing
+    /// rule's.
     pub behavior: &'a Behavior,
     pub target: Option<&'a Target>,
     pub started: Instant,
@@ -169,7 +170,8 @@ impl Exchange<'_> {
         permit: Option<Permit>,
     ) -> Result<Reply, StatusCode> {
         let Some(target) = self.target.filter(|target| target.backend.exists) else {
-            // gRPC clients map 503 to UNAVAILABLE, which the specification requires.
+            // gRPC clients map 503 to UNAVAILABLE, the status that the Gateway API requires for a GRPCRoute
+            // without a usable backend.
             let is_grpc = self.rule.owner.kind == "GRPCRoute";
             return Err(if is_grpc {
                 StatusCode::SERVICE_UNAVAILABLE
@@ -338,7 +340,7 @@ impl Exchange<'_> {
             };
             match timeout_at(until, &mut sent).await {
                 Ok(result) => return result.map_err(explained),
-                // The pod is still reading the body.
+                // Keep waiting despite the timeout, because the pod is still reading the request body.
                 Err(_) if Some(until) != deadline && progress() != before => {}
                 Err(_) => return Err((upstream::Error::Timeout, None)),
             }
@@ -354,7 +356,8 @@ fn try_clone(request: &Request<RequestBody>) -> Option<Request<RequestBody>> {
     Some(copy)
 }
 
-/// Maps a failed attempt to its retry outcome, and to the status to return if it was the last attempt.
+/// Classifies a failed attempt. Returns the status to send to the client if there is no retry, and the
+/// outcome on which the retry decision is based.
 fn failure(why: &upstream::Error, is_unseen: bool) -> (StatusCode, Outcome) {
     match why {
         upstream::Error::Timeout => (StatusCode::GATEWAY_TIMEOUT, Outcome::Timeout),

@@ -36,8 +36,8 @@ const PROXY_HEADER_PREFIXES: [&str; 3] = ["x-forwarded-", "x-original-", "ssl-cl
 pub fn upgrade_of(headers: &HeaderMap) -> Option<HeaderValue> {
     let protocol = headers.get(header::UPGRADE)?;
     let name = protocol.to_str().ok()?.to_ascii_lowercase();
-    let asks = connection_options(headers).any(|word| word.eq_ignore_ascii_case("upgrade"));
-    (asks && !name.contains("h2") && !name.contains("http")).then(|| protocol.clone())
+    let wants_upgrade = connection_options(headers).any(|word| word.eq_ignore_ascii_case("upgrade"));
+    (wants_upgrade && !name.contains("h2") && !name.contains("http")).then(|| protocol.clone())
 }
 
 /// Whether the request is a gRPC call.

@@ -56,7 +56,7 @@ pub struct Proxy {
     passwords: Passwords,
     /// Limits concurrent mirrored requests.
     mirrors: Arc<Semaphore>,
-    /// The placeholder owner of requests that match no rule.
+    /// Stands in for the Ingress or route in the metrics of requests that match no rule.
     no_owner: Arc<Owner>,
 }
 
@@ -98,8 +98,8 @@ impl Proxy {
         let is_grpc = headers::is_grpc(request.headers());
         let mut reply = self.route(port, client, sender, request).await;
         reply.body_mut().capacity_permit = Some(capacity_permit);
-        // Some gRPC clients parse any body as messages, and then report a malformed message instead of the
-        // status.
+        // Omit the proxy's error text. Some gRPC clients parse any body as gRPC messages, and then report a
+        // malformed message instead of the status.
         if is_grpc {
             reply.body_mut().drop_text();
         }
@@ -120,7 +120,8 @@ impl Proxy {
             return self.unmatched(StatusCode::BAD_REQUEST, started);
         };
         let upgrade = headers::upgrade_of(&head.headers);
-        // Trusting this header can only harm the client that sent it: it merely skips a redirect.
+        // `X-Forwarded-Proto` is accepted from any client here. Forging it only skips that client's own
+        // redirect to HTTPS.
         let claims_tls = head.headers.get("x-forwarded-proto").is_some_and(|by| by == "https");
         headers::forward(&mut head.headers, sender, &host.authority);
         let (listener, rule) = match find(port, client, &host, &head) {

@@ -50,11 +50,10 @@ impl TrustedProxies {
         self.use_proxy_protocol && self.includes(peer)
     }
 
-    /// Returns the client behind a trusted proxy, or `None` if `peer` is not trusted.
+    /// Returns the client that a trusted proxy reports, or `None` if `peer` is not trusted.
     ///
-    /// Returns the client that a trusted proxy reports, or `None` if `peer` is not trusted. Each proxy
-    /// appends its peer to `X-Forwarded-For`, so the list is read backward up to the first untrusted address.
-    /// Earlier entries are controlled by the client.
+    /// Each proxy appends its peer to `X-Forwarded-For`, so the list is read backward up to the first
+    /// untrusted address. Earlier entries are controlled by the client.
     pub(super) fn behind(&self, peer: &Sender, headers: &HeaderMap) -> Option<Sender> {
         if !self.includes(peer.address) {
             return None;

@@ -34,19 +34,19 @@ async fn no_encoding_of_a_guarded_path_reaches_the_pod() {
         ("x@a.io/admin", 400),
         ("a.io:80:80/admin", 400),
     ] {
-        assert_eq!(site.ask(get(url), "").await.code, expect, "{url}");
+        assert_eq!(site.fetch(get(url), "").await.code, expect, "{url}");
     }
-    assert_eq!(site.ask(get("b.io/admin").header("host", "a.io"), "").await.code, 400);
-    assert_eq!(site.ask(get("b.io/").uri("http://a.io/admin"), "").await.code, 403);
+    assert_eq!(site.fetch(get("b.io/admin").header("host", "a.io"), "").await.code, 400);
+    assert_eq!(site.fetch(get("b.io/").uri("http://a.io/admin"), "").await.code, 403);
     assert!(pod.seen.lock().is_empty());
 
     // Harmless paths are allowed, and the pod receives exactly the path that was checked.
     for (url, expect) in
         [("a.io/admin/../x//y?a=/../b", "/x/y?a=/../b"), ("a.io/repo/a%2Fb;v=1", "/repo/a%2Fb;v=1")]
     {
-        assert_eq!(site.ask(get(url), "").await.pod["uri"], expect);
+        assert_eq!(site.fetch(get(url), "").await.pod["uri"], expect);
     }
-    assert_eq!(site.ask(get("a.io/").uri("http://b.io/admin"), "").await.pod["host"], "b.io");
+    assert_eq!(site.fetch(get("a.io/").uri("http://b.io/admin"), "").await.pod["host"], "b.io");
 }
 
 #[tokio::test]
@@ -66,7 +66,7 @@ async fn client_supplied_forwarding_headers_are_not_trusted() {
     ];
     let request = forged.iter().fold(get("a.io/"), |request, name| request.header(*name, "forged"));
     let seen = site
-        .ask(request.header("connection", "x-forwarded-for, upgrade").header("upgrade", "h2c"), "")
+        .fetch(request.header("connection", "x-forwarded-for, upgrade").header("upgrade", "h2c"), "")
         .await
         .pod;
     assert!(!seen.to_string().contains("forged"), "{seen}");
@@ -84,7 +84,7 @@ async fn repeated_slashes_are_merged_where_a_pod_could_read_them_as_a_guarded_pl
     let (site, _) = guarded().await;
     site.ingress("public", "a.io/admin/public", "web", &[]).await;
     assert_eq!(site.until("a.io/admin//public", 200).await.pod["uri"], "/admin/public");
-    assert_eq!(site.ask(get("a.io//b.io/admin"), "").await.pod["uri"], "/b.io/admin");
+    assert_eq!(site.fetch(get("a.io//b.io/admin"), "").await.pod["uri"], "/b.io/admin");
 }
 
 #[tokio::test]
@@ -97,7 +97,7 @@ async fn no_name_leads_to_the_loopback_of_the_node() {
         site.until(&format!("{at}.io/"), 502).await;
         // Discard requests that the catch-all rule served before this rule took effect.
         pod.seen.lock().clear();
-        assert_eq!(site.ask(get(&format!("{at}.io/")), "").await.code, 502);
+        assert_eq!(site.fetch(get(&format!("{at}.io/")), "").await.code, 502);
         assert!(pod.seen.lock().is_empty(), "{name}");
     }
 }
@@ -118,7 +118,8 @@ async fn an_event_names_the_setting_that_opens_a_port_on_a_node() {
     }
     site.service("web", &[]).await;
     site.ingress("web", "a.io/", "web", &[]).await;
-    // Only the first refused endpoint is reported, so this also shows that 8080 is open.
+    // The Event names only the first endpoint that the proxy refuses, so it also shows that port 8080 is
+    // allowed.
     eventually("the event", async || {
         let events = site.api.list::<Event>("ns", "").await.unwrap();
         events

@@ -33,7 +33,7 @@ async fn mirrors_get_copies_and_are_not_waited_for() {
     serve(&site, vec![at("/copied", "filters", filters)]).await;
     for (body, method) in [("", "GET"), (&"x".repeat(20_000), "POST")] {
         let path = format!("/copied/{method}");
-        let got = site.ask(get(&format!("a.io{path}")).method(method), body).await;
+        let got = site.fetch(get(&format!("a.io{path}")).method(method), body).await;
         assert_eq!(json!([got.pod["pod"], got.pod["length"]]), json!([web.port, body.len()]));
         for pod in [&first, &second] {
             let copy = eventually("a copy", async || {
@@ -108,7 +108,7 @@ async fn timeouts_and_retries_follow_the_rule() {
         ("/once/break-once", 200, 2..=2),
         ("/patient/hang-once", 200, 2..=10),
     ] {
-        assert_eq!(site.ask(get(&format!("a.io{path}")).method("POST"), "body").await.code, code, "{path}");
+        assert_eq!(site.fetch(get(&format!("a.io{path}")).method("POST"), "body").await.code, code, "{path}");
         let seen = pod.seen.lock().iter().filter(|seen| seen["uri"] == path && seen["length"] == 4).count();
         assert!(tries.contains(&seen), "{path}: {seen}");
     }
@@ -122,13 +122,13 @@ async fn cors_headers_name_the_allowed_origins() {
     serve(&site, vec![at("/api", "filters", json!([{"type": "CORS", "cors": cors}]))]).await;
     for (origin, granted) in [("https://www.b.io", "https://www.b.io"), ("https://evil.io", "")] {
         let preflight = get("a.io/api").method("OPTIONS").header("access-control-request-method", "PUT");
-        let got = site.ask(preflight.header("origin", origin), "").await;
+        let got = site.fetch(preflight.header("origin", origin), "").await;
         assert_eq!(
             (got.code, got.header("access-control-allow-origin"), &got.pod),
             (204, granted, &Value::Null)
         );
         assert_eq!(got.header("access-control-allow-methods") == "PUT", !granted.is_empty());
-        let got = site.ask(get("a.io/api").header("origin", origin), "").await;
+        let got = site.fetch(get("a.io/api").header("origin", origin), "").await;
         assert_eq!(
             (got.code, got.header("access-control-allow-origin"), got.header("vary")),
             (200, granted, "Origin")
@@ -151,13 +151,13 @@ async fn each_backend_adds_its_filters_to_those_of_the_rule() {
     serve(&site, vec![rule, at("/nobody", "backendRefs", json!([]))]).await;
     for (pod, expect) in [(web, "rule,web"), (new, "rule,new")] {
         let attempt = async || {
-            let got = site.ask(get("a.io/split"), "").await;
+            let got = site.fetch(get("a.io/split"), "").await;
             assert_eq!(got.code, 200);
             (got.pod["pod"] == pod.port).then_some(got)
         };
         assert_eq!(eventually(expect, attempt).await.pod["x-by"], expect);
     }
-    assert_eq!(site.ask(get("a.io/nobody"), "").await.code, 500);
+    assert_eq!(site.fetch(get("a.io/nobody"), "").await.code, 500);
 }
 
 #[tokio::test]
@@ -178,7 +178,7 @@ async fn a_redirect_changes_the_parts_that_it_names() {
     });
     serve(&site, rules.collect()).await;
     for (number, (_, code, location)) in cases.iter().enumerate() {
-        let got = site.ask(get(&format!("a.io/{number}/x")), "").await;
+        let got = site.fetch(get(&format!("a.io/{number}/x")), "").await;
         assert_eq!((got.code, got.header("location")), (*code, location.as_str()));
     }
 }
@@ -203,7 +203,7 @@ async fn hosts_paths_and_headers_are_changed_on_the_way() {
     for (url, uri) in [("a.io/whole/x", "/new/login"), ("a.io/prefix/login", "/login")] {
         let request = get(url).header("authorization", "good");
         let got = site
-            .ask(request.header("x-set", "own").header("x-add", "own").header("x-remove", "own"), "")
+            .fetch(request.header("x-set", "own").header("x-add", "own").header("x-remove", "own"), "")
             .await;
         let seen = ["host", "uri", "x-set", "x-add", "x-remove"]
             .map(|name| got.pod[name].as_str().unwrap_or_default());
@@ -224,7 +224,7 @@ async fn the_service_or_route_kind_selects_http2_for_backends() {
     site.route::<GRPCRoute>("web", json!([rule])).await;
     for (path, version) in [("/ready", "HTTP/1.1"), ("/h2c", "HTTP/2.0"), ("/shop.Cart/Add", "HTTP/2.0")] {
         let attempt = async || {
-            let got = site.ask(get(&format!("a.io{path}")).method("POST"), "").await;
+            let got = site.fetch(get(&format!("a.io{path}")).method("POST"), "").await;
             (got.pod["version"] == version).then_some(())
         };
         eventually(path, attempt).await;

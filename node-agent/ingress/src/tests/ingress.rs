@@ -25,15 +25,15 @@ async fn requests_are_routed_to_current_pods() {
     let mut seen = BTreeSet::new();
     eventually("both pods", async || {
         // Requests for the dead pod fail over to another.
-        let got = site.ask(get("a.io:80/app"), "").await;
+        let got = site.fetch(get("a.io:80/app"), "").await;
         assert_eq!(got.code, 200);
         seen.insert(got.pod["pod"].to_string());
         (seen.len() == 2).then_some(())
     })
     .await;
 
-    assert_eq!(site.ask(get("a.io/other"), "").await.code, 404);
-    assert_eq!(site.ask(get("elsewhere/app"), "").await.code, 404);
+    assert_eq!(site.fetch(get("a.io/other"), "").await.code, 404);
+    assert_eq!(site.fetch(get("elsewhere/app"), "").await.code, 404);
     for line in
         [r#"requests_total{kind="Ingress",namespace="ns",name="web",code="200"} "#, r#"name="",code="404"} "#]
     {
@@ -46,7 +46,10 @@ async fn a_failed_request_is_retried_only_if_safe() {
     let site = Site::with_ingress(&[]).await;
     site.until("a.io/", 200).await;
     for (method, expect) in [("GET", 200), ("POST", 502)] {
-        assert_eq!(site.ask(get(&format!("a.io/{method}/break-once")).method(method), "").await.code, expect);
+        assert_eq!(
+            site.fetch(get(&format!("a.io/{method}/break-once")).method(method), "").await.code,
+            expect
+        );
     }
 }
 
@@ -63,10 +66,10 @@ async fn annotations_take_effect_or_are_reported_in_an_event() {
     site.ingress("web", "a.io/app(/|$)(.*)", "web", &annotations).await;
     let seen = site.until("a.io/app/x?q", 200).await.pod;
     assert_eq!((&seen["uri"], &seen["version"]), (&json!("/new/x?q"), &json!("HTTP/2.0")));
-    assert_eq!(site.ask(get("a.io/app").method("PUT"), "four").await.pod["length"], 4);
-    assert_eq!(site.ask(get("a.io/app").method("PUT"), "fives").await.code, 413);
+    assert_eq!(site.fetch(get("a.io/app").method("PUT"), "four").await.pod["length"], 4);
+    assert_eq!(site.fetch(get("a.io/app").method("PUT"), "fives").await.code, 413);
     let chunked = get("a.io/app").method("PUT").header("transfer-encoding", "chunked");
-    assert_eq!(site.ask(chunked, "fives").await.code, 413);
+    assert_eq!(site.fetch(chunked, "fives").await.code, 413);
     let is_named = |event: &Event| {
         event.reason.as_deref() == Some("AnnotationIgnored")
             && event.message.as_ref().unwrap().contains("proxy-buffering")
@@ -86,11 +89,11 @@ async fn a_connection_can_be_upgraded() {
         .write_all(b"GET / HTTP/1.1\r\nHost: a.io\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\r\n")
         .await
         .unwrap();
-    let mut answer = Vec::new();
-    while !answer.ends_with(b"\r\n\r\n") {
-        answer.push(stream.read_u8().await.unwrap());
+    let mut response = Vec::new();
+    while !response.ends_with(b"\r\n\r\n") {
+        response.push(stream.read_u8().await.unwrap());
     }
-    assert!(answer.starts_with(b"HTTP/1.1 101"), "{}", String::from_utf8_lossy(&answer));
+    assert!(response.starts_with(b"HTTP/1.1 101"), "{}", String::from_utf8_lossy(&response));
     site.ingress("web", "b.io/", "web", &[]).await;
     site.until("b.io/", 200).await;
     stream.write_u32(7).await.unwrap();
@@ -113,12 +116,12 @@ async fn a_cookie_pins_a_client_while_its_pod_exists() {
     let (cookie, attributes) = first.header("set-cookie").split_once("; ").unwrap();
     assert!(cookie.starts_with("route=") && attributes == "Path=/; HttpOnly; Max-Age=60", "{first:?}");
     for _ in 0..4 {
-        let got = site.ask(get("a.io/").header("cookie", cookie), "").await;
+        let got = site.fetch(get("a.io/").header("cookie", cookie), "").await;
         assert_eq!((&got.pod["pod"], got.header("set-cookie")), (&first.pod["pod"], ""));
     }
     site.service("web", &pods.map(|port| if first.pod["pod"] == port { DEAD } else { port })).await;
     let moved = async || {
-        Some(site.ask(get("a.io/").header("cookie", cookie), "").await)
+        Some(site.fetch(get("a.io/").header("cookie", cookie), "").await)
             .filter(|got| got.pod["pod"] != first.pod["pod"])
     };
     let moved = eventually("another pod", moved).await;
@@ -133,9 +136,9 @@ async fn clients_are_refused_by_address_and_by_rate() {
     site.ingress("far", "a.io/far", "web", &[("allowlist-source-range", "10.0.0.0/8")]).await;
     site.ingress("near", "a.io/near", "web", &[("allowlist-source-range", "127.0.0.0/8")]).await;
     site.until("a.io/near", 200).await;
-    assert_eq!(site.ask(get("a.io/far").header("x-forwarded-for", "10.0.0.1"), "").await.code, 403);
+    assert_eq!(site.fetch(get("a.io/far").header("x-forwarded-for", "10.0.0.1"), "").await.code, 403);
     for expect in [200, 200, 200, 503] {
-        assert_eq!(site.ask(get("a.io/slow"), "").await.code, expect);
+        assert_eq!(site.fetch(get("a.io/slow"), "").await.code, expect);
     }
 }
 
@@ -149,7 +152,7 @@ async fn basic_authentication_fails_closed_without_its_secret() {
     assert_eq!(site.until("a.io/", 401).await.header("www-authenticate"), "Basic realm=\"Staff\"");
     let code = async |credentials: &str| {
         let encoded = base64::Engine::encode(&base64::prelude::BASE64_STANDARD, credentials);
-        site.ask(get("a.io/").header("authorization", format!("Basic {encoded}")), "").await.code
+        site.fetch(get("a.io/").header("authorization", format!("Basic {encoded}")), "").await.code
     };
     for (credentials, expect) in
         [("ann:secret", 200), ("ann:secret", 200), ("ann:wrong", 401), ("bob:secret", 401), ("ann", 401)]
@@ -176,7 +179,7 @@ async fn external_authentication_controls_access() {
         "https://a.io/start?rm=GET&rd=http://a.io%2Fx%3Fy%3D1"
     );
     assert_eq!(login.seen.lock()[0]["x-original-url"], "http://a.io/x?y=1");
-    assert_eq!(site.ask(get("a.io/").header("authorization", "bad"), "").await.code, 403);
+    assert_eq!(site.fetch(get("a.io/").header("authorization", "bad"), "").await.code, 403);
     assert!(web.seen.lock().is_empty());
 
     let forged = get("a.io/")
@@ -184,14 +187,15 @@ async fn external_authentication_controls_access() {
         .header("x-user", "root")
         .header("x_user", "root")
         .header("x-group", "admins");
-    let got = site.ask(forged.header("authorization", "good"), "body").await;
+    let got = site.fetch(forged.header("authorization", "good"), "body").await;
     assert_eq!(
         json!([got.pod["x-user"], got.pod["x_user"], got.pod["x-group"], got.pod["length"]]),
         json!(["ann", null, null, 4])
     );
     assert_eq!(got.header("set-cookie"), "fresh=1");
 
-    // This server would allow every request, but node-local addresses are forbidden.
+    // This authentication server would allow every request, but the proxy must refuse to connect to its
+    // node-local address.
     site.ingress("local", "b.io/", "web", &[("auth-url", &format!("http://127.0.0.1:{}/", login.port))])
         .await;
     site.until("b.io/", 500).await;
@@ -207,7 +211,7 @@ async fn requests_and_responses_match_nginx_defaults() {
     site.certificate("cert", &authority.issue(&["a.io"])).await;
     site.ingress("web", "a.io/", "web", &[]).await;
     assert_eq!(site.until("a.io/a//b", 308).await.header("location"), "https://a.io/a//b");
-    let challenge = site.ask(get("a.io/.well-known/acme-challenge/x"), "").await;
+    let challenge = site.fetch(get("a.io/.well-known/acme-challenge/x"), "").await;
     assert_eq!((challenge.code, challenge.header("strict-transport-security")), (200, ""));
     assert_eq!(challenge.pod["x-request-id"].as_str().unwrap().len(), 32);
 
@@ -221,5 +225,5 @@ async fn requests_and_responses_match_nginx_defaults() {
     let got = secure.send(cookie, "").await.unwrap();
     assert_eq!(json!([got.pod["uri"], got.pod["x-request-id"]]), json!(["/fetch/https://b.io/", "own"]));
     assert!(got.header("strict-transport-security").starts_with("max-age="));
-    assert_eq!(site.ask(large("a.io/"), "").await.code, 308);
+    assert_eq!(site.fetch(large("a.io/"), "").await.code, 308);
 }

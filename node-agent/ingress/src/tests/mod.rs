@@ -32,8 +32,8 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 use self::peers::{Authority, Connection, Issued, Pod, TestResponse, get};
 use crate::{Metrics, Options, Server, TrustedProxies};
 
-/// The plaintext HTTP port, chosen below the ephemeral port range. Each site has its own loopback address, so
-/// all sites can use the same ports.
+/// The plaintext HTTP port, chosen below the ephemeral port range. Each `Site` fixture has its own loopback
+/// address, so all tests can use the same ports.
 const PLAIN: u16 = 18_471;
 const SECURE: u16 = 18_472;
 
@@ -186,7 +186,7 @@ impl Site {
     }
 
     /// Sends a plaintext request on a new connection.
-    async fn ask(&self, request: http::request::Builder, body: &str) -> TestResponse {
+    async fn fetch(&self, request: http::request::Builder, body: &str) -> TestResponse {
         Connection::plain(self.at(PLAIN)).await.unwrap().send(request, body).await.unwrap()
     }
 

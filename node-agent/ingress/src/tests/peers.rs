@@ -41,12 +41,12 @@ pub struct Issued {
     pub certificate: String,
     pub key: String,
     /// Whether a server has requested this client certificate.
-    pub was_asked_for: Arc<AtomicBool>,
+    pub was_requested: Arc<AtomicBool>,
 }
 
 impl ResolvesClientCert for Issued {
     fn resolve(&self, _authorities: &[&[u8]], _schemes: &[SignatureScheme]) -> Option<Arc<CertifiedKey>> {
-        self.was_asked_for.store(true, Ordering::Relaxed);
+        self.was_requested.store(true, Ordering::Relaxed);
         let (chain, key) = self.parsed();
         Some(Arc::new(CertifiedKey::from_der(chain, key, &default_provider()).unwrap()))
     }
@@ -98,7 +98,7 @@ impl Authority {
         let (mut params, key) = (CertificateParams::default(), key_pair::generate().unwrap());
         params.subject_alt_names = names.iter().map(name).collect();
         let certificate = params.signed_by(&key, &self.0).unwrap().pem();
-        Issued { certificate, key: key.serialize_pem(), was_asked_for: Arc::default() }
+        Issued { certificate, key: key.serialize_pem(), was_requested: Arc::default() }
     }
 
     fn roots(&self) -> Arc<RootCertStore> {

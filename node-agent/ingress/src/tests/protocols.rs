@@ -60,7 +60,7 @@ async fn grpc_is_routed_by_method_and_metadata_and_returns_a_valid_status() {
     eventually("the route", attempt).await;
     for (service, tier, expect) in [
         ("gold", "gold", Code::Ok),
-        // This status comes from the pod; the following ones come from the proxy.
+        // `NotFound` comes from the pod; `Unavailable` and `Unimplemented` come from the proxy.
         ("free", "gold", Code::NotFound),
         ("gold", "gone", Code::Unavailable),
         ("gold", "other", Code::Unimplemented),
@@ -114,12 +114,12 @@ async fn a_client_of_http2_in_plain_text_reaches_pods_of_both_versions() {
     let (mut sender, connection) =
         hyper::client::conn::http2::handshake(TokioExecutor::new(), stream).await.unwrap();
     tokio::spawn(connection);
-    // Larger than the initial HTTP/2 window.
+    // Use a body that is larger than the initial HTTP/2 flow control window.
     let body = Bytes::from(vec![0; 200_000]);
     for (name, version) in [("h2c", "HTTP/2.0"), ("web", "HTTP/1.1")] {
         let request = http::Request::post(format!("http://a.io/{name}")).body(Full::new(body.clone()));
-        let answer = sender.send_request(request.unwrap()).await.unwrap().into_body().collect().await;
-        let seen: Value = serde_json::from_slice(&answer.unwrap().to_bytes()).unwrap();
+        let response = sender.send_request(request.unwrap()).await.unwrap().into_body().collect().await;
+        let seen: Value = serde_json::from_slice(&response.unwrap().to_bytes()).unwrap();
         assert_eq!(
             json!([seen["version"], seen["length"], seen["x-forwarded-host"], seen["x-forwarded-proto"]]),
             json!([version, body.len(), "a.io", "http"])

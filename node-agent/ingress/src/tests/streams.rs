@@ -54,7 +54,7 @@ async fn a_connection_of_tcp_stays_with_its_pod_when_the_route_changes() {
     assert_eq!(connection.send(get("a.io//raw"), "").await.unwrap().pod["uri"], "//raw");
     site.route::<TCPRoute>("raw", json!([{"backendRefs": to("new")}])).await;
     eventually("the new pod", async || {
-        (site.ask(get("a.io/"), "").await.pod["pod"] != old.port).then_some(())
+        (site.fetch(get("a.io/"), "").await.pod["pod"] != old.port).then_some(())
     })
     .await;
     site.route::<TCPRoute>("raw", json!([{"backendRefs": to("gone")}])).await;
@@ -90,14 +90,14 @@ async fn datagrams_come_back_to_their_client_and_follow_a_new_pod() {
             // A connected socket only accepts responses from the address that it sent to.
             client.connect(site.at(PLAIN)).await.unwrap();
             let attempt = async || {
-                let mut answer = [0; 2];
+                let mut response = [0; 2];
                 client.send(&[number]).await.ok()?;
-                tokio::time::timeout(Duration::from_millis(200), client.recv(&mut answer))
+                tokio::time::timeout(Duration::from_millis(200), client.recv(&mut response))
                     .await
                     .ok()?
                     .ok()?;
-                assert_eq!(answer[1], number);
-                (answer[0] == pod).then_some(())
+                assert_eq!(response[1], number);
+                (response[0] == pod).then_some(())
             };
             eventually("an answer of the pod", attempt).await;
         }

@@ -135,10 +135,11 @@ async fn insecure_fallback_makes_client_certificates_optional() {
     let mut connections = Vec::new();
     for own in [Some(&ann), Some(&bob), None] {
         connections.push(connected(&site, &servers, "a.io", own).await);
-        assert!(own.is_none_or(|own| own.was_asked_for.load(Ordering::Relaxed)));
+        assert!(own.is_none_or(|own| own.was_requested.load(Ordering::Relaxed)));
     }
 
-    // No certificate was verified so far, not even Ann's valid one.
+    // No client certificate has been verified so far, so requiring valid ones invalidates every open
+    // connection, even the one with the valid certificate `ann`.
     validate("AllowValidOnly").await;
     for connection in &mut connections {
         eventually("its end", async || connection.code("a.io/").await.filter(|code| *code == 421)).await;
@@ -158,8 +159,8 @@ async fn backend_tls_authenticates_both_pod_and_gateway() {
     site.gateway(listeners.clone(), json!({"backend": {"clientCertificateRef": {"name": "own"}}})).await;
     site.route::<HTTPRoute>("web", json!([{"backendRefs": to("web")}])).await;
     let uri = |uri: &str| json!({"type": "URI", "uri": uri});
-    // Alternate success and failure, so that each wait observes the latest policy. A pooled connection must
-    // not hide a failure.
+    // The cases alternate between success and failure, so that a response under the previous BackendTLSPolicy
+    // cannot pass the next case. A pooled connection must not hide a failure.
     for (authority, hostname, names, expect) in [
         ("pods", "web.io", json!([]), 200),
         ("pods", "other.io", json!([]), 502),

@@ -85,7 +85,7 @@ impl Destinations {
         let family = if to.is_ipv4() { AddressFamily::Inet } else { AddressFamily::Inet6 };
         let socket = socket(family, kind, SockFlag::SOCK_NONBLOCK | SockFlag::SOCK_CLOEXEC, None)?;
         if kind == SockType::Stream {
-            // The kernel doubles this value.
+            // Request half the size, because the kernel doubles `SO_RCVBUF`.
             setsockopt(&socket, sockopt::RcvBuf, &(limits::POD_RECEIVE_BUFFER_BYTES / 2))?;
             crate::capacity::limit_unsent(&socket);
         }
@@ -125,9 +125,10 @@ impl Topology {
             || traffic_claims::reserved("TCP", port.into()).is_some()
                 && !traffic_claims::NODE_PORTS.contains(&port.into());
         let is_open_on_nodes = match origin {
-            // Pods with a node address use the host network.
+            // A pod whose IP is a node address uses the host network, and is a valid backend.
             Origin::Pods | Origin::ForeignPods => true,
-            // `https://$host/oauth2/auth` leads back to a proxy.
+            // Allow the ingress ports, because a URL such as `https://$host/oauth2/auth` points back to an
+            // ingress proxy.
             Origin::AuthenticationUrl => self.ingress_ports.contains(&port),
             Origin::Addresses => self.backend_ports.contains(&port),
             Origin::ExternalName => false,
@@ -143,7 +144,8 @@ impl Topology {
                 traffic_claims::NAME
             ))
         } else if is_node && !is_open_on_nodes || is_reserved && (is_node || is_named) {
-            // A name may also resolve to a control plane server that is not a Node.
+            // Reserved ports are also denied for DNS names, which may resolve to a control plane server that
+            // is not a Node.
             denied("a protected port on a node")
         } else {
             Ok(())
@@ -185,7 +187,8 @@ mod tests {
             reserved_ports: vec![10251],
             backend_ports: [8080, 10250].into(),
         };
-        // Each letter stands for an origin that is allowed to connect.
+        // Each letter stands for an `Origin` that may connect: `Pods`, `ForeignPods`, `Addresses`,
+        // `ExternalName` and (U) `AuthenticationUrl`.
         for (to, expect) in [
             ("198.51.100.1:80", "PFAEU"),
             ("[64:ff9b::198.51.100.1]:80", "PFAEU"),

@@ -60,7 +60,8 @@ pub type Failed = (Error, Option<Box<Request<RequestBody>>>);
 #[derive(Clone, PartialEq, Eq, Hash)]
 struct Peer {
     address: SocketAddr,
-    /// A connection that was allowed for one origin must not be used by another.
+    /// Where the address came from. This determines whether the destination is allowed, so connections must
+    /// not be shared between origins.
     origin: Origin,
     tls: Option<Arc<str>>,
     certificate: Option<Arc<str>>,

@@ -103,7 +103,7 @@ mod tests {
     #[tokio::test]
     async fn slow_names_take_only_the_threads_of_their_namespace() {
         let (resolver, mut releases) = (Resolver::default(), Vec::new());
-        // More lookups than the runtime has blocking threads.
+        // Start more lookups than the runtime has blocking threads.
         for number in 0..600 {
             let (release, released) = std::sync::mpsc::channel::<()>();
             releases.push(release);

@@ -47,14 +47,15 @@ pub struct Batch {
     pub has_more: bool,
 }
 
-/// A pod's remaining quota in a batch.
+/// The number of lines and bytes that one pod may still add to the current batch.
 struct Share {
     lines: usize,
     bytes: usize,
 }
 
 impl Batch {
-    /// Reads the next batch, starting with the pod after `turn`. Performs blocking I/O.
+    /// Reads the next batch of log lines. `turn` is the pod served last, and reading starts with the next
+    /// pod. Performs blocking I/O.
     pub fn read(archive: &Archive, protocol: Protocol, turn: &str, now: Timestamp) -> Self {
         archive.keep_all("");
         let waiting = waiting(archive, protocol, turn);

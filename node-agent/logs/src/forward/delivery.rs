@@ -72,9 +72,11 @@ pub struct Delivery<'a> {
     receiver: &'a dyn Receiver,
     counts: &'a Counts,
     node: &'a str,
-    /// Stack of pending sub-batches, each with the number of internal errors it has caused.
+    /// Stack of pending sub-batches, each with the number of times the receiver has answered it with an
+    /// internal error.
     parts: Vec<(Vec<Entry>, u32)>,
-    /// Whether the receiver accepted the probe notice and has had no outage since.
+    /// Whether the receiver is known to be healthy: it accepted a harmless test entry and has had no outage
+    /// since.
     is_working: bool,
     outages: u32,
     /// The number of dropped lines, and the reason for the most recent drop.
@@ -135,7 +137,7 @@ impl<'a> Delivery<'a> {
             }
         };
         self.counts.failures.fetch_add(1, Relaxed);
-        // A rejection counts only if the receiver was known to be healthy beforehand.
+        // Blame the lines for a rejection only if the receiver was known to be healthy beforehand.
         let was_working = self.is_working;
         self.is_working = match verdict {
             Verdict::Refused if was_working => true,
@@ -161,7 +163,8 @@ impl<'a> Delivery<'a> {
             warn!(why, "cannot forward logs; buffering on disk");
         }
         self.outages = self.outages.saturating_add(1);
-        // Some proxies close the connection when a request is too large.
+        // Split a large batch before retrying: some proxies close the connection when a request is too large,
+        // which looks like an outage.
         if part.iter().map(|entry| entry.text.len()).sum::<usize>() > limits::LINE_BYTES_MAX {
             self.halve(part);
         } else {
@@ -204,7 +207,8 @@ mod tests {
 
     use super::*;
 
-    /// Fails the first `outage` requests, then only requests that contain the line `bad`.
+    /// A fake log receiver that fails the first `outage` requests, and then only requests that contain the
+    /// line `bad`.
     struct Fake {
         verdict: Verdict,
         outage: Mutex<u32>,

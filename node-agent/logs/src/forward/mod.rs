@@ -93,7 +93,7 @@ impl Forwarder {
         };
         shutdown.run_until_cancelled(Box::pin(forward)).await;
         let archive = Arc::clone(&self.archive);
-        // If saving fails, some lines are sent twice.
+        // Ignore errors: if the forwarding positions are not saved, some lines are merely sent twice.
         let _ = tokio::task::spawn_blocking(move || archive.save_positions()).await;
     }
 

@@ -22,7 +22,8 @@ pub struct Http {
     destination: Destination,
     uri: Uri,
     node: String,
-    /// Dropped after a failure to force a new DNS lookup and a credential reload.
+    /// The HTTP client and request headers. Dropped after a failure to force a new DNS lookup and a
+    /// credential reload.
     session: Mutex<Option<(Client, HeaderMap)>>,
 }
 

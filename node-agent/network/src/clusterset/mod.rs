@@ -4,9 +4,9 @@
 //!   pod 10.1.0.2 ── node ── kontiki-mc ══ WireGuard, UDP 51823 ══ kontiki-mc ── remote node ── pod 10.2.0.2
 //! ```
 //!
-//! The device is independent of the pod network backend. The pod CIDRs of other clusters are routed to it,
-//! and it drops packets for which it has no peer key. Pod traffic keeps its source address; all other traffic
-//! uses the node's gateway address.
+//! The tunnel's WireGuard device is independent of the pod network backend. The pod CIDRs of other clusters
+//! are routed to it, and it drops packets for which it has no peer key. Pod traffic keeps its source address;
+//! all other traffic uses the node's gateway address.
 //!
 //! The tunnel fails closed (invariant N3): nftables rules prevent packets for other clusters from leaving
 //! through any other interface. While the rules are missing, routes of type `unreachable` block those
@@ -41,7 +41,7 @@ use crate::{
     },
 };
 
-/// Name of the device, see [`wireguard::device_name`].
+/// Name of the WireGuard device for cross-cluster traffic; see [`wireguard::device_name`].
 const DEVICE: &str = "kontiki-mc";
 
 /// Configuration of a [`Tunnel`].
@@ -57,7 +57,8 @@ pub struct Options {
     pub interface_group: u32,
 }
 
-/// The device, routes and rules of one node. They outlive the process.
+/// One node's WireGuard device, routes and nftables rules for cross-cluster traffic. They stay in the kernel
+/// after the process exits.
 #[derive(Debug)]
 pub struct Tunnel {
     options: Options,
@@ -76,7 +77,7 @@ impl Tunnel {
         Self { options, device, table, rules: Mutex::default(), index: AtomicU32::default() }
     }
 
-    /// Name of the device.
+    /// Returns the name of the tunnel's WireGuard device.
     pub fn device(&self) -> &str {
         &self.device
     }
@@ -101,12 +102,12 @@ impl Tunnel {
         routed
     }
 
-    /// Sets up the device with its peers and routes. Call it after [`Tunnel::guard`]. With `tries_next`,
-    /// peers without a session switch to their next endpoint.
+    /// Sets up the WireGuard device with its peers and routes. Call it after [`Tunnel::guard`]. If
+    /// `tries_next` is set, peers without a WireGuard session switch to their next endpoint.
     #[boxed]
     pub async fn connect(&self, plan: &Plan, tries_next: bool) -> Result<()> {
         self.index.store(0, Ordering::Relaxed);
-        // Jumbo frames do not cross the site's router.
+        // Cap the MTU at the Ethernet default, because jumbo frames do not cross the routers between sites.
         let mtu = underlay::mtu_of(&self.options.node_addresses).await?;
         let mtu = mtu.map(|mtu| mtu.min(wireguard::DEFAULT_MTU));
         let index = wireguard::ensure(DEVICE, plan.own_cidrs.clone(), mtu).await?;
@@ -135,7 +136,8 @@ impl Tunnel {
         }
     }
 
-    /// Removes the device, the rules, and all routes but the unreachable ones for `closed`.
+    /// Removes the WireGuard device, the nftables rules and the routes. Keeps the `unreachable` routes that
+    /// block the CIDRs in `closed`.
     #[boxed]
     pub async fn remove(&self, closed: &BTreeSet<IpNet>) -> Result<()> {
         self.index.store(0, Ordering::Relaxed);

@@ -83,10 +83,10 @@ impl Plan {
         plan
     }
 
-    /// Returns the desired peers of the device, by public key.
+    /// Returns the desired WireGuard peers, by public key.
     ///
-    /// Returns the WireGuard peers by public key. A peer with a session keeps the endpoint that WireGuard
-    /// learned. Otherwise its endpoints are tried in turn.
+    /// A peer with a session keeps the endpoint that WireGuard learned. Otherwise its endpoints are tried in
+    /// turn.
     ///
     /// If a cluster publishes the key of another cluster's node, the endpoints of both entries are tried, and
     /// only the holder of the private key can complete a handshake. Rejecting one of the two entries instead

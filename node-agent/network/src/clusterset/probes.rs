@@ -22,9 +22,9 @@ use tracing::{info, warn};
 use super::Plan;
 use crate::{Family, limits, pod::ipam::gateway};
 
-/// Type, code, checksum, identifier and sequence number.
+/// An ICMPv4 echo request: type, code, checksum, identifier and sequence number.
 const ECHO_REQUEST_V4: [u8; 8] = [8, 0, 0xac, 0xab, b'K', b'T', 0, 0];
-/// The kernel fills in the checksum.
+/// An ICMPv6 echo request. The kernel fills in the checksum.
 const ECHO_REQUEST_V6: [u8; 8] = [128, 0, 0, 0, b'K', b'T', 0, 0];
 const ECHO_REPLY_V4: u8 = 0;
 const ECHO_REPLY_V6: u8 = 129;
@@ -94,8 +94,8 @@ impl Probes {
             rounds.set_missed_tick_behavior(MissedTickBehavior::Delay);
             loop {
                 rounds.tick().await;
-                // Rebind, because the device may have been recreated. If it is missing, the probes count as
-                // failed.
+                // Bind the sockets to the WireGuard device again, because it may have been recreated. If it
+                // is missing, the probes count as failed.
                 let is_bound =
                     four.iter().chain(&six).all(|socket| setsockopt(socket, BindToDevice, &device).is_ok());
                 let due = self.targets.lock().next_round();
@@ -106,7 +106,7 @@ impl Probes {
                     match socket {
                         Some(_) if !is_bound => {}
                         Some(socket) => _ = socket.try_send_to(request, (address, 0).into()),
-                        None => self.targets.lock().answered(address),
+                        None => self.targets.lock().record_reply(address),
                     }
                 }
             }
@@ -120,7 +120,7 @@ impl Probes {
         loop {
             match socket.recv_from(&mut packet).await {
                 Ok((length, from)) if is_echo_reply(from.ip(), &packet[..length]) => {
-                    self.targets.lock().answered(from.ip());
+                    self.targets.lock().record_reply(from.ip());
                 }
                 Ok(_) => {}
                 Err(_) => tokio::time::sleep(limits::LOAD_RETRY_MIN).await,
@@ -158,8 +158,7 @@ impl Targets {
         self.round += 1;
         let mut order: Vec<_> = self.nodes.iter_mut().collect();
         for (_, target) in &mut order {
-            let is_doubted =
-                target.is_unreachable && target.consecutive_replies < limits::PROBES_ANSWERED_MIN;
+            let is_doubted = target.is_unreachable && target.consecutive_replies < limits::PROBE_REPLIES_MIN;
             target.is_unreachable = is_doubted || target.unanswered >= limits::PROBES_MISSED_MAX;
         }
         order.sort_by_key(|(_, target)| (target.unanswered == 0 || target.is_unreachable, target.probed));
@@ -170,7 +169,7 @@ impl Targets {
         order.into_iter().map(|(address, _)| *address).collect()
     }
 
-    fn answered(&mut self, address: IpAddr) {
+    fn record_reply(&mut self, address: IpAddr) {
         if let Some(target) = self.nodes.get_mut(&address) {
             target.consecutive_replies = match std::mem::take(&mut target.unanswered) {
                 // Replies to queued probes arrive together and count as one.
@@ -233,7 +232,7 @@ mod tests {
         let due = targets.next_round();
         assert!(due.len() <= limits::PROBES_PER_ROUND_MAX);
         for address in due.into_iter().filter(|address| is_back || *address != IpAddr::from([10, 0, 1, 1])) {
-            targets.answered(address);
+            targets.record_reply(address);
         }
         let reachability = targets.reachability();
         assert!(!reachability.is_unreachable([10, 0, 0, 7].into()));
@@ -247,7 +246,7 @@ mod tests {
         let mut many = targets(4 * limits::PROBES_PER_ROUND_MAX);
         assert_eq!([false; 5].map(|is_back| round(&mut many, is_back)), [false, false, false, false, true]);
         let mut few = targets(3);
-        let verdict = |answer| if round(&mut few, answer == '+') { 'x' } else { '.' };
+        let verdict = |response| if round(&mut few, response == '+') { 'x' } else { '.' };
         assert_eq!("---+-----++-++++".chars().map(verdict).collect::<String>(), "........xxxxxxx.");
     }
 

@@ -12,7 +12,7 @@ use crate::{
     proxy::Health,
 };
 
-/// Listens on the health check ports of the latest plan.
+/// Listens on the `healthCheckNodePort` of each Service, opening and closing ports as Services change.
 pub(super) async fn serve(mut plans: watch::Receiver<Plan>, proxies: Health) {
     // Each port has a `JoinSet` with one task, which is aborted when the set is dropped.
     let mut open: BTreeMap<u16, JoinSet<()>> = BTreeMap::new();

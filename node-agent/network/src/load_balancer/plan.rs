@@ -22,8 +22,8 @@ pub(super) const SERVICE_NAME: &str = "kubernetes.io/service-name";
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Plan {
-    /// The addresses for which this node is a candidate, each with the agent addresses of the higher-priority
-    /// nodes.
+    /// The load balancer addresses that this node may announce, each with the agent addresses of the nodes
+    /// that have priority for it.
     pub addresses: BTreeMap<IpAddr, Vec<SocketAddr>>,
     /// Maps each `healthCheckNodePort` to its Service and the number of ready local pods.
     pub health_checks: BTreeMap<u16, (ObjectKey, usize)>,
@@ -39,7 +39,7 @@ pub(super) fn needs_slices(service: &Service) -> bool {
         && service.spec.as_ref().is_some_and(|spec| spec.external_traffic_policy.as_deref() == Some("Local"))
 }
 
-/// Whether this Service makes the plan depend on the other nodes.
+/// Whether this Service has an address to announce, in which case planning needs the list of nodes.
 pub(super) fn needs_nodes(service: &Service) -> bool {
     announced(service).next().is_some()
 }

@@ -32,11 +32,11 @@ impl Liveness {
     }
 
     /// Records the results of a round and drops the nodes that were not probed.
-    fn note(&mut self, answers: impl IntoIterator<Item = (SocketAddr, bool)>) {
+    fn note(&mut self, results: impl IntoIterator<Item = (SocketAddr, bool)>) {
         let missed = |node| self.0.get(&node).map_or(1, |missed| missed.saturating_add(1));
-        self.0 = answers
+        self.0 = results
             .into_iter()
-            .map(|(node, has_answered)| (node, if has_answered { 0 } else { missed(node) }))
+            .map(|(node, responded)| (node, if responded { 0 } else { missed(node) }))
             .collect();
     }
 

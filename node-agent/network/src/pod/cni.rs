@@ -89,7 +89,8 @@ impl Plugins {
     /// Attaches a pod. Rolls back if a plugin fails.
     pub async fn add(&self, id: &str, namespace: &Path, cache: &Path) -> Result<Attachment> {
         fs::create_dir_all(cache).map_err(Error::file("creating", cache))?;
-        // Write the cache before the first call, so that the next detach can clean up after a crash.
+        // Save the CNI configuration before calling the first plugin, so that a later detach can clean up
+        // after a crash.
         self.remember(id, cache, &Value::Null)?;
         let mut result = Value::Null;
         for plugin in self.plugins() {
@@ -235,8 +236,8 @@ mod tests {
         let again = Plugins::of_attachment("pod", &cache, &options).unwrap().unwrap();
         again.delete("pod", Path::new("/ns"), &cache).await.unwrap();
         assert!(Plugins::of_attachment("pod", &cache, &options).unwrap().is_none());
-        let told = "IgnoreUnknown=1;K8S_POD_NAMESPACE=shop;K8S_POD_NAME=web;K8S_POD_INFRA_CONTAINER_ID=pod;K8S_POD_UID=u\n";
-        assert_eq!(fs::read_to_string(directory.path().join("arguments")).unwrap(), told.repeat(4));
+        let cni_args = "IgnoreUnknown=1;K8S_POD_NAMESPACE=shop;K8S_POD_NAME=web;K8S_POD_INFRA_CONTAINER_ID=pod;K8S_POD_UID=u\n";
+        assert_eq!(fs::read_to_string(directory.path().join("arguments")).unwrap(), cni_args.repeat(4));
         let calls = fs::read_to_string(directory.path().join("calls")).unwrap();
         assert_eq!(
             calls.lines().collect::<Vec<_>>(),

@@ -167,7 +167,7 @@ fn reservations(directory: &Path) -> Result<Vec<(PathBuf, String)>> {
     for path in entries.flatten().map(|entry| entry.path()) {
         if address_of(&path).is_some() {
             let owner = match fs::read_to_string(&path) {
-                // Released since the directory was listed.
+                // The address was released after the directory was listed.
                 Err(error) if error.kind() == std::io::ErrorKind::NotFound => continue,
                 read => read.map_err(Error::file("reading", &path))?,
             };

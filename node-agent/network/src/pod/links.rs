@@ -58,11 +58,12 @@ pub async fn route_all(
         for family in cidrs.iter().map(|cidr| Family::of(cidr.addr())) {
             forwarding::enable(family).map_err(Error::file("enabling forwarding in", "/proc/sys/net"))?;
         }
-        // A redirect would tell pods to bypass the node's address translation.
+        // Disable ICMP redirects, which would tell pods to bypass the node's address translation.
         set("ipv4/conf/all/send_redirects", "0")?;
         for (id, addresses) in &pods {
             let host = host_end(id);
-            // The pod may be attaching or detaching concurrently.
+            // Ignore the error if the veth does not exist, because the pod may be attaching or detaching
+            // concurrently.
             if let Err(error) = route(&handle, &options, &host, addresses, &cidrs).await
                 && find(&handle, &host).await?.is_some()
             {
@@ -86,8 +87,8 @@ async fn route(
     for name in ["send_redirects", "accept_redirects", "proxy_arp"] {
         set(&format!("ipv4/conf/{host}/{name}"), "0")?;
     }
-    // This validates IPv4 source addresses even while our nftables table is missing, unless the host enables
-    // loose mode globally.
+    // Reverse path filtering validates IPv4 source addresses even while our nftables table is missing, unless
+    // the host enables loose mode globally.
     set(&format!("ipv4/conf/{host}/rp_filter"), "1")?;
     let has_ipv6 = addresses.iter().any(IpAddr::is_ipv6);
     let disabled = if has_ipv6 { "0" } else { "1" };

@@ -92,7 +92,7 @@ pub struct PodNetwork {
     /// The pod MTU, determined when the network was prepared.
     mtu: Mutex<Option<u32>>,
     table: Table,
-    /// The transaction that installs each pod's host ports, by pod ID.
+    /// The nftables transaction that installs each pod's host ports, by pod ID.
     host_ports: Mutex<BTreeMap<String, String>>,
     /// Whether the shared nftables table and the routes are up to date. The lock is held while either is
     /// changed.
@@ -197,7 +197,8 @@ impl PodNetwork {
                 text += &(removal(&options.table()) + &nft::tunnel_rules(options, peers));
             }
             text += &nft::masquerade_rules(options, &cidrs, peers.as_deref().unwrap_or_default());
-            // With a CNI plugin, replies to the proxy's address might not be routed to this node.
+            // With a CNI plugin, the ingress proxy gets no dedicated source address, because replies to that
+            // address might not be routed to this node.
             let routed = if options.cni.conf_dir.is_some() { &[] } else { &cidrs[..] };
             text += &nft::ingress_proxy_rules(options, routed);
         }
@@ -209,21 +210,22 @@ impl PodNetwork {
 
     async fn route_all(&self, cidrs: Vec<IpNet>) -> Result<()> {
         links::route_all(&self.options, &cidrs, self.ipam().all()?).await?;
-        // A CNI plugin may use the same addresses in a larger network.
+        // With a CNI plugin, do not mark unassigned pod IPs as unreachable: the plugin may use the same
+        // addresses in a larger network.
         let own = if self.options.cni.conf_dir.is_some() { Vec::new() } else { cidrs.clone() };
         routes::refuse_unused(own, self.options.interface_group()).await?;
         let peers = self.peers.lock().clone();
         if let Some(peers) = peers
             && let Err(why) = self.route(cidrs, peers).await
         {
-            // Not a node outage: pods can still start, and `set_peers` retries.
+            // Do not fail the node's health checks for this: pods can still start, and `set_peers` retries.
             warn!(error = %why, "routes to other nodes could not be set");
         }
         Ok(())
     }
 
-    /// Restores rules and routes that another program changes or deletes, reporting an outage meanwhile.
-    /// Never returns.
+    /// Restores rules and routes that another program changes or deletes. While they are missing, records
+    /// that in `outages`, which fails the node's health checks. Never returns.
     #[boxed]
     pub async fn maintain(&self, outages: &Outages) {
         let rules = async {
@@ -242,7 +244,8 @@ impl PodNetwork {
             match routes::subscribe() {
                 Ok(notifications) => loop {
                     routes::deleted(&notifications).await;
-                    // Do not report an outage yet: every node deletes routes itself when another node leaves.
+                    // Report the routes as missing only if restoring them fails. A deletion is often
+                    // harmless: this node deletes routes itself when another node leaves.
                     restore("routes to pods", outages, || self.restore_routes()).await;
                 },
                 Err(error) => warn!(%error, "routes cannot be watched"),
@@ -362,7 +365,7 @@ impl PodNetwork {
             return Ok(());
         }
         if is_first {
-            // The state is now complete, so replace the rules of the previous process.
+            // Both the pod CIDRs and the peers are now known, so replace the rules of the previous process.
             self.write_table().await?;
         } else {
             let rules = nft::masquerade_rules(&self.options, &cidrs, &peers)
@@ -408,7 +411,8 @@ impl PodNetwork {
     }
 }
 
-/// Retries `attempt` until it succeeds, reporting an outage after the first failure.
+/// Retries `attempt` until it succeeds. From the first failure until success, `name` is listed in `outages`,
+/// which fails the node's health checks.
 async fn restore<F: Future<Output = Result<()>>>(
     name: &'static str,
     outages: &Outages,

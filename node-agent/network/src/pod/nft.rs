@@ -116,7 +116,8 @@ pub fn tunnel_rules(options: &Options, peers: &[Peer]) -> String {
         format!("tunnel-forward {wrapped} ct status dnat drop"),
         // Pods use the MTU of the node's link, so clamp the TCP MSS to fit the tunnel.
         format!("tunnel-forward oifname {devices} tcp flags syn tcp option maxseg size set rt mtu"),
-        // Replies to the node's own address would not return through the tunnel.
+        // Masquerade host traffic, because replies to the node's own address would not return through the
+        // tunnel.
         format!("tunnel-source oifname {devices} fib saddr type local masquerade"),
     ] {
         nft.rule(&rule);
@@ -158,8 +159,8 @@ pub fn port_rules(options: &Options, id: &str, addresses: &[IpAddr], mappings: &
     let chain = chain(id);
     let mut nft = begin(options);
     if addresses.iter().any(IpAddr::is_ipv4) {
-        // Shared by all pods. With `route_localnet`, a pod could otherwise reach the node's loopback
-        // listeners.
+        // These chains are shared by all pods. Without `localhost-guard`, `route_localnet` would let a pod
+        // reach the node's loopback listeners.
         let group = options.interface_group();
         nft.reset_chain("localhost-guard", "filter hook prerouting priority raw");
         nft.rule(&format!("localhost-guard iifgroup {group} ip daddr 127.0.0.0/8 drop"));
@@ -196,7 +197,7 @@ fn port_rule(mapping: &PortMapping, address: IpAddr) -> Option<String> {
 /// Removes a pod's host ports.
 pub fn port_removal(options: &Options, id: &str) -> String {
     let (table, chain) = (options.table(), chain(id));
-    // Adding first makes the deletion succeed when there is nothing to delete.
+    // Add the chains first, so that deleting them succeeds even if they did not exist.
     let deletion = format!("delete chain inet {table} {chain}-in\ndelete chain inet {table} {chain}-out\n");
     port_rules(options, id, &[], &[]) + &deletion
 }

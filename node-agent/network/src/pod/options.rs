@@ -97,7 +97,7 @@ impl Options {
     /// Returns the interface group that rules use to match host-side veths.
     pub fn interface_group(&self) -> u32 {
         let [.., a, b, c] = fnv1a(self.name.as_bytes()).to_be_bytes();
-        // Avoid the small numbers that administrators typically use.
+        // Set a high byte, to avoid the small interface group numbers that administrators typically use.
         u32::from_be_bytes([0x4b, a, b, c])
     }
 

@@ -79,9 +79,9 @@ mod tests {
         let peers = [Peer { addresses: addresses(other), pod_cidrs, public_key: None }];
         let routes =
             plan(&addresses(own), &peers, encapsulation, |address| address.to_string().ends_with('2'));
-        let shown =
+        let render =
             |route: &Route| format!("{} {}", if route.tunneled { "tunnel" } else { "via" }, route.node);
-        assert_eq!(routes.iter().map(shown).collect::<Vec<_>>(), expect, "{own} to {other}");
+        assert_eq!(routes.iter().map(render).collect::<Vec<_>>(), expect, "{own} to {other}");
     }
 
     #[test]

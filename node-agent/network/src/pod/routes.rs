@@ -27,7 +27,8 @@ const CLUSTERS_PROTOCOL: u8 = 179;
 /// The protocol number of the fallback unreachable routes for other clusters.
 #[cfg(feature = "proxy")]
 const CLOSED_PROTOCOL: u8 = 180;
-/// The metric of the fallback unreachable routes: above the default of both IP families.
+/// The route metric of the fallback unreachable routes. It is above the default of both IP families, so that
+/// the routes into the tunnel take precedence.
 #[cfg(feature = "proxy")]
 const CLOSED_METRIC: u32 = 4096;
 /// The bits of the multicast groups `RTNLGRP_IPV4_ROUTE` and `RTNLGRP_IPV6_ROUTE`.
@@ -132,8 +133,8 @@ pub async fn route_clusters(device: u32, cidrs: BTreeSet<IpNet>) -> Result<()> {
     replace_all(CLUSTERS_PROTOCOL, cidrs, move |route| route.output_interface(device)).await
 }
 
-/// Sets fallback unreachable routes for exactly these CIDRs, so that packets do not follow the default route
-/// while the device is missing.
+/// Sets fallback unreachable routes for exactly these pod CIDRs of other clusters, so that packets do not
+/// follow the default route while the cross-cluster WireGuard device is missing.
 #[cfg(feature = "proxy")]
 pub async fn refuse_clusters(cidrs: BTreeSet<IpNet>) -> Result<()> {
     replace_all(CLOSED_PROTOCOL, cidrs, |route| route.kind(RouteType::Unreachable).priority(CLOSED_METRIC))

@@ -22,7 +22,7 @@ where
     let (sender, receiver) = tokio::sync::oneshot::channel();
     std::thread::Builder::new()
         .name("netlink".into())
-        // The caller may have been canceled.
+        // Ignore a failed send, because the awaiting future may have been dropped.
         .spawn(move || drop(sender.send(on_this_thread(namespace, work))))
         .map_err(Error::file("starting a thread for", "netlink"))?;
     receiver.await.map_err(|_| Error::Invalid("the netlink thread panicked".into()))?

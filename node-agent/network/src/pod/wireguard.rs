@@ -25,7 +25,7 @@ use crate::{Family, limits};
 
 /// The UDP port. Avoids 51820 and 51821, which a VPN on the host may use.
 pub const PORT: u16 = api::listeners::WIREGUARD.port;
-/// Name of the device, see [`device_name`].
+/// Name of the WireGuard device for pod traffic between nodes; see [`device_name`].
 pub const DEVICE: &str = "kontiki-wg";
 /// WireGuard's per-packet overhead over IPv6, in bytes. Over IPv4 it is 20 bytes less.
 const OVERHEAD: u32 = 80;
@@ -193,7 +193,8 @@ pub async fn ensure(base: &'static str, pod_cidrs: Vec<IpNet>, link_mtu: Option<
             start_in_user_space(&name, refusal).await?;
         }
         let mtu = link_mtu.unwrap_or(DEFAULT_MTU).saturating_sub(OVERHEAD);
-        // Peers accept only source addresses in our pod CIDRs, even for host traffic.
+        // Give the device an address in this node's pod CIDRs, because WireGuard peers accept no other source
+        // addresses, even for host traffic.
         links::start_tunnel(&handle, &name, mtu, &pod_cidrs).await
     })
     .await
@@ -203,7 +204,7 @@ pub async fn ensure(base: &'static str, pod_cidrs: Vec<IpNet>, link_mtu: Option<
 /// error from creating the device.
 async fn start_in_user_space(name: &str, refusal: rtnetlink::Error) -> Result<()> {
     let mut command = Command::new("wireguard-go");
-    // A separate process group shields it from signals that terminate the agent.
+    // A separate process group shields `wireguard-go` from signals that terminate the agent.
     command.arg(name).process_group(0);
     command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()).kill_on_drop(true);
     let why = match timeout(limits::LOAD_TIMEOUT, command.status()).await {

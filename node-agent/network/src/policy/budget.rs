@@ -23,7 +23,8 @@ pub enum Exceeded {
     Steps,
 }
 
-/// The budget that a namespace has used so far.
+/// The nftables rules, ranges, addresses and label comparisons that one namespace's NetworkPolicies have used
+/// so far.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Budget {
     rules: usize,
@@ -33,7 +34,8 @@ pub struct Budget {
 }
 
 impl Budget {
-    /// Charges `amount` in advance. Fails if that exceeds the limit.
+    /// Adds `amount` to the namespace's usage before the work is done. Fails if that exceeds the limit
+    /// selected by `on`.
     pub fn spend(&mut self, on: Exceeded, amount: usize) -> Result<(), Exceeded> {
         let (spent, limit) = match on {
             Exceeded::Rules => (&mut self.rules, limits::POLICY_RULES_MAX),
@@ -45,7 +47,8 @@ impl Budget {
         if *spent <= limit { Ok(()) } else { Err(on) }
     }
 
-    /// Whether `selector` matches `labels`. Charges steps in proportion to the selector's size.
+    /// Whether `selector` matches `labels`. Counts toward the namespace's limit on label comparisons, in
+    /// proportion to the selector's size.
     pub fn matches(&mut self, selector: &LabelSelector, labels: Option<&Labels>) -> Result<bool, Exceeded> {
         let values = selector
             .match_expressions
@@ -59,7 +62,8 @@ impl Budget {
         Ok(labels::matches(selector, labels))
     }
 
-    /// Refunds the rules, ranges and addresses charged since `earlier`. Steps are not refunded.
+    /// Resets the counts of rules, ranges and addresses to those in `earlier`. Label and port name
+    /// comparisons stay counted.
     pub fn refund(&mut self, earlier: Self) {
         *self = Self { steps: self.steps, ..earlier };
     }

@@ -53,7 +53,8 @@ impl Cluster {
     pub fn put_pod(&mut self, key: &ObjectKey, manifest: Option<&Manifest>) -> bool {
         let mut pod = manifest.and_then(Pod::read);
         match (&mut pod, self.pods.get(key)) {
-            // The watch may lag so far that it shows the pod before it was bound.
+            // Keep the node and addresses that the agent reported: the watch may lag so far that it still
+            // shows the pod as unbound.
             (Some(pod), Some(known))
                 if self.arrived.contains(key) && (pod.node == known.node || pod.uid == known.uid) =>
             {
@@ -118,8 +119,8 @@ impl Cluster {
         for (namespace, name) in PROXY_IDENTITIES {
             let labels = [("name", name), ("instance", name), ("component", "controller")];
             let labels = labels.map(|(key, value)| (format!("app.kubernetes.io/{key}"), value.to_owned()));
-            // No real pod or node can have this name. Use distinct node names, because pods on one node
-            // cannot share addresses.
+            // The colon keeps this synthetic pod's name distinct from all real pod and node names. Each
+            // synthetic pod also gets its own node name, because pods on one node cannot share addresses.
             let name = format!("kontiki:{name}");
             let addresses = addresses.iter().copied().collect();
             let pod = Pod { labels: Some(labels.into()), node: name.clone(), addresses, ..Pod::default() };
@@ -185,9 +186,9 @@ impl Cluster {
         pods
     }
 
-    /// Whether a pod's reported addresses are plausible. With the built-in network, a remote pod's addresses
-    /// must be in its node's pod CIDRs. The check is enabled by this node's label, which the other node
-    /// cannot change.
+    /// Whether a pod's reported addresses are plausible. With the built-in pod network, a remote pod's
+    /// addresses must be in its node's pod CIDRs. Whether that network is in use is read from this node's own
+    /// label, so a remote node cannot disable the check.
     fn is_plausible(&self, pod: &Pod, own_node: &str) -> bool {
         let is_built_in = self.networks.get(own_node).is_some_and(|own| own.is_built_in);
         // The synthetic pods for DNS and the ingress proxy have no UID.

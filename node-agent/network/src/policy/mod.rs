@@ -8,9 +8,9 @@
 //!   forwarded packet --egress map, by source--> chain of that pod --ingress map, by destination--> chain of that pod --> out
 //! ```
 //!
-//! A pod that no policy selects is in neither map. Each `from` or `to` list becomes one address set, so a
-//! rule costs one lookup, and adding or removing a pod changes one element. Service DNAT happens earlier, so
-//! policies see pod addresses.
+//! A pod that no policy selects is in neither the ingress nor the egress nftables map. Each `from` or `to`
+//! list becomes one address set, so a rule costs one lookup, and adding or removing a pod changes one set
+//! element. Service DNAT happens earlier, so policies see pod addresses.
 //!
 //! | module | responsibility |
 //! |---|---|
@@ -118,7 +118,8 @@ pub struct Enforcer {
 pub struct Handle {
     arrivals: mpsc::Sender<Arrival>,
     proxy_ports: watch::Sender<BTreeSet<(Protocol, u16)>>,
-    /// Set until policies are first listed, if the previous agent last saw none.
+    /// Whether the cluster is assumed to have no policies because the previous agent last saw none. Cleared
+    /// when policies are first listed.
     presumes_no_policies: Arc<AtomicBool>,
 }
 
@@ -232,8 +233,8 @@ impl Enforcer {
                 () = self.loader.tampered() => loaded.rules = None,
                 _ = policy_changes.next_batch() => {}
                 Some(arrival) = self.arrivals.recv() => {
-                    // Without policies there is nothing to wait for. If one was just created, the caller
-                    // retries.
+                    // Without policies, the new pod can start at once. If a policy was just created, send no
+                    // confirmation, so that the node agent asks again.
                     if policies.is_empty() {
                         let _ = arrival.isolated.send(());
                     }
@@ -301,7 +302,8 @@ impl Enforcer {
             }
             if !failed {
                 for isolated in waiting.drain(..) {
-                    // The caller may have stopped waiting.
+                    // Ignore a failed send, because the task that is starting the pod may have stopped
+                    // waiting.
                     let _ = isolated.send(());
                 }
             }
@@ -328,8 +330,8 @@ impl Enforcer {
         }
     }
 
-    /// Registers a new pod and returns whether anything changed. `is_loaded` indicates that the kernel holds
-    /// the last plan.
+    /// Registers a new local pod and returns whether anything changed. `is_loaded` indicates that the kernel
+    /// holds the most recently computed rules.
     fn admit(
         &self,
         arrival: Arrival,
@@ -338,15 +340,16 @@ impl Enforcer {
         is_loaded: bool,
     ) -> bool {
         let Arrival { key, pod, isolated } = arrival;
-        // If the caller gave up, the pod may have terminated and its addresses may have been reused.
+        // If the task that is starting the pod has stopped waiting, the pod may have terminated and its
+        // addresses may have been reused.
         if isolated.is_closed() {
             return false;
         }
         // Static pods do not specify a node name.
         let is_new = cluster.pod_arrived(&key, facts::Pod { node: self.options.node_name.clone(), ..pod });
         if is_loaded && !is_new && waiting.is_empty() {
-            // The last plan already covers this pod. Waiting for the next plan could delay the pod
-            // indefinitely while transactions are slow and policies keep changing.
+            // The loaded rules already cover this pod. Waiting for the next update could delay the pod
+            // indefinitely while nftables transactions are slow and policies keep changing.
             let _ = isolated.send(());
         } else {
             waiting.retain(|isolated| !isolated.is_closed());

@@ -148,8 +148,8 @@ fn isolated(
                     && Family::of(*address) == family
                     && against.get(&(direction, *address)) != Some(*chain)
             });
-            let shown = changed.map(|((_, address), chain)| format!("{address} : jump {chain}"));
-            writer.elements(verb, &format!("{way}-{suffix}"), shown);
+            let rendered = changed.map(|((_, address), chain)| format!("{address} : jump {chain}"));
+            writer.elements(verb, &format!("{way}-{suffix}"), rendered);
         }
     }
 }

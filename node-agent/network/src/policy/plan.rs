@@ -55,17 +55,20 @@ struct Namespace<'a> {
     cluster: &'a Cluster,
     pods: &'a Pods<'a>,
     budget: Budget,
-    /// All generated sets, including those of policies that were later skipped.
+    /// All nftables sets generated for the namespace, including those of policies that were later skipped for
+    /// exceeding a limit.
     sets: BTreeMap<String, Set>,
 }
 
 impl<'a> Namespace<'a> {
     fn plan(mut self, local: &[&'a Pod], plan: &mut RuleSet) {
         let mut policies: Vec<(&ObjectKey, &Policy)> = self.cluster.policies_in(self.name).collect();
-        // Plan small policies first, so that the large ones exceed the budget.
+        // Plan small policies first, so that if the budget runs out, it is the large policies that are
+        // skipped.
         policies.sort_by_key(|(_, policy)| policy.size);
         let mut groups = self.group(local, &policies).unwrap_or_else(|why| {
-            // The selected pods are unknown, so isolate all of them.
+            // The namespace hit its policy cost limit before the pod selectors were evaluated, so fail closed
+            // and isolate all of its local pods.
             plan.left_out
                 .extend(policies.iter().map(|(key, _)| ((key.namespace.clone(), key.name.clone()), why)));
             let rules = [Direction::Ingress, Direction::Egress].map(|way| (way, BTreeSet::new())).into();
@@ -250,8 +253,8 @@ impl<'a> Namespace<'a> {
         self.keep(&name("", &(&policy_rule.peers_name, &policy_rule.names)), elements.into_iter())
     }
 
-    /// Stores elements in one set per kind and returns the set names. Every use of a set is charged to the
-    /// budget.
+    /// Stores elements in one nftables set per element type, and returns the set names. Every use of a set
+    /// counts toward the namespace's limits.
     fn keep(
         &mut self,
         selection: &str,

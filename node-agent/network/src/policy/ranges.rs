@@ -145,8 +145,8 @@ mod tests {
         ];
         for (blocks, expect) in table {
             let ranges = Ranges::of(blocks.iter());
-            let shown: Vec<_> = ranges.iter().map(|(first, last)| format!("{first}-{last}")).collect();
-            assert_eq!(shown, expect, "{blocks:?}");
+            let rendered: Vec<_> = ranges.iter().map(|(first, last)| format!("{first}-{last}")).collect();
+            assert_eq!(rendered, expect, "{blocks:?}");
         }
         let ranges = Ranges::of([block("10.0.0.0/24", &["10.0.0.5/32"])].iter());
         for (address, expect) in

@@ -17,7 +17,7 @@ pub enum Direction {
     Egress,
 }
 
-/// The element type of a set.
+/// The element type of an nftables set.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Kind {
     /// Pod addresses, which change frequently.
@@ -30,7 +30,7 @@ pub enum Kind {
     Ports,
 }
 
-/// An element of a set.
+/// An element of an nftables set.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Element {
     /// One address.
@@ -66,7 +66,7 @@ pub enum Ports {
 /// A rule that allows traffic.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Rule {
-    /// The name of the peer set; `None` matches any peer.
+    /// The name of the nftables set that holds the allowed peers; `None` matches any peer.
     pub set: Option<String>,
     /// The destination ports.
     pub ports: Ports,
@@ -101,9 +101,11 @@ pub struct RuleSet {
     pub pods: BTreeSet<IpAddr>,
     /// The ports on which the local ingress proxy listens.
     pub proxy_ports: BTreeSet<(Protocol, u16)>,
-    /// Policies that exceeded the budget and allow nothing on this node, by namespace and name.
+    /// The policies that exceeded their namespace's cost limit and therefore allow nothing on this node, by
+    /// namespace and name.
     pub left_out: BTreeMap<(String, String), Exceeded>,
-    /// Sets by name. A name is derived from the selector, so it is stable as pods change.
+    /// The nftables sets by name. A name is derived from the policy's selector, so it stays the same as pods
+    /// change.
     pub sets: BTreeMap<String, Set>,
     /// Chains by name. A name is derived from the rules, so chains are immutable and shared by pods with the
     /// same rules.

@@ -32,7 +32,7 @@ pub struct Policy {
 /// One ingress or egress rule of a policy.
 #[derive(Clone, Debug, PartialEq)]
 pub struct PolicyRule {
-    /// A hash of the peers. Rules in one namespace with the same peers share their sets.
+    /// A hash of the rule's peers. Rules in one namespace with the same peers share their nftables sets.
     pub peers_name: String,
     /// Whether the rule lists no peers and so matches all.
     pub matches_any_peer: bool,

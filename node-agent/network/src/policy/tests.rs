@@ -426,11 +426,11 @@ fn a_pod_retrying_after_a_slow_transaction_waits_for_no_other() {
     let enforcer = Enforcer::with_loader(options(), Arc::new(Recorder::default()));
     let (mut cluster, mut waiting) = (cluster(), Vec::new());
     let mut is_answered = |waiting: &mut Vec<oneshot::Sender<()>>, is_loaded: bool| {
-        let (isolated, mut told) = oneshot::channel();
+        let (isolated, mut receiver) = oneshot::channel();
         let pod = facts::Pod { addresses: vec![[10, 0, 1, 9].into()], ..facts::Pod::default() };
         let arrival = Arrival { key: ObjectKey::new("x", "new"), pod, isolated };
         enforcer.admit(arrival, &mut cluster, waiting, is_loaded);
-        told.try_recv().is_ok()
+        receiver.try_recv().is_ok()
     };
     assert!(!is_answered(&mut waiting, true), "it is new");
     assert!(!is_answered(&mut waiting, true), "its transaction has not run");

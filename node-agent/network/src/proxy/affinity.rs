@@ -28,7 +28,7 @@ use super::{
 };
 use crate::nftables::Transaction;
 
-/// An entry point of a Service port.
+/// A way for clients to reach a Service port: through a Service address or through a node port.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Entry {
     /// One of the Service's addresses.
@@ -47,7 +47,7 @@ impl Entry {
     }
 }
 
-/// The affinity settings and endpoints of an entry point.
+/// The session affinity settings and endpoints for one Service address and port, or for one node port.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Affinity {
     /// The cluster IP and port. The client sets are named after it, so a client keeps the same endpoint
@@ -82,7 +82,7 @@ impl Affinity {
     }
 }
 
-/// Returns the names of all client sets.
+/// Returns the names of the nftables sets that record each endpoint's recent clients.
 pub(super) fn sets(chains: &BTreeMap<Entry, Affinity>) -> BTreeSet<String> {
     chains.values().flat_map(|affinity| affinity.backends.iter().map(|back| affinity.set(*back))).collect()
 }

@@ -62,13 +62,15 @@ mod tests {
             ("10.96.0.6:53", "10.244.0.2:53", true),
             ("10.96.0.7:53", "10.244.0.2:53", true),
             ("10.97.0.7:53", "10.244.0.2:53", true),
-            // Cluster DNS has an address in this range but is not a Service.
+            // Cluster DNS has an address in the Service CIDR, but its traffic is not translated like that of
+            // a Service.
             ("10.96.0.10:53", "10.96.0.10:53", false),
             ("192.0.2.1:30053", "10.244.0.2:53", false),
             ("192.0.2.1:30053", "10.244.0.3:53", true),
             ("192.0.2.1:30053", "192.0.2.1:30053", true),
             ("192.0.2.1:30054", "10.244.0.2:53", true),
-            // Another machine's port, and a host port.
+            // Flows to another machine's port and to a pod's host port are not Service flows, so they are
+            // never stale.
             ("192.0.2.9:30053", "192.0.2.9:30053", false),
             ("192.0.2.1:5353", "10.244.0.3:53", false),
         ] {

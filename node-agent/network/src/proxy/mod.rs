@@ -32,8 +32,9 @@
 //! at a time, and changes in the meantime are coalesced. A change to a Service or its endpoints replans only
 //! that Service.
 //!
-//! Each address and port has one owner, and each Service and namespace has an element budget. If nft still
-//! rejects a Service's rules, only that Service is skipped. Each affected Service gets an event.
+//! Each address and port belongs to one Service, and each Service and namespace may use only a limited number
+//! of nftables map elements. If nft still rejects a Service's rules, only that Service is skipped. Each
+//! affected Service gets an event.
 //!
 //! A proxy serves one IP family, so a dual-stack node runs two. After a transaction, UDP conntrack entries
 //! for removed endpoints are deleted (see [`flows`]).
@@ -281,7 +282,7 @@ impl Proxy {
         applied.as_ref()
     }
 
-    /// Records an event for each new fault.
+    /// Records an event for each new reason why a Service is not fully served.
     fn report(&self, faults: &plan::Faults, reported: &mut plan::Faults, services: &Informer<Service>) {
         for (key, why) in faults.iter().filter(|(key, why)| reported.get(*key) != Some(*why)) {
             if let Some((recorder, service)) = self.recorder.as_ref().zip(services.get(key)) {

@@ -33,7 +33,7 @@ impl Loader for Table {
 
 /// Returns a transaction that deletes the table.
 pub fn removal(options: &Options) -> String {
-    // Adding first makes the deletion succeed when there is nothing to delete.
+    // Add the table first, so that deleting it succeeds even if it did not exist.
     format!("add table {0} {1}\ndelete table {0} {1}\n", options.family().nft(), options.table)
 }
 
@@ -70,10 +70,12 @@ fn creation(options: &Options, desired: &Desired) -> String {
     text + &elements(options, &Desired::default(), desired)
 }
 
-/// Minimum number of `pick` chains. Most Services have fewer endpoints than this.
+/// Minimum number of `pick` chains. Each selects an endpoint for the Services with a given endpoint count,
+/// and most Services have fewer endpoints than this.
 const CHAINS_MIN: usize = 64;
 
-/// Returns the highest endpoint count that has a chain in a table created for `desired`.
+/// Returns the largest number of endpoints for which a table created for `desired` has an endpoint selection
+/// chain.
 pub(super) fn chains(desired: &Desired) -> usize {
     let picks = desired.services.values().chain(desired.node_ports.values());
     picks.map(|pick| pick.count).max().unwrap_or(0).next_power_of_two().max(CHAINS_MIN)
@@ -82,7 +84,8 @@ pub(super) fn chains(desired: &Desired) -> usize {
 /// Marks packets for masquerading, using the same bit as kube-proxy. Packets translated elsewhere, such as
 /// for host ports, keep their source address.
 const MARK: &str = "meta mark set meta mark | 0x4000";
-/// Clears the mark. Otherwise a tunnel's outer packet would inherit it and also be masqueraded.
+/// Clears the masquerade mark. Otherwise a tunnel's outer packet would inherit the mark and also be
+/// masqueraded.
 const UNMARK: &str = "meta mark set meta mark ^ 0x4000";
 
 /// The lookup key of the `node-ports` map.
@@ -116,8 +119,8 @@ fn skeleton(text: &mut String, options: &Options, chains: usize) {
         Family::V6 => ("icmpv6", "ip6 daddr != ::1 fib daddr type local", "", ""),
     };
     let (key, node_key) = (key(options.family()), NODE_KEY);
-    // A pool address is assigned to a node interface, but must expose only its Service. Drop packets for
-    // other ports before host port DNAT.
+    // An address from a load balancer pool is assigned to a node interface, but must expose only its Service.
+    // Drop packets for other ports before host port DNAT.
     let at_pool = format!("{ip} daddr @pool-addresses meta l4proto {{ tcp, udp, sctp }}");
     // Avoid `meta l4proto` here. In a set of ranges, nft 1.0.6 swaps its bytes in a way that new kernels
     // reject.
@@ -212,7 +215,8 @@ pub fn difference(options: &Options, before: &Desired, after: &Desired) -> Optio
     (chains(after) <= chains(before)).then(|| elements(options, before, after))
 }
 
-/// Like [`difference`], for callers that know that enough chains exist.
+/// Like [`difference`], for callers that know that the table already has a chain for every endpoint count in
+/// `after`.
 pub(super) fn elements(options: &Options, before: &Desired, after: &Desired) -> String {
     let mut writer = Transaction::new(options.family().nft(), &options.table);
     // Delete old elements first, because an existing key cannot be added. Verdict maps are updated first on
@@ -271,8 +275,8 @@ fn changed<'a, K: Ord, V: PartialEq>(
     of.iter().filter(move |(key, value)| against.get(*key) != Some(*value))
 }
 
-/// Returns the rules of an affinity chain. It marks packets like the `pick` chains, and falls back to one of
-/// them.
+/// Returns the rules of a session affinity chain. It marks packets for masquerading like the `pick` chains,
+/// which choose a random endpoint, and falls back to one of those chains.
 fn affinity_rules(options: &Options, entry: Entry, affinity: &Affinity) -> Vec<String> {
     let (mark, prefix) = match entry {
         Entry::Address(_) => (format!("{} != @keep-source-of {MARK}", key(options.family())), ""),

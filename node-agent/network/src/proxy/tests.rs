@@ -198,7 +198,7 @@ fn incremental_planning_matches_full_planning() {
             let service = serde_json::from_value(json!({"metadata": metadata, "spec": spec})).unwrap();
             planner.put(&[(key, (!is_gone).then(|| Arc::new(service)))], &[])
         } else {
-            // Slices move between Services, and Services share pods.
+            // Randomly move EndpointSlices between Services, and let Services share pods.
             metadata["labels"] =
                 json!({"kubernetes.io/service-name": format!("s{}", (number + 6 * random(2)) % 8)});
             let endpoints: Vec<Value> =
@@ -591,9 +591,9 @@ impl Drop for InNamespace {
 
 pub(crate) fn namespace(name: &str) -> Option<InNamespace> {
     let name = format!("{name}-{}", std::process::id());
-    let made = std::process::Command::new("ip").args(["netns", "add", &name]).status();
+    let created = std::process::Command::new("ip").args(["netns", "add", &name]).status();
     let nft = std::process::Command::new("nft").arg("--version").output();
-    if !made.is_ok_and(|status| status.success()) || nft.is_err() {
+    if !created.is_ok_and(|status| status.success()) || nft.is_err() {
         test_support::skip("root, ip or nft");
         return None;
     }

@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 use super::{FAMILIES, InNamespace, Node, block_on, cluster, create_service, inside, ip, wait_for};
 use crate::Family;
 
-/// Enough clients that they never all pick the same endpoint by chance.
+/// The number of test clients: enough that they never all reach the same endpoint by chance.
 const CLIENTS: u8 = 32;
 
 /// Clients on the router, a Service proxied by the first node, and one backend pod per node.
@@ -80,9 +80,9 @@ impl<'a> Scene<'a> {
                 let _ = socket.send_to(name.as_bytes(), to);
                 std::thread::sleep(Duration::from_millis(1));
                 pod = self.servers.iter().position(|server| {
-                    let mut heard =
+                    let mut received =
                         std::iter::from_fn(|| server.recv(&mut buffer).ok().map(|n| buffer[..n].to_vec()));
-                    heard.any(|packet| packet == name.as_bytes())
+                    received.any(|packet| packet == name.as_bytes())
                 });
                 pod.is_some()
             });
@@ -127,7 +127,8 @@ fn affinity_survives_pod_churn_until_the_timeout() {
         scene.serve(&[0, 1, 2]);
         assert_eq!(scene.pods(scene.service), first, "a new pod takes nobody away");
 
-        // The changed timeout shows that the restarted proxy has written the table.
+        // Restart the proxy and change the affinity timeout. Seeing the new timeout in nftables shows that
+        // the restarted proxy has rewritten the table.
         drop(proxy);
         proxy = nodes[0].proxy(&objects);
         scene.remember_for(7200);

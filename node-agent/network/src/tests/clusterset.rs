@@ -86,7 +86,7 @@ fn pods_of_two_clusters_talk_with_their_own_addresses_and_reach_nothing_else() {
         let to = server.local_addr().unwrap();
         assert_eq!(round_trip(&socket_in(&one.node.namespace, family, 0), to, &server, 10), gateway(&one));
 
-        // A neighbor that uses the node as its router.
+        // A neighboring machine that uses the node as its router must not get into the cross-cluster tunnel.
         let server = three.node.socket(family, 0);
         let (cidr, by) = (three.node.peer.pod_cidrs[at], one.node.peer.addresses[at]);
         ip(&router, &format!("route add {cidr} via {by}"));
@@ -133,8 +133,8 @@ fn a_missing_device_leaks_no_plaintext_and_fails_probes() {
     inside(&one.node.namespace, || block_on(one.tunnel.changed_externally()));
     probe_until(true);
 
-    // The router would receive any packet that takes the default route. Either the routes or the rules alone
-    // must prevent that.
+    // Give the router the remote pod's address, so that it receives any packet that leaks through the default
+    // route. The unreachable routes and the nftables rules must each prevent that on their own.
     ip(&router, "address add 10.244.3.2/32 dev lan1");
     let (client, server) = (one.node.socket(Family::V4, 0), socket_in(&router, Family::V4, 7));
     let leaks = || arrives(&client, "10.244.3.2:7".parse().unwrap(), &server);

@@ -29,12 +29,12 @@ fn a_pod_sends_only_with_its_own_addresses() {
                     socket.send_to(b"f", victim.local_addr().unwrap()).unwrap();
                 }
                 honest.send_to(b"h", victim.local_addr().unwrap()).unwrap();
-                let (mut byte, mut is_heard) = ([0], false);
+                let (mut byte, mut received) = ([0], false);
                 while let Ok((_, from)) = victim.recv_from(&mut byte) {
                     assert_eq!(&byte, b"h", "from {from}");
-                    is_heard = true;
+                    received = true;
                 }
-                is_heard
+                received
             });
         }
     }

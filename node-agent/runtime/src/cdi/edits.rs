@@ -99,7 +99,8 @@ impl DeviceNode {
         if let Some(mode) = self.file_mode {
             node["fileMode"] = json!(mode & 0o777);
         }
-        // Default to the container's user and group, which otherwise could not use the device.
+        // Make the container's user and group the default owner of the device node, because the container
+        // otherwise could not use it.
         for (field, owner) in [("uid", self.uid), ("gid", self.gid)] {
             let of_process = document["process"]["user"][field].as_u64().filter(|id| *id > 0);
             if let Some(id) = owner.map(u64::from).or(of_process) {

@@ -88,7 +88,7 @@ fn extract(file: &Path, directory: &Path) -> Result<()> {
         }
         match entry.header().entry_type() {
             tar::EntryType::Regular => {
-                // Refuses to write through a link that the archive planted.
+                // `create_new` refuses to write through a link created by an earlier archive entry.
                 let mut output = File::create_new(&target).map_err(failed)?;
                 std::io::copy(&mut entry, &mut output).map_err(failed)?;
             }

@@ -159,7 +159,7 @@ pub struct Defaults {
     pub labels: BTreeMap<String, String>,
 }
 
-/// Docker writes `null` for an empty list.
+/// Deserializes `null` as the default value, because Docker writes `null` for an empty list.
 pub(super) fn nullable<'de, D, T>(deserializer: D) -> Result<T, D::Error>
 where
     D: serde::Deserializer<'de>,

@@ -68,6 +68,6 @@ fn copy_attributes(from: &File, to: &File) -> io::Result<()> {
     }
     fchown(to, Some(wanted.uid()), Some(wanted.gid()))?;
     to.set_permissions(wanted.permissions())?;
-    // Fsync here, because the layer may already be recorded as flushed.
+    // Fsync this directory, because the background flush of its layer may already have finished.
     to.sync_all()
 }

@@ -26,7 +26,7 @@ pub struct Progress {
 /// The set of active pulls.
 #[derive(Debug, Default)]
 pub struct Pulls {
-    /// Finished pulls are pruned when the next pull starts.
+    /// The image name and progress of each pull. Finished pulls are removed when the next pull starts.
     all: Mutex<Vec<(Reference, Weak<Mutex<Progress>>)>>,
 }
 

@@ -72,8 +72,8 @@ impl Puller {
         auth: Option<&AuthConfig>,
         progress: &Mutex<Progress>,
     ) -> Result<Image> {
-        // The tag is not resolved when a digest is given, so it must not be bound to this image for other
-        // pods.
+        // Drop the tag if the reference also has a digest. The tag is not looked up in that case, so
+        // recording it could give other pods the wrong image for that tag.
         let name = &Reference { tag: name.tag.clone().filter(|_| name.digest.is_none()), ..name.clone() };
         let file = self.registries.clone();
         let endpoints = blocking(move || file.read()).await?.endpoints(name, auth);
@@ -123,8 +123,8 @@ impl Attempt<'_> {
         let (name, manifest_bytes) = self.manifest().await?;
         let manifest: Manifest =
             serde_json::from_slice(&manifest_bytes).map_err(Error::parse("image manifest"))?;
-        // If the manifest is known, all of its blobs were pulled from this repository before, and the
-        // registry has just granted this pull access to it.
+        // If this manifest is already stored, its layers need no further access check: they were all pulled
+        // from this repository before, and the registry has just granted this pull access to the manifest.
         let known = store.find(&self.name.at(&digest_of(&manifest_bytes)));
         let known = known.and_then(|image| store.document(&image.id).ok());
         let is_known = known.is_some();
@@ -207,7 +207,7 @@ impl Attempt<'_> {
         let origin = self.repository.used_credentials().then_some(origin);
         let turn = self.puller.unpacks.clone().acquire_owned().await;
         blocking(move || {
-            // Unpacking continues if the pull is canceled, so it must own the guards.
+            // Move the guards into the unpacking task, which keeps running if the pull is canceled.
             let _held = (lock, turn, work);
             let file = std::fs::File::open(&path).map_err(Error::file("opening", &path))?;
             store.add_layer(&lease.layers[position], file, origin).map(drop)

@@ -164,7 +164,8 @@ impl Registries {
             let is_registry = hosts(&url).any(|host| is_same(&host, &name.registry));
             let own = hosts(&url).find_map(|host| entry(&self.configs, &host)?.as_ref());
             let wildcard = self.configs.get("*").and_then(Option::as_ref);
-            // A pod can name any registry, so wildcard credentials are sent only to configured mirrors.
+            // A pod can name any registry, so the credentials configured for `*` are sent only to configured
+            // mirrors.
             let of_node = own.or(wildcard.filter(|_| is_listed)).and_then(|config| config.auth.as_ref());
             let of_pod = of_pod.filter(|_| is_registry || of_node.is_none()).cloned();
             Endpoint {

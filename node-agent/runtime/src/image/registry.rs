@@ -174,8 +174,8 @@ impl Repository {
     /// Sends a request and follows redirects. A request with a body is not redirected, because the body
     /// contains a secret.
     ///
-    /// reqwest's redirect handling drops `Authorization` for only one hop, and would send it again if the new
-    /// host redirected to itself.
+    /// Redirects are followed manually, because reqwest drops `Authorization` for only one hop and would send
+    /// it again if the new host redirected to itself.
     async fn follow(&self, request: RequestBuilder) -> Result<Response> {
         let mut request = request.build().map_err(unavailable)?;
         for _ in 0..=REGISTRY_REDIRECTS_MAX {
@@ -204,8 +204,8 @@ impl Repository {
         }
         let basic = auth.and_then(basic);
         let Challenge::Bearer(parameters) = challenge else { return Ok(basic) };
-        // Require TLS. Otherwise a registry could make the node fetch a token from the cloud metadata service
-        // and send it to the registry.
+        // Require HTTPS for the token server, unless the registry itself uses HTTP. Otherwise a registry
+        // could make the node fetch a token from the cloud metadata service and send it to the registry.
         let is_secure = |url: &Url| url.scheme() == "https" || self.endpoint.url.scheme() == "http";
         let insecure = || Error::Unauthorized("the registry does not specify an HTTPS token service".into());
         let realm = parameters.get("realm").and_then(|realm| Url::parse(realm).ok());

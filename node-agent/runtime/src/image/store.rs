@@ -69,7 +69,8 @@ struct LayerRecord {
     /// The boot ID at the time of unpacking. Cleared once the layer has been flushed to disk.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     unflushed_in: Option<String>,
-    /// The layer's sources, if it has only ever been pulled with credentials. Empty for a public layer.
+    /// The registries and blob digests from which the layer was pulled, if it has only ever been pulled with
+    /// credentials. Empty for a public layer.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     origins: Vec<Origin>,
     #[serde(default)]
@@ -198,8 +199,8 @@ impl Store {
         image.layers.iter().rev().map(|name| self.layers_dir().join(name)).collect()
     }
 
-    /// Adds an image from its manifest and configuration. Calls `layer` to read each missing layer. `names`
-    /// are reassigned from any other image.
+    /// Adds an image from its manifest and configuration. Calls `layer` to read each missing layer. Any of
+    /// `names` that refers to another image is moved to this one.
     pub fn add<'a>(
         &self,
         manifest_bytes: &[u8],
@@ -255,7 +256,8 @@ impl Store {
             layers.push(Layer { chain_id, diff_id: diff_id.clone() });
         }
         let lease = Arc::new(Lease { layers });
-        // Wait for any running sweep, which would not see this lease.
+        // Wait for any running sweep of unused layers. It would not see the new lease and could delete the
+        // leased layers.
         let _no_sweep = self.layers.lock();
         let mut leases = self.leases.lock();
         leases.retain(|other| other.strong_count() > 0);
@@ -263,14 +265,14 @@ impl Store {
         Ok(lease)
     }
 
-    /// Returns the authenticated sources of a layer, or `None` if it is not stored. The list is empty for a
-    /// public layer.
+    /// Returns the sources from which a layer was pulled with credentials, or `None` if the layer is not
+    /// stored. The list is empty for a public layer.
     pub fn layer_origins(&self, layer: &Layer) -> Result<Option<Vec<Origin>>> {
         Ok(self.layer_record(layer)?.map(|record| record.origins))
     }
 
-    /// Unpacks and verifies a leased layer, and returns its size in bytes. `origin` is set if it was pulled
-    /// with credentials.
+    /// Unpacks and verifies a layer, and returns its size in bytes. The caller must hold a lease that
+    /// protects the layer from garbage collection. `origin` is set if the layer was pulled with credentials.
     pub fn add_layer(&self, layer: &Layer, source: impl Read, origin: Option<Origin>) -> Result<u64> {
         let work = self.work_dir()?;
         let unpacking = work.path().join("layer");
@@ -328,8 +330,9 @@ impl Store {
             return Ok(None);
         }
         let record = files::read_json::<LayerRecord>(&path)?;
-        // Directory names are truncated chain IDs, because all layers must fit in one page of mount options.
-        // An attacker could craft a prefix collision, so compare the full ID.
+        // Directory names are truncated chain IDs, because the paths of all layers must fit in one memory
+        // page of overlayfs mount options. An attacker could craft a prefix collision, so compare the full
+        // ID.
         if record.chain_id != layer.chain_id {
             return Err(Error::Image(format!(
                 "layer {} cannot be stored: its ID prefix collides with {}",
@@ -533,7 +536,8 @@ fn chain_id(parent: Option<&str>, diff_id: &str) -> String {
     parent.map_or_else(|| diff_id.to_string(), |parent| digest_of(format!("{parent} {diff_id}").as_bytes()))
 }
 
-/// Truncates a chain ID to 64 bits, so that 127 layers fit in one page of mount options.
+/// Truncates a chain ID to 64 bits, so that the paths of 127 layers fit in the overlayfs mount options, which
+/// are limited to one memory page.
 fn directory_name(chain_id: &str) -> String {
     chain_id.trim_start_matches("sha256:").chars().take(16).collect()
 }

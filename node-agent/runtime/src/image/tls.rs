@@ -16,7 +16,8 @@ pub fn client_config(tls: &Tls) -> Result<ClientConfig> {
     let listed = named(&tls.ca_file).map_or(Ok(Vec::new()), |path| certificates(&path))?;
     let mut roots = system_roots();
     roots.add_parsable_certificates(listed.iter().cloned());
-    // Most private registries have a certificate from `openssl req -x509`, which is also their `ca_file`.
+    // Most private registries use a self-signed certificate from `openssl req -x509`, so `ca_file` may
+    // contain the server certificate itself.
     let trust = match tls.insecure_skip_verify {
         true => Trust::insecure(),
         false => Trust::listed(roots, listed, Listed::AnyIssuer),

@@ -201,7 +201,7 @@ struct Layer<'a> {
 impl Layer<'_> {
     fn add(&self, entry: &mut Entry<'_, impl Read>, directories: &mut Vec<(PathBuf, i64)>) -> io::Result<()> {
         if entry.header().entry_type().is_pax_global_extensions() {
-            // Archive-wide metadata, such as a commit ID, rather than a file.
+            // This entry describes no file. It holds archive-wide metadata, such as a commit ID.
             return Ok(());
         }
         let path = clean(&PathBuf::from(OsStr::from_bytes(&entry.path_bytes())))?;

@@ -68,7 +68,8 @@ impl AppArmor {
         let is_missing = fs::read_to_string(LOADED).is_ok_and(|list| !names(&list).contains(name.as_str()));
         match (is_missing, name == DEFAULT) {
             (false, _) => {}
-            // `aa-remove-unknown` removes every profile that has no file in /etc.
+            // Reload the default profile if it is missing: `aa-remove-unknown` unloads every profile that has
+            // no file in `/etc`.
             (true, true) => load_default()?,
             (true, false) => return Err(Error::Invalid(format!("apparmor profile not found {name}"))),
         }

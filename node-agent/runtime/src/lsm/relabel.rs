@@ -33,7 +33,8 @@ fn set_attribute(path: &Path, name: &str, value: &str) -> Result<()> {
         return Err(Error::Invalid(format!("SELinux relabeling of {} is not allowed", path.display())));
     }
     let labelled = rustix::fs::open(path, OFlags::PATH | OFlags::CLOEXEC, Mode::empty()).and_then(|top| {
-        // The root is labeled last, so a matching label means that an earlier relabel completed.
+        // The top directory is labeled last, so if it already has the label, an earlier relabel of the whole
+        // tree completed.
         let mut present = [0; 256];
         let length = rustix::fs::getxattr(fd_path(&top), name, &mut present).unwrap_or(0);
         if present[..length].strip_suffix(&[0]).unwrap_or(&present[..length]) == value.as_bytes() {

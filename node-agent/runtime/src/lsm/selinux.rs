@@ -17,7 +17,7 @@ use crate::error::{Error, Result};
 
 /// Number of MCS categories available to containers: `c0` to `c1023`.
 const CATEGORIES: u64 = 1024;
-/// The level for files that every container may access.
+/// The SELinux MCS level for files that every container may access.
 const SHARED_LEVEL: &str = "s0";
 
 /// The level of SELinux support on this node.
@@ -55,8 +55,8 @@ impl Label {
         Some(Self { user: parts.next()?, role: parts.next()?, kind: parts.next()?, level: parts.next()? })
     }
 
-    /// Returns this label with the shared level, for files that all containers in a pod access regardless of
-    /// their levels.
+    /// Returns this label with the MCS level `s0`, for files that all containers in a pod must access
+    /// regardless of their own levels.
     pub fn shared(&self) -> Self {
         Self { level: SHARED_LEVEL.into(), ..self.clone() }
     }
@@ -96,7 +96,8 @@ impl SeLinux {
         }
     }
 
-    /// Returns a container's labels. `pod_level` is the default level.
+    /// Returns a container's SELinux labels. `pod_level` is the MCS level to use if the container specifies
+    /// none.
     pub fn labels(&self, security: &Security, pod_level: &str) -> Result<Option<Labels>> {
         // Many charts set `seLinuxOptions: {}`, which is treated as unset.
         let requested =
@@ -140,8 +141,8 @@ fn setting<'a>(text: &'a str, name: &str) -> Option<&'a str> {
     pairs.find(|(key, _)| key.trim() == name).map(|(_, value)| value.trim().trim_matches('"'))
 }
 
-/// Returns an unused level with two categories. The search starts at a random position, so that concurrently
-/// created pods get different levels.
+/// Returns an SELinux MCS level with two categories that is not in `taken`. The search starts at a random
+/// position, so that concurrently created pods get different levels.
 pub fn free_level(random: u32, taken: &BTreeSet<String>) -> String {
     let numbers = (0..CATEGORIES * CATEGORIES).map(|step| u64::from(random) + step);
     let pairs = numbers.map(|number| (number / CATEGORIES % CATEGORIES, number % CATEGORIES));

@@ -6,8 +6,8 @@
 //!                └─ other ─────▶ kill process                                             └─▶ fail
 //! ```
 //!
-//! Each system call costs about ten comparisons regardless of profile size: adjacent numbers with the same
-//! verdict form a range, and ranges are found by binary search.
+//! Filtering a system call takes about ten comparisons regardless of profile size: adjacent system call
+//! numbers with the same verdict form a range, and ranges are found by binary search.
 
 use std::collections::BTreeMap;
 
@@ -189,7 +189,7 @@ fn jump(distance: usize) -> Instruction {
     Instruction(JUMP, 0, 0, u32::try_from(distance).unwrap_or(u32::MAX))
 }
 
-/// Emits a binary search over the ranges.
+/// Emits BPF instructions that binary-search the ranges of system call numbers.
 fn search(ranges: &[(u32, Verdict)]) -> Vec<Instruction> {
     match ranges {
         [] => Vec::new(),
@@ -252,8 +252,8 @@ fn test((condition, lower_only): &Test) -> Vec<Instruction> {
     let mut program = Vec::new();
     if !lower_only {
         program.push(load_upper);
-        // If the upper halves differ, they decide the result, and the two instructions for the lower half are
-        // skipped.
+        // If the upper 32 bits of the argument and the operand differ, they decide the result, and the two
+        // instructions that compare the lower 32 bits are skipped.
         match op {
             Operator::Equal => program.push(Instruction(IF_EQUAL, 0, FAIL, upper)),
             Operator::NotEqual => program.push(Instruction(IF_EQUAL, 0, 2, upper)),
@@ -370,7 +370,8 @@ mod tests {
             assert_eq!(run(&program, x86.audit(), mount, [0; 6]), 0x8000_0000, "it is not named");
         }
         let ioctl = number(HOST_ARCHITECTURES[0], "ioctl").unwrap();
-        // `TIOCSTI` injects terminal input. The kernel reads only 32 bits of the command.
+        // The `TIOCSTI` ioctl injects terminal input. The kernel reads only the lower 32 bits of an ioctl
+        // command, so setting the upper bits must not bypass the filter.
         for command in [0x5412, 1 << 32 | 0x5412] {
             assert_eq!(run(&program, HOST_ARCHITECTURES[0].audit(), ioctl, [0, command, 0, 0, 0, 0]), REFUSE);
         }

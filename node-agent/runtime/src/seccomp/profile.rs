@@ -31,7 +31,8 @@ pub struct Rule {
     /// The errno for the action, if it returns one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub errno_ret: Option<u32>,
-    /// Argument conditions, which must all hold. Multiple conditions on the same argument are alternatives.
+    /// Conditions on the system call's arguments, which must all hold. However, if two conditions test the
+    /// same argument, any one condition in the list is enough for a match.
     pub args: Option<Vec<Condition>>,
 }
 

@@ -63,7 +63,7 @@ pub fn number(architecture: Architecture, name: &str) -> Option<u32> {
     TABLE.get(name)?[architecture as usize]
 }
 
-/// Returns the first system call number beyond this table, ignoring ARM's private range.
+/// Returns the first system call number above all those in `data/syscalls.txt`, ignoring ARM's private range.
 pub fn newer(architecture: Architecture) -> u32 {
     const PRIVATE_TO_ARM: u32 = 0x0f_0000;
     let all = TABLE.values().filter_map(|row| row[architecture as usize]);

@@ -21,12 +21,12 @@ impl Runtime {
                 tracing::error!(sandbox = id, error = error.chain(), "skipping unreadable sandbox");
             }
         }
-        // Include unreadable sandboxes, because their pods may still be running.
+        // Include sandboxes whose records are unreadable, because their pods may still be running.
         let known = record::children(&self.options.root.join("sandboxes")).into_iter().collect();
         self.network.retain(&known)?;
         if let Err(error) = self.network.prepare().await {
-            // Not fatal: host-network pods are unaffected, and the next attempt reports the error for other
-            // pods.
+            // Not fatal: host-network pods do not need the pod network. For other pods, the next attempt to
+            // prepare it reports the error.
             tracing::error!(error = crate::error::chain(&error), "preparing the pod network");
         }
         Ok(())
@@ -123,7 +123,8 @@ impl Runtime {
     }
 
     fn apply_state_by_id(&self, state: State) {
-        // An unknown container is still being created, and its initial state is read afterwards.
+        // Ignore an unknown container: it is still being created, and its initial state is read after
+        // creation.
         if let Ok(container) = self.container(&state.id) {
             self.apply_state(&container, state);
         }

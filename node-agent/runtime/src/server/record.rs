@@ -69,19 +69,19 @@ pub struct ContainerRecord {
     pub stop_signal: i32,
 }
 
-/// Writes the configuration, and then the record.
+/// Writes the CRI configuration of a sandbox or container, and then its state record.
 pub fn save(directory: &Path, config: &impl Message, record: &impl Serialize) -> Result<()> {
     files::write_atomic(&directory.join("config.pb"), &config.encode_to_vec())?;
     update(directory, record)
 }
 
-/// Writes a changed record.
+/// Overwrites the saved state record of a sandbox or container.
 pub fn update(directory: &Path, record: &impl Serialize) -> Result<()> {
     files::write_json(&directory.join("record.json"), record)
 }
 
-/// Records a sandbox's cgroup before creating it, so that it is cleaned up even if the record is never
-/// written.
+/// Saves the path of a sandbox's cgroup before the cgroup is created, so that the cgroup is cleaned up even
+/// if the sandbox record is never written.
 pub fn save_cgroup(directory: &Path, group: &str) -> Result<()> {
     files::write_atomic(&directory.join("cgroup"), group.as_bytes())
 }

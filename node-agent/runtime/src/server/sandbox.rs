@@ -29,7 +29,7 @@ use crate::sys::{files, mounts};
 /// Polling interval for conditions that have no kernel notification.
 const POLL: Duration = Duration::from_millis(10);
 
-/// Attempts to remove the cgroup of an exiting shim, two seconds in total.
+/// Number of attempts to remove the cgroup of an exiting shim. Together they take two seconds.
 const SHIM_CGROUP_TRIES: u32 = 200;
 
 /// A pod sandbox.
@@ -45,7 +45,8 @@ pub struct Sandbox {
     pub alive: AtomicBool,
     /// Whether the shim is being shut down, so its exit is expected.
     pub ending: AtomicBool,
-    /// The shim's description, including its PID and that of the pause process, once known.
+    /// The shim's description of itself, including its PID and the PID of the pause process. `None` until the
+    /// shim has reported it.
     pub description: Mutex<Option<Description>>,
     /// Held while the pod is being stopped or removed.
     pub changing: tokio::sync::Mutex<()>,
@@ -346,7 +347,7 @@ impl Runtime {
         blocking(move || {
             mounts::unmount_below(&gone.directory)?;
             gone.pins.remove()?;
-            // The agent may still be using the cgroup.
+            // A failure is not fatal: the node agent may still be using the cgroup.
             if let Err(error) = cgroups.remove(&group) {
                 tracing::debug!(group, error = error.chain(), "cannot remove the pod's cgroup");
             }

@@ -29,7 +29,7 @@ pub struct Walk {
 }
 
 impl Walk {
-    /// Whether this result can be reused instead of walking again.
+    /// Whether this disk usage measurement can be reused instead of walking the writable layer again.
     fn is_reusable(&self, now: Instant, free: [u64; 2]) -> bool {
         let is_alike = |(then, now): (u64, u64)| then.abs_diff(now) <= then / 100 * WALK_DISK_PERCENT;
         self.inodes > WALK_ALWAYS_INODES_MAX
@@ -50,7 +50,7 @@ impl Container {
         if let Some(walk) = last.filter(|walk| walk.is_reusable(Instant::now(), free)) {
             return walk;
         }
-        // Writes to the image's `VOLUME`s also count toward the container's limit.
+        // Writes to the image's `VOLUME`s also count toward the container's ephemeral storage limit.
         let [root, volumes] =
             ["upper", super::record::ANONYMOUS_VOLUMES].map(|name| files::usage(&self.directory.join(name)));
         *last.insert(Walk { at: Instant::now(), free, bytes: root.0 + volumes.0, inodes: root.1 + volumes.1 })

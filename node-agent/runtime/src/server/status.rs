@@ -172,7 +172,7 @@ pub fn has_labels(labels: &HashMap<String, String>, selector: &HashMap<String, S
 }
 
 impl Runtime {
-    /// Publishes an event for a container, or for a sandbox if both IDs are equal.
+    /// Publishes a CRI event for the container `id`, or for the sandbox itself if `id` equals `sandbox`.
     pub(super) fn announce(&self, id: &str, sandbox: &str, kind: ContainerEventType) {
         if self.events.receiver_count() == 0 {
             return;

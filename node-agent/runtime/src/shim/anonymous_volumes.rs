@@ -24,8 +24,8 @@ const CAPABILITIES: &str = "security.capability";
 
 /// Creates the volumes from the mounted root file system, and adds them to the container's OCI spec.
 ///
-/// A volume at or below another mount is skipped, because it would hide the pod's data or part of `/proc`,
-/// `/sys` or `/dev`.
+/// An image `VOLUME` at or below another mount is skipped, because it would hide the pod's data or part of
+/// `/proc`, `/sys` or `/dev`.
 pub fn add(volumes: &AnonymousVolumes, root: &Path, label: Option<&str>, document: &mut Value) -> Result<()> {
     let Some(mounts) = document["mounts"].as_array_mut().filter(|_| !volumes.paths.is_empty()) else {
         return Ok(());

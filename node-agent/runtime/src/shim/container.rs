@@ -16,12 +16,12 @@ use nix::errno::Errno;
 use nix::libc;
 use tokio::sync::{Notify, mpsc, oneshot};
 
-use super::answer::StartOutcome;
 use super::first::{InitExecutor, Plan};
 use super::io::Stream;
 use super::log::{Log, Source};
 use super::protocol::{Create, Frame, Kind, Phase, State, UNKNOWN_EXIT_CODE};
 use super::root_guard::RootGuard;
+use super::start_outcome::StartOutcome;
 use super::stdio::Stdio;
 use super::users::Owner;
 use super::{Shim, anonymous_volumes, mount_error, procfs};
@@ -234,19 +234,21 @@ impl Shim {
         files::write_json(&bundle.join("config.json"), &document)?;
         self.cgroups.create_with_devices(&params.cgroup, &document["linux"]["resources"]["devices"])?;
         if users.is_some() {
-            // Create the cgroup before switching IDs. Otherwise the container's root would own it and could
-            // change its own limits.
+            // Create the cgroup before switching to the IDs of the pod's root user. Otherwise that user would
+            // own the cgroup, and the container could change its own limits.
             self.cgroups.create(&params.cgroup)?;
         }
-        // The mount points, devices and symlinks that libcontainer creates must belong to the pod's root.
+        // The mount points, devices and symlinks that libcontainer creates must belong to the root user of
+        // the pod's user namespace.
         let owner = users.map(|users| Owner::become_root_of(users.ids)).transpose()?;
-        make_directory(&params.overlay.target, &params.working_directory);
-        make_link_targets(&params.overlay.target, &document);
+        create_directory(&params.overlay.target, &params.working_directory);
+        create_link_targets(&params.overlay.target, &document);
         let (library, ends) = stdio.build(self.builder(&params.id, first)?, |builder| {
             builder.as_init(&bundle).with_systemd(false).with_detach(true).build()
         })?;
         drop((owner, guard));
-        // The container's mount namespace has its own copies of these mounts.
+        // Unmount the idmapped volumes on the host, because the container's mount namespace now has its own
+        // copies.
         params.volumes.iter().try_for_each(|volume| mounts::unmount(&volume.place))?;
         let pid =
             library.pid().ok_or_else(|| Error::Shim("the container has no init process".into()))?.as_raw();
@@ -288,7 +290,8 @@ impl Shim {
             }
             let target = params.bundle.join("proc");
             let pid = namespace.iter().nth(2).unwrap_or_default().to_string_lossy();
-            // The target container may have exited, and its PID may have been reused.
+            // Check that the PID still belongs to a running container in this pod: the target container may
+            // have exited, and its PID may have been reused.
             let runs = |other: &Rc<Container>| {
                 let state = other.state();
                 state.phase == Phase::Running && state.pid.to_string() == pid && self.is_child(state.pid)
@@ -352,7 +355,8 @@ impl Shim {
             tracing::warn!(%error, "cannot remove the CPU quota of an exited container");
         }
         if container.outputs.get() > 0 {
-            // Any process that still holds a pipe after the timeout is outside this container.
+            // Stop waiting for output after a timeout. The container's processes were killed, so any process
+            // that still holds an output pipe is outside this container.
             let _ = tokio::time::timeout(OUTPUT_DRAIN_TIMEOUT, container.drained.notified()).await;
         }
         container.stdin.borrow_mut().take();
@@ -464,7 +468,7 @@ fn refuse_linked_devices(root: &Path) -> Result<()> {
 
 /// Creates the targets of mount points that are dangling symlinks in the image, which libcontainer cannot do.
 /// If this fails, the mount reports the error.
-fn make_link_targets(root: &Path, document: &serde_json::Value) {
+fn create_link_targets(root: &Path, document: &serde_json::Value) {
     use rustix::fs::{Mode, OFlags, ResolveFlags};
     for mount in document["mounts"].as_array().into_iter().flatten().filter(|mount| mount["type"] == "bind") {
         let destination = mount["destination"].as_str().unwrap_or_default();
@@ -473,9 +477,9 @@ fn make_link_targets(root: &Path, document: &serde_json::Value) {
             continue;
         }
         if mount["source"].as_str().is_some_and(|source| Path::new(source).is_dir()) {
-            make_directory(root, &target.to_string_lossy());
+            create_directory(root, &target.to_string_lossy());
         } else if let (Some(parent), Ok(opened)) = (target.parent(), fs::File::open(root)) {
-            make_directory(root, &parent.to_string_lossy());
+            create_directory(root, &parent.to_string_lossy());
             let flags = OFlags::CREATE | OFlags::EXCL | OFlags::CLOEXEC;
             let resolve = ResolveFlags::IN_ROOT | ResolveFlags::NO_SYMLINKS;
             let _ = rustix::fs::openat2(&opened, &target, flags, Mode::from_raw_mode(0o644), resolve);
@@ -485,7 +489,7 @@ fn make_link_targets(root: &Path, document: &serde_json::Value) {
 
 /// Creates a directory inside `root`, such as a missing working directory. Symlinks in the image cannot
 /// escape the root.
-pub fn make_directory(root: &Path, directory: &str) {
+pub fn create_directory(root: &Path, directory: &str) {
     use rustix::fs::{Mode, OFlags, ResolveFlags};
     let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC;
     let resolve = ResolveFlags::IN_ROOT | ResolveFlags::NO_MAGICLINKS;

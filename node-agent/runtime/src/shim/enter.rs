@@ -35,7 +35,7 @@ use crate::sys::cgroup::Layout;
 use crate::sys::namespaces::Users;
 use crate::sys::{self, files, sockets};
 
-/// The helper's parameters, passed in a file that only root can read.
+/// The parameters of the exec helper process, passed in a file that only root can read.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct Entry {
     /// The container's cgroup.
@@ -53,7 +53,7 @@ pub struct Entry {
     pub oom_score_adj: Option<i32>,
 }
 
-/// Maximum size of the helper's message, which is a PID or an error.
+/// Maximum size of the exec helper's reply to the shim, which is a PID or an error.
 const MESSAGE_BYTES_MAX: u64 = 16 << 10;
 
 /// A running exec helper process.
@@ -111,8 +111,8 @@ impl Helper {
         self.pid
     }
 
-    /// Returns the command's PID after the helper has exited. The command briefly had access to the pipe, so
-    /// the caller must verify the PID.
+    /// Returns the command's PID after the exec helper has exited. The command briefly had access to the
+    /// reply pipe and could have forged the reply, so the caller must verify the PID.
     pub fn outcome(mut self) -> Result<i32> {
         let mut text = String::new();
         let read = (&mut self.message).take(MESSAGE_BYTES_MAX).read_to_string(&mut text);
@@ -158,8 +158,8 @@ fn take_descriptor(number: &str) -> Result<File> {
 fn enter(document: &Path, container: File) -> Result<u32> {
     let entry: Entry = files::read_json(document)?;
     if let Some(score) = entry.oom_score_adj {
-        // Set the score before the command starts, or its first children would inherit the shim's OOM
-        // protection.
+        // Set the OOM score before the command starts, or the command's first children would inherit the
+        // shim's OOM protection.
         adjust_oom_score(std::process::id().cast_signed(), score);
     }
     let process: Process = serde_json::from_value(entry.process).map_err(Error::parse("process document"))?;
@@ -213,7 +213,7 @@ fn connect(path: &Path) -> Result<std::os::unix::net::UnixStream> {
 fn open_terminal(shim: std::os::unix::net::UnixStream) -> Result<OwnedFd> {
     use rustix::net::{SendAncillaryBuffer, SendAncillaryMessage, SendFlags};
     let pair = nix::pty::openpty(None, None).map_err(Error::system("opening a terminal"))?;
-    // The container may have put anything at `/dev/ptmx`.
+    // Verify the device numbers, because the container may have replaced `/dev/ptmx` with any other file.
     if device(&pair.master)? != PTMX || device(&pair.slave)?.0 != PTS_MAJOR {
         return Err(Error::State("/dev/ptmx in the container is not a terminal multiplexer".into()));
     }

@@ -61,7 +61,8 @@ impl Shim {
             (None, Some(terminal)) => Ends::terminal(terminal)?,
             (None, None) => return Err(Error::Shim("the process has no terminal".into())),
         };
-        // After a rollback, the helper may be an older version that does not set the score.
+        // Set the OOM score here too: after a Kontiki downgrade, the exec helper may be an older version that
+        // does not set it.
         adjust_oom_score(pid, container.params.oom_score_adj);
         let disconnect_signal = match (params.kill_on_disconnect, params.tty) {
             (true, _) => Some(rustix::process::Signal::KILL),
@@ -84,7 +85,8 @@ impl Shim {
         let exited = tokio::time::timeout(EXEC_START_TIMEOUT, self.exit_of(helper.pid())).await;
         if exited.is_err() {
             if let Some(pid) = rustix::process::Pid::from_raw(helper.pid()) {
-                // The helper dies when the container is thawed, or has just exited.
+                // A frozen helper dies once the container is thawed. An error means that the helper has just
+                // exited.
                 let _ = rustix::process::kill_process(pid, rustix::process::Signal::KILL);
             }
             return Err(Error::Timeout("timed out starting a process; the container may be frozen".into()));
@@ -132,7 +134,7 @@ impl Running {
         };
         tokio::select! {
             code = code => {
-                // The client may have disconnected while the process kept running.
+                // Ignore a send error: the client may have disconnected while the process kept running.
                 let _ = send_frame(&mut *writer.lock().await, Kind::Exit, &code.to_be_bytes()).await;
             }
             () = input => {}
@@ -221,7 +223,7 @@ pub async fn attach(
     let copy = async {
         let mut detached = std::pin::pin!(async {
             detach.notified().await;
-            // Allow time for the output caused by the last input.
+            // Before detaching, give the container time to respond to the client's last input.
             tokio::time::sleep(OUTPUT_DRAIN_TIMEOUT).await;
         });
         let code = loop {

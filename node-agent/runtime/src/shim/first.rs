@@ -34,13 +34,13 @@ use rustix::fs::{Mode, OFlags, ResolveFlags};
 use rustix::thread::LinkNameSpaceType;
 use serde_json::{Value, json};
 
-use super::answer::StartOutcome;
-use super::container::make_directory;
+use super::container::create_directory;
 use super::io::pipe;
 use super::labels::Transition;
 use super::overmounts::Overmounts;
 use super::process::{Process, close_all_but};
 use super::propagation::Propagation;
+use super::start_outcome::StartOutcome;
 use super::users::UserNamespaceHandle;
 use crate::error::{Error, Result};
 use crate::seccomp::{Filter, Profile};
@@ -149,7 +149,8 @@ fn for_library(mut document: Value, procfs: Option<&Path>) -> Value {
         for ours in ["capabilities", "noNewPrivileges", "apparmorProfile", "selinuxLabel"] {
             process.remove(ours);
         }
-        // libcontainer would enter the working directory with full privileges while host files are open.
+        // Use `/` here. Otherwise libcontainer would enter the untrusted working directory with full
+        // privileges while host files are open.
         process.insert("cwd".into(), json!("/"));
         process.insert("user".into(), json!({"uid": 0, "gid": 0}));
     }
@@ -215,8 +216,9 @@ impl Executor for InitExecutor {
             .and_then(|()| self.propagation.apply())
             .and_then(|()| self.overmounts.apply());
         mounted.map_err(|error| ExecutorValidationError::ArgValidationError(error.chain()))?;
-        // A volume may hide the directory that the shim created in the image.
-        make_directory(Path::new("/"), &self.process.cwd.to_string_lossy());
+        // Create the working directory again, because a volume may hide the one that the shim created in the
+        // image.
+        create_directory(Path::new("/"), &self.process.cwd.to_string_lossy());
         Ok(())
     }
 }

@@ -12,7 +12,6 @@
 //! stopping the service does not kill pods.
 
 mod anonymous_volumes;
-mod answer;
 pub mod client;
 mod container;
 mod enter;
@@ -30,6 +29,7 @@ mod propagation;
 pub mod protocol;
 mod root_guard;
 mod serve;
+mod start_outcome;
 mod stdio;
 pub(crate) mod template;
 mod users;
@@ -86,8 +86,8 @@ struct Shim {
     containers: RefCell<BTreeMap<String, Rc<Container>>>,
     /// The waiters for exit codes, by PID.
     waiting: RefCell<HashMap<i32, oneshot::Sender<i32>>>,
-    /// Number of process starts in progress. During a start, `early` saves unclaimed exit codes, because a
-    /// process can exit before its PID is known.
+    /// Number of process starts in progress. A process can exit before the shim learns its PID, so during a
+    /// start, `early` saves the exit codes that have no waiter yet.
     starting: Cell<usize>,
     early: RefCell<HashMap<i32, i32>>,
     changes: broadcast::Sender<State>,
@@ -95,7 +95,8 @@ struct Shim {
 }
 
 fn run_forked(padding: &str) -> Result<()> {
-    // Detect once for all shims, because the mount table grows with each pod.
+    // Detect the cgroup layout once for all shims, because the mount table that must be read grows with each
+    // pod.
     let cgroups = Layout::detect()?;
     template::serve(padding)?.map_or(Ok(()), |config| run(&config, cgroups))
 }
@@ -170,7 +171,7 @@ fn leave_parent(config: &Config, cgroups: &Layout) -> Result<()> {
 /// Whether systemd is in the last phase of a shutdown, in which it waits 90 s for processes that ignore
 /// SIGTERM.
 fn is_machine_halting() -> bool {
-    // The kernel truncates the name.
+    // The kernel truncates the process name `systemd-shutdown`.
     std::fs::read("/proc/1/comm").is_ok_and(|name| name == b"systemd-shutdow\n")
 }
 
@@ -240,7 +241,8 @@ impl Shim {
         receiver
     }
 
-    /// Saves unclaimed exit codes until the returned guard is dropped.
+    /// Marks a process start as in progress. Until the returned guard is dropped, the shim saves the exit
+    /// codes of children that have no waiter yet.
     fn begin_start(&self) -> impl Drop + '_ {
         struct Starting<'a>(&'a Shim);
         impl Drop for Starting<'_> {

@@ -6,7 +6,7 @@
 //! | the host's `/dev` at `/dev` | It creates links and devices there, and removes `ptmx`, even if the directory is the host's. |
 //! | at a default device, such as `/dev/random` | It always creates that device, and fails if the path exists. |
 //!
-//! Storage drivers need `rshared` mounts and the host's `/dev`.
+//! For example, CSI drivers need `rshared` mounts and the host's `/dev`.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -41,7 +41,8 @@ impl Overmounts {
             let placeholder = if destination == Path::new("/dev") {
                 json!({"destination": "/dev", "type": "tmpfs", "source": "tmpfs", "options": ["nosuid", "mode=755"]})
             } else if default_devices().iter().any(|device| *device.path() == destination) {
-                // The device itself is the mount point.
+                // No placeholder is needed: the device node that libcontainer creates serves as the mount
+                // point.
                 Value::Null
             } else if how == MountPropagationFlags::SHARED {
                 json!({"destination": destination, "type": "bind", "source": source, "options": ["bind", "rprivate"]})
@@ -66,13 +67,13 @@ impl Overmounts {
         Ok(Self(all))
     }
 
-    /// Attaches the mounts. Must run inside the container's root. Any libcontainer mounts that they would
-    /// hide are reattached on top.
+    /// Attaches the mounts that libcontainer could not create. Must run inside the container's root. If one
+    /// of them would hide a mount that libcontainer created, that mount is reattached on top.
     pub fn apply(&self) -> Result<()> {
         let mut covered: Vec<PathBuf> = Vec::new();
         let mut steps = Vec::new();
         for (destination, ours) in self.0.iter().skip_while(|(_, ours)| ours.is_none()) {
-            // In most images /var/run is a link to /run.
+            // Resolve symlinks: in most images, `/var/run` is a link to `/run`.
             let place = fs::canonicalize(destination).map_err(Error::file("finding", destination))?;
             let again = if ours.is_some() {
                 covered.push(place.clone());
@@ -85,7 +86,8 @@ impl Overmounts {
             steps.push((place.is_dir(), place, ours, again));
         }
         for (is_directory, place, ours, again) in &steps {
-            make_mount_point(place, *is_directory).map_err(Error::file("creating the mount point", place))?;
+            create_mount_point(place, *is_directory)
+                .map_err(Error::file("creating the mount point", place))?;
             ours.iter().chain(again).try_for_each(|copy| copy.put(place))?;
         }
         Ok(())
@@ -113,7 +115,7 @@ fn skip_mounted_devices(document: &mut Value) {
     }
 }
 
-fn make_mount_point(place: &Path, is_directory: bool) -> std::io::Result<()> {
+fn create_mount_point(place: &Path, is_directory: bool) -> std::io::Result<()> {
     if place.exists() {
         Ok(())
     } else if is_directory {

@@ -48,7 +48,8 @@ pub fn start(command: &[String], procfs: &Path) -> Result<i32> {
     })
 }
 
-/// The helper's entry point. Starts the pause process and prints its PID.
+/// The entry point of the helper process that creates the PID namespace. Starts the pause process and prints
+/// its PID.
 pub fn launch(procfs: &str, command: &[&str]) -> Result<()> {
     let (program, arguments) = command
         .split_first()
@@ -86,7 +87,8 @@ pub fn run(procfs: &str) -> Result<()> {
     close_all_but(&[])?;
     go_to_an_empty_root()?;
     ignore_children()?;
-    // Close the streams on exec, which tells the helper that setup is complete.
+    // Close the standard streams on exec, which tells the parent helper process that the pause process is set
+    // up.
     let (stdin, stdout, stderr) = (std::io::stdin(), std::io::stdout(), std::io::stderr());
     for stream in [stdin.as_fd(), stdout.as_fd(), stderr.as_fd()] {
         rustix::io::fcntl_setfd(stream, rustix::io::FdFlags::CLOEXEC)
@@ -115,14 +117,15 @@ fn go_to_an_empty_root() -> Result<()> {
     // Keep the following mount changes from propagating to the host.
     let private = MountPropagationFlags::PRIVATE | MountPropagationFlags::REC;
     rustix::mount::mount_change("/", private).map_err(failed)?;
-    // Any mount point works, and `/proc` always exists.
+    // Any existing directory can serve as the mount point of the empty root, and `/proc` always exists.
     const ROOT: &str = "/proc";
     let flags = MountFlags::NOSUID | MountFlags::NODEV;
     rustix::mount::mount("tmpfs", ROOT, "tmpfs", flags, Some(c"size=16k,mode=0555")).map_err(failed)?;
     rustix::process::chdir(ROOT).map_err(failed)?;
     write_program(Path::new("pause"))?;
     rustix::mount::mount_remount(ROOT, flags | MountFlags::RDONLY, c"").map_err(failed)?;
-    // `pivot_root(".", ".")` stacks the old root on the new one, from where it is detached.
+    // `pivot_root(".", ".")` mounts the old root on top of the new one, so unmounting `.` then detaches the
+    // old root.
     rustix::process::pivot_root(".", ".").map_err(failed)?;
     rustix::mount::unmount(".", UnmountFlags::DETACH).map_err(failed)?;
     rustix::process::chdir("/").map_err(failed)

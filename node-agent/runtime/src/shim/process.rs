@@ -261,7 +261,8 @@ pub fn own(stream: BorrowedFd<'_>, user: Uid) {
     let Ok(status) = rustix::fs::fstat(stream) else { return };
     let device = (rustix::fs::major(status.st_rdev), rustix::fs::minor(status.st_rdev));
     if device != NULL && status.st_uid != user.as_raw() {
-        // On failure, the inherited descriptor still works.
+        // Ignore a failure: the process can still use the inherited descriptor, even if it cannot reopen the
+        // stream by path.
         let _ = rustix::fs::fchown(stream, Some(user), None);
     }
 }
@@ -270,7 +271,8 @@ pub fn own(stream: BorrowedFd<'_>, user: Uid) {
 fn bound_capabilities(bounding: CapabilitySet) -> Result<()> {
     for capability in (0..capabilities::COUNT).map(|number| CapabilitySet::from_bits_retain(1_u64 << number))
     {
-        // The kernel rejects capabilities that it does not support, so there is nothing to drop.
+        // The query fails for a capability that the kernel does not support. Such a capability does not need
+        // to be dropped.
         let is_there = rustix::thread::capability_is_in_bounding_set(capability).unwrap_or(false);
         if is_there && !bounding.contains(capability) {
             rustix::thread::remove_capability_from_bounding_set(capability)

@@ -1,8 +1,8 @@
 //! Provides `/proc` for a container that joins an existing PID namespace.
 //!
 //! A new procfs mount shows the PID namespace of the process that mounts it. That process would have to join
-//! the target namespace, where container processes could inspect it. Instead, the target container's `/proc`
-//! is cloned, without the mounts that mask some of its files.
+//! the target namespace, where container processes could inspect it. Instead, this module clones the `/proc`
+//! mount of a container that is already in the namespace, without the mounts that mask some of its files.
 
 use std::fs::File;
 use std::os::fd::AsFd;

@@ -52,7 +52,8 @@ pub struct Config {
 pub enum Request {
     /// Returns a [`Reply::Description`].
     Describe,
-    /// Returns a description, followed by a [`Reply::Changed`] for every change until the connection closes.
+    /// Returns the state of the shim and its containers, followed by a [`Reply::Changed`] for every container
+    /// state change until the connection closes.
     Watch,
     /// Creates a container without starting it.
     Create(Box<Create>),
@@ -238,7 +239,7 @@ impl State {
     }
 }
 
-/// The type of a frame.
+/// The type of a frame on an exec or attach stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub enum Kind {

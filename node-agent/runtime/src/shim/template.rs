@@ -1,7 +1,7 @@
 //! The process that shims are forked from.
 //!
-//! Loading the binary applies relocations to several megabytes, which costs CPU time and makes those pages
-//! private to the process. The binary is therefore loaded once, and all shims share the pages:
+//! Loading the binary applies relocations to several megabytes of memory, which costs CPU time and makes
+//! those pages private to the process. The binary is therefore loaded once, and all shims share the pages:
 //!
 //! ```text
 //! runtime ──path of a shim's configuration──▶ template ──forks──▶ shim
@@ -29,7 +29,7 @@ use crate::error::{Error, Result};
 use crate::limits::SHIM_START_TIMEOUT;
 use crate::sys::copies::Copy;
 
-/// The argument that makes a process the template.
+/// The command-line argument that starts the template process, from which shims are forked.
 pub(super) const ARGUMENT: &str = "template";
 
 /// The file that receives a shim's stderr, next to its configuration.
@@ -80,10 +80,11 @@ impl Running {
     fn start(command: &[String], config: &Path) -> Result<Self> {
         let (program, arguments) =
             command.split_first().ok_or_else(|| Error::Invalid("shim_command is empty".into()))?;
-        // Run from a read-only mount, because a container can open the binary of a process that enters it,
-        // and must not overwrite it.
+        // Run the shim binary from a read-only mount. A container can open the binary of any process that
+        // enters the container, and must not be able to overwrite that binary.
         let copy = Copy::of(Path::new(program))?.read_only()?;
-        // Reserve space for each shim's own arguments. All sandbox paths have the same length.
+        // Pad the command line, so that each forked shim has room to overwrite it with its own arguments. One
+        // size fits all shims, because all sandbox paths have the same length.
         let padding = " ".repeat(arguments_of(config).len().saturating_sub(ARGUMENT.len() + 2));
         let mut process = Command::new(copy.path())
             .arg0(program)

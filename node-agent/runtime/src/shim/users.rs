@@ -1,8 +1,9 @@
 //! Joins user namespaces, and creates files with the correct owners for them.
 //!
-//! The host's root sets up the container as for any other pod, and the process joins the user namespace just
-//! before exec. It is then root over the pod's resources and unprivileged on the host. It also moves to a
-//! mount namespace owned by the user namespace, where it can add mounts but cannot remove the existing ones.
+//! The host's root user sets up the container as for any other pod, and the container's process joins the
+//! user namespace just before exec. The process then has root privileges over the pod's resources and none on
+//! the host. It also moves to a mount namespace owned by the user namespace, where it can add mounts but
+//! cannot remove the existing ones.
 
 use std::fs::File;
 use std::os::fd::{AsFd, BorrowedFd};
@@ -56,7 +57,7 @@ impl UserNamespaceHandle {
 pub struct Owner(());
 
 impl Owner {
-    /// Switches the file system UID and GID to the pod's root.
+    /// Switches the file system UID and GID to those of the root user in the pod's user namespace.
     pub fn become_root_of(ids: Ids) -> Result<Self> {
         let owner = Self(());
         set_owner(ids.first)?;
@@ -108,7 +109,7 @@ mod tests {
             let file = File::create(path.join(name)).unwrap().metadata().unwrap();
             (file.uid(), file.gid())
         };
-        // The file system UID is per thread.
+        // Use a separate thread, because the file system UID is per thread.
         let owners = std::thread::scope(|scope| {
             let created = scope.spawn(|| {
                 let during = Owner::become_root_of(Ids { first: 131_072, length: 65_536 }).unwrap();

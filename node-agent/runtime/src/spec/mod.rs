@@ -44,11 +44,12 @@ const READONLY_PATHS: &[&str] = &["/proc/bus", "/proc/fs", "/proc/irq", "/proc/s
 /// The pod-level and node-level inputs to a container's spec.
 #[derive(Clone, Debug)]
 pub struct SandboxContext {
-    /// Pinned network namespace, unless the pod uses the host's.
+    /// The path at which the pod's network namespace is bind-mounted, or `None` if the pod uses the host
+    /// network.
     pub network: Option<PathBuf>,
-    /// Pinned UTS namespace, unless the pod uses the host network.
+    /// The path at which the pod's UTS namespace is bind-mounted, or `None` if the pod uses the host network.
     pub uts: Option<PathBuf>,
-    /// Pinned IPC namespace, unless the pod uses the host's.
+    /// The path at which the pod's IPC namespace is bind-mounted, or `None` if the pod uses host IPC.
     pub ipc: Option<PathBuf>,
     /// The PID namespace to join: the pod's or the target container's. If this is `None` and
     /// [`Self::host_pid`] is false, the container gets a new one.
@@ -109,8 +110,8 @@ impl Request<'_> {
         let process = self.process(&security)?;
         let (masked, mut readonly) = restricted_paths(&security, self.sandbox_context.users.is_some());
         if !security.privileged {
-            // libcontainer makes only the parent of the cgroup v1 hierarchies read-only, so a container could
-            // otherwise raise its own limits.
+            // Make each cgroup v1 hierarchy read-only. libcontainer does so only for their parent directory,
+            // which would let a container raise its own limits.
             let trees = self.sandbox_context.controller_trees.iter();
             readonly.extend(trees.map(|tree| tree.to_string_lossy().into_owned()));
         }

@@ -52,7 +52,8 @@ pub fn document(request: &Request<'_>, privileged: bool) -> Result<Vec<Value>> {
         .into_iter()
         .chain(files)
         .filter(|mount| !own.contains(mount["destination"].as_str().unwrap_or_default()))
-        // If a volume replaces `/sys`, the cgroup mount path could resolve to an untrusted location.
+        // Omit the cgroup mount if a volume replaces `/sys`, because the mount path could then resolve to an
+        // untrusted location.
         .filter(|mount| mount["type"] != "cgroup" || !own.contains("/sys"))
         .collect();
     for requested in &config.mounts {
@@ -68,8 +69,9 @@ pub fn document(request: &Request<'_>, privileged: bool) -> Result<Vec<Value>> {
 
 /// Sorts parents before nested mounts, and kernel file systems before all volumes.
 ///
-/// With cgroup v1, libcontainer creates links in `<root>/sys/fs/cgroup` using host paths. A volume along that
-/// path could redirect them to any host directory.
+/// The order matters for security: with cgroup v1, libcontainer creates symlinks in `<root>/sys/fs/cgroup`
+/// using host paths. A volume already mounted along that path could redirect these writes to any host
+/// directory.
 pub fn sort(mounts: &mut [Value]) {
     mounts.sort_by_key(|mount| {
         let is_of_kernel = matches!(mount["type"].as_str(), Some("proc" | "sysfs" | "cgroup"));

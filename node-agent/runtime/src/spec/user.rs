@@ -52,7 +52,8 @@ impl<'a> Account<'a> {
         })
     }
 
-    /// Returns the numeric ID. `file` is the source of `entry`, for error messages.
+    /// Returns the numeric user or group ID. `entry` is the account's line in the passwd or group file, and
+    /// `file` names that file in error messages.
     fn id(self, entry: &[&str], file: &str) -> Result<u32> {
         match self {
             Self::Id(id) => checked(id),

@@ -23,7 +23,7 @@ pub struct Protocol {
     /// The subprotocol name. Empty if the client offers none.
     pub name: &'static str,
     is_text: bool,
-    /// Whether the result is sent as a `Status`, including on success.
+    /// Whether the command's exit status is sent as a `Status` object, including on success.
     pub outcome_is_status: bool,
     /// Whether the client can close one channel without closing the connection.
     pub can_half_close: bool,

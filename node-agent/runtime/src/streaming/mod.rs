@@ -18,8 +18,8 @@
 //!
 //! # Implementation
 //!
-//! Both transports are translated to [`crate::shim::protocol`] frames. A pod's processes communicate only
-//! with their shim.
+//! Both WebSocket and SPDY streams are translated to [`crate::shim::protocol`] frames. A pod's processes
+//! communicate only with their shim.
 
 mod channels;
 mod http;

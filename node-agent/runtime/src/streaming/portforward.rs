@@ -2,8 +2,8 @@
 //! `requestID` header.
 //!
 //! All of a client's streams share one connection, which a writer locks until the client accepts the data.
-//! The main loop must therefore never await the connection directly. That would stop polling the other
-//! futures, including the lock holder, and deadlock.
+//! The main loop must therefore never await a write directly. While waiting for the lock, the loop would stop
+//! polling the future that holds it, and deadlock.
 
 use std::collections::HashMap;
 
@@ -86,7 +86,7 @@ pub async fn serve_channels<S: AsyncRead + AsyncWrite + Unpin>(
             Err(problem) => {
                 writers.push(None);
                 let text = refusal(*port, sandbox, &problem);
-                // The client may have disconnected.
+                // Ignore a send error, because the client may have disconnected.
                 let _ = to_client.lock().await.send(protocol.message(data + 1, text.as_bytes())).await;
             }
         }
@@ -114,7 +114,7 @@ pub async fn serve_channels<S: AsyncRead + AsyncWrite + Unpin>(
         () = inward => {}
         () = outward => {}
     }
-    // The client may have disconnected.
+    // Ignore a send error, because the client may have disconnected.
     let _ = to_client.lock().await.send(closing()).await;
 }
 
@@ -133,7 +133,8 @@ async fn greet(stream: Stream, has_room: bool) -> Option<Stream> {
     None
 }
 
-/// Registers a stream. Returns the data and error streams once both have arrived.
+/// Registers one of the two streams of a forwarded connection. Returns the data and error streams once both
+/// have arrived.
 fn pair(halves: &mut HashMap<String, Stream>, stream: Stream) -> Option<(Stream, Stream)> {
     let is_data = stream.header("streamtype") == Some("data");
     let id = stream.header("requestid").map_or_else(|| legacy_id(&stream, is_data), str::to_string);
@@ -144,8 +145,8 @@ fn pair(halves: &mut HashMap<String, Stream>, stream: Stream) -> Option<(Stream,
     Some(if is_data { (stream, other) } else { (other, stream) })
 }
 
-/// Derives a request ID for old clients that send none. Their data stream's ID is the error stream's plus
-/// two.
+/// Derives a request ID from the stream ID, for old clients that send no `requestID` header. With these
+/// clients, the data stream's ID is the error stream's ID plus two.
 fn legacy_id(stream: &Stream, is_data: bool) -> String {
     let id = if is_data { stream.id().saturating_sub(2) } else { stream.id() };
     format!("legacy-{id}")

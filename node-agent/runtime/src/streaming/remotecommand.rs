@@ -301,7 +301,8 @@ impl SpdyStreams {
     }
 }
 
-/// Returns the index in `missing` that a new stream of this kind satisfies.
+/// Returns the index of the entry in `missing`, the stream types that the client has yet to open, that a new
+/// stream of type `kind` satisfies.
 ///
 /// A client-go program that requests a terminal without `StreamOptions.Tty` opens `stderr` instead of
 /// `resize`. Accept this for compatibility with the kubelet, which only counts the streams.

@@ -326,7 +326,8 @@ fn settings_unified(resources: &Resources) -> Vec<Setting> {
         let limit = resources.memory_limit_in_bytes;
         all.push(("memory", "memory.max".into(), if limit < 0 { "max".into() } else { limit.to_string() }));
     }
-    // A hugetlb reservation limit makes `mmap` fail, instead of the process being killed later.
+    // Also limit huge page reservations, so that exceeding the limit makes `mmap` fail instead of killing the
+    // process later.
     add_cpuset_and_hugetlb(&mut all, resources, ["max", "rsvd.max"]);
     for (file, value) in &resources.unified {
         if !file.contains('/') {
@@ -390,7 +391,8 @@ fn restart_if_parent_is_removed(mut create: impl FnMut() -> Result<()>) -> Resul
 fn create_unified(root: &Path, group: &str) -> Result<()> {
     let mut directory = root.to_path_buf();
     for part in group.split('/').filter(|part| !part.is_empty()) {
-        // Enabling controllers fails if the parent contains processes. Limits below it are then not enforced.
+        // Enabling controllers fails if the parent cgroup contains processes. The limits of its descendant
+        // cgroups are then not enforced.
         let available = fs::read_to_string(directory.join("cgroup.controllers")).unwrap_or_default();
         for controller in available.split_whitespace() {
             let _ = fs::write(directory.join("cgroup.subtree_control"), format!("+{controller}"));

@@ -1,6 +1,6 @@
 //! The eBPF device controller of cgroup v2.
 //!
-//! On cgroup v2, device access is controlled by an eBPF program attached to the cgroup.
+//! Builds the eBPF program that controls device access, and attaches it to a container's cgroup.
 //!
 //! ```text
 //! a process opens or creates a device ──▶ the cgroup's program checks the allowlist ──▶ allow or deny
@@ -39,7 +39,7 @@ const ACCESS: [(char, u32); 3] = [('m', 1), ('r', 2), ('w', 4)];
 const ALL: u32 = 7;
 
 /// The character devices that every container may use, as in other runtimes. `mknod` is allowed for all
-/// devices, because a node alone grants no access.
+/// devices, because creating a device file grants no access to the device.
 const ALWAYS: [(u32, Option<u32>); 8] = [
     (1, Some(3)), // null
     (1, Some(5)), // zero
@@ -114,7 +114,8 @@ const SHIFT_RIGHT: u8 = 0x77;
 const IF_DIFFERENT: u8 = 0x55;
 const EXIT: u8 = 0x95;
 
-/// Registers: the return value, the context pointer (later scratch), and the four context fields.
+/// The eBPF registers that hold the return value, the context pointer (later reused as scratch space), and
+/// the requested device type, access, major number and minor number.
 const RESULT: u8 = 0;
 const REQUEST: u8 = 1;
 const KIND: u8 = 2;
@@ -130,7 +131,8 @@ fn program(allowed: &[Allowed]) -> Vec<Instruction> {
         constant,
     };
     let exit_with = |yes| [one(SET, RESULT, 0, 0, yes), one(EXIT, 0, 0, 0, 0)];
-    // The context has three words: `access << 16 | type`, major and minor.
+    // The eBPF program's input has three 32-bit words: `access << 16 | type`, the major number and the minor
+    // number.
     let mut all = vec![
         one(LOAD, KIND, REQUEST, 0, 0),
         one(LOAD, MAJOR, REQUEST, 4, 0),
@@ -150,7 +152,8 @@ fn program(allowed: &[Allowed]) -> Vec<Instruction> {
         for (register, number) in [(MAJOR, rule.major), (MINOR, rule.minor)] {
             tests.extend(number.map(|number| one(IF_DIFFERENT, register, 0, 0, number.cast_signed())));
         }
-        // A failed test jumps to the next rule, past the remaining tests and the return.
+        // A failed comparison jumps to the next device rule, skipping this rule's remaining comparisons and
+        // its return instruction.
         let end = tests.len() + exit_with(1).len();
         for (at, test) in tests.iter_mut().enumerate().filter(|(_, test)| test.code == IF_DIFFERENT) {
             test.offset = i16::try_from(end - at - 1).expect("a rule has fewer than ten instructions");

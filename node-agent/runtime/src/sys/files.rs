@@ -199,7 +199,7 @@ mod tests {
             let swap = || renameat_with(CWD, &directory, CWD, &link, RenameFlags::EXCHANGE).is_ok();
             std::thread::scope(|scope| {
                 scope.spawn(|| {
-                    // The race can cause a failure, after which the caller retries.
+                    // Ignore the result: the race can make this removal fail, and it is retried below.
                     drop(remove_tree(&top));
                     is_over.store(true, Ordering::Relaxed);
                 });

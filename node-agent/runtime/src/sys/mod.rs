@@ -8,8 +8,9 @@ pub mod mounts;
 pub mod namespaces;
 pub mod sockets;
 
-/// The environment for helpers that enter a container or wait in one. It disables the allocator's background
-/// thread, which would retain its own credentials and root directory.
+/// The environment for helper processes that run inside a container's namespaces. It disables the allocator's
+/// background thread, which would keep its original credentials and root directory when the main thread
+/// changes them.
 pub const ONE_THREAD: [(&str, &str); 1] = [("MALLOC_CONF", "background_thread:false")];
 
 /// Runs a closure on the blocking thread pool.

@@ -18,8 +18,8 @@ use crate::error::{Error, Result};
 /// An overlay to be mounted as a container's root file system.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Overlay {
-    /// Base directory for the names in `lower`. Short relative names let 127 layers fit in one page of mount
-    /// options.
+    /// Base directory for the names in `lower`. Short relative names let 127 layers fit in the mount options,
+    /// which are limited to one memory page.
     pub layers_dir: PathBuf,
     /// Layer directories, the topmost first.
     pub lower: Vec<String>,
@@ -48,8 +48,9 @@ impl Overlay {
         let root = Some(users.ids.first);
         std::os::unix::fs::chown(&self.upper, root, root)
             .map_err(Error::file("changing the owner of", &self.upper))?;
-        // Pods with different ID mappings share images, so each uses its own idmapped mount of the layers.
-        // overlayfs keeps a reference, so that mount can be detached afterwards.
+        // Pods with different ID mappings share images, so each pod uses its own idmapped mount of the
+        // layers. overlayfs keeps a reference to the idmapped mount, which can therefore be detached once the
+        // overlay is mounted.
         let layers = self.upper.with_file_name("layers");
         fs::create_dir_all(&layers).map_err(Error::file("creating", &layers))?;
         owned(Copy::of(&self.layers_dir)?, users, &self.layers_dir)?.put(&layers)?;

@@ -28,7 +28,7 @@ use crate::error::{Error, Result};
 /// The range of host IDs for a pod's users and groups. Container ID 0 maps to `first`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Ids {
-    /// The host ID of the pod's root.
+    /// The host UID and GID of the pod's root user.
     pub first: u32,
     /// Number of IDs in the range.
     pub length: u32,
@@ -37,7 +37,7 @@ pub struct Ids {
 /// A pod's user namespace.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Users {
-    /// The path at which the namespace is pinned.
+    /// The path of the bind mount that keeps the user namespace alive.
     pub namespace: PathBuf,
     /// The host ID range.
     pub ids: Ids,
@@ -70,22 +70,22 @@ impl Pins {
         Self { directory }
     }
 
-    /// The pinned network namespace.
+    /// Returns the path of the bind mount that keeps the network namespace alive.
     pub fn network(&self) -> PathBuf {
         self.directory.join("net")
     }
 
-    /// The pinned UTS namespace.
+    /// Returns the path of the bind mount that keeps the UTS namespace alive.
     pub fn uts(&self) -> PathBuf {
         self.directory.join("uts")
     }
 
-    /// The pinned IPC namespace.
+    /// Returns the path of the bind mount that keeps the IPC namespace alive.
     pub fn ipc(&self) -> PathBuf {
         self.directory.join("ipc")
     }
 
-    /// The pinned user namespace.
+    /// Returns the path of the bind mount that keeps the user namespace alive.
     pub fn users(&self) -> PathBuf {
         self.directory.join("user")
     }
@@ -99,8 +99,10 @@ impl Pins {
         let created = match plan.users {
             Some(ids) => self.create_with_users(plan, ids, command),
             None => std::thread::scope(|scope| {
-                let made = scope.spawn(|| plan.make().and_then(|()| self.pin("/proc/thread-self/ns", plan)));
-                made.join()
+                let result =
+                    scope.spawn(|| plan.make().and_then(|()| self.pin("/proc/thread-self/ns", plan)));
+                result
+                    .join()
                     .unwrap_or_else(|_| Err(Error::State("the namespace creation thread panicked".into())))
             }),
         };
@@ -117,11 +119,11 @@ impl Pins {
             .stderr(Stdio::piped())
             .spawn()
             .map_err(failed)?;
-        let made = self.lead(&mut helper, plan, ids);
+        let result = self.lead(&mut helper, plan, ids);
         // The helper exits when its stdin closes.
         drop(helper.stdin.take());
         let ended = helper.wait_with_output().map_err(failed)?;
-        made.map_err(|error| match String::from_utf8_lossy(&ended.stderr).trim() {
+        result.map_err(|error| match String::from_utf8_lossy(&ended.stderr).trim() {
             "" => error,
             output_text => Error::State(format!("creating the pod's user namespace: {output_text}")),
         })
@@ -215,7 +217,7 @@ pub fn main() -> Result<()> {
     let mut text = String::new();
     input.read_line(&mut text).map_err(failed)?;
     let plan: Plan = serde_json::from_str(&text).map_err(Error::parse("namespaces"))?;
-    // Become the pod's root, so that it owns everything created from here on.
+    // Switch to the pod's root user, so that this user owns everything created from here on.
     rustix::thread::set_thread_groups(&[]).map_err(failed)?;
     rustix::thread::set_thread_res_gid(Gid::ROOT, Gid::ROOT, Gid::ROOT).map_err(failed)?;
     rustix::thread::set_thread_res_uid(Uid::ROOT, Uid::ROOT, Uid::ROOT).map_err(failed)?;

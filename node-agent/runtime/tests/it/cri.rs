@@ -106,7 +106,7 @@ fn killing_the_runtime_stops_no_container() {
         let lines = std::fs::read_to_string(&log).unwrap().lines().count();
         node.wait_for_text(&log, &format!("tick {}", lines + 5)).await;
 
-        // The restarted runtime receives exits from the shim that it adopted.
+        // The restarted runtime receives container exit events from the shim that it reconnected to.
         let mut events = node.runtime.get_container_events(GetEventsRequest {}).await.unwrap().into_inner();
         assert_eq!(node.exec(&mortal, &["touch", "/stop"]).await.1, 0);
         let event = tokio::time::timeout(TIMEOUT, events.message()).await.unwrap().unwrap().unwrap();
@@ -313,7 +313,7 @@ fn invalid_requests_return_descriptive_errors() {
         let mut config = shell("main", "true");
         config.image = Some(ImageSpec { image: "no-such-image".into(), ..ImageSpec::default() });
         assert_eq!(node.try_create(&pod, config).await.unwrap_err().code(), tonic::Code::NotFound);
-        // The failed creation released the name.
+        // The failed creation released the container name, so the name can be used again.
         let id = node.run_container(&pod, shell("main", "exit 0")).await;
         let status = node.wait_exited(&id).await;
         assert_eq!((status.exit_code, status.reason.as_str()), (0, "Completed"));

@@ -134,14 +134,14 @@ fn image(layer_bytes: &[usize]) -> (String, BTreeMap<String, Vec<u8>>) {
     )
 }
 
-/// Serves a registry with token authentication, like Docker Hub. `one` and `two` share their first layer.
-/// `thief` references the layers of `one` but has no blobs.
+/// Serves a registry with token authentication, like Docker Hub. The images `one` and `two` share their first
+/// layer. The image `thief` references the layers of `one`, but its repository has no blobs.
 async fn serve_with_tokens(listener: TcpListener, requests: &Mutex<Vec<String>>) {
     let address = listener.local_addr().unwrap();
     loop {
         let mut stream = BufReader::new(listener.accept().await.unwrap().0);
         if stream.fill_buf().await.unwrap().first().is_none_or(|byte| !byte.is_ascii_uppercase()) {
-            // TLS is tried first.
+            // The client tries TLS first. Close that connection, so that it falls back to plain HTTP.
             continue;
         }
         let mut request = String::new();

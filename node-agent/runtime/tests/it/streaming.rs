@@ -275,7 +275,8 @@ fn ports_are_forwarded_over_spdy_plain_and_tunnelled() {
         let request = PortForwardRequest { pod_sandbox_id: pod.clone(), port: vec![] };
 
         let url = node.runtime.port_forward(request.clone()).await.unwrap().into_inner().url;
-        // The server logs that it is listening just before it binds the port.
+        // Retry until the port accepts connections, because the server logs that it is listening just before
+        // it binds the port.
         let address = node.addresses(&pod).await;
         while TcpStream::connect((address.as_str(), 8080)).await.is_err() {
             tokio::task::yield_now().await;

@@ -1,9 +1,10 @@
 //! Carries out the controllers' [requests](client::local_volumes) for [local volumes](crate::volume::local),
 //! and empties the trash.
 //!
-//! A volume's time in the trash is the sum of the sleep intervals that this process has completed, each
-//! followed by a linearizable read. The count therefore pauses while the node or the control plane is down,
-//! and does not depend on the wall clock.
+//! The data of a deleted volume stays in a trash directory for a retention period. The elapsed time is the
+//! sum of the sleep intervals that this process has completed, and an interval counts only if a linearizable
+//! API read succeeds after it. The timer therefore pauses while the node or the control plane is down, and
+//! does not depend on the wall clock.
 
 #[cfg(test)]
 mod tests;
@@ -52,8 +53,8 @@ pub async fn run(shared: Arc<Shared>, shutdown: CancellationToken) {
     let trash = async {
         loop {
             tokio::time::sleep(step).await;
-            let lacks_disk = shared.pressure.read().contains(&Pressure::Disk);
-            let period = if lacks_disk { period.min(limits::TRASH_UNDER_PRESSURE) } else { period };
+            let has_disk_pressure = shared.pressure.read().contains(&Pressure::Disk);
+            let period = if has_disk_pressure { period.min(limits::TRASH_UNDER_PRESSURE) } else { period };
             if let Err(error) = Box::pin(collector.sweep(step, period)).await {
                 warn!(error = chain(&error), "the trash of local volumes could not be checked");
             }
@@ -66,7 +67,7 @@ struct Collector {
     client: Client,
     kernel: Arc<dyn Kernel>,
     node: String,
-    /// `None` on a simulated node without files.
+    /// The directory of local volumes, or `None` on a simulated node that has no disk.
     directory: Option<Directory>,
 }
 
@@ -78,7 +79,8 @@ enum Order {
     Remove {
         claim_uid: String,
     },
-    /// Clear the node's missing-data report once the volume no longer exists.
+    /// Check whether a PersistentVolume whose data this node reported as missing still exists, and clear the
+    /// report if it does not.
     RecheckMissing,
 }
 
@@ -116,7 +118,8 @@ impl Collector {
             Order::Grow { bytes } => (GROWN, !has_files || self.grow(name, bytes).await.map(|()| true)?),
             Order::Remove { claim_uid } => (REMOVED, !has_files || self.remove(name, claim_uid).await?),
             Order::RecheckMissing => match self.presence(name).await {
-                // The volume was restored on another node.
+                // This node is no longer authorized to read the PersistentVolume, because the volume was
+                // restored on another node.
                 Err(Error::Api(error)) if error.is(api::Reason::Forbidden) => (MISSING, true),
                 presence => (MISSING, presence? == Presence::Absent),
             },
@@ -132,7 +135,8 @@ impl Collector {
         self.on_disk(move |directory| {
             let path = directory.path(&name)?;
             match kernel.limit(&path, bytes) {
-                // A directory that does not exist yet gets its size when it is mounted.
+                // Ignore `NotFound`: a volume whose directory does not exist yet gets its size limit when it
+                // is mounted.
                 Err(source) if source.kind() != io::ErrorKind::NotFound => {
                     Err(Error::File { action: "expand", path, source })
                 }
@@ -154,7 +158,8 @@ impl Collector {
         }
     }
 
-    /// Ages and empties the trash. At least `step` must have passed since the last sweep.
+    /// Adds `step` to the age of each deleted volume in the trash, and removes those whose retention `period`
+    /// has expired. At least `step` must have passed since the last sweep.
     async fn sweep(&self, step: Duration, period: Duration) -> Result<(), Error> {
         let mut outcome = Ok(());
         for entry in self.on_disk(Directory::list).await? {

@@ -261,7 +261,7 @@ async fn only_a_complete_copy_with_the_current_epoch_is_mounted() {
     }
     assert_eq!((node.state(), forgotten.exists()), (Some(State::Live), false));
     activate().and_then(|()| activate()).unwrap();
-    // An older agent drops the epoch when it rewrites the record.
+    // Simulate an older agent, which drops the `epoch` field when it rewrites the volume's record.
     let record = node.path("volumes/.records/v");
     fs::write(&record, fs::read_to_string(&record).unwrap().replace("epoch", "unknown")).unwrap();
     node.directory.retire("v", 2, false).unwrap();
@@ -279,7 +279,8 @@ async fn a_retired_copy_is_never_reused_and_expires_only_after_a_move() {
     for (keep, state) in [(true, Some(State::Held)), (false, None)] {
         let node = Fixture::new().await;
         node.directory.retire("v", 1, keep).unwrap();
-        // The volume still has epoch 0, as in a cluster that was restored to a time before the move.
+        // The PersistentVolume still has its epoch from before the volume move (0), as if the cluster state
+        // had been restored from an earlier backup.
         assert!(matches!(node.mount().await, Err(Error::DataMissing { .. })));
         node.sweep(PERIOD + 1).await;
         assert_eq!(node.state(), state);

@@ -50,7 +50,7 @@ pub enum Action {
         sandbox_id: String,
         /// The restart count of the new instance.
         restarts: u32,
-        /// The number of all-container restarts so far.
+        /// How many times a `RestartAllContainers` rule has restarted the pod so far.
         round: u32,
         /// When the previous instance exited. The restart backoff is measured from this time.
         after: Option<Timestamp>,

@@ -30,7 +30,8 @@ pub struct StartFailure {
     pub at: Timestamp,
     /// When to try again.
     pub retry_at: Timestamp,
-    /// A missing image. The backoff ends early if it appears on the node.
+    /// The image whose absence caused the failure, if any. The backoff ends early if the image appears on the
+    /// node.
     pub missing_image: Option<String>,
 }
 
@@ -50,7 +51,7 @@ pub struct Stop {
 }
 
 impl Stop {
-    /// Creates a stop that is not a disruption.
+    /// Creates a reason for stopping a pod that does not count as a node-caused disruption.
     pub fn new(reason: &str, message: impl Into<String>) -> Self {
         Self { reason: reason.to_owned(), message: message.into(), ..Self::default() }
     }
@@ -64,11 +65,13 @@ pub enum Files {
     Retained,
     /// The files must be removed to free disk space.
     ToDiscard,
-    /// The files were removed. The runtime no longer records that the pod terminated.
+    /// The pod's containers and files were removed, so the runtime has no record that the pod ran and
+    /// terminated.
     Discarded,
 }
 
-/// Worker state that persists between plans. Losing it only causes waits to be repeated.
+/// Pod worker state that persists between planning passes. If it is lost, the only effect is that backoffs
+/// and other delays start over.
 #[derive(Clone, Debug, Default)]
 pub struct Memory {
     /// Actions in progress.

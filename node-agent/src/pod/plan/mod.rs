@@ -1,8 +1,9 @@
 //! Plans a pod's next actions as a pure function of its spec, the runtime state, the worker state and the
 //! time.
 //!
-//! The plan is stateless and recomputed after every change, so a crash between two actions leads to the same
-//! plan. Actions in progress are tracked by [`Key`] and are not planned twice.
+//! The plan is stateless and recomputed after every change, so an agent that crashes between two actions
+//! computes the same plan after restarting. Actions in progress are tracked by [`Key`] and are not planned
+//! twice.
 
 mod action;
 mod memory;
@@ -46,7 +47,7 @@ pub struct Plan {
     pub waiting: BTreeMap<String, Waiting>,
     /// Whether the pod is stopping or has stopped.
     pub stopping: bool,
-    /// The number of all-container restarts, including a pending one.
+    /// How many times a `RestartAllContainers` rule has restarted the pod, including a pending restart.
     pub round: u32,
     /// Whether an all-container restart is pending and no container has restarted yet.
     pub restarting_all: bool,

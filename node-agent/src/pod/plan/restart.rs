@@ -16,7 +16,8 @@ use crate::{
     spec::{self, Role},
 };
 
-/// Returns the current restart round.
+/// Returns the current round, which is the number of times that a `RestartAllContainers` rule has restarted
+/// the pod.
 pub(super) fn round(context: Context<'_>) -> u32 {
     let Context { pod, observed, .. } = context;
     if !spec::may_restart_all(pod) {
@@ -39,8 +40,9 @@ fn last_round(observed: &Observed) -> u32 {
     observed.containers.iter().map(|c| c.round).max().unwrap_or(0)
 }
 
-/// Returns the time at which the pod completed in `round`, or `None` if it has not. A pod completes when an
-/// init container fails permanently, or when all regular containers have exited and will not restart.
+/// Returns the time at which the pod completed, or `None` if it has not. `round` is the number of
+/// `RestartAllContainers` restarts so far. A pod completes when an init container fails permanently, or when
+/// all regular containers have exited and will not restart.
 pub(super) fn completed_at(context: Context<'_>, round: u32) -> Option<Timestamp> {
     let Context { pod, observed, .. } = context;
     let last_end = |container: &ContainerSpec| {
@@ -73,15 +75,16 @@ fn is_interrupted(context: Context<'_>, round: u32, seen: &Container) -> bool {
     seen.round < round || context.memory.again.contains(&seen.id)
 }
 
-/// Kills containers from earlier rounds without grace periods or hooks, as upstream does. Returns true once
-/// this round's containers may start.
+/// Kills the containers that predate the latest `RestartAllContainers` restart, without grace periods or
+/// hooks, as upstream does. Returns true once their replacements may start.
 pub(super) fn clear_earlier_rounds(context: Context<'_>, plan: &mut Plan) -> bool {
     let Context { pod, observed, memory, .. } = context;
     plan.restarting_all = plan.round > last_round(observed);
     let mut is_clear = true;
     for (_, container) in spec::containers(pod) {
         let name = &container.name;
-        // A start in progress may still create a container of the previous round.
+        // Wait for any container start in progress, because it may still create an instance that predates the
+        // `RestartAllContainers` restart.
         is_clear &= !(plan.restarting_all && memory.busy.contains(&Key::Start(name.clone())));
         let Some(seen) = observed.newest(name) else { continue };
         plan.interrupted |= seen.state == State::Exited && is_interrupted(context, plan.round, seen);

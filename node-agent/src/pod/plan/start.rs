@@ -61,7 +61,8 @@ fn resize(context: Context<'_>, plan: &mut Plan, sandbox_id: String) {
         return;
     }
     if spec::of(pod).resources.is_some() && spec::of(pod).resources != memory.resize.pod_level {
-        // Containers without limits inherit the pod-level limits, so update them all.
+        // Containers without their own limits inherit the pod-level limits, so a pod-level resize updates all
+        // containers that keep running.
         let stays = |c: &&Container| {
             let is_ending = plan.actions.iter().any(|action| action.key() == Key::Kill(c.id.clone()));
             c.state == State::Running && !is_ending && !memory.kills.contains_key(&c.id)
@@ -251,7 +252,7 @@ fn bring_up(context: Context<'_>, plan: &mut Plan, sandbox_id: &str, role: Role,
         return;
     }
     let restarts = next_restarts(pod, role, name, seen);
-    // Ephemeral containers are excluded from all-container restarts.
+    // A `RestartAllContainers` rule does not restart ephemeral containers.
     let round = if role == Role::Ephemeral { 0 } else { plan.round };
     let start = Action::Start {
         name: name.clone(),

@@ -29,7 +29,7 @@ fn read(file: &std::path::Path) -> String {
     std::fs::read_to_string(file).unwrap_or_default()
 }
 
-/// Waits for a pending request and completes it with this condition and certificate chain.
+/// Waits for a pending PodCertificateRequest and completes it with this condition and certificate chain.
 async fn complete_request(node: &Node, outcome: &str, body: &str) {
     let open = async |_: &client::fake::Objects| {
         let all = node.client.list::<PodCertificateRequest>("default", "").await.unwrap();

@@ -148,8 +148,8 @@ async fn an_image_can_be_a_volume() {
     let mount = config.mounts.iter().find(|m| m.container_path == "/files").unwrap();
     assert_eq!(mount.image.as_ref().unwrap().user_specified_image, "side:1");
     assert_eq!((mount.image_sub_path.as_str(), mount.host_path.as_str(), mount.readonly), ("etc", "", true));
-    let shown = row(&pod, "web").unwrap().volume_mounts.clone().unwrap();
-    assert_eq!((shown[0].name.as_str(), shown[0].mount_path.as_str()), ("files", "/files"));
+    let mounts = row(&pod, "web").unwrap().volume_mounts.clone().unwrap();
+    assert_eq!((mounts[0].name.as_str(), mounts[0].mount_path.as_str()), ("files", "/files"));
 }
 
 #[tokio::test(start_paused = true)]
@@ -316,14 +316,14 @@ async fn a_frozen_pod_is_not_restarted_by_its_liveness_probe() {
 #[tokio::test(start_paused = true)]
 async fn readiness_is_probed_as_soon_as_the_startup_probe_succeeds() {
     let node = Node::start().await;
-    let began = tokio::time::Instant::now();
+    let started = tokio::time::Instant::now();
     node.create(json!({"containers": [{"name": "web", "image": "web:1",
         "startupProbe": {"exec": {"command": ["check"]}, "initialDelaySeconds": 5},
         "readinessProbe": {"exec": {"command": ["check"]}, "periodSeconds": 600},
     }]}))
     .await;
     node.wait_for_pod("ready", is_ready).await;
-    assert!((5..10).contains(&began.elapsed().as_secs()), "{:?}", began.elapsed());
+    assert!((5..10).contains(&started.elapsed().as_secs()), "{:?}", started.elapsed());
 }
 
 #[tokio::test(start_paused = true)]
@@ -367,7 +367,7 @@ async fn a_changed_config_map_shows_in_its_files() {
 #[tokio::test(start_paused = true)]
 async fn data_of_a_claim_outlives_its_pod() {
     let mut node = Node::start().await;
-    // A volume's record identifies its cluster and machine.
+    // The metadata file of a local volume records the cluster and machine that own it.
     let system = serde_json::from_value(json!({"metadata": {"name": "kube-system"}})).unwrap();
     node.client.create::<k8s_openapi::api::core::v1::Namespace>(&system).await.unwrap();
     let machine = serde_json::from_value(json!({"metadata": {"name": "n1"}})).unwrap();
@@ -483,10 +483,10 @@ async fn a_pod_stays_ready_for_a_moment_while_its_image_is_replaced() {
     node.create(json!({"containers": [{"name": "web", "image": "web:1"}]})).await;
     node.wait_for_pod("ready", is_ready).await;
     let patch = json!({"spec": {"containers": [{"name": "web", "image": "nowhere:1"}]}});
-    let began = tokio::time::Instant::now();
+    let started = tokio::time::Instant::now();
     node.client.merge::<Pod>("default", "p", &patch).await.unwrap();
     node.wait_for_pod("not ready", |p| !is_ready(p)).await;
-    let took = began.elapsed();
+    let took = started.elapsed();
     assert!(took >= limits::REPLACEMENT_UNREPORTED && took < 2 * limits::REPLACEMENT_UNREPORTED, "{took:?}");
 }
 

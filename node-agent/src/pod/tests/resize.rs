@@ -82,7 +82,7 @@ async fn the_pod_grows_while_its_container_is_stopped_for_a_resize() {
         assert_eq!(json!(pod.status)["allocatedResources"], json!({"cpu": "1", "memory": "2Mi"}));
         let calls = node.runtime.calls().split_off(before);
         let order = ["stop_container", "update_sandbox 100000 2097152", "create_container"];
-        let at = order.map(|call| calls.iter().position(|made| made.starts_with(call)));
+        let at = order.map(|call| calls.iter().position(|recorded| recorded.starts_with(call)));
         assert!(at[0].is_some() && at.is_sorted(), "{calls:?}");
     }
 }

@@ -55,7 +55,8 @@ async fn an_init_container_that_is_not_restarted_fails_a_pod_that_restarts_alway
 async fn all_containers_restart_once_in_the_same_sandbox_even_if_the_agent_does_too() {
     let mut node = Node::start().await;
     node.runtime.script_exit("setup", &[0]);
-    // The killed container's exit code also matches its rule.
+    // A container that is killed by `RestartAllContainers` exits with a code that matches its own restart
+    // rule. This must not trigger a second restart.
     let init = [
         json!({"name": "setup", "image": "setup:1"}),
         ruled("side", "Always", "RestartAllContainers", "In", 42),

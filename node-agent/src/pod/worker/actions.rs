@@ -191,7 +191,8 @@ impl Worker {
             }
             // The pod is stopping and no longer needs its volumes.
             Err(_) if self.cancel.is_cancelled() => {}
-            // Retry without backoff, which would extend the downtime of a volume move.
+            // The volume is being moved or restored. Retry at a fixed interval, because exponential backoff
+            // would extend the pod's downtime.
             Err(failure) if failure.is_on_hold() => {
                 self.memory.volumes_due = Some(after(self.shared.clock.now(), limits::SETUP_RETRY_MIN));
                 if !std::mem::replace(&mut self.memory.is_hold_reported, true) {
@@ -257,7 +258,7 @@ impl Worker {
 
     /// Ends the pull backoff of containers whose image has since been imported or pulled for another pod. The
     /// backoff exists only to protect the registry, and these containers no longer need a pull.
-    pub(super) async fn look_for_missing_images(&mut self) {
+    pub(super) async fn check_missing_images(&mut self) {
         let now = self.shared.clock.now();
         for failure in self.memory.failures.values_mut().filter(|failure| failure.retry_at > now) {
             if let Some(image) = &failure.missing_image

@@ -167,7 +167,7 @@ impl Worker {
         let mut starting_since = self.is_pending().then(Instant::now);
         let mut operation = "create";
         loop {
-            let began = Instant::now();
+            let started = Instant::now();
             self.take_input();
             if self.memory.resize.pending.is_some() {
                 self.grant();
@@ -179,11 +179,12 @@ impl Worker {
             if self.is_pending() && self.last.start_time.is_none() && observed.sandboxes.is_empty() {
                 Box::pin(self.check_node_affinity()).await;
             }
-            self.look_for_missing_images().await;
+            self.check_missing_images().await;
             let now = self.shared.clock.now();
             if after(now, limits::CLOCK_STEP_IGNORED) < std::mem::replace(&mut self.clock_read_at, now) {
                 self.memory.end_waits(now);
-                // Discard cached tokens: their issue time may now be in the future, which makes them invalid.
+                // The clock jumped backward, so discard the cached service account tokens. Their issue time
+                // may now be in the future, which makes them invalid.
                 self.credentials = Arc::default();
             }
             self.probe(&observed);
@@ -195,8 +196,8 @@ impl Worker {
                 self.act(action, &observed);
             }
             let done = if plan.stopping { "kill" } else { std::mem::replace(&mut operation, "sync") };
-            self.shared.measurements.observe(&measurements::POD_WORKER, &[done], began.elapsed());
-            // Do not count pods that were rejected or deleted before they ran.
+            self.shared.measurements.observe(&measurements::POD_WORKER, &[done], started.elapsed());
+            // Exclude pods that were rejected or deleted before they ran from the pod start latency metric.
             if let Some(since) = starting_since.take_if(|_| !self.is_pending())
                 && !observed.containers.is_empty()
             {
@@ -254,7 +255,8 @@ impl Worker {
             self.memory.files = Files::ToDiscard;
         }
         if let Some(earlier) = &mut self.memory.stopped {
-            // Keep the first reason and the shortest grace period.
+            // The pod is already being stopped. Keep the original reason, and use the shorter of the two
+            // grace periods.
             earlier.grace_s = earlier.grace_s.into_iter().chain(stop.grace_s).min();
         } else if !matches!(self.last.phase.as_deref(), Some("Succeeded" | "Failed")) {
             self.events().warning(&stop.reason, stop.message.clone());
@@ -354,7 +356,8 @@ impl Worker {
                 // phase until the devices are released.
                 status.phase = self.last.phase.clone().or_else(|| Some("Pending".to_owned()));
             } else {
-                // Release resources before the scheduler sees the phase, so that the next pod is admitted.
+                // Release the pod's resources before the scheduler sees its terminal phase, so that the next
+                // pod scheduled here passes admission.
                 self.shared.release(&self.uid);
             }
         }
@@ -382,7 +385,7 @@ impl Worker {
                 std::future::pending::<()>().await;
             },
             () = self.wake.notified() => {}
-            // The sender is shared by all workers and outlives them.
+            // `changed` cannot fail, because the sender is shared by all workers and outlives them.
             _ = self.freed.changed(), if self.memory.resize.pending.is_some() => {}
             () = self.devices.next(), if self.shared.devices.holds(&self.uid) => {}
             () = self.sources_changed.notified() => self.memory.volumes_due = Some(self.shared.clock.now()),

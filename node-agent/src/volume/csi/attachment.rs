@@ -34,14 +34,14 @@ pub enum Error {
     Api(#[from] client::Error),
 }
 
-/// Waits for a volume to be attached. Its record must already be saved.
+/// Waits for a volume to be attached. The volume's metadata record must already be on disk.
 pub async fn wait(shared: &Shared, volume: &Volume) -> Result<Context, Error> {
     let name = attachments::volume_name(&volume.driver, &volume.handle);
     let mut last = Error::NotInUse(name.clone());
     let attached = async {
         let mut reported = shared.csi.reported.subscribe();
         shared.csi.changed.notify_one();
-        // The sender lives as long as the agent.
+        // Waiting cannot fail, because the channel's sender lives as long as the agent.
         drop(reported.wait_for(|volumes| volumes.contains(&name)).await);
         let mut pause = limits::ATTACH_CHECK_MIN;
         loop {
@@ -62,8 +62,9 @@ pub async fn check_attached(shared: &Shared, volume: &Volume) -> Result<Context,
     let name = attachments::volume_name(&volume.driver, &volume.handle);
     let node = &shared.options.node_name;
     let object: Node = shared.client.get("", node).await?;
-    // The control plane removes a volume from Node status before detaching it, and skips the detach if the
-    // volume is then in use.
+    // Require the volume to be listed in the Node's `volumesAttached`. This avoids a race with detaching: the
+    // control plane first removes a volume from that list, and cancels the detach if the node has reported
+    // the volume as in use by then.
     if !attachments::is_announced(&object, &name) {
         return Err(Error::NotAnnounced);
     }
@@ -81,8 +82,9 @@ pub async fn check_attached(shared: &Shared, volume: &Volume) -> Result<Context,
     Err(failed.map_or_else(|| Error::Pending(volume.handle.clone(), id), Error::Attacher))
 }
 
-/// Returns a pod's volumes that cannot be attached because the node is at its limit. Also refreshes the
-/// drivers' limits, so that the scheduler stops assigning such pods.
+/// Returns a pod's volumes that cannot be attached because the node has reached its attachment limit. Also
+/// refreshes the drivers' limits in the CSINode, so that the scheduler stops assigning more volumes to this
+/// node.
 ///
 /// Considers only drivers with a mutable volume limit (`nodeAllocatableUpdatePeriodSeconds`). With a fixed
 /// limit, failing the pod would not help, because its replacement would be scheduled to the same node.

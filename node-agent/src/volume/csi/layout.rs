@@ -10,9 +10,9 @@
 //! pods/UID/volumes/kubernetes.io~csi/NAME/vol_data.json  volume metadata, see [`Record`](super::record::Record)
 //! ```
 //!
-//! Manifests expect these directories below `/var/lib/kubelet`, but they are below the agent's root
-//! directory, and a machine may run several agents. That prefix is therefore translated, both in hostPath
-//! volumes and in requests to drivers.
+//! CSI driver manifests expect these directories below `/var/lib/kubelet`. They are actually below the
+//! agent's root directory, and a machine may run several agents. The `/var/lib/kubelet` prefix is
+//! therefore translated, both in hostPath volumes and in requests to drivers.
 
 use std::path::{Path, PathBuf};
 

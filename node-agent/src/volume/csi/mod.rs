@@ -21,12 +21,13 @@
 //! | [`record`] | on-disk metadata of a pod's volume |
 //! | [`attachment`] | waits for volume attachment |
 //! | [`mount`], [`unmount`] | publishing and unpublishing |
-//! | [`upkeep`] | expansion, usage statistics and republishing |
+//! | [`maintenance`] | expansion, usage statistics and republishing |
 
 pub mod attachment;
 pub mod driver;
 mod error;
 pub mod layout;
+pub mod maintenance;
 pub mod mount;
 pub mod node;
 pub mod record;
@@ -34,7 +35,6 @@ pub mod registration;
 #[cfg(test)]
 mod tests;
 pub mod unmount;
-pub mod upkeep;
 pub mod volume;
 
 use std::{
@@ -50,7 +50,7 @@ use tokio::sync::{Notify, OwnedSemaphorePermit, watch};
 use tracing::warn;
 
 pub use self::error::Error;
-use self::{driver::Driver, layout::Layout, record::Record, upkeep::Usages, volume::Volume};
+use self::{driver::Driver, layout::Layout, maintenance::Usages, record::Record, volume::Volume};
 use crate::{keyed_mutex::KeyedMutex, limits};
 
 /// A driver name and volume handle.

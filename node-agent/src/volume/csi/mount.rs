@@ -36,8 +36,8 @@ use crate::{
 /// The key under which service account tokens are passed to drivers.
 const TOKENS: &str = "csi.storage.k8s.io/serviceAccount.tokens";
 
-/// Stages and publishes a volume for a pod, unless the pod is stopped first. Returns the source for the pod's
-/// volume path.
+/// Stages and publishes a volume for a pod, unless the pod is stopped first. Returns the host location of the
+/// published volume.
 pub async fn set_up(
     shared: &Shared,
     pod: &Arc<Pod>,
@@ -52,11 +52,13 @@ pub async fn set_up(
         volume.lifecycle == Lifecycle::Persistent && attachments::requires_attach(object.as_deref());
     let id = attachments::attachment_name(&volume.driver, &volume.handle, &shared.options.node_name);
     let mut record = Record::new(volume, if must_attach { id } else { String::new() });
-    // Preserve the flag if the driver was already called for this pod.
+    // If an earlier attempt already called the driver for this pod, keep that fact in the new record, so that
+    // teardown still unpublishes the volume.
     record.is_asked = steps.is_asked()?;
     steps.save_record(&record)?;
     let context = if must_attach {
-        // Only this wait is cancelable. The driver calls that follow must not be interrupted.
+        // Only the wait for the attachment is cancelable. The driver calls that follow must not be
+        // interrupted.
         let waited = cancel.run_until_cancelled(attachment::wait(shared, volume)).await;
         waited.ok_or(Error::Cancelled)??
     } else {
@@ -142,7 +144,8 @@ impl Steps<'_> {
         Ok(known.iter().any(|record| record.name == self.volume.name && record.is_asked))
     }
 
-    /// Saves the record, which guarantees that the volume is torn down when the pod terminates.
+    /// Saves the volume's metadata record to disk, which guarantees that the volume is torn down when the pod
+    /// terminates.
     fn save_record(&self, record: &Record) -> Result<(), Error> {
         record.save(self.shared.csi.layout(), spec::uid(self.pod)).map_err(Error::SaveRecord)
     }
@@ -160,7 +163,7 @@ impl Steps<'_> {
         }
         let layout = self.shared.csi.layout();
         let target = layout.target(spec::uid(self.pod), self.volume);
-        target.parent().map_or(Ok(()), make_dir)?;
+        target.parent().map_or(Ok(()), create_dir)?;
         let mut secrets = self.secrets(self.volume.publish_secret.as_ref(), "NodePublishSecretRef").await?;
         let mut volume_context = self.volume.attributes.clone();
         if object.is_some_and(|driver| driver.spec.pod_info_on_mount == Some(true)) {
@@ -204,7 +207,7 @@ impl Steps<'_> {
         }
         let layout = self.shared.csi.layout();
         let staging = layout.staging(self.volume);
-        make_dir(&staging)?;
+        create_dir(&staging)?;
         let request = v1::NodeStageVolumeRequest {
             volume_id: self.volume.handle.clone(),
             publish_context,
@@ -256,7 +259,7 @@ impl Steps<'_> {
 }
 
 /// Creates a directory that only drivers and the agent can access. Volumes have their own permissions.
-fn make_dir(path: &Path) -> Result<(), Error> {
-    let made: io::Result<()> = fs::DirBuilder::new().recursive(true).mode(0o750).create(path);
-    made.map_err(|e| Error::CreateDir(path.to_owned(), e))
+fn create_dir(path: &Path) -> Result<(), Error> {
+    let created: io::Result<()> = fs::DirBuilder::new().recursive(true).mode(0o750).create(path);
+    created.map_err(|e| Error::CreateDir(path.to_owned(), e))
 }

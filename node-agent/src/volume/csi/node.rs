@@ -87,7 +87,7 @@ async fn put(
         client.delete::<CSINode>("", name, &Deletion::of_uid(refs::uid(&old))).await?;
     }
     let Some(mut present) = present else {
-        let made = CSINode {
+        let csi_node = CSINode {
             status: None,
             metadata: ObjectMeta {
                 name: Some(name.to_owned()),
@@ -96,7 +96,7 @@ async fn put(
             },
             spec: CSINodeSpec { drivers: drivers(&[]) },
         };
-        return client.create(&made).await.map(drop).map_err(Error::Api);
+        return client.create(&csi_node).await.map(drop).map_err(Error::Api);
     };
     let wanted = drivers(&present.spec.drivers);
     if is_same(&present.spec.drivers, &wanted) {

@@ -41,7 +41,8 @@ pub struct Record {
     /// The VolumeAttachment, if the volume had to be attached.
     #[serde(rename = "attachmentID", default, skip_serializing_if = "String::is_empty")]
     pub attachment: String,
-    /// Whether the driver may have been called. If not, there is nothing to unpublish.
+    /// Whether the driver may have been called to stage or publish this volume. If not, there is nothing to
+    /// unpublish.
     #[serde(default)]
     pub is_asked: bool,
 }
@@ -142,7 +143,8 @@ mod tests {
         found.sort_by(|a, b| a.0.cmp(&b.0));
         assert_eq!(found, [("pod-1".into(), record("a")), ("pod-2".into(), record("b"))]);
         assert_eq!(found[0].1.volume().mode, Mode::Block);
-        // A crash during an update must not keep the directory from being removed.
+        // A temporary file left by a crash during a record update must not prevent removing the volume's
+        // directory.
         fs::write(layout.published("pod-1").join("a/.vol_data.json.0.kontiki.tmp"), "{").unwrap();
         record("a").remove(&layout, "pod-1").unwrap();
         record("a").remove(&layout, "pod-1").unwrap();

@@ -26,7 +26,8 @@ pub async fn all(shared: &Arc<Shared>, pod_uid: &str) -> Result<(), Error> {
             failed.get_or_insert(Error::TearDown(record.name, Box::new(why)));
         }
     }
-    // Update the Node's `volumesInUse`, which detaching waits for.
+    // Update the Node's `volumesInUse`, because the control plane waits for a volume to leave that list
+    // before detaching it.
     shared.csi.changed.notify_one();
     failed.map_or(Ok(()), Err)
 }

@@ -1,4 +1,5 @@
-//! Replaces the live copy of a volume after a move or restore.
+//! Replaces a volume's live copy (the directory that pods mount) with the staged copy that a move or restore
+//! has produced.
 //!
 //! ```text
 //!   .staging-NAME-EPOCH <--> .staged-NAME-EPOCH --activate--> NAME --retire--> .trash/NAME.epoch-EPOCH
@@ -19,11 +20,12 @@ use super::{
 };
 use crate::{
     sys::{snapshot, tree},
-    volume::{entries, make_dir},
+    volume::{create_dir, entries},
 };
 
 impl Directory {
-    /// Returns the path of the live copy. Fails unless the copy's epoch equals `epoch`.
+    /// Returns the path of the volume's live copy, which is the one that pods mount. Fails unless the copy
+    /// has the given `epoch`, a counter that moves and restores increase.
     pub(crate) fn live_copy(&self, name: &str, epoch: u64) -> Result<PathBuf, Error> {
         match self.live_epoch(name)? {
             Some(found) if found == epoch => self.path(name),
@@ -43,7 +45,8 @@ impl Directory {
 
     /// Returns the directory to restore into, and marks it as incomplete.
     pub(crate) fn begin_staging(&self, name: &str, epoch: u64) -> Result<PathBuf, Error> {
-        // Remove older staged copies, because a restored cluster loses track of its running operations.
+        // Remove older staged copies. They can be left behind when a cluster is restored from a backup and
+        // loses track of the operations in progress.
         for path in entries(&self.volumes).map_err(failed("list", &self.volumes))? {
             let older = path.to_string_lossy().rsplit('-').next().and_then(|text| text.parse::<u64>().ok());
             if let Some(older) = older.filter(|older| *older < epoch) {
@@ -54,18 +57,20 @@ impl Directory {
         if exists(&staged)? {
             rename(&staged, &staging)?;
         } else if !exists(&staging)? {
-            make_dir(&staging, 0o700).map_err(failed("create", &staging))?;
+            create_dir(&staging, 0o700).map_err(failed("create", &staging))?;
         }
         Ok(staging)
     }
 
-    /// Marks the staged copy as complete. The caller must sync its data to disk first.
+    /// Marks the volume copy staged by a move or restore as complete. The caller must sync its data to disk
+    /// first.
     pub(crate) fn finish_staging(&self, name: &str, epoch: u64) -> Result<(), Error> {
         let ([staging, staged], _lock) = (self.stages(name, epoch)?, self.lock()?);
         rename(&staging, &staged)
     }
 
-    /// Erases a staged copy. No pod has written to it, so it bypasses the trash.
+    /// Erases a volume copy that was staged for a move or restore. No pod has written to it, so it is not
+    /// kept in the trash.
     pub(crate) fn abandon(&self, name: &str, epoch: u64) -> Result<(), Error> {
         let ([staging, staged], lock) = (self.stages(name, epoch)?, self.lock()?);
         if exists(&staged)? {
@@ -75,7 +80,8 @@ impl Directory {
         tree::remove(&staging).map_err(failed("erase", &staging))
     }
 
-    /// Makes the staged copy live. A previous live copy is held in the trash.
+    /// Makes the volume copy staged by a move or restore the one that pods mount. Any previous copy is held
+    /// in the trash.
     pub(crate) fn activate(
         &self,
         volume: &PersistentVolume,
@@ -130,13 +136,14 @@ impl Directory {
     fn live_epoch(&self, name: &str) -> Result<Option<u64>, Error> {
         let paths = self.paths(name)?;
         let record = paths.read_record();
-        // An empty directory without a record does not count as a copy. Mounting applies the same rule.
+        // An empty directory without a metadata record does not count as a copy of the volume. The same rule
+        // applies when mounting.
         let has_data = if record.is_some() { exists(&paths.live)? } else { has_files(&paths.live)? };
         Ok(has_data.then(|| record.map_or(0, |record| record.epoch)))
     }
 
-    /// Returns the paths for an incomplete and a complete staged copy. Both are in the volumes directory,
-    /// where quota projects are allocated.
+    /// Returns the paths of a staged volume copy while it is incomplete and once it is complete. Both are in
+    /// the volumes directory, because quota project IDs are allocated among its entries.
     fn stages(&self, name: &str, epoch: u64) -> Result<[PathBuf; 2], Error> {
         let live = self.path(name)?;
         Ok(["staging", "staged"].map(|stage| live.with_file_name(format!(".{stage}-{name}-{epoch}"))))

@@ -10,8 +10,8 @@
 //! | `.trash/.waited-NAME` | a sparse file whose length is the seconds it has spent in the trash; without this file it never expires |
 //! | `.trash/.erasing-NAME/` | partly erased data, which must not be recovered |
 //!
-//! The trash is inside `volumes` because that directory may be on a separate disk. If a metadata file is
-//! missing or unreadable, the data is always kept.
+//! The trash directory is inside `volumes`, which may be a separate disk, so that a volume can be moved there
+//! with a rename. If a volume's metadata file is missing or unreadable, its data is always kept.
 
 use std::{
     fs::{self, File},
@@ -34,7 +34,7 @@ use tracing::{info, warn};
 use super::Error;
 use crate::{
     sys::{quota::TRASH, snapshot, tree},
-    volume::{entries, ignore_missing, make_dir, persistent},
+    volume::{create_dir, entries, ignore_missing, persistent},
 };
 
 const RECORDS: &str = ".records";
@@ -130,7 +130,8 @@ impl Directory {
     }
 
     /// Takes a volume out of the trash, if it is there, and returns a PersistentVolume for it. The
-    /// PersistentVolume has the `Retain` policy and is reserved for a claim with the previous name.
+    /// PersistentVolume has the `Retain` policy and is reserved for a claim with the same name as its
+    /// previous claim.
     pub fn recover(&self, name: &str) -> Result<PersistentVolume, Error> {
         let (paths, _lock) = (self.paths(name)?, self.lock()?);
         paths.take_back()?;
@@ -146,7 +147,8 @@ impl Directory {
             local.path = Path::new(&local.path).with_file_name(name).to_string_lossy().into_owned();
         }
         record.spec.persistent_volume_reclaim_policy = Some("Retain".to_owned());
-        // With the claim UID cleared, no pending deletion request can match the record.
+        // Save the metadata without the claim UID, so that no pending deletion request can match the
+        // recovered volume.
         paths.write_record(&record)?;
         let mut volume = PersistentVolume { spec: Some(record.spec), ..PersistentVolume::default() };
         volume.metadata.name = Some(name.to_owned());
@@ -190,8 +192,8 @@ impl Directory {
         let (paths, _lock) = (self.paths(name)?, self.lock()?);
         paths.take_back()?;
         let previous = paths.read_record();
-        // Files without a record were copied here by the operator. An empty directory without a record does
-        // not count as data.
+        // If there are files but no metadata record, an administrator copied them here. An empty directory
+        // without a record does not count as data.
         let has_data = if previous.is_some() { exists(&paths.live)? } else { has_files(&paths.live)? };
         let epoch = volume_tasks::epoch(volume);
         if let Some(other) = previous.as_ref().filter(|record| has_data && record.epoch != epoch) {
@@ -207,7 +209,7 @@ impl Directory {
             }
             // The directory is world-writable because the pod may run as any user. The parent's permissions
             // block other users on the host.
-            make_dir(&paths.live, 0o777).map_err(failed("create", &paths.live))?;
+            create_dir(&paths.live, 0o777).map_err(failed("create", &paths.live))?;
             durable_file::sync_directory(&self.volumes).map_err(failed("sync", &self.volumes))?;
         }
         let record =
@@ -218,7 +220,8 @@ impl Directory {
 
     /// Moves a deleted volume to the trash. Returns `false` while a pod still uses it.
     ///
-    /// The volume expires only if `cluster` and `claim_uid` match its last mount.
+    /// The trashed volume is erased automatically only if `cluster` and `claim_uid` match those recorded at
+    /// its last mount.
     pub(crate) fn discard(&self, name: &str, cluster: &str, claim_uid: &str) -> Result<bool, Error> {
         let (paths, _lock) = (self.paths(name)?, self.lock()?);
         if self.is_used(&paths.live).map_err(failed("list", &self.pods))? {
@@ -301,7 +304,7 @@ impl Directory {
     /// in case the disk fills up later.
     pub(super) fn lock(&self) -> Result<File, Error> {
         for path in [&self.volumes, &self.volumes.join(RECORDS), &self.volumes.join(TRASH)] {
-            make_dir(path, 0o700).map_err(failed("create", path))?;
+            create_dir(path, 0o700).map_err(failed("create", path))?;
         }
         File::open(&self.volumes)
             .and_then(|file| file.lock().map(|()| file))
@@ -330,7 +333,7 @@ impl Entry {
 impl Paths {
     pub(super) fn take_back(&self) -> Result<(), Error> {
         remove_file(&self.waited)?;
-        // If the operator has placed files at the live path, keep both copies.
+        // If an administrator has placed files at the live path, keep both those files and the trashed copy.
         if exists(&self.trashed)? && !has_files(&self.live)? {
             rename(&self.trashed, &self.live)?;
             info!(path = %self.live.display(), "recovered a volume from the trash");
@@ -342,7 +345,7 @@ impl Paths {
     fn condemn(&self) -> Result<(), Error> {
         rename(&self.trashed, &self.erasing)?;
         info!(path = %self.trashed.display(), "erasing a volume");
-        // An interrupted backup may have left its clone behind.
+        // An interrupted backup may have left its temporary reflink copy behind.
         let clone = snapshot::clone_path(&self.live);
         tree::remove(&clone).map_err(failed("erase", &clone))?;
         remove_file(&self.waited)?;
@@ -403,7 +406,8 @@ pub(super) fn rename(from: &Path, to: &Path) -> Result<(), Error> {
 }
 
 pub(super) fn remove_file(path: &Path) -> Result<(), Error> {
-    // Check first, because a read-only filesystem fails even if the file does not exist.
+    // Check for the file first, because removal fails on a read-only filesystem even if the file does not
+    // exist.
     if exists(path)? { fs::remove_file(path).map_err(failed("remove", path)) } else { Ok(()) }
 }
 

@@ -6,13 +6,14 @@
 //!                           ^--- undeleted, restored or recovered ---'
 //! ```
 //!
-//! - **D1**: data is erased only from the trash, and only after a linearizable read has shown that its
-//!   cluster has no such volume.
+//! - **D1**: a volume's data is erased only from the trash, and only after a linearizable read has shown that
+//!   its PersistentVolume no longer exists in the cluster that owns it.
 //! - **D2**: a volume's directory is created once. If it is missing later, pods do not start.
 //!
-//! A provisioned volume is named after the UID of its first claim, so the name is unique and survives an
-//! undelete. The volume's generation is the UID of the claim that last mounted it. An undeleted claim gets a
-//! new UID, so deletion requests issued before the undelete cannot match it.
+//! A provisioned volume is named after the UID of its first claim, so the name is unique and does not change
+//! when a deleted volume is recovered from the trash. A deletion request must also match the UID of the claim
+//! that last mounted the volume. A recovered volume is bound to a new claim with a new UID, so deletion
+//! requests issued before the recovery cannot match it.
 
 mod copies;
 mod directory;
@@ -87,8 +88,9 @@ pub(crate) async fn open(
 
     let name = refs::name(volume);
     let is_missing = match &opened {
-        // If the local copy has a different epoch, report the data as missing only if the copy is older. The
-        // report can trigger a restore, which must not replace a copy that is newer than the cluster's state.
+        // The local copy's epoch, which moves and restores increase, differs from the PersistentVolume's.
+        // Report the data as missing only if the copy is older. The report can trigger a restore, which must
+        // not replace a copy that is newer than the cluster's state.
         Err(Error::OtherEpoch { found, expected, .. }) => found < expected,
         other => matches!(other, Err(Error::DataMissing { .. })),
     };

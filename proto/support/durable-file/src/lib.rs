@@ -33,8 +33,9 @@ const SUFFIX: &str = ".kontiki.tmp";
 const PRIVATE: u32 = 0o600;
 /// Maximum number of characters of the target's name in a temporary name, which must fit in 255 bytes.
 const NAME_CHARS_MAX: usize = 48;
-/// How long a temporary file for a different target must be idle before it is removed. Locks alone are
-/// insufficient, because some network filesystems do not expose other hosts' locks.
+/// How long a leftover temporary file must be idle before a write to a different file in the same directory
+/// removes it. File locks alone cannot show that it is abandoned, because some network filesystems do not
+/// expose other hosts' locks.
 const ABANDONED_AFTER: Duration = Duration::from_secs(600);
 
 /// Options for writing a file.
@@ -63,8 +64,8 @@ impl Options {
         Self { uid, gid, ..self }
     }
 
-    /// Skips both syncs. The write stays atomic if the process dies, but a power failure can lose or truncate
-    /// the file.
+    /// Skips the fsync of both the file and its directory. The write stays atomic if the process dies, but a
+    /// power failure can lose or truncate the file.
     pub fn no_sync(self) -> Self {
         Self { no_sync: true, ..self }
     }
@@ -143,7 +144,7 @@ impl Writer {
             self.file.sync_all()?;
         }
         fs::rename(&self.temporary, target)?;
-        // A binary cannot be executed while it is open for writing.
+        // Close the file now. It may be an executable, which cannot be run while it is open for writing.
         drop(self);
         if no_sync { Ok(()) } else { sync_directory(parent(target)) }
     }
@@ -200,7 +201,8 @@ pub fn remove_leftovers(target: &Path) {
     let entries = fs::read_dir(parent(target)).into_iter().flatten().flatten();
     for entry in entries.filter(|entry| is_temporary(entry.file_name().as_ref())) {
         let age = entry.metadata().ok().and_then(|metadata| metadata.modified().ok()?.elapsed().ok());
-        // Another user may have planted a link or a FIFO.
+        // Do not follow symlinks or block when opening, because another user may have created a symlink or a
+        // FIFO with this name.
         let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
         if (entry.file_name().to_string_lossy().starts_with(&prefix) || age > Some(ABANDONED_AFTER))
             && let Ok(file) = rustix::fs::open(entry.path(), flags, Mode::empty()).map(File::from)

@@ -21,7 +21,7 @@ pub struct Budget(Arc<Shared>);
 #[derive(Debug)]
 pub struct Permit {
     budget: Arc<Shared>,
-    /// `None` if the units come from the reserve.
+    /// The tenant that the units are charged to, or `None` if they come from the administrators' reserve.
     tenant: Option<Tenant>,
     amount: AtomicUsize,
 }
@@ -92,7 +92,7 @@ impl Budget {
         }
     }
 
-    /// Whether a permit or a clone exists. If not, the budget can be discarded.
+    /// Whether any permit or other clone of this budget exists. If not, the budget can be discarded.
     pub fn is_in_use(&self) -> bool {
         Arc::strong_count(&self.0) > 1
     }
@@ -107,8 +107,8 @@ impl Budget {
 }
 
 impl Shared {
-    /// Charges `amount` to the tenant, or to the reserve if `tenant` is `None`. Returns false if it exceeds
-    /// the limit.
+    /// Charges `amount` to the tenant, or to the administrators' reserve if `tenant` is `None`. Returns false
+    /// if that would exceed the limit.
     fn take(&self, tenant: Option<&Tenant>, amount: usize) -> bool {
         let mut usage = self.usage.lock();
         let held = tenant.and_then(|tenant| usage.by_tenant.get(tenant).copied()).unwrap_or(0);

@@ -18,8 +18,8 @@ pub enum Share {
     Fixed(usize),
     /// A share that shrinks as the budget fills, so a greedy tenant always leaves some capacity for others.
     Fair {
-        /// A tenant may hold this multiple of the free units. With 1 it can take half of the available units,
-        /// and with 9 it can take 90%.
+        /// A tenant may hold up to this many times the units that remain free. With 1 it can take half of the
+        /// available units, and with 9 it can take 90%.
         factor: usize,
         /// Units excluded from the free capacity when computing shares, so that `guaranteed` can be honored.
         floor: usize,

@@ -10,7 +10,7 @@ use std::{
 pub enum Tenant {
     /// A user or a namespace.
     Named(Arc<str>),
-    /// A user who may also draw on the reserve.
+    /// A user who may also use the extra capacity reserved for administrators.
     Administrator(Arc<str>),
     /// An unauthenticated client. For clients outside the cluster, see [`subscriber`].
     Address(IpAddr),

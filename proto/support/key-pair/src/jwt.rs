@@ -1,4 +1,4 @@
-//! Signs and verifies JSON Web Tokens with aws-lc-rs.
+//! Signs and verifies JSON Web Tokens (JWTs) with aws-lc-rs.
 //!
 //! `jsonwebtoken` has one crypto provider per process, and panics if a binary enables two. Kontiki therefore
 //! enables none, and uses that crate only to parse headers and keys.
@@ -35,7 +35,7 @@ pub fn sign(header: &Header, claims: &impl Serialize, key: &EncodingKey) -> Resu
 /// Returns the claims of a token that was signed with this key and algorithm. The caller must validate the
 /// claims.
 pub fn verify<T: DeserializeOwned>(token: &str, key: &DecodingKey, algorithm: Algorithm) -> Result<T, Error> {
-    // Without the second check, a public key could be used as an HMAC secret.
+    // Without the key family check, a public key could be used as an HMAC secret.
     if jsonwebtoken::decode_header(token)?.alg != algorithm || key.family() != algorithm.family() {
         return Err(ErrorKind::InvalidAlgorithm.into());
     }
@@ -49,7 +49,7 @@ pub fn verify<T: DeserializeOwned>(token: &str, key: &DecodingKey, algorithm: Al
 
 /// Returns the public key as a JSON Web Key, with its SHA-256 thumbprint (RFC 7638) as the key ID.
 pub fn public_jwk(key: &JwtKey) -> Result<Jwk, Error> {
-    // The thumbprint is the hash of exactly these members, in this order.
+    // The thumbprint is the hash of exactly these JSON fields, in this order.
     let members = match key.kind {
         Kind::P256 | Kind::P384 => {
             let curve = if key.kind == Kind::P256 { "P-256" } else { "P-384" };
@@ -83,7 +83,7 @@ fn encode(bytes: &[u8]) -> String {
     URL_SAFE_NO_PAD.encode(bytes)
 }
 
-/// The primitives of an algorithm (RFC 7518, section 3.1).
+/// The cryptographic primitives that implement a JWT signing algorithm (RFC 7518, section 3.1).
 enum Scheme {
     Hmac(hmac::Algorithm),
     Ecdsa(&'static EcdsaSigningAlgorithm, &'static EcdsaVerificationAlgorithm),

@@ -24,14 +24,14 @@ impl Compaction {
     pub(crate) async fn snapshot(&self, within: Duration) -> Result<(), Error> {
         let consensus = &self.consensus;
         let target = consensus.metrics.borrow_watched().last_applied;
-        let made = async {
+        let built = async {
             loop {
                 let before = consensus.metrics.borrow_watched().snapshot;
                 consensus.raft.trigger().snapshot().await.map_err(|fatal| consensus.fatal(&fatal))?;
-                let made = consensus
+                let built = consensus
                     .reached(|metrics| metrics.snapshot >= target || metrics.snapshot > before)
                     .await;
-                made?;
+                built?;
                 // openraft builds one snapshot at a time, so the completed one may have started before
                 // `target` was applied.
                 if consensus.metrics.borrow_watched().snapshot >= target {
@@ -39,8 +39,8 @@ impl Compaction {
                 }
             }
         };
-        match tokio::time::timeout(within, made).await {
-            Ok(made) => made,
+        match tokio::time::timeout(within, built).await {
+            Ok(built) => built,
             Err(_) => Err(Error::Unknown { action: "creating a snapshot", detail: "timed out".into() }),
         }
     }
@@ -58,8 +58,9 @@ impl Compaction {
             let metrics = self.consensus.metrics.borrow_watched();
             let purged = next_index(&metrics.purged);
             let others = metrics.replication.iter().flatten().filter(|(id, _)| **id != self.consensus.id.0);
-            // openraft stops retaining a follower's entries as soon as its stream breaks. Retain them here,
-            // or every brief interruption would require a snapshot.
+            // openraft stops retaining the entries that a follower needs as soon as the follower's
+            // replication stream breaks. Retain them here, or every brief interruption would require sending
+            // a snapshot.
             let behind = others.clone().filter(|(id, matched)| {
                 next_index(matched) >= purged && responded_within(&metrics, **id, retention.absent)
             });
@@ -85,7 +86,8 @@ impl Compaction {
             && let Some(entry) = log.read(last, last + 1, usize::MAX).await?.first()
         {
             log.purge(entry.id);
-            // Otherwise openraft would keep trying to read the purged entries instead of sending a snapshot.
+            // Close the streams of members that still need the purged entries. Otherwise openraft would keep
+            // trying to read those entries instead of sending a snapshot.
             too_far = others.into_iter().filter(|(_, next)| *next <= last).collect();
         }
         let purged = self.consensus.raft.trigger().purge_log(last).await;

@@ -19,8 +19,8 @@ impl CoreStall {
         Self { consensus, is_stalled: Arc::default() }
     }
 
-    /// Sends a no-op request to the core and records whether it responds in time. Call this while the disk is
-    /// stalled.
+    /// Sends a no-op request to openraft's core task and records whether it responds in time. Call this while
+    /// the disk is stalled.
     pub(crate) fn probe(&self) {
         if self.is_stalled() {
             return;

@@ -1,5 +1,5 @@
-//! Tracks the current leader, sends heartbeats, transfers leadership, and steps aside while this member is
-//! unfit to lead.
+//! Tracks the current leader, sends heartbeats and transfers leadership. While this member's disk is stalled,
+//! it steps aside: it gives up leadership and does not campaign.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -24,7 +24,7 @@ use crate::state_machine::Term;
 pub(crate) struct Leadership {
     consensus: Consensus,
     contact: Arc<QuorumContact>,
-    /// Whether this member must not lead because its disk is stalled.
+    /// Whether this member is barred from being the leader because its disk is stalled.
     aside: Arc<AtomicBool>,
 }
 
@@ -105,13 +105,14 @@ impl Leadership {
             if leads {
                 self.contact.elected(metrics.current_term);
             }
-            // A new leader may be partitioned before any follower has responded.
+            // A new leader may be partitioned before any follower has responded. It then has no quorum
+            // acknowledgment, so the time since its election is used instead.
             let acked = metrics.last_quorum_acked.as_ref().filter(|_| leads);
-            let heard = match acked {
+            let has_contact = match acked {
                 Some(at) => at.into_inner().elapsed() < self.consensus.silence_max,
-                None => self.contact.heard_within(self.consensus.silence_max),
+                None => self.contact.had_contact_within(self.consensus.silence_max),
             };
-            self.contact.set_in_contact(heard || only_voter);
+            self.contact.set_in_contact(has_contact || only_voter);
             leads
         };
         if !leads || self.is_aside() {
@@ -126,7 +127,8 @@ impl Leadership {
     pub(crate) async fn without_ticks(&self, wait: impl Future<Output = ()>) {
         self.consensus.raft.runtime_config().tick(false);
         wait.await;
-        // If this member has stepped aside, `step_back_in` restarts the timers.
+        // If this member has given up leadership because of a disk stall, leave the timers stopped.
+        // `step_back_in` restarts them.
         if !self.is_aside() {
             self.consensus.raft.runtime_config().tick(true);
         }
@@ -144,8 +146,8 @@ impl Leadership {
         if !self.consensus.members().get(&to).is_some_and(|(_, voter)| *voter) {
             return Err(Error::Membership(format!("member {to} is not a voter")).into());
         }
-        let asked = self.consensus.raft.trigger().transfer_leader(to.0).await;
-        asked.map_err(|fatal| self.consensus.fatal(&fatal))?;
+        let result = self.consensus.raft.trigger().transfer_leader(to.0).await;
+        result.map_err(|fatal| self.consensus.fatal(&fatal))?;
         let moved = self.consensus.reached(|metrics| metrics.current_leader == Some(to.0));
         match tokio::time::timeout(limits::TRANSFER_MAX, moved).await {
             Ok(moved) => Ok(moved.map(|()| Outcome::Done)?),
@@ -169,7 +171,8 @@ impl Leadership {
         fit.max_by_key(|(_, matched)| next_index(matched)).map(|(id, _)| MemberId(*id))
     }
 
-    /// Starts a leadership transfer to the successor, if there is one, without waiting for the result.
+    /// Starts a leadership transfer to the most up-to-date responsive voter, if there is one, without waiting
+    /// for the result.
     async fn offer(&self) -> Option<MemberId> {
         let successor = self.successor()?;
         match self.consensus.raft.trigger().transfer_leader(successor.0).await {
@@ -204,8 +207,9 @@ impl Leadership {
         let config = self.consensus.raft.runtime_config();
         config.elect(false);
         config.heartbeat(false);
-        // Ticks only drive elections and heartbeats. While openraft's core is blocked on the disk, they would
-        // fill a queue that the core itself writes to when it resumes.
+        // Stop openraft's timer ticks, which only drive elections and heartbeats. While openraft's core task
+        // is blocked on the disk, ticks would fill a queue that the task itself must write to when it
+        // resumes.
         config.tick(false);
         // Use a timeout because the core may also be blocked on the stalled disk.
         if tokio::time::timeout(limits::HAND_OVER_MAX, self.offer()).await.is_err() {
@@ -213,7 +217,7 @@ impl Leadership {
         }
     }
 
-    /// Resumes elections and heartbeats after stepping aside.
+    /// Resumes the elections and heartbeats that `step_aside` stopped during a disk stall.
     pub(crate) fn step_back_in(&self) {
         let config = self.consensus.raft.runtime_config();
         config.elect(true);

@@ -94,7 +94,8 @@ impl Membership {
         if id == self.consensus.id
             && let Some(successor) = self.leadership.successor()
         {
-            // Transfer leadership first, or in-flight requests would never get a response.
+            // The leader is removing itself. Transfer leadership first, or in-flight requests would never get
+            // a response.
             self.leadership.transfer(successor).await?;
             return Err(Refusal::NotLeader(Some(successor)));
         }
@@ -143,8 +144,8 @@ impl Membership {
         }
     }
 
-    /// Fails unless the remaining voters have a responsive quorum. Without one, they could not commit
-    /// anything, not even re-adding the member.
+    /// Fails unless a quorum of the voters other than `id` is responsive. Otherwise, after removing `id`, the
+    /// group could not commit anything, not even a change that adds the member back.
     async fn wait_dispensable(&self, id: MemberId) -> Result<(), Refusal> {
         let mut others = self.voters();
         others.retain(|other| *other != id.0);

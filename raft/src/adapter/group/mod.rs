@@ -86,7 +86,8 @@ impl Group {
             failed.unwrap_or_else(|| Error::broken("starting the group", error.to_string()))
         })?;
         // Wait for openraft's task to start. Until then it reports an empty membership, which would break the
-        // checks for reverted and superseded members. If the task fails, `Node::run` reports the error.
+        // checks for members whose data was rolled back or replaced. If the task fails, `Node::run` reports
+        // the error.
         _ = tokio::time::timeout(limits::FIRST_STATUS_MAX, raft.with_raft_state(|_| ())).await;
         let consensus = Consensus {
             id: options.id,

@@ -96,8 +96,8 @@ async fn submit_batches(raft: &Raft<Types, Machine>, mut waiting: mpsc::Receiver
             batch.push(next);
         }
         for Proposal { command, responder } in batch.drain(..) {
-            // The first proposal wakes the core, but it runs only after the whole batch is queued or its
-            // queue fills.
+            // The first proposal wakes openraft's core task, but that task runs only after this loop has
+            // submitted the whole batch or filled the task's queue.
             if raft.client_write_ff(command, Some(responder)).await.is_err() {
                 return;
             }

@@ -13,7 +13,7 @@ use tokio::time::Instant;
 pub(in crate::adapter) struct QuorumContact {
     start: Instant,
     /// Milliseconds from `start` to the last message from a leader.
-    heard_ms: AtomicU64,
+    last_contact_ms: AtomicU64,
     /// The last term in which this member was the leader.
     led_term: AtomicU64,
     in_contact: watch::Sender<bool>,
@@ -23,28 +23,28 @@ impl QuorumContact {
     pub(in crate::adapter) fn new() -> Self {
         Self {
             start: Instant::now(),
-            heard_ms: AtomicU64::new(0),
+            last_contact_ms: AtomicU64::new(0),
             led_term: AtomicU64::new(0),
             in_contact: watch::Sender::new(true),
         }
     }
 
     /// Records a message from a leader.
-    pub(in crate::adapter) fn heard_leader(&self) {
-        self.heard_ms.store(self.now_ms(), Ordering::Relaxed);
+    pub(in crate::adapter) fn record_leader_contact(&self) {
+        self.last_contact_ms.store(self.now_ms(), Ordering::Relaxed);
     }
 
     /// Records that this member is the leader in `term`. Winning the election counts as contact until
     /// followers respond.
     pub(in crate::adapter) fn elected(&self, term: u64) {
         if self.led_term.swap(term, Ordering::Relaxed) != term {
-            self.heard_leader();
+            self.record_leader_contact();
         }
     }
 
     /// Whether this member heard from a leader, or was elected, within `time`.
-    pub(in crate::adapter) fn heard_within(&self, time: Duration) -> bool {
-        let silence_ms = self.now_ms().saturating_sub(self.heard_ms.load(Ordering::Relaxed));
+    pub(in crate::adapter) fn had_contact_within(&self, time: Duration) -> bool {
+        let silence_ms = self.now_ms().saturating_sub(self.last_contact_ms.load(Ordering::Relaxed));
         u128::from(silence_ms) < time.as_millis()
     }
 

@@ -1,4 +1,4 @@
-//! Determines the read index for linearizable reads (S4) and waits for it to be applied.
+//! Determines the read index and waits for it to be applied, so that reads are linearizable (invariant S4).
 //!
 //! After receiving the request, the leader confirms its leadership with a quorum, unless it is the sole
 //! voter.
@@ -45,8 +45,9 @@ impl Reads {
         if let Ok(index) = tokio::time::timeout(self.round_trip_max, &mut by_heartbeats).await {
             return index.map(Outcome::ReadIndex);
         }
-        // openraft times out a heartbeat when the next one is due. On slower links heartbeats never confirm a
-        // read, so fall back to committing a no-op entry, unless the log is full.
+        // openraft times out a heartbeat when the next one is due. If the round trip takes longer than that,
+        // heartbeats never confirm the leadership, so fall back to committing a no-op entry, unless the log's
+        // disk is full.
         if *self.log_full.borrow() {
             return by_heartbeats.await.map(Outcome::ReadIndex);
         }
@@ -98,9 +99,9 @@ impl Reads {
         }
     }
 
-    /// Injects bugs M6 and M7, in which the leader serves reads without quorum confirmation. M7 relies on the
-    /// leader lease, which is unsafe because the target of a leadership transfer can be elected before the
-    /// lease expires.
+    /// Implements the deliberately injected test bugs M6 and M7, in which the leader serves reads without
+    /// quorum confirmation. M7 relies on the leader lease, which is unsafe because the target of a leadership
+    /// transfer can be elected before the lease expires.
     #[cfg(feature = "known-bugs")]
     fn unconfirmed_index(&self) -> Option<u64> {
         use openraft::Instant as _;

@@ -1,4 +1,4 @@
-//! Applies committed entries to the state machine in batches, in log order and exactly once (S5).
+//! Applies committed entries to the state machine in batches, in log order and exactly once (invariant S5).
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
@@ -30,8 +30,8 @@ pub(super) struct EntryBatch {
     commands: Vec<Committed>,
     waiting: Vec<Waiting>,
     bytes: usize,
-    /// Whether the batch accepts no more entries, because its last entry is a wide command (one that may
-    /// change much data) or a membership change.
+    /// Whether the batch accepts no more entries, because its last entry is a membership change or a command
+    /// that may modify a large amount of data.
     is_closed: bool,
     /// The state machine's position after the batch is applied.
     pub(super) position: Position,
@@ -77,8 +77,9 @@ impl EntryBatch {
     }
 }
 
-/// Splits a batch that spans positions `before` to `after` into two halves. Only the last entry can change
-/// the membership, so the midpoint uses the membership of `before`.
+/// Splits a batch into two halves. `before` and `after` are the state machine's positions before and after
+/// the batch. Only the last entry can change the membership, so the position between the halves uses the
+/// membership of `before`.
 fn halves(
     mut commands: Vec<Committed>,
     mut waiting: Vec<Waiting>,

@@ -33,7 +33,7 @@ use crate::state_machine::{StateMachine, StateMachineError};
 /// The data of an openraft snapshot.
 #[derive(Clone)]
 pub(crate) enum Image {
-    /// The local state machine, from which an image is created on demand.
+    /// The local state machine, from which the snapshot files are created only when a peer needs them.
     Local(Machine),
     /// A snapshot image received from another member. It is kept until it is installed, even if the sender
     /// disconnects.
@@ -155,7 +155,7 @@ impl Machine {
         self.shared.applied.subscribe()
     }
 
-    /// Runs blocking `work`. An error stops this member (S7).
+    /// Runs blocking `work`. An error stops this member (invariant S7).
     async fn blocking<T: Send + 'static>(
         &self,
         action: &'static str,
@@ -168,8 +168,8 @@ impl Machine {
         result.inspect_err(|error| self.shared.failure.report(error))
     }
 
-    /// Flushes the state machine, which must be at or after `position`. Returns the durable position, which
-    /// is older if the disk is full.
+    /// Flushes the state machine, which must have applied the log at least up to `position`. Returns the log
+    /// position up to which the state is durable, which is earlier if the disk is full.
     async fn flush(&self, position: Position) -> Result<Position, Error> {
         let action = "flushing the state";
         let flush = move |shared: &Shared| shared.machine.flush().map_err(|error| failed(action, error));
@@ -307,8 +307,9 @@ impl RaftStateMachine<Types> for Machine {
         let (image, position) = match image {
             Image::Received(image) => (image, convert::position(meta)),
             Image::Local(source) => {
-                let made = source.checkpoint().await.map_err(io::Error::other)?;
-                let (image, position) = made.ok_or_else(|| io::Error::from(io::ErrorKind::StorageFull))?;
+                let checkpoint = source.checkpoint().await.map_err(io::Error::other)?;
+                let (image, position) =
+                    checkpoint.ok_or_else(|| io::Error::from(io::ErrorKind::StorageFull))?;
                 (Arc::new(image), position)
             }
         };

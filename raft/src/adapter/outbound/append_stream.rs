@@ -37,8 +37,9 @@ impl Connection {
             Lane::Log => self.lagging.register_stream(self.target),
             Lane::Heartbeat | Lane::Snapshot | Lane::Forward => CancellationToken::new(),
         };
-        // End the input stream when the response stream is dropped. The transport holds on to the input until
-        // it ends, and openraft does not open a new stream until the old input is dropped.
+        // End openraft's request stream (`input`) when the response stream is dropped. The transport holds on
+        // to the request stream until it ends, and openraft does not open a new one until the old one is
+        // dropped.
         let over = too_far_behind.child_token();
         let input = input.take_until(over.clone().cancelled_owned());
         let over = over.drop_guard();
@@ -111,7 +112,7 @@ struct AppendResponses {
     round_trip: Option<RoundTrip>,
     #[cfg(feature = "known-bugs")]
     overcounted: super::overcounted_acks::Stream,
-    /// Ends the input stream on drop.
+    /// Ends the corresponding stream of AppendEntries requests on drop.
     _over: DropGuard,
 }
 
@@ -121,7 +122,7 @@ impl AppendResponses {
         self.in_flight.handled();
         loop {
             let reply = self.receive(connection).await?;
-            let counts = self.in_flight.answered();
+            let counts = self.in_flight.record_reply();
             if counts || !matches!(reply, Ok(Ok(_))) {
                 return Some(reply);
             }

@@ -1,12 +1,13 @@
-//! Filters append responses so that openraft never mistakes an old response for that of a newer request (S4).
+//! Filters append responses so that openraft never mistakes an old response for that of a newer request,
+//! which would break linearizable reads (invariant S4).
 //!
 //! openraft treats a response as acknowledging every in-flight request that ends at the same log entry. An
 //! empty request, such as a commit index update, ends at the same entry as its predecessor. The older
 //! response would thus acknowledge the newer request, and a partitioned leader could confirm reads with stale
 //! responses.
 //!
-//! So among in-flight requests that end at the same entry, only the last one's response is passed on. In
-//! addition, no request is sent while openraft is handling a response.
+//! To prevent this, if several in-flight requests end at the same log entry, only the response to the last
+//! one is passed to openraft. In addition, no request is sent while openraft is handling a response.
 
 use std::collections::VecDeque;
 use std::pin::Pin;
@@ -62,7 +63,7 @@ impl InFlight {
 
     /// Records a response and returns whether to pass it to openraft. If so, sending pauses until
     /// [`handled`](Self::handled).
-    pub(super) fn answered(&self) -> bool {
+    pub(super) fn record_reply(&self) -> bool {
         let mut state = self.state.lock();
         let end = state.ends.pop_front();
         state.since = (!state.ends.is_empty()).then(Instant::now);
@@ -126,11 +127,14 @@ mod tests {
         for _ in 0..4 {
             messages.next().await.unwrap();
         }
-        assert!(!in_flight.answered() && !in_flight.answered(), "a later one ends at 6, too");
-        assert!(in_flight.answered(), "the last that ends at 6");
+        assert!(!in_flight.record_reply() && !in_flight.record_reply(), "a later one ends at 6, too");
+        assert!(in_flight.record_reply(), "the last that ends at 6");
         assert!(futures::poll!(messages.next()).is_pending(), "until this answer was handled");
         in_flight.handled();
-        assert!(in_flight.answered() && !in_flight.is_overdue(Duration::ZERO), "nothing else ends at 7 yet");
+        assert!(
+            in_flight.record_reply() && !in_flight.is_overdue(Duration::ZERO),
+            "nothing else ends at 7 yet"
+        );
         in_flight.handled();
         assert!(futures::poll!(messages.next()).is_ready());
     }
@@ -145,7 +149,7 @@ mod tests {
         assert!(!in_flight.is_overdue(MAX), "the silence before counts for nothing");
         tokio::time::advance(MAX / 2).await;
         messages.next().await.unwrap();
-        assert!(in_flight.answered());
+        assert!(in_flight.record_reply());
         tokio::time::advance(MAX / 2).await;
         assert!(!in_flight.is_overdue(MAX), "the first was answered meanwhile");
         tokio::time::advance(MAX / 2).await;
@@ -157,7 +161,7 @@ mod tests {
         let in_flight = InFlight::default();
         let mut messages = in_flight.follow(stream::iter([message(4, 1), message(5, 1)]));
         messages.next().await.unwrap();
-        assert!(in_flight.answered());
+        assert!(in_flight.record_reply());
         let sending = tokio::spawn(async move { messages.next().await.is_some() });
         tokio::task::yield_now().await;
         in_flight.handled();

@@ -1,8 +1,8 @@
 //! Injects the known bugs M1 and M2, in which the leader counts entries as replicated to a member that does
 //! not have them.
 //!
-//! Both were bugs inside openraft, which cannot be modified here. Altering acknowledgments before they reach
-//! openraft has the same effect.
+//! The original bugs were inside openraft, whose code cannot be modified here. Altering acknowledgments
+//! before they reach openraft has the same effect.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -12,7 +12,8 @@ use parking_lot::Mutex;
 use crate::bugs::{Bug, is_on};
 use crate::record::{Append, Appended, LogId};
 
-/// M1 miscounts the quorum only with at least this many followers, that is, in a group of four or more.
+/// The injected bug M1 miscounts the quorum only with at least this many followers, that is, in a group of
+/// four or more.
 const OTHERS_MIN: usize = 3;
 
 /// The acknowledgments of all members. Clones share the same state.
@@ -53,7 +54,8 @@ impl Stream {
         }
     }
 
-    /// Falsifies a response. It never acknowledges more than was sent, which openraft would detect.
+    /// Falsifies a response. The result never acknowledges more entries than were sent, because openraft
+    /// would detect that.
     pub(super) fn received(&self, response: Appended) -> Appended {
         let mut state = self.overcounted.state.lock();
         let matched = match response {

@@ -1,6 +1,6 @@
 //! Sends a snapshot to a member that needs entries already purged from the log.
 //!
-//! The image is created from the current state just before it is sent.
+//! The snapshot's files are created from the current state of the state machine just before they are sent.
 
 use std::future::Future;
 
@@ -70,14 +70,14 @@ impl Connection {
 /// which the receiver detects.
 async fn image_of(machine: Machine, vote: VoteOf<Types>) -> Option<impl Stream<Item = SnapshotChunk>> {
     // Any error has already been reported as a storage failure, which stops this member.
-    let made = machine.checkpoint().await.ok()?;
-    if made.is_none() {
+    let checkpoint = machine.checkpoint().await.ok()?;
+    if checkpoint.is_none() {
         tracing::warn!("not enough disk space to create a snapshot for a peer");
     }
-    let (image, position) = made?;
+    let (image, position) = checkpoint?;
     let header = codec::encode(&record::SnapshotHeader { vote: convert::vote_record(&vote), position });
     let chunks = snapshot::chunks(image.path.clone(), header, machine.work());
-    // The stream owns the image, so dropping the stream deletes it.
+    // Move the snapshot image into the stream, so that its files are deleted only when the stream is dropped.
     Some(chunks.scan(image, |_image, chunk| {
         let chunk = chunk.inspect_err(|error| tracing::warn!(%error, "failed to read a snapshot image"));
         std::future::ready(chunk.ok())

@@ -3,8 +3,8 @@
 //! Each round (batch) of records goes to one segment in one write and one sync. [`space`] preallocates first,
 //! so a full disk is detected before any partial write.
 //!
-//! This module enforces two invariants: the log has no gaps (S6), and nothing is written after a failed write
-//! or sync (S7).
+//! This module ensures that the log has no gaps (invariant S6), and that nothing is written after a failed
+//! write or sync (invariant S7).
 
 mod space;
 
@@ -204,7 +204,8 @@ impl Journal {
         self.head.last.map_or(0, |id| id.index + 1)
     }
 
-    /// Runs an I/O operation on the active segment. Panics if an earlier one failed (S7).
+    /// Runs an I/O operation on the active segment. Panics if an earlier one failed, because nothing may be
+    /// written after a failure (invariant S7).
     fn on_disk<T>(
         &mut self,
         action: &'static str,
@@ -254,7 +255,8 @@ impl Journal {
         self.buffer.is_empty() && self.durable == self.next_record.sequence
     }
 
-    /// Injects bug M4: syncs the previous round, then writes the current one without syncing.
+    /// Implements the deliberately injected test bug M4, which acknowledges entries before they are durable:
+    /// syncs the previous batch, then writes the current one without syncing.
     #[cfg(feature = "known-bugs")]
     pub(super) fn sync_former(&mut self) -> Result<(), Error> {
         if let Some(active) = &self.active {
@@ -264,8 +266,8 @@ impl Journal {
         self.write().map(drop)
     }
 
-    /// Performs work deferred until after a round is acknowledged: updates the superblock and removes purged
-    /// segments.
+    /// Performs the work that is deferred until a write batch has been acknowledged: updates the superblock
+    /// and removes purged segments.
     pub(super) fn maintain(&mut self, closing: bool) -> Result<(), Error> {
         let mut raised = self.superblock.raise(self.durable);
         if closing {

@@ -17,19 +17,19 @@ use crate::log::layout::{self, Kind};
 /// Number of steps in which a segment grows to its full size, so that a small log uses little space.
 const STEPS: u64 = 16;
 
-/// Upper bound in bytes for a segment's head record.
+/// Upper bound in bytes for a segment's first record, which stores the log state at the start of the segment.
 const HEAD_BYTES: u64 = 512;
 
 fn spare_name(number: u64) -> String {
     format!("spare-{number}")
 }
 
-/// Parses the number from a spare's file name.
+/// Parses the number from the name of a spare segment file.
 pub(super) fn spare_number(name: &str) -> Option<u64> {
     name.strip_prefix("spare-")?.parse().ok()
 }
 
-/// Whether `name` is a spare's file name.
+/// Whether `name` is the name of a spare segment file, which is kept for reuse.
 pub(in crate::log) fn is_spare(name: &str) -> bool {
     name.starts_with("spare-")
 }
@@ -54,7 +54,7 @@ impl Journal {
         })
     }
 
-    /// Preallocates space for upcoming rounds. Returns `false` if the disk is full.
+    /// Preallocates space for upcoming writes. Returns `false` if the disk is full.
     pub(in crate::log) fn keep_headroom(&mut self) -> Result<bool, Error> {
         let least = self.step() / 2;
         self.retry_without_spares(|journal| journal.try_keep_headroom(0, least))
@@ -84,7 +84,7 @@ impl Journal {
         }
     }
 
-    /// Deletes all non-empty spares. Returns whether there were any.
+    /// Deletes all non-empty spare segment files. Returns whether there were any.
     fn remove_spares(&mut self) -> io::Result<bool> {
         let spares = self.spares.len();
         for spare in std::mem::take(&mut self.spares) {
@@ -101,7 +101,7 @@ impl Journal {
         let step = self.step();
         let Some(active) = &self.active else { return self.begin_segment(bytes) };
         let until = active.offset + self.buffer.len() as u64 + bytes;
-        // A round that exceeds the segment size gets its own oversized segment.
+        // A write batch that exceeds the segment size gets its own oversized segment.
         if until > self.directory.segment_bytes.max(self.capacity) && active.offset > HEAD_BYTES {
             return self.begin_segment(bytes);
         }
@@ -139,7 +139,7 @@ impl Journal {
         self.directory.preallocate(&*spare, step)
     }
 
-    /// Opens the last spare, creating one if there is none.
+    /// Opens the last spare segment file, creating one if there is none.
     fn open_spare(&mut self) -> io::Result<Arc<dyn File>> {
         if let Some(name) = self.spares.last() {
             return self.directory.disk.open(&self.directory.join(name));
@@ -151,7 +151,7 @@ impl Journal {
         Ok(file)
     }
 
-    /// Turns a spare into the active segment, with at least `bytes` preallocated.
+    /// Turns a spare segment file into the segment being written, with at least `bytes` preallocated.
     fn begin_segment(&mut self, bytes: u64) -> io::Result<()> {
         let file = self.open_spare()?;
         self.directory.preallocate(&*file, (HEAD_BYTES + bytes).max(self.step()))?;

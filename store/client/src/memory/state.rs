@@ -325,7 +325,8 @@ impl State {
         deleted
     }
 
-    /// Assigns the changes a revision (S1: one per mutating transaction) and notifies the watchers.
+    /// Assigns the changes a revision and notifies the watchers. Each mutating transaction gets exactly one
+    /// revision (invariant S1).
     fn commit(&mut self, changes: Vec<Change>, author: Option<&Author>) {
         if changes.is_empty() {
             return;
@@ -349,7 +350,7 @@ fn deadline(now: Instant, ttl_s: i64) -> Instant {
     now.checked_add(ttl).unwrap_or(now + Duration::from_secs(u64::from(u32::MAX)))
 }
 
-/// The branch that will run.
+/// The transaction branch (`success` or `failure`) that will run.
 struct Plan<'a> {
     succeeded: bool,
     steps: Vec<Step<'a>>,

@@ -38,7 +38,8 @@ impl Floors {
         }
     }
 
-    /// Creates a group for `prefix` if there is none, without changing any key's floor.
+    /// Creates a key group for `prefix` if there is none, without changing any key's oldest readable
+    /// revision.
     pub fn split(&mut self, prefix: &[u8]) {
         let (group, floor) = self.group_of(prefix);
         if group.len() < prefix.len() {
@@ -46,7 +47,7 @@ impl Floors {
         }
     }
 
-    /// Raises each group's floor to at least `to(prefix)`.
+    /// Raises each key group's oldest readable revision to at least `to(prefix)`.
     pub fn raise(&mut self, to: impl Fn(&Bytes) -> i64) {
         self.0.iter_mut().for_each(|(prefix, floor)| *floor = to(prefix).max(*floor));
     }
@@ -66,17 +67,18 @@ impl Floors {
         *self = self.distinct().map(|(prefix, floor)| (prefix.clone(), floor)).collect();
     }
 
-    /// The lowest floor of any group.
+    /// The oldest revision at which at least one key group is readable.
     pub fn lowest(&self) -> i64 {
         self.0.values().copied().min().unwrap_or(0)
     }
 
-    /// The highest floor of any group, from which all keys are readable.
+    /// The oldest revision at which all key groups are readable.
     pub fn highest(&self) -> i64 {
         self.0.values().copied().max().unwrap_or(0)
     }
 
-    /// Returns the highest and lowest floor within a key range.
+    /// Returns two revisions for a key range: the oldest at which the whole range can be read, and the oldest
+    /// at which at least part of it can.
     pub fn of_range(&self, keys: &KeyRange) -> Oldest {
         let start = match keys {
             KeyRange::Key(start) | KeyRange::Interval { start, .. } | KeyRange::From(start) => start,

@@ -34,11 +34,11 @@ pub struct Retention {
     /// reduced when disk space is low. When it is exceeded, the oldest changes are dropped from the largest
     /// key groups of the largest tenants.
     ///
-    /// Applies only if `rules` is not empty. In that case, it also limits the bytes written since the last
-    /// compaction. Default: 512 MiB.
+    /// The limit applies only if `rules` is not empty. In that case, it also limits the bytes written since
+    /// the last compaction. Default: 512 MiB.
     pub bytes_max: u64,
-    /// Groups keys for `bytes_max` by their prefix up to the n-th `/`. Default: 0, which means one group per
-    /// rule.
+    /// How keys are grouped when enforcing `bytes_max`: with a depth of n, by their prefix up to the n-th
+    /// `/`. Default: 0, which means one group per rule.
     pub group_depth: usize,
     /// Whether keys contain a tenant name. If so, the key segment after the first `group_depth` segments
     /// names the tenant, provided that a `/` follows it, and becomes part of the group prefix. For example,
@@ -76,7 +76,8 @@ impl Retention {
 pub struct Rule {
     /// The key prefix, or empty to match all keys.
     pub prefix: String,
-    /// The retention period. 0 means only the store's history window.
+    /// The retention period. With 0, old versions are kept only as long as the store's regular, uncompacted
+    /// history.
     pub seconds: u64,
 }
 
@@ -166,6 +167,6 @@ pub trait Past: Send + Sync {
     /// otherwise up to a second late.
     async fn time_of(&self, revision: Revision) -> Result<u64, Error>;
 
-    /// Returns one page of changes, omitting those at or below each key's floor.
+    /// Returns one page of changes, omitting those at or below each key's oldest readable revision.
     async fn changes(&self, request: Changes) -> Result<ChangePage, Error>;
 }

@@ -187,7 +187,7 @@ pub(super) fn was_cut_off(status: &Status) -> bool {
 /// Converts a gRPC status to an error. The etcd protocol identifies errors by their message.
 pub(super) fn error(status: &Status) -> Error {
     let text = status.message().strip_prefix("etcdserver: ").unwrap_or(status.message());
-    let told = |name| {
+    let metadata_value = |name| {
         let value = status.metadata().get(name).and_then(|value| value.to_str().ok());
         Revision(value.and_then(|value| value.parse().ok()).unwrap_or(0))
     };
@@ -196,10 +196,10 @@ pub(super) fn error(status: &Status) -> Error {
     }
     match (status.code(), text) {
         (_, "mvcc: required revision has been compacted") => {
-            Error::Compacted { oldest: told(OLDEST_REVISION) }
+            Error::Compacted { oldest: metadata_value(OLDEST_REVISION) }
         }
         (_, "mvcc: required revision is a future revision") => {
-            Error::FutureRevision { newest: told(NEWEST_REVISION) }
+            Error::FutureRevision { newest: metadata_value(NEWEST_REVISION) }
         }
         (_, "requested lease not found") => Error::LeaseNotFound,
         (_, "lease already exists") => Error::LeaseExists,
@@ -210,7 +210,7 @@ pub(super) fn error(status: &Status) -> Error {
         (_, "server stopped") => Error::Outage(Outage::Stopped),
         (_, "request is too large") => Error::TooLarge(text.to_owned()),
         (Code::DeadlineExceeded | Code::Cancelled, _) => Error::Timeout(text.to_owned()),
-        // The message may have a reason appended.
+        // Match by prefix, because the server may append a reason to the message.
         (_, text) if text.starts_with("request timed out") => Error::Timeout(text.to_owned()),
         (Code::InvalidArgument | Code::OutOfRange | Code::FailedPrecondition | Code::NotFound, _) => {
             Error::Invalid(text.to_owned())

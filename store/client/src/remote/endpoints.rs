@@ -14,7 +14,7 @@ use crate::limits::REMOTE_COOLDOWN;
 pub(super) struct Endpoints {
     members: Vec<Endpoint>,
     next: AtomicUsize,
-    began: Instant,
+    started: Instant,
 }
 
 #[derive(Debug)]
@@ -27,7 +27,7 @@ struct Endpoint {
 impl Endpoints {
     pub(super) fn new(channels: Vec<Channel>) -> Self {
         let members = channels.into_iter().map(|channel| Endpoint { channel, cooldown_until: 0.into() });
-        Self { members: members.collect(), next: AtomicUsize::new(0), began: Instant::now() }
+        Self { members: members.collect(), next: AtomicUsize::new(0), started: Instant::now() }
     }
 
     pub(super) fn count(&self) -> usize {
@@ -68,7 +68,7 @@ impl Endpoints {
     }
 
     fn now_ms(&self) -> u64 {
-        u64::try_from(self.began.elapsed().as_millis()).unwrap_or(u64::MAX / 2)
+        u64::try_from(self.started.elapsed().as_millis()).unwrap_or(u64::MAX / 2)
     }
 }
 

@@ -99,7 +99,8 @@ impl TokenCache {
     pub(super) async fn renew(&self, refused: &Credentials, refusal: &str) -> bool {
         let old = match Denial::of_status(refusal) {
             Some(Denial::InvalidToken | Denial::OldRevision) => true,
-            // Authentication has been enabled since the last login.
+            // If the request carried no token, this error means that authentication has been enabled since
+            // the last login.
             Some(Denial::UserEmpty) => refused.token.is_none(),
             _ => false,
         };

@@ -195,7 +195,7 @@ impl RemoteKv {
     {
         let ((at, channel), token_cache) = (self.shared.endpoints.next(), &self.shared.token_cache);
         let time_limit = Duration::from_millis(self.shared.options.request_timeout_ms);
-        let asked = tokio::time::timeout(time_limit, async {
+        let result = tokio::time::timeout(time_limit, async {
             let credentials = token_cache.credentials(&channel).await.map_err(Failed::Login)?;
             match send(AuthChannel::new(channel, credentials.clone())).await {
                 Ok(response) => Ok(response),
@@ -205,7 +205,7 @@ impl RemoteKv {
                 Err(status) => Err(Failed::Refused(status)),
             }
         });
-        let outcome = asked.await.unwrap_or(Err(Failed::TimedOut));
+        let outcome = result.await.unwrap_or(Err(Failed::TimedOut));
         let is_unhealthy = match &outcome {
             Err(Failed::TimedOut) => true,
             Err(Failed::Login(status)) => convert::was_not_received(status) || convert::was_cut_off(status),
@@ -301,7 +301,7 @@ impl Kv for RemoteKv {
     }
 
     async fn lease_keep_alive(&self, id: LeaseId) -> Result<Lease, Error> {
-        // Lease renewal is idempotent.
+        // Lease renewal is idempotent, so it can be retried like a read.
         let renewed = self.call(Effect::None, |line| Self::renew(line, id)).await?;
         if renewed.ttl <= 0 {
             return Err(Error::LeaseNotFound);

@@ -97,7 +97,8 @@ impl Remote {
             range_end,
             start_revision: self.next,
             prev_kv: self.watch.prev_kv,
-            // Always request progress notifications, or an idle watch could resume from a compacted revision.
+            // Always request progress notifications, which advance the revision to resume from. Otherwise an
+            // idle watch could try to resume from a revision that has been compacted.
             progress_notify: true,
             ..Default::default()
         };
@@ -146,9 +147,9 @@ impl Remote {
             tokio::select! {
                 response = connection.responses.message() => break response,
                 _ = connection.progress.tick(), if self.watch.progress && self.created => {
-                    let ask = pb::watch_request::RequestUnion::ProgressRequest(pb::WatchProgressRequest {});
+                    let request = pb::watch_request::RequestUnion::ProgressRequest(pb::WatchProgressRequest {});
                     // If the queue is full, an earlier progress request is still pending, which is enough.
-                    let _full = connection.requests.try_send(pb::WatchRequest { request_union: Some(ask) });
+                    let _full = connection.requests.try_send(pb::WatchRequest { request_union: Some(request) });
                 }
             }
         };

@@ -28,22 +28,22 @@ pub async fn run(command: Command, out: &mut (dyn Write + Send)) -> Result<(), E
     match command {
         Command::List(global) => {
             let mut client = MaintenanceClient::new(global.connection.connect().await?);
-            let listed = ask(&mut client, AlarmAction::Get, pb::AlarmMember::default()).await?;
+            let listed = send_alarm(&mut client, AlarmAction::Get, pb::AlarmMember::default()).await?;
             global.print(&render(&global, listed), out)
         }
         Command::Disarm(global) => {
             let mut client = MaintenanceClient::new(global.connection.connect().await?);
-            let mut listed = ask(&mut client, AlarmAction::Get, pb::AlarmMember::default()).await?;
+            let mut listed = send_alarm(&mut client, AlarmAction::Get, pb::AlarmMember::default()).await?;
             let mut ended = Vec::new();
             for alarm in std::mem::take(&mut listed.alarms) {
-                ended.extend(ask(&mut client, AlarmAction::Deactivate, alarm).await?.alarms);
+                ended.extend(send_alarm(&mut client, AlarmAction::Deactivate, alarm).await?.alarms);
             }
             global.print(&render(&global, pb::AlarmResponse { alarms: ended, ..listed }), out)
         }
     }
 }
 
-async fn ask(
+async fn send_alarm(
     client: &mut MaintenanceClient<AuthenticatedChannel>,
     action: AlarmAction,
     alarm: pb::AlarmMember,

@@ -114,11 +114,11 @@ async fn status(global: &GlobalFlags, cluster: bool, out: &mut (dyn Write + Send
     let mut failed = None;
     for connection in each(global, cluster).await? {
         let endpoint = &connection.endpoints.join(",");
-        let asked = async {
+        let call = async {
             let mut client = MaintenanceClient::new(connection.connect().await?);
             Ok::<_, Error>(client.status(pb::StatusRequest {}).await?.into_inner())
         };
-        match asked.await {
+        match call.await {
             Ok(response) => {
                 rows.push(status_row(endpoint, &response));
                 fields.append(&status_fields(endpoint, &response, global.hex));
@@ -215,12 +215,12 @@ async fn health(global: &GlobalFlags, cluster: bool, out: &mut (dyn Write + Send
     const TITLES: &[&str] = &["ENDPOINT", "HEALTH", "TOOK", "ERROR"];
     let (mut simple, mut unhealthy) = (String::new(), String::new());
     let (mut rows, mut messages, mut fields) = (Vec::new(), Vec::new(), Fields::none(global.hex));
-    let asked = each(global, cluster).await?.into_iter().map(|connection| async move {
+    let responses = each(global, cluster).await?.into_iter().map(|connection| async move {
         let begin = Instant::now();
         let error = check(&connection).await.err().map(|error| error.to_string());
         (connection.endpoints.join(","), format!("{:?}", begin.elapsed()), error)
     });
-    for (endpoint, took, error) in futures::future::join_all(asked).await {
+    for (endpoint, took, error) in futures::future::join_all(responses).await {
         match &error {
             None => {
                 simple += &format!("{endpoint} is healthy: successfully committed proposal: took = {took}\n");
@@ -294,11 +294,11 @@ async fn hash(
     let mut failed = None;
     for connection in each(global, cluster).await? {
         let endpoint = &connection.endpoints.join(",");
-        let asked = async {
+        let call = async {
             let mut client = MaintenanceClient::new(connection.connect().await?);
             Ok::<_, Error>(client.hash_kv(pb::HashKvRequest { revision }).await?.into_inner())
         };
-        let response = match asked.await {
+        let response = match call.await {
             Ok(response) => response,
             Err(error) => {
                 print_failure("hash", endpoint, &error)?;

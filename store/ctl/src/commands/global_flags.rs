@@ -29,7 +29,8 @@ impl GlobalFlags {
         rendered.print(self.write_out, out)
     }
 
-    /// Prints a header-only response. `simple` is the human-readable text.
+    /// Prints a response that contains only etcd's `ResponseHeader`. `simple` is the text for the default
+    /// output format.
     pub(super) fn print_done(
         &self,
         simple: impl Into<Vec<u8>>,

@@ -90,11 +90,11 @@ impl Get {
     /// Builds the range request.
     pub fn request(&self) -> Result<pb::RangeRequest, Error> {
         let (key, range_end) = self.keys.range()?;
-        for (name, least, most) in [
+        for (name, min, max) in [
             ("create", self.min_create_rev, self.max_create_rev),
             ("mod", self.min_mod_rev, self.max_mod_rev),
         ] {
-            if most > 0 && least > most {
+            if max > 0 && min > max {
                 return Err(Error::Usage(format!("--min-{name}-rev is larger than --max-{name}-rev")));
             }
         }

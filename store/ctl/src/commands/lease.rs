@@ -166,8 +166,8 @@ async fn keep_alive(
     }
 }
 
-/// Keeps a lease alive through one member. Updates `alive_until` with the earliest possible expiry, which is
-/// the deadline for failing over.
+/// Keeps a lease alive through one store member. Updates `alive_until` with the lease's earliest possible
+/// expiry, which is the deadline for failing over to another member.
 async fn keep_alive_on_one(
     global: &GlobalFlags,
     lease: i64,

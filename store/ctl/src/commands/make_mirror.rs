@@ -32,7 +32,7 @@ use crate::limits::RETRY_INTERVAL;
 /// The page size for reading keys from the source.
 const PAGE_KEYS: i64 = 1000;
 
-/// The key and value bytes at which a transaction is sent. etcd rejects requests above 1.5 MiB.
+/// A transaction is sent once its keys and values reach this many bytes. etcd rejects requests above 1.5 MiB.
 const TXN_BYTES: usize = 1 << 20;
 
 /// The interval for printing the number of copied keys. Matches etcdctl.
@@ -121,8 +121,8 @@ async fn copy(mirror: &MakeMirror, out: &mut (dyn Write + Send)) -> Result<(), E
         match copied.await {
             Err(error) if error.is_transient() => {
                 tracing::warn!(from = next, %error, "lost connection to a member; retrying");
-                // The last transaction's outcome is unknown. Replaying all changes from `next` gives the same
-                // result either way.
+                // The last transaction's outcome is unknown. Replaying all changes from revision `next` gives
+                // the same result whether or not it was applied.
                 copy.batch = Batch::default();
                 copy.destination.try_next_endpoint();
                 source_flags.try_next_endpoint();

@@ -130,8 +130,8 @@ fn id(id: u64, hex: bool) -> Value {
     if hex { format!("{id:x}").into() } else { id.into() }
 }
 
-fn header_json(answered: Option<&pb::ResponseHeader>, hex: bool) -> Value {
-    let mut head = header(answered);
+fn header_json(response_header: Option<&pb::ResponseHeader>, hex: bool) -> Value {
+    let mut head = header(response_header);
     for name in ["cluster_id", "member_id"] {
         if let (true, Some(number)) = (hex, head[name].as_u64()) {
             head[name] = id(number, hex);
@@ -155,8 +155,8 @@ fn members(members: &[pb::Member], hex: bool) -> Value {
     members.iter().map(member).collect()
 }
 
-fn fields(answered: Option<&pb::ResponseHeader>, members: &[pb::Member], hex: bool) -> Fields {
-    let mut fields = Fields::of(answered, hex);
+fn fields(response_header: Option<&pb::ResponseHeader>, members: &[pb::Member], hex: bool) -> Fields {
+    let mut fields = Fields::of(response_header, hex);
     for member in members {
         fields.id("ID", member.id);
         fields.quoted("Name", member.name.as_bytes());
@@ -185,13 +185,13 @@ fn cluster_id(header: Option<&pb::ResponseHeader>) -> u64 {
 fn changed(
     id: u64,
     what: &str,
-    answered: Option<&pb::ResponseHeader>,
+    response_header: Option<&pb::ResponseHeader>,
     all: &[pb::Member],
     hex: bool,
 ) -> Output {
-    let simple = format!("Member {id:16x} {what} cluster {:16x}\n", cluster_id(answered));
-    let message = json!({ "header": header_json(answered, hex), "members": members(all, hex) });
-    Output::new(simple, message, fields(answered, all, hex))
+    let simple = format!("Member {id:16x} {what} cluster {:16x}\n", cluster_id(response_header));
+    let message = json!({ "header": header_json(response_header, hex), "members": members(all, hex) });
+    Output::new(simple, message, fields(response_header, all, hex))
 }
 
 /// Formats the result of `member add`. As in etcdctl, it ends with the environment variables for starting the

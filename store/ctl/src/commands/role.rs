@@ -161,8 +161,8 @@ pub async fn run(command: Command, out: &mut (dyn Write + Send)) -> Result<(), E
             let simple = match range_end.is_empty() {
                 true => format!("Permission of key {} is revoked from role {name}\n", text(typed)),
                 false => {
-                    let shown = interval(typed, &range_end);
-                    format!("Permission of range {shown} is revoked from role {name}\n")
+                    let rendered = interval(typed, &range_end);
+                    format!("Permission of range {rendered} is revoked from role {name}\n")
                 }
             };
             let request = pb::AuthRoleRevokePermissionRequest { role: name, key, range_end };
@@ -217,8 +217,8 @@ fn range(permission: &authpb::Permission) -> String {
         KeyRange::From(_) => range_end.as_ref() == [0] && !key.is_empty(),
         KeyRange::Key(_) => false,
     };
-    let shown = interval(key, range_end);
-    if whole_prefix { format!("{shown} (prefix {})", text(key)) } else { shown }
+    let rendered = interval(key, range_end);
+    if whole_prefix { format!("{rendered} (prefix {})", text(key)) } else { rendered }
 }
 
 fn interval(key: &[u8], range_end: &[u8]) -> String {

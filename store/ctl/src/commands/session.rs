@@ -27,18 +27,18 @@ where
     F: Future<Output = Result<(), Error>>,
 {
     let mut leases = LeaseClient::new(channel.clone());
-    let asked = Instant::now();
+    let started = Instant::now();
     let granted = leases.lease_grant(pb::LeaseGrantRequest { ttl: ttl_s, id: 0 }).await?.into_inner();
     let outcome = tokio::select! {
         outcome = work(granted.id) => outcome,
-        error = renew(connection, channel.clone(), granted.id, granted.ttl, asked) => Err(error),
+        error = renew(connection, channel.clone(), granted.id, granted.ttl, started) => Err(error),
     };
     let revoked = async {
         let mut leases = LeaseClient::new(connection.renewed_channel(channel).await?);
         leases.lease_revoke(pb::LeaseRevokeRequest { id: granted.id }).await?;
         Ok(())
     };
-    // If both failed, return the first error, which is the root cause.
+    // If both `work` and the lease revocation failed, return the error from `work`, which is the root cause.
     outcome.and(revoked.await)
 }
 
@@ -58,14 +58,14 @@ async fn renew(
     let mut pause = (ttl / 3).max(PAUSE_MIN);
     loop {
         tokio::time::sleep(pause).await;
-        let asked = Instant::now();
+        let started = Instant::now();
         let one = tokio_stream::once(pb::LeaseKeepAliveRequest { id });
         let response = async { leases.lease_keep_alive(one).await?.into_inner().message().await };
         let response = tokio::time::timeout_at(renewed + ttl, response).await;
         let has_time = Instant::now() + PAUSE_MIN < renewed + ttl;
         match response {
             Ok(Ok(Some(response))) if response.ttl > 0 => {
-                renewed = asked;
+                renewed = started;
                 pause = (ttl / 3).max(PAUSE_MIN);
             }
             // The lease survives a member restart or a leader election, so retry.

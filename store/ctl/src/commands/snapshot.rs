@@ -143,7 +143,7 @@ struct EtcdutlFlags {
 enum Source {
     Image,
     Directory,
-    /// An etcd snapshot. Unrecognized files are also classified here and fail when read.
+    /// An etcd snapshot. Unrecognized files are also treated as etcd snapshots, and fail when read.
     Etcd,
 }
 

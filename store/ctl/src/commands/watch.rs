@@ -123,7 +123,8 @@ async fn follow(
         let newest = response.events.last().and_then(|event| event.kv.as_ref()).map(|kv| kv.mod_revision);
         match (newest, &response.header) {
             (Some(revision), _) => flags.rev = revision + 1,
-            // Ignore the creation response of a watch on past revisions, because it precedes their events.
+            // For a watch that starts at a past revision, do not advance the resume revision on the creation
+            // response, because the past events arrive after it.
             (None, Some(header)) if !response.created || flags.rev == 0 => {
                 flags.rev = flags.rev.max(header.revision + 1);
             }
@@ -143,7 +144,7 @@ async fn interactive(
 ) -> Result<(), Error> {
     let mut lines = input.take(RECORD_BYTES_MAX as u64).lines();
     let mut watches: BTreeMap<i64, WatchFlags> = BTreeMap::new();
-    // IDs start at 1, because 0 lets the member choose one.
+    // Watch IDs start at 1, because 0 asks the server to choose an ID.
     let mut id = 0;
     let mut stream: Option<Stream> = None;
     loop {
@@ -166,14 +167,14 @@ async fn interactive(
         let Some(line) = line else {
             return Err(Error::Input("error reading watch request line: EOF".to_owned()));
         };
-        let asked = match parse(&line) {
-            Ok(asked) => asked,
+        let parsed = match parse(&line) {
+            Ok(parsed) => parsed,
             Err(why) => {
                 writeln!(std::io::stderr(), "Invalid command: {line} ({why})")?;
                 continue;
             }
         };
-        let request = match asked {
+        let request = match parsed {
             InputLine::Progress => RequestUnion::ProgressRequest(pb::WatchProgressRequest {}),
             InputLine::Watch(flags) => {
                 id += 1;
@@ -216,7 +217,8 @@ fn parse(line: &str) -> Result<InputLine, String> {
 }
 
 impl Stream {
-    /// Opens a stream with its first request queued, because some members respond only after receiving one.
+    /// Opens a watch stream with its first request already queued, because some servers do not respond until
+    /// they have received a request.
     async fn open(global: &GlobalFlags, first: RequestUnion) -> Result<Self, Error> {
         let (requests, queue) = mpsc::channel(REQUESTS_QUEUED_MAX);
         requests.send(global.connection.within_size_limit(message(first))?).await.map_err(|_| not_sent())?;

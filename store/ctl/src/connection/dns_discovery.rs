@@ -86,7 +86,7 @@ mod tests {
 
     use super::*;
 
-    /// Priority, weight and target of a record.
+    /// The priority, weight and target of a DNS SRV record.
     type Srv = (u16, u16, &'static str);
     type Services = &'static [(&'static str, &'static [Srv])];
 

@@ -236,8 +236,8 @@ impl ConnectionFlags {
     }
 
     /// The TLS server name to verify instead of the endpoint's host. With `--discovery-srv` and
-    /// `--insecure-discovery=false` it is the domain, for which hosts in a forged DNS answer have no
-    /// certificate.
+    /// `--insecure-discovery=false` it is the discovery domain, because a host named in a forged DNS response
+    /// has no certificate for that domain.
     fn tls_server_name(&self) -> Option<String> {
         let domain = self.discovery_srv.as_ref().filter(|_| !self.insecure_discovery);
         self.tls_server_name.as_ref().or(domain).cloned()
@@ -326,7 +326,8 @@ impl ConnectionFlags {
         if !tls::is_https(&url) {
             return Ok((built, None));
         }
-        // Comments between the certificates may be in any encoding.
+        // Tolerate invalid UTF-8, because a PEM file may have comments in any encoding between its
+        // certificates.
         let text =
             |path: &PathBuf| Ok::<_, Error>(String::from_utf8_lossy(&std::fs::read(path)?).into_owned());
         let own = match (&self.cert, &self.key_file) {

@@ -22,13 +22,13 @@ pub struct Style {
 
 impl Style {
     fn lines(self, kv: &mvccpb::KeyValue) -> Vec<u8> {
-        let shown = |bytes: &[u8]| if self.hex { hex_escaped(bytes).into_bytes() } else { bytes.to_vec() };
+        let render = |bytes: &[u8]| if self.hex { hex_escaped(bytes).into_bytes() } else { bytes.to_vec() };
         let mut lines = Vec::new();
         if !self.values_only {
-            lines.extend(shown(&kv.key));
+            lines.extend(render(&kv.key));
             lines.push(b'\n');
         }
-        lines.extend(shown(&kv.value));
+        lines.extend(render(&kv.value));
         lines.push(b'\n');
         lines
     }
@@ -105,11 +105,11 @@ pub fn txn(reply: &pb::TxnResponse, style: Style) -> Output {
             Some(Response::ResponseTxn(nested)) => ("response_txn", txn(nested, style)),
             None => continue,
         };
-        let (lines, answered, more) = one.parts();
+        let (lines, response_json, more) = one.parts();
         simple.push(b'\n');
         simple.extend(lines);
         fields.append(&more);
-        responses.push(json!({ "Response": { name: answered } }));
+        responses.push(json!({ "Response": { name: response_json } }));
     }
     if !responses.is_empty() {
         message["responses"] = responses.into();
@@ -155,7 +155,7 @@ pub fn watch(reply: &pb::WatchResponse, style: Style) -> Output {
         "Canceled": reply.canceled,
         "Created": reply.created,
     });
-    // Clear the watch ID, which this client assigns only to multiplex watches with `-i`.
+    // Clear the watch ID, which this client assigns only to multiplex watches in interactive mode (`-i`).
     let reply = &pb::WatchResponse { watch_id: 0, ..reply.clone() };
     Output::new(simple, message, fields).sent(reply)
 }

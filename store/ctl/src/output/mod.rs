@@ -105,7 +105,7 @@ impl Output {
     }
 }
 
-/// A header and a list as JSON. An empty list is left out.
+/// Builds a JSON object from a response header and a list. An empty list is omitted.
 pub fn listed(head: Option<&pb::ResponseHeader>, name: &str, list: Value) -> Value {
     let mut message = json!({ "header": header(head) });
     if list.as_array().is_some_and(|items| !items.is_empty()) {
@@ -119,7 +119,7 @@ pub fn base64(bytes: &[u8]) -> Value {
     STANDARD.encode(bytes).into()
 }
 
-/// A header as JSON. Fields that are zero are left out.
+/// Converts a response header to JSON, omitting fields that are zero.
 pub fn header(header: Option<&pb::ResponseHeader>) -> Value {
     let Some(pb::ResponseHeader { cluster_id, member_id, revision, raft_term }) = header else {
         return json!({});
@@ -137,7 +137,7 @@ pub fn header(header: Option<&pb::ResponseHeader>) -> Value {
         .collect()
 }
 
-/// A key with its value as JSON. Fields that are zero are left out.
+/// Converts a key-value pair to JSON, omitting fields that are zero.
 pub fn key_value(kv: &mvccpb::KeyValue) -> Value {
     let mut fields = Map::from_iter([("key".to_owned(), base64(&kv.key))]);
     let numbers = [

@@ -96,8 +96,8 @@ fn arguments(text: &str) -> Result<Content, String> {
         for (field, value) in fields {
             let renamed = RENAMED.iter().find(|(of, from, _)| of == group && *from == field);
             let flag = renamed.map_or_else(|| format!("{prefix}{field}"), |(_, _, flag)| (*flag).to_owned());
-            // Pass unknown TLS fields on so that parsing fails, because they may be misspelled access
-            // restrictions.
+            // Convert unknown TLS fields to flags too, so that parsing fails. Ignoring a misspelled access
+            // restriction would be unsafe.
             arguments.extend(argument(&flag, value)?);
         }
     }

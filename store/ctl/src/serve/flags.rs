@@ -280,7 +280,7 @@ impl Flags {
         match self.log_level.as_str() {
             // These etcd levels are more severe than `error`, which is tracing's highest.
             "panic" | "fatal" | "dpanic" => format!("error,{RAFT_LOG_FILTER}"),
-            // openraft is verbose enough to fill disks, so it must be enabled explicitly, as in
+            // openraft logs enough to fill a disk, so its logs must be enabled explicitly, as in
             // `debug,openraft=debug`.
             level @ ("debug" | "info" | "warn" | "error") => format!("{level},{RAFT_LOG_FILTER}"),
             other => other.to_owned(),
@@ -294,8 +294,8 @@ impl Flags {
 
     /// Warnings about limits that are set higher than the store allows.
     pub(super) fn limits_exceeded(&self) -> Vec<String> {
-        let warning = |flag: &str, asked: usize, max: usize| {
-            (asked > max).then(|| format!("--{flag}={asked}: the store enforces a maximum of {max}"))
+        let warning = |flag: &str, requested: usize, max: usize| {
+            (requested > max).then(|| format!("--{flag}={requested}: the store enforces a maximum of {max}"))
         };
         let warnings = [
             warning("max-request-bytes", self.max_request_bytes, TXN_BYTES_MAX),

@@ -29,7 +29,7 @@ async fn a_load_is_judged_and_cleaned_up() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn datascale_reports_memory_use() {
     let store = start().await;
-    let text = store.ask("check datascale --keys 300").await.unwrap();
+    let text = store.run_ctl("check datascale --keys 300").await.unwrap();
     let (begin, end) = text.split_once('\n').unwrap();
     assert_eq!(
         begin,

@@ -4,7 +4,7 @@ use super::{DEADLINE, Store, start};
 
 async fn holds(store: &Store, expected: &str) {
     let wait = async {
-        while store.ask("kv get --prefix").await.unwrap() != expected {
+        while store.run_ctl("kv get --prefix").await.unwrap() != expected {
             tokio::time::sleep(std::time::Duration::from_millis(5)).await;
         }
     };
@@ -19,7 +19,7 @@ async fn a_mirror_replicates_changes() {
     // Write more keys than fit in one page or one transaction.
     let many: String = (0..1100).map(|number| format!("put many/{number:04} {number}\n")).collect();
     for lines in many.lines().collect::<Vec<_>>().chunks(100) {
-        source.ask_with(&["txn"], &format!("\n{}\n\n\n", lines.join("\n"))).await.unwrap();
+        source.run_ctl_with(&["txn"], &format!("\n{}\n\n\n", lines.join("\n"))).await.unwrap();
     }
     source.check("kv put app/a 1", "OK\n").await;
     source.check("kv put other x", "OK\n").await;
@@ -28,28 +28,28 @@ async fn a_mirror_replicates_changes() {
         holds(&destination, "copy/a\n1\n").await;
         source.check("kv put app/b 2", "OK\n").await;
         holds(&destination, "copy/a\n1\ncopy/b\n2\n").await;
-        source.ask_with(&["txn"], "\nput app/c 3\nput app/d 4\ndel app/a\n\n\n").await.unwrap();
+        source.run_ctl_with(&["txn"], "\nput app/c 3\nput app/d 4\ndel app/a\n\n\n").await.unwrap();
         source.check("kv put other y", "OK\n").await;
         holds(&destination, "copy/b\n2\ncopy/c\n3\ncopy/d\n4\n").await;
     };
     tokio::select! {
-        ended = source.ask_with(&mirror, "") => panic!("the mirror ended: {ended:?}"),
+        ended = source.run_ctl_with(&mirror, "") => panic!("the mirror ended: {ended:?}"),
         () = changes => {}
     }
     // The three changes of one revision must be mirrored in one transaction.
-    let moments = destination.ask("kv get copy/c copy/e -w json").await.unwrap();
+    let moments = destination.run_ctl("kv get copy/c copy/e -w json").await.unwrap();
     let moments: serde_json::Value = serde_json::from_str(&moments).unwrap();
     assert_eq!(moments["kvs"][0]["mod_revision"], moments["kvs"][1]["mod_revision"]);
-    assert_eq!(destination.ask_with(&["kv", "del", "", "--prefix"], "").await.as_deref(), Ok("3\n"));
+    assert_eq!(destination.run_ctl_with(&["kv", "del", "", "--prefix"], "").await.as_deref(), Ok("3\n"));
     let mirror =
         ["make-mirror", &destination.url, "--prefix", "many/", "--no-dest-prefix", "--max-txn-ops", "7"];
     let whole = async {
-        while destination.ask("kv get --prefix --count-only").await.unwrap() != "1100\n" {
+        while destination.run_ctl("kv get --prefix --count-only").await.unwrap() != "1100\n" {
             tokio::time::sleep(std::time::Duration::from_millis(5)).await;
         }
     };
     tokio::select! {
-        ended = source.ask_with(&mirror, "") => panic!("the mirror ended: {ended:?}"),
+        ended = source.run_ctl_with(&mirror, "") => panic!("the mirror ended: {ended:?}"),
         done = tokio::time::timeout(DEADLINE, whole) => done.unwrap(),
     }
     destination.check("kv get many/1042", "").await;
@@ -64,14 +64,14 @@ async fn a_mirror_can_start_at_an_available_revision() {
     }
     let mirror = ["make-mirror", &destination.url, "--rev", "3"];
     tokio::select! {
-        ended = source.ask_with(&mirror, "") => panic!("the mirror ended: {ended:?}"),
+        ended = source.run_ctl_with(&mirror, "") => panic!("the mirror ended: {ended:?}"),
         () = holds(&destination, "b\n1\nc\n1\n") => {}
     }
     source.check("kv compact 4", "compacted revision 4\n").await;
-    let error = source.ask_with(&mirror, "").await.unwrap_err();
+    let error = source.run_ctl_with(&mirror, "").await.unwrap_err();
     assert!(error.contains("required revision has been compacted"), "{error}");
     let both = ["make-mirror", &destination.url, "--dest-prefix", "x", "--no-dest-prefix"];
-    assert!(source.ask_with(&both, "").await.unwrap_err().contains("cannot be used with"));
-    let nobody = source.ask_with(&["make-mirror", "127.0.0.1:1"], "").await.unwrap_err();
+    assert!(source.run_ctl_with(&both, "").await.unwrap_err().contains("cannot be used with"));
+    let nobody = source.run_ctl_with(&["make-mirror", "127.0.0.1:1"], "").await.unwrap_err();
     assert_eq!(nobody, "cannot reach 127.0.0.1:1");
 }

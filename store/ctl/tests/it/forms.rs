@@ -4,8 +4,8 @@ use serde_json::Value;
 
 use super::{DEADLINE, Store, start};
 
-/// Normalizes output for comparison: as JSON to ignore field order, or as lines without those that etcdctl
-/// 3.4 omits or repeats.
+/// Normalizes output for comparison. JSON is parsed so that field order is ignored. Text is split into lines,
+/// dropping those that etcdctl 3.4 omits or repeats.
 fn comparable(printed: &str) -> (Option<Value>, Vec<&str>) {
     const OTHER: [&str; 10] = [
         "\"StorageVersion\"",
@@ -14,7 +14,7 @@ fn comparable(printed: &str) -> (Option<Value>, Vec<&str>) {
         "\"Downgrade",
         "\"HashRevision\"",
         "\"RaftTerm\"",
-        // These vary because members make internal proposals.
+        // These fields vary between calls because members also make Raft proposals of their own.
         "\"RaftIndex\"",
         "\"RaftAppliedIndex\"",
         "\"Took\"",
@@ -30,7 +30,7 @@ fn comparable(printed: &str) -> (Option<Value>, Vec<&str>) {
 }
 
 async fn compare(store: &Store, line: &str) {
-    let own = store.ask(line).await.unwrap().replace("http://", "");
+    let own = store.run_ctl(line).await.unwrap().replace("http://", "");
     let Some(theirs) = store.etcdctl(line).await else { return test_support::skip("etcdctl") };
     let theirs = theirs.replace("http://", "");
     assert_eq!(comparable(&own), comparable(&theirs), "{line}");
@@ -44,7 +44,7 @@ async fn all_output_formats_match_etcdctl() {
     store.check("role grant-permission r read b", "Role r updated\n").await;
     store.check("user add u:p", "User u created\n").await;
     store.check("user grant-role u r", "Role r is granted to user u\n").await;
-    let granted = store.ask("lease grant 600").await.unwrap();
+    let granted = store.run_ctl("lease grant 600").await.unwrap();
     let lease = granted.split_whitespace().nth(1).unwrap();
     store.check(&format!("kv put k v --lease {lease}"), "OK\n").await;
     for line in ["member list", "lease list", "role list", "role get r", "alarm list"] {
@@ -59,14 +59,14 @@ async fn all_output_formats_match_etcdctl() {
         compare(&store, line).await;
     }
     let left = format!("lease timetolive {lease} --keys -w fields");
-    let fields = store.ask(&left).await.unwrap();
+    let fields = store.run_ctl(&left).await.unwrap();
     assert!(fields.contains("\"GrantedTTL\" : 600\n\"Key\" : \"k\"\n"), "{fields}");
     // etcdctl 3.6 supports neither of the following outputs.
-    let fields = store.ask("user get u -w fields").await.unwrap();
+    let fields = store.run_ctl("user get u -w fields").await.unwrap();
     assert!(fields.ends_with("\"Roles\" : \"r\"\n"), "{fields}");
-    let hexadecimal = store.ask("member list --hex -w json").await.unwrap();
+    let hexadecimal = store.run_ctl("member list --hex -w json").await.unwrap();
     let members: Value = serde_json::from_str(&hexadecimal).unwrap();
-    let listed = store.ask("member list").await.unwrap();
+    let listed = store.run_ctl("member list").await.unwrap();
     assert_eq!(members["members"][0]["ID"].as_str(), listed.split(',').next());
 }
 
@@ -122,7 +122,7 @@ async fn all_members_are_queried_even_if_one_is_down() {
     // The member publishes its client URLs shortly after it starts serving.
     let listed = async {
         loop {
-            let listed = store.ask("endpoint status --cluster").await.unwrap();
+            let listed = store.run_ctl("endpoint status --cluster").await.unwrap();
             if !listed.is_empty() {
                 return listed;
             }
@@ -131,7 +131,7 @@ async fn all_members_are_queried_even_if_one_is_down() {
     let listed = tokio::time::timeout(DEADLINE, listed).await.unwrap();
     assert!(listed.starts_with(&store.url) && listed.contains(", 3.6.0, 3.6.0, "), "{listed}");
     store.check("endpoint hashkv --cluster", &format!("{}, 0, 1\n", store.url)).await;
-    store.check("member list --consistency s", &store.ask("member list").await.unwrap()).await;
+    store.check("member list --consistency s", &store.run_ctl("member list").await.unwrap()).await;
     let both = format!("127.0.0.1:1,{}", store.url);
     for (what, complaint) in
         [("status", "cannot reach 127.0.0.1:1"), ("hashkv", "cannot reach"), ("health", "unhealthy cluster")]

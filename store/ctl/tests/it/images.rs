@@ -36,7 +36,7 @@ async fn an_image_is_described_and_hashes_as_its_member_does() {
     assert!(fields.contains("\"Revision\" : 4\n\"Keys\" : 2\n\"Size\" : "), "{fields}");
     for (flags, revision) in [("", 4), ("--rev 3", 3), ("--rev 2", 2)] {
         let own = file(&format!("hashkv {path} {flags}")).await.unwrap();
-        let member = store.ask(&format!("endpoint hashkv {flags}")).await.unwrap();
+        let member = store.run_ctl(&format!("endpoint hashkv {flags}")).await.unwrap();
         let of_member = member.strip_prefix(&format!("{}, ", store.url)).unwrap();
         assert_eq!(own.strip_suffix(", 0\n"), of_member.strip_suffix('\n'), "{revision}");
         assert!(own.contains(&format!(", {revision}, ")), "{own}");

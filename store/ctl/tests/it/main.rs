@@ -61,11 +61,11 @@ async fn start() -> Store {
 }
 
 impl Store {
-    async fn ask(&self, line: &str) -> Result<String, String> {
-        self.ask_with(&line.split_whitespace().collect::<Vec<_>>(), "").await
+    async fn run_ctl(&self, line: &str) -> Result<String, String> {
+        self.run_ctl_with(&line.split_whitespace().collect::<Vec<_>>(), "").await
     }
 
-    async fn ask_with(&self, words: &[&str], input: &str) -> Result<String, String> {
+    async fn run_ctl_with(&self, words: &[&str], input: &str) -> Result<String, String> {
         let mut out = Vec::new();
         self.run(words, input, &mut out).await?;
         Ok(String::from_utf8(out).unwrap())
@@ -91,7 +91,7 @@ impl Store {
         // `--endpoints` must precede any child command.
         let place = words.iter().position(|word| ["--", "sh"].contains(word)).unwrap_or(words.len());
         let mut words: Vec<_> = ["kontiki"].into_iter().chain(words.iter().copied()).collect();
-        // Insert it before the lock name for `lock`, and otherwise right before the child command.
+        // Insert `--endpoints` before the lock name for `lock`, and otherwise right before the child command.
         let place = if words[1] == "lock" { 2 } else { 1 + place };
         words.splice(place..place, ["--endpoints", &self.url]);
         let arguments = Arguments::try_parse_from(words).map_err(|error| error.to_string())?;
@@ -118,15 +118,15 @@ impl Store {
     }
 
     async fn check(&self, line: &str, expected: &str) {
-        assert_eq!(self.ask(line).await.as_deref(), Ok(expected), "{line}");
+        assert_eq!(self.run_ctl(line).await.as_deref(), Ok(expected), "{line}");
     }
 
     async fn refuse(&self, line: &str, expected: &str) {
-        let error = self.ask(line).await.expect_err(line);
+        let error = self.run_ctl(line).await.expect_err(line);
         assert!(error.contains(expected), "{line}: {error}");
     }
 
-    /// Raises NOSPACE for member 7.
+    /// Raises the NOSPACE alarm for member 7.
     async fn raise_alarm(&self) {
         let mut client = pb::maintenance_client::MaintenanceClient::connect(self.url.clone()).await.unwrap();
         let action = pb::alarm_request::AlarmAction::Activate.into();
@@ -161,14 +161,14 @@ async fn keys_are_written_read_and_deleted() {
     store.check("kv get a", "a\n2\n").await;
     store.check("kv get a --at 2", "a\n1\n").await;
     store.check("kv diff --from 2 --prefix", "~ a\n  < 1\n  > 2\n").await;
-    let json = store.ask("kv diff --from 2 --prefix -w json").await.unwrap();
+    let json = store.run_ctl("kv diff --from 2 --prefix -w json").await.unwrap();
     assert!(
         json.starts_with("{\"after\":{")
             && json.contains("\"before\":{")
             && json.contains("\"value\":\"MQ==\""),
         "{json}"
     );
-    let fields = store.ask("kv diff --from 2 --prefix -w fields").await.unwrap();
+    let fields = store.run_ctl("kv diff --from 2 --prefix -w fields").await.unwrap();
     assert!(
         fields.starts_with("\"BeforeKey\" : \"a\"\n") && fields.contains("\"AfterValue\" : \"2\"\n"),
         "{fields}"
@@ -178,9 +178,9 @@ async fn keys_are_written_read_and_deleted() {
     store.check("kv undelete a", "1 keys restored in 1 transactions, revision 5\n").await;
     store.check("kv get a", "a\n2\n").await;
     store.check("kv compact 5", "compacted revision 5\n").await;
-    let fields = store.ask("kv put b 1 -w fields").await.unwrap();
+    let fields = store.run_ctl("kv put b 1 -w fields").await.unwrap();
     assert!(fields.contains("\"Revision\" : 6\n"), "{fields}");
-    let json = store.ask("kv put b 2 --prev-kv -w json").await.unwrap();
+    let json = store.run_ctl("kv put b 2 --prev-kv -w json").await.unwrap();
     assert!(
         json.contains(
             r#""prev_kv":{"create_revision":6,"key":"Yg==","mod_revision":6,"value":"MQ==","version":1}"#
@@ -194,13 +194,13 @@ async fn large_responses_are_accepted_unless_limited() {
     let store = start().await;
     let value = "v".repeat(1 << 20);
     for key in ["k1", "k2", "k3", "k4", "k5"] {
-        assert_eq!(store.ask_with(&["kv", "put", key], &value).await.as_deref(), Ok("OK\n"));
+        assert_eq!(store.run_ctl_with(&["kv", "put", key], &value).await.as_deref(), Ok("OK\n"));
     }
-    let refused = store.ask("kv get --prefix k --max-recv-bytes 4194304").await.unwrap_err();
+    let refused = store.run_ctl("kv get --prefix k --max-recv-bytes 4194304").await.unwrap_err();
     assert!(refused.contains("the limit is: 4194304 bytes"), "{refused}");
-    let refused = store.ask_with(&["kv", "put", "k6", "--max-request-bytes", "1000"], &value).await;
+    let refused = store.run_ctl_with(&["kv", "put", "k6", "--max-request-bytes", "1000"], &value).await;
     assert_eq!(refused.unwrap_err(), "trying to send message larger than max (1048584 vs. 1000)");
-    let deleted = store.ask("kv del --prefix k --prev-kv").await.unwrap();
+    let deleted = store.run_ctl("kv del --prefix k --prev-kv").await.unwrap();
     assert_eq!(deleted.len(), "5\n".len() + 5 * ("k1\n".len() + value.len() + 1));
     // One watch response contains five deletions, each with its previous value.
     let words = ["kv", "watch", "--prefix", "k", "--rev", "7", "--prev-kv"];
@@ -229,11 +229,11 @@ async fn errors_are_reported() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn output_matches_etcdctl() {
     let store = start().await;
-    let granted = store.ask("lease grant 600").await.unwrap();
+    let granted = store.run_ctl("lease grant 600").await.unwrap();
     let lease = granted.split_whitespace().nth(1).unwrap().to_owned();
     assert_eq!(granted, format!("lease {lease} granted with TTL(600s)\n"));
     store.check(&format!("kv put k v --lease {lease}"), "OK\n").await;
-    let renewed = store.ask(&format!("lease keep-alive {lease} --once")).await;
+    let renewed = store.run_ctl(&format!("lease keep-alive {lease} --once")).await;
     assert_eq!(renewed, Ok(format!("lease {lease} keepalived with TTL(600)\n")));
     let same = [
         ("kv get k".to_owned(), "get k".to_owned()),
@@ -252,20 +252,20 @@ async fn output_matches_etcdctl() {
             test_support::skip("etcdctl");
             return;
         };
-        let said = store.ask(&ours).await.unwrap();
-        // Ignore whitespace because etcdctl aligns table cells differently. For puts, compare only the first
-        // line because each changes the state.
+        let output = store.run_ctl(&ours).await.unwrap();
+        // Ignore whitespace because etcdctl aligns table cells differently. Each put changes the store, so
+        // only the first line of its output is compared.
         let plain = |text: &str| text.replace("http://", "").split_whitespace().collect::<Vec<_>>().join(" ");
         match ours.starts_with("kv put") {
-            true => assert_eq!(said.lines().next(), expected.lines().next(), "{ours}"),
+            true => assert_eq!(output.lines().next(), expected.lines().next(), "{ours}"),
             // etcdctl before 3.6 does not print the revision.
             false if ours.contains("hashkv") => {
-                assert!(plain(&said).starts_with(&plain(&expected)), "{said}")
+                assert!(plain(&output).starts_with(&plain(&expected)), "{output}")
             }
-            false => assert_eq!(plain(&said), plain(&expected), "{ours}"),
+            false => assert_eq!(plain(&output), plain(&expected), "{ours}"),
         }
     }
-    assert!(store.ask("endpoint health").await.unwrap().contains("is healthy"));
+    assert!(store.run_ctl("endpoint health").await.unwrap().contains("is healthy"));
     store.check(&format!("lease revoke {lease}"), &format!("lease {lease} revoked\n")).await;
     store.check("kv get k --keys-only", "k\n\n").await;
     store.check("kv get --prefix --count-only", "1\n").await;
@@ -290,7 +290,8 @@ async fn alarms_are_listed_and_disarmed() {
     store.check("alarm list", "").await;
 }
 
-/// Normalizes JSON output for field order, and for the transaction response names of etcdctl before 3.5.
+/// Normalizes JSON output so that comparisons ignore field order and the different names that etcdctl before
+/// 3.5 gives to transaction responses.
 fn comparable(printed: &str) -> String {
     let names = [
         ("ResponseRange", "response_range"),
@@ -309,7 +310,7 @@ async fn keys_are_printed_as_etcdctl_prints_them() {
     for (key, value) in
         [("k1", "3"), ("k2", "two\nlines\t\"\u{e4}\u{1}"), ("k3", "1"), ("k3", "2"), ("l", "")]
     {
-        store.ask_with(&["kv", "put", key, value], "").await.unwrap();
+        store.run_ctl_with(&["kv", "put", key, value], "").await.unwrap();
     }
     let lines = [
         "get k1",
@@ -333,7 +334,7 @@ async fn keys_are_printed_as_etcdctl_prints_them() {
                 test_support::skip("etcdctl");
                 return;
             };
-            let said = store.ask(&format!("kv {line}")).await.unwrap();
+            let output = store.run_ctl(&format!("kv {line}")).await.unwrap();
             // etcdctl before 3.5 prints decimal IDs in `fields` despite `--hex`.
             let hex = line.contains("--hex -w fields");
             let stable = |text: &str| match hex {
@@ -343,11 +344,11 @@ async fn keys_are_printed_as_etcdctl_prints_them() {
                     .collect(),
                 false => comparable(text),
             };
-            assert_eq!(stable(&said), stable(&expected), "{line}");
+            assert_eq!(stable(&output), stable(&expected), "{line}");
         }
     }
     let line = "get --prefix k3 --print-value-only";
-    assert_eq!(store.ask(&format!("kv {line}")).await.ok(), store.etcdctl(line).await, "{line}");
+    assert_eq!(store.run_ctl(&format!("kv {line}")).await.ok(), store.etcdctl(line).await, "{line}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -359,20 +360,20 @@ async fn transactions_are_read_and_printed_as_etcdctl_does() {
                  get a\nget a c\nget none\ndel none\n\nget b\n\n";
     for input in [input.to_owned(), input.replace("= \"1\"", "!= \"1\""), "\n\n\n".to_owned()] {
         for format in ["simple", "json", "fields"] {
-            let said = store.ask_with(&["txn", "-w", format], &input).await.unwrap();
+            let output = store.run_ctl_with(&["txn", "-w", format], &input).await.unwrap();
             let Some(expected) = store.etcdctl_with(&format!("txn -w {format}"), &input).await else {
                 test_support::skip("etcdctl");
                 break;
             };
-            assert_eq!(comparable(&said), comparable(&expected), "{format}: {input}");
+            assert_eq!(comparable(&output), comparable(&expected), "{format}: {input}");
         }
     }
     let change =
         "create(\"n\") = \"0\"\n\nput n 'a b' --prev-kv\nput a 3 --prev-kv\ndel b --prev-kv\n\nget n\n\n";
-    let said = store.ask_with(&["txn"], change).await;
-    assert_eq!(said.as_deref(), Ok("SUCCESS\n\nOK\n\nOK\na\n1\n\n1\nb\n2\n"));
+    let output = store.run_ctl_with(&["txn"], change).await;
+    assert_eq!(output.as_deref(), Ok("SUCCESS\n\nOK\n\nOK\na\n1\n\n1\nb\n2\n"));
     assert_eq!(
-        store.ask_with(&["txn", "-i"], change).await.unwrap(),
+        store.run_ctl_with(&["txn", "-i"], change).await.unwrap(),
         "compares:\nsuccess requests (get, put, del):\nfailure requests (get, put, del):\nFAILURE\n\nn\na b\n"
     );
     for (input, why) in [
@@ -383,7 +384,7 @@ async fn transactions_are_read_and_printed_as_etcdctl_does() {
         ("\nput a 4\n\n", "EOF"),
         ("", "EOF"),
     ] {
-        let error = store.ask_with(&["txn"], input).await.unwrap_err();
+        let error = store.run_ctl_with(&["txn"], input).await.unwrap_err();
         assert!(error.contains(why), "{input}: {error}");
     }
 }
@@ -398,14 +399,14 @@ async fn a_lock_is_held_while_a_command_runs() {
         format!("until [ -e {go} ]; do sleep 0.01; done; echo $ETCD_LOCK_KEY $ETCD_LOCK_REV >> {log}");
     let second = format!("echo second >> {log}");
     let words = [["lock", "l", "sh", "-c", &first], ["lock", "l", "sh", "-c", &second]];
-    let held = Box::pin(store.ask_with(&words[0], ""));
+    let held = Box::pin(store.run_ctl_with(&words[0], ""));
     let waiting = Box::pin(async {
-        while store.ask("kv get --prefix l/").await.unwrap().is_empty() {
+        while store.run_ctl("kv get --prefix l/").await.unwrap().is_empty() {
             tokio::task::yield_now().await;
         }
-        let waiting = Box::pin(store.ask_with(&words[1], ""));
+        let waiting = Box::pin(store.run_ctl_with(&words[1], ""));
         let release = async {
-            while store.ask("kv get --prefix l/ --count-only").await.unwrap() != "2\n" {
+            while store.run_ctl("kv get --prefix l/ --count-only").await.unwrap() != "2\n" {
                 tokio::task::yield_now().await;
             }
             std::fs::write(&go, "").unwrap();
@@ -416,7 +417,7 @@ async fn a_lock_is_held_while_a_command_runs() {
     assert_eq!((held.as_deref(), waited.as_deref()), (Ok(""), Ok("")));
     let log = std::fs::read_to_string(log).unwrap();
     assert!(log.starts_with("l/") && log.ends_with(" 2\nsecond\n"), "{log}");
-    let failed = store.ask_with(&["lock", "l", "sh", "-c", "exit 3"], "").await;
+    let failed = store.run_ctl_with(&["lock", "l", "sh", "-c", "exit 3"], "").await;
     assert_eq!(failed.unwrap_err(), "exit status 3");
     store.check("kv get --prefix l/", "").await;
     store.check("lease list", "found 0 leases\n").await;

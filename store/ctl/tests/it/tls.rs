@@ -5,7 +5,7 @@ use std::path::Path;
 use super::{Store, start};
 use crate::members::{self, Files, TestCa};
 
-/// Starts a store with a certificate from `ours`, and returns it with valid client credentials.
+/// Starts a store with a certificate issued by the CA `ours`. Returns the store and valid client credentials.
 async fn start_with_tls(scratch: tempfile::TempDir, ours: &TestCa) -> (Store, Files) {
     let [member, client] = ["member", "client"].map(|name| ours.issue(&scratch.path().join(name)));
     let (server, url) = members::start_with_tls(&scratch.path().join("data"), member.tls()).await;
@@ -22,24 +22,24 @@ async fn certificates_are_verified_by_default() {
     let (ours, other) = (TestCa::new("ours"), TestCa::new("other"));
     let stranger = other.issue(&scratch.path().join("stranger"));
     let (mut store, Files { ca, cert, key }) = start_with_tls(scratch, &ours).await;
-    let shown = ["--cert", word(&cert), "--key", word(&key)];
-    let ask = async |store: &Store, words: &[&str]| store.ask_with(words, "").await;
-    let base = [&["kv", "put", "k", "v"], &shown[..]].concat();
+    let tls_flags = ["--cert", word(&cert), "--key", word(&key)];
+    let run_ctl = async |store: &Store, words: &[&str]| store.run_ctl_with(words, "").await;
+    let base = [&["kv", "put", "k", "v"], &tls_flags[..]].concat();
 
     let known = [&base[..], &["--cacert", word(&ca)]].concat();
-    assert_eq!(ask(&store, &known).await.as_deref(), Ok("OK\n"));
+    assert_eq!(run_ctl(&store, &known).await.as_deref(), Ok("OK\n"));
     let unknown = [&base[..], &["--cacert", word(&stranger.ca)]].concat();
-    assert!(ask(&store, &unknown).await.unwrap_err().starts_with("cannot reach https://"));
+    assert!(run_ctl(&store, &unknown).await.unwrap_err().starts_with("cannot reach https://"));
     let insisting = [&unknown[..], &["--insecure-skip-tls-verify"]].concat();
-    assert_eq!(ask(&store, &insisting).await.as_deref(), Ok("OK\n"));
+    assert_eq!(run_ctl(&store, &insisting).await.as_deref(), Ok("OK\n"));
     // The flag only skips server verification. The client still needs a certificate.
     let nobody = ["kv", "get", "k", "--insecure-skip-tls-verify"];
-    ask(&store, &nobody).await.unwrap_err();
+    run_ctl(&store, &nobody).await.unwrap_err();
 
     store.url = store.url.replace("https://", "");
-    assert_eq!(ask(&store, &insisting).await.as_deref(), Ok("OK\n"), "TLS is meant without saying https");
+    assert_eq!(run_ctl(&store, &insisting).await.as_deref(), Ok("OK\n"), "TLS is meant without saying https");
     let plain = [&insisting[..], &["--insecure-transport"]].concat();
-    ask(&store, &plain).await.unwrap_err();
+    run_ctl(&store, &plain).await.unwrap_err();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -51,10 +51,10 @@ async fn a_mirror_is_kept_over_tls() {
     let tls = ["--dest-cacert", word(&ca), "--dest-cert", word(&cert), "--dest-key", word(&key)];
     let mirror = [&["make-mirror", &destination.url][..], &tls].concat();
     let watch = ["kv", "watch", "--prefix", "app/", "--rev", "1"];
-    let shown = ["--cacert", word(&ca), "--cert", word(&cert), "--key", word(&key)];
-    let watch = [&watch[..], &shown].concat();
+    let tls_flags = ["--cacert", word(&ca), "--cert", word(&cert), "--key", word(&key)];
+    let watch = [&watch[..], &tls_flags].concat();
     tokio::select! {
-        ended = source.ask_with(&mirror, "") => panic!("the mirror ended: {ended:?}"),
+        ended = source.run_ctl_with(&mirror, "") => panic!("the mirror ended: {ended:?}"),
         copied = destination.see(&watch, |text| text == "PUT\napp/a\n1\n") => drop(copied),
     }
 }

@@ -23,16 +23,16 @@ async fn user_and_role_commands_match_etcdctl() {
     store.check(&format!("{grant} read conf"), "Role app updated\n").await;
     store.check(&format!("{grant} write log log9"), "Role app updated\n").await;
     store.check(&format!("{grant} read z --from-key"), "Role app updated\n").await;
-    let shown = "Role app\nKV Read:\n\t[app/, app0) (prefix app/)\n\tconf\n\t[z, <open ended>\n\
+    let expected = "Role app\nKV Read:\n\t[app/, app0) (prefix app/)\n\tconf\n\t[z, <open ended>\n\
                  KV Write:\n\t[app/, app0) (prefix app/)\n\t[log, log9)\n";
-    store.check(&format!("role get app {root}"), shown).await;
+    store.check(&format!("role get app {root}"), expected).await;
     store.check(&format!("user add ann:pw {root}"), "User ann created\n").await;
     store.check(&format!("user add cert --no-password {root}"), "User cert created\n").await;
     store.check(&format!("user grant-role ann app {root}"), "Role app is granted to user ann\n").await;
     store.check(&format!("user get ann {root}"), "User: ann\nRoles: app\n").await;
     for line in ["role get app", "role list", "user get ann", "user list"] {
         let (own, theirs) =
-            (store.ask(&format!("{line} {root}")).await, store.etcdctl(&format!("{line} {root}")).await);
+            (store.run_ctl(&format!("{line} {root}")).await, store.etcdctl(&format!("{line} {root}")).await);
         match theirs {
             Some(theirs) => assert_eq!(own, Ok(theirs), "{line}"),
             None => test_support::skip("etcdctl"),
@@ -48,14 +48,14 @@ async fn user_and_role_commands_match_etcdctl() {
     store.refuse(&format!("kv diff --prefix --from 2 {ann}"), "etcdserver: permission denied").await;
     let image = scratch.path().join("image");
     store.refuse(&format!("snapshot save {} {ann}", image.display()), "permission denied").await;
-    store.ask(&format!("snapshot save {} {root}", image.display())).await.unwrap();
-    store.ask(&format!("member list {ann}")).await.unwrap();
-    assert!(store.ask(&format!("endpoint health {ann}")).await.unwrap().contains("is healthy"));
+    store.run_ctl(&format!("snapshot save {} {root}", image.display())).await.unwrap();
+    store.run_ctl(&format!("member list {ann}")).await.unwrap();
+    assert!(store.run_ctl(&format!("endpoint health {ann}")).await.unwrap().contains("is healthy"));
     let revoked = "Permission of range [z, <open ended> is revoked from role app\n";
     store.check(&format!("role revoke-permission app z --from-key {root}"), revoked).await;
     let revoked = "Permission of key conf is revoked from role app\n";
     store.check(&format!("role revoke-permission app conf {root}"), revoked).await;
-    let json = store.ask(&format!("role get app -w json {root}")).await.unwrap();
+    let json = store.run_ctl(&format!("role get app -w json {root}")).await.unwrap();
     assert!(json.contains(r#""perm":[{"key":"YXBwLw==","permType":2,"range_end":"YXBwMA=="}"#), "{json}");
     store.check(&format!("user revoke-role ann app {root}"), "Role app is revoked from user ann\n").await;
     store.check(&format!("user delete ann {root}"), "User ann deleted\n").await;

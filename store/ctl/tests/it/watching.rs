@@ -18,9 +18,9 @@ async fn a_watch_runs_a_command_for_each_change() {
     let lines = |_: &str| std::fs::read_to_string(&log).is_ok_and(|text| text.lines().count() == 2);
     assert_eq!(store.see(&words, lines).await, "PUT\nw\n1\nDELETE\nw\n\n");
     assert_eq!(std::fs::read_to_string(&log).unwrap(), "\"PUT\" \"w\" \"1\"\n\"DELETE\" \"w\" \"\"\n");
-    let shown = store
+    let output = store
         .see(&["kv", "watch", "w", "--rev", "1", "-w", "fields"], |text| text.matches("Lease").count() == 2);
-    assert!(shown.await.contains("\"Type\" : DELETE\n\"Key\" : \"w\"\n\"CreateRevision\" : 0\n"));
+    assert!(output.await.contains("\"Type\" : DELETE\n\"Key\" : \"w\"\n\"CreateRevision\" : 0\n"));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -75,8 +75,8 @@ async fn an_invalid_watch_reports_an_error() {
         store.check(&format!("kv put a {value}"), "OK\n").await;
     }
     store.check("kv compact 3", "compacted revision 3\n").await;
-    let error = store.ask("kv watch a --rev 1").await.unwrap_err();
-    // The reason was already printed on stderr.
+    let error = store.run_ctl("kv watch a --rev 1").await.unwrap_err();
+    // The error omits the cancellation reason, which the command already printed on stderr.
     assert!(error.contains("watch is canceled by the server"), "{error}");
     assert_eq!(store.exit_code(&["kv", "watch", "a", "--rev", "1"], "").await, 5);
     store.refuse("kv watch a -i", "cannot be used with").await;

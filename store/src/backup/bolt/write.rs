@@ -11,7 +11,7 @@ use super::{BRANCH, ELEMENT_BYTES, FREE, HEADER_BYTES, IS_BUCKET, LEAF, MAGIC, M
 
 /// Page size in bytes, matching most machines.
 pub const PAGE_BYTES: usize = 4096;
-/// Target maximum size of a leaf. bbolt splits such a large leaf when it first modifies it.
+/// Target maximum size of a leaf page. bbolt splits a leaf this large on its first modification.
 const LEAF_BYTES: usize = 64 << 10;
 /// The page of the freelist, which is empty.
 const FREE_PAGE: u64 = 2;

@@ -1,8 +1,8 @@
 //! Snapshots in etcd's format: [`read`] imports them and [`mod@write`] exports them.
 //!
-//! A snapshot is a member's [database](super::bolt). A snapshot streamed by etcd ends with a SHA-256; the
-//! `member/snap/db` file of a stopped member does not. As with [images](super::image), the file length
-//! distinguishes the two.
+//! An etcd snapshot is a member's [database](super::bolt). A snapshot streamed by etcd ends with a SHA-256;
+//! the `member/snap/db` file of a stopped member does not. As with Kontiki's own [snapshot
+//! images](super::image), the file length shows whether the checksum is present.
 //!
 //! | bucket | key | value | becomes |
 //! |---|---|---|---|
@@ -66,7 +66,8 @@ impl Status {
     /// Computes the status by scanning the whole database.
     pub fn of<R: Read + Seek>(database: &mut Database<R>) -> Result<Self, Error> {
         let mut status = Self { bytes: database.bolt.bytes(), ..Self::default() };
-        // Costs a few bytes per key. etcd itself keeps every key in memory.
+        // Tracking the live keys costs a few bytes per key, which is acceptable because etcd itself keeps
+        // every key in memory.
         let mut living = HashSet::new();
         let names: Vec<Bytes> = database.buckets.keys().cloned().collect();
         for name in names {
@@ -120,8 +121,8 @@ pub fn image(path: &Path, sum: ChecksumPolicy, image: &Path, scratch: &Path) -> 
     crate::private_files::create_work_dir(scratch).map_err(Error::file("create", scratch))?;
     let made = engine::open(scratch, false).map_err(Error::from).and_then(|engine| {
         read::read(&mut database, &*engine)?;
-        // Derive the IDs from the digest to distinguish members restored from different snapshots where
-        // possible. See `restore`.
+        // Derive the cluster and member IDs from the snapshot's digest so that, where possible, members
+        // restored from different snapshots can be told apart. See `restore`.
         let (cluster_id, member_id) = ((&digest[..8]).get_u64(), (&digest[8..16]).get_u64());
         file::save(engine.reader().as_ref(), Origin { cluster_id, member_id, made_unix_ms: 0 }, image)
     });

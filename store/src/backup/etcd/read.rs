@@ -107,7 +107,8 @@ impl BatchWriter<'_> {
 /// The changes to one key within one revision.
 struct Changes {
     last: Change,
-    /// The preceding put, if the last change is a deletion. Two nested transactions can cause this.
+    /// The put that preceded the key's deletion in the same revision. Two nested transactions can put and
+    /// then delete a key.
     passed: Option<Change>,
 }
 

@@ -41,7 +41,7 @@ fn revision_of(key: &[u8]) -> Result<(i64, u32, bool), Error> {
         _ => return Err(wrong()),
     };
     let (mut revision, mut number) = (&key[..8], &key[9..REVISION_BYTES]);
-    // The bound is unreachable in practice and leaves headroom against overflow.
+    // Real revisions never reach this upper bound, which leaves headroom against overflow.
     let revision = i64::try_from(revision.get_u64()).ok().filter(|revision| *revision < i64::MAX / 2);
     let number = u32::try_from(number.get_u64()).ok();
     match (revision, number) {

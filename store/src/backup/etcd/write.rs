@@ -90,8 +90,8 @@ impl<'r> Source<'r> {
         self.settled(&mut writer)?;
         self.changes(&mut writer)?;
         if self.last.0 < self.revisions.current && self.revisions.current > 1 {
-            // etcd's tools take the revision from the last entry, so add an empty one if the newest revision
-            // has no changes.
+            // etcd's tools take the store revision from the last entry of the `key` bucket, so add an empty
+            // entry if the newest revision has no changes.
             writer.entry(&records::revision_key(self.revisions.current, 0, false), &[])?;
         }
         writer.bucket("key")?;
@@ -152,8 +152,8 @@ impl<'r> Source<'r> {
         Ok(())
     }
 
-    /// Returns the next sorted batch of surviving keys that fits in `sort_bytes`, and whether it is the last
-    /// batch.
+    /// Returns the next sorted batch of keys that survived compaction, up to `sort_bytes` in size, and
+    /// whether it is the last batch.
     fn places(&mut self, after: &WrittenKey) -> Result<(Vec<WrittenKey>, bool), Error> {
         let (mut places, mut bytes) = (BinaryHeap::<WrittenKey>::new(), 0);
         let mut end = None;
@@ -368,7 +368,7 @@ mod tests {
 
     #[test]
     fn keys_are_sorted_in_batches() {
-        // Nearly everything is compacted, and has to be sorted.
+        // Nearly all versions predate the compacted revision, so the export has to sort them by revision.
         let engine = at(8, 8);
         let reader = engine.reader();
         let written = |sort_bytes| {

@@ -1,9 +1,9 @@
 //! Stores large values separately from their keys, as blobs.
 //!
-//! Values make up most written bytes, and every compaction rewrites its tables. The tail of a large value
-//! therefore goes into a separate column family in write order, where tables do not overlap and compactions
-//! only move them. Key scans do not read blobs, but reading a large value costs an extra lookup. RocksDB's
-//! BlobDB and WiscKey separate keys and values for the same reason.
+//! Values make up most written bytes, and RocksDB compactions rewrite them repeatedly. The tail of a large
+//! value therefore goes into a separate column family in write order, where SST files do not overlap and
+//! compactions only move them. Key scans do not read blobs, but reading a large value costs an extra lookup.
+//! RocksDB's BlobDB and WiscKey separate keys and values for the same reason.
 //!
 //! | column family | key | value |
 //! |---|---|---|
@@ -11,8 +11,9 @@
 //! | | the version key | for a large value: `fe`, blob length u32 LE, CRC-32C of the whole value u32 LE, its first [`FRONT_BYTES`] |
 //! | `apart` | the version's sequence (the inverted end of its key), the rest of its key | the blob: what follows the first [`FRONT_BYTES`] |
 //!
-//! Both entries are written, flushed and deleted atomically, and read from the same snapshot. The CRC
-//! verifies both parts, and lets the state [hash](crate::mvcc::hash) be computed without reading the value.
+//! A blob and its inline reference are written, flushed and deleted atomically, and read from the same
+//! snapshot. The CRC in the reference covers the whole value, and lets the state [hash](crate::mvcc::hash) be
+//! computed without reading the blob.
 
 use bytes::Bytes;
 

@@ -11,7 +11,7 @@ use std::path::Path;
 
 use crate::limits;
 
-/// The file in the database directory that stores the deleted size.
+/// The file in the database directory that stores the total size of deleted entries.
 pub(super) const FILE: &str = "removed";
 
 /// The state that determines whether compactions may run.
@@ -22,9 +22,9 @@ pub(super) struct Compactions {
     /// Whether compactions are postponed until
     /// [`Engine::resume_compactions`](crate::engine::Engine::resume_compactions).
     pub(super) postponed: bool,
-    /// Total table size in bytes at the last disk check.
+    /// Total size of the SST files in bytes when free disk space was last checked.
     pub(super) tables: u64,
-    /// Table bytes that belong to deleted entries, which compactions can reclaim.
+    /// The bytes that deleted entries occupy in SST files, which compactions can reclaim.
     pub(super) deleted: u64,
 }
 
@@ -38,7 +38,8 @@ impl Compactions {
         free >= self.free_bytes_needed(tables)
     }
 
-    /// Returns the free space needed to compact `tables` bytes: the new tables plus a concurrent flush.
+    /// Returns the free space needed to compact `tables` bytes of SST files: room for the new files plus a
+    /// concurrent flush.
     pub(super) fn free_bytes_needed(&self, tables: u64) -> u64 {
         let new_tables = tables.saturating_sub(self.deleted).min(limits::ENGINE_COMPACTION_BYTES_MAX);
         new_tables + limits::ENGINE_FLUSH_FREE_BYTES_MIN

@@ -45,15 +45,16 @@ impl Drop for Replaced {
 }
 
 impl Database {
-    /// Opens a database, or creates one if there are no tables. `postponed` defers compactions unless disk
-    /// space is low.
+    /// Opens a database, or creates one if the directory has no SST files. `postponed` defers compactions
+    /// unless disk space is low.
     pub(super) fn open(path: &Path, postponed: bool) -> Result<Self, Error> {
         let failed = |source| Error::new("open its database", source);
         let cache = Cache::new_lru_cache(limits::ENGINE_CACHE_BYTES);
         let mut of_keys = options::of_keys(&cache).map_err(failed)?;
         let mut of_blobs = options::of_blobs(&cache).map_err(failed)?;
         let tables = tables_bytes(path).map_err(|source| Error::new("list its database files", source))?;
-        // If tables exist, creating a new database would lose them.
+        // Create the database only if the directory has no SST files, because creating one would discard
+        // them.
         of_keys.create_if_missing(tables.is_none());
         of_keys.create_missing_column_families(true);
         let tables = tables.unwrap_or(0);
@@ -84,8 +85,8 @@ impl Database {
     }
 
     pub(super) fn write(&self, batch: &Batch, blocking: Blocking) -> Result<(), Error> {
-        // Allocate once rather than by doubling: a full batch is larger than the blocks that the allocator
-        // caches.
+        // Allocate the write batch at its final size. Growing it by doubling is costly, because the allocator
+        // does not cache blocks as large as a full batch.
         let bytes = |(key, change): &(Bytes, Change)| match change {
             Change::Put(value) if value.len() < limits::ENGINE_BLOB_BYTES_MIN => {
                 WRITE_OVERHEAD_BYTES + key.len() + value.len()
@@ -118,7 +119,7 @@ impl Database {
         }
         let mut options = WriteOptions::default();
         options.disable_wal(true);
-        // Writes stall when flushes fall behind.
+        // RocksDB stalls writes when flushes fall behind. Make a non-blocking write fail instead.
         options.set_no_slowdown(blocking == Blocking::Never);
         self.db.write_opt(writes, &options).map_err(|source| error_of("write", source))
     }
@@ -149,7 +150,7 @@ impl Database {
         self.families().into_iter().map(number).sum()
     }
 
-    /// Returns the size of the live tables in bytes.
+    /// Returns the size of the live SST files in bytes.
     pub(super) fn tables_bytes(&self) -> u64 {
         self.bytes("rocksdb.live-sst-files-size")
     }
@@ -161,7 +162,8 @@ impl Database {
         let mut compactions = self.compactions.lock();
         let before = (compactions.deleted, compactions.tables);
         let has_space = compactions.update(free, tables, deleted);
-        // The table size is saved too, because reclaimed space is inferred from its decrease.
+        // Also save the total SST file size, because a later decrease shows how much space compactions have
+        // reclaimed.
         let counts = before.0 > 0 || compactions.deleted > 0;
         if counts
             && (compactions.deleted, compactions.tables) != before
@@ -176,7 +178,7 @@ impl Database {
     /// Conservatively returns 0 if the ratio is unknown.
     pub(super) fn compressed_bytes(&self, bytes: u64) -> u64 {
         if bytes == 0 {
-            // The common case. Avoid reading the properties of all tables.
+            // Usually nothing was deleted, so avoid reading the properties of all SST files.
             return 0;
         }
         let sizes = self.families().map(|family| self.sizes(family).unwrap_or_default());
@@ -236,7 +238,7 @@ impl Database {
     }
 }
 
-/// Returns the size of the tables in a directory, or `None` if there are none or the directory is missing.
+/// Returns the size of the SST files in a directory, or `None` if there are none or the directory is missing.
 fn tables_bytes(directory: &Path) -> io::Result<Option<u64>> {
     let entries = match fs::read_dir(directory) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),

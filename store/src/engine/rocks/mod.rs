@@ -105,7 +105,7 @@ impl Engine for RocksEngine {
     }
 
     fn flush_deletions(&self, bytes: u64) -> Result<bool, Error> {
-        // Check first, because a partially failed flush cannot be retried.
+        // Check the free space first, because a partially failed flush cannot be retried.
         let free = free_bytes(&self.directory)?;
         let database = self.database()?;
         let fits = free >= limits::ENGINE_FLUSH_FREE_BYTES_MIN;
@@ -128,7 +128,8 @@ impl Engine for RocksEngine {
 
     fn checkpoint(&self, into: &Path, key: &[u8]) -> Result<Option<Bytes>, Error> {
         let failed = |source| Error::new("write an image", source);
-        // A checkpoint triggers a flush, and a partially failed flush cannot be retried.
+        // Check the free space first, because a checkpoint triggers a flush and a partially failed flush
+        // cannot be retried.
         if free_bytes(&self.directory)? < limits::ENGINE_FLUSH_FREE_BYTES_MIN {
             return Err(Error::new("write an image", io::Error::from(io::ErrorKind::StorageFull)));
         }
@@ -176,7 +177,8 @@ impl Engine for RocksEngine {
         let _no_restore = self.restoring.lock();
         let Some(database) = self.database.swap(None) else { return Ok(()) };
         let deadline = Instant::now() + limits::ENGINE_CLOSE_TIMEOUT;
-        // Wait until this is the last reference, because RocksDB releases its lock only when that is dropped.
+        // Wait for all other references to the database to be dropped, because RocksDB holds its file lock
+        // until the last one is gone.
         while Arc::strong_count(&database) > 1 {
             if Instant::now() >= deadline {
                 return Err(Error::new("close its database", "a read is still in progress"));

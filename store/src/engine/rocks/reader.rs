@@ -26,8 +26,8 @@ impl RocksReader {
         options
     }
 
-    /// Returns read options for scans. Without total order seek, the prefix filters would hide all groups
-    /// except that of the seek key.
+    /// Returns read options for scans. They enable RocksDB's total order seek, without which the prefix
+    /// filters would hide keys whose prefix differs from the seek key's.
     fn scan_options(&self) -> ReadOptions {
         let mut options = self.options();
         options.set_total_order_seek(true);
@@ -51,8 +51,8 @@ impl RocksReader {
         RocksCursor { iterator, blobs, database: &self.database }
     }
 
-    /// Creates a cursor for long scans, avoiding a snapshot if possible. A snapshot makes compactions retain
-    /// deleted data, and RocksDB is slow to compact those tables again.
+    /// Creates a cursor for long scans, avoiding a RocksDB snapshot if possible. A snapshot makes compactions
+    /// keep deleted data in their output files, and RocksDB takes a long time to compact those files again.
     fn cursor_without_snapshot<'a>(
         &'a self,
         options: &dyn Fn() -> ReadOptions,
@@ -68,7 +68,8 @@ impl RocksReader {
             let iterator = db.raw_iterator_opt(bounded);
             let blobs = db.raw_iterator_cf_opt(self.database.blob_family(), options());
             if db.latest_sequence_number() == before {
-                // No write happened in between, so both iterators see the same state.
+                // No write happened between creating the key iterator and the blob iterator, so both see the
+                // same state.
                 let blobs = Some(Blobs::ByIterator(RefCell::new(blobs)));
                 return RocksCursor { iterator, blobs, database: &self.database };
             }
@@ -139,7 +140,8 @@ impl Reader for RocksReader {
     fn verify(&self, place: &[u8], bytes: usize) -> Result<Option<Bytes>, Error> {
         let mut options = self.options();
         options.fill_cache(false);
-        // Use a new iterator for each call, because an iterator prevents the deletion of its tables.
+        // Use a new iterator for each call, because an open iterator keeps RocksDB from deleting the SST
+        // files that it reads.
         let mut blobs = self.database.db.raw_iterator_cf_opt(self.database.blob_family(), options);
         blobs.seek(place);
         let mut read = 0;

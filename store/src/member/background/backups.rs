@@ -48,8 +48,8 @@ pub async fn run(member: Handle) -> Result<(), Error> {
     let options = member.options().clone();
     let Some(directory) = options.backup_dir.clone() else { return std::future::pending().await };
     let period = Duration::from_secs(options.backup_interval_s.max(1));
-    let (looked_at, now) = (directory.clone(), member.unix_ms());
-    let age = tokio::task::spawn_blocking(move || age_of_newest(&looked_at, now)).await.ok().flatten();
+    let (backup_dir, now) = (directory.clone(), member.unix_ms());
+    let age = tokio::task::spawn_blocking(move || age_of_newest(&backup_dir, now)).await.ok().flatten();
     // Schedule the first backup relative to the newest existing one. Otherwise a member that always restarts
     // within the backup interval would never take a backup.
     let left = age.map_or(Duration::ZERO, |age| period.saturating_sub(age));
@@ -66,13 +66,13 @@ pub async fn run(member: Handle) -> Result<(), Error> {
         let (plan, machine, origin) = (plan.clone(), member.machine().clone(), member.maintenance().origin());
         let started = Instant::now();
         let directory = plan.directory.clone();
-        match tokio::task::spawn_blocking(move || plan.make(&machine, origin)).await {
-            Ok(Ok(made)) => tracing::info!(
-                name = made.name,
-                revision = made.revision,
-                bytes = made.bytes,
-                bytes_new = made.bytes_new,
-                removed = made.removed,
+        match tokio::task::spawn_blocking(move || plan.create_backup(&machine, origin)).await {
+            Ok(Ok(backup)) => tracing::info!(
+                name = backup.name,
+                revision = backup.revision,
+                bytes = backup.bytes,
+                bytes_new = backup.bytes_new,
+                removed = backup.removed,
                 took_ms = started.elapsed().as_millis(),
                 "backup created"
             ),
@@ -92,16 +92,17 @@ fn age_of_newest(directory: &Path, now_unix_ms: u64) -> Option<Duration> {
 }
 
 impl Plan {
-    fn make(&self, machine: &Machine, origin: Origin) -> Result<BackupSummary, BackupError> {
+    fn create_backup(&self, machine: &Machine, origin: Origin) -> Result<BackupSummary, BackupError> {
         let directory = Directory::open(&self.directory)?;
-        // Prune beforehand too, because old backups may occupy the space for the new one.
+        // Also prune before writing, because old backups may occupy the space that the new backup needs.
         let removed = directory.retain(self.retention, origin.made_unix_ms).unwrap_or_else(|error| {
             tracing::warn!(error = &error as &dyn std::error::Error, "old backups could not be removed");
             0
         });
-        let mut made = directory.back_up(machine, origin, &self.scratch, |bytes| self.check_space(bytes))?;
-        made.removed = removed + directory.retain(self.retention, origin.made_unix_ms)?;
-        Ok(made)
+        let mut backup =
+            directory.back_up(machine, origin, &self.scratch, |bytes| self.check_space(bytes))?;
+        backup.removed = removed + directory.retain(self.retention, origin.made_unix_ms)?;
+        Ok(backup)
     }
 
     /// Fails if the backup would fill the disk.

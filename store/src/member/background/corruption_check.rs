@@ -6,7 +6,7 @@
 //! member: confirms that its own hash differs        ──► marks itself as damaged and stops (S7)
 //! ```
 //!
-//! A member stops only after comparing the verdict with the hash that it computed itself. If no hash has a
+//! A member stops only if the hash that it computed itself differs from the majority's hash. If no hash has a
 //! majority, no member stops and all are reported as corrupt. Hashing is throttled to leave most disk
 //! bandwidth to clients.
 
@@ -120,7 +120,8 @@ fn judge(responses: &BTreeMap<MemberId, (bool, Option<u32>)>) -> Verdict {
 pub async fn run(member: Handle) -> Result<(), Error> {
     let interval = Duration::from_secs(member.options().hash_check_interval_s);
     let mut next = Instant::now() + interval.min(HASH_CHECK_FIRST);
-    // A new leader must also clear the previous leader's verdict.
+    // Start as `true` so that a new leader publishes its first result, which clears any corruption that the
+    // previous leader reported.
     let mut was_reported = true;
     loop {
         tokio::time::sleep_until(next).await;
@@ -140,7 +141,8 @@ async fn check(member: &Handle, was_reported: &mut bool) -> Result<(), Error> {
     let others = others.into_iter().filter(|(id, _)| *id != member.member_id());
     let others: Vec<_> = others.map(|(id, (other, votes))| (id, other.peer_url, votes)).collect();
     let responses = join_all(others.iter().map(|(_, url, _)| fetch_hash(member, url, revisions)));
-    // Hash concurrently, because the revisions could be compacted in the meantime.
+    // Hash on all members concurrently. Otherwise, the revisions could be compacted before the last member
+    // hashes them.
     let (own, responses) = join(run_blocking(work, move || machine.hash_between(revisions)), responses).await;
     let own = own?;
     member.shared.findings.report(revisions, own);

@@ -87,7 +87,7 @@ pub async fn watch(member: Handle) -> Result<(), crate::Error> {
     let near = member.options().free_bytes_min.saturating_mul(SPACE_NEAR_FACTOR);
     loop {
         let looking = member.clone();
-        let look = move || {
+        let measure = move || {
             let disk = rustix::fs::statvfs(looking.options().data_dir.as_path())?;
             let [free_bytes, total_bytes] =
                 [disk.f_bavail, disk.f_blocks].map(|blocks| blocks.saturating_mul(disk.f_frsize));
@@ -95,7 +95,7 @@ pub async fn watch(member: Handle) -> Result<(), crate::Error> {
             Ok::<_, std::io::Error>((free_bytes, needed_bytes(&looking)))
         };
         let mut is_near = false;
-        if let Ok(Ok((free_bytes, needed_bytes))) = member.machine().work().run(look).await {
+        if let Ok(Ok((free_bytes, needed_bytes))) = member.machine().work().run(measure).await {
             let is_low_on_space = free_bytes < needed_bytes.saturating_add(near);
             react(&member, free_bytes, needed_bytes, is_low_on_space).await;
             is_near = is_low_on_space && free_bytes >= needed_bytes;
@@ -111,8 +111,8 @@ pub async fn watch(member: Handle) -> Result<(), crate::Error> {
 }
 
 /// Returns the free space required to accept puts: the configured minimum or the space that the engine needs
-/// to reclaim compacted revisions, whichever is larger. With less, a disk full of history would stay full.
-/// Blocks.
+/// to reclaim compacted revisions, whichever is larger. With less free space, the engine could not delete old
+/// revisions, and the disk would stay full. Blocks.
 fn needed_bytes(member: &Handle) -> u64 {
     match member.options().free_bytes_min {
         0 => 0,
@@ -125,7 +125,8 @@ async fn react(member: &Handle, free_bytes: u64, needed_bytes: u64, is_low_on_sp
     let (machine, space) = (member.machine(), &member.shared.disk_space);
     let was_scarce = space.is_low_on_space.swap(is_low_on_space, Ordering::Relaxed);
     if is_low_on_space && !was_scarce {
-        // Stop retaining compacted revisions for the history window.
+        // Wake the garbage collector, which now frees space by removing compacted revisions even within the
+        // history window.
         machine.gc().notify();
         let directory = member.options().data_dir.clone();
         if let Ok(Err(error)) = machine.work().run(move || set_aside::delete(&directory)).await {

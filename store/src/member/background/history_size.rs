@@ -1,9 +1,9 @@
 //! Bounds history in bytes, so that a fast writer cannot fill the disk within the history window.
 //!
 //! Only compacted revisions can be removed, so a member compacts early once the bytes written since the last
-//! compaction reach the budget. Compaction alone erases nothing: [retention](crate::mvcc::retention) decides
-//! which changes to remove. Every member monitors its own disk and proposes the compaction as an ordinary
-//! command (invariant S5).
+//! compaction reach the history budget. Compaction alone erases nothing: [retention](crate::mvcc::retention)
+//! decides which changes to remove. Every member monitors its own disk, but proposes the compaction through
+//! Raft so that all members keep the same state (invariant S5).
 
 use super::super::Handle;
 use super::{compaction::compact, ticks};
@@ -43,7 +43,8 @@ pub(super) fn budget(member: &Handle) -> u64 {
     member.options().history_retention.bytes_max.min(allowed)
 }
 
-/// Returns the budget for a disk of `total` bytes with `spare` bytes left before puts are rejected.
+/// Returns the history budget in bytes for a disk of `total` bytes with `spare` bytes left before puts are
+/// rejected.
 fn disk_budget(spare: u64, total: u64) -> u64 {
     let unreserved = spare.saturating_sub(total / 100 * RETENTION_DISK_FREE_PERCENT);
     (unreserved / RETENTION_SPARE_DIVISOR).max(spare / RETENTION_CROWDED_DIVISOR).max(RETENTION_BYTES_MIN)

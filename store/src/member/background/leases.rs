@@ -1,7 +1,8 @@
 //! Lease expiration.
 //!
-//! Every member tracks the remaining TTL from when it applied the last renewal, because clients can query any
-//! member. Only the leader proposes expirations. Clocks are never compared.
+//! Every member tracks each lease's remaining TTL, counted from when it applied the last
+//! renewal, because clients can query any member. Only the leader proposes expirations. The clocks of
+//! different members are never compared.
 
 use tokio::time::{Duration, Instant};
 

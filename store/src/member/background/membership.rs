@@ -28,7 +28,7 @@ pub async fn promote(member: Handle) -> Result<(), Error> {
 async fn promote_one(member: &Handle, id: MemberId) {
     let outcome = match member.raft().status().members.remove(&id) {
         Some((_, false)) => member.raft().promote(id).await.map_err(|error| error.to_string()),
-        // The member is a voter or was removed, so clear the request.
+        // The learner has become a voter or was removed, so clear its promotion request.
         Some((_, true)) | None => {
             let done = member.members().request_promotion(id, false).await;
             done.map_err(|error| error.to_string())
@@ -78,9 +78,9 @@ pub async fn announce(member: Handle) -> Result<(), Error> {
                 return std::future::pending().await;
             }
             let announced = async {
-                // Until the initial membership is committed, the leader rejects changes and openraft logs an
-                // error. A linearizable read waits for that commit. It also picks up a peer URL change made
-                // while this member was down.
+                // Start with a linearizable read, which waits until the initial membership is committed.
+                // Before that, the leader rejects membership changes and openraft logs an error. The read
+                // also picks up a peer URL change made while this member was down.
                 member.raft().read_index().await?;
                 match known() {
                     Some(now) => member.raft().update(id, wanted(&now)).await,

@@ -43,7 +43,8 @@ pub type Tasks = JoinSet<Result<(), Error>>;
 
 type Task = Pin<Box<dyn Future<Output = Result<(), Error>> + Send>>;
 
-/// Starts all tasks except that of [`start_upgrades`]. They exit when `stop` is canceled.
+/// Starts all background tasks except the one started by [`start_upgrades`]. They exit when `stop` is
+/// canceled.
 pub fn start(tasks: &mut Tasks, member: &Handle, stop: &CancellationToken) {
     let options = member.options();
     let all = || member.clone();
@@ -105,8 +106,8 @@ async fn stop_if_unreadable(member: Handle) -> Result<(), Error> {
     Err(member.machine().fatal().wait().await.into())
 }
 
-/// Stops the member once a quorum confirms its removal. It must poll, because the leader sends nothing to
-/// removed members.
+/// Stops the member once a quorum confirms its removal. The member has to poll its peers, because the leader
+/// sends nothing to removed members.
 async fn stop_if_removed(member: Handle) -> Result<(), Error> {
     let mut leadership = member.leadership();
     loop {

@@ -18,7 +18,8 @@ use crate::limits::{JOIN_TIMEOUT, REVERTED_CHECK_INTERVAL};
 /// The response metadata in which a member reports the last index of its log.
 pub const LAST_INDEX: &str = "kontiki-last-index";
 
-/// On the leader, checks members that respond but make no progress.
+/// On the leader, checks whether members that respond but make no replication progress have had their logs
+/// reverted.
 pub async fn run(member: Handle) -> Result<(), Error> {
     let (mut ticks, mut before) = (ticks(REVERTED_CHECK_INTERVAL), BTreeMap::new());
     let mut reported = BTreeSet::new();

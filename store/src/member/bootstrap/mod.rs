@@ -58,8 +58,8 @@ pub async fn identify(options: &Options, dial: Dial, is_new: bool) -> Result<Ide
     if !is_new || options.cluster_state != ClusterState::New || !is_founder(options, &own) {
         return Ok(own);
     }
-    // The member assumed that it was an initial member, but never heard from its peers. The cluster may
-    // already exist and have replaced that member.
+    // This member started as an initial member but never heard from its peers. The cluster may already exist
+    // and may have registered a replacement for this member.
     match registered_identity(peers).await {
         Some(known) if known != own => {
             tracing::warn!(old = %own.id, new = %known.id, "the cluster already exists and has a different ID for this member");
@@ -117,7 +117,7 @@ async fn registered_identity(peers: Peers<'_>) -> Option<Identity> {
     // Use serializable reads, because there may be no quorum or leader yet.
     let requested = others.map(|url| timeout(CLUSTER_PROBE_TIMEOUT, fetch_identity(peers, url, false)));
     let responses = join_all(requested).await.into_iter().filter_map(|response| response.ok()?.ok()?);
-    // Prefer a replacement: a lagging peer may still list the initial member.
+    // Prefer the identity of a replacement member, because a lagging peer may still list the initial member.
     responses
         .filter(|found| found.cluster_id == founder.cluster_id)
         .max_by_key(|found| found.id != founder.id)
@@ -203,8 +203,8 @@ pub async fn start_raft(
 #[boxed]
 pub async fn bootstrap_cluster(member: &Handle) -> Result<(), Error> {
     let (options, raft) = (member.options(), member.raft());
-    // A state with a Raft position already belongs to a cluster. If the log is empty, it was restored from a
-    // backup.
+    // A database with a Raft position already belongs to a cluster, even if the log is empty, as it is after
+    // a restore from a backup.
     let has_cluster = member.machine().has_position()?;
     if options.cluster_state == ClusterState::Existing || has_cluster || raft.is_initialized() {
         return Ok(());

@@ -31,7 +31,8 @@ pub async fn replace(options: &Options, dial: Dial, failed: Error) -> Result<(),
         return Err(failed);
     }
     let found_at = damage::found_at(directory);
-    // If the damage predates the last replacement, that replacement was interrupted and must be completed.
+    // If the damage marker predates this member's last replacement, that replacement was interrupted and must
+    // be completed.
     let replaced_at = set_aside::replaced_at(directory);
     let replaced_at = replaced_at.filter(|replaced| found_at.is_none_or(|found| found > *replaced));
     let ago = replaced_at.and_then(|replaced| replaced.elapsed().ok());
@@ -76,7 +77,8 @@ async fn request_replacement(
     let request = ReplaceRequest { cluster_id: old.cluster_id, member: old.id.0, peer_url };
     let mut last = "no peer was contacted".to_owned();
     let begin = Instant::now();
-    // The peers must first detect that this member is down, and may have to elect a leader.
+    // Keep retrying, because the peers must first detect that this member is down and may have to elect a
+    // leader.
     while begin.elapsed() < REPLACE_RETRY_TIMEOUT {
         for url in urls {
             let Ok(mut member) = peers.members_client(url, REPLACE_TIMEOUT) else { continue };

@@ -50,8 +50,8 @@ impl WriteTxn<'_> {
         Ok(self.first_attached(id, usize::MAX, usize::MAX)?.0)
     }
 
-    /// Calls `check` for each key attached to a lease, stopping at the first denial. There may be millions,
-    /// so they are not collected.
+    /// Calls `check` for each key attached to a lease, stopping at the first denial. The keys are streamed,
+    /// because a lease may have millions.
     pub fn check_attached(
         &self,
         id: LeaseId,

@@ -92,8 +92,8 @@ impl<'a> WriteTxn<'a> {
         Self { key_cache: Some(key_cache), ..self }
     }
 
-    /// Switches to the limits for read-only transactions. They run only on this member, so only the response
-    /// memory bounds them.
+    /// Switches to the limits for read-only transactions. These are not replicated, so the response memory
+    /// budget is their only limit.
     pub fn read_only(self, reservation: &'a Reservation) -> Self {
         Self { usage: Usage::of_read(reservation), ..self }
     }

@@ -1,7 +1,7 @@
 //! Per-command limits on reads, response size and deletions.
 //!
-//! A command blocks other writes on all members and runs again at every log replay. Checking the response
-//! size only at the end would allow unbounded memory use (invariant S8).
+//! The limits matter because a command blocks other writes on all members and runs again at every log replay.
+//! They are checked while the command runs, to keep memory use bounded (invariant S8).
 
 use bytes::Bytes;
 use store_client::{Error as Refusal, KeyValue};
@@ -24,7 +24,8 @@ pub(super) struct Usage<'a> {
     pub deleted: usize,
     /// Maximum response bytes for a single read.
     pub read_bytes_max: usize,
-    /// Maximum response bytes for the whole command, which must fit in a record.
+    /// Maximum response bytes for the whole command, so that the encoded response stays within
+    /// `RECORD_BYTES_MAX`.
     pub response_bytes_max: usize,
     /// Whether the limit on scanned keys applies.
     is_examination_bounded: bool,
@@ -47,7 +48,8 @@ impl<'a> Usage<'a> {
         }
     }
 
-    /// Returns the limits for local reads, whose responses need not fit in a record.
+    /// Returns the limits for local reads. Their responses do not pass through Raft, so they may exceed
+    /// `RECORD_BYTES_MAX`.
     pub(super) fn of_read(reservation: &'a Reservation) -> Self {
         Self {
             read_bytes_max: reservation.bytes_max(),

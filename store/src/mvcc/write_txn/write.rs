@@ -51,8 +51,8 @@ impl WriteTxn<'_> {
     fn write(&mut self, key: &Bytes, record: Bytes, done: Done<'_>, before: Option<&Current>) {
         let revision = self.next_revision();
         let before = before.and_then(|before| {
-            // Do not point to a version that this transaction wrote. The change log record of that earlier
-            // write already points to the replaced version.
+            // Record no replaced version if this transaction already wrote the key. The change log record of
+            // that earlier write already points to the version from before the transaction.
             let ago = Some(revision - before.kv.mod_revision.0).filter(|ago| *ago > 0)?;
             Some(Before { ago, value_bytes: before.value_bytes.into() })
         });
@@ -67,9 +67,9 @@ impl WriteTxn<'_> {
         self.author.as_ref().filter(|_| number < TXN_OPS_MAX)
     }
 
-    /// Moves a put's value into its change log record when the same transaction deletes the key. Nested
-    /// transactions can do this, and watchers must see both changes, but the key's only version at this
-    /// revision becomes the tombstone.
+    /// Moves a put's value into its change log record when the same transaction then deletes the key, as
+    /// nested transactions can. Watchers must still see the put, but the tombstone overwrites it in the
+    /// versions table.
     fn log_overwritten_put(&mut self, key: &Bytes) {
         let revision = self.next_revision();
         let first_changes = &mut self.first_changes;

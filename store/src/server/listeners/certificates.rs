@@ -34,7 +34,7 @@ pub struct Certificates {
     /// The initial certificate and the files to reload.
     options: Tls,
     versions: TlsVersions,
-    /// The result of the last read, even if it was invalid.
+    /// The result of the last read of the certificate files, even if their content was invalid.
     last_read: Mutex<Result<Tls, String>>,
     server: ArcSwap<ServerConfig>,
     peers: watch::Sender<PeerTls>,
@@ -65,7 +65,8 @@ impl Certificates {
             return;
         }
         let certificates = self.clone();
-        // A hung disk blocks one thread, but the handshake continues with the old certificate.
+        // Read the files on another thread with a timeout, so that the handshake continues with the old
+        // certificate if the disk hangs.
         let checking = tokio::task::spawn_blocking(move || certificates.check_files_now());
         drop(tokio::time::timeout(CERTIFICATE_RELOAD_TIMEOUT, checking).await);
     }
@@ -129,7 +130,8 @@ fn server_config(tls: &Tls, versions: &TlsVersions) -> Result<Arc<ServerConfig>,
                     CertificateRevocationListDer::pem_slice_iter(crl.as_bytes()).collect();
                 let lists = lists.map_err(|error| format!("revoked certificates: {error}"))?;
                 if lists.is_empty() {
-                    // The file may be partially written. Accepting it would drop all revocations.
+                    // A file without a CRL may still be being written. Accepting it would drop all
+                    // revocations.
                     return Err("revoked certificates: the file contains no CRL".to_owned());
                 }
                 verifier_builder = verifier_builder.with_crls(lists).allow_unknown_revocation_status();

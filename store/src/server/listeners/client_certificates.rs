@@ -16,8 +16,9 @@ use rustls::{CertificateError, DigitallySignedStruct, DistinguishedName, Signatu
 use crate::options::AllowedClients;
 use crate::x509::{common_name, is_valid_at, may_have_issued};
 
-/// Creates a verifier that accepts clients that pass `known` and match `allowed`. The CA certificates in
-/// `authorities` are also valid client certificates, unless a CRL is configured.
+/// Creates a verifier that accepts client certificates that pass the standard verifier `known` and match the
+/// allowlist `allowed`. The CA certificates in `authorities` are also valid client certificates, unless a CRL
+/// is configured.
 pub(crate) fn verifier(
     allowed: &AllowedClients,
     known: Arc<dyn ClientCertVerifier>,

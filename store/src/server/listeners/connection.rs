@@ -10,8 +10,8 @@ use tokio_util::sync::WaitForCancellationFutureOwned;
 
 use super::connection_limits::Slot;
 
-/// Terminates an HTTP/1 request header and occurs in the HTTP/2 preface, so it indicates that a client has
-/// sent a request.
+/// The byte sequence that shows that a client has sent a request. It ends an HTTP/1 request header and also
+/// occurs in the HTTP/2 preface.
 const BLANK_LINE: &[u8; 4] = b"\r\n\r\n";
 
 /// A stream whose reads fail once the connection must close.
@@ -60,7 +60,7 @@ impl<S> Connection<S> {
 }
 
 impl FirstRequest {
-    /// Scans `bytes` and returns whether the blank line has now been fully received.
+    /// Scans `bytes` and returns whether the blank line that marks the first request has been fully received.
     fn is_in(&mut self, bytes: &[u8]) -> bool {
         for byte in bytes {
             self.matched = match (*byte == BLANK_LINE[self.matched], *byte) {
@@ -82,7 +82,8 @@ impl<S: AsyncRead + Unpin> AsyncRead for Connection<S> {
         context: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        // Checking on reads is sufficient, because hyper keeps reading while the connection is open.
+        // Only reads check whether the connection must close. That is enough, because hyper keeps reading
+        // while the connection is open.
         self.check(context)?;
         let before = buffer.filled().len();
         ready!(Pin::new(&mut self.stream).poll_read(context, buffer))?;

@@ -48,8 +48,8 @@ impl ConnectionLimit {
         Self { slots: Arc::new(Semaphore::new(max)), max, idle: Mutex::default() }
     }
 
-    /// Acquires a slot that is closed when `stop` is canceled. Returns `None` if the connection must be
-    /// refused.
+    /// Acquires a slot for a connection, which must close when `stop` is canceled. Returns `None` if the
+    /// connection must be refused.
     pub async fn acquire(&self, stop: &CancellationToken) -> Option<Slot> {
         let permit = match self.slots.clone().try_acquire_owned() {
             Ok(permit) => permit,

@@ -218,7 +218,8 @@ impl Listener {
             };
             // Nagle's algorithm would delay small responses.
             drop(stream.set_nodelay(true));
-            // HTTP/1 has no pings, and a watch through the JSON gateway may stay idle forever.
+            // Use TCP keepalive to detect dead clients, because HTTP/1 has no pings and a watch through the
+            // JSON gateway may stay idle forever.
             let _best_effort = enable_tcp_keepalive(&stream);
             let (transport, router, handshake) = (transport.clone(), router.clone(), handshake.clone());
             let deadline = Instant::now() + self.first_request_max;

@@ -52,7 +52,7 @@ impl Transport {
             .max_local_error_reset_streams(HTTP2_RESETS_SENT_MAX)
             .keep_alive_interval(options.keepalive_interval())
             .keep_alive_timeout(options.keepalive_timeout())
-            // gRPC does not need the header, and formatting it costs time on every response.
+            // gRPC does not need the `Date` header, and formatting it costs time on every response.
             .auto_date_header(false);
         // HTTP/1 is for health, version, metrics and the JSON gateway.
         builder.http1().timer(TokioTimer::new()).header_read_timeout(HTTP1_IDLE_TIMEOUT);

@@ -88,7 +88,8 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for WriteBuffer<S> {
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        // HTTP/2 also flushes between large frames, so keep yielding while the buffer grows quickly.
+        // The HTTP/2 layer also flushes between large frames. While the buffer is still growing quickly,
+        // yield again instead of writing, to collect more frames.
         let buffered = self.buffer.len();
         if buffered > 0 && (self.flushed_at == 0 || buffered >= self.flushed_at + WRITE_BUFFER_BYTES_MORE) {
             self.flushed_at = buffered;

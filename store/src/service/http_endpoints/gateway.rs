@@ -192,7 +192,7 @@ impl Endpoint {
         let reply = reply.ok_or_else(|| Status::internal("the call returned no response"))?;
         let text = text(&reply)?;
         Ok(match text.len() > RESPONSE_STEP_BYTES {
-            // Keep the call open so that the response memory stays reserved until it is sent.
+            // Keep the gRPC call open so that its memory stays reserved until the response has been sent.
             true => respond(StatusCode::OK, bytes::Bytes::from_owner(WithCall(text, responses))),
             false => respond(StatusCode::OK, text),
         })
@@ -510,7 +510,7 @@ mod tests {
         named.dedup();
         let etcds = pool.services().flat_map(|service| service.methods().collect::<Vec<_>>());
         let mut all: Vec<_> = etcds.map(|method| method.full_name().to_owned()).collect();
-        // Not part of etcd's gateway.
+        // `RangeStream` has no JSON route, because etcd's gateway has none.
         all.retain(|name| name != "etcdserverpb.KV.RangeStream");
         all.sort();
         assert_eq!(named, all, "and every method of etcd has a row");

@@ -9,10 +9,10 @@
 //!  database ── events that a watch missed ──────┘ reading
 //! ```
 //!
-//! A session has no task of its own. The connection polls it only when the client can accept another
-//! response. Meanwhile each subscription queues events up to a limit, and reads any overflow from the
-//! database later. A slow client therefore costs little memory and loses no events. Its watch is canceled
-//! only if its unread revisions are compacted.
+//! A session (the server side of one stream) has no task of its own. The connection polls it only when the
+//! client can accept another response. Meanwhile each subscription queues events up to a limit, and reads any
+//! overflow from the database later. A slow client therefore costs little memory and loses no events. A watch
+//! is canceled only if its unread revisions are compacted.
 
 mod requests;
 mod responses;
@@ -63,7 +63,7 @@ impl Api {
     }
 }
 
-/// An input to a session other than key changes.
+/// An input to a watch stream other than key changes.
 enum Signal {
     /// The client has sent a request, or has closed its half of the stream.
     Received(Received),
@@ -94,7 +94,7 @@ struct Session {
     wakeups: Arc<Wakeups>,
     /// Watches that may have events, in polling order.
     ready: VecDeque<i64>,
-    /// The number of events sent since signals and history reads were last polled.
+    /// The number of events sent since the stream last polled its other inputs (`signals` and history reads).
     events_in_a_row: u32,
     /// Subscriptions with a database read in progress.
     reading: Waiting<ReadDone>,
@@ -124,7 +124,7 @@ struct Entry {
     no_delete: bool,
 }
 
-/// The current owner of a watch's subscription.
+/// Where a watch's subscription currently is: held by the stream, or moved into a database read.
 enum Location {
     Here(Subscription),
     /// The subscription has moved into a database read; see [`ReadDone`].
@@ -193,7 +193,7 @@ impl Entry {
         !is_filtered && self.subscription.concerns(change)
     }
 
-    /// Checks that the owner may still read the keys.
+    /// Checks that the user who created the watch may still read its keys.
     fn check(&self, handle: &Handle) -> Result<(), Denial> {
         if !handle.auth().is_required() {
             return Ok(());
@@ -205,13 +205,14 @@ impl Entry {
 
 /// A progress request for all watches of the stream. The response is one revision that all watches have
 /// reached, and it must not be older than any event already sent. A watch that reaches the revision is
-/// therefore paused until all have.
+/// therefore paused until all other watches have reached it too.
 struct ProgressRequest {
     /// The revision that all watches must reach.
     revision: i64,
-    /// Watches that have not reached the revision yet.
+    /// Watches that have not yet reached the revision that the progress notification will report.
     waiting: HashSet<i64>,
-    /// Paused watches that have reached the revision and may have more events.
+    /// Watches that have reached `revision` and are paused until the progress notification is sent. They may
+    /// have more events.
     held: Vec<i64>,
     /// Whether the client has sent another progress request in the meantime.
     again: bool,
@@ -229,8 +230,9 @@ impl Stream for Session {
             if session.is_ended || (session.is_half_closed && session.watches.is_empty()) {
                 return Poll::Ready(None);
             }
-            // Send events first, because polling signals and history reads costs as much as sending an event.
-            // `EVENTS_IN_A_ROW_MAX` keeps those sources from starving.
+            // Prioritize events, because polling the stream's other inputs (such as client requests and
+            // history reads) costs as much as sending an event. `EVENTS_IN_A_ROW_MAX` keeps those inputs from
+            // starving.
             if session.events_in_a_row < EVENTS_IN_A_ROW_MAX && session.next_event(context) {
                 session.events_in_a_row += 1;
                 continue;
@@ -369,7 +371,8 @@ impl Session {
         if let Some(progress) = &mut self.progress {
             progress.waiting.insert(id);
         }
-        // Advance immediately, because responses must follow request order.
+        // Poll the new watch immediately, so that its `created` response precedes the responses to later
+        // requests.
         self.advance(id);
     }
 
@@ -413,8 +416,8 @@ impl Session {
     /// Cancels a watch and sends the reason to the client.
     fn cancel_because(&mut self, id: i64, reason: Error) {
         if let Error::Internal(detail) = &reason {
-            // This member is stopping. Clients abandon a canceled watch, but resume on another member if the
-            // stream fails.
+            // An internal error means that this member is stopping. Fail the whole stream, because clients
+            // abandon a canceled watch but resume a failed stream on another member.
             return self.fail(Status::unavailable(format!("etcdserver: {detail}")));
         }
         self.watches.remove(&id);
@@ -434,7 +437,7 @@ impl Session {
         self.has_reached_progress(id);
     }
 
-    /// Sends a watch's next delivery, if any.
+    /// Polls a watch's subscription and sends its next response, if any.
     fn advance(&mut self, id: i64) {
         let Some(entry) = self.watches.get_mut(&id) else { return };
         let Location::Here(subscription) = &mut entry.subscription else { return };
@@ -547,8 +550,8 @@ impl Session {
         }
     }
 
-    /// Requests a progress notification from each watch that enabled them and has been idle since the last
-    /// tick.
+    /// Requests a progress notification for each watch that set `progress_notify` and has been idle since the
+    /// last tick.
     fn notify_progress(&mut self) {
         for entry in self.watches.values_mut() {
             if entry.progress_notify && !std::mem::take(&mut entry.was_active) {

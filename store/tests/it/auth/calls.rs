@@ -51,7 +51,7 @@ async fn anonymous_calls_are_rejected_while_auth_is_enabled() {
         if OPEN.contains(&call.as_str()) || REFUSED_LATER.contains(&call.as_str()) {
             continue;
         }
-        let status = ask(&store, call).await.expect_err(call);
+        let status = invoke(&store, call).await.expect_err(call);
         assert_eq!(super::code_and_message(&status), NO_USER, "{call}");
         refused += 1;
     }
@@ -59,7 +59,7 @@ async fn anonymous_calls_are_rejected_while_auth_is_enabled() {
 }
 
 /// Sends an empty request, which suffices because authentication precedes validation.
-async fn ask(store: &Store, call: &str) -> Result<(), tonic::Status> {
+async fn invoke(store: &Store, call: &str) -> Result<(), tonic::Status> {
     let line = store.anonymous().await;
     let mut grpc = tonic::client::Grpc::new(line);
     grpc.ready().await.map_err(|error| tonic::Status::unavailable(error.to_string()))?;

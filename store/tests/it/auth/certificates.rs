@@ -132,7 +132,7 @@ async fn a_signed_token_is_valid_until_users_change() {
     let refused = AuthClient::new(eve).role_add(pb::AuthRoleAddRequest { name: "again".into() }).await;
     assert_eq!(code_and_message(&refused.unwrap_err()), old);
 
-    // Another store does not have the signing key.
+    // Another store rejects the token, because it does not have the signing key.
     let other = Store::start(&scratch.path().join("b")).await;
     other.with_users(&[]).await;
     let token = login(store.anonymous().await, "root", "root").await.unwrap();

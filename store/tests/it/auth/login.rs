@@ -167,7 +167,7 @@ async fn an_unused_token_expires() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_flood_of_logins_does_not_hold_up_others() {
     let scratch = tempfile::tempdir().unwrap();
-    // At this cost, a login takes about 6 ms of CPU time.
+    // At hashing cost 6, a login takes about 6 ms of CPU time.
     let options = Options { bcrypt_cost: 6, ..cheap(Options::single(scratch.path())) };
     let store = Store::start_on(options, simulated_disk()).await;
     let root = store.with_users(&[]).await;

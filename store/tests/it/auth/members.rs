@@ -125,7 +125,8 @@ async fn a_member_that_gets_an_image_gets_the_users() {
     }
     cluster.handle(&leader).raft().snapshot().await.unwrap();
     wait_for("the log to be let go", || {
-        // Otherwise the log would retain entries for the recently seen member.
+        // Simulate low disk space. Otherwise, the leader would retain log entries for the member that
+        // recently went offline.
         let handle = cluster.handle(&leader);
         handle.raft().set_low_disk_space(true);
         (handle.raft().status().purged_index.0 > 50).then_some(())

@@ -1,4 +1,4 @@
-//! X21 and M20: requests of every form are allowed exactly if the user's roles permit them.
+//! Tests that requests of every form are allowed if and only if the user's roles permit them.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -285,8 +285,8 @@ async fn extension_apis_enforce_the_same_permissions() {
     }
 }
 
-/// A1: readers see permissions and keys change atomically. Every batch changes both, and no intermediate
-/// state is visible.
+/// Readers see permissions and keys change atomically (invariant A1). Every batch changes both, and no
+/// intermediate state is visible.
 #[test]
 fn a_read_and_its_permission_check_see_the_same_state() {
     const ROUNDS: usize = 2000;

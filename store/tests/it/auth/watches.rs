@@ -74,7 +74,7 @@ async fn a_watch_needs_permission_for_all_its_keys() {
     assert_eq!(stranger.cancel_reason, BAD_TOKEN);
 }
 
-/// X22: revoking a permission cancels the watches that depend on it.
+/// Revoking a permission cancels the watches that depend on it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_watch_is_canceled_when_its_permission_is_revoked() {
     let scratch = tempfile::tempdir().unwrap();

@@ -1,5 +1,5 @@
-//! API server benchmark (targets A1 to A13). Compares Kontiki with kube-apiserver and etcd, if they are
-//! installed.
+//! API server benchmark (performance targets A1 to A13). Compares Kontiki with kube-apiserver and etcd, if
+//! they are installed.
 //!
 //! ```text
 //!   figures: metrics and goals      work: the requests      servers: the processes
@@ -81,7 +81,7 @@ impl Plan {
     }
 }
 
-/// Number of concurrent LIST requests for target A5.
+/// Number of concurrent LIST requests when measuring peak memory (performance target A5).
 const LISTS_AT_ONCE: usize = 16;
 const MB: f64 = 1e6;
 
@@ -154,7 +154,7 @@ fn millis(time: Duration) -> f64 {
     time.as_secs_f64() * 1e3
 }
 
-/// Runs every selected measurement once, each group on a fresh server.
+/// Runs every selected measurement once. Each group of related measurements gets a fresh server.
 async fn one_round(program: &Program, at: usize, plan: &Plan, figures: &mut Figures) -> anyhow::Result<()> {
     let mut note = |figure, value| figures.note(figure, at, value);
     if plan.wants(&["A7", "A8", "A9", "A12"]) {
@@ -247,7 +247,8 @@ async fn pods(
     if plan.wants(&["A1"]) {
         note(Figure::StatusCpu, clients.patch_status(plan.pods).await.context("patching")?.server_us());
     }
-    // Run this before other lists, because the server may retain their memory.
+    // Measure peak memory before any other LIST requests, because the server may retain the memory that they
+    // allocate.
     if plan.wants(&["A5"]) {
         server.pids().into_iter().try_for_each(process::reset_peak)?;
         let before = server.memory(|memory| memory.resident)?;
@@ -275,7 +276,8 @@ async fn pods(
     if plan.wants(&["A11"]) {
         let begin = Instant::now();
         server.restart()?;
-        // Both servers reject or delay this request until their pod cache is populated.
+        // Both Kontiki and kube-apiserver reject or delay this request until their pod watch cache is
+        // populated.
         let from_cache = format!("{}?resourceVersion=0&labelSelector=app%3Dnone", Kind::Pod.collection());
         server.wait_for(&server.target.clone(), &["/readyz", &from_cache]).await?;
         note(Figure::Restart, millis(begin.elapsed()));

@@ -36,7 +36,7 @@ const LEASES: &str = "/apis/coordination.k8s.io/v1/namespaces/default/leases";
 /// Number of connections. Each has `STREAMS` requests in flight.
 const CONNECTIONS: usize = 10;
 const STREAMS: usize = 10;
-/// Stays below kube-apiserver's limit on concurrent HTTP/2 streams.
+/// Number of watches per connection. Stays below kube-apiserver's limit on concurrent HTTP/2 streams.
 const WATCHES_PER_CONNECTION: usize = 50;
 
 /// The kind of object that the benchmark stores.
@@ -66,7 +66,7 @@ fn name(number: u64) -> String {
     format!("bench-{number:06}")
 }
 
-/// Builds a pod with a nonexistent scheduler, so that it is never scheduled.
+/// Builds a pod that names a nonexistent scheduler, so that it is never scheduled.
 fn pod(application: u64) -> Value {
     let mut pod = real_pods::template(application as usize, &format!("app-{application}"));
     pod["apiVersion"] = "v1".into();
@@ -225,8 +225,8 @@ impl Clients {
         Ok((cpu.as_secs_f64() * 1e6 / (watchers as f64 * writes as f64), delays))
     }
 
-    /// Measures the extra latency of a consistent list right after a write to another resource: its p99 minus
-    /// the median of a list with `resourceVersion=0`.
+    /// Measures the extra latency of a consistent list right after a write to another resource. Returns the
+    /// p99 latency of such lists minus the median latency of lists with `resourceVersion=0`.
     pub(super) async fn list_wait(&self, lists: u64) -> anyhow::Result<Duration> {
         let accounts = "/api/v1/namespaces/default/serviceaccounts";
         let (mut consistent, mut stale) = (Samples::default(), Samples::default());

@@ -1,4 +1,5 @@
-//! Target D1: CPU time per UDP query for a Service's address, cycling through all Services.
+//! Measures CPU time per UDP query for a Service's address, cycling through all Services (performance target
+//! D1).
 
 use std::{net::SocketAddr, time::Duration};
 
@@ -19,7 +20,7 @@ const CLIENTS: usize = 16;
 const COREDNS_PORT: u16 = 1053;
 
 pub async fn measure(node: &Node, run_config: RunConfig) -> anyhow::Result<Row> {
-    // The route goes away with the cluster's bridge.
+    // The route needs no cleanup, because it is removed together with the cluster's bridge.
     let route = ["route", "replace", &node.dns.to_string(), "via", &node.address.to_string()];
     ensure!(Command::new("ip").args(route).status().await?.success(), "no route to cluster DNS");
     let coredns = coredns(node)?;

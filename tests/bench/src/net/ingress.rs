@@ -1,5 +1,5 @@
-//! Target I1: CPU time per HTTP/1.1 request with a 1 KiB response on keep-alive connections, in plaintext and
-//! over TLS 1.3.
+//! Measures CPU time per HTTP/1.1 request with a 1 KiB response on keep-alive connections, in plaintext and
+//! over TLS 1.3 (performance target I1).
 
 use std::{net::Ipv4Addr, sync::Arc};
 
@@ -32,8 +32,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Stream for S {}
 
 pub async fn measure(node: &Node, run_config: RunConfig) -> anyhow::Result<[Row; 2]> {
     let origin = origin(node.outside).await?;
-    let made = key_pair::self_signed(HOST)?;
-    let (certificate, key) = (made.cert.pem(), made.signing_key.serialize_pem());
+    let generated = key_pair::self_signed(HOST)?;
+    let (certificate, key) = (generated.cert.pem(), generated.signing_key.serialize_pem());
     node.service("origin", json!({"ports": [{"port": 80}]}), &[node.outside], origin).await?;
     let secret =
         json!({"metadata": {"name": "origin"}, "stringData": {"tls.crt": certificate, "tls.key": key}});
@@ -49,7 +49,7 @@ pub async fn measure(node: &Node, run_config: RunConfig) -> anyhow::Result<[Row;
         .collect();
 
     let mut roots = RootCertStore::empty();
-    roots.add(made.cert.der().clone())?;
+    roots.add(generated.cert.der().clone())?;
     let config = ClientConfig::builder_with_provider(Arc::new(default_provider()))
         .with_protocol_versions(&[&rustls::version::TLS13])?;
     let tls = TlsConnector::from(Arc::new(config.with_root_certificates(roots).with_no_client_auth()));

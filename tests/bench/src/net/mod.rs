@@ -1,8 +1,9 @@
 //! Node networking benchmark. Compares ingress with nginx, DNS with CoreDNS, and the service proxy with
 //! kube-proxy.
 //!
-//! The node and each peer run in the same dedicated network namespace. The load generator and the origin
-//! server, which stands in for pods, run outside it. Kontiki's CPU time covers the whole agent.
+//! The node and the reference implementations run in the same dedicated network namespace. The load generator
+//! and the origin server, which stands in for pods, run outside that namespace. Kontiki's CPU time covers the
+//! whole agent.
 
 mod dns;
 mod ingress;
@@ -51,7 +52,7 @@ struct RunConfig {
     changes: usize,
 }
 
-/// A table row with one value per round, for Kontiki and for the peer if it ran.
+/// A table row with one value per round, for Kontiki and for the reference implementation if it ran.
 struct Row {
     id: &'static str,
     what: &'static str,
@@ -67,8 +68,14 @@ impl Row {
     fn cells(&self) -> [String; 5] {
         let [ours, theirs] = &self.sides;
         let ratios: Vec<f64> = ours.iter().zip(theirs).map(|(ours, theirs)| ours / theirs).collect();
-        let shown = |values: &[f64]| if values.is_empty() { "-".into() } else { number(median(values)) };
-        [format!("{} {}", self.id, self.what), shown(ours), shown(theirs), shown(&ratios), self.goal.into()]
+        let render = |values: &[f64]| if values.is_empty() { "-".into() } else { number(median(values)) };
+        [
+            format!("{} {}", self.id, self.what),
+            render(ours),
+            render(theirs),
+            render(&ratios),
+            self.goal.into(),
+        ]
     }
 }
 
@@ -112,7 +119,8 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Prints the step's name and runs it with a timeout, because individual requests have none.
+/// Prints a benchmark step's name and runs the step with a timeout, because its individual requests have no
+/// timeout.
 async fn step<T>(name: &str, work: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
     println!("  step      {name}");
     let done = tokio::time::timeout(NET_STEP_MAX, work).await;

@@ -29,7 +29,7 @@ pub struct Node {
     pinned: bool,
     api: Connection,
     namespace: String,
-    /// Holds the peers' configuration files and logs.
+    /// Holds the configuration files and logs of the reference implementations.
     files: tempfile::TempDir,
     pub address: Ipv4Addr,
     /// This machine's address on the node's network.
@@ -37,7 +37,7 @@ pub struct Node {
     pub dns: Ipv4Addr,
 }
 
-/// A running peer process, killed on drop.
+/// A running reference implementation, such as nginx. The process is killed on drop.
 pub struct Peer {
     pub pid: u32,
     _child: Child,
@@ -138,7 +138,7 @@ impl Node {
         self.create("discovery.k8s.io/v1", "EndpointSlice", slice).await
     }
 
-    /// Writes a file for a peer and returns its path.
+    /// Writes a file for a reference implementation and returns its path.
     pub fn file(&self, name: &str, text: &str) -> anyhow::Result<String> {
         let path = self.files.path().join(name);
         std::fs::write(&path, text)?;
@@ -154,7 +154,7 @@ impl Node {
         Ok((self.file("kubeconfig", &text)?, context))
     }
 
-    /// Starts a peer in the node's network namespace. Its stderr is inherited.
+    /// Starts a reference implementation in the node's network namespace. Its stderr is inherited.
     pub fn spawn(&self, program: &Path, arguments: &[&str]) -> anyhow::Result<Peer> {
         let mut command = Command::from(process::command(Path::new("ip"), self.pinned));
         command
@@ -176,7 +176,7 @@ fn collection(version: &str, kind: &str) -> String {
     format!("/{root}/{version}{scope}/{}{plural}", kind.to_lowercase())
 }
 
-/// Locates a peer's binary and prints its version, or that it is missing.
+/// Locates a reference implementation's binary and prints its version, or a notice that it is missing.
 pub fn find_peer(name: &str, version_flag: &str) -> Option<PathBuf> {
     let variable = name.to_uppercase().replace('-', "_");
     let Some(program) = std::env::var_os(&variable).map(PathBuf::from).or_else(|| harness::program(name))

@@ -1,7 +1,8 @@
-//! Targets N3 and N4: the time from proxy startup or an update until a connection through a Service succeeds.
+//! Measures the time from proxy startup or an update until a connection through a Service succeeds
+//! (performance targets N3 and N4).
 //!
-//! The probed Services use the node's address as their external IP. Both proxies write all rules in one
-//! transaction, so once one Service works after startup, all do.
+//! The probed Services use the node's address as their external IP. Kontiki and kube-proxy each write all
+//! nftables rules in one transaction, so once one Service works after startup, all do.
 
 use std::{
     net::Ipv4Addr,

@@ -1,13 +1,14 @@
-//! Control plane scalability benchmark (targets X1 to X6), compared with upstream Kubernetes.
+//! Control plane scalability benchmark (performance targets X1 to X6), compared with upstream Kubernetes.
 //!
-//! Each cluster size gets a fresh control plane and simulated nodes that run the real agent. The steps are
-//! ClusterLoader2's load, small updates and Kubernetes' latency SLOs, then, for Kontiki only, server pauses,
-//! node loss, churn and a restart. Nodes use gRPC with Kontiki and JSON over REST with kube-apiserver; the
-//! load uses REST for both. CPU and memory cover the control plane and its store, not the nodes.
+//! Each cluster size gets a fresh control plane and simulated nodes that run the real agent. The benchmark
+//! creates ClusterLoader2's load, applies small updates and measures Kubernetes' latency SLOs. For Kontiki
+//! only, it then tests server pauses, node loss, churn and a restart. Nodes use gRPC with Kontiki and JSON
+//! over REST with kube-apiserver; the load generator uses REST for both. CPU and memory cover the control
+//! plane and its store, not the nodes.
 
+mod chart;
 mod cluster;
 pub mod nodes;
-mod picture;
 mod report;
 mod rest;
 mod steps;
@@ -104,7 +105,7 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
     clusters.sort_by_key(|cluster| (!cluster.is_ours, cluster.nodes));
     println!("{}", report::table(&clusters));
     if let Some(path) = &options.picture {
-        write(path, &picture::draw(&clusters)?)?;
+        write(path, &chart::draw(&clusters)?)?;
     }
     failure
 }

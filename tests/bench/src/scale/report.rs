@@ -39,9 +39,10 @@ pub(super) enum Figure {
 #[derive(Clone, Copy)]
 enum Goal {
     AtMost(f64),
-    /// The maximum ratio to the smallest Kontiki cluster.
+    /// The maximum ratio of the largest Kontiki cluster's value to the smallest one's.
     TimesSmallest(f64),
-    /// The maximum ratio to upstream, at the largest size that both ran.
+    /// The maximum ratio of Kontiki's value to upstream Kubernetes', at the largest cluster size measured for
+    /// both.
     PartOfUpstream(f64),
 }
 
@@ -93,7 +94,7 @@ impl Measured {
         if self.is_ours { "kontiki" } else { "upstream" }
     }
 
-    /// Records a value and prints it immediately, because a large cluster takes minutes.
+    /// Records a value and prints it immediately, because measuring a large cluster takes minutes.
     pub(super) fn note(&mut self, figure: Figure, value: f64) {
         let what = ROWS.iter().find(|row| row.0 == figure).map_or("", |row| row.1);
         eprintln!("{}, {} nodes: {}: {}", self.name(), self.nodes, what.trim_start(), number(value));

@@ -32,8 +32,8 @@ const LEADERS: [&str; 2] = ["kube-controller-manager", "kube-scheduler"];
 const LEADER_CHANGES: u32 = 10;
 /// The default time after which a silent node is marked as not ready.
 const NODE_GRACE: Duration = Duration::from_secs(40);
-/// Number of rounds of small Deployments. The median is reported, because a round takes only 3 s of CPU time
-/// and a compaction could double the result of a single round.
+/// How many times to repeat the measurement of small Deployments. The median is reported, because one round
+/// takes only 3 s of CPU time and a compaction could double that.
 const SMALL_ROUNDS: usize = 3;
 /// Interval between pod creations. With deletions, this gives 20 changes per second, the maximum churn for
 /// Kubernetes' SLOs.
@@ -55,7 +55,7 @@ pub(super) struct RunConfig {
     pub(super) loss: Duration,
     /// Duration of the scaling and update churn.
     pub(super) churn: Duration,
-    /// Number of small Deployments, and of nodes in the DaemonSet update.
+    /// Number of small Deployments to create per round, and of nodes to update in the DaemonSet rollout.
     pub(super) repeats: usize,
     /// Durations of the short and long server pauses.
     pub(super) pauses: [Duration; 2],
@@ -72,7 +72,8 @@ pub(super) struct Steps<'a> {
 }
 
 impl<'a> Steps<'a> {
-    /// Runs all steps and stops the cluster. Faults and the long churn apply only to Kontiki.
+    /// Runs all benchmark steps and stops the cluster. The fault injection and churn steps run only against
+    /// Kontiki.
     pub(super) async fn run(
         cluster: Cluster,
         run_config: RunConfig,
@@ -198,8 +199,8 @@ impl<'a> Steps<'a> {
         self.cost(cluster.all_nodes_ready()).await.map(drop)
     }
 
-    /// Measures recovery from server pauses: until a new Deployment runs, the server is nearly idle and all
-    /// nodes are ready.
+    /// Measures the recovery time after server pauses. Recovery is complete when a new Deployment runs, the
+    /// server is nearly idle and all nodes are ready.
     async fn pause(&mut self) -> anyhow::Result<()> {
         let (cluster, terms) = (&self.cluster, self.terms().await?);
         let pid = *cluster.server.pids().first().context("the server has exited")?;
@@ -264,9 +265,9 @@ impl<'a> Steps<'a> {
         Ok(())
     }
 
-    /// Restarts the server, waits out the node grace period, and counts the nodes that were marked not ready.
-    /// Nodes that stopped renewing their Lease are counted too: when many renewals are late, the controller
-    /// delays marking nodes until after this step has ended.
+    /// Restarts the server, waits for the node grace period, and counts the nodes that were marked not ready.
+    /// Also counts nodes that stopped renewing their Lease, because when many renewals are late, the node
+    /// lifecycle controller marks them only after this step has ended.
     async fn restart(&mut self) -> anyhow::Result<()> {
         let before = self.cluster.ready_since().await?;
         let begin = Instant::now();

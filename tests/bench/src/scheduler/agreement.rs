@@ -1,8 +1,9 @@
-//! C4: whether both schedulers find the same feasible nodes for random pods in random clusters.
+//! Checks that Kontiki's scheduler and kube-scheduler find the same feasible nodes for random pods in random
+//! clusters (target C4).
 //!
-//! A scheduler sends its feasible nodes to extenders. The extender here records and rejects them all, so the
-//! cluster never changes and each pod is an independent case. Scores are not compared, because kube-scheduler
-//! does not expose them.
+//! Both schedulers pass each pod's feasible nodes to a scheduler extender. The benchmark's extender records
+//! the nodes and rejects them all, so the cluster never changes and each pod is an independent case. Scores
+//! are not compared, because kube-scheduler does not expose them.
 
 use std::{
     collections::{BTreeSet, HashMap},
@@ -26,7 +27,7 @@ use super::{
 };
 use crate::{limits::CHANGE_BYTES_MAX, watch::Watch};
 
-/// Below 100 nodes, kube-scheduler evaluates every node.
+/// Nodes per cluster. Kept below 100, so that kube-scheduler evaluates every node.
 const NODES: usize = 30;
 const PLACED_PODS: usize = 60;
 const CASES_PER_CLUSTER: usize = 200;

@@ -1,4 +1,4 @@
-//! Scheduler benchmark (targets C1 to C6), compared with kube-scheduler.
+//! Scheduler benchmark (performance targets C1 to C6), compared with kube-scheduler.
 //!
 //! Each scheduler runs as a separate process against a fresh Kontiki server whose scheduler and controllers
 //! are disabled. Nodes exist only as objects. The scheduler is thus the only difference, and the results
@@ -150,13 +150,13 @@ async fn measure(
 
 /// Returns a process's CPU time after it has finished background work, such as writing events.
 async fn settled(pid: u32) -> anyhow::Result<Duration> {
-    const LOOK: Duration = Duration::from_millis(250);
-    const LOOKS_MAX: usize = 80;
+    const POLL_INTERVAL: Duration = Duration::from_millis(250);
+    const POLLS_MAX: usize = 80;
     let mut used = process::cpu(pid)?;
-    for _ in 0..LOOKS_MAX {
-        tokio::time::sleep(LOOK).await;
+    for _ in 0..POLLS_MAX {
+        tokio::time::sleep(POLL_INTERVAL).await;
         let before = std::mem::replace(&mut used, process::cpu(pid)?);
-        if used - before < LOOK / 200 {
+        if used - before < POLL_INTERVAL / 200 {
             break;
         }
     }

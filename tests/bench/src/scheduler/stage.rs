@@ -82,8 +82,8 @@ impl Stage {
         match program {
             Program::Peer(_) => command.args(["--secure-port=0", "--config"]).arg(configuration),
             Program::Ours(_) => {
-                // Use a long Lease, so that a busy machine does not cause a loss of leadership.
-                // kube-scheduler runs without leader election in this benchmark.
+                // Give Kontiki's scheduler a long leader election Lease, so that it stays leader on a busy
+                // machine. kube-scheduler runs without leader election in this benchmark.
                 let options = json!({"name": "bench", "servers": [self.url], "schedulerConfig": configuration,
                     "ca": write(dir, "ca.crt", self.pki.ca())?, "key": write(dir, "scheduler.key", &identity.key)?,
                     "certificate": write(dir, "scheduler.crt", &identity.certificate)?, "cluster": {"leadershipS": 60}});

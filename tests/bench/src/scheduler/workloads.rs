@@ -32,7 +32,7 @@ enum Shape {
 }
 
 pub(super) struct Workload {
-    /// The target IDs, followed by the workload's name.
+    /// The IDs of the performance targets, followed by the workload's name.
     pub(super) name: &'static str,
     shape: Shape,
     /// The numbers of existing and measured pods per 100 nodes.

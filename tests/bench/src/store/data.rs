@@ -1,4 +1,5 @@
-//! Targets S10, S11 and S13 to S15: memory, startup, disk usage and full range reads on a populated store.
+//! Measures memory, startup time, disk usage and full range reads on a populated store (performance targets
+//! S10, S11 and S13 to S15).
 
 use std::time::{Duration, Instant};
 
@@ -30,7 +31,7 @@ const LARGE_VALUE_BYTES: usize = work::VALUE_BYTES_MAX;
 const CLIENTS: usize = 1000;
 /// Number of clients that overwrite the large data set: too few to fill the store's queues.
 const OVERWRITE_CLIENTS: usize = 32;
-/// Key limit of the full range read, as specified by target S15.
+/// Key limit of the full range read, as specified by performance target S15.
 const RANGE_KEYS: i64 = 100_000;
 /// Time between two compactions while a large data set is overwritten.
 const COMPACT_EVERY: Duration = Duration::from_secs(60);
@@ -38,7 +39,7 @@ const COMPACT_EVERY: Duration = Duration::from_secs(60);
 /// Bytes per megabyte, the table's unit of memory.
 const MB: f64 = 1e6;
 
-/// Runs all measurements that need the data set, on a fresh store.
+/// Populates a fresh store with `keys` keys and runs all measurements that need existing data.
 pub async fn measure(
     program: &Program,
     at: usize,
@@ -117,8 +118,8 @@ async fn range_everything(target: &Target, pid: u32) -> anyhow::Result<u64> {
     Ok(process::memory(pid)?.peak.saturating_sub(before))
 }
 
-/// S13: the ratio of p99 overwrite latency, with compactions, between a large data set and one a sixteenth of
-/// its size.
+/// Measures p99 overwrite latency, with periodic compactions, on a large data set, relative to a data set one
+/// sixteenth of its size (performance target S13).
 pub async fn large(
     program: &Program,
     at: usize,

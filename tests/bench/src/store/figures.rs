@@ -5,62 +5,62 @@ use crate::{
     table::Table,
 };
 
-/// A metric in the result table. `S1` and so on are the IDs of performance targets.
+/// A metric in the store benchmark's result table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Figure {
-    /// S1: server CPU per put with 1,000 clients.
+    /// Server CPU per put with 1,000 clients (performance target S1).
     PutCpu,
-    /// S2: puts per second, with the server and the load generator on one core each.
+    /// Puts per second, with the server and the load generator on one core each (performance target S2).
     PutRate,
-    /// S3: puts per second, measured with etcd's benchmark tool.
+    /// Puts per second, measured with etcd's benchmark tool (performance target S3).
     ForeignPutRate,
-    /// S4: median put latency with a single client.
+    /// Median put latency with a single client (performance target S4).
     PutAlone,
-    /// S5: fsyncs per 1,000 puts.
+    /// Fsyncs per 1,000 puts (performance target S5).
     Syncs,
-    /// S5: the ratio of put throughput on disk to that on tmpfs, where fsync is free.
+    /// The ratio of put throughput on disk to that on tmpfs, where fsync is free (performance target S5).
     Durability,
-    /// S6: CPU per linearizable read.
+    /// CPU per linearizable read (performance target S6).
     LinearizableCpu,
-    /// S6: CPU per serializable read.
+    /// CPU per serializable read (performance target S6).
     SerializableCpu,
-    /// S6: the ratio of linearizable to serializable read throughput.
+    /// The ratio of linearizable to serializable read throughput (performance target S6).
     ReadParity,
-    /// S7: CPU per Kubernetes-style transaction.
+    /// CPU per Kubernetes-style transaction (performance target S7).
     TxnCpu,
-    /// S7: CPU per transaction on an embedded store, compared with etcd over gRPC.
+    /// CPU per transaction on an embedded store, compared with etcd over gRPC (performance target S7).
     InProcessTxnCpu,
-    /// S8: CPU per delivered event.
+    /// CPU per delivered event (performance target S8).
     WatchCpu,
-    /// S8: p99 latency from put to event delivery.
+    /// P99 latency from put to event delivery (performance target S8).
     WatchDelay,
-    /// S9: bytes per watcher.
+    /// Bytes per watcher (performance target S9).
     WatcherBytes,
-    /// S10: memory usage with the data set loaded.
+    /// Memory usage with the data set loaded (performance target S10).
     DataMemory,
-    /// S11: memory of a freshly started member.
+    /// Memory of a freshly started member (performance target S11).
     IdleMemory,
-    /// S11: time from startup to the first successful read.
+    /// Time from startup to the first successful read (performance target S11).
     FirstRead,
-    /// S11: time from kill -9 to the first successful read, with a data set.
+    /// Time from kill -9 to the first successful read, with a data set (performance target S11).
     Restart,
-    /// S12: CPU per keep-alive.
+    /// CPU per keep-alive (performance target S12).
     KeepAliveCpu,
-    /// S12: the ratio of p99 put latency during mass lease expiry to that before it.
+    /// The ratio of p99 put latency during mass lease expiry to that before it (performance target S12).
     Expiry,
-    /// S13: the ratio of p99 put latency with a large data set to that with a small one.
+    /// The ratio of p99 put latency with a large data set to that with a small one (performance target S13).
     LargeData,
-    /// S13: process memory with the large data set.
+    /// Process memory with the large data set (performance target S13).
     LargeMemory,
-    /// S14: bytes written by the process per byte of keys and values.
+    /// Bytes written by the process per byte of keys and values (performance target S14).
     WriteAmplification,
-    /// S15: memory growth during a full range read.
+    /// Memory growth during a full range read (performance target S15).
     RangeMemory,
-    /// S16: puts per second on three members.
+    /// Puts per second on three members (performance target S16).
     ThreePutRate,
-    /// S16: CPU per put, summed over three members.
+    /// CPU per put, summed over three members (performance target S16).
     ThreePutCpu,
-    /// S17: the ratio of put throughput with 16,000 clients to that with 1,000.
+    /// The ratio of put throughput with 16,000 clients to that with 1,000 (performance target S17).
     Overload,
 }
 
@@ -119,7 +119,7 @@ fn rows(floors: Floors) -> [Row<Figure>; 27] {
 pub type Figures = crate::figures::Figures<Figure>;
 
 impl Figures {
-    /// Builds the result table, including the peer's results if there is a peer.
+    /// Builds the result table, including etcd's results if `peer` is set.
     pub fn table(&self, peer: Option<&str>, floors: Floors) -> Table {
         self.table_of(peer, &rows(floors))
     }

@@ -1,4 +1,4 @@
-//! Target S7 without gRPC: transactions on an embedded store.
+//! Measures transactions on an embedded store, without gRPC (performance target S7).
 
 use std::{
     process::Stdio,

@@ -1,4 +1,5 @@
-//! Target S12: the cost of a keep-alive, and the effect of mass lease expiry on other requests.
+//! Measures the cost of a keep-alive, and the effect of mass lease expiry on other requests (performance
+//! target S12).
 
 use std::time::{Duration, Instant};
 

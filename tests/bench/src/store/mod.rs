@@ -1,10 +1,10 @@
-//! Store benchmark (targets S1 to S17), compared with etcd, if installed, and with the machine's baseline
-//! costs (floors).
+//! Store benchmark (performance targets S1 to S17). Compares the store with etcd, if installed, and with the
+//! machine's baseline costs (floors).
 //!
 //! ```text
 //!   figures: metrics, goals and the result table
 //!   work, watches, leases, data, in_process: the measurements
-//!   members: the processes           floor, nothing: the baselines
+//!   members: the processes           floor, no_op: the baselines
 //! ```
 
 mod data;
@@ -13,7 +13,7 @@ mod floor;
 mod in_process;
 mod leases;
 pub(crate) mod members;
-mod nothing;
+mod no_op;
 mod watches;
 mod work;
 
@@ -35,7 +35,7 @@ use crate::{
 use figures::{Figure, Figures};
 pub use in_process::serve as serve_in_process;
 use members::{Members, Program};
-pub use nothing::serve as serve_no_op;
+pub use no_op::serve as serve_no_op;
 
 /// Benchmark the store against etcd and the machine's baselines (targets S1 to S17)
 #[derive(Args)]
@@ -84,7 +84,7 @@ struct Plan {
     keys: u64,
     watchers: [usize; 2],
     leases: u64,
-    /// Number of clients in the overload measurement (S17).
+    /// Number of clients in the overload measurement (performance target S17).
     crowd: usize,
     data_gib: Option<f64>,
     only: Vec<String>,
@@ -169,14 +169,16 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Prints the baseline drift, and warns if the results are unreliable.
+/// Prints how much the hardware and gRPC baselines changed during the run, and warns if the results are
+/// unreliable.
 fn evaluate(busy: bool, before: &floor::Floor, after: &floor::Floor) {
     let of = |floor: &floor::Floor| {
         let (alone, sync) = (floor.alone.as_secs_f64(), floor.sync.as_secs_f64());
         [floor.floors.call_us, floor.floors.read_us, floor.floors.keep_alive_us, alone, sync]
     };
     let (before, after) = (of(before), of(after));
-    // The event baseline is omitted: it is the difference of two measurements, so it has the noise of both.
+    // Skip the baseline for watch events. It is the difference of two measurements, so it is too noisy to
+    // show drift.
     let moved: [f64; 5] = std::array::from_fn(|at| after[at] / before[at] - 1.0);
     let [call, read, message, alone, sync] = moved;
     println!("\n  medians of the rounds; the ratio is the median of the rounds' ratios, with their range");
@@ -200,7 +202,7 @@ fn evaluate(busy: bool, before: &floor::Floor, after: &floor::Floor) {
     }
 }
 
-/// Runs every selected measurement once, each group on a fresh store.
+/// Runs every selected measurement once. Each group of related measurements gets a fresh store.
 async fn one_round(program: &Program, at: usize, plan: &Plan, figures: &mut Figures) -> anyhow::Result<()> {
     if plan.wants(&["S1", "S2", "S3", "S4", "S5", "S6", "S7", "S12", "S17"]) {
         calls(program, at, plan, figures).await.context("calls")?;
@@ -273,10 +275,11 @@ async fn calls(program: &Program, at: usize, plan: &Plan, figures: &mut Figures)
         leases::expiry(&cluster, at, plan.leases, limit, figures).await.context("expiry")?;
     }
     if plan.wants(&["S17"]) {
-        // Measure the reference again: the store was empty the first time, and now holds data.
+        // Measure throughput at the normal client count again, because the store was empty the first time and
+        // now holds data.
         let thousand = work::put(targets, &pids, CLIENTS, limit * 2).await?;
-        // An overloaded store may reject requests, also for a while afterward. Record that as a result and
-        // continue.
+        // An overloaded store may reject requests, even for a while after the load has stopped. Record the
+        // failure as a result and continue.
         match work::put(targets, &pids, plan.crowd, limit * 2).await {
             Ok(crowd) => figures.note(Figure::Overload, at, crowd.rate() / thousand.rate()),
             Err(error) => {
@@ -289,7 +292,8 @@ async fn calls(program: &Program, at: usize, plan: &Plan, figures: &mut Figures)
     Ok(())
 }
 
-/// S5: compares put throughput on disk and on tmpfs. Both stores still call fsync there.
+/// Compares put throughput on disk and on tmpfs (performance target S5). Both stores still call fsync on
+/// tmpfs.
 async fn durability(program: &Program, at: usize, plan: &Plan, figures: &mut Figures) -> anyhow::Result<()> {
     let parent = Path::new(IN_MEMORY);
     if !parent.is_dir() {
@@ -306,7 +310,7 @@ async fn durability(program: &Program, at: usize, plan: &Plan, figures: &mut Fig
     Ok(())
 }
 
-/// S5: counts fsyncs in a separate pass, because tracing slows down the server.
+/// Counts fsyncs (performance target S5). This is a separate pass, because tracing slows down the server.
 async fn syncs(cluster: &Members, at: usize, limit: Duration, figures: &mut Figures) -> anyhow::Result<()> {
     let Some(strace) = harness::program("strace") else {
         figures.skip("S5", "syncs are counted by strace, which is not installed");
@@ -339,7 +343,7 @@ fn sync_calls(summary: &str) -> u64 {
     summary.lines().map(str::trim_end).filter(durable).filter_map(calls).sum()
 }
 
-/// S3: measures put throughput with etcd's benchmark tool.
+/// Measures put throughput with etcd's benchmark tool (performance target S3).
 async fn foreign_tool(
     cluster: &Members,
     at: usize,

@@ -1,4 +1,4 @@
-//! Targets S8 and S9: CPU and latency per delivered event, and memory per idle watcher.
+//! Measures CPU and latency per delivered event, and memory per idle watcher (performance targets S8 and S9).
 
 use std::{
     cell::RefCell,
@@ -30,7 +30,7 @@ use crate::{
     wire::Target,
 };
 
-/// Number of watchers on the written key, as specified by target S8.
+/// Number of watchers on the written key, as specified by performance target S8.
 const WATCHERS: usize = 100;
 /// Interval between puts (200 per second).
 const PUT_EVERY: Duration = Duration::from_millis(5);
@@ -42,7 +42,7 @@ struct Watched {
     responses: Streaming<WatchResponse>,
 }
 
-/// Measures targets S8 and S9 on freshly started members.
+/// Measures event delivery and memory per watcher on freshly started members.
 pub async fn measure(
     program: &Program,
     at: usize,
@@ -122,7 +122,7 @@ fn note(response: &WatchResponse, sent: &[Instant], delays: &mut Samples) {
     }
 }
 
-/// Writes the watched key in an open loop. Returns the CPU time that the servers used.
+/// Writes the watched key at a fixed rate (open loop). Returns the CPU time that the servers used.
 async fn puts_at_a_rate(
     target: &Target,
     servers: &[u32],

@@ -77,15 +77,15 @@ const CHECKS: [Check; 33] = [
 pub fn the_checks_of_the_cis_benchmark_pass(cluster: &Cluster) -> anyhow::Result<()> {
     let view = View { cluster, server: Server::of(cluster)?, listeners: Listeners::of(cluster)? };
     let (mut table, mut failed) = (String::new(), Vec::new());
-    for (number, asks, look) in CHECKS {
-        let (result, seen) = match look(&view) {
+    for (number, description, check) in CHECKS {
+        let (result, seen) = match check(&view) {
             Ok(seen) => ("pass", seen),
             Err(why) => {
                 failed.push(number);
                 ("FAIL", format!("{why:#}"))
             }
         };
-        writeln!(table, "{result}  {number:<25} {asks:<70} {seen}")?;
+        writeln!(table, "{result}  {number:<25} {description:<70} {seen}")?;
     }
     eprintln!("{table}");
     ensure!(failed.is_empty(), "failed: {}\n{table}", failed.join("; "));
@@ -290,8 +290,8 @@ fn serves_anonymous_clients(view: &View<'_>, address: SocketAddr) -> anyhow::Res
         let mut stream = connect(address, &authority, None).await?;
         stream.write_all(b"GET /version HTTP/1.1\r\nhost: x\r\n\r\n").await?;
         let mut first = [0; 1];
-        let heard = tokio::time::timeout(Duration::from_secs(10), stream.read(&mut first)).await?;
-        Ok(heard.is_ok_and(|length| length > 0))
+        let received = tokio::time::timeout(Duration::from_secs(10), stream.read(&mut first)).await?;
+        Ok(received.is_ok_and(|length| length > 0))
     })
 }
 
@@ -313,12 +313,12 @@ fn store_authority(view: &View<'_>) -> CheckResult {
     let refused = view.server.block_on(admin.connect(view.listeners.store));
     ensure!(refused.is_err(), "the cluster CA has signed the store's certificate");
     let authority = std::fs::read_to_string(view.data("pki/store-ca.crt"))?;
-    let is_heard = view.server.block_on(async {
+    let responded = view.server.block_on(async {
         let mut stream = connect(view.listeners.store, &authority, admin.issued.as_ref()).await?;
         stream.write_all(b"GET /version HTTP/1.1\r\nhost: x\r\n\r\n").await?;
         anyhow::Ok(stream.read(&mut [0; 1]).await.is_ok_and(|length| length > 0))
     });
-    ensure!(!is_heard?, "a certificate for the API opens the store");
+    ensure!(!responded?, "a certificate for the API opens the store");
     Ok("a certificate for the API does not open it".into())
 }
 

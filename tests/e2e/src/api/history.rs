@@ -92,7 +92,8 @@ fn a_change_is_listed_and_rolled_back(cluster: &Cluster) -> anyhow::Result<()> {
     cluster.kubectl_line("-n shop set image deployment/web web=web:3")?;
     ensure!(kontiki(cluster, &rollback).is_err_and(|why| why.to_string().contains("was changed after")));
     ensure!(image()? == "web:3");
-    // This restores the content that the dry run saw, but with a new resource version and status.
+    // Roll back to the content that the dry run saw. `--unchanged-since` must then accept the object,
+    // although its resource version and status differ.
     kontiki(cluster, "rollback deployment/web -n shop")?;
     ensure!(image()? == "web:2");
     kontiki(cluster, &rollback)?;
@@ -162,7 +163,8 @@ fn undelete_restores_a_crd_with_its_objects_and_dependents(cluster: &Cluster) ->
         "kind: Secret\napiVersion: v1\nmetadata:\n  name: of-widget\n  ownerReferences: [{{apiVersion: example.com/v1, kind: Widget, name: one, uid: {uid}, controller: true}}]"
     ))?;
     cluster.kubectl_line("delete crd widgets.example.com")?;
-    // The garbage collector may not have discovered widgets yet.
+    // Delete the dependent Secret explicitly, because the garbage collector may not have discovered the
+    // Widget custom resource yet.
     cluster.kubectl_line("delete secret of-widget --ignore-not-found")?;
 
     kontiki(cluster, "undelete crd/widgets.example.com")?;

@@ -13,7 +13,8 @@ use harness::{
 };
 use serde_json::{Value, json};
 
-/// Runs both cases sequentially, because clusters that start concurrently would pick the same free CIDRs.
+/// Tests a dual-stack and an IPv6-only cluster one after the other, because clusters that start concurrently
+/// would pick the same free CIDRs.
 #[test]
 fn a_cluster_has_both_families_or_ipv6_alone() -> anyhow::Result<()> {
     check("10.231.0.0/16,fd00:10:231::/56", &["IPv4", "IPv6"]).context("with both families")?;
@@ -76,7 +77,8 @@ fn check(cluster_cidr: &str, families: &[&str]) -> anyhow::Result<()> {
     }
     wait_for("pods reach the API", || exec("friend", "timeout 2 nc $KUBERNETES_SERVICE_HOST 443 -e true"))?;
 
-    // The node of `web` must learn about a pod on the other node without any extra role binding.
+    // To enforce the policy, the node that runs `web` must learn about a pod on the other node, without any
+    // extra role binding.
     let from = json!([{"podSelector": {"matchLabels": {"app": "friend"}}}]);
     cluster.apply(
         json!({"apiVersion": "networking.k8s.io/v1", "kind": "NetworkPolicy", "metadata": {"name": "web"},
@@ -134,7 +136,7 @@ fn check_ingress_proxy(cluster: &Cluster, nodes: &[String; 2]) -> anyhow::Result
     )?;
     expect("site", "200")?;
 
-    // Another namespace cannot use the proxy's identity to bypass the policy.
+    // Another namespace cannot bypass the NetworkPolicy by sending its traffic through the ingress proxy.
     cluster.kubectl(&["create", "namespace", "other"])?;
     cluster.kubectl_line("-n other create service externalname web --external-name=web.default.svc")?;
     ingress("other", Some("other"), soon)?;

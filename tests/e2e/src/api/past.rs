@@ -46,11 +46,11 @@ fn kubectl_at(cluster: &Cluster, moment: &str, arguments: &str) -> anyhow::Resul
         Ok(_) => command.env("KUBECONFIG", cluster.data_dir().join("kubeconfig")),
         Err(_) => command.arg("--data-dir").arg(cluster.data_dir()),
     };
-    let made = command.output()?;
-    ensure!(made.status.success(), "{}", String::from_utf8_lossy(&made.stderr));
+    let output = command.output()?;
+    ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     let file = tempfile::NamedTempFile::new()?;
-    std::fs::write(file.path(), &made.stdout)?;
-    let config: serde_json::Value = serde_json::from_slice(&made.stdout)?;
+    std::fs::write(file.path(), &output.stdout)?;
+    let config: serde_json::Value = serde_json::from_slice(&output.stdout)?;
     let context = config["current-context"].as_str().context("a kubeconfig has a context")?;
     let path = file.path().to_string_lossy();
     let all: Vec<&str> =
@@ -100,7 +100,8 @@ fn past_secrets_need_a_separate_permission_and_can_be_purged(cluster: &Cluster) 
     cluster.kubectl_line("-n vault create secret generic other --from-literal=k=kept")?;
     let then = format!("/kontiki/v1/at/{}/api/v1/namespaces/vault", revision(cluster)?);
     cluster.kubectl_line(r#"-n vault patch secret key -p {"stringData":{"k":"new"}}"#)?;
-    // These bindings are newer than that revision, but apply because current permissions are used.
+    // These bindings are newer than the revision being read, but they apply because historical reads are
+    // authorized with current permissions.
     cluster.kubectl_line("-n vault create rolebinding edith --clusterrole=admin --user=edith")?;
     cluster.kubectl_line("-n vault create role today --verb=get,list,watch --resource=configmaps")?;
     cluster.kubectl_line("-n vault create rolebinding tom --role=today --user=tom")?;

@@ -91,7 +91,8 @@ fn patroni(cluster: &Cluster) -> anyhow::Result<()> {
     wait_for("the leader takes a write through the Service", || sql("db-1", "db", create))?;
     has_rows("db-1", "bengt")?;
 
-    // Delete the leader, and keep it unschedulable until the replica has taken over.
+    // Delete the Patroni leader's pod, and keep its replacement unschedulable until the replica has taken
+    // over.
     cluster.kubectl(&["cordon", "--selector=kubernetes.io/os"])?;
     cluster.kubectl(&["-n", "patroni", "delete", "pod", "db-0"])?;
     let insert = "insert into crew select 'thor' except select name from crew";

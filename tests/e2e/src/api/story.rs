@@ -38,7 +38,8 @@ fn name(pod: &Value) -> &str {
 
 const OWN: [Shared<'static, Cluster>; 4] = [
     ("a workload completes its lifecycle", a_workload_completes_its_lifecycle),
-    // This inspects every file on the node, so it runs before tests that may leave containers terminating.
+    // The CIS benchmark inspects every file on the node, so it runs before tests that may leave containers
+    // terminating.
     ("the checks of the CIS benchmark pass", benchmark::the_checks_of_the_cis_benchmark_pass),
     ("piped input ends", piped_input_ends),
     ("images come from a real registry", registry::images_come_from_a_real_registry),

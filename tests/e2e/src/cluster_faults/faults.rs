@@ -49,8 +49,9 @@ impl Fault {
         matches!(self, Self::KillAgent | Self::PauseAgent | Self::CutNode | Self::PowerOff)
     }
 
-    /// Returns the requests that may fail during this fault. Any fault can leave a proxy with stale endpoints
-    /// during a rollout. Losing the control plane or an agent must affect nothing else (N1).
+    /// Returns the kinds of request that may fail during this fault. Any fault can leave a service proxy with
+    /// stale endpoints during a rollout. Apart from that, losing the control plane or an agent must not
+    /// affect traffic (invariant N1).
     pub fn excuses(self) -> &'static [Request] {
         match self {
             Self::PowerOff => &Request::ALL,
@@ -72,8 +73,8 @@ impl Fault {
 }
 
 impl<'a> Injection<'a> {
-    /// Picks the targets and duration. `leaders` are the Raft leader and the controller leader; each is the
-    /// first target one time in three.
+    /// Picks the targets and duration. `leaders` are the Raft leader and the controller leader. Each is
+    /// chosen as the first target with probability 1/3.
     pub fn choose(
         fault: Fault,
         cluster: &'a Cluster,

@@ -53,7 +53,7 @@ pub fn residue(cluster: &Cluster) -> anyhow::Result<BTreeSet<String>> {
     Ok(all)
 }
 
-/// The directories whose contents are meant to outlive pods. Each has a budget of its own.
+/// The node directories whose contents are meant to outlive pods. Each has its own size limit.
 const RETAINED_DIRS: [&str; 2] = ["images", "kept-logs"];
 
 /// Whether the file name contains a UID or a sandbox or container ID, or is an IP address.
@@ -63,8 +63,9 @@ fn is_of_pod(path: &Path) -> bool {
     runs.any(|digits| digits.len() >= 12) || name.parse::<Ipv4Addr>().is_ok()
 }
 
-/// Lists the tables, addresses and node ports in a ruleset, and each rule with its occurrence number. Omits
-/// the endpoint selection chains, which all Services share and which persist.
+/// Lists the tables, addresses and node ports in an nftables ruleset, and each rule, numbered to tell
+/// duplicates apart. Omits the endpoint selection chains, which all Services share and which are never
+/// removed.
 fn rules(ruleset: &str) -> Vec<String> {
     let (mut found, mut chain) = (Vec::new(), None);
     for line in ruleset.lines().map(str::trim) {

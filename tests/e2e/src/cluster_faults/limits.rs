@@ -4,10 +4,10 @@ use std::time::Duration;
 
 /// Time after a fault within which all servers must respond and all nodes be ready, even on a busy machine.
 pub const RECOVERY_MAX: Duration = Duration::from_secs(60);
-/// After the recovery, proxies may still have old endpoints for this long.
+/// How long service proxies may still use stale endpoints after the cluster has recovered from a fault.
 pub const AFTERMATH: Duration = Duration::from_secs(15);
-/// Fast node failure detection requires that the node has been ready, and probed by its neighbors, for this
-/// long.
+/// How long to wait before powering off a node. Fast node failure detection works only once the node has been
+/// ready, and probed by its neighbors, for this long.
 pub const BEFORE_POWER_OFF: Duration = Duration::from_secs(30);
 /// The delay between requests, per node and request kind.
 pub const REQUEST_PAUSE: Duration = Duration::from_millis(500);

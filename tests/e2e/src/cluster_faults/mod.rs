@@ -1,8 +1,8 @@
 //! Injects seeded faults into three real servers and three nodes, under the load and checks of
 //! [`harness::workloads`].
 //!
-//! It also checks what needs real processes: Service and DNS traffic, and leaks in the kernel and in the
-//! processes. A run continues after a violation and then keeps its logs.
+//! This test also covers behavior that requires real processes: Service and DNS traffic, and resource leaks
+//! in the kernel and in the processes. If a violation is found, the run continues and its logs are kept.
 
 mod cluster;
 mod faults;

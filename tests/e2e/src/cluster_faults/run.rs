@@ -51,7 +51,7 @@ pub async fn run(cluster: &Cluster, arguments: &Arguments) -> anyhow::Result<boo
     let traffic = Traffic::start(&cluster.plan.agents, addresses, &monitor)?;
     log_progress(format_args!("the workloads run, with seed {}", arguments.seed));
     sleep(limits::AFTERMATH / 3).await;
-    // If no running pod were detected, the runtime checks would pass vacuously.
+    // Verify that running pods are detected, or the checks on the nodes' containers would pass vacuously.
     ensure!(
         cluster.plan.agents.iter().any(|agent| !cluster.plan.running(agent).is_empty()),
         "no pod is seen to run"
@@ -174,7 +174,7 @@ impl Injector<'_> {
     }
 }
 
-/// Reports each node's running pods to the monitor, and prints new findings.
+/// Reports each node's running pods to the invariant monitor, and prints the monitor's new findings.
 async fn observe(plan: Plan, monitor: Monitor) {
     let mut printed = 0;
     loop {
@@ -227,7 +227,8 @@ fn usages(cluster: &Cluster) -> Vec<Usage> {
     cluster.members().map(Usage::of).collect()
 }
 
-/// Checks that each process is running and within its growth limits. Restarts any that exited unexpectedly.
+/// Checks that each process is running and that its memory and file descriptor usage have not grown too much.
+/// Restarts any that exited unexpectedly.
 fn check_processes(
     cluster: &Cluster,
     before: &[Usage],

@@ -51,7 +51,7 @@ pub struct Traffic {
 impl Traffic {
     pub fn start(agents: &[Member], addresses: Addresses, monitor: &Monitor) -> anyhow::Result<Self> {
         let traffic = Self { excuses: Arc::default() };
-        // The pods have only just become ready.
+        // Tolerate failures at first, because the pods have only just become ready.
         traffic.excuse(&Request::ALL, limits::AFTERMATH / 3);
         for agent in agents {
             for request in Request::ALL {
@@ -112,8 +112,9 @@ fn repeat(node: &str, request: Request, addresses: Addresses, excuses: &Weak<Exc
     }
 }
 
-/// Describes a Service's endpoints on this thread's node, and its unreplied conntrack entries. A new
-/// connection from the same source port reuses such an entry's endpoint.
+/// Describes a Service's endpoints and unreplied conntrack entries on the node whose network namespace this
+/// thread is in. The entries matter because a new connection from the same source port goes to the old
+/// entry's endpoint.
 fn describe_routing(request: Request, addresses: Addresses) -> String {
     let service = match request {
         Request::Steady => addresses.steady,

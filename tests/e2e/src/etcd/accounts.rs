@@ -1,7 +1,7 @@
 //! Generates random changes to users, roles and permissions, and random authorized and unauthorized requests.
 //!
-//! The set of names is small, so that operations collide. Logins occupy a few session slots. A slot keeps its
-//! token even if the user is changed or deleted.
+//! The set of user and role names is small, so that operations collide. Each login stores its token in one of
+//! a few session slots, where it stays even if the user is changed or deleted.
 
 use bytes::Bytes;
 use proto::etcd::authpb::{Permission, UserAddOptions, permission::Type};
@@ -14,10 +14,10 @@ use proto::etcd::etcdserverpb::{
 use rand::Rng;
 use rand::seq::IndexedRandom;
 
-use crate::etcd::answers::Call;
 use crate::etcd::calls::{Source, successor};
+use crate::etcd::normalized::Call;
 
-/// Number of session slots.
+/// Number of session slots, each of which holds the auth token of one login.
 pub const SESSIONS: usize = 5;
 /// The session slot reserved for root.
 const ROOT_SESSION: usize = 0;
@@ -97,7 +97,7 @@ impl Source {
         if self.likely(0.01) { String::new() } else { self.one_of(names).to_owned() }
     }
 
-    /// Picks a user. Root is less likely, so that it usually stays intact.
+    /// Picks a user to modify. Root is picked less often, so that its account usually stays usable.
     fn user(&mut self) -> String {
         if self.likely(0.1) { self.name(&USERS) } else { self.name(&USERS[1..]) }
     }

@@ -15,11 +15,11 @@ use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{Rng, SeedableRng};
 
-use crate::etcd::answers::Call;
+use crate::etcd::normalized::Call;
 
 const KEYS: [&str; 10] = ["a", "a/1", "a/2", "a\0", "b", "b/1", "b/2", "c", "\0", "\u{7f}"];
 const VALUES: [&str; 5] = ["", "1", "2", "10", "longer than the others"];
-/// Long enough that no lease expires during a comparison.
+/// A lease TTL long enough that no lease expires during a comparison with etcd.
 const TTL_S: i64 = 100_000;
 /// A TTL above etcd's maximum.
 const TOO_LONG_S: i64 = 9_000_000_001;
@@ -72,7 +72,7 @@ impl Source {
             filters.push(*[FilterType::Noput, FilterType::Nodelete].choose(&mut self.rng).expect("two"));
         }
         WatchCreateRequest {
-            // A separate test compares rejected watches.
+            // Avoid the empty key, because a separate test compares how the two stores reject watches.
             key: if key.is_empty() { "a".into() } else { key },
             range_end,
             start_revision: if self.likely(0.6) { self.past() } else { 0 },
@@ -163,7 +163,8 @@ impl Source {
         let ignore_lease = self.likely(0.08);
         // Occasionally set both a value and `ignore_value`, which is invalid.
         let value = if ignore_value && self.likely(0.9) { Bytes::new() } else { self.value() };
-        // No lease with `ignore_value`: if both key and lease are missing, etcd's error depends on the RPC.
+        // Do not combine a lease with `ignore_value`: if both the key and the lease are missing, etcd's error
+        // depends on the RPC.
         let lease = if ignore_lease && self.likely(0.9) || ignore_value || self.likely(0.7) {
             0
         } else {

@@ -6,8 +6,8 @@ use tonic::Code;
 use tonic::transport::Channel;
 
 use crate::etcd::accounts::{Action, SESSIONS, is_free, opening};
-use crate::etcd::answers::{Call, EtcdClient, Reply};
 use crate::etcd::calls::Source;
+use crate::etcd::normalized::{Call, EtcdClient, Reply};
 use crate::etcd::server::TestServer;
 
 /// Our store and etcd, with login sessions on each.
@@ -114,7 +114,8 @@ impl AuthPair {
                     _ => &mut compared.allowed,
                 } += 1;
                 if let Reply::AuthDisable(_) = ours {
-                    // Drop the sessions: etcd before 3.6 rejects old tokens while authentication is disabled.
+                    // Discard the auth tokens, because etcd before 3.6 rejects old tokens while
+                    // authentication is disabled.
                     self.ours.sessions.fill(None);
                     self.etcd.sessions.fill(None);
                 }

@@ -12,9 +12,9 @@
 //! - `tests/python.rs`, `tests/rust.rs`: exercise every method of the Python and Rust clients.
 
 pub mod accounts;
-pub mod answers;
 pub mod calls;
 pub mod guarded;
+pub mod normalized;
 pub mod pair;
 pub mod server;
 pub mod stress;

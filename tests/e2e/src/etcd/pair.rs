@@ -15,8 +15,8 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::Streaming;
 use tonic::transport::Channel;
 
-use crate::etcd::answers::{Call, EtcdClient, Reply};
 use crate::etcd::calls::Source;
+use crate::etcd::normalized::{Call, EtcdClient, Reply};
 use crate::etcd::server::TestServer;
 use crate::etcd::ties::untied;
 
@@ -67,7 +67,7 @@ struct WatchPair {
 }
 
 struct Watch {
-    answers: Streaming<WatchResponse>,
+    responses: Streaming<WatchResponse>,
     /// Set if the server canceled the watch.
     ended: Option<Ended>,
     _requests: mpsc::Sender<WatchRequest>,
@@ -167,7 +167,8 @@ impl Pair {
     }
 }
 
-/// Whether a transaction failed because of one of its operations. Several of them may be invalid.
+/// Whether a transaction was rejected because one of its operations is invalid. If several are invalid, the
+/// two stores may report different ones.
 fn refuses_operation(response: &Reply) -> bool {
     const REASONS: [&str; 4] = [
         "etcdserver: key not found",
@@ -181,8 +182,9 @@ fn refuses_operation(response: &Reply) -> bool {
 async fn open(channel: &Channel, requested: WatchCreateRequest) -> anyhow::Result<Watch> {
     let (requests, receiver) = mpsc::channel(1);
     requests.send(WatchRequest { request_union: Some(RequestUnion::CreateRequest(requested)) }).await?;
-    let answers = WatchClient::new(channel.clone()).watch(ReceiverStream::new(receiver)).await?.into_inner();
-    let mut watch = Watch { answers, ended: None, _requests: requests };
+    let responses =
+        WatchClient::new(channel.clone()).watch(ReceiverStream::new(receiver)).await?.into_inner();
+    let mut watch = Watch { responses, ended: None, _requests: requests };
     let created = watch.next().await?;
     ensure!(created.created && created.events.is_empty(), "not created first: {created:?}");
     Ok(watch)
@@ -190,7 +192,7 @@ async fn open(channel: &Channel, requested: WatchCreateRequest) -> anyhow::Resul
 
 impl Watch {
     async fn next(&mut self) -> anyhow::Result<WatchResponse> {
-        let response = tokio::time::timeout(EVENT_MAX, self.answers.message()).await;
+        let response = tokio::time::timeout(EVENT_MAX, self.responses.message()).await;
         let response = response.context("nothing came")??.context("the stream ended")?;
         if response.canceled {
             let reason = response.cancel_reason.clone();

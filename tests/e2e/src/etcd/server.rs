@@ -52,7 +52,7 @@ impl TestServer {
         let options = Options {
             client_urls: vec![format!("http://{address}")],
             free_bytes_min: 0,
-            // etcd's default; ours is higher.
+            // Use etcd's default limit on operations per transaction.
             txn_ops_max: 128,
             bcrypt_cost: COST,
             ..Options::single(directory.path())
@@ -116,7 +116,7 @@ impl TestServer {
     async fn ready(&self) -> anyhow::Result<()> {
         let begin = Instant::now();
         loop {
-            let answered = async {
+            let probe = async {
                 let read = RangeRequest { key: "a".into(), ..Default::default() };
                 match KvClient::new(self.connect().await?).range(read).await {
                     // With restored users, an authentication error also shows that the server is ready.
@@ -124,7 +124,7 @@ impl TestServer {
                     response => Ok(response.map(drop)?),
                 }
             };
-            match answered.await {
+            match probe.await {
                 Ok(()) => return Ok(()),
                 Err(error) => {
                     ensure!(begin.elapsed() < START_MAX, "{} does not answer: {error}", self.address)

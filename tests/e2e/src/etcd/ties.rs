@@ -8,9 +8,10 @@ use proto::etcd::etcdserverpb::{
 };
 use proto::etcd::mvccpb::KeyValue;
 
-use crate::etcd::answers::{Call, Reply};
+use crate::etcd::normalized::{Call, Reply};
 
-/// Sorts ties by key, and blanks a group of ties that the limit truncated.
+/// Sorts tied entries by key. If the limit truncated a group of tied entries, replaces them with default
+/// values.
 pub fn untied(call: &Call, mut reply: Reply) -> Reply {
     match (call, &mut reply) {
         (Call::Range(requested), Reply::Range(reply)) => untie(requested, reply),

@@ -70,7 +70,7 @@ fn a_paused_server_keeps_its_terms_and_a_killed_one_is_replaced_before_its_lease
     let before = wait_for("both Leases are held", || {
         LEASES.iter().map(|lease| term(&cluster, lease)).collect::<anyhow::Result<Vec<_>>>()
     })?;
-    // Long enough for the store to elect another leader.
+    // Pause the server long enough for the store to elect another Raft leader.
     pause(&cluster, &before[0].server, Duration::from_secs(3))?;
     expect_same_terms(&cluster, &before)?;
 
@@ -84,9 +84,9 @@ fn a_paused_server_keeps_its_terms_and_a_killed_one_is_replaced_before_its_lease
     })?;
     let delay = Duration::try_from(new.acquired.duration_since(killed)).unwrap_or_default();
     ensure!(delay < Duration::from_secs(7), "the takeover waited {delay:?} for the Lease to expire");
-    let began = Instant::now();
+    let started = Instant::now();
     expect_controllers_work(&cluster, "after-kill")?;
-    ensure!(began.elapsed() < Duration::from_secs(20), "the new leader waited for a periodic bookmark");
+    ensure!(started.elapsed() < Duration::from_secs(20), "the new leader waited for a periodic bookmark");
     Ok(())
 }
 
@@ -161,16 +161,16 @@ fn c7_a_server_without_its_peers_ends_its_watches_and_a_node_leaves_a_frozen_one
         at("server-1", &["get", "namespace", "default", "-o", "jsonpath={.metadata.resourceVersion}"])?;
     let watch = format!("/api/v1/namespaces?watch=1&allowWatchBookmarks=1&resourceVersion={version}");
 
-    let (frozen, began) = (cluster.freeze(&["server-2", "server-3"])?, Instant::now());
-    // On a very busy machine, the watch may arrive late enough to be rejected. Either way, it must not stay
-    // open for its full minute.
+    let (frozen, started) = (cluster.freeze(&["server-2", "server-3"])?, Instant::now());
+    // A server that lost its quorum must end the watch well before its one-minute timeout. On a very busy
+    // machine, the watch may arrive late enough to be rejected instead.
     match at("server-1", &["get", "--raw", &watch]) {
         Ok(events) => {
             ensure!(events.lines().last().is_some_and(|last| last.contains("BOOKMARK")), "{events}")
         }
         Err(refusal) => ensure!(refusal.to_string().contains("cut off"), "{refusal}"),
     }
-    ensure!(began.elapsed() < Duration::from_secs(45), "the watch lasted {:?}", began.elapsed());
+    ensure!(started.elapsed() < Duration::from_secs(45), "the watch lasted {:?}", started.elapsed());
     ensure!(at("server-1", &["get", "--raw", "/readyz"]).is_err());
     at("server-1", &["get", "--raw", "/livez"])?;
     drop(frozen);

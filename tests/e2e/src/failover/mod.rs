@@ -1,5 +1,5 @@
 //! Tests client-visible behavior when servers are killed or paused.
 
-mod deaths;
 mod leader;
 mod one_address;
+mod server_loss;

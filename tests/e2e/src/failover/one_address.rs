@@ -6,8 +6,8 @@ use anyhow::{Context, ensure};
 use harness::{Cluster, Need, missing, wait_for};
 use serde_json::json;
 
-/// With one of three servers dead, the probability that all connections avoid it by chance is about 1 in
-/// 3,000.
+/// Number of test connections. With one of three servers dead, the probability that all of them avoid that
+/// server by chance is about 1 in 3,000.
 const CONNECTIONS: usize = 20;
 
 #[test]

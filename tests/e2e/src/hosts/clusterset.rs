@@ -23,7 +23,7 @@ const CLUSTERS: [(&str, u8); 3] = [("a", 1), ("b", 2), ("c", 3)];
 const DELAY: Duration = Duration::from_millis(10);
 const FAILOVER_MAX: Duration = Duration::from_secs(60);
 const ERRORS_SECONDS_MAX: f64 = 10.0;
-/// Longer than it takes to declare a cluster failed and to fail over.
+/// An observation period longer than the hub needs to declare a member cluster failed and to fail over.
 const QUIET: Duration = Duration::from_secs(35);
 /// Much longer than a member cluster needs to react to a change in its Work objects.
 const WITHOUT_WORK: Duration = Duration::from_secs(5);
@@ -153,7 +153,7 @@ fn only_an_order_deletes(network: &Network) -> anyhow::Result<()> {
         Ok((ready_pods(network, "b")?, kubectl(network, "b", objects)?))
     };
     let before = state()?;
-    // The hub recreates a Work immediately unless a quota prevents it.
+    // The hub cluster recreates a deleted Work object immediately, so block that with a ResourceQuota.
     let quota = "-n clusterset-b create quota no-works --hard count/works.multicluster.kontiki.io=0";
     kubectl(network, "a", quota)?;
     wait_for("the quota is in force", || {
@@ -219,9 +219,9 @@ fn wait_for_responses_from_all(network: &Network, client: &str) -> anyhow::Resul
         pods.extend(ready_pods(network, name)?);
     }
     wait_for(&format!("the client in {client} has answers from all"), || {
-        let answered =
+        let responders =
             requests(network, client)?.into_iter().skip(seen).filter_map(|request| request.pod).collect();
-        ensure!(pods.is_subset(&answered), "{answered:?} of {pods:?}");
+        ensure!(pods.is_subset(&responders), "{responders:?} of {pods:?}");
         Ok(())
     })
 }

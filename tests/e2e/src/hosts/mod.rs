@@ -87,8 +87,8 @@ fn a_server_is_killed(network: &mut Network) -> anyhow::Result<()> {
     network.kill("n1")?;
     network.start("n1", &format!("agent --config {}", network.path("n1.json").display()))?;
     run_pod(network, "after")?;
-    // If the dead server were still one of three endpoints, ten connections would all miss it only once in
-    // sixty runs.
+    // Connect ten times. If the dead server were still one of the Service's three endpoints, all ten
+    // connections would avoid it only once in sixty runs.
     wait_for("a pod reaches the API", || {
         (0..10).try_for_each(|_| {
             network.kubectl("exec after -- busybox nc -w 2 10.96.0.1 443 -e true").map(drop)

@@ -11,7 +11,8 @@ use harness::wait_for;
 use crate::hosts::network::{Network, look_up, processes_named};
 
 const NAME: &str = "outage.default.svc.cluster.local";
-/// Longer than neighbor probes and the controller need to declare a node dead.
+/// How long the agent stays down: longer than the neighbor probes and the controller need to declare a node
+/// dead.
 const AGENT_AWAY: Duration = Duration::from_secs(9);
 
 pub fn an_agent_is_killed_and_no_query_fails(network: &mut Network) -> anyhow::Result<()> {
@@ -68,7 +69,7 @@ fn ready(network: &Network, field: &str) -> anyhow::Result<String> {
 fn while_looking_up(work: impl FnOnce() -> anyhow::Result<()>) -> anyhow::Result<()> {
     let is_done = AtomicBool::new(false);
     std::thread::scope(|scope| {
-        let asking = scope.spawn(|| {
+        let poller = scope.spawn(|| {
             while !is_done.load(Ordering::Relaxed) {
                 look_up("n1", NAME)?;
             }
@@ -76,7 +77,7 @@ fn while_looking_up(work: impl FnOnce() -> anyhow::Result<()>) -> anyhow::Result
         });
         let worked = work();
         is_done.store(true, Ordering::Relaxed);
-        worked.and(asking.join().ok().context("the queries panicked")?)
+        worked.and(poller.join().ok().context("the queries panicked")?)
     })
 }
 

@@ -8,17 +8,17 @@ use anyhow::{Context, ensure};
 use harness::process::{Process, binary, log_tail, memory_kib};
 use rustix::process::{Pid, Rlimit, Signal, getrlimit, kill_process, prlimit};
 
+use crate::store_faults::exhaustion::LimitedResource;
 use crate::store_faults::limits::{DISK_MIB, POLL, READY};
 use crate::store_faults::network::{CLIENT_PORT, Network, PEER_PORT};
 use crate::store_faults::power::PoweredDisk;
 use crate::store_faults::proxy::Proxies;
-use crate::store_faults::scarcity::LimitedResource;
 use crate::store_faults::space::SmallDisk;
 
 /// The configuration of a test cluster.
 #[derive(Clone, Copy, Debug)]
 pub struct Layout {
-    /// Number of member slots, each with a network namespace.
+    /// Maximum number of members. Each gets a slot with its own network namespace.
     pub places: usize,
     /// Number of initial members.
     pub founders: usize,
@@ -124,13 +124,13 @@ impl Cluster {
         Ok(cluster)
     }
 
-    /// Returns the indexes of the occupied slots.
+    /// Returns the indexes of the current members.
     pub fn members(&self) -> Vec<usize> {
         let taken = |place: &Slot| place.state != State::Vacant;
         self.places.iter().enumerate().filter(|(_, place)| taken(place)).map(|(at, _)| at).collect()
     }
 
-    /// Returns the indexes of all slots.
+    /// Returns all member indexes, including those not currently in use.
     pub fn places(&self) -> std::ops::Range<usize> {
         0..self.places.len()
     }
@@ -150,7 +150,8 @@ impl Cluster {
         self.places[at].disk.as_ref().context("the member has no disk of its own")
     }
 
-    /// Returns a member's power-loss disk, or an error if the layout has none.
+    /// Returns a member's disk that can simulate power loss, or an error if the cluster was configured
+    /// without such disks.
     pub fn powered_disk(&self, at: usize) -> anyhow::Result<&PoweredDisk> {
         self.places[at].powered_disk.as_ref().context("the member's disk cannot lose its power")
     }
@@ -244,9 +245,14 @@ impl Cluster {
     }
 
     /// Sets a member's soft limit for a resource, and returns the previous limit.
-    pub fn give(&self, at: usize, scarce: LimitedResource, most: Option<u64>) -> anyhow::Result<Option<u64>> {
+    pub fn set_limit(
+        &self,
+        at: usize,
+        scarce: LimitedResource,
+        max: Option<u64>,
+    ) -> anyhow::Result<Option<u64>> {
         let resource = scarce.resource();
-        let limit = Rlimit { current: most, ..getrlimit(resource) };
+        let limit = Rlimit { current: max, ..getrlimit(resource) };
         Ok(prlimit(Some(self.pid(at)?), resource, limit)?.current)
     }
 
@@ -333,7 +339,7 @@ impl Cluster {
     }
 }
 
-/// Atomically writes a control file for the preloaded library.
+/// Atomically writes a control file for the `LD_PRELOAD` library that injects faults.
 fn tell(file: &Path, order: &str) -> anyhow::Result<()> {
     let draft = file.with_extension("new");
     std::fs::write(&draft, order)?;

@@ -35,11 +35,11 @@ pub const GUARDED: &str = "lock-guarded";
 pub enum Guards {
     /// Writes are fenced correctly.
     Checked,
-    /// Writes are not fenced. The checkers must detect this.
+    /// Writes do not check that the lock is still held. The history checkers must detect this deliberate bug.
     Trusted,
 }
 
-/// The history shared by all contenders.
+/// The lock history recorded by all clients that contend for the lock.
 #[derive(Clone, Debug, Default)]
 pub struct LockRecorder {
     inner: Arc<Mutex<Inner>>,
@@ -131,7 +131,7 @@ impl Contender {
         )));
         let turn = self.hold(&renewals, silent, (&over, stop)).await;
         over.cancel();
-        // If the revocation fails, the lease expires. From here on, losing it is not a violation.
+        // If the revocation fails, the lease expires. From here on, losing the lease is not a violation.
         let revoke = pb::LeaseRevokeRequest { id: renewals.lease };
         let _later = LeaseClient::new(self.quick()).lease_revoke(revoke).await;
         let ended = renewing.await;
@@ -162,8 +162,9 @@ impl Contender {
         if silent {
             over.cancel();
         }
-        // The lock is guaranteed to be held until it is released or until the earliest possible lease expiry.
-        // That expiry may precede the lock response, in which case no interval is recorded.
+        // The lock is guaranteed to be held until it is released or until the earliest time at which its
+        // lease can expire. If that time precedes the response to the lock request, no hold interval is
+        // recorded.
         let promised = renewals.seen.lock().promised;
         let until = if silent { promised } else { promised.min(self.now()) };
         if until > from {

@@ -59,7 +59,8 @@ pub async fn inject(
     }
     let file = find(&scene.cluster, at, target)?;
     let files = match (target, when) {
-        // Corrupt all tables, because an interrupted compaction leaves unreferenced ones.
+        // Corrupt all SST files, because a single one might be an unused leftover from an interrupted
+        // compaction.
         (Target::Table, When::Stopped) => {
             named(file.parent().context("it is in a directory")?, |name| name.ends_with(".sst"))?
         }
@@ -69,7 +70,7 @@ pub async fn inject(
         hit(file, target, corruption).with_context(|| format!("damaging {}", file.display()))?;
     }
     if target == Target::Table && corruption == Corruption::Flip {
-        // Table contents are not read at startup, so only a read detects the corruption.
+        // RocksDB does not read the contents of SST files at startup, so only a read detects the corruption.
         found_by_reads(scene, at, file.clone()).await?;
     }
     scene.cluster.kill(at)?;
@@ -112,7 +113,7 @@ async fn prepare(scene: &RunState, at: usize, target: Target) -> anyhow::Result<
     Ok(())
 }
 
-/// An offset that is always within a table's data.
+/// An offset that is always within an SST file's data blocks.
 const TABLE_CONTENT: u64 = 40;
 /// The magic number at the end of a RocksDB table.
 const TABLE_END: [u8; 8] = 0x88e2_41b7_85f4_cff7_u64.to_le_bytes();
@@ -128,14 +129,15 @@ pub(crate) fn find(cluster: &Cluster, at: usize, target: Target) -> anyhow::Resu
     };
     files.sort();
     if target == Target::Table {
-        // Skip tables that are still being written.
+        // Skip SST files that are still being written.
         files.retain(|file| fs::read(file).is_ok_and(|bytes| bytes.ends_with(&TABLE_END)));
-        // Skip tables that the manifest does not list yet. After a crash, the member correctly ignores them.
+        // Skip SST files that RocksDB's manifest does not list yet. After a crash, the member correctly
+        // ignores them.
         let written = |file: &PathBuf| fs::metadata(file).and_then(|metadata| metadata.modified()).ok();
         let recorded = named(&state, |name| name.starts_with("MANIFEST"))?.iter().filter_map(written).max();
         files.retain(|file| written(file) <= recorded);
     }
-    // The first segment is full only if a second one exists.
+    // The first Raft log segment is full only if a second one exists.
     ensure!(target != Target::Log || files.len() > 1, "no segment is full");
     files.into_iter().next().context("no such file")
 }
@@ -151,7 +153,7 @@ fn hit(path: &Path, target: Target, corruption: Corruption) -> anyhow::Result<()
     let middle = fs::metadata(path)?.len() / 2;
     match corruption {
         Corruption::Flip => {
-            // A table's data blocks come first.
+            // Corrupt an SST file near its start, where its data blocks are.
             let place = if target == Target::Table { TABLE_CONTENT } else { middle };
             let mut file = File::options().read(true).write(true).open(path)?;
             let mut byte = [0];
@@ -175,7 +177,7 @@ async fn found_by_reads(scene: &mut RunState, at: usize, mut table: PathBuf) -> 
     }
     scene.cluster.kill(at)?;
     if !table.exists() {
-        // A compaction replaced the table before it was read.
+        // A compaction replaced the corrupted SST file before it was read, so corrupt another one.
         table = find(&scene.cluster, at, Target::Table)?;
         hit(&table, Target::Table, Corruption::Flip)?;
     }

@@ -7,14 +7,14 @@ use anyhow::{Context, bail, ensure};
 use crate::store_faults::cluster::{self, Cluster, Layout};
 use crate::store_faults::coverage::Coverage;
 use crate::store_faults::damage::{self, Corruption, Target, When};
+use crate::store_faults::exhaustion::LimitedResource;
 use crate::store_faults::limits::{
     CALLS_DURING_MIN, FLUSH_AFTER, GAP, LEASE, POLL, READY, SUCCESSION, TRAFFIC,
 };
+use crate::store_faults::link_conditions::LinkConditions;
 use crate::store_faults::network::Cut;
 use crate::store_faults::quota::{self, Quota};
-use crate::store_faults::scarcity::LimitedResource;
-use crate::store_faults::weather::LinkConditions;
-use crate::store_faults::{full, membership, power, scarcity};
+use crate::store_faults::{exhaustion, full, membership, power};
 use harness::store_load::workload::Record;
 
 /// A type of fault.
@@ -52,7 +52,7 @@ pub enum Fault {
     SlowDisk,
     /// Fails every fsync on the leader, which must exit and restart with its data intact.
     FailingDisk,
-    /// Fails a single fsync on the leader, which must still exit (S7).
+    /// Fails a single fsync on the leader, which must exit rather than retry (invariant S7).
     FailingDiskOnce,
     /// Delays each fsync on the leader by one second.
     VerySlowDisk,
@@ -257,7 +257,7 @@ impl Fault {
     }
 
     /// Returns a missing prerequisite of this fault, if any.
-    pub fn lacks(self) -> Option<&'static str> {
+    pub fn missing_requirement(self) -> Option<&'static str> {
         let quotas = [(Self::CpuQuota, Quota::Cpu), (Self::MemoryQuota, Quota::Memory)];
         let quota = quotas.into_iter().find(|(fault, _)| *fault == self);
         let power = || (self == Self::LosePower).then(power::missing).flatten();
@@ -321,8 +321,8 @@ impl Fault {
             Self::LossyLeader => storm(scene, Some(leader), LOSS).await,
             Self::LossyLinks => storm(scene, None, LOSS).await,
             Self::NarrowLeader => storm(scene, Some(leader), NARROW).await,
-            Self::FewFiles => scarcity::inject(scene, leader, LimitedResource::Files).await,
-            Self::LittleMemory => scarcity::inject(scene, leader, LimitedResource::Memory).await,
+            Self::FewFiles => exhaustion::inject(scene, leader, LimitedResource::Files).await,
+            Self::LittleMemory => exhaustion::inject(scene, leader, LimitedResource::Memory).await,
             Self::CpuQuota => quota::inject(scene, leader, Quota::Cpu).await,
             Self::MemoryQuota => quota::inject(scene, leader, Quota::Memory).await,
             Self::ReplaceFollower => membership::replace(scene, follower).await,
@@ -351,16 +351,20 @@ impl Fault {
 }
 
 /// Degrades the links and checks that the cluster still makes progress.
-async fn storm(scene: &mut RunState, member: Option<usize>, weather: LinkConditions) -> anyhow::Result<()> {
+async fn storm(
+    scene: &mut RunState,
+    member: Option<usize>,
+    conditions: LinkConditions,
+) -> anyhow::Result<()> {
     let proxies = scene.cluster.proxies.as_ref().context("there are no proxies")?;
     let before = proxies.counts();
-    proxies.set(member, weather);
+    proxies.set(member, conditions);
     tokio::time::sleep(LASTING).await;
     scene.wait_for_writes("on degraded links").await?;
     proxies.set(None, LinkConditions::HEALTHY);
     let counts = proxies.counts();
     scene.seen.add_required("pieces late", counts.late - before.late)?;
-    if weather.loss > 0.0 {
+    if conditions.loss > 0.0 {
         scene.seen.add_required("pieces lost", counts.lost - before.lost)?;
         scene.seen.add("connections reset", counts.reset - before.reset);
     }
@@ -423,7 +427,7 @@ async fn disturb(cluster: &Cluster, member: usize, order: &str) -> anyhow::Resul
     cluster.disturb_disk(member, "")
 }
 
-/// S7: a failed fsync is never retried; the member exits.
+/// Checks that a member exits instead of retrying a failed fsync (invariant S7).
 async fn fail_disk(cluster: &mut Cluster, member: usize, order: &str) -> anyhow::Result<()> {
     cluster.disturb_disk(member, order)?;
     let ended = async {
@@ -458,7 +462,8 @@ async fn hang_leader(cluster: &Cluster, leader: usize) -> anyhow::Result<()> {
     judged
 }
 
-/// L1: lease TTLs are measured with a monotonic clock.
+/// Checks that wall-clock jumps do not affect lease TTLs, which are measured with a monotonic clock
+/// (invariant L1).
 async fn jump_clock(cluster: &Cluster, leader: usize) -> anyhow::Result<()> {
     let term = cluster.status(leader).await?.raft_term;
     let begin = Instant::now();

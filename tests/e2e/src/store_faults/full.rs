@@ -1,4 +1,5 @@
-//! Fills disks: first nearly, so that members reject writes proactively, then completely.
+//! Fills disks in two stages: first almost completely, so that members reject writes proactively, and then
+//! completely.
 //!
 //! A member must not exit, must keep serving reads, and must accept writes again once space is available. A
 //! member that restarts meanwhile waits for space. If only some disks are full, clients of the other members
@@ -19,7 +20,8 @@ use harness::store_load::workload::is_out_of_space;
 /// How long the disks stay completely full: longer than an election and several state flushes.
 const LASTING: Duration = Duration::from_secs(3);
 
-/// How long a restarted member faces a full disk: long enough to detect it.
+/// How long the disk stays full after a member restarts: long enough for the member to detect the lack of
+/// space.
 const STARTING: Duration = Duration::from_secs(1);
 
 /// Fills the disks of the given members, then frees the space.

@@ -22,12 +22,12 @@ pub const CRASH_VALUE_BYTES: usize = 700;
 pub const BACKUP: Duration = Duration::from_secs(5);
 /// Pause between backups.
 pub const BACKUPS_PAUSE: Duration = Duration::from_millis(200);
-/// Number of backups to restore: the last of each format.
+/// Number of backups to restore: the last one in Kontiki's snapshot format and the last one in etcd's.
 pub const BACKUPS_RESTORED: usize = 2;
 /// Number of workload clients.
 pub const CLIENTS: usize = 6;
-/// Liveness bound for replacing a leader whose disk hangs. It takes about two election timeouts on an idle
-/// machine.
+/// Maximum time to replace a leader whose disk hangs. Replacement takes about two election timeouts on an
+/// idle machine.
 pub const SUCCESSION: Duration = Duration::from_secs(15);
 /// TTL in seconds of the lease that must survive clock jumps.
 pub const LEASE: i64 = 60;
@@ -37,7 +37,7 @@ pub const DISK_MIB: u64 = 400;
 pub const DISK_NEARLY_FULL_MIB: u64 = 64;
 /// Size of a power-loss disk. Its backing file is sparse.
 pub const POWERED_DISK_BYTES: u64 = 1 << 30;
-/// Liveness bound for writes after the leader is killed and during a rolling restart.
+/// Maximum write downtime after the leader is killed and during a rolling restart.
 /// `cargo xtask bench failover` measures the actual downtime.
 pub const GAP: Duration = Duration::from_secs(15);
 /// Timeout for a member to detect a change in free space, which it checks every two seconds.
@@ -94,7 +94,7 @@ pub const LOCK_TIMEOUT: Duration = Duration::from_secs(10);
 pub const GUARDED_WRITES: u32 = 4;
 /// One in this many holders abandons the lock instead of releasing it.
 pub const SILENT_EVERY: u64 = 6;
-/// How long a holder that abandoned the lock keeps writing after its lease can have expired.
+/// How long a holder that abandoned the lock keeps writing after the earliest possible expiry of its lease.
 pub const ZOMBIE: Duration = Duration::from_millis(1500);
 /// Number of bank accounts, small so that transfers conflict.
 pub const ACCOUNTS: usize = 4;

@@ -89,8 +89,8 @@ async fn enter(cluster: &mut Cluster, at: usize) -> anyhow::Result<u64> {
     })
     .await?;
     cluster.ready(at).await?;
-    let says = cluster.id(at).await?;
-    ensure!(says == id, "member {at} was added as {id:x} and calls itself {says:x}");
+    let reported = cluster.id(at).await?;
+    ensure!(reported == id, "member {at} was added as {id:x} and calls itself {reported:x}");
     Ok(id)
 }
 

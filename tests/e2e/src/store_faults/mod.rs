@@ -27,9 +27,11 @@ pub mod contender;
 pub mod coverage;
 pub mod crashes;
 pub mod damage;
+pub mod exhaustion;
 pub mod fault;
 pub mod full;
 pub mod limits;
+pub mod link_conditions;
 pub mod locks;
 pub mod membership;
 pub mod network;
@@ -38,15 +40,13 @@ pub mod proxy;
 pub mod quota;
 pub mod reads;
 pub mod run;
-pub mod scarcity;
 pub mod space;
 pub mod stress;
 pub mod teller;
 #[cfg(test)]
 mod tests;
-pub mod weather;
 
-/// Runs a scenario in namespaces of its own, which the runtime's threads must inherit.
+/// Runs a scenario in its own Linux namespaces, which the runtime's threads must inherit.
 pub fn isolated<T>(scenario: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
     harness::isolate()?;
     tokio::runtime::Runtime::new()?.block_on(scenario)

@@ -1,8 +1,8 @@
 //! A disk that simulates power loss: all data that was not fsynced is lost, including in RocksDB's files.
 //!
-//! It is a loop-mounted file system. Dirty pages stay in the page cache until they are fsynced or 30 seconds
-//! old, so a copy of the backing file, taken after writes have stopped, is what a disk would hold after a
-//! power cut.
+//! The disk is a loop-mounted file system. Dirty pages stay in the page cache until they are fsynced or 30
+//! seconds old. A copy of the backing file, taken after writes have stopped, therefore holds what a real disk
+//! would hold after a power loss.
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
@@ -13,7 +13,7 @@ use harness::process::output;
 
 use crate::store_faults::limits::POWERED_DISK_BYTES;
 
-/// A marker that is written without fsync, and so must be lost.
+/// Data that is written without fsync, to verify that the simulated power loss discards it.
 const WITNESS: &[u8] = b"nobody has synced this";
 
 /// A disk that can simulate power loss, unmounted on drop.

@@ -25,8 +25,8 @@ use tokio::task::JoinSet;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use crate::store_faults::limits::{PIECE_BYTES, PIECES_UNDER_WAY, PROXY_CONNECT};
+use crate::store_faults::link_conditions::{Delivery, LinkConditions, LinkQueue};
 use crate::store_faults::network::{Network, PEER_PORT};
-use crate::store_faults::weather::{Delivery, LinkConditions, LinkQueue};
 
 /// The indexes of the sending and the receiving member.
 type Link = (usize, usize);
@@ -56,7 +56,7 @@ struct SharedLinks {
 }
 
 struct State {
-    weather: BTreeMap<Link, LinkConditions>,
+    conditions: BTreeMap<Link, LinkConditions>,
     counts: Counts,
     rng: StdRng,
 }
@@ -66,7 +66,7 @@ impl Proxies {
     pub async fn start(network: &Network, members: usize) -> anyhow::Result<Self> {
         let places: Vec<Ipv4Addr> = (0..members).map(|at| network.address(Some(at))).collect();
         let state =
-            State { weather: BTreeMap::new(), counts: Counts::default(), rng: StdRng::seed_from_u64(1) };
+            State { conditions: BTreeMap::new(), counts: Counts::default(), rng: StdRng::seed_from_u64(1) };
         let members = places.iter().zip(0..).map(|(place, at)| (IpAddr::V4(*place), at)).collect();
         let links = Arc::new(SharedLinks { members, state: Mutex::new(state) });
         let stop = CancellationToken::new();
@@ -87,12 +87,12 @@ impl Proxies {
     }
 
     /// Sets the conditions in both directions on a member's links, or on all links if `member` is `None`.
-    pub fn set(&self, member: Option<usize>, weather: LinkConditions) {
+    pub fn set(&self, member: Option<usize>, conditions: LinkConditions) {
         let mut state = self.links.state.lock();
         for from in 0..self.addresses.len() {
             for to in 0..self.addresses.len() {
                 if member.is_none_or(|member| member == from || member == to) {
-                    state.weather.insert((from, to), weather);
+                    state.conditions.insert((from, to), conditions);
                 }
             }
         }
@@ -107,9 +107,9 @@ impl Proxies {
 impl SharedLinks {
     fn fate(&self, link: Link, course: &mut LinkQueue, bytes: usize) -> Delivery {
         let state = &mut *self.state.lock();
-        let weather = state.weather.get(&link).copied().unwrap_or(LinkConditions::HEALTHY);
+        let conditions = state.conditions.get(&link).copied().unwrap_or(LinkConditions::HEALTHY);
         let now = Instant::now();
-        let fate = course.fate(weather, now, bytes, &mut state.rng);
+        let fate = course.fate(conditions, now, bytes, &mut state.rng);
         match fate {
             Delivery::Arrives { at, lost } => {
                 state.counts.late += u64::from(at > now);

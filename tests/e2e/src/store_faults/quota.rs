@@ -154,8 +154,8 @@ pub fn missing(quota: Quota) -> Option<&'static str> {
 
 /// Measures the CPU time per period that a member needs for [`QUOTA_CHANGES_PER_SECOND`].
 ///
-/// With a fixed quota, the result would depend on machine and build speed: on a slow setup, every call would
-/// time out.
+/// The quota is measured rather than fixed, because a fixed quota would make every call time out on a slow
+/// machine or build.
 async fn cpu_quota_us(scene: &RunState, at: usize) -> anyhow::Result<u64> {
     let pid = scene.cluster.pid(at)?.as_raw_nonzero().get().try_into()?;
     let (cpu_before, changes_before) = (cpu(pid)?, scene.record.changed());

@@ -61,7 +61,7 @@ pub async fn run(fault: Fault, seed: u64, reads: Reads) -> anyhow::Result<Report
     stop.cancel();
     end(clients).await?;
     let judged = verify(&scene, &watches).await.and_then(|report| {
-        let too_long = fault.gap_max().is_some_and(|most| report.gap > most);
+        let too_long = fault.gap_max().is_some_and(|max| report.gap > max);
         ensure!(!too_long, "nothing could be changed for {:?}", report.gap);
         Ok(report)
     });
@@ -141,14 +141,16 @@ async fn verify(scene: &RunState, watches: &[(Plan, WatchLog)]) -> anyhow::Resul
     Ok(report)
 }
 
-/// Waits for a watch to reach the latest revision, then verifies the delivered events (S3).
+/// Waits for a watch to reach the latest revision, then verifies that it delivered every change exactly once
+/// and in order (invariant S3).
 async fn verify_watch(plan: Plan, delivered: &WatchLog, log: &ChangeLog) -> anyhow::Result<()> {
     let deadline = Instant::now() + WATCHES;
     loop {
         let judged = watch::check(&delivered.watcher(plan), log, plan.from <= log.newest());
         match judged {
             Ok(()) => return Ok(()),
-            // A missing event may still be in flight. Other violations are final.
+            // Keep waiting for a missing event, which may still be in flight. Any other violation fails
+            // immediately.
             Err(watch::Fault::Missing { .. })
                 if Instant::now() < deadline && delivered.reached() < log.newest() =>
             {

@@ -45,7 +45,7 @@ impl SmallDisk {
             // server would mistake a large rollback for freed space.
             match self.grow(free.min(1 << 20)) {
                 Ok(()) => {}
-                // The member used some of the space first.
+                // The member used some of the free space after it was measured, so measure again.
                 Err(error) if error.kind() == io::ErrorKind::StorageFull => {}
                 Err(error) => return Err(error.into()),
             }

@@ -65,7 +65,7 @@ pub async fn run(arguments: &Arguments) -> anyhow::Result<()> {
         anyhow::bail!("the machine lacks {missing}");
     }
     let wanted = |fault: &Fault| arguments.only.as_ref().is_none_or(|only| format!("{fault:?}") == *only);
-    let possible = |fault: &Fault| match fault.lacks() {
+    let possible = |fault: &Fault| match fault.missing_requirement() {
         None => true,
         Some(missing) => {
             println!("{fault:?} is left out: the machine lacks {missing}");

@@ -11,13 +11,15 @@ use crate::store_faults::{
     full, isolated, locks, power, reads, run,
 };
 
-/// The number of crashes in the crash-point test, and the step in disk operations between them.
+/// The number of crashes in the crash-point test, and how many disk operations later each successive crash
+/// occurs.
 const LIVES: (u32, usize) = (100, 1);
-/// The number of crashes and their step in the power-loss variant.
+/// The number of crashes in the power-loss test, and how many disk operations later each successive crash
+/// occurs.
 const LIVES_WITHOUT_POWER: (u32, usize) = (60, 7);
 
 fn check(fault: Fault) -> anyhow::Result<()> {
-    if let Some(missing) = fault.lacks() {
+    if let Some(missing) = fault.missing_requirement() {
         test_support::skip(missing);
         return Ok(());
     }
@@ -26,8 +28,8 @@ fn check(fault: Fault) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Tests the checker: serializable reads from a partitioned member are stale. This may take several seeds,
-/// because both of the member's clients can be blocked on writes.
+/// Verifies that the linearizability checker detects stale serializable reads from a partitioned member. This
+/// may take several seeds, because both of the member's clients can be blocked on writes and never read.
 #[test]
 fn stale_reads_are_noticed() -> anyhow::Result<()> {
     if let Some(missing) = cluster::missing() {
@@ -129,7 +131,7 @@ fn transfers_survive_a_partition() -> anyhow::Result<()> {
     check_bank(Fault::CutLeader)
 }
 
-/// Tests the checker: without fencing, holders write after their lease has expired.
+/// Verifies that the lock checker detects unfenced writes from holders whose lease has expired.
 #[test]
 #[ignore = "slow, and the checkers have their own tests"]
 fn writes_without_a_lock_are_noticed() -> anyhow::Result<()> {

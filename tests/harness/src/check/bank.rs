@@ -1,9 +1,8 @@
-//! Checks the bank workload: each transfer between two keys is atomic, and the total balance is constant
-//! (S7).
+//! Checks the bank workload: each transfer between two keys is atomic, and the total balance is constant.
 //!
 //! There are two checks. [`linear::check`](crate::check::linear::check) verifies the timed operations against
-//! a model of the bank. The ledger, rebuilt from a complete watch, verifies that each serializable read saw a
-//! past state (S5).
+//! a model of the bank. The ledger (the balances at every revision, rebuilt from a complete watch) verifies
+//! that each serializable read saw a past state.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -131,9 +130,9 @@ pub enum Fault {
     /// Revisions are not consecutive, or one was split across responses.
     #[error("revision {after} is followed by {revision}")]
     Gap {
-        /// The last revision in sequence.
+        /// The last revision before the gap.
         after: i64,
-        /// The revision that followed it.
+        /// The first revision after the gap.
         revision: i64,
     },
     /// A revision does not contain exactly the two writes of one transfer.
@@ -149,7 +148,7 @@ pub enum Fault {
     Sum {
         /// The revision.
         revision: i64,
-        /// The total at that revision.
+        /// The total balance at the revision where it changed.
         sum: i64,
         /// The initial total.
         before: i64,

@@ -1,9 +1,9 @@
 //! A linearizability checker: the algorithm of Wing and Gong (1993) with the memoization of Lowe (2017).
 //!
-//! Invocations and returns form a time-ordered list. The search removes an invocation that no return
-//! precedes, if the model accepts it, and restarts from the head. It backtracks when it reaches the return of
-//! an operation that is still in the list. Each combination of removed operations and state is explored only
-//! once.
+//! The invocations and returns of all operations form a time-ordered list. The search picks an invocation
+//! that comes before every remaining return. If the model accepts the operation, the search removes it and
+//! restarts from the head. It backtracks when it reaches the return of an operation that is still in the
+//! list. Each combination of removed operations and model state is explored only once.
 
 use std::collections::HashSet;
 use std::hash::Hash;

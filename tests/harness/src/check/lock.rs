@@ -1,5 +1,5 @@
-//! Checks a lock for mutual exclusion, increasing fencing tokens (L3), and leases that do not expire early
-//! (L1).
+//! Checks a lock for mutual exclusion, increasing fencing tokens (invariant L3), and leases that do not
+//! expire early (invariant L1).
 //!
 //! There are two checks. One uses the intervals in which clients held the lock by their own clocks. The other
 //! uses revisions from a watch: the lifetimes of lock keys, and the writes that they protected.
@@ -67,7 +67,7 @@ pub enum Fault {
     Unguarded {
         /// The write.
         write: Guarded,
-        /// The lock's holder at that revision, if any.
+        /// The lock's holder at the revision of the write, if any.
         holder: Option<LockKey>,
     },
     /// A lease expired before its TTL.

@@ -24,9 +24,9 @@ pub enum Fault {
     /// Revisions are not consecutive.
     #[error("revision {after} is followed by {revision}")]
     Gap {
-        /// The last revision in sequence.
+        /// The last revision before the gap.
         after: i64,
-        /// The revision that followed it.
+        /// The first revision after the gap.
         revision: i64,
     },
     /// An acknowledged change is missing or differs.
@@ -34,7 +34,7 @@ pub enum Fault {
     Lost {
         /// The request and its response.
         call: Box<Call>,
-        /// The log's change at that revision.
+        /// The change that the log has at the acknowledged revision, if any.
         found: Option<Change>,
     },
     /// A read returned a state that never existed.

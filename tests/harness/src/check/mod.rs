@@ -9,14 +9,14 @@
 //!  holders of locks, a watch of their keys ──► lock::check_all
 //! ```
 //!
-//! | module | checks | invariants |
-//! |---|---|---|
-//! | [`linear`] | any history against any sequential model: Wing and Gong's search with Lowe's memoization | S4 |
-//! | [`kv`] | the model: one revision per change, responses carry revisions | S1, S7 |
-//! | [`bank`] | the model, and the log of changes, for transactions over two keys | S1, S5, S7 |
-//! | [`log`] | the order of changes, the presence of acknowledged writes, past states | S1, S4, S5 |
-//! | [`watch`] | ordered, unique, atomic, reliable, resumable, bookmarkable, filtered, with true previous values | W1-W13 |
-//! | [`lock`] | mutual exclusion, increasing tokens, writes only by holders, no early lease expiry | L1, L3 |
+//! | module | checks |
+//! |---|---|
+//! | [`linear`] | any history against any sequential model: Wing and Gong's search with Lowe's memoization |
+//! | [`kv`] | the model: one revision per change, responses carry revisions |
+//! | [`bank`] | the model, and the log of changes, for transactions over two keys |
+//! | [`log`] | the order of changes, the presence of acknowledged writes, past states |
+//! | [`watch`] | ordered, unique, atomic, reliable, resumable, bookmarkable, filtered, with true previous values |
+//! | [`lock`] | mutual exclusion, increasing tokens, writes only by holders, no early lease expiry |
 //!
 //! An operation without a response may have taken effect at any time after its invocation, or never. The
 //! search allows for both, after [`kv::tighten`] has resolved those whose effect was observed. A history that

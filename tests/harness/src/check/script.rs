@@ -105,7 +105,8 @@ fn about_lock(line: &str, lock_history: &mut LockHistory) -> Option<()> {
     Some(())
 }
 
-/// Parses a change log and a watch. The flag is whether the watch must have caught up.
+/// Parses a change log and a watch. The returned `bool` is whether the watch must have caught up with the
+/// log.
 pub fn watch(lines: &[&str]) -> Result<(ChangeLog, Watcher, bool), ParseError> {
     let unreadable = |line: &str| ParseError { line: line.to_owned() };
     let [log, watch, messages @ ..] = lines else { return Err(unreadable("")) };
@@ -136,8 +137,8 @@ fn key(name: &str) -> Option<usize> {
 }
 
 fn call(line: &str) -> Option<Timed<Call>> {
-    let (requested, answered) =
-        line.split_once("->").map_or((line, None), |(requested, answered)| (requested, Some(answered)));
+    let (requested, response) =
+        line.split_once("->").map_or((line, None), |(requested, response)| (requested, Some(response)));
     let mut words = requested.split_whitespace();
     let (invoked, returned) = words.next()?.split_once("..")?;
     let returned = match returned {
@@ -145,7 +146,7 @@ fn call(line: &str) -> Option<Timed<Call>> {
         time => Some(time.parse().ok()?),
     };
     let action = action(words.next()?, words.next()?)?;
-    let reply = match answered {
+    let reply = match response {
         Some(text) => Some(reply(text)?),
         None => None,
     };

@@ -54,7 +54,7 @@ pub enum Fault {
     Order {
         /// The previously delivered revision.
         after: i64,
-        /// The revision that followed it.
+        /// The revision that was delivered out of order.
         revision: i64,
     },
     /// A change is older than the start revision or an earlier progress notification.
@@ -70,7 +70,7 @@ pub enum Fault {
     Untrue {
         /// The delivered change.
         delivered: Change,
-        /// The log's change at that revision.
+        /// The change that the log has at the delivered revision, if any.
         truth: Option<Change>,
     },
     /// A delivered change does not match the watch's filters.
@@ -124,7 +124,8 @@ impl Watcher {
     }
 }
 
-/// Checks a watch. If `complete`, the watch had time to catch up, so no trailing events may be missing (W13).
+/// Checks a watch's messages against the change log. If `complete` is set, the watch had time to catch up, so
+/// it must have delivered every matching change to the end of the log (watch guarantee W13).
 pub fn check(watcher: &Watcher, log: &ChangeLog, complete: bool) -> Result<(), Fault> {
     // The lowest revision that may be delivered next, or `None` while the watch is not active.
     let mut next = None;

@@ -22,7 +22,7 @@ pub(crate) async fn resource(worker: Worker, kind: Kind, namespace: &'static str
     }
 }
 
-/// Watches the ledger on one server, even while that server is failing.
+/// Watches the ledger workload's custom resources on one server, even while that server is failing.
 pub(crate) async fn ledger(worker: Worker, server: usize) {
     let mut watch = Watch { target: THING.target(LEDGER_NAMESPACE, ""), kind: THING, worker, position: None };
     loop {
@@ -73,7 +73,8 @@ impl Watch {
         if self.kind == THING {
             let now = self.worker.monitor().now();
             self.worker.monitor().state().isolation.watching.insert(server, now);
-            // Wait long enough that an isolated server must close the watch first.
+            // Make the client's idle timeout much longer than the time in which a partitioned server must
+            // close the watch, so that the timeout cannot hide a violation.
             idle_max = limits::ISOLATED_WATCH_MAX * 3;
         }
         while let Ok(Some(event)) = tokio::time::timeout(idle_max, events.next()).await {

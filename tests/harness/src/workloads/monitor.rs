@@ -63,8 +63,8 @@ impl Monitor {
     }
 
     /// Reports all pods with a running container on a node, or no pods if the machine is off. Call this about
-    /// once per second even if nothing changed, because an overlap is detected only when the older pod is
-    /// reported again.
+    /// once per second even if nothing changed, because a pod running twice is detected only when the older
+    /// instance is reported again.
     pub fn running(&self, node: &str, pods: &[RunningPod]) {
         let state = &mut *self.state();
         let verdict = state.runtimes.report(node, pods, state.now);

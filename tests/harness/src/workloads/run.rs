@@ -126,7 +126,8 @@ impl Run {
                 stage::converge(&worker).await;
             };
             let mut verdict = with_timeout(&worker, "convergence", converge.boxed()).await;
-            // The history assumes one change per revision, which bulk deletion may violate.
+            // Stop the ledger watches first. Their history check assumes one change per revision, which bulk
+            // deletion may violate.
             self.ledger_watches.abort_all();
             if verdict.is_ok() {
                 verdict = with_timeout(&worker, "tear-down", stage::tear_down(&worker).boxed()).await;
@@ -186,7 +187,8 @@ impl Run {
     }
 }
 
-/// Runs `work` with a timeout. The finding lists all pending conditions.
+/// Runs `work` with a timeout. On timeout, the finding lists all conditions that the workloads were waiting
+/// for.
 async fn with_timeout(worker: &Worker, check: &'static str, work: BoxFuture<'_, ()>) -> Result<(), Finding> {
     tokio::time::timeout(worker.options().wait_timeout, work).await.map_err(|_| {
         let state = worker.monitor().state();

@@ -339,7 +339,7 @@ impl Cluster {
         (0..self.sites.len()).filter_map(led).max().map(|(_, at)| at)
     }
 
-    /// Compares the state hashes of all running members (S5).
+    /// Checks that all running members have the same state hash at the same revision (invariant S5).
     pub fn sample(&mut self) {
         for at in self.sound().collect::<Vec<_>>() {
             let Some(handle) = self.sites[at].handle() else { continue };

@@ -23,14 +23,15 @@ pub const LATENCY_MS: u64 = 4;
 pub const POWER_BACK_MS: u64 = 200;
 /// Maximum number of segments in flight per simulated connection.
 pub const SEGMENTS: usize = 4096;
-/// Sizes with which the entry count triggers state flushes.
+/// Size limits large enough that state flushes are triggered by the number of log entries.
 pub const BY_ENTRIES: Sizes = Sizes {
     log_segment_bytes: 64 << 10,
     log_keep_bytes: 64 << 20,
     log_keep_absent_ms: ABSENT_MS,
     snapshot_bytes: 64 << 20,
 };
-/// Sizes with which the byte count triggers state flushes, and the log retains little.
+/// Size limits small enough that state flushes are triggered by the number of bytes, and that the log retains
+/// few entries.
 pub const BY_BYTES: Sizes = Sizes {
     log_segment_bytes: 8 << 10,
     log_keep_bytes: 16 << 10,
@@ -46,14 +47,15 @@ pub const CLIENTS: usize = 5;
 pub const LESSEES: usize = 1;
 /// Minimum number of successful requests for a valid run.
 pub const CALLS_MIN: usize = 60;
-/// Step limit of the linearizability search. All outcomes are resolved first, so it rarely backtracks.
+/// Step limit of the linearizability search. The search rarely backtracks, because unknown request outcomes
+/// are resolved from the change log first.
 pub const STEPS: u64 = 3_000_000;
 /// Timeout for an operator command, including retries.
 pub const ORDER: Duration = Duration::from_secs(15);
 /// Pause between attempts of an operator command.
 pub const ORDER_PAUSE: Duration = Duration::from_millis(150);
-/// Number of reads sent to a leader during a leadership transfer. They span about the time needed to learn of
-/// the new leader.
+/// Number of reads sent to the old leader during a leadership transfer. They span about the time that it
+/// needs to learn of the new leader.
 pub const HAND_OVER_READS: usize = 12;
 /// Pause between reads during a leadership transfer, longer than a round trip.
 pub const HAND_OVER_PAUSE: Duration = Duration::from_millis(20);

@@ -69,7 +69,8 @@ pub struct ClientState {
     pub orders: Mutex<VecDeque<OperatorCommand>>,
     /// Completed operator commands.
     pub done: Mutex<Vec<OperatorCommand>>,
-    /// Leaders in a transfer, whose incoming peer traffic the driver must now drop.
+    /// Leaders that are transferring leadership, and whose incoming peer traffic the simulation must now
+    /// drop.
     pub deafened: Mutex<Vec<String>>,
     /// Stops the clients.
     pub stop: CancellationToken,

@@ -37,7 +37,7 @@ pub mod wire;
 
 use raft::bugs::Bug;
 
-/// All known bugs; `docs/testing.md` describes each.
+/// All bugs that can be injected to test the simulation itself. `docs/testing.md` describes each.
 pub const BUGS: &[Bug] = &[
     Bug::M1,
     Bug::M2,

@@ -180,7 +180,8 @@ pub fn plan(seed: u64) -> Plan {
         load_ms,
         strikes,
     };
-    // Draw these last, so that existing seeds keep the rest of their plans.
+    // Draw these random values last, so that adding them did not change the rest of the plan for existing
+    // seeds.
     if rng.random_range(0..4) == 0 {
         let at = rng.random_range(100..load_ms - 300);
         plan.strikes.push((at, jump(Fault::ClockJump, &mut rng)));
@@ -214,8 +215,8 @@ pub fn plan(seed: u64) -> Plan {
 
 /// Picks a clock shift of up to an hour in either direction.
 fn jump(fault: fn(FaultTarget, i64) -> Fault, rng: &mut StdRng) -> Fault {
-    let most = *[2_000, 60_000, 3_600_000].choose(rng).expect("the list is not empty");
-    fault(who(rng), rng.random_range(-most..=most))
+    let max = *[2_000, 60_000, 3_600_000].choose(rng).expect("the list is not empty");
+    fault(who(rng), rng.random_range(-max..=max))
 }
 
 fn who(rng: &mut StdRng) -> FaultTarget {

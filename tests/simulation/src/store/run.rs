@@ -42,7 +42,8 @@ pub fn run(plan: &Plan, manner: RunOptions) -> Result<Report, Failure> {
         drop(teller.send(outcome));
     };
     thread.spawn(simulate).expect("a thread starts");
-    // A step that blocks on a later step deadlocks, which only a watchdog thread can detect.
+    // Start a watchdog thread. If a simulation step blocks on something that only a later step can do, the
+    // simulation deadlocks and cannot detect that itself.
     std::thread::spawn(move || {
         wait_for_stall(&REACHED_MS, || std::thread::sleep(STEP_MAX));
         drop(warner.send(Err(reached("liveness: the simulation is hung"))));

@@ -87,7 +87,8 @@ impl Machine {
 }
 
 impl Site {
-    /// Creates an empty machine. If `joins`, it gets its identity from the initial members.
+    /// Creates a machine with empty disks. If `joins` is set, its member joins the existing cluster and gets
+    /// its ID from the initial members.
     pub fn new(
         number: usize,
         plan: &Plan,
@@ -138,7 +139,7 @@ impl Site {
         self.machine.lock().ended.clone()
     }
 
-    /// Discards the data that a crash loses, and returns the number of surviving state batches. The store
+    /// Discards the data that a crash loses, and returns how many unflushed engine writes survive. The store
     /// must be stopped.
     pub fn crash(&self, crash: Crash, keep: impl FnOnce(usize) -> usize) -> usize {
         let mut machine = self.machine.lock();
@@ -269,7 +270,7 @@ impl Site {
     }
 }
 
-/// Reports every change of the member's state to the ledger.
+/// Watches the member's keys and reports every change to the `Ledger`, which checks the invariants.
 async fn report_changes(handle: Handle, ledger: Ledger, number: usize) {
     let mut start = handle.revision().0 + 1;
     while !handle.is_stopped() {

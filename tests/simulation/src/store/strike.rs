@@ -15,8 +15,8 @@ use crate::store::plan::{Fault, FaultTarget};
 /// flip might land in the last write and be mistaken for a torn write.
 const RECORDS_MIN: usize = 40;
 
-/// Number of consecutive votes after each of which a targeted member crashes. Covers its vote for a
-/// candidate, its acceptance of the leader after restarting, and one further vote.
+/// A targeted member crashes after each of this many consecutive votes. This covers its vote for a candidate,
+/// its acceptance of the leader after restarting, and one further vote.
 const VOTES: u32 = 3;
 
 impl Cluster {
@@ -75,7 +75,7 @@ impl Cluster {
         let Some(at) = self.target(fault).and_then(|who| self.who(who)) else { return Ok(false) };
         let mut ms = self.rng.random_range(200..1600);
         if self.rng.random_range(0..3) == 0 {
-            // Long enough for leases to expire.
+            // Extend the fault so that leases expire during it.
             ms += 1500;
         }
         match fault {
@@ -146,7 +146,8 @@ impl Cluster {
             Fault::Transfer(_) | Fault::DeafTransfer(_) => {
                 let (name, deaf) = (self.sites[at].name.clone(), matches!(fault, Fault::DeafTransfer(_)));
                 self.desk.orders.lock().push_back(OperatorCommand::Lead { name, deaf });
-                // `deafen` counts a deaf transfer once it is requested.
+                // A `DeafTransfer` is not counted here. `deafen` counts it once the transfer has been
+                // requested.
                 return Ok(!deaf);
             }
             Fault::CrashAll | Fault::CrashMajority | Fault::Upgrade(_) | Fault::Add => {}
@@ -223,7 +224,8 @@ impl Cluster {
     }
 
     /// Schedules the crash of a member that was set to crash on voting. If the member accepted a leader
-    /// (`leads`), the delay lets it receive entries first. Otherwise it crashes before its candidate can win.
+    /// (`leads`), the crash is delayed until it can have received entries. Otherwise it crashes before the
+    /// candidate it voted for can win.
     pub fn voted(&mut self, at: usize, leads: bool) {
         let pause = self.rng.random_range(if leads { 10..200 } else { 0..8 });
         self.later(pause, ScheduledEvent::Crash(at));

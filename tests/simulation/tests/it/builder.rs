@@ -93,7 +93,8 @@ fn an_idempotent_kube_controller_passes() {
         .run(create_map);
 }
 
-/// In a forked process, a newly spawned thread reuses the test thread's stack.
+/// In a forked process, a newly spawned thread reuses the test thread's stack. Overwriting that stack must
+/// not corrupt the simulation.
 #[test]
 fn blocking_work_leaves_the_simulation_intact() {
     let workload = |client: Client| async move {
@@ -108,7 +109,8 @@ fn nondeterminism_is_reported() {
     let workload = |client: Client| async move {
         create_map(client.clone()).await?;
         let name = format!("pid-{}", std::process::id());
-        // The name of an object to delete is part of the timeline.
+        // The simulation's timeline records the object name of each delete request, so a name that contains
+        // the PID makes two runs of one seed differ.
         _ = Api::<ConfigMap>::default_namespaced(client).delete(&name, &Default::default()).await;
         anyhow::Ok(())
     };

@@ -14,7 +14,7 @@ mod extended {
 
     #[test]
     fn three_servers_keep_the_invariants() {
-        // Half of these seeds use a short log.
+        // Half of these seeds retain so little of the Raft log that a lagging server needs a snapshot.
         let printed = simulate(BINARY, "--seed 56 --seeds 16");
         for scenario in
             ["SlowLeader", "KilledLeader", "ManyTerms", "CutServer", "DeadNode", "LossyNode", "SilentNodes"]

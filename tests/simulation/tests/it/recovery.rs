@@ -46,8 +46,8 @@ mod extended {
         assert!(printed.contains("servers replaced"), "{printed}");
     }
 
-    // Any change to the cluster alters which seeds trigger a bug. Restricting the operations keeps each
-    // search short.
+    // Any change to the cluster's code alters which seeds trigger a bug. Restricting the simulated operations
+    // keeps the search for such a seed short.
     bugs! {
         simulation_tests::RECOVERY_BUGS, 32;
         a_lost_store_founds_an_empty_cluster: R1 from 0 with "--recovery --steps 4 --operations write,scale,lose-server-disk",

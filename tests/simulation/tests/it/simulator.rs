@@ -29,10 +29,10 @@ fn a_paused_process_finds_that_time_has_jumped() {
     let (mut world, log) = (World::new(0), Log::default());
     let (host, ours) = (world.add(SERVER.ip()), log.clone());
     let ticks = async move {
-        let began = Instant::now();
+        let started = Instant::now();
         loop {
             sleep(Duration::from_millis(40)).await;
-            ours.lock().push(began.elapsed().as_millis());
+            ours.lock().push(started.elapsed().as_millis());
         }
     };
     world.spawn(host, || Box::pin(ticks));

@@ -22,7 +22,7 @@ fn check_replay(seed: u64) {
 
 #[test]
 fn a_few_seeds_keep_the_invariants() {
-    // Seed 3 is known to find an acknowledged write that was not durable (M4).
+    // Seed 3 is known to detect injected bug M4, in which an acknowledged write is not durable.
     check_seeds([0, 2, 3]);
 }
 

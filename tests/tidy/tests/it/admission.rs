@@ -3,7 +3,7 @@
 use tidy::{Source, sources};
 
 const DIRECTORY: &str = "control-plane/registry/src/admission/";
-/// The files of the admission chain itself, which are exempt.
+/// The files that implement the admission chain itself, and so may use its private API.
 const SERVER: &[&str] = &["mod.rs", "plugin.rs", "request.rs"];
 
 /// The fields and methods in request.rs that are visible to the plugins' modules but not public.
@@ -13,10 +13,10 @@ fn private_names(request: &Source) -> Vec<&str> {
     names.filter_map(|rest| rest.split([':', '(', '<']).next()).collect()
 }
 
-/// Returns the private request members that a plugin's file uses. A private field may share its name with a
-/// public method.
+/// Returns the private fields and methods of the admission request that a plugin's file uses. A private field
+/// may share its name with a public method.
 fn faults(source: &Source, request: &Source) -> Vec<String> {
-    // Join the lines, because method chains span several.
+    // Join the lines, because a method chain may span several lines.
     let code: String = source.code().map(|(_, line)| line).collect();
     let private = private_names(request);
     let fault = |(at, found): (usize, &str)| {

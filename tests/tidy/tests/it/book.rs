@@ -61,7 +61,8 @@ fn all_rust_in_the_book_is_included_from_compiled_files() {
     }
 }
 
-/// Git hosts render the README without mdbook, so its Rust code must be a copy.
+/// Git hosts render the README without mdbook's includes, so its Rust code must be copied from a compiled
+/// example.
 #[test]
 fn the_rust_in_the_readme_is_copied_from_an_example() {
     let unindented = |code: &str| code.lines().map(str::trim).collect::<Vec<_>>().join("\n");

@@ -7,7 +7,7 @@ use tidy::{
     tokens::{Token, begins, tokens},
 };
 
-/// Directories in which private code follows the rule too.
+/// Directories in which even private code must not use `String` as an error type.
 const STRICT: [&str; 2] = ["control-plane/operations/", "node-agent/"];
 
 /// The line of each `String` error, and whether it is in a public signature.
@@ -34,7 +34,8 @@ fn string_errors(tokens: &[Token<'_>]) -> Vec<(usize, bool)> {
                 scopes.pop();
                 (start, depth) = (at + 1, 0);
             }
-            // A shift operator in a constant looks like unbalanced angle brackets.
+            // Reset the depth at the end of a constant, because a shift operator in its value looks like
+            // unbalanced angle brackets.
             ";" if depth == 0 || has(&["="]) && !has(&["fn"]) => (start, depth) = (at + 1, 0),
             "," if depth == 0 && !has(&["where"]) => start = at + 1,
             _ => depth += nesting(tokens, at),

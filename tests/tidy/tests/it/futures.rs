@@ -8,8 +8,8 @@ use tidy::{
 /// The files with each crate's entry points. Every public async function in them must be `#[boxed]`, unless
 /// it is generic and therefore instantiated by its caller.
 ///
-/// Hot paths such as `raft::Handle` are not listed, because an allocation per write or message costs more
-/// than it saves.
+/// Hot paths such as `raft::Handle` are not listed, because boxing would add an allocation to every write or
+/// message, which outweighs the saving in compilation.
 const ENTRANCES: &[&str] = &[
     "raft/src/node/mod.rs",
     "store/src/server/mod.rs",

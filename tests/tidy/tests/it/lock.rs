@@ -51,7 +51,8 @@ fn unused_dependencies_are_not_built() {
     for (package, features, needed, unneeded) in LEAN {
         let mut cargo = Command::new(env!("CARGO"));
         cargo.args(["tree", "--package", package, "--no-default-features", "--features", features]);
-        // Build as an embedder would, without the flag that unifies workspace features.
+        // Resolve dependencies as an embedding application would, without the flag that unifies workspace
+        // features.
         let built = built_by(cargo.env("CARGO_ENCODED_RUSTFLAGS", ""));
         assert!(built(needed), "{package} with {features:?} builds no {needed}");
         for name in *unneeded {

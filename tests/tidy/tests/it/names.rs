@@ -5,7 +5,7 @@ use tidy::{Source, sources, tokens::begins};
 struct Rule {
     /// Source text that indicates use of the library.
     tokens: &'static [&'static str],
-    /// Prefixes or suffixes of the paths that may use it.
+    /// Prefixes or suffixes of the file paths that may use the library.
     allowed: &'static [&'static str],
     /// The explanation shown for a violation.
     reason: &'static str,
@@ -46,10 +46,11 @@ const RULES: &[Rule] = &[
             "node-agent/src/sys/socket.rs",
             "node-agent/runtime/src/streaming/",
             "node-agent/ingress/",
-            // Passes an externally established connection to tonic.
+            // These files pass connections that they established themselves to tonic.
             "control-plane/operations/src/http.rs",
             "store/client/src/remote/tls.rs",
-            // Serves connections directly, because a put costs about 12% more with tonic's server.
+            // This file serves connections with hyper directly, because a put costs about 12% more with
+            // tonic's server.
             "store/src/server/listeners/transport.rs",
             "bins/",
             "tests/",
@@ -130,7 +131,7 @@ const RULES: &[Rule] = &[
     },
     Rule {
         tokens: &["iter_common_name(", "iter_organization(", "iter_attributes("],
-        // The store does not depend on the control plane.
+        // The store has its own certificate code, because it does not depend on the control plane.
         allowed: &["control-plane/api/src/certificates.rs", "store/src/x509.rs"],
         reason: "C6: whom a certificate names is parsed in one place",
     },
@@ -244,7 +245,8 @@ fn a_name_in_the_wrong_place_is_found() {
     assert_eq!(faults(&source("store/tests/it/main.rs", "env!(\"CARGO_MANIFEST_DIR\")")).len(), 1);
 }
 
-/// A port declared outside the `api` crate is not reserved, so a Service could intercept its traffic.
+/// Only ports declared in the `api` crate are reserved. A Service could intercept the traffic of a listener
+/// on any other port.
 #[test]
 fn listeners_take_their_ports_from_the_api_crate() {
     // The port constants in these files do not belong to listeners. They are netlink attributes, a port

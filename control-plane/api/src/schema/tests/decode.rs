@@ -164,7 +164,8 @@ fn unknown_and_duplicate_fields_are_named_in_the_order_of_the_text() {
 fn objects_that_cannot_round_trip_are_rejected() {
     let reserved = r#"{"data": {"\u0024serde_json::private::RawValue": "1"}}"#;
     assert!(parse_json(reserved.as_bytes()).unwrap_err().to_string().contains("is reserved"));
-    // A patch can also introduce the key.
+    // The type check must also reject the key that `serde_json` reserves, because a patch can add that key
+    // after parsing.
     let patched = json!({"data": {"$serde_json::private::RawValue": 1}});
     assert!(type_error("apps/v1", "ControllerRevision", patched).contains("is reserved"));
     let deep = (0..115).fold(json!(1), |inner, _| json!([inner]));

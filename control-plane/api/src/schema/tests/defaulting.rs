@@ -22,8 +22,8 @@ fn golden(text: &str) {
     let api_version = given["apiVersion"].as_str().expect("apiVersion").to_owned();
     let kind = given["kind"].as_str().expect("kind").to_owned();
     let got = defaulted(&api_version, &kind, given);
-    let shown = serde_json::to_string_pretty(&got).expect("JSON");
-    assert_eq!(got, case["expect"], "got {shown}");
+    let rendered = serde_json::to_string_pretty(&got).expect("JSON");
+    assert_eq!(got, case["expect"], "got {rendered}");
 }
 
 #[test]

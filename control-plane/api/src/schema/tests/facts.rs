@@ -164,7 +164,7 @@ fn loading_takes_milliseconds() {
     let took = begin.elapsed();
     println!("loading took {took:?}");
     assert!(table.kinds().count() > 0);
-    // Allows for a debug build on a busy machine. A release build takes about a tenth as long.
+    // The limit allows for a debug build on a busy machine. A release build takes about a tenth as long.
     assert!(took < Duration::from_millis(500), "loading took {took:?}");
 }
 

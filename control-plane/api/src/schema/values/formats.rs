@@ -88,7 +88,7 @@ fn is_cidr(text: &str) -> bool {
 fn is_date_time(text: &str) -> bool {
     let text = text.to_lowercase();
     let Some((date, time)) = text.split_once('t') else { return false };
-    let below = |part: Option<regex::Match<'_>>, most: &str| part.is_some_and(|part| part.as_str() <= most);
+    let below = |part: Option<regex::Match<'_>>, max: &str| part.is_some_and(|part| part.as_str() <= max);
     date.parse::<jiff::civil::Date>().is_ok()
         && TIME.captures(time).is_some_and(|found| {
             below(found.get(1), "23") && below(found.get(2), "59") && below(found.get(3), "59")

@@ -1,4 +1,4 @@
-//! Validation of set lists, map lists and embedded resources.
+//! Validation of lists whose `x-kubernetes-list-type` is `set` or `map`, and of embedded resources.
 
 use std::cell::OnceCell;
 use std::collections::{BTreeSet, HashMap};
@@ -13,7 +13,8 @@ use crate::status::Cause;
 pub(super) struct OldItems<'a> {
     kind: &'a ListKind,
     items: &'a [Value],
-    /// Built lazily when an item is not found at the same index.
+    /// The old items, indexed by identity. Built lazily, the first time an item is not found at the same
+    /// position in the old list.
     by_identity: OnceCell<HashMap<String, &'a Value>>,
 }
 
@@ -40,10 +41,10 @@ impl<'a> OldItems<'a> {
 
 /// Returns an item's identity as canonical JSON.
 fn identity(kind: &ListKind, item: &Value) -> String {
-    crate::json::canonical(&shown_identity(kind, item))
+    crate::json::canonical(&display_identity(kind, item))
 }
 
-fn shown_identity(kind: &ListKind, item: &Value) -> Value {
+fn display_identity(kind: &ListKind, item: &Value) -> Value {
     match kind {
         ListKind::Atomic | ListKind::Set => item.clone(),
         ListKind::Map { keys } => {
@@ -65,7 +66,7 @@ pub(super) fn duplicates(node: &Node, value: &Value, path: &Path<'_>, causes: &m
         }
         Value::Array(list) => {
             if let Some(kind) = node.list.as_ref().filter(|kind| **kind != ListKind::Atomic) {
-                repeated(list.iter().map(|item| shown_identity(kind, item)), path, causes);
+                repeated(list.iter().map(|item| display_identity(kind, item)), path, causes);
             }
             if let Some(of) = &node.items {
                 for (at, item) in list.iter().enumerate() {

@@ -96,8 +96,8 @@ impl Type {
     }
 }
 
-/// The validation errors for a value, and the number of checks that passed. If all alternatives of a schema
-/// fail, the errors of the alternative that passed the most checks are reported.
+/// The validation errors for a value, and the number of checks that passed. If all `anyOf` or `oneOf`
+/// alternatives fail, the errors of the one that passed the most checks are reported.
 #[derive(Default)]
 struct Findings {
     causes: Vec<Cause>,
@@ -145,7 +145,7 @@ impl Validator {
         causes
     }
 
-    /// Reports duplicates in set and map lists, unless the old object already had any.
+    /// Reports duplicate items in lists of type `set` or `map`, unless the old object already had duplicates.
     fn new_duplicates(&self, new: &Value, old: Option<&Value>) -> Vec<Cause> {
         let duplicates = |object: &Value| {
             let mut causes = Vec::new();
@@ -224,8 +224,8 @@ fn text_of(value: &Value) -> String {
 }
 
 fn type_invalid(path: &Path<'_>, wanted: &str, value: &Value, found: &str) -> Cause {
-    let shown = value.as_str().map_or_else(|| value.to_string(), |text| format!("{text:?}"));
-    let message = format!("Invalid value: {shown}: {path} in body must be of type {wanted}: {found:?}");
+    let rendered = value.as_str().map_or_else(|| value.to_string(), |text| format!("{text:?}"));
+    let message = format!("Invalid value: {rendered}: {path} in body must be of type {wanted}: {found:?}");
     Cause { kind: CauseType::FieldValueTypeInvalid, message, field: path.to_string() }
 }
 
@@ -235,7 +235,7 @@ fn has_type(node: &Node, value: &Value, path: &Path<'_>, found: &mut Findings) -
         if !node.types.is_empty() && !node.nullable {
             found.add(type_invalid(path, &wanted(), &"null".into(), "null"));
         }
-        // Null skips the remaining checks.
+        // The remaining checks do not apply to a null value.
         return false;
     };
     let whole = |value: &Value| value.as_f64().is_some_and(|number| number.fract() == 0.0);
@@ -251,7 +251,8 @@ fn has_type(node: &Node, value: &Value, path: &Path<'_>, found: &mut Findings) -
     fits
 }
 
-/// Checks `allOf`, `anyOf`, `oneOf` and `not`. As upstream, their own errors have no field path.
+/// Checks `allOf`, `anyOf`, `oneOf` and `not`. As in Kubernetes, the errors reported for these keywords
+/// themselves have no field path.
 fn junctors(node: &Node, value: &Value, path: &Path<'_>, found: &mut Findings) {
     let fault = |found: &mut Findings, what: String| {
         let why = format!("{:?} must {what}", path.to_string());

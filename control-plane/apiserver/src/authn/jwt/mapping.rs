@@ -104,8 +104,8 @@ impl<'a> Compiler<'a> {
                 return compiled.map(From::Expression);
             }
             (false, true) => {
-                // Without a prefix, anyone who controls the claim can impersonate any user. The configuration
-                // must therefore disable the prefix explicitly.
+                // Without a prefix, anyone who controls the JWT claim can impersonate any user. The `prefix`
+                // field is therefore required, and must be set to an empty string to opt out.
                 if source.prefix.is_none() && field != "claimMappings.uid" {
                     self.require(&format!("{field}.prefix"), "prefix is required when claim is set. It can be set to an empty string to disable prefixing");
                 }

@@ -4,8 +4,9 @@
 //!   file --config--> issuers      token --issuer's keys (keys)--> claims --mapping--> identity
 //! ```
 //!
-//! The file is upstream's `AuthenticationConfiguration`. A token is handled here if its `iss` matches a
-//! configured issuer. Keys are fetched on first use, and again when a token is signed with an unknown key.
+//! The configuration file is upstream's `AuthenticationConfiguration`. This module handles a token if its
+//! `iss` claim matches a configured issuer. Keys are fetched on first use, and again when a token is signed
+//! with an unknown key.
 
 mod config;
 mod keys;
@@ -115,7 +116,8 @@ fn check_times(claims: &Claims, now: i64) -> Result<(), String> {
     }
 }
 
-/// Decodes the claims without verifying the signature. Use them only to select a verifier.
+/// Decodes a JWT's claims without verifying its signature. Use the result only to choose which issuer
+/// verifies the token.
 pub fn unverified(token: &str) -> Option<Claims> {
     let payload = token.split('.').nth(1)?;
     match api::schema::parse_json(&URL_SAFE_NO_PAD.decode(payload).ok()?).ok()?.value {

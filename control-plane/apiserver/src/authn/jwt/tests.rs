@@ -117,12 +117,12 @@ async fn claims_are_mapped_to_a_user() {
     let provider = Provider::start().await;
     let issuers = provider.trusted(json!({}));
     let token = provider.token(json!({"groups": ["dev", "ops"], "email_verified": true}));
-    let who = issuers.authenticate(&token).await.unwrap().unwrap().caller;
+    let requester = issuers.authenticate(&token).await.unwrap().unwrap().caller;
     assert_eq!(
-        (who.user.as_str(), who.groups),
+        (requester.user.as_str(), requester.groups),
         ("sso:ann@example.com", vec!["dev".into(), "ops".into(), "system:authenticated".into()])
     );
-    assert_eq!(who.extra["authentication.kubernetes.io/credential-id"], ["JTI=7"]);
+    assert_eq!(requester.extra["authentication.kubernetes.io/credential-id"], ["JTI=7"]);
 
     for (claims, why) in [
         (json!({"aud": ["other"]}), "expected audience"),
@@ -174,12 +174,12 @@ async fn expressions_map_and_validate_users() {
     }));
     let now = jiff::Timestamp::now().as_second();
     let claims = json!({"tenant": "blue", "roles": "a,b", "iat": now});
-    let who = issuers.authenticate(&provider.token(claims.clone())).await.unwrap().unwrap().caller;
+    let requester = issuers.authenticate(&provider.token(claims.clone())).await.unwrap().unwrap().caller;
     assert_eq!(
-        (who.user.as_str(), who.uid.as_str(), &who.groups[..2]),
+        (requester.user.as_str(), requester.uid.as_str(), &requester.groups[..2]),
         ("42@blue", "42", &["a".to_owned(), "b".into()][..])
     );
-    assert_eq!(who.extra["example.com/tenant"], ["blue"]);
+    assert_eq!(requester.extra["example.com/tenant"], ["blue"]);
     for (field, value, why) in [
         ("tenant", json!("red"), "required claim tenant value does not match"),
         ("iat", json!(1), "tokens live for a day"),

@@ -19,10 +19,10 @@ pub struct Checked {
     /// The verified claims.
     pub claims: Claims,
     /// The authenticated user.
-    pub who: Identity,
+    pub requester: Identity,
     /// The API server audiences that the token is valid for.
     pub audiences: Vec<String>,
-    /// The revisions of the bound objects at validation time.
+    /// The revisions that the token's service account, pod and Secret had when the token was validated.
     pub seen: BoundRevisions,
     /// The generation of the issuer's keys that verified the token.
     pub generation: u64,
@@ -42,7 +42,8 @@ impl Tokens {
     pub fn insert(&self, digest: Digest, checked: Arc<Checked>) {
         let mut tokens = self.0.write();
         if tokens.len() >= limits::CHECKED_TOKENS_MAX {
-            // Tokens that are still in use are cached again on their next request.
+            // Clearing the whole cache is safe: tokens that are still in use are validated and cached again
+            // on their next request.
             tokens.clear();
         }
         tokens.insert(digest, checked);
@@ -62,7 +63,7 @@ mod tests {
         let claims = Claims { exp, ..Claims::default() };
         Arc::new(Checked {
             claims,
-            who: Identity::default(),
+            requester: Identity::default(),
             audiences: Vec::new(),
             seen: BoundRevisions::default(),
             generation: 0,

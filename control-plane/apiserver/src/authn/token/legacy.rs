@@ -1,7 +1,7 @@
 //! Legacy service account tokens.
 //!
-//! These tokens are stored in Secrets of type `kubernetes.io/service-account-token`. They do not expire: each
-//! is valid while its Secret contains it and its service account exists.
+//! Legacy tokens are stored in Secrets of type `kubernetes.io/service-account-token`. They do not expire:
+//! each is valid while its Secret contains it and its service account exists.
 //!
 //! The claims and rules are those of k8s.io/kubernetes pkg/serviceaccount/legacy.go.
 

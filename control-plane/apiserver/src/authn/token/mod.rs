@@ -134,7 +134,7 @@ pub struct Issuer {
 
 impl Issuer {
     /// Creates an issuer. `name` is its HTTPS URL, and `audiences` are the API server's audiences, which
-    /// default to `name`. The first key signs.
+    /// default to `name`. The first key is used for signing.
     pub fn new(name: &str, audiences: &[String], keys_pem: &[String]) -> Result<Self, KeyError> {
         let audiences = if audiences.is_empty() { vec![name.to_owned()] } else { audiences.to_vec() };
         let keys = ArcSwap::from_pointee(Key::read_all(keys_pem)?);
@@ -159,14 +159,15 @@ impl Issuer {
         self
     }
 
-    /// Replaces the keys. The first key signs.
+    /// Replaces the keys. The first key is used for signing.
     pub fn replace_keys(&self, keys_pem: &[String]) -> Result<(), KeyError> {
         self.keys.store(Arc::new(Key::read_all(keys_pem)?));
         self.generation.fetch_add(1, Ordering::SeqCst);
         Ok(())
     }
 
-    /// The number of key replacements. A token verified in an earlier generation must be verified again.
+    /// The number of times the signing keys have been replaced. A cached token that was verified at a lower
+    /// count must be verified again.
     pub fn generation(&self) -> u64 {
         self.generation.load(Ordering::SeqCst)
     }
@@ -236,8 +237,8 @@ impl Issuer {
         Ok(claims)
     }
 
-    /// Returns the requested audiences that the claims include. An empty request means the API server's
-    /// audiences.
+    /// Returns the audiences in `requested` that the token's claims include. If `requested` is empty, the API
+    /// server's audiences are used.
     pub fn audiences_of(&self, claims: &Claims, requested: &[String]) -> Vec<String> {
         let requested = if requested.is_empty() { &self.audiences[..] } else { requested };
         requested.iter().filter(|a| claims.aud.contains(a)).cloned().collect()

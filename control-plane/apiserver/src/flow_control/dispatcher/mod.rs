@@ -41,7 +41,7 @@ pub(super) struct Request {
     /// The hash of the request's flow.
     pub(super) flow: u64,
     pub(super) seats: usize,
-    /// A lower bound on the level's queue length limit, for this request only.
+    /// For this request only, the priority level's queue length limit is raised to at least this value.
     pub(super) queue_length_min: usize,
 }
 
@@ -66,7 +66,7 @@ pub(super) struct Arrival<W> {
 pub(super) enum Rejection {
     /// No seat is free, and the level has no queues.
     ConcurrencyLimit,
-    /// All queues in the flow's shuffle-sharding hand are full.
+    /// All queues that shuffle sharding assigns to the request's flow are full.
     QueueFull,
     /// The request was queued for too long.
     TimeOut,
@@ -95,8 +95,8 @@ impl<W> Default for Dispatcher<W> {
 }
 
 impl<W> Dispatcher<W> {
-    /// Replaces the levels, matching them by name. A removed level drains its requests without lending or
-    /// borrowing.
+    /// Replaces the priority levels, matching old and new ones by name. A removed level finishes its
+    /// remaining requests, but no longer lends or borrows seats.
     pub(super) fn configure(
         &mut self,
         wanted: &BTreeMap<String, Limits>,
@@ -130,7 +130,7 @@ impl<W> Dispatcher<W> {
         let mut ticket = Ticket { level: id, request, queued: None };
         let Request { flow, seats, queue_length_min } = request;
         let idle = self.lendable_idle();
-        // The level may have been deleted since classification.
+        // The priority level may have been deleted since the request was classified.
         let Some(level) = self.levels.get_mut(&id) else {
             return Ok(Arrival { ticket, dispatched: Vec::new() });
         };
@@ -179,8 +179,8 @@ impl<W> Dispatcher<W> {
         }
     }
 
-    /// The number of seats available for borrowing. Negative while lenders have reclaimed seats that
-    /// borrowers still use.
+    /// The number of idle seats that priority levels may borrow. Negative if a level has reclaimed lent seats
+    /// that another level is still using.
     fn lendable_idle(&self) -> i64 {
         self.levels.values().map(Level::lends).sum()
     }
@@ -193,7 +193,8 @@ impl<W> Level<W> {
         nominal as i64 - self.seats_used.max(nominal - lendable) as i64
     }
 
-    /// The number of seats that this level can take now, given `lendable_idle` borrowable seats server-wide.
+    /// The number of seats that this priority level can use now, given that `lendable_idle` seats can be
+    /// borrowed server-wide.
     fn room(&self, lendable_idle: i64) -> usize {
         let of_others = usize::try_from(lendable_idle - self.lends()).unwrap_or(0);
         let borrowed_max = self.limits.borrowable.map_or(of_others, |limit| limit.min(of_others));

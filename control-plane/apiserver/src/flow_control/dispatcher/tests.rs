@@ -1,6 +1,7 @@
 use super::*;
 
-/// With 16 queues and a hand size of 2, the hands of flows 0, 2 and 4 differ by one queue.
+/// With 16 queues and a hand size of 2, shuffle sharding assigns flows 0, 2 and 4 pairs of queues that differ
+/// by one queue.
 const QUEUING: Queuing = Queuing { queues: 16, hand_size: 2, queue_length_limit: 3 };
 
 /// A test dispatcher that uses each request's flow as its waker.
@@ -30,19 +31,20 @@ impl Fixture {
         self.woken.extend(dispatched);
     }
 
-    fn ask(&mut self, level: &str, request: Request) -> Result<Ticket, Rejection> {
+    fn submit(&mut self, level: &str, request: Request) -> Result<Ticket, Rejection> {
         let arrival = self.dispatcher.arrive(self.ids[level], request, || request.flow)?;
         self.woken.extend(arrival.dispatched);
         Ok(arrival.ticket)
     }
 
     fn arrive(&mut self, level: &str, flow: u64, seats: usize) -> Ticket {
-        self.ask(level, Request { flow, seats, queue_length_min: 0 }).unwrap()
+        self.submit(level, Request { flow, seats, queue_length_min: 0 }).unwrap()
     }
 
     /// Submits requests for `flow` until one is rejected.
     fn flood(&mut self, level: &str, flow: u64) -> Vec<Ticket> {
-        std::iter::from_fn(|| self.ask(level, Request { flow, seats: 1, queue_length_min: 0 }).ok()).collect()
+        std::iter::from_fn(|| self.submit(level, Request { flow, seats: 1, queue_length_min: 0 }).ok())
+            .collect()
     }
 
     fn leave(&mut self, ticket: &Ticket) {
@@ -60,8 +62,8 @@ fn a_flood_fills_its_own_queues_and_another_flow_goes_before_it() {
     let flood = fixture.flood("l", 0);
     assert_eq!(flood.len(), 1 + 2 * 3);
     let more = Request { flow: 0, seats: 1, queue_length_min: 0 };
-    assert_eq!(fixture.ask("l", more).unwrap_err(), Rejection::QueueFull);
-    assert!(fixture.ask("l", Request { queue_length_min: 4, ..more }).is_ok());
+    assert_eq!(fixture.submit("l", more).unwrap_err(), Rejection::QueueFull);
+    assert!(fixture.submit("l", Request { queue_length_min: 4, ..more }).is_ok());
     fixture.arrive("l", 4, 1);
     flood[..3].iter().for_each(|ticket| fixture.leave(ticket));
     assert_eq!(fixture.woken, [0, 0, 4], "each queue has had one turn");
@@ -85,7 +87,7 @@ fn idle_seats_are_lent_and_a_flood_takes_none_from_their_owner() {
     let owned = fixture.flood("lender", 2);
     assert_eq!(owned.len(), 3);
     let more = Request { flow: 2, seats: 1, queue_length_min: 0 };
-    assert_eq!(fixture.ask("lender", more).unwrap_err(), Rejection::ConcurrencyLimit);
+    assert_eq!(fixture.submit("lender", more).unwrap_err(), Rejection::ConcurrencyLimit);
     flood[..2].iter().for_each(|ticket| fixture.leave(ticket));
     assert_eq!(fixture.used("flooded"), 2, "what was taken back is not borrowed again");
     fixture.leave(&owned[0]);

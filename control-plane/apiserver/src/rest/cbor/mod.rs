@@ -7,8 +7,8 @@
 //! | number | shortest integer, or 64-bit float | 16-bit and 32-bit floats |
 //! | array, object | definite length | indefinite length |
 //!
-//! client-go base64-decodes an untagged byte string if the target field holds bytes, so transcoding needs no
-//! schema.
+//! Transcoding needs no schema to tell binary fields from strings, because client-go base64-decodes an
+//! untagged CBOR byte string if the target field holds bytes.
 
 mod decode;
 mod encode;

@@ -88,7 +88,7 @@ fn fuzzed_bodies_become_json_that_survives_a_round_trip() {
     test_support::fuzz(seeds, &|body| {
         let Ok(json) = to_json(body) else { return };
         serde_json::from_slice::<serde::de::IgnoredAny>(&json).expect("the output is JSON");
-        // The JSON parser has its own limits.
+        // Skip documents that exceed the JSON parser's limits.
         let Ok(written) = from_json(&json) else { return };
         let value = |json: &[u8]| api::schema::parse_json(json).unwrap().value;
         assert_eq!(value(&to_json(&written).unwrap()), value(&json));

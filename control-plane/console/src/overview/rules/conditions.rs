@@ -10,7 +10,8 @@ use crate::overview::{
 
 pub(super) fn autoscaler(autoscaler: &Value, context: &Context<'_>) -> Option<String> {
     failing(&autoscaler["status"], &["AbleToScale", "ScalingActive"])
-        // The target was deliberately scaled to zero.
+        // `ScalingDisabled` is not a problem: it means that the autoscaler's target was deliberately scaled
+        // to zero.
         .filter(|condition| condition["reason"] != "ScalingDisabled")
         .find(|condition| {
             condition["reason"] == "FailedGetScale"

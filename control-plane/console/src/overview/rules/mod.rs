@@ -26,12 +26,12 @@ type Check = fn(&Value, &Context<'_>) -> Option<String>;
 
 pub(super) struct Rule {
     reason: &'static str,
-    /// The text that follows the object name in the summary.
+    /// The text that follows the object's name in the problem summary.
     predicate: &'static str,
     check: Check,
     /// A substring used as a prefilter: only objects whose JSON contains it are parsed.
     marker: &'static str,
-    /// Other kinds about which the reported cause reveals information.
+    /// Other kinds that the rule reads. The reported cause may reveal information about them.
     reads: &'static [Kind],
     /// The `reason` to match when looking up Events for more detail.
     event: Option<&'static str>,
@@ -41,8 +41,8 @@ const FALSE: &str = r#""status":"False""#;
 const BOUND: &str = r#""phase":"Bound""#;
 const PENDING: &str = r#""phase":"Pending""#;
 
-/// The rules for built-in kinds. For each object, a caller gets the first finding that the caller is
-/// authorized to see.
+/// The problem detection rules for built-in kinds. For each object, a user is shown the first problem that
+/// they are authorized to see.
 pub(super) const BUILT_IN: &[(Kind, &[Rule])] = &[
     (Kind::SERVICE, SERVICE),
     (Kind::INGRESS, INGRESS),

@@ -11,7 +11,8 @@ use crate::overview::{
 };
 
 pub(super) fn ingress_class(ingress: &Value, context: &Context<'_>) -> Option<String> {
-    // Some controllers serve a class that has no IngressClass.
+    // An Ingress that has an address is being served, even if its IngressClass is missing. Some ingress
+    // controllers work without one.
     if ingress["status"]["loadBalancer"]["ingress"][0].is_object() {
         return None;
     }

@@ -28,7 +28,8 @@ const GENERATED_LABELS: [&str; 2] = ["statefulset.kubernetes.io/pod-name", "apps
 pub(super) fn selector(service: &Value, context: &Context<'_>) -> Option<String> {
     let selector = service["spec"]["selector"].as_object()?;
     let backend = context.services.get(namespace(service), text(&service["metadata"]["name"]))?;
-    // Operators create Services for roles that may have no pods, such as database replicas.
+    // Do not report a Service that has an owner. Operators create Services for roles that may have no pods,
+    // such as database replicas.
     let is_managed = service["metadata"]["ownerReferences"][0].is_object();
     if backend.has_endpoints || backend.is_external || is_managed || selector.is_empty() {
         return None;
@@ -63,7 +64,8 @@ pub(super) fn target_port(service: &Value, context: &Context<'_>) -> Option<Stri
 }
 
 pub(super) fn load_balancer(service: &Value, _: &Context<'_>) -> Option<String> {
-    // A Gateway can work without an address on its Service, and has its own conditions.
+    // Do not report a Gateway's Service: the Gateway can work without a load balancer address, and reports
+    // problems in its own conditions.
     let is_pending = service["spec"]["type"] == "LoadBalancer"
         && service["status"]["loadBalancer"]["ingress"][0].is_null()
         && service["metadata"]["ownerReferences"][0]["kind"] != "Gateway";

@@ -1,8 +1,8 @@
 //! Maintains the [`api::traffic_claims`] table, and records events on Services whose ports are denied.
 //!
-//! Each reconcile runs the same planning as the nodes, starting from the current table, and stores the
-//! resulting claims. A claim therefore lasts as long as its holder requests it. Once a claim is released, the
-//! next reconcile grants it to a waiting claimant.
+//! Each reconcile runs the same planning logic as the nodes, starting from the stored table of port and host
+//! name owners, and stores the result. An owner therefore keeps a port or host name for as long as it
+//! requests it. Once one is released, the next reconcile grants it to another object that is waiting for it.
 
 mod ports;
 
@@ -61,7 +61,7 @@ struct Controller {
     patterns: pattern::Cache,
     has_cloud: bool,
     has_ingress: bool,
-    /// The Service UID and message of each denial in the last reconcile.
+    /// The Services that were denied a port in the last reconcile, as pairs of UID and message.
     reported: Mutex<BTreeSet<(String, String)>>,
 }
 
@@ -161,7 +161,7 @@ impl Reconcile for Controller {
 }
 
 impl Controller {
-    /// Computes the updated claims table.
+    /// Computes the updated table of port and host name owners.
     fn plan(&self, map: Option<&Protected<ConfigMap>>) -> Table {
         let before = traffic_claims::parse(text(map, traffic_claims::CLAIMS));
         let mut services = exposed(&self.services);
@@ -170,7 +170,7 @@ impl Controller {
 
         let known = before.clone().into_iter().chain(table.clone()).collect();
         let mut plan = Plan::new(with_settings(known, map), &self.patterns);
-        // Traffic claims do not depend on backends or certificates.
+        // Plan without backends or certificates, because they do not affect who owns a port or host name.
         let mut backends = Backends::new(&[], &[]);
         plan.add_gateways(&self.gateway_api.objects(&services), &mut backends, &|_| None);
         let ports = traffic_claims::INGRESS_PORTS.map(|port| port as u16);
@@ -234,8 +234,8 @@ fn host_ports(pod: &Pod) -> Vec<String> {
         .collect()
 }
 
-/// Trims the table to `bytes_max` by dropping claims from the namespaces that use the most space. New claims
-/// are dropped before existing ones.
+/// Trims the table of claimed ports and host names to `bytes_max` by dropping entries from the namespaces
+/// that use the most space. New entries are dropped before existing ones.
 fn trimmed(table: Table, before: &Table, bytes_max: usize) -> Table {
     let mut claims: Vec<_> = table.into_iter().collect();
     claims.sort_by_cached_key(|(claim, _)| !before.contains_key(claim));

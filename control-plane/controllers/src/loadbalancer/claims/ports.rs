@@ -11,7 +11,8 @@ use k8s_openapi::api::core::v1::{Service, ServicePort};
 
 use crate::limits;
 
-/// The holder kind for a port that Services use on individual nodes through external IPs.
+/// The owner kind recorded for a port that Services use on individual nodes by listing a node's address in
+/// `externalIPs`.
 const EXTERNAL_IP: &str = "ExternalIP";
 
 /// Computes the Services' port claims during one reconcile.
@@ -59,7 +60,8 @@ impl<'a> Ports<'a> {
         refusal.map_or(Ok(()), Err)
     }
 
-    /// Claims each port on each external IP independently, and returns the first denial.
+    /// Reserves each of the Service's ports on each of its external IPs, continuing after failures. Returns
+    /// the reason for the first denial.
     pub(crate) fn claim_external_ips(&mut self, service: &Service) -> Result<(), String> {
         let texts = service.spec.iter().flat_map(|spec| spec.external_ips.iter().flatten());
         let addresses: BTreeSet<IpAddr> = texts.filter_map(|text| text.parse().ok()).collect();

@@ -38,7 +38,7 @@ impl Materials {
         Self { client: context.client.clone(), secrets, config_maps, known: Mutex::default() }
     }
 
-    /// Runs `plan` repeatedly, fetching the objects that it looks up, until no lookup is missing.
+    /// Runs `plan` repeatedly, fetching the objects that it looks up, until it runs without a cache miss.
     pub async fn with<T>(&self, plan: impl Fn(Lookup<'_>) -> T) -> Result<T, Error> {
         let mut known = self.known.lock().clone();
         let mut current = MaterialCache::new();

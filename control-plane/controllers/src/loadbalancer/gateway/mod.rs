@@ -116,7 +116,8 @@ impl Reconcile for Controller {
     async fn reconcile(&self, _: &()) -> Result<After, Error> {
         let services = if self.followed.gateways.is_empty() { Vec::new() } else { self.services.list() };
         let objects = self.followed.objects(&services);
-        // The statuses do not depend on Service endpoints.
+        // Plan without backends, because the statuses of Gateway API objects do not depend on Service
+        // endpoints.
         let statuses = self
             .materials
             .with(|lookup| {

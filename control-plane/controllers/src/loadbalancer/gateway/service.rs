@@ -33,7 +33,8 @@ const ENDPOINTS_MAX: usize = 1000;
 /// Returns the Service name suggested by the specification, or a UID-based name if that is invalid or taken.
 pub(super) fn name(gateway: &Gateway, find: impl Fn(&str) -> Option<Arc<Service>>) -> String {
     let usual = format!("{}-{}", refs::name(gateway), gateway.spec.gateway_class_name);
-    // The Service of a deleted Gateway with the same name is about to be garbage collected.
+    // The name does not count as taken if the Service belongs to a deleted Gateway with the same name,
+    // because that Service is about to be garbage collected.
     let is_leftover = |service: Arc<Service>| {
         let owner = refs::controller_of(&service.metadata);
         belongs_to_gateway(&service) && owner.is_some_and(|owner| owner.name == refs::name(gateway))

@@ -57,7 +57,7 @@ pub(super) fn of_listeners<K: Object + WithStatus>(object: &K, summary: &Summary
 }
 
 /// Builds the status of a route or policy, preserving other controllers' entries. `list` and `field` name the
-/// entry list and its reference field, which differ between the two.
+/// entry list and its reference field, which differ between routes and policies.
 pub(super) fn of_parents<K: Object + WithStatus>(
     object: &K,
     [list, field]: [&str; 2],

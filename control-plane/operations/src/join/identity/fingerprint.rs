@@ -1,7 +1,8 @@
 //! Machine fingerprints.
 //!
-//! No single property identifies a machine. Disk images copy `/etc/machine-id`, a read-only root gets a new
-//! one at each boot, many boards have no firmware UUID, and some randomize their MAC address at each boot.
+//! Identifies a machine by several properties, because no single one is reliable. Disk images copy
+//! `/etc/machine-id`, a read-only root file system gets a new machine ID at each boot, many boards have no
+//! firmware UUID, and some randomize their MAC address at each boot.
 
 use std::{collections::BTreeSet, fs, path::Path};
 

@@ -35,7 +35,7 @@ use crate::{
 };
 
 pub(super) const FILE: &str = "cluster-id";
-/// Maximum number of restore generations that a node records.
+/// Maximum number of cluster restores that a node remembers. Each is identified by its restore generation.
 const GENERATIONS_MAX: usize = 16;
 
 /// Checks that `api` is the cluster recorded in `data_dir`, and that the Node has not moved to another
@@ -48,19 +48,21 @@ pub async fn verify(api: &Client, data_dir: &Path, name: &str) -> Result<String,
     let (namespace, node) = tokio::join!(api.get::<Namespace>("", "kube-system"), api.find::<Node>("", name));
     let file = data_dir.join(FILE);
     let record = follow(&read(&file)?.unwrap_or_default(), &namespace?, &file)?;
-    // A lower generation is allowed: it indicates a restored or recreated Node.
+    // A higher machine generation on the Node means that another machine took it over. A lower one is
+    // allowed, because it indicates a restored or recreated Node.
     if node?.as_ref().map_or(0, generation) > Record::read(data_dir)?.generation {
         return Err(Mismatch::Superseded(name.to_owned()).into());
     }
     Ok(record)
 }
 
-/// Updates the content of `file` for the cluster with this `kube-system` namespace.
+/// Returns the new contents of the node's `cluster-id` file, given its current contents (`record`) and the
+/// cluster's `kube-system` namespace.
 ///
-/// Restore generations are derived from clocks, so a generation that the node has not seen indicates a new
-/// restore even if its value is lower. A cluster is rejected as outdated only if the namespace's revision is
-/// below the last accepted generation. A restore raises that revision above the generation, so editing or
-/// removing the generation annotation cannot lock out a node.
+/// Each restore stamps `kube-system` with a generation derived from a clock, so an unknown generation
+/// indicates a new restore even if its value is lower. A cluster is rejected as outdated only if the
+/// namespace's revision is below the last generation that the node accepted. A restore raises that revision
+/// above its generation, so editing or removing the generation annotation cannot lock out a node.
 fn follow(record: &str, namespace: &Namespace, file: &Path) -> Result<String, Mismatch> {
     let (metadata, mut words) = (&namespace.metadata, record.split_whitespace());
     let id = metadata.uid.clone().unwrap_or_default();
@@ -117,7 +119,8 @@ impl Guard {
         Ok(&**self.api.objects())
     }
 
-    /// Concurrent callers share one verification, which starts after all of them have arrived.
+    /// Verifies the identity of the cluster and the Node. Concurrent callers share one verification, which
+    /// starts after all of them have arrived.
     async fn verify(&self) -> Result<(), Status> {
         let arrived = self.started.load(SeqCst);
         let mut last = self.last.lock().await;

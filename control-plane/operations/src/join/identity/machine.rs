@@ -1,4 +1,8 @@
-//! Decides whether this machine may use a data directory, and transfers a node's identity to this machine.
+//! Prevents two machines from running as the same node or server, for example after a VM is cloned.
+//!
+//! A data directory holds credentials, so its `machine.json` records a fingerprint of the machine that owns
+//! it. A machine with a copy of the directory refuses to start. If the directory was moved instead, the new
+//! machine can become its owner and take over the existing Node object.
 
 use std::{
     io,
@@ -27,7 +31,8 @@ pub(super) const FILE: &str = "machine.json";
 const PORTS: [u16; 2] = [SERVER_PORT, api::listeners::AGENT.port];
 /// Connect timeout for each probed port.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long to watch the Lease for renewals. A running agent renews it twice in this time.
+/// How long to watch a Node's Lease for renewals before taking the Node over. A running agent renews it twice
+/// in this time.
 const LEASE_SILENCE: Duration = Duration::from_secs(25);
 
 /// Contents of `machine.json`.
@@ -35,13 +40,15 @@ const LEASE_SILENCE: Duration = Duration::from_secs(25);
 #[serde(default, rename_all = "camelCase")]
 pub(super) struct Record {
     owner: Fingerprint,
-    /// The Node's [`GENERATION`] when the owning machine took it over.
+    /// The value of the Node's [`GENERATION`] annotation when the machine that owns this data directory took
+    /// the Node over.
     pub(super) generation: u64,
-    /// Whether the original machine was seen running. Without this, a clone would take over when the original
-    /// reboots.
+    /// Whether this data directory is known to be a copy, because its original machine was seen running.
+    /// Without this flag, the copy would take over the Node when the original reboots.
     is_copy: bool,
-    /// Whether `machine.json` was corrupt. This machine then becomes the owner only if no other machine is
-    /// found using the same identity.
+    /// Whether `machine.json` could not be parsed, so the owner's fingerprint is lost. The directory is then
+    /// treated as possibly moved: before claiming it, this machine checks that no machine responds at the
+    /// previous address and, for a node, that no other agent is renewing the Node's Lease.
     is_owner_unknown: bool,
     /// The machine on which [`adopt`] was run. Cleared once that machine becomes the owner.
     adopted_by: Option<Fingerprint>,
@@ -186,7 +193,8 @@ pub(crate) async fn take_over(
     }
     let next = current.max(record.generation).saturating_add(1);
     if let Some(node) = node {
-        // Use a conditional update, so that only one of several copies wins.
+        // Use a conditional update, so that if several machines have copies of the data directory, only one
+        // takes over the Node.
         api.merge_if_unchanged(&node, json!({"metadata": {"annotations": {GENERATION: next.to_string()}}}))
             .await?;
     }

@@ -66,8 +66,8 @@ pub enum Mismatch {
     ReplacedCluster(PathBuf),
 }
 
-/// Deletes a node's identity records before it joins. If this machine owns or has adopted the directory, its
-/// generation is kept, because the Node object may still exist.
+/// Deletes a node's identity records before it joins. If this machine owns or has adopted the data directory,
+/// the recorded machine generation is kept, because the Node object may still exist.
 pub(crate) fn reset(data_dir: &std::path::Path) -> Result<(), FileError> {
     if !matches!(machine::ownership(data_dir), Some(Ownership::Owner | Ownership::Adopted)) {
         remove(&data_dir.join(machine::FILE))?;

@@ -1,4 +1,4 @@
-//! Mutual TLS between holders of the shared secret.
+//! Mutual TLS between replicas that know the same shared secret.
 //!
 //! Every replica derives the same Ed25519 key from the secret, presents a self-signed certificate for it, and
 //! trusts only that key. A message is a big-endian `u32` length followed by that many bytes of JSON.

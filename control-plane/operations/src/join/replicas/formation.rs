@@ -104,7 +104,7 @@ impl Formation {
         }
     }
 
-    /// Polls all peers and admits those that are waiting. Never returns.
+    /// Polls all peers, and adds the replicas that have no data and are waiting to join. Never returns.
     pub(super) async fn admit_all(&self, members: &Members) {
         loop {
             for peer in &self.replicas.peers {
@@ -143,8 +143,8 @@ impl Formation {
         let mut connections = FuturesUnordered::new();
         loop {
             tokio::select! {
-                // Prefer a completed admission: reporting the status again would replace the member a second
-                // time.
+                // Handle a received join response before accepting new connections. If this replica reported
+                // again that it has no data, the leader would replace its member a second time.
                 biased;
                 Some(result) = connections.next() => match result {
                     Ok(admitted) => return admitted,

@@ -10,7 +10,8 @@
 //!   same list. This replica then creates the cluster.
 //!
 //! A replica that has data or is down never reports an unused directory, so a single surviving disk prevents
-//! a second cluster (invariant D2). Only the process listening at a member's URL can replace that member.
+//! the creation of a second cluster (invariant D2). Only the process listening at a member's URL can replace
+//! that member.
 
 mod channel;
 mod formation;
@@ -30,7 +31,8 @@ use crate::{
     options::peer_host,
 };
 
-/// Minimum secret length. The handshake allows offline guessing, so a password is not enough.
+/// Minimum length of the shared secret. The TLS handshake lets an attacker test guesses offline, so an
+/// ordinary password is too weak.
 const SECRET_BYTES_MIN: usize = 32;
 
 /// The configuration that all replicas of a service share.
@@ -133,7 +135,8 @@ impl Replicas {
         Ok(options)
     }
 
-    /// Admits waiting replicas whenever this server is the leader. Runs until the future is dropped.
+    /// While this server is the leader, adds the replicas that are waiting to join the cluster. Runs until
+    /// the future is dropped.
     #[boxed]
     pub async fn admit(self, members: Members) -> Result<(), Error> {
         Formation::new(&self)?.admit_all(&members).await;
@@ -142,10 +145,10 @@ impl Replicas {
 
     /// Waits until a majority of the replicas, including this one, are voters.
     ///
-    /// A replica that started without data must not report readiness before then, for two reasons. A new
-    /// cluster might exist on only one disk, and losing that disk would cause the cluster to be created
-    /// again. A rolling update might also stop the next replica while the quorum still depends on that
-    /// replica.
+    /// A replica that started without data must not report readiness until this future completes, for two
+    /// reasons. A new cluster might exist on only one disk, and losing that disk would cause the cluster to
+    /// be created again. A rolling update might also stop the next replica while the quorum still depends on
+    /// that replica.
     #[boxed]
     pub async fn majority(self, member: store::Handle) {
         let voters = || member.raft().status().members.values().filter(|(_, votes)| *votes).count();

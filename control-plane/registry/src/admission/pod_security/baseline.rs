@@ -75,9 +75,9 @@ pub(super) fn app_armor(pod: Pod<'_>, _: u64) -> Option<Finding> {
     }
     let values: Vec<&str> = kinds.into_iter().chain(annotations.iter().map(String::as_str)).collect();
     (!setters.is_empty()).then(|| {
-        let who = setters.join(" and ");
+        let subject = setters.join(" and ");
         let detail =
-            format!("{who} must not set AppArmor profile type to {}", quoted(values.iter().copied()));
+            format!("{subject} must not set AppArmor profile type to {}", quoted(values.iter().copied()));
         Finding::new(plural("forbidden AppArmor profile", values.len()), detail)
     })
 }
@@ -149,8 +149,8 @@ pub(super) fn host_ports(pod: Pod<'_>, _: u64) -> Option<Finding> {
 }
 
 /// Returns "uses" or "use" to agree with the number of subjects.
-pub(super) fn uses(who: &[&str]) -> &'static str {
-    if who.len() == 1 { "uses" } else { "use" }
+pub(super) fn uses(subject: &[&str]) -> &'static str {
+    if subject.len() == 1 { "uses" } else { "use" }
 }
 
 /// Forbids `host` in probes and lifecycle handlers, which would direct the node's requests to targets other
@@ -169,8 +169,8 @@ pub(super) fn hosts_of_probes(pod: Pod<'_>, _: u64) -> Option<Finding> {
     let containers: Vec<&str> = containers.into_iter().collect::<BTreeSet<_>>().into_iter().collect();
     (!containers.is_empty()).then(|| {
         let hosts: Vec<&str> = hosts.into_iter().collect();
-        let (who, what) = (named("container", &containers), named("probe or lifecycle host", &hosts));
-        Finding::new("probe or lifecycle host", format!("{who} {} {what}", uses(&containers)))
+        let (subject, what) = (named("container", &containers), named("probe or lifecycle host", &hosts));
+        Finding::new("probe or lifecycle host", format!("{subject} {} {what}", uses(&containers)))
     })
 }
 
@@ -178,8 +178,8 @@ pub(super) fn privileged(pod: Pod<'_>, _: u64) -> Option<Finding> {
     let containers = pod
         .containers_that(|container| container.at("/securityContext/privileged") == Some(&Value::Bool(true)));
     (!containers.is_empty()).then(|| {
-        let who = named("container", &containers);
-        Finding::new("privileged", format!("{who} must not set securityContext.privileged=true"))
+        let subject = named("container", &containers);
+        Finding::new("privileged", format!("{subject} must not set securityContext.privileged=true"))
     })
 }
 
@@ -192,10 +192,10 @@ pub(super) fn proc_mount(pod: Pod<'_>, _: u64) -> Option<Finding> {
         kind.is_some()
     });
     (!containers.is_empty()).then(|| {
-        let who = named("container", &containers);
+        let subject = named("container", &containers);
         Finding::new(
             "procMount",
-            format!("{who} must not set securityContext.procMount to {}", quoted(kinds)),
+            format!("{subject} must not set securityContext.procMount to {}", quoted(kinds)),
         )
     })
 }
@@ -219,8 +219,11 @@ pub(super) fn selinux(pod: Pod<'_>, minor: u64) -> Option<Finding> {
     faults.extend(user.then(|| "user may not be set".to_owned()));
     faults.extend(role.then(|| "role may not be set".to_owned()));
     (!setters.is_empty()).then(|| {
-        let (who, what) = (setters.join(" and "), faults.join("; "));
-        Finding::new("seLinuxOptions", format!("{who} set forbidden securityContext.seLinuxOptions: {what}"))
+        let (subject, what) = (setters.join(" and "), faults.join("; "));
+        Finding::new(
+            "seLinuxOptions",
+            format!("{subject} set forbidden securityContext.seLinuxOptions: {what}"),
+        )
     })
 }
 
@@ -239,16 +242,17 @@ pub(super) fn seccomp_annotations(pod: Pod<'_>, _: u64) -> Option<Finding> {
     let bad: BTreeSet<String> = bad.map(|(key, value)| format!("{key}={value:?}")).collect();
     (!bad.is_empty()).then(|| {
         let noun = plural("annotation", bad.len());
-        let shown: Vec<String> = bad.into_iter().collect();
-        Finding::new("seccompProfile", format!("forbidden {noun} {}", shown.join(", ")))
+        let rendered: Vec<String> = bad.into_iter().collect();
+        Finding::new("seccompProfile", format!("forbidden {noun} {}", rendered.join(", ")))
     })
 }
 
 pub(super) fn seccomp(pod: Pod<'_>, _: u64) -> Option<Finding> {
     let (setters, kinds) = profiles(pod, "seccompProfile");
     (!setters.is_empty()).then(|| {
-        let who = setters.join(" and ");
-        let detail = format!("{who} must not set securityContext.seccompProfile.type to {}", quoted(kinds));
+        let subject = setters.join(" and ");
+        let detail =
+            format!("{subject} must not set securityContext.seccompProfile.type to {}", quoted(kinds));
         Finding::new("seccompProfile", detail)
     })
 }
@@ -263,10 +267,10 @@ pub(super) fn host_process(pod: Pod<'_>, _: u64) -> Option<Finding> {
     let setters =
         pod.setters(|context| context.at("/windowsOptions/hostProcess") == Some(&Value::Bool(true)));
     (!setters.is_empty()).then(|| {
-        let who = setters.join(" and ");
+        let subject = setters.join(" and ");
         Finding::new(
             "hostProcess",
-            format!("{who} must not set securityContext.windowsOptions.hostProcess=true"),
+            format!("{subject} must not set securityContext.windowsOptions.hostProcess=true"),
         )
     })
 }

@@ -122,8 +122,8 @@ mod tests {
             "exemptions": {"usernames": ["ann"], "runtimeClasses": ["kata"], "namespaces": ["kube-system"]},
         }));
         let policy = configuration.unwrap().policy();
-        let shown = format!("{} {} {}", policy.enforce, policy.audit, policy.warn);
-        assert_eq!(shown, "baseline:v1.30 privileged:latest restricted:latest");
+        let rendered = format!("{} {} {}", policy.enforce, policy.audit, policy.warn);
+        assert_eq!(rendered, "baseline:v1.30 privileged:latest restricted:latest");
         assert!(read(json!({})).unwrap().policy().is_privileged());
     }
 

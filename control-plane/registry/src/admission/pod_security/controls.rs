@@ -33,12 +33,14 @@ const fn control(level: Level, id: &'static str, versions: &'static [(u64, Check
     Control { id, level, versions, spared: None, replaces: "" }
 }
 
-/// Windows pods cannot set Linux-specific fields.
+/// Returns whether the pod runs on Windows. Such pods are exempt from controls that require Linux-specific
+/// fields, which they cannot set.
 fn is_for_windows(pod: Pod<'_>) -> bool {
     text(pod.spec, "/os/name") == "windows"
 }
 
-/// Root in a user namespace is unprivileged on the host.
+/// Returns whether the pod has its own user namespace. Some controls exempt such pods, because their root
+/// user is unprivileged on the host.
 fn has_user_namespace(pod: Pod<'_>) -> bool {
     flag(pod.spec, "hostUsers") == Some(false)
 }
@@ -137,11 +139,11 @@ impl Verdict {
 
     /// Returns the reasons with details, such as `privileged (container "a" must not ...), hostPort (...)`.
     pub(super) fn details(&self) -> String {
-        let shown = |finding: &Finding| match finding.detail.as_str() {
+        let render = |finding: &Finding| match finding.detail.as_str() {
             "" => finding.reason.to_string(),
             detail => format!("{} ({detail})", finding.reason),
         };
-        self.0.iter().map(shown).collect::<Vec<_>>().join(", ")
+        self.0.iter().map(render).collect::<Vec<_>>().join(", ")
     }
 }
 

@@ -75,7 +75,7 @@ pub(super) async fn check(request: &Request<'_>, object: &Value) -> Result<(), S
     }
     let policy = match policy(request).await? {
         Some(policy) => policy,
-        // Fail closed: the namespace's policy is unknown.
+        // The namespace was not found, so its Pod Security policy is unknown. Fail closed and reject the pod.
         None if is_pod => {
             return Err(Status::internal(format!("failed to lookup namespace {:?}", request.namespace())));
         }
@@ -122,8 +122,8 @@ fn has_exempt_class(request: &Request<'_>, spec: &Value) -> bool {
     request.server_options().pod_security.exemptions.runtime_classes.iter().any(|exempt| exempt == class)
 }
 
-/// Whether an update changes the pod's containers or images. No field covered by the standards can change
-/// otherwise.
+/// Whether an update changes the pod's containers or images. All other fields that the Pod Security Standards
+/// cover are immutable.
 fn changes_containers(old: &Value, new: &Value) -> bool {
     let images = |pod: &Value, list: &str| -> Vec<(String, String)> {
         let containers = items(pod.at(list));

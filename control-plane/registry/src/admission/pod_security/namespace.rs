@@ -108,12 +108,12 @@ impl Found {
                 "existing pods in namespace {namespace:?} violate the new PodSecurity enforce level \"{enforce}\""
             ));
         }
-        let shown = |(reasons, (name, count)): (String, (String, usize))| match count {
+        let render = |(reasons, (name, count)): (String, (String, usize))| match count {
             1 => format!("{name}: {reasons}"),
             2 => format!("{name} (and 1 other pod): {reasons}"),
             _ => format!("{name} (and {} other pods): {reasons}", count - 1),
         };
-        let mut each: Vec<String> = self.0.into_iter().map(shown).collect();
+        let mut each: Vec<String> = self.0.into_iter().map(render).collect();
         each.sort_unstable();
         warnings.extend(each);
         warnings

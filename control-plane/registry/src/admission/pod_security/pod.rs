@@ -1,4 +1,4 @@
-//! Pod accessors and message formatting shared by the controls.
+//! Pod accessors and message formatting shared by the Pod Security checks.
 
 use std::borrow::Cow;
 
@@ -55,8 +55,8 @@ impl<'a> Pod<'a> {
         annotations.map(|(key, value)| (key.as_str(), value.as_str().unwrap_or("")))
     }
 
-    /// Describes the pod and containers whose security context matches the predicate, such as `pod` and
-    /// `containers "a", "b"`. The pod is checked first.
+    /// Returns message fragments, such as `pod` and `containers "a", "b"`, that name each place where the
+    /// security context matches the predicate. The pod comes before its containers.
     pub(super) fn setters(self, mut holds: impl FnMut(&'a Value) -> bool) -> Vec<String> {
         let mut setters = Vec::new();
         if object(self.spec, "securityContext").is_some_and(&mut holds) {
@@ -81,7 +81,7 @@ pub(super) fn flag(parent: &Value, field: &str) -> Option<bool> {
     parent.get(field)?.as_bool()
 }
 
-/// A violation of one control.
+/// A violation of one control of the Pod Security Standards.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Finding {
     /// A short reason that does not depend on the pod.

@@ -11,7 +11,7 @@ use super::{
 };
 use crate::strategy::rules::{items, text};
 
-/// Allowed volume types, which belong to the pod or were granted to its namespace.
+/// The allowed volume types. Their storage either belongs to the pod or was granted to the pod's namespace.
 const VOLUMES: [&str; 9] = [
     "configMap",
     "csi",
@@ -23,7 +23,7 @@ const VOLUMES: [&str; 9] = [
     "projected",
     "secret",
 ];
-/// All other volume types in the API.
+/// The volume types that the `restricted` level forbids: all types that are not in `VOLUMES`.
 const RESTRICTED_VOLUMES: [&str; 21] = [
     "hostPath",
     "gcePersistentDisk",
@@ -53,8 +53,8 @@ pub(super) fn privilege_escalation(pod: Pod<'_>, _: u64) -> Option<Finding> {
         container.at("/securityContext/allowPrivilegeEscalation") != Some(&Value::Bool(false))
     });
     (!containers.is_empty()).then(|| {
-        let who = named("container", &containers);
-        let detail = format!("{who} must set securityContext.allowPrivilegeEscalation=false");
+        let subject = named("container", &containers);
+        let detail = format!("{subject} must set securityContext.allowPrivilegeEscalation=false");
         Finding::new("allowPrivilegeEscalation != false", detail)
     })
 }
@@ -65,11 +65,11 @@ pub(super) fn capabilities(pod: Pod<'_>, _: u64) -> Option<Finding> {
     });
     let mut faults = Vec::new();
     if !keeping.is_empty() {
-        let who = named("container", &keeping);
-        faults.push(format!("{who} must set securityContext.capabilities.drop=[\"ALL\"]"));
+        let subject = named("container", &keeping);
+        faults.push(format!("{subject} must set securityContext.capabilities.drop=[\"ALL\"]"));
     }
-    if let Some((who, added)) = adding(pod, &["NET_BIND_SERVICE"]) {
-        faults.push(format!("{who} must not include {added} in securityContext.capabilities.add"));
+    if let Some((subject, added)) = adding(pod, &["NET_BIND_SERVICE"]) {
+        faults.push(format!("{subject} must not include {added} in securityContext.capabilities.add"));
     }
     (!faults.is_empty()).then(|| Finding::new("unrestricted capabilities", faults.join("; ")))
 }
@@ -84,8 +84,8 @@ pub(super) fn volumes(pod: Pod<'_>, _: u64) -> Option<Finding> {
         let names: Vec<&str> = bad.iter().map(|volume| text(volume, "/name")).collect();
         let kinds = bad.iter().map(|volume| has(volume, &RESTRICTED_VOLUMES).unwrap_or("unknown"));
         let kinds: Vec<&str> = kinds.collect::<BTreeSet<_>>().into_iter().collect();
-        let (who, what) = (named("volume", &names), named("restricted volume type", &kinds));
-        Finding::new("restricted volume types", format!("{who} {} {what}", uses(&names)))
+        let (subject, what) = (named("volume", &names), named("restricted volume type", &kinds));
+        Finding::new("restricted volume types", format!("{subject} {} {what}", uses(&names)))
     })
 }
 
@@ -93,17 +93,21 @@ pub(super) fn run_as_non_root(pod: Pod<'_>, _: u64) -> Option<Finding> {
     const REASON: &str = "runAsNonRoot != true";
     let setters = pod.setters(|context| flag(context, "runAsNonRoot") == Some(false));
     if !setters.is_empty() {
-        let who = setters.join(" and ");
-        return Some(Finding::new(REASON, format!("{who} must not set securityContext.runAsNonRoot=false")));
+        let subject = setters.join(" and ");
+        return Some(Finding::new(
+            REASON,
+            format!("{subject} must not set securityContext.runAsNonRoot=false"),
+        ));
     }
-    let says = |of: &Value| object(of, "securityContext").and_then(|context| flag(context, "runAsNonRoot"));
-    if says(pod.spec).is_some() {
+    let setting =
+        |of: &Value| object(of, "securityContext").and_then(|context| flag(context, "runAsNonRoot"));
+    if setting(pod.spec).is_some() {
         return None;
     }
-    let silent = pod.containers_that(|container| says(container).is_none());
+    let silent = pod.containers_that(|container| setting(container).is_none());
     (!silent.is_empty()).then(|| {
-        let who = named("container", &silent);
-        Finding::new(REASON, format!("pod or {who} must set securityContext.runAsNonRoot=true"))
+        let subject = named("container", &silent);
+        Finding::new(REASON, format!("pod or {subject} must set securityContext.runAsNonRoot=true"))
     })
 }
 
@@ -124,8 +128,8 @@ pub(super) fn seccomp_set(pod: Pod<'_>, minor: u64) -> Option<Finding> {
     }
     let silent = pod.containers_that(|container| !has(container));
     (!silent.is_empty()).then(|| {
-        let who = named("container", &silent);
+        let subject = named("container", &silent);
         let must = "must set securityContext.seccompProfile.type to \"RuntimeDefault\" or \"Localhost\"";
-        Finding::new("seccompProfile", format!("pod or {who} {must}"))
+        Finding::new("seccompProfile", format!("pod or {subject} {must}"))
     })
 }

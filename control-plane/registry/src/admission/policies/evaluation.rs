@@ -55,8 +55,8 @@ impl<'a> EvaluationContext<'a> {
         }
     }
 
-    /// Returns the bindings for validations and mutations, including `variables`. Variables are evaluated in
-    /// order and can reference earlier ones.
+    /// Returns the CEL variable bindings for a policy's validations and mutations, including `variables`. The
+    /// policy's variables are evaluated in order and can reference earlier ones.
     pub(super) fn with_variables(&self, policy: &'a Policy, budget: &mut Budget) -> Bindings<'a> {
         let mut fields: Vec<(String, Result<CelValue<'a>, EvaluationError>)> = Vec::new();
         for (name, variable) in &policy.expressions.variables {

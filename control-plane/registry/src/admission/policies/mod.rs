@@ -36,7 +36,8 @@ struct Compiled {
     mutating: CompiledCache,
 }
 
-/// Returns the bound policies. The previous set applies while a watch cache is reloading.
+/// Returns the policies that have a binding. While a watch cache is reloading, returns the previously
+/// compiled set.
 pub(super) async fn current(request: &Request<'_>, kind: Kind) -> Result<Policies, Status> {
     let compiled = request.server_state::<Compiled>();
     let configured = match kind {
@@ -54,7 +55,8 @@ pub(super) async fn current(request: &Request<'_>, kind: Kind) -> Result<Policie
 struct Invocation<'p> {
     policy: &'p Policy,
     binding: &'p Binding,
-    /// The index of the equivalent resource that the policy matched.
+    /// The resource that the policy matched, as an index into the list of the requested resource and its
+    /// equivalent resources.
     resource_index: usize,
     /// The parameter object, or null if the policy has none.
     parameters: Value,
@@ -66,7 +68,8 @@ struct Denial {
     reason: Option<Reason>,
 }
 
-/// Returns the invocations that match a request, in order. Configuration errors are reported to `fails`.
+/// Returns the policy evaluations that a request requires, in order: one per matching binding and parameter
+/// object. Configuration errors are reported to `fails`.
 async fn invocations<'p>(
     request: &Request<'_>,
     subject: &Subject<'_>,
@@ -119,7 +122,7 @@ fn refuse(request: &Request<'_>, message: String, reason: Option<Reason>) -> Sta
     status
 }
 
-/// Runs one round of the mutating phase.
+/// Applies the matching MutatingAdmissionPolicies, as one round of mutating admission.
 pub(super) async fn mutate(request: &Request<'_>, object: &mut Value) -> Result<(), Status> {
     let state = request.state::<Mutex<Option<Mutation>>>();
     let earlier = state.lock().take();

@@ -21,7 +21,7 @@ use crate::{
     tree::copy,
 };
 
-/// The mutating policy state of one request, shared by both rounds.
+/// The mutating policy state of one request, shared by both rounds of mutating admission.
 pub(in crate::admission) struct Mutation {
     policies: Policies,
     /// Whether this is the second round, which runs only policies with `reinvocationPolicy: IfNeeded`.
@@ -50,13 +50,13 @@ impl Mutation {
         }
         let subject = Subject::of(request);
         let mut refused: Option<String> = None;
-        let who = |policy: &str, binding: Option<&str>| match binding {
+        let policy_label = |policy: &str, binding: Option<&str>| match binding {
             Some(binding) => format!("policy '{policy}' with binding '{binding}' denied request"),
             None => format!("policy {policy:?} denied request"),
         };
         let fails = |policy: &super::Policy, binding: Option<&super::Binding>, message: String| {
             if !policy.ignores_failure {
-                let by = who(&policy.name, binding.map(|binding| binding.name.as_str()));
+                let by = policy_label(&policy.name, binding.map(|binding| binding.name.as_str()));
                 refused.get_or_insert(format!("{by}: {message}"));
             }
         };
@@ -67,7 +67,7 @@ impl Mutation {
             if let Err(why) = change(request, &subject, invocation, object).await?
                 && !policy.ignores_failure
             {
-                refused.get_or_insert(format!("{}: {why}", who(&policy.name, Some(&binding.name))));
+                refused.get_or_insert(format!("{}: {why}", policy_label(&policy.name, Some(&binding.name))));
             }
         }
         match refused {

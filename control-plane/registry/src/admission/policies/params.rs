@@ -17,8 +17,8 @@ pub(super) async fn collect(
     let Some(kind) = policy.parameters.as_ref().filter(|_| reference.is_object()) else {
         return Ok(vec![Value::Null]);
     };
-    let shown = format!("&ParamKind{{APIVersion:{},Kind:{},}}", kind.api_version(), kind.kind);
-    let row = request.resource_of(kind).ok_or_else(|| format!("paramKind kind `{shown}` not known"))?;
+    let rendered = format!("&ParamKind{{APIVersion:{},Kind:{},}}", kind.api_version(), kind.kind);
+    let row = request.resource_of(kind).ok_or_else(|| format!("paramKind kind `{rendered}` not known"))?;
     let given = text(reference, "/namespace");
     let namespace = match (row.namespaced, given, request.namespace()) {
         (false, "", _) => "",
@@ -35,7 +35,7 @@ pub(super) async fn collect(
         (true, given, _) => given,
     };
     let all = request.list(&row.gvr(), namespace).await;
-    let all = all.map_err(|_| format!("paramKind kind `{shown}` not yet synced to use for admission"))?;
+    let all = all.map_err(|_| format!("paramKind kind `{rendered}` not yet synced to use for admission"))?;
     let name = text(reference, "/name");
     let selector = match &reference["selector"] {
         Value::Null => None,

@@ -36,17 +36,19 @@ pub(in crate::admission) async fn validate(request: &Request<'_>, object: &Value
     }
     let subject = Subject::of(request);
     let mut refused: Option<(String, Denial)> = None;
-    let mut refuse_first = |who: String, refusal: Denial| _ = refused.get_or_insert((who, refusal));
+    let mut refuse_first =
+        |policy_label: String, refusal: Denial| _ = refused.get_or_insert((policy_label, refusal));
     let fails = |policy: &super::Policy, binding: Option<&super::Binding>, message: String| {
         if !policy.ignores_failure {
             refuse_first(
-                who(&policy.name, binding.map(|binding| binding.name.as_str())),
+                policy_label(&policy.name, binding.map(|binding| binding.name.as_str())),
                 Denial { message, reason: None },
             );
         }
     };
     let found = invocations(request, &subject, &policies, object, fails).await;
-    // Different bindings and parameters of one policy may produce different values for a key.
+    // An audit annotation key can have several values, because a policy is evaluated once per binding and
+    // parameter object.
     let mut annotations: BTreeMap<String, Vec<String>> = BTreeMap::new();
     for invocation in &found {
         let Invocation { policy, binding, .. } = invocation;
@@ -58,7 +60,7 @@ pub(in crate::admission) async fn validate(request: &Request<'_>, object: &Value
             }
         }
         for (at, refusal) in verdict.refusals {
-            let by = who(&policy.name, Some(&binding.name));
+            let by = policy_label(&policy.name, Some(&binding.name));
             if binding.actions.iter().any(|action| action == "Warn") {
                 request.warn(&format!("Validation failed for {by}: {}", refusal.message));
             }
@@ -77,7 +79,10 @@ pub(in crate::admission) async fn validate(request: &Request<'_>, object: &Value
             }
         }
         if let Some(message) = verdict.annotation_fault.filter(|_| !policy.ignores_failure) {
-            refused.get_or_insert((who(&policy.name, Some(&binding.name)), Denial { message, reason: None }));
+            refused.get_or_insert((
+                policy_label(&policy.name, Some(&binding.name)),
+                Denial { message, reason: None },
+            ));
         }
     }
     for (key, values) in annotations {
@@ -91,7 +96,7 @@ pub(in crate::admission) async fn validate(request: &Request<'_>, object: &Value
     }
 }
 
-fn who(policy: &str, binding: Option<&str>) -> String {
+fn policy_label(policy: &str, binding: Option<&str>) -> String {
     let binding = binding.map(|binding| format!(" with binding '{binding}'")).unwrap_or_default();
     format!("ValidatingAdmissionPolicy '{policy}'{binding}")
 }
@@ -169,9 +174,9 @@ async fn evaluate_policy(
 fn message(validation: &Validation, evaluated: impl FnOnce(&Compiled) -> Option<String>) -> String {
     let is_usable =
         |text: &String| !text.is_empty() && text.len() <= MESSAGE_BYTES_MAX && !text.contains('\n');
-    let made = validation.message_expression.as_ref().and_then(evaluated).filter(is_usable);
-    match made {
-        Some(made) => made,
+    let computed = validation.message_expression.as_ref().and_then(evaluated).filter(is_usable);
+    match computed {
+        Some(computed) => computed,
         None if !validation.message.is_empty() => validation.message.clone(),
         None => format!("failed expression: {}", validation.rule.text),
     }

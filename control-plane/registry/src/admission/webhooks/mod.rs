@@ -9,7 +9,8 @@
 //! [`super::conditions`]). It receives objects in the version that its rules specify. Behavior and messages
 //! follow k8s.io/apiserver `pkg/admission/plugin/webhook` (v1.36).
 //!
-//! Configurations are compiled when they change. Without webhooks, a request costs only a revision check.
+//! Webhook configurations are compiled when they change. If there are none, each request only has to check
+//! that the compiled state is current.
 
 mod call;
 mod configuration;
@@ -61,7 +62,8 @@ struct Compiled {
     validating: CompiledCache,
 }
 
-/// Returns the configured webhooks. The previous set applies while the watch cache is reloading.
+/// Returns the configured webhooks. While the watch cache is reloading, returns the webhooks that were last
+/// compiled.
 pub(super) async fn current(request: &Request<'_>, phase: Phase) -> Result<Webhooks, Status> {
     let compiled = request.server_state::<Compiled>();
     let (resource, configured) = match phase {
@@ -83,7 +85,7 @@ async fn configured(request: &Request<'_>, phase: Phase) -> Result<Option<Webhoo
     Ok(Some(webhooks).filter(|webhooks| !webhooks.is_empty()))
 }
 
-/// The mutating webhook state of one request, shared by both rounds.
+/// The mutating webhook state of one request, shared by both rounds of mutating admission.
 pub(super) struct Mutation {
     webhooks: Option<Webhooks>,
     rounds: Rounds,
@@ -225,7 +227,7 @@ fn apply_failure_policy(
     Err(status)
 }
 
-/// Runs one round of the mutating phase.
+/// Calls the matching mutating webhooks, as one round of mutating admission.
 pub(super) async fn mutate(request: &Request<'_>, object: &mut Value) -> Result<(), Status> {
     let state = request.state::<Mutex<Option<Mutation>>>();
     let earlier = state.lock().take();

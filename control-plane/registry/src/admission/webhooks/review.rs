@@ -214,13 +214,13 @@ pub(super) fn read(
             if declared != expected {
                 return Err(format!(
                     "expected webhook response of {}, got {}",
-                    shown(&expected),
-                    shown(&declared)
+                    format_kind(&expected),
+                    format_kind(&declared)
                 ));
             }
             check_patch(patch, response.patch_type.as_deref(), mutating)?
         }
-        // `v1beta1` responses are not validated; only the patch is filtered.
+        // `v1beta1` responses are not validated. A patch from a validating webhook is dropped.
         Version::V1Beta1 => patch.filter(|_| mutating),
     };
     Ok(WebhookResponse {
@@ -251,7 +251,7 @@ fn check_patch(
     Err(why.into())
 }
 
-fn shown(kind: &GroupVersionKind) -> String {
+fn format_kind(kind: &GroupVersionKind) -> String {
     format!("{}/{}, Kind={}", kind.group, kind.version, kind.kind)
 }
 
@@ -329,7 +329,7 @@ mod tests {
     fn invalid_responses_get_upstream_errors() {
         let review = |response: Value| json!({"kind": "AdmissionReview", "apiVersion": "admission.k8s.io/v1", "response": response});
         let patch = STANDARD.encode("[]");
-        for (mutating, answer, fault) in [
+        for (mutating, reply, fault) in [
             (
                 true,
                 review(json!({"uid": "u", "allowed": true, "patch": patch, "patchType": "JSONPatch"})),
@@ -359,12 +359,12 @@ mod tests {
                 "validating webhook may not return response.patch",
             ),
         ] {
-            let read = read(Version::V1, "u", mutating, answer.to_string().as_bytes());
-            assert_eq!(read.err().unwrap_or_default(), fault, "{answer}");
+            let read = read(Version::V1, "u", mutating, reply.to_string().as_bytes());
+            assert_eq!(read.err().unwrap_or_default(), fault, "{reply}");
         }
         let old = json!({"response": {"allowed": true, "patch": patch}}).to_string();
-        let answer = read(Version::V1Beta1, "u", true, old.as_bytes()).unwrap();
-        assert_eq!((answer.allowed, answer.patch.as_deref()), (true, Some(b"[]".as_slice())));
+        let reply = read(Version::V1Beta1, "u", true, old.as_bytes()).unwrap();
+        assert_eq!((reply.allowed, reply.patch.as_deref()), (true, Some(b"[]".as_slice())));
     }
 
     #[test]

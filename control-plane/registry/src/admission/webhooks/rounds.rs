@@ -25,7 +25,7 @@ pub(crate) struct Rounds {
 }
 
 impl Rounds {
-    /// Starts a round with `object` as its input.
+    /// Starts a round of mutating webhook calls, with `object` as its input.
     pub(super) fn begin(&mut self, object: &Value) {
         if self.is_second && self.left.take().is_some_and(|left| left != *object) {
             self.due.append(&mut self.called);
@@ -54,7 +54,7 @@ impl Rounds {
         }
     }
 
-    /// Finishes a round with `object` as its output.
+    /// Finishes a round of mutating webhook calls, with `object` as its output.
     pub(super) fn end(&mut self, object: &Value) {
         if !self.is_second && !self.called.is_empty() {
             self.left = Some(object.clone());

@@ -17,10 +17,11 @@ use crate::{
     contract::FieldValidation,
 };
 
-/// A request together with its equivalent resources.
+/// An admission request, together with the other API groups and versions that serve the same objects.
 pub(in crate::admission) struct Subject<'a> {
     pub(super) request: &'a Request<'a>,
-    /// The equivalent resources. In `resources` and `kinds` they follow the requested resource.
+    /// The equivalent resources. `resources` and `kinds` list the requested resource first, followed by
+    /// these.
     others: Vec<Arc<Resource>>,
     resources: Vec<GroupVersionResource>,
     kinds: Vec<GroupVersionKind>,
@@ -93,7 +94,8 @@ impl<'a> Subject<'a> {
         constraints.named(attributes, &self.resources).is_some()
     }
 
-    /// Returns the index of the resource that matches the constraints, if any.
+    /// Matches the constraints against the requested resource and its equivalent resources. Returns the index
+    /// of the match in `resources`, if any.
     pub(in crate::admission) async fn find_match(
         &self,
         constraints: &Constraints,
@@ -166,7 +168,8 @@ impl<'a> Subject<'a> {
         viewed.map(Some).map_err(|why| Status::internal(why.message))
     }
 
-    /// Converts a webhook's mutated version of `before` back to the form used by admission.
+    /// Converts the object that a webhook mutated from the webhook's API version back to the version that
+    /// admission uses. `before` is the object before the mutation.
     pub(in crate::admission) async fn merge_view(
         &self,
         named: usize,

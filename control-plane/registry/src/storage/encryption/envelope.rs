@@ -9,8 +9,9 @@
 //! | 24 + n | 32 | salt, random |
 //! | 56 + n | rest | AES-256-GCM of the value, with its tag |
 //!
-//! Each value's data key is derived from the key and salt with HKDF-SHA-256. It is used once, with an
-//! all-zero nonce. The header and the store key are authenticated as associated data.
+//! Each value's data key is derived from the configured encryption key and the value's salt with
+//! HKDF-SHA-256. The data key is used once, with an all-zero nonce. The header and the store key are
+//! authenticated as associated data.
 
 use std::fmt;
 
@@ -107,7 +108,7 @@ pub(super) fn seal(
 /// A parsed encrypted value.
 pub(super) struct Sealed<'a> {
     pub(super) id: Id,
-    /// The wrapped key, if the key is not in the configuration.
+    /// The KMS-wrapped key. Present only if the key does not come from the configuration file.
     pub(super) wrapped: &'a [u8],
     salt: &'a [u8],
     head: &'a [u8],

@@ -17,8 +17,8 @@
 //! Unencrypted values are always readable, so encryption can be enabled and disabled. `report` lists key
 //! usage and re-encrypts values that do not match the configuration.
 //!
-//! A value with an unknown key is not treated as absent, because clients would then recreate or overlook the
-//! Secret. Reads of its resource fail until the key is available.
+//! A value whose encryption key is unknown is not treated as absent, because clients would then recreate or
+//! overlook the Secret. Reads of its resource fail until the key is available.
 
 mod configuration;
 mod envelope;

@@ -123,7 +123,8 @@ impl Encrypted {
         let unreadable = |why: String| Error::Unavailable(format!("an object cannot be decrypted: {why}"));
         self.encryption.unseal(&mut kv, limits::READ_KEY_WAIT_MAX).await.map_err(unreadable)?;
         if is_sealed(&kv.value) {
-            // The value was tampered with or moved. Re-encrypting it would make it look authentic.
+            // The value failed authentication, so it was tampered with or moved from another store key. Skip
+            // it, because re-encrypting it would make it look authentic.
             return Ok(false);
         }
         let put = Op::Put {

@@ -35,7 +35,8 @@ struct Rule {
     writer: Writer,
 }
 
-/// All keys and rules. An empty ring encrypts nothing.
+/// The key ring: all encryption keys, and the rules that assign them to resources. An empty key ring encrypts
+/// nothing.
 #[derive(Default)]
 pub(super) struct Ring {
     rules: Vec<Rule>,
@@ -103,7 +104,7 @@ impl Ring {
             .or_else(|| api::protected::is_secret(group, resource).then(|| of("secrets", ""))?)
     }
 
-    /// Returns the writer for a store key.
+    /// Returns how new values under a store key are encrypted.
     pub(super) fn writer(&self, store_key: &[u8]) -> Writer {
         self.rule(store_key).map_or(Writer::Plain, |rule| rule.writer.clone())
     }

@@ -34,8 +34,8 @@ pub fn new_configuration() -> String {
 pub enum KeyChange {
     /// Appends a new key, used only for decryption until all servers have it.
     Add,
-    /// Starts encrypting with the last key, which [`Add`](Self::Add) appended. The timestamp in its name is
-    /// ignored, because clocks may be wrong.
+    /// Starts encrypting with the last key in the list, which [`Add`](Self::Add) appended. The key is chosen
+    /// by position rather than by the timestamp in its name, because clocks may be wrong.
     Use,
     /// Adds and activates a key in one step, for servers that share the file.
     Replace,

@@ -1,8 +1,9 @@
 //! The client side of KMS v2 envelope encryption.
 //!
-//! The plugin never sees stored values. Each server generates a random key, has the plugin wrap it, and
-//! derives data keys from it. The wrapped key is stored with each value. Keys are therefore wrapped only at
-//! startup and on KMS key rotation, and each of another server's keys is unwrapped once.
+//! The KMS plugin never sees stored values. Each server generates a random key, has the plugin wrap (encrypt)
+//! it, and derives data keys from it. The wrapped key is stored with each value. A server therefore calls the
+//! plugin to wrap a key only at startup and on KMS key rotation, and to unwrap each of another server's keys
+//! only once.
 
 use std::{
     collections::{BTreeMap, HashMap},
@@ -124,7 +125,8 @@ pub(super) struct Service {
 #[derive(Default)]
 struct State {
     current: Option<Arc<Current>>,
-    /// When the plugin last confirmed that `current` is wrapped by its current key.
+    /// When the KMS plugin last confirmed that the key in `current` is wrapped with the plugin's latest key
+    /// encryption key.
     confirmed: Option<Instant>,
     /// The time and result of the last health check.
     checked: Option<(Instant, Result<(), String>)>,

@@ -80,7 +80,8 @@ impl Strategy for Definition {
     }
 
     fn validate_update(&self, old: &Value, new: &Value, causes: &mut Vec<Cause>) {
-        // These fields are immutable because stored objects depend on them.
+        // Some CRD fields become immutable once the CRD is established, because stored custom resources
+        // depend on them.
         let is_established = items(old.pointer("/status/conditions")).any(|condition| {
             text(condition, "/type") == "Established" && text(condition, "/status") == "True"
         });

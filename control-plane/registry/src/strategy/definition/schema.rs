@@ -259,13 +259,17 @@ fn map_keys(path: &str, schema: &Value, keys: &[&str], causes: &mut Vec<Cause>) 
         return;
     }
     for (index, key) in keys.iter().enumerate() {
-        let shown = &schema["x-kubernetes-list-map-keys"];
+        let bad_value = &schema["x-kubernetes-list-map-keys"];
         let Some(property) = of["properties"].get(key) else {
-            causes.push(Cause::invalid(at.clone(), shown, "entries must all be names of item properties"));
+            causes.push(Cause::invalid(
+                at.clone(),
+                bad_value,
+                "entries must all be names of item properties",
+            ));
             continue;
         };
         if keys[..index].contains(key) {
-            causes.push(Cause::invalid(at.clone(), shown, "must not contain duplicate entries"));
+            causes.push(Cause::invalid(at.clone(), bad_value, "must not contain duplicate entries"));
         }
         let field = |what: &str| format!("{path}.items.properties[{key}].{what}");
         if matches!(text(property, "/type"), "array" | "object") {
@@ -412,7 +416,8 @@ fn has_unknown_fields(schema: &Value, value: &Value) -> bool {
 /// Validates a default value against its schema.
 fn defaults(path: &str, schema: &Value, default: &Value, causes: &mut Vec<Cause>) {
     let has_fields = default.is_array() || default.as_object().is_some_and(|fields| !fields.is_empty());
-    // Metadata fields are implicitly declared.
+    // Skip the unknown field check for defaults under `metadata`, whose fields a CRD schema does not have to
+    // declare.
     if has_fields && !path.contains("properties[metadata]") && has_unknown_fields(schema, default) {
         causes.push(Cause::invalid(path, default, "must not have unknown fields"));
     }

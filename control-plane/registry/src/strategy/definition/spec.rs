@@ -49,7 +49,8 @@ pub(super) fn validate(object: &Value, causes: &mut Vec<Cause>) {
 
 fn versions(object: &Value, causes: &mut Vec<Cause>) {
     let versions: Vec<&Value> = items(object.pointer("/spec/versions")).collect();
-    // If a field is identical in all versions, upstream reports errors at its top-level path.
+    // If a field is identical in all versions, upstream reports its errors at a top-level path instead of per
+    // version.
     let same = |key: &str| versions.iter().all(|version| version.get(key) == versions[0].get(key));
     let place = |key: &str, common: &str, at: usize| match same(key) {
         true => format!("spec.{common}"),
@@ -82,13 +83,13 @@ fn versions(object: &Value, causes: &mut Vec<Cause>) {
         }
     }
     let names: BTreeSet<&str> = versions.iter().map(|version| text(version, "/name")).collect();
-    let shown = object.pointer("/spec/versions").unwrap_or(&Value::Null);
+    let bad_value = object.pointer("/spec/versions").unwrap_or(&Value::Null);
     if names.len() != versions.len() {
-        causes.push(Cause::invalid("spec.versions", shown, "must contain unique version names"));
+        causes.push(Cause::invalid("spec.versions", bad_value, "must contain unique version names"));
     }
     if versions.iter().filter(|version| version["storage"] == true).count() != 1 {
         let why = "must have exactly one version marked as storage version";
-        causes.push(Cause::invalid("spec.versions", shown, why));
+        causes.push(Cause::invalid("spec.versions", bad_value, why));
     }
 }
 

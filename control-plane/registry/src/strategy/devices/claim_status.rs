@@ -57,8 +57,8 @@ pub(super) fn validate(old: &Value, new: &Value, causes: &mut Vec<Cause>) {
     let allocated = allocated(new);
     for (path, device) in list("status.devices", &new["status"]["devices"], LIST_MAX, causes) {
         if !allocated.contains(&id(device)) {
-            let shown = json!(id(device)[..3].join("/"));
-            causes.push(Cause::invalid(&path, &shown, "must be an allocated device in the claim"));
+            let bad_value = json!(id(device)[..3].join("/"));
+            causes.push(Cause::invalid(&path, &bad_value, "must be an allocated device in the claim"));
         }
         list(&format!("{path}.conditions"), &device["conditions"], CONDITIONS_MAX, causes);
         list(&format!("{path}.networkData.ips"), &device["networkData"]["ips"], ADDRESSES_MAX, causes);
@@ -95,7 +95,8 @@ fn allocation(claim: &Value, causes: &mut Vec<Cause>) {
         dns_label(&format!("{path}.device"), &result["device"], causes);
         binding_conditions(&path, result, causes);
     }
-    // The limit is doubled because the list combines class and claim configurations.
+    // The list may be twice the usual maximum length, because it combines the configurations of the
+    // DeviceClasses and the ResourceClaim.
     for (path, config) in list("status.allocation.devices.config", &devices["config"], 2 * LIST_MAX, causes) {
         one_of(&format!("{path}.source"), Some(&config["source"]), &["FromClaim", "FromClass"], causes);
         request_names(&path, config, requested, causes);

@@ -58,8 +58,8 @@ impl Strategy for DeviceClass {
     }
 }
 
-/// Returns a list's items with their paths. An oversized list is rejected without validating its items, which
-/// may be expensive.
+/// Returns a list's items with their paths. An oversized list is rejected without validating its items,
+/// because that validation may be expensive.
 fn list<'a>(path: &str, list: &'a Value, max: usize, causes: &mut Vec<Cause>) -> Vec<(String, &'a Value)> {
     let count = items(Some(list)).count();
     if count > max {

@@ -112,8 +112,12 @@ fn nodes(path: &str, of: &Value, fields: &[&str], causes: &mut Vec<Cause>) {
         [field] => field,
         [] => return causes.push(Cause::required(path, &why)),
         _ => {
-            let shown = json!(format!("{{{}}}", quoted(&used)));
-            return causes.push(Cause::invalid(path, &shown, &format!("{why}, but multiple fields are set")));
+            let bad_value = json!(format!("{{{}}}", quoted(&used)));
+            return causes.push(Cause::invalid(
+                path,
+                &bad_value,
+                &format!("{why}, but multiple fields are set"),
+            ));
         }
     };
     let (path, value) = (format!("{path}.{field}"), &of[field]);

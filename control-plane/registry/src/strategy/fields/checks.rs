@@ -171,7 +171,7 @@ pub(super) fn template_metadata(path: &str, metadata: &Value, causes: &mut Vec<C
     }
 }
 
-/// The data of a ControllerRevision is an object, which may be empty.
+/// Requires the `data` of a ControllerRevision to be an object, which may be empty.
 pub(super) fn revision_data(_: &str, revision: &Value, causes: &mut Vec<Cause>) {
     if !revision["data"].is_object() {
         causes.push(Cause::required("data", "data must be a valid JSON object"));

@@ -121,7 +121,8 @@ mod tests {
 
     use super::*;
 
-    /// A misspelled name would silently disable its rules.
+    /// Checks the rule table against the schema, because a misspelled type or field name would silently
+    /// disable its validation rules.
     #[test]
     fn every_rule_names_a_field_of_the_schema() {
         let mut count = 0;

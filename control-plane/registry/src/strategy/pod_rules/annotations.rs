@@ -43,9 +43,9 @@ pub(super) fn validate(path: &str, pod: &Value, causes: &mut Vec<Cause>) {
         let all = containers("", &pod["spec"]).map(|(_, container)| text(container, "/name"));
         all.collect::<BTreeSet<_>>()
     });
-    for (key, shown) in entries(pod.at("/metadata/annotations")) {
-        let value = text(shown, "");
-        let invalid = |why: &str| Cause::invalid(format!("{path}[{key}]"), shown, why);
+    for (key, raw_value) in entries(pod.at("/metadata/annotations")) {
+        let value = text(raw_value, "");
+        let invalid = |why: &str| Cause::invalid(format!("{path}[{key}]"), raw_value, why);
         if key == MIRROR && text(pod, "/spec/nodeName").is_empty() {
             causes.push(invalid("must set spec.nodeName if mirror pod annotation is set"));
         } else if key == DELETION_COST {
@@ -62,7 +62,7 @@ pub(super) fn validate(path: &str, pod: &Value, causes: &mut Vec<Cause>) {
             let path = format!("{path}.{key}");
             match seccomp_profile(value) {
                 Some(profile) => descending(&path, text(&profile, "/localhostProfile"), causes),
-                None => causes.push(Cause::invalid(path, shown, "must be a valid seccomp profile")),
+                None => causes.push(Cause::invalid(path, raw_value, "must be a valid seccomp profile")),
             }
         } else if let Some(name) = key.strip_prefix(APP_ARMOR) {
             if !names.contains(name) {
@@ -120,8 +120,8 @@ pub(in crate::strategy) fn copy_to_fields(pod: &mut Value) {
     }
     for list in CONTAINERS {
         for container in items_mut(pod, &format!("/spec/{list}")) {
-            // Copy each profile only once. Before validation, container names may repeat and the profile may
-            // be arbitrarily large.
+            // Use `remove` so that each AppArmor profile is copied only once. The pod is not validated yet,
+            // so repeated container names could otherwise multiply an arbitrarily large value.
             if let Some(profile) = named.remove(text(container, "/name")) {
                 set_default(container, &["securityContext", "appArmorProfile"], profile);
             }

@@ -213,8 +213,8 @@ fn devices(path: &str, container: &Value, pod: &Pod<'_>, causes: &mut Vec<Cause>
     for (at, device) in items(container.get("volumeDevices")).enumerate() {
         let of = |field: &str| subpath!(path, "[{at}].{field}");
         let (name, target) = (text(device, "/name"), text(device, "/devicePath"));
-        let mut invalid = |field: &str, shown: &str, why: &str| {
-            causes.push(Cause::invalid(of(field), &shown.into(), why));
+        let mut invalid = |field: &str, bad_value: &str, why: &str| {
+            causes.push(Cause::invalid(of(field), &bad_value.into(), why));
         };
         if !names.insert(name) {
             invalid("name", name, "must be unique");
@@ -350,7 +350,8 @@ fn trimmed(path: &str, container: &Value, causes: &mut Vec<Cause>) {
     }
 }
 
-/// Rejects whitespace around image names. Applies only to pods, because existing templates predate the rule.
+/// Rejects whitespace around image names. Pod templates are exempt, because templates that were stored before
+/// this rule existed must stay valid.
 pub(super) fn trimmed_images(spec: &Value, causes: &mut Vec<Cause>) {
     for list in ["containers", "initContainers"] {
         for (at, container) in items(spec.get(list)).enumerate() {

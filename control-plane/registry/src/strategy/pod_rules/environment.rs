@@ -161,7 +161,7 @@ pub(super) fn field(path: &str, of: &Value, read: Reference, causes: &mut Vec<Ca
         let why = format!("error converting fieldPath: unsupported pod version: {}", text(of, "/apiVersion"));
         return causes.push(Cause::invalid(at, &name.into(), &why));
     }
-    // An old name that upstream still accepts.
+    // `spec.host` is a legacy alias of `spec.nodeName` that upstream still accepts.
     let name = if name == "spec.host" { "spec.nodeName" } else { name };
     let subscript = name.strip_suffix("']").and_then(|name| name.split_once("['"));
     let known = || VARIABLE_FIELDS.contains(&name) || FILE_FIELDS.contains(&name);

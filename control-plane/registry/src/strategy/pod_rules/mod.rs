@@ -5,7 +5,8 @@
 //! Rules, their order and their messages follow `pkg/apis/core/validation` (v1.36). Single-field rules are in
 //! `fields`.
 
-/// Formats the path of a field below `parent`. An empty path stays empty and costs nothing; see [`check`].
+/// Formats the path of a field below `parent`. If `parent` is empty, returns an empty string without
+/// allocating; see [`check`].
 macro_rules! subpath {
     ($parent:ident, $rest:literal) => {
         if $parent.is_empty() { String::new() } else { format!("{}{}", $parent, format_args!($rest)) }

@@ -180,8 +180,8 @@ pub(super) fn spread(path: &str, spec: &Value, causes: &mut Vec<Cause>) {
             text(other, "/topologyKey") == key && text(other, "/whenUnsatisfiable") == action
         };
         if all[at + 1..].iter().any(is_same) {
-            let shown = format!("{{{key}, {action}}}");
-            causes.push(Cause::duplicate(of("{topologyKey, whenUnsatisfiable}"), &shown.into()));
+            let bad_value = format!("{{{key}, {action}}}");
+            causes.push(Cause::duplicate(of("{topologyKey, whenUnsatisfiable}"), &bad_value.into()));
         }
         if let Some(domains) = constraint.get("minDomains") {
             rules::positive(&of("minDomains"), domains, causes);

@@ -185,7 +185,7 @@ pub(super) fn claims<'a>(path: &str, spec: &'a Value, causes: &mut Vec<Cause>) -
     names
 }
 
-/// Validates pod-level resources, which must cover those of the containers.
+/// Validates pod-level resources, which must be large enough for the resources of the containers.
 pub(super) fn of_pod(path: &str, pod: &Pod<'_>, causes: &mut Vec<Cause>) {
     let Some(resources) = pod.spec.get("resources").filter(|resources| resources.is_object()) else { return };
     let path = subpath!(path, ".resources");
@@ -213,8 +213,8 @@ pub(super) fn of_pod(path: &str, pod: &Pod<'_>, causes: &mut Vec<Cause>) {
     let own: Amounts = ResourceField::Limits.of(Some(resources));
     for (at, container) in items(pod.spec.get("containers")).enumerate() {
         for (name, limit) in ResourceField::Limits.of(container.get("resources")).iter() {
-            if let Some(most) = own.get(name).filter(|most| limit > *most) {
-                let why = format!("must be less than or equal to pod limits of {most}");
+            if let Some(pod_limit) = own.get(name).filter(|pod_limit| limit > *pod_limit) {
+                let why = format!("must be less than or equal to pod limits of {pod_limit}");
                 let path = subpath!(path, ".containers[{at}][{name}].limits");
                 causes.push(Cause::invalid(path, &limit.to_string().into(), &why));
             }

@@ -56,7 +56,8 @@ pub(super) fn validate<'a>(
     pod: &str,
     causes: &mut Vec<Cause>,
 ) -> BTreeMap<&'a str, &'a Value> {
-    // An oversized name is rejected elsewhere. Avoid copying it for every volume.
+    // Metadata validation rejects an oversized pod name. Ignore such a name here, to avoid copying it for
+    // every volume.
     let pod = if pod.len() > crate::limits::REPEATED_NAME_BYTES_MAX { "" } else { pod };
     let all = || items(spec.get("volumes"));
     let made: BTreeSet<String> = all()
@@ -214,7 +215,8 @@ fn projected(path: &str, volume: &Value, causes: &mut Vec<Cause>) {
                     ""
                 }
             };
-            // A conflicting token path produces only a warning.
+            // Leave `serviceAccountToken` sources out of the path conflict check. A conflict with their path
+            // produces only a warning.
             let fields = std::iter::once("path").filter(|_| *kind != "serviceAccountToken");
             let own = fields.chain(projection::CERTIFICATE_PATHS).map(|field| (field, text(&of[field], "")));
             for (field, target) in own.clone().filter(|(_, target)| !target.is_empty()) {

@@ -62,9 +62,9 @@ impl Claims for ServiceClaims {
     fn taken(&self, object: &Value, claim: &Claim) -> Status {
         let cause = match claim {
             Claim::Address(ip) => {
-                let shown = Value::from(ip.to_string());
+                let bad_value = Value::from(ip.to_string());
                 let why = format!("failed to allocate IP {ip}: provided IP is already allocated");
-                Cause::invalid("spec.clusterIPs", &json!([shown]), &why)
+                Cause::invalid("spec.clusterIPs", &json!([bad_value]), &why)
             }
             Claim::Port(number) => {
                 let at = items(object.pointer("/spec/ports"))

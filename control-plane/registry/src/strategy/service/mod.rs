@@ -80,7 +80,8 @@ impl Strategy for Service {
     fn prepare_update(&self, _: Context<'_>, old: &Value, new: &mut Value) {
         drop_type_specific_fields(old, new);
         if text(new, "/spec/type") == "ExternalName" {
-            // Validation reports a leftover cluster IP under `clusterIPs`.
+            // Copy a remaining `clusterIP` into `clusterIPs`, because that is the field under which
+            // validation reports it.
             if new.pointer("/spec/clusterIP").is_some() {
                 mirror_addresses(new);
             }
@@ -109,8 +110,8 @@ impl Strategy for Service {
         }
         let class = |object: &Value| object.pointer("/spec/loadBalancerClass").cloned();
         if before == "LoadBalancer" && after == "LoadBalancer" && class(old) != class(new) {
-            let shown = class(new).unwrap_or_default();
-            causes.push(Cause::invalid("spec.loadBalancerClass", &shown, "may not change once set"));
+            let bad_value = class(new).unwrap_or_default();
+            causes.push(Cause::invalid("spec.loadBalancerClass", &bad_value, "may not change once set"));
         }
     }
 
@@ -362,8 +363,8 @@ fn unique_ports(object: &Value, kind: &str, causes: &mut Vec<Cause>) {
     for (at, exposed) in all() {
         let (protocol, number) = (text(exposed, "/protocol"), exposed.get("port").and_then(Value::as_i64));
         if !taken.insert((protocol, number)) {
-            let shown = json!({"port": exposed["port"], "protocol": protocol});
-            causes.push(Cause::duplicate(format!("spec.ports[{at}]"), &shown));
+            let bad_value = json!({"port": exposed["port"], "protocol": protocol});
+            causes.push(Cause::duplicate(format!("spec.ports[{at}]"), &bad_value));
         }
     }
 }

@@ -113,7 +113,7 @@ fn allowed_listeners_restricts_listener_sets() {
         ];
         let (plan, statuses) = plan(&objects);
         assert_eq!(["near", "far"].map(|name| statuses.conditions_of(name)), expect);
-        let taken = expect.iter().filter(|said| said.is_empty()).count();
+        let taken = expect.iter().filter(|conditions| conditions.is_empty()).count();
         assert_eq!((statuses.summary("gw").attached_sets, plan.ports.len()), (taken, 1 + taken));
     }
 }
@@ -135,9 +135,9 @@ fn the_gateway_and_then_the_older_set_win_a_conflict() {
         [[HOSTNAME_CONFLICT], [PROTOCOL_CONFLICT]]
     );
     assert_eq!(statuses.of_listeners("d"), [PROTOCOL_CONFLICT, ""]);
-    let said = ["gw", "a", "b"].map(|name| statuses.conditions_of(name));
+    let conditions = ["gw", "a", "b"].map(|name| statuses.conditions_of(name));
     assert_eq!(
-        said,
+        conditions,
         ["", "Accepted:ListenersNotValid", "!Accepted:ListenersNotValid !Programmed:ListenersNotValid"]
     );
     assert_eq!(statuses.summary("gw").attached_sets, 2);

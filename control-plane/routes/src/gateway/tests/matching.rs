@@ -26,8 +26,8 @@ fn check(objects: &Objects, cases: &[(&str, &str)]) {
         let headers: HeaderMap = headers
             .map(|(name, value)| (name.parse::<HeaderName>().unwrap(), value.parse().unwrap()))
             .collect();
-        let asked = RequestHead { host, path, query, method: &method, headers: &headers };
-        let rule = plan.ports[&80].listeners.nearest(host).and_then(|listener| listener.table.find(&asked));
+        let head = RequestHead { host, path, query, method: &method, headers: &headers };
+        let rule = plan.ports[&80].listeners.nearest(host).and_then(|listener| listener.table.find(&head));
         assert_eq!(fixtures::outcome(rule, &headers), *expect, "{request}");
     }
 }

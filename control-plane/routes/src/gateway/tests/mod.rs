@@ -47,7 +47,7 @@ fn with(mut object: Value, more: Value) -> Value {
     object
 }
 
-/// A route to a Service, on one listener of `gw` or on all.
+/// Builds a route to a Service, attached to one listener of the Gateway `gw` or to all of them.
 fn route(section: &str, service: &str) -> Value {
     let parent =
         json!({"namespace": "ns", "name": "gw", "sectionName": (!section.is_empty()).then_some(section)});

@@ -122,7 +122,8 @@ fn a_gateway_reports_errors_in_its_own_certificate() {
     }
 }
 
-/// Plans the policies with a route that sends `/80` and `/81` to those ports of the Service `a`.
+/// Computes a routing plan with these policies and a route that sends `/80` and `/81` to ports 80 and 81 of
+/// the Service `a`.
 fn with_policies(policies: Vec<Arc<BackendTLSPolicy>>) -> (Plan, Vec<String>) {
     let to = |port: u16| json!({"matches": [{"path": {"value": format!("/{port}")}}], "backendRefs": [{"name": "a", "port": port}]});
     let mut objects = on_port_80("");
@@ -137,12 +138,12 @@ fn with_policies(policies: Vec<Arc<BackendTLSPolicy>>) -> (Plan, Vec<String>) {
 fn a_port_specific_policy_wins_and_then_the_oldest() {
     let ca = || authority("ConfigMap", "ca");
     let system = json!({"wellKnownCACertificates": "System"});
-    let (plan, said) = with_policies(vec![
+    let (plan, conditions) = with_policies(vec![
         policy("p", None, ca()),
         policy("q", None, ca()),
         policy("r", Some("alt"), system),
     ]);
-    assert_eq!(said, ["", "!Accepted:Conflicted", ""]);
+    assert_eq!(conditions, ["", "!Accepted:Conflicted", ""]);
     let name = |path: &str| {
         let tls = fixtures::rule(&plan, 80, path).unwrap().backends.pick(0).unwrap().tls.clone();
         tls.unwrap().server_name.as_ref().unwrap().to_str().into_owned()
@@ -157,8 +158,8 @@ fn invalid_backend_policy_does_not_fall_back_to_plaintext() {
         (authority("ConfigMap", "malformed"), "InvalidCACertificateRef"),
         (authority("Other", "ca"), "InvalidKind"),
     ] {
-        let (plan, said) = with_policies(vec![policy("p", Some("http"), validation)]);
-        assert_eq!(said, [format!("!Accepted:NoValidCACertificate !ResolvedRefs:{reason}")]);
+        let (plan, conditions) = with_policies(vec![policy("p", Some("http"), validation)]);
+        assert_eq!(conditions, [format!("!Accepted:NoValidCACertificate !ResolvedRefs:{reason}")]);
         assert_eq!(["/80", "/81"].map(|path| get(&plan, 80, path)), ["500", "a"]);
     }
 }

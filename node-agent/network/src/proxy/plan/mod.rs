@@ -207,7 +207,8 @@ impl Planner {
             | (replace(&mut self.nodes, nodes) && self.services.values().any(Frontends::is_exposed))
     }
 
-    /// Updates the traffic claims from their ConfigMap. Returns whether they changed.
+    /// Reads from the traffic claims ConfigMap which Services may use which ports on the node addresses.
+    /// Returns whether that changed.
     pub fn put_claims(&mut self, map: Option<&Protected<ConfigMap>>) -> bool {
         replace(&mut self.claims, map.and_then(Claims::read))
     }
@@ -217,9 +218,10 @@ impl Planner {
         self.services.values().any(|fronts| !fronts.external.is_empty() || !fronts.balanced.is_empty())
     }
 
-    /// Updates the host snapshot. Returns whether it changed.
+    /// Updates the host's known addresses and listening sockets. Returns whether they changed.
     pub fn put_machine(&mut self, mut machine: Machine) -> bool {
-        // Short-lived client sockets must neither displace a Service nor cause a new plan.
+        // A short-lived UDP client socket on the host must neither take a port away from a Service nor cause
+        // the rules to be recomputed.
         let ephemeral = machine.take_ephemeral();
         let ports = self.services.values().flat_map(|fronts| &fronts.ports);
         let wanted: BTreeSet<u16> =
@@ -421,7 +423,7 @@ impl Planner {
         self.plan().0
     }
 
-    /// Returns the desired kernel state and the faults of Services that are not fully served.
+    /// Returns the desired kernel state, and the reasons why any Services are not fully served.
     pub fn plan(&self) -> (Desired, Faults) {
         let Plan { desired, faults, .. } = self.whole();
         (desired, faults)
@@ -449,12 +451,14 @@ impl Planner {
         all
     }
 
-    /// Plans the Services in order. Earlier ones have priority for ports and for their namespace's budget.
+    /// Plans the Services in order. Earlier ones win port conflicts, and are the first to count toward their
+    /// namespace's limit on nftables elements.
     fn plan_of<'a>(&'a self, services: Vec<(&'a ObjectKey, &'a Frontends)>) -> Plan {
         let pool_addresses = self.services.values().flat_map(|fronts| &fronts.announced);
         let mut desired = Desired {
             added_cidrs: self.added_cidrs.clone(),
-            // Exclude node addresses, so that a pool that contains one cannot block access to that node.
+            // Exclude node addresses, so that a load balancer address pool that contains a node's address
+            // cannot block access to that node.
             pool_addresses: pool_addresses.filter(|address| !self.nodes.contains(address)).copied().collect(),
             ..Desired::default()
         };
@@ -513,8 +517,8 @@ impl Planner {
         let balanced = fronts.balanced.iter().map(|address| (*address, false));
         let mut outer: Vec<_> =
             balanced.chain(fronts.external.iter().map(|address| (*address, true))).collect();
-        // If the budget is too small for all addresses, omit the addresses of other nodes first. Packets for
-        // those addresses still reach their nodes and are translated there.
+        // If the Service's addresses would exceed its limit on nftables elements, omit the addresses of other
+        // nodes first. Packets for those addresses still reach their nodes and are translated there.
         let is_elsewhere =
             |address: &IpAddr| self.nodes.contains(address) && !self.machine.addresses.contains(address);
         outer.sort_by_key(|(address, _)| is_elsewhere(address));
@@ -527,8 +531,8 @@ impl Planner {
         Some(outer)
     }
 
-    /// Adds the elements of one Service port. `outer` holds the external addresses on which it owns the port,
-    /// and `outside` the endpoints for external traffic.
+    /// Adds the nftables map elements for one Service port. `outer` holds the external addresses on which the
+    /// Service owns the port, and `outside` the endpoints for external traffic.
     fn add_port(
         &self,
         desired: &mut Desired,

@@ -112,7 +112,8 @@ impl<'a> Ownership<'a> {
                 {
                     return refused("the nodes use it for Ingresses");
                 }
-            // The listener may be a host-network pod of this Service.
+            // A host process that listens on the port is a conflict, unless it is a host-network pod of this
+            // Service.
             } else if machine.listens(front) && !backends.contains(&(address, port.port)) {
                 return refused("a host process is listening on it");
             }

@@ -1,8 +1,8 @@
 //! Incremental planning for changed Services. Performs no I/O.
 //!
 //! Services affect each other in two ways. Services with external addresses compete for ports, so they are
-//! always planned together. Services in one namespace share a budget, so incremental updates are valid only
-//! while that budget has enough headroom.
+//! always planned together. Services in one namespace share a limit on nftables elements, so incremental
+//! updates are valid only while the namespace is far enough below that limit.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -25,7 +25,7 @@ pub struct Plan {
     pub desired: Desired,
     /// The Services that are not fully served.
     pub faults: Faults,
-    /// The budget used per namespace.
+    /// The number of nftables elements that each namespace has used toward its limit.
     pub(super) spent: BTreeMap<String, usize>,
 }
 
@@ -50,7 +50,8 @@ impl Planner {
         }
         let mut new =
             services.iter().filter_map(|(_, service)| fronts(service.as_deref()?, self.options.family()));
-        // API server addresses get the same protection as node addresses.
+        // A change to the `kubernetes` Service also affects port ownership, because its endpoints are the API
+        // server addresses, which are protected like node addresses.
         let competes = new.any(|fronts| fronts.is_exposed())
             || keys.contains(&ObjectKey::new("default", "kubernetes"))
             || keys.iter().filter_map(|key| self.services.get(key)).any(Frontends::is_exposed);
@@ -118,8 +119,8 @@ impl Plan {
         true
     }
 
-    /// Returns the new budget usage of the affected namespaces, or `None` if the budget could limit a Service
-    /// before or after the change.
+    /// Returns the new nftables element counts of the affected namespaces, or `None` if a namespace's limit
+    /// could restrict a Service before or after the change.
     fn spent_after(&self, Part { before, after }: &Part) -> Option<Vec<(String, usize)>> {
         let of_namespace = |namespace: &String| {
             let [all, old, new] =

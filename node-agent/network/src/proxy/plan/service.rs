@@ -84,7 +84,7 @@ pub(super) fn fronts(service: &Service, family: Family) -> Option<Frontends> {
     let ports: Vec<Port> = spec.ports.iter().flatten().filter_map(port).collect();
     let mut external: BTreeSet<IpAddr> =
         spec.external_ips.iter().flatten().filter_map(|ip| ip.parse().ok()).collect();
-    // The claims controller reports this error.
+    // Exceeding this limit is reported by the traffic claims controller, so it is not reported here.
     let is_too_large = external.len() * ports.len() > EXTERNAL_PORTS_MAX;
     external.retain(|address| !is_too_large && Family::of(*address) == family);
     let status = service.status.as_ref().and_then(|s| s.load_balancer.as_ref());

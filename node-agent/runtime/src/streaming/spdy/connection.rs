@@ -201,7 +201,8 @@ impl Stream {
         if !self.finished {
             self.finished = true;
             self.shared.send(&Frame::Data { stream: self.id, fin: true, payload: Bytes::new() }).await;
-            // Discard further data from the client, so that it cannot fill the inbox.
+            // Discard further data from the client, so that it cannot fill the stream's receive queue and
+            // stall the connection.
             self.inbox.close();
         }
     }
@@ -272,7 +273,8 @@ impl Driver {
                     reset_token.cancel();
                 }
             }
-            // Even IDs are replies to server pings, which are never sent.
+            // Echo only client pings, which have odd IDs. Even IDs would be replies to server pings, and this
+            // server sends none.
             Frame::Ping { id } if id % 2 == 1 => self.shared.send(&Frame::Ping { id }).await,
             Frame::Headers { headers, .. } | Frame::SynReply { headers, .. } => {
                 // The headers are unused, but must be decoded to keep the compression state in sync.

@@ -116,7 +116,7 @@ impl Frame {
             Self::SynStream { stream, fin, headers } => {
                 control(to, SYN_STREAM, *fin, 10 + headers.len());
                 to.put_u32(*stream);
-                // No associated stream, the highest priority.
+                // Write zeros for the associated stream ID (none) and for the priority (highest).
                 to.put_u32(0);
                 to.put_u16(0);
                 to.put_slice(headers);

@@ -9,7 +9,8 @@ use flate2::{Compress, Compression, Decompress, FlushCompress, FlushDecompress};
 
 use crate::limits::SPDY_HEADERS_BYTES_MAX;
 
-/// The words at the start of the dictionary, where each has a 4-byte length prefix.
+/// The words at the start of the SPDY zlib dictionary. In the dictionary, each word has a 4-byte length
+/// prefix.
 const WORDS: &[&str] = &[
     "options",
     "head",
@@ -78,7 +79,7 @@ const WORDS: &[&str] = &[
     "origin",
 ];
 
-/// The text that follows the words in the dictionary.
+/// The remainder of the SPDY zlib dictionary, which follows `WORDS`.
 const TAIL: &str = concat!(
     "100101201202205206300302303304305306307402405406407408409410411412413414415416417502504505",
     "203 Non-Authoritative Information204 No Content301 Moved Permanently400 Bad Request401 Unauthorized",

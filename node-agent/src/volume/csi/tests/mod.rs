@@ -71,8 +71,8 @@ impl Node {
         node.start_driver();
         node.wait("the driver is known", async |node| {
             let found = node.client.find::<CSINode>("", "n1").await.unwrap()?;
-            let was_told = !node.memory.registrations.lock().is_empty();
-            (was_told && !found.spec.drivers.is_empty()).then_some(())
+            let was_notified = !node.memory.registrations.lock().is_empty();
+            (was_notified && !found.spec.drivers.is_empty()).then_some(())
         })
         .await;
         Some(node)
@@ -214,12 +214,12 @@ async fn pods_share_a_volume_and_the_last_one_releases_it() {
     let uid = node.create_user("one", "disk").await;
     node.wait_running("one").await;
     assert_eq!(node.calls(), ["stage disk", "publish disk"]);
-    let said = node.memory.published.lock()["disk"].clone();
+    let request = node.memory.published.lock()["disk"].clone();
     let place = format!("/var/lib/kubelet/pods/{uid}/volumes/kubernetes.io~csi/disk/mount");
-    assert_eq!(said.target_path, place);
-    assert!(said.staging_target_path.ends_with("/globalmount"), "{}", said.staging_target_path);
-    assert_eq!(said.volume_context["colour"], "red");
-    assert_eq!(said.volume_context["csi.storage.k8s.io/pod.name"], "one");
+    assert_eq!(request.target_path, place);
+    assert!(request.staging_target_path.ends_with("/globalmount"), "{}", request.staging_target_path);
+    assert_eq!(request.volume_context["colour"], "red");
+    assert_eq!(request.volume_context["csi.storage.k8s.io/pod.name"], "one");
     fs::write(node.mounted("one").join("row"), "kept").unwrap();
 
     node.create_user("two", "disk").await;
@@ -230,7 +230,7 @@ async fn pods_share_a_volume_and_the_last_one_releases_it() {
     node.wait_gone("one").await;
     assert_eq!(node.calls(), ["unpublish disk"]);
 
-    // A restarted agent has only the on-disk records.
+    // A restarted agent must tear down the volumes using only their metadata records on disk.
     node.stop_agent().await;
     node.start_agent();
     node.delete_pod("two").await;
@@ -265,11 +265,11 @@ async fn a_single_pod_volume_is_reusable_after_its_pod_is_gone() {
 async fn a_driver_limit_is_refreshed_if_configured() {
     let Some(node) = Node::start(json!({"nodeAllocatableUpdatePeriodSeconds": 1})).await else { return };
     let mut known = node.client.get::<CSINode>("", "n1").await.unwrap();
-    let said = known.spec.drivers[0].allocatable.take();
+    let reported = known.spec.drivers[0].allocatable.take();
     node.client.update(&known).await.unwrap();
     node.wait("the limit is back", async |node| {
         let known = node.client.get::<CSINode>("", "n1").await.unwrap();
-        (known.spec.drivers[0].allocatable == said).then_some(())
+        (known.spec.drivers[0].allocatable == reported).then_some(())
     })
     .await;
 }
@@ -306,12 +306,12 @@ async fn failed_operations_are_retried_across_restarts() {
     node.create_volume("disk", json!({})).await;
     node.memory.failures.lock().push(("publish", Status::internal("the disk is tired")));
     node.create_user("web", "disk").await;
-    let said = async |node: &Node| {
+    let reported = async |node: &Node| {
         let events = node.client.list::<Event>("default", "").await.unwrap();
         let mut failed = events.into_iter().filter(|event| event.reason.as_deref() == Some("FailedMount"));
         failed.find_map(|event| event.message)
     };
-    let message = node.wait("an event says why", said).await;
+    let message = node.wait("an event says why", reported).await;
     assert_eq!(
         message,
         "MountVolume.SetUp failed for volume \"v\" : rpc error: code = Internal desc = the disk is tired"
@@ -345,9 +345,9 @@ async fn block_and_inline_volumes_are_published() {
     let mounts = json!({"volumeMounts": [{"name": "v", "mountPath": "/data"}]});
     node.create_pod("inline", inline, mounts).await;
     node.wait_running("inline").await;
-    let (handle, said) = node.memory.published.lock().pop_first().unwrap();
+    let (handle, request) = node.memory.published.lock().pop_first().unwrap();
     assert_eq!(node.calls(), [format!("publish {handle}")], "it is neither attached nor staged");
-    assert_eq!((said.secrets["word"].as_str(), said.readonly), ("open", true));
+    assert_eq!((request.secrets["word"].as_str(), request.readonly), ("open", true));
     node.delete_pod("inline").await;
     node.wait_gone("inline").await;
     assert_eq!(node.calls(), [format!("unpublish {handle}")]);

@@ -37,8 +37,8 @@ pub async fn run(
     check.check_prefix_is_empty(&mut clients[0], prefix).await?;
     let (rate, value) = (f64::from(check.load.writes_per_second()), Bytes::from(vec![0; VALUE_BYTES]));
     let begin = Instant::now();
-    // Writes follow a fixed schedule, but concurrency is limited to the client count, so a slow store falls
-    // behind.
+    // Writes follow a fixed schedule, but concurrency is limited to the client count, so a slow store cannot
+    // reach the target rate.
     let due = (0_u32..)
         .map(|number| Duration::from_secs_f64(f64::from(number) / rate))
         .take_while(|due| *due < duration)
@@ -48,9 +48,9 @@ pub async fn run(
         let request = put(prefix, KEY_BYTES, &value);
         async move {
             tokio::time::sleep_until(begin + due).await;
-            let asked = Instant::now();
+            let started = Instant::now();
             let response = client.put(request).await;
-            response.map(|_| asked.elapsed().as_secs_f64()).map_err(|status| status.message().to_owned())
+            response.map(|_| started.elapsed().as_secs_f64()).map_err(|status| status.message().to_owned())
         }
     });
     let mut writes = Box::pin(writes.buffer_unordered(check.load.clients()));

@@ -77,7 +77,8 @@ fn version(place: &Listeners, cluster: &Cluster) -> anyhow::Result<String> {
     })
 }
 
-/// A Service cannot hijack the API server's address (CVE-2020-8554), nor a pod its agent's port.
+/// A Service cannot hijack the API server's address (CVE-2020-8554), and a pod cannot hijack the port of its
+/// node's agent.
 pub fn traffic_cannot_be_hijacked(cluster: &Cluster) -> anyhow::Result<()> {
     let place = Listeners::of(cluster)?;
     ensure!(version(&place, cluster)?.contains("kontiki"), "the node does not reach the API");
@@ -117,7 +118,8 @@ pub fn traffic_cannot_be_hijacked(cluster: &Cluster) -> anyhow::Result<()> {
     cluster.kubectl(&["delete", "pod", "thief", "squatter", "--ignore-not-found"]).map(drop)
 }
 
-/// Changes a LoadBalancer Service that already has node addresses to the ingress port.
+/// Changes the port of a LoadBalancer Service to the node's ingress port after the Service has been assigned
+/// node addresses.
 fn a_balancer_is_changed_to_a_port_of_the_node(cluster: &Cluster) -> anyhow::Result<()> {
     cluster.kubectl_line("expose pod thief --type=LoadBalancer --port=18099 --target-port=8080")?;
     let has_address = |expect: bool| {

@@ -6,13 +6,13 @@ use tokio::io::AsyncWriteExt as _;
 
 use crate::api::requests::Server;
 
-/// Exceeds the limit on unauthenticated connections.
+/// Number of idle connections to open. Exceeds the limit on unauthenticated connections.
 const SILENT: usize = 4500;
 
 /// The HTTP/2 client preface with empty settings. After it, a client may stay idle indefinitely.
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
 
-/// Maximum growth of the server's memory for these connections, in MB.
+/// Maximum growth of the server's memory while the idle connections are open, in MB.
 const GROWTH_MB_MAX: u64 = 500;
 
 /// With thousands of idle connections open, authenticated users are still served and memory stays bounded.

@@ -1,7 +1,9 @@
-//! Sets every numeric and list field in the schema table to extreme values (invariant C5).
+//! Sets every numeric and list field in the schema table to extreme values, none of which may bring down the
+//! cluster (invariant C5).
 //!
-//! Kinds that have a `seed` are stored, so that controllers, the scheduler and the node process them. The
-//! others are sent as dry runs. Set `KONTIKI_TEST_LIST_ITEMS` for longer lists, to find quadratic behavior.
+//! Objects of the kinds that the `seed` function covers are stored, so that controllers, the scheduler and
+//! the node process them. The others are sent as dry runs. Set `KONTIKI_TEST_LIST_ITEMS` for longer lists, to
+//! find quadratic behavior.
 
 use std::{
     collections::HashSet,
@@ -256,7 +258,7 @@ fn named_limit(response: &HttpResponse) -> Option<usize> {
 }
 
 impl Resource {
-    /// Tests all sites and returns the number of stored objects.
+    /// Tests every field in `sites` and returns the number of stored objects.
     fn try_all(&self, user: &User<'_>, sites: &[Site]) -> anyhow::Result<usize> {
         let items = std::env::var("KONTIKI_TEST_LIST_ITEMS").map_or(Ok(LIST_ITEMS), |text| text.parse())?;
         let (mut sent, mut stored) = (0, 0);
@@ -321,7 +323,7 @@ impl Resource {
     /// Deletes the stored objects, once the scheduler and the node have processed any pods.
     fn clear(&self, user: &User<'_>) -> anyhow::Result<()> {
         if self.path.contains(PODS) {
-            // Some pods wait for gates or claims, and get no status.
+            // Bound the wait, because pods that are blocked on scheduling gates or claims get no status.
             let deadline = Instant::now() + Duration::from_secs(3);
             wait_for("the node has seen the pods", || {
                 let pending = user

@@ -51,7 +51,7 @@ fn permissions_on_config_maps_and_leases_change_no_trust_route_or_node() -> anyh
     }
     attempts(&attacker, &all)?;
 
-    // Once the server has renewed its own Lease, it has also reread the other Leases.
+    // Wait for the server to renew its own Lease, which shows that it has also reread the other Leases.
     let renewal =
         || cluster.kubectl_line("-n kube-system get lease kontiki-server-1 -o jsonpath={.spec.renewTime}");
     let last = renewal()?;
@@ -59,7 +59,8 @@ fn permissions_on_config_maps_and_leases_change_no_trust_route_or_node() -> anyh
     let after = state(&cluster, &node)?;
     ensure!(after == before, "before: {before:#?}\nafter: {after:#?}");
 
-    // The lookalikes neither reserve an address nor prevent the removal of the node.
+    // The attacker's imitations of protected objects must neither reserve an IP address nor prevent the
+    // removal of the node.
     let spec = json!({"externalIPs": [FOREIGN_ADDRESS], "ports": [{"port": server.address.port()}]});
     cluster
         .apply(json!({"apiVersion": "v1", "kind": "Service", "metadata": {"name": "web"}, "spec": spec}))?;
@@ -126,7 +127,8 @@ fn state(cluster: &Cluster, node: &User<'_>) -> anyhow::Result<[String; 5]> {
     ])
 }
 
-/// Objects that the attacker may create and that components listing the whole namespace must ignore.
+/// Returns objects that imitate protected ones. The attacker may create them, so components that list the
+/// whole namespace must ignore them.
 fn lookalikes() -> Vec<Attempt<'static>> {
     let annotations = json!({api::identity::CERTIFIED_ADDRESSES: FOREIGN_ADDRESS});
     let lease = json!({"metadata": {"name": "add-on", "annotations": annotations}});
@@ -171,7 +173,7 @@ impl Target {
         ];
         if let Some(stored) = stored {
             all.push((format!("PATCH {path}"), Body::Patch("merge", forged.clone())));
-            // An update of a Lease needs the resource version, which each renewal changes.
+            // Skip PUT for Leases, because it needs the current resource version, which each renewal changes.
             if !self.is_lease {
                 all.push((format!("PUT {path}"), Body::Object(forged.clone())));
             }

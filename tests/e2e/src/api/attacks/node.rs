@@ -148,7 +148,8 @@ fn writes(node: &User<'_>) -> anyhow::Result<()> {
                 403,
             ),
             ("a role", own.clone(), label("node-role.kubernetes.io/control-plane"), 403),
-            // The garbage collector would remove the node, with its taints (CVE-2025-5187).
+            // A node that could set its own owner reference could have the garbage collector delete its Node
+            // object, including the taints (CVE-2025-5187).
             ("an owner", own.clone(), owned(), 403),
             ("an owner, only tried", format!("{own}?dryRun=All"), owned(), 403),
         ],

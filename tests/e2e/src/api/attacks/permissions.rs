@@ -51,8 +51,8 @@ fn binding(name: &str, kind: &str, of: &str) -> Value {
     json!({"apiVersion": "rbac.authorization.k8s.io/v1", "kind": "RoleBinding", "metadata": {"name": name}, "roleRef": role, "subjects": [ann]})
 }
 
-/// Ann manages a namespace's roles and may read its pods. With any verb, she can grant only the permissions
-/// that she holds.
+/// User `ann` manages a namespace's roles and may read its pods. Whichever verb she uses, she can grant only
+/// the permissions that she holds.
 pub fn users_cannot_grant_permissions_that_they_lack(cluster: &Cluster) -> anyhow::Result<()> {
     cluster.apply(ANN)?;
     let server = Server::of(cluster)?;
@@ -194,7 +194,8 @@ metadata: {name: not-dangerous, labels: {team: a}}
 rules: [{apiGroups: [""], resources: [configmaps], verbs: [get, list]}]
 "#;
 
-/// Pat may only write roles. Labels must not let him escalate privileges through ClusterRole aggregation.
+/// User `pat` may only write roles. He must not be able to escalate privileges by setting ClusterRole
+/// aggregation labels.
 pub fn role_aggregation_cannot_escalate_privileges(cluster: &Cluster) -> anyhow::Result<()> {
     cluster.apply(COLLECTED)?;
     for (user, role) in [("pat", "role-writer"), ("viewer", "view"), ("nan", "harmless")] {
@@ -250,7 +251,8 @@ metadata: {name: only-lea}
 rules: [{apiGroups: [""], resources: [users], resourceNames: [lea], verbs: [impersonate]}]
 "#;
 
-/// A front end may read Secrets and impersonate any user, but no group. Ole may impersonate only Lea.
+/// Tests two impersonators: a front end that may read Secrets and impersonate any user but no group, and user
+/// `ole`, who may impersonate only user `lea`.
 pub fn impersonation_requires_permission(cluster: &Cluster) -> anyhow::Result<()> {
     cluster.apply(FRONT)?;
     cluster.kubectl(&["create", "clusterrolebinding", "front", "--clusterrole=front", "--user=front"])?;
@@ -258,7 +260,7 @@ pub fn impersonation_requires_permission(cluster: &Cluster) -> anyhow::Result<()
     let server = Server::of(cluster)?;
     let path = "/api/v1/secrets";
     server.user("front", &[])?.wait_for(path, 200)?;
-    // The impersonation has succeeded once the denial names Lea.
+    // Impersonation has taken effect once the error message names the impersonated user, `lea`.
     wait_for("ole may speak for lea", || {
         let reported = server.user("ole", &[])?.with("impersonate-user", "lea").get(path)?;
         ensure!(
@@ -281,11 +283,11 @@ pub fn impersonation_requires_permission(cluster: &Cluster) -> anyhow::Result<()
         ("ole", &[(user, "system:node:x"), (group, "system:nodes")], &[403]),
         ("ole", &[(user, "system:serviceaccount:kube-system:default")], &[403]),
     ];
-    for (who, headers, expected) in table {
-        let speaker = server.user(who, &[])?;
+    for (caller, headers, expected) in table {
+        let speaker = server.user(caller, &[])?;
         let speaker = headers.iter().fold(speaker, |speaker, (name, value)| speaker.with(name, value));
         let response = speaker.get(path)?;
-        ensure!(expected.contains(&response.code), "{who} with {headers:?}: {response:?}");
+        ensure!(expected.contains(&response.code), "{caller} with {headers:?}: {response:?}");
     }
     Ok(())
 }

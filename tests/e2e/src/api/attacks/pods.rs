@@ -125,7 +125,7 @@ pub fn exec_requires_the_create_verb(cluster: &Cluster) -> anyhow::Result<()> {
     delete(cluster, &["entered"])
 }
 
-/// Number of containers that race against the directory swap.
+/// Number of containers that mount a `subPath` while another container swaps it with a symlink.
 const TRIES: usize = 4;
 
 /// One container rapidly swaps a directory with a symlink out of the volume, while others mount it as a
@@ -193,7 +193,8 @@ pub fn a_pod_cannot_loosen_its_limits(cluster: &Cluster) -> anyhow::Result<()> {
     let freeze = "sleep 1; (echo FROZEN > /sys/fs/cgroup/freezer/freezer.state; echo 1 > /sys/fs/cgroup/cgroup.freeze) 2>/dev/null; sleep 3600";
     let grace = json!({"terminationGracePeriodSeconds": 2});
     run(cluster, &pod("frozen", &[container("c", freeze, &Value::Null)], &grace))?;
-    // The freeze is not observable from outside, so wait until the pod has run long enough.
+    // The pod's attempt to freeze its cgroup is not observable from outside, so wait until it has run long
+    // enough to have tried.
     wait_for("it had time to freeze", || {
         let started = cluster.kubectl(&["get", "pod", "frozen", "-o", "jsonpath={.status.startTime}"])?;
         let started: jiff::Timestamp = started.parse()?;
@@ -208,7 +209,7 @@ pub fn a_pod_cannot_loosen_its_limits(cluster: &Cluster) -> anyhow::Result<()> {
 pub fn exec_probes_do_not_expose_the_host(cluster: &Cluster) -> anyhow::Result<()> {
     let (hidden, taken) = (cluster.data_dir().join("hidden"), cluster.data_dir().join("taken"));
     std::fs::write(&hidden, "only on the host")?;
-    let look = format!(
+    let script = format!(
         "while :; do for p in /proc/[0-9]*; do cat $p/root{} 2>/dev/null && echo x > $p/root{}; done; done",
         hidden.display(),
         taken.display()
@@ -219,13 +220,13 @@ pub fn exec_probes_do_not_expose_the_host(cluster: &Cluster) -> anyhow::Result<(
         json!({"livenessProbe": count, "securityContext": {"capabilities": {"add": ["SYS_PTRACE"]}}});
     let beside = json!({"livenessProbe": count, "securityContext": {"capabilities": {"drop": ["ALL"]}}});
     let table = [
-        ("alone", "c", pod("alone", &[container("c", &look, &tracer)], &Value::Null)),
+        ("alone", "c", pod("alone", &[container("c", &script, &tracer)], &Value::Null)),
         (
             "together",
             "d",
             pod(
                 "together",
-                &[container("c", &look, &Value::Null), container("d", "sleep 3600", &beside)],
+                &[container("c", &script, &Value::Null), container("d", "sleep 3600", &beside)],
                 &json!({"shareProcessNamespace": true}),
             ),
         ),

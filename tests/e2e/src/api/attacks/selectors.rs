@@ -1,4 +1,5 @@
-//! Eve may list one Secret by name. Authorization and filtering must parse her field selector identically.
+//! Authorization and filtering must parse a field selector identically. The attacker, Eve, is allowed to list
+//! only one Secret, by name.
 
 use anyhow::ensure;
 use harness::Cluster;

@@ -156,7 +156,7 @@ fn masked(line: &str, file: &str) -> String {
             rest = &rest[next.len_utf8()..];
             continue;
         }
-        // Shorter IDs are padded with spaces.
+        // etcdctl pads short IDs with spaces, so remove the padding along with the ID.
         let is_id = word.len() >= 12 && word.chars().all(|c| c.is_ascii_hexdigit());
         while is_id && masked.ends_with("  ") {
             masked.pop();

@@ -4,9 +4,9 @@
 use std::path::Path;
 
 use crate::etcd::accounts::{Action, opening};
-use crate::etcd::answers::{Call, EtcdClient, Reply};
 use crate::etcd::calls::Source;
 use crate::etcd::guarded::AuthPair;
+use crate::etcd::normalized::{Call, EtcdClient, Reply};
 use crate::etcd::pair::Pair;
 use crate::etcd::server::{TestServer, directory};
 use clap::Parser;
@@ -59,7 +59,7 @@ fn check_status(snapshot: &Path, ours: &str) {
     if !attempt.status.success() || etcds.len() < 4 {
         return skip("etcdctl snapshot status");
     }
-    // Skip the key count, which included all entries up to etcd 3.5.
+    // Skip the key count, because etcd up to 3.5 counts all database entries.
     assert_eq!((&ours[..2], &ours[3]), (&etcds[..2], &etcds[3]));
 }
 
@@ -137,7 +137,7 @@ async fn migration_preserves_users_and_permissions() {
                 }
             }
             Action::Login { .. } => {}
-            // Send every request as root, regardless of its session.
+            // Send every request as root, ignoring the user that the generator chose.
             Action::Call { call, .. } => drop(root.execute(call).await),
         }
     }

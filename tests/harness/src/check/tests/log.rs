@@ -6,7 +6,7 @@ use crate::check::log::{Change, ChangeLog, Fault};
 use crate::check::script;
 
 fn log() -> ChangeLog {
-    // 2: a=1, 3: b=2, 4: -a, 5: a=3
+    // The log's changes by revision: 2 sets a=1, 3 sets b=2, 4 deletes a, and 5 sets a=3.
     script::watch(&["log a=1 b=2 -a a=3", "watch open"]).unwrap().0
 }
 

@@ -1,6 +1,7 @@
 //! Evictions never remove more ready pods than the disruption budget allows.
 //!
-//! Only evictions count against the allowance, because a budget's status lags behind pod failures.
+//! The check counts only evictions, not pod failures, because a PodDisruptionBudget's status lags behind
+//! failures.
 
 use super::{Verdict, require};
 use crate::workloads::{
@@ -16,7 +17,8 @@ pub(crate) struct Budget {
 }
 
 impl Budget {
-    /// Handles a change to a pod of the protected Deployment. `pods` already includes the change.
+    /// Handles a change to a pod of the Deployment that has a PodDisruptionBudget. `pods` already includes
+    /// the change.
     pub fn changed(&mut self, old: Option<&Object>, new: &Object, pods: &View) -> Verdict {
         let was_ready = old.is_some_and(Object::is_ready);
         let ready = pods.values().filter(|pod| pod.label("app") == GUARDED && pod.is_ready()).count();

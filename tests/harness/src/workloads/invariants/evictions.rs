@@ -1,8 +1,8 @@
 //! Unresponsive nodes are tainted for eviction no faster than upstream, and not at all when most nodes appear
 //! lost.
 //!
-//! Watch events can be delayed, so each change has an earliest and a latest possible time. The check assumes
-//! the timing most favorable to the controller.
+//! Watch events can be delayed, so each Node change has an earliest and a latest possible time. The check
+//! assumes the timing most favorable to the node lifecycle controller.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -21,9 +21,9 @@ pub(crate) struct Evictions {
 
 #[derive(Default)]
 struct Zone {
-    /// The earliest possible time of each taint.
+    /// The earliest time at which each eviction taint may have been applied.
     tainted: Vec<Duration>,
-    /// When the zone was observed in a state that requires evictions to halt.
+    /// When so many nodes of the zone were observed to be lost that evictions must halt.
     halted: Option<Duration>,
 }
 

@@ -1,8 +1,8 @@
 //! Watches have no gaps or duplicates, and each revision identifies one change.
 //!
-//! The ledger is watched on every server. A change is known once it is acknowledged or delivered by any
-//! watch. Every watch that advances past a known change's revision must deliver that change, so a lost write
-//! also shows up as a gap.
+//! The ledger workload's custom resources are watched on every server. A change is known once it is
+//! acknowledged or delivered by any watch. Every watch that advances past a known change's revision must
+//! deliver that change, so a lost write also shows up as a gap.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -42,7 +42,7 @@ impl History {
         self.learn(object, Some(server)).and(self.passed(server, revision))
     }
 
-    /// Records that a server's watch has reached `revision`, and checks that it skipped nothing.
+    /// Records that a server's watch has reached `revision`, and checks that it skipped no known change.
     pub fn passed(&mut self, server: usize, revision: u64) -> Verdict {
         let Some((_, end)) = self.covered.get_mut(&server).and_then(|all| all.last_mut()) else {
             return Ok(());

@@ -7,7 +7,8 @@ use crate::workloads::object::Object;
 
 #[derive(Default)]
 pub(crate) struct Jobs {
-    /// The revision at which each pod succeeded and whether it must be counted, keyed by Job UID and pod UID.
+    /// The revision at which each pod succeeded and whether the Job's status must count it, keyed by Job UID
+    /// and pod UID.
     succeeded: BTreeMap<String, BTreeMap<String, (u64, bool)>>,
     /// Completed Jobs that are checked once the pod watch reaches their revision.
     completed: Vec<Completed>,
@@ -55,9 +56,9 @@ impl Jobs {
         pods.retain(|_, (revision, _)| *revision < job.metadata.revision);
         let least = pods.values().filter(|(_, must_count)| *must_count).count().max(*completions);
         let seen = if self.listed < *created { pods.len() } else { usize::MAX };
-        let most = if *was_disturbed { seen } else { seen.min(*completions) };
+        let max = if *was_disturbed { seen } else { seen.min(*completions) };
         let counted = job.status.succeeded;
-        require((least..=most).contains(&counted), || {
+        require((least..=max).contains(&counted), || {
             format!(
                 "{job} requested {completions} completions and counts {counted}; these pods succeeded: \
                  {pods:?}"

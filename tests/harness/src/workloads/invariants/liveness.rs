@@ -29,7 +29,7 @@ impl FaultFreeClock {
     }
 }
 
-/// Checks that a server partitioned from its peers closes its watches (C7).
+/// Checks that a server partitioned from its peers closes its watches (invariant C7).
 #[derive(Default)]
 pub(crate) struct Isolation {
     /// When each partitioned server lost its peers.

@@ -5,14 +5,14 @@ use std::collections::VecDeque;
 use super::{Verdict, require};
 use crate::workloads::object::Object;
 
-/// The entry of the ledger that all writers increment.
+/// The name of the custom resource that all writers of the ledger workload increment.
 pub(crate) const COUNTER: &str = "counter";
 
-/// The acknowledged writes of one ledger writer. Only that writer deletes its entries, and it never reuses a
-/// name.
+/// The acknowledged writes of one writer in the ledger workload. Only that writer deletes the objects it
+/// creates, and it never reuses a name.
 #[derive(Default)]
 pub(crate) struct Acknowledged {
-    /// Created entries for which no delete was sent.
+    /// The names of the objects that this writer created and has not tried to delete.
     pub present: VecDeque<String>,
     /// The last entry whose deletion was acknowledged.
     pub deleted: Option<String>,
@@ -40,8 +40,8 @@ impl Acknowledged {
     }
 }
 
-/// The values of acknowledged increments. Each update has a resource version precondition, so they must be
-/// unique.
+/// The counter values that acknowledged increments wrote. Each update has a resource version precondition, so
+/// the values must be unique.
 #[derive(Default)]
 pub(crate) struct Increments(std::collections::BTreeSet<u64>);
 

@@ -1,4 +1,5 @@
-//! No pod or StatefulSet ordinal runs twice (N2), according to the nodes' container runtimes.
+//! No pod or StatefulSet ordinal runs twice at the same time (invariant N2), according to the nodes'
+//! container runtimes.
 //!
 //! Nodes report at different times, so two pods count as running concurrently only if the older pod is
 //! reported again after the newer pod has been reported.

@@ -65,8 +65,8 @@ pub(crate) async fn jobs(worker: Worker) {
             state.jobs.completed(Completed { job: job.clone(), created, completions, was_disturbed });
             state.count("Jobs");
         }
-        // This is a lower bound for the next Job's creation revision, which is unknown if the create response
-        // is lost.
+        // Use this Job's revision as a lower bound for the next Job's creation revision, which is unknown if
+        // the create response is lost.
         created = job.metadata.revision;
         worker.ensure_deleted(JOB, &job, "Foreground").await;
         worker.wait_gone(JOB, &job).await;

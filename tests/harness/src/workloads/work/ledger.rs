@@ -80,8 +80,8 @@ fn acknowledged(worker: &Worker, object: &Object, sent: std::time::Duration, ack
     state.count("writes to the ledger");
 }
 
-/// Lists and checks the ledger. Unless `is_consistent`, it passes a minimum resource version, as an informer
-/// does.
+/// Lists the ledger workload's custom resources and checks them against the acknowledged writes. Unless
+/// `is_consistent` is set, the list passes a minimum resource version, as an informer does.
 async fn read(
     worker: &Worker,
     server: usize,
@@ -101,7 +101,8 @@ async fn read(
     Ok(())
 }
 
-/// Starts a new leadership term on one server, and immediately writes as the former leader on another (C4).
+/// Starts a new leadership term on one server, and immediately writes as the former leader on another. The
+/// write must be rejected (invariant C4).
 pub(crate) async fn fence(worker: Worker) {
     while worker.should_continue().await {
         if let Ok(Some(written)) = write_as_former_leader(&worker).await {

@@ -10,7 +10,10 @@ use crate::workloads::{
 
 const FINALIZER: &str = "load.example/hold";
 
-/// Creates a `Thing` with a finalizer, and a dependent ConfigMap that must not be garbage collected.
+/// Creates and returns a `Thing` (the test's custom resource) with a finalizer, and a ConfigMap that it owns.
+///
+/// Adds the ConfigMap's UID to the monitor's `owners.protected` set. Until the caller removes it from that
+/// set, a deletion of the ConfigMap is reported as premature garbage collection.
 pub(crate) async fn family(worker: &Worker, name: &str) -> (Object, Object) {
     let owner = worker.ensure(THING, NAMESPACE, name, json!({"metadata": {"finalizers": [FINALIZER]}})).await;
     let reference = json!({

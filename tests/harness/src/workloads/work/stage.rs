@@ -39,7 +39,8 @@ pub(crate) async fn create(worker: &Worker) {
     worker.ensure(SET, NAMESPACE, STATEFUL_SET, manifests::replicated(STATEFUL_SET, 2, options)).await;
     worker.ensure(LEASE, LEDGER_NAMESPACE, FENCED, json!({"spec": {"holderIdentity": FENCED}})).await;
     worker.ensure(CONFIG_MAP, LEDGER_NAMESPACE, FENCED, json!({})).await;
-    // After this wait, it is a violation if a server does not know the CRD or the quota.
+    // Wait until every server knows the CRD and the quota. From then on, a server that lacks either is a
+    // violation.
     let (things, quota) = (&THING.target(NAMESPACE, ""), &QUOTA.target(QUOTA_NAMESPACE, "pods"));
     for server in 0..worker.servers() {
         let attempt = || async move {
@@ -94,7 +95,8 @@ async fn compare_endpoints(worker: &Worker, app: &str) -> Result<(), Status> {
 pub(crate) async fn tear_down(worker: &Worker) {
     worker.monitor().state().owners.protected.clear();
     let namespaces = || async move {
-        // A create with an unknown outcome may still recreate a namespace or an owner.
+        // List again on each attempt, because an earlier create with an unknown outcome may still recreate a
+        // namespace or an owner object.
         let mut left = worker.select(NAMESPACES, "", "").await?;
         left.retain(|namespace| namespace.metadata.name.starts_with(NAMESPACE));
         for namespace in &left {

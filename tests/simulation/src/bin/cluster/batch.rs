@@ -1,5 +1,5 @@
-//! Runs seeds in batches. A worker process boots a cluster from its batch number and forks for each seed, so
-//! a seed's result does not depend on earlier seeds.
+//! Runs simulation seeds in batches. A worker process boots one cluster, determined by the batch number, and
+//! forks for each seed, so a seed's result does not depend on earlier seeds.
 
 use std::io::Write;
 use std::ops::Range;

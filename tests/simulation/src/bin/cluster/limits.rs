@@ -30,7 +30,8 @@ pub const SHORT_LOG: Sizes = Sizes {
 
 /// Deadline for replacing a killed controller leader.
 pub const TAKEOVER_MS: u64 = 2_000;
-/// Additional time if the store also needs an election: two election timeouts and one in-flight request.
+/// Additional time for replacing the controller leader if the store must also elect a Raft leader: two
+/// election timeouts and one in-flight request.
 pub const STORE_ELECTION_MS: u64 = 3_000;
 /// Deadline for nodes to start a pod after their server is partitioned from its peers.
 pub const FAILOVER_MS: u64 = 12_000;
@@ -38,20 +39,21 @@ pub const FAILOVER_MS: u64 = 12_000;
 pub const CUT_MS: u64 = 22_000;
 /// Deadline for removing a dead node from the endpoints.
 pub const DEAD_NODE_MS: u64 = 10_000;
-/// Duration of a node's packet loss: twice the time that its neighbors need to report it.
+/// Duration of a node's packet loss: twice the time that neighboring nodes need to report a node as failed.
 pub const LOSS_MS: u64 = 20_000;
 /// How long most nodes are unreachable: enough for their Leases to expire and for several taints.
 pub const SILENT_NODES_MS: u64 = 65_000;
 
-/// Leadership terms before memory is measured, so that one-time allocations are done.
+/// Number of controller leadership terms before memory is measured, so that one-time allocations are
+/// excluded.
 pub const WARM_TERMS: u64 = 3;
 /// Leadership terms over which memory is measured.
 pub const MEASURED_TERMS: u64 = 5;
 /// Maximum combined memory growth of all servers per leadership term, in addition to
 /// [`BYTES_PER_RENEWAL_MAX`]. For comparison, leaking one set of informers would add 1 MB.
 pub const BYTES_PER_TERM_MAX: i64 = 256 << 10;
-/// One-time memory growth of a server after its first term. Each controller has its own identity, and thus
-/// its own API connection.
+/// Maximum one-time memory growth of a server after it first leads the controllers. Each controller has its
+/// own identity, and thus its own API connection.
 pub const FIRST_TERM_BYTES_MAX: i64 = 5 << 20;
 /// Maximum memory growth of a server per write. The log, state and watch cache history are all in memory, and
 /// a run is too short to trim them. They take about 12 KiB per write, so only large leaks are detected.
@@ -63,7 +65,8 @@ pub const GROWTH_BYTES_MAX: i64 = 4 << 20;
 /// Maximum increase in the task count during a run, for all servers together or for one node. Most of the
 /// extra tasks serve connections to other servers.
 pub const EXTRA_TASKS_MAX: usize = 24;
-/// Tasks that a standby retains after its first term: both ends of the controllers' connections.
+/// Maximum number of tasks that a server keeps after it stops leading the controllers. They serve both ends
+/// of the controllers' API connections.
 pub const LEADER_TASKS_MAX: usize = 180;
 /// Deadline for leftover pods, tasks and memory to be released after a run.
 pub const LEFTOVERS_MS: u64 = 45_000;

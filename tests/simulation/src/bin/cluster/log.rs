@@ -6,8 +6,8 @@ use store_client::{KeyRange, Kv, Revision, Watch, WatchMessage};
 
 use crate::limits::SAMPLE_MS;
 
-/// Prints every change that the most up-to-date server has applied. Call it after the run, because it would
-/// affect the run.
+/// Prints every change that the most up-to-date server has applied. Call this only after the run, because
+/// reading the store would alter the simulation.
 pub fn history(cluster: &mut Cluster) {
     let stores = cluster.servers.iter().filter_map(|server| Some((server.host, server.store()?)));
     let Some((host, store)) = stores.max_by_key(|(_, store)| store.revision().0) else { return };

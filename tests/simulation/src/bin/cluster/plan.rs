@@ -117,7 +117,7 @@ fn strike(chance: &mut StdRng, servers: usize) -> ScheduledFault {
         _ => Fault::Clock(anyone, jump_ms),
     };
     let for_ms = match chance.random_range(0..16) {
-        // Long enough for the node's pods to be evicted.
+        // Make the outage long enough for the node's pods to be evicted.
         0..=1
             if matches!(
                 fault,

@@ -34,7 +34,7 @@ pub fn boot(batch: u64, directory: &Path, loud: bool) -> Result<Cluster, Failure
 pub fn run(booted: &mut dyn Booted, seed: u64) -> Report {
     let cluster = booted.cluster();
     cluster.reseed(seed);
-    let began_ms = cluster.now_ms();
+    let started_ms = cluster.now_ms();
     let failure = booted.play_seed(seed).err();
     let cluster = booted.cluster();
     let failure = failure.map(|failure| Failure {
@@ -43,7 +43,7 @@ pub fn run(booted: &mut dyn Booted, seed: u64) -> Report {
     });
     let (digest, packets) = cluster.world.network().digest();
     cluster.note(format_args!("{packets} packets, {digest:016x}"));
-    cluster.coverage.add("simulated ms", cluster.world.now_ms() - began_ms);
+    cluster.coverage.add("simulated ms", cluster.world.now_ms() - started_ms);
     Report { seed, digest: cluster.trace.digest().0, coverage: cluster.coverage.clone(), failure }
 }
 
@@ -82,9 +82,9 @@ fn play(cluster: &mut Cluster, seed: u64, plan: &Plan) -> Result<(), Failure> {
     cluster.pass(warm_up_ms)?;
     late.into_iter().try_for_each(|scenario| scenarios::play(cluster, scenario, Some(&run.monitor())))?;
 
-    let began_ms = cluster.now_ms();
+    let started_ms = cluster.now_ms();
     for strike in &plan.strikes {
-        cluster.pass((began_ms + strike.at_ms).saturating_sub(cluster.now_ms()))?;
+        cluster.pass((started_ms + strike.at_ms).saturating_sub(cluster.now_ms()))?;
         cluster.inject_fault(strike.fault, strike.for_ms);
     }
     cluster.until(u32::MAX.into(), |cluster| Ok(cluster.is_repaired()))?;
@@ -131,7 +131,7 @@ impl Observer for Workloads {
 struct Usage {
     revision: i64,
     containers: usize,
-    /// Servers are summed, because leaders and clients move between them.
+    /// The combined usage of all servers. It is summed because leadership and clients move between servers.
     servers: Share,
     nodes: Vec<Share>,
 }

@@ -57,7 +57,8 @@ pub fn readiness(cluster: &mut Cluster) -> Result<Vec<(Value, Value)>, Failure> 
 
 fn slow_leader(cluster: &mut Cluster) -> Result<(), Failure> {
     let before = terms(cluster)?;
-    // A standby takes over once the Lease expires. A single-server cluster has no standby.
+    // Keep the pause shorter than the leader election Lease, or a standby would take over. A single-server
+    // cluster has no standby, so its pause may be longer.
     let ms = cluster.chance.random_range(3_000..if cluster.servers.len() == 1 { 25_000 } else { 5_000 });
     cluster.inject_fault(Fault::Pause(FaultTarget::Server(before[0].server.unwrap_or(0))), ms);
     cluster.pass(ms + 5_000)?;

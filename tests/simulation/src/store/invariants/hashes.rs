@@ -1,4 +1,4 @@
-//! Members at the same revision have the same state (S5).
+//! Members at the same revision have the same state (invariant S5).
 
 use std::collections::HashMap;
 

@@ -37,7 +37,7 @@ fn check_one(id: i64, lease: &Lease, log: &ChangeLog, revisions: &Revisions) -> 
     if lease.given_up_ms.is_some_and(|at| at <= ended_ms) {
         return Ok(());
     }
-    // An acknowledged renewal that was sent before the expiry precedes it in the log.
+    // An acknowledged renewal that was sent before the lease expired must precede the expiry in the Raft log.
     let renewed = lease.renewed_ms.iter().copied().filter(|at| *at < ended_ms).max();
     match renewed {
         Some(at) if ended_ms < at + lease.ttl_ms => Err(format!(

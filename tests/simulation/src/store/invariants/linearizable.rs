@@ -1,4 +1,4 @@
-//! The client history is linearizable (S4), and no acknowledged write is lost (S2).
+//! The client history is linearizable (invariant S4), and no acknowledged write is lost (invariant S2).
 //!
 //! The change log determines the outcome of operations that got no response: a write took effect if its value
 //! is in the log. An unacknowledged deletion in the log must come from a lease expiry or from a request that
@@ -28,7 +28,8 @@ pub fn check(history: &[Timed<Call>], log: &ChangeLog, revisions: &Revisions) ->
     }
 }
 
-/// Checks that each unacknowledged change has a cause, and returns synthetic operations for the deletions.
+/// Checks that each unacknowledged change in the change log comes from a lease expiry or a request without a
+/// response. Returns synthetic client operations for the deletions.
 fn unexplained(
     history: &[Timed<Call>],
     log: &ChangeLog,

@@ -1,4 +1,5 @@
-//! Checks that each change gets one revision, assigned in log order and identical on every member (S1, S5).
+//! Checks that each change gets one revision, assigned in log order and identical on every member (invariants
+//! S1 and S5).
 
 use std::collections::BTreeMap;
 

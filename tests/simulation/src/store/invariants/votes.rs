@@ -1,4 +1,4 @@
-//! A member whose durable Raft state was lost or corrupted never votes or accepts entries (S7).
+//! A member whose durable Raft state was lost or corrupted never votes or accepts entries (invariant S7).
 
 use std::collections::{HashMap, HashSet};
 
@@ -7,13 +7,13 @@ use raft::ObservedVote;
 /// Tracks the members that must no longer participate in Raft, and why.
 #[derive(Default)]
 pub struct BarredMembers {
-    /// The members that have voted or appended entries. Others have no state to lose.
+    /// The members that have voted or appended entries. Only they have durable Raft state to lose.
     promised: HashSet<usize>,
     because: HashMap<usize, &'static str>,
 }
 
 impl BarredMembers {
-    /// Bars a member from participating, if it has ever voted or appended.
+    /// Bars a member that lost its Raft state from voting or appending again, if it has ever done either.
     pub fn demand(&mut self, member: usize, because: &'static str) {
         if self.promised.contains(&member) {
             self.because.insert(member, because);
@@ -25,7 +25,8 @@ impl BarredMembers {
         self.because.contains_key(&member)
     }
 
-    /// Checks a vote. A barred member may campaign, but must not vote for another member or accept a leader.
+    /// Checks a vote. A member that lost its Raft state may campaign, but must not vote for another member or
+    /// accept a leader.
     pub fn voted(&mut self, member: usize, id: u64, vote: ObservedVote) -> Result<(), String> {
         self.promised.insert(member);
         match self.because.get(&member) {
@@ -36,7 +37,8 @@ impl BarredMembers {
         }
     }
 
-    /// Checks an append. A barred member may still write entry 0, which bootstraps a new group.
+    /// Checks a log append. A member that lost its Raft state may write only entry 0, which bootstraps a new
+    /// Raft group.
     pub fn appended(&mut self, member: usize, index: u64) -> Result<(), String> {
         self.promised.insert(member);
         match self.because.get(&member) {

@@ -1,4 +1,4 @@
-//! Watches deliver every change once and in order, or report a compaction (S3).
+//! Watches deliver every change once and in order, or report a compaction (invariant S3).
 
 use harness::check::log::ChangeLog;
 use harness::check::watch::{self, Fault};
@@ -8,7 +8,8 @@ use harness::store_load::watcher::{Plan, WatchLog};
 /// Checks a watch. Returns `Ok(false)` if it has not yet reached the latest revision.
 pub fn check(plan: Plan, delivered: &WatchLog, log: &ChangeLog, complete: bool) -> Result<bool, String> {
     let mut watcher = delivered.watcher(plan);
-    // These watches do not cover leased keys.
+    // Check only the key-value workload's keys, because client watches do not cover the keys attached to
+    // leases.
     watcher.keys.get_or_insert_with(|| (0..KEYS).collect());
     match watch::check(&watcher, log, complete && plan.from <= log.newest()) {
         Ok(()) => Ok(true),

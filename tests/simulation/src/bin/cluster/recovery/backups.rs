@@ -21,7 +21,7 @@ use crate::scenarios::expect;
 /// The last backup, and the state that it must restore.
 #[derive(Clone)]
 pub struct Backup {
-    made: CompletedBackup,
+    completed: CompletedBackup,
     contents: Contents,
     is_rotating: bool,
 }
@@ -37,8 +37,9 @@ pub fn options(directory: &Path) -> backup::Options {
 impl Recovery {
     pub(super) fn back_up(&mut self, server: usize) -> Result<()> {
         let service = self.cluster.servers[server].backups().context("the server is not running")?;
-        let made = self.blocking(server, || Ok(service.write_archive()?))?;
-        self.backup = Some(Backup { made, contents: self.expected.clone(), is_rotating: self.is_rotating });
+        let completed = self.blocking(server, || Ok(service.write_archive()?))?;
+        self.backup =
+            Some(Backup { completed, contents: self.expected.clone(), is_rotating: self.is_rotating });
         Ok(())
     }
 
@@ -48,7 +49,7 @@ impl Recovery {
         let others: Vec<_> = self.members.iter().copied().filter(|other| *other != server).collect();
         self.replace_disk(server, Image::default())?;
         let directory = self.directory.clone();
-        let mut archive = self.blocking(server, || open(&directory, &backup.made))?;
+        let mut archive = self.blocking(server, || open(&directory, &backup.completed))?;
         if !others.is_empty() {
             let is_refused = self.check_old_servers(&mut archive)?.is_err();
             expect(is_refused, "second-cluster", || format!("a restore is allowed while {others:?} run"))?;
@@ -110,7 +111,7 @@ fn open(directory: &Path, last: &CompletedBackup) -> Result<Archive> {
     let (options, key) = (options(directory), Key::of_cluster(&directory.join("pki"))?);
     let location = Location::open(&options.location, &options)?;
     let name = match backup::choose(&location, &key, &|_| {}) {
-        // In this case, the operator must name a backup.
+        // If the location holds backups of several clusters, the operator must name the backup to restore.
         Err(backup::Error::SeveralClusters(_)) => {
             last.location.rsplit('/').next().unwrap_or_default().to_owned()
         }

@@ -7,7 +7,8 @@ use std::ops::Range;
 pub const SERVERS: usize = 3;
 /// Number of nodes. Two are enough to clone one node's disk to another.
 pub const NODES: usize = 2;
-/// How long a released volume waits for its claim to be restored. Spans a few operations.
+/// How long a released volume waits for its claim to be restored, in seconds. Long enough for a few simulated
+/// operations.
 pub const GRACE_S: u64 = 4;
 /// How long a deleted volume stays in the trash.
 pub const TRASH_S: u64 = 4;
@@ -29,7 +30,7 @@ pub const PAUSE_MS: Range<u64> = 1_000..10_000;
 pub const RETRY_MS: u64 = 500;
 /// Deadline for a server to respond correctly after a fault.
 pub const RECOVERY_MS: u64 = 60_000;
-/// How long a server with wrong data is given to elect itself and accept a write.
+/// How long to wait for a server with wrong data to elect itself and accept a write, which it must not do.
 pub const ELECTION_MS: u64 = 3_000;
 /// Maximum interval between polls of an idle host, unless it has Raft peers.
 pub const IDLE_MS: u64 = 100;

@@ -176,7 +176,7 @@ impl Recovery {
         if in_order {
             operations.into_iter().try_for_each(|operation| self.step(operation))?;
         } else {
-            // Limit the attempts, because none of the selected operations may be possible.
+            // Limit the attempts, because the cluster's state may not allow any of the selected operations.
             for _ in 0..steps * steps {
                 if self.done.len() < steps {
                     let operation = *self.pick(&operations).context("no operations")?;
@@ -263,7 +263,8 @@ impl Recovery {
             Operation::RestartServer => Some(self.restart_server(member)),
             Operation::LoseServerDisk => Some(self.lose_server_disk(member)),
             Operation::RevertServerDisk => {
-                // A revert can be detected only if the other servers are a majority.
+                // A server whose disk was reverted to a snapshot can be detected only if the other servers
+                // form a majority.
                 let servers: Vec<_> = self.server_snapshots.keys().copied().collect();
                 let server = self.pick(servers).filter(|_| members == SERVERS)?;
                 self.server_snapshots.remove(&server).map(|image| self.revert_server(server, image))
@@ -275,23 +276,23 @@ impl Recovery {
             }
             Operation::CloneNodeDisk => Some(self.clone_node_disk(node?)),
             Operation::NodeOutage => {
-                let who = FaultTarget::Node(node?);
+                let target = FaultTarget::Node(node?);
                 let fault = self.pick([
-                    Fault::Kill(who),
-                    Fault::PowerOff(who),
-                    Fault::Cut(who, Reach::Servers, Direction::Both),
+                    Fault::Kill(target),
+                    Fault::PowerOff(target),
+                    Fault::Cut(target, Reach::Servers, Direction::Both),
                 ])?;
                 self.cluster.inject_fault(fault, pause_ms);
                 Some(Ok(()))
             }
             Operation::WrongClock => {
-                let who = self.pick([
+                let target = self.pick([
                     FaultTarget::Server(member),
                     FaultTarget::StoreLeader,
                     FaultTarget::Node(node?),
                 ])?;
                 let hours: i64 = self.pick([-240, -2, 2, 240])?;
-                self.cluster.inject_fault(Fault::Clock(who, hours * 3_600_000), pause_ms);
+                self.cluster.inject_fault(Fault::Clock(target, hours * 3_600_000), pause_ms);
                 Some(Ok(()))
             }
         }

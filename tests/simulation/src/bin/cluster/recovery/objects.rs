@@ -39,7 +39,7 @@ impl Objects {
         self.all(resource).iter().find(|object| meta::name(object) == name)
     }
 
-    /// Omits terminating objects.
+    /// Returns the objects of a resource that are not terminating.
     pub fn live(&self, resource: &str) -> Vec<&Value> {
         self.all(resource).iter().filter(|object| !meta::is_terminating(object)).collect()
     }
@@ -194,7 +194,8 @@ impl Recovery {
         {
             let uid = meta::uid(claim);
             self.deleted_claims.insert(uid.to_owned());
-            // A restored claim may predate its binding.
+            // A claim may have been restored to a state from before it was bound, so fall back to the volume
+            // name derived from its UID.
             self.give_up_volume(claim["spec"]["volumeName"].as_str().unwrap_or(&format!("pvc-{uid}")));
         }
         Ok(())

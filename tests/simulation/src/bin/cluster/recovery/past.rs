@@ -1,4 +1,5 @@
-//! Point-in-time reads, undelete and rollback. The dry run defines the expected outcome.
+//! Simulates point-in-time reads, undelete and rollback. An operation's dry run defines the outcome expected
+//! from the real run.
 
 use std::collections::BTreeSet;
 
@@ -102,14 +103,16 @@ impl Recovery {
             self.cluster.coverage.hit("dry runs that matched");
             return Ok(report);
         }
-        // A compaction does not create a revision, but it does expire Secret history.
+        // A compaction since the dry run can change the result without creating a revision, because it
+        // expires the history of Secrets.
         if (compacted..self.compacted_revision()).contains(&plan.revision)
             && done == Some(with_expired_secrets(&planned))
         {
             self.cluster.coverage.hit("dry runs overtaken by a compaction");
             return Ok(report);
         }
-        // Controllers keep working, and a grace period may end at any time.
+        // The result may differ from the dry run only if the cluster changed in between: controllers keep
+        // writing, and a volume's grace period may end at any time.
         let remaining = contents(VOLUMES, &items(self.get(&collection(VOLUMES))?));
         let is_overtaken = report.as_ref().map_or(self.cluster.revision(), |report| report.planned_at)
             != plan.planned_at
@@ -138,8 +141,8 @@ impl Recovery {
     }
 }
 
-/// Summarizes the steps that write or fail. Omits the default service account, because its controller may
-/// create it first.
+/// Summarizes the steps of an undelete or rollback that write an object or fail. Omits the default service
+/// account, because its controller may create it first.
 fn summary(report: &Report) -> BTreeSet<String> {
     let line = |Step { action, object, error, .. }: &Step| {
         let outcome = if error.is_some() { " (incomplete)" } else { "" };
@@ -150,7 +153,7 @@ fn summary(report: &Report) -> BTreeSet<String> {
     report.steps.iter().filter_map(line).collect()
 }
 
-/// The [`summary`] of the same plan after the history of Secrets has expired.
+/// Returns the [`summary`] expected for the `planned` steps once the history of Secrets has expired.
 fn with_expired_secrets(planned: &BTreeSet<String>) -> BTreeSet<String> {
     let others = planned.iter().filter(|line| !line.contains(&format!(" {SECRETS}/")));
     others.cloned().chain([format!("Skip {SECRETS}/ (incomplete)")]).collect()

@@ -146,7 +146,7 @@ impl Recovery {
             if entry.is_some_and(|entry| entry.state != State::Live) {
                 volume.deleted_ms = Some(0);
             }
-            // A snapshot may predate the first write.
+            // The disk may come from a snapshot that was taken before the first write to the volume.
             entry.is_none_or(|entry| has_data(&entry.path, name))
         });
         Ok(self.cluster.pass(2 * QUIET_MS)?)

@@ -30,7 +30,7 @@ pub struct Database {
 
 #[derive(Default)]
 pub struct History {
-    /// The highest epoch that a pod has used.
+    /// The highest epoch that a pod has used. An epoch identifies one copy of the volume.
     pub epoch: u64,
     /// Whether the operator has accepted the loss of the writes since the last backup.
     pub may_restore: bool,
@@ -40,7 +40,7 @@ pub struct History {
     pub running: BTreeMap<String, Vec<PodRef>>,
     pub coverage: Coverage,
     writes: u64,
-    /// The node and the last write of each copy, by epoch.
+    /// The node and the last write of each copy of the volume, keyed by the epoch that identifies the copy.
     copies: BTreeMap<u64, (String, u64)>,
     failure: Option<Failure>,
 }
@@ -49,7 +49,8 @@ pub fn read(copy: &Path) -> Content {
     FILES.map(|file| fs::read_to_string(copy.join(file)).ok().and_then(|text| text.parse().ok()).unwrap_or(0))
 }
 
-/// The epoch that the agent has recorded for a live copy.
+/// Returns the epoch (the number that identifies a copy of the volume) that the agent has recorded for a live
+/// copy.
 pub fn epoch_of(copy: &Path) -> io::Result<u64> {
     let record = fs::read(copy.with_file_name(".records").join(copy.file_name().unwrap_or_default()))?;
     Ok(serde_json::from_slice::<Value>(&record)?["epoch"].as_u64().unwrap_or(0))
@@ -126,7 +127,7 @@ impl History {
     }
 }
 
-/// The epochs of a copy and of its predecessors, back to the last restore.
+/// Returns the epochs of a volume copy and of the copies that it was moved from, back to the last restore.
 fn moves(origins: &BTreeMap<u64, Origin>, epoch: u64) -> impl Iterator<Item = u64> {
     std::iter::successors(Some(epoch), move |epoch| match origins.get(epoch)? {
         Origin::Move(source) => Some(*source),

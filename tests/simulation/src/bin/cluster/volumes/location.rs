@@ -17,7 +17,8 @@ use super::database::{Content, FILES, epoch_of, read};
 
 /// The duration of a request.
 const REQUEST_MS: Range<u64> = 1..40;
-/// The delay between copying the two files in a transfer. A write often happens during this delay.
+/// The delay between copying the simulated database's two files in a transfer. The database often writes
+/// during this delay.
 const TRANSFER_MS: Range<u64> = 50..900;
 
 /// The backup repository for the simulation's only volume.
@@ -27,13 +28,13 @@ pub struct Location(pub Mutex<Repository>);
 #[derive(Default)]
 pub struct Repository {
     pub is_down: bool,
-    /// The origin of each staged copy, by epoch.
+    /// The origin of each staged copy of the volume, keyed by the epoch that identifies the copy.
     pub origins: BTreeMap<u64, Origin>,
     catalog: Option<Catalog>,
     snapshots: BTreeMap<String, Snapshot>,
 }
 
-/// Determines the data that a new copy must have.
+/// How a new copy of the volume was created, which determines the data that it must have.
 #[derive(Clone, Debug)]
 pub enum Origin {
     /// The new copy must contain all writes to the source copy with this epoch.
@@ -99,7 +100,8 @@ impl Repository {
     fn stage(&mut self, epoch: u64, id: &str) -> Option<Content> {
         let snapshot = self.snapshots.get(id)?;
         let newest = self.snapshots.get(&self.catalog.as_ref()?.backups.last()?.snapshot)?;
-        // Only a move starts with a live pass.
+        // Only a volume move starts from a snapshot taken in `Live` mode. Any other snapshot indicates a
+        // restore.
         let origin = if snapshot.mode == Mode::Live {
             Origin::Move(snapshot.epoch)
         } else {

@@ -31,13 +31,13 @@ use crate::recovery::{CONTROLLERS, IDLE_MS};
 use crate::scenarios::expect;
 
 const NODES: usize = 3;
-/// Number of requests per seed. Each request is followed by a fault.
+/// Number of volume operations requested per seed. Each request is followed by a fault.
 const ROUNDS: usize = 4;
 /// The duration of a fault and of the pauses before and after it. Roughly as long as a volume move.
 const PAUSE_MS: Range<u64> = 1..5_000;
 /// How long a lost machine stays down. It may return before, during or after the restore.
 const OUTAGE_MS: Range<u64> = 8_000..25_000;
-/// The shortest interval that the controller accepts.
+/// The shortest volume backup interval that the controller accepts.
 const BACKUP_INTERVAL: Duration = Duration::from_secs(60);
 /// Deadline in seconds for the volume to become usable after the last fault.
 const CONVERGENCE_S: u64 = 300;
@@ -157,13 +157,13 @@ impl Volumes {
 
     /// Injects a random fault on a node. Returns whether the node lost power.
     fn strike_node(&mut self, node: usize, for_ms: u64) -> bool {
-        let who = FaultTarget::Node(node);
-        let cut = Fault::Cut(who, Reach::All, Direction::Both);
+        let target = FaultTarget::Node(node);
+        let cut = Fault::Cut(target, Reach::All, Direction::Both);
         let fault = self.pick(&[
-            Fault::Kill(who),
-            Fault::PowerOff(who),
-            Fault::PowerOff(who),
-            Fault::Pause(who),
+            Fault::Kill(target),
+            Fault::PowerOff(target),
+            Fault::PowerOff(target),
+            Fault::Pause(target),
             cut,
         ]);
         self.database.history.lock().disturbed.insert(self.cluster.nodes[node].name.clone());
@@ -223,7 +223,8 @@ impl Volumes {
         })
     }
 
-    /// Waits until no operation runs, one pod uses the valid copy, and all other copies are in the trash.
+    /// Waits until no volume operation is running, one pod uses the valid copy of the volume, and all other
+    /// copies are in the trash.
     fn converge(&mut self) -> Result<(), Failure> {
         let mut outcome = Ok(());
         for second in 1..=CONVERGENCE_S {
@@ -292,7 +293,7 @@ impl Volumes {
     }
 }
 
-/// Builds the database. Its pod keeps writing for a second after termination starts.
+/// Builds the simulated database's StatefulSet. Its pod keeps writing for a second after termination starts.
 fn stateful_set() -> StatefulSet {
     let labels = json!({"app": "database"});
     let container = json!({"name": "main", "image": "database:1", "volumeMounts": [{"name": "data", "mountPath": "/data"}]});

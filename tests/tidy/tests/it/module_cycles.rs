@@ -115,7 +115,7 @@ fn no_two_directories_import_each_other() {
     }
     assert!(
         faults.is_empty(),
-        "of two folders of a crate only one may import the other: move what both need, or pass it in\n{}",
+        "these modules import each other; move the shared code or pass it as a parameter\n{}",
         faults.join("\n")
     );
 }

@@ -12,7 +12,8 @@ use crate::limits::START_OUTCOME_BYTES_MAX;
 pub enum StartOutcome {
     /// The pipe was closed without a message: the process executed the command, or was killed first.
     Closed,
-    /// The command is running in a different process, with this PID.
+    /// The container's command is running in a child of libcontainer's init process. The value is the child's
+    /// PID.
     Successor(i32),
     /// The command failed to start, with this error.
     Failed(String),
@@ -30,7 +31,7 @@ impl StartOutcome {
         rustix::io::write(pipe, &text.as_bytes()[..end]).map(|_| ())
     }
 
-    /// Waits for the outcome.
+    /// Waits for libcontainer's init process to report the outcome of the container start on `pipe`.
     pub async fn receive(pipe: Stream) -> Self {
         let mut bytes = vec![0; START_OUTCOME_BYTES_MAX];
         let count = pipe.read(&mut bytes).await.unwrap_or(0);

@@ -46,8 +46,8 @@ fn killing_all_servers_at_once_loses_nothing_acknowledged() -> anyhow::Result<()
         return Ok(());
     }
     let cluster = Cluster::up(3, 0)?;
-    let made = cluster.kubectl_with(&["create", "-f", "-"], &batch(0..200))?;
-    ensure!(made.lines().count() == 200, "{made}");
+    let created = cluster.kubectl_with(&["create", "-f", "-"], &batch(0..200))?;
+    ensure!(created.lines().count() == 200, "{created}");
     let pids: Vec<u32> = servers(&cluster)?.into_iter().map(|(_, pid)| pid).collect();
     kill(&pids)?;
     let killed = Instant::now();

@@ -179,7 +179,8 @@ impl Used {
             let written =
                 claims.patch::<PersistentVolumeClaim>(namespace, claim, "status", PatchType::Merge, &patch);
             if let Err(error) = written.await {
-                // The next pass repeats the expansion, which is idempotent.
+                // If the PVC status update fails, the next periodic check repeats the expansion, which is
+                // idempotent.
                 return info!(
                     volume = name,
                     error = chain(&error),
@@ -240,7 +241,7 @@ fn needs_node_expansion(claim: &PersistentVolumeClaim) -> bool {
     let is_pending = |condition: &core::PersistentVolumeClaimCondition| {
         condition.type_ == "FileSystemResizePending" && condition.status == "True"
     };
-    // Older controllers write only the condition.
+    // Older resize controllers set only a PVC condition, and no resize state in `allocatedResourceStatuses`.
     GROWING.contains(&state) || state.is_empty() && status.conditions.iter().flatten().any(is_pending)
 }
 

@@ -39,7 +39,8 @@ const RENEWAL_RETRY: Backoff = Backoff { first: CLOCK_CHECK, max: RENEWAL_CHECK 
 /// Retry delay after failing to adopt a new CA. Each attempt may leave a CertificateSigningRequest behind for
 /// an hour.
 const CA_RETRY: Duration = Duration::from_secs(15);
-/// Poll interval for the cached server list and the `left` marker.
+/// The interval for polling the cached server list, and for checking for the marker file that `kontiki leave`
+/// writes.
 const FOLLOW_CHECK: Duration = Duration::from_millis(500);
 /// Interval between server connectivity checks.
 const CONTACT_CHECK: Duration = Duration::from_secs(10);
@@ -136,7 +137,8 @@ impl NodeMaintenance {
                 let renewed = usage.renew(&options).await;
                 self.failed_renewals[at].fetch_add(renewed.is_err().into(), Ordering::Relaxed);
                 renewed?;
-                // The signer's clock may be wrong.
+                // Fall back to the previous certificate if the new one is not valid now, because the signer's
+                // clock may be wrong.
                 spare::select(&options, Timestamp::now())?;
                 self.reconnect()?;
                 info!(?usage, "node certificate renewed");
@@ -174,7 +176,8 @@ impl NodeMaintenance {
         let mut last = Vec::new();
         while !node::has_left(&dir) {
             let live = slices.protected(&SERVER_ENDPOINTS).map(|slice| servers(&slice)).unwrap_or_default();
-            // Apply only changes: the informer keeps its stale list while no server responds.
+            // Apply the server list only when it changes. While no server responds, the informer keeps a
+            // stale list, which must not overwrite one obtained another way.
             if live != last {
                 self.set_servers(&live).await;
                 last = live;
@@ -227,8 +230,8 @@ impl NodeMaintenance {
             if self.joined.is_none() || signing::certifies_address(&options) {
                 return std::future::pending().await;
             }
-            // The request is approved only if it comes from the new address, so it must not go to loopback or
-            // the virtual IP.
+            // The certificate request is approved only if it comes from the node's new address. Sending it to
+            // loopback or the virtual IP could give it a different source address.
             if let Some(server) = self.reachable_server().await {
                 let obtained = async {
                     let session =
@@ -274,7 +277,8 @@ impl NodeMaintenance {
         self.apply_servers();
     }
 
-    /// Probes periodically while no listed server has responded. Never returns.
+    /// Periodically probes the servers in the server list for as long as none of them is known to work. Never
+    /// returns.
     async fn confirm_servers(&self) {
         loop {
             if self.probe_servers().await {

@@ -22,7 +22,7 @@ use tracing::warn;
 
 use crate::agent::{Error, Options};
 
-/// Default size of retained logs: about ten gigabytes of uncompressed text.
+/// Default disk space for retained logs. They are compressed, so this holds about ten gigabytes of text.
 const SIZE_DEFAULT: &str = "1Gi";
 /// Default log retention: longer than a holiday weekend.
 const AGE_DEFAULT: &str = "7d";
@@ -35,8 +35,8 @@ pub(crate) struct LogPipeline {
 }
 
 impl LogPipeline {
-    /// Opens the archive. If retention is disabled, returns `None` and deletes the old archive, whose hard
-    /// links would pin disk space.
+    /// Opens the log archive. If retention is disabled, returns `None` and deletes any existing archive,
+    /// because its hard links would keep deleted log files on disk.
     pub(crate) fn open(options: &Options, agent: &node_agent::Options) -> Result<Option<Self>, Error> {
         let (budget, destinations) = settings(options)?;
         let root = directory(agent);

@@ -21,7 +21,7 @@ pub struct LinkConditions {
 
 /// TCP's minimum retransmission timeout, doubled for each consecutive loss.
 const RESEND: Duration = Duration::from_millis(200);
-/// Maximum consecutive losses. More would be an outage, which partitions cover.
+/// Maximum consecutive losses. More would amount to an outage, which the partition faults already test.
 const LOSSES_MAX: u32 = 4;
 
 impl LinkConditions {
@@ -54,22 +54,23 @@ impl LinkQueue {
     /// Decides the outcome for a chunk of `bytes` bytes.
     pub fn fate(
         &mut self,
-        weather: LinkConditions,
+        conditions: LinkConditions,
         now: Instant,
         bytes: usize,
         rng: &mut impl Rng,
     ) -> Delivery {
-        if weather.reset > 0.0 && rng.random_bool(weather.reset) {
+        if conditions.reset > 0.0 && rng.random_bool(conditions.reset) {
             return Delivery::Reset;
         }
         let mut lost = 0;
-        while lost < LOSSES_MAX && weather.loss > 0.0 && rng.random_bool(weather.loss) {
+        while lost < LOSSES_MAX && conditions.loss > 0.0 && rng.random_bool(conditions.loss) {
             lost += 1;
         }
         let stalled = RESEND * ((1 << lost) - 1);
         let spread = rng.random_range(0.0..=2.0);
-        let under_way = (weather.delay + weather.jitter.mul_f64(spread)).saturating_sub(weather.jitter);
-        let on_the_wire = match weather.rate {
+        let under_way =
+            (conditions.delay + conditions.jitter.mul_f64(spread)).saturating_sub(conditions.jitter);
+        let on_the_wire = match conditions.rate {
             0 => Duration::ZERO,
             rate => Duration::from_secs_f64(bytes as f64 / rate as f64),
         };
@@ -90,10 +91,10 @@ mod tests {
     const MS: Duration = Duration::from_millis(1);
 
     /// Sends a 1,000-byte chunk every millisecond, and returns the arrival times in milliseconds.
-    fn arrivals(weather: LinkConditions, pieces: u32) -> Vec<u128> {
+    fn arrivals(conditions: LinkConditions, pieces: u32) -> Vec<u128> {
         let (mut course, mut rng) = (LinkQueue::default(), StdRng::seed_from_u64(1));
         let start = Instant::now();
-        let arrival = |number| match course.fate(weather, start + MS * number, 1000, &mut rng) {
+        let arrival = |number| match course.fate(conditions, start + MS * number, 1000, &mut rng) {
             Delivery::Arrives { at, .. } => Some((at - start).as_millis()),
             Delivery::Reset => None,
         };
@@ -107,8 +108,8 @@ mod tests {
 
     #[test]
     fn pieces_arrive_in_order_within_delay_and_jitter() {
-        let weather = LinkConditions { delay: 75 * MS, jitter: 50 * MS, ..LinkConditions::HEALTHY };
-        let arrivals = arrivals(weather, 100);
+        let conditions = LinkConditions { delay: 75 * MS, jitter: 50 * MS, ..LinkConditions::HEALTHY };
+        let arrivals = arrivals(conditions, 100);
         assert!(arrivals.is_sorted());
         assert!(
             arrivals.iter().zip(0..).all(|(at, sent)| (sent + 25..=99 + 125).contains(at)),

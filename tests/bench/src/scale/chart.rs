@@ -48,17 +48,17 @@ pub(super) fn draw(clusters: &[Measured]) -> Result<String, fmt::Error> {
 
 fn panel(svg: &mut String, clusters: &[Measured], figure: Figure, title: &str) -> fmt::Result {
     let value = |cluster: &Measured| cluster.figures.get(&figure).copied().filter(|value| *value > 0.0);
-    let (least, most) = ends(clusters.iter().filter_map(value));
-    let (least, most) = (least.floor(), most.floor() + 1.0);
+    let (min, max) = ends(clusters.iter().filter_map(value));
+    let (min, max) = (min.floor(), max.floor() + 1.0);
     let (fewest, largest) = ends(clusters.iter().map(|cluster| cluster.nodes as f64));
     let x = |nodes: usize| {
         LEFT + (RIGHT - LEFT) * ((nodes as f64).log10() - fewest) / (largest - fewest).max(0.1)
     };
-    let y = |value: f64| BOTTOM - (BOTTOM - TOP) * (value.log10() - least) / (most - least);
+    let y = |value: f64| BOTTOM - (BOTTOM - TOP) * (value.log10() - min) / (max - min);
     let middle = f64::midpoint(LEFT, RIGHT);
     writeln!(svg, r#"<text x="{middle}" y="22" font-weight="bold">{title}</text>"#)?;
     writeln!(svg, r#"<text x="{middle}" y="272">nodes, with 30 pods each</text>"#)?;
-    for power in least as i32..=most as i32 {
+    for power in min as i32..=max as i32 {
         let (tick, at) = (10_f64.powi(power), y(10_f64.powi(power)));
         writeln!(svg, r##"<path d="M{} {at:.1}H{}" stroke="#ddd"/>"##, LEFT - 15.0, RIGHT + 15.0)?;
         writeln!(svg, r#"<text x="{}" y="{:.1}" text-anchor="end">{tick}</text>"#, LEFT - 20.0, at + 4.0)?;

@@ -43,8 +43,8 @@ impl LimitedResource {
 
 /// Temporarily limits a member to its current usage of a resource.
 pub async fn inject(scene: &mut RunState, at: usize, scarce: LimitedResource) -> anyhow::Result<()> {
-    let most = scene.cluster.has(at, scarce)? + scarce.spare();
-    let usual = scene.cluster.give(at, scarce, Some(most))?;
+    let limit = scene.cluster.has(at, scarce)? + scarce.spare();
+    let usual = scene.cluster.set_limit(at, scarce, Some(limit))?;
     let address = scene.cluster.client_address(at);
     // Hold extra connections open. The kernel may complete them even if the member cannot accept them.
     let mut visitors = Vec::new();
@@ -58,8 +58,9 @@ pub async fn inject(scene: &mut RunState, at: usize, scarce: LimitedResource) ->
         }
         tokio::time::sleep(POLL).await;
         ended = scene.cluster.has_ended(at)?;
-        // Only descriptor exhaustion is observable. A failed allocation does not show in memory usage.
-        has_all |= scarce == LimitedResource::Files && !ended && scene.cluster.has(at, scarce)? >= most;
+        // The test can confirm exhaustion only for file descriptors, because a failed allocation does not
+        // show in memory usage.
+        has_all |= scarce == LimitedResource::Files && !ended && scene.cluster.has(at, scarce)? >= limit;
     }
     anyhow::ensure!(
         ended || has_all || scarce == LimitedResource::Memory,
@@ -67,7 +68,7 @@ pub async fn inject(scene: &mut RunState, at: usize, scarce: LimitedResource) ->
     );
     scene.wait_for_writes("while a member gets no more").await?;
     if !ended {
-        scene.cluster.give(at, scarce, usual)?;
+        scene.cluster.set_limit(at, scarce, usual)?;
     }
     scene.restart_if_exited(at).await.map(drop)
 }
