@@ -149,13 +149,16 @@ fn stage(binaries: &Path) -> anyhow::Result<PathBuf> {
     let target = target_directory()?;
     let staged = target.join("soak");
     std::fs::create_dir_all(&staged)?;
+    // Copying a file onto itself would truncate it.
+    let is_staged = binaries.canonicalize().ok() == Some(staged.canonicalize()?);
+    ensure!(!is_staged, "--binaries must not be {}, which the soak test overwrites", staged.display());
     let copy = |directory: &Path, name: &str| {
         std::fs::copy(directory.join(name), staged.join(name))
             .with_context(|| format!("copying {name} from {}", directory.display()))
     };
     copy(binaries, "kontiki")?;
     copy(binaries, "kontiki-store")?;
-    // The same selection as in `make test`, so that its build is reused.
+    // The same selection as in `make test`, so that cargo can reuse its build.
     let build = format!("build --profile quick {WORKSPACE} --bin kontiki-stress");
     cargo(&build.split(' ').collect::<Vec<_>>())?;
     copy(&target.join("quick"), "kontiki-stress")?;
