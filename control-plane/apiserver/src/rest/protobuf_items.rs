@@ -97,8 +97,7 @@ impl Items {
 
     pub(super) fn next_frame(&mut self) -> Result<Option<Bytes>, EncodeError> {
         const CACHED: &str = "a cached encoding lives as long as its object";
-        // Create the item writers anew for each frame, so that a slow client does not keep their caches in
-        // memory.
+        // Create new item writers for each frame, so that a slow client does not keep their caches in memory.
         let mut writers = Writers { encoder: &self.encoder, recent: VecDeque::new() };
         let mut frame = Vec::with_capacity(self.bytes.min(limits::LIST_FRAME_CAPACITY_BYTES));
         while frame.len() < limits::LIST_FRAME_BYTES
