@@ -46,15 +46,39 @@ impl<'a> Maintenance<'a> {
         Ok((hash, Revision(revisions.compacted), Revision(revisions.current)))
     }
 
+    /// Waits until this member has applied all acknowledged writes, so that a snapshot contains them.
+    ///
+    /// Recovery from the loss of quorum needs a snapshot, so a voter that cannot reach a quorum succeeds after
+    /// the read timeout, and its state may be stale.
+    ///
+    /// # Errors
+    ///
+    /// [`Error::Unavailable`] if the member did not catch up in time and is still joining or applying its log.
+    pub async fn prepare_snapshot(self) -> Result<(), Error> {
+        let Err(error) = self.member.read_index().await else { return Ok(()) };
+        self.member.check_running()?;
+        let status = self.member.raft().status();
+        let is_voter = status.members.get(&status.id).is_some_and(|(_, voter)| *voter);
+        if !is_voter || status.applied.0 == 0 || status.applied < status.committed {
+            return Err(Error::Unavailable(format!(
+                "member {} has not caught up with the cluster; retry, or take the snapshot from another member",
+                status.id
+            )));
+        }
+        tracing::warn!(%error, "cannot confirm that this member is up to date; the snapshot may be stale");
+        Ok(())
+    }
+
     /// Streams this member's state as an [image](crate::backup::image). Dropping the receiver cancels the
-    /// export.
+    /// export. Call [`prepare_snapshot`](Self::prepare_snapshot) first, because a new member's state is empty.
     pub fn image(self) -> Result<mpsc::Receiver<SnapshotPiece>, Error> {
         let origin = self.origin();
         self.snapshot(move |reader, sink| export::export(reader, origin, sink).map(drop))
     }
 
     /// Streams a snapshot in etcd's format, which etcdutl can restore. It has no revision timestamps, and
-    /// etcd accepts only passwords that were originally set in etcd.
+    /// etcd accepts only passwords that were originally set in etcd. Call
+    /// [`prepare_snapshot`](Self::prepare_snapshot) first.
     pub fn etcd_snapshot(self) -> Result<mpsc::Receiver<SnapshotPiece>, Error> {
         self.snapshot(etcd::write::write)
     }

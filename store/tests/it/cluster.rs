@@ -390,12 +390,52 @@ async fn a_learner_sends_clients_elsewhere() {
     let listeners = Listeners { peer: vec![peer], client: vec![client] };
     let server = Server::start_on(options, listeners).await.unwrap();
     wait_for("it to know what it is", || server.handle().raft().is_learner().then_some(())).await;
+    request_snapshot(&client_url).await.unwrap();
     let mut kv = pb::kv_client::KvClient::connect(client_url).await.unwrap();
     let range = |serializable| pb::RangeRequest { key: "k".into(), serializable, ..Default::default() };
     kv.range(range(true)).await.unwrap();
     let refused = kv.range(range(false)).await.unwrap_err();
     let expected = (tonic::Code::FailedPrecondition, "etcdserver: rpc not supported for learner");
     assert_eq!((refused.code(), refused.message()), expected);
+}
+
+async fn request_snapshot(url: &str) -> Result<(), tonic::Status> {
+    let mut client = pb::maintenance_client::MaintenanceClient::connect(url.to_owned()).await.unwrap();
+    client.snapshot(pb::SnapshotRequest {}).await?.into_inner().message().await.map(drop)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_snapshot_needs_the_data_but_no_quorum() {
+    let scratch = tempfile::tempdir().unwrap();
+    let mut cluster = Cluster::start_on(scratch.path(), |options| options, simulated_disk()).await;
+    put_with_retries(&cluster.handle("a"), "k", "v").await;
+    // The new member does not serve its peer URL, so it never receives any data.
+    let ((_unserved, peer_url), (client, client_url)) = (bind(), bind());
+    let mut members =
+        pb::cluster_client::ClusterClient::connect(cluster.client_urls[0].clone()).await.unwrap();
+    members
+        .member_add(pb::MemberAddRequest { peer_ur_ls: vec![peer_url.clone()], is_learner: false })
+        .await
+        .unwrap();
+    let mut names = cluster.options["a"].members.clone();
+    names.insert("d".to_owned(), peer_url);
+    let backups = scratch.path().join("backups");
+    let options = Options {
+        cluster_state: store::ClusterState::Existing,
+        backup_dir: Some(backups.clone()),
+        backup_interval_s: 1,
+        ..clustered(Options::member("d", scratch.path().join("d"), names))
+    };
+    let listeners = Listeners { peer: vec![bind().0], client: vec![client] };
+    let _server = Server::start_on(options, listeners).await.unwrap();
+    let refused = request_snapshot(&client_url).await.unwrap_err();
+    assert!(refused.message().contains("has not caught up"), "{refused}");
+
+    for name in ["b", "c"] {
+        cluster.servers.remove(name).unwrap().stop().await.unwrap();
+    }
+    request_snapshot(&cluster.client_urls[0]).await.unwrap();
+    assert_eq!(std::fs::read_dir(backups.join("backups")).unwrap().count(), 0, "scheduled backups");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

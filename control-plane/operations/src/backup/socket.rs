@@ -142,7 +142,9 @@ async fn respond(service: &Arc<Service>, mut stream: UnixStream) -> io::Result<(
             within(CLIENT_TIMEOUT, stream.write_all(&completed)).await
         }
         SNAPSHOT => {
-            let mut pieces = service.job.store.maintenance().image().map_err(io::Error::other)?;
+            let maintenance = service.job.store.maintenance();
+            maintenance.prepare_snapshot().await.map_err(io::Error::other)?;
+            let mut pieces = maintenance.image().map_err(io::Error::other)?;
             while let Some(Ok((piece, _))) = pieces.recv().await {
                 within(CLIENT_TIMEOUT, stream.write_all(&piece)).await?;
             }

@@ -63,6 +63,11 @@ pub async fn run(member: Handle) -> Result<(), Error> {
     };
     loop {
         ticks.tick().await;
+        // A replacement member would otherwise prune its predecessor's backups in favor of empty ones.
+        if let Err(error) = member.maintenance().prepare_snapshot().await {
+            tracing::error!(directory = %plan.directory.display(), %error, "backup failed");
+            continue;
+        }
         let (plan, machine, origin) = (plan.clone(), member.machine().clone(), member.maintenance().origin());
         let started = Instant::now();
         let directory = plan.directory.clone();
