@@ -321,6 +321,20 @@ fn a_time_resolves_to_a_revision_between_leader_timestamps() {
 }
 
 #[test]
+fn a_delayed_write_does_not_pull_later_writes_into_the_past() {
+    let local = Local::in_memory();
+    // The first author's clock is ahead, and the last write was delayed.
+    let [_, before, _, delayed] = [9_000_000, 100_100, 100_900, 100_200].map(|unix_ms| {
+        let author = Author { unix_us: unix_ms * 1000, name: Bytes::new() };
+        local.run(Command::TxnBy(of(vec![Op::put("k", "")]), author)).unwrap();
+        Revision(local.machine.revisions().current)
+    });
+    local.run(Command::RecordTime { unix_ms: 101_000 }).unwrap();
+    assert_eq!(local.machine.exact_revision_at(100_500_000).unwrap(), Some(before));
+    assert_eq!(local.machine.exact_revision_at(100_900_000).unwrap(), Some(delayed));
+}
+
+#[test]
 fn a_lagging_clock_is_distinguished_from_a_corrected_one() {
     let local = Local::in_memory();
     // The last five timestamps come from a clock that is ahead.
