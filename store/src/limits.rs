@@ -352,6 +352,10 @@ pub const AGE_PRECISION_DIVISOR: u32 = 16;
 /// may appear younger by up to this interval.
 pub const AGES_SAVE_INTERVAL: Duration = Duration::from_secs(60);
 
+/// Span of time records that a member may apply between two age samples. Beyond it, the member was lagging
+/// and recomputes the ages from the time index.
+pub const AGES_LAG_MAX: Duration = Duration::from_secs(3);
+
 /// Maximum concurrent diffs per member. Each pins engine files until it finishes.
 pub const DIFFS_MAX: usize = 8;
 

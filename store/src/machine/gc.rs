@@ -115,7 +115,12 @@ impl GarbageCollector {
 
     /// Records that the member has run for `elapsed` since the last call. Blocks.
     pub(crate) fn advance_ages(&self, elapsed: Duration) -> Result<(), mvcc::Error> {
-        self.with_ages(|ages| ages.advance(elapsed, self.storage.revisions().current))?;
+        self.with_ages(|ages| {
+            let newest = self.storage.revisions().current;
+            let sampled = ages.revision_aged(Duration::ZERO);
+            ages.advance(elapsed, newest);
+            ages.catch_up(self.storage.reader().as_ref(), sampled)
+        })??;
         let mut unsaved = self.unsaved.lock();
         *unsaved += elapsed;
         if *unsaved >= AGES_SAVE_INTERVAL {
