@@ -2,11 +2,12 @@
 # Verifies a Kontiki release and installs its archive. Does not start any service.
 set -eu
 
-usage="usage: install.sh --key PUBLIC_KEY [--prefix DIRECTORY] SOURCE
+usage="usage: install.sh --key PUBLIC_KEY [--prefix DIRECTORY] [--force] SOURCE
 
   SOURCE     URL or directory that contains the release files
   --key      minisign public key of the release's publisher
-  --prefix   installation directory [default: /usr/local]"
+  --prefix   installation directory [default: /usr/local]
+  --force    install even if the installed version is newer"
 
 fail() {
     echo "$*" >&2
@@ -23,11 +24,12 @@ fetch() {
 
 # Called on the last line, so that a truncated download of this script does nothing.
 main() {
-    key='' prefix=/usr/local source=''
+    key='' prefix=/usr/local source='' force='' staging=''
     while [ $# != 0 ]; do
         case $1 in
         --key) key=${2:?$usage} && shift ;;
         --prefix) prefix=${2:?$usage} && shift ;;
+        --force) force=1 ;;
         -h | --help) echo "$usage" && exit ;;
         -*) fail "$usage" ;;
         *) source=$1 ;;
@@ -42,20 +44,29 @@ main() {
     fi
 
     scratch=$(mktemp -d)
-    trap 'rm -rf "$scratch"' EXIT
-    trap 'exit 130' INT TERM
+    trap 'rm -rf "$scratch" "$staging"' EXIT
+    trap 'exit 130' HUP INT TERM
     fetch SHA256SUMS
     fetch SHA256SUMS.minisig
     minisign -V -q -P "$key" -m "$scratch/SHA256SUMS" || fail "signature verification failed for SHA256SUMS"
     entry=$(grep -m 1 -E "^[0-9a-f]{64}  kontiki-[^/ ]+-linux-$(uname -m)\.tar\.gz\$" "$scratch/SHA256SUMS") ||
         fail "this release has no archive for $(uname -m)"
     archive=${entry##* }
+    # Compares MAJOR.MINOR.PATCH, like `kontiki upgrade`. A missing or broken binary has no version.
+    installed=$("$prefix/bin/kontiki" version 2>/dev/null | awk 'NR == 1 { print $2 }') version=${archive#kontiki-}
+    [ -n "$force" ] || printf '%s\n' "${installed%%[-+]*}" "${version%%[-+]*}" | sort -C -t . -k 1,1n -k 2,2n -k 3,3n ||
+        fail "$archive is older than the installed version $installed: use --force to downgrade"
     fetch "$archive"
     [ "$(cd "$scratch" && sha256sum "$archive")" = "$entry" ] || fail "checksum verification failed for $archive"
 
     umask 022
-    if ! mkdir -p "$prefix" || [ ! -w "$prefix" ]; then fail "cannot write to $prefix: use sudo or --prefix"; fi
-    tar -xzf "$scratch/$archive" -C "$prefix" --strip-components=1 --no-same-owner --no-overwrite-dir --keep-directory-symlink
+    if ! mkdir -p "$prefix/bin" || [ ! -w "$prefix" ]; then fail "cannot write to $prefix: use sudo or --prefix"; fi
+    # Unpacks on the file system of the binaries, where renaming them is atomic. `mv -Z` resets SELinux labels.
+    staging=$(mktemp -d "$prefix/bin/.kontiki.XXXXXX")
+    tar -xzf "$scratch/$archive" -C "$staging" --strip-components=1 --no-same-owner
+    sync -f "$staging"
+    find "$staging" -type d -printf '%P\0' | xargs -0 -I {} mkdir -p "$prefix/{}"
+    find "$staging" ! -type d -printf '%P\0' | xargs -0 -I {} mv -fTZ "$staging/{}" "$prefix/{}"
     echo "Installed ${archive%.tar.gz} in $prefix. To create a cluster, run:"
     echo "  sudo $prefix/bin/kontiki install --upgrade-key $key"
 }
