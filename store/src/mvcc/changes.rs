@@ -105,10 +105,9 @@ pub fn revision_at(reader: &dyn Reader, unix_us: u64, newest: i64) -> Result<Opt
     // If a revision after `start` has a timestamp before `plausible_ms`, its author's clock was lagging.
     let plausible_ms = start.map_or(0, |time| time.unix_ms.saturating_sub(AUTHOR_TIME_SLACK_MS));
     let around = noted(unix_ms + AUTHOR_TIME_SLACK_MS)?.unwrap_or(0);
-    let end = times::oldest(reader, around + 1)?;
-    let until = end.map_or(newest, |time| time.revision.min(newest));
-    // If a revision up to `end` has a timestamp after `ahead_ms`, its author's clock was ahead.
-    let ahead_ms = end.map_or(unix_ms, |time| time.unix_ms).saturating_add(AUTHOR_TIME_SLACK_MS);
+    let until = times::oldest(reader, around + 1)?.map_or(newest, |time| time.revision.min(newest));
+    // A timestamp after `ahead_ms` may come from a clock that was ahead.
+    let ahead_ms = unix_ms + AUTHOR_TIME_SLACK_MS;
     let (lower, upper) = (layout::log_start(after + 1), layout::log_start(until.max(after + 1) + 1));
     let mut change_log = reader.scan_cursor(&lower, &upper);
     change_log.seek(&lower)?;
