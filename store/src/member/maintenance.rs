@@ -46,15 +46,38 @@ impl<'a> Maintenance<'a> {
         Ok((hash, Revision(revisions.compacted), Revision(revisions.current)))
     }
 
-    /// Waits until this member has applied all acknowledged writes, so that a snapshot contains them.
+    /// Catches up with the cluster, then streams this member's state as an [image](crate::backup::image).
+    /// Dropping the receiver cancels the export.
     ///
-    /// Recovery from the loss of quorum needs a snapshot, so a voter that cannot reach a quorum succeeds after
-    /// the read timeout, and its state may be stale.
+    /// Recovery from the loss of quorum needs a snapshot, so a voter that cannot reach a quorum streams its
+    /// own state after the read timeout. That state may be stale.
     ///
     /// # Errors
     ///
-    /// [`Error::Unavailable`] if the member did not catch up in time and is still joining or applying its log.
-    pub async fn prepare_snapshot(self) -> Result<(), Error> {
+    /// [`Error::Unavailable`] if the member did not catch up in time and is still joining or applying its
+    /// log, or if too many snapshots are in progress.
+    pub async fn image(self) -> Result<mpsc::Receiver<SnapshotPiece>, Error> {
+        self.catch_up().await?;
+        self.image_without_catching_up()
+    }
+
+    /// Like [`image`](Self::image), for callers that have already confirmed that this member is up to date. On
+    /// a member that has just joined, the image is valid but empty.
+    pub fn image_without_catching_up(self) -> Result<mpsc::Receiver<SnapshotPiece>, Error> {
+        let origin = self.origin();
+        self.snapshot(move |reader, sink| export::export(reader, origin, sink).map(drop))
+    }
+
+    /// Like [`image`](Self::image), but in etcd's format, which etcdutl can restore. It has no revision
+    /// timestamps, and etcd accepts only passwords that were originally set in etcd.
+    pub async fn etcd_snapshot(self) -> Result<mpsc::Receiver<SnapshotPiece>, Error> {
+        self.catch_up().await?;
+        self.snapshot(etcd::write::write)
+    }
+
+    /// Waits until this member has applied all acknowledged writes. Without a quorum, succeeds only on a
+    /// voter that has applied its whole committed log.
+    pub(crate) async fn catch_up(self) -> Result<(), Error> {
         let Err(error) = self.member.read_index().await else { return Ok(()) };
         self.member.check_running()?;
         let status = self.member.raft().status();
@@ -67,20 +90,6 @@ impl<'a> Maintenance<'a> {
         }
         tracing::warn!(%error, "cannot confirm that this member is up to date; the snapshot may be stale");
         Ok(())
-    }
-
-    /// Streams this member's state as an [image](crate::backup::image). Dropping the receiver cancels the
-    /// export. Call [`prepare_snapshot`](Self::prepare_snapshot) first, because a new member's state is empty.
-    pub fn image(self) -> Result<mpsc::Receiver<SnapshotPiece>, Error> {
-        let origin = self.origin();
-        self.snapshot(move |reader, sink| export::export(reader, origin, sink).map(drop))
-    }
-
-    /// Streams a snapshot in etcd's format, which etcdutl can restore. It has no revision timestamps, and
-    /// etcd accepts only passwords that were originally set in etcd. Call
-    /// [`prepare_snapshot`](Self::prepare_snapshot) first.
-    pub fn etcd_snapshot(self) -> Result<mpsc::Receiver<SnapshotPiece>, Error> {
-        self.snapshot(etcd::write::write)
     }
 
     fn snapshot(

@@ -127,10 +127,9 @@ impl pb::maintenance_server::Maintenance for Api {
         request: Request<pb::SnapshotRequest>,
     ) -> Result<Response<Self::SnapshotStream>, Status> {
         self.authorize_if_local(&request, Allow::Root, true).await?;
-        self.handle.maintenance().prepare_snapshot().await.map_err(error::status)?;
         let pieces = match request.metadata().contains_key(WANTS_IMAGE) {
-            true => self.handle.maintenance().image(),
-            false => self.handle.maintenance().etcd_snapshot(),
+            true => self.handle.maintenance().image().await,
+            false => self.handle.maintenance().etcd_snapshot().await,
         };
         let pieces = ReceiverStream::new(pieces.map_err(error::status)?);
         let responses = pieces.map(|piece| {

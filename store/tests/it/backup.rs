@@ -22,7 +22,7 @@ use crate::single::{listen, quick};
 
 /// Saves a member's snapshot image to `path`.
 pub async fn save(handle: &Handle, path: &Path) -> Header {
-    let mut pieces = handle.maintenance().image().unwrap();
+    let mut pieces = handle.maintenance().image().await.unwrap();
     let mut draft = file::Draft::create(path).unwrap();
     let mut left = None;
     while let Some(piece) = pieces.recv().await {

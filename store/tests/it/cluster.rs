@@ -427,9 +427,12 @@ async fn a_snapshot_needs_the_data_but_no_quorum() {
         ..clustered(Options::member("d", scratch.path().join("d"), names))
     };
     let listeners = Listeners { peer: vec![bind().0], client: vec![client] };
-    let _server = Server::start_on(options, listeners).await.unwrap();
-    let refused = request_snapshot(&client_url).await.unwrap_err();
-    assert!(refused.message().contains("has not caught up"), "{refused}");
+    let server = Server::start_on(options, listeners).await.unwrap();
+    let joining = server.handle();
+    let (remote, embedded) = tokio::join!(request_snapshot(&client_url), joining.maintenance().image());
+    for refused in [remote.unwrap_err().to_string(), embedded.unwrap_err().to_string()] {
+        assert!(refused.contains("has not caught up"), "{refused}");
+    }
 
     for name in ["b", "c"] {
         cluster.servers.remove(name).unwrap().stop().await.unwrap();

@@ -158,7 +158,7 @@ async fn stop_releases_the_directory_while_it_is_in_use() {
     let _routes = server.client_routes();
     let _watch = store.watch_prefix("", None).await.unwrap();
     let _lock = store.session(TTL).await.unwrap().lock("lock").await.unwrap();
-    let mut snapshot = store.maintenance().image().unwrap();
+    let mut snapshot = store.maintenance().image().await.unwrap();
     let mut last = soon(snapshot.recv()).await.unwrap();
 
     server.stop().await.unwrap();

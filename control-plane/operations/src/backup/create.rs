@@ -84,7 +84,7 @@ impl Job {
     /// Writes the archive and returns its size in bytes.
     fn write(&self, location: &Location, entry: &Entry, key: &Key) -> Result<u64, Error> {
         let (keys, files) = (self.keys()?, self.files()?);
-        let mut pieces = self.store.maintenance().image().map_err(Error::Store)?;
+        let mut pieces = self.store.maintenance().image_without_catching_up().map_err(Error::Store)?;
         let mut next = || match pieces.blocking_recv() {
             _ if self.stop.is_cancelled() => Err(Error::Stopping),
             Some(piece) => piece.map_err(Error::Store),

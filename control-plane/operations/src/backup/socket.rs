@@ -2,7 +2,8 @@
 //!
 //! The socket's directory is accessible only to the server's user, who can read the store and the keys
 //! anyway. A request is one byte: `b` creates a backup and returns the result as JSON, and `s` returns a
-//! store snapshot. The snapshot's checksums let the client detect truncation.
+//! store snapshot, or a JSON error if the store refuses. The snapshot's checksums let the client detect
+//! truncation.
 
 use std::{
     fs, io,
@@ -41,7 +42,7 @@ const SERVER_TIMEOUT: Duration = Duration::from_secs(3600);
 const ACCEPT_RETRY: Duration = Duration::from_secs(1);
 const RESPONSE_BYTES_MAX: u64 = 64 << 10;
 
-/// The response to [`BACK_UP`].
+/// The response to [`BACK_UP`], or to a refused [`SNAPSHOT`].
 #[derive(serde::Serialize, serde::Deserialize)]
 enum Response {
     Made(CompletedBackup),
@@ -68,7 +69,15 @@ pub(crate) async fn now(data_dir: &Path) -> Result<CompletedBackup, Error> {
 #[boxed]
 pub async fn save_snapshot(data_dir: &Path, path: &Path) -> Result<Header, Error> {
     let mut stream = send_request(data_dir, SNAPSHOT).await?;
+    let mut start = Vec::new();
+    within(SERVER_TIMEOUT, (&mut stream).take(RESPONSE_BYTES_MAX).read_to_end(&mut start))
+        .await
+        .map_err(unreachable(data_dir))?;
+    if let Ok(Response::Failed(message)) = serde_json::from_slice(&start) {
+        return Err(Error::Remote(message));
+    }
     let (mut draft, mut buffer) = (Draft::create(path)?, vec![0; 1 << 18]);
+    draft.write(&start)?;
     loop {
         match within(SERVER_TIMEOUT, stream.read(&mut buffer)).await.map_err(unreachable(data_dir))? {
             0 => break,
@@ -135,23 +144,21 @@ pub(super) async fn serve(service: &Arc<Service>) {
 }
 
 async fn respond(service: &Arc<Service>, mut stream: UnixStream) -> io::Result<()> {
-    match within(CLIENT_TIMEOUT, stream.read_u8()).await? {
-        BACK_UP => {
-            let failed = |why: Error| Response::Failed(client::error::chain(&why));
-            let completed = serde_json::to_vec(&service.back_up().await.map_or_else(failed, Response::Made))?;
-            within(CLIENT_TIMEOUT, stream.write_all(&completed)).await
-        }
-        SNAPSHOT => {
-            let maintenance = service.job.store.maintenance();
-            maintenance.prepare_snapshot().await.map_err(io::Error::other)?;
-            let mut pieces = maintenance.image().map_err(io::Error::other)?;
-            while let Some(Ok((piece, _))) = pieces.recv().await {
-                within(CLIENT_TIMEOUT, stream.write_all(&piece)).await?;
+    let result = match within(CLIENT_TIMEOUT, stream.read_u8()).await? {
+        BACK_UP => service.back_up().await,
+        SNAPSHOT => match service.job.store.maintenance().image().await {
+            Ok(mut pieces) => {
+                while let Some(Ok((piece, _))) = pieces.recv().await {
+                    within(CLIENT_TIMEOUT, stream.write_all(&piece)).await?;
+                }
+                return Ok(());
             }
-            Ok(())
-        }
-        _ => Ok(()),
-    }
+            Err(why) => Err(Error::Store(why)),
+        },
+        _ => return Ok(()),
+    };
+    let response = result.map_or_else(|why| Response::Failed(client::error::chain(&why)), Response::Made);
+    within(CLIENT_TIMEOUT, stream.write_all(&serde_json::to_vec(&response)?)).await
 }
 
 async fn within<T>(limit: Duration, work: impl Future<Output = io::Result<T>>) -> io::Result<T> {

@@ -47,6 +47,28 @@ async fn has_old_lease(server: &ControlPlane) -> bool {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_refused_snapshot_reports_the_reason_and_leaves_no_file() {
+    let scratch = tempfile::tempdir().unwrap();
+    let (dir, file) = (scratch.path().join("server"), scratch.path().join("snapshot"));
+    crate::lineage::create(&dir).unwrap();
+    let server = start(&dir, "server").await.unwrap();
+    let store = server.store().unwrap();
+    // Write more than an export buffers, so that an unread snapshot stays in progress.
+    for key in 0..8 {
+        store.put(key.to_string(), vec![0_u8; 1 << 20]).await.unwrap();
+    }
+    while !is_served(&dir) {
+        tokio::task::yield_now().await;
+    }
+    let unread = [store.maintenance().image().await, store.maintenance().image().await];
+    let refusal = save_snapshot(&dir, &file).await.unwrap_err().to_string();
+    assert!(refusal.contains("already in progress"), "{refusal}");
+    assert!(!file.exists());
+    drop(unread);
+    server.stop().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn restore_recovers_secrets_and_keys_without_overwriting() {
     let scratch = tempfile::tempdir().unwrap();
     let (old_dir, new_dir) = (scratch.path().join("old"), scratch.path().join("new"));

@@ -1,6 +1,7 @@
 //! Writes scheduled backups. Each member writes to its own [backup directory](crate::backup::directory).
 //!
-//! A failed backup is logged and retried at the next interval. The member keeps serving.
+//! A failed backup is logged and retried at the next interval, or within a minute if the member had not
+//! caught up. The member keeps serving.
 
 use std::path::{Path, PathBuf};
 
@@ -64,8 +65,9 @@ pub async fn run(member: Handle) -> Result<(), Error> {
     loop {
         ticks.tick().await;
         // A replacement member would otherwise prune its predecessor's backups in favor of empty ones.
-        if let Err(error) = member.maintenance().prepare_snapshot().await {
+        if let Err(error) = member.maintenance().catch_up().await {
             tracing::error!(directory = %plan.directory.display(), %error, "backup failed");
+            ticks.reset_after(period.min(FIRST_AFTER));
             continue;
         }
         let (plan, machine, origin) = (plan.clone(), member.machine().clone(), member.maintenance().origin());
