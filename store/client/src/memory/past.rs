@@ -50,7 +50,9 @@ impl Past for MemoryKv {
     }
 
     async fn revision_at(&self, unix_us: u64) -> Result<Option<Revision>, Error> {
-        Ok(self.times().into_iter().rfind(|(_, time)| *time <= unix_us).map(|(revision, _)| revision))
+        // Unlike the real store, this does not skip timestamps from a clock that was ahead.
+        let earlier = self.times().into_iter().take_while(|(_, time)| *time <= unix_us);
+        Ok(earlier.last().map(|(revision, _)| revision))
     }
 
     async fn time_of(&self, revision: Revision) -> Result<u64, Error> {
