@@ -112,7 +112,7 @@ a_disk_is_full() {
 	page s3 'volume purge' NAME="$volume"
 	expect "the purged volume" '' on s3 "find /var/lib/kontiki-agent/agent/volumes -name '*$volume*'"
 	on s3 'rm /var/lib/filler; mount -o remount,size=4G /var/lib'
-	# As with the kubelet, the condition clears five minutes after the disk pressure ends.
+	say "waiting for DiskPressure to clear, which takes five minutes, as with the kubelet"
 	patience=$((patience + 300)) await "DiskPressure ends" k wait node/s3 --for condition=DiskPressure=false --timeout 0
 }
 
