@@ -9,9 +9,11 @@ dir=$1/glibc-$2 glibc=$2
 shift 2
 # A development shell sets these to link the prebuilt RocksDB dynamically; see ../rocksdb.sh.
 unset ROCKSDB_LIB_DIR CARGO_BUILD_RUSTFLAGS
+machine=$(uname -m)
+# jemalloc aborts on a kernel whose pages are larger than it was built for. arm64 kernels use up to 64 KiB.
+[ "$machine" != aarch64 ] || export JEMALLOC_SYS_WITH_LG_PAGE=16
 [ -n "$glibc" ] || exec "$@"
 
-machine=$(uname -m)
 case $machine in x86_64) platform=64 ;; *) platform=$machine ;; esac
 tool=$dir/bin/$machine-conda-linux-gnu
 
