@@ -98,7 +98,7 @@ pub struct Options {
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub node_taints: Vec<String>,
     /// Built-in components to disable: `ingress`, `servicelb`, `local-storage`, `dns`, `pod-network`,
-    /// `service-proxy`, `network-policy`, `history`, `monitoring`, `console`, `kept-logs`.
+    /// `service-proxy`, `network-policy`, `history`, `monitoring`, `console`, `retained-logs`.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub disable: Vec<Component>,
     /// URL of the proxy for image pulls over plain HTTP.
@@ -119,10 +119,10 @@ pub struct Options {
     /// Disk space for compressed retained logs (rotated files, terminated containers, deleted pods); 0
     /// disables retention. Default: 1Gi.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub kept_logs_size: Option<String>,
+    pub retained_logs_size: Option<String>,
     /// Maximum age of retained logs. Default: 7d.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub kept_logs_age: Option<String>,
+    pub retained_logs_age: Option<String>,
     /// OTLP/HTTP receiver to forward all pod logs to.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub logs_otlp_url: Option<String>,
@@ -223,8 +223,8 @@ impl Default for Options {
             no_proxy: Vec::new(),
             pod_pids_limit: None,
             pods_max: 110,
-            kept_logs_size: None,
-            kept_logs_age: None,
+            retained_logs_size: None,
+            retained_logs_age: None,
             logs_otlp_url: None,
             logs_otlp_headers: None,
             logs_elasticsearch_url: None,
@@ -277,7 +277,7 @@ impl Options {
             return refuse("the data directory must be an absolute path");
         }
         if self.servers.is_empty() {
-            return refuse("the node must know at least one server");
+            return refuse("at least one server address is required");
         }
         if self.secondary_address.is_some_and(|other| Family::of(other) == Family::of(self.address)) {
             return refuse("the two addresses of a node must be of different families");

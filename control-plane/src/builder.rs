@@ -257,7 +257,7 @@ impl Builder {
     pub async fn start_cluster(self, servers: usize) -> Result<Vec<ControlPlane>, Error> {
         if !matches!(self.storage, Some(Storage::Memory)) || !(1..=CLUSTER_SERVERS_MAX).contains(&servers) {
             let why =
-                format!("a cluster in one process has 1 to {CLUSTER_SERVERS_MAX} servers, all `in_memory()`");
+                format!("an in-process cluster needs 1 to {CLUSTER_SERVERS_MAX} servers, all `in_memory()`");
             return Err(Error::Options(why));
         }
         let keys = self.pki(&self.options, true, &Start::Found)?;

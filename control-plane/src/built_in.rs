@@ -28,7 +28,7 @@ pub(crate) fn plugins(
         let scheduling = crate::scheduling::options(options.scheduler_config.as_deref(), registry)?;
         plugins.push(Arc::new(scheduler::Scheduling::new(scheduling)));
     } else if !scheduler_plugins.is_empty() {
-        return Err(Error::options("a scheduler plugin was given to a server that runs no scheduler"));
+        return Err(Error::options("a scheduler plugin is registered, but the scheduler is disabled"));
     }
     if options.controllers {
         let settings = controllers::Options {

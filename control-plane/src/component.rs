@@ -35,8 +35,8 @@ pub enum Component {
     /// The web console and its port.
     Console,
     /// Log retention for terminated containers and deleted pods. Disabling it is equivalent to setting
-    /// `keptLogsSize` to 0.
-    KeptLogs,
+    /// `retainedLogsSize` to 0.
+    RetainedLogs,
 }
 
 impl Component {
@@ -53,7 +53,7 @@ impl Component {
             | Self::History
             | Self::Monitoring
             | Self::Console
-            | Self::KeptLogs => &[],
+            | Self::RetainedLogs => &[],
         }
     }
 }

@@ -58,7 +58,7 @@ pub enum Error {
     Lineage(#[from] operations::lineage::Error),
     /// The server has no local store data, and the other servers did not accept it as a member.
     #[error(
-        "this server has no store, and cannot get the data from the other servers. Start them; if they run and refuse it, run `kontiki reset-server`; if they are lost, use `kontiki restore`"
+        "this server has no store, and cannot get the data from the other servers. Start them; if they are running and reject this server, run `kontiki reset-server`; if they are lost, use `kontiki restore`"
     )]
     NoStore(#[source] store::Error),
     /// The cluster was restored without this server.

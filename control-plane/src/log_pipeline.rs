@@ -118,13 +118,13 @@ fn directory(agent: &node_agent::Options) -> PathBuf {
 
 /// Parses and validates the log retention and forwarding options.
 pub(crate) fn settings(options: &Options) -> Result<(Budget, Vec<Destination>), Error> {
-    let is_disabled = options.disable.contains(&crate::Component::KeptLogs);
-    let size = if is_disabled { "0" } else { options.kept_logs_size.as_deref().unwrap_or(SIZE_DEFAULT) };
+    let is_disabled = options.disable.contains(&crate::Component::RetainedLogs);
+    let size = if is_disabled { "0" } else { options.retained_logs_size.as_deref().unwrap_or(SIZE_DEFAULT) };
     let size = size.parse::<Quantity>().ok();
     let bytes = size.and_then(|size| u64::try_from(size.units()).ok());
     let bytes =
         bytes.ok_or_else(|| Error::options("the size of retained logs must be a quantity, such as 2Gi"))?;
-    let nanos = go_duration::parse_openapi(options.kept_logs_age.as_deref().unwrap_or(AGE_DEFAULT));
+    let nanos = go_duration::parse_openapi(options.retained_logs_age.as_deref().unwrap_or(AGE_DEFAULT));
     let nanos = nanos.and_then(|nanos| u64::try_from(nanos).ok()).filter(|nanos| *nanos > 0);
     let nanos = nanos
         .ok_or_else(|| Error::options("the age of retained logs must be a duration, such as 36h or 7d"))?;

@@ -175,7 +175,7 @@ pub struct Options {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub upgrade_delay: Option<String>,
     /// Built-in components to disable: `ingress`, `servicelb`, `local-storage`, `dns`, `pod-network`,
-    /// `service-proxy`, `network-policy`, `history`, `monitoring`, `console`, `kept-logs`.
+    /// `service-proxy`, `network-policy`, `history`, `monitoring`, `console`, `retained-logs`.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub disable: Vec<Component>,
     /// URL of the proxy for HTTPS requests to OpenID Connect issuers and S3. Webhooks never use it.
@@ -265,7 +265,7 @@ impl Options {
             // The address families must match, because the `kubernetes` Service has its cluster IP in this
             // CIDR and the advertised address as its endpoint.
             return Err(Error::Options(format!(
-                "the advertised address {advertise} must be of the family of the service CIDR {services}"
+                "the advertised address {advertise} must match the IP family of the service CIDR {services}"
             )));
         }
         let is_name = |name: &str| api::names::is_dns_subdomain(name.strip_prefix("*.").unwrap_or(name));

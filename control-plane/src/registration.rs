@@ -13,7 +13,7 @@ pub(crate) fn check_label(key: &str, value: &str) -> Result<(), Error> {
     }
     if !registry::admission::is_node_settable_label(key) {
         return Err(Error::Options(format!(
-            "a node may not give itself the label {key}: set it with `kubectl label node`"
+            "a node may not self-assign the label {key}: set it with `kubectl label node`"
         )));
     }
     Ok(())

@@ -100,7 +100,7 @@ fn secure(tls: &Tls, host: &str) -> Result<(Arc<ClientConfig>, ServerName<'stati
     let config = match (certificate, pem(tls.key_data.as_ref(), tls.key_file.as_ref())?) {
         (Some(certificate), Some(key)) => trust.with_identity(&certificate, &key).map_err(error_text)?,
         (None, None) => trust.anonymous(),
-        _ => return Err("a certificate and its key are needed together".into()),
+        _ => return Err("a client certificate and its key must be specified together".into()),
     };
     let name =
         ServerName::try_from(tls.server_name.as_deref().unwrap_or(host).to_owned()).map_err(error_text)?;

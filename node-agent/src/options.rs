@@ -231,7 +231,7 @@ impl Options {
             return fault("rootDir is not an absolute path");
         }
         if self.lease_interval.is_zero() || self.status_interval.is_zero() || self.relist_interval.is_zero() {
-            return fault("an interval is zero");
+            return fault("the lease, status and relist intervals must not be zero");
         }
         if self.lease_duration <= self.lease_interval {
             return fault("leaseDuration is not longer than leaseInterval");

@@ -109,7 +109,7 @@ impl Options {
         if self.election_timeout_max_ms >= 2 * (self.election_timeout_min_ms - self.heartbeat_interval_ms) {
             return refuse(
                 "election_timeout_max_ms",
-                "must be less than twice election_timeout_min_ms less one heartbeat interval".into(),
+                "must be less than twice election_timeout_min_ms minus one heartbeat interval".into(),
             );
         }
         if self.snapshot_entries == 0 {

@@ -435,7 +435,7 @@ async fn a_member_without_threads_does_not_start_on_its_runtime_while_its_disk_h
     let environment =
         Environment { disk: Arc::new(disk.clone()), work: Work::Inline, ..Environment::default() };
     let mut started = std::pin::pin!(Node::start_on(options, support::journal(), None, environment));
-    assert!(futures::poll!(&mut started).is_pending(), "whoever shares the thread goes on");
+    assert!(futures::poll!(&mut started).is_pending(), "startup does not block the thread");
     disk.hang(false);
     let shutdown = CancellationToken::new();
     shutdown.cancel();

@@ -68,7 +68,7 @@ async fn output_and_exit_codes_report_the_outcome() {
         ("txn", "nonsense\n", 3, "Error: malformed comparison: nonsense\n"),
         ("kv watch -i", "nonsense\n", 3, "error reading watch request line: EOF"),
         ("endpoint status -w protobuf", "", 4, "Error: protobuf is not supported"),
-        ("kv get", "", 128, "Error: name a key"),
+        ("kv get", "", 128, "Error: specify a key"),
         ("lock l false", "", 1, "exit status 1"),
     ] {
         let (_, stderr, exit) = run(url, line, input).await;

@@ -25,10 +25,10 @@ impl Adopt {
         if let Some(dir) = self.data_dir {
             anyhow::ensure!(
                 identity::adopt(&dir, self.force)?,
-                "no server or node has used {}",
+                "{} is not a server or node data directory",
                 dir.display()
             );
-            println!("this machine takes over at the next start");
+            println!("this machine will adopt the data directory at the next start");
             return Ok(());
         }
         install::require_root()?;
@@ -39,7 +39,7 @@ impl Adopt {
             identity::adopt(&config.data_dir(role), self.force)?;
         }
         program::block_on(install::start(&config, &|step| println!("{step}")))??;
-        println!("this machine has taken over");
+        println!("this machine has adopted the data directories");
         Ok(())
     }
 }

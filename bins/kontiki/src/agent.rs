@@ -78,10 +78,10 @@ pub struct Agent {
     /// Disk space for compressed retained logs (rotated files, terminated containers, deleted pods); 0
     /// disables retention [default: 1Gi]
     #[arg(long, value_name = "SIZE")]
-    kept_logs_size: Option<String>,
+    retained_logs_size: Option<String>,
     /// Maximum age of retained logs [default: 7d]
     #[arg(long, value_name = "DURATION")]
-    kept_logs_age: Option<String>,
+    retained_logs_age: Option<String>,
     /// Forward all pod logs to this OTLP/HTTP receiver
     #[arg(long, value_name = "URL")]
     logs_otlp_url: Option<String>,
@@ -99,7 +99,7 @@ pub struct Agent {
     #[arg(long, value_name = "FILE")]
     logs_ca: Option<PathBuf>,
     /// Built-in components to disable: ingress, servicelb, local-storage, dns, pod-network, service-proxy,
-    /// network-policy, history, monitoring, console, kept-logs. Must match on all machines
+    /// network-policy, history, monitoring, console, retained-logs. Must match on all machines
     #[arg(long, value_name = "NAMES", value_delimiter = ',')]
     disable: Vec<Component>,
     /// Proxy for image pulls over plain HTTP
@@ -191,8 +191,8 @@ impl Agent {
         options.kube_reserved.extend(self.kube_reserved);
         options.pod_pids_limit = self.pod_max_pids.or(options.pod_pids_limit);
         options.pods_max = self.max_pods.unwrap_or(options.pods_max);
-        options.kept_logs_size = self.kept_logs_size.or(options.kept_logs_size);
-        options.kept_logs_age = self.kept_logs_age.or(options.kept_logs_age);
+        options.retained_logs_size = self.retained_logs_size.or(options.retained_logs_size);
+        options.retained_logs_age = self.retained_logs_age.or(options.retained_logs_age);
         options.logs_otlp_url = self.logs_otlp_url.or(options.logs_otlp_url);
         options.logs_otlp_headers = self.logs_otlp_headers.or(options.logs_otlp_headers);
         options.logs_elasticsearch_url = self.logs_elasticsearch_url.or(options.logs_elasticsearch_url);

@@ -32,8 +32,7 @@ struct Selection {
 ///
 /// Shows the writes to an object, a kind, a namespace or the cluster, newest first, each with its
 /// authenticated user and changed fields. Only objects for which you have read permission and the `history`
-/// verb are shown. A MOMENT is a point in time: an age (-10m, -2h, -1d), an RFC 3339 timestamp, or a
-/// revision.
+/// verb are shown. TIME is an age (-10m, -2h, -1d), an RFC 3339 timestamp, or a revision.
 #[derive(Args)]
 #[command(after_help = "Examples:\n  kontiki history deployment/web\n  kontiki history -n shop --from -1h")]
 pub struct History {
@@ -43,10 +42,10 @@ pub struct History {
     #[arg(short = 'A', long, conflicts_with = "namespace")]
     all_namespaces: bool,
     /// Only writes after this point in time
-    #[arg(long, value_name = "MOMENT", allow_hyphen_values = true)]
+    #[arg(long, value_name = "TIME", allow_hyphen_values = true)]
     from: Option<String>,
     /// Only writes up to this point in time
-    #[arg(long, value_name = "MOMENT", allow_hyphen_values = true)]
+    #[arg(long, value_name = "TIME", allow_hyphen_values = true)]
     to: Option<String>,
     /// Maximum number of writes to show
     #[arg(long, default_value_t = 50, value_parser = clap::value_parser!(u32).range(1..))]
@@ -64,8 +63,8 @@ pub struct History {
 
 /// Show the differences between two points in time.
 ///
-/// Omits status, leases, events and controller-owned objects. A MOMENT is a point in time: an age (-10m, -2h,
-/// -1d), an RFC 3339 timestamp, or a revision.
+/// Omits status, leases, events and controller-owned objects. TIME is an age (-10m, -2h, -1d), an RFC 3339
+/// timestamp, or a revision.
 #[derive(Args)]
 #[command(after_help = "Examples:\n  kontiki diff --from -1h\n  kontiki diff --from -2h --to -1h -n shop")]
 pub struct Diff {
@@ -75,10 +74,10 @@ pub struct Diff {
     #[arg(short = 'A', long, conflicts_with = "namespace")]
     all_namespaces: bool,
     /// Start of the comparison
-    #[arg(long, value_name = "MOMENT", allow_hyphen_values = true)]
+    #[arg(long, value_name = "TIME", allow_hyphen_values = true)]
     from: String,
     /// End of the comparison [default: now]
-    #[arg(long, value_name = "MOMENT", allow_hyphen_values = true)]
+    #[arg(long, value_name = "TIME", allow_hyphen_values = true)]
     to: Option<String>,
     /// Also show status and controller-owned objects
     #[arg(long)]
@@ -102,7 +101,7 @@ pub struct Undelete {
     selection: Selection,
     /// Point in time to restore: an age (-10m), an RFC 3339 timestamp, or a revision [default: just before
     /// the last deletion]
-    #[arg(long, visible_alias = "at", value_name = "MOMENT", allow_hyphen_values = true)]
+    #[arg(long, visible_alias = "at", value_name = "TIME", allow_hyphen_values = true)]
     to: Option<String>,
     /// Only show what would be done
     #[arg(long)]
@@ -125,7 +124,7 @@ pub struct Rollback {
     selection: Selection,
     /// Point in time to roll back to: an age (-10m), an RFC 3339 timestamp, or a revision [default: before
     /// the object's last change]
-    #[arg(long, visible_alias = "at", value_name = "MOMENT", allow_hyphen_values = true)]
+    #[arg(long, visible_alias = "at", value_name = "TIME", allow_hyphen_values = true)]
     to: Option<String>,
     /// Roll back to just before this revision, as listed by `kontiki history`
     #[arg(long, value_name = "REVISION", conflicts_with = "to")]
@@ -153,7 +152,7 @@ impl Selection {
         let object = self.object.as_deref().unwrap_or_default();
         match object.split_once('/').unwrap_or((object, "")) {
             (kind, name) if object.contains('/') && (kind.is_empty() || name.is_empty()) => {
-                bail!("write {object:?} as TYPE/NAME, such as deployment/web")
+                bail!("expected TYPE/NAME, such as deployment/web, got {object:?}")
             }
             ("", _) => query.push("namespace", self.namespace.clone().unwrap_or_default()),
             ("ns" | "namespace" | "namespaces", name) if !name.is_empty() => query.push("namespace", name),

@@ -33,7 +33,7 @@ pub struct Kubeconfig {
     groups: Vec<String>,
     /// Read the cluster as of this point in time: an age (-10m), a timestamp (2026-11-21T03:00:00Z) or a
     /// revision
-    #[arg(long, value_name = "MOMENT", allow_hyphen_values = true, value_parser = PointInTime::parse_now, conflicts_with = "node")]
+    #[arg(long, value_name = "TIME", allow_hyphen_values = true, value_parser = PointInTime::parse_now, conflicts_with = "node")]
     at: Option<PointInTime>,
     /// Write certificates for this node instead of a kubeconfig
     #[arg(long, requires_all = ["address", "out"])]

@@ -131,7 +131,7 @@ impl Logs {
             ensure!(!name.is_empty(), "{subject:?} lacks a name");
             match singular(kind).as_str() {
                 "pod" => query.push("pod", name),
-                "svc" | "service" => bail!("a Service owns no pods: pass its selector with -l"),
+                "svc" | "service" => bail!("for a Service, specify its selector with -l"),
                 kind => query.push("workload", format!("{kind}/{name}")),
             }
         }

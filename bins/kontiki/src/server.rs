@@ -79,7 +79,7 @@ pub struct Server {
     #[arg(long, value_name = "DIR")]
     manifests_dir: Option<PathBuf>,
     /// Built-in components to disable: ingress, servicelb, local-storage, dns, pod-network, service-proxy,
-    /// network-policy, history, monitoring, console, kept-logs. Must match on all machines
+    /// network-policy, history, monitoring, console, retained-logs. Must match on all machines
     #[arg(long, value_name = "NAMES", value_delimiter = ',')]
     disable: Vec<Component>,
     /// Existing Prometheus for the console: a URL or NAMESPACE/SERVICE:PORT [default: the add-on from

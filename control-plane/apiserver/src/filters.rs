@@ -116,7 +116,7 @@ pub fn assert_authorized(entry: &Entry<'_>, requester: &Identity, what: &Attribu
     assert!(std::ptr::eq(entry.attributes(), what), "C2: the attributes are not those that were authorized");
     assert!(
         entry.user().caller.user == requester.caller.user,
-        "C2: the user is not the one who was authorized"
+        "C2: the user differs from the authorized user"
     );
 }
 

@@ -141,7 +141,7 @@ pub struct Options {
     /// The audit policy and backends.
     pub audit: audit::Options,
     /// Maximum open connections that have not authenticated yet.
-    pub strangers_max: usize,
+    pub unauthenticated_connections_max: usize,
     /// Total number of priority and fairness seats, shared by all priority levels. Defaults to 600.
     pub concurrency_limit: usize,
 }
@@ -166,7 +166,7 @@ impl Default for Options {
             delegated_authentication: delegated::Options::default(),
             authorization_config: None,
             audit: audit::Options::default(),
-            strangers_max: limits::UNAUTHENTICATED_CONNECTIONS_MAX,
+            unauthenticated_connections_max: limits::UNAUTHENTICATED_CONNECTIONS_MAX,
             concurrency_limit: limits::CONCURRENCY_LIMIT,
         }
     }
@@ -190,8 +190,13 @@ impl Options {
         if !(1..=limits::CONCURRENCY_LIMIT_MAX).contains(&self.concurrency_limit) {
             return Err(format!("concurrencyLimit must be from 1 to {}", limits::CONCURRENCY_LIMIT_MAX));
         }
-        if self.strangers_max == 0 || self.strangers_max >= limits::CONNECTIONS_MAX {
-            return Err(format!("strangersMax must be at least 1 and below {}", limits::CONNECTIONS_MAX));
+        if self.unauthenticated_connections_max == 0
+            || self.unauthenticated_connections_max >= limits::CONNECTIONS_MAX
+        {
+            return Err(format!(
+                "unauthenticatedConnectionsMax must be at least 1 and below {}",
+                limits::CONNECTIONS_MAX
+            ));
         }
         if !self.service_account_issuer.starts_with("https://") {
             return Err("serviceAccountIssuer must be an https URL".into());

@@ -1,4 +1,4 @@
-//! Historical reads under `/kontiki/v1/at/MOMENT`. They run the usual handlers against the registry's state
+//! Historical reads under `/kontiki/v1/at/TIME`. They run the usual handlers against the registry's state
 //! at that time.
 
 use api::{Reason, Status};

@@ -237,7 +237,7 @@ pub fn signing_key() -> Result<String, Error> {
 /// Creates a PEM certificate signing request for `user` in `group`, signed with the PEM `key`. For a serving
 /// certificate, `addresses` become IP SANs.
 pub fn signing_request(key: &str, user: &str, group: &str, addresses: &[IpAddr]) -> Result<String, Error> {
-    let key = key_pair::from_pem(key).map_err(make("a request from its key"))?;
+    let key = key_pair::from_pem(key).map_err(make("a CSR from the private key"))?;
     let mut params = CertificateParams::default();
     params.distinguished_name = DistinguishedName::new();
     params.distinguished_name.push(DnType::CommonName, user);

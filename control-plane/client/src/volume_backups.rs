@@ -116,7 +116,7 @@ pub enum Trigger {
     Snapshot(String),
     /// The volume is being populated from its PersistentVolumeClaim's data source.
     Source,
-    /// The loss of the volume's node or data.
+    /// The volume is being restored from a backup, because its node or its data was lost.
     Recovery,
 }
 

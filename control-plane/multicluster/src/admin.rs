@@ -182,7 +182,7 @@ pub async fn leave(client: &Client) -> Result<Option<String>, Error> {
         notify_error = failure_of(hub.merge::<Lease>(&namespace, MEMBER, &patch)).await;
     } else if let Some(other) = members(client).await?.iter().find(|other| other.name != membership.name) {
         return Err(refused(format!(
-            "the hub leaves last: first run `kontiki clusterset remove {}`",
+            "the hub cannot leave while it has members: first run `kontiki clusterset remove {}`",
             other.name
         )));
     }

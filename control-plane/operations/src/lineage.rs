@@ -78,7 +78,7 @@ pub enum Error {
     NoCluster(PathBuf),
     /// The store in this directory is gone, and no other member is known.
     #[error(
-        "{0}/store is missing, and this server knows no peer to replicate from. Put the store back, or \
+        "{0}/store is missing, and this server has no peer to replicate from. Move the store back, or \
          stop the server, move {0} aside (it contains pki/backup.key, and by default the backups) and \
          run `kontiki restore`"
     )]
@@ -88,7 +88,7 @@ pub enum Error {
     AlreadyUsed(PathBuf),
     /// The store was replaced with another cluster's store.
     #[error(
-        "the store in {dir} belongs to cluster {found}, and the rest of the directory to {expected}: put the right store back, or delete {dir}/{FILE} to accept this one"
+        "the store in {dir} belongs to cluster {found}, and the rest of the directory to {expected}: move the correct store back, or delete {dir}/{FILE} to accept this one"
     )]
     ForeignStore {
         /// The data directory.

@@ -183,7 +183,7 @@ pub struct ListOptions {
     pub limit: usize,
     /// The continue token from the previous page.
     pub continue_token: String,
-    /// Empty requests a consistent read, and `"0"` accepts any version. For other values, see
+    /// An empty string requests a consistent read, and `"0"` accepts any version. For other values, see
     /// `resource_version_match`.
     pub resource_version: String,
     /// Empty, `NotOlderThan` or `Exact`.

@@ -28,7 +28,7 @@ const IN_CONTAINER: &[(&str, &str)] = &[
     ("configmaps", "envFrom/*/configMapRef/name"),
 ];
 
-/// References in each volume.
+/// The volume fields that name another object, as (resource, field path).
 const IN_VOLUME: &[(&str, &str)] = &[
     ("secrets", "secret/secretName"),
     ("secrets", "projected/sources/*/secret/name"),

@@ -230,7 +230,7 @@ impl Claims {
         // A wildcard listener would be more specific than the route's listener, and would shadow the route.
         let is_hidden = |(key, owner): &(String, String)| owner != by.namespace && !is_guest(owner, key);
         if exact.is_none() && scope.routes_below(host).any(is_hidden) {
-            return refused("it includes the host of a route of another namespace");
+            return refused("it covers a host used by a route in another namespace");
         }
         let holder = Holder::new(by.namespace, by.kind, "");
         scope.enter(host, &holder);

@@ -146,10 +146,10 @@ impl Budget<'_> {
 
     fn check(&self) -> Result<(), &'static str> {
         if self.by_object > limits::REGEX_OBJECT_BYTES_MAX {
-            return Err("is over the regular expression budget of one object");
+            return Err("exceeds the per-object regular expression budget");
         }
         if *self.by_namespace > limits::REGEX_NAMESPACE_BYTES_MAX {
-            return Err("is over the regular expression budget of the namespace");
+            return Err("exceeds the per-namespace regular expression budget");
         }
         Ok(())
     }

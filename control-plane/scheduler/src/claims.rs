@@ -135,7 +135,7 @@ impl Claims {
                 let volume = self.volumes.find("", name);
                 let volume = volume.ok_or_else(|| format!("persistentvolume {name:?} not found"))?;
                 if refs::revision(&volume.metadata) >= written && !volumes::is_bound_to(&volume, &claim) {
-                    return Err(format!("volume {name:?} was given to another claim than {:?}", key.name));
+                    return Err(format!("volume {name:?} was given to another claim, not {:?}", key.name));
                 }
             }
             Decision::Node(name) => {

@@ -24,7 +24,7 @@ pub struct Images {
 }
 
 impl Images {
-    /// The image of this name, if any node has it.
+    /// The image with this name, if any node has it.
     pub fn get(&self, name: &str) -> Option<&Image> {
         self.by_name.get(name)
     }

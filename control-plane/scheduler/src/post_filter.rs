@@ -134,7 +134,7 @@ impl Scheduler {
             match plugin.post_filter(&mut cycle) {
                 Some(Ok(candidate)) if exists(&candidate, cycle.cluster()) => return Some(Ok(candidate)),
                 Some(Ok(_)) => {
-                    let why = format!("the victims of {:?} are not on the node that it chose", plugin.name());
+                    let why = format!("plugin {:?} chose victims outside its nominated node", plugin.name());
                     refusal = Some(NoVictims { why, keeps_waiting: false });
                 }
                 // Preemption is already in progress, so later plugins must not evict more pods.

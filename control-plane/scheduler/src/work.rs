@@ -183,7 +183,7 @@ impl Work {
         let Err(why) = outcome else { return Some(placed) };
         self.metrics.attempted(Outcome::Error, placed.begun.elapsed());
         let pod = &placed.pod;
-        warn!(pod = %pod.key(), node = placed.node, why, "a pod could not be prepared for its binding");
+        warn!(pod = %pod.key(), node = placed.node, why, "failed to prepare pod for binding");
         if !self.is_confirmed(pod) {
             self.release(&pod.uid);
         }

@@ -131,7 +131,7 @@ async fn clusters_join_are_refused_leave_and_are_removed() {
     }
     let error_text = overlapping.join("c", &hub, token).await.unwrap_err().to_string();
     assert!(error_text.contains("was used"), "{error_text}");
-    assert!(admin::leave(hub.admin.client()).await.unwrap_err().to_string().contains("the hub leaves last"));
+    assert!(admin::leave(hub.admin.client()).await.unwrap_err().to_string().contains("hub cannot leave"));
 
     assert_eq!(admin::leave(b.admin.client()).await.unwrap(), None);
     until(async || hub.members().await == ["a"]).await;

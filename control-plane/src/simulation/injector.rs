@@ -179,7 +179,7 @@ pub(super) fn inject_fault(injector: &Shared, cluster: &mut Cluster) {
         FaultTarget::Program(index) => injector.lock().controllers[index].clone(),
     };
     let (fault, what) = match how {
-        Disruption::Kill => (Fault::Kill(victim), "is killed, and down"),
+        Disruption::Kill => (Fault::Kill(victim), "is killed and stays down"),
         Disruption::Pause => (Fault::Pause(victim), "is paused"),
         Disruption::Partition => {
             (Fault::Cut(victim, Reach::Servers, Direction::Both), "is partitioned from the servers")

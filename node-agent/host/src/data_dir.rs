@@ -95,7 +95,7 @@ const SERVER_NAMES: &[&str] = &[
 pub enum Error {
     #[error(transparent)]
     File(#[from] FileError),
-    #[error("{0} exists, and the agent needs that name: move it, or choose another --agent-data-dir")]
+    #[error("{0} exists, but the agent needs that path: move it, or choose another --agent-data-dir")]
     NameTaken(PathBuf),
     #[error("{0} is still mounted: unmount it, and run this again")]
     Mounted(PathBuf),

@@ -19,7 +19,7 @@ use crate::{Archive, Identity, limits, reader::Reader, segment::Name};
 #[expect(missing_docs, reason = "the messages describe the variants")]
 pub enum SearchError {
     #[error(
-        "log retention, search and forwarding are disabled: pod logs are on another mount than the log \
+        "log retention, search and forwarding are disabled: pod logs are not on the same mount as the log \
          archive"
     )]
     OtherMount,

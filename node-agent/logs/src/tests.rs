@@ -191,7 +191,7 @@ fn a_search_fails_where_no_log_can_be_linked() {
     let node = Node { dir, archive };
     node.write(WEB, [(1, "F one")]);
     let found = node.archive.find(&all(), Timestamp::now(), &CancellationToken::new());
-    assert!(found.unwrap_err().to_string().contains("another mount"));
+    assert!(found.unwrap_err().to_string().contains("not on the same mount"));
 }
 
 /// Responds to one request and returns the request's text.

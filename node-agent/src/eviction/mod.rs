@@ -319,11 +319,11 @@ impl Watchdog {
             return;
         }
         let pod = spec::full_name(&largest.pod);
-        warn!(pod, "the API server is unavailable; removing the pod that fills the disk");
+        warn!(pod, "the API server is unavailable; removing the pod that uses the most disk space");
         if let Err(error) =
             orphan::remove_all(&self.shared, spec::uid(&largest.pod), limits::EVICTION_GRACE_S).await
         {
-            warn!(pod, %error, "the pod that fills the disk could not be removed");
+            warn!(pod, %error, "failed to remove the pod that uses the most disk space");
         }
     }
 

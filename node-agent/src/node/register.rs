@@ -64,7 +64,7 @@ impl Registrar {
                 // Poll quickly while not ready, so that the node becomes schedulable promptly.
                 Ok(false) => options.status_interval.min(Duration::from_millis(500)),
                 Err(error) if error.is_not_found() => {
-                    warn!("the node is gone from the API; registering again");
+                    warn!("the Node object was not found; registering again");
                     last = None;
                     if let Err(error) = self.register().await {
                         warn!(error = chain(&error), "the node could not be registered");

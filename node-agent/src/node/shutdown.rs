@@ -128,7 +128,7 @@ async fn allow_delay(period: Duration) -> io::Result<()> {
     }
     durable_file::Options::new().mode(0o644).write(
         SETTINGS.as_ref(),
-        format!("# Time for pods to end.\n[Login]\nInhibitDelayMaxSec={}\n", period.as_secs()),
+        format!("# Time for pods to terminate.\n[Login]\nInhibitDelayMaxSec={}\n", period.as_secs()),
     )?;
     let reload = ["kill", "--signal=HUP", "systemd-logind.service"];
     Command::new("systemctl").args(reload).stdin(Stdio::null()).output().await.map(|_| ())

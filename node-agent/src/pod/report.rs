@@ -136,7 +136,7 @@ impl Handle {
         }
     }
 
-    /// Records a pod update from the API, and writes the agent's status again if the stored one differs.
+    /// Records a pod update from the API, and writes the computed status again if the stored one differs.
     /// `uid` is the pod's UID on the node, which for a static pod differs from its mirror pod's UID.
     pub fn observed(&self, uid: &str, pod: &Arc<Pod>) {
         if let Some(entry) = self.shared.pods.lock().get_mut(uid) {

@@ -47,7 +47,7 @@ pub enum Error {
     NoProfile,
     #[error("cannot load seccomp profile {0:?}: it must be a relative path without '..'")]
     ProfilePath(String),
-    #[error("cannot load seccomp profile {0:?}: a link leads out of {1}")]
+    #[error("cannot load seccomp profile {0:?}: a symlink points outside {1}")]
     ProfileEscapes(String, PathBuf),
 }
 
@@ -354,7 +354,7 @@ mod tests {
         assert_eq!(found("audit.json").as_ref(), Ok(&audit));
         assert_eq!(found("link").as_ref(), Ok(&audit));
         assert_eq!(found("missing"), Ok(directory.join("missing")));
-        assert!(found("escape").unwrap_err().to_string().contains("a link leads out of"));
+        assert!(found("escape").unwrap_err().to_string().contains("a symlink points outside"));
         assert!(found("../secret").unwrap_err().to_string().contains("without '..'"));
     }
 

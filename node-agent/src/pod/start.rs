@@ -170,7 +170,7 @@ impl Start {
             return;
         };
         while !isolate(Arc::clone(&self.pod), self.pod_ips.clone()).await {
-            let text = "Waiting until the network policies of the pod are in force".to_owned();
+            let text = "Waiting for the pod's network policies to be enforced".to_owned();
             events.container_warning(&self.name, "NetworkNotReady", text);
             tokio::time::sleep(limits::ISOLATION_RETRY).await;
         }

@@ -232,7 +232,7 @@ impl Supervisor {
 
     fn spawn_worker(&mut self, uid: String, pod: Arc<Pod>, shutdown: &CancellationToken) {
         if self.workers.len() >= limits::WORKERS_MAX {
-            warn!(pod = spec::full_name(&pod), "too many pods; this one waits until another is gone");
+            warn!(pod = spec::full_name(&pod), "too many pods; waiting for another pod to be removed");
             return;
         }
         let node = spec::of(&pod).node_name.as_deref();

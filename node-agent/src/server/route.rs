@@ -226,7 +226,7 @@ impl Routes {
 
     async fn kept_logs(&self, query: &Query) -> Result<Response<Body>, Fault> {
         let Some(archive) = &self.shared.log_archive else {
-            return Err(Fault::new(StatusCode::NOT_FOUND, "this node keeps no logs"));
+            return Err(Fault::new(StatusCode::NOT_FOUND, "log retention is disabled on this node"));
         };
         let search = serde_json::from_str(query.get("search").unwrap_or_default())
             .map_err(|why| Fault::new(StatusCode::BAD_REQUEST, format!("invalid search: {why}")))?;

@@ -33,7 +33,8 @@ pub(super) fn mount(share: &str, options: &[String], at: &Path) -> io::Result<()
     if TOOLS.iter().any(|tool| Path::new(tool).exists()) {
         return by_tools(share, options, at);
     }
-    let (server, _) = split(share).ok_or_else(|| io::Error::other("the share is not server:/path"))?;
+    let (server, _) =
+        split(share).ok_or_else(|| io::Error::other("expected an NFS share as server:/path"))?;
     let address = (server, PORT).to_socket_addrs()?.next();
     let address = address.ok_or_else(|| io::Error::other("the server has no address"))?.ip();
     let (flags, text) = kernel_options(options, address, own_address(address)?);

@@ -17,7 +17,7 @@ pub enum Error {
         oldest: Option<RevisionTime>,
     },
     /// An undelete would overwrite newer values.
-    #[error("{count} of the keys have been written since, among them {}; force replaces them", examples.join(", "))]
+    #[error("{count} of the keys changed since, including {}; use force to overwrite", examples.join(", "))]
     Newer {
         /// The number of conflicting keys.
         count: u64,

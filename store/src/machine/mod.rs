@@ -187,7 +187,7 @@ impl Machine {
         &self.lease_deadlines
     }
 
-    /// Returns the local token deadlines.
+    /// Returns the expiration times of authentication tokens on this member.
     pub fn tokens(&self) -> &auth::token::Deadlines {
         &self.token_deadlines
     }

@@ -39,7 +39,7 @@ pub enum MembershipError {
     #[error("{0} is still responding, or this member is not the leader")]
     NotReplaceable(MemberId),
     /// Another member uses the peer URL of the damaged member.
-    #[error("another member serves at {0}")]
+    #[error("peer URL {0} is in use by another member")]
     UrlInUse(String),
     /// The damaged member was removed before it could be replaced.
     #[error("{0} at {1} is not a member")]

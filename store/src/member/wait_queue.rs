@@ -137,7 +137,8 @@ impl QueueKey {
                 Some(result.revision)
             }
         };
-        let created = created.ok_or_else(|| Error::Internal("the key of a queue was not read".to_owned()))?;
+        let created =
+            created.ok_or_else(|| Error::Internal("failed to read the wait queue key".to_owned()))?;
         Ok((Self { key, created, lease }, result.succeeded, result.revision))
     }
 

@@ -54,8 +54,9 @@ pub fn page(
     Ok(page)
 }
 
-/// Reads a key range's changes from revision `low` to `high`, and returns them with the scan cost in change
-/// log records. The changes are `None` if the scan covers several revisions and exceeds the cost limit.
+/// Reads a key range's changes from revision `low` to `high`, and returns them with the scan's cost: the
+/// number of log records, weighted by size. The changes are `None` if the scan covers several revisions and
+/// exceeds the cost limit.
 fn chunk(
     reader: &dyn Reader,
     keys: &KeyRange,

@@ -109,7 +109,7 @@ async fn silent_connections_are_evicted_first_at_the_limit() {
     }
     let mut speaking = vec![first];
     for _ in 0..9 {
-        let channel = connect().await.expect("whoever speaks gets a place");
+        let channel = connect().await.expect("an active client is admitted");
         slowest_put(&channel).await;
         speaking.push(channel);
     }

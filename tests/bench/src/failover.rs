@@ -45,7 +45,7 @@ const PREFIX: &str = "/bench/failover/";
 const PREFIX_END: &str = "/bench/failover0";
 /// How long to write before killing the leader.
 const BEFORE: Duration = Duration::from_millis(300);
-/// How long to keep writing after writes start succeeding again following the leader's death.
+/// How long to keep writing after the cluster has recovered.
 const AFTER: Duration = Duration::from_millis(200);
 
 /// The results of one writer across all leader kills.

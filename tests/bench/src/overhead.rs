@@ -42,7 +42,7 @@ pub struct Options {
 }
 
 /// The components that are disabled in the baseline.
-const PARTS: &str = "history,monitoring,console,kept-logs";
+const PARTS: &str = "history,monitoring,console,retained-logs";
 /// The shortest history window that the store accepts.
 const WINDOW: &str = "1m";
 /// How long to wait after the writes. Exceeds the history window so that the measurement includes their

@@ -239,7 +239,7 @@ await runSteps({
     assert.deepEqual(requested, []);
 
     await alice.visit("/");
-    await entry(alice, "Placement shop/web has failed over.").getByText("the share of c").waitFor();
+    await entry(alice, "Placement shop/web has failed over.").getByText("the replicas of c").waitFor();
     await examine(alice, "cluster-lost");
     await alice.getByRole("link", { name: "Cluster c is unreachable." }).click();
     await alice.getByRole("row", { name: /^a Hub Healthy .* 1.37.0 10.201.0.0\/16/ }).waitFor();

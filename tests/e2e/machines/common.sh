@@ -131,7 +131,7 @@ end() {
 		for name in $(machines); do
 			echo "---- the journal of $name"
 			on "$name" 'journalctl --no-pager --output cat --unit "kontiki*"' |
-				grep -vE 'left-over process|unclean termination|remains running|still trying resource=[a-z]*\.gateway' | tail -n 150 || true
+				grep -vE 'left-over process|unclean termination|remains running|retrying resource=[a-z]*\.gateway' | tail -n 150 || true
 		done
 		if declare -F describe >/dev/null; then describe || true; fi
 	fi

@@ -196,7 +196,7 @@ impl Auditor {
             opened.map_err(|why| Error::File { path: path.clone(), why })
         });
         let (webhook, sending) = webhook.transpose()?.unzip();
-        let (events, unrecorded) = (metrics.audit_events.clone(), metrics.audit_lost("strangers"));
+        let (events, unrecorded) = (metrics.audit_events.clone(), metrics.audit_lost("unauthenticated"));
         let anonymous_limit = Mutex::default();
         Ok((Self { policy, log: log.transpose()?, webhook, events, anonymous_limit, unrecorded }, sending))
     }

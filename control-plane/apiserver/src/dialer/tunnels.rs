@@ -118,10 +118,7 @@ impl Tunnels {
         let Some(NodeCertificate { node, not_after }) =
             certificate.filter(|certificate| context.requester.node() == Some(certificate.node.as_str()))
         else {
-            return Err(Status::failure(
-                Reason::Forbidden,
-                "a tunnel needs the client certificate of a node",
-            ));
+            return Err(Status::failure(Reason::Forbidden, "a tunnel requires a node client certificate"));
         };
         if request.headers().get(header::UPGRADE).is_none_or(|protocol| protocol != PROTOCOL) {
             return Err(Status::bad_request(format!("an upgrade to {PROTOCOL} is required")));

@@ -315,7 +315,7 @@ impl Events {
             }
             self.searched = self.buffer.len();
             if self.searched > limits::EXTENSION_RESPONSE_BYTES_MAX {
-                return Some(Err(Status::internal("an event of the aggregated API server is too large")));
+                return Some(Err(Status::internal("aggregated API server watch event is too large")));
             }
             let tick = futures::future::OptionFuture::from(self.bookmarks.as_mut().map(|ticks| ticks.tick()));
             let frame = tokio::select! {
@@ -342,7 +342,7 @@ impl Events {
             metadata: Value,
         }
         let wrong = |why: serde_json::Error| {
-            Status::internal(format!("an event of the aggregated API server: {why}"))
+            Status::internal(format!("invalid watch event from the aggregated API server: {why}"))
         };
         let Line { r#type: kind, object } = serde_json::from_slice(line).map_err(wrong)?;
         let change = match kind.as_str() {

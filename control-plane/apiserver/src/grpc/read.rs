@@ -58,7 +58,7 @@ pub async fn path(call: &Call, sent: &str) -> Result<Bytes, Status> {
             None if what.group == resource_metrics::GROUP => {
                 resource_metrics::read(&handler.resource_metrics, what).await
             }
-            None => Err(Status::bad_request("stored objects are read with get and list")),
+            None => Err(Status::bad_request("use Get or List to read stored objects")),
         }
     };
     Box::pin(call.exchange(what, &Bytes::new(), action)).await

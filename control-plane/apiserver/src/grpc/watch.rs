@@ -59,7 +59,7 @@ impl Multiplexer {
         match request.action? {
             wire::watch_request::Action::Start(start) => {
                 if self.stops.contains_key(&id) || self.stops.len() >= limits::GRPC_WATCHES_MAX {
-                    let why = format!("watch {id} is already open, or there are too many");
+                    let why = format!("watch {id} is already open, or the watch limit is reached");
                     return Some(ended(id, Some(&Status::bad_request(why))));
                 }
                 let stop = self.call.handler.lifecycle.closing.child_token();

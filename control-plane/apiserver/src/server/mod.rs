@@ -221,7 +221,7 @@ impl Server {
             lifecycle.tasks.spawn(reload::follow(path, shutdown.clone(), apply));
         }
         let admission = Admission {
-            connections: Connections::new(handle.options.strangers_max),
+            connections: Connections::new(handle.options.unauthenticated_connections_max),
             sockets: Arc::new(Semaphore::new(limits::CONNECTIONS_MAX + limits::CLOSING_MAX)),
         };
         let sharing = async {

@@ -189,7 +189,7 @@ const FLOW_SCHEMAS: &[Column] = &[
         cell::or_none(text(row.object, "/spec/distinguisherMethod/type")).into()
     }),
     AGE,
-    column("MissingPL", "Whether the level is missing.", |row| {
+    column("MissingPL", "Whether the priority level is missing.", |row| {
         let dangling = items(row.object, "/status/conditions").find(|c| text(c, "/type") == "Dangling");
         dangling.map_or("?", |c| text(c, "/status")).into()
     }),

@@ -46,7 +46,7 @@ fn phase(object: &Value) -> Value {
 const VOLUMES: &[Column] = &[
     NAME,
     column("Capacity", "Size.", |row| cell::plain(row.object.pointer("/spec/capacity/storage")).into()),
-    column("Access Modes", "Ways it can be mounted.", |row| {
+    column("Access Modes", "The access modes of the volume.", |row| {
         cell::access_modes(row.object.pointer("/spec/accessModes")).into()
     }),
     column("Reclaim Policy", "What happens to the volume when it is released.", |row| {
@@ -75,7 +75,7 @@ const CLAIMS: &[Column] = &[
     column("Capacity", "Size of the volume.", |row| {
         when_bound(row, |o| cell::plain(o.pointer("/status/capacity/storage")))
     }),
-    column("Access Modes", "Ways the volume can be mounted.", |row| {
+    column("Access Modes", "The access modes of the volume.", |row| {
         when_bound(row, |o| cell::access_modes(o.pointer("/status/accessModes")))
     }),
     column("StorageClass", "The StorageClass of the claim.", |row| class(row.object).into()),

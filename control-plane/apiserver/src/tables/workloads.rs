@@ -94,7 +94,7 @@ const DAEMON_SETS: &[Column] = &[
     numeric("Desired", "Nodes that should be running the daemon pod.", |row| {
         count("/status/desiredNumberScheduled", row)
     }),
-    numeric("Current", "Nodes that run at least one daemon pod and should.", |row| {
+    numeric("Current", "Eligible nodes that run at least one daemon pod.", |row| {
         count("/status/currentNumberScheduled", row)
     }),
     numeric("Ready", "Nodes with a daemon pod that is ready.", |row| count("/status/numberReady", row)),

@@ -40,7 +40,7 @@ async fn pod_and_node_usage_is_scraped_on_demand() {
     let read: Value = serde_json::from_slice(&read).unwrap();
     assert_eq!(read["items"][0]["containers"], pod["containers"]);
     let stored = plugin.read(ReadRequest { path: "/api/v1/pods".into() }).await;
-    assert!(stored.unwrap_err().message().contains("get and list"));
+    assert!(stored.unwrap_err().message().contains("Get or List"));
 }
 
 #[tokio::test]

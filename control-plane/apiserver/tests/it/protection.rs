@@ -148,7 +148,7 @@ async fn an_operator_can_inspect_encryption_and_reencrypt() {
 #[tokio::test]
 async fn idle_connections_do_not_block_other_clients() {
     let mut options = Options::default();
-    options.strangers_max = 8;
+    options.unauthenticated_connections_max = 8;
     let cluster = Cluster::start_with(options, Encryption::default()).await;
     let mut node = cluster.as_user("system:node:n", &["system:nodes"]).await;
     let mut ann = cluster.with_token(ANN).await;

@@ -99,7 +99,7 @@ impl Watch {
 
 /// The error and server fault for a watch that stopped receiving bookmarks.
 pub(super) fn silent() -> (Status, Option<Fault>) {
-    (Status::unavailable("the watch has fallen silent"), Some(Fault::NotCurrent))
+    (Status::unavailable("timed out waiting for a watch bookmark"), Some(Fault::NotCurrent))
 }
 
 pub(super) fn ended_by_server() -> Status {

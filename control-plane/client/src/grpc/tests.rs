@@ -289,7 +289,7 @@ async fn c7_a_watch_without_bookmarks_times_out() {
     let mut silent = remote.watch(&scope, &options).await.unwrap();
     tokio::time::pause();
     let end = tokio::time::timeout(limits::WATCH_IDLE_TIMEOUT * 2, silent.next()).await.unwrap();
-    assert!(end.unwrap().unwrap_err().message.contains("silent"));
+    assert!(end.unwrap().unwrap_err().message.contains("watch bookmark"));
 }
 
 /// A server with the ConfigMaps `a` and `b`.
@@ -372,6 +372,6 @@ async fn c7_a_shared_stream_ends_with_all_its_watches_when_silent_or_left() {
     tokio::time::pause();
     for silent in [&mut a, &mut b] {
         let end = tokio::time::timeout(limits::WATCH_IDLE_TIMEOUT * 2, silent.next()).await.unwrap();
-        assert!(end.unwrap().unwrap_err().message.contains("silent"));
+        assert!(end.unwrap().unwrap_err().message.contains("watch bookmark"));
     }
 }

@@ -191,7 +191,7 @@ impl Listener {
     }
 
     fn notify(&self, change: &AnyChange) {
-        isolated("handling the change of an object", || (self.handler)(change));
+        isolated("running an informer event handler", || (self.handler)(change));
     }
 }
 

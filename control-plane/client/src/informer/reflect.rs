@@ -90,7 +90,7 @@ impl Reflector {
             if failures == 5 && status.is(Reason::Forbidden) {
                 warn!(%resource, error = %status, "an informer lacks a permission; still trying");
             } else if failures == 5 {
-                info!(%resource, error = %status, "cannot follow changes to the resource; still trying");
+                info!(%resource, error = %status, "failed to list or watch the resource; retrying");
             }
             let is_usually_absent = self.informer.is_usually_absent.load(Ordering::Relaxed);
             let delay = retry_delay(&status, failures, is_usually_absent);

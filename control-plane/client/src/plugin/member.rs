@@ -54,7 +54,7 @@ impl Member {
                 error!(
                     plugin = self.plugin.name(),
                     error = failure,
-                    "a plugin keeps failing and gives up its Lease"
+                    "plugin failed repeatedly; releasing its Lease"
                 );
                 *self.resigned_at.lock() = Some(Instant::now());
                 // Resign leadership. The plugin is reported as unhealthy until this process next tries to

@@ -228,7 +228,7 @@ impl Supervisor {
             }
             while let Some(ended) = tasks.join_next().await {
                 if let Err(failure) = ended {
-                    error!(%failure, "the supervision of a plugin ended abnormally");
+                    error!(%failure, "a plugin supervisor task ended abnormally");
                 }
             }
             shutdown.cancelled().await;

@@ -78,8 +78,9 @@ async fn reserve(client: &Client, node: &Node) -> Result<Option<String>, Error> 
     let left = left.and_then(|map| client::protected::accept(&DEPARTED_NODES, Arc::new(map)));
     if left.as_ref().is_some_and(|left| annotation(&left.metadata, JOIN_KEY) != key(node).as_deref()) {
         return Ok(Some(format!(
-            "another machine was the node {name} and may still have its certificate: choose another name, or free this one \
-             with `kubectl -n {LEFT_NAMESPACE} delete configmap {name}`"
+            "node name {name} was used by another machine, which may still have its certificate: \
+             choose another name, or release it with \
+             `kubectl -n {LEFT_NAMESPACE} delete configmap {name}`"
         )));
     }
     let stored = match client.create(node).await {
@@ -88,7 +89,8 @@ async fn reserve(client: &Client, node: &Node) -> Result<Option<String>, Error> 
     };
     if key(&stored) != key(node) {
         return Ok(Some(format!(
-            "the cluster has a node {name} already: choose another name, or remove that one with `kubectl delete node {name}`"
+            "node {name} already exists: choose another name, or remove the existing node with \
+             `kubectl delete node {name}`"
         )));
     }
     let Some(left) = left else { return Ok(None) };

@@ -124,7 +124,7 @@ impl Controller {
 
     fn report_blocked(&self, item: &Item, meta: &ObjectMeta, error: &Error) {
         if let Some(about) = self.reference(item, meta) {
-            let message = format!("The deletion waits until all dependents can be found: {}", chain(error));
+            let message = format!("Deletion is blocked until all dependents are listed: {}", chain(error));
             self.recorder.event(&about, EventType::Warning, "FailedOrphan", message);
         }
     }

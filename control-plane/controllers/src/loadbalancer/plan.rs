@@ -88,7 +88,7 @@ pub(super) fn plan(
     // Never assign node addresses to a Gateway's Service. It would take over the ports of the Gateways and
     // Ingresses that are served on those addresses.
     if belongs_to_gateway(service) {
-        let refusal = |wanted| Assignment::Refuse(format!("no address pool has {wanted}"));
+        let refusal = |wanted| Assignment::Refuse(format!("no address pool contains {wanted}"));
         return spec.load_balancer_ip.as_ref().map_or(Assignment::Addresses(Vec::new()), refusal);
     }
     let own = Holder::service(refs::namespace(service), refs::name(service));

@@ -67,7 +67,7 @@ pub(super) fn is_confirmed_down(node: &Node) -> bool {
 pub(super) fn marked_unknown(node: &Node, liveness: Liveness, now: Timestamp) -> Option<Node> {
     let (reason, message) = match liveness {
         Liveness::Alive => return None,
-        Liveness::Unreachable => (UNREACHABLE, "Neither the control plane nor other nodes reach the node."),
+        Liveness::Unreachable => (UNREACHABLE, "Node is unreachable from the control plane and peers."),
         Liveness::Silent => ("NodeStatusUnknown", "Kubelet stopped posting node status."),
     };
     let mut node = node.clone();

@@ -238,7 +238,7 @@ fn decide<'a>(
                 || (item.author == Author::Unknown && !content::is_derived(resource, now)) =>
         {
             let mut task = Task::new(key, item, Verb::Skip);
-            task.skip("it was created later, and is left to its controller: name it to delete it");
+            task.skip("it was created later by a controller: specify it by name to delete it");
             Some(task)
         }
         (None, _) => None,
@@ -254,7 +254,7 @@ fn creation<'a>(mut task: Task<'a>, then: &Value, items: &Items, is_named: bool)
     let is_irreplaceable = content::holds_state(resource, then) || (is_named && content::is_claims(resource));
     if let Some(owner) = content::controller(then).filter(|_| !is_irreplaceable) {
         let (kind, name) = (owner["kind"].as_str()?, owner["name"].as_str()?);
-        let why = format!("it is left to its controller, {kind} {name}");
+        let why = format!("it is managed by its controller, {kind} {name}");
         let deployment =
             items.get(&Key::new(selection::resource("apps", "deployments"), &key.namespace, name));
         if is_named {
@@ -322,7 +322,7 @@ fn guard_credentials(task: &mut Task<'_>, items: &Items, intent: Intent<'_>) {
     } else if key == intent.root {
         task.notes.push("WARNING: this can make revoked credentials valid again".to_owned());
     } else {
-        task.skip("it controls access to the cluster, and its earlier state could readmit revoked credentials: name it to restore it");
+        task.skip("restoring it could make revoked credentials valid: specify it by name to restore it");
     }
 }
 

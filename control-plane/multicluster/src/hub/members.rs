@@ -133,7 +133,7 @@ impl Controller {
         let (begun, others): (Vec<_>, Vec<_>) =
             profiles.iter().partition(|profile| token_id(profile) == Some(id));
         if begun.iter().any(|profile| refs::name(*profile) != request.name) {
-            return Ok(Decision::Refuse("the token has admitted another cluster".to_owned()));
+            return Ok(Decision::Refuse("the token was used by another cluster".to_owned()));
         }
         // A profile without CIDRs still reserves its name.
         let cluster = |profile: &ClusterProfile| {
@@ -176,7 +176,7 @@ impl Controller {
     async fn decide_return(&self, id: &str, request: &Request, member: &str) -> Result<Decision, Error> {
         let refuse = |why: &str| Ok(Decision::Refuse(why.to_owned()));
         if member.is_empty() {
-            return refuse("it is in a set already: use `kontiki clusterset token --member`, or leave first");
+            return refuse("already in a set: use `kontiki clusterset token --member`, or leave it first");
         }
         let profile = self.client.find::<ClusterProfile>(NAMESPACE, member).await?;
         let has_same_cidrs = profile.as_ref().and_then(Cluster::of).is_some_and(|known| {

@@ -355,14 +355,14 @@ impl Controller {
             if !was_replaced && cluster.state == State::FailedOver {
                 self.failovers.inc();
                 let message =
-                    format!("Cluster {name} is lost; others take its replicas, except those with volumes");
+                    format!("Cluster {name} is unreachable; failing over replicas that have no volumes");
                 self.event(placement, EventType::Warning, "FailedOver", message);
             } else if was_replaced && cluster.state == State::Healthy {
                 self.event(
                     placement,
                     EventType::Normal,
                     "Returned",
-                    format!("Cluster {name} has its share again"),
+                    format!("Cluster {name} recovered and runs its replicas again"),
                 );
             }
         }

@@ -193,7 +193,7 @@ impl Controller {
                 let id = one.id();
                 let why = match first.get(&id) {
                     Some((earlier, why)) if *earlier == one => why.clone(),
-                    Some(_) => Some(format!("{id} is placed differently by another Placement")),
+                    Some(_) => Some(format!("{id} conflicts with another Placement's manifest")),
                     None => {
                         let is_unchanged = objects
                             .get(&id)

@@ -126,7 +126,7 @@ impl Observed<'_> {
         }
         if self.placement.spec.overrides.iter().any(|one| one.cluster == self.hub) {
             problems.push(format!(
-                "cluster {} is the hub, which runs the originals and takes no overrides",
+                "cluster {} is the hub: overrides cannot be applied to its source objects",
                 self.hub
             ));
         }
@@ -328,7 +328,7 @@ impl Observed<'_> {
         let (holds, reason, message) =
             if !names.is_empty() && plan.deployments.values().any(|one| !one.has_volumes) {
                 let but = pinned.map(|pinned| format!("; {pinned}")).unwrap_or_default();
-                (true, "ClusterLost", format!("other clusters run the share of {names}{but}"))
+                (true, "ClusterLost", format!("other clusters run the replicas of {names}{but}"))
             } else if self.most_are_lost() {
                 (
                     false,
@@ -338,7 +338,7 @@ impl Observed<'_> {
             } else if let Some(pinned) = pinned {
                 (false, "HasVolumes", pinned)
             } else {
-                (false, "NotNeeded", "each cluster runs its own share".to_owned())
+                (false, "NotNeeded", "each cluster runs its assigned replicas".to_owned())
             };
         Some(self.condition("FailedOver", holds, reason, &message))
     }

@@ -129,10 +129,10 @@ fn plan(export: &ServiceExport, local: LocalExport, own: &Cluster) -> (ExportedS
     let ((slices, left_out), exported) = (export::slices(own, &local.slices), merge::allowed(&export.spec));
     let mut message = "the Service is exported".to_owned();
     if left_out > 0 {
-        message += &format!(", without {left_out} endpoints that are outside the pod CIDRs or too many");
+        message += &format!(", without {left_out} endpoints outside the pod CIDRs or over the limit");
     }
     if exported != export.spec {
-        message += ", without labels or annotations that are reserved, malformed or too many";
+        message += ", without labels or annotations that are reserved, malformed or over the limit";
     }
     (ExportedSpec { service: local.spec, exported, slices }, Verdict::new(true, "Exported", message))
 }

@@ -132,7 +132,7 @@ impl Importer {
             let (name, count_max) = (export.cluster.name.clone(), limits::MEMBER_ENDPOINTS_MAX);
             if self.cache.endpoints_of(&name) > count_max && merge::reduce(export) {
                 message +=
-                    &format!("; only in part from {name}, which exports more than {count_max} endpoints");
+                    &format!("; partially imported from {name}, which exports over {count_max} endpoints");
                 after = After::Delay(limits::REDUCED_IMPORT_RETRY);
             }
         }

@@ -81,8 +81,9 @@ async fn edit_objects(registry: &Registry, generation: &str) -> Result<(), Statu
 /// Protects a volume from pending erasure. `claims` maps each non-terminating PVC's UID to whether the PVC
 /// has an owner.
 fn retain(volume: &mut Value, claims: &BTreeMap<String, bool>) {
-    // Also retain CSI volumes whose claim has an owner. Any of the claim's transitive owners may have been
-    // deleted just before the backup, and a deleted CSI volume cannot be recovered from a node's trash.
+    // Also retain CSI volumes whose claim has an owner. If that owner was deleted just before the backup, the
+    // garbage collector deletes the claim after the restore. Unlike a local volume, a CSI volume cannot be
+    // undeleted.
     let is_csi = volume["spec"]["csi"].is_object();
     let may_be_deleted = |uid: &str| claims.get(uid).is_none_or(|has_owner| *has_owner && is_csi);
     let is_ending = meta::is_terminating(volume)

@@ -212,7 +212,7 @@ fn is_new(members: &[pb::Member], name: &str, peer_url: &str) -> Result<bool, St
     let mut started = members.iter().filter(|member| !member.name.is_empty());
     match started.find(|member| member.name == name || is_there(member)) {
         Some(pb::Member { name, peer_ur_ls, .. }) => Err(conflict(format!(
-            "the cluster has a server {name} at {} already. If that one is lost, run `kontiki leave --server {name}` on another",
+            "server {name} already exists at {}. If it is lost, run `kontiki leave --server {name}` on another server",
             peer_ur_ls.concat()
         ))),
         None => Ok(!members.iter().any(is_there)),

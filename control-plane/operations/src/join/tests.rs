@@ -78,7 +78,7 @@ async fn a_node_token_only_permits_joining() {
     let first = cluster.join(1, "n1", &token).await.unwrap();
     Client::new(remote(&first)).get::<Node>("", "n1").await.unwrap();
 
-    assert_error_contains(cluster.join(2, "n1", &token).await, "has a node n1 already");
+    assert_error_contains(cluster.join(2, "n1", &token).await, "node n1 already exists");
     assert_error_contains(cluster.join(2, "N 2", &token).await, "is not a valid node name");
     let as_server = ServerOptions {
         listen: cluster.server.address(),
@@ -166,7 +166,7 @@ async fn a_node_renews_its_certificates_and_cannot_rejoin_after_leaving() {
     let client = Client::new(self::remote(&options));
     assert_error_contains(client.create(&again).await, "has left the cluster");
     assert_error_contains(client.list::<Node>("", "").await, "has left the cluster");
-    assert_error_contains(cluster.join(2, "n1", &token).await, "another machine was the node n1");
+    assert_error_contains(cluster.join(2, "n1", &token).await, "n1 was used by another machine");
     std::fs::remove_file(options.data_dir.join(super::JOINED)).unwrap();
     cluster.join(1, "n1", &token).await.unwrap();
     client.create(&again).await.unwrap();

@@ -247,7 +247,7 @@ fn reason_to_keep(key: &Key, object: &Value, holder: Option<&str>) -> Option<Str
     let managers: Vec<&Value> =
         entries.filter(|entry| entry.get("subresource").is_none()).map(|entry| &entry["manager"]).collect();
     if let Some(server) = holder {
-        Some(format!("the server {server} has it too"))
+        Some(format!("it is also in the manifests of server {server}"))
     } else if NEVER_PRUNED.contains(&(key.0.as_str(), key.1.as_str())) {
         Some("objects of this kind must be deleted manually".to_owned())
     } else if key.1 == "StatefulSet" && !was_created(key, object) {

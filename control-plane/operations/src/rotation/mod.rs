@@ -120,7 +120,7 @@ impl Request {
     }
 }
 
-/// The participants of a rotation.
+/// The progress of a rotation on each participant.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Overview {

@@ -80,7 +80,7 @@ fn encryption(current: &str) -> Result<(String, String), Status> {
     let new_key_writes = |keys: &Vec<Value>| keys.first().is_some_and(|writer| !old.contains(writer));
     if !rules.iter().filter(|keys| keys.iter().any(|key| !old.contains(key))).all(new_key_writes) {
         return Err(Status::bad_request(
-            "the new key would not encrypt: in encryption.yaml, the first provider must have keys of its own",
+            "the new key would not be used: the first provider in encryption.yaml must have local keys",
         ));
     }
     Ok((added, used))

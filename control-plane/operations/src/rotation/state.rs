@@ -52,7 +52,7 @@ impl State {
         };
         match store.txn(txn).await.map_err(unavailable)?.succeeded {
             true => Ok(()),
-            false => Err(Status::failure(Reason::ServiceUnavailable, "another command has taken this step")),
+            false => Err(Status::failure(Reason::ServiceUnavailable, "concurrent rotation state update")),
         }
     }
 

@@ -141,7 +141,7 @@ fn accept(upgrade: &Upgrade, machine: &Machine, query: &Query) -> Result<Report,
 async fn read_part(spec: &Spec, offset: &str, length: u64) -> Result<Bytes, Status> {
     let offset = offset.parse::<u64>().ok().filter(|offset| *offset < spec.size_bytes);
     let (Some(offset), Some(path)) = (offset, binary_file(&spec.sha256)) else {
-        return Err(Status::bad_request("the binary has no such part"));
+        return Err(Status::bad_request("invalid offset or SHA-256 digest for the binary"));
     };
     let mut part = vec![0; PART_BYTES_MAX.min(length).min(spec.size_bytes - offset) as usize];
     let read = tokio::task::spawn_blocking(move || {

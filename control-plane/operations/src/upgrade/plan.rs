@@ -208,7 +208,7 @@ impl<'a> Plan<'a> {
         if !may {
             let down = self.cluster.servers.iter().filter(|(_, server)| !server.is_live);
             let down: Vec<&Machine> = down.map(|(machine, _)| machine).collect();
-            self.status.message = format!("waiting for {}: the quorum cannot spare {server}", names(&down));
+            self.status.message = format!("waiting for {}: quorum requires {server}", names(&down));
         }
         may
     }

@@ -90,7 +90,7 @@ impl Service for Endpoint {
 impl Endpoint {
     fn find_grant(&self, node: &str, repository: &str) -> Result<Option<Grant>, Status> {
         let tasks = self.access.registry().cached(&resource_of::<VolumeTask>());
-        let tasks = tasks.ok_or_else(|| Status::unavailable("this server has no current volume tasks"))?;
+        let tasks = tasks.ok_or_else(|| Status::unavailable("the VolumeTask cache is not synced"))?;
         let grants = tasks.iter().filter_map(|stored| {
             let json = stored.json.bytes();
             let json = std::str::from_utf8(&json).ok().filter(|json| json.contains(repository))?;

@@ -26,7 +26,7 @@ pub enum Error {
     )]
     NoCatalog,
     #[error(
-        "the backup location names a newer copy on node {0}; another cluster may be using the same location"
+        "the backup location records a newer copy on node {0}; another cluster may be using the same location"
     )]
     Superseded(String),
     #[error("there is no matching backup in the backup location")]

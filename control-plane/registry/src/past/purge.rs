@@ -157,7 +157,7 @@ async fn mark(core: &Core, key: String) -> Result<usize, Status> {
     let txn =
         Txn { compare: vec![unchanged], success: vec![Op::put(mark, kept.to_string())], failure: Vec::new() };
     if !core.storage.request(core.storage.encrypted.raw().txn(txn)).await?.succeeded {
-        return Err(Status::failure(Reason::Conflict, "the Secret was purged at the same time; try again"));
+        return Err(Status::failure(Reason::Conflict, "the Secret was purged concurrently; try again"));
     }
     Ok(purged)
 }

@@ -68,7 +68,7 @@ impl Freshness {
             );
             watches.cancel();
         } else {
-            tracing::info!("this server is current again");
+            tracing::info!("this server has caught up with the store");
             *watches = CancellationToken::new();
         }
     }

@@ -22,7 +22,7 @@ pub(super) async fn side(core: &Core, fence: Option<&Fence>, fresh: bool) -> Res
     let Some(fence) = fence.filter(|_| !known_bugs::is_on(Bug::K8)) else { return Ok(TxnExtras::default()) };
     let lost = || {
         let resource = api::GroupResource { group: "coordination.k8s.io".into(), resource: "leases".into() };
-        Status::conflict(&resource, &fence.name, "the writer no longer holds the lease of its election")
+        Status::conflict(&resource, &fence.name, "the writer no longer holds its leader election lease")
     };
     let cache = core.cache_of("coordination.k8s.io", "v1", "leases").ok_or_else(Status::no_such_resource)?;
     let cached = if fresh { None } else { cache.get(&fence.namespace, &fence.name) };

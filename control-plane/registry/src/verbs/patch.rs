@@ -175,7 +175,7 @@ impl Patcher<'_> {
         let schema = self
             .schema
             .as_ref()
-            .ok_or_else(|| Status::internal("a kind without a schema cannot be applied"))?;
+            .ok_or_else(|| Status::internal("server-side apply requires a schema for this kind"))?;
         let now = clock::now();
         let api_version = self.row.api_version();
         let manager = apply::Manager {

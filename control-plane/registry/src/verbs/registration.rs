@@ -36,7 +36,7 @@ pub(super) async fn take_over(call: Call<'_>, node: &Value, exists: Status) -> R
         let written = patch(Call { target: &target, ..call }, PatchBody::Merge(status)).await?;
         return Ok(Written { created: true, ..written });
     }
-    Err(Status::unavailable("the Node that reserves this name keeps changing"))
+    Err(Status::unavailable("too many conflicts updating the placeholder Node with this name"))
 }
 
 /// Builds the merge patch that adds the kubelet's fields to the placeholder Node. The placeholder's taints

@@ -169,7 +169,7 @@ fn attach_canaries(sites: &mut [Site]) {
                 Some((main, target)) => main.rule.canary = Some(Arc::new((canary.clone(), target.clone()))),
                 None => {
                     let place = format!("{}{}", entry.host, entry.path.unwrap_or_default());
-                    let why = "no other Ingress of the namespace has this rule, or it has a canary already";
+                    let why = "no primary Ingress in the namespace has this rule, or it already has a canary";
                     site.fault(NOT_SERVED, format!("canary for {place:?}: {why}"));
                 }
             }

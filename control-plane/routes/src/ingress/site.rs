@@ -165,7 +165,7 @@ impl Site {
             if number == limits::CERTIFICATES_MAX || rules.max(self.certificates.len()) > limits::RULES_MAX {
                 return self.fault(
                     NOT_SERVED,
-                    format!("spec.tls is too large: it is ignored from entry {number} on"),
+                    format!("spec.tls is too large: entry {number} and later entries are ignored"),
                 );
             }
             // A host listed only in `spec.tls` is served by the hostless rules.

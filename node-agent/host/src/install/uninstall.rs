@@ -197,7 +197,7 @@ pub async fn uninstall(consent: Consent, progress: &(dyn Fn(&str) + Sync)) -> Re
 /// with the original, which must remain a member.
 fn abandonment_advice(server_dir: &Path, name: &str) -> String {
     if identity::is_from_another_machine(server_dir) {
-        format!("the server {name} stays a member: it belongs to another machine")
+        format!("the server {name} was not removed from the cluster: it belongs to another machine")
     } else {
         format!("if the cluster is still in use, run on another server: kontiki leave --server {name}")
     }

@@ -106,7 +106,7 @@ pub async fn up(request: Request, progress: &(dyn Fn(&str) + Sync)) -> Result<St
     }
     let probe = Probe::new(&layout)?;
     wait_for_servers(&layout, &cluster, &probe).await?;
-    progress(&format!("the API answers at {}", cluster.api_url()));
+    progress(&format!("the API server is ready at {}", cluster.api_url()));
     for agent in &cluster.agents {
         start_agent(&layout, &cluster, agent, &pki, &request, progress)?;
     }

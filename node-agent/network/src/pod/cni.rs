@@ -108,7 +108,7 @@ impl Plugins {
             self.delete(id, namespace, cache).await?;
             return Err(Error::Program {
                 program: "CNI".into(),
-                reason: "the plugins gave the pod no address".into(),
+                reason: "the plugins did not assign an IP address to the pod".into(),
             });
         }
         Ok(Attachment { addresses })
@@ -146,7 +146,7 @@ impl Plugins {
         let kind = plugin["type"].as_str().unwrap_or_default();
         let failed = |reason: String| Error::Program { program: format!("CNI plugin {kind} {verb}"), reason };
         if kind.is_empty() || kind.contains('/') {
-            return Err(failed("the configuration names no plugin".into()));
+            return Err(failed("missing or invalid plugin type in the configuration".into()));
         }
         let program = self.bin_dirs.iter().map(|directory| directory.join(kind)).find(|path| path.exists());
         let program = program.ok_or_else(|| failed(format!("no such binary in {:?}", self.bin_dirs)))?;

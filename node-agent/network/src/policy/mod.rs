@@ -223,7 +223,7 @@ impl Enforcer {
             && policies.is_empty()
             && let Err(why) = fs::write(marker, b"").await
         {
-            warn!(path = %marker.display(), error = %why, "cannot record that there are no network policies");
+            warn!(path = %marker.display(), error = %why, "cannot write the no-policies marker file");
         }
         while policies.is_empty() {
             // Clear any rules left by a previous agent.
@@ -245,7 +245,7 @@ impl Enforcer {
             && let Err(why) = remove_durably(marker).await
             && why.kind() != io::ErrorKind::NotFound
         {
-            warn!(path = %marker.display(), error = %why, "cannot record that there are network policies");
+            warn!(path = %marker.display(), error = %why, "cannot remove the no-policies marker file");
         }
         let moves = Selection { labels: peers::ADDRESSES_ONLY.into(), ..Selection::default() };
         let pods = informers.custom::<Manifest>(&facts::resource(), moves);

@@ -159,7 +159,7 @@ fn verdicts(profile: &Profile, architecture: Architecture, default: u32) -> Resu
         let action = result(rule.action, rule.errno_ret);
         let conditions = rule.args.as_deref().unwrap_or(&[]);
         if let Some(wrong) = conditions.iter().find(|condition| condition.index >= ARGUMENTS) {
-            return Err(Error::Invalid(format!("a system call has no argument {}", wrong.index)));
+            return Err(Error::Invalid(format!("invalid system call argument index {}", wrong.index)));
         }
         // Ignore unknown names, which belong to other architectures or newer kernels.
         for (name, number) in rule.names.iter().filter_map(|name| Some((name, number(architecture, name)?))) {

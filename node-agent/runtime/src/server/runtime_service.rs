@@ -393,7 +393,7 @@ impl RuntimeService for Service {
     ) -> Reply<Self::GetContainerEventsStream> {
         let events = BroadcastStream::new(self.runtime.events.subscribe());
         let events = events.map(|event| {
-            event.map_err(|_| Status::data_loss("too slow: events were dropped; list, then subscribe again"))
+            event.map_err(|_| Status::data_loss("slow consumer: events were dropped; relist and resubscribe"))
         });
         let stopping = self.runtime.stopping.clone();
         let until_end = futures::StreamExt::take_until(events, async move { stopping.cancelled().await });

@@ -74,7 +74,7 @@ async fn nothing_runs_until_policies_are_enforced() {
     let node = Node::start().await;
     node.create(json!({"hostname": "late", "containers": [{"name": "web", "image": "web:1"}]})).await;
     node.wait_for_pod("ready", is_ready).await;
-    node.wait_for_event("NetworkNotReady", "Waiting until the network policies").await;
+    node.wait_for_event("NetworkNotReady", "Waiting for the pod's network policies").await;
     let running: Vec<usize> = node.isolated.lock().iter().map(|(_, _, running)| running.len()).collect();
     assert_eq!(running, [0, 0, 0]);
 }

@@ -138,8 +138,8 @@ impl Machine {
         self.shared.unflushed.exceeded().await;
     }
 
-    /// Waits for a flush since the last call, and returns the first index that is not yet durable.
-    /// Cancel-safe.
+    /// Waits until a flush has completed since the last call, and returns the first index that is not yet
+    /// durable. Cancel-safe.
     pub(crate) async fn flushed(&self) -> u64 {
         self.shared.flushed.notified().await;
         self.shared.state.lock().snapshot.as_ref().map_or(0, next_index)

@@ -73,7 +73,7 @@ impl InFlight {
     }
 }
 
-/// See [`InFlight::follow`].
+/// A request stream that records each request as in flight.
 pub(super) struct Followed<S> {
     messages: S,
     in_flight: InFlight,

@@ -36,7 +36,7 @@ pub enum IdentityError {
     #[error("certificate: {0}")]
     Certificate(pem::Error),
     /// The chain is empty.
-    #[error("certificate: there is none")]
+    #[error("no certificate found")]
     NoCertificate,
     /// The key is not valid PEM.
     #[error("key: {0}")]

@@ -34,7 +34,7 @@ impl KeyFlags {
             (key, _) if self.from_key => Ok((first(key.unwrap_or_default()), open.clone())),
             (Some(key), Some(end)) => Ok((key, end.clone().into())),
             (Some(key), None) => Ok((key, Bytes::new())),
-            (None, _) => Err(Error::Usage("name a key, or --prefix for all of them".to_owned())),
+            (None, _) => Err(Error::Usage("specify a key, or --prefix for all of them".to_owned())),
         }
     }
 
@@ -42,7 +42,7 @@ impl KeyFlags {
     /// unset shell variable cannot affect every key.
     pub fn range_to_change(&self) -> Result<(Bytes, Bytes), Error> {
         match self.key {
-            None => Err(Error::Usage("name a key, or '' with --prefix for all of them".to_owned())),
+            None => Err(Error::Usage("specify a key, or '' with --prefix for all of them".to_owned())),
             Some(_) => self.range(),
         }
     }

@@ -187,7 +187,7 @@ mod tests {
         for wrong in ["foo a", "put a", "put 'a", "get", "del a b c", "del --prefix", "get a --at -1m"] {
             let error = request(wrong).map(drop).unwrap_err().to_string();
             assert!(
-                error.contains("invalid txn request") || error.contains("name a key"),
+                error.contains("invalid txn request") || error.contains("specify a key"),
                 "{wrong}: {error}"
             );
         }

@@ -298,7 +298,7 @@ impl ConnectionFlags {
                 Err(source) => failed = Some(Error::Connect { endpoint: name, source }),
             }
         }
-        Err(failed.unwrap_or_else(|| Error::Usage("--endpoints names no member".to_owned())))
+        Err(failed.unwrap_or_else(|| Error::Usage("--endpoints must not be empty".to_owned())))
     }
 
     /// Builds a tonic [`Endpoint`]. With `--cacert` or `--insecure-skip-tls-verify`, also returns a custom

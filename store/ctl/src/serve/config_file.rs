@@ -74,13 +74,13 @@ struct Content {
 /// Converts a configuration file to command-line arguments.
 fn arguments(text: &str) -> Result<Content, String> {
     let file: Value = serde_saphyr::from_str(text).map_err(|error| error.to_string())?;
-    let Value::Object(file) = file else { return Err("it is not a table of flags".to_owned()) };
+    let Value::Object(file) = file else { return Err("expected a YAML mapping of flags".to_owned()) };
     let command = <Arguments as clap::CommandFactory>::command();
     let (mut arguments, mut unknown_keys) = (Vec::new(), Vec::new());
     for (key, value) in file {
         let Some((group, prefix)) = TLS_TABLES.iter().find(|(group, _)| *group == key) else {
             match key.as_str() {
-                "config-file" => return Err("a file cannot name another".to_owned()),
+                "config-file" => return Err("config-file cannot be nested".to_owned()),
                 _ if is_flag(&command, &key) => arguments.extend(argument(&key, value)?),
                 _ => unknown_keys.push(key),
             }
@@ -272,8 +272,8 @@ tls-max-version: 'TLS1.3'
             ("name: [", "etcd.conf.yml"),
             ("client-transport-security: {client-cert-auht: true}", "--client-cert-auht"),
             ("heartbeat-interval: soon", "heartbeat-interval"),
-            ("- name", "not a table"),
-            ("config-file: other", "cannot name another"),
+            ("- name", "expected a YAML mapping"),
+            ("config-file: other", "cannot be nested"),
             ("name: {a: b}", "has an invalid value"),
         ] {
             let error = written(text).unwrap_err().to_string();

@@ -214,7 +214,7 @@ async fn errors_are_reported() {
     let cases = [
         ("kv put a 1 --lease 7f", "etcdserver: requested lease not found"),
         ("kv put a 1 --lease xyz", "not a hexadecimal number"),
-        ("kv get", "name a key"),
+        ("kv get", "specify a key"),
         ("kv get a --at 99", "future revision"),
         ("member remove xyz", "expecting ID in Hex"),
         ("member remove 77", "etcdserver: member not found"),

@@ -140,7 +140,7 @@ async fn react(member: &Handle, free_bytes: u64, needed_bytes: u64, is_low_on_sp
         (false, true) => {
             tracing::error!(free_bytes, needed = needed_bytes, "the disk is nearly full: writes are refused");
         }
-        (true, false) => tracing::info!(free_bytes, "there is space again: writes are accepted"),
+        (true, false) => tracing::info!(free_bytes, "disk space recovered: writes are accepted"),
         (false, false) | (true, true) => {}
     }
     if was_full || is_full {

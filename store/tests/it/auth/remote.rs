@@ -67,7 +67,7 @@ async fn a_client_reauthenticates_when_its_token_expires() {
             seen.push(revision);
         }
     }
-    assert_eq!((seen.len(), seen[0]), (4, first), "each once, whoever the member thought we were");
+    assert_eq!((seen.len(), seen[0]), (4, first), "each change is delivered once");
     switch_off_and_on(&root).await;
     let mut late = watch(&ann, "a/", last).await;
     assert!(matches!(next(&mut late).await, Ok(WatchMessage::Created { .. })), "a watch logs in, too");

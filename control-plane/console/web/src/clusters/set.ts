@@ -99,7 +99,7 @@ function placementProblem(placement: KubeObject): ClusterSetProblem | undefined 
   if (status !== "True") return undefined;
   const cause = sharesOf(placement).flatMap(({ name, state }) =>
     state === "FailedOver"
-      ? `Other clusters have taken over the share of ${name}.`
+      ? `Other clusters have taken over the replicas of ${name}.`
       : state === "Returning"
         ? `Cluster ${name} is back; the others keep its share until the quiet period ends.`
         : [],

@@ -82,7 +82,7 @@ impl<'a> Ports<'a> {
     fn claim_address(&mut self, address: IpAddr, port: &ServicePort, own: &Holder) -> Result<(), String> {
         let claim = traffic_claims::address_port(address, protocol(port), port.port);
         if self.holder(&claim).is_some_and(|holder| holder != own) {
-            return Err(format!("another Service has port {} of {address}", port.port));
+            return Err(format!("another Service uses port {} on {address}", port.port));
         }
         if self.of_nodes.contains(&address) && self.made.get(&node_claim(port)) != Some(own) {
             let together = Holder::new(&own.namespace, EXTERNAL_IP, "");
@@ -177,7 +177,7 @@ mod tests {
         for port in [1, 2, 3, 4, 22, 80, 443, 2379, 2380, 6443, 7443, 10_250, 10_256, 30_777] {
             for addresses in [Value::Null, json!(["10.0.0.1"])] {
                 let (why, held) = claim("ns", json!({"ports": [{"port": port}], "externalIPs": addresses}));
-                assert!(why.contains(&format!("port {port} of")) && held.is_empty(), "{port}: {why}; {held}");
+                assert!(why.contains(&format!("port {port} ")) && held.is_empty(), "{port}: {why}; {held}");
             }
         }
         let (why, held) = claim("ns", json!({"ports": [{"port": 5}, {"port": 6}, {"port": 1}]}));
@@ -202,7 +202,7 @@ mod tests {
             claim("ns", json!({"ports": [{"port": 80}], "externalIPs": ["192.0.2.1", "192.0.2.2"]}));
         assert_eq!(
             (why.as_str(), held.as_str()),
-            ("another Service has port 80 of 192.0.2.1", "192.0.2.2 TCP/80")
+            ("another Service uses port 80 on 192.0.2.1", "192.0.2.2 TCP/80")
         );
     }
 

@@ -11,7 +11,7 @@ use crate::clock;
 pub fn new_configuration() -> String {
     let key = new_key();
     format!(
-        "# What is encrypted in the store, and with which keys. Whoever has this file can read all of it.\n\
+        "# Encryption at rest configuration. Keep this file secret: its keys decrypt the stored data.\n\
          # All servers of the cluster need the same file. `kontiki encryption --help` says how to change keys.\n\
          apiVersion: {API_VERSION}\n\
          kind: {KIND}\n\

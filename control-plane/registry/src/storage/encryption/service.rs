@@ -221,7 +221,7 @@ impl Service {
         let annotations: usize =
             wrapped.annotations.iter().map(|(name, value)| name.len() + value.len()).sum();
         if annotations > limits::KEY_ANNOTATION_BYTES_MAX {
-            return Err(format!("total size of annotations is {annotations} bytes, which is too much"));
+            return Err(format!("total size of annotations is {annotations} bytes, over the limit"));
         }
         let secret = Arc::new(Secret::new(&key));
         Ok(Current { secret, wrapped: Stored::of(&self.kms.name, &wrapped), key_id: wrapped.key_id })

@@ -103,14 +103,14 @@ impl<'a> Ownership<'a> {
             if let Some(user) =
                 traffic_claims::reserved(protocol, number).filter(|_| port.node_port != Some(port.port))
             {
-                return refused(&format!("the nodes use it for {user}"));
+                return refused(&format!("it is reserved on nodes for {user}"));
             }
             if options.has_ingress && traffic_claims::is_ingress_port(protocol, number) {
                 if !claims
                     .as_ref()
                     .is_some_and(|claims| claims.ingress_namespaces.contains(&service.namespace))
                 {
-                    return refused("the nodes use it for Ingresses");
+                    return refused("it is reserved on nodes for Ingresses");
                 }
             // A host process that listens on the port is a conflict, unless it is a host-network pod of this
             // Service.

@@ -67,7 +67,7 @@ pub async fn run(
 async fn resident_bytes(check: &Check) -> Result<f64, Error> {
     let failed = |why: String| Error::Failed(format!("FAIL: Could not read {METRIC}: {why}"));
     let connection = check.connection.per_endpoint().await?.into_iter().next();
-    let connection = connection.ok_or_else(|| Error::Usage("--endpoints names no member".to_owned()))?;
+    let connection = connection.ok_or_else(|| Error::Usage("--endpoints must not be empty".to_owned()))?;
     let mut channel = connection.channel(Some(connection.command_timeout)).await?;
     let request = http::Request::get("/metrics").body(tonic::body::Body::empty());
     let request = request.map_err(|error| failed(error.to_string()))?;
