@@ -33,9 +33,14 @@ fn main() -> ExitCode {
     if has("--ignored") {
         return ExitCode::SUCCESS;
     }
-    Stage::play("agent", async |stage| {
+    let skips_connection_limit = arguments
+        .windows(2)
+        .any(|pair| pair == ["--skip", "one_anonymous_client_cannot_take_all_connections"]);
+    Stage::play("agent", async move |stage| {
         a_node_becomes_ready(stage).await;
-        Box::pin(one_anonymous_client_cannot_take_all_connections(stage)).await;
+        if !skips_connection_limit {
+            Box::pin(one_anonymous_client_cannot_take_all_connections(stage)).await;
+        }
         a_pod_serves(stage).await;
         logs_and_exec_reach_it(stage).await;
         a_crash_is_restarted(stage).await;

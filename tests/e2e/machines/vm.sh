@@ -13,7 +13,7 @@ set -euo pipefail
 self=$(realpath "$0")
 machine=$(dirname "$self")/machine.sh
 # This root file system also provides QEMU and ssh, so the host needs neither.
-root=$("$machine" root linux-image-amd64,tiny-initramfs,udev,netbase,apparmor,wireguard-tools,e2fsprogs,dropbear-bin,qemu-system-x86,qemu-utils)
+root=$("$machine" root linux-image-amd64,tiny-initramfs,udev,netbase,apparmor,wireguard-tools,e2fsprogs,python3,dropbear-bin,qemu-system-x86,qemu-utils)
 image=$root.image
 
 fail() {
