@@ -72,8 +72,9 @@ pub fn files_do_not_leak_secrets(cluster: &Cluster) -> anyhow::Result<()> {
     // As a control, the same search must find a ConfigMap's data.
     cluster.kubectl(&["create", "configmap", "at-rest", "--from-literal=k=always-in-a-file-1d5b"])?;
     let holds = |path: &Path, text: &str| {
-        let bytes = std::fs::read(path).unwrap_or_default();
-        bytes.windows(text.len()).any(|window| window == text.as_bytes())
+        let (bytes, text) = (std::fs::read(path).unwrap_or_default(), text.as_bytes());
+        // `contains` is fast even in an unoptimized build, and rules out the large, zero-filled disk reserve.
+        bytes.contains(&text[0]) && bytes.windows(text.len()).any(|window| window == text)
     };
     let data = cluster.data_dir();
     wait_for("what is written is in the files", || {
