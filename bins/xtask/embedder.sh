@@ -38,5 +38,5 @@ done
 
 # Cargo reads .cargo/config.toml from the working directory and its parents.
 cd /
-unset RUSTFLAGS CARGO_BUILD_RUSTFLAGS CARGO_ENCODED_RUSTFLAGS
+unset EXTRA_CFLAGS RUSTFLAGS CARGO_BUILD_RUSTFLAGS CARGO_ENCODED_RUSTFLAGS
 exec cargo run --manifest-path "$sources/embedder/Cargo.toml" --target-dir "$target"

@@ -33,6 +33,8 @@ pub fn run(selection: &str, profile: &str, summary: &mut Summary) -> anyhow::Res
     tests.arg(nextest).args(["nextest", "run", "--profile", profile, "--message-format", "libtest-json"]);
     tests.arg("--binaries-metadata").arg(binaries).arg("--cargo-metadata").arg(metadata);
     tests.env("NEXTEST_EXPERIMENTAL_LIBTEST_JSON", "1").env("KONTIKI_SKIPS", &skips);
+    // The tests start kubectl many times, and by default it collects garbage repeatedly during startup.
+    tests.env("GOGC", "400");
     let status = tests.stdout(File::create(&events)?).status().context("running nextest")?;
     *summary = Summary::from_nextest(&fs::read_to_string(events)?, &fs::read_to_string(skips)?);
     Ok(status.success())

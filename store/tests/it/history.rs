@@ -442,7 +442,8 @@ async fn disk_use_is_bounded_by_live_data_and_the_window() {
         chance.fill(&mut value[..]);
         let success = vec![Op::put(KEYS[number % 4], value)];
         kv.txn(Txn { success, ..Txn::default() }).await.unwrap();
-        tokio::time::sleep(std::time::Duration::from_millis(20)).await;
+        // The peak grows with the write rate, so limit the rate to 20 MiB/s on any machine.
+        tokio::time::sleep(std::time::Duration::from_millis(50)).await;
         peak = peak.max(bytes_of(&scratch.path().join("state")));
     }
     // Allow for a few seconds of history, plus deleted data whose space is not yet reclaimed.
