@@ -109,7 +109,8 @@ pub(crate) enum Appended {
 pub(crate) struct Ballot {
     pub(crate) vote: Vote,
     pub(crate) last: Option<LogId>,
-    pub(crate) transfer: bool,
+    /// The vote of the leader that requested this election. Only its followers ignore their leader lease.
+    pub(crate) transfer_from: Option<Vote>,
 }
 
 /// The response to [`Ballot`].

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use openraft::alias::{EntryOf, LogIdOf, SnapshotMetaOf, StoredMembershipOf, VoteOf};
 use openraft::entry::RaftEntry;
 use openraft::raft::{
-    AppendEntriesRequest, StreamAppendError, StreamAppendResult, TransferLeaderError, TransferLeaderRequest,
+    AppendEntriesRequest, AppendError, AppendResult, TransferLeaderError, TransferLeaderRequest,
     TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use openraft::{EntryPayload, Membership, StoredMembership, Vote};
@@ -112,12 +112,6 @@ fn entry_record(entry: &EntryOf<Types>) -> record::Entry<'_> {
     record::Entry { id: log_id_record(&entry.log_id), payload }
 }
 
-/// Returns the ID of the request's last entry, or its previous log ID if it has no entries.
-pub(super) fn end(request: &AppendEntriesRequest<Types>) -> Option<record::LogId> {
-    let last = request.entries.last().map(|entry| &entry.log_id);
-    last.or(request.prev_log_id.as_ref()).map(log_id_record)
-}
-
 pub(super) fn append_record(request: &AppendEntriesRequest<Types>) -> record::Append<'_> {
     record::Append {
         vote: vote_record(&request.vote),
@@ -153,19 +147,20 @@ pub(super) fn append(
     })
 }
 
-pub(super) fn appended_record(result: &StreamAppendResult<Types>) -> record::Appended {
+pub(super) fn appended_record(result: &AppendResult<Types>) -> record::Appended {
     match result {
         Ok(matched) => record::Appended::Matched(log_id_option_record(matched)),
-        Err(StreamAppendError::Conflict(id)) => record::Appended::Conflict(log_id_record(id)),
-        Err(StreamAppendError::HigherVote(vote)) => record::Appended::HigherVote(vote_record(vote)),
+        Err(AppendError::Conflict { log_id, hint: _ }) => record::Appended::Conflict(log_id_record(log_id)),
+        Err(AppendError::HigherVote(vote)) => record::Appended::HigherVote(vote_record(vote)),
     }
 }
 
-pub(super) fn appended(record: record::Appended) -> StreamAppendResult<Types> {
+pub(super) fn appended(record: record::Appended) -> AppendResult<Types> {
     match record {
         record::Appended::Matched(matched) => Ok(log_id_option(matched)),
-        record::Appended::Conflict(id) => Err(StreamAppendError::Conflict(log_id(id))),
-        record::Appended::HigherVote(higher) => Err(StreamAppendError::HigherVote(vote(higher))),
+        // Without a hint, the leader finds the last common entry by binary search.
+        record::Appended::Conflict(id) => Err(AppendError::Conflict { log_id: log_id(id), hint: None }),
+        record::Appended::HigherVote(higher) => Err(AppendError::HigherVote(vote(higher))),
     }
 }
 
@@ -173,7 +168,7 @@ pub(super) fn ballot_record(request: &VoteRequest<Types>) -> record::Ballot {
     record::Ballot {
         vote: vote_record(&request.vote),
         last: log_id_option_record(&request.last_log_id),
-        transfer: request.leadership_transfer,
+        transfer_from: request.leadership_transfer_from.as_ref().map(vote_record),
     }
 }
 
@@ -181,7 +176,7 @@ pub(super) fn ballot(record: record::Ballot) -> VoteRequest<Types> {
     VoteRequest {
         vote: vote(record.vote),
         last_log_id: log_id_option(record.last),
-        leadership_transfer: record.transfer,
+        leadership_transfer_from: record.transfer_from.map(vote),
     }
 }
 

@@ -66,7 +66,7 @@ pub(crate) fn seeds() -> Vec<Vec<u8>> {
     vec![
         codec::encode(&Append { vote, previous: Some(id), committed: None, entries }),
         codec::encode(&Append { vote, previous: None, committed: Some(id), entries: vec![] }),
-        codec::encode(&Ballot { vote, last: Some(id), transfer: false }),
+        codec::encode(&Ballot { vote, last: Some(id), transfer_from: Some(vote) }),
         codec::encode(&BallotResponse { vote, granted: true, last: None }),
         codec::encode(&Appended::Conflict(id)),
         codec::encode(&Transfer { from: vote, to: 2, last: Some(id) }),

@@ -8,8 +8,8 @@
 use std::time::Duration;
 
 use futures::future::Either;
-use openraft_rt::{AsyncRuntime, OptionalSend};
-use openraft_rt_tokio::TokioRuntime;
+use openraft::impls::TokioRuntime;
+use openraft::{AsyncRuntime, OptionalSend};
 use tracing::instrument::{WithDispatch, WithSubscriber as _};
 use tracing::level_filters::LevelFilter;
 use tracing::subscriber::Interest;
@@ -105,14 +105,14 @@ impl AsyncRuntime for Runtime {
     type JoinError = tokio::task::JoinError;
     type JoinHandle<T: OptionalSend + 'static> = tokio::task::JoinHandle<T>;
     type Sleep = tokio::time::Sleep;
-    type Instant = openraft_rt_tokio::TokioInstant;
+    type Instant = <TokioRuntime as AsyncRuntime>::Instant;
     type TimeoutError = tokio::time::error::Elapsed;
     type Timeout<R, T: Future<Output = R> + OptionalSend> = tokio::time::Timeout<T>;
     type ThreadLocalRng = <TokioRuntime as AsyncRuntime>::ThreadLocalRng;
-    type Mpsc = openraft_rt_tokio::TokioMpsc;
-    type Watch = openraft_rt_tokio::TokioWatch;
-    type Oneshot = openraft_rt_tokio::TokioOneshot;
-    type Mutex<T: OptionalSend + 'static> = openraft_rt_tokio::TokioMutex<T>;
+    type Mpsc = <TokioRuntime as AsyncRuntime>::Mpsc;
+    type Watch = <TokioRuntime as AsyncRuntime>::Watch;
+    type Oneshot = <TokioRuntime as AsyncRuntime>::Oneshot;
+    type Mutex<T: OptionalSend + 'static> = <TokioRuntime as AsyncRuntime>::Mutex<T>;
 
     fn spawn<T>(future: T) -> Self::JoinHandle<T::Output>
     where

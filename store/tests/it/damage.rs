@@ -279,7 +279,6 @@ async fn begins_anew(cluster: &mut Cluster, name: &str, options: &Options, old: 
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[cfg_attr(debug_assertions, ignore = "a debug build of the Raft library panics when a log is reverted")]
 async fn a_member_whose_disk_was_reverted_catches_up() {
     let scratch = tempfile::tempdir().unwrap();
     let mut cluster = Cluster::start(scratch.path()).await;

@@ -123,12 +123,12 @@ impl Leadership {
         Ok(true)
     }
 
-    /// Stops openraft's election and heartbeat timers until `wait` completes. Not cancel-safe.
+    /// Stops openraft's heartbeat timer until `wait` completes. Not cancel-safe.
     pub(crate) async fn without_ticks(&self, wait: impl Future<Output = ()>) {
         self.consensus.raft.runtime_config().tick(false);
         wait.await;
-        // If this member has given up leadership because of a disk stall, leave the timers stopped.
-        // `step_back_in` restarts them.
+        // If this member has given up leadership because of a disk stall, leave the timer stopped.
+        // `step_back_in` restarts it.
         if !self.is_aside() {
             self.consensus.raft.runtime_config().tick(true);
         }
@@ -207,7 +207,7 @@ impl Leadership {
         let config = self.consensus.raft.runtime_config();
         config.elect(false);
         config.heartbeat(false);
-        // Stop openraft's timer ticks, which only drive elections and heartbeats. While openraft's core task
+        // Stop openraft's timer ticks, which only drive heartbeats. While openraft's core task
         // is blocked on the disk, ticks would fill a queue that the task itself must write to when it
         // resumes.
         config.tick(false);

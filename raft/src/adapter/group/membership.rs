@@ -36,9 +36,9 @@ impl Membership {
         match self.consensus.raft.initialize(members).await {
             Ok(()) => Ok(()),
             Err(RaftError::APIError(InitializeError::NotAllowed(_))) => Err(Error::AlreadyInitialized),
-            Err(RaftError::APIError(error @ InitializeError::NotInMembers(_))) => {
-                Err(Error::Membership(error.to_string()))
-            }
+            Err(RaftError::APIError(
+                error @ (InitializeError::NotInMembers(_) | InitializeError::InvalidMembership(_)),
+            )) => Err(Error::Membership(error.to_string())),
             Err(RaftError::Fatal(fatal)) => Err(self.consensus.fatal(&fatal)),
         }
     }

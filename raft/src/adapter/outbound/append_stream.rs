@@ -8,7 +8,7 @@ use futures::stream::BoxStream;
 use futures::{Stream, StreamExt};
 use openraft::errors::Unreachable;
 use openraft::network::{NetStreamAppend, RPCOption};
-use openraft::raft::{AppendEntriesRequest, StreamAppendResult};
+use openraft::raft::{AppendEntriesRequest, AppendResult};
 use openraft::{OptionalSend, RPCTypes};
 use parking_lot::Mutex;
 use proto::raft::Frame;
@@ -32,14 +32,14 @@ impl Connection {
     {
         let mut client = self.peers.client(self.target, self.lane).map_err(rpc_error)?;
         let in_flight = InFlight::default();
-        let input = in_flight.follow(input);
+        let sent = in_flight.clone();
+        let input = input.inspect(move |_| sent.record_request());
         let too_far_behind = match self.lane {
             Lane::Log => self.lagging.register_stream(self.target),
             Lane::Heartbeat | Lane::Snapshot | Lane::Forward => CancellationToken::new(),
         };
         // End openraft's request stream (`input`) when the response stream is dropped. The transport holds on
-        // to the request stream until it ends, and openraft does not open a new one until the old one is
-        // dropped.
+        // to the request stream until it ends, and the request stream may hold openraft's log reader.
         let over = too_far_behind.child_token();
         let input = input.take_until(over.clone().cancelled_owned());
         let over = over.drop_guard();
@@ -118,21 +118,7 @@ struct AppendResponses {
 
 impl AppendResponses {
     /// Returns the next response for openraft, or `None` if the peer closed the stream.
-    async fn next(&mut self, connection: &Connection) -> Option<Result<StreamAppendResult<Types>, RpcError>> {
-        self.in_flight.handled();
-        loop {
-            let reply = self.receive(connection).await?;
-            let counts = self.in_flight.record_reply();
-            if counts || !matches!(reply, Ok(Ok(_))) {
-                return Some(reply);
-            }
-        }
-    }
-
-    async fn receive(
-        &mut self,
-        connection: &Connection,
-    ) -> Option<Result<StreamAppendResult<Types>, RpcError>> {
+    async fn next(&mut self, connection: &Connection) -> Option<Result<AppendResult<Types>, RpcError>> {
         let frame = loop {
             match tokio::time::timeout(limits::APPEND_RESPONSE_TIMEOUT, self.stream.message()).await {
                 Ok(frame) => break frame,
@@ -144,6 +130,7 @@ impl AppendResponses {
                 Err(_) => {}
             }
         };
+        self.in_flight.record_response();
         self.round_trip.iter().for_each(RoundTrip::end);
         let Some(frame) = frame.transpose() else {
             // Returning an error makes openraft recheck the member's progress and find that it needs a
@@ -178,13 +165,13 @@ impl NetStreamAppend<Types> for Connection {
         &'s mut self,
         input: S,
         _option: RPCOption,
-    ) -> BoxFuture<'s, Result<BoxStream<'s, Result<StreamAppendResult<Types>, RpcError>>, RpcError>>
+    ) -> BoxFuture<'s, Result<BoxStream<'s, Result<AppendResult<Types>, RpcError>>, RpcError>>
     where
         S: Stream<Item = AppendEntriesRequest<Types>> + OptionalSend + Unpin + 'static,
     {
         Box::pin(async move {
-            // openraft backs off by delaying the first message of the input stream. Wait for that message
-            // before connecting, or a dead peer would be retried in a busy loop.
+            // Connect only when there is a request. openraft does not back off after a stream without
+            // requests, so a peer that closes every stream would be retried in a busy loop.
             let mut input = input;
             let Some(first) = input.next().await else { return Ok(futures::stream::empty().boxed()) };
             let input = futures::stream::iter([first]).chain(input);
