@@ -59,7 +59,7 @@ pub struct RemoteNode {
 /// Parses the clusters in the ConfigMap, skipping malformed entries.
 pub fn read(map: &Protected<ConfigMap>) -> Clusters {
     let entries = map.data.iter().flatten();
-    entries.filter_map(|(name, text)| Some((name.clone(), serde_json::from_str(text).ok()?))).collect()
+    entries.filter_map(|(name, text)| Some((name.clone(), api::json::from_str(text).ok()?))).collect()
 }
 
 /// The ConfigMap for these clusters.

@@ -58,7 +58,7 @@ pub fn decode<K: DeserializeOwned>(body: &[u8]) -> Result<K, Error> {
     let what = || std::any::type_name::<K>().rsplit("::").next().unwrap_or("object").to_owned();
     // Validating UTF-8 once is cheaper than validating each string.
     let parse = |json: &[u8]| -> Result<K, serde_json::Error> {
-        serde_json::from_str(
+        api::json::from_str(
             std::str::from_utf8(json).map_err(<serde_json::Error as serde::de::Error>::custom)?,
         )
     };

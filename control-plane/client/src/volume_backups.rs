@@ -201,7 +201,7 @@ pub struct Catalog {
 impl State {
     /// Parses a volume's state annotation. Returns the default state if the volume has had no operation yet.
     pub fn of(volume: &PersistentVolume) -> Result<Self, serde_json::Error> {
-        annotation(&volume.metadata, STATE).map_or_else(|| Ok(Self::default()), serde_json::from_str)
+        annotation(&volume.metadata, STATE).map_or_else(|| Ok(Self::default()), api::json::from_str)
     }
 }
 

@@ -138,7 +138,7 @@ fn fetch_json(
         let status = response.status();
         let body = Limited::new(response.into_body(), limits::PROVIDER_RESPONSE_BYTES_MAX).collect().await;
         let body = body.map_err(unreachable)?.to_bytes();
-        Ok::<_, Status>((status, serde_json::from_slice::<Value>(&body).map_err(unreachable)?))
+        Ok::<_, Status>((status, api::json::from_slice::<Value>(&body).map_err(unreachable)?))
     };
     let with_timeout = tokio::time::timeout(limits::PROVIDER_TIMEOUT, fetch);
     with_timeout.map(|done| done.unwrap_or_else(|late| Err(unreachable(late)))).boxed()

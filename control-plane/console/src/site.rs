@@ -197,7 +197,7 @@ impl Site {
 
     async fn sign_in(&self, origin: &str, request: Request<Incoming>) -> Result<Response, Status> {
         let (head, body) = request.into_parts();
-        let params: SignIn = serde_json::from_slice(&read(body).await?)
+        let params: SignIn = api::json::from_slice(&read(body).await?)
             .map_err(|why| Status::bad_request(format!("invalid sign-in request: {why}")))?;
         let credential = match &params.verifier {
             Some(verifier) => {

@@ -61,7 +61,7 @@ async fn apply_one(client: &Client, object: &Value) -> Result<Value, Status> {
         tokio::time::sleep(limits::POLL_PERIOD).await;
     };
     loop {
-        let stored: Value = serde_json::from_slice(&body).map_err(Status::internal)?;
+        let stored: Value = api::json::from_slice(&body).map_err(Status::internal)?;
         let mut conditions = stored["status"]["conditions"].as_array().into_iter().flatten();
         if !is_crd || conditions.any(|one| one["type"] == "Established" && one["status"] == "True") {
             return Ok(stored);
@@ -80,7 +80,7 @@ async fn widened(client: &Client, target: &Target, crd: &Value) -> Result<Value,
     let mut crd = crd.clone();
     let stored: Value = match client.objects().get(target).await {
         Err(status) if status.is(Reason::NotFound) => return Ok(crd),
-        body => serde_json::from_slice(&body?).map_err(Status::internal)?,
+        body => api::json::from_slice(&body?).map_err(Status::internal)?,
     };
     client::crd::widen(&mut crd, &stored).map_err(|why| Status::bad_request(why.to_string()))?;
     crd["metadata"]["resourceVersion"] = api::meta::resource_version(&stored).into();

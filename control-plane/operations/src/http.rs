@@ -173,7 +173,7 @@ impl Client {
         path: &str,
     ) -> Result<T, Error> {
         let response = self.request_bytes(method, address, path).await?;
-        serde_json::from_slice(&response).map_err(Error::Decode)
+        api::json::from_slice(&response).map_err(Error::Decode)
     }
 
     /// Sends a request to `address` (`host:port`) and returns the raw response body. Fails on a non-2xx
@@ -192,7 +192,7 @@ impl Client {
                 message: String::from_utf8_lossy(&body).into_owned(),
                 causes: Vec::new(),
             };
-            return Err(serde_json::from_slice::<api::Status>(&body).map_or_else(text, Error::from));
+            return Err(api::json::from_slice::<api::Status>(&body).map_or_else(text, Error::from));
         }
         Ok(body)
     }

@@ -202,7 +202,7 @@ pub fn lags(status: &store::raft::Status) -> Option<BTreeMap<String, u64>> {
 /// The [`lags`] that the leader wrote when it last renewed its Lease.
 pub fn published_lags(registry: &Registry, leader: &str) -> Option<BTreeMap<String, u64>> {
     let lease = registry.cached(&leases())?.get(NAMESPACE, &lease_name(leader))?.tree().ok()?;
-    serde_json::from_str(api::meta::annotation(&lease, LAGS)?).ok()
+    api::json::from_str(api::meta::annotation(&lease, LAGS)?).ok()
 }
 
 /// Deletes the Lease of a server that is leaving the cluster.

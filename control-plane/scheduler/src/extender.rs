@@ -167,7 +167,7 @@ impl Extender {
         let sent = self.transport.post(verb, Bytes::from(arguments.to_string()));
         let response = tokio::time::timeout(self.timeout, sent).await.map_err(|why| failed(&why))?;
         let response: Value =
-            serde_json::from_slice(&response.map_err(|why| failed(&why))?).map_err(|why| failed(&why))?;
+            api::json::from_slice(&response.map_err(|why| failed(&why))?).map_err(|why| failed(&why))?;
         match field(&response, "Error").as_str() {
             None | Some("") => Ok(response),
             Some(why) => Err(failed(&why)),

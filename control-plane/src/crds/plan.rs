@@ -46,8 +46,7 @@ pub(super) fn create(own: &Definition, member: &str) -> Value {
 /// have validated both `own` and `stored`.
 pub(super) fn update(own: &Definition, stored: &Value, members: &Membership) -> Result<Value, Refusal> {
     let recorded = api::meta::annotation(stored, MEMBERS).unwrap_or("{}");
-    let mut digests: BTreeMap<String, String> =
-        serde_json::from_str(recorded).map_err(Refusal::Annotation)?;
+    let mut digests: BTreeMap<String, String> = api::json::from_str(recorded).map_err(Refusal::Annotation)?;
     let all = members.all.clone().unwrap_or_else(|| digests.keys().cloned().collect());
     digests.retain(|member, _| all.contains(member));
     digests.insert(members.own.clone(), digest(own));

@@ -193,7 +193,7 @@ pub(super) fn apply(path: &Path, delta: File) -> io::Result<()> {
     root.lock()?;
     input.rewind()?;
     input.by_ref().take(limits::DELTA_METADATA_BYTES_MAX as u64).read_until(b'\n', &mut line)?;
-    let Header { key, entries, changed } = serde_json::from_slice(&line)?;
+    let Header { key, entries, changed } = api::json::from_slice(&line)?;
     for (name, old) in scan(&root)?.iter().rev() {
         if entries.get(name).is_none_or(|new| new.kind() != old.kind()) {
             in_parent(&root, name, tree::remove)?;

@@ -103,7 +103,7 @@ impl Writer {
     pub(super) fn new(shared: Arc<Shared>, pod: Arc<Pod>, lock: OwnedSemaphorePermit) -> Result<Self, Error> {
         let invalid = |key, expected| Error::Annotation { pod: spec::full_name(&pod), key, expected };
         let hook = |key: &'static str| {
-            serde_json::from_str::<Vec<String>>(annotation(&pod.metadata, key).unwrap_or("[]"))
+            api::json::from_str::<Vec<String>>(annotation(&pod.metadata, key).unwrap_or("[]"))
                 .map_err(|_| invalid(key, "a JSON array of strings"))
         };
         let (pre_hook, post_hook) = (hook(PRE_HOOK)?, hook(POST_HOOK)?);

@@ -329,7 +329,7 @@ impl Session<'_> {
 
     async fn upload(&self, command: Command, tolerated: i32) -> Result<String, Error> {
         let output = self.run("restic backup", command, tolerated).await?;
-        let summary: Message = serde_json::from_str(&output).unwrap_or_default();
+        let summary: Message = api::json::from_str(&output).unwrap_or_default();
         self.transfer.report(summary.total_bytes, summary.total_bytes);
         summary.snapshot_id.ok_or(Error::Command { command: "restic backup", output })
     }
@@ -349,7 +349,7 @@ impl Session<'_> {
         let mut command = self.command("snapshots", &self.transfer.path)?;
         command.args(["--no-lock", filter]);
         let output = self.run("restic snapshots", command, 0).await?;
-        serde_json::from_str(&output).map_err(|_| Error::Command { command: "restic snapshots", output })
+        api::json::from_str(&output).map_err(|_| Error::Command { command: "restic snapshots", output })
     }
 
     /// Changes the modification time of each file whose content differs between two snapshots, so that a
@@ -428,7 +428,7 @@ impl Session<'_> {
             };
             let line = line.map_err(io::Error::other).map_err(Error::io("read the output of restic"))?;
             let line = String::from_utf8_lossy(&line).into_owned();
-            let message: Message = serde_json::from_str(&line).unwrap_or_default();
+            let message: Message = api::json::from_str(&line).unwrap_or_default();
             if message.snapshot_id.is_some() || line.starts_with('[') {
                 result = line;
             } else if message.modifier.contains('M') {

@@ -193,7 +193,7 @@ async fn run_provider(provider: &Provider, repository: &str) -> Result<Response,
         return Err(Error::Exit(status, String::from_utf8_lossy(&errors).trim().to_owned()));
     }
     // Discard the parse error, which could quote a password.
-    let response: Option<Response> = serde_json::from_slice(&output).ok();
+    let response: Option<Response> = api::json::from_slice(&output).ok();
     let is_expected =
         |it: &Response| it.kind == "CredentialProviderResponse" && it.api_version == provider.api_version;
     response.filter(is_expected).ok_or_else(|| Error::Response(provider.api_version.clone()))

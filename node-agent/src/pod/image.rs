@@ -93,7 +93,7 @@ fn matches(image: &Reference, key: &str) -> bool {
 
 fn auths(secret: &Secret) -> Vec<(String, Value)> {
     let data = |key: &str| secret.data.as_ref()?.get(key).map(|bytes| bytes.0.as_slice());
-    let parsed = |bytes: &[u8]| serde_json::from_slice::<Value>(bytes).ok();
+    let parsed = |bytes: &[u8]| api::json::from_slice::<Value>(bytes).ok();
     let entries = match data(".dockerconfigjson") {
         Some(bytes) => parsed(bytes).and_then(|v| v.get("auths").cloned()),
         None => data(".dockercfg").and_then(parsed),
@@ -168,5 +168,17 @@ mod tests {
         assert_eq!(users("registry.example/teammate/x"), "a");
         assert_eq!(["nginx", "docker.io/nginx", "index.docker.io/library/nginx"].map(users), ["c"; 3]);
         assert_eq!(users("other.example/x"), "");
+    }
+
+    #[test]
+    fn a_document_nested_in_a_pull_secret_is_not_parsed() {
+        let inner = json!({"auths": {"registry.example": {"username": "a", "password": "x"}}});
+        let config = json!({"$serde_json::private::RawValue": inner.to_string()});
+        let encoded = base64::Engine::encode(&base64::engine::general_purpose::STANDARD, config.to_string());
+        let secret: Secret =
+            serde_json::from_value(json!({"metadata": {}, "data": {".dockerconfigjson": encoded}})).unwrap();
+        assert!(
+            credentials(&Reference::parse("registry.example/x").unwrap(), [&secret].into_iter()).is_empty()
+        );
     }
 }

@@ -188,7 +188,7 @@ fn container(listed: &v1::Container, status: v1::ContainerStatus) -> Container {
         finished_at: from_nanos(status.finished_at),
         exit_code: status.exit_code,
         hash: annotation(labels::HASH),
-        resources: serde_json::from_str(&annotation(labels::RESOURCES)).ok(),
+        resources: api::json::from_str(&annotation(labels::RESOURCES)).ok(),
         user: status.user.and_then(|user| user.linux).map(|user| ContainerUser {
             linux: Some(LinuxContainerUser {
                 uid: user.uid,

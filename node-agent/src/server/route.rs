@@ -228,7 +228,7 @@ impl Routes {
         let Some(archive) = &self.shared.log_archive else {
             return Err(Fault::new(StatusCode::NOT_FOUND, "log retention is disabled on this node"));
         };
-        let search = serde_json::from_str(query.get("search").unwrap_or_default())
+        let search = api::json::from_str(query.get("search").unwrap_or_default())
             .map_err(|why| Fault::new(StatusCode::BAD_REQUEST, format!("invalid search: {why}")))?;
         let failed = |why: String| Fault::new(StatusCode::INTERNAL_SERVER_ERROR, why);
         let found = archive.search(search).await.map_err(|why| failed(chain(&why)))?;

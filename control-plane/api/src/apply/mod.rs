@@ -161,7 +161,7 @@ fn update_last_applied(object: &mut Value, applied: &Value) {
 /// over without conflict when it migrates to server-side apply.
 fn last_applied(table: &Table, ty: TypeId, live: &Value, manager: &Manager<'_>) -> Set {
     let applied =
-        meta::annotation(live, LAST_APPLIED).and_then(|text| serde_json::from_str::<Value>(text).ok());
+        meta::annotation(live, LAST_APPLIED).and_then(|text| crate::json::from_str::<Value>(text).ok());
     let has_same_version =
         |applied: &Value| applied.get("apiVersion").and_then(Value::as_str) == Some(manager.api_version);
     let Some(applied) = applied.filter(has_same_version) else { return Set::default() };

@@ -38,8 +38,9 @@ pub enum Element {
 impl Element {
     fn parse(text: &str) -> Option<Self> {
         let (kind, rest) = text.split_once(':')?;
-        let canonical =
-            |text: &str| serde_json::from_str::<Value>(text).ok().map(|value| crate::json::canonical(&value));
+        let canonical = |text: &str| {
+            crate::json::from_str::<Value>(text).ok().map(|value| crate::json::canonical(&value))
+        };
         match kind {
             "f" => Some(Self::Field(rest.to_owned())),
             "k" => canonical(rest).map(Self::Key),
@@ -54,7 +55,7 @@ impl Element {
         match self {
             Self::Field(name) => format!(".{name}"),
             Self::Key(key) => {
-                let parsed: Map<String, Value> = serde_json::from_str(key).unwrap_or_default();
+                let parsed: Map<String, Value> = crate::json::from_str(key).unwrap_or_default();
                 let parts: Vec<String> = parsed.iter().map(|(k, v)| format!("{k}={v}")).collect();
                 format!("[{}]", parts.join(","))
             }

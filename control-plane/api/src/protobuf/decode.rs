@@ -144,6 +144,7 @@ impl Decoder<'_> {
             Shape::Map { value: of, .. } => {
                 let Wire::Bytes(entry) = wire else { return Err(Malformed.into()) };
                 let (key, value) = self.entry(*of, entry)?;
+                crate::json::check_key(&key).map_err(|_reserved| Malformed)?;
                 let all = map.entry(field.name.clone()).or_insert_with(|| json!({}));
                 all[key] = value;
             }

@@ -5,17 +5,9 @@ use serde_json::Value;
 
 use super::limits::{LIST_ITEMS_MAX, METADATA_DEPTH_MAX, OBJECT_DEPTH_MAX};
 
-/// `serde_json` parses the value under this key as a nested JSON document with a fresh depth limit. An object
-/// with this key would not round-trip, and nested documents could overflow the stack.
-const RESERVED_KEY: &str = "$serde_json::private::RawValue";
-
 /// Rejects a key that cannot be stored.
 pub(super) fn check_key(key: &str) -> Result<(), String> {
-    if key == RESERVED_KEY || key == crate::json::NUMBER_KEY {
-        Err(format!("the key {key:?} is reserved"))
-    } else {
-        Ok(())
-    }
+    crate::json::check_key(key).map_err(|why| why.to_string())
 }
 
 /// Rejects an object that is too deep, has too many list items, or has a key that cannot be stored.

@@ -70,6 +70,11 @@ pub fn check_applied(
     walk(Walk { table, prune, keep_zeros: true, unknown: Vec::new() }, ty, value)
 }
 
+/// Checks only the structural limits of a custom resource, such as its nesting depth.
+pub fn check_custom_bounds(value: &Value) -> Result<(), TypeError> {
+    super::bounds::check(value, true).map_err(message)
+}
+
 fn walk(mut walk: Walk<'_>, ty: TypeId, value: &mut Value) -> Result<Vec<Unknown>, TypeError> {
     let table = walk.table;
     super::bounds::check(value, table.is_custom()).map_err(message)?;

@@ -25,7 +25,9 @@ mod table;
 mod values;
 
 pub(crate) use check::is_omitted;
-pub use check::{TypeError, Unknown, cannot_be_handled, check, check_applied, strict_error};
+pub use check::{
+    TypeError, Unknown, cannot_be_handled, check, check_applied, check_custom_bounds, strict_error,
+};
 pub use custom::SchemaError;
 pub use defaults::apply_defaults;
 pub(crate) use limits::DOCUMENT_OBJECTS_MAX;

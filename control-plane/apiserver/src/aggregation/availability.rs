@@ -240,7 +240,7 @@ async fn fetch_discovery(
         if !code.is_success() {
             return Err(failed(format!("bad status: {}", code.as_u16())));
         }
-        serde_json::from_slice(&body).map_err(|why| failed(why.to_string()))
+        api::json::from_slice(&body).map_err(|why| failed(why.to_string()))
     };
     match tokio::time::timeout(limits::AVAILABILITY_TIMEOUT, work).await {
         Ok(result) => result,

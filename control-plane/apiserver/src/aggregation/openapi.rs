@@ -26,7 +26,7 @@ pub(super) async fn v3_hash(
     group: &str,
     version: &str,
 ) -> Option<String> {
-    let index: Value = serde_json::from_slice(&fetch(aggregator, backend, "/openapi/v3").await.ok()?).ok()?;
+    let index: Value = api::json::from_slice(&fetch(aggregator, backend, "/openapi/v3").await.ok()?).ok()?;
     let url = index["paths"][format!("apis/{group}/{version}")]["serverRelativeURL"].as_str()?;
     let hash = url.split_once("hash=").map_or("", |(_, hash)| hash);
     Some(hash.chars().take_while(char::is_ascii_alphanumeric).collect())
@@ -84,7 +84,7 @@ impl V2Document {
     /// entries. If a reference cannot be resolved, nothing is merged, because clients would reject the entire
     /// merged document.
     pub fn merge_into(&self, ours: &mut Value) {
-        let Ok(theirs) = serde_json::from_slice::<Value>(&self.json) else { return };
+        let Ok(theirs) = api::json::from_slice::<Value>(&self.json) else { return };
         let paths = theirs["paths"].as_object().into_iter().flatten();
         let paths =
             paths.filter(|(path, _)| path.starts_with(&self.prefix) && ours["paths"].get(path).is_none());

@@ -109,7 +109,7 @@ pub async fn get(
     if code.is_success() {
         return Ok(body);
     }
-    let refused = serde_json::from_slice::<Status>(&body);
+    let refused = api::json::from_slice::<Status>(&body);
     Err(refused.unwrap_or_else(|_| Status::internal(format!("{} returned {code}", host(backend)))))
 }
 

@@ -24,7 +24,7 @@ async fn read(context: &Context) -> Result<Value, Status> {
     let what = &context.what;
     let target = Target::new(what.gvr(), &what.namespace, &what.name);
     let json = context.registry.get(&target, "").await?;
-    serde_json::from_slice(&json).map_err(Status::internal)
+    api::json::from_slice(&json).map_err(Status::internal)
 }
 
 fn node_of(pod: &Value) -> &str {
@@ -103,7 +103,7 @@ async fn failure(response: http::Response<Incoming>) -> Status {
     let code = response.status().as_u16();
     let body = Limited::new(response.into_body(), limits::NODE_RESPONSE_BYTES_MAX).collect().await;
     let text = body.map(|b| String::from_utf8_lossy(&b.to_bytes()).trim().to_owned()).unwrap_or_default();
-    if let Ok(status) = serde_json::from_str::<Status>(&text) {
+    if let Ok(status) = api::json::from_str::<Status>(&text) {
         return status;
     }
     match code {

@@ -109,7 +109,7 @@ async fn refused(response: http::Response<Incoming>) -> Reply {
         http_body_util::Limited::new(response.into_body(), limits::NODE_RESPONSE_BYTES_MAX).collect().await;
     let bytes = body.map(|b| b.to_bytes()).map_err(|e: BoxError| Status::internal(e))?;
     let text = String::from_utf8_lossy(&bytes).trim().to_owned();
-    match serde_json::from_slice::<Status>(&bytes) {
+    match api::json::from_slice::<Status>(&bytes) {
         Ok(status) => Err(status),
         Err(_) if code == 400 => Err(Status::bad_request(text)),
         Err(_) if code == 404 => Err(Status::failure(Reason::NotFound, text)),

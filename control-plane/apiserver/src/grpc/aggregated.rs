@@ -174,7 +174,7 @@ async fn send(
         return Ok(response.into_body());
     }
     let body = read(what, response.into_body()).await?;
-    Err(match serde_json::from_slice::<Status>(&body) {
+    Err(match api::json::from_slice::<Status>(&body) {
         Ok(status) if status.is(Reason::ServiceUnavailable) => unavailable(what, &status.message),
         Ok(status) => status,
         // Do not map a bare 404 to NotFound: only a `Status` body proves that the object does not exist.
@@ -257,7 +257,7 @@ fn page(body: &Bytes) -> Result<(wire::ListChunk, Vec<Bytes>), Status> {
         items: Option<Vec<&'a RawValue>>,
     }
     // Check the kind, so that another object is not mistaken for an empty list.
-    let page = serde_json::from_slice::<Page<'_>>(body).ok().filter(|page| page.kind.ends_with("List"));
+    let page = api::json::from_slice::<Page<'_>>(body).ok().filter(|page| page.kind.ends_with("List"));
     let page = page.ok_or_else(|| Status::internal("the aggregated API server did not return a list"))?;
     let text = |field: &str| page.metadata[field].as_str().unwrap_or_default().to_owned();
     let head = wire::ListChunk {
@@ -344,15 +344,15 @@ impl Events {
         let wrong = |why: serde_json::Error| {
             Status::internal(format!("invalid watch event from the aggregated API server: {why}"))
         };
-        let Line { r#type: kind, object } = serde_json::from_slice(line).map_err(wrong)?;
+        let Line { r#type: kind, object } = api::json::from_slice(line).map_err(wrong)?;
         let change = match kind.as_str() {
             "ADDED" => Change::Added,
             "MODIFIED" => Change::Modified,
             "DELETED" => Change::Deleted,
             "BOOKMARK" => Change::Bookmark,
-            _ => return Err(serde_json::from_str::<Status>(object.get()).map_err(wrong)?),
+            _ => return Err(api::json::from_str::<Status>(object.get()).map_err(wrong)?),
         };
-        let Head { metadata } = serde_json::from_str(object.get()).map_err(wrong)?;
+        let Head { metadata } = api::json::from_str(object.get()).map_err(wrong)?;
         if change == Change::Bookmark || !self.position.is_empty() {
             self.position = metadata["resourceVersion"].as_str().unwrap_or_default().to_owned();
         }

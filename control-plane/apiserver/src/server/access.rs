@@ -156,9 +156,9 @@ impl Access {
         let code = response.status();
         let body = read(response.into_body()).await?;
         if code.is_success() {
-            return serde_json::from_slice(&body).map_err(Status::internal);
+            return api::json::from_slice(&body).map_err(Status::internal);
         }
-        Err(serde_json::from_slice(&body).unwrap_or_else(|_| Status::internal(format!("{uri}: {code}"))))
+        Err(api::json::from_slice(&body).unwrap_or_else(|_| Status::internal(format!("{uri}: {code}"))))
     }
 
     /// Sends a request to a node agent with the server's client certificate, which has full access. The

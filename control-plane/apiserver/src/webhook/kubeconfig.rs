@@ -87,7 +87,7 @@ impl Endpoint {
         loop {
             let (why, may_pass) = match self.post(review.clone()).await {
                 Ok((code, body)) if code.is_success() => {
-                    let response = serde_json::from_slice::<ReviewResponse<S>>(&body);
+                    let response = api::json::from_slice::<ReviewResponse<S>>(&body);
                     return response
                         .map(|response| response.status)
                         .map_err(|why| format!("the response is not a valid review: {why}"));

@@ -291,7 +291,7 @@ struct Identity {
 
 impl Head {
     fn of(body: &[u8]) -> Self {
-        serde_json::from_slice(body).unwrap_or_default()
+        api::json::from_slice(body).unwrap_or_default()
     }
 }
 

@@ -131,7 +131,7 @@ impl Granter {
     async fn find(&self, key: Key) -> Result<Option<(Key, Value)>, Status> {
         let target = target(&key);
         match self.client.objects().get(&target).await {
-            Ok(body) => Ok(Some((key, serde_json::from_slice(&body).map_err(Status::internal)?))),
+            Ok(body) => Ok(Some((key, api::json::from_slice(&body).map_err(Status::internal)?))),
             Err(absent) if absent.is(Reason::NotFound) => Ok(None),
             Err(error) => Err(error),
         }
@@ -144,7 +144,7 @@ impl Granter {
         let options = ListOptions { label_selector: OWNER.to_owned(), ..ListOptions::default() };
         let (items, _) = list_all(&**self.client.objects(), &scope, &options).await?;
         let keyed = |body: &Bytes| -> Result<(Key, Value), Status> {
-            let object: Value = serde_json::from_slice(body).map_err(Status::internal)?;
+            let object: Value = api::json::from_slice(body).map_err(Status::internal)?;
             let key = (kind, api::meta::namespace(&object).to_owned(), api::meta::name(&object).to_owned());
             Ok((key, object))
         };
@@ -276,7 +276,7 @@ async fn review(objects: &dyn Objects, namespace: &str) -> Result<Vec<Rule>, Sta
         "spec": {"namespace": namespace}});
     let target = Target::new(reviews, "", "");
     let response = objects.create(&target, request.to_string().into(), &WriteOptions::default()).await?;
-    let response: Value = serde_json::from_slice(&response).map_err(Status::internal)?;
+    let response: Value = api::json::from_slice(&response).map_err(Status::internal)?;
     let lists = ["resourceRules", "nonResourceRules"].map(|field| response["status"][field].as_array());
     Ok(lists.into_iter().flatten().flatten().filter_map(|rule| Rule::deserialize(rule).ok()).collect())
 }

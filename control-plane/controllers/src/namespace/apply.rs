@@ -99,7 +99,7 @@ impl Controller {
             objects.delete_collection(&scope, &all, body, options).await?;
         } else {
             for object in found {
-                let object: Value = serde_json::from_slice(&object).map_err(Status::internal)?;
+                let object: Value = api::json::from_slice(&object).map_err(Status::internal)?;
                 let target = Target::new(kind.resource.clone(), namespace, meta::name(&object));
                 match objects.delete(&target, body.clone(), options).await {
                     Err(status) if !status.is(Reason::NotFound) => return Err(status),
@@ -133,7 +133,7 @@ fn is_pods(kind: &ApiResource) -> bool {
 fn note(remains: &mut RemainingContent, resource: String, left: &[Bytes]) {
     remains.objects.insert(resource, left.len());
     for body in left {
-        let Ok(object) = serde_json::from_slice::<Value>(body) else { continue };
+        let Ok(object) = api::json::from_slice::<Value>(body) else { continue };
         for finalizer in meta::finalizers(&object) {
             *remains.finalizers.entry(finalizer.to_owned()).or_insert(0) += 1;
         }

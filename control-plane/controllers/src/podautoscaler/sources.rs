@@ -116,7 +116,7 @@ impl Sources<'_> {
 }
 
 async fn read(objects: &dyn Objects, path: &str) -> Result<Value, Status> {
-    serde_json::from_slice(&objects.read(path).await?).map_err(Status::internal)
+    api::json::from_slice(&objects.read(path).await?).map_err(Status::internal)
 }
 
 fn items<'a>(value: &'a Value, field: &str) -> &'a [Value] {

@@ -68,7 +68,7 @@ impl Summary {
         if json.iter().filter(|byte| matches!(byte, b'{' | b'[')).count() > limits::SUMMARY_PARTS_MAX {
             return Err(Status::internal("the agent's response has too many objects and arrays"));
         }
-        serde_json::from_slice(json).map_err(Status::internal)
+        api::json::from_slice(json).map_err(Status::internal)
     }
 }
 

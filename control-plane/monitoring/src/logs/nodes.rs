@@ -55,7 +55,7 @@ impl Nodes for Agents {
         let body = tokio::time::timeout(limits::RESPONSE_TIMEOUT, read(response.into_body())).await;
         let body = body.map_err(|_| "timed out reading the response".to_owned())??;
         match status.as_u16() {
-            200 => serde_json::from_slice(&body).map_err(|why| format!("invalid response: {why}")),
+            200 => api::json::from_slice(&body).map_err(|why| format!("invalid response: {why}")),
             404 => {
                 Err("the node retains no logs: retention is disabled, or it runs an older agent or a kubelet"
                     .to_owned())

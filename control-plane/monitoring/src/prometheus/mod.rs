@@ -146,7 +146,7 @@ impl Prometheus {
     async fn get<T: DeserializeOwned>(&self, path: &str) -> Option<Result<T, Status>> {
         let body = tokio::time::timeout(limits::TIMEOUT, Box::pin(self.fetch(self.route()?, path))).await;
         let read = match body {
-            Ok(Ok(body)) => serde_json::from_slice::<Envelope<T>>(&body)
+            Ok(Ok(body)) => api::json::from_slice::<Envelope<T>>(&body)
                 .map_err(|_| "not a valid Prometheus response".to_owned()),
             Ok(Err(why)) => Err(why.to_string()),
             Err(_) => Err("the request timed out".to_owned()),

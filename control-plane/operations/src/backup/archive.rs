@@ -106,7 +106,7 @@ impl Reader {
     /// Reads the header and the manifest.
     pub(super) fn open(input: Box<dyn Read>, key: &Key) -> Result<(Self, Manifest), Error> {
         let mut reader = Self::after_header(input, key)?;
-        let manifest = serde_json::from_slice(&reader.line()?);
+        let manifest = api::json::from_slice(&reader.line()?);
         let manifest = manifest.map_err(Error::ReadManifest)?;
         Ok((reader, manifest))
     }

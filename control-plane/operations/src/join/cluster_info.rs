@@ -109,7 +109,7 @@ impl Settings {
     /// Parses the settings from the ConfigMap.
     pub(crate) fn of(config_map: &Protected<ConfigMap>) -> Result<Self, Error> {
         let settings = config_map.data.as_ref().and_then(|data| data.get("settings"));
-        serde_json::from_str(settings.map_or("", String::as_str)).map_err(Error::ClusterInfo)
+        api::json::from_str(settings.map_or("", String::as_str)).map_err(Error::ClusterInfo)
     }
 }
 

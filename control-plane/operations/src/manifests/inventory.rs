@@ -39,7 +39,7 @@ pub(super) async fn list(client: &Client) -> Result<BTreeMap<String, Inventory>,
         let (name, data) = (secret.metadata.name.unwrap_or_default(), secret.data.unwrap_or_default());
         let Some(server) = name.strip_prefix(PREFIX) else { continue };
         let entries: Vec<(Key, Entry)> =
-            serde_json::from_slice(data.get(DATA).map_or(&[][..], |bytes| bytes.0.as_slice()))
+            api::json::from_slice(data.get(DATA).map_or(&[][..], |bytes| bytes.0.as_slice()))
                 .map_err(|why| format!("the Secret {NAMESPACE}/{name} is damaged; delete it: {why}"))?;
         all.insert(server.to_owned(), entries.into_iter().collect());
     }

@@ -131,7 +131,7 @@ impl Applier {
         mark(&one.key, &mut object, is_ours);
         let (kind, options) = (PatchType::Apply { force: true }, self.client.write_options());
         let after = objects.patch(&one.target, kind, object.to_string().into(), options).await?;
-        let after: Value = serde_json::from_slice(&after).map_err(Status::internal)?;
+        let after: Value = api::json::from_slice(&after).map_err(Status::internal)?;
         let version = meta::resource_version(&after);
         if before != Some(version) {
             self.record("Applied", format!("applied {} from {}", one.key, one.manifest.file.display()));
@@ -188,7 +188,7 @@ impl Applier {
 
     async fn get(&self, target: &Target) -> Result<Option<Value>, Status> {
         match self.client.objects().get(target).await {
-            Ok(body) => serde_json::from_slice(&body).map(Some).map_err(Status::internal),
+            Ok(body) => api::json::from_slice(&body).map(Some).map_err(Status::internal),
             Err(why) if why.is(Reason::NotFound) => Ok(None),
             Err(why) => Err(why),
         }

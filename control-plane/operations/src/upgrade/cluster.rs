@@ -102,7 +102,7 @@ pub(super) fn live_addresses(cluster_info: &Protected<ConfigMap>) -> Vec<String>
         servers: Vec<String>,
     }
     let settings = cluster_info.data.as_ref().and_then(|data| data.get("settings"));
-    let published = settings.and_then(|text| serde_json::from_str::<Published>(text).ok());
+    let published = settings.and_then(|text| api::json::from_str::<Published>(text).ok());
     published.map(|published| published.servers).unwrap_or_default()
 }
 

@@ -68,7 +68,7 @@ impl View {
     }
 
     pub(super) fn request(&self) -> Option<Request> {
-        serde_json::from_str(self.annotation(REQUEST)?).ok()
+        api::json::from_str(self.annotation(REQUEST)?).ok()
     }
 
     pub(super) fn node(&self, name: &str) -> Option<&Node> {

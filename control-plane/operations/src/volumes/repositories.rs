@@ -42,12 +42,12 @@ impl Repositories for Storage {
         if let Some(json) = self.read(&format!("{volume}/{CATALOG}"), None).await? {
             // Parse the catalog as untyped JSON, so that the MAC check also covers fields that this version
             // does not know (invariant C10).
-            let file: Value = serde_json::from_slice(&json)?;
+            let file: Value = api::json::from_slice(&json)?;
             let catalog = file["catalog"].to_string();
             let expected = self.key().await?.catalog_mac(volume, &catalog);
             verify_slices_are_equal(expected.as_bytes(), file["mac"].as_str().unwrap_or_default().as_bytes())
                 .map_err(|_| Error::ForgedCatalog)?;
-            return Ok(Some(serde_json::from_str(&catalog)?));
+            return Ok(Some(api::json::from_str(&catalog)?));
         }
         // Fail if snapshots exist without a catalog. Starting a new catalog would cause all of them to be
         // deleted as expired (invariant D2).

@@ -3,12 +3,13 @@
 //! Request handlers process built-in objects in their storage version. Custom resources are processed in the
 //! requested version, whose schema and rules apply, and are converted when read from or written to the store.
 
+use api::{GroupVersionKind, schema};
 use serde_json::{Value, json};
 
-use super::{Conversion, Resource};
+use super::{Conversion, Resource, Schema};
 use crate::{
     strategy::{event, rules::items},
-    tree::{set, take},
+    tree::{copy, set, take},
 };
 
 /// Converts an object from the storage version to the served API version that the resource `row` describes.
@@ -30,7 +31,7 @@ pub(crate) fn to_stored(row: &Resource, object: &mut Value) {
     let Some(location) = row.location.as_ref().filter(|_| is_ours) else { return };
     match (row.group.as_str(), row.version.as_str()) {
         ("events.k8s.io", _) => event::to_core(object),
-        ("autoscaling", "v1") => scaler_to_v2(object),
+        ("autoscaling", "v1") => scaler_to_v2(object, &location.kind),
         _ => {}
     }
     set(object, &["apiVersion"], location.kind.api_version());
@@ -79,21 +80,11 @@ fn scaler_to_v1(object: &mut Value) {
     }
 }
 
-fn scaler_to_v2(object: &mut Value) {
+fn scaler_to_v2(object: &mut Value, stored: &GroupVersionKind) {
     let mut metrics = Vec::new();
     if let Some(target) = take(object, &["spec", "targetCPUUtilizationPercentage"]) {
         let target = json!({"type": "Utilization", "averageUtilization": target});
         metrics.push(json!({"type": "Resource", "resource": {"name": "cpu", "target": target}}));
-    }
-    let annotation = |object: &mut Value, key: &str| -> Option<Value> {
-        let text = take(object, &["metadata", "annotations", key])?;
-        serde_json::from_str(text.as_str()?).ok()
-    };
-    if let Some(Value::Array(rest)) = annotation(object, METRICS) {
-        metrics.extend(rest);
-    }
-    if let Some(behavior) = annotation(object, BEHAVIOR) {
-        set(object, &["spec", "behavior"], behavior);
     }
     if !metrics.is_empty() {
         set(object, &["spec", "metrics"], json!(metrics));
@@ -101,5 +92,26 @@ fn scaler_to_v2(object: &mut Value) {
     if let Some(used) = take(object, &["status", "currentCPUUtilizationPercentage"]) {
         let resource = json!({"name": "cpu", "current": {"averageUtilization": used}});
         set(object, &["status", "currentMetrics"], json!([{"type": "Resource", "resource": resource}]));
+    }
+    let annotation = |object: &mut Value, key: &str| -> Option<Value> {
+        let text = take(object, &["metadata", "annotations", key])?;
+        Some(schema::parse_json(text.as_str()?.as_bytes()).ok()?.value)
+    };
+    if let Some(Value::Array(rest)) = annotation(object, METRICS) {
+        metrics.extend(rest);
+        set_checked(object, stored, "metrics", metrics.into());
+    }
+    if let Some(behavior) = annotation(object, BEHAVIOR) {
+        set_checked(object, stored, "behavior", behavior);
+    }
+}
+
+/// Sets a spec field from an annotation, which the request's schema check saw only as a string. As upstream,
+/// an annotation that does not decode is ignored.
+fn set_checked(object: &mut Value, kind: &GroupVersionKind, field: &str, value: Value) {
+    let mut changed = object.clone();
+    set(&mut changed, &["spec", field], value);
+    if Schema::builtin(kind).is_some_and(|of| schema::check(of.table(), of.ty, &mut changed, true).is_ok()) {
+        copy(&changed, object, &["spec", field]);
     }
 }

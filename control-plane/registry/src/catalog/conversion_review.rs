@@ -84,7 +84,7 @@ struct Response {
 
 /// Parses a `ConversionReview` response and returns the converted objects.
 fn read(version: &str, uid: &str, body: &[u8]) -> Result<Vec<Value>, String> {
-    let reply: ReviewResponse = serde_json::from_slice(body).map_err(|why| why.to_string())?;
+    let reply: ReviewResponse = api::json::from_slice(body).map_err(|why| why.to_string())?;
     let declared = GroupVersionKind::from_api_version(&reply.api_version, &reply.kind);
     let expected = GroupVersionKind::new(GROUP, version, KIND);
     // The kind and UID of `v1beta1` responses are not validated.
@@ -130,6 +130,7 @@ pub(super) fn accept(original: &Value, mut converted: Value, wanted: &str) -> Re
     for field in ["labels", "annotations"] {
         replace(field, &mut metadata, reply.remove(field))?;
     }
+    api::schema::check_custom_bounds(&converted).map_err(|why| why.message)?;
     converted["metadata"] = Value::Object(metadata);
     Ok(converted)
 }

@@ -112,6 +112,10 @@ pub(crate) fn encode_with(object: &Value, unparsed: &Unparsed) -> Result<Bytes, 
         );
         return Err(Status::failure(api::Reason::RequestEntityTooLarge, message));
     }
+    // Every write passes here, after conversion and mutation have changed what the request contained.
+    if api::json::repaired(&out[HEADER..]).is_some() {
+        return Err(Status::bad_request("the object is nested too deeply or contains a reserved key"));
+    }
     let offset = u32::try_from(splice).map_err(Status::internal)?;
     out[4..HEADER].copy_from_slice(&offset.to_le_bytes());
     Ok(out.into())
@@ -165,6 +169,9 @@ pub(crate) fn wire(stored: &[u8], revision: i64) -> Result<Bytes, Error> {
     let (header, text) = stored.split_at_checked(HEADER).ok_or(Error::Layout)?;
     let (magic, offset) = header.split_at(4);
     let offset = u32::from_le_bytes(offset.try_into().map_err(|_| Error::Layout)?) as usize;
+    // The store may hold an object that `encode` rejects. It must be readable so that it can be deleted.
+    let repaired = api::json::repaired(text);
+    let text = repaired.as_deref().unwrap_or(text);
     if magic != MAGIC || offset == 0 || offset >= text.len() {
         return Err(Error::Layout);
     }
@@ -292,6 +299,14 @@ mod tests {
         let stored = encode(&object).unwrap();
         assert!(stored.ends_with(br#""spec":{}}"#));
         assert!(wire(&stored, 7).unwrap().ends_with(br#""spec":{"limits":null}}"#));
+    }
+
+    #[test]
+    fn an_object_that_cannot_be_parsed_again_is_not_stored() {
+        let deep = (0..127).fold(json!(1), |inner, _| json!([inner]));
+        for spec in [deep, json!({"$serde_json::private::RawValue": "1"})] {
+            assert_eq!(encode(&json!({"metadata": {}, "spec": spec})).unwrap_err().code, 400);
+        }
     }
 
     #[test]

@@ -42,7 +42,7 @@ impl Token {
     pub(crate) fn parse(text: &str) -> Result<Self, Status> {
         let invalid = |why: &str| Status::bad_request(format!("continue key is not valid: {why}"));
         let bytes = ENGINE.decode(text.trim_end_matches('=')).map_err(|why| invalid(&why.to_string()))?;
-        let token: Self = serde_json::from_slice(&bytes).map_err(|why| invalid(&why.to_string()))?;
+        let token: Self = api::json::from_slice(&bytes).map_err(|why| invalid(&why.to_string()))?;
         if token.v != VERSION {
             return Err(invalid(&format!("server does not recognize this encoded version {:?}", token.v)));
         }

@@ -100,7 +100,7 @@ impl Strategy for Secret {
                 // Omit the parser's error message, which could quote the secret data.
                 Some(bytes)
                     if key.starts_with(".docker")
-                        && serde_json::from_slice::<Option<Map<String, Value>>>(&bytes).is_err() =>
+                        && api::json::from_slice::<Option<Map<String, Value>>>(&bytes).is_err() =>
                 {
                     causes.push(Cause::invalid(
                         path,

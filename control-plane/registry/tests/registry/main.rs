@@ -15,6 +15,7 @@ mod encryption;
 mod errors;
 mod extensions;
 mod lists;
+mod nested_json;
 mod nulls;
 mod past;
 mod patches;

@@ -59,7 +59,7 @@ pub fn request(node: &str, entries: &[Entry]) -> Vec<u8> {
 
 /// Parses a bulk response. Returns `None` unless it has one result per line.
 pub fn reply(body: &[u8], lines: usize) -> Option<Reply> {
-    let items = serde_json::from_slice::<BulkResponse>(body).ok()?.items;
+    let items = api::json::from_slice::<BulkResponse>(body).ok()?.items;
     let verdict = |item: &Item| {
         if item.create.status == CONFLICT { Verdict::Accepted } else { Verdict::of(item.create.status) }
     };

@@ -31,7 +31,7 @@ pub fn request(node: &str, entries: &[Entry]) -> Vec<u8> {
 /// Parses a collector's response. Returns `None` for anything else, such as a proxy's login page.
 pub fn reply(body: &[u8]) -> Option<Reply> {
     // Some receivers respond with JSON regardless of the request's content type.
-    let is_json = || serde_json::from_slice::<serde_json::Value>(body).is_ok();
+    let is_json = || api::json::from_slice::<serde_json::Value>(body).is_ok();
     let response = ExportLogsServiceResponse::decode(body)
         .ok()
         .or_else(|| is_json().then(ExportLogsServiceResponse::default))?;

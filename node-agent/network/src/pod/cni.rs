@@ -50,7 +50,7 @@ impl Plugins {
         paths.sort();
         paths.iter().find_map(|path| {
             let extension = path.extension()?.to_str()?;
-            let value: Value = serde_json::from_slice(&fs::read(path).ok()?).ok()?;
+            let value: Value = api::json::from_slice(&fs::read(path).ok()?).ok()?;
             let list = match extension {
                 "conflist" => value,
                 "conf" | "json" => json!({
@@ -71,7 +71,7 @@ impl Plugins {
             return Ok(None);
         }
         let bytes = fs::read(&path).map_err(Error::file("reading", &path))?;
-        let cached: Value = serde_json::from_slice(&bytes)
+        let cached: Value = api::json::from_slice(&bytes)
             .map_err(|error| Error::Invalid(format!("{} is corrupt: {error}", path.display())))?;
         let arguments = cached["arguments"].as_str().unwrap_or_default().to_owned();
         Ok(Some(Self { list: cached["list"].clone(), bin_dirs: options.bin_dirs.clone(), arguments }))
@@ -117,7 +117,7 @@ impl Plugins {
     /// Detaches a pod.
     pub async fn delete(&self, id: &str, namespace: &Path, cache: &Path) -> Result<()> {
         let path = cache.join(id);
-        let cached: Value = serde_json::from_slice(&fs::read(&path).unwrap_or_default()).unwrap_or_default();
+        let cached: Value = api::json::from_slice(&fs::read(&path).unwrap_or_default()).unwrap_or_default();
         for plugin in self.plugins().iter().rev() {
             self.call("DEL", plugin, id, namespace, &cached["result"]).await?;
         }
@@ -169,7 +169,7 @@ impl Plugins {
             stdin.write_all(document.as_bytes()).await.map_err(|error| failed(error.to_string()))?;
         }
         let output = child.wait_with_output().await.map_err(|error| failed(error.to_string()))?;
-        let response: Value = serde_json::from_slice(&output.stdout).unwrap_or(Value::Null);
+        let response: Value = api::json::from_slice(&output.stdout).unwrap_or(Value::Null);
         if output.status.success() {
             return Ok(response);
         }

@@ -132,8 +132,8 @@ struct Layout<'a> {
 
 impl Layout<'_> {
     fn import_docker(&self, store: &Store, name: Option<&Reference>) -> Result<Vec<Image>> {
-        let entries: Vec<DockerImage> = serde_json::from_slice(&self.document("manifest.json")?)
-            .map_err(Error::parse("manifest.json"))?;
+        let entries: Vec<DockerImage> =
+            api::json::from_slice(&self.document("manifest.json")?).map_err(Error::parse("manifest.json"))?;
         let mut images = Vec::new();
         for (position, entry) in entries.iter().enumerate() {
             let config = self.document(&entry.config)?;
@@ -163,7 +163,7 @@ impl Layout<'_> {
             })
         };
         let parsed: config::ImageConfig =
-            serde_json::from_slice(config).map_err(Error::parse("image configuration"))?;
+            api::json::from_slice(config).map_err(Error::parse("image configuration"))?;
         if parsed.rootfs.diff_ids.len() != entry.layers.len() {
             return Err(Error::Image(
                 "archive and image configuration disagree about the number of layers".into(),
@@ -184,7 +184,7 @@ impl Layout<'_> {
 
     fn import_oci(&self, store: &Store, name: Option<&Reference>) -> Result<Vec<Image>> {
         let index: Index =
-            serde_json::from_slice(&self.document("index.json")?).map_err(Error::parse("index.json"))?;
+            api::json::from_slice(&self.document("index.json")?).map_err(Error::parse("index.json"))?;
         let mut images = Vec::new();
         let mut extra = name.cloned();
         for descriptor in &index.manifests {
@@ -213,7 +213,7 @@ impl Layout<'_> {
         if depth == 0 {
             return Err(Error::Image("indexes nested too deeply".into()));
         }
-        let index: Index = serde_json::from_slice(&self.verified(&descriptor.digest)?)
+        let index: Index = api::json::from_slice(&self.verified(&descriptor.digest)?)
             .map_err(Error::parse("image index"))?;
         for inner in index.manifests {
             if let Some(found) = self.resolve(&inner, depth - 1)? {
@@ -226,7 +226,7 @@ impl Layout<'_> {
     fn import_manifest(&self, store: &Store, descriptor: &Descriptor, names: &[Reference]) -> Result<Image> {
         let manifest_bytes = self.verified(&descriptor.digest)?;
         let manifest: Manifest =
-            serde_json::from_slice(&manifest_bytes).map_err(Error::parse("image manifest"))?;
+            api::json::from_slice(&manifest_bytes).map_err(Error::parse("image manifest"))?;
         let config_bytes = self.verified(&manifest.config.digest)?;
         check_layer_count(&manifest, &config_bytes)?;
         store.add(&manifest_bytes, &config_bytes, names, |layer| {

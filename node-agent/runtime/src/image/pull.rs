@@ -122,7 +122,7 @@ impl Attempt<'_> {
         let store = self.puller.store.clone();
         let (name, manifest_bytes) = self.manifest().await?;
         let manifest: Manifest =
-            serde_json::from_slice(&manifest_bytes).map_err(Error::parse("image manifest"))?;
+            api::json::from_slice(&manifest_bytes).map_err(Error::parse("image manifest"))?;
         // If this manifest is already stored, its layers need no further access check: they were all pulled
         // from this repository before, and the registry has just granted this pull access to the manifest.
         let known = store.find(&self.name.at(&digest_of(&manifest_bytes)));
@@ -134,7 +134,7 @@ impl Attempt<'_> {
         };
         check_layer_count(&manifest, &config_bytes)?;
         let config: ImageConfig =
-            serde_json::from_slice(&config_bytes).map_err(Error::parse("image configuration"))?;
+            api::json::from_slice(&config_bytes).map_err(Error::parse("image configuration"))?;
         let leasing = store.clone();
         let lease = blocking(move || leasing.lease(&config)).await?;
         let sizes = manifest.layers.iter().map(|layer| layer.size);
@@ -159,7 +159,7 @@ impl Attempt<'_> {
             let bytes = self.repository.manifest(&reference).await?;
             name.digest.get_or_insert_with(|| digest_of(&bytes));
             // Discard the parse error, which could leak the response of a server that is not a registry.
-            let index: Index = serde_json::from_slice(&bytes)
+            let index: Index = api::json::from_slice(&bytes)
                 .map_err(|_| Error::Image("the response is not a manifest".into()))?;
             if index.manifests.is_empty() {
                 return Ok((name, bytes));

@@ -236,7 +236,7 @@ impl Repository {
             return Err(insecure());
         }
         let bytes = body(accepted(response).await?, REGISTRY_MESSAGE_BYTES_MAX).await?;
-        let parsed: Value = serde_json::from_slice(&bytes).unwrap_or_default();
+        let parsed: Value = api::json::from_slice(&bytes).unwrap_or_default();
         let token = ["token", "access_token"]
             .into_iter()
             .find_map(|key| parsed[key].as_str().filter(|it| !it.is_empty()));
@@ -291,7 +291,7 @@ async fn accepted(response: Response) -> Result<Response> {
         return Ok(response);
     }
     let bytes = body(response, REGISTRY_MESSAGE_BYTES_MAX).await.unwrap_or_default();
-    let parsed: Value = serde_json::from_slice(&bytes).unwrap_or_default();
+    let parsed: Value = api::json::from_slice(&bytes).unwrap_or_default();
     let message = parsed["errors"][0]["message"].as_str();
     let text = message.map_or_else(|| status.to_string(), |message| format!("{status}: {message:.300}"));
     Err(match status.as_u16() {

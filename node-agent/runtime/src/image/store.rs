@@ -209,7 +209,7 @@ impl Store {
         layer: impl Fn(usize) -> Result<LayerSource<'a>>,
     ) -> Result<Image> {
         let config: ImageConfig =
-            serde_json::from_slice(config_bytes).map_err(Error::parse("image configuration"))?;
+            api::json::from_slice(config_bytes).map_err(Error::parse("image configuration"))?;
         let lease = self.lease(&config)?;
         let mut size = 0;
         for (position, one) in lease.layers.iter().enumerate() {
@@ -506,7 +506,7 @@ impl Drop for WorkDir {
 /// Checks that a manifest and its image configuration have the same number of layers.
 pub fn check_layer_count(manifest: &Manifest, config_bytes: &[u8]) -> Result<()> {
     let config: ImageConfig =
-        serde_json::from_slice(config_bytes).map_err(Error::parse("image configuration"))?;
+        api::json::from_slice(config_bytes).map_err(Error::parse("image configuration"))?;
     if manifest.layers.len() == config.rootfs.diff_ids.len() {
         return Ok(());
     }

@@ -49,7 +49,7 @@ fn read(path: &str) -> Result<Profile> {
         );
         return Err(Error::Invalid(why));
     }
-    serde_json::from_slice(&text).map_err(Error::parse(format!("seccomp profile {path:?}")))
+    api::json::from_slice(&text).map_err(Error::parse(format!("seccomp profile {path:?}")))
 }
 
 #[cfg(test)]

@@ -44,7 +44,7 @@ pub fn write_json_durable<T: Serialize>(path: &Path, value: &T) -> Result<()> {
 /// Reads a JSON document.
 pub fn read_json<T: DeserializeOwned>(path: &Path) -> Result<T> {
     let bytes = fs::read(path).map_err(Error::file("reading", path))?;
-    serde_json::from_slice(&bytes).map_err(Error::parse(path.display().to_string()))
+    api::json::from_slice(&bytes).map_err(Error::parse(path.display().to_string()))
 }
 
 /// Removes a file or directory tree. Succeeds if it does not exist. Mounts left inside by a crash are

@@ -121,7 +121,7 @@ fn is_same(one: &[CSINodeDriver], other: &[CSINodeDriver]) -> bool {
 
 fn ids(node: &Node) -> Result<BTreeMap<String, String>, Error> {
     let text = annotation(&node.metadata, IDS).filter(|text| !text.is_empty()).unwrap_or("{}");
-    serde_json::from_str(text).map_err(|e| Error::NodeIds(text.to_owned(), e))
+    api::json::from_str(text).map_err(|e| Error::NodeIds(text.to_owned(), e))
 }
 
 /// Returns the Node patch for a driver's ID and topology, or `None` if it is up to date.

@@ -139,7 +139,7 @@ impl Keys {
             return Err(failed(&response.status()));
         }
         let body = Limited::new(response.into_body(), limits::ISSUER_RESPONSE_BYTES_MAX).collect().await;
-        serde_json::from_slice(&body.map_err(|why| failed(&why))?.to_bytes()).map_err(|why| failed(&why))
+        api::json::from_slice(&body.map_err(|why| failed(&why))?.to_bytes()).map_err(|why| failed(&why))
     }
 }
 

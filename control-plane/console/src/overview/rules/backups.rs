@@ -48,7 +48,7 @@ pub(super) fn missing(claim: &Value, context: &Context<'_>) -> Option<String> {
 fn state(claim: &Value, context: &Context<'_>) -> Option<Value> {
     let volume = read(context, Kind::VOLUME, &claim["spec"]["volumeName"])?;
     let is_local = annotation(&volume, "pv.kubernetes.io/provisioned-by") == Some("kontiki.io/local");
-    is_local.then(|| serde_json::from_str(annotation(&volume, STATE).unwrap_or_default()).unwrap_or_default())
+    is_local.then(|| api::json::from_str(annotation(&volume, STATE).unwrap_or_default()).unwrap_or_default())
 }
 
 fn read(context: &Context<'_>, kind: Kind, name: &Value) -> Option<Value> {

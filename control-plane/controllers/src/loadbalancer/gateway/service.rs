@@ -56,7 +56,7 @@ pub(super) fn wanted(gateway: &Gateway, placement: &Placement) -> Option<Value> 
     }
     let record =
         placement.service.as_ref().and_then(|service| service.metadata.annotations.as_ref()?.get(PROPAGATED));
-    let before: Value = record.and_then(|text| serde_json::from_str(text).ok()).unwrap_or_default();
+    let before: Value = record.and_then(|text| api::json::from_str(text).ok()).unwrap_or_default();
     let mut metadata = json!({"labels": {}, "annotations": {}});
     let mut propagated = json!({});
     for field in ["labels", "annotations"] {

@@ -152,7 +152,7 @@ async fn change(
     let audit = &subject.request.write_options().audit;
     if audit.includes_contents() {
         audit.add(&format!("patch.webhook.admission.k8s.io/{call}"), || {
-            let patch: Option<Value> = response.patch.as_deref().and_then(|text| serde_json::from_slice(text).ok());
+            let patch: Option<Value> = response.patch.as_deref().and_then(|text| api::json::from_slice(text).ok());
             json!({"configuration": webhook.configuration, "webhook": webhook.name, "patch": patch, "patchType": "JSONPatch"})
                 .to_string()
         });

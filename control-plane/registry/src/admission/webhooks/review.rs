@@ -196,7 +196,7 @@ pub(super) fn read(
     mutating: bool,
     body: &[u8],
 ) -> Result<WebhookResponse, String> {
-    let reply: ReviewResponse = serde_json::from_slice(body).map_err(|why| why.to_string())?;
+    let reply: ReviewResponse = api::json::from_slice(body).map_err(|why| why.to_string())?;
     let response = reply.response.ok_or("webhook response was absent")?;
     let patch = match response.patch.as_deref() {
         None | Some("") => None,

@@ -54,7 +54,7 @@ pub(super) fn validate(path: &str, pod: &Value, causes: &mut Vec<Cause>) {
                 causes.push(invalid("must be a 32bit integer"));
             }
         } else if key == TOLERATIONS && !value.is_empty() {
-            match serde_json::from_str::<Option<Vec<Value>>>(value) {
+            match api::json::from_str::<Option<Vec<Value>>>(value) {
                 Ok(list) => placement::tolerations(&format!("{path}.{key}"), Some(&json!(list)), causes),
                 Err(why) => causes.push(Cause::invalid(path, &TOLERATIONS.into(), &why.to_string())),
             }

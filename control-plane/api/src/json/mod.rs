@@ -4,6 +4,8 @@
 //! `arbitrary_precision`, which keeps numbers as text. JSON that is stored, hashed or compared as text must
 //! be the same with and without them.
 
+mod untrusted;
+
 use std::sync::LazyLock;
 
 use serde::{
@@ -11,6 +13,9 @@ use serde::{
     de::{Error as _, MapAccess},
 };
 use serde_json::{Map, Number, Value};
+
+pub(crate) use untrusted::check_key;
+pub use untrusted::{from_slice, from_str, repaired};
 
 /// With `arbitrary_precision`, a visitor receives a floating-point number as a map with this key and the
 /// number's text.

@@ -1,0 +1,166 @@
+//! Keeps untrusted JSON text within the parser's depth limit.
+//!
+//! When `serde_json` builds a `Value`, it parses the string under a reserved key as another document, with a
+//! fresh depth limit. Nested documents therefore overflow the stack, which aborts the process. This affects
+//! every type that contains a `Value`, including all Kubernetes objects through their managed fields.
+
+use std::ops::Range;
+
+use memchr::{memchr2, memmem};
+use serde::{Deserialize, de::Error as _};
+
+use super::NUMBER_KEY;
+
+const RAW_VALUE_KEY: &str = "$serde_json::private::RawValue";
+
+/// Maximum nesting depth of a stored object. The parser accepts 127 levels, and a list or table adds up to
+/// three.
+const STORED_DEPTH_MAX: usize = 124;
+
+/// Like [`serde_json::from_slice`], but rejects the keys that `serde_json` reserves. Use it for any text that
+/// a user or another system controls, including JSON inside the strings of a stored object.
+pub fn from_slice<'a, T: Deserialize<'a>>(json: &'a [u8]) -> serde_json::Result<T> {
+    check_text(json)?;
+    serde_json::from_slice(json)
+}
+
+/// Like [`from_slice`], for a string.
+pub fn from_str<'a, T: Deserialize<'a>>(json: &'a str) -> serde_json::Result<T> {
+    check_text(json.as_bytes())?;
+    serde_json::from_str(json)
+}
+
+/// Returns a copy of a well-formed document that is safe for any reader, or `None` if it is safe already.
+/// Reserved keys get the prefix `_`, and containers that are nested too deeply become `null`.
+pub fn repaired(json: &[u8]) -> Option<Vec<u8>> {
+    let checks_keys = may_have_reserved_key(json);
+    // Counting is vectorized, and spares most objects the scan below.
+    let brackets = memchr::memchr_iter(b'{', json).count() + memchr::memchr_iter(b'[', json).count();
+    if !checks_keys && brackets <= STORED_DEPTH_MAX {
+        return None;
+    }
+    let (mut out, mut copied) = (Vec::new(), 0);
+    let mut replace = |range: Range<usize>, text: &[u8]| {
+        out.extend_from_slice(&json[copied..range.start]);
+        out.extend_from_slice(text);
+        copied = range.end;
+    };
+    let (mut depth, mut excess_start) = (0_usize, 0);
+    for token in tokens(json) {
+        match json[token.start] {
+            b'{' | b'[' => {
+                if depth == STORED_DEPTH_MAX {
+                    excess_start = token.start;
+                }
+                depth += 1;
+            }
+            b'}' | b']' => {
+                depth = depth.saturating_sub(1);
+                if depth == STORED_DEPTH_MAX {
+                    replace(excess_start..token.end, b"null");
+                }
+            }
+            _ if checks_keys && depth <= STORED_DEPTH_MAX && check_token(json, &token).is_err() => {
+                replace(token.start..token.start + 1, b"\"_");
+            }
+            _ => {}
+        }
+    }
+    (copied > 0).then(|| [out.as_slice(), &json[copied..]].concat())
+}
+
+/// Rejects a key that `serde_json` reserves.
+pub(crate) fn check_key(key: &str) -> serde_json::Result<()> {
+    if key == RAW_VALUE_KEY || key == NUMBER_KEY {
+        Err(serde_json::Error::custom(format!("the key {key:?} is reserved")))
+    } else {
+        Ok(())
+    }
+}
+
+fn check_text(json: &[u8]) -> serde_json::Result<()> {
+    if !may_have_reserved_key(json) {
+        return Ok(());
+    }
+    tokens(json).try_for_each(|token| check_token(json, &token))
+}
+
+/// The characters of the reserved keys can be escaped only as `\u00XX`.
+fn may_have_reserved_key(json: &[u8]) -> bool {
+    memmem::find(json, b"$serde_json::").is_some() || memmem::find(json, br"\u00").is_some()
+}
+
+/// Rejects a token that is a reserved key. The same text is harmless as a value.
+fn check_token(json: &[u8], token: &Range<usize>) -> serde_json::Result<()> {
+    if token.len() > NUMBER_KEY.len()
+        && json[token.end..].trim_ascii_start().starts_with(b":")
+        && let Ok(key) = serde_json::from_slice::<String>(&json[token.clone()])
+    {
+        return check_key(&key);
+    }
+    Ok(())
+}
+
+/// Iterates over the positions of brackets and quoted strings, without recursion.
+fn tokens(json: &[u8]) -> impl Iterator<Item = Range<usize>> {
+    let mut end = 0;
+    std::iter::from_fn(move || {
+        let is_start = |byte: &u8| matches!(byte, b'"' | b'{' | b'}' | b'[' | b']');
+        let start = end + json.get(end..)?.iter().position(is_start)?;
+        end = start + 1;
+        let mut is_in_string = json[start] == b'"';
+        while is_in_string {
+            end += memchr2(b'"', b'\\', json.get(end..)?)?;
+            is_in_string = json[end] == b'\\';
+            end += 1 + usize::from(is_in_string);
+        }
+        Some(start..end)
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    #[test]
+    fn reserved_keys_are_found_in_every_spelling_and_position() {
+        let escaped = |(at, letter): (usize, char)| {
+            format!("{}\\u{:04X}{}", &RAW_VALUE_KEY[..at], u32::from(letter), &RAW_VALUE_KEY[at + 1..])
+        };
+        for key in RAW_VALUE_KEY.char_indices().map(escaped).chain([RAW_VALUE_KEY.into(), NUMBER_KEY.into()])
+        {
+            for template in [r#"{"KEY":"1"}"#, "[{ \"KEY\" \t\r\n: \"1\"}]", r#"{"a\\":"\"[","KEY":"1"}"#] {
+                let text = template.replace("KEY", &key);
+                assert!(from_str::<Value>(&text).unwrap_err().to_string().contains("reserved"), "{text}");
+                assert_eq!(
+                    repaired(text.as_bytes()),
+                    Some(template.replace("KEY", &format!("_{key}")).into())
+                );
+                assert!((0..=text.len()).all(|end| from_slice::<Value>(&text.as_bytes()[..end]).is_err()));
+            }
+        }
+    }
+
+    #[test]
+    fn strings_may_contain_anything() {
+        let value = json!([RAW_VALUE_KEY, json!({RAW_VALUE_KEY: "1"}).to_string(), "[".repeat(200)]);
+        assert_eq!(from_str::<Value>(&value.to_string()).unwrap(), value);
+        assert_eq!(repaired(value.to_string().as_bytes()), None);
+    }
+
+    #[test]
+    fn excess_depth_is_cut_off() {
+        let nested = |inner: &str| "[".repeat(STORED_DEPTH_MAX) + inner + &"]".repeat(STORED_DEPTH_MAX);
+        assert_eq!(repaired(nested("1],[2").as_bytes()), None);
+        let deep = nested(&format!("[[]],1,{}", json!({RAW_VALUE_KEY: "1"})));
+        assert_eq!(repaired(deep.as_bytes()), Some(nested("null,1,null").into()));
+    }
+
+    #[test]
+    fn a_computed_patch_cannot_contain_a_reserved_key() {
+        let patch = json!([{"op": "add", "path": "/a", "value": {RAW_VALUE_KEY: "1"}}]);
+        assert!(crate::patch::json(&json!({}), &patch).unwrap_err().message.contains("reserved"));
+    }
+}
