@@ -362,6 +362,11 @@ impl rows::Row {
     }
 }
 
+/// Whether an API set has this built-in resource in any Kubernetes version.
+pub(crate) fn is_builtin(apis: Apis, group: &str, plural: &str) -> bool {
+    apis.serves(group, plural) && rows::ROWS.iter().any(|row| row.group == group && row.plural == plural)
+}
+
 /// Key prefix of a resource in the store.
 pub fn prefix(group: &str, plural: &str) -> String {
     let group = if group.is_empty() { "core" } else { group };

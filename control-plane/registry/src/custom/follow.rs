@@ -17,7 +17,7 @@ use serde_json::Value;
 
 use super::{cleanup, names, rows::rows};
 use crate::{
-    Converter, Resource, clock,
+    Converter, Resource, catalog, clock,
     contract::{Event, EventKind, WatchOptions},
     limits, storage,
     strategy::{definition::CLEANUP, rules::text},
@@ -150,7 +150,11 @@ impl Follower {
         let is_changed = settled["status"] != definition["status"];
         let mut brief = settled.clone();
         take(&mut brief, &["spec", "versions"]);
-        let is_served = names::is_true(&settled, "Established");
+        // As upstream, a built-in resource shadows a CRD of the same name. Such a CRD must get no rows, or its
+        // deletion would remove the built-in objects and their cache.
+        let (group, plural) = (text(&brief, "/spec/group"), text(&brief, "/spec/names/plural"));
+        let is_served = names::is_true(&settled, "Established")
+            && !catalog::is_builtin(self.core.options.apis, group, plural);
         let before = self.known.remove(&name).filter(|known| meta::uid(&known.brief) == meta::uid(&brief));
         let converter = self.core.options.converters.get(&name).cloned().unwrap_or_default();
         let rows = match before {

@@ -15,7 +15,7 @@ use registry::{
 };
 use serde_json::{Value, json};
 
-use crate::support::{World, event, names, next, until, world};
+use crate::support::{World, at, event, names, next, until, world};
 
 pub fn definitions(name: &str) -> Target {
     Target::new(
@@ -72,6 +72,12 @@ impl World {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
         panic!("the definition was not established");
+    }
+
+    async fn undefine(&self, name: &str) {
+        let target = definitions(name);
+        self.registry.delete(&self.caller, &target, Value::Null, &WriteOptions::default()).await.unwrap();
+        until("the CRD to be removed", async || self.read(&target).await.is_err()).await;
     }
 }
 
@@ -390,4 +396,45 @@ async fn a_write_does_not_wait_for_other_definitions_if_its_schema_is_unchanged(
     let label = json!({"metadata": {"labels": {"a": "b"}}});
     world.merge(&definitions("boats.example.com"), label).await.unwrap();
     world.create_at(&boats("v1", ""), boat("a", json!({"sail": "gaff"}))).await.unwrap();
+}
+
+fn definition_of(plural: &str, group: &str, kind: &str) -> Value {
+    let mut definition = definition();
+    let annotations = json!({"api-approved.kubernetes.io": "unapproved, for a test"});
+    definition["metadata"] = json!({"name": format!("{plural}.{group}"), "annotations": annotations});
+    definition["spec"]["group"] = json!(group);
+    definition["spec"]["names"] = json!({"plural": plural, "kind": kind});
+    definition
+}
+
+#[tokio::test]
+async fn deleting_a_crd_named_like_a_built_in_resource_keeps_its_objects_and_watches() {
+    let world = world().await;
+    let lease = world.create("leases", json!({"metadata": {"name": "a"}})).await.unwrap();
+    let mut watch = world.watch("leases", WatchOptions::default()).await.unwrap();
+    let name = "leases.coordination.k8s.io";
+    world.establish(name, definition_of("leases", "coordination.k8s.io", "Lease")).await;
+    world.undefine(name).await;
+    // CRDs are processed in order, so the removal has taken effect once another CRD is established.
+    world.define().await;
+    assert_eq!(world.read(&at("leases", "a")).await.unwrap(), lease);
+    world.create("leases", json!({"metadata": {"name": "b"}})).await.unwrap();
+    while next(&mut watch).await.1 != "b" {}
+}
+
+#[tokio::test]
+async fn a_forged_accepted_name_does_not_claim_the_objects_of_another_resource() {
+    let world = world().await;
+    world.define().await;
+    world.create_at(&boats("v1", ""), boat("a", json!({"sail": "gaff"}))).await.unwrap();
+    // The plural conflicts with the short name of boats, so the server does not correct the forged name.
+    world.create_at(&definitions(""), definition_of("bo", "example.com", "Raft")).await.unwrap();
+    let status = json!({"acceptedNames": {"plural": "boats", "kind": "Raft"},
+        "conditions": [{"type": "Established", "status": "True"}]});
+    world
+        .merge(&definitions("bo.example.com").subresource("status"), json!({"status": status}))
+        .await
+        .unwrap();
+    world.undefine("bo.example.com").await;
+    world.read(&boats("v1", "a")).await.unwrap();
 }
