@@ -36,6 +36,9 @@ use crate::{
 /// up.
 pub type Claims = (BTreeMap<String, Result<Work, Failure>>, BTreeSet<String>);
 
+/// The log directories of each pod, by UID. The list is empty for a pod that has no logs.
+pub type LogDirs = BTreeMap<String, Vec<PathBuf>>;
+
 /// The machine that a node runs on.
 #[async_trait]
 pub trait Host: Send + Sync + 'static {
@@ -43,8 +46,8 @@ pub trait Host: Send + Sync + 'static {
     async fn facts(&self, options: &Options) -> Facts;
     /// Returns the static pod manifest directory, if the host supports static pods.
     fn manifests(&self, options: &Options) -> Option<ManifestDirectory>;
-    /// The UIDs of the pods that have files.
-    async fn pods_with_files(&self, options: &Options) -> Vec<String>;
+    /// Lists the pods that have a pod directory or logs.
+    async fn pods_with_files(&self, options: &Options) -> LogDirs;
     /// Loads a pod's resource allocation checkpoint, if any.
     fn load_record(&self, options: &Options, uid: &str) -> Option<Record>;
     /// Saves a pod's resource allocation checkpoint.
@@ -110,13 +113,24 @@ impl Host for Local {
         Some(ManifestDirectory::new(options.manifests_dir(), &options.node_name))
     }
 
-    async fn pods_with_files(&self, options: &Options) -> Vec<String> {
-        let mut uids = Vec::new();
-        let Ok(mut dirs) = tokio::fs::read_dir(options.pods_dir()).await else { return uids };
-        while let Ok(Some(entry)) = dirs.next_entry().await {
-            uids.push(entry.file_name().to_string_lossy().into_owned());
-        }
-        uids
+    async fn pods_with_files(&self, options: &Options) -> LogDirs {
+        let (pods_dir, log_root) = (options.pods_dir(), options.log_root());
+        let list = move || {
+            let entries = |dir: &Path| std::fs::read_dir(dir).into_iter().flatten().flatten();
+            let name = |entry: &std::fs::DirEntry| entry.file_name().to_string_lossy().into_owned();
+            let mut pods: LogDirs = entries(&pods_dir).map(|entry| (name(&entry), Vec::new())).collect();
+            // A pod that mounts `/var/log` can create any entry here, such as a symlink or `a_b_..`.
+            for entry in entries(&log_root).filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir()))
+            {
+                if let [_namespace, _name, uid] = name(&entry).split('_').collect::<Vec<_>>()[..]
+                    && !matches!(uid, "" | "." | "..")
+                {
+                    pods.entry(uid.to_owned()).or_default().push(entry.path());
+                }
+            }
+            pods
+        };
+        tokio::task::spawn_blocking(list).await.unwrap_or_default()
     }
 
     fn load_record(&self, options: &Options, uid: &str) -> Option<Record> {

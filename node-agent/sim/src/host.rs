@@ -14,7 +14,7 @@ use node_agent::{
     Options,
     cri::v1,
     gc::log_links::Link,
-    host::{Claims, Host, Local},
+    host::{Claims, Host, Local, LogDirs},
     manifest::ManifestDirectory,
     pod::{ConfigError, allocation::Record, hook, observed, start::Start},
     probe::{
@@ -55,11 +55,11 @@ impl Host for Machine {
         None
     }
 
-    async fn pods_with_files(&self, options: &Options) -> Vec<String> {
+    async fn pods_with_files(&self, options: &Options) -> LogDirs {
         if self.has_disk() {
             return Local.pods_with_files(options).await;
         }
-        self.with(|state, _| state.files.keys().cloned().collect())
+        self.with(|state, _| state.files.keys().map(|uid| (uid.clone(), Vec::new())).collect())
     }
 
     fn load_record(&self, _: &Options, uid: &str) -> Option<Record> {

@@ -46,15 +46,16 @@ pub async fn remove_all(shared: &Arc<Shared>, uid: &str, grace_s_max: i64) -> cr
     for container in &containers {
         shared.runtime.remove_container(&container.id).await?;
     }
-    for dir in &logs {
-        log_archive::keep(shared, dir).await;
-    }
     remove_files(shared, uid, logs).await;
     Ok(())
 }
 
-/// Unmounts and removes the directories of a pod that is no longer running.
-pub async fn remove_files(shared: &Arc<Shared>, uid: &str, mut dirs: Vec<PathBuf>) {
+/// Unmounts and removes the directory of a pod that is no longer running, and archives and removes its `logs`.
+pub async fn remove_files(shared: &Arc<Shared>, uid: &str, logs: Vec<PathBuf>) {
+    for dir in &logs {
+        log_archive::keep(shared, dir).await;
+    }
+    let mut dirs = logs;
     shared.release(uid);
     match effects::release_resources(shared, uid).await {
         Ok(()) => dirs.push(shared.options.pod_dir(uid)),

@@ -337,9 +337,9 @@ impl Supervisor {
     /// Removes the directories of pods that are in neither the API nor the runtime. Cleanup blocked by a
     /// missing storage driver is retried later.
     async fn remove_stray_dirs(&mut self, shutdown: &CancellationToken) {
-        let uids = self.shared.host.pods_with_files(&self.shared.options).await;
+        let pods = self.shared.host.pods_with_files(&self.shared.options).await;
         let known: HashSet<String> = self.pods.list().iter().map(|p| spec::uid(p).to_owned()).collect();
-        for uid in uids {
+        for (uid, logs) in pods {
             let is_known = known.contains(&uid)
                 || self.workers.contains_key(&uid)
                 || self.orphans.contains(&uid)
@@ -349,7 +349,7 @@ impl Supervisor {
             }
             let (shared, subject, shutdown) = (Arc::clone(&self.shared), uid.clone(), shutdown.clone());
             let removal = async move {
-                shutdown.run_until_cancelled(orphan::remove_files(&shared, &subject, Vec::new())).await;
+                shutdown.run_until_cancelled(orphan::remove_files(&shared, &subject, logs)).await;
             };
             self.spawn_cleanup(uid, removal);
         }

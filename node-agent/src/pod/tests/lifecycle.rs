@@ -270,6 +270,25 @@ async fn a_restarted_agent_adopts_running_pods() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn logs_are_removed_even_if_nothing_else_is_left_of_their_pod() {
+    let mut node = Node::start().await;
+    let pod = node.create(json!({"containers": [{"name": "web", "image": "web:1"}]})).await;
+    node.wait_for_pod("ready", is_ready).await;
+    node.stop_agent().await;
+    let logs = node.dir.path().join("logs/pods");
+    let foreign = ["lost+found", "a_b_", "a_b_.", "a_b_.."].map(|name| logs.join(name));
+    let leaked = logs.join("default_deleted_uid-0");
+    for dir in foreign.iter().chain([&leaked]) {
+        std::fs::create_dir_all(dir.join("web")).unwrap();
+    }
+    node.start_agent();
+    node.wait_until("the logs are gone", || !leaked.exists()).await;
+    tokio::time::sleep(limits::VOLUME_GC).await;
+    assert!(logs.join(format!("default_p_{}", crate::spec::uid(&pod))).exists());
+    assert!(foreign.iter().all(|dir| dir.exists()));
+}
+
+#[tokio::test(start_paused = true)]
 async fn probes_gate_readiness_and_restart_hung_containers() {
     let node = Node::start().await;
     node.runtime.script_exec("web", 1);
