@@ -167,12 +167,13 @@ impl Agent {
         let health = proxy::Health::default();
         let (outages, proxy_health) = (health.outages(), health.clone());
         let has_proxy = !options.disable.contains(&Component::ServiceProxy);
+        let (recorder, events) = Recorder::new(Client::new(objects.clone()), "service-proxy", &options.name);
         if has_proxy {
             let serving = health.clone().serve(options.name.clone(), informers.clone(), stop.clone());
             spawn(&mut parts, "the service proxy health server", serving);
+            // This task exits when the last recorder is dropped, and only proxies keep one.
+            spawn(&mut parts, "the service proxy event recorder", events.run(stop.clone()));
         }
-        let (recorder, events) = Recorder::new(Client::new(objects.clone()), "service-proxy", &options.name);
-        spawn(&mut parts, "the service proxy event recorder", events.run(stop.clone()));
         let remote_nodes = RemoteNodes::new(&options);
         let (remote, of, ending) = (remote_nodes.clone(), informers.clone(), stop.clone());
         let client = Client::new(objects.clone());

@@ -1,9 +1,9 @@
-//! `doctor`, `status`, `backup` and `down` on a cluster from `kontiki up`.
+//! `kontiki up`, and `doctor`, `status`, `backup` and `down` on its cluster.
 
 use std::fs;
 
 use anyhow::ensure;
-use harness::{Cluster, Need, missing, process::output};
+use harness::{Cluster, Need, missing, process::output, wait_for};
 
 #[test]
 fn a_local_cluster_is_diagnosed_and_only_its_own_files_are_deleted() -> anyhow::Result<()> {
@@ -31,4 +31,14 @@ fn a_local_cluster_is_diagnosed_and_only_its_own_files_are_deleted() -> anyhow::
     let left = output(std::process::Command::new("find").arg(&dir).args(["!", "-type", "d"]))?;
     ensure!(own.iter().all(|path| path.exists()) && left.lines().count() == own.len(), "{left}");
     Ok(())
+}
+
+#[test]
+fn a_node_without_the_service_proxy_runs_pods() -> anyhow::Result<()> {
+    if missing(&[Need::Root, Need::Kubectl]) {
+        return Ok(());
+    }
+    let cluster = Cluster::up_with(1, 1, &["--disable", "service-proxy"])?;
+    wait_for("the pod is created", || cluster.kubectl_line("run web --image kontiki-hello:1"))?;
+    cluster.kubectl_line("wait --for=condition=Ready --timeout=120s pod/web").map(drop)
 }
