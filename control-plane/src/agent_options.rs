@@ -352,6 +352,7 @@ impl Options {
         options.proxies =
             runtime::Proxies { http: self.http_proxy.clone(), https: self.https_proxy.clone(), exceptions };
         options.network.no_masquerade = self.cluster_cidr.iter().chain(self.service_cidr.iter()).collect();
+        options.network.service_cidrs = self.service_cidr.iter().collect();
         options.network.node_addresses = self.addresses();
         options.network.ingress_proxy = Some(network::IngressProxy {
             user: ingress::process::USER,

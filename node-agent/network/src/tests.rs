@@ -7,6 +7,7 @@
 
 mod affinity;
 mod clusterset;
+mod host_ports;
 mod isolation;
 mod service_cidrs;
 
@@ -130,6 +131,7 @@ impl Node {
         let mut options = pod::Options::new("test", state.path().into());
         options.node_addresses.clone_from(&peer.addresses);
         options.pod_cidrs.clone_from(&peer.pod_cidrs);
+        options.service_cidrs = ["10.96.0.0/16", "fd02::/112"].map(|cidr| cidr.parse().unwrap()).into();
         let network = PodNetwork::new(options).unwrap();
         let (pod, pod_addresses) = attach(&node, &network, "pod");
         Self { namespace: node, network, peer, pod, pod_addresses, _state: state }

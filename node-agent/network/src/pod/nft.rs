@@ -168,7 +168,12 @@ pub fn port_rules(options: &Options, id: &str, addresses: &[IpAddr], mappings: &
         nft.rule(&format!("localhost-source oifgroup {group} ip saddr 127.0.0.0/8 masquerade"));
     }
     for (suffix, hook) in [("in", "prerouting"), ("out", "output")] {
-        nft.reset_chain(&format!("{chain}-{suffix}"), &format!("nat hook {hook} priority -100"));
+        // Run after the service proxy (-100), so that node ports and load balancer addresses take precedence.
+        nft.reset_chain(&format!("{chain}-{suffix}"), &format!("nat hook {hook} priority -99"));
+        for cidr in &options.service_cidrs {
+            let (ip, cidr) = (Family::of(cidr.addr()).nft(), cidr.trunc());
+            nft.rule(&format!("{chain}-{suffix} {ip} daddr {cidr} return"));
+        }
         for mapping in mappings {
             for address in addresses {
                 if let Some(rule) = port_rule(mapping, *address) {
@@ -184,14 +189,17 @@ fn port_rule(mapping: &PortMapping, address: IpAddr) -> Option<String> {
     let name = Family::of(address).nft();
     let host = match mapping.host_ip {
         Some(host) if host.is_ipv4() != address.is_ipv4() => return None,
-        Some(host) if !host.is_unspecified() => format!("{name} daddr {host} "),
+        Some(host) if !host.is_unspecified() => format!("{name} daddr {host}"),
         // The kernel does not route packets from `::1` off the node.
-        _ if address.is_ipv6() => "ip6 daddr != ::1 fib daddr type local ".to_owned(),
-        _ => "meta nfproto ipv4 fib daddr type local ".to_owned(),
+        _ if address.is_ipv6() => "ip6 daddr != ::1".to_owned(),
+        _ => "meta nfproto ipv4".to_owned(),
     };
     let target = if address.is_ipv4() { format!("{address}") } else { format!("[{address}]") };
     let PortMapping { protocol, host_port, container_port, .. } = mapping;
-    Some(format!("{host}{protocol} dport {host_port} dnat {name} to {target}:{container_port}"))
+    // A pod can set any `hostIP`, including the address of another pod or machine.
+    Some(format!(
+        "{host} fib daddr type local {protocol} dport {host_port} dnat {name} to {target}:{container_port}"
+    ))
 }
 
 /// Removes a pod's host ports.

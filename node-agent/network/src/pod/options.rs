@@ -39,6 +39,9 @@ pub struct Options {
     /// Destinations exempt from masquerading, in addition to the pod CIDRs of this node and its peers.
     #[serde(default)]
     pub no_masquerade: Vec<IpNet>,
+    /// Host ports do not apply to these ranges, even where an address is local, as cluster DNS is.
+    #[serde(default)]
+    pub service_cidrs: Vec<IpNet>,
     /// If set, the ingress proxy's connections to pods use a dedicated source address.
     #[serde(default)]
     pub ingress_proxy: Option<crate::IngressProxy>,
@@ -76,6 +79,7 @@ impl Options {
             mtu: None,
             state_dir,
             no_masquerade: Vec::new(),
+            service_cidrs: Vec::new(),
             ingress_proxy: None,
             cni: Cni::default(),
         }

@@ -120,7 +120,8 @@ fn skeleton(text: &mut String, options: &Options, chains: usize) {
     };
     let (key, node_key) = (key(options.family()), NODE_KEY);
     // An address from a load balancer pool is assigned to a node interface, but must expose only its Service.
-    // Drop packets for other ports before host port DNAT.
+    // `guard` drops packets for other ports. `dispatch` translates any remaining packet, such as one for a
+    // port without endpoints, to its own destination, which makes the kernel skip the host port chains.
     let at_pool = format!("{ip} daddr @pool-addresses meta l4proto {{ tcp, udp, sctp }}");
     // Avoid `meta l4proto` here. In a set of ranges, nft 1.0.6 swaps its bytes in a way that new kernels
     // reject.
@@ -159,7 +160,7 @@ fn skeleton(text: &mut String, options: &Options, chains: usize) {
         text,
         "\tchain dispatch {{
 \t\t{key} vmap @services
-\t\t{ip} daddr @pool-addresses return
+\t\t{ip} daddr @pool-addresses dnat {ip} to {ip} daddr
 \t\t{node} {node_key} vmap @node-ports
 \t}}
 \tchain prerouting {{

@@ -1,0 +1,79 @@
+//! Tests that a host port receives only traffic that is addressed to its node.
+
+use std::{
+    net::{IpAddr, SocketAddr, TcpListener, TcpStream, UdpSocket},
+    sync::Arc,
+};
+
+use client::{Client, fake};
+use k8s_openapi::api::core::v1::Service;
+use serde_json::json;
+
+use super::{
+    DEADLINE, READ_TIMEOUT, attach, block_on, cluster, create_service, inside, round_trip, set_endpoint,
+    socket_in, wait_for,
+};
+use crate::{Family, address, pod::PortMapping, proxy::plan::service::ANNOUNCED};
+
+#[test]
+fn a_host_port_captures_neither_cluster_dns_nor_services_nor_other_pods() {
+    let Some((_router, [one, two, _three])) = cluster("kontiki-ports") else { return };
+    let objects = Arc::new(fake::Objects::new());
+    let (client, _proxy) = (Client::new(objects.clone()), one.proxy(&objects));
+    create_service(&client, "UDP");
+    let status = json!({"status": {
+        "loadBalancer": {"ingress": [{"ip": "192.168.1.240"}, {"ip": "fd00:1::240"}]},
+        "conditions": [{"type": ANNOUNCED, "status": "True", "reason": "", "message": "",
+            "lastTransitionTime": "2026-01-01T00:00:00Z"}]}});
+    let service = block_on(client.get::<Service>("default", "s")).unwrap();
+    block_on(client.send_merge(&service, "status", &status)).unwrap();
+    let (thief, thief_addresses) = attach(&one.namespace, &one.network, "thief");
+    for (family, addresses) in [
+        (Family::V4, ["192.168.1.1", "10.96.0.10", "10.96.0.5", "192.168.1.240"]),
+        (Family::V6, ["fd00:1::1", "fd02::a", "fd02::5", "fd00:1::240"]),
+    ] {
+        let [node, dns, service, pool] = addresses.map(|address| address.parse::<IpAddr>().unwrap());
+        let other_pod = two.pod_address(family);
+        // Map the ports after the proxy has loaded its rules: of chains with equal priority, the newest wins.
+        wait_for("the pool address", || one.table(family).contains(&pool.to_string()));
+        let ports =
+            [(None, 53), (None, 30053), (Some(dns), 53), (Some(service), 53), (Some(other_pod), 5353)];
+        let mappings = ["tcp", "udp"].map(|protocol| {
+            ports.map(|(host_ip, host_port)| PortMapping {
+                protocol: protocol.into(),
+                host_ip,
+                host_port,
+                container_port: 7,
+            })
+        });
+        let (dns_server, _listener) = inside(&one.namespace, || {
+            block_on(address::add(dns)).unwrap();
+            block_on(address::add(pool)).unwrap();
+            block_on(one.network.map_ports("thief", &thief_addresses, &mappings.concat())).unwrap();
+            (UdpSocket::bind((dns, 53)).unwrap(), TcpListener::bind((dns, 53)).unwrap())
+        });
+        dns_server.set_read_timeout(Some(READ_TIMEOUT)).unwrap();
+
+        // The Service has no endpoints yet.
+        let (sender, receiver) = (one.socket(family, 0), socket_in(&thief, family, 7));
+        for _ in 0..3 {
+            wait_for("a packet at the host port", || {
+                sender.send_to(b"p", (pool, 53)).unwrap();
+                sender.send_to(b"n", (node, 53)).unwrap();
+                let mut packet = [0];
+                receiver.recv(&mut packet).inspect(|_| assert_eq!(&packet, b"n")).is_ok()
+            });
+        }
+
+        set_endpoint(&client, other_pod);
+        let endpoint = two.socket(family, 5353);
+        for to in [(service, 53), (pool, 53), (node, 30053), (other_pod, 5353)] {
+            round_trip(&one.socket(family, 0), to.into(), &endpoint, 10);
+        }
+        for from in [&one.pod, &one.namespace] {
+            let dns = SocketAddr::new(dns, 53);
+            inside(from, || TcpStream::connect_timeout(&dns, DEADLINE)).unwrap();
+            round_trip(&socket_in(from, family, 0), dns, &dns_server, 10);
+        }
+    }
+}
