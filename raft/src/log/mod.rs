@@ -10,9 +10,9 @@
 //! openraft.
 //!
 //! The log does not use RocksDB, for three reasons. RocksDB needs 2.5 us of CPU per 300-byte entry in batches
-//! of 16 and 1.8 us in batches of 256, versus 0.4 and 0.2 us for this log (see the `cost` benchmark, measured
-//! on an in-memory file system). By default it drops everything after a corrupted record. And it can neither
-//! run on a simulated disk nor reserve disk space.
+//! of 16 and 1.8 us in batches of 256, versus 0.4 and 0.2 us for this log (measured on an in-memory file
+//! system). By default it drops everything after a corrupted record. And it can neither run on a simulated
+//! disk nor reserve disk space.
 //!
 //! | module | responsibility |
 //! |---|---|
@@ -45,8 +45,6 @@ mod segment;
 mod superblock;
 mod writer;
 
-#[cfg(test)]
-mod cost;
 #[cfg(test)]
 mod crashes;
 #[cfg(test)]

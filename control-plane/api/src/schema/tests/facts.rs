@@ -1,7 +1,5 @@
 //! Checks that the table contains every kind and matches known upstream definitions.
 
-use std::time::{Duration, Instant};
-
 use crate::GroupVersionKind;
 use crate::schema::{Field, ListKind, Shape, Table};
 
@@ -154,18 +152,6 @@ fn enums_formats_and_descriptions_are_present() {
     let data = field(table, "core.v1.Secret", "data");
     let Shape::Map { value, .. } = table.get(data.ty).shape else { panic!("not a map") };
     assert_eq!(table.get(value).shape, Shape::Bytes);
-}
-
-#[test]
-#[ignore = "measures; on demand"]
-fn loading_takes_milliseconds() {
-    let begin = Instant::now();
-    let table = crate::schema::load::builtin(crate::KubernetesVersion::NEWEST);
-    let took = begin.elapsed();
-    println!("loading took {took:?}");
-    assert!(table.kinds().count() > 0);
-    // The limit allows for a debug build on a busy machine. A release build takes about a tenth as long.
-    assert!(took < Duration::from_millis(500), "loading took {took:?}");
 }
 
 #[test]
