@@ -416,16 +416,6 @@ async fn hang_the_leaders_disk() -> (Duration, Duration) {
     (stepped_down, replaced)
 }
 
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "measures; on demand"]
-async fn how_long_a_slow_link_or_a_hung_disk_takes() {
-    let (read, write) = use_slow_links().await;
-    assert!(read.as_millis() < 2000 && write.as_millis() < 1000, "{read:?}, {write:?}");
-    // Allow one election timeout to detect the stall, one for the transfer, and an election if that fails.
-    let (stepped_down, replaced) = hang_the_leaders_disk().await;
-    assert!(stepped_down.as_millis() < 2500 && replaced.as_millis() < 3500, "{stepped_down:?}, {replaced:?}");
-}
-
 #[tokio::test]
 async fn a_member_without_threads_does_not_start_on_its_runtime_while_its_disk_hangs() {
     let directory = tempfile::tempdir().unwrap();
@@ -665,4 +655,23 @@ async fn unusable_keys_are_refused_at_start() {
     let tls = PeerTls { cert_pem: b"no certificate".to_vec(), ..support::our_keys() };
     let started = Node::start(options, support::journal(), Some(watch::channel(tls).1)).await;
     assert!(matches!(started.err(), Some(Error::Tls { .. })));
+}
+
+mod nightly {
+    mod timing {
+        use crate::{hang_the_leaders_disk, use_slow_links};
+
+        #[tokio::test(flavor = "multi_thread")]
+        async fn how_long_a_slow_link_or_a_hung_disk_takes() {
+            let (read, write) = use_slow_links().await;
+            println!("slow links: a read takes {read:?}, a write {write:?}");
+            assert!(read.as_millis() < 2000 && write.as_millis() < 1000);
+            // Allow one election timeout to detect the stall, one for the transfer, and an election if that fails.
+            let (stepped_down, replaced) = hang_the_leaders_disk().await;
+            println!(
+                "hung disk: the leader steps down after {stepped_down:?}, is replaced after {replaced:?}"
+            );
+            assert!(stepped_down.as_millis() < 2500 && replaced.as_millis() < 3500);
+        }
+    }
 }

@@ -206,9 +206,15 @@ async fn flood_with_frames() -> Duration {
     worst.max(slowest)
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "measures; on demand"]
-async fn how_long_a_put_takes_during_a_flood() {
-    let slowest = [flood_with_silence().await, flood_with_frames().await];
-    assert!(slowest.iter().all(|took| *took < Duration::from_secs(1)), "{slowest:?}");
+mod nightly {
+    mod timing {
+        use crate::flood::{Duration, flood_with_frames, flood_with_silence};
+
+        #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+        async fn how_long_a_put_takes_during_a_flood() {
+            let slowest = [flood_with_silence().await, flood_with_frames().await];
+            println!("the slowest puts during floods of idle connections and of frames: {slowest:?}");
+            assert!(slowest.iter().all(|took| *took < Duration::from_secs(1)));
+        }
+    }
 }

@@ -1,5 +1,5 @@
 // A browser test of an on-call scenario: Bob breaks things, Alice fixes them, and Vera has read-only access.
-// Started by src/scripts.rs.
+// Started by src/scripts/nightly.rs.
 import assert from "node:assert/strict";
 import { fileURLToPath } from "node:url";
 import { definitions, members } from "./clusterset.mjs";

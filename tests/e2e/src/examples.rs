@@ -46,21 +46,6 @@ fn a_scheduler_plugin_places_pods() -> anyhow::Result<()> {
 }
 
 #[test]
-fn a_plugin_in_python_works_over_grpc() -> anyhow::Result<()> {
-    // Debian's packages are installed for the system Python, which may not be first in PATH.
-    let python = || Command::new("/usr/bin/python3");
-    let imports = output(python().args(["-c", "import grpc, google.protobuf"]));
-    if imports.is_err() || program("protoc").is_none() {
-        skip("python3-grpcio, python3-protobuf or protoc");
-        return Ok(());
-    }
-    isolate()?;
-    let printed = output(python().arg(crate::source("../../examples/python_plugin.py")).arg(kontiki()?))?;
-    ensure!(printed.contains("counted 2 keys"), "{printed}");
-    Ok(())
-}
-
-#[test]
 fn an_ephemeral_cluster_prints_its_kubeconfig_and_leaves_nothing() -> anyhow::Result<()> {
     isolate()?;
     let dir = tempfile::tempdir()?;
@@ -81,4 +66,23 @@ fn an_ephemeral_cluster_prints_its_kubeconfig_and_leaves_nothing() -> anyhow::Re
     ensure!(String::from_utf8_lossy(&second.context("no file")??.stderr).contains("is not an empty file"));
     ensure!(std::fs::read_dir(dir.path())?.count() == 0, "something is left behind");
     Ok(())
+}
+
+mod nightly {
+    use super::*;
+
+    #[test]
+    fn a_plugin_in_python_works_over_grpc() -> anyhow::Result<()> {
+        // Debian's packages are installed for the system Python, which may not be first in PATH.
+        let python = || Command::new("/usr/bin/python3");
+        let imports = output(python().args(["-c", "import grpc, google.protobuf"]));
+        if imports.is_err() || program("protoc").is_none() {
+            skip("python3-grpcio, python3-protobuf or protoc");
+            return Ok(());
+        }
+        isolate()?;
+        let printed = output(python().arg(crate::source("../../examples/python_plugin.py")).arg(kontiki()?))?;
+        ensure!(printed.contains("counted 2 keys"), "{printed}");
+        Ok(())
+    }
 }

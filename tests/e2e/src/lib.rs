@@ -2,7 +2,7 @@
 //! area.
 //!
 //! The public modules also make up `kontiki-stress`, which runs them for longer with random seeds.
-//! `.config/nextest.toml` assigns each test to a tier.
+//! Only `make nightly` runs the tests in modules named `nightly`.
 
 pub mod cluster_faults;
 pub mod etcd;

@@ -6,7 +6,10 @@ mod language;
 mod library;
 mod policies;
 mod rules;
-mod specification;
+
+mod nightly {
+    mod upstream;
+}
 
 use kontiki_expressions::{Bindings, Budget, Environment, Expression, Type};
 use serde_json::Value as Json;

@@ -7,17 +7,6 @@ use harness::{Cluster, Need, missing, peer, process::output, program, share, wai
 
 use crate::source;
 
-#[test]
-fn client_libraries_complete_their_tours() -> anyhow::Result<()> {
-    if missing(&[Need::Root, Need::Kubectl]) {
-        return Ok(());
-    }
-    share(
-        &Cluster::up(1, 1)?,
-        &[("the Python client", python), ("the JavaScript client", javascript), ("client-go", go)],
-    )
-}
-
 /// Runs a command with `KUBECONFIG` set. Returns its stdout, or an error with its stderr.
 fn run(cluster: &Cluster, command: &mut Command) -> anyhow::Result<String> {
     let home = cluster.data_dir();
@@ -96,4 +85,19 @@ fn helm_installs_changes_and_removes_a_chart() -> anyhow::Result<()> {
         ensure!(left.trim().is_empty(), "{left}");
         Ok(())
     })
+}
+
+mod nightly {
+    use super::*;
+
+    #[test]
+    fn client_libraries_complete_their_tours() -> anyhow::Result<()> {
+        if missing(&[Need::Root, Need::Kubectl]) {
+            return Ok(());
+        }
+        share(
+            &Cluster::up(1, 1)?,
+            &[("the Python client", python), ("the JavaScript client", javascript), ("client-go", go)],
+        )
+    }
 }

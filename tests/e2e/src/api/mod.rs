@@ -12,5 +12,8 @@ mod network;
 mod past;
 mod registry;
 mod requests;
-mod software;
 mod story;
+
+mod nightly {
+    mod software;
+}

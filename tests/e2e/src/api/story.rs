@@ -53,15 +53,6 @@ fn a_node_runs_workloads_and_isolates_them() -> anyhow::Result<()> {
     share(&Cluster::up(1, 1)?, &[&OWN[..], &attacks::ON_NODES].concat())
 }
 
-/// Uses a dedicated cluster, because it measures the processes' memory and reads their logs.
-#[test]
-fn no_count_and_no_list_stops_the_cluster() -> anyhow::Result<()> {
-    if missing(&[Need::Root, Need::Kubectl]) {
-        return Ok(());
-    }
-    attacks::extremes::no_count_and_no_list_stops_the_cluster(&Cluster::up(1, 1)?)
-}
-
 fn a_workload_completes_its_lifecycle(cluster: &Cluster) -> anyhow::Result<()> {
     cluster.apply(HELLO)?;
     let pods = wait_for_ready(cluster, 3)?;
@@ -188,4 +179,17 @@ fn runs_under_the_restricted_standard(cluster: &Cluster) -> anyhow::Result<()> {
     let printed = cluster.kubectl(&["-n", "hello", "exec", name(&pods[0]), "--", "sh", "-c", script])?;
     ensure!(printed.starts_with("65534\n") && printed.contains("Hello from Kontiki"), "{printed}");
     Ok(())
+}
+
+mod nightly {
+    use super::*;
+
+    /// Uses a dedicated cluster, because it measures the processes' memory and reads their logs.
+    #[test]
+    fn no_count_and_no_list_stops_the_cluster() -> anyhow::Result<()> {
+        if missing(&[Need::Root, Need::Kubectl]) {
+            return Ok(());
+        }
+        attacks::extremes::no_count_and_no_list_stops_the_cluster(&Cluster::up(1, 1)?)
+    }
 }

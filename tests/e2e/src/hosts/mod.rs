@@ -2,9 +2,12 @@
 //! docs/operations.md describes.
 
 mod cable;
-mod clusterset;
 mod network;
 mod outages;
+
+mod nightly {
+    mod clusterset;
+}
 
 use std::{fs, time::Instant};
 

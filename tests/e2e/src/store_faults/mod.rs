@@ -16,7 +16,7 @@
 //! | [`teller`] | move money between accounts in transactions of two keys, read all of them | [`bank`] |
 //!
 //! A run fails as invalid if it had too little traffic before or after the fault, or if its [`coverage`]
-//! shows that the fault had no effect. `make test-all` runs each fault with a fixed seed;
+//! shows that the fault had no effect. The tests run each fault with a fixed seed;
 //! `cargo xtask faults --runs N --seed S` runs random faults.
 
 pub mod backups;

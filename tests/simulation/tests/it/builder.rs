@@ -155,7 +155,7 @@ fn a_missing_permission_is_named() {
     assert_fails(small().plugin(|| Unauthorized).try_run(create_map), "permissions", "secrets");
 }
 
-mod extended {
+mod nightly {
     use super::{
         Api, Client, Pod, PostParams, ReplicaSet, Result, Simulation, State, ensure, from_value, json,
     };

@@ -9,7 +9,7 @@ fn a_few_seeds_keep_the_invariants() {
     reports(BINARY, 56, 2);
 }
 
-mod extended {
+mod nightly {
     use super::{BINARY, reports, simulate};
 
     #[test]

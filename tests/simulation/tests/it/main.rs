@@ -1,5 +1,5 @@
 //! Checks that the invariants hold for fixed seeds, that seeds replay deterministically, and that each known
-//! bug is detected. Only `make test-all` runs the modules named `extended`.
+//! bug is detected.
 
 use std::process::Command;
 
@@ -9,15 +9,17 @@ use simulation_tests::Report;
 /// `$seeds` seeds in case code changes have altered the run.
 macro_rules! bugs {
     ($all:expr, $seeds:literal; $($name:ident: $bug:ident from $seed:literal $(with $flags:literal)?,)*) => {
-        $(#[test]
-        fn $name() {
-            print!("{}", crate::simulate(super::BINARY, concat!("--bug ", stringify!($bug), " --seeds ", $seeds, " --seed ", $seed $(, " ", $flags)?)));
-        })*
+        mod known_bugs {
+            $(#[test]
+            fn $name() {
+                print!("{}", crate::simulate(super::super::BINARY, concat!("--bug ", stringify!($bug), " --seeds ", $seeds, " --seed ", $seed $(, " ", $flags)?)));
+            })*
 
-        #[test]
-        fn every_bug_has_a_search() {
-            let all: Vec<String> = $all.iter().map(|bug| format!("{bug:?}")).collect();
-            assert_eq!(all, [$(stringify!($bug)),*]);
+            #[test]
+            fn every_bug_has_a_search() {
+                let all: Vec<String> = $all.iter().map(|bug| format!("{bug:?}")).collect();
+                assert_eq!(all, [$(stringify!($bug)),*]);
+            }
         }
     };
 }

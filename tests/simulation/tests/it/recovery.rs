@@ -14,7 +14,7 @@ fn two_old_servers_accept_no_write_after_a_restore() {
     simulate(BINARY, "--recovery --seeds 1 --in-order --operations join,join,backup,restore");
 }
 
-mod extended {
+mod nightly {
     use super::{BINARY, simulate};
 
     #[test]

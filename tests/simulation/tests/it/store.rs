@@ -31,7 +31,7 @@ fn the_same_seed_gives_the_same_trace() {
     check_replay(1);
 }
 
-mod extended {
+mod nightly {
     use super::{check_replay, check_seeds};
 
     #[test]

@@ -10,7 +10,7 @@ fn interrupted_moves_lose_no_write() {
     assert!(printed.contains("moved copies in use"), "{printed}");
 }
 
-mod extended {
+mod nightly {
     use super::{BINARY, simulate};
 
     #[test]

@@ -5,6 +5,7 @@ mod book;
 mod direction;
 mod errors;
 mod futures;
+mod ignored;
 mod lock;
 mod module_cycles;
 mod names;

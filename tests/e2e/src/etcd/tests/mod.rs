@@ -1,9 +1,12 @@
 //! Compatibility tests against etcd and its clients.
 
-mod differential;
 mod etcdctl;
 mod members;
-mod moving;
-mod python;
-#[cfg(feature = "etcd-client")]
-mod rust;
+
+mod nightly {
+    mod differential;
+    mod moving;
+    mod python;
+    #[cfg(feature = "etcd-client")]
+    mod rust;
+}

@@ -14,7 +14,7 @@ fn real_software_runs() -> anyhow::Result<()> {
     }
     let cluster = Cluster::up(1, 2)?;
     import_image(&cluster)?;
-    cluster.apply(include_str!("../../../../examples/hello.yaml"))?;
+    cluster.apply(include_str!("../../../../../examples/hello.yaml"))?;
     roll_out(&cluster, "hello", "deployment/hello")?;
     share(
         &cluster,
@@ -58,7 +58,7 @@ fn traefik(cluster: &Cluster) -> anyhow::Result<()> {
     if missing(&[Need::Peer(TRAEFIK)]) {
         return Ok(());
     }
-    cluster.apply(include_str!("../../software/traefik.yaml"))?;
+    cluster.apply(include_str!("../../../software/traefik.yaml"))?;
     roll_out(cluster, "traefik", "deployment/traefik")?;
     wait_for("the site answers at each address that Traefik has published", || {
         let ingress = cluster.get(&["-n", "hello", "ingress", "hello"])?;
@@ -85,7 +85,7 @@ fn patroni(cluster: &Cluster) -> anyhow::Result<()> {
             Ok(())
         })
     };
-    cluster.apply(include_str!("../../software/patroni.yaml"))?;
+    cluster.apply(include_str!("../../../software/patroni.yaml"))?;
     roll_out(cluster, "patroni", "statefulset/db")?;
     let create = "create table if not exists crew as select 'bengt' as name";
     wait_for("the leader takes a write through the Service", || sql("db-1", "db", create))?;
@@ -103,7 +103,7 @@ fn patroni(cluster: &Cluster) -> anyhow::Result<()> {
 }
 
 fn rsyslog(cluster: &Cluster) -> anyhow::Result<()> {
-    cluster.apply(include_str!("../../software/rsyslog.yaml"))?;
+    cluster.apply(include_str!("../../../software/rsyslog.yaml"))?;
     roll_out(cluster, "logging", "daemonset/rsyslog")?;
     let pods = |namespace: &str| -> anyhow::Result<Vec<(String, String)>> {
         let columns = "--output=custom-columns=:.metadata.name,:.spec.nodeName";

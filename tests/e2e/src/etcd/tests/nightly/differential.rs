@@ -18,7 +18,6 @@ async fn random_requests_match_etcd() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "the same with another seed: `make soak` tries many"]
 async fn random_requests_match_etcd_with_another_seed() {
     compare(2).await;
 }

@@ -1,14 +1,12 @@
-//! Runs each type of fault once.
+//! The faults and workloads for which `make test` has no time.
 
-use clap::ValueEnum as _;
-use harness::store_load::workload::Reads;
-
+use super::check;
 use crate::store_faults::{
     bank, cluster,
     contender::Guards,
     crashes::{self, Durability},
     fault::Fault,
-    full, isolated, locks, power, reads, run,
+    full, isolated, locks, power, reads,
 };
 
 /// The number of crashes in the crash-point test, and how many disk operations later each successive crash
@@ -17,33 +15,6 @@ const LIVES: (u32, usize) = (100, 1);
 /// The number of crashes in the power-loss test, and how many disk operations later each successive crash
 /// occurs.
 const LIVES_WITHOUT_POWER: (u32, usize) = (60, 7);
-
-fn check(fault: Fault) -> anyhow::Result<()> {
-    if let Some(missing) = fault.missing_requirement() {
-        test_support::skip(missing);
-        return Ok(());
-    }
-    let report = isolated(run::run(fault, 1, Reads::Linearizable))?;
-    println!("{fault:?}: {report:?}");
-    Ok(())
-}
-
-/// Verifies that the linearizability checker detects stale serializable reads from a partitioned member. This
-/// may take several seeds, because both of the member's clients can be blocked on writes and never read.
-#[test]
-fn stale_reads_are_noticed() -> anyhow::Result<()> {
-    if let Some(missing) = cluster::missing() {
-        test_support::skip(missing);
-        return Ok(());
-    }
-    for seed in 1..=20 {
-        if let Err(error) = isolated(run::run(Fault::CutFollower, seed, Reads::Serializable)) {
-            assert!(error.to_string().starts_with("S4"), "{error:#}");
-            return Ok(());
-        }
-    }
-    panic!("stale reads were taken for fresh ones")
-}
 
 /// A disk that is full of old revisions recovers without manual repair.
 #[test]
@@ -99,7 +70,6 @@ fn check_locks(fault: Fault, guards: Guards) -> anyhow::Result<()> {
 }
 
 #[test]
-#[ignore = "a similar fault is tested; `cargo xtask faults` covers this one"]
 fn locks_outlive_the_leader() -> anyhow::Result<()> {
     check_locks(Fault::KillLeader, Guards::Checked)
 }
@@ -126,14 +96,12 @@ fn transfers_survive_a_leader_crash() -> anyhow::Result<()> {
 }
 
 #[test]
-#[ignore = "a similar fault is tested; `cargo xtask faults` covers this one"]
 fn transfers_survive_a_partition() -> anyhow::Result<()> {
     check_bank(Fault::CutLeader)
 }
 
 /// Verifies that the lock checker detects unfenced writes from holders whose lease has expired.
 #[test]
-#[ignore = "slow, and the checkers have their own tests"]
 fn writes_without_a_lock_are_noticed() -> anyhow::Result<()> {
     if let Some(missing) = cluster::missing() {
         test_support::skip(missing);
@@ -145,30 +113,12 @@ fn writes_without_a_lock_are_noticed() -> anyhow::Result<()> {
     Ok(())
 }
 
-macro_rules! faults {
-    ($($(#[$attribute:meta])* $name:ident: $fault:ident,)*) => {
-        $($(#[$attribute])* #[test] fn $name() -> anyhow::Result<()> { check(Fault::$fault) })*
-
-        #[test]
-        fn every_class_is_exercised() {
-            let tried = [$(Fault::$fault),*];
-            assert!(Fault::value_variants().iter().all(|fault| tried.contains(fault)));
-        }
-    };
-}
-
 faults! {
-    the_leader_is_killed: KillLeader,
     a_follower_is_killed: KillFollower,
     a_majority_is_killed: KillMajority,
-    all_are_killed: KillAll,
-    all_lose_their_power: LosePower,
     all_are_started_again: RollingRestart,
     the_leader_stumbles: PauseLeaderShortly,
-    the_leader_is_paused: PauseLeader,
-    #[ignore = "takes ten election timeouts; `cargo xtask faults` covers it"]
     the_leader_is_paused_for_long: PauseLeaderLong,
-    the_leader_is_cut_off: CutLeader,
     a_follower_is_cut_off: CutFollower,
     the_leader_is_not_heard: MuteLeader,
     the_leader_does_not_hear: DeafenLeader,
@@ -180,48 +130,32 @@ faults! {
     a_followers_disk_hangs: HangingFollower,
     the_leaders_disk_hangs: HangingLeader,
     the_leaders_clock_jumps: JumpingClock,
-    #[ignore = "a similar fault is tested; `cargo xtask faults` covers this one"]
     a_followers_disk_is_full: FullFollower,
     the_leaders_disk_is_full: FullLeader,
-    #[ignore = "a similar fault is tested; `cargo xtask faults` covers this one"]
     all_disks_are_full: FullDisks,
-    #[ignore = "a similar fault is tested; `cargo xtask faults` covers this one"]
     the_leaders_links_are_slow: DelayedLeader,
     all_links_are_slow: DelayedLinks,
-    #[ignore = "a similar fault is tested; `cargo xtask faults` covers this one"]
     the_leaders_links_lose: LossyLeader,
     all_links_lose: LossyLinks,
-    #[ignore = "a similar fault is tested; `cargo xtask faults` covers this one"]
     the_leaders_links_are_narrow: NarrowLeader,
     the_leader_may_open_no_more_files: FewFiles,
     the_leader_gets_no_more_memory: LittleMemory,
     the_leaders_group_has_little_of_a_core: CpuQuota,
     the_leaders_group_gets_no_more_memory: MemoryQuota,
-    #[ignore = "a similar fault is tested; `cargo xtask faults` covers this one"]
     a_follower_is_replaced: ReplaceFollower,
-    the_leader_is_replaced: ReplaceLeader,
     a_follower_is_moved: MoveFollower,
     members_come_and_go: GrowAndShrink,
-    #[ignore = "a similar fault is tested; `cargo xtask faults` covers this one"]
     a_followers_log_is_flipped: FlipLogOfFollower,
     the_leaders_log_is_flipped: FlipLogOfLeader,
-    #[ignore = "a similar fault is tested; `cargo xtask faults` covers this one"]
     a_stopped_log_is_flipped: FlipLogOfStopped,
-    #[ignore = "a similar fault is tested; `cargo xtask faults` covers this one"]
     a_stopped_log_is_truncated: TruncateLogOfStopped,
-    #[ignore = "a similar fault is tested; `cargo xtask faults` covers this one"]
     a_stopped_log_lacks_a_segment: RemoveLogOfStopped,
     a_damaged_member_begins_anew: MendLogOfStopped,
     a_followers_table_is_flipped: FlipTableOfFollower,
-    #[ignore = "a similar fault is tested; `cargo xtask faults` covers this one"]
     the_leaders_table_is_flipped: FlipTableOfLeader,
     a_stopped_table_is_truncated: TruncateTableOfStopped,
-    #[ignore = "a similar fault is tested; `cargo xtask faults` covers this one"]
     a_stopped_table_is_lost: RemoveTableOfStopped,
-    #[ignore = "a similar fault is tested; `cargo xtask faults` covers this one"]
     a_stopped_manifest_is_lost: RemoveManifestOfStopped,
-    #[ignore = "a similar fault is tested; `cargo xtask faults` covers this one"]
     a_stopped_current_is_lost: RemoveCurrentOfStopped,
-    #[ignore = "a similar fault is tested; `cargo xtask faults` covers this one"]
     a_followers_manifest_is_lost: RemoveManifestOfFollower,
 }

@@ -1,8 +1,4 @@
-//! The conformance corpus of <https://github.com/google/cel-spec>, which is not part of this repository:
-//!
-//! ```text
-//! KONTIKI_CEL_SPEC=/path/to/cel-spec cargo test --release -p kontiki-expressions -- --ignored --nocapture cel_spec
-//! ```
+//! The conformance corpus of <https://github.com/google/cel-spec>, which `make nightly` downloads.
 //!
 //! Kubernetes always type-checks, and rejects mixed-type literals and protobuf messages, so some cases do not
 //! compile. Those are printed. Cases with variables or a container are skipped.
@@ -32,12 +28,12 @@ const DIFFERENT_IN_KUBERNETES: &[&str] = &[
 ];
 
 #[test]
-#[ignore = "needs a clone of cel-spec in KONTIKI_CEL_SPEC"]
 fn results_match_cel_spec() {
-    let clone = std::env::var_os("KONTIKI_CEL_SPEC").expect("KONTIKI_CEL_SPEC names a clone of cel-spec");
+    let clone = std::env::var_os("KONTIKI_PEERS").map(|peers| Path::new(&peers).join("../../cel-spec"));
+    let Some(clone) = clone.filter(|clone| clone.exists()) else { return test_support::skip("cel-spec") };
     let (mut agreed, mut refused, mut wrong) = (0, 0, Vec::new());
     for file in FILES.split(' ') {
-        let path = Path::new(&clone).join(format!("tests/simple/testdata/{file}.textproto"));
+        let path = clone.join(format!("tests/simple/testdata/{file}.textproto"));
         let corpus = Node::parse(&std::fs::read_to_string(path).expect("the corpus has the file"));
         for section in corpus.all("section") {
             for case in section.all("test") {

@@ -1,0 +1,155 @@
+//! One test for each script. The modules select the part of `make nightly`.
+
+use std::{env, process::Command};
+
+use anyhow::Context;
+use harness::{
+    Cluster,
+    Need::{Kubectl, Peer, Program, Root},
+    build_hello, isolate, kontiki, missing, peer, program,
+};
+
+use super::run;
+use crate::source;
+
+#[test]
+fn data_directories_of_all_releases_can_be_opened() -> anyhow::Result<()> {
+    if missing(&[Root, Kubectl]) {
+        return Ok(());
+    }
+    run(Command::new(source("release/data-directories.sh")).arg("check"))
+}
+
+#[test]
+fn logs_are_forwarded_to_an_otlp_collector_and_to_opensearch() -> anyhow::Result<()> {
+    if missing(&[
+        Root,
+        Kubectl,
+        Program("jq"),
+        Program("curl"),
+        Program("rotel-agent"),
+        Peer("opensearch/bin"),
+    ]) {
+        return Ok(());
+    }
+    isolate()?;
+    // OpenSearch refuses to run as root, and other users may be unable to enter the target directory.
+    let prefix = "/var/log/opensearch-installation";
+    run(Command::new("mount").args(["--bind", "--mkdir"]).args(peer("opensearch")).arg(prefix))?;
+    run(Command::new(source("monitoring/forwarding.sh"))
+        .env("ROTEL", program("rotel-agent").context("rotel is not installed")?)
+        .env("OPENSEARCH", format!("{prefix}/bin/opensearch"))
+        .env("JAVA_HOME", format!("{prefix}/lib/jvm")))
+}
+
+mod lifecycle {
+    use super::*;
+
+    /// This test is a shell script, so that it runs commands the way the documentation shows them. The
+    /// script downloads Debian and then creates its own Linux namespaces.
+    #[test]
+    fn a_cluster_is_installed_upgraded_repaired_restored_and_removed() -> anyhow::Result<()> {
+        if missing(&[Root, Kubectl, Program("mmdebstrap"), Program("weed")]) {
+            return Ok(());
+        }
+        run(&mut Command::new(source("machines/life.sh")))
+    }
+}
+
+mod disaster_recovery {
+    use super::*;
+
+    #[test]
+    fn the_disaster_recovery_page_recovers_from_every_symptom() -> anyhow::Result<()> {
+        if missing(&[Root, Kubectl, Program("mmdebstrap"), Program("cc")]) {
+            return Ok(());
+        }
+        run(Command::new(source("machines/recovery.sh")).env_remove("SEED"))
+    }
+}
+
+mod volume_recovery {
+    use super::*;
+
+    #[test]
+    fn postgresql_survives_a_move_and_the_loss_of_one_and_of_all_machines() -> anyhow::Result<()> {
+        if missing(&[Root, Kubectl, Program("mmdebstrap"), Program("weed")]) {
+            return Ok(());
+        }
+        run(&mut Command::new(source("machines/volumes.sh")))
+    }
+}
+
+mod container {
+    use super::*;
+
+    #[test]
+    fn the_container_image_runs_a_cluster_that_survives_restarts() -> anyhow::Result<()> {
+        if missing(&[Root, Kubectl, Program("mmdebstrap"), Program("podman")]) {
+            return Ok(());
+        }
+        run(&mut Command::new(source("release/container.sh")))
+    }
+}
+
+mod kubelet {
+    use super::*;
+
+    #[test]
+    fn pods_run_as_on_a_kubelet_with_containerd_and_runc() -> anyhow::Result<()> {
+        if missing(&[Root, Program("cc"), Program("kubelet"), Peer("containerd"), Peer("usr/sbin/runc")]) {
+            return Ok(());
+        }
+        run(&mut Command::new(source("differential/run.py")))
+    }
+}
+
+mod console {
+    use super::*;
+
+    /// Saves a screenshot of every view to the directory named by `SHOTS`.
+    #[test]
+    fn the_console_passes_its_checks_and_its_story_in_a_browser() -> anyhow::Result<()> {
+        if missing(&[Root, Kubectl, Program("chromium"), Program("node"), Program("npm")]) {
+            return Ok(());
+        }
+        let mut cluster = Cluster::new(&kontiki()?, &env::temp_dir())?;
+        let (web, pages) = (source("../../control-plane/console/web"), cluster.dir().join("pages"));
+        // This installs Playwright and the other tools, so it needs the machine's network.
+        run(Command::new(web.join("build.sh")).arg(&pages))?;
+        for script in ["check", "test"] {
+            run(Command::new("npm").args(["run", "--silent", script]).current_dir(&web))?;
+        }
+        isolate()?;
+        // `make` embeds the console pages in the binary. A plain Cargo build serves them from a directory.
+        let pages = env::var_os("KONTIKI_CONSOLE_FILES").is_none().then_some(("KONTIKI_CONSOLE_DIR", &pages));
+        let image = build_hello(cluster.binary(), cluster.dir(), 1)?;
+        run(cluster
+            .command(&["up", "--servers", "3", "--agents", "2"])
+            .arg("--image")
+            .arg(image)
+            .envs(pages))?;
+        let story = run(Command::new("node")
+            .arg(source("console/story.mjs"))
+            .env("WORKDIR", cluster.dir())
+            .envs(pages));
+        cluster.keep_dir(story.is_err());
+        story.map_err(|error| {
+            error.context(format!("logs and screenshots are in {}", cluster.dir().display()))
+        })
+    }
+}
+
+mod upstream {
+    use super::*;
+
+    #[test]
+    fn the_kubernetes_mixin_rules_have_data_and_alert() -> anyhow::Result<()> {
+        const RULES: &str = "kube-prometheus/manifests/kubernetesControlPlane-prometheusRule.yaml";
+        if missing(&[Root, Kubectl, Program("jq"), Program("prometheus"), Peer(RULES)]) {
+            return Ok(());
+        }
+        isolate()?;
+        run(Command::new(source("monitoring/mixin.sh")).args(peer(RULES)))
+    }
+}
