@@ -17,7 +17,7 @@ pub(super) fn election_timeout_and_lease(options: &Options) -> (u64, u64) {
 
 pub(super) fn configuration(options: &Options) -> Result<Config, Error> {
     let (election_timeout_min, election_timeout_max) = election_timeout_and_lease(options);
-    // openraft times out a heartbeat when the next one is due. If the network round trip exceeded the
+    // A heartbeat times out when the next one is due. If the network round trip exceeded the
     // interval, no heartbeat would be acknowledged and an idle leader would lose its lease. openraft
     // therefore gets a long interval, and `Leadership::heartbeat` triggers additional heartbeats in between.
     let heartbeat_interval = (election_timeout_max / 2).min(election_timeout_min.saturating_sub(1));

@@ -21,9 +21,9 @@ use crate::Result;
 #[global_allocator]
 static ALLOCATOR: System = System;
 
-/// Log targets that escape Kontiki's filter because they log outside openraft's tasks: when a server is
-/// dropped and when a replication stream ends.
-const UNFILTERED: [&str; 2] = ["openraft::core::tick", "openraft::replication::stream_state"];
+/// Log targets that escape Kontiki's filter because they log outside openraft's tasks: when a replication
+/// stream ends.
+const UNFILTERED: [&str; 1] = ["openraft::replication::stream_state"];
 
 /// The number of `INFO` and `WARN` events per log target.
 static TARGETS: Mutex<BTreeMap<&str, usize>> = Mutex::new(BTreeMap::new());

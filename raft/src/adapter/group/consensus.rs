@@ -27,7 +27,7 @@ pub(crate) struct Consensus {
     pub(in crate::adapter) raft: Raft<Types, Machine>,
     pub(in crate::adapter) log_filter: LogFilter,
     pub(super) metrics: WatchReceiverOf<Types, RaftMetrics<Types>>,
-    /// The part of the metrics that does not change with each entry: vote, leader, membership.
+    /// The part of the metrics that is independent of the log: vote, leader, membership.
     pub(super) server_metrics: WatchReceiverOf<Types, RaftServerMetrics<Types>>,
     pub(super) failure: StorageFailure,
     /// How long a member may be unresponsive before it is considered unreachable. Equals the maximum election
@@ -47,8 +47,7 @@ impl Consensus {
 
     /// Waits until openraft stops and returns the reason. Cancel-safe.
     pub(crate) async fn ended(&self) -> Error {
-        // The server metrics channel closes when openraft stops. Watching the full metrics would wake this
-        // task on every entry.
+        // The server metrics channel closes when openraft stops. The full metrics change more often.
         let mut server_metrics = self.server_metrics.clone();
         while server_metrics.changed().await.is_ok() {}
         match &self.metrics.borrow_watched().running_state {

@@ -31,6 +31,7 @@ pub(crate) struct Leadership {
 /// A subscription to leadership and membership changes.
 pub(crate) struct Changes {
     server_metrics: WatchReceiverOf<Types, RaftServerMetrics<Types>>,
+    reported: Option<RaftServerMetrics<Types>>,
     in_contact: watch::Receiver<bool>,
 }
 
@@ -38,9 +39,20 @@ impl Changes {
     /// Waits until the leader or the membership may have changed. Fails if the group has stopped.
     /// Cancel-safe.
     pub(crate) async fn next(&mut self) -> Result<(), Error> {
-        tokio::select! {
-            changed = self.server_metrics.changed() => changed.map_err(|_| Error::Stopped),
-            changed = self.in_contact.changed() => changed.map_err(|_| Error::Stopped),
+        loop {
+            tokio::select! {
+                changed = self.server_metrics.changed() => changed.map_err(|_| Error::Stopped)?,
+                changed = self.in_contact.changed() => return changed.map_err(|_| Error::Stopped),
+            }
+            // On a follower, the time of the last contact changes with every append.
+            let now = Some(RaftServerMetrics {
+                last_leader_contact: None,
+                ..self.server_metrics.borrow_watched().clone()
+            });
+            if self.reported != now {
+                self.reported = now;
+                return Ok(());
+            }
         }
     }
 }
@@ -66,6 +78,7 @@ impl Leadership {
     pub(crate) fn changes(&self) -> Changes {
         Changes {
             server_metrics: self.consensus.server_metrics.clone(),
+            reported: None,
             in_contact: self.contact.subscribe(),
         }
     }
@@ -127,11 +140,7 @@ impl Leadership {
     pub(crate) async fn without_ticks(&self, wait: impl Future<Output = ()>) {
         self.consensus.raft.runtime_config().tick(false);
         wait.await;
-        // If this member has given up leadership because of a disk stall, leave the timer stopped.
-        // `step_back_in` restarts it.
-        if !self.is_aside() {
-            self.consensus.raft.runtime_config().tick(true);
-        }
+        self.consensus.raft.runtime_config().tick(true);
     }
 
     /// Transfers leadership to the voter `to` and waits until it is the leader.
@@ -207,10 +216,6 @@ impl Leadership {
         let config = self.consensus.raft.runtime_config();
         config.elect(false);
         config.heartbeat(false);
-        // Stop openraft's timer ticks, which only drive heartbeats. While openraft's core task
-        // is blocked on the disk, ticks would fill a queue that the task itself must write to when it
-        // resumes.
-        config.tick(false);
         // Use a timeout because the core may also be blocked on the stalled disk.
         if tokio::time::timeout(limits::HAND_OVER_MAX, self.offer()).await.is_err() {
             tracing::info!("could not start a leadership transfer; the other members will hold an election");
@@ -222,7 +227,6 @@ impl Leadership {
         let config = self.consensus.raft.runtime_config();
         config.elect(true);
         config.heartbeat(true);
-        config.tick(true);
         self.aside.store(false, Ordering::Relaxed);
     }
 }

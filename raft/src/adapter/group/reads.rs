@@ -45,7 +45,7 @@ impl Reads {
         if let Ok(index) = tokio::time::timeout(self.round_trip_max, &mut by_heartbeats).await {
             return index.map(Outcome::ReadIndex);
         }
-        // openraft times out a heartbeat when the next one is due. If the round trip takes longer than that,
+        // A heartbeat times out when the next one is due. If the round trip takes longer than that,
         // heartbeats never confirm the leadership, so fall back to committing a no-op entry, unless the log's
         // disk is full.
         if *self.log_full.borrow() {

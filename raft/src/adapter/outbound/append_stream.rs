@@ -2,7 +2,8 @@
 //! earlier ones.
 
 use std::sync::Arc;
-use std::time::Instant;
+use std::task::Poll;
+use std::time::{Duration, Instant};
 
 use futures::stream::BoxStream;
 use futures::{Stream, StreamExt};
@@ -26,6 +27,23 @@ use crate::network::{CallError, Lane};
 type BoxFuture<'s, T> = futures::future::BoxFuture<'s, T>;
 
 impl Connection {
+    /// Sends a heartbeat. openraft sends the next one only after this returns, so without a timeout, one slow
+    /// response would make the follower start an election.
+    async fn heartbeat<S>(&self, input: S, within: Duration) -> Result<Option<AppendResult<Types>>, RpcError>
+    where
+        S: Stream<Item = AppendEntriesRequest<Types>> + Send + Unpin + 'static,
+    {
+        let reply = async {
+            let mut responses = self.open_stream(input).await?;
+            let reply = responses.next(self).await.transpose()?;
+            // Read the end of the stream, because dropping it earlier would reset it.
+            responses.next(self).await;
+            Ok(reply)
+        };
+        let reply = tokio::time::timeout(within, reply).await;
+        reply.unwrap_or_else(|_| Err(self.timeout(RPCTypes::AppendEntries, within)))
+    }
+
     async fn open_stream<S>(&self, input: S) -> Result<AppendResponses, RpcError>
     where
         S: Stream<Item = AppendEntriesRequest<Types>> + Send + Unpin + 'static,
@@ -38,11 +56,7 @@ impl Connection {
             Lane::Log => self.lagging.register_stream(self.target),
             Lane::Heartbeat | Lane::Snapshot | Lane::Forward => CancellationToken::new(),
         };
-        // End openraft's request stream (`input`) when the response stream is dropped. The transport holds on
-        // to the request stream until it ends, and the request stream may hold openraft's log reader.
-        let over = too_far_behind.child_token();
-        let input = input.take_until(over.clone().cancelled_owned());
-        let over = over.drop_guard();
+        let (requests, input) = Requests::new(input, too_far_behind.child_token());
         let round_trip = (self.lane == Lane::Heartbeat).then(|| RoundTrip::new(self.peer_metrics.clone()));
         let (begun, peer_metrics) = (round_trip.clone(), self.peer_metrics.clone());
         #[cfg(feature = "known-bugs")]
@@ -75,8 +89,33 @@ impl Connection {
             round_trip,
             #[cfg(feature = "known-bugs")]
             overcounted,
-            _over: over,
+            _requests: requests,
         })
+    }
+}
+
+/// Owns openraft's request stream while the transport reads from it.
+///
+/// The transport stops polling while the peer's flow control window is full. The stream may hold openraft's
+/// log reader at that point, which blocks purging and every later command, so we must be able to drop it.
+struct Requests {
+    _stream: Arc<dyn Send + Sync>,
+    _wake_reader: DropGuard,
+}
+
+impl Requests {
+    /// Also returns the transport's side, which ends when the owner is dropped or `end` is canceled.
+    fn new<S>(stream: S, end: CancellationToken) -> (Self, impl Stream<Item = S::Item>)
+    where
+        S: Stream + Send + Unpin + 'static,
+    {
+        let stream = Arc::new(Mutex::new(stream));
+        let weak = Arc::downgrade(&stream);
+        let reader = futures::stream::poll_fn(move |context| {
+            weak.upgrade().map_or(Poll::Ready(None), |stream| stream.lock().poll_next_unpin(context))
+        });
+        let reader = reader.take_until(end.clone().cancelled_owned());
+        (Self { _stream: stream, _wake_reader: end.drop_guard() }, reader)
     }
 }
 
@@ -113,7 +152,7 @@ struct AppendResponses {
     #[cfg(feature = "known-bugs")]
     overcounted: super::overcounted_acks::Stream,
     /// Ends the corresponding stream of AppendEntries requests on drop.
-    _over: DropGuard,
+    _requests: Requests,
 }
 
 impl AppendResponses {
@@ -164,7 +203,7 @@ impl NetStreamAppend<Types> for Connection {
     fn stream_append<'s, S>(
         &'s mut self,
         input: S,
-        _option: RPCOption,
+        option: RPCOption,
     ) -> BoxFuture<'s, Result<BoxStream<'s, Result<AppendResult<Types>, RpcError>>, RpcError>>
     where
         S: Stream<Item = AppendEntriesRequest<Types>> + OptionalSend + Unpin + 'static,
@@ -175,6 +214,11 @@ impl NetStreamAppend<Types> for Connection {
             let mut input = input;
             let Some(first) = input.next().await else { return Ok(futures::stream::empty().boxed()) };
             let input = futures::stream::iter([first]).chain(input);
+            if self.lane == Lane::Heartbeat {
+                let reply = self.heartbeat(input, option.hard_ttl()).await;
+                let reply = reply.inspect_err(|_| self.peer_metrics.failed())?;
+                return Ok(futures::stream::iter(reply.map(Ok)).boxed());
+            }
             let responses = self.open_stream(input).await.inspect_err(|_| self.peer_metrics.failed())?;
             let connection = &*self;
             let responses = futures::stream::unfold(Some(responses), move |state| async move {
@@ -189,5 +233,20 @@ impl NetStreamAppend<Types> for Connection {
             });
             Ok(responses.boxed())
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn requests_are_dropped_even_if_the_transport_does_not_poll_them() {
+        let (sender, stream) = futures::channel::mpsc::channel::<()>(1);
+        let (requests, reader) = Requests::new(stream, CancellationToken::new());
+        assert!(!sender.is_closed());
+        drop(requests);
+        assert!(sender.is_closed());
+        assert_eq!(reader.count().await, 0);
     }
 }
