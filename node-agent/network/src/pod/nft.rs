@@ -168,8 +168,8 @@ pub fn port_rules(options: &Options, id: &str, addresses: &[IpAddr], mappings: &
         nft.rule(&format!("localhost-source oifgroup {group} ip saddr 127.0.0.0/8 masquerade"));
     }
     for (suffix, hook) in [("in", "prerouting"), ("out", "output")] {
-        // Run after the service proxy (-100), so that node ports and load balancer addresses take precedence.
-        nft.reset_chain(&format!("{chain}-{suffix}"), &format!("nat hook {hook} priority -99"));
+        // Run after the service proxy (-101), so that node ports and load balancer addresses take precedence.
+        nft.reset_chain(&format!("{chain}-{suffix}"), &format!("nat hook {hook} priority -100"));
         for cidr in &options.service_cidrs {
             let (ip, cidr) = (Family::of(cidr.addr()).nft(), cidr.trunc());
             nft.rule(&format!("{chain}-{suffix} {ip} daddr {cidr} return"));

@@ -164,11 +164,11 @@ fn skeleton(text: &mut String, options: &Options, chains: usize) {
 \t\t{node} {node_key} vmap @node-ports
 \t}}
 \tchain prerouting {{
-\t\ttype nat hook prerouting priority dstnat; policy accept;
+\t\ttype nat hook prerouting priority -101; policy accept;
 \t\tjump dispatch
 \t}}
 \tchain output {{
-\t\ttype nat hook output priority -100; policy accept;
+\t\ttype nat hook output priority -101; policy accept;
 \t\tjump dispatch
 \t}}
 \tchain postrouting {{
