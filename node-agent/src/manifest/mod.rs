@@ -15,7 +15,6 @@ use std::{
 };
 
 use k8s_openapi::api::core::v1::{Pod, Toleration};
-use serde_json::Value;
 use tracing::warn;
 
 use crate::{limits, references, spec};
@@ -116,7 +115,8 @@ fn read(path: &Path) -> Result<Vec<u8>, Error> {
 /// Parses a JSON or YAML manifest into a static pod for `node`.
 fn pod(manifest: &[u8], source: &str, node: &str) -> Result<Pod, Error> {
     let options = serde_saphyr::options! { strict_booleans: false, legacy_octal_numbers: true };
-    let value: Value = serde_saphyr::from_slice_with_options(manifest, options).map_err(Box::new)?;
+    let api::schema::Tree(value) =
+        serde_saphyr::from_slice_with_options(manifest, options).map_err(Box::new)?;
     if value["kind"] != "Pod" || value["apiVersion"] != "v1" {
         return Err(Error::Kind);
     }

@@ -152,7 +152,9 @@ pub fn documents(file: &Path) -> Result<Vec<Value>, Box<dyn std::error::Error + 
             max_documents: limits::OBJECTS_MAX,
         },
     };
-    serde_saphyr::from_multiple_with_options(&text, options).map_err(|why| why.to_string().into())
+    let documents =
+        serde_saphyr::from_multiple_with_options(&text, options).map_err(|why| why.to_string())?;
+    Ok(documents.into_iter().map(|api::schema::Tree(document)| document).collect())
 }
 
 fn objects(file: &Path) -> Result<Vec<Value>, Error> {
@@ -196,6 +198,13 @@ fn problem(path: &Path, why: impl std::fmt::Display) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_document_nested_in_a_string_is_rejected() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        fs::write(&file, "$serde_json::private::RawValue: '{}'").unwrap();
+        assert!(objects(file.path()).unwrap_err().to_string().contains("reserved"));
+    }
 
     #[test]
     fn empty_or_unreadable_entries_are_reported_and_skipped() {
