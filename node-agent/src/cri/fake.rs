@@ -37,7 +37,10 @@ struct State {
     execs: BTreeMap<String, i32>,
     refuse: BTreeMap<&'static str, (u32, Error)>,
     calls: Vec<String>,
+    hook: Option<Hook>,
 }
+
+type Hook = Box<dyn Fn(&str) + Send>;
 
 #[derive(Clone)]
 struct Sandbox {
@@ -90,6 +93,11 @@ impl Fake {
         self.state.lock().refuse.insert(call, (times, error));
     }
 
+    /// Calls `hook` with the name of each mutating call, before the call takes effect.
+    pub fn before_each_change(&self, hook: impl Fn(&str) + Send + 'static) {
+        self.state.lock().hook = Some(Box::new(hook));
+    }
+
     /// Returns the mutating calls so far, each with the name of its target.
     pub fn calls(&self) -> Vec<String> {
         self.state.lock().calls.clone()
@@ -128,6 +136,9 @@ impl Fake {
 
     fn begin(&self, call: &'static str, subject: &str) -> Result<()> {
         let mut state = self.state.lock();
+        if let Some(hook) = &state.hook {
+            hook(call);
+        }
         state.calls.push(format!("{call} {subject}"));
         if let Some((times, error)) = state.refuse.get_mut(call)
             && *times > 0

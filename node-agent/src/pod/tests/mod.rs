@@ -1,6 +1,7 @@
 //! Pod lifecycle tests with an in-memory runtime, an in-memory API and paused time.
 
 mod certificates;
+mod crash;
 mod lifecycle;
 mod plan;
 mod resize;
@@ -20,6 +21,7 @@ use serde_json::{Value, json};
 use tokio::sync::{Semaphore, mpsc, watch};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
+use self::crash::fuse::Fuse;
 use crate::{
     Options,
     cpu::{Cpus, topology::Topology},
@@ -58,6 +60,7 @@ struct Node {
     isolated: Isolated,
     measurements: Measurements,
     probe_pauses: crate::probe::Pauses,
+    fuse: Option<Arc<Fuse>>,
 }
 
 /// The network isolation calls so far: pod name, pod IPs, and the containers running at the time.
@@ -65,6 +68,10 @@ type Isolated = Arc<Mutex<Vec<(String, Vec<String>, Vec<String>)>>>;
 
 impl Node {
     async fn start() -> Self {
+        Self::start_with(None).await
+    }
+
+    async fn start_with(fuse: Option<Arc<Fuse>>) -> Self {
         let set_back = Arc::<Mutex<Duration>>::default();
         let clock = Clock::SetBack(Box::new(Clock::tokio()), set_back.clone());
         let objects = fake::Objects::new();
@@ -84,6 +91,7 @@ impl Node {
             client,
             clock,
             set_back,
+            fuse,
         };
         node.start_agent();
         node
@@ -102,7 +110,7 @@ impl Node {
             resolv_conf: self.dir.path().join("resolv.conf"),
             ..Options::default()
         };
-        let shared = Arc::new(Shared {
+        let mut shared = Shared {
             devices: device::Plugins::load(&options).0,
             dra: dra::Drivers::load(&options),
             cpus: Cpus::load(&options, Topology(Vec::new())).unwrap(),
@@ -137,12 +145,20 @@ impl Node {
             probes: Arc::new(Semaphore::new(limits::PROBES_AT_ONCE_MAX)),
             facts: Facts { cgroup_v2: true, ..Facts::default() },
             node: RwLock::new(status::Node { ips: vec!["192.0.2.1".into()], runtime: "fake".into() }),
-        });
+        };
+        if let Some(fuse) = &self.fuse {
+            fuse.install(self, &mut shared, &shutdown);
+        }
+        let shared = Arc::new(shared);
         let pods = informers.select::<Pod>(Selection::of_fields("spec.nodeName=n1"));
         let tasks = TaskTracker::new();
         tasks.spawn(writer.run(shutdown.clone()));
         tasks.spawn(progress_writer.run(shutdown.clone()));
-        tasks.spawn(reporter.run(self.client.clone(), shutdown.clone()));
+        tasks.spawn(reporter.run(shared.client.clone(), shutdown.clone()));
+        if self.fuse.is_some() {
+            std::fs::create_dir_all(shared.options.log_links_dir()).unwrap();
+            tasks.spawn(crate::gc::logs::run(shared.clone(), pods.clone(), shutdown.clone()));
+        }
         let (orders, order_receiver) = mpsc::channel(limits::ORDERS_MAX);
         self.orders = Some(orders);
         tasks.spawn(Supervisor::new(shared, pods, order_receiver).run(shutdown.clone()));
