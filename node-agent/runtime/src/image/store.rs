@@ -139,8 +139,6 @@ impl Store {
             let record = files::read_json::<LayerRecord>(&path);
             let complete = record.is_ok_and(|record| record.unflushed_in.is_none_or(|other| other == boot));
             if !complete {
-                files::remove_all(&path)?;
-                files::remove_all(&path.with_extension(""))?;
                 lost.extend(path.file_stem().map(|name| name.to_string_lossy().into_owned()));
             }
         }
@@ -149,7 +147,11 @@ impl Store {
         }
         let mut catalogue = self.catalogue.lock();
         catalogue.retain(|_, image| !image.layers.iter().any(|layer| lost.contains(layer)));
-        self.save(&catalogue)
+        // Remove the records last. If this is interrupted, only they show that the images are unusable. The
+        // directories go first, because saving the catalog needs free space.
+        lost.iter().try_for_each(|name| files::remove_all(&directory.join(name)))?;
+        self.save(&catalogue)?;
+        lost.iter().try_for_each(|name| files::remove_all(&directory.join(format!("{name}.json"))))
     }
 
     fn empty_work(&self) -> Result<()> {
