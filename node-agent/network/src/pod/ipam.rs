@@ -72,6 +72,10 @@ impl Ipam {
 
     /// Releases a pod's addresses.
     pub fn release(&self, id: &str) -> Result<()> {
+        for directory in fs::read_dir(&self.directory).into_iter().flatten().flatten() {
+            // This file exists only if a crash interrupted `claim`.
+            let _ = fs::remove_file(temporary(&directory.path(), id));
+        }
         self.remove_where(|owner| owner == id)
     }
 
@@ -135,7 +139,7 @@ fn claim(directory: &Path, address: IpAddr, id: &str) -> Result<bool> {
     if path.exists() {
         return Ok(false);
     }
-    let temporary = directory.join(format!(".{id}"));
+    let temporary = temporary(directory, id);
     write(&temporary, id)?;
     let linked = fs::hard_link(&temporary, &path);
     fs::remove_file(&temporary).map_err(Error::file("removing", temporary))?;
@@ -144,6 +148,10 @@ fn claim(directory: &Path, address: IpAddr, id: &str) -> Result<bool> {
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Ok(false),
         Err(error) => Err(Error::file("reserving", path)(error)),
     }
+}
+
+fn temporary(directory: &Path, id: &str) -> PathBuf {
+    directory.join(format!(".{id}"))
 }
 
 fn write(path: &Path, text: &str) -> Result<()> {

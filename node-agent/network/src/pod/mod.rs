@@ -289,7 +289,9 @@ impl PodNetwork {
     /// exist.
     #[boxed]
     pub async fn detach(&self, id: &str, namespace: &Path) -> Result<()> {
-        self.unmap_ports(id).await?;
+        if self.host_ports.lock().contains_key(id) {
+            self.unmap_ports(id).await?;
+        }
         let cache = self.options.state_dir.join("cni");
         if let Some(plugins) = cni::Plugins::of_attachment(id, &cache, &self.options.cni)? {
             return plugins.delete(id, namespace, &cache).await;
@@ -303,10 +305,9 @@ impl PodNetwork {
         self.ipam().release(id)
     }
 
-    async fn unmap_ports(&self, id: &str) -> Result<()> {
-        if !self.host_ports.lock().contains_key(id) {
-            return Ok(());
-        }
+    /// Removes a pod's host ports, even if they were not adopted from the previous process.
+    #[boxed]
+    pub async fn unmap_ports(&self, id: &str) -> Result<()> {
         let _changing = self.prepared.lock().await;
         self.table.change(&nft::port_removal(&self.options, id)).await?;
         self.host_ports.lock().remove(id);

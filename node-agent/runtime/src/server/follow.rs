@@ -41,6 +41,8 @@ impl Runtime {
                 SandboxRecord { cgroup: record::load_cgroup(&directory), ..SandboxRecord::default() };
             let sandbox = Arc::new(self.sandbox_of(id.to_string(), config, partial));
             self.tear_down(&sandbox).await?;
+            // Without the configuration, it is unknown whether the pod has host ports.
+            self.network.unmap_ports(id).await?;
             return files::remove_all(&directory);
         };
         let sandbox = Arc::new(self.sandbox_of(id.to_string(), config, found));
