@@ -8,6 +8,7 @@
 )]
 
 mod compatibility;
+mod crash;
 mod cri;
 mod devices;
 mod images;

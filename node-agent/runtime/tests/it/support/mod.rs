@@ -1,5 +1,7 @@
 //! Runs a runtime in its own process and network namespace, and provides CRI clients.
 
+pub mod tracer;
+
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
@@ -31,23 +33,31 @@ pub struct Node {
 
 /// Runs a test on a new node, or skips it if a prerequisite is missing.
 pub fn on_a_node<F: AsyncFnOnce(&mut Node)>(name: &str, test: F) {
-    if !rustix::process::geteuid().is_root() {
-        test_support::skip("root");
+    if !isolate() {
         return;
     }
     if !Path::new("/bin/busybox").exists() {
         test_support::skip("/bin/busybox (package busybox-static)");
         return;
     }
-    // The new network namespace applies only to this thread and the processes that it starts.
-    nix::sched::unshare(nix::sched::CloneFlags::CLONE_NEWNET).unwrap();
-    assert!(run("ip", &["link", "set", "lo", "up"]));
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     runtime.block_on(async {
         let mut node = Node::start(name).await;
         test(&mut node).await;
         node.check_nothing_is_left().await;
     });
+}
+
+/// Moves this thread, and the processes that it starts, to a new network namespace. Returns false if the test
+/// must be skipped.
+pub fn isolate() -> bool {
+    if !rustix::process::geteuid().is_root() {
+        test_support::skip("root");
+        return false;
+    }
+    nix::sched::unshare(nix::sched::CloneFlags::CLONE_NEWNET).unwrap();
+    assert!(run("ip", &["link", "set", "lo", "up"]));
+    true
 }
 
 pub fn run(program: &str, arguments: &[&str]) -> bool {
@@ -78,20 +88,47 @@ impl Node {
 
     /// Kills the runtime with SIGKILL, and restarts it with the same state.
     pub async fn kill_and_restart(&mut self) {
-        let mut old = self.process.take().unwrap();
-        old.kill().unwrap();
-        old.wait().unwrap();
+        self.kill();
         let (process, channel) = serve(self.directory.path(), &self.name).await;
         self.process = Some(process);
         self.runtime = RuntimeServiceClient::new(channel.clone());
         self.images = ImageServiceClient::new(channel);
     }
 
-    /// Stops the runtime and purges its resources, as when a node is removed.
-    pub fn purge(&mut self) {
+    /// Runs `work` against a runtime that is killed after `steps` side effects, including those of its
+    /// startup, and then restarts the runtime. Returns false if the work needed fewer steps.
+    pub async fn crash_after(
+        &mut self,
+        steps: usize,
+        work: impl AsyncFnOnce(&mut Self) -> Result<(), tonic::Status>,
+    ) -> bool {
+        self.kill();
+        let traced = tracer::Traced::spawn(serve_command(self.directory.path(), &self.name), steps);
+        let mut outcome = None;
+        while !traced.has_exited() {
+            if let Some(channel) = channel(&self.path("run/cri.sock")).await {
+                self.runtime = RuntimeServiceClient::new(channel);
+                outcome = Some(work(self).await);
+                traced.kill();
+                break;
+            }
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+        let has_crashed = traced.wait();
+        assert!(has_crashed || matches!(outcome, Some(Ok(()))), "failed without a crash: {outcome:?}");
+        self.kill_and_restart().await;
+        has_crashed
+    }
+
+    fn kill(&mut self) {
         let process = self.process.as_mut().unwrap();
         process.kill().unwrap();
         process.wait().unwrap();
+    }
+
+    /// Stops the runtime and purges its resources, as when a node is removed.
+    pub fn purge(&mut self) {
+        self.kill();
         let directory = self.directory.path().to_str().unwrap();
         assert!(run(env!("CARGO_BIN_EXE_kontiki-cri"), &["purge", directory, &self.name]));
     }
@@ -335,15 +372,16 @@ fn leftovers(directory: &str, cgroup: &str) -> Vec<String> {
     all
 }
 
-async fn serve(directory: &Path, name: &str) -> (Child, Channel) {
+fn serve_command(directory: &Path, name: &str) -> Command {
     let log = std::fs::File::options().create(true).append(true).open(directory.join("server.log")).unwrap();
-    let mut process = Command::new(env!("CARGO_BIN_EXE_kontiki-cri"))
-        .args(["serve", directory.to_str().unwrap(), name, "10.77.0.0/24"])
-        .stdin(Stdio::null())
-        .stdout(Stdio::null())
-        .stderr(log)
-        .spawn()
-        .unwrap();
+    let mut command = Command::new(env!("CARGO_BIN_EXE_kontiki-cri"));
+    command.args(["serve", directory.to_str().unwrap(), name, "10.77.0.0/24"]);
+    command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(log);
+    command
+}
+
+async fn serve(directory: &Path, name: &str) -> (Child, Channel) {
+    let mut process = serve_command(directory, name).spawn().unwrap();
     let deadline = Instant::now() + TIMEOUT;
     loop {
         if let Some(channel) = channel(&directory.join("run/cri.sock")).await {
