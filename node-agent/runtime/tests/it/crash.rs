@@ -193,10 +193,12 @@ mod nightly {
         pods.items.into_iter().find(|pod| pod.labels["app"] == "victim").map(|pod| pod.id)
     }
 
-    /// Lists the node's files, mounts, cgroups, interfaces, routes and rules. A leaked process keeps its cgroup.
+    /// Lists the node's files, mounts, cgroups, interfaces, routes and rules. A leaked process keeps its
+    /// cgroup.
     fn resources(node: &Node) -> BTreeSet<String> {
         let script = format!(
-            "find run runtime -xdev -path runtime/images -prune -o -print; grep -o \" $PWD/[^ ]*\" /proc/mounts
+            "find run runtime -xdev -path runtime/images -prune -o -print
+            grep -o \" $PWD/[^ ]*\" /proc/mounts
             find /sys/fs/cgroup{0} /sys/fs/cgroup/*{0} -type d
             ip -br link | cut -d' ' -f1 && ip route && nft list ruleset",
             node.cgroup()

@@ -19,7 +19,8 @@ const CHANGES: &[&[c_long]] = &[
     &[libc::SYS_linkat, libc::SYS_symlinkat, libc::SYS_fchmod, libc::SYS_fchmodat, libc::SYS_fchownat],
     &[libc::SYS_mount, libc::SYS_move_mount, libc::SYS_umount2, libc::SYS_sendto, libc::SYS_sendmsg],
     #[cfg(target_arch = "x86_64")]
-    &[libc::SYS_mkdir, libc::SYS_rmdir, libc::SYS_unlink, libc::SYS_rename, libc::SYS_symlink, libc::SYS_chmod],
+    &[libc::SYS_mkdir, libc::SYS_rmdir, libc::SYS_unlink, libc::SYS_rename, libc::SYS_symlink,
+      libc::SYS_chmod],
 ];
 
 /// A traced process.
@@ -75,8 +76,8 @@ fn trace(process: Pid, mut steps: usize) -> bool {
             }
             WaitStatus::Stopped(_, other) => signal = other as usize,
             WaitStatus::PtraceSyscall(_) if steps > 0 => {
-                // The kernel's `struct ptrace_syscall_info`. The fourth word is the call's number on entry, and
-                // its result on exit.
+                // The kernel's `struct ptrace_syscall_info`. The fourth word is the call's number on entry,
+                // and its result on exit.
                 let mut info = [0; 11];
                 ptrace(libc::PTRACE_GET_SYSCALL_INFO, thread, size_of_val(&info), info.as_mut_ptr() as usize);
                 let [kind, _, _, value, arguments @ ..]: [c_long; 11] = info;
