@@ -188,8 +188,9 @@ boot() { [ -e "$MACHINES/v1/qemu" ] || "$vm" start v1 192.168.50.41; }
 chapter_node_tests() {
 	# Skip two tests that take minutes under emulation: one compresses a gigabyte, the other nests directories
 	# deeply. Also skip the connection limit, because idle connections time out before the test reaches it.
+	# The crash tests are too slow as well: they restart the runtime hundreds of times.
 	local binary failed=() slow=(a_small_archive_cannot_fill_the_disk a_writable_layer_of_any_depth_is_removed
-		one_anonymous_client_cannot_take_all_connections)
+		one_anonymous_client_cannot_take_all_connections crash::)
 	((${#binaries[@]})) || fail "name the binaries of the node's tests"
 	boot
 	on v1 "cd /host && cp --parents ${binaries[*]/#/.} /"

@@ -15,12 +15,15 @@ use nix::unistd::Pid;
 /// The system calls that change files or mounts, or send a request to the kernel or a shim.
 #[rustfmt::skip]
 const CHANGES: &[&[c_long]] = &[
-    &[libc::SYS_mkdirat, libc::SYS_mknodat, libc::SYS_unlinkat, libc::SYS_renameat, libc::SYS_renameat2],
+    &[libc::SYS_mkdirat, libc::SYS_mknodat, libc::SYS_unlinkat, libc::SYS_renameat2],
     &[libc::SYS_linkat, libc::SYS_symlinkat, libc::SYS_fchmod, libc::SYS_fchmodat, libc::SYS_fchownat],
     &[libc::SYS_mount, libc::SYS_move_mount, libc::SYS_umount2, libc::SYS_sendto, libc::SYS_sendmsg],
     #[cfg(target_arch = "x86_64")]
     &[libc::SYS_mkdir, libc::SYS_rmdir, libc::SYS_unlink, libc::SYS_rename, libc::SYS_symlink,
-      libc::SYS_chmod],
+      libc::SYS_chmod, libc::SYS_renameat],
+    // `renameat`, for which the libc crate has no constant on this architecture.
+    #[cfg(target_arch = "aarch64")]
+    &[38],
 ];
 
 /// A traced process.
