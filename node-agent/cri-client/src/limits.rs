@@ -10,3 +10,6 @@ pub const PULL_TIMEOUT: Duration = Duration::from_secs(30 * 60);
 pub const STOP_MARGIN: Duration = Duration::from_secs(60);
 /// Maximum size of a CRI response. Comfortably fits the container list of a full node.
 pub const CRI_MESSAGE_BYTES_MAX: usize = 64 << 20;
+/// How long to wait for the runtime to accept or reject an event subscription. No pod starts meanwhile. A
+/// later rejection is reported through the stream.
+pub const EVENTS_HEADERS_WAIT: Duration = Duration::from_secs(1);

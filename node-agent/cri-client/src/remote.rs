@@ -3,7 +3,7 @@
 use std::{path::Path, path::PathBuf, time::Duration};
 
 use async_trait::async_trait;
-use futures::StreamExt;
+use futures::{TryFutureExt, TryStreamExt};
 use hyper_util::rt::TokioIo;
 use tonic::transport::{Channel, Endpoint, Uri};
 use v1::{image_service_client::ImageServiceClient, runtime_service_client::RuntimeServiceClient};
@@ -249,8 +249,16 @@ impl Runtime for Remote {
     }
 
     async fn events(&self) -> Result<Events> {
-        let stream = quick(self.runtime.clone().get_container_events(v1::GetEventsRequest {})).await?;
-        Ok(Box::pin(stream.map(|item| item.map_err(Error::from))))
+        let mut runtime = self.runtime.clone();
+        let mut opening = Box::pin(async move {
+            let response = runtime.get_container_events(v1::GetEventsRequest {}).await?;
+            Ok::<_, Error>(response.into_inner().map_err(Error::from))
+        });
+        match tokio::time::timeout(limits::EVENTS_HEADERS_WAIT, &mut opening).await {
+            Ok(opened) => Ok(Box::pin(opened?)),
+            // containerd sends the response headers only with the first event.
+            Err(_) => Ok(Box::pin(opening.try_flatten_stream())),
+        }
     }
 
     async fn list_images(&self) -> Result<Vec<v1::Image>> {
