@@ -2,6 +2,7 @@
 
 use std::{
     fs, io,
+    net::SocketAddr,
     os::{
         fd::AsRawFd as _,
         unix::fs::{MetadataExt as _, chown, lchown, symlink},
@@ -170,7 +171,10 @@ fn capabilities(config: &Config, joined: Option<&Value>) -> CapabilitySet {
         CapabilitySet::NET_ADMIN | CapabilitySet::NET_RAW,
         inherits || config.get("virtual-ip").is_some(),
     );
-    set.set(CapabilitySet::NET_BIND_SERVICE, config.api_port() < 1024);
+    let mut addresses = ["listen", "listen-peer", "listen-etcd", "console-listen"]
+        .into_iter()
+        .filter_map(|key| config.text(key)?.parse::<SocketAddr>().ok());
+    set.set(CapabilitySet::NET_BIND_SERVICE, addresses.any(|address| (1..1024).contains(&address.port())));
     set
 }
 
@@ -247,6 +251,7 @@ mod tests {
             ("", None, CapabilitySet::empty()),
             ("virtual-ip: 10.0.0.9", None, network),
             ("listen: 0.0.0.0:443", None, CapabilitySet::NET_BIND_SERVICE),
+            ("console-listen: 0.0.0.0:443", None, CapabilitySet::NET_BIND_SERVICE),
             ("join: a", None, network),
             ("join: a", joined(Some("10.0.0.9")), network),
             ("join: a", joined(None), CapabilitySet::empty()),
