@@ -8,6 +8,7 @@ use host::{config, kubeconfig, local::state::Layout, program};
 use kontiki::past::PointInTime;
 use operations::{
     ClusterAdmin,
+    join::LocalServer,
     pki::{self, Pki},
 };
 
@@ -62,14 +63,14 @@ impl Kubeconfig {
             return Ok(());
         }
         let (dir, port) = config::find_server(self.data_dir, None)?;
-        let layout = Layout::new(&dir);
+        let (layout, keys) = (Layout::new(&dir), LocalServer::pki_dir(&dir));
         anyhow::ensure!(
-            layout.pki().join("ca.crt").exists(),
+            keys.join("ca.crt").exists(),
             "{} contains no cluster keys: start a cluster with `kontiki up`, or specify a server's \
              data directory",
             dir.display()
         );
-        let pki = Pki::open(&layout.pki())?;
+        let pki = Pki::open(&keys)?;
         if let (Some(node), Some(address), Some(out)) = (&self.node, self.address, &self.out) {
             for (name, text) in pki.node_files(node, address)? {
                 operations::files::export_private(&out.join(name), text.as_bytes())?;

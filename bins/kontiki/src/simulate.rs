@@ -18,8 +18,7 @@ pub struct Simulate {
     /// Directory of a server or of a cluster started by `up`
     #[arg(long, value_name = "DIR", default_value = ".kontiki", env = "KONTIKI_DATA_DIR")]
     data_dir: PathBuf,
-    /// URL of an API server; may be repeated [default: the servers that `up` started, or
-    /// https://127.0.0.1:6443]
+    /// URL of an API server; may be repeated [default: the servers in --data-dir]
     #[arg(long = "server", value_name = "URL")]
     servers: Vec<String>,
     /// Index of the first node; nodes are named sim-1, sim-2 and so on

@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 
 use async_recursion::async_recursion as boxed;
 use operations::{
+    join::LocalServer,
     pki::Pki,
     rotation::{Key, Request, administrator},
 };
@@ -53,7 +54,7 @@ struct Credentials {
 impl Credentials {
     fn renew(&mut self, data_dir: &Path) -> Result<(), Error> {
         let layout = Layout::new(data_dir);
-        let pki = Pki::load(&layout.pki())?;
+        let pki = Pki::load(&LocalServer::pki_dir(data_dir))?;
         let current = (pki.ca().to_owned(), pki.signer().to_owned());
         if current == self.renewed_for {
             return Ok(());

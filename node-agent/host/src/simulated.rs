@@ -14,7 +14,7 @@ use client::{Client, Informers, grpc::Remote};
 use futures::{StreamExt, stream};
 use k8s_openapi::api::core::v1::{Node, Taint};
 pub use node_sim::{Event, EventKind, Machine, SIMULATED, Watches, annotations};
-use operations::{join::SERVER_PORT, pki::Pki};
+use operations::{join::LocalServer, pki::Pki};
 use serde::{Deserialize, Serialize};
 use tokio::{task::JoinSet, time::Instant};
 use tokio_util::sync::CancellationToken;
@@ -145,7 +145,7 @@ pub async fn run(options: Options, shutdown: CancellationToken) -> Result<(), Er
 }
 
 async fn simulate(options: &Options, stop: &CancellationToken) -> Result<(), Error> {
-    let pki = Pki::load(&Layout::new(&options.data_dir).pki())?;
+    let pki = Pki::load(&LocalServer::pki_dir(&options.data_dir))?;
     let servers =
         if options.servers.is_empty() { servers_of(&options.data_dir)? } else { options.servers.clone() };
     let started_at = Instant::now();
@@ -211,7 +211,7 @@ fn servers_of(data_dir: &Path) -> Result<Vec<String>, Error> {
     let layout = Layout::new(data_dir);
     Ok(match layout.exists() {
         true => layout.read()?.servers.iter().map(Server::api_url).collect(),
-        false => vec![format!("https://127.0.0.1:{SERVER_PORT}")],
+        false => vec![format!("https://{}", LocalServer::address(data_dir, None))],
     })
 }
 

@@ -17,7 +17,10 @@ use kontiki::store::clock::now_unix_ms;
 use operations::{
     backup,
     http::{Client, Error},
-    join::server::{ServerSummary, Servers},
+    join::{
+        LocalServer,
+        server::{ServerSummary, Servers},
+    },
     pki::Pki,
     upgrade::{Phase, Upgrade},
     volumes,
@@ -152,8 +155,7 @@ pub async fn of_machine(config: &Config) -> Status {
 /// Returns the cluster status through a manually started server.
 #[boxed]
 pub async fn of_server(data_dir: &Path, port: Option<u16>) -> Status {
-    let access = Access::of_server(data_dir, port.unwrap_or(operations::join::SERVER_PORT));
-    survey(access, Some(data_dir)).await
+    survey(Access::of_server(data_dir, port), Some(data_dir)).await
 }
 
 /// Returns the status of a `kontiki up` cluster.
@@ -273,6 +275,7 @@ fn node(object: v1::Node) -> Node {
 /// This machine's credentials and its locally known server addresses.
 pub(crate) struct Access {
     client: Client,
+    /// On a server, the first address is its own.
     known: Vec<String>,
     /// The local server's API port. If set, the client has administrator credentials, and otherwise node
     /// credentials.
@@ -285,7 +288,7 @@ impl Access {
     pub(crate) fn of(config: &Config) -> Result<Self, ProbeError> {
         let node = service::node_options(config);
         let mut access = if config.has(Role::Server) {
-            Self::of_server(&config.data_dir(Role::Server), config.api_port())?
+            Self::of_server(&config.data_dir(Role::Server), Some(config.api_port()))?
         } else {
             let options = service::node_options(config)?;
             Self {
@@ -311,15 +314,21 @@ impl Access {
         Ok(Self {
             known: cluster.servers.iter().map(|server| loopback(server.api_port)).collect(),
             local_ports: cluster.servers.iter().map(|server| (server.peer_url(), server.api_port)).collect(),
-            ..Self::of_server(layout.root(), cluster.api_port())?
+            ..Self::of_server(layout.root(), Some(cluster.api_port()))?
         })
     }
 
-    fn of_server(data_dir: &Path, port: u16) -> Result<Self, ProbeError> {
-        let pki = Pki::load(&data_dir.join("pki"))?;
+    fn of_server(data_dir: &Path, port: Option<u16>) -> Result<Self, ProbeError> {
+        let own = LocalServer::address(data_dir, port);
+        let pki = Pki::load(&LocalServer::pki_dir(data_dir))?;
         let tls = pki.client_tls("kontiki-status", &["system:masters"])?;
         let client = Client::new(&tls)?;
-        Ok(Self { client, known: vec![loopback(port)], own_port: Some(port), local_ports: BTreeMap::new() })
+        Ok(Self {
+            client,
+            known: vec![own.to_string()],
+            own_port: Some(own.port()),
+            local_ports: BTreeMap::new(),
+        })
     }
 
     pub(crate) async fn get<T: DeserializeOwned>(&self, address: &str, path: &str) -> Result<T, Error> {
@@ -367,7 +376,7 @@ impl Access {
         let port = self.local_ports.get(&member.peer_url).copied().unwrap_or(port);
         let url = member.peer_url.parse::<Uri>().ok().filter(|_| !is_alone);
         let Some(peer) = url.as_ref().and_then(Uri::authority) else {
-            return self.server(loopback(port), Some(member)).await;
+            return self.server(self.known[0].clone(), Some(member)).await;
         };
         let (mut server, connected) = tokio::join!(
             self.server(format!("{}:{port}", peer.host()), Some(member)),

@@ -14,7 +14,7 @@ use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::apimachinery::pkg::version::Info;
 use multicluster::admin;
 
-use super::{Admin, Invitation, SERVER_PORT, Token, cluster_info, invitation::host_and_port};
+use super::{Admin, Invitation, LocalServer, Token, cluster_info, invitation::host_and_port};
 use crate::pki::Pki;
 
 /// User name in the audit log.
@@ -53,7 +53,7 @@ pub struct Administrator {
 impl Administrator {
     /// Creates a client from the data directory of a server or of a cluster started by `kontiki up`.
     pub fn of(data_dir: &Path, port: Option<u16>) -> Result<Self, Error> {
-        Self::new(&Admin::keys_in(data_dir)?, SocketAddr::from(([127, 0, 0, 1], port.unwrap_or(SERVER_PORT))))
+        Self::new(&Admin::keys_in(data_dir)?, LocalServer::address(data_dir, port))
     }
 
     /// Connects to the server at `address` with a certificate issued by `pki`.

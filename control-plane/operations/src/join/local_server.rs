@@ -39,14 +39,15 @@ impl LocalServer {
     }
 
     /// Returns the local server's API address. Assumes loopback if `port` differs from the recorded port.
-    pub(crate) fn address(data_dir: &Path, port: Option<u16>) -> SocketAddr {
+    pub fn address(data_dir: &Path, port: Option<u16>) -> SocketAddr {
         let recorded = Self::read(data_dir).map(|server| server.address);
         let port = port.or(recorded.map(|address| address.port())).unwrap_or(SERVER_PORT);
         let usable = recorded.filter(|address| address.port() == port && !address.ip().is_unspecified());
         usable.unwrap_or(SocketAddr::from((Ipv4Addr::LOCALHOST, port)))
     }
 
-    pub(crate) fn pki_dir(data_dir: &Path) -> PathBuf {
+    /// Returns the local server's key directory.
+    pub fn pki_dir(data_dir: &Path) -> PathBuf {
         data_dir.join(Self::read(data_dir).map_or_else(|| PathBuf::from("pki"), |server| server.pki_dir))
     }
 
