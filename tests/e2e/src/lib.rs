@@ -32,6 +32,8 @@ mod refusals;
 #[cfg(test)]
 mod scripts;
 #[cfg(test)]
+mod settings;
+#[cfg(test)]
 mod test_clusters;
 #[cfg(test)]
 mod thin_binaries;
