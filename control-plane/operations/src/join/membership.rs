@@ -83,7 +83,15 @@ impl apiserver::membership::Membership for Members {
                 "this server is not reachable from other machines: start it with --advertise".to_owned(),
             ));
         };
-        let members = self.members().await?;
+        let mut members = self.members().await?;
+        // The store adds a learner and requests its promotion in two writes. An earlier attempt may have been
+        // interrupted between them, so replace its learner, which would never become a voter.
+        if !is_new(&members, name, peer_url)?
+            && let Some(at) = members.iter().position(|one| one.is_learner && one.peer_ur_ls == [peer_url])
+        {
+            let removal = pb::MemberRemoveRequest { id: members.remove(at).id };
+            store.member_remove(removal).await.map_err(of_store)?;
+        }
         if is_new(&members, name, peer_url)? {
             // A single-member cluster may have been created without a reachable peer URL.
             if matches!(members.as_slice(), [only] if only.peer_ur_ls != [own_url.as_str()]) {
