@@ -50,6 +50,8 @@ pub const CREDENTIALS_WARNING: &str = "certificates, tokens and permissions that
  and so are keys that were rotated since. Repeat those revocations and rotations";
 
 const STAGING: &str = "restoring";
+/// Name prefix of a store that a recovery from quorum loss has replaced.
+const KEPT_PREFIX: &str = "store-before-";
 /// Marker file in a restored store, containing `FROM_BACKUP` or `FROM_SURVIVOR`. It is removed once the old
 /// servers' objects are deleted.
 const MARKER: &str = "restored";
@@ -318,9 +320,10 @@ pub fn from_survivor(data_dir: &Path) -> Result<(Header, PathBuf), Error> {
     let Source { name, peer_url, cluster_token, .. } = super::source(data_dir)?;
     let peer_url = peer_url.ok_or(Error::NoPeers)?;
     let (store, work) = (data_dir.join("store"), data_dir.join("recovering"));
-    let kept = data_dir.join(format!("store-before-{}", jiff::Timestamp::now().strftime("%Y%m%dT%H%M%SZ")));
+    let kept = data_dir.join(format!("{KEPT_PREFIX}{}", jiff::Timestamp::now().strftime("%Y%m%dT%H%M%SZ")));
     let recover = || -> Result<Header, Error> {
         remove(&work)?;
+        remove_unused_stores(data_dir)?;
         create_dir(&work)?;
         let snapshot = work.join("snapshot");
         block_on(Box::pin(stopped::image(&store, &snapshot, &work.join("scratch"))))??;
@@ -328,6 +331,8 @@ pub fn from_survivor(data_dir: &Path) -> Result<(Header, PathBuf), Error> {
         let header = create_store(&snapshot, &work.join("store"), member, &cluster_token, FROM_SURVIVOR)?;
         let _store_lock = lock(&store.join("lock"))?;
         file::rename(&work.join("store"), &kept)?;
+        // Clean up before the swap, because the command cannot be repeated afterwards.
+        remove(&work)?;
         renameat_with(CWD, &kept, CWD, &store, RenameFlags::EXCHANGE).map_err(|why| {
             drop(remove(&kept));
             failed("replace", &store)(why.into())
@@ -338,6 +343,20 @@ pub fn from_survivor(data_dir: &Path) -> Result<(Header, PathBuf), Error> {
     let recovered = recover();
     drop(remove(&work));
     Ok((recovered?, kept))
+}
+
+/// Removes the new store of any recovery that was interrupted before the swap. It is named like a replaced
+/// store, but no server has run on it.
+fn remove_unused_stores(data_dir: &Path) -> Result<(), Error> {
+    for entry in fs::read_dir(data_dir).map_err(failed("list", data_dir))?.flatten() {
+        if entry.file_name().to_string_lossy().starts_with(KEPT_PREFIX)
+            && fs::read_to_string(entry.path().join(MARKER)).is_ok_and(|from| from == FROM_SURVIVOR)
+            && matches!(entry.path().join("raft").try_exists(), Ok(false))
+        {
+            remove(&entry.path())?;
+        }
+    }
+    Ok(())
 }
 
 fn create_store(
