@@ -408,11 +408,12 @@ pub async fn clean_up(data_dir: &Path, registry: &Registry) {
     let delete = async {
         let node_marker = marker.with_file_name(NODE_MARKER);
         if let Ok(name) = fs::read_to_string(&node_marker) {
-            // Remove the marker first, so that the deletion is attempted only once. By the next start, this
-            // machine may have registered its own Node with that name.
-            fs::remove_file(&node_marker).map_err(Status::internal)?;
             let nodes = GroupVersionResource::new("", "v1", "nodes");
-            delete_object(registry, Target::new(nodes, "", name.as_str())).await?;
+            let deleted = delete_object(registry, Target::new(nodes, "", name.as_str())).await;
+            // Remove the marker even if the deletion failed. By the next start, this machine may have
+            // registered its own Node with that name.
+            fs::remove_file(&node_marker).map_err(Status::internal)?;
+            deleted?;
         }
         presence::forget_all(registry).await?;
         if from == FROM_BACKUP {
