@@ -14,6 +14,8 @@ mod api;
 #[cfg(test)]
 mod console;
 #[cfg(test)]
+mod crashes;
+#[cfg(test)]
 mod embedded_cluster;
 #[cfg(test)]
 mod examples;
