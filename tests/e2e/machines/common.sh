@@ -68,11 +68,13 @@ book() {
 	as_operator "$name" "$command"
 }
 
-# MACHINE COMMAND: logs a command and runs it as a user who is not root.
+# MACHINE COMMAND: logs a command and runs it as $user, who by default is not root. An `export` command
+# applies to that user's later commands, as in a terminal.
 as_operator() {
-	local name=$1 command=$2
+	local name=$1 command=$2 exports=/tmp/exports-${user:-operator}
 	say "$name\$ $(sed -E 's/--token [^ ]+/--token .../' <<<"$command")"
-	on "$name" "cd ~operator && runuser -u operator -- bash -euo pipefail -c $(printf %q "$command")"
+	[[ $command != export\ * ]] || on "$name" "cat >>$exports" <<<"$command"
+	on "$name" "cd ~operator && runuser -u ${user:-operator} -- env BASH_ENV=$exports bash -euo pipefail -c $(printf %q "$command")"
 }
 
 # Prints the public release signing key, generating the key pair if necessary.

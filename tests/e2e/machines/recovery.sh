@@ -9,6 +9,7 @@
 # the cluster to this shape, so they can run in any order. After each one, all acknowledged Secrets and files
 # must exist, and only one cluster may accept writes.
 . "$(dirname "$0")/common.sh"
+. "$here/page.sh"
 . "$here/scenarios.sh"
 
 servers=(s1 s2 s3) nodes=(n1 s3)
@@ -26,23 +27,7 @@ pick() { printf -v "$1" %s "${@:2 + ${SEED:+RANDOM % ($# - 1) +} 0:1}"; }
 
 # ---- Commands from the disaster recovery page
 
-# Prints "SCENARIO" for each heading, and "SCENARIO COMMAND" for each command below it.
-read_page() {
-	awk '/^## / { name = tolower(substr($0, 4)); gsub(/ /, "_", name); print name }
-		/^```/ { inside = !inside; next }
-		inside { sub(/ +#.*/, ""); print name, $0 }' "$here/../../../docs/disaster-recovery.md"
-}
-
-# MACHINE 'WORDS' [EXAMPLE=VALUE...]: runs the first command that contains WORDS in the current scenario's
-# section, with examples replaced.
-page() {
-	local command pair
-	command=$(grep -m1 -- "^$scenario .*$2" <(read_page)) || fail "the section $scenario has no command with \"$2\""
-	echo "$command" >>"$MACHINES/executed"
-	command=${command#* }
-	for pair in "${@:3}"; do command=${command/"${pair%%=*}"/"${pair#*=}"}; done
-	as_operator "$1" "$command"
-}
+document=$here/../../../docs/disaster-recovery.md
 
 # Like `page`, but runs a dry run and then the real command, which must take the announced steps.
 page_as_planned() {
@@ -154,11 +139,8 @@ if [ -n "${SEED:-}" ] && [ $# = 0 ]; then
 fi
 
 begin $((1800 + 600 * ${#sequence[@]}))
-touch "$MACHINES/executed"
 for scenario in install_cluster "${sequence[@]}"; do
-	say "==== $scenario"
-	"$scenario"
-	if read_page | grep "^$scenario " | grep -vxFf "$MACHINES/executed"; then fail "the scenario did not run these commands"; fi
+	run_scenario
 	check_invariants
 	write_data
 done

@@ -12,6 +12,8 @@ pub mod store_faults;
 #[cfg(test)]
 mod api;
 #[cfg(test)]
+mod book;
+#[cfg(test)]
 mod console;
 #[cfg(test)]
 mod crashes;
@@ -27,8 +29,6 @@ mod full_disk;
 mod hosts;
 #[cfg(test)]
 mod local_cluster;
-#[cfg(test)]
-mod recovery_page;
 #[cfg(test)]
 mod refusals;
 #[cfg(test)]

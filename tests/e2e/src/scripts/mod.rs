@@ -9,7 +9,7 @@ use harness::kontiki;
 
 /// Runs a command with the binary under test and the test tools in its environment. Output is not buffered,
 /// so it is not lost on a timeout.
-fn run(command: &mut Command) -> anyhow::Result<()> {
+pub(crate) fn run(command: &mut Command) -> anyhow::Result<()> {
     let lists: Vec<_> = ["PATH", "KONTIKI_PEERS"].into_iter().filter_map(env::var_os).collect();
     let path = env::join_paths(lists.iter().flat_map(env::split_paths))?;
     let status = command.env("KONTIKI", kontiki()?).env("PATH", path).status()?;
