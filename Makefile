@@ -21,7 +21,7 @@ export PATH := $(KONTIKI_PEERS):$(PATH):/usr/sbin:/sbin
 # Web console assets, which are embedded in the binary.
 export KONTIKI_CONSOLE_FILES := $(TARGET)/console
 
-.PHONY: help up down status test check test-all test-extended test-machines soak docs build release dist dist-build dist-pack dist-image images console deps
+.PHONY: help up down status test check nightly nightly-parts soak docs build release dist dist-build dist-pack dist-image images console deps
 
 help: ## Show this help
 	@grep -E '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/^([a-z-]+):.*## (.*)/  make \1\t\2/' | expand -t 23
@@ -43,24 +43,16 @@ test: console ## Run unit tests, simulations and end-to-end tests
 
 check: build ## Check formatting, lints, documentation, licenses and packaging
 	@$(SETUP) check book
-	@$(ROCKSDB) cargo xtask verify check $(if $(ONLY),--only "$(ONLY)")
+	@$(ROCKSDB) cargo xtask verify check $(if $(ONLY),--only $(ONLY))
 
-test-all: TIERS := test
-test-all: test-extended ## Run `make test` and `make test-extended`
+nightly: console ## Run every test that `make test` omits, or PART=NAME
+	@$(ROCKSDB) cargo xtask nightly $(PART) $(if $(SEED),--seed $(SEED))
 
-test-extended: console ## Test with systemd machines, a browser, third-party software and an external crate
-	@$(SETUP) test extended $(if $(findstring $(or $(ONLY),node),node differential),differential) \
-		$(if $(findstring $(or $(ONLY),container),container image),container)
-	@$(ROCKSDB) cargo xtask verify $(TIERS) extended $(if $(ONLY),--only "$(ONLY)")
-
-test-machines: release ## Test with Debian's kernel (in QEMU), firewalls, a load balancer and a registry
-	@$(SETUP) test extended
-	@$(ROCKSDB) binaries=$$(cargo test --release --no-run --message-format json-render-diagnostics \
-		-p kontiki-runtime -p kontiki-network -p kontiki-node-agent | sed -n 's/.*"executable":"\([^"]*\)".*/\1/p') && \
-		$(SUDO) env CARGO_TARGET_DIR="$(TARGET)" KONTIKI="$(TARGET)/release/kontiki" KONTIKI_PEERS="$(KONTIKI_PEERS)" tests/e2e/machines/emulated.sh $$binaries
+nightly-parts: ## List the parts of `make nightly`
+	@cargo xtask nightly --list
 
 soak: console ## Test with random seeds and faults for an hour, or MINUTES=N
-	@$(SETUP) test extended
+	@$(SETUP) test machines
 	@$(ROCKSDB) cargo xtask soak $(if $(MINUTES),--minutes $(MINUTES)) $(if $(BINARIES),--binaries "$(BINARIES)")
 
 docs: build ## Build the book in target/book

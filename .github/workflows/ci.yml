@@ -4,6 +4,7 @@ on:
   push:
     branches: [main]
   pull_request:
+  workflow_call:
 
 permissions:
   contents: read
@@ -26,7 +27,6 @@ jobs:
         - /tmp
     env:
       CARGO_TARGET_DIR: /var/cache/kontiki/target
-      CI_MINUTES: 170
     steps:
       - uses: actions/checkout@v4
         with:

@@ -1,4 +1,4 @@
-# Builds and signs the artifacts. For a tag, attaches them to a draft release. See docs/releasing.md.
+# Runs all tests, then signs the artifacts. For a tag, attaches them to a draft release. See docs/releasing.md.
 name: Release
 
 on:
@@ -10,6 +10,12 @@ permissions:
   contents: read
 
 jobs:
+  test:
+    uses: ./.github/workflows/ci.yml
+
+  nightly:
+    uses: ./.github/workflows/nightly.yml
+
   # Runs third-party build scripts, so it is not given the signing key.
   build:
     strategy:
@@ -36,7 +42,7 @@ jobs:
           path: build.tar
 
   package:
-    needs: build
+    needs: [test, nightly, build]
     strategy:
       matrix:
         runner: [ubuntu-24.04, ubuntu-24.04-arm]
@@ -67,9 +73,33 @@ jobs:
             target/dist/kontiki_*.deb
             target/dist/kontiki-*.rpm
 
+  # Follows the README's installation commands with the Debian package.
+  install:
+    needs: package
+    runs-on: ubuntu-24.04
+    timeout-minutes: 30
+    container:
+      image: rust:1.95-bookworm
+      options: --privileged --init --cgroupns=host
+      volumes:
+        - /dev:/dev
+        - /var/tmp
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      - uses: actions/download-artifact@v4
+        with:
+          pattern: "*-X64"
+          merge-multiple: true
+          path: target/dist
+      - run: tar -xf target/dist/build.tar -C target/dist kontiki
+      - run: bins/xtask/setup.sh target/peers build test machines
+      - run: KONTIKI=target/dist/kontiki KONTIKI_PEERS="$PWD/target/peers/usr/bin" tests/e2e/release/package.sh
+
   draft:
     if: github.ref_type == 'tag'
-    needs: package
+    needs: install
     runs-on: ubuntu-24.04
     timeout-minutes: 30
     environment: release

@@ -144,6 +144,11 @@ rotel() {
 	python3 -m pip install -q --no-deps --target "$work" rotel && mv "$work/rotel/rotel-agent" "$dir/usr/bin" && rm -rf "$work"
 }
 
+# OWNER/NAME TAG: clones a release from GitHub.
+github() {
+	git clone --quiet --depth 1 --branch "$2" "https://github.com/$1" "$dir/${1#*/}"
+}
+
 for group; do
 	case $group in
 	build)
@@ -168,8 +173,10 @@ for group; do
 		ensure "an image registry" "$dir/usr/bin/docker-registry" unpack docker-registry
 		ensure apparmor_parser "$dir/usr/bin/apparmor_parser" apparmor
 		;;
-	extended)
-		packages chromium jq mmdebstrap python3-etcd3
+	browser) packages chromium ;;
+	machines) packages jq mmdebstrap ;;
+	software)
+		packages jq python3-etcd3
 		ensure "the Kubernetes client for Python" "$dir/python" python_client
 		ensure "the Kubernetes client for JavaScript" "$dir/node" javascript_client
 		ensure "Go and client-go" "$dir/go" go_client
@@ -185,6 +192,12 @@ for group; do
 		conda_forge kubernetes-node=1.34 kubelet
 		ensure "containerd and CNI plugins" "$dir/containerd" containerd
 		ensure runc "$dir/usr/sbin/runc" unpack runc
+		;;
+	upstream)
+		packages jq
+		conda_forge prometheus=2.34 prometheus
+		ensure "the CEL conformance tests" "$dir/cel-spec" github google/cel-spec v0.25.2
+		ensure "the kubernetes-mixin rules" "$dir/kube-prometheus" github prometheus-operator/kube-prometheus v0.18.0
 		;;
 	check)
 		packages libprotobuf-dev protobuf-compiler

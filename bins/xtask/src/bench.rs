@@ -8,8 +8,8 @@ pub struct Options {
     /// Use the profile for published binaries (`make dist`) instead of the release profile.
     #[arg(long)]
     dist: bool,
-    /// The benchmark to run: start, fixture, pod, failover, api, scheduler, store, console, net, scale, idle
-    /// or overhead.
+    /// The benchmark to run: start, fixture, pod, failover, api, scheduler, store, console, net, scale, idle,
+    /// overhead or timing.
     name: String,
     /// Arguments for the benchmark, such as --quick or --help.
     #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
@@ -18,6 +18,12 @@ pub struct Options {
 
 /// Builds and runs the benchmark.
 pub fn run(options: &Options) -> anyhow::Result<()> {
+    let profile = ["--profile", if options.dist { "dist" } else { "release" }];
+    if options.name == "timing" {
+        // These measurements are part of integration tests, whose fault injection they need.
+        let tests = "-p kontiki-raft -p kontiki-store --test * -- nightly::timing:: --nocapture";
+        return cargo(&["test"].into_iter().chain(profile).chain(tests.split(' ')).collect::<Vec<_>>());
+    }
     // Use one target directory, so that the benchmark finds `kontiki` next to its own binary.
     let mut packages = vec!["--package", "kontiki-cli", "--package", "bench", "--bins"];
     if options.name == "scheduler" {
@@ -26,7 +32,6 @@ pub fn run(options: &Options) -> anyhow::Result<()> {
     if ["console", "idle", "overhead"].contains(&options.name.as_str()) {
         anyhow::ensure!(crate::console::build()?, "failed to build the console assets");
     }
-    let profile = ["--profile", if options.dist { "dist" } else { "release" }];
     cargo(&[&["build"], &profile[..], &packages].concat())?;
     let program = ["--quiet", "--package", "bench", "--bin", "kontiki-bench", "--"];
     let mut run = [&["run"], &profile[..], &program].concat();

@@ -1,4 +1,4 @@
-//! Development tasks: verify, soak, schema, bench, chaos, etcd, faults, fuzz, simulate.
+//! Development tasks: verify, nightly, soak, schema, bench, chaos, etcd, faults, fuzz, simulate.
 
 mod bench;
 mod cargo;
@@ -8,6 +8,7 @@ mod embedder;
 mod fuzz;
 mod machine;
 mod nextest;
+mod nightly;
 mod program;
 mod schema;
 mod soak;
@@ -42,6 +43,8 @@ enum Task {
     Chaos(program::Options),
     /// Run coverage-guided fuzzing on every decoder.
     Fuzz(fuzz::Options),
+    /// Run the tests that `make test` omits, in named parts.
+    Nightly(nightly::Options),
     /// Generate the checked-in schema table from the Kubernetes OpenAPI definitions.
     Schema(schema::Options),
     /// Simulate store clusters with seeded faults: --seeds N --seed S --bug M4. `simulate cluster` adds
@@ -62,6 +65,7 @@ fn main() -> anyhow::Result<ExitCode> {
         Task::Chaos(options) => options.run(&program::CHAOS),
         Task::Faults(options) => options.run(&program::FAULTS),
         Task::Fuzz(options) => fuzz::run(&options),
+        Task::Nightly(options) => return nightly::run(&options),
         Task::Schema(options) => schema::run(&options),
         Task::Simulate(options) => options.simulate(),
         Task::Soak(options) => soak::run(&options),

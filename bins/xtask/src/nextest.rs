@@ -10,9 +10,15 @@ use crate::cargo::{self, target_directory};
 use crate::machine::{find, is_root};
 use crate::summary::Summary;
 
-/// Runs the selected packages' tests with a profile from `.config/nextest.toml`, and returns whether they
-/// passed.
-pub fn run(selection: &str, profile: &str, summary: &mut Summary) -> anyhow::Result<bool> {
+/// Runs the selected packages' tests that match both a profile from `.config/nextest.toml` and a filter.
+/// Returns whether they passed.
+pub fn run(
+    selection: &str,
+    profile: &str,
+    filter: &str,
+    variables: &[(&str, &str)],
+    summary: &mut Summary,
+) -> anyhow::Result<bool> {
     let nextest = find("cargo-nextest").context("cargo-nextest is missing: `make test` installs it")?;
     // Create the directory and its files as the current user, so that deleting them does not require root.
     let directory = target_directory()?.join("nextest").join(profile);
@@ -20,18 +26,14 @@ pub fn run(selection: &str, profile: &str, summary: &mut Summary) -> anyhow::Res
     let [binaries, metadata, events, skips] =
         ["binaries.json", "metadata.json", "events.json", "skips.txt"].map(|name| directory.join(name));
 
-    build(
-        &format!("build --profile quick {selection} --bins --examples --tests --keep-going"),
-        Stdio::inherit(),
-    )?;
-    let list = "nextest list --cargo-quiet --list-type binaries-only --message-format json";
-    build(&format!("{list} --cargo-profile quick {selection} --tests"), File::create(&binaries)?.into())?;
-    build("metadata --format-version 1 --all-features", File::create(&metadata)?.into())?;
+    fs::write(&binaries, build_tests(selection)?)?;
+    fs::write(&metadata, build("metadata --format-version 1 --all-features")?)?;
 
     File::create(&skips)?;
     let mut tests = privileged_env()?;
     tests.arg(nextest).args(["nextest", "run", "--profile", profile, "--message-format", "libtest-json"]);
     tests.arg("--binaries-metadata").arg(binaries).arg("--cargo-metadata").arg(metadata);
+    tests.args(["--filterset", filter]).envs(variables.iter().copied());
     tests.env("NEXTEST_EXPERIMENTAL_LIBTEST_JSON", "1").env("KONTIKI_SKIPS", &skips);
     // The tests start kubectl many times, and by default it collects garbage repeatedly during startup.
     tests.env("GOGC", "400");
@@ -40,19 +42,27 @@ pub fn run(selection: &str, profile: &str, summary: &mut Summary) -> anyhow::Res
     Ok(status.success())
 }
 
-/// Runs cargo with `rustc-for-tests.sh`, unless the user has another wrapper.
-fn build(arguments: &str, output: Stdio) -> anyhow::Result<()> {
+/// Builds the selected packages' tests and binaries. Returns nextest's list of the test binaries, as JSON.
+pub fn build_tests(selection: &str) -> anyhow::Result<Vec<u8>> {
+    build(&format!("build --profile quick {selection} --bins --examples --tests --keep-going"))?;
+    let list = "nextest list --cargo-quiet --list-type binaries-only --message-format json";
+    build(&format!("{list} --cargo-profile quick {selection} --tests"))
+}
+
+/// Runs cargo with `rustc-for-tests.sh`, unless the user has another wrapper. Returns its standard output.
+fn build(arguments: &str) -> anyhow::Result<Vec<u8>> {
     let xtask = std::env::var("CARGO_MANIFEST_DIR").context("xtask must be run by cargo")?;
     let wrapper = std::env::var("RUSTC_WRAPPER").unwrap_or_else(|_| format!("{xtask}/rustc-for-tests.sh"));
     let mut cargo = cargo::command()?;
-    cargo.env("RUSTC_WRAPPER", wrapper).args(arguments.split(' ')).stdout(output);
-    ensure!(cargo.status().context("running cargo")?.success(), "cargo {arguments} failed");
-    Ok(())
+    cargo.env("RUSTC_WRAPPER", wrapper).args(arguments.split(' ')).stderr(Stdio::inherit());
+    let output = cargo.output().context("running cargo")?;
+    ensure!(output.status.success(), "cargo {arguments} failed");
+    Ok(output.stdout)
 }
 
 /// Returns an `env` command that runs as root if sudo permits. Otherwise, tests that require root report
 /// themselves as skipped.
-fn privileged_env() -> anyhow::Result<Command> {
+pub fn privileged_env() -> anyhow::Result<Command> {
     let sudo = || {
         let mut sudo = Command::new("sudo");
         sudo.args(["--preserve-env", "--prompt", "The tests start containers. Password for %p: ", "env"]);

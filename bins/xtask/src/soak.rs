@@ -98,12 +98,6 @@ const PARTS: &[Part] = &[
             "-p kontiki-store -p fuzz-tests -p kontiki-apiserver -p kontiki-runtime -p kontiki-ingress",
         ),
     },
-    Part {
-        name: "fault tests that `make test` skips",
-        minutes: 4,
-        lacks: || (!is_root()).then_some("root"),
-        suite: Suite::Tests("-p e2e --run-ignored only"),
-    },
 ];
 
 /// Maximum number of seeds per round. Each round starts where the previous round's seed range ends.

@@ -1,4 +1,4 @@
-//! `cargo xtask verify`: the steps of `make test`, `make check` and `make test-all`.
+//! `cargo xtask verify`: the steps of `make test` and `make check`.
 
 use std::process::{Command, ExitCode};
 use std::time::Instant;
@@ -9,17 +9,16 @@ use serde_json::Value;
 use crate::cargo::{passes, passes_with};
 use crate::machine::find;
 use crate::summary::Summary;
-use crate::{docs, embedder, nextest};
+use crate::{docs, nextest};
 
 /// Command-line options of the `verify` task.
 #[derive(clap::Args)]
 pub struct Options {
-    /// The tiers to run. Their `make` targets install the tools first.
-    #[arg(required = true)]
-    tiers: Vec<Tier>,
-    /// Run only the steps whose name contains this string.
-    #[arg(long)]
-    only: Option<String>,
+    /// The tier to run. Its `make` target installs the tools first.
+    tier: Tier,
+    /// Run only the steps with these names.
+    #[arg(long, num_args = 1..)]
+    only: Vec<String>,
 }
 
 #[derive(Clone, Copy, PartialEq, clap::ValueEnum)]
@@ -28,22 +27,17 @@ enum Tier {
     Test,
     /// Formatting, lints, documentation, licenses and packaging.
     Check,
-    /// Tests that use systemd machines, a browser, third-party software or the embedder crate.
-    Extended,
 }
 
 /// One step of `cargo xtask verify`, which returns whether it passed. A step that records no test results
 /// counts as one test.
-type Step = fn(&mut Summary) -> anyhow::Result<bool>;
+pub type Step = fn(&mut Summary) -> anyhow::Result<bool>;
 
 /// Every step selects the same packages and features, so that cargo compiles them once.
 pub const WORKSPACE: &str = "--workspace --features e2e/etcd-client";
-/// Selects the tests that deliberately enable known bugs. They are built separately, because cargo's feature
-/// unification would otherwise compile the bugs into the binaries that other tests start.
-const KNOWN_BUGS: &str = "--package simulation-tests --features known-bugs";
 
 const STEPS: &[(Tier, &str, Step)] = &[
-    (Tier::Test, "tests", |summary| nextest::run(WORKSPACE, "default", summary)),
+    (Tier::Test, "tests", |summary| nextest::run(WORKSPACE, "default", "all()", &[], summary)),
     (Tier::Check, "format", |_| passes(&["fmt", "--all", "--check"])),
     (Tier::Check, "packages", packages),
     (Tier::Check, "licenses", |summary| deny(&["licenses", "bans", "sources"], summary)),
@@ -51,42 +45,46 @@ const STEPS: &[(Tier, &str, Step)] = &[
     (Tier::Check, "lints", |_| {
         quick("clippy", "--features simulation-tests/known-bugs --all-targets -- -D warnings")
     }),
-    (Tier::Check, "rustdoc", |_| quick("doc", "--lib --no-deps")),
+    (Tier::Check, "rustdoc", rustdoc),
     (Tier::Check, "book", book),
-    (Tier::Extended, "extended tests", |summary| nextest::run(WORKSPACE, "extended", summary)),
-    (Tier::Extended, "disaster recovery", |summary| nextest::run(WORKSPACE, "recovery", summary)),
-    (Tier::Extended, "node differential", |summary| nextest::run(WORKSPACE, "differential", summary)),
-    (Tier::Extended, "container image", |summary| nextest::run(WORKSPACE, "container", summary)),
-    (Tier::Extended, "known bugs", |summary| nextest::run(KNOWN_BUGS, "known-bugs", summary)),
-    (Tier::Extended, "documentation tests", |_| quick("test", "--doc")),
-    (Tier::Extended, "external crate", |_| embedder::run().map(|()| true)),
 ];
 
-/// Runs the steps, continuing after failures. The last line of output counts the results.
-pub fn run(options: &Options) -> anyhow::Result<ExitCode> {
-    let only = options.only.as_deref().unwrap_or_default();
-    let steps = STEPS.iter().filter(|(tier, name, _)| options.tiers.contains(tier) && name.contains(only));
-    let steps: Vec<_> = steps.collect();
-    ensure!(!steps.is_empty(), "no step of these tiers has {only:?} in its name");
+/// Runs the selected steps of a tier.
+pub fn run(Options { tier, only }: &Options) -> anyhow::Result<ExitCode> {
+    let steps = STEPS.iter().filter(|(of, ..)| of == tier).map(|(_, name, step)| (*name, step));
+    let steps: Vec<_> =
+        steps.filter(|(name, _)| only.is_empty() || only.iter().any(|it| it == name)).collect();
+    ensure!(steps.len() >= only.len(), "one of {only:?} is not a step of this tier");
+    Ok(run_steps(&steps, |step, summary| step(summary)))
+}
+
+/// Runs named steps, continuing after failures. The last line of output counts the results.
+pub fn run_steps<S>(steps: &[(&str, S)], run: impl Fn(&S, &mut Summary) -> anyhow::Result<bool>) -> ExitCode {
     let mut total = Summary::default();
-    for (at, (_, name, step)) in steps.iter().enumerate() {
+    for (at, (name, step)) in steps.iter().enumerate() {
         println!("[{}/{}] {name}", at + 1, steps.len());
         let (begin, mut summary) = (Instant::now(), Summary::default());
-        let passed = step(&mut summary).inspect_err(|error| eprintln!("error: {error:#}")).unwrap_or(false);
+        let passed =
+            run(step, &mut summary).inspect_err(|error| eprintln!("error: {error:#}")).unwrap_or(false);
         println!("      {} in {:.1} s", if passed { "ok" } else { "FAILED" }, begin.elapsed().as_secs_f64());
         total.add_step(name, passed, summary);
     }
     println!("{total}");
-    Ok(if total.has_failures() { ExitCode::FAILURE } else { ExitCode::SUCCESS })
+    if total.has_failures() { ExitCode::FAILURE } else { ExitCode::SUCCESS }
 }
 
 /// Runs a cargo command on the whole workspace in the quick profile.
-fn quick(command: &str, arguments: &str) -> anyhow::Result<bool> {
+pub fn quick(command: &str, arguments: &str) -> anyhow::Result<bool> {
     let line = format!("{command} --quiet --profile quick {WORKSPACE} {arguments}");
     // Set `RUSTDOCFLAGS` only for `cargo doc`, because it overrides the flags that doctests need to find
     // RocksDB.
     let variables: &[_] = if command == "doc" { &[("RUSTDOCFLAGS", "-D warnings")] } else { &[] };
     passes_with(variables, &line.split(' ').collect::<Vec<_>>())
+}
+
+/// Checks that the API documentation builds without warnings.
+pub fn rustdoc(_: &mut Summary) -> anyhow::Result<bool> {
+    quick("doc", "--lib --no-deps")
 }
 
 /// Checks that all published crates can be packaged, without compiling them.
@@ -116,7 +114,7 @@ fn deny(checks: &[&str], summary: &mut Summary) -> anyhow::Result<bool> {
 
 /// Checks the dependencies for security advisories. The advisory database is downloaded from the internet and
 /// may be unreachable, even in CI.
-fn advisories(summary: &mut Summary) -> anyhow::Result<bool> {
+pub fn advisories(summary: &mut Summary) -> anyhow::Result<bool> {
     if let Some(binary) = find("cargo-deny")
         && !Command::new(binary).args(["fetch", "db"]).output()?.status.success()
     {

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Tests Kontiki with a distribution's kernel, firewalls, load balancer and registry: `make test-machines`.
-# Requires root.
+# Tests Kontiki with a distribution's kernel, firewalls, load balancer and registry. Requires root.
+# `make nightly PART=emulated` runs it.
 #
 #   KONTIKI=target/quick/kontiki [CHAPTERS="ufw emulated_node sctp"] [KEEP=1] tests/e2e/machines/emulated.sh [BINARY...]
 #

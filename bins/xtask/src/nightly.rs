@@ -1,0 +1,153 @@
+//! `cargo xtask nightly`: every test that `make test` omits, in named parts.
+
+use std::path::PathBuf;
+use std::process::{Command, ExitCode};
+use std::time::SystemTime;
+
+use anyhow::{Context, ensure};
+use clap::builder::PossibleValuesParser;
+
+use crate::cargo::target_directory;
+use crate::summary::Summary;
+use crate::verify::{self, Step, WORKSPACE};
+use crate::{embedder, nextest};
+use Suite::{KnownBugs, Other, Seeded, SeededTests, Tests};
+
+/// Command-line options of the `nightly` task.
+#[derive(clap::Args)]
+pub struct Options {
+    /// The parts to run. Defaults to all.
+    #[arg(value_parser = PossibleValuesParser::new(PARTS.iter().map(|(name, ..)| *name)))]
+    parts: Vec<String>,
+    /// Print the names of the parts instead of running them.
+    #[arg(long)]
+    list: bool,
+    /// The first seed of the randomized parts. Defaults to the current time.
+    #[arg(long)]
+    seed: Option<u64>,
+}
+
+enum Suite {
+    /// The tests in `nightly` modules that match this nextest filter, unless an earlier part has them.
+    Tests(&'static str),
+    /// Like `Tests`, with the known bugs compiled in.
+    KnownBugs(&'static str),
+    /// The randomized tests of `make test`, with a fresh seed.
+    SeededTests,
+    /// Command lines to run with a fresh seed.
+    Seeded(&'static [&'static str]),
+    Other(Step),
+}
+
+/// Each part's name, the groups of `setup.sh` that it needs in addition to `test`, and its tests.
+const PARTS: &[(&str, &str, Suite)] = &[
+    ("known-bugs", "", KnownBugs("package(simulation-tests) & test(::known_bugs::)")),
+    ("fixed-seeds", "", Tests("package(simulation-tests)")),
+    ("fresh-seeds", "", Seeded(SIMULATIONS)),
+    ("randomized", "", SeededTests),
+    ("stress", "", Seeded(STRESS)),
+    ("store-faults", "", Tests("test(/^store_faults::/)")),
+    ("timing", "", Tests("test(nightly::timing::)")),
+    ("console", "browser", Tests("test(nightly::console::)")),
+    ("lifecycle", "machines", Tests("test(nightly::lifecycle::)")),
+    ("disaster-recovery", "machines", Tests("test(nightly::disaster_recovery::)")),
+    ("volume-recovery", "machines", Tests("test(nightly::volume_recovery::)")),
+    ("container", "machines container", Tests("test(nightly::container::)")),
+    ("kubelet", "differential", Tests("test(nightly::kubelet::)")),
+    ("upstream", "upstream", Tests("test(nightly::upstream::)")),
+    // This must follow all other filters. It ensures that every test has a part.
+    ("other", "machines software", Tests("all()")),
+    ("emulated", "machines", Other(|_| emulated())),
+    ("doctests", "", Other(|_| verify::quick("test", "--doc --no-fail-fast"))),
+    ("rustdoc", "", Other(verify::rustdoc)),
+    ("advisories", "check", Other(verify::advisories)),
+    ("external-crate", "", Other(|_| embedder::run().map(|()| true))),
+];
+
+const SIMULATIONS: &[&str] = &[
+    "kontiki-simulate --seeds 400",
+    "kontiki-simulate-cluster --seeds 200",
+    "kontiki-simulate-cluster --recovery --seeds 200",
+    "kontiki-simulate-cluster --volumes --seeds 200",
+];
+
+const STRESS: &[&str] = &[
+    "kontiki-stress faults --runs 50",
+    "kontiki-stress chaos --minutes 5",
+    "kontiki-stress etcd --calls 10000",
+    "kontiki-stress etcd --users --calls 10000",
+];
+
+/// Builds the tests that enable known bugs separately, because cargo's feature unification would otherwise
+/// compile the bugs into the binaries that other tests start.
+const KNOWN_BUGS: &str = "--package simulation-tests --features known-bugs";
+
+/// Runs or lists the selected parts.
+pub fn run(options: &Options) -> anyhow::Result<ExitCode> {
+    let is_selected = |name: &str| options.parts.is_empty() || options.parts.iter().any(|part| part == name);
+    let parts = PARTS.iter().enumerate().map(|(at, (name, ..))| (*name, at));
+    let parts: Vec<_> = parts.filter(|(name, _)| is_selected(name)).collect();
+    if options.list {
+        parts.iter().for_each(|(name, _)| println!("{name}"));
+        return Ok(ExitCode::SUCCESS);
+    }
+    let seed = options.seed.unwrap_or(SystemTime::UNIX_EPOCH.elapsed()?.as_secs()).to_string();
+    println!("to repeat this run with the same seeds, add SEED={seed}");
+    Ok(verify::run_steps(&parts, |at, summary| run_part(*at, &seed, summary)))
+}
+
+fn run_part(at: usize, seed: &str, summary: &mut Summary) -> anyhow::Result<bool> {
+    let (_, tools, suite) = &PARTS[at];
+    let mut setup = Command::new(source("bins/xtask/setup.sh")?);
+    setup.arg(target_directory()?.join("peers")).arg("test").args(tools.split_whitespace());
+    ensure!(setup.status().context("running setup.sh")?.success(), "setup.sh failed");
+    match suite {
+        Tests(filter) => nextest::run(WORKSPACE, "nightly", &without_earlier(at, filter), &[], summary),
+        KnownBugs(filter) => nextest::run(KNOWN_BUGS, "nightly", &without_earlier(at, filter), &[], summary),
+        SeededTests => nextest::run(WORKSPACE, "soak", "all()", &[("KONTIKI_SOAK", seed)], summary),
+        Seeded(lines) => run_seeded(lines, seed, summary),
+        Other(step) => step(summary),
+    }
+}
+
+/// Removes the tests of the parts before `at` from a filter.
+fn without_earlier(at: usize, filter: &str) -> String {
+    PARTS[..at].iter().fold(format!("({filter})"), |filter, (.., suite)| match suite {
+        Tests(earlier) | KnownBugs(earlier) => format!("{filter} - ({earlier})"),
+        SeededTests | Seeded(_) | Other(_) => filter,
+    })
+}
+
+/// Uses the binaries of `make test`, because a release build has no assertions.
+fn run_seeded(lines: &[&str], seed: &str, summary: &mut Summary) -> anyhow::Result<bool> {
+    nextest::build_tests(WORKSPACE)?;
+    for line in lines {
+        let line = format!("{line} --seed {seed}");
+        println!("{line}");
+        let (name, arguments) = line.split_once(' ').expect("the line has a seed");
+        let binary = target_directory()?.join("quick").join(name);
+        let status = nextest::privileged_env()?.arg(binary).args(arguments.split(' ')).status()?;
+        summary.add_step(&line, status.success(), Summary::default());
+    }
+    Ok(!summary.has_failures())
+}
+
+/// Runs `emulated.sh`, which repeats the node's tests on Debian's kernel and therefore needs their binaries.
+fn emulated() -> anyhow::Result<bool> {
+    const PACKAGES: [&str; 3] = ["kontiki-runtime", "kontiki-network", "kontiki-node-agent"];
+    let listed: serde_json::Value = serde_json::from_slice(&nextest::build_tests(WORKSPACE)?)?;
+    let binaries = listed["rust-binaries"].as_object().context("nextest listed no binaries")?.iter();
+    let binaries = binaries.filter(|(id, _)| PACKAGES.contains(&id.split("::").next().unwrap_or(id)));
+    let tests: Vec<_> = binaries.filter_map(|(_, binary)| binary["binary-path"].as_str()).collect();
+    ensure!(!tests.is_empty(), "nextest listed no test binary of {PACKAGES:?}");
+    let quick = target_directory()?.join("quick");
+    let mut script = nextest::privileged_env()?;
+    script.arg(source("tests/e2e/machines/emulated.sh")?).args(tests).arg(quick.join("kontiki-cri"));
+    Ok(script.env("KONTIKI", quick.join("kontiki")).status().context("running emulated.sh")?.success())
+}
+
+/// Resolves a path relative to the repository.
+fn source(path: &str) -> anyhow::Result<PathBuf> {
+    let xtask = std::env::var_os("CARGO_MANIFEST_DIR").context("xtask must be run by cargo")?;
+    Ok(PathBuf::from(xtask).join("../..").join(path))
+}
