@@ -209,7 +209,7 @@ async fn survey(access: Result<Access, ProbeError>, server_dir: Option<&Path>) -
     };
     status.servers = join_all(access.known.iter().map(|address| access.server(address.clone(), None))).await;
     if let Some(port) = access.own_port {
-        let queried = first_ready(&status.servers).unwrap_or_else(|| loopback(port));
+        let queried = first_ready(&status.servers).unwrap_or_else(|| access.known[0].clone());
         if let Ok(members) = access.get::<Servers>(&queried, apiserver::membership::PATH).await {
             status.api = first_ready(&status.servers);
             let is_alone = members.servers.len() == 1;
@@ -298,7 +298,7 @@ impl Access {
                 local_ports: BTreeMap::new(),
             }
         };
-        // Skip the local server, which is already listed under its loopback address.
+        // Skip the local server, which is already listed first.
         let own = node.as_ref().ok().zip(access.own_port);
         let own = own.map(|(options, port)| SocketAddr::new(options.address, port).to_string());
         for url in node.iter().flat_map(|options| &options.servers) {
