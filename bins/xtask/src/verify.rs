@@ -112,14 +112,12 @@ fn deny(checks: &[&str], summary: &mut Summary) -> anyhow::Result<bool> {
     Ok(Command::new(binary).arg("check").args(checks).status().context("running cargo-deny")?.success())
 }
 
-/// Checks the dependencies for security advisories. The advisory database is downloaded from the internet and
-/// may be unreachable, even in CI.
+/// Checks the dependencies for security advisories. The advisory database is downloaded from the internet.
 pub fn advisories(summary: &mut Summary) -> anyhow::Result<bool> {
     if let Some(binary) = find("cargo-deny")
-        && !Command::new(binary).args(["fetch", "db"]).output()?.status.success()
+        && !Command::new(binary).args(["fetch", "db"]).status()?.success()
     {
-        summary.skip("advisories", "access to the advisory database");
-        return Ok(true);
+        return summary.skip_for_tool("advisories", "access to the advisory database");
     }
     deny(&["advisories"], summary)
 }
