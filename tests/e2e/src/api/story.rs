@@ -141,7 +141,13 @@ fn a_workload_completes_its_lifecycle(cluster: &Cluster) -> anyhow::Result<()> {
     // Deleting the namespace removes all pods.
     cluster.kubectl(&["delete", "namespace", "hello", "--timeout=120s"])?;
     ensure!(cluster.get(&["pods", "-A", "-l", "app=hello"])?["items"].as_array().is_some_and(Vec::is_empty));
-    Ok(())
+    // A pod can leave the API before the node has removed its containers.
+    let states = cluster.data_dir().join("agents").join(agent).join("data/run/libcontainer");
+    wait_for("the containers are removed", || {
+        let left: Vec<_> = std::fs::read_dir(&states)?.collect();
+        ensure!(left.is_empty(), "{left:?}");
+        Ok(())
+    })
 }
 
 fn piped_input_ends(cluster: &Cluster) -> anyhow::Result<()> {
