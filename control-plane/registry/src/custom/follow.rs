@@ -150,8 +150,8 @@ impl Follower {
         let is_changed = settled["status"] != definition["status"];
         let mut brief = settled.clone();
         take(&mut brief, &["spec", "versions"]);
-        // As upstream, a built-in resource shadows a CRD of the same name. Such a CRD must get no rows, or its
-        // deletion would remove the built-in objects and their cache.
+        // As upstream, a built-in resource shadows a CRD of the same name. Such a CRD must get no rows, or
+        // its deletion would remove the built-in objects and their cache.
         let (group, plural) = (text(&brief, "/spec/group"), text(&brief, "/spec/names/plural"));
         let is_served = names::is_true(&settled, "Established")
             && !catalog::is_builtin(self.core.options.apis, group, plural);

@@ -26,8 +26,8 @@ const VERBS: [&str; 8] = ["delete", "deletecollection", "get", "list", "patch", 
 /// not served. This can happen if the CRD was stored before the relevant validation existed.
 pub(super) fn rows(definition: &Value, at: i64, converter: Converter) -> Vec<Arc<Resource>> {
     let names = definition.pointer("/status/acceptedNames").unwrap_or(&Value::Null);
-    // The plural selects the storage prefix. In the spec it is validated, unique and immutable, whereas a status
-    // update could name another resource.
+    // The plural selects the storage prefix. In the spec it is validated, unique and immutable, whereas a
+    // status update could name another resource.
     let (group, plural) = (text(definition, "/spec/group"), text(definition, "/spec/names/plural"));
     let kind = |version: &str| GroupVersionKind::new(group, version, text(names, "/kind"));
     let versions = || items(definition.pointer("/spec/versions"));

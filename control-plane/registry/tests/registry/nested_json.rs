@@ -25,7 +25,8 @@ fn overflowing() -> String {
 fn autoscaler(field: &str, text: &str) -> Value {
     let key = format!("autoscaling.alpha.kubernetes.io/{field}");
     json!({"metadata": {"name": "a", "annotations": {key: text}},
-        "spec": {"maxReplicas": 2, "scaleTargetRef": {"apiVersion": "apps/v1", "kind": "Deployment", "name": "d"}}})
+        "spec": {"maxReplicas": 2,
+            "scaleTargetRef": {"apiVersion": "apps/v1", "kind": "Deployment", "name": "d"}}})
 }
 
 #[tokio::test]
