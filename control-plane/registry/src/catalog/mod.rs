@@ -362,9 +362,10 @@ impl rows::Row {
     }
 }
 
-/// Whether an API set has this built-in resource in any Kubernetes version.
-pub(crate) fn is_builtin(apis: Apis, group: &str, plural: &str) -> bool {
-    apis.serves(group, plural) && rows::ROWS.iter().any(|row| row.group == group && row.plural == plural)
+/// Whether an API set has a built-in resource with this plural or this kind, in any Kubernetes version.
+pub(crate) fn is_builtin(apis: Apis, group: &str, plural: &str, kind: &str) -> bool {
+    let mut served = rows::ROWS.iter().filter(|row| row.group == group && apis.serves(group, row.plural));
+    served.any(|row| row.plural == plural || row.kind == kind)
 }
 
 /// Key prefix of a resource in the store.

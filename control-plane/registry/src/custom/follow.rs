@@ -150,11 +150,13 @@ impl Follower {
         let is_changed = settled["status"] != definition["status"];
         let mut brief = settled.clone();
         take(&mut brief, &["spec", "versions"]);
-        // As upstream, a built-in resource shadows a CRD of the same name. Such a CRD must get no rows, or
-        // its deletion would remove the built-in objects and their cache.
+        // A built-in resource shadows a CRD with the same plural or kind. Otherwise, deleting the CRD would
+        // remove the built-in objects, or the garbage collector would look for their dependents' owners in
+        // the wrong resource.
+        let kind = text(&brief, "/status/acceptedNames/kind");
         let (group, plural) = (text(&brief, "/spec/group"), text(&brief, "/spec/names/plural"));
         let is_served = names::is_true(&settled, "Established")
-            && !catalog::is_builtin(self.core.options.apis, group, plural);
+            && !catalog::is_builtin(self.core.options.apis, group, plural, kind);
         let before = self.known.remove(&name).filter(|known| meta::uid(&known.brief) == meta::uid(&brief));
         let converter = self.core.options.converters.get(&name).cloned().unwrap_or_default();
         let rows = match before {

@@ -423,6 +423,19 @@ async fn deleting_a_crd_named_like_a_built_in_resource_keeps_its_objects_and_wat
 }
 
 #[tokio::test]
+async fn a_crd_with_a_built_in_kind_is_not_served() {
+    let (world, group) = (world().await, "coordination.k8s.io");
+    for (plural, kind) in [("aaa", "Lease"), ("bbb", "Raft")] {
+        world.establish(&format!("{plural}.{group}"), definition_of(plural, group, kind)).await;
+        let target = Target::new(GroupVersionResource::new(group, "v1", plural), "d", "");
+        let object = json!({"apiVersion": format!("{group}/v1"), "kind": kind,
+            "metadata": {"name": "a"}, "spec": {"sail": "gaff"}});
+        let refusal = world.create_at(&target, object).await.err().map(|status| status.code);
+        assert_eq!(refusal, (kind == "Lease").then_some(404));
+    }
+}
+
+#[tokio::test]
 async fn a_forged_accepted_name_does_not_claim_the_objects_of_another_resource() {
     let world = world().await;
     world.define().await;
