@@ -276,8 +276,8 @@ pub const PROMOTION_REQUEST_ATTEMPTS: usize = 10;
 /// Idle timeout for HTTP/1 connections. Matches etcd, because clients with connection pools rely on it.
 pub const HTTP1_IDLE_TIMEOUT: Duration = Duration::from_secs(300);
 
-/// Interval between checks for changed peer URLs.
-pub const PEER_URLS_CHECK_INTERVAL: Duration = Duration::from_secs(10);
+/// Interval between attempts to save the peer URLs.
+pub const PEER_URLS_RETRY_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Interval between a starting member's attempts to publish its client URLs.
 pub const ANNOUNCE_INTERVAL: Duration = Duration::from_millis(100);

@@ -147,6 +147,17 @@ impl Handle {
         self.router.group.status()
     }
 
+    /// Waits until the members differ from those in an earlier [`status`](Self::status). Fails with
+    /// [`Error::Stopped`] if this member stops first. Cancel-safe.
+    pub async fn members_changed(&self, since: &Status) -> Result<(), Error> {
+        let group = &self.router.group;
+        let mut changes = group.leadership.changes();
+        while group.consensus.members() == since.members {
+            changes.next().await?;
+        }
+        Ok(())
+    }
+
     /// Adds a non-voting member, whose ID must never have been used before. Does nothing if the same member
     /// already exists.
     pub async fn add_learner(&self, id: MemberId, member: Member) -> Result<(), Error> {

@@ -25,8 +25,6 @@ await_api server-3 https://192.0.2.3:6444
 stop server-3
 await kontiki leave --data-dir server-2 --port 6444 --server server-3
 kubectl --server https://192.0.2.1:6444 create configmap kept
-# A member saves the list of its peers only periodically, and the recovery needs it.
-await grep 192.0.2.2 first/store/others.json
 stop server-2 first
 kontiki restore --from-survivor --data-dir first --force
 kontiki adopt --data-dir first --force

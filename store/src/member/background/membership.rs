@@ -10,7 +10,7 @@ use super::super::Handle;
 use super::ticks;
 use crate::Error;
 use crate::data_dir::known_peers;
-use crate::limits::{ANNOUNCE_INTERVAL, PEER_URLS_CHECK_INTERVAL, RETRY_INTERVAL};
+use crate::limits::{ANNOUNCE_INTERVAL, PEER_URLS_RETRY_INTERVAL, RETRY_INTERVAL};
 
 /// On the leader, promotes each learner with a [promotion request](super::super::Members::request_promotion)
 /// once it has caught up. A learner that never starts does not block the others.
@@ -41,12 +41,13 @@ async fn promote_one(member: &Handle, id: MemberId) {
 
 /// Writes the peer URLs of the other members into the data directory whenever they change.
 pub async fn remember_peers(member: Handle) -> Result<(), Error> {
-    let (mut leadership, mut written) = (member.leadership(), None);
+    let mut written = None;
     loop {
-        let mut members = member.raft().status().members;
-        members.remove(&member.member_id());
-        let urls: BTreeSet<String> = members.into_values().map(|(other, _)| other.peer_url).collect();
-        if written.as_ref() != Some(&urls) {
+        let status = member.raft().status();
+        let others = status.members.iter().filter(|(id, _)| **id != status.id);
+        let urls: BTreeSet<String> = others.map(|(_, (other, _))| other.peer_url.clone()).collect();
+        // A new member has no membership until it hears from the leader, which does not mean that it is alone.
+        if !status.members.is_empty() && written.as_ref() != Some(&urls) {
             let (directory, new) = (member.options().data_dir.clone(), urls.clone());
             match member.machine().work().run(move || known_peers::write(&directory, &new)).await {
                 Ok(Ok(())) => written = Some(urls),
@@ -54,8 +55,9 @@ pub async fn remember_peers(member: Handle) -> Result<(), Error> {
                 Err(_stopped) => {}
             }
         }
-        // A joining member learns of most peers only once there is a leader.
-        if let Ok(Err(_stopped)) = timeout(PEER_URLS_CHECK_INTERVAL, leadership.changed()).await {
+        if let Ok(Err(_stopped)) =
+            timeout(PEER_URLS_RETRY_INTERVAL, member.raft().members_changed(&status)).await
+        {
             return std::future::pending().await;
         }
     }
