@@ -21,7 +21,7 @@ export PATH := $(KONTIKI_PEERS):$(PATH):/usr/sbin:/sbin
 # Web console assets, which are embedded in the binary.
 export KONTIKI_CONSOLE_FILES := $(TARGET)/console
 
-.PHONY: help up down status test check nightly nightly-parts soak docs build release dist dist-build dist-pack dist-image images console deps
+.PHONY: help up down status test check nightly nightly-parts coverage soak docs build release dist dist-build dist-pack dist-image images console deps
 
 help: ## Show this help
 	@grep -E '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/^([a-z-]+):.*## (.*)/  make \1\t\2/' | expand -t 23
@@ -50,6 +50,13 @@ nightly: console ## Run every test that `make test` omits, or PART=NAME
 
 nightly-parts: ## List the parts of `make nightly`
 	@cargo xtask nightly --list
+
+coverage: export RUSTC_WORKSPACE_WRAPPER := $(CURDIR)/bins/xtask/rustc-for-coverage.sh
+# Outside the target directory, which processes that run as other users may be unable to reach.
+coverage: export KONTIKI_COVERAGE := /var/tmp/kontiki-coverage
+coverage: console ## Measure the coverage of all tests, or of PART="test NAME"
+	@$(SETUP) test coverage
+	@$(ROCKSDB) cargo xtask coverage $(PART) $(if $(APPEND),--append)
 
 soak: console ## Test with random seeds and faults for an hour, or MINUTES=N
 	@$(SETUP) test machines

@@ -204,6 +204,8 @@ for group; do
 		{ cargo clippy --version && cargo fmt --version; } >/dev/null 2>&1 || rustup component add clippy rustfmt
 		conda_forge cargo-deny=0.19 cargo-deny
 		;;
+	# The format of the counters depends on the major version of rustc's LLVM.
+	coverage) conda_forge "llvm-tools=$(rustc -vV | sed -En 's/^LLVM version: ([0-9]+).*/\1/p')" llvm-cov llvm-profdata ;;
 	book) conda_forge mdbook=0.5 mdbook ;;
 	container) packages iptables podman runc ;;
 	dist) packages dpkg-dev file jq minisign rpm ;;

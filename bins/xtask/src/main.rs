@@ -1,8 +1,9 @@
-//! Development tasks: verify, nightly, soak, schema, bench, chaos, etcd, faults, fuzz, simulate.
+//! Development tasks: verify, nightly, coverage, soak, schema, bench, chaos, etcd, faults, fuzz, simulate.
 
 mod bench;
 mod cargo;
 mod console;
+mod coverage;
 mod docs;
 mod embedder;
 mod fuzz;
@@ -30,6 +31,8 @@ struct Arguments {
 enum Task {
     /// Run a benchmark and print a table: start, pod, failover, api, store, console.
     Bench(bench::Options),
+    /// Run the tests and report which lines they execute. `make coverage` sets up the instrumented build.
+    Coverage(coverage::Options),
     /// Build the book, including reference pages generated from the code. Requires the `kontiki` binary.
     Docs,
     /// Build and run tests/embedder, a crate outside the workspace that uses only the public API.
@@ -59,6 +62,7 @@ enum Task {
 fn main() -> anyhow::Result<ExitCode> {
     match Arguments::parse().task {
         Task::Bench(options) => bench::run(&options),
+        Task::Coverage(options) => return coverage::run(&options),
         Task::Docs => docs::run(),
         Task::Embedder => embedder::run(),
         Task::Etcd(options) => options.run(&program::ETCD),

@@ -94,12 +94,24 @@ pub fn run(options: &Options) -> anyhow::Result<ExitCode> {
         parts.iter().for_each(|(name, _)| println!("{name}"));
         return Ok(ExitCode::SUCCESS);
     }
-    let seed = options.seed.unwrap_or(SystemTime::UNIX_EPOCH.elapsed()?.as_secs()).to_string();
+    let seed = options.seed.unwrap_or(fresh_seed()?).to_string();
     println!("to repeat this run with the same seeds, add SEED={seed}");
     Ok(verify::run_steps(&parts, |at, summary| run_part(*at, &seed, summary)))
 }
 
-fn run_part(at: usize, seed: &str, summary: &mut Summary) -> anyhow::Result<bool> {
+/// Returns a seed that no earlier run has used.
+pub fn fresh_seed() -> anyhow::Result<u64> {
+    Ok(SystemTime::UNIX_EPOCH.elapsed()?.as_secs())
+}
+
+/// The names and positions of the parts that run the binaries of `make test` on this machine's kernel.
+pub fn instrumented_parts() -> impl Iterator<Item = (&'static str, usize)> {
+    let parts = PARTS.iter().enumerate().filter(|(_, (.., suite))| !matches!(suite, KnownBugs(_) | Other(_)));
+    parts.map(|(at, (name, ..))| (*name, at))
+}
+
+/// Installs the tools of the part at this position, and runs it.
+pub fn run_part(at: usize, seed: &str, summary: &mut Summary) -> anyhow::Result<bool> {
     let (_, tools, suite) = &PARTS[at];
     let mut setup = Command::new(source("bins/xtask/setup.sh")?);
     setup.arg(target_directory()?.join("peers")).arg("test").args(tools.split_whitespace());

@@ -37,7 +37,7 @@ pub type Step = fn(&mut Summary) -> anyhow::Result<bool>;
 pub const WORKSPACE: &str = "--workspace --features e2e/etcd-client";
 
 const STEPS: &[(Tier, &str, Step)] = &[
-    (Tier::Test, "tests", |summary| nextest::run(WORKSPACE, "default", "all()", &[], summary)),
+    (Tier::Test, "tests", tests),
     (Tier::Check, "format", |_| passes(&["fmt", "--all", "--check"])),
     (Tier::Check, "packages", packages),
     (Tier::Check, "licenses", |summary| deny(&["licenses", "bans", "sources"], summary)),
@@ -71,6 +71,11 @@ pub fn run_steps<S>(steps: &[(&str, S)], run: impl Fn(&S, &mut Summary) -> anyho
     }
     println!("{total}");
     if total.has_failures() { ExitCode::FAILURE } else { ExitCode::SUCCESS }
+}
+
+/// Runs the tests of `make test`.
+pub fn tests(summary: &mut Summary) -> anyhow::Result<bool> {
+    nextest::run(WORKSPACE, "default", "all()", &[], summary)
 }
 
 /// Runs a cargo command on the whole workspace in the quick profile.

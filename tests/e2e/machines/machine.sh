@@ -280,6 +280,7 @@ cmd_boot() {
 	for directory in /opt/kontiki-rocksdb-*; do
 		[ ! -d "$directory" ] || mount --mkdir --bind -o ro "$directory" ".$directory"
 	done
+	[ -z "${KONTIKI_COVERAGE:-}" ] || mount --mkdir --bind "$KONTIKI_COVERAGE" ".$KONTIKI_COVERAGE"
 	mount -t proc proc proc
 	mount --bind -o ro proc/sys proc/sys
 	mount --bind proc/sys/net proc/sys/net
