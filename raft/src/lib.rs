@@ -101,6 +101,9 @@
 //! that returns with a different incarnation stops with an error that says to add it under a new ID. Member
 //! IDs are never reused.
 //!
+//! Followers probe their leader. If it is unreachable or too slow for a quorum whose members can reach each
+//! other, they ignore its heartbeats and elect another leader.
+//!
 //! A leader with a stalled disk gives up leadership within one election timeout, and a member with a stalled
 //! disk does not campaign until the disk recovers. A full disk is not fatal: space is preallocated before
 //! each write, some is reserved for votes, and proposals fail with [`Error::NoSpace`] while reads continue.

@@ -178,6 +178,18 @@ pub(crate) const CHANGE_STEP_MAX: Duration = Duration::from_secs(5);
 /// Maximum number of entries by which a learner may lag and still be considered caught up.
 pub(crate) const PROMOTE_LAG_MAX: u64 = 256;
 
+/// How often a follower probes the leader per election timeout. A probe times out when the next one is due,
+/// which allows about the same round-trip time as a heartbeat does.
+pub(crate) const PROBES_PER_ELECTION_TIMEOUT: u32 = 3;
+
+/// Number of probes during which the successor of a suspected leader is not suspected. By default this is one
+/// minute, so elections take about 2% of the time if every leader is overloaded.
+pub(crate) const SUCCESSOR_GRACE_PROBES: u32 = 180;
+
+/// Number of consecutive successful probes that end the grace period early. By default this is 10 s, enough
+/// for clients to move to the new leader.
+pub(crate) const SUCCESSOR_HEALTHY_PROBES: u32 = 30;
+
 /// Timeout for a requested leadership transfer.
 pub(crate) const TRANSFER_MAX: Duration = Duration::from_secs(5);
 

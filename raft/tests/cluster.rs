@@ -367,6 +367,38 @@ async fn a_member_can_move() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_leader_that_accepts_no_connections_is_replaced() {
+    let cluster = Cluster::on_simulated_disks(3).await;
+    let old = cluster.leader().await;
+    // The followers connect to a socket that never responds, while the leader's own connections still work.
+    let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let mut member = cluster.members(3).remove(&MemberId(old)).unwrap();
+    member.peer_url = format!("http://{}", silent.local_addr().unwrap());
+    cluster.handle(old).update(MemberId(old), member).await.unwrap();
+    let others = [old % 3 + 1, (old + 1) % 3 + 1];
+    cluster.leader_among(&others).await;
+    for id in others {
+        cluster.handle(id).propose(command(id)).await.unwrap();
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn only_a_quorum_of_followers_replaces_an_unreachable_leader() {
+    let cluster = Cluster::on_simulated_disks(3).await;
+    let old = cluster.leader().await;
+    let others = [old % 3 + 1, (old + 1) % 3 + 1];
+    let first = cluster.handle(others[0]);
+    first.set_leader_unreachable(true);
+    // Allow enough time for a suspicion and an election, neither of which may interrupt replication.
+    tokio::time::sleep(Duration::from_secs(3)).await;
+    let proposed = first.propose(command(0)).await.unwrap();
+    assert!(first.read_index().await.unwrap() >= proposed.index);
+    assert_eq!(cluster.leader().await, old);
+    cluster.handle(others[1]).set_leader_unreachable(true);
+    cluster.leader_among(&others).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn without_a_quorum_nothing_is_acknowledged_and_nothing_is_read() {
     let mut cluster = Cluster::new(3).await;
     let leader = cluster.leader().await;

@@ -92,7 +92,7 @@ pub(crate) fn check_incarnations(
     }
 }
 
-fn number(metadata: &MetadataMap, name: &'static str) -> Result<u64, Status> {
+pub(super) fn number(metadata: &MetadataMap, name: &'static str) -> Result<u64, Status> {
     let value = metadata.get(name).and_then(|value| value.to_str().ok()).and_then(|value| value.parse().ok());
     value.ok_or_else(|| Status::invalid_argument(format!("missing request metadata {name}")))
 }

@@ -6,12 +6,14 @@ mod identity;
 pub(crate) mod incarnations;
 mod peers;
 mod service;
+mod suspicion;
 
 pub(crate) use identity::Identity;
 pub(crate) use incarnations::Incarnations;
 pub(crate) use peers::{CallError, Lane, Peers};
 pub use service::Service;
 pub(crate) use service::{Chunks, Frames, PeerHandler, Replies};
+pub(crate) use suspicion::{Suspect, Suspicion};
 
 /// PEM-encoded TLS credentials for peer connections.
 #[derive(Clone, PartialEq, Eq)]

@@ -5,13 +5,14 @@ use std::error::Error as StdError;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
+use proto::raft::ForwardRequest;
 use proto::raft::peer_client::PeerClient;
 use tokio::sync::watch;
 use tonic::metadata::MetadataMap;
 use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint, Identity as TlsIdentity};
 use tonic::{Code, Request, Status};
 
-use super::{Identity, Incarnations, PeerTls, identity};
+use super::{Identity, Incarnations, PeerTls, identity, suspicion};
 use crate::environment::Dial;
 use crate::error::Error;
 use crate::limits;
@@ -169,6 +170,15 @@ impl Peers {
         let selector = |id| known.peers.contains_key(&id);
         identity::attach_incarnations(request.metadata_mut(), &self.shared.incarnations, selector);
         request
+    }
+
+    /// Forwards an empty batch, to which any member responds. Returns the leader that the member suspects.
+    pub(crate) async fn probe(&self, id: MemberId) -> Result<Option<MemberId>, CallError> {
+        let empty = ForwardRequest { cluster_id: self.identity().cluster, payloads: Vec::new() };
+        let mut response = self.client(id, Lane::Forward)?.forward(self.request(id, empty)).await?;
+        // Read the end of the stream, because dropping it earlier would reset it.
+        response.get_mut().message().await?;
+        Ok(suspicion::reported(response.metadata()))
     }
 
     /// Checks that the responding member has not lost its data: its incarnation (the random ID of its log)

@@ -12,7 +12,7 @@ use proto::raft::{ForwardRequest, ForwardResponse, Frame, SnapshotChunk};
 use tonic::{Request, Response, Status, Streaming};
 
 use super::incarnations::WrongIncarnation;
-use super::{Identity, Incarnations};
+use super::{Identity, Incarnations, Suspicion};
 use crate::error::Error;
 use crate::failure::StorageFailure;
 use crate::limits;
@@ -61,6 +61,7 @@ pub(crate) trait PeerHandler: Send + Sync + 'static {
 pub struct Service {
     identity: Identity,
     incarnations: Incarnations,
+    suspicion: Suspicion,
     failure: StorageFailure,
     metrics: Metrics,
     handler: Arc<dyn PeerHandler>,
@@ -70,11 +71,12 @@ impl Service {
     pub(crate) fn new(
         identity: Identity,
         incarnations: Incarnations,
+        suspicion: Suspicion,
         failure: StorageFailure,
         metrics: Metrics,
         handler: Arc<dyn PeerHandler>,
     ) -> Self {
-        Self { identity, incarnations, failure, metrics, handler }
+        Self { identity, incarnations, suspicion, failure, metrics, handler }
     }
 
     /// Verifies a request's identity metadata, and returns the caller's ID and metrics.
@@ -86,7 +88,10 @@ impl Service {
     /// member, for example one that was removed before its first start, sends only vote requests, and they do
     /// not prove that the local disk was rolled back.
     fn admit_candidate(&self, request: &Request<Frame>) -> Result<(MemberId, Arc<PeerMetrics>), Status> {
-        self.admit_caller(request, self.handler.has_followed_leader(&request.get_ref().payload))
+        let has_taken_part = self.handler.has_followed_leader(&request.get_ref().payload);
+        let (from, peer_metrics) = self.admit_caller(request, has_taken_part)?;
+        self.suspicion.check(from)?;
+        Ok((from, peer_metrics))
     }
 
     fn admit_caller<T>(
@@ -169,7 +174,9 @@ impl Peer for Service {
             sender.received(frame.payload.len());
             frame.payload
         };
-        let frames = request.into_inner().map(move |frame| frame.map(&payload)).boxed();
+        let suspicion = self.suspicion.clone();
+        let frames =
+            request.into_inner().map(move |frame| suspicion.check(from).and(frame).map(&payload)).boxed();
         let frame = move |payload: Bytes| {
             receiver.sent(payload.len());
             Frame { payload }
@@ -224,7 +231,9 @@ impl Peer for Service {
             return Err(Status::invalid_argument(format!("{count} requests in one message exceed {limit}")));
         }
         let replies = self.handler.forward(payloads)?.inspect(move |reply| from.sent(reply.len()));
-        Ok(Response::new(batched(replies.boxed())))
+        let mut response = Response::new(batched(replies.boxed()));
+        self.suspicion.attach(response.metadata_mut());
+        Ok(response)
     }
 }
 

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use async_recursion::async_recursion as boxed;
@@ -26,6 +27,7 @@ pub struct Handle {
     reads: ReadQueue,
     proposals: Arc<Semaphore>,
     short_of_space: watch::Sender<bool>,
+    pub(super) is_leader_unreachable: Arc<AtomicBool>,
     /// The last entry of the log when this member started.
     last_at_start: Option<u64>,
     limits: Limits,
@@ -56,7 +58,17 @@ impl Handle {
             leader_wait: Duration::from_millis(options.leader_wait_ms),
         };
         let proposals = Arc::new(Semaphore::new(limits::PROPOSALS_MAX));
-        Self { router, reads, proposals, short_of_space, last_at_start, limits, metrics }
+        let is_leader_unreachable = Arc::default();
+        Self {
+            router,
+            reads,
+            proposals,
+            short_of_space,
+            is_leader_unreachable,
+            last_at_start,
+            limits,
+            metrics,
+        }
     }
 
     /// Initializes the group's membership. Call it once per cluster, on a member listed in `members`. Fails
@@ -194,6 +206,12 @@ impl Handle {
     /// with `true` triggers another flush attempt.
     pub fn set_low_disk_space(&self, short: bool) {
         self.short_of_space.send_replace(short);
+    }
+
+    /// Reports whether the application cannot reach a service that only the leader provides. If a quorum of
+    /// followers reports this for an election timeout, they elect another leader.
+    pub fn set_leader_unreachable(&self, is_unreachable: bool) {
+        self.is_leader_unreachable.store(is_unreachable, Ordering::Relaxed);
     }
 
     async fn change(&self, request: Request) -> Result<(), Error> {

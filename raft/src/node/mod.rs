@@ -7,11 +7,13 @@
 //! | [`joint_configuration`] | completes membership changes that a failed leader started |
 //! | [`log_compaction`] | flushes the state and purges the log |
 //! | [`disk_watchdog`] | gives up leadership while the disk is stalled |
+//! | [`leader_probe`] | replaces a leader that cannot serve its followers |
 
 mod disk_watchdog;
 mod handle;
 mod heartbeat;
 mod joint_configuration;
+mod leader_probe;
 mod leadership;
 mod log_compaction;
 mod reachability;
@@ -36,7 +38,7 @@ use crate::limits;
 use crate::log::retention::Retention;
 use crate::log::{Log, Setup};
 use crate::metrics::Metrics;
-use crate::network::{Identity, PeerTls, Peers, Service, incarnations};
+use crate::network::{Identity, PeerTls, Peers, Service, Suspicion, incarnations};
 use crate::options::Options;
 use crate::record::Owner;
 use crate::routing::Router;
@@ -168,6 +170,16 @@ impl Node {
             drop(done);
         });
         tasks.spawn(peers_known.clone().persist(disk, log_dir));
+        let suspicion = Suspicion::default();
+        let probe = leader_probe::LeaderProbe {
+            group: Arc::clone(&group),
+            peers: peers.clone(),
+            suspicion: suspicion.clone(),
+            is_unreachable: Arc::clone(&handle.is_leader_unreachable),
+            interval: Duration::from_millis(options.election_timeout_min_ms)
+                / limits::PROBES_PER_ELECTION_TIMEOUT,
+        };
+        tasks.spawn(probe.run(handle.leadership()));
         tasks.spawn(leadership::follow(Arc::clone(&group), peers, leadership_sender, metrics.clone()));
         let retention = Retention {
             entries: options.log_keep_entries,
@@ -187,7 +199,7 @@ impl Node {
         let stall_max = Duration::from_millis(options.election_timeout_min_ms);
         tasks.spawn(disk_watchdog::watch(Arc::clone(&group), log.clone(), stall_max, interval));
         let inbound = Arc::new(Inbound { group: Arc::clone(&group) });
-        let service = Service::new(identity, peers_known, failure.clone(), metrics, inbound);
+        let service = Service::new(identity, peers_known, suspicion, failure.clone(), metrics, inbound);
         Ok(Self { handle, service, group, machine, log, failure, stopped, forwarded, tasks })
     }
 

@@ -45,6 +45,13 @@ impl Consensus {
         members.map(|(id, member)| (MemberId(*id), (member.clone(), voters.contains(id)))).collect()
     }
 
+    /// Whether `members` can elect a leader. In a joint configuration, that takes a majority of both sets.
+    pub(crate) fn is_quorum(&self, members: &BTreeSet<MemberId>) -> bool {
+        let metrics = self.server_metrics.borrow_watched();
+        let mut sets = metrics.membership_config.membership().get_joint_config().iter();
+        sets.all(|voters| members.iter().filter(|id| voters.contains(&id.0)).count() > voters.len() / 2)
+    }
+
     /// Waits until openraft stops and returns the reason. Cancel-safe.
     pub(crate) async fn ended(&self) -> Error {
         // The server metrics channel closes when openraft stops. The full metrics change more often.

@@ -204,7 +204,7 @@ impl Leadership {
     }
 
     /// Whether this member has given up leadership and stopped campaigning.
-    pub(super) fn is_aside(&self) -> bool {
+    pub(crate) fn is_aside(&self) -> bool {
         self.aside.load(Ordering::Relaxed)
     }
 

@@ -1,0 +1,53 @@
+//! Whether this member suspects that its leader cannot serve.
+//!
+//! The leader probe writes the suspicion. The peer service reports it to other members and enforces it.
+
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use tonic::Status;
+use tonic::metadata::{MetadataMap, MetadataValue};
+
+use crate::member::MemberId;
+
+/// Response metadata that names the suspected leader. Earlier versions do not send it, and so never agree.
+const SUSPECT: &str = "kontiki-suspect";
+
+/// A leader that fails this member's probes.
+#[derive(Clone, Copy)]
+pub(crate) struct Suspect {
+    pub(crate) leader: MemberId,
+    /// Whether a quorum suspects the same leader.
+    pub(crate) is_confirmed: bool,
+}
+
+/// The current suspect, if any. Clones share it.
+#[derive(Clone, Default)]
+pub(crate) struct Suspicion(Arc<Mutex<Option<Suspect>>>);
+
+impl Suspicion {
+    /// Sets the suspect and returns the previous one.
+    pub(crate) fn replace(&self, suspect: Option<Suspect>) -> Option<Suspect> {
+        std::mem::replace(&mut self.0.lock(), suspect)
+    }
+
+    /// Fails if `from` is a confirmed suspect, whose appends and vote requests must be rejected.
+    pub(super) fn check(&self, from: MemberId) -> Result<(), Status> {
+        match self.0.lock().is_some_and(|suspect| suspect.is_confirmed && suspect.leader == from) {
+            true => Err(Status::unavailable("a quorum cannot reach the sender")),
+            false => Ok(()),
+        }
+    }
+
+    /// Names the suspect in a response.
+    pub(super) fn attach(&self, response: &mut MetadataMap) {
+        if let Some(suspect) = *self.0.lock() {
+            response.insert(SUSPECT, MetadataValue::from(suspect.leader.0));
+        }
+    }
+}
+
+/// Returns the suspect that a peer's response names.
+pub(super) fn reported(response: &MetadataMap) -> Option<MemberId> {
+    super::identity::number(response, SUSPECT).ok().map(MemberId)
+}
