@@ -217,8 +217,11 @@ pub(crate) async fn start(mut plan: Plan, startup: &mut Startup) -> Result<Contr
     })?;
     tasks.spawn("the API server", server.run(stop.clone()).map_err(Error::from).boxed());
     #[cfg(feature = "virtual-ip")]
-    if let (Some(address), Some(store)) = (options.virtual_ip, store.clone()) {
-        let holding = crate::virtual_ip::run(address, store, api.clone(), stop.clone());
+    if let (Some(ip), Some(store)) = (options.virtual_ip, store.clone()) {
+        let probing = crate::virtual_ip::probe(SocketAddr::new(ip, address.port()), store.clone());
+        let probing = stop.clone().run_until_cancelled_owned(probing);
+        tasks.spawn("the virtual IP probe", probing.map(|_| Ok(())).boxed());
+        let holding = crate::virtual_ip::run(ip, store, api.clone(), stop.clone());
         tasks.spawn("the virtual IP", holding.map(Ok).boxed());
     }
     if !in_memory {

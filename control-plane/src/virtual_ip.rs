@@ -3,12 +3,17 @@
 //! A single API address for servers on multiple machines, held by the store leader.
 //!
 //! The store leader has a quorum, so during a network partition only the majority side serves the virtual IP.
-//! Failover is as fast as a leader election.
+//! Failover is as fast as a leader election. The other servers probe the address, and elect another leader
+//! if a quorum of them cannot connect to it.
 
-use std::{net::IpAddr, time::Duration};
+use std::{
+    net::{IpAddr, SocketAddr},
+    time::Duration,
+};
 
 use client::error::chain;
 use network::announce;
+use tokio::net::TcpStream;
 use tokio_util::sync::CancellationToken;
 use tracing::{error, info};
 
@@ -22,6 +27,8 @@ const READY_TIMEOUT: Duration = Duration::from_secs(2);
 /// Until then, both the old and the new holder respond on the address, and the new holder's announcements
 /// correct the neighbor caches.
 const LIFETIME: Duration = Duration::from_secs(4);
+/// How often the other servers connect to the virtual IP, and the timeout. They share a link with its holder.
+const PROBE: Duration = Duration::from_millis(250);
 
 /// Checks that a server with these options can serve on its virtual IP.
 pub(crate) fn check(options: &Options) -> Result<(), Error> {
@@ -87,9 +94,68 @@ pub(crate) async fn run(
     }
 }
 
+/// Tells the store whether the leader accepts connections at the virtual IP. The holder cannot detect a
+/// firewall itself, because its own connections use the loopback interface. Never returns.
+pub(crate) async fn probe(address: SocketAddr, store: store::Handle) {
+    let (mut leadership, mut reachability) = (store.leadership(), Reachability::Unknown);
+    loop {
+        let until = tokio::time::Instant::now() + PROBE;
+        let now = *leadership.borrow_and_update();
+        let connect = tokio::time::timeout_at(until, TcpStream::connect(address));
+        let is_reachable = now.is_self || matches!(connect.await, Ok(Ok(_)));
+        reachability = reachability.step(is_reachable, now.leader.map(|leader| leader.0));
+        store.raft().set_leader_unreachable(matches!(reachability, Reachability::Lost { .. }));
+        if now.is_self {
+            _ = leadership.changed().await;
+        }
+        tokio::time::sleep_until(until).await;
+    }
+}
+
+/// Whether this server can connect to the virtual IP.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Reachability {
+    /// The address never worked, or a new leader did not restore it. The network may not let servers connect
+    /// to it at all, so an election would not help.
+    Unknown,
+    Reachable,
+    /// The address stopped working under this leader.
+    Lost {
+        leader: u64,
+    },
+}
+
+impl Reachability {
+    fn step(self, is_reachable: bool, leader: Option<u64>) -> Self {
+        match (self, leader) {
+            _ if is_reachable => Self::Reachable,
+            (Self::Reachable, Some(leader)) => Self::Lost { leader },
+            (Self::Lost { leader: old }, Some(new)) if old != new => Self::Unknown,
+            (Self::Unknown | Self::Reachable | Self::Lost { .. }, _) => self,
+        }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_unreachable_address_is_held_against_at_most_one_leader() {
+        use Reachability::{Lost, Reachable, Unknown};
+        let mut reachability = Unknown;
+        for (is_reachable, leader, expected) in [
+            (false, Some(1), Unknown),
+            (true, Some(1), Reachable),
+            (false, Some(1), Lost { leader: 1 }),
+            (false, None, Lost { leader: 1 }),
+            (false, Some(1), Lost { leader: 1 }),
+            (false, Some(2), Unknown),
+        ] {
+            reachability = reachability.step(is_reachable, leader);
+            assert_eq!(reachability, expected);
+        }
+    }
 
     #[test]
     fn a_server_must_listen_where_its_virtual_address_will_be() {
