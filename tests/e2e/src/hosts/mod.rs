@@ -2,7 +2,7 @@
 //! docs/operations.md describes.
 
 mod cable;
-mod network;
+pub mod network;
 mod outages;
 
 mod nightly {
@@ -179,7 +179,7 @@ fn wait_for_servers(network: &Network, names: &[&str]) -> anyhow::Result<()> {
 }
 
 /// Waits for `count` voters. A joining server is a learner until it has caught up.
-fn wait_for_voters(network: &Network, count: usize) -> anyhow::Result<()> {
+pub fn wait_for_voters(network: &Network, count: usize) -> anyhow::Result<()> {
     wait_for(&format!("{count} servers vote"), || {
         let listed: serde_json::Value =
             serde_json::from_str(&network.kubectl("get --raw /kontiki/servers")?)?;

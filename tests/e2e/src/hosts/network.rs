@@ -66,6 +66,11 @@ impl Network {
         Ok(())
     }
 
+    /// Returns the ID of a host's `kontiki` process.
+    pub fn pid(&self, machine: &str) -> anyhow::Result<u32> {
+        Ok(self.running.get(machine).with_context(|| format!("nothing runs on {machine}"))?.id())
+    }
+
     /// Kills a host's `kontiki` process.
     pub fn kill(&mut self, machine: &str) -> anyhow::Result<()> {
         self.running.remove(machine).with_context(|| format!("nothing runs on {machine}"))?.kill()

@@ -32,6 +32,8 @@ pub struct Layout {
     pub proxied: bool,
     /// Log entries between state flushes. A low value produces table files early.
     pub flush_after: u32,
+    /// Whether the members run etcd, for comparison.
+    pub etcd: bool,
 }
 
 impl Default for Layout {
@@ -44,6 +46,7 @@ impl Default for Layout {
             auto_rejoin: false,
             proxied: false,
             flush_after: 10_000,
+            etcd: false,
         }
     }
 }
@@ -102,8 +105,12 @@ impl Cluster {
         let proxies =
             if layout.proxied { Some(Proxies::start(&network, layout.places).await?) } else { None };
         let places = (0..layout.places).map(|_| Slot::default()).collect();
-        let mut cluster =
-            Self { network, proxies, places, layout, directory, program: binary("kontiki-store")?, shim };
+        let program = if layout.etcd {
+            harness::program("etcd").context("etcd is missing")?
+        } else {
+            binary("kontiki-store")?
+        };
+        let mut cluster = Self { network, proxies, places, layout, directory, program, shim };
         for at in 0..layout.places {
             if layout.small_disks {
                 cluster.places[at].disk = Some(SmallDisk::mount(&cluster.data(at), DISK_MIB)?);
@@ -189,6 +196,11 @@ impl Cluster {
         let state = if self.places[at].state == State::Joined { "existing" } else { "new" };
         let known = self.members().into_iter().map(|at| format!("m{at}={}", self.peer_url(at)));
         let known: Vec<String> = known.collect();
+        let own_flag = match self.layout.etcd {
+            // The default since etcd 3.5.
+            true => "--pre-vote".to_owned(),
+            false => format!("--replace-damaged={}", self.layout.auto_rejoin),
+        };
         let mut command = self.network.command(at, &self.program);
         command
             .args(["--name", &format!("m{at}")])
@@ -198,7 +210,7 @@ impl Cluster {
             .args(["--initial-cluster", &known.join(","), "--initial-cluster-state", state])
             .args(["--auto-compaction-retention", "0"])
             .args(["--snapshot-count", &self.layout.flush_after.to_string()])
-            .arg(format!("--replace-damaged={}", self.layout.auto_rejoin))
+            .arg(own_flag)
             .arg("--data-dir")
             .arg(self.data(at))
             .env("LD_PRELOAD", &self.shim)

@@ -35,6 +35,8 @@ pub mod link_conditions;
 pub mod locks;
 pub mod membership;
 pub mod network;
+#[cfg(test)]
+mod partial;
 pub mod power;
 pub mod proxy;
 pub mod quota;

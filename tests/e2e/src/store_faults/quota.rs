@@ -48,7 +48,7 @@ impl Quota {
 }
 
 /// A cgroup for one process, which returns to its original cgroup on drop.
-struct Group {
+pub(super) struct Group {
     quota: Quota,
     /// Whether this is cgroup v2.
     unified: bool,
@@ -58,7 +58,7 @@ struct Group {
 
 impl Group {
     /// Creates a group limited to `amount`: microseconds of CPU time per period, or bytes of memory.
-    fn new(quota: Quota, amount: u64) -> anyhow::Result<Self> {
+    pub(super) fn new(quota: Quota, amount: u64) -> anyhow::Result<Self> {
         static NEXT_ID: AtomicU64 = AtomicU64::new(0);
         let unified = Path::new(ROOT).join("cgroup.controllers").exists();
         let tree = tree(quota, unified);
@@ -92,7 +92,7 @@ impl Group {
     }
 
     /// Moves a process into this cgroup.
-    fn take(&mut self, process: Pid) -> anyhow::Result<()> {
+    pub(super) fn take(&mut self, process: Pid) -> anyhow::Result<()> {
         let number = process.as_raw_nonzero();
         let groups = fs::read_to_string(format!("/proc/{number}/cgroup"))?;
         let before = groups.lines().find_map(|line| self.names(line)).context("the group of a process")?;
