@@ -127,14 +127,14 @@ pub fn send(
 }
 
 async fn run(upgrade: OnUpgrade, messages: impl Stream<Item = Message> + Send) {
-    let stream = match upgrade.await {
+    let mut stream = match upgrade.await {
         Ok(stream) => TokioIo::new(stream),
         Err(error) => return tracing::debug!(%error, "an upgrade was not completed"),
     };
     let config = WebSocketConfig::default()
         .max_message_size(Some(limits::WEBSOCKET_MESSAGE_BYTES_MAX))
         .max_frame_size(Some(limits::WEBSOCKET_MESSAGE_BYTES_MAX));
-    let socket = WebSocketStream::from_raw_socket(stream, Role::Server, Some(config)).await;
+    let socket = WebSocketStream::from_raw_socket(&mut stream, Role::Server, Some(config)).await;
     let (mut to_client, mut from_client) = socket.split();
     let gone = async { while let Some(Ok(_ignored)) = from_client.next().await {} };
     let sending = async {
@@ -149,9 +149,11 @@ async fn run(upgrade: OnUpgrade, messages: impl Stream<Item = Message> + Send) {
         let _ = to_client.send(Message::Close(Some(close))).await;
     };
     tokio::select! {
-        () = gone => {}
+        () = gone => return,
         () = sending => {}
     }
+    drop((to_client, from_client));
+    http_client::relay::close(&mut stream).await;
 }
 
 #[cfg(test)]

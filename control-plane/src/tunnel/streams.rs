@@ -10,6 +10,7 @@ use std::{
 
 use futures::FutureExt as _;
 use http::{Method, Request, Response, StatusCode};
+use http_client::relay::Relay;
 use hyper::{
     body::Incoming,
     server::conn::http2,
@@ -18,12 +19,7 @@ use hyper::{
 };
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use node_agent::cri::{self, labels, v1};
-use tokio::{
-    io::{self, AsyncRead, AsyncWrite, AsyncWriteExt as _},
-    net::TcpStream,
-    sync::Semaphore,
-    time::timeout,
-};
+use tokio::{net::TcpStream, sync::Semaphore, time::timeout};
 use tokio_util::sync::CancellationToken;
 
 use crate::agent::Options;
@@ -37,6 +33,8 @@ const STREAMS_MAX: u32 = 1024;
 const STREAM_WINDOW_BYTES: u32 = 256 * 1024;
 /// Send buffer size per stream.
 const SEND_BUFFER_BYTES: usize = 32 * 1024;
+/// Relay buffer size per direction. Small, because a tunnel can have many streams.
+const RELAY_BUFFER_BYTES: usize = 8 * 1024;
 /// Idle time before the node pings the server. Pings also keep NAT mappings alive. With 5,000 nodes, each
 /// server receives 500 pings per second.
 const PING_INTERVAL: Duration = Duration::from_secs(10);
@@ -44,7 +42,7 @@ const PING_INTERVAL: Duration = Duration::from_secs(10);
 const PING_TIMEOUT: Duration = Duration::from_secs(10);
 /// Timeout for looking up a pod and connecting to it. Shorter than the server's timeout.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(8);
-/// How long a half-closed stream stays open. Otherwise, a pod that never closes would hold its stream
+/// How long a half-closed stream may be silent. Otherwise, a pod that never closes would hold its stream
 /// forever.
 const HALF_CLOSED_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -171,18 +169,8 @@ async fn open(
 
 async fn join(upgrade: OnUpgrade, mut stream: TcpStream) {
     let Ok(upgraded) = upgrade.await else { return };
-    let (from_server, to_server) = io::split(TokioIo::new(upgraded));
-    let (from_pod, to_pod) = stream.split();
-    let both = futures::future::select(copy(from_server, to_pod).boxed(), copy(from_pod, to_server).boxed());
-    let (first, other) = both.await.factor_first();
-    if first.is_ok() {
-        _ = timeout(HALF_CLOSED_TIMEOUT, other).await;
-    }
-}
-
-async fn copy(mut from: impl AsyncRead + Unpin, mut to: impl AsyncWrite + Unpin) -> io::Result<()> {
-    io::copy(&mut from, &mut to).await?;
-    to.shutdown().await
+    let relay = Relay::new(RELAY_BUFFER_BYTES).half_closed_timeout(HALF_CLOSED_TIMEOUT);
+    relay.run(&mut TokioIo::new(upgraded), &mut stream).await;
 }
 
 #[cfg(test)]

@@ -202,3 +202,6 @@ pub const METRICS_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Maximum size of the proxy's metrics: enough for 30,000 Ingresses with traffic.
 pub const METRICS_BYTES_MAX: u32 = 64 * 1024 * 1024;
+
+/// Buffer size per direction of a TCP or upgraded connection. Small, because most connections are idle.
+pub const RELAY_BUFFER_BYTES: usize = 8 << 10;

@@ -19,9 +19,22 @@ pub const LOG_LINE_BYTES_MAX: usize = 16 << 10;
 /// Maximum bytes of stdout and of stderr that `ExecSync` returns. The rest is discarded. Matches containerd.
 pub const EXEC_SYNC_OUTPUT_BYTES_MAX: usize = 16 << 20;
 
-/// Maximum frames queued for an attached client. A slow client is disconnected so that it cannot block the
-/// container.
-pub const ATTACH_QUEUE_FRAMES_MAX: usize = 256;
+/// Maximum frames queued for an attached client. As in containerd, a full queue blocks the container.
+pub const ATTACH_QUEUE_FRAMES_MAX: usize = 4;
+
+/// How long an attached client may block the container's output before it is disconnected with an error.
+pub const ATTACH_STALL_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Socket buffer size for an attached client after the container exits, in bytes. Fits the queue and two
+/// pipes of the maximum size.
+pub const ATTACH_TAIL_BYTES: usize = 4 << 20;
+
+/// Bytes of output between unsolicited WebSocket pongs. kubectl fails after a minute without a pong, and the
+/// replies to its pings queue behind megabytes of output. Suffices for a client that reads 6 kB/s.
+pub const HEARTBEAT_INTERVAL_BYTES: usize = 256 << 10;
+
+/// A shim's buffer size per direction of a forwarded connection, in bytes. Small, because clients open many.
+pub const PORT_FORWARD_BUFFER_BYTES: usize = 8 << 10;
 
 /// Maximum container events queued for a subscriber. A slow subscriber's stream is closed, which forces it to
 /// relist.

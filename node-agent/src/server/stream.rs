@@ -3,9 +3,10 @@
 
 use http::{HeaderName, Request, Response, StatusCode, Uri, header};
 use http_body_util::BodyExt;
+use http_client::relay::Relay;
 use hyper::body::Incoming;
 use hyper_util::rt::TokioIo;
-use tokio::{io::copy_bidirectional_with_sizes, net::TcpStream};
+use tokio::net::TcpStream;
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use tracing::debug;
 
@@ -62,12 +63,7 @@ async fn splice(near: hyper::upgrade::OnUpgrade, far: hyper::upgrade::OnUpgrade)
             return;
         }
     };
-    let (mut near, mut far) = (TokioIo::new(near), TokioIo::new(far));
-    let size = limits::STREAM_BUFFER_BYTES;
-    // Errors need no special handling: both sides see the connection close.
-    if let Err(e) = copy_bidirectional_with_sizes(&mut near, &mut far, size, size).await {
-        debug!(error = %e, "a proxied stream was interrupted");
-    }
+    Relay::new(limits::STREAM_BUFFER_BYTES).run(&mut TokioIo::new(near), &mut TokioIo::new(far)).await;
 }
 
 /// Builds the request to the runtime, copying all headers except `Host` and body framing.

@@ -1,9 +1,10 @@
 //! Proxying of upgraded connections. After both sides switch protocols, bytes are copied in both directions
-//! until one side closes.
+//! until both sides close.
 
 use api::{Reason, Status};
 use http::{HeaderMap, HeaderValue, Method, Request, StatusCode, header};
 use http_body_util::{BodyExt, Empty};
+use http_client::relay::Relay;
 use hyper::{body::Incoming, upgrade::OnUpgrade};
 use hyper_util::rt::TokioIo;
 use tonic::body::Body as RequestBody;
@@ -90,12 +91,7 @@ async fn join(client: OnUpgrade, backend: OnUpgrade) {
         Ok(both) => both,
         Err(error) => return tracing::debug!(%error, "an upgrade was not completed"),
     };
-    let (mut client, mut backend) = (TokioIo::new(client), TokioIo::new(backend));
-    let size = limits::TUNNEL_BUFFER_BYTES;
-    if let Err(error) = tokio::io::copy_bidirectional_with_sizes(&mut client, &mut backend, size, size).await
-    {
-        tracing::debug!(%error, "a tunnel ended");
-    }
+    Relay::new(limits::TUNNEL_BUFFER_BYTES).run(&mut TokioIo::new(client), &mut TokioIo::new(backend)).await;
 }
 
 /// Converts a rejected upgrade to an error. The backend connection is never exposed to the client, and

@@ -10,7 +10,7 @@ use std::{
 };
 
 use http::{HeaderValue, StatusCode, Version, header};
-use http_client::{BoxError, Stream};
+use http_client::{BoxError, Stream, relay::Relay};
 use hyper::service::service_fn;
 use hyper_util::{
     rt::{TokioExecutor, TokioIo, TokioTimer},
@@ -92,7 +92,8 @@ impl Socket {
         match Box::pin(self.begin(stream, &mut client)).await? {
             Next::Requests(stream) => self.serve_http(stream, client).await,
             Next::Join(mut ours, mut theirs) => {
-                Ok(tokio::io::copy_bidirectional(&mut ours, &mut theirs).await.map(drop)?)
+                Box::pin(Relay::new(limits::RELAY_BUFFER_BYTES).run(&mut ours, &mut theirs)).await;
+                Ok(())
             }
         }
     }

@@ -8,6 +8,7 @@ use std::{
 use http::{HeaderValue, Request, Response, StatusCode, header, request::Parts, uri::PathAndQuery};
 use http_body::Body as _;
 use http_body_util::{BodyExt, Full};
+use http_client::relay::Relay;
 use hyper::{body::Incoming, upgrade::OnUpgrade};
 use hyper_util::rt::TokioIo;
 use routes::{
@@ -373,8 +374,5 @@ fn failure(why: &upstream::Error, is_unseen: bool) -> (StatusCode, Outcome) {
 /// closes.
 async fn tunnel((ours, theirs): (OnUpgrade, OnUpgrade), _permits: (Arc<Client>, Option<Permit>)) {
     let (Ok(ours), Ok(theirs)) = tokio::join!(ours, theirs) else { return };
-    let (mut ours, mut theirs) = (TokioIo::new(ours), TokioIo::new(theirs));
-    if let Err(why) = tokio::io::copy_bidirectional(&mut ours, &mut theirs).await {
-        tracing::debug!(%why, "tunnel failed");
-    }
+    Relay::new(limits::RELAY_BUFFER_BYTES).run(&mut TokioIo::new(ours), &mut TokioIo::new(theirs)).await;
 }

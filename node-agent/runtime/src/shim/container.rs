@@ -53,6 +53,8 @@ pub struct Container {
     log: RefCell<Option<Log>>,
     clients: RefCell<Vec<mpsc::Sender<Frame>>>,
     outputs: Cell<usize>,
+    /// Notified when the command has exited, before its remaining output is read.
+    pub draining: Notify,
     drained: Notify,
     exited: Notify,
 }
@@ -133,7 +135,7 @@ impl Container {
             if let Some(log) = self.log.borrow_mut().as_mut() {
                 log.add(source, &buffer[..count], &timestamp());
             }
-            self.publish(source, &buffer[..count]);
+            self.publish(source, &buffer[..count]).await;
         }
         if let Some(log) = self.log.borrow_mut().as_mut() {
             log.finish(source, &timestamp());
@@ -146,9 +148,10 @@ impl Container {
         }
     }
 
-    /// Sends output to attached clients. A slow client is dropped, so that it never blocks the container.
-    fn publish(&self, source: Source, bytes: &[u8]) {
-        let mut clients = self.clients.borrow_mut();
+    /// Sends output to attached clients, at the speed of the slowest.
+    async fn publish(&self, source: Source, bytes: &[u8]) {
+        self.clients.borrow_mut().retain(|client| !client.is_closed());
+        let clients = self.clients.borrow().clone();
         if clients.is_empty() {
             return;
         }
@@ -157,7 +160,10 @@ impl Container {
             Source::Stderr => Kind::Stderr,
         };
         let bytes = Bytes::copy_from_slice(bytes);
-        clients.retain(|client| client.try_send((kind, bytes.clone())).is_ok());
+        for client in clients {
+            // The client may have disconnected.
+            let _ = client.send((kind, bytes.clone())).await;
+        }
     }
 
     #[expect(unsafe_code, reason = "rustix cannot send real-time signals")]
@@ -262,6 +268,7 @@ impl Shim {
             log: RefCell::new(log),
             clients: RefCell::default(),
             outputs: Cell::new(ends.outputs.len()),
+            draining: Notify::new(),
             drained: Notify::new(),
             exited: Notify::new(),
             started: Notify::new(),
@@ -354,6 +361,7 @@ impl Shim {
         if let Err(error) = self.cgroups.lift_quota(&container.params.cgroup) {
             tracing::warn!(%error, "cannot remove the CPU quota of an exited container");
         }
+        container.draining.notify_waiters();
         if container.outputs.get() > 0 {
             // Stop waiting for output after a timeout. The container's processes were killed, so any process
             // that still holds an output pipe is outside this container.

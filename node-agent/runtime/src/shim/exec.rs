@@ -4,6 +4,7 @@ use std::os::fd::{AsFd, OwnedFd};
 use std::path::PathBuf;
 use std::rc::Rc;
 
+use nix::sys::socket::{setsockopt, sockopt::SndBufForce};
 use tokio::io::AsyncWrite;
 use tokio::net::unix::OwnedReadHalf;
 use tokio::sync::{Mutex, Notify, oneshot};
@@ -16,7 +17,9 @@ use super::log::Source;
 use super::protocol::{Exec, Kind, Phase, UNKNOWN_EXIT_CODE, receive_frame, send_frame};
 use super::stdio::{Ends, Stdio};
 use crate::error::{Error, Result};
-use crate::limits::{EXEC_START_TIMEOUT, OUTPUT_DRAIN_TIMEOUT, STREAM_FRAME_BYTES_MAX};
+use crate::limits::{
+    ATTACH_STALL_TIMEOUT, ATTACH_TAIL_BYTES, EXEC_START_TIMEOUT, OUTPUT_DRAIN_TIMEOUT, STREAM_FRAME_BYTES_MAX,
+};
 use crate::sys::files;
 
 /// A process started by an exec request.
@@ -206,6 +209,17 @@ pub async fn attach(
     mut writer: impl AsyncWrite + Unpin,
 ) {
     let mut output = container.attach();
+    let socket = reader.as_ref().as_fd().try_clone_to_owned();
+    let buffer_tail = async {
+        container.draining.notified().await;
+        // The shim may exit soon after the container, so leave the remaining output with the kernel.
+        if let Err(error) =
+            socket.and_then(|socket| Ok(setsockopt(&socket, SndBufForce, &ATTACH_TAIL_BYTES)?))
+        {
+            tracing::warn!(%error, "cannot buffer the remaining output for an attached client");
+        }
+        std::future::pending::<()>().await;
+    };
     let detach = Notify::new();
     let input = async {
         // A pipe closes only when its last handle is dropped, so keep only the handles that are needed.
@@ -237,7 +251,9 @@ pub async fn attach(
                     () = &mut detached => 0,
                 };
             };
-            if send_frame(&mut writer, kind, &bytes).await.is_err() {
+            let sent =
+                tokio::time::timeout(ATTACH_STALL_TIMEOUT, send_frame(&mut writer, kind, &bytes)).await;
+            if !matches!(sent, Ok(Ok(()))) {
                 return;
             }
         };
@@ -246,6 +262,7 @@ pub async fn attach(
     };
     tokio::select! {
         () = copy => {}
+        () = buffer_tail => {}
         () = input => {}
     }
 }

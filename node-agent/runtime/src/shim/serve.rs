@@ -2,7 +2,7 @@
 
 use std::rc::Rc;
 
-use tokio::io::copy_bidirectional;
+use http_client::relay::Relay;
 use tokio::net::{TcpStream, UnixStream};
 use tokio::sync::broadcast::error::RecvError;
 
@@ -10,6 +10,7 @@ use super::Shim;
 use super::exec::attach;
 use super::protocol::{Reply, Request, receive, send};
 use crate::error::{Error, Result, chain};
+use crate::limits::PORT_FORWARD_BUFFER_BYTES;
 
 impl Shim {
     /// Serves one connection. An I/O error closes it, which the runtime detects.
@@ -97,8 +98,7 @@ async fn forward(mut stream: UnixStream, port: u16) -> std::io::Result<()> {
     match connected {
         Ok(mut connection) => {
             send(&mut stream, &Reply::Done).await?;
-            // A reset by either side is a normal end of forwarding.
-            let _ = copy_bidirectional(&mut stream, &mut connection).await;
+            Relay::new(PORT_FORWARD_BUFFER_BYTES).run(&mut stream, &mut connection).await;
             Ok(())
         }
         Err(error) => {

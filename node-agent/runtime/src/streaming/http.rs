@@ -161,32 +161,34 @@ fn refuse(status: StatusCode, reason: &str) -> Reply {
 }
 
 async fn run(backend: Arc<dyn Backend>, session: Session, upgraded: OnUpgrade, transport: Transport) {
-    let upgraded = match upgraded.await {
+    let mut upgraded = match upgraded.await {
         Ok(upgraded) => TokioIo::new(upgraded),
         Err(error) => return tracing::debug!(%error, "a client disconnected before the upgrade"),
     };
     match (session, transport) {
         (Session::PortForward { sandbox, .. }, Transport::Spdy(_)) => {
-            portforward::serve(&*backend, &sandbox, upgraded).await;
+            return portforward::serve(&*backend, &sandbox, upgraded).await;
         }
         (Session::PortForward { sandbox, .. }, Transport::Tunnel) => {
-            let (inner, pump) = websocket::tunnel(websocket_of(upgraded).await);
+            let (inner, pump) = websocket::tunnel(websocket_of(&mut upgraded).await);
             tokio::join!(portforward::serve(&*backend, &sandbox, inner), pump);
         }
         (Session::PortForward { sandbox, ports }, Transport::Channels(protocol)) => {
-            let socket = websocket_of(upgraded).await;
+            let socket = websocket_of(&mut upgraded).await;
             portforward::serve_channels(&*backend, &sandbox, &ports, socket, protocol).await;
         }
         (session, Transport::Channels(protocol)) => {
-            remotecommand::serve_websocket(&*backend, session, websocket_of(upgraded).await, protocol).await;
+            remotecommand::serve_websocket(&*backend, session, websocket_of(&mut upgraded).await, protocol)
+                .await;
         }
         (session, Transport::Spdy(_) | Transport::Tunnel) => {
-            remotecommand::serve_spdy(&*backend, session, upgraded).await;
+            return remotecommand::serve_spdy(&*backend, session, upgraded).await;
         }
     }
+    http_client::relay::close(&mut upgraded).await;
 }
 
-async fn websocket_of(upgraded: TokioIo<Upgraded>) -> WebSocketStream<TokioIo<Upgraded>> {
+async fn websocket_of(upgraded: &mut TokioIo<Upgraded>) -> WebSocketStream<&mut TokioIo<Upgraded>> {
     let config = WebSocketConfig::default()
         .max_message_size(Some(WEBSOCKET_MESSAGE_BYTES_MAX))
         .max_frame_size(Some(WEBSOCKET_MESSAGE_BYTES_MAX));

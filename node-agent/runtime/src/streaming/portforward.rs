@@ -172,9 +172,8 @@ async fn copy(shim: &Client, port: &str, data: &mut Stream) -> Result<()> {
     let (mut from_client, to_client) = data.split();
     let inward = async {
         while let Some(bytes) = from_client.read().await {
-            if writer.write_all(&bytes).await.is_err() {
-                return;
-            }
+            // If the pod has closed the connection, the rest of its response must still be forwarded.
+            let _ = writer.write_all(&bytes).await;
         }
         // Half-close, because the pod may still respond.
         let _ = writer.shutdown().await;
@@ -293,7 +292,8 @@ mod tests {
             assert!(stream.write(vec![b'x'; 4096].into()).now_or_never().is_none());
             stream.finish().await;
         });
-        let both = futures::future::join(server, peer.read(1));
+        // The server keeps the connection open until the client closes it.
+        let both = futures::future::join(server, async move { peer.read(1).await });
         let ((), received) = tokio::time::timeout(Duration::from_secs(20), both).await.unwrap();
         assert_eq!(received, [b'x'; 4096]);
     }

@@ -22,7 +22,7 @@ use tokio_tungstenite::tungstenite::Message;
 use super::channels::{Protocol, closing};
 use super::{Backend, Session, spdy};
 use crate::error::{Error, Result};
-use crate::limits::{STREAM_CREATION_TIMEOUT, STREAM_FRAME_BYTES_MAX};
+use crate::limits::{HEARTBEAT_INTERVAL_BYTES, STREAM_CREATION_TIMEOUT, STREAM_FRAME_BYTES_MAX};
 use crate::shim::protocol::{Frame, Kind, Request, receive_frame, send_frame};
 
 const STDIN: u8 = 0;
@@ -204,11 +204,20 @@ async fn websocket_output<K>(
 ) where
     K: futures::Sink<Message> + Unpin,
 {
+    let mut bytes_since_heartbeat = 0;
     loop {
+        // Only kubectl needs heartbeats, and it always uses the newest subprotocol.
+        if protocol.can_half_close && bytes_since_heartbeat >= HEARTBEAT_INTERVAL_BYTES {
+            bytes_since_heartbeat = 0;
+            if to_client.send(Message::Pong(Bytes::new())).await.is_err() {
+                return;
+            }
+        }
         let frame = receive_frame(&mut reader).await.unwrap_or_default();
         let sent = match frame {
             Some((kind @ (Kind::Stdout | Kind::Stderr), bytes)) if channels.wants(kind) => {
                 let channel = if kind == Kind::Stdout { STDOUT } else { STDERR };
+                bytes_since_heartbeat += bytes.len();
                 to_client.send(protocol.message(channel, &bytes)).await
             }
             Some((Kind::Exit, code)) => {

@@ -1,5 +1,7 @@
 //! Tests for exec, attach and port-forward over WebSocket and SPDY, using the URLs that CRI returns.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use futures::{SinkExt, StreamExt};
 use kontiki_runtime::streaming::spdy::frame::Frame;
@@ -33,6 +35,7 @@ async fn websocket(url: &str, protocol: &str) -> WebSocketStream<TcpStream> {
 /// Reads messages until the final status. Returns stdout, stderr and the status.
 async fn collect(socket: &mut WebSocketStream<TcpStream>) -> (String, String, serde_json::Value) {
     let mut channels = [Vec::new(), Vec::new(), Vec::new(), Vec::new()];
+    let mut socket = socket.filter(|message| std::future::ready(!matches!(message, Ok(Message::Pong(_)))));
     while let Some(Ok(Message::Binary(message))) = tokio::time::timeout(TIMEOUT, socket.next()).await.unwrap()
     {
         let (channel, bytes) = message.split_first().unwrap();
@@ -157,6 +160,58 @@ fn client_eof_closes_container_stdin_or_detaches() {
                 node.wait_exited(&id).await;
             }
             assert_eq!(node.status(&id).await.state(), state);
+        }
+        node.remove_pod(&pod).await;
+    });
+}
+
+#[test]
+fn a_slow_client_that_sends_pings_receives_all_output() {
+    const BYTES: usize = 32 << 20;
+    let pause = |bytes: usize| tokio::time::sleep(Duration::from_nanos(30 * bytes as u64));
+    on_a_node("slow", async |node| {
+        let pod = node.run_pod(&node.pod("slow")).await;
+        let dump = "dd if=/dev/zero bs=1M count=32 2>/dev/null";
+        let script = format!("read line; {dump}");
+        let config = ContainerConfig { stdin: true, log_path: String::new(), ..shell("main", &script) };
+        let id = node.run_container(&pod, config).await;
+
+        let url = exec_url(node, &id, &["sh", "-c", dump], false, false).await;
+        let mut client = upgrade(&url, "v4.channel.k8s.io").await;
+        client.open(&[("streamtype", "error")]).await;
+        let stdout = client.open(&[("streamtype", "stdout")]).await;
+        client.open(&[("streamtype", "stderr")]).await;
+        let mut received = 0;
+        while let Some(frame) = client.next().await {
+            if let Frame::Data { stream, payload, .. } = frame
+                && stream == stdout
+            {
+                received += payload.len();
+                pause(payload.len()).await;
+                client.send(Frame::Ping { id: 1 }).await;
+            }
+        }
+        assert_eq!(received, BYTES);
+
+        let exec = exec_url(node, &id, &["sh", "-c", &script], false, true).await;
+        let attach = AttachRequest { container_id: id, stdin: true, tty: false, stdout: true, stderr: true };
+        for url in [exec, node.runtime.attach(attach).await.unwrap().into_inner().url] {
+            let mut socket = websocket(&url, "v5.channel.k8s.io").await;
+            socket.send(channel(0, b"\n")).await.unwrap();
+            let (mut received, mut heartbeats) = (0, 0);
+            loop {
+                match tokio::time::timeout(TIMEOUT, socket.next()).await.unwrap().unwrap().unwrap() {
+                    Message::Pong(payload) => heartbeats += usize::from(payload.is_empty()),
+                    Message::Binary(message) if message[0] == 1 => {
+                        received += message.len() - 1;
+                        pause(message.len()).await;
+                        socket.send(Message::Ping("ping".into())).await.unwrap();
+                    }
+                    status => break assert!(status.to_string().contains("Success"), "{status}"),
+                }
+            }
+            assert_eq!(received, BYTES, "{url}");
+            assert!(heartbeats >= 100, "{heartbeats}");
         }
         node.remove_pod(&pod).await;
     });

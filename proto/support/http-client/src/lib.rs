@@ -6,6 +6,7 @@
 //! | many requests, over pooled connections | [`Client`] |
 //! | one request on an existing connection, with a size-limited response | [`exchange`] |
 //! | a streamed response or a connection upgrade | [`handshake`] |
+//! | proxying or closing an upgraded connection | [`relay`] |
 //!
 //! All clients use HTTP/1.1 without redirects or proxies. The caller is responsible for request timeouts.
 //! Bodies and streams are boxed so that hyper's client is compiled once, in this crate.
@@ -26,6 +27,7 @@
 mod connection;
 mod limits;
 mod pool;
+pub mod relay;
 pub mod tls;
 
 use bytes::Bytes;

@@ -98,6 +98,11 @@ const RULES: &[Rule] = &[
         reason: "Prometheus' text format is written by prometheus_text or prometheus-client",
     },
     Rule {
+        tokens: &["copy_bidirectional"],
+        allowed: &["control-plane/src/testing/", "tests/"],
+        reason: "an error in one direction truncates the other: use http_client::relay",
+    },
+    Rule {
         tokens: &["struct Backoff"],
         allowed: &["control-plane/client/src/backoff.rs"],
         reason: "there is one exponential back-off: use client::backoff::Backoff",

@@ -232,18 +232,19 @@ pub fn connect(io: impl AsyncRead + AsyncWrite + Send + 'static) -> (Incoming, D
 }
 
 /// Reads frames until `work` completes or the client disconnects, and then closes the connection.
-pub async fn drive(driver: Driver, work: impl Future<Output = ()>) {
+pub async fn drive(mut driver: Driver, work: impl Future<Output = ()>) {
     let shared = driver.shared.clone();
     tokio::select! {
         () = work => {}
         () = driver.run() => {}
     }
     shared.close().await;
+    http_client::relay::linger(driver.reader).await;
 }
 
 impl Driver {
     /// Dispatches frames until the connection closes or a protocol error occurs.
-    async fn run(mut self) {
+    async fn run(&mut self) {
         loop {
             match Frame::read(&mut self.reader).await {
                 Ok(Some(frame)) => {
@@ -386,6 +387,7 @@ mod tests {
         assert_eq!(peer.next().await, Some(Frame::Data { stream: 1, fin: true, payload: Bytes::new() }));
         assert_eq!(peer.next().await, Some(Frame::GoAway { last_stream: 1, status: 0 }));
         assert_eq!(peer.next().await, None);
+        drop(peer);
         server.await.unwrap();
     }
 
