@@ -26,9 +26,10 @@ use std::{
 };
 
 use aws_lc_rs::aead::{AES_128_GCM, Aad, LessSafeKey, Nonce, UnboundKey};
+use durable_file::resolve::openat2;
 use jiff::Timestamp;
 use rustix::{
-    fs::{FileType, Mode, OFlags, ResolveFlags, getxattr, listxattr, openat2, readlinkat, syncfs},
+    fs::{FileType, Mode, OFlags, ResolveFlags, getxattr, listxattr, readlinkat, syncfs},
     io::Errno,
 };
 use serde::{Deserialize, Serialize};

@@ -10,8 +10,9 @@ use std::{
     path::Path,
 };
 
+use durable_file::resolve::openat2;
 use k8s_openapi::api::core::v1::{FileKeySelector, Pod, Volume};
-use rustix::fs::{FileType, Mode, OFlags, ResolveFlags, fstat, open, openat2};
+use rustix::fs::{FileType, Mode, OFlags, ResolveFlags, fstat, open};
 
 use super::Error;
 use crate::{limits, spec};

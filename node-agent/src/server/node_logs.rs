@@ -10,11 +10,12 @@ use std::{
 };
 
 use bytes::Bytes;
+use durable_file::resolve::openat2;
 use http::{HeaderValue, Response, StatusCode, header};
 use http_body_util::{BodyExt, StreamBody};
 use hyper::body::Frame;
 use rustix::{
-    fs::{FileType, Mode, OFlags, ResolveFlags, fstat, openat2, readlinkat},
+    fs::{FileType, Mode, OFlags, ResolveFlags, fstat, readlinkat},
     io::Errno,
 };
 use tokio::io::AsyncReadExt;

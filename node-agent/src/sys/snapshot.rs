@@ -11,12 +11,13 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use durable_file::resolve::openat2;
 use jiff::Timestamp;
 use rustix::{
     fs::{
         AtFlags, FallocateFlags, FileType, Mode, OFlags, ResolveFlags, Statx, StatxFlags, StatxTimestamp,
-        Timespec, Timestamps, UTIME_NOW, UTIME_OMIT, fallocate, ioctl_ficlone, openat, openat2, statx,
-        syncfs, unlinkat, utimensat,
+        Timespec, Timestamps, UTIME_NOW, UTIME_OMIT, fallocate, ioctl_ficlone, openat, statx, syncfs,
+        unlinkat, utimensat,
     },
     io::Errno,
 };

@@ -14,10 +14,11 @@ use std::{
     path::Path,
 };
 
+use durable_file::resolve::openat2;
 use rustix::{
     fs::{
         AtFlags, CWD, Dir, FileType, Gid, Mode, OFlags, ResolveFlags, Stat, chmod, chownat, fstat, mkdirat,
-        openat, openat2, renameat, statat, unlinkat,
+        openat, renameat, statat, unlinkat,
     },
     io::Errno,
     process::umask,

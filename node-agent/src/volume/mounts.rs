@@ -11,8 +11,9 @@ use std::{
 
 use k8s_openapi::api::core::v1::{Container, Pod, VolumeDevice, VolumeMount};
 
+use durable_file::resolve::openat2;
 use rustix::{
-    fs::{FileType, Mode, OFlags, ResolveFlags, fstat, openat2},
+    fs::{FileType, Mode, OFlags, ResolveFlags, fstat},
     io::Errno,
 };
 

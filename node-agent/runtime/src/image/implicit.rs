@@ -58,7 +58,7 @@ fn key(path: &Path) -> Option<(usize, String)> {
 fn open(root: &Path, path: &str) -> io::Result<File> {
     let flags = OFlags::DIRECTORY | OFlags::CLOEXEC;
     let resolve = ResolveFlags::BENEATH | ResolveFlags::NO_SYMLINKS;
-    Ok(File::from(rustix::fs::openat2(File::open(root)?, path, flags, Mode::empty(), resolve)?))
+    Ok(File::from(durable_file::resolve::openat2(File::open(root)?, path, flags, Mode::empty(), resolve)?))
 }
 
 fn copy_attributes(from: &File, to: &File) -> io::Result<()> {

@@ -305,7 +305,7 @@ impl Layer<'_> {
         let path = if path.as_os_str().is_empty() { Path::new(".") } else { path };
         let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC;
         let resolve = ResolveFlags::IN_ROOT | ResolveFlags::NO_MAGICLINKS;
-        rustix::fs::openat2(self.root.as_fd(), path, flags, Mode::empty(), resolve)
+        durable_file::resolve::openat2(self.root.as_fd(), path, flags, Mode::empty(), resolve)
     }
 
     fn set_attributes(

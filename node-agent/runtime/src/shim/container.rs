@@ -215,7 +215,9 @@ impl Shim {
             }
         }
         match created {
-            Err(Error::Shim(why)) => mount_error::record_start_error(id, &bundle, &why),
+            Err(Error::Shim(why)) if !mount_error::is_transient(&why) => {
+                mount_error::record_start_error(id, &bundle, &why)
+            }
             created => created,
         }
     }
@@ -490,7 +492,8 @@ fn create_link_targets(root: &Path, document: &serde_json::Value) {
             create_directory(root, &parent.to_string_lossy());
             let flags = OFlags::CREATE | OFlags::EXCL | OFlags::CLOEXEC;
             let resolve = ResolveFlags::IN_ROOT | ResolveFlags::NO_SYMLINKS;
-            let _ = rustix::fs::openat2(&opened, &target, flags, Mode::from_raw_mode(0o644), resolve);
+            let _ =
+                durable_file::resolve::openat2(&opened, &target, flags, Mode::from_raw_mode(0o644), resolve);
         }
     }
 }
@@ -506,7 +509,9 @@ pub fn create_directory(root: &Path, directory: &str) {
     for part in
         Path::new(directory).components().filter(|part| matches!(part, std::path::Component::Normal(_)))
     {
-        let Ok(parent) = rustix::fs::openat2(&root, &walked, flags, Mode::empty(), resolve) else { return };
+        let Ok(parent) = durable_file::resolve::openat2(&root, &walked, flags, Mode::empty(), resolve) else {
+            return;
+        };
         // The directory usually exists. Any other failure is reported when the container starts.
         let _ = rustix::fs::mkdirat(&parent, part.as_os_str(), Mode::from_raw_mode(0o755));
         walked.push(part);

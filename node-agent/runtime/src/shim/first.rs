@@ -181,7 +181,7 @@ fn restrict_device_directories(spec: &Spec) -> Result<()> {
     let devices = spec.linux().iter().flat_map(|linux| linux.devices().iter().flatten());
     let paths = devices.filter_map(|device| device.path().strip_prefix("/dev").ok());
     for parent in paths.flat_map(|path| path.ancestors().skip(1)) {
-        if let Ok(directory) = rustix::fs::openat2(&dev, parent, flags, Mode::empty(), resolve) {
+        if let Ok(directory) = durable_file::resolve::openat2(&dev, parent, flags, Mode::empty(), resolve) {
             rustix::fs::fchmod(directory, Mode::from_raw_mode(0o755))
                 .map_err(Error::system("restricting a directory in /dev"))?;
         }

@@ -24,6 +24,12 @@ pub fn explain(error: Error, log: &Path, offset: u64) -> Error {
     read.ok().and_then(|_| describe(&String::from_utf8_lossy(&bytes))).map_or(error, Error::Shim)
 }
 
+/// Whether libcontainer failed with `EAGAIN`, as when a fork or path lookup loses a race. The node agent
+/// retries a failed creation, whereas a start error fails a pod that is never restarted.
+pub fn is_transient(why: &str) -> bool {
+    why.contains("EAGAIN") || why.contains("Resource temporarily unavailable")
+}
+
 /// Marks a container as exited after libcontainer failed to set it up.
 ///
 /// The failure is recorded as a start error to match containerd. There, these errors occur only when the

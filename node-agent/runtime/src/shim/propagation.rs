@@ -54,8 +54,9 @@ fn apply(path: &Path, how: MountPropagationFlags) -> Result<()> {
     let root = rustix::fs::openat(CWD, "/", OFlags::PATH | OFlags::CLOEXEC, Mode::empty())
         .map_err(Error::system("opening the root"))?;
     // Follow symlinks in the image, as libcontainer did when it created the mount.
-    let mount = rustix::fs::openat2(&root, path, OFlags::PATH | OFlags::CLOEXEC, Mode::empty(), resolve)
-        .map_err(|error| Error::file("finding the mount at", path)(error.into()))?;
+    let mount =
+        durable_file::resolve::openat2(&root, path, OFlags::PATH | OFlags::CLOEXEC, Mode::empty(), resolve)
+            .map_err(|error| Error::file("finding the mount at", path)(error.into()))?;
     copies::propagate(mount.as_fd(), how).map_err(Error::file("setting the propagation of", path))
 }
 

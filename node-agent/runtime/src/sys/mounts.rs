@@ -151,7 +151,7 @@ fn open_inside(root: &Path, part: &str) -> Result<OwnedFd> {
     let tree = rustix::fs::open(root, flags | OFlags::DIRECTORY, Mode::empty())
         .map_err(|error| Error::file("opening", root)(error.into()))?;
     let part = if part.is_empty() { "." } else { part };
-    rustix::fs::openat2(
+    durable_file::resolve::openat2(
         &tree,
         part,
         flags,

@@ -19,6 +19,8 @@
 //!    starts with a dot and ends in `.tmp`, so code that skips hidden files or selects by extension ignores
 //!    it.
 
+pub mod resolve;
+
 use std::{
     fs::{self, File, Permissions, TryLockError},
     io::{self, Write},
