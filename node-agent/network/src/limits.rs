@@ -103,3 +103,6 @@ pub const PROBE_REPLIES_MIN: u32 = 3;
 /// in rotation.
 #[cfg(feature = "proxy")]
 pub const PROBES_PER_ROUND_MAX: usize = 128;
+
+/// Timeout for one call to a CNI plugin. Shorter than the CRI timeout, so that the error names the plugin.
+pub const CNI_TIMEOUT: Duration = Duration::from_secs(110);

@@ -69,7 +69,7 @@ pub enum Error {
     /// The shim returned an error.
     #[error("{0}")]
     Shim(String),
-    /// The shim did not respond.
+    /// The connection to the shim failed.
     #[error("shim of sandbox {sandbox}: {reason}")]
     ShimGone {
         /// The sandbox ID.
@@ -77,7 +77,7 @@ pub enum Error {
         /// Why no response was received.
         reason: String,
     },
-    /// A command timed out.
+    /// An operation timed out. It may still take effect.
     #[error("{0}")]
     Timeout(String),
     /// The pod network could not be configured.

@@ -27,6 +27,13 @@
 //! `StopPodSandbox` releases all kernel resources and stops the shim, and `RemovePodSandbox` deletes the
 //! state.
 //!
+//! # Timeouts
+//!
+//! A timeout is an unknown outcome. The runtime therefore waits for a creation or start until it completes,
+//! and keeps the name reserved, even if the client's deadline passes. A client that has stopped waiting must
+//! remove the container before replacing it. Where the runtime itself gives up, as on a CNI plugin, it kills
+//! the process and then undoes the operation.
+//!
 //! # Usage
 //!
 //! ```no_run

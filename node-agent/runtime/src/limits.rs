@@ -47,6 +47,13 @@ pub const SHIM_CHANGES_MAX: usize = 64;
 /// the logs.
 pub const SHIM_HALT_DELAY: Duration = Duration::from_millis(500);
 
+/// Retries of the cleanup after a failed sandbox setup. The delay doubles from one second, so together they
+/// take 17 minutes.
+pub const CLEANUP_RETRIES_MAX: u32 = 10;
+
+/// How long a restarted runtime waits for a shim before using the state files. No pod is served meanwhile.
+pub const SHIM_RECOVERY_WAIT: Duration = Duration::from_secs(10);
+
 /// Timeout for a new shim's control socket to respond.
 pub const SHIM_START_TIMEOUT: Duration = Duration::from_secs(20);
 
@@ -54,11 +61,12 @@ pub const SHIM_START_TIMEOUT: Duration = Duration::from_secs(20);
 /// write.
 pub const START_OUTCOME_BYTES_MAX: usize = 4 << 10;
 
-/// Timeout for a container process to execute its command. Shorter than the shim request timeout, so that the
+/// Timeout for an exec process to execute its command. Shorter than the shim request timeout, so that the
 /// error reaches the caller.
 pub const EXEC_START_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Timeout for a control request to a shim. Creating a container can take seconds on a loaded machine.
+/// Timeout for a control request to a shim. A shim blocks while it creates a container, which takes seconds
+/// on a loaded machine.
 pub const SHIM_REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// How long a shim keeps reading output after the container's init process exits. Descendants that left the

@@ -362,7 +362,9 @@ impl Runtime for Fake {
             (name, scripted)
         };
         if let Err(error) = self.begin("start_container", &name) {
-            self.end_because(id, 128, "StartError", error.description());
+            if error.kind != Kind::Timeout {
+                self.end_because(id, 128, "StartError", error.description());
+            }
             return Err(error);
         }
         {

@@ -111,6 +111,11 @@ impl Observed {
         self.containers.iter().find(|c| c.name == name && c.sandbox_id == sandbox_id)
     }
 
+    /// Whether a container or sandbox has this ID.
+    pub fn contains(&self, id: &str) -> bool {
+        self.containers.iter().any(|c| c.id == id) || self.sandboxes.iter().any(|s| s.id == id)
+    }
+
     /// Returns the previous instance of a container.
     pub fn previous(&self, name: &str) -> Option<&Container> {
         self.containers.iter().filter(|c| c.name == name).nth(1)

@@ -11,6 +11,7 @@ use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 
+use rustix::process::{Pid, Signal, kill_process_group};
 use serde_json::{Map, Value, json};
 use tokio::io::AsyncWriteExt;
 use tokio::process::Command;
@@ -18,6 +19,7 @@ use tokio::process::Command;
 use super::Attachment;
 use super::error::{Error, Result};
 use super::options::Cni;
+use crate::limits::CNI_TIMEOUT;
 
 /// The interface name inside the pod.
 const INTERFACE: &str = "eth0";
@@ -161,14 +163,23 @@ impl Plugins {
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .stderr(Stdio::piped())
+            .process_group(0)
             .kill_on_drop(true)
             .spawn()
             .map_err(|error| failed(error.to_string()))?;
-        if let Some(mut stdin) = child.stdin.take() {
-            let document = self.configuration(plugin, previous).to_string();
-            stdin.write_all(document.as_bytes()).await.map_err(|error| failed(error.to_string()))?;
-        }
-        let output = child.wait_with_output().await.map_err(|error| failed(error.to_string()))?;
+        let group = child.id().and_then(|pid| Pid::from_raw(pid.cast_signed()));
+        let run = std::pin::pin!(async {
+            if let Some(mut stdin) = child.stdin.take() {
+                stdin.write_all(self.configuration(plugin, previous).to_string().as_bytes()).await?;
+            }
+            child.wait_with_output().await
+        });
+        let Ok(output) = tokio::time::timeout(CNI_TIMEOUT, run).await else {
+            // Also kill delegated plugins, which could otherwise allocate an address after the rollback.
+            _ = group.map(|group| kill_process_group(group, Signal::KILL));
+            return Err(failed(format!("timed out after {CNI_TIMEOUT:?}")));
+        };
+        let output = output.map_err(|error| failed(error.to_string()))?;
         let response: Value = api::json::from_slice(&output.stdout).unwrap_or(Value::Null);
         if output.status.success() {
             return Ok(response);
@@ -265,5 +276,30 @@ mod tests {
         assert!(network.not_ready().unwrap().contains("no CNI configuration"));
         prepare(directory.path());
         assert_eq!(network.not_ready(), None);
+    }
+
+    #[tokio::test]
+    async fn a_hung_plugin_is_killed_with_its_children_and_undone() {
+        let directory = tempfile::tempdir().unwrap();
+        let plugins = Plugins::load(&prepare(directory.path())).unwrap();
+        let [cache, lock, hung] = ["cache", "lock", "hung"].map(|name| directory.path().join(name));
+        // DEL needs the lock that a child process of ADD holds.
+        let script = format!(
+            "#!/bin/sh\ncat\n\
+             flock -w 20 {lock:?} sh -c '[ $CNI_COMMAND = DEL ] || (touch {hung:?}; sleep 60)'"
+        );
+        fs::write(directory.path().join("second"), script).unwrap();
+        let expire = async {
+            while !hung.exists() {
+                tokio::time::sleep(std::time::Duration::from_millis(10)).await;
+            }
+            tokio::time::pause();
+            tokio::time::advance(CNI_TIMEOUT).await;
+            tokio::time::resume();
+        };
+        let (added, ()) = tokio::join!(plugins.add("pod", Path::new("/ns"), &cache), expire);
+        let error = added.unwrap_err().to_string();
+        assert!(error.contains("ADD") && error.contains("timed out"), "{error}");
+        assert!(fs::read_to_string(directory.path().join("calls")).unwrap().contains("DEL first"));
     }
 }

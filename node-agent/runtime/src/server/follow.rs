@@ -9,7 +9,8 @@ use super::container::{Container, container_of};
 use super::record::{self, ContainerRecord, SandboxRecord};
 use super::sandbox::{Sandbox, port_mappings};
 use super::{Runtime, now_ns};
-use crate::error::Result;
+use crate::error::{Error, Result};
+use crate::limits::SHIM_RECOVERY_WAIT;
 use crate::shim::protocol::{Phase, State, UNKNOWN_EXIT_CODE};
 use crate::sys::{files, mounts};
 
@@ -59,8 +60,8 @@ impl Runtime {
         if !sandbox.on_host_network() {
             self.network.adopt_ports(id, &sandbox.record.lock().addresses, &port_mappings(&sandbox.config)?);
         }
-        match sandbox.shim.describe().await {
-            Ok(description) => {
+        match tokio::time::timeout(SHIM_RECOVERY_WAIT, sandbox.shim.describe()).await {
+            Ok(Ok(description)) => {
                 // The shim is authoritative, even if a corrupt state file made a container appear exited.
                 for state in description.containers.clone() {
                     if let Ok(container) = self.container(&state.id) {
@@ -68,11 +69,16 @@ impl Runtime {
                     }
                 }
                 *sandbox.description.lock() = Some(description);
-                sandbox.alive.store(true, Ordering::Release);
-                self.follow(sandbox);
             }
-            Err(_) => self.handle_shim_exit(&sandbox).await,
+            // The shim is stalled, but its containers may be healthy.
+            Err(_) | Ok(Err(Error::Timeout(_))) => {}
+            Ok(Err(_)) => {
+                self.handle_shim_exit(&sandbox).await;
+                return Ok(());
+            }
         }
+        sandbox.alive.store(true, Ordering::Release);
+        self.follow(sandbox);
         Ok(())
     }
 
@@ -111,10 +117,11 @@ impl Runtime {
         });
     }
 
-    /// Applies a shim's state changes until it stops responding.
+    /// Applies a shim's state changes until it exits.
     async fn listen(&self, sandbox: &Sandbox) {
         // A shim disconnects slow watchers, so reconnect instead of assuming that it has exited.
         while let Ok((description, mut changes)) = sandbox.shim.watch().await {
+            sandbox.description.lock().get_or_insert_with(|| description.clone());
             for state in description.containers {
                 self.apply_state_by_id(state);
             }

@@ -17,7 +17,7 @@ use tokio::time::Instant;
 use super::record::{self, SandboxRecord};
 use super::{Runtime, blocking, new_id, now_ns};
 use crate::error::{Error, Result};
-use crate::limits::SHIM_START_TIMEOUT;
+use crate::limits::{CLEANUP_RETRIES_MAX, SHIM_START_TIMEOUT};
 use crate::lsm::selinux;
 use crate::shim::client::Client;
 use crate::shim::protocol::{Config, Description, Request};
@@ -198,9 +198,16 @@ impl Runtime {
         let sandbox = Arc::new(self.sandbox_of(id.clone(), config, record));
         if let Err(error) = self.set_up(&sandbox).await {
             if let Err(leftover) = self.tear_down(&sandbox).await {
-                tracing::error!(sandbox = id, error = leftover.chain(), "cleaning up a failed sandbox");
+                tracing::warn!(
+                    sandbox = id,
+                    error = leftover.chain(),
+                    "cannot clean up a failed sandbox; retrying"
+                );
+                let retries = self.clone().retry_cleanup(sandbox);
+                self.tasks.spawn(self.stopping.clone().run_until_cancelled_owned(retries));
+            } else {
+                files::remove_all(&sandbox.directory)?;
             }
-            files::remove_all(&sandbox.directory)?;
             return Err(error);
         }
         name.keep();
@@ -209,6 +216,22 @@ impl Runtime {
         self.announce(&id, &id, ContainerEventType::ContainerCreatedEvent);
         self.announce(&id, &id, ContainerEventType::ContainerStartedEvent);
         Ok(id)
+    }
+
+    /// Retries the cleanup of a failed sandbox, because a CNI plugin that timed out may have allocated an
+    /// address. The directory remains meanwhile, so that a restarted runtime continues the cleanup.
+    async fn retry_cleanup(self: Arc<Self>, sandbox: Arc<Sandbox>) {
+        let mut outcome = Ok(());
+        for retry in 0..CLEANUP_RETRIES_MAX {
+            tokio::time::sleep(Duration::from_secs(1 << retry)).await;
+            outcome = self.tear_down(&sandbox).await;
+            if outcome.is_ok() {
+                break;
+            }
+        }
+        if let Err(error) = outcome.and(sandbox.pins.remove()).and(files::remove_all(&sandbox.directory)) {
+            tracing::error!(sandbox = sandbox.id, error = error.chain(), "cleaning up a failed sandbox");
+        }
     }
 
     fn free_selinux_level(&self) -> String {

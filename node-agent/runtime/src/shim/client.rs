@@ -1,6 +1,7 @@
 //! The client for a shim's control socket.
 
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use tokio::net::UnixStream;
 
@@ -35,8 +36,9 @@ impl Client {
             let reply = receive::<Reply>(&mut stream).await?;
             Ok::<_, std::io::Error>((stream, reply))
         };
-        let response = tokio::time::timeout(SHIM_REQUEST_TIMEOUT, exchange).await;
-        match response.map_err(|_| self.gone("request timed out"))?.map_err(|error| self.gone(error))? {
+        let response = tokio::time::timeout(timeout_of(request), exchange).await;
+        let stalled = |_| Error::Timeout(format!("the shim of sandbox {} did not respond", self.sandbox));
+        match response.map_err(stalled)?.map_err(|error| self.gone(error))? {
             (_, Reply::Failed(text)) => Err(Error::Shim(text)),
             response => Ok(response),
         }
@@ -66,6 +68,24 @@ impl Client {
             (stream, Reply::Description(description)) => Ok((description, Changes { stream })),
             (_, other) => Err(self.gone(format!("unexpected reply {other:?}"))),
         }
+    }
+}
+
+/// Returns how long to wait for a reply. A timeout is an unknown outcome, so a request has one only if its
+/// caller can ignore a late execution.
+fn timeout_of(request: &Request) -> Duration {
+    match request {
+        // After a failure, the caller would delete the container's files, replace it, or kill the pod.
+        Request::Create(_) | Request::Start { .. } | Request::Watch => Duration::MAX,
+        // These are idempotent, or the shim drops them when the connection closes.
+        Request::Describe
+        | Request::Kill { .. }
+        | Request::Delete { .. }
+        | Request::ReopenLog { .. }
+        | Request::Shutdown
+        | Request::Exec(_)
+        | Request::Attach { .. }
+        | Request::PortForward { .. } => SHIM_REQUEST_TIMEOUT,
     }
 }
 

@@ -26,7 +26,7 @@ use super::stdio::Stdio;
 use super::users::Owner;
 use super::{Shim, anonymous_volumes, mount_error, procfs};
 use crate::error::{Error, Result, chain};
-use crate::limits::{ATTACH_QUEUE_FRAMES_MAX, EXEC_START_TIMEOUT, KILL_TIMEOUT, OUTPUT_DRAIN_TIMEOUT};
+use crate::limits::{ATTACH_QUEUE_FRAMES_MAX, KILL_TIMEOUT, OUTPUT_DRAIN_TIMEOUT};
 use crate::seccomp::Filter;
 use crate::sys::{files, mounts, now_ns};
 
@@ -398,8 +398,8 @@ impl Shim {
         // The start signal has been sent. Remove the socket, because any process with access to the file
         // could connect.
         files::remove_all(&self.config.library_root.join(id).join("notify.sock"))?;
-        let started = tokio::time::timeout(EXEC_START_TIMEOUT, container.started.notified()).await;
-        started.map_err(|_| Error::Timeout(format!("timed out starting container {id}")))?;
+        // A timeout would report a failure although the command can still start. A kill ends this wait.
+        container.started.notified().await;
         container.state().start_error.map_or(Ok(()), |why| Err(Error::Shim(why)))
     }
 

@@ -3,6 +3,7 @@
 use std::rc::Rc;
 
 use http_client::relay::Relay;
+use rustix::net::{RecvFlags, recv};
 use tokio::net::{TcpStream, UnixStream};
 use tokio::sync::broadcast::error::RecvError;
 
@@ -29,9 +30,12 @@ impl Shim {
             Request::Describe => return send(&mut stream, &Reply::Description(self.describe())).await,
             Request::Watch => return self.watch(stream).await,
             Request::PortForward { port } => return forward(stream, port).await,
+            // The caller timed out while the shim was stalled, and may already have sent another request.
+            Request::Exec(_) | Request::Start { .. } if is_abandoned(&stream) => return Ok(()),
             Request::Exec(params) => match self.exec(*params).await {
                 Ok(running) => {
-                    send(&mut stream, &Reply::Done).await?;
+                    // Continue after a disconnect, because the process may have to be killed.
+                    let _ = send(&mut stream, &Reply::Done).await;
                     let (reader, writer) = stream.into_split();
                     running.stream(reader, writer).await;
                     return Ok(());
@@ -85,6 +89,11 @@ impl Shim {
         }
         Err(Error::State("the sandbox still has containers".into()))
     }
+}
+
+/// Whether the runtime has closed the connection.
+fn is_abandoned(stream: &UnixStream) -> bool {
+    matches!(recv(stream, &mut [0; 1], RecvFlags::PEEK | RecvFlags::DONTWAIT), Ok((0, _)))
 }
 
 /// Forwards a connection to a port on the pod's loopback interface. The shim runs in the pod's network

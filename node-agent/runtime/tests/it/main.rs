@@ -14,5 +14,6 @@ mod devices;
 mod images;
 mod isolation;
 mod pull;
+mod stalls;
 mod streaming;
 mod support;

@@ -108,6 +108,8 @@ pub struct Memory {
     pub kills: BTreeMap<String, i64>,
     /// IDs of containers that were stopped in order to be restarted.
     pub again: BTreeSet<String>,
+    /// IDs of containers that are being removed because their start was not confirmed.
+    pub abandoned: BTreeSet<String>,
     /// In-place resize state.
     pub resize: resize::Memory,
     /// Probe results, by container ID.

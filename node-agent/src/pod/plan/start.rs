@@ -229,8 +229,16 @@ fn bring_up(context: Context<'_>, plan: &mut Plan, sandbox_id: &str, role: Role,
         return;
     }
     let seen = observed.newest(name);
-    if let Some(stray) = seen.filter(|c| c.state == State::Unknown) {
-        return kill(context, plan, stray, spec::grace_s(pod), format!("Stopping container {name}"));
+    // The removal of an instance also deletes its log, whose name the replacement may reuse.
+    if memory.busy.iter().any(|key| matches!(key, Key::Remove(id) if !observed.contains(id))) {
+        return;
+    }
+    // Only an exited instance is known not to run. `stop::collect` stops or removes the others.
+    if observed.containers.iter().any(|c| c.name == *name && c.state != State::Exited) {
+        if let Some(stray) = seen.filter(|c| matches!(c.state, State::Running | State::Unknown)) {
+            kill(context, plan, stray, spec::grace_s(pod), format!("Stopping container {name}"));
+        }
+        return;
     }
     if let Some(failure) = memory.failures.get(name).filter(|f| f.retry_at > now) {
         return wait_for_retry(plan, container, failure, now);

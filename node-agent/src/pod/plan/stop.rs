@@ -59,14 +59,30 @@ fn delete(context: Context<'_>, plan: &mut Plan) {
 
 /// Removes dead containers and sandboxes. Keeps the two newest instances of each container, the newest
 /// sandbox, and sandboxes that still have containers.
+///
+/// A timeout is an unknown outcome, so a created container that is not being started may still start at any
+/// time. It is removed, because runtimes may ignore a request to stop it.
 pub(super) fn collect(context: Context<'_>, plan: &mut Plan) {
-    let Context { observed, memory, .. } = context;
+    let Context { pod, observed, memory, .. } = context;
     let mut kept: BTreeMap<&str, usize> = BTreeMap::new();
     for container in &observed.containers {
         let newer = kept.entry(&container.name).or_insert(0);
         *newer += 1;
-        let dead = matches!(container.state, State::Exited | State::Created);
-        if *newer > 2 && dead && !memory.busy.contains(&Key::Start(container.name.clone())) {
+        let is_garbage = match container.state {
+            // An ephemeral container is never replaced.
+            State::Created => !matches!(spec::container(pod, &container.name), Some((Role::Ephemeral, _))),
+            State::Exited => *newer > 2,
+            State::Running | State::Unknown => {
+                let is_planned =
+                    plan.actions.iter().any(|action| action.key() == Key::Kill(container.id.clone()));
+                if *newer > 1 && !is_planned {
+                    let message = format!("Stopping an earlier instance of container {}", container.name);
+                    kill(context, plan, container, spec::grace_s(pod), message);
+                }
+                false
+            }
+        };
+        if is_garbage && !memory.busy.contains(&Key::Start(container.name.clone())) {
             let (id, name) = (container.id.clone(), container.name.clone());
             plan.act(memory, Action::RemoveContainer { id, name, restarts: container.restarts });
         }

@@ -8,6 +8,7 @@ mod resize;
 mod restart;
 mod start;
 mod statics;
+mod timeouts;
 
 use std::{sync::Arc, time::Duration};
 

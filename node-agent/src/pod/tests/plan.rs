@@ -182,3 +182,30 @@ fn ephemeral_containers_run_once_without_waiting() {
     observed.containers.clear();
     assert_eq!(names(&decide(&remembered, &observed, &ready())), ["start setup 0"]);
 }
+
+#[test]
+fn a_container_is_replaced_only_when_no_instance_can_run() {
+    use State::{Created, Exited, Running, Unknown};
+    let table: [(&[State], Option<Key>, &[&str]); 7] = [
+        (&[Created], None, &["remove a-0"]),
+        (&[Created], Some(Key::Start("a".into())), &[]),
+        (&[], Some(Key::Remove("a-0".into())), &[]),
+        (&[Unknown], None, &["kill a 30"]),
+        (&[Exited, Created], None, &["remove a-0"]),
+        (&[Exited, Running], None, &["kill a 30"]),
+        (&[Running, Running], None, &["kill a 30"]),
+    ];
+    for spec in [
+        json!({"containers": [{"name": "a"}]}),
+        json!({"initContainers": [{"name": "a"}], "containers": [{"name": "b"}]}),
+        json!({"initContainers": [{"name": "a", "restartPolicy": "Always"}], "containers": [{"name": "b"}]}),
+    ] {
+        let pod = pod(spec);
+        for (states, busy, expected) in &table {
+            let containers = states.iter().map(|state| container(&pod, "a", *state, 1)).collect();
+            let observed = Observed { sandboxes: vec![sandbox(true)], containers };
+            let memory = Memory { busy: busy.iter().cloned().collect(), ..ready() };
+            assert_eq!(names(&decide(&pod, &observed, &memory)), *expected, "{states:?} {busy:?}");
+        }
+    }
+}

@@ -13,7 +13,7 @@ use crate::{
     cri, limits,
     pod::{
         effects, kill,
-        observed::Observed,
+        observed::{Observed, State},
         plan::{Action, Files, Key, StartFailure},
         resize, start,
     },
@@ -79,6 +79,9 @@ impl Worker {
                 self.actions.spawn(async move { Outcome::Resized(resize.run().await) })
             }
             Action::RemoveContainer { id, name, restarts } => {
+                if observed.containers.iter().any(|c| c.id == id && c.state == State::Created) {
+                    self.memory.abandoned.insert(id.clone());
+                }
                 self.actions.spawn(effects::remove_container(shared, pod, id, name, restarts))
             }
             Action::RemoveSandbox { id } => self.actions.spawn(effects::remove_sandbox(shared, id)),

@@ -43,6 +43,9 @@ use crate::{
     volume::{self, Credentials},
 };
 
+/// The exit code after SIGKILL.
+const KILLED_EXIT_CODE: i32 = 137;
+
 /// The pod's latest state in the API.
 #[derive(Clone)]
 pub enum Input {
@@ -286,7 +289,12 @@ impl Worker {
             container.message.clone_from(message);
         }
         self.termination_messages.retain(|id, _| observed.containers.iter().any(|c| c.id == *id));
+        self.memory.abandoned.retain(|id| observed.contains(id));
         for container in &mut observed.containers {
+            // A removal kills the container first. That exit must not fail a pod that is never restarted.
+            if self.memory.abandoned.contains(&container.id) && container.exit_code == KILLED_EXIT_CODE {
+                container.state = State::Created;
+            }
             if let Some(applied) = self.record.applied.get(&container.id) {
                 container.resources = Some(applied.clone());
             }

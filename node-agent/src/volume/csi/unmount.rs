@@ -74,8 +74,9 @@ async fn unstage(shared: &Shared, driver: &Driver, volume: &Volume) -> Result<()
     let staging = shared.csi.layout().staging(volume);
     if driver.capabilities().await?.stage {
         let kubelet_path = shared.csi.layout().kubelet_path(&staging);
-        driver.unstage(&volume.handle, kubelet_path).await?;
+        // A call that times out may still take effect, and the next pod would then get an empty directory.
         shared.csi.staged.lock().remove(&key(volume));
+        driver.unstage(&volume.handle, kubelet_path).await?;
     }
     remove(shared, &staging).await?;
     // Remove the parent directory too. This fails harmlessly if it holds other volumes.

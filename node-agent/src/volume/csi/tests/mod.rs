@@ -367,3 +367,17 @@ async fn block_and_inline_volumes_are_published() {
     node.wait_gone("raw").await;
     assert_eq!(node.calls(), ["stage raw", "publish raw", "unpublish raw", "unstage raw"]);
 }
+
+#[tokio::test]
+async fn a_volume_is_staged_again_after_an_unstage_call_times_out() {
+    let Some(node) = Node::start(json!({"attachRequired": false})).await else { return };
+    node.create_volume("disk", json!({})).await;
+    node.create_user("one", "disk").await;
+    node.wait_running("one").await;
+    *node.memory.failures.lock() = vec![("unstage", tonic::Status::deadline_exceeded("")); 100];
+    node.delete_pod("one").await;
+    node.wait("unstaging", async |node| node.calls().contains(&"unstage disk".into()).then_some(())).await;
+    node.create_user("two", "disk").await;
+    node.wait_running("two").await;
+    assert!(node.calls().contains(&"stage disk".into()));
+}

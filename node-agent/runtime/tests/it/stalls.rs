@@ -1,0 +1,119 @@
+//! Temporary failures and stalls must neither fail a container nor leave anything behind.
+
+use std::fs;
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use proto::cri::*;
+
+use crate::support::*;
+
+/// Writes to a pod's cgroup. Each alternative is a cgroup root, a file and a value.
+fn set(node: &Node, pod: &str, alternatives: [(&str, &str, &str); 2]) {
+    let (root, file, value) =
+        alternatives[usize::from(Path::new("/sys/fs/cgroup/cgroup.controllers").exists())];
+    fs::write(format!("/sys/fs/cgroup/{root}{}/kubepods/{pod}/{file}", node.cgroup()), value).unwrap();
+}
+
+#[test]
+fn a_creation_that_fails_with_eagain_can_be_retried() {
+    on_a_node("again", async |node| {
+        let pod = node.run_pod(&node.pod("p")).await;
+        set(node, "p", ["pids", ""].map(|root| (root, "pids.max", "0")));
+        if let Ok(id) = node.try_create(&pod, shell("main", "true")).await {
+            panic!("the container was created: {:?}", node.status(&id).await);
+        }
+        set(node, "p", ["pids", ""].map(|root| (root, "pids.max", "max")));
+        let id = node.run_container(&pod, shell("main", "true")).await;
+        assert_eq!(node.wait_exited(&id).await.exit_code, 0);
+        node.remove_pod(&pod).await;
+    });
+}
+
+#[test]
+fn the_cleanup_of_a_failed_sandbox_is_retried() {
+    on_a_node("undo", async |node| {
+        let pod = node.run_pod(&node.pod("first")).await;
+        node.remove_pod(&pod).await;
+        // The invalid port fails the setup, and the stray file fails the release of the address.
+        let stray = node.path("runtime/network/addresses/stray");
+        fs::write(&stray, "").unwrap();
+        let port_mappings = vec![PortMapping { host_port: 70_000, ..PortMapping::default() }];
+        let config = Some(PodSandboxConfig { port_mappings, ..node.pod("second") });
+        let request = RunPodSandboxRequest { config, ..Default::default() };
+        node.runtime.run_pod_sandbox(request).await.unwrap_err();
+        let is_pending = || fs::read_dir(node.path("runtime/sandboxes")).unwrap().count() > 0;
+        assert!(is_pending());
+        fs::remove_file(stray).unwrap();
+        let deadline = Instant::now() + TIMEOUT;
+        while is_pending() {
+            assert!(Instant::now() < deadline, "the sandbox remains");
+            tokio::time::sleep(Duration::from_millis(100)).await;
+        }
+    });
+}
+
+mod nightly {
+    use kontiki_runtime::limits::SHIM_REQUEST_TIMEOUT;
+
+    use super::*;
+
+    const STALL: Duration = SHIM_REQUEST_TIMEOUT.saturating_add(Duration::from_secs(5));
+
+    #[test]
+    fn a_stalled_start_succeeds_late() {
+        on_a_node("frozen", async |node| {
+            let pod = node.run_pod(&node.pod("p")).await;
+            let container_id = node.create(&pod, shell("main", "sleep 1000")).await;
+            set(node, "p", [("freezer", "freezer.state", "FROZEN"), ("", "cgroup.freeze", "1")]);
+            let mut runtime = node.runtime.clone();
+            let thaw = async {
+                tokio::time::sleep(STALL).await;
+                set(node, "p", [("freezer", "freezer.state", "THAWED"), ("", "cgroup.freeze", "0")]);
+            };
+            tokio::join!(runtime.start_container(StartContainerRequest { container_id }), thaw).0.unwrap();
+            node.remove_pod(&pod).await;
+        });
+    }
+
+    #[test]
+    fn a_stalled_shim_completes_a_creation_and_drops_an_abandoned_exec() {
+        on_a_node("stalled", async |node| {
+            let pod = node.run_pod(&node.pod("p")).await;
+            let id = node.run_container(&pod, shell("main", "sleep 1000")).await;
+            let (shim, mut runtime) = (node.shim_pid(&pod).await.to_string(), node.runtime.clone());
+            assert!(run("kill", &["-STOP", &shim]));
+            let exec = async {
+                let request = ExecSyncRequest {
+                    container_id: id.clone(),
+                    cmd: strings(&["touch", "/late"]),
+                    timeout: 1,
+                };
+                let (outcome, ()) = tokio::join!(runtime.exec_sync(request), tokio::time::sleep(STALL));
+                assert!(run("kill", &["-CONT", &shim]));
+                outcome
+            };
+            let (created, exec) = tokio::join!(node.try_create(&pod, shell("late", "true")), exec);
+            assert_eq!(exec.unwrap_err().code(), tonic::Code::DeadlineExceeded);
+            node.start_container(&created.unwrap()).await;
+            assert_eq!(node.exec(&id, &["test", "-e", "/late"]).await.1, 1);
+            node.remove_pod(&pod).await;
+        });
+    }
+
+    #[test]
+    fn a_restarted_runtime_keeps_the_containers_of_a_stalled_shim() {
+        on_a_node("adopt", async |node| {
+            let pod = node.run_pod(&node.pod("p")).await;
+            let id = node.run_container(&pod, shell("main", "sleep 1000")).await;
+            let shim = node.shim_pid(&pod).await.to_string();
+            assert!(run("kill", &["-STOP", &shim]));
+            node.kill_and_restart().await;
+            let state = node.status(&id).await.state();
+            assert!(run("kill", &["-CONT", &shim]));
+            assert_eq!(state, ContainerState::ContainerRunning);
+            assert_eq!(node.exec(&id, &["true"]).await.1, 0);
+            node.remove_pod(&pod).await;
+        });
+    }
+}

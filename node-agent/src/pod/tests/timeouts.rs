@@ -1,0 +1,30 @@
+//! Tests for runtime calls with an unknown outcome.
+
+use std::time::Duration;
+
+use serde_json::json;
+
+use super::{Node, is_ready};
+use crate::cri::{Error, Kind, Runtime as _, Selector};
+
+#[tokio::test(start_paused = true)]
+async fn a_container_whose_start_timed_out_runs_exactly_once() {
+    for starts_late in [true, false] {
+        let node = Node::start().await;
+        node.runtime.refuse("start_container", 1, Error::new(Kind::Timeout, "stalled"));
+        node.runtime.refuse("remove_container", 5, Error::new(Kind::Timeout, "stalled"));
+        node.create(json!({"restartPolicy": "Never", "containers": [{"name": "web", "image": "web:1"}]}))
+            .await;
+        node.wait_until("the removal is retried", || node.count("remove_container") > 2).await;
+        let containers = node.runtime.list_containers(Selector::default()).await.unwrap();
+        assert_eq!(containers.len(), 1);
+        if starts_late {
+            node.runtime.start_container(&containers[0].id).await.unwrap();
+        } else {
+            node.runtime.stop_container(&containers[0].id, 0).await.unwrap();
+        }
+        node.wait_for_pod("ready", is_ready).await;
+        tokio::time::sleep(Duration::from_secs(60)).await;
+        assert_eq!(node.runtime.running(), ["web"]);
+    }
+}
