@@ -312,6 +312,14 @@ pub const EVICTION_GRACE_S: i64 = 1;
 /// If the agent is still running after this long, a node shutdown is considered canceled. Also the retry
 /// delay for systemd errors.
 pub const SHUTDOWN_RETRY: Duration = Duration::from_secs(30);
+/// How long pods keep serving after a node shutdown makes them unready. Proxies usually need under a second.
+pub const SHUTDOWN_ENDPOINTS_DELAY_MAX: Duration = Duration::from_secs(3);
+/// How long a node shutdown waits to write the final pod statuses. Short, because the servers may be down.
+pub const SHUTDOWN_STATUS_TIMEOUT: Duration = Duration::from_secs(3);
+/// Polling interval for terminated pods and logind's settings.
+pub const SHUTDOWN_POLL: Duration = Duration::from_millis(200);
+/// How long logind may take to reload its configuration. No inhibitor lock is held meanwhile.
+pub const LOGIND_RELOAD_TIMEOUT: Duration = Duration::from_secs(2);
 /// Interval for measuring ephemeral storage usage, which requires walking every file.
 pub const STORAGE_CHECK: Duration = Duration::from_secs(60);
 /// Maximum size of a container-written `fileKeyRef` file. Matches the ConfigMap size limit.

@@ -25,13 +25,15 @@ use crate::{
     pod::{plan::Stop, supervisor::Order},
     shared::Shared,
     spec,
+    sys::clock::after,
 };
 
 /// The D-Bus name, object path and interface of logind.
 const LOGIN: [&str; 3] =
     ["org.freedesktop.login1", "/org/freedesktop/login1", "org.freedesktop.login1.Manager"];
-/// The logind drop-in file that sets how long an inhibitor lock may delay a shutdown.
-pub const SETTINGS: &str = "/etc/systemd/logind.conf.d/99-kontiki.conf";
+/// The logind drop-in file that sets how long an inhibitor lock may delay a shutdown. The last file by name
+/// wins, and Debian installs `unattended-upgrades-logind-maxdelay.conf`.
+pub const SETTINGS: &str = "/etc/systemd/logind.conf.d/zz-kontiki.conf";
 
 /// Handles machine shutdowns until the agent stops.
 pub async fn run(
@@ -49,10 +51,10 @@ pub async fn run(
         loop {
             match wait_for_shutdown(period).await {
                 // Dropping `_lock` releases the inhibitor and lets the shutdown proceed.
-                Ok(_lock) => {
+                Ok((_lock, period)) => {
                     info!("graceful node shutdown: terminating pods");
                     shared.shutting_down.send_replace(true);
-                    stop_all(&shared, &pods, &orders).await;
+                    stop_all(&shared, &pods, &orders, period).await;
                 }
                 Err(_) if has_warned => {}
                 Err(e) => {
@@ -68,8 +70,9 @@ pub async fn run(
     shutdown.run_until_cancelled(work).await;
 }
 
-async fn wait_for_shutdown(period: Duration) -> io::Result<Child> {
-    allow_delay(period).await?;
+/// Returns the inhibitor lock and the part of `period` that logind grants.
+async fn wait_for_shutdown(period: Duration) -> io::Result<(Child, Duration)> {
+    let period = allow_delay(period).await?;
     // Any local user can emit a D-Bus signal with the same name as logind's shutdown signal, so also match on
     // the sender.
     let [sender, _, interface] = LOGIN;
@@ -95,7 +98,7 @@ async fn wait_for_shutdown(period: Duration) -> io::Result<Child> {
     let mut lines = BufReader::new(output).lines();
     while let Some(line) = lines.next_line().await? {
         if begins(&line) {
-            return Ok(child);
+            return Ok((child, period));
         }
     }
     Err(io::Error::other("systemd-inhibit exited"))
@@ -107,21 +110,10 @@ fn begins(line: &str) -> bool {
     message["member"] == "PrepareForShutdown" && message["payload"]["data"][0] == true
 }
 
-/// Raises logind's `InhibitDelayMaxSec` to at least `period`.
-async fn allow_delay(period: Duration) -> io::Result<()> {
-    let [service, path, interface] = LOGIN;
-    let result = Command::new("busctl")
-        .args(["--system", "get-property", service, path, interface, "InhibitDelayMaxUSec"])
-        .stdin(Stdio::null())
-        .output()
-        .await?;
-    let text = String::from_utf8_lossy(&result.stdout).into_owned();
-    let micros = text.split_whitespace().nth(1).and_then(|number| number.parse().ok());
-    let present = Duration::from_micros(
-        micros.ok_or_else(|| io::Error::other("cannot read InhibitDelayMaxUSec from systemd"))?,
-    );
-    if present >= period {
-        return Ok(());
+/// Raises logind's `InhibitDelayMaxSec` to at least `period`. Returns a shorter period if that has no effect.
+async fn allow_delay(period: Duration) -> io::Result<Duration> {
+    if delay_max().await? >= period {
+        return Ok(period);
     }
     if let Some(directory) = Path::new(SETTINGS).parent() {
         fs::create_dir_all(directory)?;
@@ -131,35 +123,84 @@ async fn allow_delay(period: Duration) -> io::Result<()> {
         format!("# Time for pods to terminate.\n[Login]\nInhibitDelayMaxSec={}\n", period.as_secs()),
     )?;
     let reload = ["kill", "--signal=HUP", "systemd-logind.service"];
-    Command::new("systemctl").args(reload).stdin(Stdio::null()).output().await.map(|_| ())
+    Command::new("systemctl").args(reload).stdin(Stdio::null()).output().await?;
+    let deadline = Instant::now() + limits::LOGIND_RELOAD_TIMEOUT;
+    loop {
+        let limit = delay_max().await?;
+        if limit >= period {
+            return Ok(period);
+        }
+        if Instant::now() >= deadline {
+            warn!(
+                ?limit,
+                ?period,
+                "another logind.conf.d file sets InhibitDelayMaxSec below the shutdown period"
+            );
+            return Ok(limit);
+        }
+        tokio::time::sleep(limits::SHUTDOWN_POLL).await;
+    }
+}
+
+async fn delay_max() -> io::Result<Duration> {
+    let [service, path, interface] = LOGIN;
+    let result = Command::new("busctl")
+        .args(["--system", "get-property", service, path, interface, "InhibitDelayMaxUSec"])
+        .stdin(Stdio::null())
+        .output()
+        .await?;
+    let text = String::from_utf8_lossy(&result.stdout).into_owned();
+    let micros = text.split_whitespace().nth(1).and_then(|number| number.parse().ok());
+    micros
+        .map(Duration::from_micros)
+        .ok_or_else(|| io::Error::other("cannot read InhibitDelayMaxUSec from systemd"))
 }
 
 /// Stops regular pods, then critical pods, each group within its share of the grace period.
-async fn stop_all(shared: &Shared, pods: &Informer<Pod>, orders: &mpsc::Sender<Order>) {
-    let options = &shared.options;
-    let last = options.shutdown_grace_period_critical_pods.min(options.shutdown_grace_period);
+async fn stop_all(shared: &Shared, pods: &Informer<Pod>, orders: &mpsc::Sender<Order>, period: Duration) {
+    let last = shared.options.shutdown_grace_period_critical_pods.min(period);
     // If the share for critical pods equals the entire shutdown grace period, reduce it to a quarter so that
     // regular pods also have time to stop.
-    let last = if last == options.shutdown_grace_period { last / 4 } else { last };
+    let last = if last == period { last / 4 } else { last };
     let statics = shared.statics.read().values().cloned().collect::<Vec<_>>();
     let all = pods.list().into_iter().chain(statics).filter(|pod| shared.allocations.holds(spec::uid(pod)));
     let (critical, ordinary): (Vec<_>, Vec<_>) = all.partition(|pod| spec::is_critical(pod));
-    for (group, time) in [(ordinary, options.shutdown_grace_period - last), (critical, last)] {
+    for (group, time) in [(&ordinary, period - last), (&critical, last)] {
+        let delay = (time / 10).min(limits::SHUTDOWN_ENDPOINTS_DELAY_MAX);
         let stop = Stop {
             is_disruption: true,
-            grace_s: Some(i64::try_from(time.as_secs()).unwrap_or(i64::MAX).max(limits::GRACE_S_MIN)),
+            not_before: Some(after(shared.clock.now(), delay)),
+            grace_s: Some(
+                i64::try_from((time - delay).as_secs()).unwrap_or(i64::MAX).max(limits::GRACE_S_MIN),
+            ),
             ..Stop::new("Terminated", "Pod was terminated in response to imminent node shutdown.")
         };
         let deadline = Instant::now() + time;
-        for pod in &group {
+        for pod in group {
             let order = Order { uid: spec::uid(pod).to_owned(), stop: stop.clone() };
             if orders.send(order).await.is_err() {
                 return;
             }
         }
-        while group.iter().any(|pod| shared.allocations.holds(spec::uid(pod))) && Instant::now() < deadline {
-            tokio::time::sleep(Duration::from_millis(200)).await;
+        // Wait even if there are no pods, so that load balancer addresses can move to other nodes.
+        tokio::time::sleep(delay).await;
+        _ = tokio::time::timeout_at(deadline, terminated(shared, group)).await;
+    }
+    // Controllers replace a pod only after its final status is written.
+    let reported = async {
+        for group in [ordinary, critical] {
+            terminated(shared, &group).await;
+            for pod in &group {
+                shared.reporter.flushed(spec::uid(pod)).await;
+            }
         }
+    };
+    _ = tokio::time::timeout(limits::SHUTDOWN_STATUS_TIMEOUT, reported).await;
+}
+
+async fn terminated(shared: &Shared, pods: &[Arc<Pod>]) {
+    while pods.iter().any(|pod| shared.allocations.holds(spec::uid(pod))) {
+        tokio::time::sleep(limits::SHUTDOWN_POLL).await;
     }
 }
 

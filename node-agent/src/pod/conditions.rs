@@ -15,6 +15,8 @@ pub const OWNED: [&str; 5] =
 pub const TRANSIENT: [&str; 2] = ["PodResizePending", "PodResizeInProgress"];
 /// The condition set when the agent disrupts a pod. Other components also set it, with their own reasons.
 pub const DISRUPTED: &str = "DisruptionTarget";
+/// The condition reason for a pod that the agent stops.
+pub const TERMINATION: &str = "TerminationByKubelet";
 /// The condition type for pods with a `RestartAllContainers` rule.
 pub const RESTARTING: &str = "AllContainersRestarting";
 
@@ -38,7 +40,11 @@ impl Verdict {
 pub fn of(context: Context<'_>, plan: &Plan, status: &PodStatus, last: &PodStatus) -> Vec<PodCondition> {
     let pod = context.pod;
     let containers_ready = containers_ready(pod, status);
-    let ready = ready(pod, &containers_ready);
+    let ready = match &context.memory.stopped {
+        // The pod has no deletion timestamp, so only this condition removes it from its Services.
+        Some(stop) if containers_ready.holds => Verdict::no(TERMINATION, stop.message.clone()),
+        _ => ready(pod, &containers_ready),
+    };
     let verdicts = [sandbox(context), initialized(pod, status), ready, containers_ready, Verdict::yes()];
     let condition = |(r#type, verdict): (&str, Verdict)| condition(context, r#type, verdict, last);
     let transient = TRANSIENT.into_iter().chain([DISRUPTED]).zip(transient(context, plan));
@@ -67,7 +73,7 @@ fn transient(context: Context<'_>, plan: &Plan) -> [Option<Verdict>; 3] {
         None => Verdict::yes(),
     });
     let disrupted = memory.stopped.as_ref().filter(|stop| stop.is_disruption);
-    [pending, resizing, disrupted.map(|stop| holds("TerminationByKubelet", stop.message.clone()))]
+    [pending, resizing, disrupted.map(|stop| holds(TERMINATION, stop.message.clone()))]
 }
 
 fn restarting(plan: &Plan, status: &PodStatus) -> Verdict {

@@ -357,7 +357,13 @@ fn changed_conditions(written: &Value, desired: &Value) -> Vec<Value> {
         .chain([&conditions::DISRUPTED, &conditions::RESTARTING]);
     let own = types.map(|t| (of(written, t), of(desired, t)));
     let (pairs, gone): (Vec<_>, Vec<_>) = own.partition(|(_, after)| !after.is_null());
-    let is_ours = |before: &Value| conditions::TRANSIENT.iter().any(|t| before["type"] == **t);
+    let is_ours = |before: &Value| {
+        // A disruption by the agent lasts as long as the status has a reason.
+        let is_resumed = before["type"] == conditions::DISRUPTED
+            && before["reason"] == conditions::TERMINATION
+            && desired["reason"].is_null();
+        is_resumed || conditions::TRANSIENT.iter().any(|t| before["type"] == **t)
+    };
     let gone = gone.into_iter().filter(|(before, _)| is_ours(before));
     let gone: Vec<Value> =
         gone.map(|(before, _)| json!({"type": before["type"], "$patch": "delete"})).collect();
@@ -444,6 +450,11 @@ mod tests {
         let patch = diff(&with(&["PodResizePending", "DisruptionTarget"]), &with(&[])).unwrap();
         assert_eq!(patch["conditions"], json!([{"type": "PodResizePending", "$patch": "delete"}]));
         assert_eq!(diff(&with(&["DisruptionTarget"]), &with(&[])), None);
+        let disrupted = json!({"type": "DisruptionTarget", "reason": "TerminationByKubelet"});
+        let stopped = json!({"reason": "Terminated", "conditions": [disrupted]});
+        assert_eq!(diff(&stopped, &json!({"reason": "Terminated"})), None);
+        let patch = diff(&stopped, &json!({})).unwrap();
+        assert_eq!(patch["conditions"], json!([{"type": "DisruptionTarget", "$patch": "delete"}]));
     }
 
     #[test]

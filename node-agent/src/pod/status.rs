@@ -76,8 +76,9 @@ pub fn generate(context: Context<'_>, plan: &Plan, node: &Node, last: &PodStatus
         start_time: last.start_time.clone().or_else(|| Some(whole_seconds(context.now))),
         host_ip: node.ips.first().cloned(),
         host_ips: Some(node.ips.iter().map(|ip| HostIP { ip: ip.clone() }).collect()),
-        reason: stop.map(|s| s.reason.clone()).or_else(|| last.reason.clone()),
-        message: stop.map(|s| s.message.clone()).or_else(|| last.message.clone()),
+        // A pod runs again if a reboot interrupts its termination, and the earlier reason no longer applies.
+        reason: stop.map(|s| s.reason.clone()).or_else(|| last.reason.clone().filter(|_| plan.stopping)),
+        message: stop.map(|s| s.message.clone()).or_else(|| last.message.clone().filter(|_| plan.stopping)),
         init_container_statuses: (!init.is_empty() && !is_refused).then_some(init),
         container_statuses: (!is_refused).then_some(regular),
         ephemeral_container_statuses: (!ephemeral.is_empty()).then_some(ephemeral),

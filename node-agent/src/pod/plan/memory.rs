@@ -46,6 +46,8 @@ pub struct Stop {
     pub is_disruption: bool,
     /// Maximum grace period in seconds. `None` uses the pod's grace period.
     pub grace_s: Option<i64>,
+    /// Keeps the containers running until this time, so that proxies can stop sending traffic to the pod.
+    pub not_before: Option<Timestamp>,
     /// Whether to free disk space by removing containers, logs and emptyDir volumes once the pod has stopped.
     pub discards_files: bool,
 }

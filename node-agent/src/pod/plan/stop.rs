@@ -12,6 +12,10 @@ use crate::{
 pub(super) fn stop(context: Context<'_>, plan: &mut Plan) {
     let Context { pod, observed, memory, .. } = context;
     plan.stopping = true;
+    if let Some(at) = memory.stopped.as_ref().and_then(|stop| stop.not_before).filter(|at| *at > context.now)
+    {
+        return plan.wake_at(at);
+    }
     let hurry = memory.stopped.as_ref().and_then(|stop| stop.grace_s);
     let grace_s = hurry.map_or_else(|| spec::grace_s(pod), |hurry| hurry.min(spec::grace_s(pod)));
     let is_sidecar =

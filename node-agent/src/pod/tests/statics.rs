@@ -103,3 +103,26 @@ async fn disk_pressure_removes_pod_files_and_the_pod_stays_terminated() {
         assert_eq!(node.count("create_container"), 1);
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_shutdown_makes_a_pod_unready_first_and_leaves_no_trace_if_interrupted() {
+    for is_interrupted in [true, false] {
+        let mut node = Node::start().await;
+        node.create(json!({"containers": [{"name": "web", "image": "web:1"}]})).await;
+        let uid = node.wait_for_pod("ready", is_ready).await.metadata.uid.unwrap();
+        let not_before = Some(node.clock.now() + limits::SHUTDOWN_ENDPOINTS_DELAY_MAX);
+        let stop = Stop { is_disruption: true, not_before, ..Stop::new("Terminated", "shutdown") };
+        node.orders.as_ref().unwrap().send(Order { uid, stop }).await.unwrap();
+        node.wait_for_pod("unready", |pod| !is_ready(pod)).await;
+        assert_eq!(node.count("stop_container"), 0);
+        if !is_interrupted {
+            node.wait_for_pod("failed", |pod| phase(pod) == "Failed").await;
+        }
+        node.stop_agent().await;
+        node.start_agent();
+        tokio::time::sleep(limits::POD_RESYNC).await;
+        let status =
+            node.wait_for_pod("settled", |pod| is_ready(pod) == is_interrupted).await.status.unwrap();
+        assert_eq!([status.reason.is_some(), status.message.is_some()], [!is_interrupted; 2]);
+    }
+}
