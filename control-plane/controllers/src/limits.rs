@@ -4,6 +4,12 @@ use std::time::Duration;
 
 /// Maximum pods created or deleted in one reconcile of an owner. Matches upstream's burst.
 pub const BURST_PODS: usize = 500;
+
+/// How long a rejected pod counts toward its ReplicaSet's backoff. Matches the reset of the restart backoff.
+pub const REJECTED_PODS_WINDOW: Duration = Duration::from_secs(600);
+
+/// How often that backoff doubles from one second. The maximum of 32 s is shorter than a typical reboot.
+pub const REJECTED_PODS_DOUBLINGS_MAX: usize = 5;
 /// Initial batch size for pod creation. It doubles after each success, so that a quota or a broken webhook
 /// causes one rejected request instead of hundreds.
 pub const SLOW_START_FIRST: usize = 1;

@@ -1,7 +1,7 @@
 //! The pod garbage collector.
 //!
-//! Deletes pods on deleted or out-of-service nodes, terminating pods that were never scheduled, and excess
-//! terminated pods.
+//! Deletes pods on deleted or out-of-service nodes, terminating pods that were never scheduled, replicas that
+//! a reboot left behind, and excess terminated pods.
 
 mod plan;
 
@@ -18,7 +18,7 @@ use tracing::warn;
 use crate::{
     Options,
     catalog::READ,
-    limits,
+    limits, nodes,
     pods::{self, Pod},
     writes::if_found,
 };
@@ -69,6 +69,7 @@ impl Controller {
         let state = |node: &str| match self.nodes.find("", node) {
             _ if gone.iter().any(|name| name == node) => plan::Host::Gone,
             Some(found) if plan::is_out_of_service(&found) => plan::Host::OutOfService,
+            Some(found) if nodes::has_condition(&found, "Ready") => plan::Host::Ready,
             _ => plan::Host::Present,
         };
         let mut candidates = self.pods.by_index(INACTIVE, "");
@@ -137,6 +138,7 @@ fn failed(pod: &Pod, why: plan::DeletionReason) -> Pod {
         }
         plan::DeletionReason::OutOfService
         | plan::DeletionReason::TerminatingUnscheduled
+        | plan::DeletionReason::NodeRebooted
         | plan::DeletionReason::Surplus => pod.clone(),
     };
     pod.status.get_or_insert_default().phase = Some("Failed".to_owned());

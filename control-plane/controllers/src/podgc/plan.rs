@@ -20,11 +20,14 @@ pub(super) enum DeletionReason {
     TerminatingUnscheduled,
     /// The number of terminated pods exceeds the limit.
     Surplus,
+    /// A shutdown failed the replica, and its node is ready again.
+    NodeRebooted,
 }
 
 /// The state of a pod's node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Host {
+    Ready,
     Present,
     OutOfService,
     Gone,
@@ -37,7 +40,14 @@ pub(super) fn is_out_of_service(node: &Node) -> bool {
 }
 
 fn is_evicted(pod: &Pod) -> bool {
-    pods::phase(pod) == "Failed" && pod.status.as_ref().and_then(|s| s.reason.as_deref()) == Some("Evicted")
+    pods::failure_reason(pod) == Some("Evicted")
+}
+
+/// Whether a node shutdown failed a replica. Other controllers delete or count their own failed pods.
+fn is_shutdown_leftover(pod: &Pod) -> bool {
+    let owner = refs::controller_of(&pod.metadata).map(|owner| owner.kind.as_str());
+    matches!(pods::failure_reason(pod), Some("Terminated" | "NodeShutdown"))
+        && matches!(owner, Some("ReplicaSet" | "ReplicationController"))
 }
 
 pub(super) fn plan(
@@ -57,7 +67,11 @@ pub(super) fn plan(
         } else if node.is_empty() && refs::is_terminating(&**pod) {
             doomed.push((pod.clone(), DeletionReason::TerminatingUnscheduled));
         } else if pods::is_terminal(pod) && !refs::is_terminating(&**pod) {
-            ended.push(pod.clone());
+            if host == Host::Ready && is_shutdown_leftover(pod) {
+                doomed.push((pod.clone(), DeletionReason::NodeRebooted));
+            } else {
+                ended.push(pod.clone());
+            }
         }
     }
     if ended_max > 0 {
@@ -128,5 +142,25 @@ mod tests {
         let all =
             [pod("old", "Error", "2026-01-01T00:00:00Z"), pod("evicted", "Evicted", "2026-01-02T00:00:00Z")];
         assert_eq!(plan(&all, |_| Host::Present, 1), [(all[1].clone(), DeletionReason::Surplus)]);
+    }
+
+    #[test]
+    fn replicas_that_a_shutdown_failed_are_deleted_when_the_node_returns() {
+        for (kind, phase, reason, host, deleted) in [
+            ("ReplicaSet", "Failed", "Terminated", Host::Ready, 1),
+            ("ReplicaSet", "Failed", "NodeShutdown", Host::Ready, 1),
+            ("ReplicaSet", "Failed", "NodeShutdown", Host::Present, 0),
+            ("ReplicaSet", "Running", "Terminated", Host::Ready, 0),
+            ("ReplicaSet", "Failed", "Evicted", Host::Ready, 0),
+            ("Job", "Failed", "Terminated", Host::Ready, 0),
+        ] {
+            let pod = json!({
+                "metadata": {"ownerReferences": [{"kind": kind, "controller": true}]},
+                "spec": {"nodeName": "n", "containers": []},
+                "status": {"phase": phase, "reason": reason}
+            });
+            let all = [Arc::new(serde_json::from_value::<Pod>(pod).unwrap())];
+            assert_eq!(plan(&all, |_| host, 0).len(), deleted, "{kind} {phase} {reason} {host:?}");
+        }
     }
 }

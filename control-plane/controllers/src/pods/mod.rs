@@ -31,6 +31,11 @@ pub(crate) fn is_terminal(pod: &Pod) -> bool {
     matches!(phase(pod), "Succeeded" | "Failed")
 }
 
+/// Returns the reason of a pod that its node failed, such as `Evicted`.
+pub(crate) fn failure_reason(pod: &Pod) -> Option<&str> {
+    pod.status.as_ref()?.reason.as_deref().filter(|reason| phase(pod) == "Failed" && !reason.is_empty())
+}
+
 /// Returns whether the pod counts as a replica: it is neither terminal nor being deleted.
 pub(crate) fn is_active(pod: &Pod) -> bool {
     !is_terminal(pod) && pod.metadata.deletion_timestamp.is_none()

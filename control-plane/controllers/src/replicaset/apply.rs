@@ -23,8 +23,13 @@ impl<S: Replicated> Controller<S> {
     /// ReplicaSet.
     pub(super) async fn apply(&self, set: &S, view: &ReplicaSet, pods: &[Arc<Pod>]) -> Result<After, Error> {
         let now = clock::now();
+        let mut delay = recheck(view, pods, now);
         let managed = match plan(view, pods, || self.neighbors(set), now) {
             Action::Keep => Ok(()),
+            Action::BackOff(wait) => {
+                delay = Some(delay.map_or(wait, |delay| delay.min(wait)));
+                Ok(())
+            }
             Action::Create(count) => self.create(set, view, count).await.map_err(|e| ("FailedCreate", e)),
             Action::Delete(doomed) => {
                 self.control.delete(set, &doomed).await.map_err(|e| ("FailedDelete", e))
@@ -36,7 +41,7 @@ impl<S: Replicated> Controller<S> {
             self.client.send_status(&changed).await?;
         }
         managed.map_err(|(_, error)| error)?;
-        Ok(recheck(view, pods, now).map_or(After::Change, After::Delay))
+        Ok(delay.map_or(After::Change, After::Delay))
     }
 
     async fn create(&self, set: &S, view: &ReplicaSet, count: usize) -> Result<(), Error> {

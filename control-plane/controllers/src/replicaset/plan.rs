@@ -19,6 +19,8 @@ pub(super) enum Action {
     Keep,
     /// Create this many pods.
     Create(usize),
+    /// Pods are missing, but nodes keep rejecting them. Plan again after this delay.
+    BackOff(Duration),
     /// Delete these pods.
     Delete(Vec<Arc<Pod>>),
 }
@@ -37,7 +39,8 @@ pub(super) fn plan(
     let active: Vec<Arc<Pod>> = pods.iter().filter(|p| pods::is_active(p)).cloned().collect();
     let wanted = wanted(set);
     if active.len() < wanted {
-        return Action::Create((wanted - active.len()).min(limits::BURST_PODS));
+        let missing = (wanted - active.len()).min(limits::BURST_PODS);
+        return backoff(pods, missing, now).map_or(Action::Create(missing), Action::BackOff);
     }
     let surplus = (active.len() - wanted).min(limits::BURST_PODS);
     if surplus == 0 {
@@ -45,6 +48,21 @@ pub(super) fn plan(
     } else {
         Action::Delete(rank::pods_to_delete(active, &neighbors(), surplus, now))
     }
+}
+
+/// Returns the delay before pods that a node rejected or evicted are replaced. The first replacement
+/// is immediate, and the delay then doubles. Otherwise, a node that is shutting down or under pressure would
+/// cause a flood of failed pods.
+fn backoff(pods: &[Arc<Pod>], missing: usize, now: Timestamp) -> Option<Duration> {
+    // A pod that was terminated by a node shutdown had been running normally.
+    let failed =
+        pods.iter().filter(|pod| pods::failure_reason(pod).is_some_and(|reason| reason != "Terminated"));
+    let created = failed.filter_map(|pod| pod.metadata.creation_timestamp.as_ref());
+    let ages = created.map(|at| now.duration_since(at.0).unsigned_abs());
+    let ages: Vec<Duration> = ages.filter(|age| *age < limits::REJECTED_PODS_WINDOW).collect();
+    let doublings = (ages.len() / missing).saturating_sub(1).min(limits::REJECTED_PODS_DOUBLINGS_MAX);
+    let delay = Duration::from_secs(1 << doublings).saturating_sub(ages.into_iter().min()?);
+    (doublings > 0 && !delay.is_zero()).then_some(delay)
 }
 
 /// Returns the desired replica count.
@@ -152,5 +170,27 @@ mod tests {
         assert_eq!(status.observed_generation, Some(3));
         assert_eq!(recheck(&set(3, 30), &pods, now()), Some(Duration::from_secs(25)));
         assert_eq!(recheck(&set(3, 0), &pods, now()), None);
+    }
+
+    #[test]
+    fn replacements_of_rejected_pods_back_off() {
+        let wait = |seconds| Action::BackOff(Duration::from_secs(seconds));
+        for (replicas, reason, count, age_s, expected) in [
+            (1, "NodeShutdown", 1, 0, Action::Create(1)),
+            (1, "NodeShutdown", 2, 0, wait(2)),
+            (1, "Evicted", 4, 3, wait(5)),
+            (1, "Evicted", 4, 8, Action::Create(1)),
+            (1, "OutOfcpu", 100, 0, wait(32)),
+            (4, "NodeShutdown", 4, 0, Action::Create(4)),
+            (1, "Terminated", 4, 0, Action::Create(1)),
+        ] {
+            let metadata = json!({"creationTimestamp": (now() - Duration::from_secs(age_s)).to_string()});
+            let failed = pod(
+                "a",
+                None,
+                json!({"/metadata": metadata, "/status": {"phase": "Failed", "reason": reason}}),
+            );
+            assert_eq!(plan(&set(replicas, 0), &vec![failed; count], HashMap::new, now()), expected);
+        }
     }
 }
