@@ -8,7 +8,11 @@
 //! In addition to authorization, the registry checks every write against the protected data table. Code that
 //! makes a trust decision based on an object takes a [`Protected`] value. Only a [`Row`] can produce such a
 //! value, so that code cannot accidentally trust an unprotected object.
+//!
+//! A second table, of [`KeyRow`]s, protects single labels and annotations of otherwise ordinary objects.
 
+mod key_table;
+mod keys;
 mod table;
 #[cfg(test)]
 mod tests;
@@ -17,14 +21,17 @@ use std::{ops::Deref, sync::Arc};
 
 use serde_json::Value;
 
-pub use self::table::*;
+pub use self::{
+    keys::{KeyRow, KeyWriter, Write},
+    table::*,
+};
 use crate::{identity, meta};
 
 /// The cluster-wide permission (verb, API group, resource) that lets a user write protected objects. The
 /// resource name is [`Row::id`]. The `cluster-admin` role grants this permission through its wildcards.
 pub const PERMISSION: (&str, &str, &str) = ("write", "kontiki.io", "protecteddata");
 
-/// A class of protected objects. A trailing `*` in the namespace or name pattern matches any suffix.
+/// A class of protected objects. A leading or trailing `*` in the namespace or name pattern matches any text.
 #[derive(Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Row {
@@ -150,8 +157,9 @@ pub trait Requester {
     fn name(&self) -> &str;
     /// The user's groups.
     fn groups(&self) -> &[String];
-    /// Whether the user has a cluster-wide permission. `resource` may name a subresource.
-    fn may(&self, verb: &str, group: &str, resource: &str, name: &str) -> bool;
+    /// Whether the user has a permission. `resource` may name a subresource. An empty `namespace` means
+    /// cluster-wide.
+    fn may(&self, verb: &str, group: &str, resource: &str, namespace: &str, name: &str) -> bool;
 }
 
 /// Whether a resource holds secret data. This applies to every revision and copy of its objects.
@@ -214,10 +222,8 @@ impl Row {
     }
 
     fn is_writer(&self, requester: &dyn Requester, name: &str) -> bool {
-        let (verb, group, resource) = PERMISSION;
-        Writer::Group("system:masters").includes(requester, name)
-            || self.writers.iter().any(|writer| writer.includes(requester, name))
-            || requester.may(verb, group, resource, self.id)
+        self.writers.iter().any(|writer| writer.includes(requester, name))
+            || is_administrator(requester, self.id)
     }
 
     fn is_node_report(&self, requester: &dyn Requester, old: &Value, new: &Value) -> bool {
@@ -259,9 +265,15 @@ impl Writer {
             // Whether the assigned node may write depends on the contents of the write, so
             // `Row::is_node_report` checks it separately.
             Self::AssignedNode => false,
-            Self::NodePermission(verb, resource) => requester.may(verb, "", resource, name),
+            Self::NodePermission(verb, resource) => requester.may(verb, "", resource, "", name),
         }
     }
+}
+
+/// Whether the user may write the class `id` without being one of its writers.
+fn is_administrator(requester: &dyn Requester, id: &str) -> bool {
+    let (verb, group, resource) = PERMISSION;
+    Writer::Group("system:masters").includes(requester, "") || requester.may(verb, group, resource, "", id)
 }
 
 /// Whether the write is part of namespace deletion or garbage collection. Garbage collection is safe to allow
@@ -295,5 +307,8 @@ fn rows_of(group: &str, resource: &str) -> impl Iterator<Item = &'static Row> {
 }
 
 fn matches(pattern: &str, text: &str) -> bool {
+    if let Some(suffix) = pattern.strip_prefix('*') {
+        return text.ends_with(suffix);
+    }
     pattern.strip_suffix('*').map_or(pattern == text, |prefix| text.starts_with(prefix))
 }

@@ -18,7 +18,7 @@ impl Requester for User {
         &self.1
     }
 
-    fn may(&self, verb: &str, _: &str, resource: &str, name: &str) -> bool {
+    fn may(&self, verb: &str, _: &str, resource: &str, _: &str, name: &str) -> bool {
         self.0 == format!("{verb} {resource} {name}")
     }
 }

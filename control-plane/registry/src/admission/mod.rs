@@ -263,6 +263,9 @@ pub(crate) async fn mutate(request: &Request<'_>, mut object: Value) -> Result<M
     if !request.is_admitted {
         request.options.admission.mutate(request, &mut object).await?;
     }
+    if request.operation == Operation::Create {
+        protected::drop_keys(request, &mut object);
+    }
     Ok(Mutated {
         object,
         is_admitted: request.is_admitted,
@@ -279,6 +282,8 @@ pub(crate) async fn validate(request: &Request<'_>, mutated: Mutated) -> Result<
         request.options.admission.validate(request, &object).await?;
         protected::check(request, Some(&object))?;
     }
+    // A Binding was already admitted, but it copies its labels and annotations to the pod.
+    protected::check_keys(request, &object)?;
     Ok(Admitted(object, unparsed))
 }
 

@@ -23,6 +23,7 @@ mod plugins;
 mod pod_security;
 mod pods;
 mod policies;
+mod protected;
 mod quotas;
 mod services;
 mod staleness;
