@@ -189,6 +189,12 @@ pub fn forbidding_row(
     old: Option<&Value>,
     new: Option<&Value>,
 ) -> Option<&'static Row> {
+    if (group, resource) == (DEFINITIONS.group, DEFINITIONS.resource)
+        && old.zip(new).is_some_and(|(old, new)| changes_accepted_names(old, new))
+        && !is_administrator(requester, DEFINITIONS.id)
+    {
+        return Some(&DEFINITIONS);
+    }
     [old, new].into_iter().flatten().find_map(|object| {
         let row = row_of(group, resource, object)?;
         let is_allowed = row.is_writer(requester, meta::name(object))
@@ -274,6 +280,13 @@ impl Writer {
 fn is_administrator(requester: &dyn Requester, id: &str) -> bool {
     let (verb, group, resource) = PERMISSION;
     Writer::Group("system:masters").includes(requester, "") || requester.may(verb, group, resource, "", id)
+}
+
+/// Whether a write changes the names that the server has accepted for a CRD. With the kind of another CRD, it
+/// would make the garbage collector look for owners in the wrong resource and delete their dependents.
+fn changes_accepted_names(old: &Value, new: &Value) -> bool {
+    let [old, new] = [old, new].map(|definition| &definition["status"]["acceptedNames"]);
+    ["plural", "singular", "kind", "listKind"].into_iter().any(|name| old[name] != new[name])
 }
 
 /// Whether the write is part of namespace deletion or garbage collection. Garbage collection is safe to allow

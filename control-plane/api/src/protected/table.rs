@@ -15,6 +15,9 @@ const SECRET: Resource = ("", "secrets", "Secret", true);
 const NODE: Resource = ("", "nodes", "Node", false);
 const LEASE: Resource = ("coordination.k8s.io", "leases", "Lease", false);
 const ENDPOINT_SLICE: Resource = ("discovery.k8s.io", "endpointslices", "EndpointSlice", false);
+const CRD: Resource =
+    ("apiextensions.k8s.io", "customresourcedefinitions", "CustomResourceDefinition", false);
+const API_SERVICE: Resource = ("apiregistration.k8s.io", "apiservices", "APIService", false);
 const UPGRADE: Resource = ("kontiki.io", "upgrades", "Upgrade", false);
 const VOLUME_TASK: Resource = ("kontiki.io", "volumetasks", "VolumeTask", false);
 const WORK: Resource = ("multicluster.kontiki.io", "works", "Work", true);
@@ -117,6 +120,13 @@ table! {
         markers: &[Label("kubernetes.io/service-name", "kubernetes")],
         ..row("server-endpoints", ENDPOINT_SLICE, "default", "kubernetes", &[])
     };
+    /// Kontiki's own CRDs. A CRD's writer can delete its objects, and read or forge them with a conversion
+    /// webhook or a default.
+    DEFINITIONS = row("definitions", CRD, "*", "*.kontiki.io", &[Plugin("volume-backups")]);
+    /// The CRD of [`CLUSTER_PROFILES`].
+    PROFILE_DEFINITION = row("profile-definition", CRD, "*", "clusterprofiles.multicluster.x-k8s.io", &[]);
+    /// The APIServices of Kontiki's own API groups, which could hand those groups to another server.
+    API_SERVICES = row("api-services", API_SERVICE, "*", "*.kontiki.io", &[]);
     /// Upgrade objects, which instruct machines to run a different binary.
     UPGRADES = row("upgrades", UPGRADE, "*", "*", &[Plugin("upgrade")]);
     /// VolumeTasks, which give a node access to a volume's backups.

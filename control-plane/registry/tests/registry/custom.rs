@@ -451,3 +451,30 @@ async fn a_forged_accepted_name_does_not_claim_the_objects_of_another_resource()
     world.undefine("bo.example.com").await;
     world.read(&boats("v1", "a")).await.unwrap();
 }
+
+#[tokio::test]
+async fn a_status_update_cannot_claim_the_kind_of_another_crd() {
+    let mut world = world().await;
+    world.define().await;
+    world.establish("rafts.example.com", definition_of("rafts", "example.com", "Raft")).await;
+    world.caller = registry::Caller::new("operator", &[]);
+    let target = definitions("rafts.example.com").subresource("status");
+    for (kind, code) in [("Boat", Some(403)), ("Raft", None)] {
+        let written = world.merge(&target, json!({"status": {"acceptedNames": {"kind": kind}}})).await;
+        assert_eq!(written.err().map(|status| status.code), code);
+    }
+}
+
+#[tokio::test]
+async fn the_crd_of_every_protected_resource_is_protected() {
+    let mut world = world().await;
+    world.caller = registry::Caller::new("operator", &[]);
+    for row in
+        api::protected::TABLE.iter().filter(|row| !row.group.is_empty() && !row.group.ends_with(".k8s.io"))
+    {
+        let created =
+            world.create_at(&definitions(""), definition_of(row.resource, row.group, row.kind)).await;
+        assert_eq!(created.unwrap_err().code, 403, "{}", row.id);
+    }
+    world.establish("rafts.notkontiki.io", definition_of("rafts", "notkontiki.io", "Raft")).await;
+}
