@@ -1,7 +1,10 @@
 //! Resolves references between claims, volumes and nodes for the volume controllers.
 
-use client::{ObjectKey, volumes};
+use client::{ObjectKey, refs, volumes};
 use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim};
+
+/// The label in the node affinity of a local volume.
+pub(crate) const HOSTNAME: &str = "kubernetes.io/hostname";
 
 /// The queue key of a controller that reconciles both claims and volumes.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -21,7 +24,7 @@ pub(crate) fn volume_of(claim: &PersistentVolumeClaim) -> Option<&str> {
     claim.spec.as_ref()?.volume_name.as_deref().filter(|name| !name.is_empty())
 }
 
-/// Whether the volume is on this node.
+/// Whether the local volume is on this node. The name decides, because a node can choose its labels.
 pub(crate) fn is_on(volume: &PersistentVolume, node: &Node) -> bool {
-    node.metadata.labels.as_ref().is_some_and(|labels| volumes::reaches(volume, labels))
+    volumes::reaches(volume, &[(HOSTNAME.to_owned(), refs::name(node).to_owned())].into())
 }

@@ -61,6 +61,8 @@ pub enum Error {
     FetchNode(#[source] client::Error),
     #[error("NodeAffinity check failed: no matching NodeSelectorTerms")]
     NodeAffinity,
+    #[error("path {0:?} is not in this node's volume directory")]
+    ForeignPath(PathBuf),
     #[error("path {0:?} does not exist")]
     PathMissing(PathBuf),
     #[error("path {0:?} is not a directory")]

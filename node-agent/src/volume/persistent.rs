@@ -12,7 +12,7 @@ use std::{
     sync::Arc,
 };
 
-use client::{Client, refs, volumes};
+use client::{Client, local_volumes::PROVISIONER, refs, volumes};
 use futures::future::join_all;
 use k8s_openapi::api::core::v1::{
     NFSVolumeSource, Node, PersistentVolume, PersistentVolumeClaim, Pod, Volume,
@@ -247,6 +247,10 @@ fn source(volume: &PersistentVolume, ours: &Path) -> Result<Source, Error> {
             return Ok(Source::Device(path));
         }
         let is_ours = path.parent() == Some(ours) && path.file_name() == Some(refs::name(volume).as_ref());
+        // The path of a provisioned volume comes from a Node's annotation, which may be another node's.
+        if !is_ours && volumes::annotation(&volume.metadata, volumes::PROVISIONED_BY) == Some(PROVISIONER) {
+            return Err(Error::ForeignPath(path));
+        }
         let size = || u64::try_from(volumes::capacity(volume).units()).unwrap_or(0);
         return Ok(if is_ours {
             Source::Directory { path, size_bytes: Some(size()) }
@@ -383,6 +387,15 @@ mod tests {
             of(json!({"csi": {"driver": "d", "volumeHandle": "h"}})),
             Err("no volume plugin matched".into())
         );
+    }
+
+    #[test]
+    fn a_provisioned_volume_must_be_in_the_volume_directory() {
+        for (path, is_mounted) in [("/data/volumes/v", true), ("/data/volumes/other/v", false)] {
+            let mut volume = volume(json!({"local": {"path": path}}));
+            volume.metadata.annotations = Some([(volumes::PROVISIONED_BY.into(), PROVISIONER.into())].into());
+            assert_eq!(source(&volume, Path::new("/data/volumes")).is_ok(), is_mounted, "{path}");
+        }
     }
 
     #[test]

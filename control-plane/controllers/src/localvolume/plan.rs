@@ -14,14 +14,16 @@ use k8s_openapi::api::{
 };
 use serde_json::json;
 
-use crate::{nodes::has_condition, storage::volume_of};
+use crate::{
+    nodes::has_condition,
+    storage::{HOSTNAME, volume_of},
+};
 
 /// Blocks a volume's deletion until the data removal request is recorded on its Node.
 pub(super) const FINALIZER: &str = "kontiki.io/local-volume";
 /// Marks a volume whose claim is owned by a pod. Such claims are never restored after deletion, so the volume
 /// is deleted without a grace period.
 const EPHEMERAL: &str = "kontiki.io/ephemeral";
-const HOSTNAME: &str = "kubernetes.io/hostname";
 
 /// The provisioning action for a claim.
 #[derive(Debug, PartialEq)]
@@ -80,6 +82,10 @@ pub(super) fn provision(
     let (Some(directory), Some(hostname)) = (local_volumes::directory(node), hostname) else {
         return Provision::Reschedule(format!("node {selected:?} does not support local volumes"));
     };
+    // The node chooses both values, so it could otherwise name any directory of another node.
+    if hostname != selected {
+        return Provision::Reschedule(format!("the label {HOSTNAME} of node {selected:?} is not its name"));
+    }
     let name = format!("pvc-{}", refs::uid(claim));
     let mut reference = refs::object_reference(claim);
     reference.field_path = None;
@@ -240,7 +246,7 @@ mod tests {
         let annotations: Value =
             directory.map_or(json!({}), |path| json!({"kontiki.io/local-volumes": path}));
         serde_json::from_value(json!({"metadata": {"name": "n1", "annotations": annotations,
-            "labels": {"kubernetes.io/hostname": "host-1"}}}))
+            "labels": {"kubernetes.io/hostname": "n1"}}}))
         .unwrap()
     }
 
@@ -262,6 +268,10 @@ mod tests {
 
         let selected = "/metadata/annotations|volume.kubernetes.io/selected-node";
         let provisioner_key = "/metadata/annotations|volume.kubernetes.io/storage-provisioner";
+        let mut impostor = n1.clone();
+        impostor.metadata.name = Some("n9".into());
+        assert!(matches!(of(json!({selected: "n9"}), Some(&impostor)), Provision::Reschedule(_)));
+        assert!(!crate::storage::is_on(&volume, &impostor));
         assert!(matches!(of(json!({}), None), Provision::Reschedule(_)));
         assert!(matches!(of(json!({}), Some(&node(None))), Provision::Reschedule(_)));
         assert!(matches!(of(json!({selected: null}), Some(&n1)), Provision::Refuse(_)));
