@@ -45,7 +45,7 @@ use crate::backup;
 const DEFAULT_INTERVAL: Duration = Duration::from_secs(15 * 60);
 
 /// Serves the repositories and the backup age metric, and returns the plugin for the caller to run. If
-/// `is_scheduled` is false, only claims and classes that set an interval get scheduled backups.
+/// `is_scheduled` is false, only the claims of classes that set an interval get scheduled backups.
 pub fn serve(
     api: &apiserver::Handle,
     options: &backup::Options,

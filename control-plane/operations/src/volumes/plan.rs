@@ -98,15 +98,22 @@ impl View {
         owner.is_some_and(|owner| owner.kind == "Pod")
     }
 
-    /// Returns the backup retention in seconds. If the setting is invalid, all backups are kept.
+    /// Returns the backup retention in seconds. If the setting is invalid, all backups are kept. A claim
+    /// can only extend it, because backups must outlast a stolen credential for the claim's namespace.
     pub(super) fn retention(&self) -> i64 {
-        self.setting(RETENTION)
-            .map_or(DEFAULT_RETENTION, |text| go_duration::parse(text).map_or(i64::MAX, seconds))
+        let [wanted, minimum] = [self.setting(RETENTION), self.class_setting(RETENTION)].map(|setting| {
+            setting.map_or(DEFAULT_RETENTION, |text| go_duration::parse(text).map_or(i64::MAX, seconds))
+        });
+        wanted.max(minimum)
     }
 
     pub(super) fn setting(&self, key: &str) -> Option<&str> {
         let of_claim = self.claim.as_ref().and_then(|claim| annotation(&claim.metadata, key));
-        of_claim.or_else(|| annotation(&self.class.as_ref()?.metadata, key))
+        of_claim.or_else(|| self.class_setting(key))
+    }
+
+    fn class_setting(&self, key: &str) -> Option<&str> {
+        annotation(&self.class.as_ref()?.metadata, key)
     }
 
     /// Returns the absolute difference between `time` and now, so that setting the clock back does not stop
@@ -136,7 +143,10 @@ impl View {
         let interval = self.setting(INTERVAL).and_then(|text| go_duration::parse(text).ok());
         let interval = seconds(interval.unwrap_or(self.default_interval));
         let wait = interval.max(INTERVAL_MIN);
-        interval > 0
+        // Without a backup location, backups use a server's own disk, which a claim alone must not fill.
+        let is_enabled = !self.default_interval.is_zero() || self.class_setting(INTERVAL).is_some();
+        is_enabled
+            && interval > 0
             && self.claim.is_some()
             && self.annotation(CREATED_ON).is_some()
             && self.available(self.holder()).is_ok()

@@ -11,7 +11,7 @@ use client::{
     local_volumes::{self, CREATED_ON, DIRECTORY, MISSING, PROVISIONER},
     refs,
     typed::Deletion,
-    volume_backups::{Catalog, RECOVERY, REQUEST, SOURCE, State},
+    volume_backups::{Catalog, INTERVAL, RECOVERY, REQUEST, RETENTION, SOURCE, State},
     volume_tasks::{self, Action, HOLD, Mode, Phase, SUPPORTED, VolumeTask},
     volumes::PROVISIONED_BY,
 };
@@ -325,4 +325,28 @@ async fn a_volume_snapshot_pins_a_backup_and_fills_a_new_volume() {
     cluster.client.delete::<snapshots::Snapshot>("ns", "s", &Deletion::default()).await.unwrap();
     cluster.run().await;
     assert!(snapshots::pinned(&cluster.client, "v").await.unwrap().is_empty());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_claim_cannot_enable_backups_or_shorten_their_retention() {
+    let cluster = Cluster::new().await;
+    let annotated = |annotations: Value| json!({"metadata": {"annotations": annotations}, "provisioner": ""});
+    for (class, wanted, is_scheduled, days) in [
+        (json!({}), "1s", false, 7),
+        (json!({INTERVAL: "0", RETENTION: "720h"}), "1s", true, 30),
+        (json!({RETENTION: "24h"}), "48h", false, 2),
+    ] {
+        let claim = annotated(json!({INTERVAL: "1m", RETENTION: wanted}));
+        let view = plan::View {
+            volume: cluster.volume("v").await.into(),
+            state: State::default(),
+            claim: Some(Arc::new(serde_json::from_value(claim).unwrap())),
+            class: Some(Arc::new(serde_json::from_value(annotated(class)).unwrap())),
+            nodes: vec![Arc::new(cluster.client.get("", "a").await.unwrap())],
+            snapshot: None,
+            default_interval: Duration::ZERO,
+            now: 0,
+        };
+        assert_eq!((plan::start(&view).is_some(), view.retention()), (is_scheduled, days * plan::DAY));
+    }
 }
