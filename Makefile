@@ -85,6 +85,7 @@ dist-build: deps
 		"$(PACKAGE)/toolchain.sh" "$$target/toolchain" "$(GLIBC)" "$(CURDIR)/bins/xtask/build.sh" \
 		--locked --manifest-path "$(CURDIR)/Cargo.toml" --profile dist -p kontiki-cli -p kontiki-store-bin
 	@"$(PACKAGE)/check-linkage.sh" "$(GLIBC)" "$(DIST)/kontiki" "$(DIST)/kontiki-store"
+	@"$(PACKAGE)/completions.sh" "$(DIST)"
 	@$(ROCKSDB) KONTIKI="$(DIST)/kontiki" cargo xtask docs
 	@rm -rf "$(DIST)/book" && cp -r "$(TARGET)/book" "$(DIST)/book"
 

@@ -35,12 +35,13 @@ jobs:
       - name: Install the build tools, including Node.js, and build
         run: make dist-build
       - name: Archive the output, to preserve file modes
-        run: tar -cf build.tar -C target/dist kontiki kontiki-store book licenses sbom.cdx.json
+        run: tar -cf build.tar -C target/dist kontiki kontiki-store book completions licenses sbom.cdx.json
       - uses: actions/upload-artifact@v4
         with:
           name: build-${{ runner.arch }}
           path: build.tar
 
+  # Has the signing key, so it must not run the build's output or let it replace a file of the checkout.
   package:
     needs: [test, nightly, build]
     strategy:
@@ -56,7 +57,9 @@ jobs:
       - uses: actions/download-artifact@v4
         with:
           name: build-${{ runner.arch }}
-      - run: mkdir -p target/dist && tar -xf build.tar -C target/dist
+          path: target/download
+      - run: mkdir -p target/dist
+      - run: tar -xf target/download/build.tar -C target/dist kontiki kontiki-store book completions licenses sbom.cdx.json
       - run: bins/xtask/setup.sh target/peers dist
       - run: command -v podman || bins/xtask/setup.sh target/peers container
       - name: Create and sign the packages and the image

@@ -3,8 +3,10 @@
 #
 #   pack.sh BUILD OUT KEY
 #
-# BUILD contains `kontiki`, `kontiki-store`, the rendered `book` and the output of dependencies.sh. KEY is a
-# minisign secret key file. The same inputs produce identical artifacts.
+# BUILD contains `kontiki`, `kontiki-store`, the rendered `book` and the output of dependencies.sh and
+# completions.sh. KEY is a minisign secret key file. The same inputs produce identical artifacts.
+#
+# The build runs third-party code that must not get the key, so nothing in BUILD is executed here.
 set -eu
 export LC_ALL=C
 umask 022
@@ -15,13 +17,16 @@ mkdir -p "$2"
 out=$(cd "$2" && pwd)
 here=$(cd "$(dirname "$0")" && pwd)
 root=$(cd "$here/../../.." && pwd)
-version=$("$build/kontiki" version)
-version=${version#kontiki }
-version=${version%% *}
+version=$(sed -n '/^\[workspace.package\]/,/^\[/s/^version = "\(.*\)"$/\1/p' "$root/Cargo.toml")
 architecture=$(uname -m)
 # tar, dpkg-deb and rpmbuild use the commit time for all timestamps.
 SOURCE_DATE_EPOCH=${SOURCE_DATE_EPOCH:-$(git -C "$root" log -1 --format=%ct 2>/dev/null || echo 0)}
 export SOURCE_DATE_EPOCH
+
+# A link could copy the key into a package.
+for input in kontiki kontiki-store book completions licenses sbom.cdx.json; do
+    [ -z "$(find "$build/$input" ! -type f ! -type d)" ] || { echo "$input contains a link or a special file" >&2; exit 1; }
+done
 
 name=kontiki-$version-linux-$architecture
 scratch=$(mktemp -d)
@@ -30,17 +35,15 @@ trap 'rm -rf "$scratch"' EXIT
 # The archive has the layout of /usr/local.
 tree=$scratch/$name
 put() { install -D -m "$1" "$2" "$tree/$3"; }
-for binary in kontiki kontiki-store; do
-    put 755 "$build/$binary" "bin/$binary"
-    for shell in bash zsh fish; do
-        "$build/$binary" completion $shell >"$scratch/$binary.$shell"
-    done
-    put 644 "$scratch/$binary.bash" "share/bash-completion/completions/$binary"
-    put 644 "$scratch/$binary.zsh" "share/zsh/site-functions/_$binary"
-    put 644 "$scratch/$binary.fish" "share/fish/vendor_completions.d/$binary.fish"
-done
+put 755 "$build/kontiki" bin/kontiki
+put 755 "$build/kontiki-store" bin/kontiki-store
 # `kontiki upgrade` reads the signature next to the binary.
 minisign -S -s "$key" -t "$name" -m "$tree/bin/kontiki"
+for binary in kontiki kontiki-store; do
+    put 644 "$build/completions/$binary.bash" "share/bash-completion/completions/$binary"
+    put 644 "$build/completions/$binary.zsh" "share/zsh/site-functions/_$binary"
+    put 644 "$build/completions/$binary.fish" "share/fish/vendor_completions.d/$binary.fish"
+done
 put 644 "$build/sbom.cdx.json" share/doc/kontiki/sbom.cdx.json
 for unit in "$here"/*.service; do
     put 644 "$unit" "lib/systemd/system/${unit##*/}"

@@ -33,6 +33,7 @@ fn pack(directory: &Path, name: &str) -> PathBuf {
         fs::write(&binary, format!("#!/bin/sh\necho '{name} 0.1.0 (dist profile)'\n")).unwrap();
         fs::set_permissions(binary, fs::Permissions::from_mode(0o755)).unwrap();
     }
+    assert!(Command::new(scripts().join("completions.sh")).arg(&build).status().unwrap().success());
     let key = directory.join("key");
     let packed = Command::new(scripts().join("pack.sh")).args([&build, &out, &key]).output().unwrap();
     assert!(packed.status.success(), "{packed:?}");
@@ -125,4 +126,21 @@ fn packaging_is_reproducible() {
             file.display()
         );
     }
+}
+
+#[test]
+fn the_output_of_the_build_cannot_reach_the_signing_key() {
+    let directory = tempfile::tempdir().unwrap();
+    generate_key(directory.path());
+    let out = pack(directory.path(), "release");
+    let [build, key, ran] = ["release-build", "key", "ran"].map(|name| directory.path().join(name));
+    let repack = || Command::new(scripts().join("pack.sh")).args([&build, &out, &key]).output().unwrap();
+    for name in ["kontiki", "kontiki-store"] {
+        fs::write(build.join(name), format!("#!/bin/sh\ntouch {ran:?}\necho {name} 0.1.0\n")).unwrap();
+    }
+    assert!(repack().status.success() && !ran.exists());
+
+    fs::remove_file(build.join("licenses")).unwrap();
+    std::os::unix::fs::symlink(&key, build.join("licenses")).unwrap();
+    assert!(!repack().status.success());
 }

@@ -61,6 +61,7 @@ give_release() {
 		# This path also works on a machine, where MACHINES is unset.
 		install /dev/stdin "$build/kontiki" <<<$'#!/bin/sh\nexec "$MACHINES/shared/kontiki" "$@"'
 		cp "$build"/kontiki{,-store}
+		"$repository/bins/xtask/package/completions.sh" "$build"
 		minisign -G -W -s "$build/key" -p "$build/key.pub" >/dev/null
 		public_key=$(tail -n 1 "$build/key.pub")
 		"$repository/bins/xtask/package/pack.sh" "$build" "$MACHINES/shared/release" "$build/key"
