@@ -115,7 +115,9 @@ fn every_page_is_a_chapter() {
 #[test]
 fn every_row_of_protected_data_is_documented() {
     let read = |path: &str| fs::read_to_string(root().join(path)).expect("the file is readable");
-    let (table, page) = (read("control-plane/api/src/protected/table.rs"), read("docs/security.md"));
+    let tables =
+        ["table", "key_table"].map(|name| read(&format!("control-plane/api/src/protected/{name}.rs")));
+    let (table, page) = (tables.concat(), read("docs/security.md"));
     let ids: Vec<&str> = table.split("row(\"").skip(1).filter_map(|rest| rest.split('"').next()).collect();
     assert!(!ids.is_empty());
     for id in ids {

@@ -6,6 +6,7 @@ mod direction;
 mod errors;
 mod futures;
 mod ignored;
+mod keys;
 mod lock;
 mod module_cycles;
 mod names;
