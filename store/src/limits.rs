@@ -455,14 +455,6 @@ pub const REPORT_INTERVAL: Duration = Duration::from_secs(10);
 /// Maximum header size of a request. Tokens and trace context can be long.
 pub const HTTP2_HEADER_BYTES_MAX: u32 = 64 << 10;
 
-/// Maximum number of streams that a client may reset before they are accepted. Exceeding it closes the
-/// connection.
-pub const HTTP2_RESETS_PENDING_MAX: usize = 20;
-
-/// Maximum number of streams per connection that are reset because of client errors. Exceeding it closes the
-/// connection.
-pub const HTTP2_RESETS_SENT_MAX: usize = 1024;
-
 /// How long the gateway waits for the first message of a request, or for the rest of a partial message.
 pub const GATEWAY_BODY_TIMEOUT: Duration = Duration::from_secs(10);
 

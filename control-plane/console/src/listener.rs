@@ -3,11 +3,8 @@
 use std::{convert::Infallible, net::SocketAddr, sync::Arc};
 
 use apiserver::frontend::{ConnectionPermit, Connections, Revocable};
-use futures::FutureExt as _;
-use hyper::{
-    server::conn::{http1, http2},
-    service::service_fn,
-};
+use futures::{FutureExt as _, TryFutureExt as _};
+use hyper::{server::conn::http1, service::service_fn};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use tokio::{
     net::{TcpListener, TcpStream},
@@ -89,13 +86,13 @@ async fn serve(site: Arc<Site>, stream: Revocable<TcpStream>, peer: Arc<Peer>) {
     let service =
         service_fn(move |request| site.clone().handle(peer.clone(), request).map(Ok::<_, Infallible>));
     let serving = if is_http2 {
-        http2::Builder::new(TokioExecutor::new())
-            .timer(TokioTimer::new())
-            .max_concurrent_streams(limits::STREAMS_MAX)
+        let mut builder =
+            http_client::server::builder(TokioExecutor::new(), Some(limits::STREAMS_MAX)).http2_only();
+        builder
+            .http2()
             .max_header_list_size(limits::HEAD_BYTES_MAX)
-            .keep_alive_interval(limits::IDLE_TIMEOUT)
-            .serve_connection(TokioIo::new(stream), service)
-            .boxed()
+            .keep_alive_interval(limits::IDLE_TIMEOUT);
+        builder.serve_connection(TokioIo::new(stream), service).into_owned().boxed()
     } else {
         http1::Builder::new()
             .timer(TokioTimer::new())
@@ -103,6 +100,7 @@ async fn serve(site: Arc<Site>, stream: Revocable<TcpStream>, peer: Arc<Peer>) {
             .max_buf_size(limits::HEAD_BYTES_MAX as usize)
             .serve_connection(TokioIo::new(stream), service)
             .with_upgrades()
+            .err_into()
             .boxed()
     };
     if let Err(error) = serving.await {

@@ -150,7 +150,7 @@ impl Tunnels {
                     self.state.lock().open -= 1;
                     info!(
                         server = address,
-                        error = ended.err().map(|why| chain(&why)),
+                        error = ended.err().map(|why| chain(&*why)),
                         "tunnel to server closed"
                     );
                     failures = if started.elapsed() > RETRY.max { 1 } else { failures };

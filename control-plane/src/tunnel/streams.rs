@@ -13,11 +13,10 @@ use http::{Method, Request, Response, StatusCode};
 use http_client::relay::Relay;
 use hyper::{
     body::Incoming,
-    server::conn::http2,
     service::service_fn,
     upgrade::{OnUpgrade, Upgraded},
 };
-use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use hyper_util::rt::{TokioExecutor, TokioIo};
 use node_agent::cri::{self, labels, v1};
 use tokio::{net::TcpStream, sync::Semaphore, time::timeout};
 use tokio_util::sync::CancellationToken;
@@ -114,7 +113,7 @@ pub(super) async fn serve(
     connection: Upgraded,
     destinations: Arc<Destinations>,
     retire: &CancellationToken,
-) -> hyper::Result<()> {
+) -> Result<(), http_client::BoxError> {
     let places = Arc::new(Semaphore::new(STREAMS_MAX as usize));
     let service = service_fn(move |request: Request<Incoming>| {
         let opened = open(destinations.clone(), places.clone(), request);
@@ -125,17 +124,14 @@ pub(super) async fn serve(
         });
         reply.boxed()
     });
-    let mut builder = http2::Builder::new(TokioExecutor::new());
+    // Set the HTTP/2 limit above `STREAMS_MAX`, so that excess streams reach this node and are rejected
+    // instead of queuing at the server.
+    let mut builder = http_client::server::builder(TokioExecutor::new(), Some(2 * STREAMS_MAX)).http2_only();
     builder
-        .timer(TokioTimer::new())
+        .http2()
         .initial_stream_window_size(STREAM_WINDOW_BYTES)
         .initial_connection_window_size(STREAM_WINDOW_BYTES * STREAMS_MAX)
         .max_send_buf_size(SEND_BUFFER_BYTES)
-        // Set the HTTP/2 limit above `STREAMS_MAX`, so that excess streams reach this node and are rejected
-        // instead of queuing at the server.
-        .max_concurrent_streams(2 * STREAMS_MAX)
-        // Tolerate many stream resets, because a server resets many streams at once when a webhook times out.
-        .max_pending_accept_reset_streams(STREAMS_MAX as usize)
         .keep_alive_interval(PING_INTERVAL)
         .keep_alive_timeout(PING_TIMEOUT);
     let mut serving = Box::pin(builder.serve_connection(connection, service));

@@ -227,16 +227,14 @@ impl<F: Future<Output: Send> + Send + 'static> Executor<F> for Tracked {
 }
 
 fn builder(tasks: &TaskTracker) -> Builder<Tracked> {
-    let mut builder = Builder::new(Tracked(tasks.clone()));
+    let mut builder = http_client::server::builder(Tracked(tasks.clone()), Some(limits::HTTP2_STREAMS_MAX));
     builder.http1().timer(TokioTimer::new()).header_read_timeout(limits::HEADER_TIMEOUT);
     builder
         .http2()
-        .timer(TokioTimer::new())
         // Use fixed flow control windows, because adaptive windows would send an HTTP/2 ping for every node
         // heartbeat.
         .initial_connection_window_size(limits::HTTP2_CONNECTION_WINDOW_BYTES)
         .initial_stream_window_size(limits::HTTP2_STREAM_WINDOW_BYTES)
-        .max_concurrent_streams(limits::HTTP2_STREAMS_MAX)
         .max_header_list_size(limits::HEADER_LIST_BYTES_MAX)
         .keep_alive_interval(limits::KEEP_ALIVE_INTERVAL)
         .keep_alive_timeout(limits::KEEP_ALIVE_TIMEOUT);

@@ -12,10 +12,7 @@ use std::{
 use http::{HeaderValue, StatusCode, Version, header};
 use http_client::{BoxError, Stream, relay::Relay};
 use hyper::service::service_fn;
-use hyper_util::{
-    rt::{TokioExecutor, TokioIo, TokioTimer},
-    server::conn::auto,
-};
+use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use routes::port::{Listener, Mode, Transport};
 use tokio::{
     io::AsyncWriteExt,
@@ -162,7 +159,7 @@ impl Socket {
     }
 
     async fn serve_http(&self, stream: Box<dyn Stream>, client: Client) -> Result<(), BoxError> {
-        let mut builder = auto::Builder::new(TokioExecutor::new());
+        let mut builder = http_client::server::builder(TokioExecutor::new(), Some(limits::STREAMS_MAX));
         builder
             .http1()
             .timer(TokioTimer::new())
@@ -171,11 +168,9 @@ impl Socket {
             .max_buf_size(limits::HEAD_BYTES_MAX as usize);
         let mut http2 = builder.http2();
         http2
-            .timer(TokioTimer::new())
             .initial_connection_window_size(limits::HTTP2_WINDOW_BYTES)
             .initial_stream_window_size(limits::HTTP2_WINDOW_BYTES)
             .max_send_buf_size(limits::HTTP2_SEND_BUFFER_BYTES)
-            .max_concurrent_streams(limits::STREAMS_MAX)
             .max_header_list_size(limits::HEAD_BYTES_MAX)
             .keep_alive_interval(limits::PING_INTERVAL);
         let (client, has_request) = (Arc::new(client), AtomicBool::new(false));

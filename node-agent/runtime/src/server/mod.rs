@@ -133,6 +133,7 @@ impl Server {
         let streaming = streaming::serve(runtime.clone(), shutdown.child_token());
         let service = runtime_service::Service { runtime: runtime.clone() };
         let served = tonic::transport::Server::builder()
+            .http2_max_pending_accept_reset_streams(Some(http_client::server::RESETS_PENDING_MAX))
             .add_service(RuntimeServiceServer::new(service).max_decoding_message_size(SHIM_MESSAGE_BYTES_MAX))
             .add_service(ImageServiceServer::new(image_service::Service { runtime: runtime.clone() }))
             .serve_with_incoming_shutdown(

@@ -1,4 +1,4 @@
-//! Outgoing HTTP and TLS, for the store, the control plane and the node agent.
+//! Shared HTTP and TLS code, for the store, the control plane and the node agent.
 //!
 //! | use case | API |
 //! |---|---|
@@ -7,6 +7,7 @@
 //! | one request on an existing connection, with a size-limited response | [`exchange`] |
 //! | a streamed response or a connection upgrade | [`handshake`] |
 //! | proxying or closing an upgraded connection | [`relay`] |
+//! | the HTTP/2 configuration of a listener | [`server::builder`] |
 //!
 //! All clients use HTTP/1.1 without redirects or proxies. The caller is responsible for request timeouts.
 //! Bodies and streams are boxed so that hyper's client is compiled once, in this crate.
@@ -28,6 +29,7 @@ mod connection;
 mod limits;
 mod pool;
 pub mod relay;
+pub mod server;
 pub mod tls;
 
 use bytes::Bytes;

@@ -1,4 +1,4 @@
-//! Limits of connection pools and relays.
+//! Connection limits.
 
 use std::time::Duration;
 
@@ -18,3 +18,15 @@ pub const LINGER_MAX: Duration = Duration::from_secs(3600);
 
 /// Buffer size for discarded input, which consists mostly of pings.
 pub const DISCARD_BUFFER_BYTES: usize = 4 << 10;
+
+/// Maximum number of canceled HTTP/2 streams that wait to be accepted on one connection. It covers all
+/// streams of an API server connection.
+pub const RESETS_PENDING_MAX: usize = 1024;
+
+/// The number of such streams that every listener tolerates. Go clients open this many streams before they
+/// know the server's limit.
+pub const RESETS_PENDING_MIN: usize = 100;
+
+/// Maximum number of streams per connection that are reset because of client errors. Exceeding it closes the
+/// connection.
+pub const RESETS_SENT_MAX: usize = 1024;

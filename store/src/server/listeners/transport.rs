@@ -20,10 +20,7 @@ use tonic::Status;
 use tonic::body::Body;
 use tonic::transport::server::{TcpConnectInfo, TlsConnectInfo};
 
-use crate::limits::{
-    HTTP1_IDLE_TIMEOUT, HTTP2_HEADER_BYTES_MAX, HTTP2_RESETS_PENDING_MAX, HTTP2_RESETS_SENT_MAX,
-    HTTP2_WINDOW_BYTES,
-};
+use crate::limits::{HTTP1_IDLE_TIMEOUT, HTTP2_HEADER_BYTES_MAX, HTTP2_WINDOW_BYTES};
 use crate::options::Options;
 use crate::service::Router;
 use crate::service::fast_path::{ResponseBody, ResponseFuture};
@@ -40,16 +37,13 @@ pub struct Transport {
 impl Transport {
     /// Configures hyper from the options.
     pub fn new(options: &Options) -> Self {
-        let mut builder = Builder::new(TokioExecutor::new());
+        let streams_max = (options.streams_max > 0).then_some(options.streams_max);
+        let mut builder = http_client::server::builder(TokioExecutor::new(), streams_max);
         builder
             .http2()
-            .timer(TokioTimer::new())
-            .max_concurrent_streams((options.streams_max > 0).then_some(options.streams_max))
             .initial_stream_window_size(HTTP2_WINDOW_BYTES)
             .initial_connection_window_size(HTTP2_WINDOW_BYTES)
             .max_header_list_size(HTTP2_HEADER_BYTES_MAX)
-            .max_pending_accept_reset_streams(HTTP2_RESETS_PENDING_MAX)
-            .max_local_error_reset_streams(HTTP2_RESETS_SENT_MAX)
             .keep_alive_interval(options.keepalive_interval())
             .keep_alive_timeout(options.keepalive_timeout())
             // gRPC does not need the `Date` header, and formatting it costs time on every response.

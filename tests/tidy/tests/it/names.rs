@@ -76,6 +76,11 @@ const RULES: &[Rule] = &[
         reason: "there is one HTTP client: use http_client",
     },
     Rule {
+        tokens: &[".max_concurrent_streams(", ".max_pending_accept_reset_streams(", "auto::Builder::new("],
+        allowed: &["proto/support/http-client/src/server.rs", "node-agent/ingress/src/tests/", "tests/"],
+        reason: "there is one HTTP/2 configuration for listeners: use http_client::server",
+    },
+    Rule {
         tokens: &["reqwest::"],
         allowed: &["node-agent/runtime/src/image/", "tests/"],
         reason: "only image pulls, which go through HTTP proxies, need more than http_client",
