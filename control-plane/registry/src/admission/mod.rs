@@ -62,6 +62,7 @@ pub mod pod_security;
 mod policies;
 mod priority;
 mod protected;
+mod recovery;
 mod request;
 mod resource_claims;
 mod runtime_class;
@@ -239,7 +240,7 @@ pub(crate) async fn is_inspected(request: &Request<'_>) -> Result<bool, Status> 
     if !request.is_admitted && request.options.admission.reads_managed_fields(request)? {
         return Ok(true);
     }
-    if request.is_admitted || webhooks::is_exempt(request.row) {
+    if request.is_admitted || webhooks::is_exempt(request) {
         return Ok(false);
     }
     let mut subject = None;

@@ -8,14 +8,14 @@ use base64::{Engine as _, engine::general_purpose::STANDARD};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use registry::{
-    PatchBody, WriteOptions,
+    Caller, PatchBody, WriteOptions,
     outbound::{CallError, Webhooks},
 };
 use serde_json::{Value, json};
 
 use crate::{
     custom::{boat, boats},
-    support::{World, at, config_map, pod, service, world},
+    support::{World, as_node, at, config_map, gvr, pod, service, world},
 };
 
 type Responder = fn(&str, &Value) -> Result<Value, CallError>;
@@ -389,5 +389,40 @@ async fn webhooks_annotate_the_audit_record() {
             serde_json::from_str(&all["mutation.webhook.admission.k8s.io/round_0_index_0"]).unwrap();
         assert_eq!(mutation, json!({"configuration": "m", "webhook": "add.x.io", "mutated": true}));
         assert_eq!(all.contains_key("patch.webhook.admission.k8s.io/round_0_index_0"), with_contents);
+    }
+}
+
+#[tokio::test]
+async fn a_webhook_does_not_block_recovery() {
+    let down: Responder = |_, _| Err(CallError::Refused("no endpoints".into()));
+    let denying: Responder = |_, _| Ok(json!({"allowed": false}));
+    for (responder, is_down) in [(down, true), (denying, false)] {
+        let (world, _) = with(responder).await;
+        for kind in ["mutating", "validating"] {
+            configure(&world, kind, "all", json!([webhook("all", &["*/*"], json!({}))])).await;
+        }
+        let master = |name| Caller::new(name, &["system:masters"]);
+        let scheduler = Caller::new("system:kube-scheduler", &[]);
+        for (caller, plural, namespace, name, is_allowed) in [
+            (master("system:apiserver"), "namespaces", "", "kube-system", true),
+            (master("system:apiserver"), "namespaces", "", "kube-node-lease", true),
+            (master("kontiki-admin"), "secrets", "kube-system", "bootstrap-token-a", true),
+            (master("kontiki-admin"), "secrets", "d", "a", false),
+            (master("alice"), "secrets", "kube-system", "bootstrap-token-b", false),
+            (Caller::new("kontiki-admin", &[]), "secrets", "kube-system", "bootstrap-token-c", false),
+            (scheduler, "leases", "kube-system", "kube-scheduler", true),
+            (as_node("n1"), "leases", "kube-node-lease", "n1", true),
+            (as_node("n1"), "nodes", "", "n1", is_down),
+            (master("alice"), "nodes", "", "n2", false),
+        ] {
+            let (target, object) =
+                (Target::new(gvr(plural), namespace, ""), json!({"metadata": {"name": name}}));
+            match world.registry.create(&caller, &target, object, &World::strict()).await {
+                Ok(_) => assert!(is_allowed, "{plural} {name}"),
+                Err(why) => {
+                    assert!(!is_allowed && why.message.contains("all.x.io"), "{plural} {name}: {why}")
+                }
+            }
+        }
     }
 }

@@ -31,7 +31,7 @@ pub(in crate::admission) struct Mutation {
 impl Mutation {
     /// Takes a snapshot of the current policies.
     pub(in crate::admission) async fn begin(request: &Request<'_>) -> Result<Self, Status> {
-        let policies = match webhooks::is_exempt(request.resource()) {
+        let policies = match webhooks::is_exempt(request) {
             true => Policies::default(),
             false => super::current(request, Kind::Mutating).await?,
         };

@@ -27,7 +27,7 @@ const MESSAGE_BYTES_MAX: usize = 5 * 1024;
 
 /// Evaluates the matching policies, and denies, warns or audits according to each binding's actions.
 pub(in crate::admission) async fn validate(request: &Request<'_>, object: &Value) -> Result<(), Status> {
-    if webhooks::is_exempt(request.resource()) {
+    if webhooks::is_exempt(request) {
         return Ok(());
     }
     let policies = super::current(request, Kind::Validating).await?;

@@ -34,8 +34,8 @@ use self::{
     rounds::Rounds,
     subject::VersionedObjects,
 };
-use super::Request;
-use crate::{Resource, limits};
+use super::{Request, recovery};
+use crate::limits;
 
 /// The API group of webhook configurations and policies.
 pub(super) const GROUP: &str = "admissionregistration.k8s.io";
@@ -49,10 +49,10 @@ pub(crate) enum Phase {
     Validating,
 }
 
-/// Whether a resource is exempt from webhooks and policies. Without this, a webhook that rejects everything
+/// Whether a request is exempt from webhooks and policies. Without this, a webhook that rejects everything
 /// could never be removed.
-pub(in crate::admission) fn is_exempt(row: &Resource) -> bool {
-    row.group == GROUP
+pub(in crate::admission) fn is_exempt(request: &Request<'_>) -> bool {
+    request.resource().group == GROUP || recovery::is_exempt(request)
 }
 
 /// The compiled webhooks of one server.
@@ -78,7 +78,7 @@ pub(super) async fn current(request: &Request<'_>, phase: Phase) -> Result<Webho
 }
 
 async fn configured(request: &Request<'_>, phase: Phase) -> Result<Option<Webhooks>, Status> {
-    if !request.can_call_webhooks() || is_exempt(request.resource()) {
+    if !request.can_call_webhooks() || is_exempt(request) {
         return Ok(None);
     }
     let webhooks = current(request, phase).await?;
@@ -215,7 +215,7 @@ fn apply_failure_policy(
         Failure::Refused(status) => status,
         Failure::Call(why) => {
             let why = format!("failed calling webhook {:?}: {why}", webhook.name);
-            if webhook.ignores_failure {
+            if webhook.ignores_failure || recovery::fails_open(request) {
                 tracing::warn!(%why, "an admission webhook failed open");
                 request.write_options().audit.add(&format!("failed-open.{key}"), || webhook.name.clone());
                 return Ok(());
