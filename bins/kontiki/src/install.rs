@@ -39,6 +39,8 @@ impl Install {
         if install::is_running() && !install::is_installed_binary() {
             println!("the service continues to use {BINARY}; run `kontiki upgrade` to replace it");
         }
+        let progress = |step: &str| println!("{step}");
+        program::block_on(install::rejoin_node(&config, &progress))??;
         let before = program::block_on(install::working_configuration())?;
         if install::creates_cluster(&config) {
             install::create_cluster(&config)?;
@@ -49,7 +51,6 @@ impl Install {
             println!("to start: systemctl enable --now kontiki");
             return Ok(());
         }
-        let progress = |step: &str| println!("{step}");
         let started = program::block_on(async {
             if install::is_current() {
                 install::wait(&config, &progress).await

@@ -17,6 +17,7 @@ use std::{
 };
 
 use api::{identity::LEAVING, status::CauseType};
+use apiserver::pki::is_issued_by;
 use async_recursion::async_recursion as boxed;
 use futures::future::BoxFuture;
 use jiff::Timestamp;
@@ -30,7 +31,7 @@ use super::{
     Error, Invitation, JOINED,
     address::OwnAddress,
     cluster_info::Settings,
-    read_json,
+    read, read_json,
     signing::{self, Usage},
     spare,
 };
@@ -198,6 +199,9 @@ async fn join(
     Usage::Client.obtain(&options, &session).await?;
     // A certificate left over from before the join may have been issued for another node name.
     remove(&spare::path(&options))?;
+    if !is_issued_by(&read(&options.server_certificate)?.unwrap_or_default(), &joined.cluster.ca) {
+        remove(&options.server_certificate)?;
+    }
     // Refresh the server list, because a newly restored server briefly still lists the servers that were
     // lost.
     if let Ok((_, current)) = Box::pin(invitation.accept()).await {
@@ -206,6 +210,21 @@ async fn join(
     joined.write(&options.data_dir)?;
     info!(node = joined.name, %address, "joined the cluster");
     Ok(joined)
+}
+
+/// Whether the invitation leads to a cluster with a CA that this node has since replaced, as after a restore
+/// from before a rotation. The cross certificates in the node's serving certificate link it to those CAs.
+///
+/// Only an administrator's command may act on the result, because the CA may have been rotated after a leak.
+#[boxed]
+pub async fn has_earlier_ca(server_certificate: &Path, invitation: &Invitation) -> Result<bool, Error> {
+    let chain = read(server_certificate)?.unwrap_or_default();
+    let cross: Vec<String> = api::pem::certificate_blocks(&chain).skip(1).collect();
+    if cross.is_empty() {
+        return Ok(false);
+    }
+    let (_, cluster) = invitation.accept().await?;
+    Ok(cross.iter().any(|certificate| is_issued_by(certificate, &cluster.ca)))
 }
 
 /// Returns the address to monitor for changes, or `None` if the node has not joined. `options` must reflect

@@ -26,8 +26,8 @@ pub use kubeconfig::{renew_kubeconfig, write_kubeconfig};
 pub(crate) use machine::{NODE_BINARIES, SERVICE_PATH, check_without_systemd, has_binary, taken_ports};
 pub use machine::{check, has_systemd, require_root};
 use operations::{
-    files::{failed, write_private},
-    join::{Admin, Token},
+    files::{failed, remove, write_private},
+    join::{Admin, Invitation, Token, node},
     lineage,
 };
 pub use reset::reset_server;
@@ -90,9 +90,8 @@ pub fn complete(mut settings: Config) -> Result<Config, Error> {
         if after.get("join").is_none() {
             return Err(Error::MissingFlag { given: "token", missing: "join" });
         }
-        let keys = if is_server { &server_dir } else { &agent_dir }.join("pki");
-        if (is_server || is_node) && fs::read_to_string(keys.join("ca.crt")).is_ok_and(|ca| !token.is_of(&ca))
-        {
+        // `rejoin_node` checks the token of a machine that is only a node.
+        if is_server && fs::read_to_string(server_dir.join("pki/ca.crt")).is_ok_and(|ca| !token.is_of(&ca)) {
             return Err(Error::OtherCluster);
         }
     }
@@ -137,6 +136,26 @@ pub fn complete(mut settings: Config) -> Result<Config, Error> {
         settings.set("server", true);
     }
     Ok(settings)
+}
+
+/// Prepares a node to join again if `config` has a new token from its own cluster, restored from before a CA
+/// rotation. The node keeps its key, pods and volumes. Fails if the token belongs to another cluster.
+#[boxed]
+pub async fn rejoin_node(config: &Config, progress: &(dyn Fn(&str) + Sync)) -> Result<(), Error> {
+    let (before, dir) = (Config::load()?, config.data_dir(Role::Agent));
+    let token = config.text("token").filter(|token| before.text("token").as_ref() != Some(token));
+    let Some((address, token)) = config.text("join").zip(token) else { return Ok(()) };
+    let Some(options) = kontiki::agent::last_options(&dir)? else { return Ok(()) };
+    let invitation = Invitation { address, token: token.parse()? };
+    if !fs::read_to_string(&options.ca).is_ok_and(|ca| !invitation.token.is_of(&ca)) {
+        return Ok(());
+    }
+    if !node::has_earlier_ca(&options.server_certificate, &invitation).await? {
+        return Err(Error::OtherCluster);
+    }
+    progress(&format!("the cluster has returned to an earlier CA; the node {} joins again", options.name));
+    stop()?;
+    Ok(remove(&dir.join("joined.json"))?)
 }
 
 /// Returns whether installing with this configuration creates a new cluster. If Kontiki is already installed,

@@ -12,7 +12,7 @@ use kontiki::{FileError, agent};
 use operations::{
     files::{self, failed},
     http,
-    join::{Invitation, server},
+    join::{Invitation, node::has_earlier_ca, server},
     lineage,
     pki::Pki,
 };
@@ -96,10 +96,14 @@ fn settings(invitation: &Invitation, name: String) -> Config {
 /// cluster.
 async fn is_registered(node: &agent::Options, invitation: &Invitation) -> Result<bool, Error> {
     let Ok(client) = service::node_client(node) else { return Ok(false) };
-    let api = client.objects(&invitation.server()).await.map_err(|why| match why {
-        http::Error::Untrusted { .. } => Error::OtherCluster,
-        why => Error::Cluster(why.into()),
-    })?;
+    let api = match client.objects(&invitation.server()).await {
+        Ok(api) => api,
+        Err(http::Error::Untrusted { .. }) => {
+            let is_restored = has_earlier_ca(&node.server_certificate, invitation).await?;
+            return if is_restored { Ok(false) } else { Err(Error::OtherCluster) };
+        }
+        Err(why) => return Err(Error::Cluster(why.into())),
+    };
     Ok(api.get::<Node>("", &node.name).await.is_ok())
 }
 
