@@ -12,7 +12,7 @@ use api::Status;
 use http_body::{Body, Frame, SizeHint};
 use tokio::time::{Instant, Sleep};
 
-use crate::{limits, reply::BoxError};
+use crate::{context, limits, reply::BoxError};
 
 /// Returns the request timeout for a `timeout` query parameter. A client can shorten the server's limit but
 /// not extend it.
@@ -25,6 +25,26 @@ pub fn allotted(timeout: Option<&str>) -> Result<Duration, Status> {
     })?;
     let requested = u64::try_from(nanoseconds).ok().filter(|n| *n > 0).map(Duration::from_nanos);
     Ok(requested.unwrap_or(Duration::MAX).min(limits::REQUEST_TIMEOUT))
+}
+
+/// Repeats a read while it fails with a retry delay, so that a slow store costs latency instead of errors
+/// (invariant C12). The request keeps its priority and fairness seat, which bounds the waiting reads.
+pub async fn retry_read<T, F: Future<Output = Result<T, Status>>>(
+    context: &context::Context,
+    read: impl Fn() -> F,
+) -> Result<T, Status> {
+    let deadline = Instant::now() + limits::READ_WAIT_MAX;
+    loop {
+        let status = match read().await {
+            Ok(result) => return Ok(result),
+            Err(status) => status,
+        };
+        let is_final = status.details.as_ref().is_none_or(|details| details.retry_after_seconds.is_none());
+        if is_final || Instant::now() >= deadline || context.lifecycle.closing.is_cancelled() {
+            return Err(status);
+        }
+        tokio::time::sleep(limits::READ_RETRY).await;
+    }
 }
 
 /// A body that fails at its deadline and holds a permit until it is dropped.

@@ -110,6 +110,20 @@ pub const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// `net.core.somaxconn`.
 pub const LISTEN_BACKLOG: u32 = 8_192;
 
+/// How long a REST read is retried while the store is unavailable. Shorter than [`REQUEST_TIMEOUT`], so that
+/// the client receives the cause and a retry delay.
+pub const READ_WAIT_MAX: Duration = Duration::from_secs(50);
+
+/// Delay between the attempts of a REST read.
+pub const READ_RETRY: Duration = Duration::from_millis(250);
+
+/// How long a stale server holds a new REST read before the client must retry, possibly at another server.
+/// client-go retries ten times, so it waits for about as long as [`REQUEST_TIMEOUT`].
+pub const STALE_WAIT_MAX: Duration = Duration::from_secs(5);
+
+/// How long REST discovery waits for CRDs created through other servers before it is served from memory.
+pub const DISCOVERY_WAIT_MAX: Duration = Duration::from_secs(2);
+
 /// How long a request waits for the server to finish starting. Shorter than the 30 s client timeout.
 pub const START_WAIT_MAX: Duration = Duration::from_secs(20);
 

@@ -4,8 +4,9 @@
 //! requests.
 //!
 //! A starting server delays requests until it has loaded all resources and the authorization policy. A server
-//! whose caches are stale rejects requests immediately, so that clients fail over. The health and version
-//! endpoints are always served.
+//! whose caches are stale rejects requests, so that clients fail over. REST clients often have only one
+//! address, so it holds their reads briefly and still serves discovery. The health and version endpoints are
+//! always served.
 
 use std::sync::{Arc, atomic::AtomicBool};
 
@@ -22,7 +23,7 @@ use crate::{
     authz::{Authorizer, policy},
     flow_control::FlowControl,
     limits,
-    request::Attributes,
+    request::{self, Attributes},
 };
 
 /// The components that must be up to date before the server can serve requests.
@@ -70,7 +71,12 @@ impl Readiness {
     }
 
     /// Waits until the request may be served, or returns the reason for rejecting it.
-    pub(crate) async fn admit_request(&self, is_remote: bool, what: &Attributes) -> Result<(), &'static str> {
+    pub(crate) async fn admit_request(
+        &self,
+        is_remote: bool,
+        is_grpc: bool,
+        what: &Attributes,
+    ) -> Result<(), &'static str> {
         const STALE: &str = "this server is cut off from the store or far behind it";
         if !self.has_started() && !known_bugs::is_on(Bug::K5) {
             let start = async {
@@ -85,6 +91,13 @@ impl Readiness {
                 }
             };
             Box::pin(start).await?;
+        }
+        let is_read = what.is_resource() && matches!(what.verb.as_str(), "get" | "list");
+        if is_remote && is_read && self.registry.readiness().is_stale {
+            // Catching up may require reloading the caches.
+            let current = self.registry.wait_until(|now| !now.is_stale && now.is_complete);
+            let current = tokio::time::timeout(limits::STALE_WAIT_MAX, current);
+            Box::pin(self.closing.run_until_cancelled(current)).await.and_then(Result::ok).ok_or(STALE)?;
         }
         // RBAC watches end while the server is stale. Wait for them to resync, because permissions that were
         // revoked in the meantime would otherwise still be honored.
@@ -107,6 +120,7 @@ impl Readiness {
             what.path.as_str(),
             "/metrics" | "/metrics/etcd" | "/metrics/scheduler" | "/metrics/controller-manager"
         );
-        if self.registry.readiness().is_stale && !is_metrics { Err(STALE) } else { Ok(()) }
+        let needs_store = || is_grpc || !(is_metrics || request::is_discovery(what));
+        if self.registry.readiness().is_stale && needs_store() { Err(STALE) } else { Ok(()) }
     }
 }

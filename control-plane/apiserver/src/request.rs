@@ -286,6 +286,15 @@ pub fn is_open_to_all(what: &Attributes) -> bool {
     matches!(what.verb.as_str(), "get" | "head") && !what.is_resource() && (health || path == "/version")
 }
 
+/// Whether the request reads a current discovery or OpenAPI document.
+pub fn is_discovery(what: &Attributes) -> bool {
+    let is_document = matches!(what.path.split('/').nth(1), Some("api" | "apis" | "openapi"));
+    matches!(what.verb.as_str(), "get" | "head")
+        && !what.is_resource()
+        && what.moment.is_none()
+        && is_document
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -9,7 +9,11 @@ use std::sync::Arc;
 use api::Status;
 use registry::{Registry, Resource};
 
-use crate::request::Attributes;
+use crate::{
+    context::Context,
+    deadline, limits,
+    request::{self, Attributes},
+};
 
 /// Whether the response could depend on a CustomResourceDefinition or APIService that this server has not
 /// observed yet, as discovery and 404 responses do. If so, the server must first catch up with the store,
@@ -20,6 +24,21 @@ pub fn depends_on_definitions(registry: &Registry, what: &Attributes) -> bool {
     }
     // CRD groups always contain a dot.
     what.group.contains('.') && !registry.catalog().get(&what.gvr()).is_some_and(|row| exists(row, what))
+}
+
+/// Catches up with the store for a REST request that [depends on definitions](depends_on_definitions).
+/// Discovery needs no quorum, as in Kubernetes, so it continues with `Ok(false)` if the store does not respond.
+pub async fn catch_up(context: &Context) -> Result<bool, Status> {
+    let (registry, what) = (&context.registry, &context.what);
+    if request::is_discovery(what) {
+        let current = tokio::time::timeout(limits::DISCOVERY_WAIT_MAX, registry.definitions_current());
+        return Ok(!registry.readiness().is_stale && matches!(current.await, Ok(Ok(()))));
+    }
+    match what.verb.as_str() {
+        "get" | "list" => deadline::retry_read(context, || registry.definitions_current()).await?,
+        _ => registry.definitions_current().await?,
+    }
+    Ok(true)
 }
 
 /// Looks up the requested resource. Returns 404 if it is not served, and 405 if the verb is unsupported.

@@ -138,7 +138,7 @@ fn decode<T: DeserializeOwned>(json: &[u8]) -> Option<T> {
 }
 
 #[cfg(test)]
-mod tests {
+pub(crate) mod tests {
     use std::sync::{
         Arc,
         atomic::{AtomicBool, Ordering},
@@ -154,9 +154,9 @@ mod tests {
     use crate::authn::revocation::Revocations;
 
     /// A store that can lose its quorum.
-    struct Link {
-        kv: MemoryKv,
-        is_cut: Arc<AtomicBool>,
+    pub(crate) struct Link {
+        pub(crate) kv: MemoryKv,
+        pub(crate) is_cut: Arc<AtomicBool>,
     }
 
     #[async_trait]

@@ -5,6 +5,7 @@ use registry::{Resource, past::Unreadable};
 use super::{Handler, components, list, metrics, object, options};
 use crate::{
     context::Context,
+    deadline::retry_read,
     reply::{self, Reply},
     resource_metrics,
 };
@@ -19,7 +20,8 @@ pub async fn get(handler: &Handler, context: &Context, row: &Resource) -> Reply 
         };
     }
     let version = context.query.get("resourceVersion").unwrap_or_default();
-    let json = context.registry.get(&context.what.target(), version).await?;
+    let target = context.what.target();
+    let json = retry_read(context, || context.registry.get(&target, version)).await?;
     object::respond(context, row, wanted, 200, json)
 }
 
@@ -33,7 +35,8 @@ pub async fn list(handler: &Handler, context: &Context, row: &Resource) -> Reply
             _ => components::list(context, row, wanted).await,
         };
     }
-    let (listed, left_out) = context.registry.list_past(&context.what.scope(), &options).await?;
+    let scope = context.what.scope();
+    let (listed, left_out) = retry_read(context, || context.registry.list_past(&scope, &options)).await?;
     let mut response = list::respond(context, row, wanted, listed).await?;
     let warning = |one: &Unreadable| format!("{} {:?} is left out: {}", row.kind, one.name, one.why);
     reply::warn(&mut response, &left_out.iter().map(warning).collect::<Vec<_>>());

@@ -104,7 +104,11 @@ impl Frontend {
     pub async fn authenticate(&self, credential: &Credential) -> Result<Caller, Status> {
         let (chain, mut headers) = (&self.0.chain, HeaderMap::new());
         let from = self.present(credential, &mut headers)?;
-        chain.readiness.admit_request(true, &Attributes::default()).await.map_err(Status::unavailable)?;
+        chain
+            .readiness
+            .admit_request(true, false, &Attributes::default())
+            .await
+            .map_err(Status::unavailable)?;
         let requester =
             chain.authenticator.authenticate(&from.peer, from.certificate.as_ref(), &headers).await?;
         if requester.is_anonymous() { Err(unauthorized()) } else { Ok(requester.caller) }

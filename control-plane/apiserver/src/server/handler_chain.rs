@@ -207,7 +207,7 @@ impl HandlerChain {
             return not_ready(from, &request, &what, is_grpc, STOPPED);
         }
         if (is_grpc || !request::is_open_to_all(&what))
-            && let Err(why) = self.readiness.admit_request(from.remote.is_some(), &what).await
+            && let Err(why) = self.readiness.admit_request(from.remote.is_some(), is_grpc, &what).await
         {
             return not_ready(from, &request, &what, is_grpc, why);
         }
@@ -327,8 +327,12 @@ impl HandlerChain {
         let is_present = what.moment.is_none();
         let mut extension_server =
             aggregation::extension_server(&self.registry, &what.path).filter(|_| is_present);
+        let (deadline, mut is_current) = (tokio::time::Instant::now() + allotted, true);
         if is_present && extension_server.is_none() && served::depends_on_definitions(&self.registry, what) {
-            self.registry.definitions_current().await?;
+            is_current = self
+                .filters
+                .with_timeout(deadline, &what.namespace, Box::pin(served::catch_up(context)))
+                .await?;
             extension_server = aggregation::extension_server(&self.registry, &what.path);
         }
         // A watch normally holds its priority and fairness seat until it is established. Release the seat
@@ -353,14 +357,19 @@ impl HandlerChain {
                 false if self.services.has(&what.path) => {
                     Box::pin(self.with_secret_reads(context, entry, request)).await?
                 }
-                false => Box::pin(discovery::serve(&self.discovery, context)).await?,
+                false => match Box::pin(discovery::serve(&self.discovery, context)).await {
+                    Err(status) if status.code == 404 && !is_current => {
+                        let why = "this server cannot confirm that the API does not exist";
+                        return Err(Status::too_many_requests(why, crate::limits::RETRY_AFTER_S));
+                    }
+                    response => response?,
+                },
             };
             Ok(if long || is_streaming(&response) { response } else { present(context, response) })
         };
         if long {
             return work.await;
         }
-        let deadline = tokio::time::Instant::now() + allotted;
         let response = self.filters.with_timeout(deadline, &what.namespace, std::pin::pin!(work)).await?;
         Ok(if is_streaming(&response) { response } else { reply::until(deadline, seats, response) })
     }

@@ -13,6 +13,8 @@ mod revocable;
 mod service;
 mod shared_port;
 mod sni;
+#[cfg(test)]
+mod tests;
 mod tls;
 
 use std::{net::SocketAddr, path::PathBuf, sync::Arc};

@@ -127,7 +127,7 @@ pub(super) async fn page(core: &Core, query: &Changes) -> Result<Page, Status> {
         return Ok(Page::default());
     }
     let _turn = read::turn(core).await?;
-    let Revision(newest) = core.storage.request(core.storage.kv.read_revision()).await?;
+    let Revision(newest) = core.storage.query(core.storage.kv.read_revision()).await?;
     let limit = if query.limit == 0 { limits::PAST_CHUNK } else { query.limit.min(limits::PAST_CHUNK) };
     let chunk = if query.resource.is_some() { limit + 1 } else { limits::PAST_LOG_CHUNK };
     let (after, until) =
@@ -138,7 +138,7 @@ pub(super) async fn page(core: &Core, query: &Changes) -> Result<Page, Status> {
         let Some(until) = next else { break };
         let span =
             log::Changes { keys: query.keys(), after: Revision(after), until: Revision(until), limit: chunk };
-        let found = core.storage.request(source.changes(span)).await?;
+        let found = core.storage.query(source.changes(span)).await?;
         for record in found.records {
             let is_full = changes.len() >= limit || bytes >= limits::PAST_PAGE_BYTES;
             if is_full && changes.last().is_some_and(|last| last.revision != record.revision.0) {

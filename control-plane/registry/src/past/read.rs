@@ -112,7 +112,7 @@ pub(super) async fn turn(core: &Core) -> Result<SemaphorePermit<'_>, Status> {
 /// Returns a key's current raw value and the store's latest revision.
 pub(super) async fn one(core: &Core, key: &str) -> Result<(Option<KeyValue>, i64), Status> {
     let range = Range::new(KeyRange::Key(key.to_owned().into()));
-    let found = core.storage.request(core.storage.encrypted.raw().range(range)).await?;
+    let found = core.storage.query(core.storage.encrypted.raw().range(range)).await?;
     Ok((found.kvs.into_iter().next(), found.revision.0))
 }
 
@@ -130,7 +130,7 @@ pub(super) async fn page(
         Some(past) => past.page_at(range),
         None => store.page(range),
     };
-    let found = core.storage.request(reading).await?;
+    let found = core.storage.query(reading).await?;
     let rest = match (keys, found.kvs.last().filter(|_| found.more)) {
         (KeyRange::Interval { end, .. }, Some(last)) => {
             Some(KeyRange::Interval { start: [last.key.as_ref(), b"\0"].concat().into(), end })

@@ -29,7 +29,7 @@ pub(super) fn log(core: &Core) -> Result<&dyn Past, Status> {
 /// See [`crate::Registry::resolve`].
 pub(super) async fn resolve(core: &Core, moment: PointInTime) -> Result<Point, Status> {
     source(core)?;
-    let Revision(newest) = core.storage.request(core.storage.kv.read_revision()).await?;
+    let Revision(newest) = core.storage.query(core.storage.kv.read_revision()).await?;
     let revision = match moment {
         PointInTime::Revision(0) => newest,
         PointInTime::Revision(revision) if revision > newest => {
@@ -40,7 +40,7 @@ pub(super) async fn resolve(core: &Core, moment: PointInTime) -> Result<Point, S
         PointInTime::Revision(revision) => revision,
         PointInTime::Time(time) => {
             let unix_us = u64::try_from(time.as_microsecond()).unwrap_or(0);
-            core.storage.request(log(core)?.revision_at(unix_us)).await?.map_or(0, |found| found.0)
+            core.storage.query(log(core)?.revision_at(unix_us)).await?.map_or(0, |found| found.0)
         }
     };
     let oldest = floor(core, None, "").await?;
@@ -71,7 +71,7 @@ pub(super) fn time(unix_us: u64) -> Timestamp {
 
 pub(super) async fn point(core: &Core, revision: i64) -> Result<Point, Status> {
     let unix_us = match source(core)? {
-        Some(past) => core.storage.request(past.time_of(Revision(revision))).await?,
+        Some(past) => core.storage.query(past.time_of(Revision(revision))).await?,
         None => 0,
     };
     Ok(Point { revision, time: time(unix_us) })
@@ -82,14 +82,14 @@ pub(super) async fn point(core: &Core, revision: i64) -> Result<Point, Status> {
 async fn floor(core: &Core, resource: Option<&GroupResource>, namespace: &str) -> Result<i64, Status> {
     let Some(past) = source(core)? else { return Box::pin(uncompacted(core)).await };
     let keys = resource.map_or_else(|| KeyRange::prefix(OBJECTS), |of| layout::keys_in(of, namespace));
-    let oldest = core.storage.request(past.oldest(keys)).await?;
+    let oldest = core.storage.query(past.oldest(keys)).await?;
     Ok(if resource.is_some() { oldest.all.0 } else { oldest.any.0 }.max(1))
 }
 
 /// Finds an external store's first uncompacted revision by binary search, because not every store reports it
 /// in the error.
 async fn uncompacted(core: &Core) -> Result<i64, Status> {
-    let Revision(mut high) = core.storage.request(core.storage.kv.read_revision()).await?;
+    let Revision(mut high) = core.storage.query(core.storage.kv.read_revision()).await?;
     let mut low = 1;
     while low < high {
         let middle = low + (high - low) / 2;

@@ -152,7 +152,7 @@ impl Dry<'_> {
         side: TxnExtras,
         stored: Bytes,
     ) -> Result<Outcome, Status> {
-        let found = self.0.request(self.0.kv.range(Range::new(KeyRange::Key(key)))).await?;
+        let found = self.0.query(self.0.kv.range(Range::new(KeyRange::Key(key)))).await?;
         let found = found.kvs.into_iter().next();
         if found.as_ref().map_or(0, |kv| kv.mod_revision.0) != expected {
             return Ok(Outcome::Conflict(found));
@@ -161,7 +161,7 @@ impl Dry<'_> {
             let (Target::ModRevision(wanted), Order::Equal) = (&compare.target, compare.order) else {
                 continue;
             };
-            let found = self.0.request(self.0.kv.range(Range::new(compare.keys))).await?;
+            let found = self.0.query(self.0.kv.range(Range::new(compare.keys))).await?;
             if found.kvs.first().map_or(0, |kv| kv.mod_revision.0) != wanted.0 {
                 return Ok(Outcome::SideConflict);
             }

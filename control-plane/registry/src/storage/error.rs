@@ -1,10 +1,13 @@
 //! The single mapping from store errors to Kubernetes `Status` errors.
+//!
+//! client-go repeats any request whose response has `Retry-After`, so only a request that had no effect gets
+//! a retry delay (invariant C12).
 
 use api::{
     Reason, Status,
     status::{Cause, CauseType, Details},
 };
-use store_client::Error;
+use store_client::{Error, Outage};
 
 /// Converts a store error to the status returned to the client.
 pub(crate) fn status(error: &Error) -> Status {
@@ -16,7 +19,13 @@ pub(crate) fn status(error: &Error) -> Status {
         }
         Error::Slow => Status::expired("the watch fell behind and was cut off"),
         Error::NoSpace(why) => Status::unavailable(format!("the store is out of space: {why}")),
-        Error::Outage(why) => Status::unavailable(format!("the store is unavailable: {why}")),
+        Error::Outage(why) => {
+            let status = Status::unavailable(format!("the store is unavailable: {why}"));
+            match why {
+                Outage::NoLeader | Outage::Busy | Outage::Learner => without_effect(status),
+                Outage::Stopped => status,
+            }
+        }
         Error::Unavailable(why) => Status::unavailable(format!("the store is unavailable: {why}")),
         Error::Timeout(why) => Status::timeout(format!("the store did not respond in time: {why}")),
         Error::LeaseNotFound
@@ -25,6 +34,17 @@ pub(crate) fn status(error: &Error) -> Status {
         | Error::Invalid(_)
         | Error::Internal(_) => Status::internal(error),
     }
+}
+
+/// Adds a retry delay to an outage or timeout of the store. The request must have had no effect.
+pub(crate) fn without_effect(mut status: Status) -> Status {
+    if status.is(Reason::ServiceUnavailable) || status.is(Reason::Timeout) {
+        // The details of `too_large` tell the client to relist instead.
+        status
+            .details
+            .get_or_insert_with(|| Box::new(Details { retry_after_seconds: Some(1), ..Details::default() }));
+    }
+    status
 }
 
 /// Returns upstream's error for a future resource version. Clients recognize its cause and relist.

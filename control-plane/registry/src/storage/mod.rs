@@ -36,7 +36,7 @@ mod watchers;
 
 pub(crate) use cache::{Begin, Cache, Subscription, too_old};
 pub(crate) use commit::{Commit, Dry, Live, Outcome, TxnExtras};
-pub(crate) use error::{behind, replaced, status as store_status};
+pub(crate) use error::{behind, replaced, status as store_status, without_effect};
 pub use freshness::Readiness;
 pub(crate) use history::Change;
 pub(crate) use nulls::{with_nulls, without_nulls};

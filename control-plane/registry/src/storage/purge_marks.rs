@@ -33,7 +33,7 @@ impl Storage {
         loop {
             let keys = KeyRange::Interval { start, end: end.clone() };
             let range = Range { limit: limits::RANGE_CHUNK, ..Range::new(keys) };
-            let marks = self.request(self.encrypted.raw().page(range)).await?;
+            let marks = self.query(self.encrypted.raw().page(range)).await?;
             let kept: HashMap<&[u8], i64> =
                 marks.kvs.iter().map(|mark| (&mark.key[PURGED.len()..], kept_from(mark))).collect();
             for ((key, revision), is_purged) in values.iter().zip(&mut purged) {

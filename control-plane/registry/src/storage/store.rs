@@ -148,7 +148,7 @@ impl Storage {
     /// Waits until the cache holds every write that was acknowledged before the call (invariant S4).
     pub(crate) async fn wait_current(&self, cache: &Cache) -> Result<(), Status> {
         cache.wait_filled(limits::CACHE_FILL_MAX).await?;
-        let revision = self.request(self.kv.read_revision()).await?;
+        let revision = self.query(self.kv.read_revision()).await?;
         self.wait_at_revision(cache, revision.0).await
     }
 
@@ -180,7 +180,7 @@ impl Storage {
             Err(status) if status == error::behind() => {
                 // Query the store to distinguish a lagging server from a client that requests a future
                 // revision, as happens after a restore.
-                let newest = self.request(self.kv.read_revision()).await.map_err(|_| error::behind())?.0;
+                let newest = self.query(self.kv.read_revision()).await.map_err(|_| error::behind())?.0;
                 Err(if revision > newest { error::too_large(newest) } else { status })
             }
             outcome => outcome,
@@ -189,7 +189,7 @@ impl Storage {
 
     /// Waits until the caches hold every write that was acknowledged before the call.
     pub(crate) async fn catch_up(&self) -> Result<(), Status> {
-        let revision = self.request(self.kv.read_revision()).await?;
+        let revision = self.query(self.kv.read_revision()).await?;
         self.wait_for(revision.0).await
     }
 
@@ -207,7 +207,7 @@ impl Storage {
         name: &str,
     ) -> Result<Option<Arc<Encoded>>, Status> {
         let read = Range::new(KeyRange::Key(self.key(&cache.location, namespace, name)));
-        let found = self.request(self.kv.range(read)).await?;
+        let found = self.query(self.kv.range(read)).await?;
         Ok(found.kvs.first().and_then(|kv| cache.object(kv)))
     }
 
@@ -215,7 +215,7 @@ impl Storage {
     pub(crate) async fn has_keys(&self, prefix: &str) -> Result<bool, Status> {
         let keys = KeyRange::prefix(Bytes::copy_from_slice(prefix.as_bytes()));
         let read = Range { limit: 1, keys_only: true, ..Range::new(keys) };
-        Ok(!self.request(self.kv.range(read)).await?.kvs.is_empty())
+        Ok(!self.query(self.kv.range(read)).await?.kvs.is_empty())
     }
 
     /// Edits the objects under a prefix in place. There must be no concurrent writer. Undecodable objects are
@@ -249,6 +249,11 @@ impl Storage {
         let mut out = location.prefix.clone();
         out.push_str(&key(namespace, name));
         out.into()
+    }
+
+    /// Like [`request`](Self::request), for a read. The client may retry it even after a timeout.
+    pub(crate) async fn query<T>(&self, read: impl Future<Output = Result<T, Error>>) -> Result<T, Status> {
+        self.request(read).await.map_err(error::without_effect)
     }
 
     /// Runs a store request with a timeout.

@@ -68,16 +68,17 @@ pub(super) async fn until_written<W: Write>(
             Ok(Attempt::Done(output)) => return Ok(Some(output)),
             Ok(Attempt::Unchanged(output)) if fresh => return Ok(Some(output)),
             Ok(Attempt::LostRace(found)) => current = found,
-            Err(status) if fresh => return Err(status),
+            Err(status) if fresh => return Err(final_error(unanswered, status)),
             result => {
-                let newest = core.storage.read(&cache, namespace, name).await?;
+                if let Err(status @ Status { code: 500.., .. }) = &result {
+                    unanswered = Some((revision(&current), status.clone()));
+                }
+                let newest = core.storage.read(&cache, namespace, name).await;
+                let newest = newest.map_err(|status| final_error(unanswered.take(), status))?;
                 let is_newest = revision(&newest) == revision(&current);
                 match result {
                     Ok(Attempt::Unchanged(output)) if is_newest => return Ok(Some(output)),
                     Err(status) if is_newest && write.is_refused() => return Err(status),
-                    Err(status) if status.code >= 500 => {
-                        unanswered = Some((revision(&current), status));
-                    }
                     _ => {}
                 }
                 current = newest;
@@ -86,6 +87,13 @@ pub(super) async fn until_written<W: Write>(
         fresh = true;
     }
     Err(Status::modified(&row.group_resource(), name))
+}
+
+/// Chooses the error for the client. It must not invite a retry if an earlier attempt may have been
+/// committed.
+fn final_error(unanswered: Option<(Option<i64>, Status)>, last: Status) -> Status {
+    let invites_retry = last.details.as_ref().is_some_and(|details| details.retry_after_seconds.is_some());
+    unanswered.filter(|_| invites_retry).map_or(last, |(_, earlier)| earlier)
 }
 
 fn revision(of: &Option<Arc<Encoded>>) -> Option<i64> {

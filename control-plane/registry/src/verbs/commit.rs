@@ -344,7 +344,7 @@ impl Write<'_> {
             }
             _ => true,
         };
-        Ok(has_version && storage.request(storage.encrypted.is_up_to_date(self.key(old)?)).await?)
+        Ok(has_version && storage.query(storage.encrypted.is_up_to_date(self.key(old)?)).await?)
     }
 
     fn key(&self, object: &Value) -> Result<Bytes, Status> {

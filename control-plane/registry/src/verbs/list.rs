@@ -15,7 +15,7 @@ use crate::{
     Resource, Snapshot,
     contract::{Encoded, ListOptions, Listed},
     limits,
-    storage::{Cache, selection::Selection, store_status, token::Token},
+    storage::{Cache, selection::Selection, store_status, token::Token, without_effect},
 };
 
 /// See [`crate::Registry::list`].
@@ -120,7 +120,7 @@ async fn uncached(
     if cache.is_wanted() || selection.namespace.is_empty() {
         return Ok(None);
     }
-    let newest = async || core.storage.request(core.storage.kv.read_revision()).await;
+    let newest = async || core.storage.query(core.storage.kv.read_revision()).await;
     let revision = match position.at {
         At::Newest => newest().await?.0,
         At::NotOlderThan(revision) => newest().await?.0.max(revision),
@@ -286,8 +286,8 @@ async fn from_store(
         Ok(Err(Error::Compacted { .. })) if !position.start.is_empty() => {
             return Err(expired(&position.start));
         }
-        Ok(Err(why)) => return Err(store_status(&why)),
-        Err(_) => return Err(Status::timeout("the store did not respond in time")),
+        Ok(Err(why)) => return Err(without_effect(store_status(&why))),
+        Err(_) => return Err(without_effect(Status::timeout("the store did not respond in time"))),
     }
     let continue_token = next.map(|next| Token::new(revision, &next).encode()).unwrap_or_default();
     Ok((bytes <= bytes_max).then_some(Listed { revision, continue_token, remaining: None, items }))

@@ -74,7 +74,7 @@ async fn created_after(core: &Core, namespace: &str, revision: i64) -> Result<Op
         return Ok(None);
     }
     let key = KeyRange::Key(format!("{}{namespace}", catalog::prefix("", "namespaces")).into());
-    let found = core.storage.request(core.storage.encrypted.raw().range(Range::new(key))).await?;
+    let found = core.storage.query(core.storage.encrypted.raw().range(Range::new(key))).await?;
     Ok(found.kvs.first().map(|kv| kv.create_revision.0).filter(|created| *created > revision))
 }
 

@@ -29,11 +29,21 @@ struct Faults {
     puts: bool,
     /// Transactions commit, but their responses time out, as when the Raft leader is lost.
     responses: bool,
+    /// Linearizable reads time out.
+    reads: bool,
+    /// Transactions are refused, because there is no leader.
+    leader: bool,
 }
 
 struct Link {
     kv: MemoryKv,
     faults: watch::Receiver<Faults>,
+}
+
+impl Link {
+    fn check_reads(&self) -> Result<(), Error> {
+        if self.faults.borrow().reads { Err(Error::Timeout("no quorum responded".into())) } else { Ok(()) }
+    }
 }
 
 async fn released(mut faults: watch::Receiver<Faults>, part: fn(&Faults) -> bool) {
@@ -44,12 +54,16 @@ async fn released(mut faults: watch::Receiver<Faults>, part: fn(&Faults) -> bool
 impl Kv for Link {
     async fn range(&self, range: Range) -> Result<RangeResult, Error> {
         released(self.faults.clone(), |faults| faults.ranges).await;
+        self.check_reads()?;
         self.kv.range(range).await
     }
 
     async fn txn(&self, txn: Txn) -> Result<TxnResult, Error> {
         if self.faults.borrow().puts && txn.success.iter().any(|op| matches!(op, Op::Put { .. })) {
             return Err(Error::NoSpace("the disk is full".into()));
+        }
+        if self.faults.borrow().leader {
+            return Err(Error::Outage(store_client::Outage::NoLeader));
         }
         // Yield so that other requests can interleave, as they would over a network.
         tokio::task::yield_now().await;
@@ -74,6 +88,7 @@ impl Kv for Link {
 
     async fn read_revision(&self) -> Result<Revision, Error> {
         released(self.faults.clone(), |faults| faults.quorum).await;
+        self.check_reads()?;
         self.kv.read_revision().await
     }
 
@@ -291,4 +306,29 @@ async fn a_committed_write_whose_response_is_lost_is_not_applied_again() {
 
     let deleted = server.delete(&world.caller, &b, json!(null), &options).await;
     assert_eq!(deleted.err().unwrap().code, 504, "the object existed, so this is no 404");
+}
+
+#[tokio::test(start_paused = true)]
+async fn c12_only_a_request_without_effect_invites_a_retry() {
+    let world = world().await;
+    create(&world, "a").await;
+    let (server, hold) = second(&world).await;
+    let (target, options) = (at("configmaps", "a"), World::strict());
+    let retry = |status: Option<api::Status>| {
+        let status = status.unwrap();
+        (status.code, status.details.and_then(|details| details.retry_after_seconds))
+    };
+    for (faults, expected) in [
+        (Faults { reads: true, leader: true, ..Faults::default() }, (503, Some(1))),
+        (Faults { reads: true, responses: true, ..Faults::default() }, (504, None)),
+    ] {
+        hold.send_replace(faults);
+        assert_eq!(retry(server.get(&target, "").await.err()), (504, Some(1)));
+        assert_eq!(retry(server.list(&scope("events"), &ListOptions::default()).await.err()), (504, Some(1)));
+        let object = json!({"metadata": {"generateName": "b-"}});
+        let created = server.create(&world.caller, &at("configmaps", ""), object, &options).await;
+        assert_eq!(retry(created.err()), expected);
+        let patch = PatchBody::Merge(json!({"data": {"k": "v"}}));
+        assert_eq!(retry(server.patch(&world.caller, &target, patch, &options).await.err()), expected);
+    }
 }

@@ -64,8 +64,9 @@ impl Reads {
             Err(RaftError::APIError(LinearizableReadError::ForwardToLeader(forward))) => {
                 Err(not_leader(&forward))
             }
-            Err(RaftError::APIError(error @ LinearizableReadError::QuorumNotEnough(_))) => {
-                Err(Error::ReadNotConfirmed { detail: error.to_string() }.into())
+            // openraft's message is a debug dump of all members, and this error reaches API clients.
+            Err(RaftError::APIError(LinearizableReadError::QuorumNotEnough(_))) => {
+                Err(Error::ReadNotConfirmed { detail: "no quorum responded".into() }.into())
             }
             Err(RaftError::Fatal(fatal)) => Err(self.consensus.fatal(&fatal).into()),
         }

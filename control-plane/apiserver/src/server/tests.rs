@@ -1,0 +1,84 @@
+//! REST requests while the store has no quorum (invariants C7 and C12).
+
+use std::{
+    sync::atomic::{AtomicBool, Ordering},
+    time::Duration,
+};
+
+use tokio::time::{Instant, sleep};
+
+use super::*;
+use crate::{authz::policy::tests::Link, pki::Authority};
+
+const NAMESPACES: &str = "/api/v1/namespaces";
+
+/// Starts a server, and returns the switch that takes the quorum from its store.
+async fn start() -> (Handle, Arc<AtomicBool>) {
+    let (is_cut, shutdown) = (Arc::new(AtomicBool::new(false)), CancellationToken::new());
+    let link = Arc::new(Link { kv: Default::default(), is_cut: is_cut.clone() });
+    let registry = Registry::start(link, registry::Options::default(), shutdown.clone()).await.unwrap();
+    let authority = Authority::create("test").unwrap();
+    let issued = authority.issue_server("server", &[], &["localhost".into()], &[]).unwrap();
+    let options = Options {
+        certificate: Pem::Inline(issued.certificate),
+        key: Pem::Inline(issued.key),
+        client_ca: Pem::Inline(authority.certificate().into()),
+        ..Options::default()
+    };
+    let server = Server::without_listener(options, registry).unwrap();
+    let handle = server.handle();
+    tokio::spawn(server.run(shutdown));
+    handle.ready().await.unwrap();
+    (handle, is_cut)
+}
+
+/// Returns the status code, whether the response has `Retry-After`, and the latency in seconds.
+async fn get(server: &Handle, path: &str) -> (u16, bool, u64) {
+    let mut from = Connection::local(Identity::new("admin", &["system:masters"]));
+    from.remote = Some(([192, 0, 2, 1], 1).into());
+    let (request, started) = (http::Request::get(path).body(Default::default()).unwrap(), Instant::now());
+    let response = Box::pin(server.chain.handle(&from, request)).await;
+    (response.status().as_u16(), response.headers().contains_key("retry-after"), started.elapsed().as_secs())
+}
+
+#[tokio::test(start_paused = true)]
+async fn c12_reads_wait_for_a_stalled_store() {
+    let (server, is_cut) = start().await;
+    is_cut.store(true, Ordering::SeqCst);
+    let (list, object, resource, impatient, late, ()) = tokio::join!(
+        get(&server, NAMESPACES),
+        get(&server, "/api/v1/namespaces/absent"),
+        get(&server, "/apis/absent.io/v1/things"),
+        get(&server, "/apis/absent.io/v1/things?timeout=8s"),
+        async {
+            sleep(Duration::from_secs(29)).await;
+            get(&server, NAMESPACES).await
+        },
+        async {
+            sleep(Duration::from_secs(30)).await;
+            is_cut.store(false, Ordering::SeqCst);
+        },
+    );
+    assert_eq!([list, object, resource], [(200, false, 30), (404, false, 30), (404, false, 30)]);
+    assert_eq!((impatient, late.0), ((504, false, 8), 200));
+}
+
+#[tokio::test(start_paused = true)]
+async fn c7_a_server_without_a_quorum_serves_discovery_but_no_objects() {
+    let (server, is_cut) = start().await;
+    is_cut.store(true, Ordering::SeqCst);
+    for (path, expected) in [
+        ("/apis/apps", (200, false, 0)),
+        ("/apis/absent.io/v1", (429, true, 0)),
+        (NAMESPACES, (503, true, 50)),
+        // The server is stale from here on.
+        ("/readyz", (500, false, 0)),
+        ("/api/v1/namespaces?resourceVersion=1", (503, true, 5)),
+        ("/api/v1/namespaces?watch=1", (429, true, 0)),
+        ("/api/v1", (200, false, 0)),
+        ("/apis", (200, false, 0)),
+        ("/apis/absent.io/v1", (429, true, 0)),
+    ] {
+        assert_eq!(get(&server, path).await, expected, "{path}");
+    }
+}
