@@ -118,6 +118,9 @@ pub struct Options {
     pub scheduler_config: Option<PathBuf>,
     /// Whether this server takes part in the controllers' leader election.
     pub controllers: bool,
+    /// Whether this server runs any plugins, including the scheduler and the controllers. Disable them to
+    /// remove an object that they cannot process. Admission plugins are not affected.
+    pub plugins: bool,
     /// Built-in controllers to run, as in upstream's `--controllers`: `foo` enables one, `-foo` disables it,
     /// and `*` enables all others. All when empty. Must match on all servers, because any of them may be
     /// elected to run the controllers.
@@ -232,6 +235,7 @@ impl Default for Options {
             scheduler: true,
             scheduler_config: None,
             controllers: true,
+            plugins: true,
             enabled_controllers: Vec::new(),
             apis: Apis::Kubernetes,
             leadership_s: 10,

@@ -22,7 +22,7 @@ use operations::{
 use registry::Registry;
 use store_client::Kv;
 use tokio_util::sync::CancellationToken;
-use tracing::info;
+use tracing::{info, warn};
 
 use crate::{
     Component, ControlPlane, Error, Host, Options,
@@ -243,11 +243,15 @@ pub(crate) async fn start(mut plan: Plan, startup: &mut Startup) -> Result<Contr
     let hosting = Hosting { name, leadership_s, liveness, may_skip_renewal, has_own_threads };
     let is_bootstrapped = CancellationToken::new();
     #[cfg(feature = "multicluster")]
-    if host.is_none() && options.apis == registry::Apis::Kubernetes {
+    if options.plugins && host.is_none() && options.apis == registry::Apis::Kubernetes {
         let port = options.listen_shared.unwrap_or(address).port();
         let running = crate::clusterset::host(&options, port, &api, hosting.clone(), stop.clone());
         let ready = stop.clone().run_until_cancelled_owned(is_bootstrapped.clone().cancelled_owned());
         tasks.spawn("the cluster set", ready.then(|_| running).map(Ok).boxed());
+    }
+    if !options.plugins {
+        warn!("plugins are disabled: this server runs no scheduler or controllers");
+        plugins.clear();
     }
     let plugins = plugins::host(plugins, &api, hosting, stop.clone())?;
     // Plugins wait for bootstrap if they may need the CRDs. In a generic control plane (one without pods or

@@ -74,6 +74,10 @@ pub struct Server {
     /// all servers [default: *]
     #[arg(long, value_name = "NAMES", value_delimiter = ',', allow_hyphen_values = true)]
     controllers: Option<Vec<String>>,
+    /// Run no scheduler, controllers or other plugins, so that an object that they cannot process can be
+    /// removed
+    #[arg(long)]
+    no_plugins: bool,
     /// Directory of manifests that are applied and pruned [default on an installed machine:
     /// /etc/kontiki/manifests]
     #[arg(long, value_name = "DIR")]
@@ -313,6 +317,7 @@ impl Server {
             options.listen = SocketAddr::from(([0, 0, 0, 0], 6443));
         }
         options.enabled_controllers = self.controllers.unwrap_or(options.enabled_controllers);
+        options.plugins &= !self.no_plugins;
         options.data_dir = self.data_dir.unwrap_or(options.data_dir);
         if self.join.is_requested() && options.data_dir.as_os_str().is_empty() {
             options.data_dir = SERVER_DIR.into();

@@ -34,6 +34,25 @@ a_pod_reports_failedmount_after_a_disk_was_lost() {
 	on "$node" "mv /var/lib/disk/$(volume_of "$node") $volumes; rm -r /var/lib/disk"
 }
 
+an_object_cannot_be_processed() {
+	local name
+	for name in "${servers[@]}"; do
+		page "$name" 'mkdir'
+		page "$name" 'no-plugins'
+		page "$name" '--no-block'
+	done
+	for name in "${servers[@]}"; do
+		server=$name await "$name has no plugins" expect "the plugins" 'plugins check passed' k get --raw /healthz/plugins
+		server=$name await "$name is ready" k get --raw /readyz
+	done
+	k create deployment stuck --namespace shop --image tools:1
+	k patch deployment stuck --namespace shop --patch '{"metadata": {"finalizers": ["example.com/never"]}}'
+	page s1 'kubectl delete' NAME=stuck
+	expect "the remains" '' k get deployments,replicasets --namespace shop --selector app=stuck --output name
+	for name in "${servers[@]}"; do page "$name" 'sudo rm'; done
+	await "the plugins run" prints deployment k get --raw /healthz/plugins
+}
+
 one_server_does_not_start() {
 	local name healthy token
 	pick name s1 s2 s3

@@ -8,6 +8,19 @@ start generic kontiki server --config generic.json
 await_api generic https://127.0.0.1:6444
 kubectl create configmap a
 refuses 'resource type' kubectl get pods
+prints garbagecollector kubectl get --raw /healthz/plugins
+stop generic
+
+settings server no-plugins.json <<END
+{"dataDir": "generic", "apis": "Generic", "listen": "127.0.0.1:6444", "plugins": false}
+END
+start generic kontiki server --config no-plugins.json
+await_api generic https://127.0.0.1:6444
+lacks garbagecollector kubectl get --raw /healthz/plugins
+stop generic
+start generic kontiki server --config generic.json --no-plugins
+await_api generic https://127.0.0.1:6444
+lacks garbagecollector kubectl get --raw /healthz/plugins
 stop generic
 
 start store kontiki store --listen-client-urls http://127.0.0.1:2379,http://192.0.2.1:2379

@@ -186,8 +186,10 @@ pub fn delete(query: &Query, body: Option<Value>) -> Result<Value, Status> {
         let seconds: i64 = text.parse().map_err(|_| bad_number("gracePeriodSeconds", text))?;
         options.insert("gracePeriodSeconds".into(), seconds.into());
     }
-    if query.get("orphanDependents").is_some() {
-        options.insert("orphanDependents".into(), query.flag("orphanDependents").into());
+    for flag in ["orphanDependents", "ignoreStoreReadErrorWithClusterBreakingPotential"] {
+        if query.get(flag).is_some() {
+            options.insert(flag.into(), query.flag(flag).into());
+        }
     }
     Ok(if options.is_empty() { Value::Null } else { Value::Object(options) })
 }

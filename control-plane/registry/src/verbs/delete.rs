@@ -11,6 +11,7 @@ use super::{
     core::check_scope,
     facet::Facet,
     modify::is_finished,
+    unsafe_delete,
 };
 use crate::{
     Resource,
@@ -160,7 +161,11 @@ pub(crate) async fn delete(call: Call<'_>, delete_options: Value) -> Result<Dele
     let parsed_options = ParsedOptions::parse(&delete_options)?;
     let mut options = options.clone();
     options.dry_run |= items(delete_options.get("dryRun")).any(|stage| stage == "All");
-    one(Call { options: &options, ..call }, &row, &parsed_options).await
+    let call = Call { options: &options, ..call };
+    if delete_options[unsafe_delete::OPTION] == true {
+        return Box::pin(unsafe_delete::delete(call, &row, &delete_options)).await;
+    }
+    one(call, &row, &parsed_options).await
 }
 
 /// Deletes one object.

@@ -27,6 +27,7 @@ mod quota;
 mod registration;
 mod scale;
 mod ttl;
+mod unsafe_delete;
 pub(crate) mod update;
 mod view;
 pub(crate) mod watch;

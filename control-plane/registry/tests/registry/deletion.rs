@@ -1,8 +1,9 @@
 //! Tests of deletion: finalizers, propagation, grace periods, preconditions, collections and namespaces.
 
 use api::{Reason, objects::Target};
-use registry::{Deleted, ListOptions, WriteOptions};
+use registry::{Caller, Deleted, ListOptions, WriteOptions};
 use serde_json::{Value, json};
+use store_client::{KeyRange, Kv as _, Op, Range, Txn};
 
 use crate::support::{at, config_map, gvr, names, pod, scope, world};
 
@@ -170,4 +171,37 @@ async fn system_namespaces_cannot_be_deleted() {
     world.create_at(&target, namespace).await.unwrap();
     let refused = world.delete("namespaces", "default", Value::Null).await.unwrap_err();
     assert_eq!(refused.message, "namespaces \"default\" is forbidden: this namespace may not be deleted");
+}
+
+#[tokio::test]
+async fn an_administrator_removes_an_object_that_cannot_be_processed() {
+    const OPTION: &str = "ignoreStoreReadErrorWithClusterBreakingPotential";
+    let world = world().await;
+    for name in ["damaged", "readable"] {
+        let object = json!({"metadata": {"name": name, "finalizers": ["x.io/never"]}});
+        world.create("configmaps", object).await.unwrap();
+    }
+    let key_of = async |name: &str| {
+        let all = world.kv.range(Range::new(KeyRange::prefix("/registry/"))).await.unwrap().kvs;
+        all.into_iter().map(|kv| kv.key).find(|key| key.ends_with(name.as_bytes()))
+    };
+    let success = vec![Op::put(key_of("damaged").await.unwrap(), "{")];
+    world.kv.txn(Txn { compare: Vec::new(), success, failure: Vec::new() }).await.unwrap();
+    for name in ["damaged", "readable"] {
+        let delete = async |caller: &Caller, options: Value| {
+            let deleted = world
+                .registry
+                .delete(caller, &at("configmaps", name), options, &WriteOptions::default())
+                .await;
+            deleted.map_or_else(|status| status.code, |_| 200)
+        };
+        delete(&world.caller, json!({OPTION: false})).await;
+        assert_eq!(delete(&Caller::new("bob", &[]), json!({OPTION: true})).await, 403);
+        assert_eq!(delete(&world.caller, json!({OPTION: true, "preconditions": {"uid": "1"}})).await, 422);
+        assert_eq!(delete(&world.caller, json!({OPTION: true, "dryRun": ["All"]})).await, 200);
+        assert!(key_of(name).await.is_some());
+        assert_eq!(delete(&world.caller, json!({OPTION: true})).await, 200);
+        assert!(key_of(name).await.is_none());
+        assert_eq!(delete(&world.caller, json!({OPTION: true})).await, 404);
+    }
 }
