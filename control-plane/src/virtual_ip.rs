@@ -12,6 +12,7 @@ use std::{
 };
 
 use client::error::chain;
+use futures::future::join_all;
 use network::announce;
 use tokio::net::TcpStream;
 use tokio_util::sync::CancellationToken;
@@ -104,7 +105,23 @@ pub(crate) async fn probe(address: SocketAddr, store: store::Handle) {
         let connect = tokio::time::timeout_at(until, TcpStream::connect(address));
         let is_reachable = now.is_self || matches!(connect.await, Ok(Ok(_)));
         reachability = reachability.step(is_reachable, now.leader.map(|leader| leader.0));
-        store.raft().set_leader_unreachable(matches!(reachability, Reachability::Lost { .. }));
+        let has_failed = match reachability {
+            Reachability::Reachable => false,
+            Reachability::Lost { .. } => true,
+            Reachability::Unknown => {
+                let status = store.raft().status();
+                let (mut leader, mut followers) = (None, Vec::new());
+                for (id, (member, is_voter)) in status.members {
+                    if Some(id) == now.leader {
+                        leader = Some(member.peer_url);
+                    } else if is_voter && id != status.id {
+                        followers.push(member.peer_url);
+                    }
+                }
+                is_leader_blocked(leader, followers, address.port()).await
+            }
+        };
+        store.raft().set_leader_unreachable(has_failed);
         if now.is_self {
             _ = leadership.changed().await;
         }
@@ -112,11 +129,29 @@ pub(crate) async fn probe(address: SocketAddr, store: store::Handle) {
     }
 }
 
+/// Whether the API port is closed at the leader's own address, but open at another follower's. If servers
+/// cannot reach each other's API port at all, an election would not help. The servers are given as peer URLs.
+async fn is_leader_blocked(leader: Option<String>, followers: Vec<String>, port: u16) -> bool {
+    let Some(leader) = leader else { return false };
+    if is_open(leader, port).await {
+        return false;
+    }
+    let probes = join_all(followers.into_iter().map(|url| is_open(url, port)));
+    probes.await.contains(&true)
+}
+
+async fn is_open(peer_url: String, port: u16) -> bool {
+    let url: http::Uri = peer_url.parse().unwrap_or_default();
+    let Some(host) = url.host() else { return false };
+    let connect = TcpStream::connect(format!("{host}:{port}"));
+    matches!(tokio::time::timeout(PROBE, connect).await, Ok(Ok(_)))
+}
+
 /// Whether this server can connect to the virtual IP.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Reachability {
     /// The address never worked, or a new leader did not restore it. The network may not let servers connect
-    /// to it at all, so an election would not help.
+    /// to it at all, so the servers' own addresses decide.
     Unknown,
     Reachable,
     /// The address stopped working under this leader.
@@ -139,6 +174,18 @@ impl Reachability {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test]
+    async fn a_closed_api_port_counts_against_the_leader_only_if_a_follower_is_open() {
+        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let port = listener.local_addr().unwrap().port();
+        let (open, closed) = ("https://127.0.0.1:2380", "https://127.0.0.2:2380");
+        for (leader, follower, expected) in
+            [(closed, open, true), (closed, closed, false), (open, open, false)]
+        {
+            assert_eq!(is_leader_blocked(Some(leader.into()), vec![follower.into()], port).await, expected);
+        }
+    }
 
     #[test]
     fn an_unreachable_address_is_held_against_at_most_one_leader() {
