@@ -224,7 +224,8 @@ pub async fn has_earlier_ca(server_certificate: &Path, invitation: &Invitation) 
         return Ok(false);
     }
     let (_, cluster) = invitation.accept().await?;
-    Ok(cross.iter().any(|certificate| is_issued_by(certificate, &cluster.ca)))
+    let ca = super::pinning::pinned_authority(&invitation.token.authority, &cluster.ca);
+    Ok(cross.iter().any(|certificate| is_issued_by(certificate, &ca)))
 }
 
 /// Returns the address to monitor for changes, or `None` if the node has not joined. `options` must reflect

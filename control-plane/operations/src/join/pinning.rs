@@ -35,12 +35,28 @@ pub(super) fn authorities(pinned: &str, chain: &[CertificateDer<'_>]) -> String 
         .collect()
 }
 
+/// Returns only the pinned CA among `authorities`. The handshake proves that the server belongs to this CA,
+/// whereas any server can append the public certificate of another cluster's CA.
+pub(super) fn pinned_authority(pinned: &str, authorities: &str) -> String {
+    let found = api::pem::certificates(authorities).find(|der| hash(der) == pinned);
+    found.map(|der| api::pem::encode("CERTIFICATE", &der)).unwrap_or_default()
+}
+
 #[cfg(test)]
 mod tests {
     use rustls::pki_types::{ServerName, UnixTime, pem::PemObject};
 
     use super::*;
     use crate::pki::Pki;
+
+    #[test]
+    fn an_appended_ca_is_not_the_pinned_one() {
+        let (victim, foreign) = (Pki::create().unwrap(), Pki::create().unwrap());
+        let pinned = hash(&api::pem::certificates(foreign.ca()).next().unwrap());
+        let found = pinned_authority(&pinned, &format!("{}{}", foreign.ca(), victim.ca()));
+        assert!(apiserver::pki::is_issued_by(foreign.ca(), &found));
+        assert!(!apiserver::pki::is_issued_by(victim.ca(), &found));
+    }
 
     #[test]
     fn either_ca_of_a_rotation_leads_to_both_and_never_to_a_retired_one() {
