@@ -40,13 +40,18 @@ impl Install {
             println!("the service continues to use {BINARY}; run `kontiki upgrade` to replace it");
         }
         let progress = |step: &str| println!("{step}");
-        program::block_on(install::rejoin_node(&config, &progress))??;
-        let before = program::block_on(install::working_configuration())?;
+        let must_rejoin = program::block_on(install::must_rejoin(&config))??;
+        // The previous token cannot join the restored cluster, so there is nothing to revert to.
+        let before = program::block_on(install::working_configuration())?.filter(|_| !must_rejoin);
         if install::creates_cluster(&config) {
             install::create_cluster(&config)?;
         }
         install::write(&settings)?;
         println!("the configuration is in {}", config::FILE);
+        if must_rejoin {
+            println!("the cluster has returned to an earlier CA; stopping the node so that it joins again");
+            install::rejoin_node(&config)?;
+        }
         if self.no_start {
             println!("to start: systemctl enable --now kontiki");
             return Ok(());

@@ -90,7 +90,7 @@ pub fn complete(mut settings: Config) -> Result<Config, Error> {
         if after.get("join").is_none() {
             return Err(Error::MissingFlag { given: "token", missing: "join" });
         }
-        // `rejoin_node` checks the token of a machine that is only a node.
+        // `must_rejoin` checks the token of a machine that is only a node.
         if is_server && fs::read_to_string(server_dir.join("pki/ca.crt")).is_ok_and(|ca| !token.is_of(&ca)) {
             return Err(Error::OtherCluster);
         }
@@ -138,24 +138,29 @@ pub fn complete(mut settings: Config) -> Result<Config, Error> {
     Ok(settings)
 }
 
-/// Prepares a node to join again if `config` has a new token from its own cluster, restored from before a CA
-/// rotation. The node keeps its key, pods and volumes. Fails if the token belongs to another cluster.
+/// Whether the node must join again, because `config` has a new token from its own cluster, restored from
+/// before a CA rotation. Fails if the token belongs to another cluster.
 #[boxed]
-pub async fn rejoin_node(config: &Config, progress: &(dyn Fn(&str) + Sync)) -> Result<(), Error> {
+pub async fn must_rejoin(config: &Config) -> Result<bool, Error> {
     let (before, dir) = (Config::load()?, config.data_dir(Role::Agent));
     let token = config.text("token").filter(|token| before.text("token").as_ref() != Some(token));
-    let Some((address, token)) = config.text("join").zip(token) else { return Ok(()) };
-    let Some(options) = kontiki::agent::last_options(&dir)? else { return Ok(()) };
+    let Some((address, token)) = config.text("join").zip(token) else { return Ok(false) };
+    let Some(options) = kontiki::agent::last_options(&dir)? else { return Ok(false) };
     let invitation = Invitation { address, token: token.parse()? };
     if !fs::read_to_string(&options.ca).is_ok_and(|ca| !invitation.token.is_of(&ca)) {
-        return Ok(());
+        return Ok(false);
     }
     if !node::has_earlier_ca(&options.server_certificate, &invitation).await? {
         return Err(Error::OtherCluster);
     }
-    progress(&format!("the cluster has returned to an earlier CA; the node {} joins again", options.name));
+    Ok(true)
+}
+
+/// Stops the node and makes it join again on its next start, which needs the new token to be saved already.
+/// The node keeps its key, pods and volumes.
+pub fn rejoin_node(config: &Config) -> Result<(), Error> {
     stop()?;
-    Ok(remove(&dir.join("joined.json"))?)
+    Ok(remove(&config.data_dir(Role::Agent).join("joined.json"))?)
 }
 
 /// Returns whether installing with this configuration creates a new cluster. If Kontiki is already installed,
