@@ -389,12 +389,15 @@ async fn only_a_quorum_of_followers_replaces_an_unreachable_leader() {
     let others = [old % 3 + 1, (old + 1) % 3 + 1];
     let first = cluster.handle(others[0]);
     first.set_leader_unreachable(true);
+    // The second follower abstains while it is short of space.
+    cluster.handle(others[1]).set_low_disk_space(true);
+    cluster.handle(others[1]).set_leader_unreachable(true);
     // Allow enough time for a suspicion and an election, neither of which may interrupt replication.
     tokio::time::sleep(Duration::from_secs(3)).await;
     let proposed = first.propose(command(0)).await.unwrap();
     assert!(first.read_index().await.unwrap() >= proposed.index);
     assert_eq!(cluster.leader().await, old);
-    cluster.handle(others[1]).set_leader_unreachable(true);
+    cluster.handle(others[1]).set_low_disk_space(false);
     cluster.leader_among(&others).await;
 }
 

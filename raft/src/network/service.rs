@@ -175,8 +175,10 @@ impl Peer for Service {
             frame.payload
         };
         let suspicion = self.suspicion.clone();
-        let frames =
-            request.into_inner().map(move |frame| suspicion.check(from).and(frame).map(&payload)).boxed();
+        let frames = request
+            .into_inner()
+            .map(move |frame| frame.and_then(|frame| suspicion.check(from).map(|()| payload(frame))))
+            .boxed();
         let frame = move |payload: Bytes| {
             receiver.sent(payload.len());
             Frame { payload }
@@ -210,6 +212,7 @@ impl Peer for Service {
         let chunks = request.into_inner().inspect(move |chunk| {
             sender.received(chunk.as_ref().map_or(0, |chunk| chunk.header.len() + chunk.data.len()));
         });
+        let _installing = self.suspicion.track_snapshot();
         let installed = self.handler.snapshot(chunks.boxed());
         let installed = tokio::time::timeout(limits::SNAPSHOT_TRANSFER_MAX, installed).await;
         let late = |_| Err(Status::deadline_exceeded("the snapshot took too long"));

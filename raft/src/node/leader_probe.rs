@@ -35,6 +35,8 @@ pub(super) struct LeaderProbe {
     pub(super) group: Arc<Group>,
     pub(super) peers: Peers,
     pub(super) suspicion: Suspicion,
+    pub(super) short_of_space: watch::Receiver<bool>,
+    pub(super) log_full: watch::Receiver<bool>,
     /// Whether the application cannot reach the leader, which counts as a failed probe.
     pub(super) is_unreachable: Arc<AtomicBool>,
     /// The interval between probes, and their timeout.
@@ -49,8 +51,8 @@ impl LeaderProbe {
             // Keep probing the last leader during an election, so that it cannot win while it still fails.
             let leader = leadership.borrow_and_update().leader.or(last_leader);
             if std::mem::replace(&mut last_leader, leader) != leader {
-                detector = detector.for_successor();
                 self.suspicion.replace(None);
+                detector = detector.for_successor(self.suspicion.take_rejected());
             }
             let Some(leader) = leader.filter(|leader| *leader != self.group.consensus.id) else {
                 if leadership.changed().await.is_err() {
@@ -68,14 +70,21 @@ impl LeaderProbe {
         }
     }
 
+    /// Whether this member could not commit entries under a new leader.
+    fn abstains(&self) -> bool {
+        self.group.leadership.is_aside()
+            || self.suspicion.is_installing_snapshot()
+            || *self.short_of_space.borrow()
+            || *self.log_full.borrow()
+    }
+
     /// Probes the leader once, and the other voters too if it has failed recently.
     async fn round(&self, leader: MemberId, detector: &mut Detector, until: Instant) -> Option<Suspect> {
         let consensus = &self.group.consensus;
         let voters = consensus.members().into_iter().filter(|(id, (_, votes))| *votes && *id != leader);
         let mut others: BTreeSet<MemberId> = voters.map(|(id, _)| id).collect();
-        // A learner, or a member with a stalled disk, could not help to elect a successor.
-        if !consensus.is_quorum(&others) || !others.remove(&consensus.id) || self.group.leadership.is_aside()
-        {
+        // A learner could not help to elect a successor.
+        if !consensus.is_quorum(&others) || !others.remove(&consensus.id) || self.abstains() {
             *detector = Detector::default();
             return None;
         }
@@ -132,9 +141,10 @@ impl Detector {
     }
 
     /// If a suspect's successor fails too, the cause is probably load, which follows the leadership. More
-    /// elections would not help, so the successor gets a grace period.
-    fn for_successor(&self) -> Self {
-        let grace = if self.score >= SUSPECT_SCORE { limits::SUCCESSOR_GRACE_PROBES } else { 0 };
+    /// elections would not help, so the successor gets a grace period. It gets none after a crash.
+    fn for_successor(&self, was_rejected: bool) -> Self {
+        let grace =
+            if was_rejected && self.score >= SUSPECT_SCORE { limits::SUCCESSOR_GRACE_PROBES } else { 0 };
         Self { grace, ..Self::default() }
     }
 }
@@ -144,6 +154,7 @@ mod tests {
     use super::*;
 
     /// `.` is a success, `x` a failure of the leader, `q` a failure of the quorum and `|` a new leader.
+    /// `!` is a new leader after a crash.
     fn suspects_after(rounds: &str) -> bool {
         let mut detector = Detector::default();
         for round in rounds.chars() {
@@ -151,7 +162,7 @@ mod tests {
                 '.' => detector.observe(Round::Succeeded),
                 'x' => detector.observe(Round::LeaderFailed),
                 'q' => detector.observe(Round::QuorumFailed),
-                _ => detector = detector.for_successor(),
+                _ => detector = detector.for_successor(round == '|'),
             }
         }
         detector.suspects()
@@ -159,7 +170,7 @@ mod tests {
 
     #[test]
     fn a_leader_is_suspected_only_while_it_keeps_failing_alone() {
-        for rounds in ["xxx", "x.x.x.x.x", "xxxxx..", "..|xxx"] {
+        for rounds in ["xxx", "x.x.x.x.x", "xxxxx..", "..|xxx", "xxx!xxx"] {
             assert!(suspects_after(rounds), "{rounds}");
         }
         for rounds in ["xx", "x..x..x..x..x..x", "xxqxxqxx", "xxxxq", "xxxxxxxxxxxx.......", "xx|x"] {

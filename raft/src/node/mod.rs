@@ -175,6 +175,8 @@ impl Node {
             group: Arc::clone(&group),
             peers: peers.clone(),
             suspicion: suspicion.clone(),
+            short_of_space: space.clone(),
+            log_full: log.full(),
             is_unreachable: Arc::clone(&handle.is_leader_unreachable),
             interval: Duration::from_millis(options.election_timeout_min_ms)
                 / limits::PROBES_PER_ELECTION_TIMEOUT,
