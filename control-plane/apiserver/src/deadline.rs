@@ -28,23 +28,54 @@ pub fn allotted(timeout: Option<&str>) -> Result<Duration, Status> {
 }
 
 /// Repeats a read while it fails with a retry delay, so that a slow store costs latency instead of errors
-/// (invariant C12). The request keeps its priority and fairness seat, which bounds the waiting reads.
+/// (invariant C12). A server that stays stale gives up, which frees the request's priority and fairness seat
+/// and lets the client try another server.
 pub async fn retry_read<T, F: Future<Output = Result<T, Status>>>(
     context: &context::Context,
     read: impl Fn() -> F,
 ) -> Result<T, Status> {
     let deadline = Instant::now() + limits::READ_WAIT_MAX;
+    // The server became stale while the request was queued. Waiting again would block the rest of the queue.
+    if context.registry.readiness().is_stale {
+        return Err(stale());
+    }
+    let mut given_up = std::pin::pin!(stays_stale(&context.registry));
     loop {
-        let status = match read().await {
-            Ok(result) => return Ok(result),
-            Err(status) => status,
+        let status = tokio::select! {
+            biased;
+            () = &mut given_up => return Err(stale()),
+            result = read() => match result {
+                Ok(result) => return Ok(result),
+                Err(status) => status,
+            },
         };
-        let is_final = status.details.as_ref().is_none_or(|details| details.retry_after_seconds.is_none());
-        if is_final || Instant::now() >= deadline || context.lifecycle.closing.is_cancelled() {
+        if is_final(&status) || Instant::now() >= deadline || context.lifecycle.closing.is_cancelled() {
             return Err(status);
         }
         tokio::time::sleep(limits::READ_RETRY).await;
     }
+}
+
+/// Whether the client gets this error immediately. Repeating a 429 would defeat load shedding.
+fn is_final(status: &Status) -> bool {
+    status.code == 429 || status.details.as_ref().is_none_or(|details| details.retry_after_seconds.is_none())
+}
+
+/// Completes once the server has been stale for [`limits::STALE_WAIT_MAX`] without interruption.
+async fn stays_stale(registry: &registry::Registry) {
+    loop {
+        registry.wait_until(|now| now.is_stale).await;
+        let current = registry.wait_until(|now| !now.is_stale);
+        if tokio::time::timeout(limits::STALE_WAIT_MAX, current).await.is_err() {
+            return;
+        }
+    }
+}
+
+fn stale() -> Status {
+    let mut status = Status::unavailable(crate::readiness::STALE);
+    status.details.get_or_insert_default().retry_after_seconds = Some(limits::RETRY_AFTER_S);
+    status
 }
 
 /// A body that fails at its deadline and holds a permit until it is dropped.
@@ -94,6 +125,12 @@ mod tests {
     use http_body_util::{BodyExt as _, StreamBody};
 
     use super::*;
+
+    #[test]
+    fn load_shedding_is_not_retried() {
+        assert!(is_final(&Status::too_many_requests("too many historical reads", 1)));
+        assert!(!is_final(&stale()));
+    }
 
     #[test]
     fn a_client_can_only_shorten_the_timeout() {

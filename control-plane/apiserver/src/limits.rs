@@ -117,7 +117,7 @@ pub const READ_WAIT_MAX: Duration = Duration::from_secs(50);
 /// Delay between the attempts of a REST read.
 pub const READ_RETRY: Duration = Duration::from_millis(250);
 
-/// How long a stale server holds a new REST read before the client must retry, possibly at another server.
+/// How long a stale server holds a REST read before the client must retry, possibly at another server.
 /// client-go retries ten times, so it waits for about as long as [`REQUEST_TIMEOUT`].
 pub const STALE_WAIT_MAX: Duration = Duration::from_secs(5);
 

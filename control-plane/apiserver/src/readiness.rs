@@ -26,6 +26,9 @@ use crate::{
     request::{self, Attributes},
 };
 
+/// Why a stale server rejects a request.
+pub(crate) const STALE: &str = "this server is cut off from the store or far behind it";
+
 /// The components that must be up to date before the server can serve requests.
 pub struct Readiness {
     /// Reports whether the watch caches are complete and current.
@@ -77,7 +80,6 @@ impl Readiness {
         is_grpc: bool,
         what: &Attributes,
     ) -> Result<(), &'static str> {
-        const STALE: &str = "this server is cut off from the store or far behind it";
         if !self.has_started() && !known_bugs::is_on(Bug::K5) {
             let start = async {
                 tokio::select! {

@@ -49,18 +49,18 @@ async fn c12_reads_wait_for_a_stalled_store() {
         get(&server, NAMESPACES),
         get(&server, "/api/v1/namespaces/absent"),
         get(&server, "/apis/absent.io/v1/things"),
-        get(&server, "/apis/absent.io/v1/things?timeout=8s"),
+        get(&server, "/apis/absent.io/v1/things?timeout=3s"),
         async {
-            sleep(Duration::from_secs(29)).await;
+            sleep(Duration::from_secs(7)).await;
             get(&server, NAMESPACES).await
         },
         async {
-            sleep(Duration::from_secs(30)).await;
+            sleep(Duration::from_secs(8)).await;
             is_cut.store(false, Ordering::SeqCst);
         },
     );
-    assert_eq!([list, object, resource], [(200, false, 30), (404, false, 30), (404, false, 30)]);
-    assert_eq!((impatient, late.0), ((504, false, 8), 200));
+    assert_eq!([list, object, resource], [(200, false, 8), (404, false, 8), (404, false, 8)]);
+    assert_eq!((impatient, late.0), ((504, false, 3), 200));
 }
 
 #[tokio::test(start_paused = true)]
@@ -70,7 +70,7 @@ async fn c7_a_server_without_a_quorum_serves_discovery_but_no_objects() {
     for (path, expected) in [
         ("/apis/apps", (200, false, 0)),
         ("/apis/absent.io/v1", (429, true, 0)),
-        (NAMESPACES, (503, true, 50)),
+        (NAMESPACES, (503, true, 10)),
         // The server is stale from here on.
         ("/readyz", (500, false, 0)),
         ("/api/v1/namespaces?resourceVersion=1", (503, true, 5)),

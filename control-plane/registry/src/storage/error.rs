@@ -1,7 +1,7 @@
 //! The single mapping from store errors to Kubernetes `Status` errors.
 //!
-//! client-go repeats any request whose response has `Retry-After`, so only a request that had no effect gets
-//! a retry delay (invariant C12).
+//! client-go repeats any request whose response has `Retry-After`, so a write with an unknown outcome never
+//! gets a retry delay (invariant C12). A `deletecollection` may get one after it has deleted some objects.
 
 use api::{
     Reason, Status,
