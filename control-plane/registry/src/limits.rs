@@ -164,9 +164,6 @@ pub const DELETE_BATCH: usize = 64;
 pub const ADMISSION_PLUGIN_TIMEOUT: Duration = Duration::from_secs(10);
 /// Default admission webhook timeout, as upstream.
 pub const WEBHOOK_TIMEOUT: Duration = Duration::from_secs(10);
-/// Maximum webhook timeout for the writes that register a node. A join makes several in sequence, and must
-/// finish in time even if the webhook's pod is on a lost machine.
-pub const RECOVERY_WEBHOOK_TIMEOUT: Duration = Duration::from_secs(3);
 /// Conversion webhook timeout. Matches upstream's limit for calls without a deadline.
 pub const CONVERSION_TIMEOUT: Duration = Duration::from_secs(30);
 /// Maximum object bytes per conversion webhook request. The response has a similar size and is limited to 64

@@ -400,11 +400,13 @@ fn slice(request: &Request<'_>, node: &str, new: Option<&Value>) -> Option<Strin
         .then(|| "can only access ResourceSlice with the same NodeName as the requesting node".into())
 }
 
+/// The signers of a node's client and serving certificates.
+pub(super) const KUBELET_SIGNERS: [&str; 2] =
+    ["kubernetes.io/kube-apiserver-client-kubelet", "kubernetes.io/kubelet-serving"];
+
 /// A node may request kubelet certificates only for its own identity.
 fn signing_request(request: &Request<'_>, node: &str, new: Option<&Value>) -> Option<String> {
-    const SIGNERS: [&str; 2] =
-        ["kubernetes.io/kube-apiserver-client-kubelet", "kubernetes.io/kubelet-serving"];
-    let new = new.filter(|new| SIGNERS.contains(&text(new, "/spec/signerName")))?;
+    let new = new.filter(|new| KUBELET_SIGNERS.contains(&text(new, "/spec/signerName")))?;
     if request.operation() != Operation::Create {
         return None;
     }

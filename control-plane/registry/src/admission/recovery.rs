@@ -5,8 +5,9 @@
 //! users no way around a webhook.
 
 use api::identity;
+use serde_json::Value;
 
-use super::Request;
+use super::{Operation, Request, node_restriction::KUBELET_SIGNERS};
 use crate::Caller;
 
 /// Whether the write skips all admission webhooks and policies, because it maintains Kontiki's own state.
@@ -24,9 +25,38 @@ pub(super) fn is_exempt(request: &Request<'_>) -> bool {
 
 /// Whether the write continues if a webhook cannot be called. A working webhook may still mutate or reject
 /// it, because administrators use webhooks to control which nodes join.
-pub(super) fn fails_open(request: &Request<'_>) -> bool {
-    (request.is_for("", "nodes") || request.is_for("certificates.k8s.io", "certificatesigningrequests"))
-        && is_component(request.user())
+pub(super) fn fails_open(request: &Request<'_>, object: &Value) -> bool {
+    let user = request.user();
+    if !is_component(user) || !matches!(request.operation(), Operation::Create | Operation::Update) {
+        return false;
+    }
+    if request.is_for("certificates.k8s.io", "certificatesigningrequests") {
+        let signer = request.old_object().unwrap_or(object)["spec"]["signerName"].as_str();
+        return KUBELET_SIGNERS.contains(&signer.unwrap_or_default());
+    }
+    let is_node = identity::node_of(&user.user, &user.groups).is_some();
+    request.is_for("", "nodes")
+        && (!is_node
+            || request.old_object().is_none_or(|old| is_registration(old, object) || is_report(old, object)))
+}
+
+/// Whether a Node update replaces the placeholder that reserved the name, which a node can do only once.
+fn is_registration(old: &Value, new: &Value) -> bool {
+    api::meta::annotation(old, identity::RESERVED).is_some()
+        && api::meta::annotation(new, identity::RESERVED).is_none()
+}
+
+/// Whether a Node update changes only what a restarted agent reports: the status and Kontiki's annotations.
+fn is_report(old: &Value, new: &Value) -> bool {
+    let is_reported = |key: &str| {
+        let domain = key.split_once('/').unwrap_or_default().0;
+        (domain == "kontiki.io" || domain.ends_with(".kontiki.io")) && key != identity::LEAVING
+    };
+    let (before, after) = (&old["metadata"]["annotations"], &new["metadata"]["annotations"]);
+    let mut annotations = [before, after].into_iter().filter_map(Value::as_object).flatten();
+    let fixed = ["/spec", "/metadata/labels", "/metadata/finalizers", "/metadata/ownerReferences"];
+    fixed.iter().all(|path| old.pointer(path) == new.pointer(path))
+        && annotations.all(|(key, _)| is_reported(key) || before[key] == after[key])
 }
 
 /// Whether the user is a node, or takes part in joining or removing one.
@@ -44,4 +74,26 @@ fn is_component(caller: &Caller) -> bool {
 /// Whether the user is a `kontiki` command that authenticates with a server's keys.
 fn is_command(caller: &Caller) -> bool {
     caller.user.starts_with("kontiki-") && caller.groups.iter().any(|group| group == "system:masters")
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_node_cannot_reconfigure_itself_while_a_webhook_is_down() {
+        for (new, expected) in [
+            (json!({"status": {"phase": "Running"}}), true),
+            (json!({"metadata": {"annotations": {"kontiki.io/machine-generation": "2"}}}), true),
+            (json!({"metadata": {"annotations": {"kontiki.io/leaving": "true"}}}), false),
+            (json!({"metadata": {"annotations": {"a": "b"}}}), false),
+            (json!({"metadata": {"labels": {"a": "b"}}}), false),
+            (json!({"spec": {"unschedulable": true}}), false),
+        ] {
+            assert_eq!(is_report(&json!({}), &new), expected, "{new}");
+            assert_eq!(is_report(&new, &json!({})), expected, "{new}");
+        }
+    }
 }

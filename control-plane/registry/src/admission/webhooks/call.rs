@@ -51,11 +51,7 @@ pub(super) async fn invoke(
     let uid = crate::clock::uid();
     let review_input = ReviewInput { uid: &uid, ..subject.review_input(resource_index, versioned) };
     let body = review_input.body(version).map_err(|why| Failure::Refused(Status::internal(why)))?;
-    let timeout = match super::recovery::fails_open(request) {
-        true => webhook.timeout.min(crate::limits::RECOVERY_WEBHOOK_TIMEOUT),
-        false => webhook.timeout,
-    };
-    let reply = request.call_webhook(&webhook.client, body, timeout).await;
+    let reply = request.call_webhook(&webhook.client, body, webhook.timeout).await;
     let reply = reply.map_err(|why| Failure::Call(format!("failed to call webhook: {why}")))?;
     let response = review::read(version, &uid, phase == Phase::Mutating, &reply)
         .map_err(|why| Failure::Call(format!("received invalid webhook response: {why}")))?;

@@ -117,7 +117,9 @@ impl Mutation {
             });
             let has_changed = match outcome {
                 Ok(has_changed) => has_changed,
-                Err(failure) => apply_failure_policy(request, webhook, &key, failure).map(|()| false)?,
+                Err(failure) => {
+                    apply_failure_policy(request, object, webhook, &key, failure).map(|()| false)?
+                }
             };
             self.rounds.called(at, has_changed, webhook.is_reinvoked);
         }
@@ -179,7 +181,7 @@ pub(super) async fn validate(request: &Request<'_>, object: &Value) -> Result<()
     let calls = concerned.iter().enumerate();
     let verdicts: Vec<_> = calls
         .map(|(at, (webhook, resource_index))| {
-            call_validating(&subject, webhook, at, *resource_index, &versioned[resource_index])
+            call_validating(&subject, object, webhook, at, *resource_index, &versioned[resource_index])
         })
         .collect();
     let verdicts: Vec<Result<(), Status>> =
@@ -189,6 +191,7 @@ pub(super) async fn validate(request: &Request<'_>, object: &Value) -> Result<()
 
 fn call_validating<'a>(
     subject: &'a Subject<'_>,
+    object: &'a Value,
     webhook: &'a Webhook,
     at: usize,
     resource_index: usize,
@@ -198,7 +201,7 @@ fn call_validating<'a>(
         let response = call::invoke(subject, webhook, resource_index, versioned, Phase::Validating).await;
         response.map(drop).or_else(|failure| {
             let key = format!("validating.webhook.admission.k8s.io/round_0_index_{at}");
-            apply_failure_policy(subject.request, webhook, &key, failure)
+            apply_failure_policy(subject.request, object, webhook, &key, failure)
         })
     };
     verdict.boxed()
@@ -207,6 +210,7 @@ fn call_validating<'a>(
 /// Applies the webhook's `failurePolicy` to a failure. `key` identifies the call in the audit log.
 fn apply_failure_policy(
     request: &Request<'_>,
+    object: &Value,
     webhook: &Webhook,
     key: &str,
     failure: Failure,
@@ -215,7 +219,7 @@ fn apply_failure_policy(
         Failure::Refused(status) => status,
         Failure::Call(why) => {
             let why = format!("failed calling webhook {:?}: {why}", webhook.name);
-            if webhook.ignores_failure || recovery::fails_open(request) {
+            if webhook.ignores_failure || recovery::fails_open(request, object) {
                 tracing::warn!(%why, "an admission webhook failed open");
                 request.write_options().audit.add(&format!("failed-open.{key}"), || webhook.name.clone());
                 return Ok(());
