@@ -203,6 +203,9 @@ impl Runtime {
                     error = leftover.chain(),
                     "cannot clean up a failed sandbox; retrying"
                 );
+                if let Err(error) = self.release_cgroup(&sandbox).await {
+                    tracing::warn!(sandbox = id, error = error.chain(), "releasing the pod's cgroup");
+                }
                 let retries = self.clone().retry_cleanup(sandbox);
                 self.tasks.spawn(self.stopping.clone().run_until_cancelled_owned(retries));
             } else {
@@ -216,6 +219,14 @@ impl Runtime {
         self.announce(&id, &id, ContainerEventType::ContainerCreatedEvent);
         self.announce(&id, &id, ContainerEventType::ContainerStartedEvent);
         Ok(id)
+    }
+
+    /// Removes the pod's cgroup and forgets it, because a replacement sandbox may be using the same path by
+    /// the time that the cleanup is retried.
+    async fn release_cgroup(&self, sandbox: &Sandbox) -> Result<()> {
+        let group = std::mem::take(&mut sandbox.record.lock().cgroup);
+        self.remove_pod_cgroup(group).await?;
+        record::save_cgroup(&sandbox.directory, "")
     }
 
     /// Retries the cleanup of a failed sandbox, because a CNI plugin that timed out may have allocated an
@@ -364,12 +375,18 @@ impl Runtime {
             self.network.detach(&sandbox.id, &sandbox.pins.network()).await?;
         }
         self.remove_shim_cgroup(&sandbox.id).await;
-        let (gone, cgroups, group) =
-            (sandbox.clone(), self.cgroups.clone(), sandbox.record.lock().cgroup.clone());
-        let top = self.options.cgroup_parent.clone();
+        let (gone, group) = (sandbox.clone(), sandbox.record.lock().cgroup.clone());
         blocking(move || {
             mounts::unmount_below(&gone.directory)?;
-            gone.pins.remove()?;
+            gone.pins.remove()
+        })
+        .await?;
+        self.remove_pod_cgroup(group).await
+    }
+
+    async fn remove_pod_cgroup(&self, group: String) -> Result<()> {
+        let (cgroups, top) = (self.cgroups.clone(), self.options.cgroup_parent.clone());
+        blocking(move || {
             // A failure is not fatal: the node agent may still be using the cgroup.
             if let Err(error) = cgroups.remove(&group) {
                 tracing::debug!(group, error = error.chain(), "cannot remove the pod's cgroup");

@@ -42,7 +42,11 @@ fn the_cleanup_of_a_failed_sandbox_is_retried() {
         let config = Some(PodSandboxConfig { port_mappings, ..node.pod("second") });
         let request = RunPodSandboxRequest { config, ..Default::default() };
         node.runtime.run_pod_sandbox(request).await.unwrap_err();
-        let is_pending = || fs::read_dir(node.path("runtime/sandboxes")).unwrap().count() > 0;
+        // On the host network, the replacement needs no address.
+        let on_host = NamespaceOption { network: NamespaceMode::Node.into(), ..NamespaceOption::default() };
+        let config = sandbox_with(node, "second", &on_host);
+        let replacement = node.run_pod(&config).await;
+        let is_pending = || fs::read_dir(node.path("runtime/sandboxes")).unwrap().count() > 1;
         assert!(is_pending());
         fs::remove_file(stray).unwrap();
         let deadline = Instant::now() + TIMEOUT;
@@ -50,6 +54,9 @@ fn the_cleanup_of_a_failed_sandbox_is_retried() {
             assert!(Instant::now() < deadline, "the sandbox remains");
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
+        // This fails if the cleanup has removed the cgroup that both sandboxes share.
+        set(node, "second", ["pids", ""].map(|root| (root, "pids.max", "max")));
+        node.remove_pod(&replacement).await;
     });
 }
 
