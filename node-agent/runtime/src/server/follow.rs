@@ -17,11 +17,14 @@ use crate::sys::{files, mounts};
 impl Runtime {
     /// Recovers all sandboxes from their records on disk.
     pub(super) async fn recover(self: &Arc<Self>) -> Result<()> {
-        for id in record::children(&self.options.root.join("sandboxes")) {
+        // Recover concurrently, so that the waits for stalled shims do not add up.
+        let ids = record::children(&self.options.root.join("sandboxes"));
+        let recoveries = ids.into_iter().map(|id| async move {
             if let Err(error) = self.recover_sandbox(&id).await {
                 tracing::error!(sandbox = id, error = error.chain(), "skipping unreadable sandbox");
             }
-        }
+        });
+        futures::future::join_all(recoveries).await;
         // Include sandboxes whose records are unreadable, because their pods may still be running.
         let known = record::children(&self.options.root.join("sandboxes")).into_iter().collect();
         self.network.retain(&known)?;

@@ -61,7 +61,7 @@ fn the_cleanup_of_a_failed_sandbox_is_retried() {
 }
 
 mod nightly {
-    use kontiki_runtime::limits::SHIM_REQUEST_TIMEOUT;
+    use kontiki_runtime::limits::{SHIM_RECOVERY_WAIT, SHIM_REQUEST_TIMEOUT};
 
     use super::*;
 
@@ -121,6 +121,29 @@ mod nightly {
             assert_eq!(state, ContainerState::ContainerRunning);
             assert_eq!(node.exec(&id, &["true"]).await.1, 0);
             node.remove_pod(&pod).await;
+        });
+    }
+
+    #[test]
+    fn a_restarted_runtime_waits_for_all_stalled_shims_at_once() {
+        on_a_node("several", async |node| {
+            let mut stalled = Vec::new();
+            for name in ["a", "b", "c"] {
+                let pod = node.run_pod(&node.pod(name)).await;
+                let id = node.run_container(&pod, shell("main", "sleep 1000")).await;
+                let shim = node.shim_pid(&pod).await.to_string();
+                assert!(run("kill", &["-STOP", &shim]));
+                stalled.push((pod, id, shim));
+            }
+            let start = Instant::now();
+            node.kill_and_restart().await;
+            node.status(&stalled[0].1).await;
+            let elapsed = start.elapsed();
+            for (pod, _, shim) in stalled {
+                assert!(run("kill", &["-CONT", &shim]));
+                node.remove_pod(&pod).await;
+            }
+            assert!(elapsed < SHIM_RECOVERY_WAIT * 3, "{elapsed:?}");
         });
     }
 }
