@@ -60,7 +60,7 @@ pub fn of(
     if phase == Phase::Pending && last == Some("Running") { Phase::Running } else { phase }
 }
 
-/// Returns the phase of a pod whose containers have exited but will restart regardless of their restart
+/// Returns the phase of a pod whose containers are not running but may start regardless of their restart
 /// policies.
 pub fn interrupted(last: Option<&str>) -> Phase {
     let later = [Phase::Running, Phase::Succeeded, Phase::Failed];

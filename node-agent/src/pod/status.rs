@@ -20,7 +20,7 @@ use super::{
     conditions,
     observed::{Container, State},
     phase::{self, Phase},
-    plan::{Context, Plan},
+    plan::{Context, Key, Plan},
     resources,
 };
 use crate::{
@@ -64,7 +64,9 @@ pub fn generate(context: Context<'_>, plan: &Plan, node: &Node, last: &PodStatus
         // The deleted pod has been torn down, so containers that have not started never will. Report a
         // terminal phase, because the Job controller waits for one.
         phase if plan.finished && spec::is_deleting(pod) && !phase.is_terminal() => Phase::Failed,
-        phase if phase.is_terminal() && plan.interrupted => phase::interrupted(last.phase.as_deref()),
+        phase if phase.is_terminal() && (plan.interrupted || may_still_start(context)) => {
+            phase::interrupted(last.phase.as_deref())
+        }
         phase => phase,
     };
     let mut status = PodStatus {
@@ -94,6 +96,13 @@ pub fn generate(context: Context<'_>, plan: &Plan, node: &Node, last: &PodStatus
             .retain(|condition| condition.type_ == conditions::DISRUPTED);
     }
     status
+}
+
+/// Whether a container start is in progress, or has timed out and can take effect until its sandbox stops.
+fn may_still_start(Context { observed, memory, .. }: Context<'_>) -> bool {
+    let mut live = observed.sandboxes.iter().filter(|s| !memory.sandboxes_stopped.contains(&s.id));
+    memory.busy.iter().any(|key| matches!(key, Key::Start(_)))
+        || live.any(|s| observed.containers.iter().any(|c| c.state == State::Created && c.sandbox_id == s.id))
 }
 
 /// Returns the pod's total allocation of each requested resource.

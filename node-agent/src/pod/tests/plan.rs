@@ -5,7 +5,8 @@ use serde_json::{Value, json};
 use crate::{
     pod::{
         observed::{Container, Observed, Sandbox, State},
-        plan::{Action, Context, Key, Memory, Plan, plan},
+        plan::{Action, Context, Key, Memory, Plan, Stop, plan},
+        status,
     },
     spec,
 };
@@ -208,4 +209,23 @@ fn a_container_is_replaced_only_when_no_instance_can_run() {
             assert_eq!(names(&decide(&pod, &observed, &memory)), *expected, "{states:?} {busy:?}");
         }
     }
+}
+
+#[test]
+fn an_evicted_pod_fails_only_when_no_container_can_start() {
+    let pod = two_containers("Always");
+    let phase = |observed: &Observed, memory: &Memory| {
+        let context = Context { pod: &pod, observed, memory, now: NOW };
+        status::generate(context, &plan(context), &status::Node::default(), spec::status(&pod)).phase.unwrap()
+    };
+    let mut observed = Observed { sandboxes: vec![sandbox(true)], containers: vec![] };
+    let mut memory = Memory { stopped: Some(Stop::new("Evicted", "low on memory")), ..ready() };
+    assert_eq!(phase(&observed, &memory), "Failed");
+    memory.busy.insert(Key::Start("a".into()));
+    assert_eq!(phase(&observed, &memory), "Pending");
+    memory.busy.clear();
+    observed.containers.push(container(&pod, "a", State::Created, 0));
+    assert_eq!(phase(&observed, &memory), "Pending");
+    memory.sandboxes_stopped.insert("s".into());
+    assert_eq!(phase(&observed, &memory), "Failed");
 }
