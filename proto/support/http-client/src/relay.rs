@@ -45,8 +45,13 @@ impl Relay {
         Self { half_closed_timeout, ..self }
     }
 
-    /// Runs until both sides have closed or one has failed. Data that a side sent before it failed is still
-    /// forwarded. Dropping the future loses buffered data.
+    /// Runs until both sides have closed or one has failed. Output that the backend sent before it failed is
+    /// still delivered, but the last input of a failed client may be lost. Dropping the future loses buffered
+    /// data.
+    ///
+    /// A failure reaches the other side as a regular end of stream, including a TLS `close_notify`, so the
+    /// relayed protocol must detect truncation. An abort would discard output that a slow client has yet to
+    /// read, and lingering without a shutdown would leave the client waiting.
     pub async fn run(self, client: &mut dyn Stream, backend: &mut dyn Stream) {
         let ((mut from_client, to_client), (mut from_backend, to_backend)) =
             (io::split(client), io::split(backend));
