@@ -331,12 +331,13 @@ async fn a_volume_snapshot_pins_a_backup_and_fills_a_new_volume() {
 async fn a_claim_cannot_enable_backups_or_shorten_their_retention() {
     let cluster = Cluster::new().await;
     let annotated = |annotations: Value| json!({"metadata": {"annotations": annotations}, "provisioner": ""});
-    for (class, wanted, is_scheduled, days) in [
-        (json!({}), "1s", false, 7),
-        (json!({INTERVAL: "0", RETENTION: "720h"}), "1s", true, 30),
-        (json!({RETENTION: "24h"}), "48h", false, 2),
+    for (class, interval, wanted, is_scheduled, days) in [
+        (json!({}), "1m", "1s", false, 7),
+        (json!({INTERVAL: "0", RETENTION: "720h"}), "1m", "1s", true, 30),
+        (json!({RETENTION: "24h"}), "1m", "48h", false, 2),
+        (json!({INTERVAL: "1h"}), "0", "1s", false, 7),
     ] {
-        let claim = annotated(json!({INTERVAL: "1m", RETENTION: wanted}));
+        let claim = annotated(json!({INTERVAL: interval, RETENTION: wanted}));
         let view = plan::View {
             volume: cluster.volume("v").await.into(),
             state: State::default(),
