@@ -61,8 +61,11 @@ pub enum Error {
     FetchNode(#[source] client::Error),
     #[error("NodeAffinity check failed: no matching NodeSelectorTerms")]
     NodeAffinity,
-    #[error("path {0:?} is not in this node's volume directory")]
-    ForeignPath(PathBuf),
+    #[error(
+        "path {0:?} is not the volume's directory {1:?}; if the data directory was moved, leave a symlink at \
+         its old path; if the PersistentVolume was renamed, recreate it under its original name"
+    )]
+    ForeignPath(PathBuf, PathBuf),
     #[error("path {0:?} does not exist")]
     PathMissing(PathBuf),
     #[error("path {0:?} is not a directory")]

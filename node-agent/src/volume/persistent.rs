@@ -136,7 +136,8 @@ async fn provide(
     if let Some(of_driver) = csi::volume::Volume::of_persistent(&found, super::is_read_only(volume)) {
         return of_csi(shared, pod, &of_driver, cancel).await;
     }
-    let source = source(&found, &shared.options.volumes_dir())?;
+    let (copy, ours) = (Box::new(found.clone()), shared.options.volumes_dir());
+    let source = tokio::task::spawn_blocking(move || source(&copy, &ours)).await??;
     if matches!(source, Source::Directory { .. }) {
         let directory = local::Directory::new(&shared.options.root_dir);
         let open = Box::pin(local::open(
@@ -246,14 +247,19 @@ fn source(volume: &PersistentVolume, ours: &Path) -> Result<Source, Error> {
         if is_block {
             return Ok(Source::Device(path));
         }
-        let is_ours = path.parent() == Some(ours) && path.file_name() == Some(refs::name(volume).as_ref());
+        let name = refs::name(volume);
+        let is_provisioned =
+            volumes::annotation(&volume.metadata, volumes::PROVISIONED_BY) == Some(PROVISIONER);
+        let is_ours = path.file_name() == Some(name.as_ref())
+            && path.parent().is_some_and(|parent| parent == ours || is_provisioned && is_alias(parent, ours));
         // The path of a provisioned volume comes from a Node's annotation, which may be another node's.
-        if !is_ours && volumes::annotation(&volume.metadata, volumes::PROVISIONED_BY) == Some(PROVISIONER) {
-            return Err(Error::ForeignPath(path));
+        if !is_ours && is_provisioned {
+            return Err(Error::ForeignPath(path, ours.join(name)));
         }
         let size = || u64::try_from(volumes::capacity(volume).units()).unwrap_or(0);
         return Ok(if is_ours {
-            Source::Directory { path, size_bytes: Some(size()) }
+            // Do not use `path`, because a symlink in it can change after the check.
+            Source::Directory { path: ours.join(name), size_bytes: Some(size()) }
         } else {
             Source::Local { path, fs_type: local.fs_type.filter(|name| !name.is_empty()), options }
         });
@@ -266,6 +272,11 @@ fn source(volume: &PersistentVolume, ours: &Path) -> Result<Source, Error> {
         (None, Some(share)) => Ok(nfs(&share, &options)),
         (None, None) => Err(Error::NoPlugin),
     }
+}
+
+/// Whether two paths resolve to the same existing directory.
+fn is_alias(one: &Path, other: &Path) -> bool {
+    matches!((fs::canonicalize(one), fs::canonicalize(other)), (Ok(one), Ok(other)) if one == other)
 }
 
 /// Links or mounts a volume at `at`. Idempotent.
@@ -463,5 +474,22 @@ mod tests {
         let top = fs::metadata(dir.path()).unwrap();
         assert!(!must_change(&top, wanted(top.gid(), true)));
         assert!(must_change(&top, wanted(top.gid() + 1, true)));
+    }
+
+    #[test]
+    fn a_provisioned_volume_follows_a_moved_directory_but_cannot_be_renamed() {
+        let dir = tempfile::tempdir().unwrap();
+        let ours = dir.path().join("new");
+        fs::create_dir(&ours).unwrap();
+        symlink(&ours, dir.path().join("old")).unwrap();
+        let of = |path: &str| {
+            let mut volume = volume(json!({"local": {"path": dir.path().join(path)}}));
+            volume.metadata.annotations = Some([(volumes::PROVISIONED_BY.into(), PROVISIONER.into())].into());
+            source(&volume, &ours)
+        };
+        assert!(matches!(of("old/v"), Ok(Source::Directory { path, .. }) if path == ours.join("v")));
+        for path in ["v", "new/original"] {
+            assert!(matches!(of(path), Err(Error::ForeignPath(..))), "{path}");
+        }
     }
 }
