@@ -87,7 +87,9 @@ impl<'a> Write<'a> {
         match writer {
             KeyWriter::Is(writer) => writer.includes(requester, name),
             KeyWriter::Creator => self.old.is_none(),
-            KeyWriter::Editor => self.subresource.is_empty() || may("patch", self.resource.1),
+            KeyWriter::Editor => {
+                self.subresource.is_empty() || may("patch", self.resource.1) || may("update", self.resource.1)
+            }
             KeyWriter::Permission(verb, resource) => may(verb, resource),
         }
     }

@@ -56,6 +56,7 @@ async fn only_its_writers_add_change_or_remove_a_key() {
         ("pods/", HOOK, "create pods/exec d/x"),
         ("pods/status", HOOK, "create pods/exec d/x"),
         ("pods/status", "volumes.kontiki.io/freeze-timeout", "patch pods/ d/x"),
+        ("pods/status", "volumes.kontiki.io/freeze-timeout", "update pods/ d/x"),
         ("deployments/status", "multicluster.kontiki.io/local-replicas", "patch deployments/ d/x"),
         ("persistentvolumes/", STATE, BACKUPS),
         ("persistentvolumes/status", EPOCH, BACKUPS),
