@@ -22,6 +22,13 @@ pub struct KeyRow {
     pub writers: &'static [KeyWriter],
 }
 
+impl KeyRow {
+    /// Whether components maintain the keys. Settings and commands belong to the object's users instead.
+    fn is_state(&self) -> bool {
+        !self.writers.iter().any(|of| matches!(of, KeyWriter::Editor | KeyWriter::Permission(_, "pods/exec")))
+    }
+}
+
 /// Users who may write a class of keys. They must also pass regular authorization.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum KeyWriter {
@@ -52,12 +59,7 @@ impl<'a> Write<'a> {
     /// Returns the keys that `requester` changes without being one of their writers.
     pub fn forbidden_keys(&self, requester: &dyn Requester) -> Vec<(&'a str, &'static KeyRow)> {
         let (changed, mut forbidden) = (self.changed_keys(), Vec::new());
-        let restricts = |row: &&KeyRow| {
-            matches(row.resource.1, self.resource.1)
-                && matches(row.resource.0, self.resource.0)
-                && !row.writers.contains(&KeyWriter::Is(Writer::Authorized))
-        };
-        for row in KEY_TABLE.iter().filter(restricts) {
+        for row in self.rows() {
             let mut keys = changed.iter().filter(|key| row.keys.iter().any(|of| matches(of, key))).peekable();
             if keys.peek().is_some()
                 && !row.writers.iter().any(|writer| self.is_by(*writer, requester))
@@ -67,6 +69,24 @@ impl<'a> Write<'a> {
             }
         }
         forbidden
+    }
+
+    /// Returns the changed keys that hold the state of a component, as opposed to a user's settings.
+    pub fn state_keys(&self) -> Vec<&'a str> {
+        let mut keys = self.changed_keys();
+        keys.retain(|key| {
+            self.rows().any(|row| row.is_state() && row.keys.iter().any(|of| matches(of, key)))
+        });
+        keys
+    }
+
+    /// Returns the classes of keys that have restricted writers on this resource.
+    fn rows(&self) -> impl Iterator<Item = &'static KeyRow> {
+        KEY_TABLE.iter().filter(move |row| {
+            matches(row.resource.1, self.resource.1)
+                && matches(row.resource.0, self.resource.0)
+                && !row.writers.contains(&KeyWriter::Is(Writer::Authorized))
+        })
     }
 
     fn changed_keys(&self) -> Vec<&'a str> {

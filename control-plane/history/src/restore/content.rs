@@ -1,6 +1,6 @@
 //! Decides which fields of an old object are restored and which keep their current values. Performs no I/O.
 
-use api::{GroupResource, Status, meta};
+use api::{GroupResource, Status, meta, protected::Write};
 use serde_json::{Value, json};
 
 use crate::selection::is_core;
@@ -170,15 +170,23 @@ pub fn for_update(resource: &GroupResource, then: &Value, now: &Value) -> Value 
             kept.extend(PROVISIONING);
             kept.push(&["spec"]);
         }
-        "persistentvolumes" => {
-            kept.push(&["spec", "claimRef"]);
-            kept.push(&["metadata", "annotations", "kontiki.io/data-created-on"]);
-        }
+        "persistentvolumes" => kept.push(&["spec", "claimRef"]),
         _ => {}
     }
     let mut object = then.clone();
     for path in kept {
         put(&mut object, path, path.iter().try_fold(now, |parent, key| parent.get(*key)));
+    }
+    let write = Write {
+        resource: (resource.group.as_str(), resource.resource.as_str()),
+        subresource: "",
+        old: Some(now),
+        new: then,
+    };
+    for key in write.state_keys() {
+        for field in ["labels", "annotations"] {
+            put(&mut object, &["metadata", field, key], now["metadata"][field].get(key));
+        }
     }
     restore_managers(&mut object, then, now);
     object
@@ -344,5 +352,27 @@ mod tests {
         assert_eq!(of("a", "Retain", "2025"), Rebinding::ByCaller);
         assert_eq!(of("b", "Delete", "2025"), Rebinding::Impossible);
         assert_eq!(rebinding(&claim, None, None), Rebinding::Impossible);
+    }
+
+    #[test]
+    fn an_update_restores_settings_but_keeps_the_state_of_components() {
+        for (kind, key, is_kept) in [
+            ("persistentvolumes", "volumes.kontiki.io/state", true),
+            ("persistentvolumes", "volumes.kontiki.io/hold", true),
+            ("persistentvolumes", "kontiki.io/data-created-on", true),
+            ("namespaces", "kontiki.io/restore-generation", true),
+            ("namespaces", "multicluster.kontiki.io/placed-resources", true),
+            ("namespaces", "kubernetes.io/description", false),
+            ("pods", "volumes.kontiki.io/freeze-timeout", false),
+            ("pods", "volumes.kontiki.io/pre-backup", false),
+        ] {
+            let [one, two] =
+                ["1", "2"].map(|value| json!({"metadata": {"name": "x", "annotations": {key: value}}}));
+            let none = json!({"metadata": {"name": "x"}});
+            for (then, now) in [(&one, &two), (&one, &none), (&none, &two)] {
+                let expected = if is_kept { now } else { then };
+                assert_eq!(&for_update(&resource("", kind), then, now), expected, "{key}");
+            }
+        }
     }
 }
