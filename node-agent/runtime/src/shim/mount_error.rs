@@ -27,7 +27,10 @@ pub fn explain(error: Error, log: &Path, offset: u64) -> Error {
 /// Whether libcontainer failed with `EAGAIN`, as when a fork or path lookup loses a race. The node agent
 /// retries a failed creation, whereas a start error fails a pod that is never restarted.
 pub fn is_transient(why: &str) -> bool {
-    why.contains("EAGAIN") || why.contains("Resource temporarily unavailable")
+    // libcontainer omits the error number of a failed fork.
+    ["EAGAIN", "Resource temporarily unavailable", "failed to launch init process"]
+        .iter()
+        .any(|text| why.contains(text))
 }
 
 /// Marks a container as exited after libcontainer failed to set it up.
