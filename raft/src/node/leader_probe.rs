@@ -66,8 +66,18 @@ impl LeaderProbe {
             if !is_confirmed(self.suspicion.replace(suspect)) && is_confirmed(suspect) {
                 tracing::warn!(%leader, "the leader is unreachable or too slow for a quorum; replacing it");
             }
+            // The grace period is for a slow leader, not for one that does not respond at all.
+            if detector.score >= SUSPECT_SCORE && detector.grace > 0 && !self.responds(leader).await {
+                detector.grace = 0;
+            }
             sleep_until(until).await;
         }
+    }
+
+    /// Whether the leader responds within an election timeout.
+    async fn responds(&self, leader: MemberId) -> bool {
+        let until = Instant::now() + self.interval * limits::PROBES_PER_ELECTION_TIMEOUT;
+        matches!(timeout_at(until, self.peers.probe(leader)).await, Ok(Ok(_)))
     }
 
     /// Whether this member could not commit entries under a new leader.
