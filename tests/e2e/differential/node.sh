@@ -99,7 +99,7 @@ mount --make-rshared /
 
 export KUBECONFIG=/var/lib/cluster/kubeconfig HOME=/run
 unset {http,https}_proxy {HTTP,HTTPS}_PROXY
-trap 'find /var/lib/cluster -maxdepth 3 -name "*.log" -exec cat {} + >"$LOGS/$side.log"' EXIT
+trap 'find /var/lib/cluster -maxdepth 3 -type f -name log -exec cat {} + >"$LOGS/$side.log"' EXIT
 "$KONTIKI" up --quiet --data-dir /var/lib/cluster --disable ingress,monitoring,console,history --agents "$([ "$side" = ours ] && echo 1 || echo 0)"
 
 if [ "$side" = reference ]; then
@@ -136,6 +136,8 @@ if [ "$side" = reference ]; then
 	END
 	containerd --config /run/containerd.toml >"$LOGS/containerd.log" 2>&1 &
 	timeout 60 sh -c 'until [ -S /run/containerd/containerd.sock ]; do sleep 0.2; done'
-	kubelet --config /run/kubelet.yaml --kubeconfig $KUBECONFIG >"$LOGS/kubelet.log" 2>&1 &
+	# Garbage collection counts a container that has not started yet as dead. With the default of one, it could
+	# remove the previous instance during a restart, and `lastState` with it.
+	kubelet --config /run/kubelet.yaml --kubeconfig $KUBECONFIG --maximum-dead-containers-per-container 2 >"$LOGS/kubelet.log" 2>&1 &
 fi
 "$@"

@@ -12,6 +12,9 @@ from pods import HERE, SHAPES
 
 SIDES = "reference", "ours"
 ABSENT = "(absent)"
+# Signals 32 and 33 are ignored after glibc's `posix_spawn`, which the test runner uses. containerd and runc
+# pass that on to containers. Our runtime must not.
+GLIBC_SIGNALS = 0b11 << 31
 # Values that differ between any two runs.
 RANDOM = [(re.compile(pattern), name) for pattern, name in [
     (r"\w+://[0-9a-f]{32,64}", "ID"),
@@ -37,6 +40,8 @@ def load(directory, name):
     path, values = directory / f"{name}.json", collections.defaultdict(list)
     if path.exists() and (result := json.loads(path.read_text()))["shape"] == SHAPES[name]:
         for key, value in result["pairs"]:
+            if directory.name == "reference" and key.endswith("process SigIgn"):
+                value = f"{int(value, 16) & ~GLIBC_SIGNALS:016x}"
             values[normalize(key)].append(normalize(value))
     return {key: " | ".join(repeats) for key, repeats in values.items()}
 
