@@ -146,7 +146,8 @@ memory_mb() {
 			END { print int(kb / 1024), int(restic / 1024) }'
 }
 
-# COMMAND...: prints the command's duration in milliseconds and the peak growth of `memory_mb`.
+# COMMAND...: prints the command's duration in milliseconds and the peak growth of `memory_mb`. The growth
+# is at least restic's own memory, because Kontiki may meanwhile release the buffers of an earlier operation.
 measure() {
 	local base began peak sampler status=0
 	base=$(memory_mb) began=$(now_ms)
@@ -154,9 +155,9 @@ measure() {
 	sampler=$!
 	timed "$@" || status=$?
 	kill $sampler
-	peak=$(sort -n "$MACHINES/memory" | tail -n 1)
-	echo $(($(now_ms) - began)) $((${peak% *} - ${base% *}))
-	say "memory grew from ${base% *} to ${peak% *} MB, of which restic used ${peak#* }"
+	peak=$(awk -v base="${base% *}" '{ print ($1 - base > $2 ? $1 - base : $2), $2 }' "$MACHINES/memory" | sort -n | tail -n 1)
+	echo $(($(now_ms) - began)) "${peak% *}"
+	say "memory grew from ${base% *} MB by ${peak% *} MB, of which restic used ${peak#* }"
 	return $status
 }
 
