@@ -34,7 +34,7 @@ pub(crate) mod s3;
 pub mod service;
 mod socket;
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;
 pub mod volumes;
 
 use std::{

@@ -26,7 +26,7 @@ async fn start(dir: &Path, name: &str) -> Result<ControlPlane, kontiki::Error> {
         .await
 }
 
-async fn restore(archive: &str, key: &Key, dir: &Path) -> Result<Pending, Error> {
+pub(crate) async fn restore(archive: &str, key: &Key, dir: &Path) -> Result<Pending, Error> {
     let (archive, key, dir) = (archive.to_owned(), key.clone(), dir.to_owned());
     let restore = move || {
         let (location, name) = Location::of_archive(&archive, &Options::default())?;

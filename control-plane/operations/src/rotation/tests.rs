@@ -5,17 +5,21 @@ use std::time::Duration;
 use client::{Client, Informers};
 use http::Method;
 use http_client::tls::Trust;
-use k8s_openapi::api::core::v1::{ConfigMap, Secret};
+use k8s_openapi::api::{
+    admissionregistration::v1::ValidatingWebhookConfiguration,
+    core::v1::{ConfigMap, Secret},
+};
 use kontiki::ControlPlane;
 use serde_json::{Value, json};
 use tokio_util::sync::CancellationToken;
 
 use super::{Key, Progress, Request, Waiting};
 use crate::{
-    NodeOptions,
+    NodeOptions, backup,
     join::{
         Admin, Invitation,
         maintenance::NodeMaintenance,
+        node::has_earlier_ca,
         tests::{prepare, remote},
         tokens::Role,
     },
@@ -166,4 +170,52 @@ async fn a_server_with_reverted_keys_gets_the_current_ones_from_its_peer() {
         }
     };
     tokio::time::timeout(Duration::from_secs(60), Box::pin(scenario)).await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_rejoins_after_a_restore_from_before_a_rotation_while_a_webhook_is_down() {
+    let scratch = tempfile::tempdir().unwrap();
+    let [old_dir, new_dir, other_dir] = ["old", "new", "other"].map(|name| scratch.path().join(name));
+    let builder = |dir: &std::path::Path| ControlPlane::builder().data_dir(dir).without_scheduler();
+    let invite = async |dir: &std::path::Path, server: &ControlPlane| {
+        let token = crate::ClusterAdmin::new(dir, None).create_token(Role::Node, None, "").await.unwrap();
+        Invitation { address: server.url(), token }
+    };
+    let old = builder(&old_dir).backups(Default::default()).create_cluster().start().await.unwrap();
+    let options = NodeOptions::new("n1", [192, 0, 2, 1].into(), &scratch.path().join("n1"));
+    let node = prepare(options.clone(), Some(invite(&old_dir, &old).await)).await.unwrap();
+    let webhook = json!({"metadata": {"name": "down"}, "webhooks": [{"name": "down.a.io", "sideEffects": "None",
+        "admissionReviewVersions": ["v1"], "clientConfig": {"url": "https://127.0.0.1:1"},
+        "rules": [{"operations": ["*"], "apiGroups": ["*"], "apiVersions": ["*"], "resources": ["*/*"]}]}]});
+    old.client()
+        .create::<ValidatingWebhookConfiguration>(&serde_json::from_value(webhook).unwrap())
+        .await
+        .unwrap();
+    let archive = backup::now(&old_dir).await.unwrap().location;
+    old.client().delete::<ValidatingWebhookConfiguration>("", "down", &Default::default()).await.unwrap();
+
+    let (remote, stop) = (remote(&node), CancellationToken::new());
+    let informers = Informers::new(remote.clone(), stop.clone());
+    let maintenance =
+        tokio::spawn(Box::pin(NodeMaintenance::new(&node, remote).unwrap().run(informers, stop.clone())));
+    rotate(&old_dir, &old, Key::Ca, |now| now.phase.is_none()).await;
+    stop.cancel();
+    maintenance.await.unwrap().unwrap();
+    old.stop().await.unwrap();
+
+    let other = builder(&other_dir).without_controllers().create_cluster().start().await.unwrap();
+    assert!(!has_earlier_ca(&node.server_certificate, &invite(&other_dir, &other).await).await.unwrap());
+    other.stop().await.unwrap();
+
+    let key = backup::Key::of_cluster(&old_dir.join("pki")).unwrap();
+    backup::tests::restore(&archive, &key, &new_dir).await.unwrap().finish().unwrap();
+    let new = builder(&new_dir).name("new").start().await.unwrap();
+    let invitation = invite(&new_dir, &new).await;
+    assert!(has_earlier_ca(&node.server_certificate, &invitation).await.unwrap());
+    std::fs::remove_file(node.data_dir.join("joined.json")).unwrap();
+    let node = prepare(options, Some(invitation)).await.unwrap();
+    for file in [node.client_certificate, node.server_certificate] {
+        assert!(apiserver::pki::is_issued_by(&std::fs::read_to_string(file).unwrap(), new.pki().ca()));
+    }
+    new.stop().await.unwrap();
 }
