@@ -26,7 +26,7 @@ const NOT_KEYS: &[&str] = &[
     "kubernetes.io/projected kubernetes.io/secret csi.storage.k8s.io/*",
     // Attributes of users and audit events.
     "authentication.kubernetes.io/* kontiki.io/source-address audit.k8s.io/* authorization.k8s.io/*",
-    "mutation.webhook.admission.k8s.io/* patch.webhook.admission.k8s.io/*",
+    "mutation.webhook.admission.k8s.io/* patch.webhook.admission.k8s.io/* apiserver.k8s.io/*",
     "validating.webhook.admission.k8s.io/* validation.policy.admission.k8s.io/*",
     // Protocols, watch filters, objects and images.
     "kubernetes.io/h2c watch.kontiki.io/* upgrades.kontiki.io/cluster docker.io/* quay.io/* registry.k8s.io/*",
