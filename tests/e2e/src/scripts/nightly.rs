@@ -54,6 +54,14 @@ mod lifecycle {
         }
         run(&mut Command::new(source("machines/life.sh")))
     }
+
+    #[test]
+    fn rebooting_the_servers_in_turn_fails_no_request() -> anyhow::Result<()> {
+        if missing(&[Root, Kubectl, Program("mmdebstrap")]) {
+            return Ok(());
+        }
+        run(&mut Command::new(source("machines/reboots.sh")))
+    }
 }
 
 mod disaster_recovery {
