@@ -4,12 +4,15 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use bytes::Bytes;
 use futures::StreamExt;
 use proto::etcd::etcdserverpb::{SnapshotRequest, maintenance_client::MaintenanceClient};
 use store::backup::directory::{Directory, Retention};
+use store::backup::image::{Decoder, Encoder, SizeCounter};
 use store::backup::restore::{BUMP_DEFAULT, Plan, PointInTime, Restored, run};
 use store::backup::{Error, Header, WANTS_IMAGE, etcd, file, stopped};
 use store::engine::{Batch, Engine, rocks::RocksEngine};
+use store::limits::RECORD_BYTES_MAX;
 use store::machine::command::Command;
 use store::mvcc::{self, meta::FORMAT};
 use store::{Handle, Listeners, Options, Server};
@@ -430,4 +433,49 @@ async fn a_member_backs_itself_up_on_a_schedule() {
     server.stop().await.unwrap();
     let directory = Directory::open(&root).unwrap();
     assert_eq!(directory.verify(|name, detail| panic!("{name}: {detail}")).unwrap(), 1);
+}
+
+/// Encodes an image, and fills in its length and its number of entries.
+fn encode(header: Header, entries: &[(Bytes, Bytes)]) -> Vec<u8> {
+    let (mut size, mut encoder) = (SizeCounter::default(), Encoder::default());
+    entries.iter().for_each(|(key, value)| size.entry(key, value));
+    let header = Header { entries: entries.len() as u64, bytes: size.finish(), ..header };
+    let mut pieces = vec![encoder.header(&header)];
+    pieces.extend(entries.iter().filter_map(|(key, value)| encoder.entry(key, value)));
+    pieces.push(encoder.finish());
+    pieces.concat()
+}
+
+fn decode(image: &[u8]) -> Vec<(Bytes, Bytes)> {
+    let mut decoder = Decoder::new(image).unwrap();
+    std::iter::from_fn(|| decoder.chunk().unwrap()).flatten().collect()
+}
+
+#[test]
+fn an_image_holds_empty_entries_and_entries_larger_than_a_command() {
+    for (key_bytes, value_bytes) in [(0, 0), (1, 0), (1000, RECORD_BYTES_MAX)] {
+        let entries = [(Bytes::from(vec![1; key_bytes]), Bytes::from(vec![2; value_bytes]))];
+        assert!(decode(&encode(Header::default(), &entries)) == entries, "{key_bytes} + {value_bytes} bytes");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_time_restores_the_revision_that_was_current_then() {
+    let scratch = tempfile::tempdir().unwrap();
+    let server = grown(&scratch.path().join("old")).await;
+    let image = scratch.path().join("image");
+    let header = Header { made_unix_ms: 3000, ..save(&server.handle(), &image).await };
+    // Replace the time index, which depends on when the leader read its clock.
+    let mut entries = decode(&std::fs::read(&image).unwrap());
+    entries.retain(|(key, _)| key[0] != mvcc::layout::TIMES);
+    for (unix_ms, revision) in [(1000, 12_i64), (2000, 15)] {
+        entries.push((mvcc::times::time_key(unix_ms), revision.to_le_bytes().to_vec().into()));
+    }
+    entries.sort();
+    std::fs::write(&image, encode(header, &entries)).unwrap();
+    for (unix_ms, revision) in [(1999, 12), (2000, 15), (2999, 15), (3000, header.revision)] {
+        let target = scratch.path().join(unix_ms.to_string());
+        let restored = run(&Plan { moment: PointInTime::UnixMs(unix_ms), ..plan(&image, target) }).unwrap();
+        assert_eq!(restored.restored, revision, "at {unix_ms}");
+    }
 }

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
+use std::time::{Duration, SystemTime};
 
 use raft::{Member, MemberId};
 use store::engine::{Batch, Engine, rocks::RocksEngine};
@@ -27,7 +28,7 @@ async fn refusal(options: &Options) -> Error {
             Err(error) => return error,
             Ok(server) => drop(server),
         }
-        tokio::time::sleep(std::time::Duration::from_millis(20)).await;
+        tokio::time::sleep(Duration::from_millis(20)).await;
     }
 }
 
@@ -304,4 +305,33 @@ async fn a_member_whose_disk_was_reverted_catches_up() {
         }
     }
     cluster.agree().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_member_that_is_damaged_again_within_an_hour_is_not_replaced() {
+    for (replaced_minutes_ago, damaged_minutes_ago, expected) in [
+        (10, 5, "check its disk"),
+        (70, 5, "its peers did not replace it"),
+        // A marker that is not newer than the replacement shows that the replacement was interrupted.
+        (10, 10, "its peers did not replace it"),
+        (10, 15, "its peers did not replace it"),
+    ] {
+        let scratch = tempfile::tempdir().unwrap();
+        let (aside, marker) = (scratch.path().join("set-aside"), scratch.path().join("damaged"));
+        std::fs::create_dir(&aside).unwrap();
+        std::fs::write(&marker, "a checksum mismatch").unwrap();
+        let now = SystemTime::now();
+        for (path, minutes) in [(aside, replaced_minutes_ago), (marker, damaged_minutes_ago)] {
+            std::fs::File::open(path).unwrap().set_modified(now - Duration::from_secs(60 * minutes)).unwrap();
+        }
+        let members =
+            [("a", 1), ("b", 2)].map(|(name, port)| (name.into(), format!("http://127.0.0.1:{port}")));
+        let options = Options {
+            replace_damaged: true,
+            listen_peer: vec!["127.0.0.1:0".parse().unwrap()],
+            ..quick(Options::member("a", scratch.path(), members.into()))
+        };
+        let refused = refusal(&options).await.to_string();
+        assert!(refused.contains(expected), "{replaced_minutes_ago}, {damaged_minutes_ago}: {refused}");
+    }
 }

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
 use futures::StreamExt;
@@ -11,8 +12,9 @@ use proto::store::{self as pb, history_client::HistoryClient};
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{Rng, SeedableRng};
-use store::engine::{Engine, memory::MemoryEngine, rocks::RocksEngine};
+use store::engine::{self, Batch, Blocking, Engine, Reader, memory::MemoryEngine, rocks::RocksEngine};
 use store::history::{Error, PointInTime, Undelete};
+use store::limits::GC_BYTES_PER_FLUSH;
 use store::machine::{GcStep, command::Command};
 use store::{Dependencies, Handle, Options, Server};
 use store_client::testing::{DEADLINE, list, put};
@@ -489,4 +491,61 @@ async fn history_space_is_reclaimed_without_writes() {
     assert!(engine.size_bytes() > 60 << 20, "{}", engine.size_bytes());
     local.compact(Revision(65)).await.unwrap();
     wait_for("the space of the past", || (engine.size_bytes() < 8 << 20).then_some(())).await;
+}
+
+/// An engine that cannot flush while `full` is set.
+struct SmallDisk {
+    inner: MemoryEngine,
+    full: AtomicBool,
+}
+
+impl Engine for SmallDisk {
+    fn reader_at(&self, blocking: Blocking) -> Arc<dyn Reader> {
+        self.inner.reader_at(blocking)
+    }
+
+    fn write_at(&self, blocking: Blocking, batch: &Batch) -> Result<(), engine::Error> {
+        self.inner.write_at(blocking, batch)
+    }
+
+    fn flush(&self) -> Result<bool, engine::Error> {
+        Ok(!self.full.load(Ordering::Relaxed) && self.inner.flush()?)
+    }
+
+    fn checkpoint(&self, into: &Path, key: &[u8]) -> Result<Option<Bytes>, engine::Error> {
+        self.inner.checkpoint(into, key)
+    }
+
+    fn restore(&self, from: &Path) -> Result<(), engine::Error> {
+        self.inner.restore(from)
+    }
+
+    fn size_bytes(&self) -> u64 {
+        self.inner.size_bytes()
+    }
+}
+
+#[test]
+fn garbage_collection_pauses_while_its_tombstones_cannot_be_flushed() {
+    let engine = Arc::new(SmallDisk { inner: MemoryEngine::new(), full: true.into() });
+    let local = Local::new(engine.clone());
+    let overwrite = |key: &[u8], times| {
+        for _ in 0..=times {
+            let success = vec![Op::put(key.to_vec(), "v")];
+            local.run(Command::Txn(Txn { success, ..Txn::default() })).unwrap();
+        }
+        local.run(Command::Compact(Revision(local.machine.revisions().current))).unwrap();
+    };
+    let step = || local.machine.gc().step(i64::MAX).unwrap();
+    let collect = || std::iter::repeat_with(step).find(|step| *step != GcStep::More).unwrap();
+    // A tombstone is as large as its key.
+    overwrite(&vec![b'k'; 1 << 20], (GC_BYTES_PER_FLUSH >> 20) + 1);
+    assert_eq!(collect(), GcStep::NoSpace);
+
+    overwrite(b"other", 100);
+    let before = engine.size_bytes();
+    assert_eq!((collect(), engine.size_bytes()), (GcStep::NoSpace, before));
+    engine.full.store(false, Ordering::Relaxed);
+    assert_eq!(collect(), GcStep::Done);
+    assert!(engine.size_bytes() < before);
 }

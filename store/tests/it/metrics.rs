@@ -8,6 +8,7 @@ use std::sync::{Arc, Mutex};
 use proto::etcd::etcdserverpb as pb;
 use store::{Options, Server};
 use store_client::testing::DEADLINE;
+use store_client::{KeyRange, Kv, Op, Range, Txn};
 use tonic::transport::Channel;
 use tracing_subscriber::fmt::format::FmtSpan;
 
@@ -296,5 +297,21 @@ async fn spans_break_down_call_latency() {
     for span in ["method=\"Put\"}:wait{stage=Propose}: ", "method=\"Put\"}: "] {
         let ends = |line: &&str| line.contains(span) && line.contains("close time.busy=");
         assert!(log.lines().any(|line| ends(&line)), "{span} in {log}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn each_range_in_a_transaction_is_counted() {
+    let (server, address, _scratch) = start(|options| options).await;
+    let txn = |success| Txn { success, ..Txn::default() };
+    let range = || Op::Range(Range::new(KeyRange::Key("k".into())));
+    for (ops, expected) in [
+        (vec![Op::put("k", "v")], 0.0),
+        (vec![range(), range()], 2.0),
+        (vec![Op::put("k", "v"), range(), Op::Txn(txn(vec![range(), range()]))], 3.0),
+    ] {
+        let before = metrics(address).await["etcd_mvcc_range_total"];
+        server.handle().txn(txn(ops)).await.unwrap();
+        assert_eq!(metrics(address).await["etcd_mvcc_range_total"] - before, expected);
     }
 }

@@ -9,7 +9,7 @@ use raft::{Batch, Committed, LogIndex, StateMachine, StateMachineError, Term};
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{Rng, SeedableRng};
-use store::engine::{Engine, memory::MemoryEngine, sometimes_blocks::SometimesBlocks};
+use store::engine::{Blocking, Engine, memory::MemoryEngine, sometimes_blocks::SometimesBlocks};
 use store::machine::{GcStep, command::Command, response::Response};
 use store::mvcc::layout::{self, Version};
 use store_client::memory::MemoryKv;
@@ -340,5 +340,15 @@ fn after_a_crash_at_each_write_the_rest_of_the_log_leads_to_the_same_state() {
         }
         let found = (local.machine.revisions(), local.machine.hash(Revision(0)).unwrap().0);
         assert_eq!(found, end, "after {crashed_after} writes, {applied} commands");
+    }
+}
+
+/// The model test covers the blocking fallback only if its engine keeps failing.
+#[test]
+fn every_third_non_blocking_call_fails() {
+    let (engine, batch) = (SometimesBlocks::new(MemoryEngine::new()), store::engine::Batch::default());
+    for call in 1..=9 {
+        engine.write(&batch).unwrap();
+        assert_eq!(engine.write_at(Blocking::Never, &batch).is_err(), call % 3 == 0, "call {call}");
     }
 }
