@@ -54,7 +54,9 @@ impl StoreBuilder<Types, LogStore, Machine, TempDir> for Builder {
 
 #[cfg(test)]
 pub(super) mod tests {
-    use openraft::storage::RaftStateMachine;
+    use openraft::alias::EntryOf;
+    use openraft::entry::RaftEntry;
+    use openraft::storage::{RaftLogReader, RaftLogStorage, RaftLogStorageExt, RaftStateMachine};
     use parking_lot::Mutex;
 
     use super::*;
@@ -137,5 +139,19 @@ pub(super) mod tests {
         drop(received);
         machine.install_snapshot(&convert::snapshot_meta(&position).unwrap(), queued).await.unwrap();
         assert!(!path.exists(), "then nobody needs it");
+    }
+
+    #[tokio::test]
+    async fn replication_does_not_skip_purged_entries() {
+        let (_directory, mut log, _machine) =
+            Builder { environment: Environment::default(), state: positioned }.build().await.unwrap();
+        let id = |index| convert::log_id(LogId { term: 1, index });
+        log.blocking_append([0, 1, 2, 3].map(id).map(EntryOf::<Types>::new_blank)).await.unwrap();
+        log.purge(id(1)).await.unwrap();
+        for (start, expected) in [(0, &[][..]), (1, &[]), (2, &[2, 3]), (3, &[3])] {
+            let entries = log.limited_get_log_entries(start, 4).await.unwrap();
+            let indexes: Vec<u64> = entries.iter().map(|entry| entry.log_id.index()).collect();
+            assert_eq!(indexes, expected, "from {start}");
+        }
     }
 }

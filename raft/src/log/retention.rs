@@ -96,4 +96,13 @@ mod tests {
             Some(4990),
         );
     }
+
+    #[test]
+    fn the_size_limits_shrink_when_space_is_short() {
+        let bytes = 1 << 20;
+        for (short_of_space, recent, lagging) in [(false, bytes, LOG_NEEDED_BYTES_MAX), (true, 0, bytes)] {
+            let retention = Retention { entries: 100, bytes, absent: Duration::ZERO, short_of_space };
+            assert_eq!((retention.bytes_now(), retention.claimable_bytes()), (recent, lagging));
+        }
+    }
 }

@@ -134,3 +134,18 @@ impl Metrics {
         self.shared.leader_changes.fetch_add(1, Ordering::Relaxed);
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_peer_is_exported_while_it_is_a_member_or_connected() {
+        for (member, connections, exported) in [(true, 0, 1), (true, 1, 1), (false, 1, 1), (false, 0, 0)] {
+            let metrics = Metrics::default();
+            let _connections = vec![metrics.peer(MemberId(2)); connections];
+            metrics.retain(|_| member);
+            assert_eq!(metrics.peers().len(), exported, "member: {member}, connections: {connections}");
+        }
+    }
+}

@@ -88,3 +88,24 @@ pub(super) async fn wait_for_change(member: &Handle, before: u64) {
     )
     .await;
 }
+
+#[cfg(test)]
+mod tests {
+    use futures::FutureExt;
+
+    use super::*;
+    use crate::{Options, Server};
+
+    #[tokio::test]
+    async fn a_retry_waits_for_the_pending_auth_change() {
+        let server = Server::start(Options::in_memory()).await.unwrap();
+        let member = server.handle().acting_for(Caller::user("ann", 0));
+        let auth = member.machine().auth();
+        auth.begin();
+        let mut retry = AuthRetry::new(&member);
+        let mut finish = Box::pin(retry.finish::<()>(Err(Denial::OldRevision.into())));
+        assert!(finish.as_mut().now_or_never().is_none(), "an immediate retry would fail again");
+        auth.put(auth.state());
+        assert!(matches!(finish.now_or_never(), Some(None)), "the request is retried without further delay");
+    }
+}

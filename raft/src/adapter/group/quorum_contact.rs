@@ -64,3 +64,22 @@ impl QuorumContact {
         self.in_contact.subscribe()
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn contact_expires_unless_a_leader_or_a_new_term_renews_it() {
+        let (contact, limit) = (QuorumContact::new(), Duration::from_secs(1));
+        tokio::time::advance(limit).await;
+        assert!(!contact.had_contact_within(limit));
+        contact.record_leader_contact();
+        assert!(contact.had_contact_within(limit));
+        for (term, renewed) in [(1, true), (1, false), (2, true)] {
+            tokio::time::advance(limit).await;
+            contact.elected(term);
+            assert_eq!(contact.had_contact_within(limit), renewed, "term {term}");
+        }
+    }
+}
