@@ -120,13 +120,17 @@ async fn authorized_by_webhook(dir: &Path, failure_policy: &str) -> (Cluster, Re
     let webhook = json!({"timeout": "20s", "subjectAccessReviewVersion": "v1", "failurePolicy": failure_policy,
         "unauthorizedTTL": "10m", "connectionInfo": {"type": "KubeConfigFile", "kubeConfigFile": config},
         "matchConditionSubjectAccessReviewVersion": "v1", "matchConditions": [{"expression": "has(request.resourceAttributes)"}]});
+    (start_with_webhook(dir, &webhook).await, requests)
+}
+
+async fn start_with_webhook(dir: &Path, webhook: &Value) -> Cluster {
     let authorizers = json!([{"type": "Webhook", "name": "w", "webhook": webhook}, {"type": "Node", "name": "node"},
         {"type": "RBAC", "name": "rbac"}]);
     let file = json!({"apiVersion": "apiserver.config.k8s.io/v1", "kind": "AuthorizationConfiguration", "authorizers": authorizers});
     std::fs::write(dir.join("authorization"), file.to_string()).unwrap();
     let mut options = Options::default();
     options.authorization_config = Some(dir.join("authorization"));
-    (Cluster::start_with(options, Default::default()).await, requests)
+    Cluster::start_with(options, Default::default()).await
 }
 
 async fn lists_services(cluster: &Cluster, user: &str) -> u16 {
@@ -168,4 +172,25 @@ async fn a_webhook_error_denies_according_to_the_failure_policy() {
     let dir = tempfile::tempdir().unwrap();
     let (cluster, _) = authorized_by_webhook(dir.path(), "Deny").await;
     assert_eq!(lists_services(&cluster, "system:node:breaks").await, 500);
+}
+
+#[tokio::test]
+async fn a_webhook_without_match_conditions_receives_paths_and_field_selectors() {
+    let dir = tempfile::tempdir().unwrap();
+    let (config, requests) = webhook(dir.path(), |_| json!({"allowed": true})).await;
+    let webhook = json!({"timeout": "20s", "subjectAccessReviewVersion": "v1", "failurePolicy": "Deny",
+        "connectionInfo": {"type": "KubeConfigFile", "kubeConfigFile": config}});
+    let cluster = start_with_webhook(dir.path(), &webhook).await;
+    let mut kim = cluster.as_user("kim", &[]).await;
+    let selector = json!({"requirements": [{"key": "metadata.name", "operator": "NotIn", "values": ["p"]},
+        {"key": "spec.nodeName", "operator": "In", "values": ["n"]}]});
+    let field = "/spec/resourceAttributes/fieldSelector";
+    for (path, field, expected) in [
+        ("/api/v1/pods?fieldSelector=metadata.name!%3Dp,spec.nodeName%3Dn", field, Some(selector)),
+        ("/api/v1/pods", field, None),
+        ("/api", "/spec/nonResourceAttributes", Some(json!({"path": "/api", "verb": "get"}))),
+    ] {
+        assert_eq!(kim.get(path).await.code, 200, "{path}");
+        assert_eq!(requests.lock().pop().unwrap().pointer(field), expected.as_ref(), "{path}");
+    }
 }

@@ -2,7 +2,9 @@
 
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on panics")]
 
+mod admission;
 mod aggregation;
+mod authorization;
 mod budgets;
 mod connect;
 mod delegation;

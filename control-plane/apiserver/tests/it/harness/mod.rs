@@ -227,6 +227,24 @@ impl Client {
         self.send(Method::POST, path, "application/json", body.to_string()).await
     }
 
+    /// Creates an object and returns it. Panics if the server refuses.
+    pub async fn create(&mut self, path: &str, body: &Value) -> Value {
+        let response = self.post(path, body).await;
+        assert_eq!(response.code, 201, "{path}: {}", response.message());
+        response.json()
+    }
+
+    /// Grants cluster-wide RBAC rules to a user. They take effect asynchronously.
+    pub async fn grant(&mut self, user: &str, rules: &Value) {
+        const RBAC: &str = "rbac.authorization.k8s.io/v1";
+        let role =
+            json!({"apiVersion": RBAC, "kind": "ClusterRole", "metadata": {"name": user}, "rules": rules});
+        self.create(&format!("/apis/{RBAC}/clusterroles"), &role).await;
+        let binding = json!({"apiVersion": RBAC, "kind": "ClusterRoleBinding", "metadata": {"name": user},
+            "roleRef": {"kind": "ClusterRole", "name": user}, "subjects": [{"kind": "User", "name": user}]});
+        self.create(&format!("/apis/{RBAC}/clusterrolebindings"), &binding).await;
+    }
+
     pub async fn put(&mut self, path: &str, body: &Value) -> BufferedResponse {
         self.send(Method::PUT, path, "application/json", body.to_string()).await
     }

@@ -1,0 +1,131 @@
+//! Built-in admission checks that depend on a node: its volume claims, devices and capacity.
+
+use http::Method;
+use serde_json::{Value, json};
+
+use crate::harness::{Client, Cluster, named, wait_for};
+
+const DEFAULT: &str = "/api/v1/namespaces/default";
+
+/// Creates a pod that requests one CPU and uses the claim `data`.
+async fn create_pod(admin: &mut Client, name: &str, node: &str) {
+    admin.post(&format!("{DEFAULT}/serviceaccounts"), &named("ServiceAccount", "default")).await;
+    let mut pod = named("Pod", name);
+    pod["spec"] = json!({"nodeName": node,
+        "containers": [{"name": "c", "image": "i", "resources": {"requests": {"cpu": "1"}}}],
+        "volumes": [{"name": "v", "persistentVolumeClaim": {"claimName": "data"}}]});
+    admin.create(&format!("{DEFAULT}/pods"), &pod).await;
+}
+
+#[tokio::test]
+async fn a_node_updates_only_the_resize_status_of_a_volume_claim() {
+    let cluster = Cluster::start().await;
+    let mut admin = cluster.admin().await;
+    let mut claim = named("PersistentVolumeClaim", "data");
+    claim["spec"] = json!({"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}});
+    admin.create(&format!("{DEFAULT}/persistentvolumeclaims"), &claim).await;
+    create_pod(&mut admin, "p", "n1").await;
+    let mut node = cluster.as_user("system:node:n1", &["system:nodes"]).await;
+    let path = format!("{DEFAULT}/persistentvolumeclaims/data/status");
+    wait_for("access to the claim", async || node.get(&path).await.code == 200).await;
+    for (status, code) in [
+        (json!({"capacity": {"storage": "2Gi"}}), 200),
+        (json!({"conditions": [{"type": "Resizing", "status": "True"}]}), 200),
+        (json!({"allocatedResources": {"storage": "2Gi"}}), 200),
+        (json!({"allocatedResourceStatuses": {"storage": "NodeResizeInProgress"}}), 200),
+        (json!({"phase": "Lost"}), 403),
+        (json!({"accessModes": ["ReadWriteMany"]}), 403),
+    ] {
+        let response = node.merge(&path, json!({"status": status}).to_string()).await;
+        assert_eq!(response.code, code, "{status}: {}", response.message());
+    }
+}
+
+#[tokio::test]
+async fn a_node_manages_only_its_own_resource_slices() {
+    const SLICES: &str = "/apis/resource.k8s.io/v1/resourceslices";
+    let cluster = Cluster::start().await;
+    let mut n1 = cluster.as_user("system:node:n1", &["system:nodes"]).await;
+    let mut n2 = cluster.as_user("system:node:n2", &["system:nodes"]).await;
+    let slice = json!({"apiVersion": "resource.k8s.io/v1", "kind": "ResourceSlice", "metadata": {"name": "s"},
+        "spec": {"nodeName": "n1", "driver": "example.com", "pool": {"name": "p", "resourceSliceCount": 1}}});
+    let refused = n2.post(SLICES, &slice).await.message();
+    assert!(refused.ends_with("the same NodeName as the requesting node"), "{refused}");
+    n1.create(SLICES, &slice).await;
+    let (one, selected) = (format!("{SLICES}/s"), format!("{SLICES}?fieldSelector=spec.nodeName%3Dn1"));
+    wait_for("access to the slice", async || n1.get(&one).await.code == 200).await;
+    let patch = r#"{"spec": {"pool": {"generation": 2}}}"#;
+    for (node, code) in [(&mut n2, 403), (&mut n1, 200)] {
+        assert_eq!(node.get(SLICES).await.code, 403);
+        assert_eq!(node.get(&selected).await.code, code);
+        assert_eq!(node.merge(&one, patch).await.code, code);
+        assert_eq!(node.delete(&selected).await.code, code);
+    }
+    assert_eq!(cluster.admin().await.get(&one).await.code, 404);
+}
+
+#[tokio::test]
+async fn a_node_local_driver_reports_only_devices_allocated_to_exactly_its_node() {
+    const CLAIMS: &str = "/apis/resource.k8s.io/v1/namespaces/default/resourceclaims";
+    let cluster = Cluster::start().await;
+    let mut admin = cluster.admin().await;
+    let rule = |verb: &str, resource: &str| json!({"verbs": [verb], "apiGroups": ["resource.k8s.io"], "resources": [resource]});
+    let rules = [
+        rule("list", "resourceclaims"),
+        rule("patch", "resourceclaims/status"),
+        rule("associated-node:patch", "resourceclaims/driver"),
+    ];
+    let user = "system:serviceaccount:default:driver";
+    admin.grant(user, &json!(rules)).await;
+    let driver = cluster.admin().await.with("impersonate-user", user);
+    let mut driver = driver.with("impersonate-extra-authentication.kubernetes.io%2fnode-name", "n1");
+    wait_for("the driver's role", async || driver.get(CLAIMS).await.code == 200).await;
+    let term = |operator: &str, node: &str| json!({"matchFields": [{"key": "metadata.name", "operator": operator, "values": [node]}]});
+    let selector = |terms: &[Value]| json!({"nodeSelectorTerms": terms});
+    for (name, selector, code) in [
+        ("own", selector(&[term("In", "n1")]), 200),
+        ("other", selector(&[term("In", "n2")]), 422),
+        ("negated", selector(&[term("NotIn", "n1")]), 422),
+        ("either", selector(&[term("In", "n1"), term("In", "n2")]), 422),
+        ("anywhere", Value::Null, 422),
+    ] {
+        let claim = json!({"apiVersion": "resource.k8s.io/v1", "kind": "ResourceClaim", "metadata": {"name": name},
+            "spec": {"devices": {"requests": [{"name": "r", "exactly": {"deviceClassName": "c"}}]}}});
+        admin.create(CLAIMS, &claim).await;
+        let path = format!("{CLAIMS}/{name}/status");
+        let result = json!({"request": "r", "driver": "example.com", "pool": "p", "device": "d"});
+        let allocation = json!({"nodeSelector": selector, "devices": {"results": [result]}});
+        let response = admin.merge(&path, json!({"status": {"allocation": allocation}}).to_string()).await;
+        assert_eq!(response.code, 200, "{name}: {}", response.message());
+        let report = r#"{"status": {"devices": [{"driver": "example.com", "pool": "p", "device": "d"}]}}"#;
+        let response = driver.merge(&path, report).await;
+        assert_eq!(response.code, code, "{name}: {}", response.message());
+        assert_eq!(response.message().contains("arbitrary-node:update"), code == 422, "{name}");
+    }
+}
+
+#[tokio::test]
+async fn a_resize_must_fit_the_node_of_the_pod() {
+    let cluster = Cluster::start().await;
+    let mut admin = cluster.admin().await;
+    let mut node = named("Node", "n1");
+    node["status"] = json!({"allocatable": {"cpu": "2"}});
+    admin.create("/api/v1/nodes", &node).await;
+    for (name, node, cpu, code, message, cause) in [
+        ("fits", "n1", "2", 200, "", None),
+        ("exceeds", "n1", "3", 403, "cpu, requested: 3000, allocatable: 2000", Some("NodeCapacity")),
+        ("unscheduled", "", "3", 200, "", None),
+        ("orphaned", "gone", "2", 403, r#"node "gone" not found"#, None),
+        ("unchanged", "gone", "1", 200, "", None),
+    ] {
+        create_pod(&mut admin, name, node).await;
+        let patch = json!({"spec": {"containers": [{"name": "c", "resources": {"requests": {"cpu": cpu}}}]}});
+        let path = format!("{DEFAULT}/pods/{name}/resize");
+        let response = admin
+            .send(Method::PATCH, &path, "application/strategic-merge-patch+json", patch.to_string())
+            .await;
+        assert_eq!(response.code, code, "{name}: {}", response.message());
+        assert!(response.message().ends_with(message), "{name}: {}", response.message());
+        assert_eq!(response.json()["details"]["causes"][0]["reason"].as_str(), cause, "{name}");
+    }
+}

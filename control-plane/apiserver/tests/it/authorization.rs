@@ -1,0 +1,147 @@
+//! Access reviews and the decisions of the Node authorizer.
+
+use serde_json::{Value, json};
+
+use crate::harness::{Client, Cluster, wait_for};
+
+const REVIEWS: &str = "/apis/authorization.k8s.io/v1";
+
+/// Whether node `n1` is authorized for `resource[.group][/subresource]` and `[namespace/]name`. A review skips
+/// admission, whose overlapping checks would hide a fault in the authorizer.
+async fn node_may(admin: &mut Client, verb: &str, resource: &str, key: &str) -> bool {
+    let (resource, subresource) = resource.split_once('/').unwrap_or((resource, ""));
+    let (resource, group) = resource.split_once('.').unwrap_or((resource, ""));
+    let (namespace, name) = key.split_once('/').unwrap_or(("", key));
+    let attributes = json!({"verb": verb, "group": group, "version": "v1", "resource": resource,
+        "subresource": subresource, "namespace": namespace, "name": name});
+    let spec =
+        json!({"user": "system:node:n1", "groups": ["system:nodes"], "resourceAttributes": attributes});
+    let review = admin.create(&format!("{REVIEWS}/subjectaccessreviews"), &json!({"spec": spec})).await;
+    review["status"]["allowed"] == true
+}
+
+#[tokio::test]
+async fn a_node_is_authorized_for_exactly_the_verbs_that_it_needs() {
+    let cluster = Cluster::start().await;
+    let mut admin = cluster.admin().await;
+    for (resource, key, expected) in [
+        ("nodes", "n1", "get list watch create update patch"),
+        ("nodes", "n2", "get list watch"),
+        ("nodes/status", "n1", "update patch"),
+        ("nodes/status", "n2", ""),
+        ("nodes/proxy", "n1", ""),
+        ("pods", "default/absent", "get create delete"),
+        ("pods/exec", "default/absent", ""),
+        ("leases.coordination.k8s.io", "kube-node-lease/n1", "get create update patch delete"),
+        ("leases.coordination.k8s.io", "kube-node-lease/n2", ""),
+        ("leases.coordination.k8s.io", "kube-node-lease/", "create"),
+        ("leases.coordination.k8s.io", "default/n1", ""),
+        ("csinodes.storage.k8s.io", "n1", "get create update patch delete"),
+        ("csinodes.storage.k8s.io/status", "n1", ""),
+        ("resourceslices.resource.k8s.io", "", "create"),
+        ("resourceslices.resource.k8s.io/status", "", ""),
+        ("services", "default/s", "get list watch"),
+        ("services/proxy", "default/s", ""),
+        ("services.example.com", "default/s", ""),
+        ("events", "default/e", "create update patch"),
+        ("replicationcontrollers", "default/r", ""),
+        ("certificatesigningrequests.certificates.k8s.io/approval", "r", ""),
+    ] {
+        let mut allowed = Vec::new();
+        for verb in ["get", "list", "watch", "create", "update", "patch", "delete", "deletecollection"] {
+            if node_may(&mut admin, verb, resource, key).await {
+                allowed.push(verb);
+            }
+        }
+        assert_eq!(allowed.join(" "), expected, "{resource} {key}");
+    }
+}
+
+#[tokio::test]
+async fn a_node_reads_a_certificate_only_if_its_listener_terminates_tls() {
+    const GROUP: &str = "gateway.networking.k8s.io";
+    let cluster = Cluster::start().await;
+    let mut admin = cluster.admin().await;
+    let table = [
+        ("https", "HTTPS", None, true),
+        ("tls", "TLS", Some("Terminate"), true),
+        ("passthrough", "TLS", Some("Passthrough"), false),
+        ("http", "HTTP", None, false),
+    ];
+    let listeners = table.map(|(secret, protocol, mode, _)| {
+        json!({"protocol": protocol, "tls": {"mode": mode, "certificateRefs": [{"name": secret}]}})
+    });
+    let class = json!({"controllerName": api::GATEWAY_CONTROLLER});
+    let gateway = json!({"gatewayClassName": "g", "listeners": listeners});
+    for (kind, plural, scope, prefix, spec) in [
+        ("GatewayClass", "gatewayclasses", "Cluster", "", class),
+        ("Gateway", "gateways", "Namespaced", "namespaces/default/", gateway),
+    ] {
+        let schema =
+            json!({"openAPIV3Schema": {"type": "object", "x-kubernetes-preserve-unknown-fields": true}});
+        let definition = json!({"apiVersion": "apiextensions.k8s.io/v1", "kind": "CustomResourceDefinition",
+            "metadata": {"name": format!("{plural}.{GROUP}"), "annotations": {"api-approved.kubernetes.io": "unapproved"}},
+            "spec": {"group": GROUP, "scope": scope, "names": {"plural": plural, "kind": kind},
+                "versions": [{"name": "v1", "served": true, "storage": true, "schema": schema}]}});
+        admin.create("/apis/apiextensions.k8s.io/v1/customresourcedefinitions", &definition).await;
+        let path = format!("/apis/{GROUP}/v1/{prefix}{plural}");
+        wait_for(plural, async || admin.get(&path).await.code == 200).await;
+        let object = json!({"apiVersion": format!("{GROUP}/v1"), "kind": kind, "metadata": {"name": "g"}, "spec": spec});
+        admin.create(&path, &object).await;
+    }
+    wait_for("the watch cache", async || node_may(&mut admin, "get", "secrets", "default/https").await).await;
+    for (secret, _, _, expected) in table {
+        assert_eq!(
+            node_may(&mut admin, "get", "secrets", &format!("default/{secret}")).await,
+            expected,
+            "{secret}"
+        );
+    }
+}
+
+#[tokio::test]
+async fn an_invalid_access_review_is_rejected_with_its_kind_and_field() {
+    let cluster = Cluster::start().await;
+    let mut admin = cluster.admin().await;
+    let pods = json!({"verb": "get", "resource": "pods", "namespace": "other"});
+    let both = json!({"resourceAttributes": pods, "nonResourceAttributes": {"verb": "get", "path": "/"}});
+    let elsewhere = json!({"user": "ann", "resourceAttributes": pods});
+    for (prefix, kind, spec, field) in [
+        ("", "SubjectAccessReview", json!({"resourceAttributes": pods}), "spec.user"),
+        ("", "SubjectAccessReview", json!({"groups": ["dev"]}), "spec.resourceAttributes"),
+        ("", "SelfSubjectAccessReview", both, "spec.resourceAttributes"),
+        ("namespaces/default/", "LocalSubjectAccessReview", elsewhere, "spec.resourceAttributes.namespace"),
+    ] {
+        let path = format!("{REVIEWS}/{prefix}{}s", kind.to_lowercase());
+        let status = admin.post(&path, &json!({"spec": spec})).await.json();
+        assert_eq!(status["code"], 422, "{status}");
+        assert_eq!(status["details"]["kind"], kind);
+        assert_eq!(status["details"]["causes"][0]["field"], field);
+    }
+}
+
+async fn has_rule(client: &mut Client, list: &str, rule: &Value) -> bool {
+    let review = json!({"spec": {"namespace": "default"}});
+    let review = client.create(&format!("{REVIEWS}/selfsubjectrulesreviews"), &review).await;
+    review["status"][list].as_array().unwrap().contains(rule)
+}
+
+#[tokio::test]
+async fn a_rules_review_lists_bound_rules_and_wildcards_for_administrators() {
+    let cluster = Cluster::start().await;
+    let (mut admin, mut ann) = (cluster.admin().await, cluster.as_user("ann", &[]).await);
+    // Administrators bypass RBAC, so their rules must not depend on this binding.
+    let unbound = r#"{"subjects": null}"#;
+    let binding = "/apis/rbac.authorization.k8s.io/v1/clusterrolebindings/cluster-admin";
+    assert_eq!(admin.merge(binding, unbound).await.code, 200);
+    let rule = json!({"verbs": ["get"], "apiGroups": [""], "resources": ["pods"]});
+    admin.grant("ann", &json!([rule])).await;
+    wait_for("the bound rule", async || has_rule(&mut ann, "resourceRules", &rule).await).await;
+    for (list, rule) in [
+        ("resourceRules", json!({"verbs": ["*"], "apiGroups": ["*"], "resources": ["*"]})),
+        ("nonResourceRules", json!({"verbs": ["*"], "nonResourceURLs": ["*"]})),
+    ] {
+        assert!(has_rule(&mut admin, list, &rule).await, "{list}");
+        assert!(!has_rule(&mut ann, list, &rule).await, "{list}");
+    }
+}
