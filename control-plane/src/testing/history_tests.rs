@@ -1,7 +1,11 @@
 //! Undelete and rollback against the real API server and controllers.
 
-use std::sync::Arc;
+use std::sync::{
+    Arc,
+    atomic::{AtomicUsize, Ordering},
+};
 
+use api::{Reason, Status};
 use apiserver::{Pem, pki};
 use history::wire::{History, Report};
 use http::Method;
@@ -11,10 +15,11 @@ use store_client::memory::MemoryKv;
 use tokio_util::sync::CancellationToken;
 
 use super::{Cluster, wait_for};
-use crate::ControlPlane;
+use crate::{AdmissionPlugin, ControlPlane, admission::Request};
 
 const CORE: &str = "/api/v1/namespaces/default";
 const APPS: &str = "/apis/apps/v1/namespaces/default";
+const CRDS: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
 
 struct Fixture {
     client: kube::Client,
@@ -27,6 +32,15 @@ impl Fixture {
         let server = ControlPlane::builder().configure(|options| options.history_retention = rules);
         let cluster = Cluster::builder().control_plane(server).nodes(1).start().await.unwrap();
         Self { client: cluster.client().unwrap(), cluster }
+    }
+
+    /// Starts only the API server. The counter sets how many of the next writes to `flaky` fail.
+    async fn failing_with(reason: Reason) -> (Self, Arc<AtomicUsize>) {
+        let failures = Arc::new(AtomicUsize::new(0));
+        let plugin = Flaky { status: Status::failure(reason, "injected"), failures: failures.clone() };
+        let server = ControlPlane::builder().without_scheduler().without_controllers().admission(plugin);
+        let cluster = Cluster::builder().control_plane(server).start().await.unwrap();
+        (Self { client: cluster.client().unwrap(), cluster }, failures)
     }
 
     async fn send(&self, method: &str, path: &str, body: Value) -> kube::Result<Value> {
@@ -64,6 +78,40 @@ impl Fixture {
         assert_eq!(planned["steps"], done["steps"]);
         serde_json::from_value(done).unwrap()
     }
+}
+
+/// Rejects a number of writes to objects named `flaky`.
+struct Flaky {
+    status: Status,
+    failures: Arc<AtomicUsize>,
+}
+
+#[async_trait::async_trait]
+impl AdmissionPlugin for Flaky {
+    fn name(&self) -> &str {
+        "Flaky"
+    }
+
+    fn handles(&self, request: &Request<'_>) -> bool {
+        request.name() == "flaky" && self.failures.load(Ordering::SeqCst) > 0
+    }
+
+    async fn validate(&self, _: &Request<'_>, _: &Value) -> Result<(), Status> {
+        self.failures.fetch_sub(1, Ordering::SeqCst);
+        Err(self.status.clone())
+    }
+}
+
+fn labeled(kind: &str, version: &str) -> Value {
+    json!({"apiVersion": "v1", "kind": kind, "metadata": {"labels": {"v": version}}})
+}
+
+/// Returns a cluster-scoped CRD of kind `Boat`.
+fn definition(plural: &str) -> Value {
+    let schema = json!({"openAPIV3Schema": {"type": "object"}});
+    let spec = json!({"group": "example.com", "scope": "Cluster", "names": {"plural": plural, "kind": "Boat"},
+        "versions": [{"name": "v1", "served": true, "storage": true, "schema": schema}]});
+    json!({"metadata": {"name": format!("{plural}.example.com")}, "spec": spec})
 }
 
 fn workload(kind: &str, image: &str, mut spec: Value) -> Value {
@@ -180,11 +228,7 @@ async fn a_false_owner_reference_hides_nothing_and_operators_keep_their_objects(
     let access = fixture.cluster.servers()[0].api().access();
     let account = Caller::new("system:serviceaccount:default:ci", &[]);
     let create = async |path: &str, object: Value| fixture.send("POST", path, object).await.unwrap();
-    let schema = json!({"openAPIV3Schema": {"type": "object"}});
-    let spec = json!({"group": "example.com", "scope": "Cluster", "names": {"plural": "boats", "kind": "Boat"},
-        "versions": [{"name": "v1", "served": true, "storage": true, "schema": schema}]});
-    let definition = json!({"metadata": {"name": "boats.example.com"}, "spec": spec});
-    create("/apis/apiextensions.k8s.io/v1/customresourcedefinitions", definition).await;
+    create(CRDS, definition("boats")).await;
     let binding = json!({"metadata": {"name": "ci"}, "subjects": [{"kind": "User", "name": account.user}],
         "roleRef": {"kind": "ClusterRole", "name": "cluster-admin"}});
     create("/apis/rbac.authorization.k8s.io/v1/namespaces/default/rolebindings", binding).await;
@@ -216,4 +260,64 @@ async fn a_false_owner_reference_hides_nothing_and_operators_keep_their_objects(
     let steps: Vec<_> =
         report.steps.iter().map(|step| format!("{:?} {}", step.action, step.object.name)).collect();
     assert_eq!(steps, ["Skip operated", "Delete forged", "Delete hidden"]);
+}
+
+#[tokio::test]
+async fn a_rollback_retries_only_conflicts_and_not_forever() {
+    let path = format!("{CORE}/configmaps/flaky");
+    let rollback = "/kontiki/v1/rollback?resource=cm&name=flaky&namespace=default&prune=true";
+    for (reason, attempts) in [(Reason::Conflict, 8), (Reason::Forbidden, 1)] {
+        let (fixture, failures) = Fixture::failing_with(reason).await;
+        // Rolling back a creation deletes the object, and rolling back a change updates it.
+        for (versions, expected) in [(&["1"][..], Value::Null), (&["1", "2"], json!("1"))] {
+            for version in versions {
+                fixture.apply(&path, labeled("ConfigMap", version)).await;
+            }
+            failures.store(attempts, Ordering::SeqCst);
+            let error = fixture.send("POST", rollback, Value::Null).await.unwrap_err();
+            assert!(error.to_string().contains("injected"), "{error}");
+            failures.store(attempts - 1, Ordering::SeqCst);
+            assert_eq!(fixture.call("POST", rollback).await["complete"], true);
+            fixture.wait(&path, "/metadata/labels/v", expected).await;
+        }
+    }
+}
+
+#[tokio::test]
+async fn contents_are_rolled_back_even_if_their_namespace_cannot_be_updated() {
+    let (fixture, failures) = Fixture::failing_with(Reason::Forbidden).await;
+    let (namespace, map) = ("/api/v1/namespaces/flaky", "/api/v1/namespaces/flaky/configmaps/a");
+    let label = async |version| {
+        fixture.apply(namespace, labeled("Namespace", version)).await;
+        fixture.apply(map, labeled("ConfigMap", version)).await
+    };
+    let old = label("1").await;
+    label("2").await;
+    failures.store(1, Ordering::SeqCst);
+    let rollback = format!("/kontiki/v1/rollback?namespace=flaky&to={}", api::meta::resource_version(&old));
+    assert_eq!(fixture.call("POST", &rollback).await["complete"], false);
+    for (path, version) in [(namespace, "2"), (map, "1")] {
+        assert_eq!(fixture.call("GET", path).await["metadata"]["labels"]["v"], version, "{path}");
+    }
+}
+
+#[tokio::test]
+async fn an_undelete_waits_until_the_restored_crd_is_served() {
+    let fixture = Fixture::start(&[]).await;
+    let (boats, boat) = (format!("{CRDS}/boats.example.com"), "/apis/example.com/v1/boats/a");
+    fixture.send("POST", CRDS, definition("boats")).await.unwrap();
+    fixture.apply(boat, json!({"apiVersion": "example.com/v1", "kind": "Boat"})).await;
+    fixture.call("DELETE", &boats).await;
+    fixture.wait(&boats, "/metadata", Value::Null).await;
+
+    // The restored CRD is not established while another one has its kind.
+    fixture.send("POST", CRDS, definition("ships")).await.unwrap();
+    let release_kind = async {
+        fixture.wait(&boats, "/status/conditions/0/status", json!("False")).await;
+        fixture.call("DELETE", &format!("{CRDS}/ships.example.com")).await;
+    };
+    let undelete = fixture.call("POST", "/kontiki/v1/undelete?resource=crd&name=boats.example.com");
+    let (report, ()) = tokio::join!(undelete, release_kind);
+    assert_eq!(report["complete"], true, "{report}");
+    fixture.call("GET", boat).await;
 }

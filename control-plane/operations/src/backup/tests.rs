@@ -271,3 +271,28 @@ async fn a_restore_probes_the_servers_of_later_backups_too() {
         archive.check_old_servers(true).await.unwrap();
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_restore_ignores_servers_that_left_before_its_backup() {
+    let scratch = tempfile::tempdir().unwrap();
+    let dir = scratch.path();
+    crate::lineage::create(dir).unwrap();
+    let server = start(dir, "old").await.unwrap();
+    let (raft, id) = (server.store().unwrap().raft().clone(), store::raft::MemberId(7));
+    let (mut member, _) = raft.status().members.into_values().next().unwrap();
+    (member.name, member.peer_url) = ("left".to_owned(), "https://127.0.0.1:1".to_owned());
+    raft.add_learner(id, member.clone()).await.unwrap();
+    let before = now(dir).await.unwrap();
+    raft.remove(id).await.unwrap();
+    // Backups are compared by revision, which a membership change does not advance.
+    server.store().unwrap().put("key".to_owned(), vec![0_u8]).await.unwrap();
+    let after = now(dir).await.unwrap();
+    server.stop().await.unwrap();
+
+    let key = Key::of_cluster(&dir.join("pki")).unwrap();
+    for (backup, is_probed) in [(before, true), (after, false)] {
+        let (location, name) = Location::of_archive(&backup.location, &Options::default()).unwrap();
+        let archive = Archive::open(&location, &name.unwrap(), &key).unwrap();
+        assert_eq!(archive.old_servers.contains(&member.peer_url), is_probed);
+    }
+}
