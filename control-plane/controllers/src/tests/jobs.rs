@@ -1,7 +1,10 @@
-//! Tests of the Job controller.
+//! Tests of the Job and CronJob controllers.
 
 use client::typed::{Deletion, Propagation};
-use k8s_openapi::api::{batch::v1::Job, core::v1::Pod};
+use k8s_openapi::api::{
+    batch::v1::{CronJob, Job},
+    core::v1::Pod,
+};
 use serde_json::json;
 
 use super::{Cluster, cached};
@@ -100,4 +103,39 @@ async fn a_pod_is_released_if_its_job_was_deleted_before_startup() {
     cluster.create::<Pod>(json!({"metadata": metadata, "spec": {"containers": [{"name": "c"}]}})).await;
     let is_free = |pod: &Pod| pod.metadata.finalizers.iter().flatten().next().is_none();
     cluster.wait("the release", async |c| c.pods().await.iter().all(is_free).then_some(())).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_cron_job_replaces_only_its_own_job_and_pods() {
+    // No kubelet: it binds pods to a missing node, so pod garbage collection would delete leaked ones.
+    let cluster = Cluster::start().await;
+    let spec = |name: &str| {
+        json!({"parallelism": 1, "selector": {"matchLabels": {"app": name}}, "template": {
+            "metadata": {"labels": {"app": name}}, "spec": {"containers": [], "restartPolicy": "Never"}}})
+    };
+    let cron = json!({"metadata": {"name": "yearly", "namespace": "ns"}, "spec": {"schedule": "0 0 1 1 *",
+        "suspend": true, "concurrencyPolicy": "Replace", "jobTemplate": {"spec": spec("new")}}});
+    let owner = client::refs::controller_reference(&cluster.create::<CronJob>(cron).await);
+    for (name, owners) in [("old", vec![owner]), ("other", Vec::new())] {
+        let metadata = json!({"name": name, "namespace": "ns", "ownerReferences": owners});
+        cluster.create::<Job>(json!({"metadata": metadata, "spec": spec(name)})).await;
+    }
+    let runs = async |c: &Cluster, expected: [&str; 2]| {
+        let pods = c.pods().await;
+        let mut apps: Vec<_> =
+            pods.into_iter().filter_map(|pod| pod.metadata.labels?.remove("app")).collect();
+        apps.sort();
+        (apps == expected).then_some(())
+    };
+    cluster.wait("a pod of each job", async |c| runs(c, ["old", "other"]).await).await;
+
+    // Schedules follow the wall clock, which the test cannot advance, so make a run overdue.
+    cluster
+        .merge_status::<CronJob>("ns", "yearly", json!({"lastScheduleTime": "2020-01-01T00:00:00Z"}))
+        .await;
+    cluster.client.merge::<CronJob>("ns", "yearly", &json!({"spec": {"suspend": false}})).await.unwrap();
+    cluster.wait("the replacement", async |c| runs(c, ["new", "other"]).await).await;
+    cluster.gone::<Job>("ns", "old").await;
+    let event = cluster.wait("the event", async |c| c.messages("SuccessfulDelete").await.pop()).await;
+    assert_eq!(event, "Deleted job old");
 }

@@ -338,3 +338,26 @@ fn purging_removes_every_pod_and_the_network() {
         assert!(!String::from_utf8_lossy(&links).contains(": kv"), "the veth is gone");
     });
 }
+
+#[test]
+fn removing_an_image_frees_its_layers_unless_a_container_uses_them() {
+    for is_used in [false, true] {
+        on_a_node("rmi", async |node| {
+            let pod = node.run_pod(&node.pod("rmi")).await;
+            if is_used {
+                node.create(&pod, shell("main", "true")).await;
+            }
+            let image = Some(ImageSpec { image: IMAGE.into(), ..ImageSpec::default() });
+            // The CRI requires removal to be idempotent.
+            for _ in 0..2 {
+                node.images.remove_image(RemoveImageRequest { image: image.clone() }).await.unwrap();
+            }
+            let listed = node.images.list_images(ListImagesRequest::default()).await.unwrap().into_inner();
+            assert!(listed.images.is_empty(), "{listed:?}");
+            let usage = node.images.image_fs_info(ImageFsInfoRequest {}).await.unwrap().into_inner();
+            let root = &usage.image_filesystems[0].fs_id.as_ref().unwrap().mountpoint;
+            assert_eq!(std::fs::read_dir(format!("{root}/layers")).unwrap().next().is_some(), is_used);
+            node.remove_pod(&pod).await;
+        });
+    }
+}

@@ -138,3 +138,34 @@ fn retention_thins_old_backups_and_keeps_pinned_ones() {
         assert_eq!(backups.contains(&at(8 * DAY)), time <= 401 * DAY + 900, "{time}");
     }
 }
+
+#[tokio::test]
+async fn pruning_deletes_only_the_data_of_forgotten_snapshots() {
+    let dir = tempfile::tempdir().unwrap();
+    std::fs::write(dir.path().join("backup.key"), Key::generate().to_string()).unwrap();
+    let options = Options { location: dir.path().display().to_string(), ..Options::default() };
+    let storage = Storage::new(options, dir.path().to_owned());
+    let restic = async |arguments: &[&str]| {
+        let output = storage.restic("v").await.unwrap().args(arguments).current_dir(&dir).output().await;
+        let output = output.expect("`make test` installs restic");
+        assert!(output.status.success(), "{output:?}");
+    };
+    let packs = async || -> BTreeSet<String> {
+        storage.list("v/data").await.unwrap().into_iter().map(|entry| entry.name).collect()
+    };
+    let back_up = async |name: &str| {
+        std::fs::write(dir.path().join(name), name).unwrap();
+        restic(&["backup", name]).await;
+        (storage.snapshots("v").await.unwrap(), packs().await)
+    };
+    restic(&["init"]).await;
+    let (expired, expired_packs) = back_up("old").await;
+    let (_, all_packs) = back_up("new").await;
+    assert!(!expired_packs.is_empty() && expired_packs != all_packs);
+
+    storage.forget("v", &expired[0]).await.unwrap();
+    storage.prune("v").await.unwrap();
+    assert_eq!(packs().await, &all_packs - &expired_packs);
+    let failed = storage.prune("missing").await;
+    assert!(matches!(&failed, Err(Error::Prune(why)) if why.contains("volumes/missing")), "{failed:?}");
+}
