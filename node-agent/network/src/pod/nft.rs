@@ -192,6 +192,8 @@ fn port_rule(mapping: &PortMapping, address: IpAddr) -> Option<String> {
         Some(host) if !host.is_unspecified() => format!("{name} daddr {host}"),
         // The kernel does not route packets from `::1` off the node.
         _ if address.is_ipv6() => "ip6 daddr != ::1".to_owned(),
+        // The machine's resolver often listens on loopback. Image pulls and cluster DNS depend on it.
+        _ if mapping.host_port == 53 => "ip daddr != 127.0.0.0/8".to_owned(),
         _ => "meta nfproto ipv4".to_owned(),
     };
     let target = if address.is_ipv4() { format!("{address}") } else { format!("[{address}]") };

@@ -75,5 +75,11 @@ fn a_host_port_captures_neither_cluster_dns_nor_services_nor_other_pods() {
             inside(from, || TcpStream::connect_timeout(&dns, DEADLINE)).unwrap();
             round_trip(&socket_in(from, family, 0), dns, &dns_server, 10);
         }
+        // The addresses of dnsmasq and systemd-resolved.
+        for resolver in ["127.0.0.1:53", "127.0.0.53:53"] {
+            let server = inside(&one.namespace, || UdpSocket::bind(resolver)).unwrap();
+            server.set_read_timeout(Some(READ_TIMEOUT)).unwrap();
+            round_trip(&socket_in(&one.namespace, Family::V4, 0), resolver.parse().unwrap(), &server, 10);
+        }
     }
 }
