@@ -1,6 +1,7 @@
 //! All checks of the tree, in one test binary.
 
 mod admission;
+mod assertions;
 mod book;
 mod direction;
 mod errors;
