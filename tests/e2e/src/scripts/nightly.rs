@@ -2,11 +2,13 @@
 
 use std::{env, process::Command};
 
-use anyhow::Context;
+use anyhow::{Context, ensure};
 use harness::{
     Cluster,
-    Need::{Kubectl, Peer, Program, Root},
-    build_hello, isolate, kontiki, missing, peer, program,
+    Need::{Kubectl, Peer, Program, Root, WireGuard},
+    build_hello, isolate, kontiki, missing, peer,
+    process::output,
+    program, wait_for,
 };
 
 use super::run;
@@ -40,6 +42,44 @@ fn logs_are_forwarded_to_an_otlp_collector_and_to_opensearch() -> anyhow::Result
         .env("ROTEL", program("rotel-agent").context("rotel is not installed")?)
         .env("OPENSEARCH", format!("{prefix}/bin/opensearch"))
         .env("JAVA_HOME", format!("{prefix}/lib/jvm")))
+}
+
+/// Follows the example in docs/multicluster.md.
+#[test]
+fn the_example_cluster_set_fails_over_and_back() -> anyhow::Result<()> {
+    if missing(&[Root, Kubectl, WireGuard]) {
+        return Ok(());
+    }
+    isolate()?;
+    let temporary = tempfile::tempdir()?;
+    let (examples, dir) = (source("../../examples"), temporary.path().join("set"));
+    let script = |line: &str| {
+        run(Command::new(examples.join("clusterset.sh")).args(line.split(' ')).env("CLUSTERSET_DIR", &dir))
+    };
+    let kubectl = |line: &str| {
+        let mut command = Command::new(program("kubectl").context("kubectl is not installed")?);
+        output(command.args(line.split(' ')).env("KUBECONFIG", dir.join("kubeconfig")).current_dir(&examples))
+    };
+    let replicas_in_b = |expected: &str| {
+        wait_for(&format!("cluster b runs {expected} replicas"), || {
+            let ready =
+                kubectl("--context b -n shop get deployment web -o jsonpath={.status.readyReplicas}")?;
+            ensure!(ready == expected, "{ready} are ready");
+            Ok(())
+        })
+    };
+    let outcome = script("up").and_then(|()| {
+        kubectl("--context a apply -f clusterset.yaml")?;
+        replicas_in_b("2")?;
+        wait_for("the exported Service responds", || {
+            kubectl("--context b -n shop exec deployment/web -- wget -qO- web.shop.svc.clusterset.local")
+        })?;
+        script("cut c")?;
+        replicas_in_b("3")?;
+        script("heal c")?;
+        replicas_in_b("2")
+    });
+    outcome.and(script("down"))
 }
 
 mod lifecycle {
