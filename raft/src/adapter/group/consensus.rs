@@ -11,9 +11,9 @@ use openraft::errors::{ChangeMembershipError, ClientWriteError, Fatal, ForwardTo
 use openraft::metrics::RaftServerMetrics;
 use openraft::{Instant as _, Raft, RaftMetrics};
 
-use crate::adapter::Types;
 use crate::adapter::logging::LogFilter;
 use crate::adapter::machine::Machine;
+use crate::adapter::{Types, convert};
 use crate::error::Error;
 use crate::failure::StorageFailure;
 use crate::member::{Member, MemberId};
@@ -29,6 +29,7 @@ pub(crate) struct Consensus {
     pub(super) metrics: WatchReceiverOf<Types, RaftMetrics<Types>>,
     /// The part of the metrics that is independent of the log: vote, leader, membership.
     pub(super) server_metrics: WatchReceiverOf<Types, RaftServerMetrics<Types>>,
+    pub(super) machine: Machine,
     pub(super) failure: StorageFailure,
     /// How long a member may be unresponsive before it is considered unreachable. Equals the maximum election
     /// timeout.
@@ -36,10 +37,15 @@ pub(crate) struct Consensus {
 }
 
 impl Consensus {
-    /// Returns all members, each with a flag that is true for voters.
+    /// Returns all members, each with a flag that is true for voters. Includes every applied change.
     pub(crate) fn members(&self) -> BTreeMap<MemberId, (Member, bool)> {
         let metrics = self.server_metrics.borrow_watched();
-        let membership = metrics.membership_config.membership();
+        let published = &metrics.membership_config;
+        // openraft publishes its metrics between batches of messages. Within one batch, a change can be
+        // appended and applied, which lets a linearizable read return.
+        let applied = self.machine.membership_after(convert::log_id_option_record(published.log_id()));
+        let applied = applied.and_then(|record| convert::membership(record).ok());
+        let membership = applied.as_ref().unwrap_or(published.membership());
         let voters: BTreeSet<u64> = membership.voter_ids().collect();
         let members = membership.nodes();
         members.map(|(id, member)| (MemberId(*id), (member.clone(), voters.contains(id)))).collect()

@@ -95,6 +95,7 @@ impl Group {
             server_metrics: raft.server_metrics(),
             raft,
             log_filter,
+            machine: machine.clone(),
             failure,
             silence_max: Duration::from_millis(options.election_timeout_max_ms),
         };
@@ -110,7 +111,6 @@ impl Group {
             reads: Reads {
                 consensus: consensus.clone(),
                 leadership: leadership.clone(),
-                machine: machine.clone(),
                 log_full,
                 round_trip_max: Duration::from_millis(options.heartbeat_interval_ms)
                     * limits::ROUND_TRIP_INTERVALS,

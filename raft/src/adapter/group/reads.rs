@@ -13,7 +13,6 @@ use tokio::time::Instant;
 
 use super::consensus::{Consensus, not_leader};
 use super::leadership::Leadership;
-use crate::adapter::machine::Machine;
 #[cfg(feature = "known-bugs")]
 use crate::bugs::Bug;
 use crate::error::Error;
@@ -22,7 +21,6 @@ use crate::request::{Outcome, Refusal};
 pub(crate) struct Reads {
     pub(super) consensus: Consensus,
     pub(super) leadership: Leadership,
-    pub(super) machine: Machine,
     /// Whether the log's disk is full.
     pub(super) log_full: watch::Receiver<bool>,
     /// The maximum expected time for a quorum to acknowledge a heartbeat, derived from the heartbeat
@@ -75,7 +73,10 @@ impl Reads {
     /// Returns the last applied index if this member is the leader and sole voter. Such a member forms a
     /// quorum by itself and has applied every acknowledged write.
     pub(crate) fn index_as_only_voter(&self) -> Option<u64> {
-        self.leadership.leads_as_only_voter().then(|| self.machine.applied_next().checked_sub(1)).flatten()
+        self.leadership
+            .leads_as_only_voter()
+            .then(|| self.consensus.machine.applied_next().checked_sub(1))
+            .flatten()
     }
 
     /// Whether this member is the leader and there are no other members, not even learners.
@@ -86,10 +87,10 @@ impl Reads {
 
     /// Waits until the local state machine has applied `index`.
     pub(crate) async fn wait_applied(&self, index: u64, until: Instant) -> Result<(), Error> {
-        if self.machine.applied_next() > index {
+        if self.consensus.machine.applied_next() > index {
             return Ok(());
         }
-        let mut applied = self.machine.applied();
+        let mut applied = self.consensus.machine.applied();
         let reached = applied.wait_for(|next| *next > index);
         match tokio::time::timeout_at(until, reached).await.map(|reached| reached.map(drop)) {
             Ok(Ok(())) => Ok(()),
@@ -116,7 +117,7 @@ impl Reads {
         let promised = metrics.last_quorum_acked.is_some_and(|at| at.into_inner().elapsed() < self.lease);
         let own_term =
             metrics.last_applied.is_some_and(|id| id.committed_leader_id().term == metrics.current_term);
-        let index = || self.machine.applied_next().checked_sub(1);
+        let index = || self.consensus.machine.applied_next().checked_sub(1);
         (crate::bugs::is_on(Bug::M7) && promised && own_term).then(index).flatten()
     }
 }

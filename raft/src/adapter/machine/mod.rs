@@ -26,7 +26,7 @@ use crate::environment::{Observer, Work};
 use crate::error::Error;
 use crate::failure::StorageFailure;
 use crate::log::entry::Entry;
-use crate::record::Position;
+use crate::record::{LogId, Membership, Position};
 use crate::snapshot::{Images, TemporaryImage};
 use crate::state_machine::{StateMachine, StateMachineError};
 
@@ -131,6 +131,12 @@ impl Machine {
     /// Returns the last applied log ID and the membership at that point.
     pub(crate) fn position(&self) -> Position {
         self.shared.state.lock().position.clone()
+    }
+
+    /// Returns the applied membership if it is newer than the entry `known`.
+    pub(crate) fn membership_after(&self, known: Option<LogId>) -> Option<Membership> {
+        let position = &self.shared.state.lock().position;
+        (position.membership_id > known).then(|| position.membership.clone())
     }
 
     /// Waits until enough bytes have been applied to require a flush. Cancel-safe.
