@@ -50,7 +50,7 @@
 //! .await?;
 //! let state = server.handle();
 //! state.put("greeting", "hello").await?;
-//! Returns when the member stops, on request or after a disk failure. The process should then exit.
+//! // Returns when the member stops, on request or after a disk failure. The process should then exit.
 //! let stop = CancellationToken::new();
 //! server.run(stop).await?;
 //! # Ok(())

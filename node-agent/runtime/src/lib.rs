@@ -39,7 +39,7 @@
 //! ```no_run
 //! # async fn example() -> kontiki_runtime::Result<()> {
 //! use kontiki_runtime::{Options, Server};
-//! When started with these arguments, the binary must call `shim::main` before spawning any thread.
+//! // When started with these arguments, the binary must call `shim::main` before spawning any thread.
 //! let command = vec!["/usr/bin/kontiki".into(), "shim".into()];
 //! let options = Options::in_dir("/var/lib/kontiki".as_ref(), "node-1", command);
 //! let server = Server::start(options).await?;
