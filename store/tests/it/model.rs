@@ -232,6 +232,11 @@ async fn the_machine_agrees_with_the_model() {
     }
 }
 
+#[tokio::test]
+async fn both_agree_on_a_key_that_one_transaction_puts_and_deletes() {
+    compare_with_model(1_798_748_110).await;
+}
+
 /// Counts the versions that are invisible at and after the compacted revision.
 fn superfluous(engine: &MemoryEngine, compacted: i64) -> usize {
     let (first, last) = layout::table(layout::VERSIONS);

@@ -327,13 +327,12 @@ impl State {
 
     /// Assigns the changes a revision and notifies the watchers. Each mutating transaction gets exactly one
     /// revision (invariant S1).
-    fn commit(&mut self, changes: Vec<Change>, author: Option<&Author>) {
+    fn commit(&mut self, mut changes: Vec<Change>, author: Option<&Author>) {
         if changes.is_empty() {
             return;
         }
         self.revision += 1;
         let revision = Revision(self.revision);
-        self.watchers.retain(|watcher| watcher.publish(revision, &changes));
         self.log.extend(changes.iter().map(|change| Record {
             key: change.kv.key.clone(),
             revision,
@@ -341,6 +340,12 @@ impl State {
             existed: change.prev_kv.as_ref().is_some_and(|before| before.mod_revision < revision),
             author: author.cloned(),
         }));
+        // A transaction can change a key twice. As in etcd, both events have the previous revision's value.
+        for change in &mut changes {
+            let before = self.keys[&change.kv.key].iter().rfind(|kv| kv.mod_revision < revision);
+            change.prev_kv = before.filter(|kv| kv.version > 0).cloned();
+        }
+        self.watchers.retain(|watcher| watcher.publish(revision, &changes));
         self.history.insert(self.revision, changes);
     }
 }
