@@ -99,7 +99,7 @@ pub struct Agent {
     #[arg(long, value_name = "FILE")]
     logs_ca: Option<PathBuf>,
     /// Built-in components to disable: ingress, servicelb, local-storage, dns, pod-network, service-proxy,
-    /// network-policy, history, monitoring, console, retained-logs. Must match on all machines
+    /// network-policy, history, monitoring, console, retained-logs
     #[arg(long, value_name = "NAMES", value_delimiter = ',')]
     disable: Vec<Component>,
     /// Proxy for image pulls over plain HTTP

@@ -1,14 +1,18 @@
 //! `kontiki config`
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use clap::{Args, Command, Subcommand};
-use host::config::{self, Flags, Role};
+use host::{
+    config::{self, Flags, Role},
+    program,
+    service::{self, settings},
+};
 use operations::join::Token;
 
 use crate::{agent::Agent, server::Server};
 
-/// Check the configuration of an installed machine.
+/// Check the configuration of an installed machine, and show or change the cluster-wide settings.
 #[derive(Subcommand)]
 pub enum Config {
     /// Check the file and its drop-ins for unknown keys and invalid values
@@ -17,18 +21,47 @@ pub enum Config {
         #[arg(default_value = config::FILE)]
         file: PathBuf,
     },
+    /// Print the cluster-wide settings
+    Show,
+    /// Change cluster-wide settings on all machines
+    ///
+    /// Run this on a server. The servers restart one at a time, and revert the change if it fails on any of
+    /// them. Containers keep running.
+    Set {
+        /// Keys that `kontiki help install` lists as cluster-wide; an empty value removes a key
+        #[arg(required = true, value_name = "KEY=VALUE", value_parser = crate::agent::parse_pair)]
+        settings: Vec<(String, String)>,
+    },
 }
 
 impl Config {
     pub fn run(self) -> anyhow::Result<()> {
-        let Self::Check { file } = self;
-        anyhow::ensure!(file.exists(), "{} does not exist: `kontiki install` creates it", file.display());
-        let config = config::Config::load_file(&file)?;
-        check(&config)?;
-        let roles: Vec<&str> = config.roles().into_iter().map(Role::as_str).collect();
-        println!("{} is valid; this machine runs: {}", file.display(), roles.join(", "));
+        let installed = || anyhow::Ok(config::Config::installed()?.ok_or(service::Error::NotInstalled)?);
+        match self {
+            Self::Check { file } => check_file(&file)?,
+            Self::Show => {
+                for (key, value) in program::block_on(settings::read(&installed()?))?? {
+                    println!("{key}={value}");
+                }
+            }
+            Self::Set { settings } => {
+                let (own, change) = (installed()?, settings.into_iter().collect());
+                check(&settings::preview(&own, &change)?)?;
+                program::block_on(settings::set(&own, &change, &|step| println!("{step}")))??;
+                println!("all servers use the new settings");
+            }
+        }
         Ok(())
     }
+}
+
+fn check_file(file: &Path) -> anyhow::Result<()> {
+    anyhow::ensure!(file.exists(), "{} does not exist: `kontiki install` creates it", file.display());
+    let config = config::Config::load_file(file)?;
+    check(&config)?;
+    let roles: Vec<&str> = config.roles().into_iter().map(Role::as_str).collect();
+    println!("{} is valid; this machine runs: {}", file.display(), roles.join(", "));
+    Ok(())
 }
 
 /// Runs flag parsing and the startup validation of the server and agent on `config`.

@@ -6,7 +6,7 @@ use host::{
     config::{self, Config, Role},
     install::{self, Consent},
     program,
-    service::{BINARY, Lock},
+    service::{self, BINARY, Lock},
 };
 
 use crate::settings::Settings;
@@ -17,6 +17,8 @@ use crate::settings::Settings;
 ///
 /// Each flag becomes a key in /etc/kontiki/config.yaml. On an installed machine, only the specified keys are
 /// changed, and an empty value removes a key.
+///
+/// A joining machine inherits the cluster-wide settings. To change them later, use `kontiki config set`.
 #[derive(Args)]
 pub struct Install {
     /// Write the configuration and the systemd unit without starting the service
@@ -36,6 +38,7 @@ impl Install {
         let is_new_cluster = config.get("join").is_none() && !server_dir.join("store").exists();
         crate::config::check(&config)?;
         install::check(&config)?;
+        program::block_on(service::settings::preflight(&config))??;
         if install::is_running() && !install::is_installed_binary() {
             println!("the service continues to use {BINARY}; run `kontiki upgrade` to replace it");
         }
@@ -80,6 +83,7 @@ impl Install {
             eprintln!("cannot label the Node as a server: {error:#}\nRun `kontiki install` again to retry.");
         }
         report(&config)?;
+        warn_about_settings(&config, &settings)?;
         if is_new_cluster && config.has(Role::Server) {
             println!(
                 "\nBackups are encrypted with this key. Keep a copy outside the cluster: it is \
@@ -94,6 +98,20 @@ impl Install {
         }
         Ok(())
     }
+}
+
+/// Warns about flags that do not have the cluster-wide effect that the user may expect.
+fn warn_about_settings(config: &Config, given: &Config) -> anyhow::Result<()> {
+    let effective = service::settings::effective(config)?;
+    for (key, _) in given.iter().filter(|(key, _)| config.get(key).is_none()) {
+        if let Some(value) = effective.text(key) {
+            println!("\n{key} is inherited from the cluster: {value}. `kontiki config set` changes it.");
+        }
+    }
+    for difference in program::block_on(host::status::of_machine(config))?.settings {
+        eprintln!("\nwarning: {}\n  {}", difference.problem, difference.remedy);
+    }
+    Ok(())
 }
 
 /// Prints that the machine is ready, followed by the next steps.

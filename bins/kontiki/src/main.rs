@@ -165,7 +165,7 @@ fn run(command: Command) -> anyhow::Result<()> {
         Command::Volume(volume) => volume.run(),
         Command::Upgrade(upgrade) => upgrade.run(),
         Command::Release(release) => release.run(),
-        Command::Server(server) => server.run(),
+        Command::Server(server) => server.run(None),
         Command::Agent(agent) => agent.run(),
         Command::Simulate(simulate) => simulate.run(),
         Command::Token(token) => token.run(),

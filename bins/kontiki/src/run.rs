@@ -4,10 +4,10 @@ use clap::{Args, Parser as _};
 use host::{
     config::Role,
     install, program,
-    service::{self, Hook, Lock},
+    service::{self, Hook, Lock, settings},
 };
 
-use crate::{Cli, config};
+use crate::{Cli, Command, config};
 
 /// Run the server and agent configured in /etc/kontiki/config.yaml; this is the main process of
 /// kontiki.service.
@@ -22,7 +22,8 @@ impl Run {
         program::start_log();
         let renew: Hook = Box::new(|supervisor, _| install::renew_kubeconfig(supervisor.config().clone()));
         let upgrade: Hook = Box::new(|supervisor, _| host::upgrade::participate(supervisor));
-        let hooks = vec![renew, upgrade];
+        let follow: Hook = Box::new(|supervisor, _| settings::follow(supervisor));
+        let hooks = vec![renew, upgrade, follow];
         program::block_on(async move {
             let stop = program::shutdown_token()?;
             Ok(service::run(host::upgrade::binary_to_start, hooks, stop).await?)
@@ -40,9 +41,12 @@ pub fn supervised_role() -> Option<Role> {
 pub fn supervised(role: Role) -> anyhow::Result<()> {
     let lock = Lock::take(role.as_str())?;
     let run = || -> anyhow::Result<()> {
-        let flags = service::prepare_child(role, &config::flags())?;
+        let (flags, values) = service::prepare_child(role, &config::flags())?;
         let words = ["kontiki", role.as_str()].into_iter().chain(flags.iter().map(String::as_str));
-        crate::run(Cli::try_parse_from(words)?.command)
+        match Cli::try_parse_from(words)?.command {
+            Command::Server(server) => server.run(Some(values)),
+            agent => crate::run(agent),
+        }
     };
     run().inspect_err(|error| lock.release_with_error(&format!("{error:#}")))
 }

@@ -7,7 +7,7 @@ use std::{
 
 use anyhow::Context;
 use clap::Args;
-use host::{config::Role, disk_reserve, program};
+use host::{config::Role, disk_reserve, program, service::settings};
 use kontiki::{Cidrs, CloudProvider, Component, ControlPlane, Options, Peer};
 
 use crate::join::{Join, SERVER_DIR};
@@ -16,6 +16,9 @@ use crate::join::{Join, SERVER_DIR};
 ///
 /// Without --join and with an unused data directory, this creates a cluster. If --advertise is set, other
 /// servers can join it with a token from `kontiki token create --server`.
+///
+/// Unlike `kontiki install`, this inherits only the network settings. Give all servers the same values for
+/// the flags that `kontiki help install` lists as cluster-wide.
 #[derive(Args)]
 pub struct Server {
     /// JSON configuration file; flags override its settings
@@ -70,8 +73,7 @@ pub struct Server {
     /// Scheduler profiles and extenders, as a KubeSchedulerConfiguration
     #[arg(long, value_name = "FILE")]
     scheduler_config: Option<PathBuf>,
-    /// Controllers to run: `foo` enables one, `-foo` disables it, and `*` enables all others. Must match on
-    /// all servers [default: *]
+    /// Controllers to run: `foo` enables one, `-foo` disables it, and `*` enables all others. [default: *]
     #[arg(long, value_name = "NAMES", value_delimiter = ',', allow_hyphen_values = true)]
     controllers: Option<Vec<String>>,
     /// Run no scheduler, controllers or other plugins, so that an object that they cannot process can be
@@ -83,18 +85,17 @@ pub struct Server {
     #[arg(long, value_name = "DIR")]
     manifests_dir: Option<PathBuf>,
     /// Built-in components to disable: ingress, servicelb, local-storage, dns, pod-network, service-proxy,
-    /// network-policy, history, monitoring, console, retained-logs. Must match on all machines
+    /// network-policy, history, monitoring, console, retained-logs
     #[arg(long, value_name = "NAMES", value_delimiter = ',')]
     disable: Vec<Component>,
     /// Existing Prometheus for the console: a URL or NAMESPACE/SERVICE:PORT [default: the add-on from
     /// `kontiki addon`, if enabled]
     #[arg(long, value_name = "LOCATION")]
     prometheus: Option<String>,
-    /// How long the store retains every revision, subject to --history-size-mb. Must match on all servers
-    /// [default: 10m]
+    /// How long the store retains every revision, subject to --history-size-mb [default: 10m]
     #[arg(long, value_name = "DURATION")]
     history_window: Option<String>,
-    /// Retention of old values per resource, such as 7d,pods=1h,secrets=0. Must match on all servers
+    /// Retention of old values per resource, such as 7d,pods=1h,secrets=0
     /// [default: 3d, and 4h for pods, Leases, Events and endpoints]
     #[arg(long, value_name = "RULES", value_delimiter = ',')]
     history_retention: Vec<String>,
@@ -254,7 +255,8 @@ fn parse_peer(text: &str) -> anyhow::Result<Peer> {
 }
 
 impl Server {
-    pub fn run(self) -> anyhow::Result<()> {
+    /// Runs the server. `shared` holds the cluster-wide settings of an installed server.
+    pub fn run(self, shared: Option<settings::Values>) -> anyhow::Result<()> {
         program::start_log();
         program::raise_file_limit();
         let mut builder = self.join.apply(ControlPlane::builder());
@@ -288,6 +290,9 @@ impl Server {
                 return anyhow::Ok(());
             };
             let server = server.context("the server cannot start")?;
+            if let Some(values) = shared {
+                settings::serve(&server, values);
+            }
             Ok(disk_reserve::hold_during(&data_dir, Role::Server, server.run(stop)).await?)
         })?
     }

@@ -1,9 +1,9 @@
 //! Exposes every configuration key as a flag, for the commands that write the configuration file.
 
-use std::sync::LazyLock;
+use std::{collections::BTreeSet, sync::LazyLock};
 
 use clap::{Arg, ArgAction, ArgMatches, Args, Command, FromArgMatches};
-use host::config::{Config, Role, UPGRADE_KEY};
+use host::config::{Config, Role, Scope, UPGRADE_KEY};
 use serde_json::Value;
 
 /// Keys that determine a machine's role. They are listed first in the help.
@@ -44,9 +44,15 @@ fn keys() -> Vec<Key> {
         },
     ];
     let flags = crate::config::flags();
+    debug_assert_eq!(
+        BTreeSet::from_iter(flags.keys().into_keys()),
+        Scope::all().map(|(key, _)| key.to_owned()).collect(),
+        "classify every flag as cluster-wide or local in host::config::Scope"
+    );
     for (name, key) in flags.keys() {
         let heading = match key.roles.as_slice() {
             _ if FIRST.contains(&name.as_str()) => None,
+            _ if Scope::of(&name) != Scope::Local => Some("Cluster-wide"),
             [Role::Server] => Some("Server"),
             [Role::Agent] => Some("Node"),
             _ => Some("Server and node"),

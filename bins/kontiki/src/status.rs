@@ -138,6 +138,9 @@ fn summary(status: &status::Status) {
     if let Some((phase, message)) = &status.upgrade {
         println!("Upgrade:      {phase:?}{}{message}", if message.is_empty() { "" } else { ": " });
     }
+    for difference in &status.settings {
+        println!("Settings:     {}", difference.problem);
+    }
     for error in &status.errors {
         println!("Error:        {error}");
     }

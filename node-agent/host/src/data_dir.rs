@@ -18,7 +18,10 @@ use operations::{
     pki::Pki,
 };
 
-use crate::config::{Config, Role, SERVER_USER};
+use crate::{
+    config::{Config, Role, SERVER_USER},
+    service::settings,
+};
 
 /// The marker file that identifies a directory as an agent's data directory.
 const CLAIM: &str = ".kontiki-agent";
@@ -47,6 +50,7 @@ const AGENT_NAMES: &[&str] = &[
     "agent",
     "agent.lock",
     "cluster-id",
+    settings::FILE,
     "clusterset-wireguard.key",
     "dns",
     IMPORTED,
@@ -72,6 +76,7 @@ const SERVER_NAMES: &[&str] = &[
     "backup-state",
     "backups",
     "charts",
+    settings::FILE,
     "config.yaml",
     "disk-reserve",
     "endpoint.json",

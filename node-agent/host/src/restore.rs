@@ -57,7 +57,7 @@ const MACHINE_KEYS: [&str; 15] = [
     "config",
 ];
 /// Machine-specific options in a JSON configuration, which are not restored.
-const MACHINE_OPTIONS: [&str; 13] = [
+pub(crate) const MACHINE_OPTIONS: [&str; 13] = [
     "name",
     "dataDir",
     "pkiDir",
@@ -85,7 +85,7 @@ const CLUSTER_OPTIONS: [&str; 3] = ["domain", "apis", "clusterToken"];
 const OPTIONS_FILE: &str = "/etc/kontiki/server.json";
 /// Files that configure processes running as root, and that hold the key for verifying upgrades. They are
 /// never restored from a backup.
-const MACHINE_PATHS: [&str; 4] =
+pub(crate) const MACHINE_PATHS: [&str; 4] =
     [config::FILE, config::ADDITIONS, config::KUBECONFIG, "/etc/kontiki/registries.yaml"];
 /// Connection timeout for checking whether a server still holds the virtual IP.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -181,6 +181,10 @@ pub fn from_backup(
     }
     for (path, content) in &files {
         put_back(path, content, progress)?;
+    }
+    // The backup's configuration replaces any settings that this machine inherited earlier.
+    for role in Role::ALL {
+        operations::files::remove(&config.data_dir(role).join(crate::service::settings::FILE))?;
     }
     install::write(&settings)?;
     pending.finish()?;

@@ -31,7 +31,7 @@ use tokio::{net::TcpStream, time::timeout};
 use crate::{
     config::{Config, Role},
     local::{self, plan, process, state::Layout},
-    service::{self, ProbeError},
+    service::{self, ProbeError, settings},
 };
 
 /// Timeout for one request.
@@ -66,6 +66,8 @@ pub struct Status {
     pub volumes: Vec<volumes::Summary>,
     /// The phase and status message of the current or last upgrade. Only on a server.
     pub upgrade: Option<(Phase, String)>,
+    /// Deviations from the cluster-wide settings. Only on an installed machine.
+    pub settings: Vec<settings::Difference>,
     /// Errors that occurred while collecting the status.
     pub errors: Vec<String>,
 }
@@ -147,8 +149,14 @@ pub async fn of_machine(config: &Config) -> Status {
         Process { role, problem, pid: service::pid(role) }
     });
     let server_dir = config.has(Role::Server).then(|| config.data_dir(Role::Server));
-    let (roles, status) =
+    let (roles, mut status) =
         tokio::join!(join_all(processes), survey(Access::of(config), server_dir.as_deref()));
+    if let Some(api) = &status.api {
+        match settings::differences(config, api).await {
+            Ok(differences) => status.settings = differences,
+            Err(why) => status.errors.push(format!("cannot read the cluster settings: {}", chain(&why))),
+        }
+    }
     Status { roles, ..status }
 }
 
@@ -333,6 +341,22 @@ impl Access {
 
     pub(crate) async fn get<T: DeserializeOwned>(&self, address: &str, path: &str) -> Result<T, Error> {
         in_time(address, self.client.request_json(Method::GET, address, path)).await
+    }
+
+    /// Sends an idempotent request to the known servers in turn, until one of them accepts or refuses it.
+    pub(crate) async fn request_any<T: DeserializeOwned>(
+        &self,
+        method: Method,
+        path: &str,
+    ) -> Result<T, Error> {
+        let mut outcome = Err(Error::NoServer);
+        for address in &self.known {
+            outcome = in_time(address, self.client.request_json(method.clone(), address, path)).await;
+            if matches!(outcome, Ok(_) | Err(Error::Refused { code: 409, .. })) {
+                break;
+            }
+        }
+        outcome
     }
 
     async fn nodes(&self, address: &str) -> Result<Vec<Node>, Error> {

@@ -5,6 +5,7 @@ use std::{
     time::Duration,
 };
 
+use async_recursion::async_recursion as boxed;
 use client::Client;
 use http_client::tls::Trust;
 use serde::de::DeserializeOwned;
@@ -45,6 +46,16 @@ impl Invitation {
     /// The address as `HOST:PORT`.
     pub fn server(&self) -> String {
         host_and_port(&self.address)
+    }
+
+    /// Reads a non-resource endpoint with the token, without joining. Returns `None` if the server lacks it.
+    #[boxed]
+    pub async fn find(&self, path: &str) -> Result<Option<serde_json::Value>, Error> {
+        let (session, _) = self.accept().await?;
+        match session.request_json(http::Method::GET, path).await {
+            Err(why) if why.is(404) => Ok(None),
+            response => Ok(Some(response?)),
+        }
     }
 
     /// Authenticates with the token and reads the cluster settings. The CAs come from the TLS handshake,

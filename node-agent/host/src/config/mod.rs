@@ -5,6 +5,7 @@
 //! interprets only the few keys that describe the machine. [`Flags`] handles all keys.
 
 mod flags;
+mod scope;
 
 use std::{
     collections::BTreeMap,
@@ -14,6 +15,7 @@ use std::{
 };
 
 pub use flags::{Fault, Flags, Key, KeyError};
+pub use scope::Scope;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 

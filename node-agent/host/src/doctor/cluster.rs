@@ -1,5 +1,6 @@
 //! Cluster health checks, from this machine's point of view.
 
+use client::error::chain;
 use kontiki::store::clock::now_unix_ms;
 use operations::{
     http::Error::Refused,
@@ -11,6 +12,7 @@ use serde::Deserialize;
 use super::{Finding, JOURNAL, Skip, Subject, Verdict, probe};
 use crate::{
     config::Role,
+    service::settings,
     status::{self, Server, State},
 };
 
@@ -68,6 +70,18 @@ fn server_finding(Server { member, address, state }: &Server) -> Option<Finding>
     };
     let server = if is_own { format!("This machine's server {name}") } else { format!("The server {name}") };
     Some(Finding::new(format!("{server} {problem}"), remedy))
+}
+
+pub(super) fn settings(subject: &Subject) -> Result<Verdict, Skip> {
+    subject.installed()?;
+    match settings::check_files() {
+        Ok(()) => {}
+        Err(why @ settings::Error::Config(_)) => return Err(why.into()),
+        Err(why) => return Ok(Verdict::new("", [Finding::new(chain(&why), "kontiki config show")])),
+    }
+    let differences = probe::wait(settings::differences(&subject.config, subject.api()?))??;
+    let findings = differences.into_iter().map(|found| Finding::new(found.problem, found.remedy));
+    Ok(Verdict::new("no differences from the cluster", findings))
 }
 
 /// Checks node health. A server reports on all nodes, and a node only on itself.

@@ -4,7 +4,7 @@
 //!   machine   kernel, cgroups, programs, ports, disks, certificates, the service
 //!   identity  cloned disks, and a different cluster at the same address
 //!   network   firewall, clock, pods on other nodes, MTU, DNS, registries
-//!   cluster   servers, nodes, backups, upgrade, rotation, the problems in the overview
+//!   cluster   servers, settings, nodes, backups, upgrade, rotation, the problems in the overview
 //!   volumes   missing data, the trash
 //!   local     adaptations for a `kontiki up` cluster
 //!   probe     commands, HTTP requests and pings with timeouts
@@ -101,6 +101,8 @@ enum Skip {
     Volumes(#[from] Box<crate::volumes::Error>),
     #[error(transparent)]
     UpgradeKey(#[from] crate::upgrade::signature::Error),
+    #[error(transparent)]
+    Settings(#[from] service::settings::Error),
     #[error("no mirror is configured, and Docker Hub is unreachable")]
     Offline(#[source] probe::Error),
 }
@@ -124,6 +126,7 @@ const CHECKS: &[(&str, Check)] = &[
     ("server-data", server_data::check),
     ("service", machine::service),
     ("servers", cluster::servers),
+    ("settings", cluster::settings),
     ("nodes", cluster::nodes),
     ("volumes", volumes::missing),
     ("trash", volumes::trash),
@@ -277,7 +280,8 @@ impl Subject {
         let (config, config_error) = match Config::load() {
             Ok(config) => {
                 let error = flags.check(&config).err();
-                (config, error)
+                // The `settings` check reports an unreadable copy.
+                (service::settings::effective(&config).unwrap_or(config), error)
             }
             Err(why) => (roles_on_disk(), Some(why)),
         };

@@ -43,6 +43,7 @@ pub async fn reset_server(
     let config = preview(&settings)?;
     progress(&format!("checking the cluster at {}", invitation.server()));
     server::check_invitation(invitation).await?;
+    service::settings::fetch(&config, invitation).await.map_err(service::Error::from)?;
     let stale_node = match node {
         Some(node) if !is_registered(&node, invitation).await? => Some(node),
         Some(_) | None => None,

@@ -25,7 +25,7 @@ use rustix::{
 };
 use serde_json::Value;
 
-use super::{Error, health};
+use super::{Error, health, settings};
 use crate::{
     config::{self, Config, Flags, Role, SERVER_USER},
     data_dir, program, restore,
@@ -38,24 +38,35 @@ const TOKEN_LIFETIME: SignedDuration = SignedDuration::from_mins(5);
 /// Interval at which a server's own node polls for the server to become ready.
 const SERVER_POLL: Duration = Duration::from_millis(250);
 
-/// Reads the configuration and returns the flags for the server or the agent. For the server, this also drops
-/// root privileges, so call it before starting an async runtime.
-pub fn prepare_child(role: Role, flags: &Flags) -> Result<Vec<String>, Error> {
+/// Reads the configuration and returns the flags for the server or the agent, and the cluster-wide settings
+/// among them. For the server, this also drops root privileges, so call it before starting an async runtime.
+pub fn prepare_child(role: Role, flags: &Flags) -> Result<(Vec<String>, settings::Values), Error> {
     let mut config = Config::load()?;
     flags.check(&config)?;
     match role {
-        Role::Server => prepare_server(&mut config)?,
+        Role::Server => claim_for_server(&config)?,
         Role::Agent => prepare_agent(&mut config)?,
     }
-    Ok(flags.arguments(&config, role))
+    settings::inherit(&config, role)?;
+    config = settings::effective(&config)?;
+    let values = settings::values(&config, role);
+    if role == Role::Server {
+        prepare_server(&mut config)?;
+    }
+    Ok((flags.arguments(&config, role), values))
 }
 
-fn prepare_server(config: &mut Config) -> Result<(), Error> {
+fn claim_for_server(config: &Config) -> Result<(), Error> {
     let dir = config.data_dir(Role::Server);
     kontiki::data_format::check_server(&dir)?;
     claim(&dir)?;
     // Check before dropping privileges, because reading the firmware UUID requires root.
     operations::identity::check_server(&dir)?;
+    Ok(())
+}
+
+fn prepare_server(config: &mut Config) -> Result<(), Error> {
+    let dir = config.data_dir(Role::Server);
     // Copy the configuration into the data directory for backups, because the unprivileged server cannot read
     // the original.
     let mut copy = config.clone();
@@ -99,19 +110,26 @@ fn prepare_server(config: &mut Config) -> Result<(), Error> {
     become_server(capabilities(config, joined.as_ref())).map_err(Error::User)
 }
 
-/// Copies the S3 credentials for the server, and creates the backup directory if it is missing.
+/// Copies the S3 credentials for the server, and creates the backup directory if it is missing. This runs as
+/// root, so it does not trust inherited paths, which an unprivileged server can choose.
 fn prepare_backups(config: &mut Config, dir: &Path) -> Result<(), kontiki::FileError> {
-    if let Some(original) = config.text(restore::CREDENTIALS_KEY) {
+    if let Some(original) = config.text(restore::CREDENTIALS_KEY)
+        && (config.origin(restore::CREDENTIALS_KEY).is_some()
+            || settings::may_copy_credentials(original.as_ref()))
+    {
         let (content, copy) =
             (fs::read(&original).map_err(failed("read", original))?, dir.join(restore::CREDENTIALS_COPY));
         config.set(restore::CREDENTIALS_KEY, copy.display().to_string());
         files::write_private(&copy, &content)?;
     }
-    if let Some(location) =
-        config.text("backup-location").filter(|path| path.starts_with('/') && !Path::new(path).exists())
-    {
-        let created = fs::create_dir_all(&location)
-            .and_then(|()| lchown(&location, Some(SERVER_USER), Some(SERVER_USER)));
+    let location = config.origin("backup-location").and(config.text("backup-location"));
+    location.map_or(Ok(()), |location| create_backup_dir(&location))
+}
+
+pub(super) fn create_backup_dir(location: &str) -> Result<(), kontiki::FileError> {
+    if location.starts_with('/') && !Path::new(location).exists() {
+        let created = fs::create_dir_all(location)
+            .and_then(|()| lchown(location, Some(SERVER_USER), Some(SERVER_USER)));
         created.map_err(failed("create directory", location))?;
     }
     Ok(())

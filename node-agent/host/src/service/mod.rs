@@ -15,6 +15,7 @@
 mod child;
 mod health;
 mod lock;
+pub mod settings;
 mod store;
 mod supervisor;
 
@@ -87,6 +88,8 @@ pub enum Error {
     Unkillable(Role),
     #[error(transparent)]
     DataDir(#[from] crate::data_dir::Error),
+    #[error(transparent)]
+    Settings(#[from] settings::Error),
 }
 
 /// Runs this machine's server and agent, as configured, until `stop` is canceled, and then stops them.

@@ -105,6 +105,12 @@ impl Supervisor {
         state.start()
     }
 
+    /// Restarts a role from the binary that it would use after a crash.
+    pub(super) async fn restart_same_binary(&self, role: Role) -> Result<(), Error> {
+        let binary = self.slot(role).state().binary.clone();
+        self.restart(role, &binary).await
+    }
+
     /// Probes the server or the agent once; see [`health`](super::health()).
     #[boxed]
     pub async fn health(&self, role: Role) -> Result<(), Unhealthy> {

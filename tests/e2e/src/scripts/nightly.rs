@@ -102,6 +102,14 @@ mod lifecycle {
         }
         run(&mut Command::new(source("machines/reboots.sh")))
     }
+
+    #[test]
+    fn machines_share_the_cluster_wide_settings() -> anyhow::Result<()> {
+        if missing(&[Root, Kubectl, Program("mmdebstrap")]) {
+            return Ok(());
+        }
+        run(&mut Command::new(source("machines/settings.sh")))
+    }
 }
 
 mod disaster_recovery {

@@ -1,0 +1,80 @@
+//! `kontiki config show` and `kontiki config set`.
+
+use std::{path::Path, time::Duration};
+
+use apiserver::endpoint::Query;
+use async_recursion::async_recursion as boxed;
+use tokio::time::{Instant, sleep};
+
+use super::{
+    Error, JOINED, Values, endpoint,
+    follower::{TRIAL_TIMEOUT, check_change, check_servers},
+    normalize,
+    overlay::Overlay,
+};
+use crate::{
+    config::{self, Config, Role, Scope},
+    service::child::create_backup_dir,
+};
+
+/// Interval between requests for the progress of a change.
+const POLL: Duration = Duration::from_millis(500);
+/// How long to wait for one machine, which may restart its server and its agent twice.
+const TURN_TIMEOUT: Duration = TRIAL_TIMEOUT.saturating_mul(4);
+
+/// Returns the cluster's settings. A node sees only those that apply to nodes.
+#[boxed]
+pub async fn read(own: &Config) -> Result<Values, Error> {
+    Ok(endpoint::get(own).await?.settings)
+}
+
+/// Returns this server's configuration after `change`. Fails for keys that cannot be changed in this way.
+pub fn preview(own: &Config, change: &Values) -> Result<Config, Error> {
+    if !own.has(Role::Server) {
+        return Err(config::Error::OnlyNode.into());
+    }
+    for (key, value) in change {
+        let is_path = !matches!(value.as_str(), "" | "-") && !value.starts_with("s3://");
+        let reason = match Scope::of(key) {
+            Scope::Local => "not a cluster-wide setting; `kontiki help install` lists them",
+            Scope::Fixed => "cannot be changed after the cluster is created",
+            // Reverting would lose the objects that were encrypted during the trial.
+            _ if key == "encryption-provider-config" => {
+                "every server needs a key before any server uses it, so run `kontiki install` on each"
+            }
+            _ if value.is_empty() && JOINED.iter().any(|(joined, _)| joined == key) => {
+                "can be changed, but not removed"
+            }
+            Scope::File | Scope::Credentials | Scope::Output if is_path && Path::new(value).is_relative() => {
+                "expected an absolute path"
+            }
+            _ => continue,
+        };
+        return Err(Error::Key { key: key.clone(), reason });
+    }
+    Ok(Overlay { change: change.clone(), ..Overlay::read(own)? }.apply(own))
+}
+
+/// Starts a change that has passed [`preview`], and waits until all servers have applied or reverted it. The
+/// servers continue if this is canceled.
+#[boxed]
+pub async fn set(own: &Config, change: &Values, progress: &(dyn Fn(&str) + Sync)) -> Result<(), Error> {
+    let change: Values = change.iter().map(|(key, text)| (key.clone(), normalize(key, text))).collect();
+    check_servers(own).await?;
+    change.get("backup-location").map_or(Ok(()), |location| create_backup_dir(location))?;
+    check_change(own, &change, &endpoint::get(own).await?)?;
+    let mut state = endpoint::post(own, &change, Query::default()).await?;
+    while let Some(server) = state.turn().map(str::to_owned) {
+        progress(&format!("{} {server}", if state.change.is_empty() { "reverting" } else { "updating" }));
+        let deadline = Instant::now() + TURN_TIMEOUT;
+        while state.turn() == Some(&server) {
+            if Instant::now() > deadline {
+                return Err(Error::Unfinished);
+            }
+            sleep(POLL).await;
+            // Requests fail while the only server restarts.
+            state = endpoint::get(own).await.unwrap_or(state);
+        }
+    }
+    state.failure.map_or(Ok(()), |why| Err(Error::Reverted(why)))
+}

@@ -1,0 +1,243 @@
+//! Applies changes on this machine. It runs in the supervisor, so reverting a trial needs no working server.
+
+use std::{fs::File, path::Path, time::Duration};
+
+use apiserver::endpoint::Query;
+use async_recursion::async_recursion as boxed;
+use client::error::chain;
+use operations::files::{failed, remove, write_json, write_private};
+use serde_json::Value;
+use tokio::time::{Instant, sleep};
+use tracing::{debug, info, warn};
+
+use super::{
+    Error, State, Values, endpoint, files, join_state, main_role, normalize,
+    overlay::{Overlay, trial_path},
+    values,
+};
+use crate::{
+    config::{self, Config, Role},
+    service::{self, ProbeError, Supervisor, Unhealthy},
+    status,
+};
+
+/// Intervals between requests for the settings. Nodes are numerous, and no change waits for them.
+const SERVER_POLL: Duration = Duration::from_secs(3);
+const NODE_POLL: Duration = Duration::from_secs(15);
+/// The health probe interval during a trial. Shorter than the delay before an exited process is restarted.
+const PROBE: Duration = Duration::from_millis(250);
+/// How long a restarted process must stay healthy.
+const STABLE: Duration = Duration::from_secs(5);
+/// How long a restarted process may take to become healthy.
+pub(super) const TRIAL_TIMEOUT: Duration = Duration::from_secs(120);
+
+/// Follows the cluster's settings on behalf of this machine. Never returns.
+#[boxed]
+pub async fn follow(supervisor: Supervisor) {
+    let (own, role) = (supervisor.config().clone(), main_role(supervisor.config()));
+    let mut follower = Follower { supervisor, rejected: None };
+    if trial_path().exists() {
+        warn!("a trial of new cluster settings was interrupted");
+        follower.end_trial(&own.roles()).await;
+    }
+    loop {
+        sleep(if role == Role::Server { SERVER_POLL } else { NODE_POLL }).await;
+        // A cloned machine must not take the original machine's turn.
+        if operations::identity::is_from_another_machine(&own.data_dir(role)) {
+            continue;
+        }
+        match Box::pin(follower.step(role)).await {
+            Ok(()) => {}
+            Err(why @ Error::File(_)) => warn!(why = chain(&why), "cannot follow the cluster settings"),
+            Err(why) => debug!(why = chain(&why), "cannot follow the cluster settings"),
+        }
+    }
+}
+
+struct Follower {
+    supervisor: Supervisor,
+    /// The settings that last failed on this node. They are not tried again until the service restarts.
+    rejected: Option<Overlay>,
+}
+
+impl Follower {
+    async fn step(&mut self, role: Role) -> Result<(), Error> {
+        let own = self.supervisor.config();
+        let (state, current) = (endpoint::get(own).await?, Overlay::read(own)?);
+        if role == Role::Server {
+            return self.step_server(&state, current).await;
+        }
+        let desired = Overlay { inherited: state.settings, change: Values::new() };
+        if desired == current || self.rejected.as_ref() == Some(&desired) {
+            return Ok(());
+        }
+        let [old, new] = [&current, &desired].map(|overlay| values(&overlay.apply(own), role));
+        let roles = Vec::from_iter((old != new).then_some(role));
+        self.rejected = self.try_overlay(&desired, &roles).await.is_err().then_some(desired);
+        Ok(())
+    }
+
+    async fn step_server(&self, state: &State, mut current: Overlay) -> Result<(), Error> {
+        let name = server_name(self.supervisor.config());
+        if !state.applied.contains(&name) {
+            current = commit(state, current)?;
+        }
+        // A server that the change has broken reverts out of turn, because the others wait for it.
+        let must_revert = state.change.is_empty() && state.applied.contains(&name);
+        let is_broken = must_revert && self.supervisor.health(Role::Server).await.is_err();
+        if state.turn() != Some(&name) && !is_broken {
+            return Ok(());
+        }
+        let own = Config::load()?;
+        let desired = Overlay { change: state.change.clone(), ..current.clone() };
+        let running = state.servers.get(&name).and_then(Option::as_ref).map(|report| &report.values);
+        let mut roles = own.roles();
+        roles.retain(|role| {
+            let [old, new] = [&current, &desired].map(|overlay| values(&overlay.apply(&own), *role));
+            old != new || *role == Role::Server && running != Some(&new)
+        });
+        let mut query = Query::default();
+        query.push("server", name.as_str());
+        if desired == current {
+            debug!("repeating a result that the cluster has not received");
+        } else if must_revert {
+            // The server that failed may still be starting, and the cluster may need its vote.
+            if !is_broken {
+                check_servers(&own).await?;
+            }
+            // The trial file makes the next supervisor finish the restart after a crash.
+            write_json(&trial_path(), &desired)?;
+            desired.write(&own)?;
+            self.end_trial(&roles).await;
+        } else {
+            let trial = async {
+                check_change(&own, &state.change, state)?;
+                check_servers(&own).await?;
+                self.try_overlay(&desired, &roles).await
+            };
+            if let Err(why) = trial.await {
+                query.push("failure", chain(&why));
+            }
+        }
+        endpoint::post(&own, &state.change, query).await.map(drop)
+    }
+
+    /// Restarts `roles` with `overlay`, and saves it if they stay healthy. Otherwise restarts them as before.
+    #[boxed]
+    async fn try_overlay(&self, overlay: &Overlay, roles: &[Role]) -> Result<(), Error> {
+        write_json(&trial_path(), overlay)?;
+        let trial = async {
+            for role in roles {
+                info!(%role, "restarting with new cluster settings");
+                self.restart(*role).await?;
+            }
+            Ok::<(), Error>(overlay.write(self.supervisor.config())?)
+        };
+        let outcome = trial.await.inspect_err(|why| warn!(why = chain(why), "the new settings failed"));
+        self.end_trial(if outcome.is_ok() { &[] } else { roles }).await;
+        outcome
+    }
+
+    /// Restarts `roles` with the saved settings.
+    #[boxed]
+    async fn end_trial(&self, roles: &[Role]) {
+        let log = |why: Error| warn!(why = chain(&why), "cannot return to the saved cluster settings");
+        // Keep an empty trial until the end, so that the next supervisor repeats this after a crash.
+        write_json(&trial_path(), &Value::Null).map_err(Error::from).unwrap_or_else(log);
+        for role in roles {
+            self.restart(*role).await.unwrap_or_else(log);
+        }
+        remove(&trial_path()).map_err(Error::from).unwrap_or_else(log);
+    }
+
+    /// Restarts the server or the agent, and waits until it has stayed healthy for [`STABLE`].
+    async fn restart(&self, role: Role) -> Result<(), Error> {
+        self.supervisor.restart_same_binary(role).await.map_err(Box::new)?;
+        let (started, mut last_unhealthy) = (Instant::now(), Instant::now());
+        while last_unhealthy.elapsed() < STABLE {
+            sleep(PROBE).await;
+            let health = self.supervisor.health(role).await;
+            if self.supervisor.child(role).exits > 0 {
+                let output = service::last_error(role).unwrap_or_else(|| "see its log".to_owned());
+                return Err(Unhealthy::Exited { role, output }.into());
+            }
+            match health {
+                Ok(()) => {}
+                // The agent works, but its Node may be waiting for a replacement of a disabled component.
+                Err(Unhealthy::NotReady(_, why)) if matches!(*why, ProbeError::NodeCondition { .. }) => {}
+                Err(why) if started.elapsed() > TRIAL_TIMEOUT => return Err(why.into()),
+                Err(_) => last_unhealthy = Instant::now(),
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Checks that this machine has the files for `change`, and that no drop-in file would override it.
+pub(super) fn check_change(own: &Config, change: &Values, state: &State) -> Result<(), Error> {
+    let mut kept = own.clone();
+    for (key, _) in change.iter().filter(|(key, value)| overrides(own, key, value)) {
+        if own.origin(key) != Some(Path::new(config::FILE)) {
+            let reason = "a file in /etc/kontiki/config.yaml.d sets another value: remove it there first";
+            return Err(Error::Key { key: key.clone(), reason });
+        }
+        kept.remove(key);
+    }
+    files::check(&kept, change, state)
+}
+
+/// Fails unless it is safe to restart a server.
+pub(super) async fn check_servers(own: &Config) -> Result<(), Error> {
+    use operations::upgrade::Phase::{Finalized, RolledBack, Upgraded};
+    let status = status::of_machine(own).await;
+    let is_ready = |server: &status::Server| server.member.is_some() && server.state == status::State::Ready;
+    let is_upgrading = !matches!(status.upgrade, None | Some((Finalized | RolledBack | Upgraded, _)));
+    let is_safe = status.api.is_some() && status.servers.iter().all(is_ready) && !is_upgrading;
+    if is_safe { Ok(()) } else { Err(Error::Busy) }
+}
+
+/// Turns a completed change into inherited settings, and removes the values that it replaces from the
+/// configuration file. The effective configuration is the same before and after each write.
+fn commit(state: &State, current: Overlay) -> Result<Overlay, Error> {
+    let (own, mut next, mut removed) = (Config::load()?, current.clone(), Config::default());
+    let stored = |key: &str| state.settings.get(key).map_or("", String::as_str);
+    if next.change != state.change {
+        let change = std::mem::take(&mut next.change);
+        for (key, value) in change.into_iter().filter(|(key, value)| stored(key) == value) {
+            if overrides(&own, &key, &value) {
+                removed.set(&key, Value::Null);
+            }
+            next.inherited.insert(key, value);
+        }
+    }
+    // Forget a value that every server has replaced in its files, so that it cannot reappear.
+    let is_replaced = |key: &str, value: &str| {
+        let stored = stored(key);
+        stored != value
+            && own.get(key).is_some()
+            && removed.get(key).is_none()
+            && !overrides(&own, key, stored)
+    };
+    next.inherited.retain(|key, value| !value.is_empty() && !is_replaced(key, value));
+    if removed.iter().next().is_some() {
+        let file = Path::new(config::FILE);
+        let modified = file.metadata().and_then(|of| of.modified()).map_err(failed("read", file))?;
+        write_private(file, config::edit(&config::read(file)?, &removed, file)?.as_bytes())?;
+        // `kontiki install` would take a newer file for a change that the service has not loaded.
+        File::open(file).and_then(|of| of.set_modified(modified)).map_err(failed("write", file))?;
+    }
+    if next != current {
+        next.write(&own)?;
+    }
+    Ok(next)
+}
+
+/// Whether the configuration files set `key` to something other than `value`.
+fn overrides(own: &Config, key: &str, value: &str) -> bool {
+    own.get(key).is_some() && normalize(key, &own.text(key).unwrap_or_default()) != value
+}
+
+fn server_name(own: &Config) -> String {
+    let joined = || join_state(own, Role::Server)["name"].as_str().map(str::to_owned);
+    own.text("name").or_else(joined).unwrap_or_else(|| operations::DEFAULT_SERVER_NAME.to_owned())
+}

@@ -1,0 +1,161 @@
+//! Cluster-wide settings of installed machines. [`Scope`] defines which keys they are.
+//!
+//! ```text
+//!   state      the stored settings, what each server runs with, and the change in progress
+//!   endpoint   serves that state from the store                          (in the server)
+//!   overlay    this machine's copy, combined with its configuration files
+//!   files      checks the local files that settings name
+//!   follower   applies changes                                           (in the supervisor)
+//!   change     starts a change and waits for it                          (`kontiki config set`)
+//! ```
+//!
+//! 1. A value is stored only once every server runs with it. A single server, a restored server and a cluster
+//!    with nothing stored therefore define the settings through their configuration files.
+//! 2. A machine that has joined starts from its own copy, so it needs no quorum.
+//! 3. Servers try a change one at a time, and the first failure withdraws it. A trial is not written to disk.
+//! 4. The contents of files never leave their machine.
+
+mod change;
+mod endpoint;
+mod files;
+mod follower;
+mod overlay;
+mod state;
+
+use std::{collections::BTreeMap, time::Duration};
+
+use async_recursion::async_recursion as boxed;
+pub use change::{preview, read, set};
+pub use endpoint::serve;
+pub(super) use files::may_copy_credentials;
+pub use follower::follow;
+use operations::join::Invitation;
+pub(crate) use overlay::FILE;
+pub use overlay::effective;
+use serde_json::Value;
+pub use state::Difference;
+
+use self::{overlay::Overlay, state::State};
+use crate::config::{self, Config, Role, Scope};
+
+/// How long `kontiki install` waits for the settings before it leaves the check to the service.
+const PREFLIGHT_TIMEOUT: Duration = Duration::from_secs(10);
+/// Settings that a machine also saves in `joined.json`, by field. It uses that value if the key is unset.
+const JOINED: [(&str, &str); 2] = [("virtual-ip", "virtualIp"), ("pod-encryption", "podEncryption")];
+
+/// Settings in flag syntax, by key. In a change, an empty value removes its key.
+pub type Values = BTreeMap<String, String>;
+
+/// An error from inheriting or changing cluster-wide settings.
+#[derive(Debug, thiserror::Error)]
+#[expect(missing_docs, reason = "the messages describe the variants")]
+pub enum Error {
+    #[error(transparent)]
+    Config(#[from] config::Error),
+    #[error(transparent)]
+    File(#[from] kontiki::FileError),
+    #[error(transparent)]
+    Join(#[from] operations::join::Error),
+    #[error(transparent)]
+    Request(#[from] operations::http::Error),
+    #[error(transparent)]
+    Access(#[from] super::ProbeError),
+    #[error(transparent)]
+    Unhealthy(#[from] super::Unhealthy),
+    #[error(transparent)]
+    Restart(#[from] Box<super::Error>),
+    #[error("the cluster's settings need files on this machine:\n{}", .0.join("\n"))]
+    Files(Vec<String>),
+    #[error("{key}: {reason}")]
+    Key { key: String, reason: &'static str },
+    #[error("every server must be ready, and no upgrade may be in progress: see `kontiki status`")]
+    Busy,
+    #[error("the change was reverted, because it failed on {0}")]
+    Reverted(String),
+    #[error("the change has not finished, and continues in the background: see `kontiki status`")]
+    Unfinished,
+}
+
+/// Fails if this machine is about to join as a server and lacks a file that the cluster's settings name.
+#[boxed]
+pub async fn preflight(own: &Config) -> Result<(), Error> {
+    let Some(invitation) = pending_invitation(own).filter(|_| own.has(Role::Server)) else { return Ok(()) };
+    // The service reports all other errors, and retries until the cluster is reachable.
+    match tokio::time::timeout(PREFLIGHT_TIMEOUT, fetch(own, &invitation)).await {
+        Ok(Err(why @ Error::Files(_))) => Err(why),
+        Ok(_) | Err(_) => Ok(()),
+    }
+}
+
+/// Lists the deviations from the cluster's settings: of all servers on a server, and of this node otherwise.
+#[boxed]
+pub(crate) async fn differences(own: &Config, server: &str) -> Result<Vec<Difference>, Error> {
+    let state: State = match crate::status::Access::of(own)?.get(server, endpoint::PATH).await {
+        // Only installed servers store settings.
+        Err(operations::http::Error::Refused { code: 404, .. }) => return Ok(Vec::new()),
+        state => state?,
+    };
+    Ok(match main_role(own) {
+        Role::Server => state.server_differences(),
+        Role::Agent => state.node_differences(&values(&effective(own)?, Role::Agent)),
+    })
+}
+
+/// Checks that the server can still use the files that its inherited settings name.
+pub(crate) fn check_files() -> Result<(), Error> {
+    let own = Config::load()?;
+    files::check(&own, &Overlay::read(&own)?.inherited, &State::default())
+}
+
+/// Reads the settings with a join token, and checks the files that this machine would need.
+#[boxed]
+pub(crate) async fn fetch(own: &Config, invitation: &Invitation) -> Result<Values, Error> {
+    let found = invitation.find(endpoint::PATH).await?.map(serde_json::from_value::<State>);
+    let state = found.transpose().map_err(operations::http::Error::Decode)?.unwrap_or_default();
+    let mut settings = state.settings.clone();
+    settings.retain(|key, _| own.has(Role::Server) || Scope::of(key) == Scope::Machines);
+    files::check(own, &settings, &state)?;
+    Ok(settings)
+}
+
+/// Saves the cluster's settings if `role` is about to join. A server's own node uses the server's copy.
+pub(super) fn inherit(own: &Config, role: Role) -> Result<(), super::Error> {
+    let Some(invitation) = pending_invitation(own).filter(|_| role == main_role(own)) else { return Ok(()) };
+    let inherited = crate::program::block_on(fetch(own, &invitation))??;
+    Ok(Overlay { inherited, change: Values::new() }.write(own)?)
+}
+
+/// Returns the cluster-wide settings that `role` uses, in a form that is comparable between machines.
+pub(super) fn values(config: &Config, role: Role) -> Values {
+    let joined = join_state(config, role);
+    let fallbacks =
+        JOINED.iter().filter_map(|(key, field)| Some((*key, joined["cluster"][field].as_str()?.to_owned())));
+    let given = config.iter().filter_map(|(key, _)| Some((key, config.text(key)?)));
+    let is_used = |scope: Scope| scope == Scope::Machines || role == Role::Server && scope.is_stored();
+    let used = fallbacks.chain(given).filter(|(key, _)| is_used(Scope::of(key)));
+    used.map(|(key, text)| (key.to_owned(), normalize(key, &text))).collect()
+}
+
+/// Sorts the lists whose order has no meaning.
+fn normalize(key: &str, text: &str) -> String {
+    let mut items: Vec<&str> = text.split(',').collect();
+    if matches!(key, "disable" | "tls-san") {
+        items.sort_unstable();
+    }
+    items.join(",")
+}
+
+fn pending_invitation(own: &Config) -> Option<Invitation> {
+    let dir = own.data_dir(main_role(own));
+    let invitation = Invitation { address: own.text("join")?, token: own.text("token")?.parse().ok()? };
+    ["joined.json", "store", "left"].iter().all(|name| !dir.join(name).exists()).then_some(invitation)
+}
+
+fn main_role(config: &Config) -> Role {
+    if config.has(Role::Server) { Role::Server } else { Role::Agent }
+}
+
+fn join_state(config: &Config, role: Role) -> Value {
+    let text = std::fs::read(config.data_dir(role).join("joined.json")).unwrap_or_default();
+    api::json::from_slice(&text).unwrap_or_default()
+}
