@@ -264,6 +264,7 @@ impl Server {
             builder = builder.name(name);
         }
         let mut backups = self.backups.options();
+        backups.configuration.extend(self.config.clone().filter(|_| shared.is_some()));
         let mut options = self.options()?;
         options.upgrades = crate::run::supervised_role().is_some();
         backups.configuration.push(options.data_dir.join(host::restore::CONFIG_COPY));

@@ -287,13 +287,19 @@ fn plan(old: &Source, mut files: Files, own: &Config) -> Result<(Config, Files),
     {
         settings.set("listen", format!("0.0.0.0:{port}"));
     }
-    let had_only_keys = copy.is_some() && old_config.get("config").is_none();
+    // Prefer the original JSON file to the server's options. Those include the effect of every key, so
+    // removing a key would no longer change anything.
+    let original = old_config.text("config").and_then(|path| files.remove(Path::new(&path)));
+    let original = original.and_then(|text| api::json::from_slice::<Map<String, Value>>(&text).ok());
+    let has_all_sources = copy.is_some() && (old_config.get("config").is_none() || original.is_some());
     let defaults = serde_json::to_value(kontiki::Options::default()).unwrap_or_default();
     let mut options: Map<String, Value> = old.options.as_object().cloned().unwrap_or_default();
     options.retain(|name, value| {
-        let is_needed = !had_only_keys || CLUSTER_OPTIONS.contains(&name.as_str());
-        is_needed && !MACHINE_OPTIONS.contains(&name.as_str()) && *value != defaults[name.as_str()]
+        let is_needed = !has_all_sources || CLUSTER_OPTIONS.contains(&name.as_str());
+        is_needed && *value != defaults[name.as_str()]
     });
+    options.extend(original.unwrap_or_default());
+    options.retain(|name, _| !MACHINE_OPTIONS.contains(&name.as_str()));
     if !options.is_empty() {
         files.insert(OPTIONS_FILE.into(), format!("{:#}\n", Value::Object(options)).into_bytes());
         settings.set("config", OPTIONS_FILE);
