@@ -85,7 +85,7 @@ const CLUSTER_OPTIONS: [&str; 3] = ["domain", "apis", "clusterToken"];
 const OPTIONS_FILE: &str = "/etc/kontiki/server.json";
 /// Files that configure processes running as root, and that hold the key for verifying upgrades. They are
 /// never restored from a backup.
-pub(crate) const MACHINE_PATHS: [&str; 4] =
+const MACHINE_PATHS: [&str; 4] =
     [config::FILE, config::ADDITIONS, config::KUBECONFIG, "/etc/kontiki/registries.yaml"];
 /// Connection timeout for checking whether a server still holds the virtual IP.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);

@@ -28,7 +28,9 @@ joining_machines_inherit() {
 	prints 'must be readable' on s2 "install -m 600 /dev/null $tokens; $join"
 	prints 'differs from the file on s1' on s2 "chmod 644 $tokens; $join"
 	on s2 'test ! -e /etc/kontiki'
-	on s2 "echo static,ann,1 >$tokens; $join --no-node"
+	on s2 "echo static,ann,1 >$tokens; $join --no-node --audit-log-maxage 1 --history-window 20m"
+	prints 'audit-log-maxage: the servers have different values' on s3 "$join"
+	on s2 "kontiki install --audit-log-maxage ''"
 	on s3 "echo static,ann,1 >$tokens; $join"
 	node_token=$(on s1 'kontiki token create')
 	on n4 "/host$KONTIKI install --join $(address s1) --token $node_token"
@@ -39,6 +41,7 @@ joining_machines_inherit() {
 only_administrators_have_access() {
 	k s1 create clusterrolebinding ann --clusterrole cluster-admin --user ann
 	prints Forbidden request s1 static $path
+	prints Forbidden k s1 --as ann --as-group system:masters get --raw $path
 	prints Forbidden request s1 static "$path?set=disable=" POST
 	prints Forbidden request s1 "${node_token%.*}" "$path?set=disable=" POST
 	expect "a node token's view" '["dns"]' on s1 "jq -c '[.. | strings]'" < <(request s1 "${node_token%.*}" $path)
@@ -61,10 +64,15 @@ servers_behave_alike_after_a_failover() {
 }
 
 differences_are_reported() {
+	local name
 	prints 's2 differs.*3h instead of 2h' on s2 'kontiki install --backup-interval 3h'
 	prints '^Settings: .*s2 differs' on s1 'kontiki status'
 	prints '^FAIL +settings.*token-auth-file differs' on s3 "echo other,bob,2 >>$tokens; kontiki doctor"
 	on s3 "sed -i /bob/d $tokens"
+	# Removing a key from all files removes it from the cluster. Only s3 has inherited this key.
+	for name in s1 s2; do on $name "kontiki install --history-window ''"; done
+	on s3 'echo "history-window: []" >>/etc/kontiki/config.yaml; systemctl restart kontiki'
+	expect "the removed key" '' on s3 'kontiki config show | sed -n /history/p'
 }
 
 invalid_changes_are_reverted() {
@@ -72,6 +80,7 @@ invalid_changes_are_reverted() {
 	untouched=$(server_pid s2)
 	prints 'invalid value' on s2 'kontiki config set backup-retention=0'
 	prints 'not a cluster-wide' on s2 'kontiki config set upgrade-key=a'
+	prints 'must keep' on s2 'cat >/shared/new.json; kontiki config set config=/shared/new.json' <<<'{"domain": "other"}'
 	prints 'failed on s1: the server has exited' on s2 'kontiki config set authentication-config=/etc/passwd'
 	prints 'failed on s2: .* need files' on s1 'echo new,bob,2 >/etc/new.csv; kontiki config set token-auth-file=/etc/new.csv'
 	prints NamespaceList request s1 static /api/v1/namespaces

@@ -50,7 +50,7 @@ impl Lock {
 
 /// Returns the PID of the server or agent process, if it is running.
 pub fn pid(role: Role) -> Option<u32> {
-    u32::try_from(holder(role)?.as_raw_nonzero().get()).ok()
+    u32::try_from(holder(role.as_str())?.as_raw_nonzero().get()).ok()
 }
 
 /// Returns the error with which the server or agent process last exited. It is cleared when the next process
@@ -71,7 +71,7 @@ pub(crate) fn forget_errors() {
 pub(crate) fn kill_children() {
     let deadline = Instant::now() + KILL_TIMEOUT;
     for role in Role::ALL {
-        while let Some(child) = holder(role).filter(|_| Instant::now() < deadline) {
+        while let Some(child) = holder(role.as_str()).filter(|_| Instant::now() < deadline) {
             // The process may have just exited.
             let _ = kill_process(child, Signal::KILL);
             std::thread::sleep(KILL_POLL);
@@ -79,8 +79,9 @@ pub(crate) fn kill_children() {
     }
 }
 
-fn holder(role: Role) -> Option<Pid> {
-    let file = File::open(path(role.as_str())).ok()?;
+/// Returns the other process that is running a subcommand.
+pub(super) fn holder(subcommand: &str) -> Option<Pid> {
+    let file = File::open(path(subcommand)).ok()?;
     fcntl_getlk(&file, &Flock::from(FlockType::WriteLock)).ok()??.pid
 }
 

@@ -4,6 +4,7 @@ use std::{path::Path, time::Duration};
 
 use apiserver::endpoint::Query;
 use async_recursion::async_recursion as boxed;
+use serde_json::Value;
 use tokio::time::{Instant, sleep};
 
 use super::{
@@ -33,6 +34,7 @@ pub fn preview(own: &Config, change: &Values) -> Result<Config, Error> {
     if !own.has(Role::Server) {
         return Err(config::Error::OnlyNode.into());
     }
+    let before = Overlay { change: Values::new(), ..Overlay::read(own)? };
     for (key, value) in change {
         let is_path = !matches!(value.as_str(), "" | "-") && !value.starts_with("s3://");
         let reason = match Scope::of(key) {
@@ -41,6 +43,12 @@ pub fn preview(own: &Config, change: &Values) -> Result<Config, Error> {
             // Reverting would lose the objects that were encrypted during the trial.
             _ if key == "encryption-provider-config" => {
                 "every server needs a key before any server uses it, so run `kontiki install` on each"
+            }
+            _ if key == "config"
+                && fixed_options(value)
+                    != fixed_options(&before.apply(own).text(key).unwrap_or_default()) =>
+            {
+                "the new file must keep the encryption configuration, the CIDRs and the domain"
             }
             _ if value.is_empty() && JOINED.iter().any(|(joined, _)| joined == key) => {
                 "can be changed, but not removed"
@@ -52,7 +60,7 @@ pub fn preview(own: &Config, change: &Values) -> Result<Config, Error> {
         };
         return Err(Error::Key { key: key.clone(), reason });
     }
-    Ok(Overlay { change: change.clone(), ..Overlay::read(own)? }.apply(own))
+    Ok(Overlay { change: change.clone(), ..before }.apply(own))
 }
 
 /// Starts a change that has passed [`preview`], and waits until all servers have applied or reverted it. The
@@ -76,5 +84,20 @@ pub async fn set(own: &Config, change: &Values, progress: &(dyn Fn(&str) + Sync)
             state = endpoint::get(own).await.unwrap_or(state);
         }
     }
-    state.failure.map_or(Ok(()), |why| Err(Error::Reverted(why)))
+    if let Some(why) = state.failure {
+        return Err(Error::Reverted(why));
+    }
+    if change.keys().any(|key| Scope::of(key) == Scope::Machines) {
+        progress("nodes follow unless they set their own value; to verify, run `kontiki status` on each");
+    }
+    if let Some(file) = state.settings.get("config").filter(|_| change.values().any(String::is_empty)) {
+        progress(&format!("a removed setting still applies if {file} has it too"));
+    }
+    Ok(())
+}
+
+/// Returns the options in a JSON configuration file that a trial must not change.
+fn fixed_options(path: &str) -> [Value; 4] {
+    let options: Value = api::json::from_slice(&std::fs::read(path).unwrap_or_default()).unwrap_or_default();
+    ["encryptionProviderConfig", "clusterCidr", "serviceCidr", "domain"].map(|name| options[name].clone())
 }

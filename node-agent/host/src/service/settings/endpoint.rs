@@ -1,8 +1,8 @@
 //! `/kontiki/v1/settings`, and its client.
 //!
 //! The settings choose the servers' authenticators, so no RBAC permission or admission webhook may reach them
-//! (invariant C13). They are stored outside `/registry/`, and access depends only on the caller's groups.
-//! Parameters are in the query, so the audit log records them.
+//! (invariant C13). They are stored outside `/registry/`, and access depends only on the caller's own
+//! groups. Parameters are in the query, so the audit log records them.
 
 use std::sync::Arc;
 
@@ -62,7 +62,9 @@ struct Endpoint {
 #[async_trait]
 impl Service for Endpoint {
     async fn serve(&self, call: Call) -> Result<ServiceResponse, Status> {
-        let is_in = |group: &str| call.caller.groups.iter().any(|own| own == group);
+        let is_in = |group: &str| {
+            call.caller.impersonator.is_empty() && call.caller.groups.iter().any(|own| own == group)
+        };
         let state = match call.method {
             Method::POST if is_in("system:masters") => self.update(Some(&call.query)).await?,
             Method::GET if is_in("system:masters") || is_in(SERVER_TOKENS) => self.update(None).await?,

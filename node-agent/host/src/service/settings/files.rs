@@ -8,7 +8,7 @@ use sha2::{Digest as _, Sha256};
 use super::{Error, State, Values};
 use crate::{
     config::{self, Config, Role, SERVER_USER, Scope},
-    restore::{CREDENTIALS_KEY, MACHINE_OPTIONS, MACHINE_PATHS},
+    restore::{CREDENTIALS_KEY, MACHINE_OPTIONS},
 };
 
 /// Maximum number of bytes of a file that are compared. Configuration files are far smaller.
@@ -21,6 +21,9 @@ pub(super) fn check(own: &Config, values: &Values, state: &State) -> Result<(), 
     for (key, value) in values.iter().filter(|(key, value)| own.get(key).is_none() && !value.is_empty()) {
         let path = Path::new(value);
         let fault = match Scope::of(key) {
+            Scope::File if key == "config" && !path.is_file() => {
+                "does not exist: copy it from another server, without its addresses or directories".to_owned()
+            }
             Scope::File | Scope::Credentials if !path.is_file() => {
                 "does not exist: copy it from another server".to_owned()
             }
@@ -47,7 +50,8 @@ pub(super) fn check(own: &Config, values: &Values, state: &State) -> Result<(), 
 
 /// Whether root may copy S3 credentials from an inherited path. A compromised server can choose that path.
 pub(crate) fn may_copy_credentials(path: &Path) -> bool {
-    path.parent() == Some(Path::new(config::DIR)) && MACHINE_PATHS.iter().all(|own| path != Path::new(own))
+    path.parent() == Some(Path::new(config::DIR))
+        && path.file_name().is_some_and(|name| name.to_string_lossy().starts_with("s3-credentials"))
 }
 
 /// Returns the digests of the files that must be identical on all servers.
@@ -90,8 +94,7 @@ mod tests {
     #[test]
     fn the_cluster_cannot_make_root_disclose_other_files() {
         assert!(may_copy_credentials(Path::new("/etc/kontiki/s3-credentials")));
-        for path in ["/etc/shadow", "/etc/kontiki/../shadow", "/etc/kontiki/./registries.yaml", config::FILE]
-        {
+        for path in ["/etc/kontiki/../s3-credentials", "/etc/kontiki/otlp-headers", config::FILE] {
             assert!(!may_copy_credentials(Path::new(path)), "{path}");
         }
     }

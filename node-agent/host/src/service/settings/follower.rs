@@ -24,6 +24,8 @@ use crate::{
 /// Intervals between requests for the settings. Nodes are numerous, and no change waits for them.
 const SERVER_POLL: Duration = Duration::from_secs(3);
 const NODE_POLL: Duration = Duration::from_secs(15);
+/// Delay before a node tries failed settings again. Each attempt restarts its agent twice.
+const NODE_RETRY: Duration = Duration::from_secs(600);
 /// The health probe interval during a trial. Shorter than the delay before an exited process is restarted.
 const PROBE: Duration = Duration::from_millis(250);
 /// How long a restarted process must stay healthy.
@@ -56,8 +58,8 @@ pub async fn follow(supervisor: Supervisor) {
 
 struct Follower {
     supervisor: Supervisor,
-    /// The settings that last failed on this node. They are not tried again until the service restarts.
-    rejected: Option<Overlay>,
+    /// The settings that last failed on this node, and when.
+    rejected: Option<(Overlay, Instant)>,
 }
 
 impl Follower {
@@ -68,12 +70,14 @@ impl Follower {
             return self.step_server(&state, current).await;
         }
         let desired = Overlay { inherited: state.settings, change: Values::new() };
-        if desired == current || self.rejected.as_ref() == Some(&desired) {
+        let is_rejected =
+            |(overlay, at): &(Overlay, Instant)| *overlay == desired && at.elapsed() < NODE_RETRY;
+        if desired == current || self.rejected.as_ref().is_some_and(is_rejected) {
             return Ok(());
         }
         let [old, new] = [&current, &desired].map(|overlay| values(&overlay.apply(own), role));
         let roles = Vec::from_iter((old != new).then_some(role));
-        self.rejected = self.try_overlay(&desired, &roles).await.is_err().then_some(desired);
+        self.rejected = self.try_overlay(&desired, &roles).await.is_err().then(|| (desired, Instant::now()));
         Ok(())
     }
 
@@ -111,8 +115,16 @@ impl Follower {
             self.end_trial(&roles).await;
         } else {
             let trial = async {
+                super::preview(&own, &state.change)?;
                 check_change(&own, &state.change, state)?;
-                check_servers(&own).await?;
+                // Give up eventually, because the change may be what broke an earlier server.
+                let deadline = Instant::now() + TRIAL_TIMEOUT;
+                while let Err(why) = check_servers(&own).await {
+                    if Instant::now() > deadline {
+                        return Err(why);
+                    }
+                    sleep(SERVER_POLL).await;
+                }
                 self.try_overlay(&desired, &roles).await
             };
             if let Err(why) = trial.await {
@@ -188,10 +200,11 @@ pub(super) fn check_change(own: &Config, change: &Values, state: &State) -> Resu
 
 /// Fails unless it is safe to restart a server.
 pub(super) async fn check_servers(own: &Config) -> Result<(), Error> {
-    use operations::upgrade::Phase::{Finalized, RolledBack, Upgraded};
+    use operations::upgrade::Phase::{Finalized, RolledBack};
     let status = status::of_machine(own).await;
     let is_ready = |server: &status::Server| server.member.is_some() && server.state == status::State::Ready;
-    let is_upgrading = !matches!(status.upgrade, None | Some((Finalized | RolledBack | Upgraded, _)));
+    // Until an upgrade is finalized, it can return to a binary that ignores the new settings.
+    let is_upgrading = !matches!(status.upgrade, None | Some((Finalized | RolledBack, _)));
     let is_safe = status.api.is_some() && status.servers.iter().all(is_ready) && !is_upgrading;
     if is_safe { Ok(()) } else { Err(Error::Busy) }
 }
@@ -210,15 +223,12 @@ fn commit(state: &State, current: Overlay) -> Result<Overlay, Error> {
             next.inherited.insert(key, value);
         }
     }
-    // Forget a value that every server has replaced in its files, so that it cannot reappear.
-    let is_replaced = |key: &str, value: &str| {
-        let stored = stored(key);
-        stored != value
-            && own.get(key).is_some()
-            && removed.get(key).is_none()
-            && !overrides(&own, key, stored)
-    };
-    next.inherited.retain(|key, value| !value.is_empty() && !is_replaced(key, value));
+    // Forget a key once the files have the cluster's value, so that removing it there takes effect. Wait for
+    // `kontiki install`, which may still revert its edit.
+    let is_installing = service::lock::holder("install").is_some();
+    let is_in_files =
+        |key: &str| !is_installing && own.get(key).is_some() && !overrides(&own, key, stored(key));
+    next.inherited.retain(|key, value| !value.is_empty() && !is_in_files(key));
     if removed.iter().next().is_some() {
         let file = Path::new(config::FILE);
         let modified = file.metadata().and_then(|of| of.modified()).map_err(failed("read", file))?;

@@ -68,7 +68,7 @@ pub enum Error {
     Files(Vec<String>),
     #[error("{key}: {reason}")]
     Key { key: String, reason: &'static str },
-    #[error("every server must be ready, and no upgrade may be in progress: see `kontiki status`")]
+    #[error("every server must be ready, and any upgrade finalized: see `kontiki status`")]
     Busy,
     #[error("the change was reverted, because it failed on {0}")]
     Reverted(String),
@@ -76,13 +76,13 @@ pub enum Error {
     Unfinished,
 }
 
-/// Fails if this machine is about to join as a server and lacks a file that the cluster's settings name.
+/// Fails if this machine is about to join as a server and cannot use the cluster's settings.
 #[boxed]
 pub async fn preflight(own: &Config) -> Result<(), Error> {
     let Some(invitation) = pending_invitation(own).filter(|_| own.has(Role::Server)) else { return Ok(()) };
     // The service reports all other errors, and retries until the cluster is reachable.
     match tokio::time::timeout(PREFLIGHT_TIMEOUT, fetch(own, &invitation)).await {
-        Ok(Err(why @ Error::Files(_))) => Err(why),
+        Ok(Err(why @ (Error::Files(_) | Error::Key { .. }))) => Err(why),
         Ok(_) | Err(_) => Ok(()),
     }
 }
@@ -112,6 +112,11 @@ pub(crate) fn check_files() -> Result<(), Error> {
 pub(crate) async fn fetch(own: &Config, invitation: &Invitation) -> Result<Values, Error> {
     let found = invitation.find(endpoint::PATH).await?.map(serde_json::from_value::<State>);
     let state = found.transpose().map_err(operations::http::Error::Decode)?.unwrap_or_default();
+    // The default is not a safe guess: it may be another encryption key, or weaker authorization.
+    if let Some(key) = state.disputed_keys().find(|key| own.has(Role::Server) && own.get(key).is_none()) {
+        let reason = "the servers have different values: run `kontiki config set` on one, or set it here too";
+        return Err(Error::Key { key: key.clone(), reason });
+    }
     let mut settings = state.settings.clone();
     settings.retain(|key, _| own.has(Role::Server) || Scope::of(key) == Scope::Machines);
     files::check(own, &settings, &state)?;
@@ -136,9 +141,9 @@ pub(super) fn values(config: &Config, role: Role) -> Values {
     used.map(|(key, text)| (key.to_owned(), normalize(key, &text))).collect()
 }
 
-/// Sorts the lists whose order has no meaning.
+/// Drops empty items, and sorts the lists whose order has no meaning.
 fn normalize(key: &str, text: &str) -> String {
-    let mut items: Vec<&str> = text.split(',').collect();
+    let mut items: Vec<&str> = text.split(',').filter(|item| !item.is_empty()).collect();
     if matches!(key, "disable" | "tls-san") {
         items.sort_unstable();
     }

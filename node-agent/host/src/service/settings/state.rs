@@ -86,6 +86,11 @@ impl State {
         self.settings.extend(first.values.clone().into_iter().filter(|(key, _)| agree(key)));
     }
 
+    /// Returns the keys that some servers set, but for which no value is stored.
+    pub(super) fn disputed_keys(&self) -> impl Iterator<Item = &String> {
+        self.reports().flat_map(|(_, of)| of.values.keys()).filter(|key| !self.settings.contains_key(*key))
+    }
+
     /// Returns each server's digest of the file for `key`.
     pub(super) fn digests<'a>(
         &'a self,
