@@ -87,6 +87,11 @@ invalid_changes_are_reverted() {
 	expect "the second server's process" "$untouched" server_pid s2
 }
 
+the_virtual_ip_must_be_unused() {
+	local name
+	for name in s2 n4; do prints 'has this address' on s1 "kontiki config set virtual-ip=$(address $name)"; done
+}
+
 a_change_survives_a_crash() {
 	local name command
 	book s3 'sudo kontiki config set % %' backup-interval=1h disable= &
@@ -117,7 +122,8 @@ a_restore_keeps_inherited_settings() {
 }
 
 steps='only_administrators_have_access servers_behave_alike_after_a_failover differences_are_reported
-	invalid_changes_are_reverted a_change_survives_a_crash a_restore_keeps_inherited_settings'
+	invalid_changes_are_reverted the_virtual_ip_must_be_unused a_change_survives_a_crash
+	a_restore_keeps_inherited_settings'
 begin 1800
 for step in joining_machines_inherit ${STEPS-$steps}; do
 	say "$step"

@@ -1,6 +1,10 @@
 //! `kontiki config show` and `kontiki config set`.
 
-use std::{path::Path, time::Duration};
+use std::{
+    net::{IpAddr, SocketAddr},
+    path::Path,
+    time::Duration,
+};
 
 use apiserver::endpoint::Query;
 use async_recursion::async_recursion as boxed;
@@ -16,6 +20,7 @@ use super::{
 use crate::{
     config::{self, Config, Role, Scope},
     service::child::create_backup_dir,
+    status::Status,
 };
 
 /// Interval between requests for the progress of a change.
@@ -68,7 +73,16 @@ pub fn preview(own: &Config, change: &Values) -> Result<Config, Error> {
 #[boxed]
 pub async fn set(own: &Config, change: &Values, progress: &(dyn Fn(&str) + Sync)) -> Result<(), Error> {
     let change: Values = change.iter().map(|(key, text)| (key.clone(), normalize(key, text))).collect();
-    check_servers(own).await?;
+    let status = check_servers(own).await?;
+    // A trial would not detect this: the leader stays healthy while it takes the other machine's traffic.
+    if let Some((key, value)) = change.get_key_value("virtual-ip")
+        && value.parse().is_ok_and(|address| is_machine_address(&status, address))
+    {
+        return Err(Error::Key {
+            key: key.clone(),
+            reason: "a server or node has this address: choose an unused one",
+        });
+    }
     change.get("backup-location").map_or(Ok(()), |location| create_backup_dir(location))?;
     check_change(own, &change, &endpoint::get(own).await?)?;
     let mut state = endpoint::post(own, &change, Query::default()).await?;
@@ -94,6 +108,12 @@ pub async fn set(own: &Config, change: &Values, progress: &(dyn Fn(&str) + Sync)
         progress(&format!("a removed setting still applies if {file} has it too"));
     }
     Ok(())
+}
+
+fn is_machine_address(status: &Status, address: IpAddr) -> bool {
+    let mut servers = status.servers.iter().filter_map(|server| server.address.parse::<SocketAddr>().ok());
+    servers.any(|server| server.ip() == address)
+        || status.nodes.iter().flatten().any(|node| node.addresses.contains(&address))
 }
 
 /// Returns the options in a JSON configuration file that a trial must not change.

@@ -198,15 +198,15 @@ pub(super) fn check_change(own: &Config, change: &Values, state: &State) -> Resu
     files::check(&kept, change, state)
 }
 
-/// Fails unless it is safe to restart a server.
-pub(super) async fn check_servers(own: &Config) -> Result<(), Error> {
+/// Returns the cluster's status if it is safe to restart a server.
+pub(super) async fn check_servers(own: &Config) -> Result<status::Status, Error> {
     use operations::upgrade::Phase::{Finalized, RolledBack};
     let status = status::of_machine(own).await;
     let is_ready = |server: &status::Server| server.member.is_some() && server.state == status::State::Ready;
     // Until an upgrade is finalized, it can return to a binary that ignores the new settings.
     let is_upgrading = !matches!(status.upgrade, None | Some((Finalized | RolledBack, _)));
     let is_safe = status.api.is_some() && status.servers.iter().all(is_ready) && !is_upgrading;
-    if is_safe { Ok(()) } else { Err(Error::Busy) }
+    if is_safe { Ok(status) } else { Err(Error::Busy) }
 }
 
 /// Turns a completed change into inherited settings, and removes the values that it replaces from the
