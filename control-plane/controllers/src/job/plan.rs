@@ -250,7 +250,9 @@ fn conclude(spec: &JobSpec, verdict: &Verdict, now: Timestamp, plan: &mut Plan) 
         plan.report(Warning, reason, message);
         return;
     }
-    plan.status.completion_time = Some(whole_seconds(now));
+    // Another server's clock may have set the start time, and the API rejects an earlier completion time.
+    let start = plan.status.start_time.as_ref().map_or(now, |start| start.0);
+    plan.status.completion_time = Some(whole_seconds(now.max(start)));
     if spec.completions.is_some_and(|wanted| plan.status.succeeded.unwrap_or(0) > wanted) {
         let message = "Too many succeeded pods running after completion count reached";
         plan.report(Warning, "TooManySucceededPods", message);

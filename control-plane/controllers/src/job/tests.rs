@@ -80,6 +80,13 @@ fn indexes_of(plan: &Plan) -> Vec<i32> {
 }
 
 #[test]
+fn a_job_does_not_complete_before_its_start_time() {
+    let status = json!({"succeeded": 1, "startTime": "2026-01-02T00:00:00Z"});
+    let status = run(&job(json!({"completions": 1}), status), &[], 0).status;
+    assert_eq!(status.completion_time.unwrap(), status.start_time.unwrap());
+}
+
+#[test]
 fn as_many_pods_run_as_are_still_needed() {
     let spec = json!({"parallelism": 3, "completions": 5});
     let cases = [(json!({}), 3), (json!({"succeeded": 3}), 2), (json!({"succeeded": 4}), 1)];

@@ -1,6 +1,6 @@
 //! Decides which node addresses a Service gets. Performs no I/O.
 
-use std::{collections::BTreeSet, sync::Arc};
+use std::{collections::BTreeSet, net::IpAddr, sync::Arc};
 
 use api::traffic_claims::{self, Holder, Table};
 use aws_lc_rs::digest::{SHA256, digest};
@@ -61,7 +61,9 @@ pub(super) fn offered(node: &Node) -> Option<(String, BTreeSet<String>)> {
     }
     let of = |kind: &str| -> BTreeSet<String> {
         let all = status.addresses.iter().flatten().filter(|address| address.type_ == kind);
-        all.map(|address| address.address.clone()).collect()
+        // A Node may report any text, and one invalid address would get a whole status rejected.
+        let is_valid = |text: &String| text.parse::<IpAddr>().is_ok_and(|ip| ip.to_canonical() == ip);
+        all.map(|address| address.address.clone()).filter(is_valid).collect()
     };
     let external = of("ExternalIP");
     Some((refs::name(node).to_owned(), if external.is_empty() { of("InternalIP") } else { external }))
@@ -193,6 +195,7 @@ mod tests {
         vec![
             node("a", json!([internal("10.0.0.1"), {"type": "Hostname", "address": "a"}])),
             node("b", json!([internal("10.0.0.2"), {"type": "ExternalIP", "address": "198.51.100.2"}])),
+            node("invalid", json!([internal("example.com"), internal("::ffff:10.0.0.3")])),
         ]
     }
 
