@@ -212,7 +212,7 @@ fn success_policy(path: &str, spec: &Value, completions: i64, causes: &mut Vec<C
 }
 
 /// Counts the indexes in a list such as `0-2,5`. They must be increasing and less than `completions`.
-fn count_indexes(text: &str, completions: i64) -> Result<i64, String> {
+pub(super) fn count_indexes(text: &str, completions: i64) -> Result<i64, String> {
     let (mut total, mut last) = (0, -1);
     for part in text.split(',').filter(|_| !text.is_empty()) {
         let limits: Vec<&str> = part.split('-').collect();

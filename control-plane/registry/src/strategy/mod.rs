@@ -43,6 +43,7 @@ pub(crate) mod rules;
 mod service;
 pub(crate) mod service_cidr;
 mod signing_request;
+pub(crate) mod status;
 mod storage;
 mod storage_driver;
 mod storage_migration;

@@ -41,6 +41,10 @@ impl Strategy for Namespace {
         label(new);
     }
 
+    fn prepare_status(&self, _: Context<'_>, _: &Value, new: &mut Value) {
+        set_default(new, &["status", "phase"], "Active");
+    }
+
     fn validate(&self, object: &Value, causes: &mut Vec<Cause>) {
         for (at, finalizer) in items(object.pointer("/spec/finalizers")).enumerate() {
             if finalizer.as_str().is_none_or(|f| !api::names::is_qualified_name(f)) {

@@ -1,11 +1,12 @@
 //! Node defaulting and validation.
 
-use api::status::Cause;
+use api::{quota::is_native, status::Cause};
 use serde_json::{Value, json};
 
 use super::{
     Context, Selectable, Strategy,
-    rules::{items, one_of, quantities, same, text},
+    resource_quota::COUNTS,
+    rules::{entries, items, one_of, quantity, same, text},
 };
 use crate::tree::set;
 
@@ -62,8 +63,7 @@ impl Strategy for Node {
                 causes.push(Cause::duplicate(path, taint));
             }
         }
-        quantities("status.capacity", object.pointer("/status/capacity"), causes);
-        quantities("status.allocatable", object.pointer("/status/allocatable"), causes);
+        validate_reported(&Value::Null, &object["status"], causes);
     }
 
     fn validate_update(&self, old: &Value, new: &Value, causes: &mut Vec<Cause>) {
@@ -74,4 +74,46 @@ impl Strategy for Node {
             }
         }
     }
+}
+
+/// Validates the parts of a status that are checked both at registration and in status updates.
+pub(super) fn validate_reported(before: &Value, status: &Value, causes: &mut Vec<Cause>) {
+    for field in ["capacity", "allocatable"] {
+        // The node agent copies stored capacities to `allocatable`, even those that predate these rules.
+        for (name, value) in
+            entries(status.get(field)).filter(|(name, value)| before["capacity"][*name] != **value)
+        {
+            let is_count = !is_native(name) || COUNTS.contains(&name.as_str());
+            let why = match quantity(value) {
+                Some(amount) if amount.is_negative() => "must be greater than or equal to 0",
+                Some(amount) if is_count && amount.rounded_up() != amount => "must be an integer",
+                Some(_) => continue,
+                None => &api::quantity::Invalid.to_string(),
+            };
+            causes.push(Cause::invalid(format!("status.{field}.{name}"), value, why));
+        }
+    }
+    let mut previous = None;
+    for (at, feature) in items(status.get("declaredFeatures")).enumerate() {
+        let (path, name) = (format!("status.declaredFeatures[{at}]"), text(feature, ""));
+        if let Some(why) = feature_fault(name) {
+            causes.push(Cause::invalid(path, feature, &format!("invalid feature name {name:?}: {why}")));
+        } else if previous == Some(name) {
+            causes.push(Cause::duplicate(path, feature));
+        } else if previous > Some(name) {
+            causes.push(Cause::invalid(path, feature, "list must be sorted alphabetically"));
+        }
+        previous = Some(name);
+    }
+}
+
+fn feature_fault(name: &str) -> Option<&'static str> {
+    const FORMAT: &str = "must start with an UpperCamelCase segment, with subsequent segments separated by '/' (e.g., MyFeature or MyFeature/mySubFeature), and contain only alphanumeric characters and slashes";
+    let is_word = |word: &str| {
+        word.starts_with(|c: char| c.is_ascii_alphabetic()) && word.bytes().all(|b| b.is_ascii_alphanumeric())
+    };
+    if name.len() > 253 {
+        return Some("must be no more than 253 characters");
+    }
+    (name.starts_with(char::is_lowercase) || !name.split('/').all(is_word)).then_some(FORMAT)
 }

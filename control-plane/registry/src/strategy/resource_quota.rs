@@ -14,7 +14,7 @@ use super::{
 pub(super) struct ResourceQuota;
 
 /// Object count resources, whose limits must be integers.
-const COUNTS: [&str; 9] = [
+pub(super) const COUNTS: [&str; 9] = [
     "configmaps",
     "persistentvolumeclaims",
     "pods",

@@ -254,6 +254,9 @@ impl Write<'_> {
             (Some(old), Facet::Main) => strategy::validate_change(&**strategy, old, object, &mut causes),
             (Some(old), Facet::Status | Facet::Approval | Facet::Resize) => {
                 strategy.validate_status(self.context(), old, object, &mut causes);
+                if self.facet == Facet::Status && !self.row.is_custom() {
+                    causes.extend(strategy::status::validate(&self.row.kind, old, object));
+                }
             }
             _ => {}
         }

@@ -1,8 +1,8 @@
-//! Runs the validation, defaulting and warning cases in `validation.txt`.
+//! Runs the validation, defaulting and warning cases in `validation.txt` and `status.txt`.
 
 use api::{GroupVersionResource, objects::Target};
 use registry::{WriteOptions, Written};
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use crate::support::{World, world};
 
@@ -20,6 +20,7 @@ fn is_expected(result: &Result<Written, api::Status>, expected: &str) -> bool {
     let (verb, rest) = expected.split_once(' ').unwrap_or((expected, ""));
     match (verb, result) {
         ("refuses", Err(status)) => status.to_string().contains(&format!("{rest}: ")),
+        ("says", Err(status)) => status.to_string().contains(rest),
         ("accepts", Ok(written)) => written.warnings.is_empty(),
         ("warns", Ok(written)) => written.warnings.iter().any(|warning| warning.contains(rest)),
         ("stores", Ok(written)) => {
@@ -33,10 +34,19 @@ fn is_expected(result: &Result<Written, api::Status>, expected: &str) -> bool {
 
 #[tokio::test]
 async fn validation_results_match_upstream() {
+    run(include_str!("validation.txt")).await;
+}
+
+#[tokio::test]
+async fn status_updates_are_validated() {
+    run(include_str!("status.txt")).await;
+}
+
+async fn run(script: &str) {
     let world = world().await;
     let dry_run = WriteOptions { dry_run: true, ..World::strict() };
     let mut wrong = Vec::new();
-    for (number, paragraph) in include_str!("validation.txt").split("\n\n").enumerate().skip(1) {
+    for (number, paragraph) in script.split("\n\n").enumerate().skip(1) {
         let name = format!("stored-{number}");
         let mut lines = paragraph.lines();
         let (place, seed) = lines.next().unwrap().split_once(' ').unwrap();
@@ -47,7 +57,7 @@ async fn validation_results_match_upstream() {
             |name: &str| Target::new(GroupVersionResource::new(group, version, plural), namespace, name);
         let mut seed: Value = serde_saphyr::from_str(seed).unwrap();
         set(&mut seed, "/metadata/name", name.as_str().into());
-        let stored = world.create_at(&target(""), seed.clone()).await.unwrap();
+        let mut stored = world.create_at(&target(""), seed.clone()).await.unwrap();
         set(&mut seed, "/metadata/name", "new".into());
         for line in lines {
             let (change, expected) = line.split_once(" => ").unwrap();
@@ -58,8 +68,18 @@ async fn validation_results_match_upstream() {
             set(&mut object, pointer, serde_saphyr::from_str(value).unwrap());
             let result = match verb {
                 "create" => world.registry.create(&world.caller, &target(""), object, &dry_run).await,
+                "status" | "advance" => {
+                    let options = WriteOptions { dry_run: verb == "status", ..World::strict() };
+                    world
+                        .registry
+                        .update(&world.caller, &target(&name).subresource("status"), object, &options)
+                        .await
+                }
                 _ => world.registry.update(&world.caller, &target(&name), object, &dry_run).await,
             };
+            if let ("advance", Ok(written)) = (verb, &result) {
+                stored = serde_json::from_slice(&written.json).unwrap();
+            }
             if !is_expected(&result, expected) {
                 let result = result.map(|written| (written.warnings, written.json));
                 wrong.push(format!("{plural}: {line}\n    {result:?}"));
@@ -67,4 +87,39 @@ async fn validation_results_match_upstream() {
         }
     }
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
+}
+
+#[tokio::test]
+async fn a_job_that_shrank_may_discard_completed_indexes() {
+    let world = world().await;
+    let job = |name: &str| Target::new(GroupVersionResource::new("batch", "v1", "jobs"), "d", name);
+    let pod = json!({"restartPolicy": "Never", "containers": [{"name": "c", "image": "a"}]});
+    let spec = json!({"completionMode": "Indexed", "completions": 4, "template": {"spec": pod}});
+    world.create_at(&job(""), json!({"metadata": {"name": "j"}, "spec": spec})).await.unwrap();
+    let fewer = json!({"status": {"succeeded": 2, "completedIndexes": "0,1"}});
+    for (subresource, patch, is_accepted) in [
+        ("status", json!({"status": {"succeeded": 3, "completedIndexes": "0-2"}}), true),
+        ("status", fewer.clone(), false),
+        ("", json!({"spec": {"completions": 2, "parallelism": 2}}), true),
+        ("", json!({"spec": {"parallelism": 1}}), true),
+        ("status", fewer, true),
+    ] {
+        let result = world.merge(&job("j").subresource(subresource), patch.clone()).await;
+        assert_eq!(result.is_ok(), is_accepted, "{patch}: {result:?}");
+    }
+}
+
+#[tokio::test]
+async fn the_accepted_names_of_a_crd_are_validated() {
+    let world = world().await;
+    let resource = GroupVersionResource::new("apiextensions.k8s.io", "v1", "customresourcedefinitions");
+    let target = |name: &str| Target::new(resource.clone(), "", name);
+    let version = json!({"name": "v1", "storage": true, "schema": {"openAPIV3Schema": {"type": "object"}}});
+    let spec = json!({"group": "b.io", "scope": "Cluster", "names": {"plural": "as", "kind": "A"}, "versions": [version]});
+    world.create_at(&target(""), json!({"metadata": {"name": "as.b.io"}, "spec": spec})).await.unwrap();
+    for (field, value) in [("plural", json!("As")), ("kind", json!("A b")), ("shortNames", json!(["-"]))] {
+        let patch = json!({"status": {"acceptedNames": {field: value}}});
+        let refused = world.merge(&target("as.b.io").subresource("status"), patch).await.unwrap_err();
+        assert!(refused.message.contains(&format!("status.acceptedNames.{field}")), "{refused}");
+    }
 }

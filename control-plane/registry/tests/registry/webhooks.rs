@@ -316,7 +316,10 @@ async fn subresources_are_shown_as_they_are_served() {
     })
     .await;
     world.create("deployments", crate::support::deployment("w")).await.unwrap();
-    world.create("services", service("s", json!({"ports": [{"port": 80}]}))).await.unwrap();
+    world
+        .create("services", service("s", json!({"type": "LoadBalancer", "ports": [{"port": 80}]})))
+        .await
+        .unwrap();
     configure(&world, "mutating", "a", json!([webhook("m", &["*/scale", "*/status"], json!({}))])).await;
     let three = PatchBody::Merge(json!({"spec": {"replicas": 3}}));
     let scale: Target = at("deployments", "w").subresource("scale");
@@ -324,7 +327,7 @@ async fn subresources_are_shown_as_they_are_served() {
     assert_eq!(fake.requests()[0]["object"]["kind"], "Scale");
     let status = json!({"status": {"loadBalancer": {"ingress": [{"ip": "1.2.3.4"}]}}});
     let service = world.merge(&at("services", "s").subresource("status"), status).await.unwrap();
-    assert_eq!(service["spec"]["type"], "ClusterIP");
+    assert_eq!(service["spec"]["type"], "LoadBalancer");
 }
 
 #[tokio::test]

@@ -59,14 +59,14 @@ pub(super) fn items_max<const MAX: usize>(path: &str, list: &Value, causes: &mut
     }
 }
 
-pub(super) fn bytes_max<const MAX: usize>(path: &str, value: &Value, causes: &mut Vec<Cause>) {
+pub(in crate::strategy) fn bytes_max<const MAX: usize>(path: &str, value: &Value, causes: &mut Vec<Cause>) {
     if text(value, "").len() > MAX {
         causes.push(Cause::too_long(path, MAX));
     }
 }
 
 /// Requires list items to be unique by the value at `pointer`. An empty pointer compares whole items.
-pub(super) fn unique_by(pointer: &str, path: &str, list: &Value, causes: &mut Vec<Cause>) {
+pub(in crate::strategy) fn unique_by(pointer: &str, path: &str, list: &Value, causes: &mut Vec<Cause>) {
     let mut seen = BTreeSet::new();
     for (at, item) in items(Some(list)).enumerate() {
         let value = item.at(pointer).unwrap_or(&Value::Null);
@@ -76,7 +76,7 @@ pub(super) fn unique_by(pointer: &str, path: &str, list: &Value, causes: &mut Ve
     }
 }
 
-pub(super) fn unique(path: &str, list: &Value, causes: &mut Vec<Cause>) {
+pub(in crate::strategy) fn unique(path: &str, list: &Value, causes: &mut Vec<Cause>) {
     unique_by("", path, list, causes);
 }
 
@@ -268,7 +268,7 @@ pub(super) fn filled(path: &str, value: &Value, causes: &mut Vec<Cause>) {
 }
 
 /// Checks every item of a list.
-pub(super) fn each(path: &str, list: &Value, check: super::Check, causes: &mut Vec<Cause>) {
+pub(in crate::strategy) fn each(path: &str, list: &Value, check: super::Check, causes: &mut Vec<Cause>) {
     for (at, item) in items(Some(list)).enumerate() {
         check(&format!("{path}[{at}]"), item, causes);
     }

@@ -4,7 +4,7 @@
 //! persistent volumes. Cross-field rules belong in the kind's strategy. `metadata` and `status` are not
 //! checked here.
 
-mod checks;
+pub(super) mod checks;
 mod table;
 
 use std::{collections::BTreeMap, fmt::Write as _, sync::LazyLock};

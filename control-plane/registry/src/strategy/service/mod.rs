@@ -92,6 +92,14 @@ impl Strategy for Service {
         mirror_addresses(new);
     }
 
+    fn prepare_status(&self, _: Context<'_>, _: &Value, new: &mut Value) {
+        for ingress in items_mut(new, "/status/loadBalancer/ingress") {
+            if !text(ingress, "/ip").is_empty() {
+                set_default(ingress, &["ipMode"], "VIP");
+            }
+        }
+    }
+
     fn validate(&self, object: &Value, causes: &mut Vec<Cause>) {
         validate(object, causes);
     }

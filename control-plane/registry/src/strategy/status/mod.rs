@@ -1,0 +1,218 @@
+//! Validation of status updates. Rules, paths and messages follow `pkg/apis/*/validation` (v1.36).
+//!
+//! Errors that the stored status already has are ignored. Rules that must hold regardless belong in
+//! [`Strategy::validate_status`](super::Strategy::validate_status).
+
+mod job;
+mod pod;
+
+use std::{collections::BTreeSet, net::IpAddr};
+
+use api::{meta, pointer::Pointer as _, quota::is_native, status::Cause};
+use serde_json::Value;
+
+use super::{
+    NameRule, conditions,
+    fields::checks::{bytes_max, each, unique, unique_by},
+    node,
+    rules::{self, entries, items, non_negative, one_of, text},
+};
+
+const ATTACHMENT_METADATA_BYTES_MAX: usize = 256 * 1024;
+const ATTACHMENT_ERROR_BYTES_MAX: usize = 1024;
+const RESIZE_STATES: [&str; 5] = [
+    "ControllerResizeInProgress",
+    "ControllerResizeInfeasible",
+    "NodeResizeInProgress",
+    "NodeResizeInfeasible",
+    "NodeResizePending",
+];
+
+/// Validates a status update of a built-in kind.
+pub(crate) fn validate(kind: &str, old: &Value, new: &Value) -> Vec<Cause> {
+    let mut causes = check(kind, old, new);
+    if causes.is_empty() {
+        return causes;
+    }
+    let known = check(kind, old, old);
+    // A Job's next status derives from the stored one, so an invalid one may have no valid successor.
+    if kind == "Job" && !known.is_empty() {
+        return Vec::new();
+    }
+    // Controllers write back list entries that they do not own, sometimes at another index.
+    let key = |cause: &Cause| (cause.field.replace(char::is_numeric, ""), cause.message.clone());
+    let known: BTreeSet<_> = known.iter().map(key).collect();
+    causes.retain(|cause| !known.contains(&key(cause)));
+    causes
+}
+
+fn check(kind: &str, old: &Value, new: &Value) -> Vec<Cause> {
+    let mut found = Vec::new();
+    let (status, causes) = (&new["status"], &mut found);
+    match kind {
+        "APIService" => each("status.conditions", &status["conditions"], conditions::status, causes),
+        "CustomResourceDefinition" => accepted_names(&status["acceptedNames"], causes),
+        "DaemonSet" | "Deployment" | "ReplicaSet" | "ReplicationController" | "StatefulSet" => {
+            workload(kind, &old["status"], status, causes);
+        }
+        "FlowSchema" | "PriorityLevelConfiguration" => {
+            unique_by("/type", "status.conditions", &status["conditions"], causes);
+            required_in_each("status.conditions", &status["conditions"], &["type"], causes);
+        }
+        "HorizontalPodAutoscaler" => counts(status, causes),
+        "Ingress" | "Service" => load_balancer(kind, new, causes),
+        "Job" => job::validate(old, new, causes),
+        "Namespace" => namespace(new, causes),
+        "Node" => {
+            node::validate_reported(&old["status"], status, causes);
+            unique("status.addresses", &status["addresses"], causes);
+        }
+        "PersistentVolumeClaim" => volume_claim(status, causes),
+        "Pod" => pod::validate(old, new, causes),
+        "PodDisruptionBudget" => {
+            conditions::validate(new, causes);
+            counts(status, causes);
+        }
+        "ValidatingAdmissionPolicy" => {
+            let warnings = &status["typeChecking"]["expressionWarnings"];
+            required_in_each(
+                "status.typeChecking.expressionWarnings",
+                warnings,
+                &["warning", "fieldRef"],
+                causes,
+            );
+            conditions::validate(new, causes);
+        }
+        "VolumeAttachment" => attachment(status, causes),
+        _ => {}
+    }
+    found
+}
+
+fn workload(kind: &str, before: &Value, status: &Value, causes: &mut Vec<Cause>) {
+    counts(status, causes);
+    non_negative("status.observedGeneration", status.get("observedGeneration"), causes);
+    let mut invalid = |field: &str, why: &str| {
+        causes.push(Cause::invalid(format!("status.{field}"), &count(status, field).into(), why));
+    };
+    for field in
+        ["fullyLabeledReplicas", "updatedReplicas", "readyReplicas", "currentReplicas", "availableReplicas"]
+    {
+        if count(status, field) > count(status, "replicas").max(0) {
+            invalid(field, "cannot be greater than status.replicas");
+        }
+    }
+    if count(status, "availableReplicas") > count(status, "readyReplicas") {
+        let prefix = if kind == "StatefulSet" { "status." } else { "" };
+        invalid("availableReplicas", &format!("cannot be greater than {prefix}readyReplicas"));
+    }
+    if status["collisionCount"].as_i64() < before["collisionCount"].as_i64() {
+        invalid("collisionCount", "cannot be decremented");
+    }
+}
+
+fn load_balancer(kind: &str, object: &Value, causes: &mut Vec<Cause>) {
+    const PATH: &str = "status.loadBalancer.ingress";
+    for (at, ingress) in items(object.at("/status/loadBalancer/ingress")).enumerate() {
+        if kind == "Service" && object["spec"]["type"] != "LoadBalancer" {
+            return causes
+                .push(Cause::forbidden(PATH, "may only be used when `spec.type` is 'LoadBalancer'"));
+        }
+        let path = |field: &str| format!("{PATH}[{at}].{field}");
+        if let Some(ip) = given(ingress, "ip") {
+            rules::address(&path("ip"), ip, causes);
+            one_of(&path("ipMode"), ingress.get("ipMode"), &["Proxy", "VIP"], causes);
+        } else if ingress["ipMode"].is_string() {
+            causes.push(Cause::forbidden(path("ipMode"), "may not be specified when `ip` is not set"));
+        }
+        if let Some(name) = given(ingress, "hostname") {
+            rules::subdomain(&path("hostname"), name, causes);
+            if text(name, "").parse::<IpAddr>().is_ok() {
+                causes.push(Cause::invalid(path("hostname"), name, "must be a DNS name, not an IP address"));
+            }
+        }
+    }
+}
+
+fn namespace(object: &Value, causes: &mut Vec<Cause>) {
+    let (phase, state) =
+        if meta::is_terminating(object) { ("Terminating", "not empty") } else { ("Active", "empty") };
+    if object["status"]["phase"] != phase {
+        let why = format!("may only be '{phase}' if `deletionTimestamp` is {state}");
+        causes.push(Cause::invalid("status.Phase", &object["status"]["phase"], &why));
+    }
+}
+
+fn volume_claim(status: &Value, causes: &mut Vec<Cause>) {
+    for field in ["capacity", "allocatedResourceStatuses", "allocatedResources"] {
+        let path = format!("status.{field}");
+        for (name, value) in entries(status.get(field)) {
+            if field != "capacity" {
+                rules::qualified_name(&path, name, causes);
+                one_of(&path, is_native(name).then_some(&name.as_str().into()), &["storage"], causes);
+            }
+            if field == "allocatedResourceStatuses" && !RESIZE_STATES.contains(&text(value, "")) {
+                causes.push(Cause::not_supported(&path, &name.as_str().into(), &RESIZE_STATES));
+            } else if let Some(amount) = rules::quantity(value).filter(|amount| amount.is_negative()) {
+                let why = "must be a valid resource quantity";
+                causes.push(Cause::invalid(format!("{path}[{name}]"), &amount.units().into(), why));
+            }
+        }
+    }
+}
+
+fn attachment(status: &Value, causes: &mut Vec<Cause>) {
+    let sizes =
+        entries(status.get("attachmentMetadata")).map(|(key, value)| key.len() + text(value, "").len());
+    if sizes.sum::<usize>() > ATTACHMENT_METADATA_BYTES_MAX {
+        causes.push(Cause::too_long("status.attachmentMetadata", ATTACHMENT_METADATA_BYTES_MAX));
+    }
+    for field in ["attachError", "detachError"] {
+        let error = &status[field];
+        bytes_max::<ATTACHMENT_ERROR_BYTES_MAX>(
+            &format!("status.{field}.message"),
+            &error["message"],
+            causes,
+        );
+        if let Some(code) = given(error, "errorCode") {
+            rules::within(&format!("status.{field}.errorCode"), code, 0, i32::MAX.into(), causes);
+        }
+    }
+}
+
+fn accepted_names(names: &Value, causes: &mut Vec<Cause>) {
+    fn label(path: &str, name: &Value, causes: &mut Vec<Cause>) {
+        rules::named(NameRule::Label1035, path, name, causes);
+    }
+    for (field, value) in entries(Some(names)).filter(|(field, _)| given(names, field).is_some()) {
+        let path = format!("status.acceptedNames.{field}");
+        match field.as_str() {
+            "kind" | "listKind" => rules::kind_name(&path, value, causes),
+            "plural" | "singular" => label(&path, value, causes),
+            _ => each(&path, value, label, causes),
+        }
+    }
+}
+
+fn required_in_each(path: &str, list: &Value, fields: &[&str], causes: &mut Vec<Cause>) {
+    for (at, item) in items(Some(list)).enumerate() {
+        let missing = fields.iter().filter(|field| given(item, field).is_none());
+        causes.extend(missing.map(|field| Cause::required(format!("{path}[{at}].{field}"), "")));
+    }
+}
+
+/// Rejects negative counts. Every integer in these statuses is a count, except `observedGeneration`.
+fn counts(status: &Value, causes: &mut Vec<Cause>) {
+    for (field, value) in entries(Some(status)).filter(|(field, _)| *field != "observedGeneration") {
+        non_negative(&format!("status.{field}"), Some(value), causes);
+    }
+}
+
+fn count(status: &Value, field: &str) -> i64 {
+    status[field].as_i64().unwrap_or(0)
+}
+
+/// Returns a field unless it is absent or empty.
+fn given<'a>(object: &'a Value, field: &str) -> Option<&'a Value> {
+    object.get(field).filter(|value| !rules::same(Some(value), None))
+}

@@ -1,0 +1,70 @@
+//! Validation of a pod's status. It must not read the spec fields that status updates leave unparsed.
+
+use std::collections::BTreeSet;
+
+use api::{names, status::Cause};
+use serde_json::Value;
+
+use super::{count, given};
+use crate::strategy::{
+    fields::checks::unique_by,
+    rules::{address, items, qualified_name, subdomain, text},
+};
+
+const NEGATIVE: &str = "must be a non-negative integer";
+
+pub(super) fn validate(old: &Value, new: &Value, causes: &mut Vec<Cause>) {
+    let status = &new["status"];
+    for (at, condition) in items(status.get("conditions")).enumerate() {
+        let path = |field: &str| format!("status.conditions[{at}].{field}");
+        if count(condition, "observedGeneration") < 0 {
+            causes.push(Cause::invalid(
+                path("observedGeneration"),
+                &condition["observedGeneration"],
+                NEGATIVE,
+            ));
+        }
+        if !names::is_qualified_name(text(condition, "/type")) {
+            qualified_name(&path("Type"), text(condition, "/type"), causes);
+        }
+    }
+    if let Some(node) = given(status, "nominatedNodeName")
+        && *node != old["status"]["nominatedNodeName"]
+    {
+        subdomain("status.nominatedNodeName", node, causes);
+        if given(&old["spec"], "nodeName").is_some() {
+            let why = "may not be set on pods that are already bound to a node";
+            causes.push(Cause::forbidden("status.nominatedNodeName", why));
+        }
+    }
+    if count(status, "observedGeneration") < 0 {
+        causes.push(Cause::invalid("status.observedGeneration", &status["observedGeneration"], NEGATIVE));
+    }
+    claims(new, causes);
+    // Upstream validates `podIP` as the first entry of `podIPs`.
+    if let Some(ip) = given(status, "podIP").filter(|ip| **ip != status["podIPs"][0]["ip"]) {
+        address("status.podIPs[0]", ip, causes);
+    }
+    for field in ["podIPs", "hostIPs"] {
+        for (at, entry) in items(status.get(field)).enumerate() {
+            address(&format!("status.{field}[{at}]"), &entry["ip"], causes);
+        }
+    }
+}
+
+fn claims(pod: &Value, causes: &mut Vec<Cause>) {
+    const PATH: &str = "status.resourceClaimStatuses";
+    let Some(list) = pod["status"].get("resourceClaimStatuses") else { return };
+    let declared: BTreeSet<&str> =
+        items(pod["spec"].get("resourceClaims")).map(|claim| text(claim, "/name")).collect();
+    unique_by("/name", PATH, list, causes);
+    for (at, claim) in items(Some(list)).enumerate() {
+        if !declared.contains(text(claim, "/name")) {
+            let why = "must match the name of an entry in `spec.resourceClaims`";
+            causes.push(Cause::invalid(format!("{PATH}[{at}].name"), &claim["name"], why));
+        }
+        if let Some(name) = claim.get("resourceClaimName") {
+            subdomain(&format!("{PATH}[{at}].resourceClaimName"), name, causes);
+        }
+    }
+}
