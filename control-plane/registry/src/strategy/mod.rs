@@ -304,10 +304,15 @@ impl Strategy for Plain {
 /// A strategy with default behavior and some immutable fields.
 struct Immutable {
     generation: bool,
+    unconditional: bool,
     fields: &'static [&'static str],
 }
 
 impl Strategy for Immutable {
+    fn unconditional_update(&self) -> bool {
+        self.unconditional
+    }
+
     fn has_generation(&self) -> bool {
         self.generation
     }
@@ -342,14 +347,20 @@ pub fn of(group: &str, plural: &str) -> &'static dyn Strategy {
         ("apps", "replicasets") => &workload::REPLICA_SET,
         ("apps", "statefulsets") => &workload::STATEFUL_SET,
         ("apps", "daemonsets") => &workload::DAEMON_SET,
-        ("apps", "controllerrevisions") => &Immutable { generation: false, fields: &["data"] },
-        ("node.k8s.io", "runtimeclasses") => &Immutable { generation: false, fields: &["handler"] },
+        ("apps", "controllerrevisions") => {
+            &Immutable { generation: false, unconditional: true, fields: &["data"] }
+        }
+        ("node.k8s.io", "runtimeclasses") => {
+            &Immutable { generation: false, unconditional: false, fields: &["handler"] }
+        }
         ("networking.k8s.io", "ingressclasses") => {
-            &Immutable { generation: true, fields: &["spec.controller"] }
+            &Immutable { generation: true, unconditional: true, fields: &["spec.controller"] }
         }
-        ("storage.k8s.io", "csistoragecapacities") => {
-            &Immutable { generation: false, fields: &["nodeTopology", "storageClassName"] }
-        }
+        ("storage.k8s.io", "csistoragecapacities") => &Immutable {
+            generation: false,
+            unconditional: false,
+            fields: &["nodeTopology", "storageClassName"],
+        },
         ("autoscaling", "horizontalpodautoscalers") => &autoscaler::Autoscaler,
         ("batch", "jobs") => &workload::JOB,
         ("batch", "cronjobs") => &cronjob::CronJob,

@@ -428,7 +428,7 @@ pub(super) fn int_or_percent(path: &str, value: Option<&Value>, causes: &mut Vec
 pub(super) fn at_most_all(path: &str, value: Option<&Value>, causes: &mut Vec<Cause>) {
     let percent = value.and_then(Value::as_str).and_then(|text| text.strip_suffix('%'));
     if percent
-        .is_some_and(|n| n.bytes().all(|b| b.is_ascii_digit()) && n.parse::<u32>().is_ok_and(|n| n > 100))
+        .is_some_and(|n| n.bytes().all(|b| b.is_ascii_digit()) && n.parse::<f64>().is_ok_and(|n| n > 100.0))
     {
         causes.push(Cause::invalid(path, value.unwrap_or(&Value::Null), "must not be greater than 100%"));
     }

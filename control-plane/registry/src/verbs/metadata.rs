@@ -11,6 +11,7 @@ use serde_json::Value;
 
 use crate::{
     Resource, clock,
+    strategy::rules::IMMUTABLE,
     tree::{copy, object_at, set, take},
 };
 
@@ -113,6 +114,16 @@ pub(super) fn carry_over(row: &Resource, old: &Value, new: &mut Value) -> Result
     }
     if new.at("/metadata/generateName").is_none() {
         copy(old, new, &["metadata", "generateName"]);
+    }
+    Ok(())
+}
+
+/// Rejects an update that marks the object as deleted.
+pub(super) fn forbid_deletion(row: &Resource, old: &Value, new: &Value) -> Result<(), Status> {
+    let deletion = &new["metadata"]["deletionTimestamp"];
+    if deletion.is_string() && !api::meta::is_terminating(old) {
+        let cause = Cause::invalid("metadata.deletionTimestamp", deletion, IMMUTABLE);
+        return Err(Status::invalid(&row.group, &row.kind, name(old), vec![cause]));
     }
     Ok(())
 }

@@ -57,6 +57,9 @@ pub(in crate::strategy) fn overhead(path: &str, amounts: Option<&Value>, causes:
         let at = subpath!(path, ".limits[{key}]");
         name(&at, key, false, causes);
         quantity(&at, key, value, causes);
+        if let Some(amount) = rules::quantity(value).filter(|_| key.starts_with(HUGE_PAGES)) {
+            huge_pages(&at, key, amount, causes);
+        }
     }
 }
 
