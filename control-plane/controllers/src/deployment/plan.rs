@@ -266,6 +266,24 @@ mod tests {
     use super::*;
 
     #[test]
+    fn extreme_counts_in_a_status_do_not_overflow() {
+        for (count, expected) in [(i32::MAX, Some(i32::MAX)), (i32::MIN, None)] {
+            let object = |name: &str| {
+                json!({"metadata": {"namespace": "ns", "name": name, "uid": name},
+                    "spec": {"replicas": 2, "progressDeadlineSeconds": 1, "selector": {},
+                        "template": {"metadata": {"labels": {"app": name}}}},
+                    "status": {"replicas": count, "availableReplicas": count, "updatedReplicas": 1}})
+            };
+            let deployment: Deployment = serde_json::from_value(object("new")).unwrap();
+            let sets = ["old", "new"].map(|name| serde_json::from_value(object(name)).unwrap()).to_vec();
+            let observed =
+                Observed { deployment: &deployment, sets, running: Vec::new(), now: Timestamp::UNIX_EPOCH };
+            let status = plan(observed).status;
+            assert_eq!((status.replicas, status.available_replicas), (expected, expected));
+        }
+    }
+
+    #[test]
     fn the_hub_share_is_capped_by_the_spec() {
         // Each case is (local replicas annotation, `spec.replicas`, expected size of the new ReplicaSet).
         let rows = [("2", 6, 2), ("0", 6, 0), ("7", 6, 6), ("1000", 0, 0), ("-1", 6, 6), ("many", 6, 6)];

@@ -63,7 +63,7 @@ pub(super) fn size(set: &ReplicaSet) -> i32 {
 }
 
 pub(super) fn available(set: &ReplicaSet) -> i32 {
-    set.status.as_ref().and_then(|s| s.available_replicas).unwrap_or(0)
+    set.status.as_ref().and_then(|s| s.available_replicas).unwrap_or(0).max(0)
 }
 
 pub(super) fn total_size<'a>(sets: impl IntoIterator<Item = &'a ReplicaSet>) -> i32 {
@@ -105,7 +105,7 @@ pub(super) fn shrink_old(bounds: Bounds, new: &ReplicaSet, old: &[ReplicaSet]) -
         sizes[*i] -= go;
         may_go -= go;
     }
-    let available_now: i32 = old.iter().map(available).sum::<i32>() + available(new);
+    let available_now = old.iter().map(available).fold(available(new), i32::saturating_add);
     let mut may_go = (available_now - minimum).max(0);
     for i in &order {
         let go = sizes[*i].min(may_go);

@@ -116,9 +116,9 @@ pub(super) fn count(
     now: Timestamp,
 ) -> DeploymentStatus {
     let sum = |field: &dyn Fn(&ReplicaSetStatus) -> i32| {
-        sets.iter().filter_map(|s| s.status.as_ref()).map(field).sum()
+        sets.iter().filter_map(|s| s.status.as_ref()).map(|s| field(s).max(0)).fold(0, i32::saturating_add)
     };
-    let available: i32 = sets.iter().map(available).sum();
+    let available = sets.iter().map(available).fold(0, i32::saturating_add);
     let mut status = DeploymentStatus {
         observed_generation: deployment.metadata.generation,
         replicas: nonzero(sum(&|s| s.replicas)),
@@ -214,7 +214,7 @@ fn has_progressed(before: Option<&DeploymentStatus>, after: &DeploymentStatus) -
     let nothing = DeploymentStatus::default();
     let before = before.unwrap_or(&nothing);
     let count = |field: Option<i32>| field.unwrap_or(0);
-    let old = |s: &DeploymentStatus| count(s.replicas) - count(s.updated_replicas);
+    let old = |s: &DeploymentStatus| count(s.replicas).saturating_sub(count(s.updated_replicas));
     count(after.updated_replicas) > count(before.updated_replicas)
         || old(after) < old(before)
         || count(after.ready_replicas) > count(before.ready_replicas)

@@ -198,7 +198,7 @@ fn verdict(spec: &JobSpec, seen: &JobSnapshot<'_>, now: Timestamp, plan: &mut Pl
         let message = "Job has exceeded the specified maximal number of failed indexes";
         return failed("MaxFailedIndexesExceeded", message);
     }
-    if lost > 0 && lost + seen.completed.len() >= completions {
+    if lost > 0 && lost.saturating_add(seen.completed.len()) >= completions {
         return failed("FailedIndexes", "Job has failed indexes");
     }
     let message = policy::succeeds(spec.success_policy.as_ref(), completions, &seen.completed)?;
@@ -216,7 +216,7 @@ fn restarts_exceed(spec: &JobSpec, pods: &[Arc<Pod>], limit: i32) -> bool {
     let status = alive.filter_map(|p| p.status.as_ref());
     let containers =
         status.flat_map(|s| s.container_statuses.iter().chain(&s.init_container_statuses).flatten());
-    let restarts: i32 = containers.map(|c| c.restart_count).sum();
+    let restarts = containers.map(|c| c.restart_count).fold(0, i32::saturating_add);
     restarts > 0 && restarts >= limit
 }
 

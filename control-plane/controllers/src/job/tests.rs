@@ -99,6 +99,23 @@ fn as_many_pods_run_as_are_still_needed() {
 }
 
 #[test]
+fn extreme_counts_in_a_status_do_not_overflow() {
+    let counted = job(json!({}), json!({"succeeded": i32::MAX, "failed": i32::MAX}));
+    assert_eq!(conditions(&run(&counted, &["S", "F"], 0))[0], "FailureTarget BackoffLimitExceeded");
+
+    let spec = json!({"completions": i32::MAX, "completionMode": "Indexed", "backoffLimitPerIndex": 1});
+    let indexed = job(spec, json!({"completedIndexes": "0-2147483646", "failedIndexes": "0-2147483646"}));
+    assert_eq!(conditions(&run(&indexed, &[], 0))[0], "FailureTarget FailedIndexes");
+
+    let container = json!({"name": "c", "restartCount": i32::MAX});
+    let pod =
+        json!({"metadata": {}, "status": {"phase": "Running", "containerStatuses": [container, container]}});
+    let restarted = job(json!({"template": {"spec": {"restartPolicy": "OnFailure"}}}), json!({}));
+    let planned = plan(&restarted, &[Arc::new(serde_json::from_value(pod).unwrap())], Timestamp::UNIX_EPOCH);
+    assert_eq!(conditions(&planned)[0], "FailureTarget BackoffLimitExceeded");
+}
+
+#[test]
 fn indexed_jobs_fill_gaps_and_remove_duplicates() {
     let indexed = json!({"parallelism": 3, "completions": 5, "completionMode": "Indexed"});
     assert_eq!(

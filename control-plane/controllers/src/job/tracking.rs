@@ -115,11 +115,11 @@ impl<'a> JobSnapshot<'a> {
         for pod in self.pods.iter().filter(|p| is_tracked(p)) {
             let new = self.counts(pod) && !self.uncounted.contains(refs::uid(&**pod));
             if new && pods::phase(pod) == "Succeeded" {
-                self.succeeded += 1;
+                self.succeeded = self.succeeded.saturating_add(1);
                 indexes::index(pod).into_iter().filter(|_| indexed).for_each(|i| self.completed.insert(i));
             } else if new && has_failed(self.spec, pod) {
                 let judged = policy::judge(self.spec.pod_failure_policy.as_ref(), pod);
-                self.failed += i32::from(judged != Failure::Ignored);
+                self.failed = self.failed.saturating_add(i32::from(judged != Failure::Ignored));
                 if let (Some(limit), Some(index)) = (self.spec.backoff_limit_per_index, indexes::index(pod))
                     && (judged == Failure::FailsIndex
                         || judged != Failure::Ignored && failures(pod, FAILURES) >= limit)

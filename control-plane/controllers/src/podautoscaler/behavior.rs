@@ -80,9 +80,10 @@ impl History {
     fn size_before(&self, seconds: i32, current: i32, now: Timestamp) -> i32 {
         let period = SignedDuration::from_secs(i64::from(seconds));
         let sum = |changes: &[(Timestamp, i32)]| -> i32 {
-            changes.iter().filter(|(at, _)| now.duration_since(*at) < period).map(|(_, change)| change).sum()
+            let recent = changes.iter().filter(|(at, _)| now.duration_since(*at) < period);
+            recent.map(|(_, change)| *change).fold(0, i32::saturating_add)
         };
-        current - sum(&self.added) + sum(&self.removed)
+        current.saturating_add(sum(&self.removed) - sum(&self.added))
     }
 }
 
@@ -130,8 +131,8 @@ impl Rules {
         });
         let farthest = match self.select.as_str() {
             "Disabled" => None,
-            "Min" => limits.min_by_key(|limit| sign * limit),
-            _ => limits.max_by_key(|limit| sign * limit),
+            "Min" => limits.min_by_key(|limit| limit.saturating_mul(sign)),
+            _ => limits.max_by_key(|limit| limit.saturating_mul(sign)),
         };
         // Recent scaling may already exceed the policy limit.
         let limit = farthest.unwrap_or(current);
@@ -250,6 +251,16 @@ mod tests {
         check(Value::Null, 5, &[(1, 3), (200, 3)], (5, "ScaleDownStabilized", "DesiredWithinRange"));
         check(Value::Null, 5, &[(1, 3), (300, 1)], (3, "ScaleDownStabilized", "DesiredWithinRange"));
         check(Value::Null, 5, &[(400, 1)], (2, "ReadyForNewScale", "TooFewReplicas"));
+    }
+
+    #[test]
+    fn extreme_policies_and_sizes_do_not_overflow() {
+        let policy = json!({"type": "Percent", "value": i32::MAX, "periodSeconds": 60});
+        let down = json!({"scaleDown": {"stabilizationWindowSeconds": 0, "policies": [policy]}});
+        check(down, 200, &[(1, 3)], (3, "ReadyForNewScale", "DesiredWithinRange"));
+        let mut history = History::default();
+        (0..2).for_each(|_| history.scaled(i32::MAX, 1, at(0)));
+        assert_eq!(history.size_before(60, 1, at(1)), i32::MAX);
     }
 
     #[test]

@@ -140,7 +140,7 @@ fn used(pod: &Value, resource: &str, container: &str) -> Option<(String, Reading
     let is_meant = |c: &&Value| container.is_empty() || text(c, "name") == container;
     let mut values = items(pod, "containers").iter().filter(is_meant).map(|c| millis(&c["usage"][resource]));
     let first = values.next()??;
-    let value = values.try_fold(first, |sum, value| Some(sum + value?))?;
+    let value = values.try_fold(first, |sum, value| Some(sum.saturating_add(value?)))?;
     let at = text(pod, "timestamp").parse().ok()?;
     let window = go_duration::parse_nanos(text(pod, "window")).map_or(WINDOW, SignedDuration::from_nanos);
     Some((text(&pod["metadata"], "name").to_owned(), Reading { value, at, window }))
