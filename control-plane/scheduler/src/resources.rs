@@ -27,11 +27,11 @@ pub struct Resources {
 }
 
 impl Resources {
-    /// Parses a resource list. The API server has validated it, so a parse error simply yields zero.
+    /// Parses a resource list. Invalid and negative amounts, which a status may contain, count as zero.
     pub fn read(list: Option<&BTreeMap<String, KubeQuantity>>) -> Self {
         let mut amounts = Self::default();
         for (name, written) in list.into_iter().flatten() {
-            let quantity: Quantity = written.0.parse().unwrap_or_default();
+            let quantity = written.0.parse::<Quantity>().unwrap_or_default().max(Quantity::default());
             match name.as_str() {
                 "cpu" => amounts.cpu_m = quantity.millis(),
                 "memory" => amounts.memory = quantity.units(),
@@ -170,5 +170,18 @@ impl Resources {
             let slot = self.extended.entry(name.clone()).or_default();
             *slot = operation(*slot, *amount);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_negative_amount_counts_as_zero() {
+        let list = [("cpu", "-9E"), ("memory", "1")]
+            .map(|(name, amount)| (name.into(), KubeQuantity(amount.into())));
+        let amounts = Resources::read(Some(&list.into()));
+        assert_eq!((amounts.cpu_m, amounts.memory), (0, 1));
     }
 }
