@@ -251,6 +251,9 @@ fn number(digits: &[u8], radix: u32) -> Option<usize> {
 
 #[cfg(test)]
 mod tests {
+    use http_body_util::BodyExt as _;
+    use hyper::{body::Incoming, server::conn::http1, service::service_fn};
+    use hyper_util::rt::TokioIo;
     use tokio::io::AsyncReadExt as _;
 
     use super::*;
@@ -278,6 +281,45 @@ mod tests {
             let input = format!("{ODD}POST / HTTP/1.1\r\na[0]: 1\r\n{rest}{ODD}GET /<");
             check(&input, &format!("{REPAIRED}POST / HTTP/1.1\r\n{rest}{REPAIRED}GET /<")).await;
         }
+    }
+
+    /// Returns the complete requests that hyper reads before the first error.
+    async fn requests(input: &[u8]) -> Vec<String> {
+        let all = std::cell::RefCell::new(Vec::new());
+        let service = service_fn(|request: http::Request<Incoming>| async {
+            let (head, body) = request.into_parts();
+            let body = body.collect().await?.to_bytes();
+            all.borrow_mut().push(format!("{head:?} {body:?}"));
+            hyper::Result::Ok(http::Response::new(String::new()))
+        });
+        let stream = TokioIo::new(tokio::io::join(input, tokio::io::sink()));
+        let _rejected = http1::Builder::new().half_close(true).serve_connection(stream, service).await;
+        all.into_inner()
+    }
+
+    #[test]
+    fn no_repair_depends_on_read_sizes_or_changes_a_valid_request() {
+        let seeds = [
+            format!("POST /?a HTTP/1.1\r\nContent-Length: 19\r\n\r\n{ODD}{ODD}"),
+            format!("POST / HTTP/1.1\r\nTransfer-Encoding: chunked\r\n\r\n13\r\n{ODD}\r\n0\r\n\r\n{ODD}"),
+            format!("{REPAIRED}GET  /`?\" HTTP/1.1\r\na[0]: 1\r\nUpgrade: a\r\n\r\n{ODD}"),
+        ];
+        let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
+        let repair = |input: &[u8], at: usize| {
+            let ((first, second), mut output) = (input.split_at(at), Vec::new());
+            runtime.block_on(Lenient::new(first.chain(second)).read_to_end(&mut output)).unwrap();
+            output
+        };
+        let parse = |input: &[u8]| runtime.block_on(requests(input));
+        let seeds = seeds.map(String::into_bytes).to_vec();
+        for seed in &seeds {
+            assert_eq!((parse(seed).len(), parse(&repair(seed, 0)).len()), (1, 2));
+        }
+        test_support::fuzz(seeds, &|input| {
+            let output = repair(input, 0);
+            assert_eq!(repair(input, input.len() / 3), output);
+            assert!(output == input || parse(&output).starts_with(&parse(input)));
+        });
     }
 
     #[tokio::test]
