@@ -176,6 +176,53 @@ fn fuzzed_archives_change_nothing_outside_of_their_layer() {
 }
 
 #[test]
+fn no_image_metadata_damages_the_store() {
+    if !is_root() {
+        return;
+    }
+    // Each line is a document, and `@N` is the digest of line N. The last line is the archive's index.
+    let config = r#"{"config":{"User":"1:2","Env":["A=b"],"Cmd":null},"rootfs":{"diff_ids":["@0"]}}"#;
+    let oci = r#"{"config":{"digest":"@1","size":1},"layers":[{"digest":"@0"}]}
+        {"manifests":[{"digest":"@2","annotations":{"io.containerd.image.name":"example.com:1/a/b:c"}}]}"#;
+    let docker = r#"[{"Config":"1","RepoTags":["example.com:1/a/b:c","d@@1"],"Layers":["0"]}]"#;
+    let seeds = [oci, docker].map(|rest| format!("{config}\n{rest}").into_bytes());
+
+    // Each import syncs its file system, which is slow on a disk.
+    let directory = tempfile::tempdir_in("/dev/shm").unwrap();
+    let [file, root] = ["image.tar", "store"].map(|name| directory.path().join(name));
+    let store = Store::open(root).unwrap();
+    test_support::fuzz(seeds.to_vec(), &|input| {
+        let mut blobs = vec!["\0".repeat(1024)];
+        let mut digests = vec![digest_of(blobs[0].as_bytes())];
+        for line in String::from_utf8_lossy(input).lines().take(4) {
+            let resolve =
+                |line: String, (n, digest): (usize, &String)| line.replace(&format!("@{n}"), digest);
+            let blob = digests.iter().enumerate().fold(line.to_owned(), resolve);
+            digests.push(digest_of(blob.as_bytes()));
+            blobs.push(blob);
+        }
+        let mut paths: Vec<_> =
+            digests.iter().map(|digest| format!("blobs/{}", digest.replace(':', "/"))).collect();
+        *paths.last_mut().unwrap() = "index.json".into();
+        if blobs.len() == 3 {
+            paths = ["0", "1", "manifest.json"].map(String::from).into();
+        }
+        let entries =
+            paths.iter().zip(&blobs).map(|(path, blob)| (&path[..], tar::EntryType::Regular, &blob[..]));
+        std::fs::write(&file, tar_of(&entries.collect::<Vec<_>>())).unwrap();
+
+        let imported = archive::import(&store, &file, None);
+        assert!(imported.is_ok() || !seeds.iter().any(|seed| seed == input), "{imported:?}");
+        for image in store.list() {
+            assert!(store.layer_paths(&image).iter().all(|path| path.is_dir()));
+            assert!(image.tags.iter().all(|tag| store.find(tag).as_ref() == Some(&image)), "{image:?}");
+            store.remove(&image.id, &image.layers.iter().cloned().collect()).unwrap();
+        }
+        assert_eq!(store.list(), []);
+    });
+}
+
+#[test]
 fn a_small_archive_cannot_fill_the_disk() {
     if !is_root() {
         return;
