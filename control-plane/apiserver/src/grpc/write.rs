@@ -38,7 +38,7 @@ pub async fn create(call: &Call, request: wire::CreateRequest) -> Result<Bytes, 
             return token(call, &target, body).await;
         }
         let row = handler.registry.catalog().get(&target.scope.resource).cloned();
-        if let Some(row) = row.filter(|row| row.location.is_none() && target.subresource.is_empty()) {
+        if let Some(row) = row.filter(|row| review::is_review(row) && target.subresource.is_empty()) {
             let response = review::evaluate(
                 &handler.authenticator,
                 &handler.authorizer,

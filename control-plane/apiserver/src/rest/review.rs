@@ -12,6 +12,12 @@ use crate::{
     token_request,
 };
 
+/// Returns whether creating this resource evaluates a review. A Binding is not stored either, but it changes a
+/// pod.
+pub fn is_review(row: &Resource) -> bool {
+    row.location.is_none() && row.kind != "Binding"
+}
+
 /// Evaluates a review. `namespace` is the request's namespace.
 pub async fn evaluate(
     authenticator: &Authenticator,

@@ -20,7 +20,7 @@ pub async fn create(handler: &Handler, context: &Context, row: &Resource, incomi
     let wanted = object::wanted(context, row)?;
     let mut options = write_options(context, "CreateOptions")?;
     let decoded = decode(context, row, incoming, &mut options).await?;
-    if row.location.is_none() {
+    if review::is_review(row) {
         let response = review::evaluate(
             &handler.authenticator,
             &handler.authorizer,
@@ -206,7 +206,7 @@ async fn decode(
 ) -> Result<body::Decoded, Status> {
     let bytes = body::read(incoming).await?;
     let kind = row.subresource(&context.what.subresource).map_or_else(|| row.gvk(), |sub| sub.kind.clone());
-    let decoded = if bytes.is_empty() && (row.location.is_none() || context.what.is_token_request()) {
+    let decoded = if bytes.is_empty() && (review::is_review(row) || context.what.is_token_request()) {
         serde_json::json!({}).into()
     } else {
         let decoded = body::decode(&context.headers, &kind, &bytes, options.field_validation)?;

@@ -13,6 +13,18 @@ fn config_map(name: &str, value: &str) -> Value {
 }
 
 #[tokio::test]
+async fn the_bindings_resource_binds_a_pod() {
+    let cluster = Cluster::start().await;
+    let mut admin = cluster.admin().await;
+    let path = |rest: &str| format!("/api/v1/namespaces/default/{rest}");
+    admin.create(&path("serviceaccounts"), &named("ServiceAccount", "a")).await;
+    let spec = json!({"serviceAccountName": "a", "containers": [{"name": "c", "image": "i"}]});
+    admin.create(&path("pods"), &json!({"metadata": {"name": "p"}, "spec": spec})).await;
+    admin.create(&path("bindings"), &json!({"metadata": {"name": "p"}, "target": {"name": "n"}})).await;
+    assert_eq!(admin.get(&path("pods/p")).await.json()["spec"]["nodeName"], "n");
+}
+
+#[tokio::test]
 async fn an_object_supports_all_verbs() {
     let cluster = Cluster::start().await;
     let mut admin = cluster.admin().await;
