@@ -77,6 +77,7 @@ const SIMULATIONS: &[&str] = &[
 const STRESS: &[&str] = &[
     "kontiki-stress faults --runs 50",
     "kontiki-stress chaos --minutes 5",
+    "kontiki-stress fuzz --minutes 15",
     "kontiki-stress etcd --calls 10000",
     "kontiki-stress etcd --users --calls 10000",
 ];

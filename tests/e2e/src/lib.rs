@@ -6,6 +6,7 @@
 
 pub mod cluster_faults;
 pub mod etcd;
+pub mod fuzz;
 mod shim;
 pub mod store_faults;
 
