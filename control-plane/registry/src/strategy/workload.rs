@@ -117,7 +117,10 @@ impl Strategy for Workload {
             Kind::DaemonSet => {
                 // The server maintains the template generation and ignores the client's value.
                 let is_changed = old.at("/spec/template") != new.at("/spec/template");
-                set_template_generation(new, template_generation(old).max(1) + i64::from(is_changed));
+                set_template_generation(
+                    new,
+                    template_generation(old).max(1).saturating_add(is_changed.into()),
+                );
             }
             Kind::ReplicationController | Kind::ReplicaSet | Kind::Deployment | Kind::StatefulSet => {}
         }
