@@ -67,6 +67,6 @@ impl FromStr for Component {
              APIService of metrics-server replaces it";
             return Err(crate::Error::options(why));
         }
-        serde_json::from_value(text.into()).map_err(crate::Error::options)
+        api::json::from_value(text.into()).map_err(crate::Error::options)
     }
 }

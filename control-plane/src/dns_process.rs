@@ -219,7 +219,7 @@ impl Child {
     /// starting any thread, because credentials are per thread and inherited.
     pub(crate) fn enter(mut arguments: impl Iterator<Item = OsString>) -> io::Result<Self> {
         let (listen, domain, resolv_conf) =
-            serde_json::from_slice(arguments.next().unwrap_or_default().as_encoded_bytes())?;
+            api::json::from_slice(arguments.next().unwrap_or_default().as_encoded_bytes())?;
         let options = dns::Options { listen, domain, resolv_conf };
         // Leave the agent's terminal and process group, so that signals for the agent do not reach this
         // process.

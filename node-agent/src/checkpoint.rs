@@ -79,7 +79,7 @@ impl<T: Clone + Default + Serialize + DeserializeOwned> Checkpoints<T> {
 
 /// Reads a checkpoint file. Returns `None` if it is unreadable or corrupt.
 pub fn read<T: DeserializeOwned>(path: &Path) -> Option<T> {
-    let parsed = serde_json::from_slice(&fs::read(path).ok()?);
+    let parsed = api::json::from_slice(&fs::read(path).ok()?);
     parsed.inspect_err(|error| warn!(path = %path.display(), %error, "checkpoint is corrupt")).ok()
 }
 

@@ -83,7 +83,7 @@ pub fn regular(pod: &Pod) -> &[Container] {
 /// [`target_of`].
 pub fn ephemeral(pod: &Pod) -> Vec<Container> {
     let all = of(pod).ephemeral_containers.iter().flatten();
-    all.filter_map(|e| serde_json::from_value(serde_json::to_value(e).ok()?).ok()).collect()
+    all.filter_map(|e| api::json::from_value(serde_json::to_value(e).ok()?).ok()).collect()
 }
 
 /// Returns an ephemeral container's `targetContainerName`, if set.

@@ -89,7 +89,7 @@ impl Logs {
             pending.extend_from_slice(&piece?);
             let whole = pending.iter().rposition(|byte| *byte == b'\n').map_or(0, |end| end + 1);
             let mut text = String::new();
-            for item in serde_json::Deserializer::from_slice(&pending[..whole]).into_iter::<Item>() {
+            for item in api::json::trusted::Deserializer::from_slice(&pending[..whole]).into_iter::<Item>() {
                 let item = item.context("cannot parse the server's response")?;
                 is_complete = item == Item::Current;
                 match item {

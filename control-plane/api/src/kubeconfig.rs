@@ -79,7 +79,7 @@ pub type ReadFile<'a> = &'a dyn Fn(&str) -> std::io::Result<Vec<u8>>;
 impl Context {
     /// Parses a kubeconfig and returns the context called `name`, or the current context if `name` is `None`.
     pub fn parse(text: &str, name: Option<&str>, read: ReadFile<'_>) -> Result<Self, Error> {
-        let file: File = serde_saphyr::from_str(text).map_err(|_| Error::Syntax)?;
+        let file: File = crate::yaml::from_str(text).map_err(|_| Error::Syntax)?;
         let name = name.unwrap_or(&file.current_context);
         let context = named(file.contexts, name).ok_or_else(|| Error::NoContext(name.to_owned()))?.context;
         let cluster = named(file.clusters, &context.cluster).ok_or(Error::NoCluster)?.cluster;

@@ -40,6 +40,7 @@ pub mod selector;
 pub mod status;
 pub mod traffic_claims;
 mod version;
+pub mod yaml;
 
 pub use cidrs::{Cidrs, CidrsError, Family};
 pub use health::Health;

@@ -231,7 +231,7 @@ fn split_key(text: &str) -> Option<(&str, &str)> {
 
 /// Parses the JSON value at the start of `text`, and returns it with the remaining text.
 fn parse<'t, T: Deserialize<'t>>(text: &'t str) -> Option<(T, &'t str)> {
-    let mut values = serde_json::Deserializer::from_str(text).into_iter::<T>();
+    let mut values = crate::json::trusted::Deserializer::from_str(text).into_iter::<T>();
     let value = values.next()?.ok()?;
     Some((value, text.get(values.byte_offset()..)?))
 }

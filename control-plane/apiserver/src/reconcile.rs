@@ -66,8 +66,11 @@ async fn once<const N: usize, F: Future<Output = Result<(), Status>>>(
     for (resource, objects) in resources.iter().zip(&mut objects) {
         let scope = Scope { resource: resource.clone(), namespace: String::new() };
         let listed = registry.list(&scope, &ListOptions::default()).await?;
-        *objects =
-            listed.items.iter().filter_map(|item| serde_json::from_slice(&item.json.bytes()).ok()).collect();
+        *objects = listed
+            .items
+            .iter()
+            .filter_map(|item| api::json::trusted::from_slice(&item.json.bytes()).ok())
+            .collect();
         let from = WatchOptions { resource_version: listed.revision.to_string(), ..WatchOptions::default() };
         // Treat the end of a watch as a change, so that the loop lists and watches again. Otherwise, later
         // updates would be missed.

@@ -150,7 +150,7 @@ async fn read(registry: &Registry, resource: &str, namespace: &str, name: &str) 
     let target = Target::new(GroupVersionResource::new("", "v1", resource), namespace, name);
     let json = registry.get(&target, "").await?;
     let json = std::str::from_utf8(&json).map_err(Status::internal)?;
-    FIELDS.parse(json).map_or_else(|| serde_json::from_str(json).map_err(Status::internal), Ok)
+    FIELDS.parse(json).map_or_else(|| api::json::trusted::from_str(json).map_err(Status::internal), Ok)
 }
 
 /// Resolves the bound object and records it in `about`. Returns the object if it is a pod.
@@ -281,5 +281,5 @@ fn driver_of(registry: &Registry, pod: &Value, volume: &Value) -> Option<String>
 /// Reads an object from the watch cache.
 fn stored(registry: &Registry, group: &str, resource: &str, namespace: &str, name: &str) -> Option<Value> {
     let cached = registry.cached(&GroupVersionResource::new(group, "v1", resource))?;
-    serde_json::from_slice(&cached.get(namespace, name)?.json.bytes()).ok()
+    api::json::trusted::from_slice(&cached.get(namespace, name)?.json.bytes()).ok()
 }

@@ -71,7 +71,7 @@ fn type_of(registry: &Registry, row: &Resource) -> Option<Type> {
         "customresourcedefinitions",
     ))?;
     let definition = definitions.get("", &format!("{}.{}", row.plural, row.group))?;
-    let definition: Value = serde_json::from_slice(&definition.json.bytes()).ok()?;
+    let definition: Value = api::json::trusted::from_slice(&definition.json.bytes()).ok()?;
     let version =
         definition["spec"]["versions"].as_array()?.iter().find(|version| version["name"] == *row.version)?;
     Type::of_schema(&version["schema"]["openAPIV3Schema"], true)

@@ -117,7 +117,7 @@ impl Oidc {
 }
 
 fn read_discovery(document: Value, issuer: &str) -> Result<Discovery, Status> {
-    let found: Discovery = serde_json::from_value(document).map_err(unreachable)?;
+    let found: Discovery = api::json::from_value(document).map_err(unreachable)?;
     // Require an HTTPS authorization endpoint. The browser navigates to it, so a `javascript:` URL would run
     // in the console's origin.
     match found.issuer == issuer && found.authorization_endpoint.starts_with("https://") {

@@ -161,7 +161,7 @@ impl Sessions {
         let mut sealed = stored.value.to_vec();
         let json = keys.cipher.open_in_place(nonce(), aead::Aad::empty(), &mut sealed);
         let record: Record =
-            serde_json::from_slice(json.map_err(|_| signed_out())?).map_err(|_| signed_out())?;
+            api::json::from_slice(json.map_err(|_| signed_out())?).map_err(|_| signed_out())?;
         // Check the expiry time explicitly. The record's store lease only serves to delete it eventually, and
         // a change of store leader may extend that lease.
         if now < record.expires {

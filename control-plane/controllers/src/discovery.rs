@@ -216,7 +216,7 @@ pub(crate) async fn proves_absence(
     }
     let name = format!("{}.{}", resource.resource, resource.group);
     match objects.get(&Target::new(definitions(), "", name.trim_end_matches('.'))).await {
-        Ok(body) => serde_json::from_slice::<serde_json::Value>(&body).is_ok_and(|definition| {
+        Ok(body) => api::json::from_slice::<serde_json::Value>(&body).is_ok_and(|definition| {
             let mut conditions = definition["status"]["conditions"].as_array().into_iter().flatten();
             !conditions.any(|condition| condition["type"] == "Established" && condition["status"] == "True")
         }),

@@ -39,7 +39,7 @@ impl History {
 pub(crate) fn template(revision: &ControllerRevision) -> Option<PodTemplateSpec> {
     let mut template = revision.data.0.pointer("/spec/template")?.clone();
     template.as_object_mut()?.remove("$patch");
-    serde_json::from_value(template).ok()
+    api::json::from_value(template).ok()
 }
 
 /// The hash in a revision's label.

@@ -75,7 +75,8 @@ impl<K: Workload> Packed<K> {
 impl<'de, K: Workload> Deserialize<'de> for Packed<K> {
     fn deserialize<D: Deserializer<'de>>(source: D) -> Result<Self, D::Error> {
         let encoded = Box::<RawValue>::deserialize(source)?;
-        let head: Head<K::Selector> = serde_json::from_str(encoded.get()).map_err(D::Error::custom)?;
+        let head: Head<K::Selector> =
+            api::json::trusted::from_str(encoded.get()).map_err(D::Error::custom)?;
         let (replicas, selector) = head.spec.map_or((None, None), |spec| (spec.replicas, spec.selector));
         let required_labels = selector.and_then(K::required_labels).into_iter().flatten().collect();
         let mut metadata = ObjectMeta { labels: None, annotations: None, ..head.metadata };

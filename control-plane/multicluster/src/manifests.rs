@@ -22,7 +22,8 @@ pub(crate) fn of_part(part: &dyn Part, is_hub: bool) -> Result<Vec<Value>, Error
 }
 
 pub(crate) fn parse(text: &str) -> Result<Vec<Value>, Error> {
-    serde_saphyr::from_multiple(text).map_err(|why| Error::internal("parse", "a manifest", why))
+    api::yaml::documents(text, api::yaml::Options::default())
+        .map_err(|why| Error::internal("parse", "a manifest", why))
 }
 
 /// Applies the objects server-side, and waits for each CRD to be established. Returns the last object as

@@ -26,7 +26,7 @@ pub fn suspend(secret: &mut Value) {
         return;
     }
     let groups: ByteString =
-        serde_json::from_value(secret["data"]["auth-extra-groups"].clone()).unwrap_or_default();
+        api::json::from_value(secret["data"]["auth-extra-groups"].clone()).unwrap_or_default();
     if String::from_utf8_lossy(&groups.0)
         .split(',')
         .any(|group| [MEMBERS_GROUP, TOKENS_GROUP].contains(&group))

@@ -239,7 +239,7 @@ impl Recorder {
         let range = Range { serializable: true, ..Range::new(KeyRange::Key(NAMESPACE_KEY.into())) };
         let found = self.store.range(range).await.ok()?.kvs.pop()?;
         let json = self.encryption.decode(&found.key, &found.value).await.ok()??;
-        let namespace: Value = serde_json::from_slice(&json).ok()?;
+        let namespace: Value = api::json::from_slice(&json).ok()?;
         let generation =
             namespace["metadata"]["annotations"][GENERATION].as_str().and_then(|text| text.parse().ok());
         Some(Lineage { cluster: api::meta::uid(&namespace).to_owned(), generation: generation.unwrap_or(0) })
@@ -278,7 +278,7 @@ fn read(data_dir: &Path) -> Result<Option<Record>, FileError> {
         Err(why) if why.kind() == io::ErrorKind::NotFound => return Ok(None),
         text => text.map_err(failed("read", &path))?,
     };
-    Ok(serde_json::from_slice(&text).inspect_err(|why| warn!(%why, "{FILE} is damaged")).ok())
+    Ok(api::json::from_slice(&text).inspect_err(|why| warn!(%why, "{FILE} is damaged")).ok())
 }
 
 #[cfg(test)]

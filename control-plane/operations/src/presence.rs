@@ -163,7 +163,9 @@ impl Presence {
         let leases = self.registry.list(&scope, &options).await?.items;
         let leases: Vec<Protected<Value>> = leases
             .iter()
-            .filter_map(|lease| SERVERS.accept(Arc::new(serde_json::from_slice(&lease.json.bytes()).ok()?)))
+            .filter_map(|lease| {
+                SERVERS.accept(Arc::new(api::json::trusted::from_slice(&lease.json.bytes()).ok()?))
+            })
             .collect();
         let renewing = self.renewals.observe(&leases).into_iter();
         let others: Vec<SocketAddr> = renewing.filter(|address| *address != self.address).collect();
@@ -256,7 +258,7 @@ pub(crate) fn write_options() -> WriteOptions {
 /// Merges `object` into the stored object, or creates it. Returns the revision of the write, or 0.
 async fn upsert(registry: &Registry, resource: GroupVersionResource, object: Value) -> Result<u64, Status> {
     let revision = |written: registry::Written| {
-        let stored: Value = serde_json::from_slice(&written.json).unwrap_or_default();
+        let stored: Value = api::json::from_slice(&written.json).unwrap_or_default();
         api::meta::resource_version(&stored).parse::<u64>().unwrap_or(0)
     };
     let target = Target::new(resource, api::meta::namespace(&object), api::meta::name(&object));

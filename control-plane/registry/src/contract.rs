@@ -108,7 +108,7 @@ impl Encoded {
     /// Parses the object. Unset fields of built-in kinds are absent, even if they are `null` in the JSON.
     pub fn tree(&self) -> Result<Value, Status> {
         let json = self.json.bytes();
-        serde_json::from_str(std::str::from_utf8(&json).map_err(Status::internal)?)
+        api::json::trusted::from_str(std::str::from_utf8(&json).map_err(Status::internal)?)
             .map(crate::storage::without_nulls)
             .map_err(Status::internal)
     }

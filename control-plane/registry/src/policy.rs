@@ -96,7 +96,7 @@ impl Expressions {
             message_expression: Some(text(validation, "/messageExpression"))
                 .filter(|text| !text.trim().is_empty())
                 .map(|text| Compiled::new(text, &environment, &Type::String)),
-            reason: serde_json::from_value(validation["reason"].clone()).ok(),
+            reason: api::json::from_value(validation["reason"].clone()).ok(),
         });
         let audit_annotations = items(spec.get("auditAnnotations")).map(|annotation| {
             let value = Compiled::new(text(annotation, "/valueExpression"), &environment, &Type::Dyn);

@@ -16,7 +16,11 @@ impl Unparsed {
     /// Parses the unparsed spec fields and moves them into `object`.
     pub(crate) fn restore_spec(&mut self, object: &mut Value) -> Result<(), Status> {
         for (name, text) in std::mem::take(&mut self.spec) {
-            set(object, &["spec", name], serde_json::from_str::<Value>(&text).map_err(Status::internal)?);
+            set(
+                object,
+                &["spec", name],
+                api::json::trusted::from_str::<Value>(&text).map_err(Status::internal)?,
+            );
         }
         Ok(())
     }

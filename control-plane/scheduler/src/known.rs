@@ -45,7 +45,7 @@ pub(crate) fn decoder() -> impl Fn(&str, Option<&CachedPod>) -> Option<CachedPod
         Selection::without(&[(&["metadata"], &["resourceVersion"]), (&["status"], &["conditions", "phase"])]);
     let (rest, key) = (Selection::except(&["spec"]), RandomState::new());
     move |json: &str, previous: Option<&CachedPod>| {
-        let parse = |json: &str| serde_json::from_str::<Projection>(json).ok().map(KubePod::from);
+        let parse = |json: &str| api::json::trusted::from_str::<Projection>(json).ok().map(KubePod::from);
         let json = used.filter(json)?;
         let digest = inputs.digest(&json, &key)?;
         if let Some(previous) = previous.filter(|previous| previous.digest == Some(digest))

@@ -108,7 +108,7 @@ impl Installer {
 }
 
 fn parse(body: &[u8]) -> Result<Value, Status> {
-    serde_json::from_slice(body).map_err(Status::internal)
+    api::json::from_slice(body).map_err(Status::internal)
 }
 
 /// Returns whether the CRD is established. Fails if its names conflict with those of another CRD, because it

@@ -219,7 +219,7 @@ async fn exchange(
     }
     let (parts, body) = response.into_parts();
     let bytes = BodyExt::collect(body).await?.to_bytes();
-    let message = serde_json::from_slice::<api::Status>(&bytes).map(|status| status.message);
+    let message = api::json::from_slice::<api::Status>(&bytes).map(|status| status.message);
     Ok((
         Response::from_parts(parts, Body::new(Full::new(bytes))),
         Status::new(code, message.unwrap_or_default()),

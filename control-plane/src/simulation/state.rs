@@ -77,7 +77,8 @@ impl State {
         let Some(json) = change.value.strip_prefix(OBJECT_TAG).and_then(|rest| rest.get(4..)) else {
             return Ok(before.map(|stored| stored.describe("is gone")));
         };
-        let mut object: Value = serde_json::from_slice(json).map_err(|why| Failure::new("observer", why))?;
+        let mut object: Value =
+            api::json::trusted::from_slice(json).map_err(|why| Failure::new("observer", why))?;
         object["metadata"]["resourceVersion"] = change.mod_revision.0.to_string().into();
         let stored = Stored { kind: object["kind"].as_str().unwrap_or_default().to_owned(), object };
         let event = match before {

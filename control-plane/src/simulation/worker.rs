@@ -84,7 +84,7 @@ fn in_child(file: &Path, index: usize, simulate: impl FnOnce() -> Verdict) -> io
 }
 
 fn read(file: &Path) -> io::Result<Vec<Verdict>> {
-    Ok(serde_json::from_slice(&fs::read(file)?)?)
+    Ok(api::json::from_slice(&fs::read(file)?)?)
 }
 
 /// Returns the current test's name, which the test harness uses as the thread name.

@@ -67,7 +67,7 @@ impl Config {
 }
 
 fn stub_domains(json: &str) -> Result<Vec<(Name, Vec<SocketAddr>)>, Fault> {
-    let domains: BTreeMap<String, Vec<String>> = serde_json::from_str(json)?;
+    let domains: BTreeMap<String, Vec<String>> = api::json::from_str(json)?;
     if domains.len() > STUB_DOMAINS_MAX {
         return Err(Fault::TooManyDomains);
     }
@@ -79,7 +79,7 @@ fn stub_domains(json: &str) -> Result<Vec<(Name, Vec<SocketAddr>)>, Fault> {
 }
 
 fn upstream(json: &str) -> Result<Vec<SocketAddr>, Fault> {
-    addresses(&serde_json::from_str::<Vec<String>>(json)?)
+    addresses(&api::json::from_str::<Vec<String>>(json)?)
 }
 
 fn addresses(servers: &[String]) -> Result<Vec<SocketAddr>, Fault> {

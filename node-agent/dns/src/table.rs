@@ -20,7 +20,8 @@ use std::{
     sync::Arc,
 };
 
-use serde_json::{Value, from_value};
+use api::json::trusted::from_value;
+use serde_json::Value;
 
 use crate::{
     cluster_set, config,
@@ -67,7 +68,7 @@ enum Entry {
 
 impl Table {
     pub fn apply(&mut self, line: &[u8]) -> serde_json::Result<()> {
-        let (key, value): (String, Value) = serde_json::from_slice(line)?;
+        let (key, value): (String, Value) = api::json::trusted::from_slice(line)?;
         let (entry, key) = (Entry::decode(&key, value)?, Arc::<str>::from(key));
         if let Some(old) = self.entries.remove(&key) {
             for ip in old.addresses() {

@@ -125,7 +125,7 @@ impl Api {
         let media = if method == Method::PATCH { "application/merge-patch+json" } else { "application/json" };
         let body = body.map(|body| body.to_string().into_bytes()).unwrap_or_default();
         let response = read(self.send(method, path, media, body).await?).await?;
-        serde_json::from_slice(&response).map_err(Error::Decode)
+        api::json::from_slice(&response).map_err(Error::Decode)
     }
 
     /// Sends a GET request and streams the response body, which may be long-lived.
@@ -149,7 +149,7 @@ impl Api {
             return Ok(response.into_body());
         }
         let text = read(response.into_body()).await?;
-        Err(match serde_json::from_slice::<api::Status>(&text) {
+        Err(match api::json::from_slice::<api::Status>(&text) {
             Ok(status) => status.into(),
             Err(_) => Error::Http { code, body: String::from_utf8_lossy(&text).trim().to_owned() },
         })

@@ -52,7 +52,7 @@ pub fn read_config<T: DeserializeOwned>(path: &Path) -> Result<T, Error> {
         return Err(Error::TooLarge { path: path.to_owned() });
     }
     let text = files::read(path)?;
-    serde_json::from_slice(&text).map_err(|source| Error::Config { path: path.to_owned(), source })
+    api::json::from_slice(&text).map_err(|source| Error::Config { path: path.to_owned(), source })
 }
 
 /// Starts logging to standard error, filtered by `RUST_LOG`.

@@ -93,7 +93,7 @@ impl Worker {
         loop {
             let message = channel::receive(&mut agent, u32::MAX).await?;
             if !message.is_empty() {
-                self.apply(serde_json::from_slice(&message)?);
+                self.apply(api::json::trusted::from_slice(&message)?);
             }
             drop(message);
             channel::send(&mut agent, self.proxy.counters.to_string().as_bytes()).await?;

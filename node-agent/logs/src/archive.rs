@@ -505,7 +505,7 @@ fn remove(file: &Path) {
 }
 
 fn read_json<T: serde::de::DeserializeOwned>(file: &Path) -> Option<T> {
-    serde_json::from_slice(&fs::read(file).ok()?).ok()
+    api::json::from_slice(&fs::read(file).ok()?).ok()
 }
 
 fn write_json(file: &Path, value: &impl serde::Serialize) -> io::Result<()> {

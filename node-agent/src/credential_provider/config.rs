@@ -60,8 +60,8 @@ pub struct Variable {
 pub(super) fn read(file: &Path, bin_dir: &Path) -> Result<Vec<Provider>, Error> {
     let bytes = fs::read(file)?;
     // Parse into a `Value` first, so that the YAML parser is instantiated for only one type.
-    let tree: serde_json::Value = serde_saphyr::from_slice(&bytes).map_err(Box::new)?;
-    let Config { kind, mut providers } = serde_json::from_value(tree)?;
+    let tree = api::yaml::document(&bytes, api::yaml::Options::default()).map_err(Box::new)?;
+    let Config { kind, mut providers } = api::json::from_value(tree)?;
     if kind != "CredentialProviderConfig" {
         return Err(Error::Kind);
     }

@@ -115,12 +115,11 @@ fn read(path: &Path) -> Result<Vec<u8>, Error> {
 /// Parses a JSON or YAML manifest into a static pod for `node`.
 fn pod(manifest: &[u8], source: &str, node: &str) -> Result<Pod, Error> {
     let options = serde_saphyr::options! { strict_booleans: false, legacy_octal_numbers: true };
-    let api::schema::Tree(value) =
-        serde_saphyr::from_slice_with_options(manifest, options).map_err(Box::new)?;
+    let value = api::yaml::document(manifest, options).map_err(Box::new)?;
     if value["kind"] != "Pod" || value["apiVersion"] != "v1" {
         return Err(Error::Kind);
     }
-    let mut pod: Pod = serde_json::from_value(value)?;
+    let mut pod: Pod = api::json::from_value(value)?;
     if spec::name(&pod).is_empty() || spec::regular(&pod).is_empty() {
         return Err(Error::Incomplete);
     }

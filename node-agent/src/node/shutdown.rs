@@ -106,7 +106,7 @@ async fn wait_for_shutdown(period: Duration) -> io::Result<(Child, Duration)> {
 
 /// Whether a D-Bus message announces a shutdown, as opposed to its cancellation.
 fn begins(line: &str) -> bool {
-    let message: serde_json::Value = serde_json::from_str(line).unwrap_or_default();
+    let message: serde_json::Value = api::json::from_str(line).unwrap_or_default();
     message["member"] == "PrepareForShutdown" && message["payload"]["data"][0] == true
 }
 

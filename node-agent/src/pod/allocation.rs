@@ -70,7 +70,7 @@ pub struct Record {
 impl Record {
     /// Loads a pod's checkpoint. Returns `None` if it is missing or was truncated by a power failure.
     pub fn load(pod_dir: &Path) -> Option<Self> {
-        serde_json::from_slice(&fs::read(pod_dir.join("resources.json")).ok()?).ok()
+        api::json::from_slice(&fs::read(pod_dir.join("resources.json")).ok()?).ok()
     }
 
     /// Saves the checkpoint without fsync, because no container survives a power failure.

@@ -286,7 +286,7 @@ fn encode(status: &PodStatus) -> Encoded {
 }
 
 fn decode(status: &str) -> Value {
-    serde_json::from_str(status).unwrap_or_default()
+    api::json::trusted::from_str(status).unwrap_or_default()
 }
 
 /// The resource version of an encoded object; 0 if it has none.
@@ -300,7 +300,7 @@ fn revision_of(object: &[u8]) -> u64 {
     struct Metadata {
         resource_version: String,
     }
-    serde_json::from_slice::<Object>(object)
+    api::json::trusted::from_slice::<Object>(object)
         .ok()
         .and_then(|o| o.metadata.resource_version.parse().ok())
         .unwrap_or(0)

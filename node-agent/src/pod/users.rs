@@ -93,7 +93,7 @@ fn read(pod_dir: &Path) -> io::Result<Option<u32>> {
     let wrong = |why: &str| {
         io::Error::other(format!("invalid user namespace mappings file {}: {why}", path.display()))
     };
-    let mappings: Mappings = serde_json::from_slice(&text).map_err(|e| wrong(&e.to_string()))?;
+    let mappings: Mappings = api::json::from_slice(&text).map_err(|e| wrong(&e.to_string()))?;
     match mappings.uid_mappings[..] {
         [one] if mappings.gid_mappings == [one] => {
             one.range().map(Some).ok_or_else(|| wrong("not a valid pod ID range"))

@@ -82,7 +82,7 @@ async fn review(client: &Client, node: &str, token: &str, subresources: Subresou
         debug!(error = client::error::chain(&error), "a token could not be reviewed");
         unavailable()
     };
-    let spec = serde_json::from_value::<TokenReviewSpec>(serde_json::json!({ "token": token }));
+    let spec = api::json::from_value::<TokenReviewSpec>(serde_json::json!({ "token": token }));
     let question = TokenReview { spec: spec.map_err(|_| unauthorized())?, ..TokenReview::default() };
     let status = client.create(&question).await.map_err(failed)?.status;
     let user = status.filter(|status| status.authenticated == Some(true)).and_then(|status| status.user);

@@ -288,7 +288,7 @@ async fn create(
             "stubPKCS10Request": STANDARD.encode(&key.request),
         },
     });
-    let request: PodCertificateRequest = serde_json::from_value(request)?;
+    let request: PodCertificateRequest = api::json::from_value(request)?;
     let created = shared.client.create(&request).await?;
     Ok(refs::name(&created).to_owned())
 }

@@ -110,7 +110,7 @@ pub async fn request(
         },
     });
     let sent = client.objects().create(&target, body.to_string().into(), client.write_options()).await;
-    let response: Value = serde_json::from_slice(&sent.map_err(Box::new)?)?;
+    let response: Value = api::json::from_slice(&sent.map_err(Box::new)?)?;
     let token = response.pointer("/status/token").and_then(Value::as_str).ok_or(Error::Missing("token"))?;
     let expires = response.pointer("/status/expirationTimestamp").and_then(Value::as_str).unwrap_or("");
     let expires = expires.parse().map_err(|_| Error::Missing("expiration"))?;

@@ -128,7 +128,7 @@ impl Managers {
         difference: &Difference,
     ) -> Result<Self, Status> {
         let invalid = |why: serde_json::Error| Status::bad_request(format!("metadata.managedFields: {why}"));
-        let stored: Vec<Entry<Option<&RawValue>>> = serde_json::from_str(text).map_err(invalid)?;
+        let stored: Vec<Entry<Option<&RawValue>>> = crate::json::trusted::from_str(text).map_err(invalid)?;
         let mut changed: Vec<String> = Vec::new();
         for set in [&difference.added, &difference.modified, &difference.removed] {
             for element in set.below.keys() {
@@ -154,7 +154,7 @@ impl Managers {
                 || entry.is(manager, Operation::Update)
                 || changed.iter().any(|key| fields.contains(key.as_str()))
             {
-                entry.fields = serde_json::from_str(fields).map_err(invalid)?;
+                entry.fields = crate::json::trusted::from_str(fields).map_err(invalid)?;
             } else {
                 entry.unparsed = Some(fields.to_owned());
             }

@@ -189,7 +189,7 @@ impl Set {
 
     /// Decodes `fieldsV1`, or returns `None` if it is malformed.
     pub fn read(value: &Value) -> Option<Self> {
-        Self::deserialize(value).ok()
+        crate::json::trusted::from_tree(value).ok()
     }
 }
 

@@ -15,7 +15,20 @@ use serde::{
 use serde_json::{Map, Number, Value};
 
 pub(crate) use untrusted::check_key;
-pub use untrusted::{from_slice, from_str, repaired};
+pub use untrusted::{from_slice, from_str, from_tree, from_value, repaired};
+
+/// Parsers that skip the check for reserved keys, so that hot paths do not scan a document twice.
+///
+/// Use them only for a document that has been checked, such as an object from this cluster's registry, or
+/// that Kontiki serialized from checked data. A document inside one of its strings has not been checked.
+pub mod trusted {
+    pub use serde_json::{Deserializer, from_slice, from_str, from_value};
+
+    /// Like [`from_value`], but borrows the tree.
+    pub fn from_tree<'a, T: serde::Deserialize<'a>>(tree: &'a serde_json::Value) -> serde_json::Result<T> {
+        T::deserialize(tree)
+    }
+}
 
 /// With `arbitrary_precision`, a visitor receives a floating-point number as a map with this key and the
 /// number's text.

@@ -7,7 +7,11 @@
 use std::ops::Range;
 
 use memchr::{memchr2, memmem};
-use serde::{Deserialize, de::Error as _};
+use serde::{
+    Deserialize,
+    de::{DeserializeOwned, Error as _},
+};
+use serde_json::Value;
 
 use super::NUMBER_KEY;
 
@@ -28,6 +32,19 @@ pub fn from_slice<'a, T: Deserialize<'a>>(json: &'a [u8]) -> serde_json::Result<
 pub fn from_str<'a, T: Deserialize<'a>>(json: &'a str) -> serde_json::Result<T> {
     check_text(json.as_bytes())?;
     serde_json::from_str(json)
+}
+
+/// Like [`serde_json::from_value`], but rejects reserved keys. Code that builds a tree can turn any string
+/// into a key.
+pub fn from_value<T: DeserializeOwned>(tree: Value) -> serde_json::Result<T> {
+    check_tree(&tree)?;
+    serde_json::from_value(tree)
+}
+
+/// Like [`from_value`], but borrows the tree.
+pub fn from_tree<'a, T: Deserialize<'a>>(tree: &'a Value) -> serde_json::Result<T> {
+    check_tree(tree)?;
+    super::trusted::from_tree(tree)
 }
 
 /// Returns a copy of a well-formed document that is safe for any reader, or `None` if it is safe already.
@@ -78,6 +95,16 @@ pub(crate) fn check_key(key: &str) -> serde_json::Result<()> {
     }
 }
 
+fn check_tree(tree: &Value) -> serde_json::Result<()> {
+    match tree {
+        Value::Array(items) => items.iter().try_for_each(check_tree),
+        Value::Object(fields) => {
+            fields.iter().try_for_each(|(key, value)| check_key(key).and_then(|()| check_tree(value)))
+        }
+        Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => Ok(()),
+    }
+}
+
 fn check_text(json: &[u8]) -> serde_json::Result<()> {
     if !may_have_reserved_key(json) {
         return Ok(());
@@ -120,7 +147,7 @@ fn tokens(json: &[u8]) -> impl Iterator<Item = Range<usize>> {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::{Value, json};
+    use serde_json::json;
 
     use super::*;
 
@@ -162,5 +189,12 @@ mod tests {
     fn a_computed_patch_cannot_contain_a_reserved_key() {
         let patch = json!([{"op": "add", "path": "/a", "value": {RAW_VALUE_KEY: "1"}}]);
         assert!(crate::patch::json(&json!({}), &patch).unwrap_err().message.contains("reserved"));
+    }
+
+    #[test]
+    fn a_constructed_tree_cannot_contain_a_reserved_key() {
+        let tree = json!({"a": [{RAW_VALUE_KEY: "1"}]});
+        assert!(from_tree::<Value>(&tree).is_err() && from_value::<Value>(tree).is_err());
+        assert_eq!(from_value::<String>(RAW_VALUE_KEY.into()).unwrap(), RAW_VALUE_KEY);
     }
 }

@@ -128,7 +128,7 @@ impl Schemas {
     fn declared(&mut self, table: &Table, id: TypeId) -> Option<Map<String, Value>> {
         let is_kind = table.kinds().any(|(_, of)| of == id);
         let published = table.published().filter(|_| is_kind)?;
-        let Ok(Value::Object(mut schema)) = serde_json::from_str(published) else { return None };
+        let Ok(Value::Object(mut schema)) = crate::json::trusted::from_str(published) else { return None };
         if self.dialect == Dialect::V2 {
             if schema.get("x-kubernetes-preserve-unknown-fields") == Some(&Value::Bool(true)) {
                 // Publish a schema without properties. If any were listed, clients would reject all other

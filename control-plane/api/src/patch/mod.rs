@@ -20,9 +20,9 @@ pub fn json(object: &Value, patch: &Value) -> Result<Value, Status> {
             format!("The allowed maximum operations in a JSON patch is {JSON_OPERATIONS_MAX}, got {count}");
         return Err(Status::failure(Reason::RequestEntityTooLarge, message));
     }
-    // A patch that an admission policy computed has not passed through a parser's checks.
-    let operations: json_patch::Patch = serde_json::from_value(patch.clone())
-        .and_then(|crate::schema::Tree(patch)| serde_json::from_value(patch))
+    // `Tree` applies the parser's checks, which a patch that an admission policy computed has not passed.
+    let operations: json_patch::Patch = crate::json::trusted::from_value(patch.clone())
+        .and_then(|crate::schema::Tree(patch)| crate::json::trusted::from_value(patch))
         .map_err(|why| Status::bad_request(format!("error decoding patch: {why}")))?;
     copies_are_bounded(object, &operations)?;
     nesting_is_bounded(&operations)?;

@@ -103,7 +103,7 @@ impl Encoder {
     fn fields(&self, out: &mut Writer, json: &[u8]) -> Result<(), EncodeError> {
         // Validate UTF-8 once instead of for every string.
         let text = std::str::from_utf8(json).map_err(|error| EncodeError::Json(error.to_string()))?;
-        let mut text = serde_json::Deserializer::from_str(text);
+        let mut text = crate::json::trusted::Deserializer::from_str(text);
         match self.of {
             Content::Type(ty) => Message { out, ty }.deserialize(&mut text)?,
             Content::Metadata => OnlyMetadata(out).deserialize(&mut text)?,

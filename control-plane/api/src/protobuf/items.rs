@@ -179,7 +179,7 @@ fn parse<'t>(text: &'t str, to: Option<Value<'_>>) -> Option<&'t str> {
     if text.starts_with(|first: char| first.is_ascii_whitespace()) {
         return None;
     }
-    let mut parser = serde_json::Deserializer::from_str(text);
+    let mut parser = crate::json::trusted::Deserializer::from_str(text);
     match to {
         Some(to) => to.deserialize(&mut parser).ok()?,
         None => _ = IgnoredAny::deserialize(&mut parser).ok()?,

@@ -183,7 +183,7 @@ impl Loader {
             return (Vec::new(), None);
         }
         let rules: Vec<Value> =
-            serde_json::from_str(text).expect("the committed table has well-formed defaults");
+            crate::json::trusted::from_str(text).expect("the committed table has well-formed defaults");
         let mut conditional = Vec::new();
         let mut default = None;
         for rule in rules {

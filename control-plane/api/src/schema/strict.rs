@@ -17,7 +17,7 @@ pub fn strict_errors(table: &Table, ty: TypeId, json: &[u8]) -> Vec<String> {
     let mut found = Vec::new();
     let node = Node { table, ty, path: &Path::Root, found: &mut found };
     // The main decoder reports syntax errors.
-    let _outcome = node.deserialize(&mut serde_json::Deserializer::from_slice(json));
+    let _outcome = node.deserialize(&mut crate::json::trusted::Deserializer::from_slice(json));
     found
 }
 

@@ -145,7 +145,7 @@ struct Registered {
 fn registered(aggregator: &Aggregator) -> Option<Vec<Registered>> {
     let all = aggregator.registry.cached(&api_services())?;
     let registered = all.iter().filter_map(|found| {
-        let api_service = serde_json::from_slice::<Value>(&found.json.bytes()).ok()?;
+        let api_service = api::json::trusted::from_slice::<Value>(&found.json.bytes()).ok()?;
         let text = |field: &str| api_service["spec"][field].as_str().unwrap_or_default().to_owned();
         let (key, backend) = ((text("group"), text("version")), read(&api_service)?);
         Some(Registered { api_service, revision: found.revision, key, backend })
@@ -282,6 +282,6 @@ async fn set_condition(
     let written = written.inspect_err(
         |why| tracing::debug!(name, %why, "failed to update the availability of the APIService"),
     );
-    let written: Value = serde_json::from_slice(&written.ok()?.json).ok()?;
+    let written: Value = api::json::from_slice(&written.ok()?.json).ok()?;
     Some((name, api::meta::resource_version(&written).parse().ok()?))
 }

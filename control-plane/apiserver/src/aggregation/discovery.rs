@@ -12,7 +12,7 @@ pub fn group_versions(registry: &Registry) -> Vec<(String, String)> {
     let Some(all) = registry.cached(&api_services()) else { return Vec::new() };
     let mut found: Vec<(i64, i64, String, String)> = Vec::new();
     for object in all.iter() {
-        let Ok(api_service) = serde_json::from_slice::<Value>(&object.json.bytes()) else { continue };
+        let Ok(api_service) = api::json::trusted::from_slice::<Value>(&object.json.bytes()) else { continue };
         if read(&api_service).is_none() {
             continue;
         }

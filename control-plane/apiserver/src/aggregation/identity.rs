@@ -35,7 +35,7 @@ fn target(plural: &str, name: &str) -> Target {
 
 async fn read(registry: &Registry, target: &Target) -> Result<Option<Value>, Status> {
     match registry.get(target, "").await {
-        Ok(json) => serde_json::from_slice(&json).map(Some).map_err(Status::internal),
+        Ok(json) => api::json::trusted::from_slice(&json).map(Some).map_err(Status::internal),
         Err(status) if status.is(Reason::NotFound) => Ok(None),
         Err(status) => Err(status),
     }

@@ -126,7 +126,7 @@ pub fn server_of(registry: &Registry, group: &str, version: &str) -> Option<Exte
         return None;
     }
     let found = registry.cached(&api_services())?.get("", &format!("{version}.{group}"))?.clone();
-    let api_service = serde_json::from_slice(&found.json.bytes()).ok()?;
+    let api_service = api::json::trusted::from_slice(&found.json.bytes()).ok()?;
     Some(ExtensionServer { backend: read(&api_service)?, is_available: is_available(&api_service) })
 }
 

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use api::{meta, schema::Tree};
+use api::{meta, schema::parse_json};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use registry::AuditAnnotations;
@@ -85,9 +85,10 @@ impl Objects {
         let Some(state) = self.0.as_ref().filter(|_| !object.is_empty()) else { return };
         // Parse errors are ignored here: the request will be rejected, and the rejection is recorded.
         if state.level >= Level::Request {
-            return self.sent(&serde_json::from_slice::<Tree>(object).unwrap_or_default().0);
+            return self.sent(&parse_json(object).map(|decoded| decoded.value).unwrap_or_default());
         }
-        let Named { metadata } = serde_json::from_slice(object).unwrap_or_default();
+        // `Named` holds only strings, so reserved keys have no effect.
+        let Named { metadata } = api::json::trusted::from_slice(object).unwrap_or_default();
         let Names { namespace, name, uid, resource_version } = metadata;
         state.objects.lock().named =
             [namespace, name, uid, resource_version].map(|name: Option<String>| name.unwrap_or_default());
@@ -97,15 +98,16 @@ impl Objects {
     pub fn patched(&self, patch: &[u8]) {
         let Some(state) = self.0.as_ref().filter(|state| state.level >= Level::Request) else { return };
         // An apply patch may be YAML.
-        let read = serde_json::from_slice(patch).or_else(|_| serde_saphyr::from_slice(patch));
-        state.objects.lock().sent =
-            read.ok().map(|Tree(patch)| patch).or_else(|| Some(String::from_utf8_lossy(patch).into()));
+        let read = parse_json(patch)
+            .map(|decoded| decoded.value)
+            .or_else(|_| api::yaml::document(patch, api::yaml::Options::default()));
+        state.objects.lock().sent = read.ok().or_else(|| Some(String::from_utf8_lossy(patch).into()));
     }
 
     /// Records the response object from JSON.
     pub fn record_response(&self, object: &Bytes) {
         if self.records_response() {
-            self.record_response_value(serde_json::from_slice::<Tree>(object).unwrap_or_default().0);
+            self.record_response_value(parse_json(object).map(|decoded| decoded.value).unwrap_or_default());
         }
     }
 

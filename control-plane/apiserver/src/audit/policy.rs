@@ -116,7 +116,7 @@ impl Default for Policy {
 impl Policy {
     /// Parses and validates a policy file.
     pub(crate) fn parse(text: &str) -> Result<Self, String> {
-        let policy: Self = serde_saphyr::from_str(text).map_err(|why| why.to_string())?;
+        let policy: Self = api::yaml::from_str(text).map_err(|why| why.to_string())?;
         if policy.api_version != API_VERSION || policy.kind != KIND {
             return Err(format!("it must be a {KIND} of {API_VERSION}"));
         }

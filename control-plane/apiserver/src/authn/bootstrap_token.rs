@@ -33,7 +33,7 @@ pub(super) async fn authenticate(
         // API server.
         None => registry.get(&Target::new(secrets, NAMESPACE, &name), "").await.ok(),
     };
-    let stored: Option<Value> = stored.and_then(|json| serde_json::from_slice(&json).ok());
+    let stored: Option<Value> = stored.and_then(|json| api::json::trusted::from_slice(&json).ok());
     // Return the same error for an unknown token ID and a wrong secret. TokenReviews expose the error, and it
     // must not reveal whether the ID exists.
     let requester = stored.and_then(|stored| identity(&stored, id, secret, Timestamp::now()));

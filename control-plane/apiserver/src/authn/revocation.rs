@@ -99,7 +99,7 @@ impl Revocations {
     pub async fn follow(&self, registry: &Registry, on_departure: impl Fn() + Sync) {
         let certificates = |all: &ConfigMaps| {
             let data: Option<BTreeMap<String, String>> =
-                all.get(revocation::NAME).and_then(|map| serde_json::from_value(map["data"].clone()).ok());
+                all.get(revocation::NAME).and_then(|map| api::json::from_value(map["data"].clone()).ok());
             let list = Some(List::read(&data.unwrap_or_default()));
             self.0.send_modify(|state| state.certificates = list);
         };

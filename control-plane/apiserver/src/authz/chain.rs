@@ -89,7 +89,7 @@ struct Condition {
 /// Parses a configuration and loads the kubeconfigs it references. An error names the first invalid field.
 pub(crate) fn read(text: &str) -> Result<Chain, String> {
     let Configuration { api_version, kind, authorizers } =
-        serde_saphyr::from_str(text).map_err(|why| why.to_string())?;
+        api::yaml::from_str(text).map_err(|why| why.to_string())?;
     let versions =
         ["apiserver.config.k8s.io/v1", "apiserver.config.k8s.io/v1beta1", "apiserver.config.k8s.io/v1alpha1"];
     one_of("apiVersion", &api_version, &versions)?;

@@ -79,7 +79,7 @@ impl<'a> Guard<'a> {
             let outcome =
                 match registry.patch(&self.requester.caller, self.target, pinned.clone(), &trial).await {
                     Ok(tried) => {
-                        let result: Value = serde_json::from_slice(&tried.json).map_err(Status::internal)?;
+                        let result: Value = api::json::from_slice(&tried.json).map_err(Status::internal)?;
                         self.check(current.as_ref(), &result).await?;
                         registry.patch(&self.requester.caller, self.target, pinned, options).await
                     }
@@ -95,7 +95,7 @@ impl<'a> Guard<'a> {
 
     async fn current(&self) -> Result<Option<Value>, Status> {
         match self.authorizer.registry.get(self.target, "").await {
-            Ok(json) => serde_json::from_slice(&json).map(Some).map_err(Status::internal),
+            Ok(json) => api::json::from_slice(&json).map(Some).map_err(Status::internal),
             Err(status) if status.is(Reason::NotFound) => Ok(None),
             Err(status) => Err(status),
         }
@@ -126,7 +126,7 @@ impl<'a> Guard<'a> {
         if self.authorizer.authorize(self.requester, &attributes).await.is_allowed() {
             return Ok(());
         }
-        let role: Role = serde_json::from_value(after.clone())
+        let role: Role = api::json::from_value(after.clone())
             .map_err(|e| Status::bad_request(format!("the role cannot be read: {e}")))?;
         // Include the rules that the role would gain through aggregation.
         let rules = self.authorizer.read(|policy| policy.rules_with(&role));
@@ -143,7 +143,7 @@ impl<'a> Guard<'a> {
         }) {
             return Ok(());
         }
-        let reference: RoleRef = serde_json::from_value(after.get("roleRef").cloned().unwrap_or_default())
+        let reference: RoleRef = api::json::from_value(after.get("roleRef").cloned().unwrap_or_default())
             .map_err(|e| Status::bad_request(format!("the roleRef cannot be read: {e}")))?;
         let namespace = &self.target.scope.namespace;
         let attributes = Attributes {

@@ -38,7 +38,7 @@ pub(super) fn is_served(registry: &Registry, what: &Attributes) -> bool {
         };
         let found: Vec<_> =
             namespace.map_or_else(|| all.iter().collect(), |of| all.in_namespace(of).collect());
-        found.iter().filter_map(|object| serde_json::from_slice(&object.json.bytes()).ok()).collect()
+        found.iter().filter_map(|object| api::json::trusted::from_slice(&object.json.bytes()).ok()).collect()
     };
     let kind = if what.resource == "secrets" { "Secret" } else { "ConfigMap" };
     RequestedObject { kind, namespace: &what.namespace, name: &what.name, list: &list }.is_served()

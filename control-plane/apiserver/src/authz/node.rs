@@ -215,7 +215,7 @@ fn own_volume_tasks(registry: &Registry, name: &str, what: &Attributes) -> Decis
 /// `spec.nodeName` of a stored object.
 fn node_of(registry: &Registry, what: &Attributes) -> Option<String> {
     let stored = registry.cached(&what.gvr())?.get(&what.namespace, &what.name).cloned()?;
-    let object: Value = serde_json::from_slice(&stored.json.bytes()).ok()?;
+    let object: Value = api::json::trusted::from_slice(&stored.json.bytes()).ok()?;
     Some(text(&object, "/spec/nodeName").to_owned())
 }
 
@@ -270,7 +270,7 @@ fn of_volume(registry: &Registry, graph: &Graph, node: &str, what: &Attributes) 
             && graph.connects(registry, node, "persistentvolumeclaims", at("namespace"), claim)
     };
     let mut named = volumes.iter().filter(|volume| has_name(volume));
-    named.any(|volume| serde_json::from_slice::<Value>(&volume.json.bytes()).is_ok_and(&is_its))
+    named.any(|volume| api::json::trusted::from_slice::<Value>(&volume.json.bytes()).is_ok_and(&is_its))
 }
 
 fn claim(registry: &Registry, graph: &Graph, name: &str, what: &Attributes) -> Decision {
@@ -299,7 +299,7 @@ fn volume(registry: &Registry, graph: &Graph, name: &str, what: &Attributes) -> 
         return refuse(no_relationship(name));
     };
     let found = volumes.get("", &what.name).map_or(is_get && what.moment.is_none(), |volume| {
-        let volume: Value = serde_json::from_slice(&volume.json.bytes()).unwrap_or_default();
+        let volume: Value = api::json::trusted::from_slice(&volume.json.bytes()).unwrap_or_default();
         let is_local = volume["spec"]["local"].is_object();
         let selector =
             &volume["spec"]["nodeAffinity"]["required"]["nodeSelectorTerms"][0]["matchExpressions"][0];

@@ -100,7 +100,8 @@ impl Edges {
     fn of(stored: &Encoded) -> Self {
         let json = stored.json.bytes();
         let json = std::str::from_utf8(&json).unwrap_or_default();
-        let pod: Value = FIELDS.parse(json).or_else(|| serde_json::from_str(json).ok()).unwrap_or_default();
+        let pod: Value =
+            FIELDS.parse(json).or_else(|| api::json::trusted::from_str(json).ok()).unwrap_or_default();
         let ephemeral: Vec<String> = references::ephemeral_claims(&pod).collect();
         let mut targets: BTreeSet<(&'static str, &str)> = BTreeSet::new();
         // Nodes create their own mirror pods, so references in a mirror pod must not grant access.

@@ -132,7 +132,7 @@ impl Source {
 
 /// Decodes a role or binding. An object that fails to decode grants nothing.
 fn decode<T: DeserializeOwned>(json: &[u8]) -> Option<T> {
-    serde_json::from_slice(json)
+    api::json::trusted::from_slice(json)
         .inspect_err(|error| tracing::warn!(%error, "failed to decode an RBAC object"))
         .ok()
 }

@@ -39,7 +39,7 @@ pub async fn for_subject(authorizer: &Authorizer, body: Value, local: Option<&st
             ));
         }
     }
-    let extra = spec.get("extra").cloned().and_then(|extra| serde_json::from_value(extra).ok());
+    let extra = spec.get("extra").cloned().and_then(|extra| api::json::from_value(extra).ok());
     let caller =
         Caller { user, uid: text("uid"), groups, extra: extra.unwrap_or_default(), ..Caller::default() };
     let subject = Identity { caller };

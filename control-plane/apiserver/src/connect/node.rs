@@ -177,7 +177,7 @@ pub async fn send(sender: &mut Sender, request: Request<Body>) -> Result<http::R
 pub async fn locate(registry: &Registry, node: &str) -> Result<Address, Status> {
     let target = Target::new(GroupVersionResource::new("", "v1", "nodes"), "", node);
     let json = registry.get(&target, "0").await?;
-    let node: Value = serde_json::from_slice(&json).map_err(Status::internal)?;
+    let node: Value = api::json::trusted::from_slice(&json).map_err(Status::internal)?;
     let why = match node.pointer("/metadata/labels/kontiki.io~1simulated") {
         Some(_) => "the node is simulated: no process runs on it, so it has no logs, exec or ports",
         None => "the node has not reported its agent's address",

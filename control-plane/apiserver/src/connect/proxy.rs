@@ -92,7 +92,7 @@ async fn endpoint(context: &Context, service: &str, port_name: &str) -> Result<d
     };
     let listed = context.registry.list(&scope, &options).await?;
     for slice in &listed.items {
-        let slice: Value = serde_json::from_slice(&slice.json.bytes()).map_err(Status::internal)?;
+        let slice: Value = api::json::trusted::from_slice(&slice.json.bytes()).map_err(Status::internal)?;
         if let Some(found) = ready_endpoint(&context.what.namespace, &slice, port_name) {
             return Ok(found);
         }
@@ -189,7 +189,7 @@ fn without_slash(context: &Context, request: &Request<RequestBody>) -> Option<Re
 async fn get(context: &Context, resource: &str, name: &str) -> Result<Value, Status> {
     let target = Target::new(GroupVersionResource::new("", "v1", resource), &context.what.namespace, name);
     let json = context.registry.get(&target, "").await?;
-    serde_json::from_slice(&json).map_err(Status::internal)
+    api::json::trusted::from_slice(&json).map_err(Status::internal)
 }
 
 async fn forward(

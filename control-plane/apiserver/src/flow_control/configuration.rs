@@ -9,7 +9,6 @@ use registry::{
     Caller,
     flow_control::{self as defaults, CATCH_ALL},
 };
-use serde::Deserialize as _;
 use serde_json::Value;
 
 use super::{
@@ -68,7 +67,7 @@ impl Configuration {
         metrics.set_limits(&limits, concurrency_limit);
         let route = |object: &Value| {
             let name = meta::name(object);
-            let schema = Schema::deserialize(&object["spec"])
+            let schema = api::json::from_tree::<Schema>(&object["spec"])
                 .inspect_err(|why| tracing::warn!(name, %why, "failed to decode a FlowSchema"))
                 .ok()?;
             let level_name = schema.priority_level_configuration.name.clone();
@@ -129,7 +128,7 @@ fn limits(levels: &BTreeMap<&str, &Value>, concurrency_limit: usize) -> BTreeMap
         let percent = |field| {
             number(part(level), field).map(|percent| nominal.saturating_mul(percent).saturating_add(50) / 100)
         };
-        let queuing = Queuing::deserialize(&part(level)["limitResponse"]["queuing"]).ok();
+        let queuing = api::json::from_tree::<Queuing>(&part(level)["limitResponse"]["queuing"]).ok();
         Limits {
             nominal,
             lendable: percent("lendablePercent").unwrap_or(0).min(nominal),

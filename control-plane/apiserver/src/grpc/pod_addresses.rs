@@ -53,12 +53,12 @@ impl View {
         match self {
             Self::Whole => json.clone(),
             Self::Metadata => {
-                let Ok(Head { metadata }) = serde_json::from_slice(json) else { return json.clone() };
+                let Ok(Head { metadata }) = api::json::trusted::from_slice(json) else { return json.clone() };
                 format!(r#"{{"kind":"PartialObjectMetadata","apiVersion":"meta.k8s.io/v1","metadata":{metadata}}}"#).into()
             }
             Self::PodAddresses => {
                 // Stored pods always match their schema. If decoding fails anyway, expose nothing.
-                let mut pod: Pod = serde_json::from_slice(json).unwrap_or_default();
+                let mut pod: Pod = api::json::trusted::from_slice(json).unwrap_or_default();
                 let containers =
                     pod.spec.containers.iter_mut().chain(&mut pod.spec.init_containers).flatten();
                 for ports in containers.filter_map(|container| container.ports.as_mut()) {

@@ -82,7 +82,7 @@ pub async fn read(metrics: &ResourceMetrics, what: &Attributes) -> Result<Bytes,
     }
     let items = many(metrics, what).await?;
     let texts: Result<Vec<Box<RawValue>>, _> =
-        items.iter().map(|item| serde_json::from_slice(&item.json.bytes())).collect();
+        items.iter().map(|item| api::json::trusted::from_slice(&item.json.bytes())).collect();
     let kind = if what.resource == "nodes" { "NodeMetricsList" } else { "PodMetricsList" };
     let head = json!({"kind": kind, "apiVersion": api_version(what), "metadata": {}}).to_string();
     let items = serde_json::to_string(&texts.map_err(Status::internal)?).map_err(Status::internal)?;

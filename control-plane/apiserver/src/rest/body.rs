@@ -215,7 +215,7 @@ fn yaml(
 
 fn parse_yaml(body: &[u8], duplicate_keys: DuplicateKeyPolicy) -> Result<Value, serde_saphyr::Error> {
     let options = serde_saphyr::options! { strict_booleans: false, legacy_octal_numbers: true, duplicate_keys: duplicate_keys };
-    serde_saphyr::from_slice_with_options(body, options).map(|schema::Tree(value)| value)
+    api::yaml::document(body, options)
 }
 
 /// Formats a duplicate key error like Go's YAML parser. Returns `None` for other errors.

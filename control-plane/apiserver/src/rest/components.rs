@@ -47,7 +47,7 @@ async fn all(context: &Context) -> Vec<Value> {
         let found = context.registry.get(&Target::new(leases, "kube-system", lease), "").await;
         let skipped = context.registry.since_skipped_renewal(lease);
         let health = found.map_err(|status| status.message).and_then(|json| {
-            let lease = serde_json::from_slice(&json).map_err(|error| error.to_string())?;
+            let lease = api::json::from_slice(&json).map_err(|error| error.to_string())?;
             check_leader(&lease, skipped, Timestamp::now())
         });
         all.push(component(name, health));

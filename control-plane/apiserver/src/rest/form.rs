@@ -108,7 +108,7 @@ impl Form {
                 // order.
                 None => {
                     let mut fields: BTreeMap<&str, &RawValue> =
-                        serde_json::from_slice(object).map_err(Status::internal)?;
+                        api::json::trusted::from_slice(object).map_err(Status::internal)?;
                     fields.retain(|name, _| !matches!(*name, "apiVersion" | "kind"));
                     serde_json::to_writer(out, &fields).map_err(Status::internal)?;
                 }
@@ -134,14 +134,14 @@ fn metadata_text(object: &[u8]) -> Result<&str, Status> {
     if let Some(metadata) = api::scan::metadata(object, |_, _| {}) {
         return Ok(metadata);
     }
-    let read: OnlyMetadata<'_> = serde_json::from_str(object).map_err(Status::internal)?;
+    let read: OnlyMetadata<'_> = api::json::trusted::from_str(object).map_err(Status::internal)?;
     Ok(read.metadata.map_or("{}", RawValue::get))
 }
 
 impl Rows {
     /// Builds a table with a single row.
     pub(super) fn table(&self, object: &[u8], with_columns: bool) -> Result<Value, Status> {
-        let object: Value = serde_json::from_slice(object).map_err(Status::internal)?;
+        let object: Value = api::json::trusted::from_slice(object).map_err(Status::internal)?;
         let row = self.printer.row(&object, self.include, self.meta_version, Timestamp::now());
         let version = object.pointer("/metadata/resourceVersion").cloned().unwrap_or_default();
         let metadata = json!({"resourceVersion": version});

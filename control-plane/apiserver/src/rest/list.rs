@@ -55,7 +55,8 @@ fn record(context: &Context, row: &Resource, listed: &Listed) {
     if listed.items.iter().map(|item| item.json.len()).sum::<usize>() > limits::AUDIT_EVENT_BYTES_MAX {
         return context.audit.omit_response();
     }
-    let decode = |item: &Arc<Encoded>| -> Option<Value> { serde_json::from_slice(&item.json.bytes()).ok() };
+    let decode =
+        |item: &Arc<Encoded>| -> Option<Value> { api::json::trusted::from_slice(&item.json.bytes()).ok() };
     let items: Vec<Value> = listed.items.iter().filter_map(decode).collect();
     let metadata = json!({"resourceVersion": listed.revision.to_string()});
     let head =
@@ -155,7 +156,7 @@ impl JsonFrames {
 /// field.
 fn around_items(head: &[u8], form: &Form) -> Result<(Map<String, Value>, &'static str), Status> {
     let mut around: Map<String, Value> =
-        serde_json::from_slice(&[head, b"]}"].concat()).map_err(Status::internal)?;
+        api::json::trusted::from_slice(&[head, b"]}"].concat()).map_err(Status::internal)?;
     let list = if matches!(form, Form::Table(_)) { "rows" } else { "items" };
     around.remove(list);
     Ok((around, list))
@@ -204,7 +205,7 @@ fn transcoded(
 
 /// Appends an object as an indented YAML block sequence item.
 fn put_yaml(out: &mut Vec<u8>, json: &[u8]) -> Result<(), BoxError> {
-    let item = serde_saphyr::to_string(&api::json::Canonical(&serde_json::from_slice(json)?))?;
+    let item = serde_saphyr::to_string(&api::json::Canonical(&api::json::trusted::from_slice(json)?))?;
     for (at, line) in item.lines().enumerate() {
         match (at, line) {
             (0, _) => out.extend_from_slice(b"- "),

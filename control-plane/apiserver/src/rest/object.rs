@@ -44,14 +44,14 @@ struct Named {
 
 impl Named {
     fn of(json: &[u8]) -> Result<Self, Status> {
-        Self::leading(json).map_or_else(|| serde_json::from_slice(json).map_err(Status::internal), Ok)
+        Self::leading(json).map_or_else(|| api::json::trusted::from_slice(json).map_err(Status::internal), Ok)
     }
 
     /// Fast path for stored objects, whose first two fields are `apiVersion` and `kind`.
     fn leading(json: &[u8]) -> Option<Self> {
         fn field<'a>(json: &'a [u8], prefix: &[u8]) -> Option<(String, &'a [u8])> {
-            let mut values =
-                serde_json::Deserializer::from_slice(json.strip_prefix(prefix)?).into_iter::<String>();
+            let mut values = api::json::trusted::Deserializer::from_slice(json.strip_prefix(prefix)?)
+                .into_iter::<String>();
             Some((values.next()?.ok()?, &json[prefix.len() + values.byte_offset()..]))
         }
         let (api_version, rest) = field(json, br#"{"apiVersion":"#)?;
@@ -94,7 +94,7 @@ pub(super) fn write(code: u16, encoding: Encoding, json: &[u8]) -> Reply {
     Ok(match encoding {
         Encoding::Json => reply::bytes(code, reply::JSON, [json, b"\n"].concat()),
         Encoding::Yaml => {
-            let value: Value = serde_json::from_slice(json).map_err(Status::internal)?;
+            let value: Value = api::json::trusted::from_slice(json).map_err(Status::internal)?;
             reply::bytes(
                 code,
                 reply::YAML,

@@ -242,7 +242,7 @@ impl Printer {
             out.push(b'}');
             return Ok(());
         }
-        let object: Value = serde_json::from_slice(object)?;
+        let object: Value = api::json::trusted::from_slice(object)?;
         serde_json::to_writer(out, &self.row(&object, include, meta_version, now))
     }
 

@@ -63,7 +63,7 @@ impl ServiceResolver for Endpoints {
             true => ResolveError::NotFound(name.clone()),
             false => why.into(),
         })?;
-        let found: Value = serde_json::from_slice(&found)?;
+        let found: Value = api::json::trusted::from_slice(&found)?;
         let slices = Scope {
             resource: GroupVersionResource::new("discovery.k8s.io", "v1", "endpointslices"),
             namespace: namespace.clone(),
@@ -75,7 +75,7 @@ impl ServiceResolver for Endpoints {
         };
         let slices = registry.list(&slices, &options).await?;
         let slices: Result<Vec<Value>, _> =
-            slices.items.iter().map(|slice| serde_json::from_slice(&slice.json.bytes())).collect();
+            slices.items.iter().map(|slice| api::json::trusted::from_slice(&slice.json.bytes())).collect();
         let mut ready = addresses(service, &found, &slices?)?;
         let turn = self.turn.fetch_add(1, Ordering::Relaxed) % ready.len();
         Ok(ready.swap_remove(turn))

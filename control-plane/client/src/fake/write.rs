@@ -206,7 +206,7 @@ fn parse(body: &Bytes) -> Result<Value, Status> {
 }
 
 fn parse_slice(body: &[u8]) -> Result<Value, Status> {
-    serde_json::from_slice(body).map_err(|e| Status::bad_request(format!("undecodable body: {e}")))
+    api::json::from_slice(body).map_err(|e| Status::bad_request(format!("undecodable body: {e}")))
 }
 
 fn metadata_mut(object: &mut Value) -> Result<&mut Map<String, Value>, Status> {

@@ -46,7 +46,7 @@ pub(super) fn moved() -> Status {
 
 /// Decodes a `Status`. A malformed body becomes an internal error.
 pub(super) fn decode(body: &[u8]) -> Status {
-    serde_json::from_slice(body).unwrap_or_else(|e| Status::internal(format!("undecodable status: {e}")))
+    api::json::from_slice(body).unwrap_or_else(|e| Status::internal(format!("undecodable status: {e}")))
 }
 
 fn embedded(failure: &tonic::Status) -> Option<Status> {
@@ -105,5 +105,18 @@ mod tests {
         let verdict = classify(&tonic::Status::unavailable("gone"));
         assert!(verdict.status.is(Reason::ServiceUnavailable));
         assert!(verdict.fault == Some(Fault::Unreachable) && !verdict.never_sent);
+    }
+
+    /// The server may belong to another cluster, such as the hub of a cluster set.
+    #[test]
+    fn a_status_cannot_nest_documents() {
+        let sent = serde_json::to_string(&Status::bad_request("x")).unwrap();
+        let with_key = |key: &str| {
+            decode(
+                sent.replace(r#""metadata":{"#, &format!(r#""metadata":{{"a":{{"{key}":"1"}}"#)).as_bytes(),
+            )
+        };
+        assert_eq!(with_key("b").message, "x");
+        assert!(with_key("$serde_json::private::RawValue").message.contains("reserved"));
     }
 }

@@ -22,12 +22,12 @@ fn find(text: &str) -> Option<Range<usize>> {
     // Ignore the result: the search stops early when it finds the key, and the parser reports that as an
     // error.
     let _ = Search { is_metadata: false, key: &mut key }
-        .deserialize(&mut serde_json::Deserializer::from_str(text));
+        .deserialize(&mut api::json::trusted::Deserializer::from_str(text));
     let key = key?;
     let rest = text[offset(key) + key.len()..].strip_prefix('"')?.trim_start().strip_prefix(':')?;
     let value = match flat_list(rest) {
         Some(list) => list,
-        None => <&RawValue>::deserialize(&mut serde_json::Deserializer::from_str(rest)).ok()?.get(),
+        None => <&RawValue>::deserialize(&mut api::json::trusted::Deserializer::from_str(rest)).ok()?.get(),
     };
     Some(offset(value)..offset(value) + value.len())
 }

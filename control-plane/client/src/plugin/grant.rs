@@ -16,7 +16,6 @@ use api::{
     objects::{ListOptions, Objects, Scope, Target, Write, WriteOptions},
 };
 use bytes::Bytes;
-use serde::Deserialize;
 use serde_json::{Value, json};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -278,7 +277,12 @@ async fn review(objects: &dyn Objects, namespace: &str) -> Result<Vec<Rule>, Sta
     let response = objects.create(&target, request.to_string().into(), &WriteOptions::default()).await?;
     let response: Value = api::json::from_slice(&response).map_err(Status::internal)?;
     let lists = ["resourceRules", "nonResourceRules"].map(|field| response["status"][field].as_array());
-    Ok(lists.into_iter().flatten().flatten().filter_map(|rule| Rule::deserialize(rule).ok()).collect())
+    Ok(lists
+        .into_iter()
+        .flatten()
+        .flatten()
+        .filter_map(|rule| api::json::from_tree::<Rule>(rule).ok())
+        .collect())
 }
 
 /// Whether the API server rejected the request, as opposed to being unavailable.

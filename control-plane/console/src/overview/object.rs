@@ -64,7 +64,7 @@ pub(super) struct Container {
 
 impl Object {
     pub(super) fn read(encoded: &Encoded) -> Option<Self> {
-        serde_json::from_slice(&encoded.json.bytes()).ok()
+        api::json::trusted::from_slice(&encoded.json.bytes()).ok()
     }
 
     pub(super) fn reference(&self, kind: Kind) -> Reference {

@@ -172,7 +172,7 @@ impl Survey {
             if !pods::is_suspect(phase, &json) {
                 continue;
             }
-            let Ok(pod) = serde_json::from_slice::<Object>(&json) else { continue };
+            let Ok(pod) = api::json::trusted::from_slice::<Object>(&json) else { continue };
             if pod.metadata.deletion_timestamp.is_some() {
                 self.add(workloads::deletion(Kind::POD, &pod, now));
             } else if let Some(fault) = pods::fault(&pod, now) {

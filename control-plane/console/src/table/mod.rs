@@ -79,7 +79,7 @@ impl Service for Tables {
         let (columns, now) = (request.columns.clone(), request.view.now);
         let print = move || -> Vec<Value> {
             let parsed =
-                objects.iter().filter_map(|json| serde_json::from_slice::<Value>(&json.bytes()).ok());
+                objects.iter().filter_map(|json| api::json::trusted::from_slice::<Value>(&json.bytes()).ok());
             parsed.map(|object| columns.row(&object, now)).collect()
         };
         let rows = self.threads.run(print).await?;

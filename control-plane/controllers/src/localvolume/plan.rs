@@ -117,7 +117,7 @@ pub(super) fn provision(
         volume["metadata"]["annotations"][EPHEMERAL] = "true".into();
     }
     Provision::Create(Box::new(
-        serde_json::from_value(volume).expect("a volume made of constants and strings"),
+        api::json::from_value(volume).expect("a volume made of constants and strings"),
     ))
 }
 

@@ -188,9 +188,9 @@ pub(super) fn decoder() -> impl Fn(&str, Option<&Pod>) -> Option<Pod> + Send + S
         let json = used.filter(json)?;
         let spec_digest = Some(spec.digest(&json, &key)?);
         let Some(previous) = previous.filter(|previous| previous.spec_digest == spec_digest) else {
-            return Some(Pod { spec_digest, ..serde_json::from_str::<Pod>(&json).ok()? });
+            return Some(Pod { spec_digest, ..api::json::trusted::from_str::<Pod>(&json).ok()? });
         };
-        let pod: Pod = serde_json::from_str(&rest.filter(&json)?).ok()?;
+        let pod: Pod = api::json::trusted::from_str(&rest.filter(&json)?).ok()?;
         Some(Pod { spec: previous.spec.clone(), spec_digest, ..pod })
     }
 }

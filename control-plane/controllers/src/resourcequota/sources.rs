@@ -86,7 +86,7 @@ impl<'de, K: client::Object> Deserialize<'de> for Priced<K> {
         let object = Value::deserialize(source)?;
         let cost = Cost::of(&resource_of::<K>().group_resource(), &object);
         let all = object.get("metadata").ok_or_else(|| D::Error::missing_field("metadata"))?;
-        let all = ObjectMeta::deserialize(all).map_err(D::Error::custom)?;
+        let all = api::json::trusted::from_tree::<ObjectMeta>(all).map_err(D::Error::custom)?;
         let metadata = ObjectMeta {
             name: all.name,
             namespace: all.namespace,

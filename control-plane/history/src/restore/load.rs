@@ -420,7 +420,7 @@ async fn run_after(registry: &Registry, key: &Key, after: i64) -> Result<Run, St
         };
         for change in page.changes {
             let Some(before) = change.before else { continue };
-            let before: Value = serde_json::from_slice(&before).map_err(Status::internal)?;
+            let before: Value = api::json::from_slice(&before).map_err(Status::internal)?;
             if !meta::is_terminating(&before) && content::has_finished(&key.resource, &before) {
                 return Ok(Run::Finished);
             }

@@ -88,7 +88,9 @@ struct ContainerStatus {
 impl Facts {
     /// Parses a pod's JSON. Returns the default if it is invalid.
     pub fn of(json: &[u8]) -> Self {
-        let Ok(Pod { metadata, spec, status }) = serde_json::from_slice(json) else { return Self::default() };
+        let Ok(Pod { metadata, spec, status }) = api::json::trusted::from_slice(json) else {
+            return Self::default();
+        };
         let sidecars =
             spec.init_containers.iter().filter(|init| init.restart_policy.as_deref() == Some("Always"));
         let running: Vec<_> =

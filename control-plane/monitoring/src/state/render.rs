@@ -79,7 +79,7 @@ struct Metadata {
 }
 
 fn parse(json: &[u8]) -> Option<Value> {
-    let Object { metadata, spec, status } = serde_json::from_slice(json).ok()?;
+    let Object { metadata, spec, status } = api::json::trusted::from_slice(json).ok()?;
     let parts = [("metadata", serde_json::to_value(metadata).ok()?), ("spec", spec), ("status", status)];
     Some(Value::Object(parts.into_iter().map(|(name, part)| (name.to_owned(), part)).collect::<Map<_, _>>()))
 }

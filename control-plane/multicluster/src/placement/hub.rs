@@ -261,7 +261,7 @@ impl Controller {
             }
         }
         objects.retain(|object| {
-            let meta: ObjectMeta = serde_json::from_value(object["metadata"].clone()).unwrap_or_default();
+            let meta: ObjectMeta = api::json::from_value(object["metadata"].clone()).unwrap_or_default();
             manifest::is_placeable(object) && selectors.iter().any(|one| one.matches(&meta))
         });
         for name in names.iter().filter(|name| objects.iter().all(|one| meta::name(one) != **name)) {

@@ -352,7 +352,7 @@ impl Observed<'_> {
         let condition = json!({"type": kind, "status": status, "reason": reason, "message": report::printable(message),
             "observedGeneration": self.placement.metadata.generation,
             "lastTransitionTime": since.unwrap_or_else(|| json!(client::clock::whole_seconds(self.now)))});
-        serde_json::from_value(condition).expect("these are the fields of a condition")
+        api::json::from_value(condition).expect("these are the fields of a condition")
     }
 }
 

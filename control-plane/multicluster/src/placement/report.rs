@@ -52,7 +52,7 @@ impl Counts {
             let counts = Self::read(&set["status"], i32::MAX);
             // Compare decoded templates, so that empty and absent fields are equal.
             let decoded = |template: &Value| {
-                serde_json::from_value::<k8s_openapi::api::core::v1::PodTemplateSpec>(template.clone()).ok()
+                api::json::from_value::<k8s_openapi::api::core::v1::PodTemplateSpec>(template.clone()).ok()
             };
             let is_new = decoded(&template) == decoded(&deployment["spec"]["template"]);
             Self { updated: if is_new { counts.replicas } else { 0 }, ..counts }

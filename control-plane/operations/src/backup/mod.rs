@@ -186,7 +186,7 @@ fn read_json<T: DeserializeOwned>(path: &Path) -> Result<Option<T>, Error> {
     match fs::read(path) {
         Err(why) if why.kind() == io::ErrorKind::NotFound => Ok(None),
         read => {
-            let parsed = read.and_then(|text| Ok(serde_json::from_slice(&text)?));
+            let parsed = read.and_then(|text| Ok(api::json::from_slice(&text)?));
             Ok(Some(parsed.map_err(failed("read", path))?))
         }
     }

@@ -58,7 +58,7 @@ pub(crate) async fn now(data_dir: &Path) -> Result<CompletedBackup, Error> {
     let (mut stream, mut response) =
         (send_request(data_dir, BACK_UP).await?.take(RESPONSE_BYTES_MAX), Vec::new());
     within(SERVER_TIMEOUT, stream.read_to_end(&mut response)).await.map_err(unreachable(data_dir))?;
-    match serde_json::from_slice(&response).map_err(|_| Error::Interrupted)? {
+    match api::json::from_slice(&response).map_err(|_| Error::Interrupted)? {
         Response::Made(completed) => Ok(completed),
         Response::Failed(message) => Err(Error::Remote(message)),
     }
@@ -73,7 +73,7 @@ pub async fn save_snapshot(data_dir: &Path, path: &Path) -> Result<Header, Error
     within(SERVER_TIMEOUT, (&mut stream).take(RESPONSE_BYTES_MAX).read_to_end(&mut start))
         .await
         .map_err(unreachable(data_dir))?;
-    if let Ok(Response::Failed(message)) = serde_json::from_slice(&start) {
+    if let Ok(Response::Failed(message)) = api::json::from_slice(&start) {
         return Err(Error::Remote(message));
     }
     let (mut draft, mut buffer) = (Draft::create(path)?, vec![0; 1 << 18]);

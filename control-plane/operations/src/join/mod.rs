@@ -73,6 +73,6 @@ pub(crate) fn read(path: &Path) -> Result<Option<String>, Error> {
 }
 
 pub(crate) fn read_json<T: DeserializeOwned>(path: &Path) -> Result<Option<T>, Error> {
-    let parsed = read(path)?.map(|text| serde_json::from_str(&text)).transpose();
+    let parsed = read(path)?.map(|text| api::json::from_str(&text)).transpose();
     Ok(parsed.map_err(|why| FileError { action: "parse", path: path.to_owned(), source: why.into() })?)
 }

@@ -152,9 +152,7 @@ pub fn documents(file: &Path) -> Result<Vec<Value>, Box<dyn std::error::Error + 
             max_documents: limits::OBJECTS_MAX,
         },
     };
-    let documents =
-        serde_saphyr::from_multiple_with_options(&text, options).map_err(|why| why.to_string())?;
-    Ok(documents.into_iter().map(|api::schema::Tree(document)| document).collect())
+    Ok(api::yaml::documents(&text, options).map_err(|why| why.to_string())?)
 }
 
 fn objects(file: &Path) -> Result<Vec<Value>, Error> {

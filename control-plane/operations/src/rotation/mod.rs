@@ -110,7 +110,7 @@ impl Request {
     }
 
     fn of(query: &apiserver::endpoint::Query) -> Result<Self, Status> {
-        let key = serde_json::from_value(query.text("key").into());
+        let key = api::json::from_value(query.text("key").into());
         Ok(Self {
             key: key.map_err(|why| Status::bad_request(format!("key: {why}")))?,
             may_begin: query.get("begin") == Some("true"),

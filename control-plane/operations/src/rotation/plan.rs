@@ -93,7 +93,7 @@ fn keys_by_rule(configuration: &str) -> Option<Vec<Vec<Value>>> {
         return Some(Vec::new());
     }
     // Discard the parse error, because it quotes the file, which contains keys.
-    let parsed: Value = serde_saphyr::from_str(configuration).ok()?;
+    let parsed: Value = api::yaml::from_str(configuration).ok()?;
     let mut rules = Vec::new();
     for rule in parsed["resources"].as_array()? {
         let mut keys = Vec::new();
@@ -203,7 +203,7 @@ pub(super) fn open(key: Key, dir: &Path, sealed: &str) -> Result<Vec<Phase>, Sta
     let mut bytes = STANDARD.decode(sealed).map_err(internal)?;
     let (nonce, rest) = bytes.split_first_chunk_mut::<NONCE_LEN>().ok_or_else(foreign)?;
     let plain = cipher(key, dir)?.open_in_place(Nonce::assume_unique_for_key(*nonce), Aad::empty(), rest);
-    serde_json::from_slice(plain.map_err(|_| foreign())?).map_err(|_| foreign())
+    api::json::from_slice(plain.map_err(|_| foreign())?).map_err(|_| foreign())
 }
 
 /// Derives a cipher from a key that all servers share and that this rotation does not change.

@@ -38,7 +38,7 @@ pub(super) struct State {
 impl State {
     pub(super) async fn read(store: &dyn Kv) -> Result<Option<Self>, Status> {
         let Some(found) = get(store, STATE.to_owned()).await? else { return Ok(None) };
-        let state: Self = serde_json::from_slice(&found.value).map_err(internal)?;
+        let state: Self = api::json::from_slice(&found.value).map_err(internal)?;
         Ok(Some(Self { revision: found.mod_revision, ..state }))
     }
 

@@ -75,7 +75,7 @@ async fn reissue(client: &Client, secret: &Secret) -> Result<(), Status> {
     });
     let response =
         client.objects().create(&target, request.to_string().into(), client.write_options()).await?;
-    let response: Value = serde_json::from_slice(&response).map_err(internal)?;
+    let response: Value = api::json::from_slice(&response).map_err(internal)?;
     let token =
         response["status"]["token"].as_str().ok_or_else(|| Status::internal("the response has no token"))?;
     let mut secret = secret.clone();

@@ -58,7 +58,7 @@ impl Connection {
     #[boxed]
     pub async fn instruction(&mut self) -> Result<Option<Instruction>, Error> {
         let response = self.send_request(Method::GET, Query::default(), RESPONSE_TIMEOUT).await?;
-        Ok(serde_json::from_slice(&response).map_err(crate::http::Error::Decode)?)
+        Ok(api::json::from_slice(&response).map_err(crate::http::Error::Decode)?)
     }
 
     /// Sends this machine's report for the upgrade `id`.

@@ -66,7 +66,7 @@ impl Controller {
         let seen = plan::position(&upgrade);
         turn.take_if(|(before, _)| *before != seen);
         let waited = turn.get_or_insert_with(|| (seen, Instant::now())).1.elapsed();
-        let members = serde_json::from_value(self.members.list().await?)?;
+        let members = api::json::from_value(self.members.list().await?)?;
         let status = plan::next(&upgrade, &Cluster::observe(client, &members).await?, waited);
         if status == upgrade.status {
             return Ok(());

@@ -62,7 +62,7 @@ impl endpoint::Endpoint for Endpoint {
             Err(status) if status.is(Reason::NotFound) && query.get("offset").is_none() => {
                 return Ok("null".into());
             }
-            read => serde_json::from_slice(&read?).map_err(Status::internal)?,
+            read => api::json::from_slice(&read?).map_err(Status::internal)?,
         };
         match (verb, query.get("offset")) {
             ("get", None) => self.instruct(&upgrade, machine).await,
@@ -87,7 +87,7 @@ impl Endpoint {
         let cluster_info = self.registry.get(&target, "").await?;
         let cluster_info = client::protected::accept(
             &CLUSTER_INFO,
-            Arc::new(serde_json::from_slice(&cluster_info).map_err(Status::internal)?),
+            Arc::new(api::json::from_slice(&cluster_info).map_err(Status::internal)?),
         );
         let instruction = Instruction {
             target: upgrade.target_of(&machine),
@@ -131,7 +131,7 @@ fn accept(upgrade: &Upgrade, machine: &Machine, query: &Query) -> Result<Report,
             format!("{machine} is not part of an active upgrade with this ID"),
         ));
     }
-    let state = serde_json::from_value(query.text("state").into());
+    let state = api::json::from_value(query.text("state").into());
     let state = state.map_err(|why| Status::bad_request(why.to_string()))?;
     // Strip control characters, because the message is printed on an administrator's terminal.
     let message = query.text("message").chars().filter(|c| !c.is_control()).take(MESSAGE_CHARS_MAX).collect();

@@ -255,7 +255,7 @@ impl Upgrade {
                 }],
             },
         });
-        serde_json::from_value(definition).expect("the constant definition is valid")
+        api::json::from_value(definition).expect("the constant definition is valid")
     }
 
     /// Builds the object that starts an upgrade. If `last` is set, the update is conditional on its resource

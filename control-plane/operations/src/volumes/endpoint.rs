@@ -94,7 +94,7 @@ impl Endpoint {
         let grants = tasks.iter().filter_map(|stored| {
             let json = stored.json.bytes();
             let json = std::str::from_utf8(&json).ok().filter(|json| json.contains(repository))?;
-            let task = protected::accept::<VolumeTask>(&VOLUME_TASKS, serde_json::from_str(json).ok()?)?;
+            let task = protected::accept::<VolumeTask>(&VOLUME_TASKS, api::json::from_str(json).ok()?)?;
             grant(&task, node, repository)
         });
         Ok(grants.max())

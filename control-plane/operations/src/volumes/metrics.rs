@@ -16,7 +16,7 @@ impl apiserver::Report for BackupAges {
         let volumes = stored.iter().filter_map(|stored| {
             let json = stored.json.bytes();
             let json = std::str::from_utf8(&json).ok().filter(|json| json.contains(PROVISIONER))?;
-            serde_json::from_str::<PersistentVolume>(json).ok()
+            api::json::trusted::from_str::<PersistentVolume>(json).ok()
         });
         let mut page = Page::new(Format::OpenMetrics);
         let help = "Age of a local volume's last backup, or the time since 1970 if it has none.";

@@ -93,5 +93,5 @@ fn definition() -> CustomResourceDefinition {
         "metadata": {"name": "volumetasks.kontiki.io"},
         "spec": {"group": "kontiki.io", "scope": "Cluster", "names": names, "versions": [version]},
     });
-    serde_json::from_value(definition).expect("the definition is constant")
+    api::json::from_value(definition).expect("the definition is constant")
 }

@@ -127,7 +127,7 @@ pub(super) async fn check_pod_certificate(request: &Request<'_>, new: &Value) ->
             return Err(request.forbid(&format!("there is no {of} {name:?} with the UID {uid:?}")));
         };
         if of == "pod" {
-            let pod: Value = serde_json::from_slice(&found.json.bytes()).map_err(Status::internal)?;
+            let pod: Value = api::json::trusted::from_slice(&found.json.bytes()).map_err(Status::internal)?;
             if let Some(why) = foreign_pod(spec, &pod) {
                 return Err(request.forbid(&format!("pod {name:?} {why}")));
             }

@@ -65,7 +65,7 @@ fn is_in_pod_cidr(node: &[u8], ip: IpAddr) -> bool {
     struct Node {
         spec: Value,
     }
-    let Ok(Node { spec }) = serde_json::from_slice(node) else { return false };
+    let Ok(Node { spec }) = api::json::trusted::from_slice(node) else { return false };
     let cidrs = items(spec.get("podCIDRs")).chain(spec.get("podCIDR"));
     cidrs.filter_map(|cidr| cidr.as_str()?.parse::<IpNet>().ok()).any(|cidr| cidr.contains(&ip))
 }

@@ -62,7 +62,7 @@ async fn custom_rows(core: &Core, today: &Catalog, revision: i64) -> Result<Vec<
                     core.options.converters.get(&name[DEFINITIONS.len()..]).cloned().unwrap_or_default();
                 let compile = move || {
                     let definition: Value =
-                        serde_json::from_slice(&codec::wire(&stored, revision).ok()?).ok()?;
+                        api::json::trusted::from_slice(&codec::wire(&stored, revision).ok()?).ok()?;
                     Some(custom::established_rows(&definition, revision, converter))
                 };
                 let compiled = tokio::task::spawn_blocking(compile).await.map_err(Status::internal)?;

@@ -37,7 +37,7 @@ impl Aspect {
     /// differ.
     pub(crate) fn differs(self, before: &[u8], after: &[u8]) -> bool {
         let read = |json: &[u8]| {
-            let mut object: Object = serde_json::from_slice(json).ok()?;
+            let mut object: Object = api::json::trusted::from_slice(json).ok()?;
             object
                 .status
                 .conditions

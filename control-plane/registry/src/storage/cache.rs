@@ -300,7 +300,7 @@ impl Cache {
         if self.location.declared.is_empty() {
             return Ok(object);
         }
-        let stored: Value = serde_json::from_slice(&object.json.bytes())?;
+        let stored: Value = api::json::trusted::from_slice(&object.json.bytes())?;
         let version = stored["apiVersion"].as_str().unwrap_or_default();
         let Some(schema) = self.location.declared.get(version) else { return Ok(object) };
         let mut tree = stored.clone();

@@ -86,12 +86,12 @@ pub(crate) fn with_nulls(object: &Value) -> serde_json::Result<Value> {
 pub(super) fn with_spec_nulls(head: &[u8], text: &[u8]) -> Option<Vec<u8>> {
     let kind = head.strip_suffix(b"\",\"metadata\":{")?.rsplit(|byte| *byte == b'"').next()?;
     let kind = NULLABLE_SPECS.into_iter().find(|name| name.as_bytes() == kind)?;
-    let fields: BTreeMap<&str, &RawValue> = serde_json::from_slice(text).ok()?;
+    let fields: BTreeMap<&str, &RawValue> = api::json::trusted::from_slice(text).ok()?;
     let api_version = fields.get("apiVersion")?.get().trim_matches('"');
     let nullable = Nullable::of_kind(api_version, kind)?.nested.get("spec")?;
     let spec = fields.get("spec")?.get();
     let start = spec.as_ptr().addr() - text.as_ptr().addr();
-    let tree: Value = serde_json::from_str(spec).ok()?;
+    let tree: Value = api::json::trusted::from_str(spec).ok()?;
     let mut out = text[..start].to_vec();
     serde_json::to_writer(&mut out, &WithNulls(&tree, Some(nullable))).ok()?;
     out.extend_from_slice(&text[start + spec.len()..]);

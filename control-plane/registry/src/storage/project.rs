@@ -128,7 +128,7 @@ pub(super) fn facts(json: &[u8], selectable: &[Selectable]) -> Result<IndexedFie
     let live = (1u32 << paths.len()) - 1;
     let mut walk = Paths { paths, values: &mut values, labels: &mut facts.labels };
     let json = std::str::from_utf8(json).map_err(<serde_json::Error as serde::de::Error>::custom)?;
-    let mut text = serde_json::Deserializer::from_str(json);
+    let mut text = api::json::trusted::Deserializer::from_str(json);
     Level { paths: &mut walk, depth: 0, live }.deserialize(&mut text)?;
     let mut values = values.into_iter();
     let mut next = || values.next().unwrap_or_default();

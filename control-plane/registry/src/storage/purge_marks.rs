@@ -17,7 +17,7 @@ pub(crate) const PURGED: &str = "/history/purged";
 /// Returns the oldest readable revision according to a marker. A corrupt marker hides everything older than
 /// itself.
 pub(crate) fn kept_from(mark: &KeyValue) -> i64 {
-    serde_json::from_slice(&mark.value).unwrap_or(mark.mod_revision.0)
+    api::json::from_slice(&mark.value).unwrap_or(mark.mod_revision.0)
 }
 
 impl Storage {

@@ -25,7 +25,7 @@ pub(crate) fn split(json: &[u8], spec_fields: &'static [&'static str]) -> Result
     if let Some(tree) = scanned {
         return Ok((super::without_nulls(tree), unparsed));
     }
-    let mut tree: Value = serde_json::from_str(json).map_err(Status::internal)?;
+    let mut tree: Value = api::json::trusted::from_str(json).map_err(Status::internal)?;
     let managed_fields = take(&mut tree, &["metadata", "managedFields"]).as_ref().map(api::json::canonical);
     Ok((super::without_nulls(tree), Unparsed { managed_fields, spec: Vec::new() }))
 }

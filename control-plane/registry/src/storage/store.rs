@@ -228,7 +228,7 @@ impl Storage {
         let mut changed = Vec::new();
         let each = |kv: &KeyValue| {
             let json = super::codec::wire(&kv.value, kv.mod_revision.0).unwrap_or_default();
-            let Ok(old) = serde_json::from_slice::<Value>(&json).map(super::without_nulls) else {
+            let Ok(old) = api::json::trusted::from_slice::<Value>(&json).map(super::without_nulls) else {
                 return true;
             };
             let mut new = old.clone();

@@ -371,7 +371,7 @@ impl Core {
         if row.is_custom() && facet != Facet::Scale && codec::has_api_version(&wire, &row.api_version()) {
             return Ok(wire);
         }
-        let mut object = serde_json::from_slice(&wire).map_err(Status::internal)?;
+        let mut object = api::json::trusted::from_slice(&wire).map_err(Status::internal)?;
         if row.is_custom() {
             object = self.as_version(row, object, &row.api_version()).await?;
         }

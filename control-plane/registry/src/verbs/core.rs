@@ -177,7 +177,7 @@ impl Lookup for Core {
 
     async fn object(&self, target: &Target) -> Result<Option<Value>, Status> {
         match super::get::get(self, target, "0").await {
-            Ok(json) => serde_json::from_slice(&json)
+            Ok(json) => api::json::trusted::from_slice(&json)
                 .map(crate::storage::without_nulls)
                 .map(Some)
                 .map_err(Status::internal),

@@ -84,7 +84,7 @@ pub(super) async fn create_object(
     for attempt in 0..attempts {
         let mut draft: Value = match attempt {
             0 => object.take(),
-            _ => serde_json::from_slice(&for_retry).map_err(Status::internal)?,
+            _ => api::json::from_slice(&for_retry).map_err(Status::internal)?,
         };
         let name = prefix.as_deref().unwrap_or_else(|| meta::name(&draft)).to_owned();
         let target = Target { name, ..target.clone() };

@@ -100,7 +100,7 @@ async fn mark(
         })
         .await?;
     if let Some(written) = written.filter(|_| !parsed_options.resource_version.is_empty()) {
-        let pod: Value = serde_json::from_slice(&written.json).map_err(Status::internal)?;
+        let pod: Value = api::json::trusted::from_slice(&written.json).map_err(Status::internal)?;
         meta::resource_version(&pod).clone_into(&mut parsed_options.resource_version);
     }
     Ok(())

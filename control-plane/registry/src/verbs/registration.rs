@@ -21,7 +21,7 @@ pub(super) async fn take_over(call: Call<'_>, node: &Value, exists: Status) -> R
     let target = Target { name: meta::name(node).to_owned(), ..call.target.clone() };
     for _ in 0..limits::REGISTRATION_ATTEMPTS_MAX {
         let stored: Value =
-            serde_json::from_slice(&get(call.core, &target, "").await?).map_err(Status::internal)?;
+            api::json::trusted::from_slice(&get(call.core, &target, "").await?).map_err(Status::internal)?;
         if meta::annotation(&stored, RESERVED).is_none() {
             return Err(exists);
         }

@@ -40,7 +40,7 @@ pub(super) fn add(
             }
             "RequestMirror" => {
                 let mirror = &filter["requestMirror"];
-                let backend = serde_json::from_value(mirror["backendRef"].clone());
+                let backend = api::json::from_value(mirror["backendRef"].clone());
                 let target = find(&backend.map_err(|_| "a RequestMirror filter has no valid backendRef")?);
                 behavior.mirrors.extend(target.map(|target| (fraction(mirror), target)));
             }

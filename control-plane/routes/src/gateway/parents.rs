@@ -34,7 +34,7 @@ pub(super) fn open<'a>(
     for gateway in gateways {
         let owner = Owner { kind: "Gateway", key: key(&gateway.metadata) };
         let named =
-            serde_json::from_value::<ObjectRef>(gateway.spec.tls["backend"]["clientCertificateRef"].clone());
+            api::json::from_value::<ObjectRef>(gateway.spec.tls["backend"]["clientCertificateRef"].clone());
         let certificate =
             named.ok().map(|one| objects.identity(&owner, &one, lookup, "InvalidClientCertificateRef"));
         let client_certificate = certificate.clone().and_then(Result::ok);

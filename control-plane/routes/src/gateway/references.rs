@@ -111,7 +111,7 @@ impl Objects {
         let (mut roots, mut version, mut fault) = (RootCertStore::empty(), String::new(), None);
         for one in validation["caCertificateRefs"].as_array().into_iter().flatten() {
             let mut add = || {
-                let one: ObjectRef = serde_json::from_value(one.clone()).unwrap_or_default();
+                let one: ObjectRef = api::json::from_value(one.clone()).unwrap_or_default();
                 if !one.is("ConfigMap") {
                     return Err(Condition::unresolved(
                         wrong_kind,

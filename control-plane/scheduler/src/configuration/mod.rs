@@ -107,11 +107,11 @@ struct ManagedResource {
 
 /// Parses a YAML or JSON configuration. Its profiles may refer to the plugins in `registry`.
 pub fn read(text: &str, registry: Registry, connect: Connect<'_>) -> Result<Options, Invalid> {
-    let mut tree: Value = serde_saphyr::from_str(text).map_err(|why| Invalid(why.to_string()))?;
+    let mut tree: Value = api::yaml::from_str(text).map_err(|why| Invalid(why.to_string()))?;
     if let Some(fields) = tree.as_object_mut() {
         fields.retain(|name, value| !WITHOUT_EFFECT.contains(&name.as_str()) && !value.is_null());
     }
-    let file: File = serde_json::from_value(tree).map_err(|why| Invalid(why.to_string()))?;
+    let file: File = api::json::from_value(tree).map_err(|why| Invalid(why.to_string()))?;
     options(file, registry, connect).map_err(Invalid)
 }
 

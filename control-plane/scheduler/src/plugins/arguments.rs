@@ -108,7 +108,7 @@ fn typed<T: DeserializeOwned>(args: Value) -> Result<T, String> {
     if let Some(fields) = args.as_object_mut() {
         fields.retain(|name, _| name != "apiVersion" && name != "kind");
     }
-    serde_json::from_value(args).map_err(|why| why.to_string())
+    api::json::from_value(args).map_err(|why| why.to_string())
 }
 
 fn fit(written: Fit, profile: &mut Profile) -> Result<(), String> {
@@ -161,7 +161,7 @@ fn constraint(
     written: &Value,
     earlier: &[TopologySpreadConstraint],
 ) -> Result<TopologySpreadConstraint, String> {
-    let one = TopologySpreadConstraint::deserialize(written).map_err(|why| why.to_string())?;
+    let one = api::json::from_tree::<TopologySpreadConstraint>(written).map_err(|why| why.to_string())?;
     // The API type silently drops unknown fields, so detect them with a round trip.
     let kept = json!(one);
     let mut fields = written.as_object().into_iter().flatten();

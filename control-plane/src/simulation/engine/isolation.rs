@@ -105,7 +105,7 @@ impl Checkpoint {
         let json = io::read_to_string(reader).map_err(Failure::setup)?;
         match waitpid(child, None).map_err(Failure::setup)? {
             WaitStatus::Exited(_, 0) => {
-                serde_json::from_str(&json).map_err(|why| Failure::new("crash", why))?
+                api::json::from_str(&json).map_err(|why| Failure::new("crash", why))?
             }
             WaitStatus::Signaled(_, Signal::SIGALRM, _) => Err(Failure::new(
                 "hang",

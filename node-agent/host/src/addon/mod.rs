@@ -108,8 +108,8 @@ impl Prometheus {
 
     /// Returns the add-on's objects, keyed by kind. Their `kind` and `metadata` fields are omitted.
     fn objects(&self, volume_mib: i64) -> Result<Value, Error> {
-        let mut objects: Value = serde_saphyr::from_str(include_str!("prometheus/objects.yaml"))
-            .expect("the embedded YAML is valid");
+        let mut objects: Value =
+            api::yaml::from_str(include_str!("prometheus/objects.yaml")).expect("the embedded YAML is valid");
         let alertmanagers = json!([{"static_configs": [{"targets": self.alertmanager}]}]);
         let configuration = include_str!("prometheus/prometheus.yaml")
             .replace("INTERVAL", &format!("{}s", self.interval))
@@ -157,8 +157,7 @@ fn address_blocks(endpoints: &Value) -> Vec<Value> {
 
 fn read_rules(path: &Path) -> Result<Value, Error> {
     let text = std::fs::read_to_string(path).map_err(failed("use the rules in", path))?;
-    let file: Value =
-        serde_saphyr::from_str(&text).map_err(|why| Error::Rules(path.to_owned(), why.into()))?;
+    let file: Value = api::yaml::from_str(&text).map_err(|why| Error::Rules(path.to_owned(), why.into()))?;
     match file.pointer("/spec/groups").or_else(|| file.get("groups")) {
         Some(groups) if groups.is_array() => Ok(json!({"groups": groups})),
         _ => Err(Error::NoGroups(path.to_owned())),

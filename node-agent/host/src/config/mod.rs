@@ -153,7 +153,7 @@ impl Config {
         // Parse `off` and `no` as strings instead of YAML 1.1 booleans.
         let options = serde_saphyr::options! { strict_booleans: true };
         let parsed: Option<BTreeMap<String, Value>> =
-            serde_saphyr::from_slice_with_options(yaml.as_bytes(), options).map_err(|why| {
+            api::yaml::from_slice_with_options(yaml.as_bytes(), options).map_err(|why| {
                 // Keep only the first line of the error. The remaining lines quote the file, which may
                 // contain a token.
                 let message = why.to_string().lines().next().unwrap_or_default().to_owned();

@@ -82,7 +82,7 @@ fn secrets(config: &Config, registries: Option<&Path>) -> Vec<String> {
         );
     }
     let registries =
-        registries.and_then(|file| serde_saphyr::from_str::<Value>(&read(file)).ok()).unwrap_or_default();
+        registries.and_then(|file| api::yaml::from_str::<Value>(&read(file)).ok()).unwrap_or_default();
     for registry in registries["configs"].as_object().into_iter().flat_map(|configs| configs.values()) {
         let auth = ["password", "auth", "identity_token"].map(|field| registry["auth"][field].as_str());
         secrets.extend(auth.into_iter().flatten().map(str::to_owned));

@@ -221,7 +221,7 @@ fn is_on_link(address: IpAddr) -> bool {
 /// Runs `ip -json` and returns the first object in its output.
 fn ip(arguments: &[&str]) -> Option<Value> {
     let output = probe::run(&[&["ip", "-json"][..], arguments].concat()).ok()?;
-    serde_json::from_str::<Vec<Value>>(&output).ok()?.into_iter().next()
+    api::json::from_str::<Vec<Value>>(&output).ok()?.into_iter().next()
 }
 
 fn tunnel_port(node: &agent::Options) -> u16 {
@@ -292,8 +292,7 @@ pub(super) fn registry(subject: &Subject) -> Result<Verdict, Skip> {
                 [Finding::new(format!("The file {} is not valid", file.display()), remedy)],
             ));
         }
-        let parsed =
-            serde_saphyr::from_str::<Option<Mirrors>>(&fs::read_to_string(&file).unwrap_or_default());
+        let parsed = api::yaml::from_str::<Option<Mirrors>>(&fs::read_to_string(&file).unwrap_or_default());
         let listed = parsed.ok().flatten().and_then(|file| file.mirrors).unwrap_or_default();
         mirrors.extend(listed.into_values().flatten().flat_map(|mirror| mirror.endpoint.unwrap_or_default()));
     }

@@ -86,7 +86,7 @@ impl Layout {
             }
             Err(source) => return Err(kontiki::FileError { action: "read", path, source }.into()),
         };
-        let cluster: Cluster = match serde_json::from_slice(&text) {
+        let cluster: Cluster = match api::json::from_slice(&text) {
             Ok(cluster) => cluster,
             Err(why) => return Err(Error::State { path, why: why.to_string() }),
         };

@@ -106,7 +106,7 @@ fn prepare_server(config: &mut Config) -> Result<(), Error> {
         let address = config.text("address").unwrap_or_else(|| auto.to_owned());
         set_default(config, "advertise", &address);
     }
-    let joined = fs::read(dir.join("joined.json")).ok().and_then(|text| serde_json::from_slice(&text).ok());
+    let joined = fs::read(dir.join("joined.json")).ok().and_then(|text| api::json::from_slice(&text).ok());
     become_server(capabilities(config, joined.as_ref())).map_err(Error::User)
 }
 

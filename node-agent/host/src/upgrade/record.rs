@@ -28,7 +28,7 @@ impl Record {
     /// Reads a role's record. An unreadable record is treated as missing: the machine runs the old binary and
     /// starts over.
     pub(super) fn read(role: Role) -> Option<Self> {
-        serde_json::from_slice(&fs::read(path(role)).ok()?).ok()
+        api::json::from_slice(&fs::read(path(role)).ok()?).ok()
     }
 
     pub(super) fn write(&self, role: Role) -> Result<(), Error> {

@@ -37,7 +37,7 @@ impl Child {
     /// Initializes the process from the arguments after [`ARGUMENT`](super::ARGUMENT). Must be called before
     /// any thread is spawned, because capabilities are per thread and are inherited at spawn.
     pub fn enter(mut arguments: impl Iterator<Item = OsString>) -> io::Result<Self> {
-        let settings = serde_json::from_slice(arguments.next().unwrap_or_default().as_encoded_bytes())?;
+        let settings = api::json::from_slice(arguments.next().unwrap_or_default().as_encoded_bytes())?;
         // Leave the agent's terminal and process group, so that signals sent to them do not terminate the
         // proxy.
         unistd::setsid()?;

@@ -146,7 +146,7 @@ impl Handle {
         if pod.metadata.resource_version.is_none() && self.presumes_no_policies.load(Ordering::SeqCst) {
             return true;
         }
-        let manifest = serde_json::to_value(pod).and_then(serde_json::from_value::<Manifest>);
+        let manifest = serde_json::to_value(pod).and_then(api::json::from_value::<Manifest>);
         let Ok(manifest) = manifest else { return false };
         let Some(mut known) = facts::Pod::read(&manifest) else { return true };
         known.addresses = addresses.iter().filter_map(|address| address.parse().ok()).collect();

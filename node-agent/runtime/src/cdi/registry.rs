@@ -107,10 +107,10 @@ fn read(path: &Path) -> io::Result<Spec> {
     }
     let bytes = fs::read(path)?;
     if path.extension().is_some_and(|end| end == "json") {
-        return serde_json::from_slice(&bytes).map_err(io::Error::other);
+        return api::json::from_slice(&bytes).map_err(io::Error::other);
     }
     let options = serde_saphyr::options! { legacy_octal_numbers: true };
-    serde_saphyr::from_slice_with_options(&bytes, options).map_err(io::Error::other)
+    api::yaml::from_slice_with_options(&bytes, options).map_err(io::Error::other)
 }
 
 #[cfg(test)]
@@ -156,6 +156,16 @@ mod tests {
         ] {
             let refused = variables(files, &[name]).unwrap_err();
             assert!(refused.contains(why), "{refused}");
+        }
+    }
+
+    #[test]
+    fn a_spec_file_cannot_nest_documents() {
+        let text =
+            JSON.replace(r#""env""#, r#""intelRdt": {"$serde_json::private::RawValue": "null"}, "env""#);
+        for file in ["etc/a.json", "etc/a.yaml"] {
+            let refused = variables(&[(file, text.as_str())], &["a.com/gpu=0"]).unwrap_err();
+            assert!(refused.contains("is reserved"), "{refused}");
         }
     }
 }

@@ -131,7 +131,7 @@ impl File {
 impl Registries {
     fn parse(text: &str) -> Result<Self> {
         // Keep only the first line of the error. The other lines quote the file, which may contain passwords.
-        let parsed: Option<Self> = serde_saphyr::from_str(text).map_err(|error| {
+        let parsed: Option<Self> = api::yaml::from_str(text).map_err(|error| {
             Error::Invalid(error.to_string().lines().next().unwrap_or_default().to_string())
         })?;
         let registries = parsed.unwrap_or_default();

@@ -113,7 +113,7 @@ pub fn load<C: Message + Default, R: DeserializeOwned>(directory: &Path) -> Resu
         Err(error) => Err(Error::file("reading", path)(error)),
     };
     let (Some(record), Some(config)) = (read(&record_path)?, read(&path)?) else { return Ok(None) };
-    match (serde_json::from_slice(&record), C::decode(config.as_slice())) {
+    match (api::json::from_slice(&record), C::decode(config.as_slice())) {
         (Ok(record), Ok(config)) => Ok(Some((config, record))),
         _ => {
             tracing::warn!(path = %directory.display(), "discarding a truncated record");

@@ -162,7 +162,7 @@ fn enter(document: &Path, container: File) -> Result<u32> {
         // shim's OOM protection.
         adjust_oom_score(std::process::id().cast_signed(), score);
     }
-    let process: Process = serde_json::from_value(entry.process).map_err(Error::parse("process document"))?;
+    let process: Process = api::json::from_value(entry.process).map_err(Error::parse("process document"))?;
     process.transition()?.map_or(Ok(()), |transition| transition.request())?;
     // Open host files now, because they are unreachable from the container's mount namespace.
     let terminal = entry.terminal.as_deref().map(connect).transpose()?;

@@ -86,7 +86,7 @@ impl Plan {
         proc_of: impl FnOnce(&Path) -> Result<PathBuf>,
     ) -> Result<Self> {
         let process: Process =
-            serde_json::from_value(document["process"].clone()).map_err(Error::parse("process document"))?;
+            api::json::from_value(document["process"].clone()).map_err(Error::parse("process document"))?;
         let transition = process.transition()?.map(Rc::new);
         let filter = filter_of(&document)?;
         let has_terminal = document["process"]["terminal"].as_bool().unwrap_or(false);
@@ -131,8 +131,7 @@ fn filter_of(document: &Value) -> Result<Option<Filter>> {
     let Some(profile) = document["linux"].get("seccomp").filter(|profile| !profile.is_null()) else {
         return Ok(None);
     };
-    let profile: Profile =
-        serde_json::from_value(profile.clone()).map_err(Error::parse("seccomp profile"))?;
+    let profile: Profile = api::json::from_value(profile.clone()).map_err(Error::parse("seccomp profile"))?;
     Filter::of(&profile).map(Some)
 }
 

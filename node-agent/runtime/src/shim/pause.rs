@@ -160,7 +160,7 @@ fn waiting_only() -> Result<Filter> {
         }],
     });
     let profile: Profile =
-        serde_json::from_value(profile).map_err(Error::parse("filter of the pause process"))?;
+        api::json::from_value(profile).map_err(Error::parse("filter of the pause process"))?;
     Filter::of(&profile)
 }
 

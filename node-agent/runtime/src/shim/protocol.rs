@@ -286,7 +286,7 @@ pub async fn receive<T: DeserializeOwned>(from: &mut (impl AsyncRead + Unpin)) -
     }
     let mut body = vec![0; length];
     from.read_exact(&mut body).await?;
-    Ok(serde_json::from_slice(&body)?)
+    Ok(api::json::from_slice(&body)?)
 }
 
 /// Sends a frame.

@@ -111,7 +111,7 @@ impl Running {
         self.input.write_all(request.as_bytes()).await?;
         let mut reply = String::new();
         self.output.read_line(&mut reply).await?;
-        Ok(serde_json::from_str(&reply)?)
+        Ok(api::json::from_str(&reply)?)
     }
 }
 
@@ -128,7 +128,7 @@ pub(super) fn serve(padding: &str) -> Result<Option<PathBuf>> {
         if io::stdin().read_line(&mut request).map_err(Error::system("reading from the runtime"))? == 0 {
             return Ok(None);
         }
-        let config: PathBuf = serde_json::from_str(&request).map_err(Error::parse("request for a shim"))?;
+        let config: PathBuf = api::json::from_str(&request).map_err(Error::parse("request for a shim"))?;
         // SAFETY: this process has one thread, and holds no lock.
         let reply: ForkReply = match unsafe { fork() } {
             Ok(ForkResult::Child) => {

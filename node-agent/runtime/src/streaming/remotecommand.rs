@@ -129,7 +129,7 @@ struct Size {
 
 /// Converts a resize message to a shim frame. Returns `None` if it is invalid.
 fn resize(message: &[u8]) -> Option<Frame> {
-    let size: Size = serde_json::from_slice(message).ok()?;
+    let size: Size = api::json::from_slice(message).ok()?;
     let [w1, w0] = size.width.to_be_bytes();
     let [h1, h0] = size.height.to_be_bytes();
     Some((Kind::Resize, Bytes::copy_from_slice(&[w1, w0, h1, h0])))
@@ -140,7 +140,7 @@ fn encode_outcome(protocol: Protocol, outcome: Bytes) -> Option<Bytes> {
     if protocol.outcome_is_status {
         return Some(outcome);
     }
-    let status: serde_json::Value = serde_json::from_slice(&outcome).ok()?;
+    let status: serde_json::Value = api::json::from_slice(&outcome).ok()?;
     let message = status.get("message")?.as_str()?.to_string();
     Some(message.into())
 }

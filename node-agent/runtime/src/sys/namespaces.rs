@@ -216,7 +216,7 @@ pub fn main() -> Result<()> {
     let mut input = BufReader::new(std::io::stdin());
     let mut text = String::new();
     input.read_line(&mut text).map_err(failed)?;
-    let plan: Plan = serde_json::from_str(&text).map_err(Error::parse("namespaces"))?;
+    let plan: Plan = api::json::from_str(&text).map_err(Error::parse("namespaces"))?;
     // Switch to the pod's root user, so that this user owns everything created from here on.
     rustix::thread::set_thread_groups(&[]).map_err(failed)?;
     rustix::thread::set_thread_res_gid(Gid::ROOT, Gid::ROOT, Gid::ROOT).map_err(failed)?;

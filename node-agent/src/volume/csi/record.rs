@@ -100,7 +100,7 @@ impl Record {
 pub fn of_pod(layout: &Layout, pod_uid: &str) -> io::Result<Vec<Record>> {
     let dirs = entries(&layout.published(pod_uid))?.into_iter();
     let read = |dir: PathBuf| match fs::read(dir.join(FILE)) {
-        Ok(bytes) => Ok(Some(serde_json::from_slice(&bytes)?)),
+        Ok(bytes) => Ok(Some(api::json::from_slice(&bytes)?)),
         // A crash can leave the directory without a record.
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
         Err(error) => Err(error),

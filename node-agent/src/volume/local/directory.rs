@@ -358,7 +358,7 @@ impl Paths {
     }
 
     pub(super) fn read_record(&self) -> Option<Record> {
-        let mut record: Record = serde_json::from_slice(&fs::read(&self.record).ok()?).ok()?;
+        let mut record: Record = api::json::from_slice(&fs::read(&self.record).ok()?).ok()?;
         if record.epoch == 0 {
             record.epoch =
                 fs::read_to_string(&self.epoch).ok().and_then(|text| text.parse().ok()).unwrap_or(0);

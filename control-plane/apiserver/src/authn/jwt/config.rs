@@ -138,7 +138,7 @@ pub struct Extra {
 /// Parses and validates a configuration.
 pub fn read(text: &str, own: &[String]) -> Result<Vec<(Issuer, Mapping)>, ConfigError> {
     let read: Configuration =
-        serde_saphyr::from_str(text).map_err(|why| ConfigError::Format(why.to_string()))?;
+        api::yaml::from_str(text).map_err(|why| ConfigError::Format(why.to_string()))?;
     let versions = ["v1", "v1beta1", "v1alpha1"].map(|version| format!("apiserver.config.k8s.io/{version}"));
     if read.kind != "AuthenticationConfiguration" || !versions.contains(&read.api_version) {
         return Err(ConfigError::Format(format!(

@@ -148,7 +148,7 @@ fn read(key: &Value) -> Option<Key> {
         return None;
     }
     let id = key["kid"].as_str().map(str::to_owned);
-    let jwk: Jwk = serde_json::from_value(key.clone()).ok()?;
+    let jwk: Jwk = api::json::from_value(key.clone()).ok()?;
     Some(Key { id, key: DecodingKey::from_jwk(&jwk).ok()? })
 }
 

@@ -68,7 +68,8 @@ fn alive(
     let gone = |what: &str| TokenError::Unbound(format!("{resource} {namespace}/{} {what}", wanted.name));
     let object = find(registry, resource, namespace, &wanted.name)
         .ok_or_else(|| gone("has been deleted, or cannot be looked up yet"))?;
-    let decoded: Value = serde_json::from_slice(&object.json.bytes()).map_err(|_| gone("cannot be read"))?;
+    let decoded: Value =
+        api::json::trusted::from_slice(&object.json.bytes()).map_err(|_| gone("cannot be read"))?;
     match legacy.filter(|_| resource == "secrets") {
         Some(token) if !legacy::contains_token(&decoded, token) => {
             return Err(gone("no longer holds the token"));

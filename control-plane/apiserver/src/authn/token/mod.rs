@@ -217,10 +217,10 @@ impl Issuer {
             return Err(TokenError::Invalid("the token is from another issuer".into()));
         }
         let claims = if signed["iss"] == legacy::ISSUER {
-            serde_json::from_value(signed)
+            api::json::trusted::from_value(signed)
                 .map(|claims: legacy::LegacyClaims| claims.bound(&self.audiences, now))
         } else {
-            serde_json::from_value::<Claims>(signed)
+            api::json::trusted::from_value::<Claims>(signed)
         };
         let claims = claims.map_err(|error| TokenError::Invalid(error.to_string()))?;
         let now = now.as_second();

@@ -52,7 +52,7 @@ fn state(claim: &Value, context: &Context<'_>) -> Option<Value> {
 }
 
 fn read(context: &Context<'_>, kind: Kind, name: &Value) -> Option<Value> {
-    serde_json::from_slice(&context.objects.get(kind, "", text(name))?.json.bytes()).ok()
+    api::json::trusted::from_slice(&context.objects.get(kind, "", text(name))?.json.bytes()).ok()
 }
 
 fn annotation<'a>(object: &'a Value, key: &str) -> Option<&'a str> {

@@ -117,7 +117,7 @@ impl<'a> Context<'a> {
     pub(super) fn problems(&self, kind: &AnyKind, rules: &[Rule], encoded: &Encoded) -> Vec<Problem> {
         let bytes = encoded.json.bytes();
         let json = std::str::from_utf8(&bytes).unwrap_or_default();
-        let parsed = LazyCell::new(|| serde_json::from_str::<Value>(json).unwrap_or_default());
+        let parsed = LazyCell::new(|| api::json::trusted::from_str::<Value>(json).unwrap_or_default());
         let apply = |rule: &Rule| {
             let object: &Value = &parsed;
             if self.age_s(object) < CONFIGURATION_GRACE_S

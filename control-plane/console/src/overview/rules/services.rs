@@ -79,8 +79,9 @@ fn pod_labels(objects: &dyn Objects, namespace: &str) -> HashSet<Labels> {
     let templates = kinds.into_iter().flat_map(|kind| objects.list(kind, namespace)).filter_map(|workload| {
         let workload = workload.tree().ok()?;
         let owner = workload["spec"].get("jobTemplate").unwrap_or(&workload);
-        let labels =
-            BTreeMap::<String, String>::deserialize(&owner["spec"]["template"]["metadata"]["labels"]);
+        let labels = api::json::trusted::from_tree::<BTreeMap<String, String>>(
+            &owner["spec"]["template"]["metadata"]["labels"],
+        );
         Some(labels.ok()?.into_iter().collect::<Labels>())
     });
     templates
@@ -141,7 +142,7 @@ impl Index {
             if let Some((_, name)) = slice.labels.iter().find(|(key, _)| key == "kubernetes.io/service-name")
                 && let Some(backend) = backends.get_mut(&(slice.namespace.clone(), name.clone()))
                 && let Ok(Slice { ports, endpoints: Some(endpoints) }) =
-                    serde_json::from_slice::<Slice>(&slice.json.bytes())
+                    api::json::trusted::from_slice::<Slice>(&slice.json.bytes())
                 && !endpoints.is_empty()
             {
                 backend.has_endpoints = true;

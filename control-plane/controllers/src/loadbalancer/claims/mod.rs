@@ -148,7 +148,7 @@ impl Reconcile for Controller {
             Some(map) => self.client.merge_if_unchanged(&**map, json!({"data": data})).await,
             None => {
                 let metadata = json!({"namespace": traffic_claims::NAMESPACE, "name": traffic_claims::NAME});
-                let map = serde_json::from_value(json!({"metadata": metadata, "data": data}));
+                let map = api::json::from_value(json!({"metadata": metadata, "data": data}));
                 self.client.create::<ConfigMap>(&map.expect("the JSON matches the schema")).await
             }
         };

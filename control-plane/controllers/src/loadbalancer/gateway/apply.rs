@@ -68,7 +68,7 @@ impl Controller {
             Some(known) if service::has(&json!(known), &wanted) => return Ok(()),
             Some(known) => self.client.merge_if_unchanged(known, wanted).await,
             None => {
-                let object = serde_json::from_value(service::without_nulls(&wanted));
+                let object = api::json::from_value(service::without_nulls(&wanted));
                 self.client.create::<K>(&object.expect("the JSON matches the schema")).await
             }
         };

@@ -70,7 +70,7 @@ impl Record {
     pub(super) fn read(data_dir: &Path) -> Result<Self, Error> {
         match files::read(&data_dir.join(FILE)) {
             Err(why) if why.source.kind() == io::ErrorKind::NotFound => Ok(Self::default()),
-            json => Ok(serde_json::from_slice(&json?)
+            json => Ok(api::json::from_slice(&json?)
                 .unwrap_or_else(|_| Self { is_owner_unknown: true, ..Self::default() })),
         }
     }

@@ -87,7 +87,7 @@ impl Channel {
         }
         let mut json = vec![0; length as usize];
         self.0.read_exact(&mut json).await?;
-        Ok(serde_json::from_slice(&json)?)
+        Ok(api::json::from_slice(&json)?)
     }
 }
 

@@ -265,10 +265,11 @@ pub(super) fn refusal(webhook: &str, result: Option<&Value>) -> Status {
         ("", why) | (why, _) => format!("{denied}: {why}"),
     };
     let mut status = Status::failure(Reason::Unknown, message);
-    status.reason = field("reason").and_then(|reason| Reason::deserialize(reason).ok());
+    status.reason = field("reason").and_then(|reason| api::json::from_tree::<Reason>(reason).ok());
     let code = field("code").and_then(Value::as_u64).and_then(|code| u16::try_from(code).ok());
     status.code = code.filter(|code| (400..600).contains(code)).unwrap_or(400);
-    status.details = field("details").and_then(|details| Details::deserialize(details).ok()).map(Box::new);
+    status.details =
+        field("details").and_then(|details| api::json::from_tree::<Details>(details).ok()).map(Box::new);
     status
 }
 

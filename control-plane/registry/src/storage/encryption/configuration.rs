@@ -152,7 +152,7 @@ impl Configuration {
     /// Parses and validates a configuration file. Error messages never contain secrets.
     pub(super) fn parse(text: &str) -> Result<Self, String> {
         // Discard the parser's message, which would quote the line and any secret on it.
-        let read: Result<Self, _> = serde_saphyr::from_str(text);
+        let read: Result<Self, _> = api::yaml::from_str(text);
         let read = read.map_err(|why| match why.location() {
             Some(at) => format!("line {}: not a valid {KIND}", at.line()),
             None => format!("not a valid {KIND}"),

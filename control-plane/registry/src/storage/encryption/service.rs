@@ -89,7 +89,7 @@ impl Stored {
     }
 
     pub(super) fn parse(bytes: &[u8]) -> Option<Self> {
-        serde_json::from_slice(bytes).ok()
+        api::json::from_slice(bytes).ok()
     }
 
     fn wrapped(&self) -> Option<WrappedKey> {

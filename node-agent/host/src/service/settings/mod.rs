@@ -110,7 +110,7 @@ pub(crate) fn check_files() -> Result<(), Error> {
 /// Reads the settings with a join token, and checks the files that this machine would need.
 #[boxed]
 pub(crate) async fn fetch(own: &Config, invitation: &Invitation) -> Result<Values, Error> {
-    let found = invitation.find(endpoint::PATH).await?.map(serde_json::from_value::<State>);
+    let found = invitation.find(endpoint::PATH).await?.map(api::json::from_value::<State>);
     let state = found.transpose().map_err(operations::http::Error::Decode)?.unwrap_or_default();
     // The default is not a safe guess: it may be another encryption key, or weaker authorization.
     if let Some(key) = state.disputed_keys().find(|key| own.has(Role::Server) && own.get(key).is_none()) {

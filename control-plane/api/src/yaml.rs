@@ -1,0 +1,97 @@
+//! The bounded YAML parser.
+//!
+//! Every document is parsed under a budget for its depth, node count and alias expansion, and has the same
+//! limits as a JSON request body. In particular, the keys that `serde_json` reserves are rejected, because a
+//! `Value` expands them regardless of the format that it is deserialized from.
+
+use serde::Deserialize;
+use serde_json::Value;
+pub use serde_saphyr::Options;
+use serde_saphyr::{Error, NonFiniteFloatPolicy};
+
+use crate::schema::Tree;
+
+/// Maximum text that aliases may add to a document. Exceeds the size of the largest API object.
+const ALIASED_BYTES_MAX: usize = 4 << 20;
+
+/// Parses a single document.
+pub fn document(yaml: &[u8], options: Options) -> Result<Value, Error> {
+    serde_saphyr::from_slice_with_options(yaml, bounded(options, yaml.len())).map(|Tree(value)| value)
+}
+
+/// Parses a stream of documents, skipping empty ones.
+pub fn documents(yaml: &str, options: Options) -> Result<Vec<Value>, Error> {
+    let documents = serde_saphyr::from_multiple_with_options(yaml, bounded(options, yaml.len()))?;
+    Ok(documents.into_iter().map(|Tree(value)| value).collect())
+}
+
+/// Like [`from_slice_with_options`], for a string and with the default options.
+pub fn from_str<'a, T: Deserialize<'a>>(yaml: &'a str) -> Result<T, Error> {
+    from_slice_with_options(yaml.as_bytes(), Options::default())
+}
+
+/// Checks a document and then deserializes it. The text is parsed twice, because the target type decides
+/// whether a scalar such as `no` is a string. Use [`document`] on a hot path.
+pub fn from_slice_with_options<'a, T: Deserialize<'a>>(yaml: &'a [u8], options: Options) -> Result<T, Error> {
+    let mut untyped = options.clone();
+    // An unquoted password such as `1e999` is a valid string, although it is not a valid number.
+    untyped.non_finite_float_policy = NonFiniteFloatPolicy::AsString;
+    document(yaml, untyped)?;
+    serde_saphyr::from_slice_with_options(yaml, options)
+}
+
+/// Tightens the default budget, which lets a few hundred bytes of aliases expand to 64 MiB.
+fn bounded(mut options: Options, input_bytes: usize) -> Options {
+    options.budget.get_or_insert_default().max_total_scalar_bytes = 2 * input_bytes + ALIASED_BYTES_MAX;
+    options
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns whether each entry point accepts `yaml`.
+    fn accepted(yaml: &str) -> [bool; 3] {
+        [
+            document(yaml.as_bytes(), Options::default()).is_ok(),
+            documents(yaml, Options::default()).is_ok(),
+            from_str::<Value>(yaml).is_ok(),
+        ]
+    }
+
+    #[test]
+    fn reserved_keys_are_rejected_in_every_spelling() {
+        for yaml in [
+            "$serde_json::private::RawValue: '1'",
+            r#"a: {"\x24serde_json::private::RawValue": "1"}"#,
+            "a: &key $serde_json::private::RawValue\nb: {*key : '1'}",
+        ] {
+            assert_eq!(accepted(yaml), [false; 3], "{yaml}");
+            assert_eq!(accepted(&yaml.replace("Raw", "")), [true; 3], "{yaml}");
+        }
+    }
+
+    #[test]
+    fn alias_expansion_is_bounded() {
+        let aliases = |count| format!("- &a {}\n{}", "x".repeat(100_000), "- *a\n".repeat(count));
+        assert_eq!(accepted(&aliases(30)), [true; 3]);
+        assert_eq!(accepted(&aliases(90)), [false; 3]);
+    }
+
+    #[test]
+    fn depth_is_bounded_even_through_aliases() {
+        let nested = |inner: &str| "[".repeat(40) + inner + &"]".repeat(40);
+        assert_eq!(accepted(&nested("1")), [true; 3]);
+        assert_eq!(accepted(&nested(&nested("1"))), [false; 3]);
+        assert_eq!(accepted(&format!("a: &a {}\nb: {}", nested("1"), nested("*a"))), [false; 3]);
+    }
+
+    #[test]
+    fn the_target_type_decides_what_a_scalar_is() {
+        let words = ["no", "007", "1e999", ".nan", "123456789012345678901234567890"];
+        assert_eq!(from_str::<Vec<String>>(&format!("[{}]", words.join(", "))).unwrap(), words);
+        for empty in ["", "# comment\n"] {
+            assert_eq!(from_str::<Option<Vec<String>>>(empty).unwrap(), None);
+        }
+    }
+}
