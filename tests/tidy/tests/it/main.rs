@@ -11,5 +11,6 @@ mod keys;
 mod lock;
 mod module_cycles;
 mod names;
+mod parsers;
 mod targets;
 mod tokens;
