@@ -101,6 +101,9 @@ pub async fn set(own: &Config, change: &Values, progress: &(dyn Fn(&str) + Sync)
     if let Some(why) = state.failure {
         return Err(Error::Reverted(why));
     }
+    if change.iter().any(|(key, value)| state.settings.get(key).map_or("", String::as_str) != value) {
+        return Err(Error::NotStored);
+    }
     if change.keys().any(|key| Scope::of(key) == Scope::Machines) {
         progress("nodes follow unless they set their own value; to verify, run `kontiki status` on each");
     }

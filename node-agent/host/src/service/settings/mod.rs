@@ -74,6 +74,8 @@ pub enum Error {
     Reverted(String),
     #[error("the change has not finished, and continues in the background: see `kontiki status`")]
     Unfinished,
+    #[error("the change was not stored, because a server runs with another value: see `kontiki status`")]
+    NotStored,
 }
 
 /// Fails if this machine is about to join as a server and cannot use the cluster's settings.
