@@ -194,10 +194,11 @@ chapter_node_tests() {
 	((${#binaries[@]})) || fail "name the binaries of the node's tests"
 	boot
 	on v1 "cd /host && cp --parents ${binaries[*]/#/.} /"
+	on v1 'mkfs.ext4 -q -O quota,project /quota.image 64M; mount --mkdir -o loop,prjquota /quota.image /quota'
 	for binary in "${binaries[@]}"; do
 		[[ $binary = */deps/* ]] || continue
 		# Debian's /tmp is a tmpfs, but the tests measure disk usage.
-		on v1 "TMPDIR=/var/tmp $binary --test-threads 1 --nocapture ${slow[*]/#/--skip }" || failed+=("$binary")
+		on v1 "TMPDIR=/var/tmp KONTIKI_TEST_QUOTA_DIR=/quota $binary --test-threads 1 --nocapture ${slow[*]/#/--skip }" || failed+=("$binary")
 	done
 	((${#failed[@]} == 0)) || fail "tests have failed in ${failed[*]}"
 }
