@@ -71,6 +71,7 @@ pub struct Builder {
     start_timeout: Timeout,
     serving_certificate: Option<(Pem, Pem)>,
     authenticator: Option<Arc<dyn Authenticator>>,
+    before_serving: Option<start::Hook>,
     crds: Vec<Crd>,
     plugins: Vec<Arc<dyn Plugin>>,
     admission: Vec<Arc<dyn AdmissionPlugin>>,
@@ -217,6 +218,15 @@ impl Builder {
         Self { authenticator: Some(Arc::new(authenticator)), ..self }
     }
 
+    /// Calls `hook` with the server's name, API and embedded store before the first request is served.
+    #[doc(hidden)]
+    pub fn before_serving(
+        self,
+        hook: impl Fn(&str, &apiserver::Handle, Option<store::Handle>) + Send + Sync + 'static,
+    ) -> Self {
+        Self { before_serving: Some(Arc::new(hook)), ..self }
+    }
+
     /// Sets the timeout after which [`start`](Self::start) and [`start_cluster`](Self::start_cluster) fail
     /// with [`Error::StartTimeout`]. The default is five minutes. `None` waits indefinitely, as
     /// [`spawn`](Self::spawn) always does.
@@ -333,6 +343,7 @@ impl Builder {
             replicas,
             serving_certificate,
             authenticator,
+            before_serving,
             ..
         } = self.plugins(built_in);
         let plan = Plan {
@@ -352,6 +363,7 @@ impl Builder {
             replicas,
             serving_certificate,
             authenticator,
+            before_serving,
         };
         start::start(plan, startup).await
     }

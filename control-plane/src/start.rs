@@ -36,6 +36,9 @@ use crate::{
     tasks::Tasks,
 };
 
+/// See [`Builder::before_serving`](crate::Builder::before_serving).
+pub(crate) type Hook = Arc<dyn Fn(&str, &apiserver::Handle, Option<store::Handle>) + Send + Sync>;
+
 /// The resolved configuration from a [`Builder`](crate::Builder).
 pub(crate) struct Plan {
     pub(crate) options: Options,
@@ -59,6 +62,7 @@ pub(crate) struct Plan {
     pub(crate) backups: Option<backup::Options>,
     pub(crate) serving_certificate: Option<(Pem, Pem)>,
     pub(crate) authenticator: Option<Arc<dyn apiserver::Authenticator>>,
+    pub(crate) before_serving: Option<Hook>,
 }
 
 #[boxed]
@@ -139,6 +143,9 @@ pub(crate) async fn start(mut plan: Plan, startup: &mut Startup) -> Result<Contr
     }
     if let Some(authenticator) = plan.authenticator {
         server.set_authenticator(authenticator);
+    }
+    if let Some(hook) = plan.before_serving {
+        hook(&options.name, &api, store.clone());
     }
     let admin = (!in_memory && host.is_none()).then(|| {
         join::LocalServer::record(&this, address);

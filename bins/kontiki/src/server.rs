@@ -269,6 +269,9 @@ impl Server {
         options.upgrades = crate::run::supervised_role().is_some();
         backups.configuration.push(options.data_dir.join(host::restore::CONFIG_COPY));
         builder = builder.backups(backups);
+        if let Some(values) = shared {
+            builder = settings::serve(builder, values);
+        }
         let data_dir = options.data_dir.clone();
         // The systemd service restarts unattended, so it must never create a cluster. Only `kontiki install`
         // or `kontiki init` does that.
@@ -291,9 +294,6 @@ impl Server {
                 return anyhow::Ok(());
             };
             let server = server.context("the server cannot start")?;
-            if let Some(values) = shared {
-                settings::serve(&server, values);
-            }
             Ok(disk_reserve::hold_during(&data_dir, Role::Server, server.run(stop)).await?)
         })?
     }

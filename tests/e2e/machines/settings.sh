@@ -48,6 +48,15 @@ only_administrators_have_access() {
 	expect "a node's view" disable=dns on n4 'kontiki config show'
 }
 
+# A joining machine would take a 404 for a cluster without settings.
+a_starting_server_serves_the_settings() {
+	local response deadline=$((SECONDS + patience))
+	on s2 'systemctl restart kontiki'
+	until response=$(request s2 "${node_token%.*}" $path) && [[ $response == *dns* ]]; do
+		[[ $response != *NotFound* ]] && ((SECONDS < deadline)) || fail "the starting server responded: $response"
+	done
+}
+
 servers_behave_alike_after_a_failover() {
 	local name
 	"$machine" cut s1
@@ -121,7 +130,8 @@ a_restore_keeps_inherited_settings() {
 	prints Unauthorized request s5 static /api/v1/namespaces
 }
 
-steps='only_administrators_have_access servers_behave_alike_after_a_failover differences_are_reported
+steps='only_administrators_have_access a_starting_server_serves_the_settings
+	servers_behave_alike_after_a_failover differences_are_reported
 	invalid_changes_are_reverted the_virtual_ip_must_be_unused a_change_survives_a_crash
 	a_restore_keeps_inherited_settings'
 begin 1800

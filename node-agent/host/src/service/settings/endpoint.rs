@@ -13,7 +13,7 @@ use api::{
 use apiserver::endpoint::{Call, Query, Service, ServiceResponse};
 use http::Method;
 use kontiki::{
-    ControlPlane, async_trait,
+    Builder, async_trait,
     store::{
         self, KeyRange, Kv, Op, Revision, Txn,
         client::{Compare, Range},
@@ -33,12 +33,14 @@ const KEY: &str = "/kontiki/settings";
 /// Maximum number of attempts at a write. Servers that start together report at the same time.
 const WRITE_ATTEMPTS_MAX: usize = 5;
 
-/// Serves the cluster's settings from `server`, which runs with `values`.
-pub fn serve(server: &ControlPlane, values: Values) {
-    if let Some(store) = server.store() {
-        let endpoint = Endpoint { name: server.name().to_owned(), values, store };
-        server.api().access().serve("settings", Arc::new(endpoint));
-    }
+/// Makes a server that runs with `values` serve the cluster's settings. It does so from its first request,
+/// because a 404 tells a joining machine that there is nothing to inherit.
+pub fn serve(server: Builder, values: Values) -> Builder {
+    server.before_serving(move |name, api, store| {
+        let Some(store) = store else { return };
+        let endpoint = Endpoint { name: name.to_owned(), values: values.clone(), store };
+        api.access().serve("settings", Arc::new(endpoint));
+    })
 }
 
 pub(super) async fn get(config: &Config) -> Result<State, Error> {
@@ -67,8 +69,9 @@ impl Service for Endpoint {
         };
         let state = match call.method {
             Method::POST if is_in("system:masters") => self.update(Some(&call.query)).await?,
-            Method::GET if is_in("system:masters") || is_in(SERVER_TOKENS) => self.update(None).await?,
-            Method::GET if is_in(NODE_TOKENS) => for_nodes(self.update(None).await?),
+            Method::GET if is_in("system:masters") => self.update(None).await?,
+            Method::GET if is_in(SERVER_TOKENS) => published(self.update(None).await?)?,
+            Method::GET if is_in(NODE_TOKENS) => for_nodes(published(self.update(None).await?)?),
             Method::GET if is_in(NODES) => for_nodes(self.read().await?.0),
             _ => return Err(Status::failure(Reason::Forbidden, "run `kontiki config` on a server")),
         };
@@ -130,6 +133,11 @@ fn apply(state: &mut State, query: &Query) -> Result<(), Status> {
         (state.change, state.failure) = (change, None);
     }
     Ok(())
+}
+
+/// Makes a joining machine retry until there are settings to inherit.
+fn published(state: State) -> Result<State, Status> {
+    if state.is_published() { Ok(state) } else { Err(unavailable(Error::Unpublished)) }
 }
 
 fn for_nodes(State { mut settings, .. }: State) -> State {

@@ -76,6 +76,8 @@ pub enum Error {
     Unfinished,
     #[error("the change was not stored, because a server runs with another value: see `kontiki status`")]
     NotStored,
+    #[error("not every server has reported its settings yet: see `kontiki status` on a server")]
+    Unpublished,
 }
 
 /// Fails if this machine is about to join as a server and cannot use the cluster's settings.
@@ -113,6 +115,13 @@ pub(crate) fn check_files() -> Result<(), Error> {
 #[boxed]
 pub(crate) async fn fetch(own: &Config, invitation: &Invitation) -> Result<Values, Error> {
     let found = invitation.find(endpoint::PATH).await?.map(api::json::from_value::<State>);
+    if found.is_none() {
+        crate::program::print_error(&format!(
+            "warning: {} is not an installed server, or is too old to share its settings: only the network \
+             settings are inherited\n",
+            invitation.server()
+        ));
+    }
     let state = found.transpose().map_err(operations::http::Error::Decode)?.unwrap_or_default();
     // The default is not a safe guess: it may be another encryption key, or weaker authorization.
     if let Some(key) = state.disputed_keys().find(|key| own.has(Role::Server) && own.get(key).is_none()) {

@@ -86,6 +86,12 @@ impl State {
         self.settings.extend(first.values.clone().into_iter().filter(|(key, _)| agree(key)));
     }
 
+    /// Whether a machine can inherit the settings. They are also empty before the servers have reported.
+    pub(super) fn is_published(&self) -> bool {
+        let is_waiting = self.servers.values().any(Option::is_none) && self.disputed_keys().next().is_some();
+        !self.settings.is_empty() || self.reports().next().is_some() && !is_waiting
+    }
+
     /// Returns the keys that some servers set, but for which no value is stored.
     pub(super) fn disputed_keys(&self) -> impl Iterator<Item = &String> {
         self.reports().flat_map(|(_, of)| of.values.keys()).filter(|key| !self.settings.contains_key(*key))
@@ -195,6 +201,22 @@ mod tests {
         ] {
             report(&mut state, members, server, runs_with);
             assert_eq!((&state.settings, state.server_differences().len()), (&values(stored), differences));
+        }
+    }
+
+    #[test]
+    fn settings_are_not_inherited_before_they_are_stored() {
+        let mut state = State::default();
+        assert!(!state.is_published());
+        for (members, server, runs_with, is_published) in [
+            // A joining server does not hold up other machines, with or without settings.
+            ("a b", "a", "", true),
+            ("a b", "a", "x=1", false),
+            ("a b", "b", "x=1", true),
+            ("a b c", "a", "x=1", true),
+        ] {
+            report(&mut state, members, server, runs_with);
+            assert_eq!(state.is_published(), is_published, "{state:?}");
         }
     }
 
