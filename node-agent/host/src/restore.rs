@@ -184,6 +184,7 @@ pub fn from_backup(
     }
     // The backup's configuration replaces any settings that this machine inherited earlier.
     for role in Role::ALL {
+        operations::files::remove(&config.data_dir(role).join(crate::service::settings::MARKER))?;
         operations::files::remove(&config.data_dir(role).join(crate::service::settings::FILE))?;
     }
     install::write(&settings)?;

@@ -72,6 +72,21 @@ servers_behave_alike_after_a_failover() {
 	"$machine" start s1
 }
 
+a_lost_copy_is_restored() {
+	local copy=/var/lib/kontiki/cluster-settings.json damage
+	for damage in rm 'truncate -s 9'; do
+		on s2 "systemctl stop kontiki; $damage $copy; systemctl start kontiki"
+		await "s2 accepts the token" prints NamespaceList request s2 static /api/v1/namespaces
+	done
+	on s2 "rm $copy"
+	await "the running s2 restores its copy" on s2 "grep $tokens $copy"
+	on s1 'systemctl stop kontiki'
+	on s2 "systemctl stop kontiki; rm $copy; systemctl start kontiki"
+	await "s2 refuses to start" prints 'missing or damaged' on s2 'journalctl --unit kontiki --lines 20'
+	on s1 'systemctl start kontiki'
+	await "s2 accepts the token" prints NamespaceList request s2 static /api/v1/namespaces
+}
+
 differences_are_reported() {
 	local name
 	prints 's2 differs.*3h instead of 2h' on s2 'kontiki install --backup-interval 3h'
@@ -130,7 +145,7 @@ a_restore_keeps_inherited_settings() {
 	prints Unauthorized request s5 static /api/v1/namespaces
 }
 
-steps='only_administrators_have_access a_starting_server_serves_the_settings
+steps='only_administrators_have_access a_starting_server_serves_the_settings a_lost_copy_is_restored
 	servers_behave_alike_after_a_failover differences_are_reported
 	invalid_changes_are_reverted the_virtual_ip_must_be_unused a_change_survives_a_crash
 	a_restore_keeps_inherited_settings'

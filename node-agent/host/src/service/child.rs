@@ -48,6 +48,7 @@ pub fn prepare_child(role: Role, flags: &Flags) -> Result<(Vec<String>, settings
         Role::Agent => prepare_agent(&mut config)?,
     }
     settings::inherit(&config, role)?;
+    settings::recover(&config)?;
     config = settings::effective(&config)?;
     let values = settings::values(&config, role);
     if role == Role::Server {

@@ -19,11 +19,11 @@ use kontiki::{
         client::{Compare, Range},
     },
 };
-use serde_json::json;
+use serde_json::{Value, json};
 
-use super::{Error, State, Values, files, state::Report};
+use super::{Error, State, Values, files, join_state, state::Report};
 use crate::{
-    config::{Config, Scope},
+    config::{Config, Role, Scope},
     status::Access,
 };
 
@@ -45,6 +45,18 @@ pub fn serve(server: Builder, values: Values) -> Builder {
 
 pub(super) async fn get(config: &Config) -> Result<State, Error> {
     Ok(Access::of(config)?.request_any(Method::GET, PATH).await?)
+}
+
+/// Like [`get`], but also tries the servers known from joining. A server without a node knows no others.
+pub(super) async fn get_from_any(config: &Config) -> Result<State, Error> {
+    let (access, joined) = (Access::of(config)?, join_state(config, Role::Server));
+    let mut outcome = access.request_any(Method::GET, PATH).await;
+    for address in joined["cluster"]["servers"].as_array().into_iter().flatten().filter_map(Value::as_str) {
+        if outcome.is_err() {
+            outcome = access.get(address, PATH).await;
+        }
+    }
+    Ok(outcome?)
 }
 
 /// Starts `change` or, with the parameter `server`, ends that server's turn.

@@ -65,7 +65,11 @@ struct Follower {
 impl Follower {
     async fn step(&mut self, role: Role) -> Result<(), Error> {
         let own = self.supervisor.config();
-        let (state, current) = (endpoint::get(own).await?, Overlay::read(own)?);
+        let state = endpoint::get(own).await?;
+        let current = Overlay::read(own).or_else(|why| {
+            warn!(why = chain(&why), "restoring the copy of the cluster settings");
+            super::restore_copy(own, &state)
+        })?;
         if role == Role::Server {
             return self.step_server(&state, current).await;
         }
@@ -247,7 +251,7 @@ fn overrides(own: &Config, key: &str, value: &str) -> bool {
     own.get(key).is_some() && normalize(key, &own.text(key).unwrap_or_default()) != value
 }
 
-fn server_name(own: &Config) -> String {
+pub(super) fn server_name(own: &Config) -> String {
     let joined = || join_state(own, Role::Server)["name"].as_str().map(str::to_owned);
     own.text("name").or_else(joined).unwrap_or_else(|| operations::DEFAULT_SERVER_NAME.to_owned())
 }

@@ -11,7 +11,8 @@
 //!
 //! 1. A value is stored only once every server runs with it. A single server, a restored server and a cluster
 //!    with nothing stored therefore define the settings through their configuration files.
-//! 2. A machine that has joined starts from its own copy, so it needs no quorum.
+//! 2. A machine that has joined starts from its own copy, so it needs no quorum. If the copy is lost, the
+//!    machine does not start until it has fetched another.
 //! 3. Servers try a change one at a time, and the first failure withdraws it. A trial is not written to disk.
 //! 4. The contents of files never leave their machine.
 
@@ -22,7 +23,7 @@ mod follower;
 mod overlay;
 mod state;
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{collections::BTreeMap, path::PathBuf, time::Duration};
 
 use async_recursion::async_recursion as boxed;
 pub use change::{preview, read, set};
@@ -30,8 +31,8 @@ pub use endpoint::serve;
 pub(super) use files::may_copy_credentials;
 pub use follower::follow;
 use operations::join::Invitation;
-pub(crate) use overlay::FILE;
 pub use overlay::effective;
+pub(crate) use overlay::{FILE, MARKER};
 use serde_json::Value;
 pub use state::Difference;
 
@@ -78,6 +79,12 @@ pub enum Error {
     NotStored,
     #[error("not every server has reported its settings yet: see `kontiki status` on a server")]
     Unpublished,
+    #[error(
+        "{0} is missing or damaged. Start the other servers. Or add the cluster's settings to \
+         /etc/kontiki/config.yaml (a server's last ones are in config.yaml in its data directory), and run \
+         `echo {{}} >{0}`. Fetching the settings failed"
+    )]
+    Lost(PathBuf, #[source] Box<Self>),
 }
 
 /// Fails if this machine is about to join as a server and cannot use the cluster's settings.
@@ -139,6 +146,28 @@ pub(super) fn inherit(own: &Config, role: Role) -> Result<(), super::Error> {
     let Some(invitation) = pending_invitation(own).filter(|_| role == main_role(own)) else { return Ok(()) };
     let inherited = crate::program::block_on(fetch(own, &invitation))??;
     Ok(Overlay { inherited, change: Values::new() }.write(own)?)
+}
+
+/// Replaces a lost or damaged copy, because a server without it could run without auditing or encryption.
+pub(super) fn recover(own: &Config) -> Result<(), super::Error> {
+    overlay::mark(own);
+    let Err(damage) = Overlay::read(own) else { return Ok(()) };
+    let state = crate::program::block_on(Box::pin(endpoint::get_from_any(own)))?;
+    state
+        .and_then(|state| restore_copy(own, &state))
+        .map_err(|why| Error::Lost(damage.path.clone(), Box::new(why)))?;
+    crate::program::print_error(&format!("{damage}: restored it from the cluster\n"));
+    Ok(())
+}
+
+fn restore_copy(own: &Config, state: &State) -> Result<Overlay, Error> {
+    // A node sees no reports, and adopts the settings whenever they are stored.
+    if own.has(Role::Server) && !state.is_published() {
+        return Err(Error::Unpublished);
+    }
+    let overlay = Overlay::rebuild(state, &follower::server_name(own));
+    overlay.write(own)?;
+    Ok(overlay)
 }
 
 /// Returns the cluster-wide settings that `role` uses, in a form that is comparable between machines.

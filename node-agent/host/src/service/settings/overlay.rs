@@ -6,10 +6,10 @@ use std::{
 };
 
 use kontiki::FileError;
-use operations::files::{failed, write_json};
+use operations::files::{failed, write_json, write_private};
 use serde::{Deserialize, Serialize};
 
-use super::{Values, main_role};
+use super::{State, Values, main_role};
 use crate::{
     config::{Config, Scope},
     service::RUN_DIR,
@@ -17,6 +17,9 @@ use crate::{
 
 /// The name of the copy in the data directory of the server or, without a server, of the agent.
 pub(crate) const FILE: &str = "cluster-settings.json";
+/// An empty file beside the copy. It distinguishes a lost copy from one that never existed, as on the first
+/// server, after a restore, or after an upgrade.
+pub(crate) const MARKER: &str = "has-cluster-settings";
 
 /// The settings that are combined with the machine's configuration files.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -41,12 +44,20 @@ pub(super) fn trial_path() -> PathBuf {
 impl Overlay {
     pub(super) fn read(own: &Config) -> Result<Self, FileError> {
         // A node that is becoming a server has only the agent's copy.
-        let found = own.roles().into_iter().find_map(|role| read(&own.data_dir(role).join(FILE)).transpose());
+        let found = own.roles().into_iter().find_map(|role| read_saved(&own.data_dir(role)).transpose());
         Ok(found.transpose()?.unwrap_or_default())
     }
 
     pub(super) fn write(&self, own: &Config) -> Result<(), FileError> {
-        write_json(&own.data_dir(main_role(own)).join(FILE), self)
+        write_json(&own.data_dir(main_role(own)).join(FILE), self)?;
+        mark(own);
+        Ok(())
+    }
+
+    /// Rebuilds a lost copy. The state that a node reads lists no servers, so a node may pass any name.
+    pub(super) fn rebuild(state: &State, server: &str) -> Self {
+        let change = if state.applied.contains(server) { state.change.clone() } else { Values::new() };
+        Self { inherited: state.settings.clone(), change }
     }
 
     pub(super) fn apply(&self, own: &Config) -> Config {
@@ -65,6 +76,22 @@ impl Overlay {
     }
 }
 
+/// Creates the [`MARKER`] if there is a copy. A full disk must not prevent a start, and each start retries.
+pub(super) fn mark(own: &Config) {
+    let dir = own.data_dir(main_role(own));
+    if dir.join(FILE).exists() && !dir.join(MARKER).exists() {
+        drop(write_private(&dir.join(MARKER), b""));
+    }
+}
+
+fn read_saved(dir: &Path) -> Result<Option<Overlay>, FileError> {
+    let (path, must_exist) = (dir.join(FILE), dir.join(MARKER).exists());
+    match read(&path)? {
+        None if must_exist => Err(failed("read", path)(io::ErrorKind::NotFound.into())),
+        found => Ok(found),
+    }
+}
+
 fn read(path: &Path) -> Result<Option<Overlay>, FileError> {
     match fs::read(path) {
         Ok(text) => api::json::from_slice(&text).map_err(|why| failed("parse", path)(why.into())),
@@ -78,6 +105,33 @@ mod tests {
     use serde_json::{from_value, json};
 
     use super::*;
+
+    #[test]
+    fn a_lost_or_damaged_copy_is_not_taken_for_an_empty_one() {
+        let dir = tempfile::tempdir().unwrap();
+        let (mut own, path) = (Config::default(), dir.path().join(FILE));
+        own.set("data-dir", dir.path().display().to_string());
+        own.set("no-node", true);
+        mark(&own);
+        assert_eq!(Overlay::read(&own).unwrap(), Overlay::default());
+        Overlay::default().write(&own).unwrap();
+        for (text, is_valid) in [("", false), ("{", false), ("null", false), ("{}", true)] {
+            fs::write(&path, text).unwrap();
+            assert_eq!(Overlay::read(&own).is_ok(), is_valid, "{text}");
+        }
+        fs::remove_file(&path).unwrap();
+        assert_eq!(Overlay::read(&own).unwrap_err().path, path);
+    }
+
+    #[test]
+    fn a_rebuilt_copy_has_a_change_only_if_the_server_has_applied_it() {
+        let state = json!({"settings": {"tls-san": "old"}, "change": {"tls-san": "new"}, "applied": ["a"]});
+        let state: State = from_value(state).unwrap();
+        for (server, expected) in [("a", "new"), ("b", "old")] {
+            let config = Overlay::rebuild(&state, server).apply(&Config::default());
+            assert_eq!(config.text("tls-san").unwrap(), expected);
+        }
+    }
 
     #[test]
     fn a_change_overrides_the_files_which_override_inherited_settings() {
