@@ -182,6 +182,13 @@ pub(crate) const PROMOTE_LAG_MAX: u64 = 256;
 /// which allows about the same round-trip time as a heartbeat does.
 pub(crate) const PROBES_PER_ELECTION_TIMEOUT: u32 = 3;
 
+/// A probe is late if it takes this much longer than the fastest one. A process that has used its CPU quota
+/// waits for up to 100 ms, the default cgroup period.
+pub(crate) const PROBE_LATE: Duration = Duration::from_millis(40);
+
+/// Number of concurrent probes that follow a late one. They cost the leader a few milliseconds of CPU time.
+pub(crate) const BURST_PROBES: usize = 32;
+
 /// Number of probes during which the successor of a suspected leader is not suspected. By default this is one
 /// minute, so elections take about 2% of the time if every leader is overloaded.
 pub(crate) const SUCCESSOR_GRACE_PROBES: u32 = 180;

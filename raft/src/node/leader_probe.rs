@@ -19,6 +19,7 @@ use futures::future::{join, join_all};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until, timeout_at};
 
+use super::probe_burst::ProbeBurst;
 use crate::adapter::group::Group;
 use crate::limits;
 use crate::member::{Leadership, MemberId};
@@ -101,11 +102,15 @@ impl LeaderProbe {
         let compares = detector.score > 0;
         let probe = |id| async move { Some((id, timeout_at(until, self.peers.probe(id)).await.ok()?.ok()?)) };
         let others = join_all(others.into_iter().filter(|_| compares).map(probe));
-        let (response, others) = join(probe(leader), others).await;
+        let probe_leader = || {
+            let peers = self.peers.clone();
+            async move { peers.probe(leader).await.is_ok() }
+        };
+        let (succeeded, others) = join(detector.burst.succeeds(probe_leader, until), others).await;
         let responses = others.into_iter().flatten().chain([(consensus.id, Some(leader))]);
         if compares && !consensus.is_quorum(&responses.clone().map(|(id, _)| id).collect()) {
             detector.observe(Round::QuorumFailed);
-        } else if response.is_none() || self.is_unreachable.load(Ordering::Relaxed) {
+        } else if !succeeded || self.is_unreachable.load(Ordering::Relaxed) {
             detector.observe(Round::LeaderFailed);
         } else {
             detector.observe(Round::Succeeded);
@@ -132,6 +137,7 @@ struct Detector {
     successes: u32,
     /// The number of rounds for which the leader cannot be suspected.
     grace: u32,
+    burst: ProbeBurst,
 }
 
 impl Detector {

@@ -16,6 +16,7 @@ mod joint_configuration;
 mod leader_probe;
 mod leadership;
 mod log_compaction;
+mod probe_burst;
 mod reachability;
 
 use std::sync::Arc;
