@@ -186,8 +186,9 @@ pub(crate) const PROBES_PER_ELECTION_TIMEOUT: u32 = 3;
 /// waits for up to 100 ms, the default cgroup period.
 pub(crate) const PROBE_LATE: Duration = Duration::from_millis(40);
 
-/// Number of concurrent probes that follow a late one. They cost the leader a few milliseconds of CPU time.
-pub(crate) const BURST_PROBES: usize = 32;
+/// Number of concurrent probes that follow a late one. They cost the leader about 2 ms of CPU time, so the
+/// bursts of two followers exceed 1% of a core.
+pub(crate) const BURST_PROBES: usize = 64;
 
 /// Number of probes during which the successor of a suspected leader is not suspected. By default this is one
 /// minute, so elections take about 2% of the time if every leader is overloaded.
