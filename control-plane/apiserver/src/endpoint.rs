@@ -204,9 +204,6 @@ impl Services {
         };
         let ServiceResponse { content_type, content, headers } = service.serve(call).await?;
         let mut response = match content {
-            Content::Whole(body) if headers.contains_key(http::header::CONTENT_RANGE) => {
-                reply::bytes(206, content_type, body)
-            }
             Content::Whole(body) => reply::bytes(200, content_type, body),
             Content::Stream(pieces) => {
                 let slot =
@@ -221,6 +218,9 @@ impl Services {
                 response
             }
         };
+        if headers.contains_key(http::header::CONTENT_RANGE) {
+            *response.status_mut() = http::StatusCode::PARTIAL_CONTENT;
+        }
         response.headers_mut().extend(headers);
         Ok(response)
     }

@@ -375,6 +375,8 @@ impl Session<'_> {
     async fn restore(&self, id: &str, trusts_times: bool) -> Result<(), Error> {
         let mut command = self.command("restore", &self.transfer.path)?;
         command.args([id, "--no-lock", "--target=."]);
+        // A restore's heap is mostly large buffers, so collecting it more often costs little CPU time.
+        command.env("GOGC", "50");
         if self.version >= Version::SPARSE {
             command.arg("--sparse");
         }

@@ -18,7 +18,10 @@ use object_store::{
     BackoffConfig, ClientOptions, GetOptions, MultipartUpload, ObjectStore as _, ObjectStoreExt as _,
     RetryConfig, StaticCredentialProvider,
     aws::{AmazonS3, AmazonS3Builder, AmazonS3ConfigKey, AwsCredential},
-    client::{HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse, HttpService},
+    client::{
+        HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse, HttpResponseBody,
+        HttpService,
+    },
     list::{PaginatedListOptions, PaginatedListStore as _},
     path::Path,
 };
@@ -35,7 +38,7 @@ const PARTS_MAX: u64 = 9000;
 /// Maximum number of list pages, each with up to 1,000 objects.
 const PAGES_MAX: usize = 100;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(120);
+pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(120);
 /// Retries a request twice after a transport or server error.
 const RETRY: RetryConfig = RetryConfig {
     backoff: BackoffConfig {
@@ -160,6 +163,11 @@ fn credentials(text: &str) -> Option<AwsCredential> {
     Some(AwsCredential { key_id, secret_key, token: get("aws_session_token") })
 }
 
+/// A request extension that disables buffering of a successful response. The caller must limit the time that
+/// it waits for the body.
+#[derive(Clone, Copy)]
+pub(crate) struct Unbuffered;
+
 /// Sends requests with the shared HTTP client. The default `object_store` client would reject a self-signed
 /// CA used as a server certificate, send instance credential requests through the proxy, and read unbounded
 /// responses.
@@ -186,9 +194,14 @@ impl HttpService for Transport {
             let length = request.body().content_length();
             request.headers_mut().insert(http::header::CONTENT_LENGTH, length.into());
         }
+        let is_unbuffered = request.extensions().get::<Unbuffered>().is_some();
         let response = self.0.request(request.map(|body| body.map_err(BoxError::from).boxed_unsync()));
         let exchange = async {
             let (head, body) = response.await?.into_parts();
+            if is_unbuffered && head.status.is_success() {
+                let body = Limited::new(body, self.1).map_err(retryable);
+                return Ok(HttpResponse::from_parts(head, HttpResponseBody::new(body)));
+            }
             // Avoid `collect`, which would keep two copies of the body in memory.
             let length = head.headers.get(http::header::CONTENT_LENGTH);
             let length = length.and_then(|value| value.to_str().ok()?.parse::<usize>().ok()).unwrap_or(0);
@@ -201,10 +214,14 @@ impl HttpService for Transport {
         };
         let result =
             tokio::time::timeout(REQUEST_TIMEOUT, exchange).await.unwrap_or_else(|why| Err(why.into()));
-        // `object_store` always retries this error kind. Flatten the error chain, because only the outermost
-        // cause is printed.
-        result.map_err(|why| HttpError::new(HttpErrorKind::Request, io::Error::other(chain(&*why))))
+        result.map_err(retryable)
     }
+}
+
+/// Converts to an error kind that `object_store` always retries. Flattens the error chain, because only the
+/// outermost cause is printed.
+fn retryable(why: BoxError) -> HttpError {
+    HttpError::new(HttpErrorKind::Request, io::Error::other(chain(&*why)))
 }
 
 /// A multipart upload. The object becomes visible on [`finish`](Self::finish). Dropping an unfinished upload

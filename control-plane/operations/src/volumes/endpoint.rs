@@ -17,20 +17,21 @@ use client::{
     typed::resource_of,
     volume_tasks::{Action, VolumeTask},
 };
+use futures::TryStreamExt as _;
 use http::{HeaderValue, header};
 use registry::Caller;
 
 use super::{
     Error, Repositories as _,
     repositories::CATALOG,
-    storage::{FILE_BYTES_MAX, Storage, is_id},
+    storage::{FILE_BYTES_MAX, Part, Storage, is_id},
 };
 use crate::backup::hex;
 
 const BINARY: &str = "application/octet-stream";
 const LISTING: &str = "application/vnd.x.restic.rest.v2";
 const KINDS: [&str; 5] = ["data", "index", "keys", "locks", "snapshots"];
-/// Maximum number of concurrent requests. Each holds one file in memory.
+/// Maximum number of concurrent requests. Each can hold one file in memory.
 const CALLS_MAX: usize = 16;
 /// Delays before rechecking whether a node may access a restic repository. The node can see the VolumeTask
 /// that grants access before this server's cache does, and restic does not retry a denied request.
@@ -186,15 +187,20 @@ async fn download(
     file: &str,
     range: Option<&HeaderValue>,
 ) -> Result<ServiceResponse, Status> {
-    let range = range
-        .map(|range| parse_range(range).ok_or_else(|| Status::bad_request("invalid range")))
-        .transpose()?;
-    let content = storage.read(file, range.clone()).await?.ok_or_else(Status::no_such_resource)?;
-    let Some(Range { start, .. }) = range else { return Ok(ServiceResponse::bytes(BINARY, content)) };
-    let last =
-        content.len().checked_sub(1).ok_or_else(|| Status::bad_request("the range is outside the file"))?;
-    let range = HeaderValue::try_from(format!("bytes {start}-{}/*", start + last as u64));
-    Ok(ServiceResponse::bytes(BINARY, content)
+    let Some(range) = range else {
+        let content = storage.read(file).await?.ok_or_else(Status::no_such_resource)?;
+        return Ok(ServiceResponse::bytes(BINARY, content));
+    };
+    // Stream ranges, because a restore requests several packs at once and reads them slowly.
+    let range = parse_range(range).ok_or_else(|| Status::bad_request("invalid range"))?;
+    let Part { range: Range { start, end }, chunks } =
+        storage.stream(file, range).await?.ok_or_else(Status::no_such_resource)?;
+    if start >= end {
+        return Err(Status::bad_request("the range is outside the file"));
+    }
+    let range = HeaderValue::try_from(format!("bytes {start}-{}/*", end - 1));
+    Ok(ServiceResponse::stream(BINARY, chunks.map_err(Status::from))
+        .with_header(header::CONTENT_LENGTH, (end - start).into())
         .with_header(header::CONTENT_RANGE, range.map_err(Status::internal)?))
 }
 

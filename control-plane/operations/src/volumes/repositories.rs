@@ -39,7 +39,7 @@ pub trait Repositories: Send + Sync {
 #[async_trait]
 impl Repositories for Storage {
     async fn catalog(&self, volume: &str) -> Result<Option<Catalog>, Error> {
-        if let Some(json) = self.read(&format!("{volume}/{CATALOG}"), None).await? {
+        if let Some(json) = self.read(&format!("{volume}/{CATALOG}")).await? {
             // Parse the catalog as untyped JSON, so that the MAC check also covers fields that this version
             // does not know (invariant C10).
             let file: Value = api::json::from_slice(&json)?;

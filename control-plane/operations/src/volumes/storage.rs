@@ -10,12 +10,19 @@ use std::{
 };
 
 use bytes::Bytes;
-use futures::{StreamExt as _, TryStreamExt as _};
+use futures::{
+    StreamExt as _, TryStreamExt as _,
+    stream::{self, BoxStream},
+};
 use object_store::{
     GetOptions, ObjectStore as _, ObjectStoreExt as _, aws::AmazonS3, path::Path as ObjectPath,
 };
 use parking_lot::Mutex;
-use tokio::{process::Command, task::spawn_blocking, time::Instant};
+use tokio::{
+    process::Command,
+    task::spawn_blocking,
+    time::{Instant, timeout},
+};
 
 use super::Error;
 use crate::{
@@ -25,6 +32,8 @@ use crate::{
 
 /// Maximum file size. restic's packs are about 16 MiB by default.
 pub(super) const FILE_BYTES_MAX: usize = 32 << 20;
+/// How much of a local file a stream reads at a time.
+const CHUNK_BYTES: u64 = 512 << 10;
 /// Maximum number of files in a listing: enough for 4 TB in 8 MiB packs.
 const FILES_MAX: usize = 500_000;
 /// How long an S3 client is used before its credentials file is read again.
@@ -43,6 +52,13 @@ pub(super) struct Entry {
     size: u64,
     #[serde(skip)]
     pub(super) modified_s: i64,
+}
+
+/// A part of a file that is read on demand.
+pub(super) struct Part {
+    /// The requested range, truncated at the end of the file.
+    pub(super) range: Range<u64>,
+    pub(super) chunks: BoxStream<'static, Result<Bytes, Error>>,
 }
 
 enum Place {
@@ -80,22 +96,48 @@ impl Storage {
         })
     }
 
-    /// Reads a file or the part of it that is within `range`, if the file exists.
-    pub(super) async fn read(&self, path: &str, range: Option<Range<u64>>) -> Result<Option<Bytes>, Error> {
+    /// Reads a file, if it exists.
+    pub(super) async fn read(&self, path: &str) -> Result<Option<Bytes>, Error> {
         match self.locate(path).await? {
             Place::File(path) => {
-                let read = move || {
-                    if_exists(read_file(&path, range.unwrap_or(0..u64::MAX))).map_err(failed("read", &path))
-                };
+                let read = move || if_exists(read_file(&path, 0..u64::MAX)).map_err(failed("read", &path));
                 Ok(spawn_blocking(read).await??)
             }
             Place::Object(store, path) => {
-                let found = if_found(store.get_opts(&path, GetOptions::new().with_range(range)).await)?;
+                let found = if_found(store.get(&path).await)?;
                 let Some(object) = found else { return Ok(None) };
                 if object.range.end.saturating_sub(object.range.start) > FILE_BYTES_MAX as u64 {
                     return Err(Error::TooLarge);
                 }
                 Ok(Some(object.bytes().await?))
+            }
+        }
+    }
+
+    /// Streams the part of a file that is within `range`, if the file exists.
+    pub(super) async fn stream(&self, path: &str, range: Range<u64>) -> Result<Option<Part>, Error> {
+        match self.locate(path).await? {
+            Place::File(file) => {
+                let Some(size) = self.size(path).await? else { return Ok(None) };
+                let (start, end) = (range.start, range.end.min(size));
+                let chunks = stream::iter((start..end).step_by(CHUNK_BYTES as usize)).then(move |at| {
+                    let (file, chunk) = (file.clone(), at..end.min(at + CHUNK_BYTES));
+                    spawn_blocking(move || read_file(&file, chunk).map_err(failed("read", &file)))
+                });
+                Ok(Some(Part { range: start..end, chunks: chunks.map(|chunk| Ok(chunk??)).boxed() }))
+            }
+            Place::Object(store, path) => {
+                let mut options = GetOptions::new().with_range(Some(range));
+                options.extensions.insert(s3::Unbuffered);
+                let Some(object) = if_found(store.get_opts(&path, options).await)? else { return Ok(None) };
+                let range = object.range.clone();
+                let chunks = stream::try_unfold(object.into_stream(), |mut rest| async move {
+                    let chunk = timeout(s3::REQUEST_TIMEOUT, rest.try_next()).await;
+                    let chunk = chunk
+                        .map_err(|why| object_store::Error::Generic { store: "S3", source: why.into() })?;
+                    Ok(chunk?.map(|chunk| (chunk, rest)))
+                });
+                Ok(Some(Part { range, chunks: chunks.boxed() }))
             }
         }
     }

@@ -7,7 +7,9 @@ use client::{
     volume_backups::{Backup, Catalog},
     volume_tasks::{Action, Mode, Phase, Spec, VolumeTask},
 };
+use futures::TryStreamExt as _;
 use sha2::{Digest as _, Sha256};
+use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
 
 use crate::{
     backup::{Key, Options, hex},
@@ -75,15 +77,49 @@ async fn a_node_can_neither_change_nor_delete_a_backup() {
         let result = endpoint::execute(&storage, grant, "v", &call.path, &call).await;
         assert_eq!(result.map_or_else(|status| status.code, |_| 200), code, "{method} {path}");
     }
-    for (range, expected) in [("bytes=1-2", "oo"), ("bytes=2-", "od")] {
-        let range = endpoint::parse_range(&range.parse().unwrap());
-        assert_eq!(
-            storage.read(&format!("v/data/{}/{id}", &id[..2]), range).await.unwrap().unwrap(),
-            expected
-        );
-    }
     assert_eq!(storage.list("v/data").await.unwrap().len(), 1);
     assert!(matches!(storage.catalog("v").await, Err(Error::NoCatalog)));
+}
+
+#[tokio::test]
+async fn a_range_of_a_file_is_read_in_chunks() {
+    let dir = tempfile::tempdir().unwrap();
+    let options = Options { location: dir.path().display().to_string(), ..Options::default() };
+    let (storage, content) = (Storage::new(options, dir.path().to_owned()), b"1234567".repeat(100_000));
+    storage.write("v/pack", content.clone().into()).await.unwrap();
+    for (header, expected, count) in [("bytes=1-2", 1..3, 1), ("bytes=2-", 2..700_000, 2)] {
+        let range = endpoint::parse_range(&header.parse().unwrap()).unwrap();
+        let part = storage.stream("v/pack", range).await.unwrap().unwrap();
+        let chunks: Vec<_> = part.chunks.try_collect().await.unwrap();
+        assert_eq!((&part.range, chunks.len()), (&expected, count));
+        assert!(chunks.concat() == content[expected.start as usize..expected.end as usize], "{header}");
+    }
+}
+
+#[tokio::test]
+async fn a_range_of_an_object_is_forwarded_before_all_of_it_has_arrived() {
+    let dir = tempfile::tempdir().unwrap();
+    std::fs::write(dir.path().join("keys"), "aws_access_key_id=a\naws_secret_access_key=s").unwrap();
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let options = Options {
+        location: "s3://bucket".into(),
+        s3_endpoint: Some(format!("http://{}", listener.local_addr().unwrap())),
+        s3_credentials_file: Some(dir.path().join("keys")),
+        ..Options::default()
+    };
+    let storage = Storage::new(options, dir.path().to_owned());
+    let respond = async {
+        let mut lines = BufReader::new(listener.accept().await.unwrap().0).lines();
+        while !lines.next_line().await.unwrap().unwrap().is_empty() {}
+        let start = b"HTTP/1.1 206 OK\r\ncontent-length: 2\r\ncontent-range: bytes 1-2/3\r\n\r\na";
+        lines.get_mut().write_all(start).await.unwrap();
+        lines.into_inner()
+    };
+    let (part, mut server) = tokio::join!(storage.stream("v/pack", 1..9), respond);
+    let mut part = part.unwrap().unwrap();
+    assert_eq!((part.range, part.chunks.try_next().await.unwrap()), (1..3, Some("a".into())));
+    server.write_all(b"b").await.unwrap();
+    assert_eq!(part.chunks.try_collect::<Vec<_>>().await.unwrap(), ["b"]);
 }
 
 #[tokio::test]
