@@ -113,6 +113,24 @@ pub async fn delete_translated(
     tokio::task::spawn_blocking(move || delete(family, &is_stale)).await.map_err(io::Error::other)?
 }
 
+/// Deletes the connection attempts that were translated to one of `endpoints` and got no reply.
+#[cfg(feature = "proxy")]
+pub async fn delete_unanswered(family: Family, endpoints: BTreeSet<(IpAddr, u16)>) -> io::Result<usize> {
+    const STATUS: u16 = 3;
+    const SEEN_REPLY: u32 = 0x2;
+    const DESTINATION_NAT: u32 = 0x20;
+    let awaited = move |entry: &[u8]| {
+        let status = u32::from_be_bytes(find(entry, STATUS)?.try_into().ok()?);
+        let reply =
+            find(entry, REPLY).filter(|_| status & (SEEN_REPLY | DESTINATION_NAT) == DESTINATION_NAT)?;
+        let transport = find(reply, TRANSPORT).filter(|of| find(of, PROTOCOL) != Some(&[UDP]))?;
+        let port = u16::from_be_bytes(find(transport, SOURCE_PORT)?.try_into().ok()?);
+        Some((address(reply, address_attributes(family).0, family)?, port))
+    };
+    let is_stale = move |entry: &[u8]| awaited(entry).is_some_and(|endpoint| endpoints.contains(&endpoint));
+    tokio::task::spawn_blocking(move || delete(family, &is_stale)).await.map_err(io::Error::other)?
+}
+
 fn delete(family: Family, is_stale: &dyn Fn(&[u8]) -> bool) -> io::Result<usize> {
     // Use two sockets, because a netlink socket cannot serve another request during a dump.
     let (lister, deleter) = (open()?, open()?);

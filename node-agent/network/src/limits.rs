@@ -82,6 +82,11 @@ pub const SERVICES_RECHECK: Duration = Duration::from_secs(5);
 /// nftables elements that the update left behind.
 #[cfg(feature = "proxy")]
 pub const WHOLE_PLAN_DELAY: Duration = Duration::from_secs(30);
+
+/// Delay between a rule change and the deletion of unanswered connection attempts to removed endpoints. It
+/// limits how often the conntrack table is scanned.
+#[cfg(feature = "proxy")]
+pub const UNANSWERED_FLOWS_DELAY: Duration = Duration::from_secs(1);
 /// Maximum number of Services whose rules nft rejected that are retried in one periodic recheck. Other
 /// Service changes wait during the retries.
 #[cfg(feature = "proxy")]

@@ -353,6 +353,36 @@ fn a_udp_client_that_never_pauses_moves_on_to_the_next_pod() {
     }
 }
 
+#[test]
+fn only_unanswered_connections_move_on_from_a_removed_endpoint() {
+    let Some((router, [one, two, three])) = cluster("kontiki-syn") else { return };
+    let objects = Arc::new(fake::Objects::new());
+    let (client, _proxy) = (Client::new(objects.clone()), one.proxy(&objects));
+    let [old, _new] =
+        [&two, &three].map(|node| inside(&node.pod, || TcpListener::bind("0.0.0.0:5353")).unwrap());
+    let connect =
+        || inside(&router, || TcpStream::connect_timeout(&([192, 168, 1, 1], 30053).into(), DEADLINE));
+    create_service(&client, "TCP");
+    let address = two.pod_address(Family::V4);
+    set_endpoint(&client, address);
+    wait_for("the endpoint", || one.table(Family::V4).contains(&address.to_string()));
+    let (mut established, mut accepted) = (connect().unwrap(), old.accept().unwrap().0);
+
+    nft(
+        &two.pod,
+        "table ip t { chain c { type filter hook input priority 0; tcp flags == syn counter drop; }; }",
+    );
+    std::thread::scope(|scope| {
+        let attempt = scope.spawn(connect);
+        wait_for("a dropped SYN", || !nft(&two.pod, "list table ip t").contains("packets 0"));
+        set_endpoint(&client, three.pod_address(Family::V4));
+        attempt.join().unwrap().expect("a retransmission reaches the new endpoint");
+    });
+    established.write_all(b"x").unwrap();
+    accepted.set_read_timeout(Some(DEADLINE)).unwrap();
+    accepted.read_exact(&mut [0]).unwrap();
+}
+
 /// Builds an SCTP INIT packet (RFC 9260), the only packet that NAT rules inspect.
 fn sctp_init(from: u16, to: u16) -> Vec<u8> {
     let chunk = [1, 0, 0, 20, 0, 0, 0, 1, 0, 1, 0, 0, 0, 1, 0, 1, 0, 0, 0, 1];

@@ -37,7 +37,7 @@
 //! affected Service gets an event.
 //!
 //! A proxy serves one IP family, so a dual-stack node runs two. After a transaction, UDP conntrack entries
-//! for removed endpoints are deleted (see [`flows`]).
+//! for removed endpoints are deleted (see [`flows`]). Unanswered connection attempts follow within a second.
 //!
 //! [`Health`] reports whether the rules are up to date. [`crate::load_balancer`] serves health check node
 //! ports.
@@ -204,6 +204,7 @@ impl Proxy {
         rechecks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         refresh_machine(&mut planner).await;
         let (mut reachability, mut avoided) = (self.reachability.clone(), Reachability::default());
+        let (mut endpoints, mut sweep_at) = (BTreeSet::new(), None);
         loop {
             self.health.loading(self.options.family());
             let reachable = reachability.borrow_and_update().clone();
@@ -218,6 +219,8 @@ impl Proxy {
                 self.health.loaded(self.options.family());
                 self.delete_stale_flows(&applied.desired, &mut cleaned).await;
                 self.delete_unreachable_flows(&applied.desired, reachable, &mut avoided).await;
+                endpoints.extend(backends(&applied.desired));
+                sweep_at.get_or_insert(tokio::time::Instant::now() + limits::UNANSWERED_FLOWS_DELAY);
             }
             retry = if failed { (retry * 2).min(RETRY_MAX) } else { RETRY_MIN };
             let retry_at = tokio::time::Instant::now() + retry;
@@ -229,6 +232,10 @@ impl Proxy {
                 tokio::select! {
                     () = shutdown.cancelled() => return,
                     () = tokio::time::sleep_until(whole_at.unwrap_or(retry_at)), if whole_at.is_some() => {}
+                    () = tokio::time::sleep_until(sweep_at.unwrap_or(retry_at)), if sweep_at.is_some() => {
+                        self.delete_unanswered_flows(applied.as_ref(), &mut endpoints).await;
+                        (sweep_at, has_changed) = (None, false);
+                    }
                     () = self.loader.tampered() => {
                         self.health.lost(self.options.family());
                         (applied, cleaned) = (None, None);
@@ -247,12 +254,14 @@ impl Proxy {
                         part = Some(planner.put(&[], &current(keys, &slices)));
                     }
                 }
+                endpoints.extend(part.iter().flat_map(|part| backends(&part.after.desired)));
                 if let Some(part) = part
                     && let Some(whole) = self.apply_part(part, &mut applied).await
                 {
                     self.report(&whole.faults, &mut reported, &services);
                     self.delete_stale_flows(&whole.desired, &mut cleaned).await;
                     whole_at.get_or_insert(tokio::time::Instant::now() + limits::WHOLE_PLAN_DELAY);
+                    sweep_at.get_or_insert(tokio::time::Instant::now() + limits::UNANSWERED_FLOWS_DELAY);
                     has_changed = false;
                 }
             }
@@ -352,6 +361,25 @@ impl Proxy {
         }
     }
 
+    /// Deletes unanswered connection attempts to removed endpoints. The kernel keeps them for two minutes,
+    /// and would send retransmissions and new connections from the same source port to the dead endpoint.
+    /// `known` has the endpoints used since the last successful cleanup.
+    async fn delete_unanswered_flows(
+        &self,
+        applied: Option<&plan::Plan>,
+        known: &mut BTreeSet<plan::Backend>,
+    ) {
+        let Some(plan::Plan { desired, .. }) = applied else { return };
+        let used = backends(desired).collect();
+        let removed: BTreeSet<_> = known.difference(&used).copied().collect();
+        if !removed.is_empty()
+            && let Err(why) = conntrack::delete_unanswered(self.options.family(), removed).await
+        {
+            return warn!(error = %why, "conntrack entries for removed endpoints could not be deleted");
+        }
+        *known = used;
+    }
+
     /// Deletes the conntrack flows to unreachable endpoints. If such an endpoint is still used as a last
     /// resort, its flows are kept, because they may survive the outage. `avoided` is the reachability at the
     /// last cleanup.
@@ -384,6 +412,10 @@ async fn refresh_machine(planner: &mut plan::Planner) -> bool {
         && tokio::task::spawn_blocking(machine::Machine::read)
             .await
             .is_ok_and(|found| planner.put_machine(found))
+}
+
+fn backends(desired: &Desired) -> impl Iterator<Item = plan::Backend> {
+    desired.endpoints.values().chain(desired.node_endpoints.values()).copied()
 }
 
 /// Looks up the current objects for these keys.
