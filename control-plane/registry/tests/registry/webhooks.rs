@@ -429,3 +429,36 @@ async fn a_webhook_does_not_block_recovery() {
         }
     }
 }
+
+/// A webhook client whose calls never get a response.
+struct Hanging;
+
+#[async_trait]
+impl Webhooks for Hanging {
+    async fn call(&self, _: &Value, _: Bytes, timeout: Duration) -> Result<Bytes, CallError> {
+        tokio::time::sleep(timeout).await;
+        Err(CallError::Timeout { url: String::new() })
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_hanging_webhook_does_not_time_out_a_registration() {
+    let world = world().await;
+    world.registry.set_webhooks(Arc::new(Hanging));
+    for kind in ["mutating", "validating"] {
+        let all = webhook("all", &["*/*"], json!({"timeoutSeconds": 30}));
+        configure(&world, kind, "all", json!([all])).await;
+    }
+    let master = |name| Caller::new(name, &["system:masters"]);
+    let placeholder = json!({"name": "n1", "annotations": {api::identity::RESERVED: "true"}});
+    for (caller, metadata, expected) in [
+        (master("kontiki-admin"), placeholder, (true, 6)),
+        (as_node("n1"), json!({"name": "n1"}), (true, 24)),
+        (master("alice"), json!({"name": "n2"}), (false, 30)),
+    ] {
+        let (target, started) = (Target::new(gvr("nodes"), "", ""), tokio::time::Instant::now());
+        let node = json!({"metadata": metadata, "status": {"nodeInfo": {"machineID": caller.user}}});
+        let result = world.registry.create(&caller, &target, node, &World::strict()).await.map(drop);
+        assert_eq!((result.is_ok(), started.elapsed().as_secs()), expected, "{}: {result:?}", caller.user);
+    }
+}

@@ -1,6 +1,7 @@
 //! A single call to an admission webhook.
 
 use api::Status;
+use serde_json::Value;
 
 use super::{
     Phase,
@@ -8,6 +9,7 @@ use super::{
     review::{self, ReviewInput, WebhookResponse},
     subject::{Subject, VersionedObjects},
 };
+use crate::{admission::recovery, limits};
 
 /// An unsuccessful webhook call.
 #[derive(Debug)]
@@ -28,6 +30,7 @@ impl From<Status> for Failure {
 /// webhook allows the request, and an error otherwise.
 pub(super) async fn invoke(
     subject: &Subject<'_>,
+    object: &Value,
     webhook: &Webhook,
     resource_index: usize,
     versioned: &VersionedObjects,
@@ -51,7 +54,11 @@ pub(super) async fn invoke(
     let uid = crate::clock::uid();
     let review_input = ReviewInput { uid: &uid, ..subject.review_input(resource_index, versioned) };
     let body = review_input.body(version).map_err(|why| Failure::Refused(Status::internal(why)))?;
-    let reply = request.call_webhook(&webhook.client, body, webhook.timeout).await;
+    let timeout = match recovery::fails_open(request, object) {
+        true => webhook.timeout.min(limits::RECOVERY_WEBHOOK_TIMEOUT),
+        false => webhook.timeout,
+    };
+    let reply = request.call_webhook(&webhook.client, body, timeout).await;
     let reply = reply.map_err(|why| Failure::Call(format!("failed to call webhook: {why}")))?;
     let response = review::read(version, &uid, phase == Phase::Mutating, &reply)
         .map_err(|why| Failure::Call(format!("received invalid webhook response: {why}")))?;

@@ -141,7 +141,8 @@ async fn change(
     object: &mut Value,
 ) -> Result<bool, Failure> {
     let versioned = subject.show(resource_index, object).await?;
-    let response = call::invoke(subject, webhook, resource_index, &versioned, Phase::Mutating).await?;
+    let response =
+        call::invoke(subject, object, webhook, resource_index, &versioned, Phase::Mutating).await?;
     let Some(operations) = patch::read(response.patch.as_deref())? else { return Ok(false) };
     let Some(seen) = &versioned.object else {
         let why = format!(
@@ -198,7 +199,8 @@ fn call_validating<'a>(
     versioned: &'a VersionedObjects,
 ) -> BoxFuture<'a, Result<(), Status>> {
     let verdict = async move {
-        let response = call::invoke(subject, webhook, resource_index, versioned, Phase::Validating).await;
+        let response =
+            call::invoke(subject, object, webhook, resource_index, versioned, Phase::Validating).await;
         response.map(drop).or_else(|failure| {
             let key = format!("validating.webhook.admission.k8s.io/round_0_index_{at}");
             apply_failure_policy(subject.request, object, webhook, &key, failure)
