@@ -11,6 +11,18 @@ use crate::{
     request::Attributes,
 };
 
+/// kube-apiserver ignores the other fields in an access review.
+const FORBIDDEN_METADATA: [&str; 8] = [
+    "name",
+    "generateName",
+    "resourceVersion",
+    "generation",
+    "labels",
+    "annotations",
+    "ownerReferences",
+    "finalizers",
+];
+
 /// Evaluates a SelfSubjectAccessReview.
 pub async fn for_self(authorizer: &Authorizer, requester: &Identity, body: Value) -> Result<Value, Status> {
     decide(authorizer, requester, body).await
@@ -48,6 +60,9 @@ pub async fn for_subject(authorizer: &Authorizer, body: Value, local: Option<&st
 
 async fn decide(authorizer: &Authorizer, subject: &Identity, mut body: Value) -> Result<Value, Status> {
     let what = attributes(&body)?;
+    if let Some(cause) = malformation(&body) {
+        return Err(invalid(&body, cause));
+    }
     body["status"] = match authorizer.authorize(subject, &what).await {
         Decision::Allow(why) if why.is_empty() => json!({"allowed": true}),
         Decision::Allow(why) => json!({"allowed": true, "reason": why}),
@@ -59,6 +74,29 @@ async fn decide(authorizer: &Authorizer, subject: &Identity, mut body: Value) ->
         Decision::Failed(why) => json!({"allowed": false, "evaluationError": why}),
     };
     Ok(body)
+}
+
+/// Checks the metadata and the selectors.
+fn malformation(body: &Value) -> Option<Cause> {
+    let is_set = |value: &Value| ![Value::Null, json!(0), json!(""), json!([]), json!({})].contains(value);
+    if FORBIDDEN_METADATA.iter().any(|field| is_set(&body["metadata"][field])) {
+        return Some(Cause::invalid("metadata", &body["metadata"], "must be empty"));
+    }
+    ["fieldSelector", "labelSelector"].into_iter().find_map(|field| {
+        let selector = body["spec"]["resourceAttributes"].get(field).filter(|value| !value.is_null())?;
+        let (path, raw) = (format!("spec.resourceAttributes.{field}"), &selector["rawSelector"]);
+        match (is_set(raw), is_set(&selector["requirements"])) {
+            (true, true) => {
+                let why = "may not specified at the same time as requirements";
+                Some(Cause::invalid(format!("{path}.rawSelector"), raw, why))
+            }
+            (false, false) => {
+                let why = format!("when {path} is specified, requirements or rawSelector is required");
+                Some(Cause::required(format!("{path}.requirements"), &why))
+            }
+            _ => None,
+        }
+    })
 }
 
 fn attributes(body: &Value) -> Result<Attributes, Status> {

@@ -120,6 +120,21 @@ async fn an_invalid_access_review_is_rejected_with_its_kind_and_field() {
     }
 }
 
+#[tokio::test]
+async fn an_access_review_needs_empty_metadata_and_unambiguous_selectors() {
+    let cluster = Cluster::start().await;
+    let mut admin = cluster.admin().await;
+    let raw = json!({"rawSelector": "a"});
+    let both = json!({"rawSelector": "a", "requirements": [{"key": "a", "operator": "Exists"}]});
+    for (name, selector, code) in [("", &raw, 201), ("a", &raw, 422), ("", &both, 422), ("", &json!({}), 422)]
+    {
+        let review = json!({"metadata": {"name": name, "generation": 0, "creationTimestamp": null},
+            "spec": {"resourceAttributes": {"labelSelector": selector}}});
+        let response = admin.post(&format!("{REVIEWS}/selfsubjectaccessreviews"), &review).await;
+        assert_eq!(response.code.as_u16(), code, "{review}");
+    }
+}
+
 async fn has_rule(client: &mut Client, list: &str, rule: &Value) -> bool {
     let review = json!({"spec": {"namespace": "default"}});
     let review = client.create(&format!("{REVIEWS}/selfsubjectrulesreviews"), &review).await;
