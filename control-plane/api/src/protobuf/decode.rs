@@ -3,12 +3,12 @@
 use base64::Engine as _;
 use serde_json::{Map, Value, json};
 
-use super::special::{JSON_SCHEMA, Union, read_first_bytes, read_int_or_string, read_time};
+use super::special::{read_first_bytes, read_int_or_string, read_time};
 use super::wire::{Malformed, Reader, Wire};
 use super::{DEPTH_MAX, MAGIC};
 use crate::GroupVersionKind;
 use crate::schema::DOCUMENT_OBJECTS_MAX;
-use crate::schema::{Field, Format, Shape, Table, TypeId, is_omitted};
+use crate::schema::{Field, Format, JSON_SCHEMA, Shape, Table, TypeId, Union, is_omitted};
 
 /// An error decoding a protobuf body.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

@@ -10,10 +10,10 @@ use serde::de::{
 use serde_json::value::RawValue;
 
 use super::MAGIC;
-use super::special::{JSON_SCHEMA, Union, write_time};
+use super::special::write_time;
 use super::wire::Writer;
 use crate::GroupVersionKind;
-use crate::schema::{Field, Format, Shape, Table, TypeId};
+use crate::schema::{Field, Format, JSON_SCHEMA, Shape, Table, TypeId, Union};
 
 pub(super) const OBJECT_META: &str = "io.k8s.apimachinery.pkg.apis.meta.v1.ObjectMeta";
 const LIST_META: &str = "io.k8s.apimachinery.pkg.apis.meta.v1.ListMeta";
@@ -406,6 +406,9 @@ impl<'de> Visitor<'de> for Value<'_> {
     }
 
     fn visit_u64<E: serde::de::Error>(self, value: u64) -> Result<(), E> {
+        if matches!(self.shape(), Shape::Number) {
+            return self.visit_f64(value as f64);
+        }
         self.integer(i64::try_from(value).map_err(|_| E::custom("number out of range"))?);
         Ok(())
     }

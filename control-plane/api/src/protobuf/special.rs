@@ -4,33 +4,6 @@ use serde_json::{Value, json};
 
 use super::wire::{Malformed, Reader, Wire, Writer};
 
-/// Upstream's union types for JSON schemas.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Union {
-    /// `JSONSchemaPropsOrArray`: field 1 is a schema, and field 2 is a list of schemas.
-    Array,
-    /// `JSONSchemaPropsOrBool`: field 1 is the `allows` flag, and field 2 is a schema.
-    Bool,
-    /// `JSONSchemaPropsOrStringArray`: field 1 is a schema, and field 2 is a list of names.
-    StringArray,
-}
-
-impl Union {
-    /// Looks up a union by type name.
-    pub(super) fn of(name: &str) -> Option<Self> {
-        match name.rsplit('.').next()? {
-            "JSONSchemaPropsOrArray" => Some(Self::Array),
-            "JSONSchemaPropsOrBool" => Some(Self::Bool),
-            "JSONSchemaPropsOrStringArray" => Some(Self::StringArray),
-            _ => None,
-        }
-    }
-}
-
-/// The name of the `JSONSchemaProps` type, which the `JSONSchemaPropsOr*` union types contain.
-pub(super) const JSON_SCHEMA: &str =
-    "io.k8s.apiextensions-apiserver.pkg.apis.apiextensions.v1.JSONSchemaProps";
-
 /// Encodes a `Timestamp`, with seconds in field 1 and nanoseconds in field 2. Writes nothing for the zero
 /// time.
 pub(super) fn write_time(out: &mut Writer, text: &str) {

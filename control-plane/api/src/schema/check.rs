@@ -11,6 +11,7 @@ use super::path::Path;
 use super::scalar::{base64, int_or_string, integer, json_kind, quantity, time};
 use super::shape::{Field, NullElement, Shape};
 use super::table::{Table, TypeId};
+use super::union::{JSON_SCHEMA, Union};
 use crate::{GroupVersionKind, Status};
 
 /// A field that the schema does not have.
@@ -105,7 +106,7 @@ impl Walk<'_> {
         let table = self.table;
         let definition = table.get(ty);
         let found = match (&definition.shape, &mut *value) {
-            (Shape::Any, _) => Ok(()),
+            (Shape::Any, value) => return self.union(ty, value, place),
             (Shape::Object { preserve_unknown, .. }, Value::Object(map)) => {
                 return self.object(ty, map, *preserve_unknown, place);
             }
@@ -124,6 +125,22 @@ impl Walk<'_> {
             (_, value) => Err(json_kind(value)),
         };
         found.map_err(|found| self.mismatch(&found, value, ty, place))
+    }
+
+    /// Checks the value if `ty` is a [`Union`]. Other types of the same shape hold arbitrary JSON.
+    fn union(&self, ty: TypeId, value: &mut Value, place: &Place<'_>) -> Result<(), TypeError> {
+        let Some(union) = Union::of(&self.table.get(ty).name).filter(|_| place.native) else { return Ok(()) };
+        let Some(schema) = self.table.by_name(JSON_SCHEMA) else { return Ok(()) };
+        // Upstream's decoders for these types drop unknown fields without reporting them.
+        let mut lenient = Walk { prune: true, unknown: Vec::new(), ..*self };
+        match (union, value) {
+            (_, value @ Value::Object(_)) => lenient.value(schema, value, place),
+            (Union::Array, Value::Array(schemas)) => lenient.list(schema, schemas, place),
+            (Union::StringArray, Value::Array(names)) if names.iter().all(Value::is_string) => Ok(()),
+            (Union::Bool, Value::Bool(_)) => Ok(()),
+            (Union::Bool, _) => Err(message("boolean or JSON schema expected".into())),
+            (_, value) => Err(self.mismatch(&json_kind(value), value, ty, place)),
+        }
     }
 
     fn object(

@@ -22,6 +22,7 @@ mod scalar;
 mod shape;
 mod strict;
 mod table;
+mod union;
 mod values;
 
 pub(crate) use check::is_omitted;
@@ -35,6 +36,7 @@ pub use parse::{Decoded, ParseError, Tree, parse_json};
 pub use shape::{DefaultRule, Field, Format, GoField, ListKind, NullElement, PatchStrategy, Shape, Type};
 pub use strict::strict_errors;
 pub use table::{Doc, Table, TypeId};
+pub(crate) use union::{JSON_SCHEMA, Union};
 pub use values::{Validator, blocks_rules, is_known_format};
 
 #[cfg(test)]

@@ -183,3 +183,37 @@ fn a_small_text_cannot_become_a_huge_tree() {
     parse_json(objects(100_000).as_bytes()).unwrap();
     assert!(parse_json(objects(100_001).as_bytes()).is_err());
 }
+
+fn crd_with(schema: &Value) -> Value {
+    json!({"spec": {"versions": [{"schema": {"openAPIV3Schema": schema}}]}})
+}
+
+#[test]
+fn the_union_types_of_a_crd_are_checked() {
+    let mistyped = json!({"required": [{}]});
+    for (schema, expected) in [
+        (json!({"items": mistyped}), "required of type string"),
+        (json!({"items": [mistyped]}), "required of type string"),
+        (json!({"items": {"additionalProperties": mistyped}}), "required of type string"),
+        (json!({"dependencies": {"a": mistyped}}), "required of type string"),
+        (json!({"dependencies": {"a": [[]]}}), "cannot unmarshal array"),
+        (json!({"items": "x"}), "cannot unmarshal string"),
+        (json!({"additionalProperties": []}), "boolean or JSON schema expected"),
+    ] {
+        let error = type_error("apiextensions.k8s.io/v1", "CustomResourceDefinition", crd_with(&schema));
+        assert!(error.contains(expected), "{schema}: {error}");
+    }
+}
+
+#[test]
+fn a_well_typed_crd_has_a_protobuf_encoding() {
+    let gvk = GroupVersionKind::from_api_version("apiextensions.k8s.io/v1", "CustomResourceDefinition");
+    let mut items = json!({"maximum": u64::MAX, "additionalProperties": false, "dependencies": {"a": ["b"]}});
+    let expected = crd_with(&json!({"items": items}));
+    items["unknown"] = json!(1);
+    let mut crd = crd_with(&json!({"items": items}));
+    let unknown = check(Table::builtin(), kind(&gvk.api_version(), &gvk.kind), &mut crd, true);
+    assert_eq!((unknown, &crd), (Ok(Vec::new()), &expected));
+    let encoder = crate::protobuf::Encoder::new(&gvk).expect("a built-in kind");
+    encoder.body(crd.to_string().as_bytes()).expect("encodable");
+}
