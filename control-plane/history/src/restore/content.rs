@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use crate::selection::is_core;
 
 /// Fields that the API server and controllers maintain on every object.
-const ASSIGNED: [&[&str]; 10] = [
+const ASSIGNED: [&[&str]; 11] = [
     &["status"],
     &["metadata", "uid"],
     &["metadata", "resourceVersion"],
@@ -16,6 +16,7 @@ const ASSIGNED: [&[&str]; 10] = [
     &["metadata", "finalizers"],
     &["metadata", "ownerReferences"],
     &["metadata", "deletionTimestamp"],
+    &["metadata", "deletionGracePeriodSeconds"],
     &["metadata", "annotations", "deployment.kubernetes.io/revision"],
 ];
 

@@ -120,10 +120,12 @@ pub(super) fn carry_over(row: &Resource, old: &Value, new: &mut Value) -> Result
 
 /// Rejects an update that marks the object as deleted.
 pub(super) fn forbid_deletion(row: &Resource, old: &Value, new: &Value) -> Result<(), Status> {
-    let deletion = &new["metadata"]["deletionTimestamp"];
-    if deletion.is_string() && !api::meta::is_terminating(old) {
-        let cause = Cause::invalid("metadata.deletionTimestamp", deletion, IMMUTABLE);
-        return Err(Status::invalid(&row.group, &row.kind, name(old), vec![cause]));
+    for field in ["deletionTimestamp", "deletionGracePeriodSeconds"] {
+        let value = &new["metadata"][field];
+        if !value.is_null() && *value != old["metadata"][field] && !api::meta::is_terminating(old) {
+            let cause = Cause::invalid(format!("metadata.{field}"), value, IMMUTABLE);
+            return Err(Status::invalid(&row.group, &row.kind, name(old), vec![cause]));
+        }
     }
     Ok(())
 }

@@ -26,7 +26,10 @@ pub(crate) async fn update(call: Call<'_>, mut body: Value) -> Result<Written, S
     }
     let modify = call.modify(&row, facet);
     let change = |old: &Value| {
-        if unconditional && facet == Facet::Main && !row.strategy.unconditional_update() {
+        if unconditional
+            && matches!(facet, Facet::Main | Facet::Status)
+            && !row.strategy.unconditional_update()
+        {
             let cause = Cause::invalid(
                 "metadata.resourceVersion",
                 &Value::from(0),

@@ -171,8 +171,24 @@ async fn an_update_without_a_resource_version_is_refused_only_where_there_is_an_
     let object = || boat("a", json!({"sail": "gaff"}));
     assert_eq!(world.update_at(&boats("v1", "a"), object()).await.unwrap_err().code, 404);
     world.create_at(&boats("v1", ""), object()).await.unwrap();
-    let refused = world.update_at(&boats("v1", "a"), object()).await.unwrap_err();
-    assert!(refused.message.ends_with("must be specified for an update"), "{}", refused.message);
+    for subresource in ["", "status"] {
+        let refused =
+            world.update_at(&boats("v1", "a").subresource(subresource), object()).await.unwrap_err();
+        assert!(refused.message.ends_with("must be specified for an update"), "{}", refused.message);
+    }
+}
+
+#[tokio::test]
+async fn an_update_cannot_set_a_deletion_grace_period() {
+    let world = world().await;
+    world.create("configmaps", json!({"metadata": {"name": "a"}})).await.unwrap();
+    let patch = json!({"metadata": {"deletionGracePeriodSeconds": 1}});
+    let refused = world.merge(&at("configmaps", "a"), patch).await.unwrap_err();
+    assert!(
+        refused.message.ends_with("Seconds: Invalid value: 1: field is immutable"),
+        "{}",
+        refused.message
+    );
 }
 
 #[tokio::test]
