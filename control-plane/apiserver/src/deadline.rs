@@ -73,7 +73,12 @@ async fn stays_stale(registry: &registry::Registry) {
 }
 
 fn stale() -> Status {
-    let mut status = Status::unavailable(crate::readiness::STALE);
+    retry_later(crate::readiness::STALE)
+}
+
+/// Returns a 503 status with a retry delay. The request must have had no effect.
+pub fn retry_later(why: &str) -> Status {
+    let mut status = Status::unavailable(why);
     status.details.get_or_insert_default().retry_after_seconds = Some(limits::RETRY_AFTER_S);
     status
 }

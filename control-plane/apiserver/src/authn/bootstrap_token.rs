@@ -4,7 +4,7 @@
 //! `kube-system`. The rules follow k8s.io/kubernetes plugin/pkg/auth/authenticator/token/bootstrap.
 
 use api::{
-    GroupVersionResource,
+    GroupVersionResource, Reason,
     bootstrap_token::{NAMESPACE, SECRET_PREFIX, SECRET_TYPE},
     meta,
     objects::Target,
@@ -27,16 +27,20 @@ pub(super) async fn authenticate(
 ) -> Result<Identity, TokenError> {
     let (secrets, name) = (GroupVersionResource::new("", "v1", "secrets"), format!("{SECRET_PREFIX}{id}"));
     let cached = registry.cached(&secrets).and_then(|all| Some(all.get(NAMESPACE, &name)?.json.bytes()));
-    let stored = match cached {
-        Some(json) => Some(json),
-        // On a cache miss, read from the store, because the Secret may have just been created through another
-        // API server.
-        None => registry.get(&Target::new(secrets, NAMESPACE, &name), "").await.ok(),
+    let check = |json: &[u8]| {
+        let stored: Value = api::json::trusted::from_slice(json).ok()?;
+        identity(&stored, id, secret, Timestamp::now())
     };
-    let stored: Option<Value> = stored.and_then(|json| api::json::trusted::from_slice(&json).ok());
-    // Return the same error for an unknown token ID and a wrong secret. TokenReviews expose the error, and it
-    // must not reveal whether the ID exists.
-    let requester = stored.and_then(|stored| identity(&stored, id, secret, Timestamp::now()));
+    if let Some(requester) = cached.and_then(|json| check(&json)) {
+        return Ok(requester);
+    }
+    // The Secret may have just been written through another API server. An unknown ID and a wrong secret take
+    // the same path, because the error must not reveal whether the ID exists.
+    let requester = match registry.get(&Target::new(secrets, NAMESPACE, &name), "").await {
+        Ok(json) => check(&json),
+        Err(status) if status.is(Reason::NotFound) => None,
+        Err(_) => return Err(TokenError::Unavailable),
+    };
     requester.ok_or_else(|| TokenError::Invalid("no such bootstrap token, or it has expired".to_owned()))
 }
 

@@ -30,7 +30,7 @@ use registry::{Caller, Registry};
 use sha2::{Digest, Sha256};
 
 use self::{revocation::Revocations, token::checked::Checked};
-use crate::limits;
+use crate::{deadline::retry_later, limits};
 
 /// The group of all authenticated users.
 pub const AUTHENTICATED: &str = "system:authenticated";
@@ -197,8 +197,8 @@ impl Authenticator {
         self.issuer.as_ref()
     }
 
-    /// Authenticates a request. Returns [`Identity::anonymous`] without credentials, and 401 for invalid
-    /// ones.
+    /// Authenticates a request. Returns [`Identity::anonymous`] without credentials, 401 for invalid ones,
+    /// and 503 if the store is needed to decide but is unavailable.
     pub async fn authenticate(
         &self,
         peer: &Peer,
@@ -225,7 +225,11 @@ impl Authenticator {
             None => Ok(Identity::anonymous()),
             Some(token) => self.token(&token, &[]).await.map(|(requester, _)| requester).map_err(|why| {
                 tracing::debug!(%why, "bearer token refused");
-                unauthorized()
+                if why == token::TokenError::Unavailable {
+                    retry_later(&why.to_string())
+                } else {
+                    unauthorized()
+                }
             }),
         }
     }
@@ -240,8 +244,13 @@ impl Authenticator {
         let mut known = self.known_token(token, audiences).await;
         // The token's pod or service account may have just been created through another API server, so retry
         // once this server has caught up.
-        if matches!(known, Err(token::TokenError::Unbound(_))) && self.registry.ready().await.is_ok() {
+        if matches!(known, Err(token::TokenError::Unbound(_))) {
+            self.registry.ready().await.map_err(|_| token::TokenError::Unavailable)?;
             known = Box::pin(self.known_token(token, audiences)).await;
+        }
+        // The other authenticators do not know the token, and their rejection would be final.
+        if matches!(known, Err(token::TokenError::Unavailable)) {
+            return known;
         }
         if known.is_err()
             && token.len() <= limits::TOKEN_BYTES_MAX

@@ -1,8 +1,10 @@
 //! Handlers for `TokenReview` and `SelfSubjectReview`. Neither is persisted.
 
+use api::Status;
 use serde_json::{Value, json};
 
-use super::{Authenticator, Identity};
+use super::{Authenticator, Identity, token::TokenError};
+use crate::deadline::retry_later;
 
 /// Collects the strings of an optional JSON array.
 pub fn strings(list: Option<&Value>) -> Vec<String> {
@@ -11,17 +13,19 @@ pub fn strings(list: Option<&Value>) -> Vec<String> {
 }
 
 /// Evaluates a TokenReview and fills in its status.
-pub async fn token_review(authenticator: &Authenticator, mut body: Value) -> Value {
+pub async fn token_review(authenticator: &Authenticator, mut body: Value) -> Result<Value, Status> {
     let token = body.pointer("/spec/token").and_then(Value::as_str).unwrap_or_default().to_owned();
     let audiences = strings(body.pointer("/spec/audiences"));
     let status = match authenticator.token(&token, &audiences).await {
         Ok((requester, valid_for)) => {
             json!({"authenticated": true, "user": user(&requester), "audiences": valid_for})
         }
+        // Callers cache a negative review.
+        Err(why @ TokenError::Unavailable) => return Err(retry_later(&why.to_string())),
         Err(why) => json!({"authenticated": false, "user": {}, "error": why.to_string()}),
     };
     body["status"] = status;
-    body
+    Ok(body)
 }
 
 /// Fills in the status of a SelfSubjectReview (`kubectl auth whoami`).

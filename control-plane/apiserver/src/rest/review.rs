@@ -37,7 +37,7 @@ pub async fn evaluate(
         body["metadata"] = json!({"creationTimestamp": null});
     }
     match row.kind.as_str() {
-        "TokenReview" => Ok(identities::token_review(authenticator, body).await),
+        "TokenReview" => identities::token_review(authenticator, body).await,
         "SelfSubjectReview" => Ok(identities::self_subject_review(requester, body)),
         "SelfSubjectAccessReview" => permissions::for_self(authorizer, requester, body).await,
         "SubjectAccessReview" => permissions::for_subject(authorizer, body, None).await,

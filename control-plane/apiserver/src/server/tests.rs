@@ -5,10 +5,11 @@ use std::{
     time::Duration,
 };
 
+use serde_json::json;
 use tokio::time::{Instant, sleep};
 
 use super::*;
-use crate::{authz::policy::tests::Link, pki::Authority};
+use crate::{authn::review::token_review, authz::policy::tests::Link, pki::Authority};
 
 const NAMESPACES: &str = "/api/v1/namespaces";
 
@@ -23,6 +24,7 @@ async fn start() -> (Handle, Arc<AtomicBool>) {
         certificate: Pem::Inline(issued.certificate),
         key: Pem::Inline(issued.key),
         client_ca: Pem::Inline(authority.certificate().into()),
+        service_account_keys: vec![Pem::Inline(crate::pki::signing_key().unwrap())],
         ..Options::default()
     };
     let server = Server::without_listener(options, registry).unwrap();
@@ -61,6 +63,30 @@ async fn c12_reads_wait_for_a_stalled_store() {
     );
     assert_eq!([list, object, resource], [(200, false, 8), (404, false, 8), (404, false, 8)]);
     assert_eq!((impatient, late.0), ((504, false, 3), 200));
+}
+
+#[tokio::test(start_paused = true)]
+async fn c12_an_unknown_token_is_rejected_only_with_a_quorum() {
+    let (server, is_cut) = start().await;
+    let authenticator = &server.chain.authenticator;
+    let issuer = authenticator.issuer().unwrap();
+    let (iss, aud) = (issuer.name().to_owned(), issuer.audiences().to_vec());
+    let account = issuer.sign(&token::Claims { iss, aud, exp: i64::MAX, ..Default::default() }).unwrap();
+    let from = Connection::local(Identity::anonymous());
+    for (token, needs_store) in [(account.as_str(), true), ("abcdef.0123456789abcdef", true), ("x", false)] {
+        for is_stalled in [true, false] {
+            is_cut.store(is_stalled, Ordering::SeqCst);
+            let request = http::Request::get(NAMESPACES).header("authorization", format!("Bearer {token}"));
+            let request = request.body(Default::default()).unwrap();
+            let response = Box::pin(server.chain.handle(&from, request)).await;
+            let review = Box::pin(token_review(authenticator, json!({"spec": {"token": token}}))).await;
+            assert_eq!(
+                (response.status().as_u16(), response.headers().contains_key("retry-after"), review.is_err()),
+                if is_stalled && needs_store { (503, true, true) } else { (401, false, false) },
+                "{token}"
+            );
+        }
+    }
 }
 
 #[tokio::test(start_paused = true)]

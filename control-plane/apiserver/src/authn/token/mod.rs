@@ -85,6 +85,9 @@ pub enum TokenError {
     /// A bound object was deleted or replaced.
     #[error("{0}")]
     Unbound(String),
+    /// The token may be valid, but its objects could not be read from the store.
+    #[error("the token cannot be verified while the store is unavailable")]
+    Unavailable,
 }
 
 /// An error loading service account keys.
