@@ -130,15 +130,21 @@ pub(crate) async fn fetch(own: &Config, invitation: &Invitation) -> Result<Value
         ));
     }
     let state = found.transpose().map_err(operations::http::Error::Decode)?.unwrap_or_default();
+    forbid_disputes(own, &state)?;
+    let mut settings = state.settings.clone();
+    settings.retain(|key, _| own.has(Role::Server) || Scope::of(key) == Scope::Machines);
+    files::check(own, &settings, &state)?;
+    Ok(settings)
+}
+
+/// Fails if a server would inherit no value for a key on which the servers disagree.
+fn forbid_disputes(own: &Config, state: &State) -> Result<(), Error> {
     // The default is not a safe guess: it may be another encryption key, or weaker authorization.
     if let Some(key) = state.disputed_keys().find(|key| own.has(Role::Server) && own.get(key).is_none()) {
         let reason = "the servers have different values: run `kontiki config set` on one, or set it here too";
         return Err(Error::Key { key: key.clone(), reason });
     }
-    let mut settings = state.settings.clone();
-    settings.retain(|key, _| own.has(Role::Server) || Scope::of(key) == Scope::Machines);
-    files::check(own, &settings, &state)?;
-    Ok(settings)
+    Ok(())
 }
 
 /// Saves the cluster's settings if `role` is about to join. A server's own node uses the server's copy.
@@ -165,6 +171,7 @@ fn restore_copy(own: &Config, state: &State) -> Result<Overlay, Error> {
     if own.has(Role::Server) && !state.is_published() {
         return Err(Error::Unpublished);
     }
+    forbid_disputes(own, state)?;
     let overlay = Overlay::rebuild(state, &follower::server_name(own));
     overlay.write(own)?;
     Ok(overlay)
