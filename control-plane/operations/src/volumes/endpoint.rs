@@ -33,6 +33,8 @@ const LISTING: &str = "application/vnd.x.restic.rest.v2";
 const KINDS: [&str; 5] = ["data", "index", "keys", "locks", "snapshots"];
 /// Maximum number of concurrent requests. Each can hold one file in memory.
 const CALLS_MAX: usize = 16;
+/// Maximum number of ranges being streamed. Each holds a chunk or an S3 connection.
+const STREAMS_MAX: usize = 256;
 /// Delays before rechecking whether a node may access a restic repository. The node can see the VolumeTask
 /// that grants access before this server's cache does, and restic does not retry a denied request.
 const CACHE_WAITS_MS: [u64; 4] = [20, 100, 400, 1500];
@@ -81,6 +83,10 @@ impl Service for Endpoint {
 
     fn calls_max(&self) -> usize {
         CALLS_MAX
+    }
+
+    fn streams_max(&self) -> usize {
+        STREAMS_MAX
     }
 
     fn upload_bytes_max(&self, caller: &Caller) -> Option<usize> {
