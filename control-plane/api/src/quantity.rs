@@ -208,7 +208,7 @@ fn decimal_value(whole: &str, fraction: &str, power: i32) -> Option<i128> {
     }
     let (kept, dropped) = digits.split_at(digits.len() - cut);
     let up = i128::from(dropped.bytes().any(|b| b != b'0'));
-    Some(kept.parse::<i128>().ok()? + up)
+    kept.parse::<i128>().ok()?.checked_add(up)
 }
 
 fn binary_value(whole: &str, fraction: &str, bits: u32) -> Option<i128> {
@@ -288,6 +288,7 @@ mod tests {
         check("1e3", "1e3", 1000, 1_000_000);
         check("-2", "-2", -2, -2000);
         check("12E", "9223372036854775807", i64::MAX, i64::MAX);
+        check(&format!("{}.5n", i128::MAX), "9223372036854775807", i64::MAX, i64::MAX);
         check("5n", "5n", 1, 1);
     }
 
