@@ -6,6 +6,7 @@
 use serde_json::{Map, Value};
 
 use super::check::is_zero;
+use super::limits::DEFAULTED_BYTES_MAX;
 use super::shape::{Field, NullElement, Shape};
 use super::table::{Table, TypeId};
 
@@ -14,29 +15,33 @@ use super::table::{Table, TypeId};
 /// Does not apply computed defaults, such as a selector from labels, a pull policy from an image tag, or
 /// requests from limits.
 pub fn apply_defaults(table: &Table, ty: TypeId, value: &mut Value) {
-    fill(table, ty, None, value);
+    fill(table, ty, None, value, &mut 0);
 }
 
-fn fill(table: &Table, ty: TypeId, within: Option<TypeId>, value: &mut Value) {
+fn fill(table: &Table, ty: TypeId, within: Option<TypeId>, value: &mut Value, added: &mut usize) {
     match (&table.get(ty).shape, value) {
-        (Shape::Object { fields, .. }, Value::Object(map)) => fill_object(table, ty, fields, within, map),
+        (Shape::Object { fields, .. }, Value::Object(map)) => {
+            fill_object(table, ty, fields, within, map, added)
+        }
         (Shape::Map { value: of, .. }, Value::Object(map)) => {
-            map.values_mut().for_each(|value| fill_element(table, *of, within, value));
+            map.values_mut().for_each(|value| fill_element(table, *of, within, value, added));
         }
         (Shape::List { item, .. }, Value::Array(list)) => {
-            list.iter_mut().for_each(|value| fill_element(table, *item, within, value));
+            list.iter_mut().for_each(|value| fill_element(table, *item, within, value, added));
         }
         _ => {}
     }
 }
 
-fn fill_element(table: &Table, ty: TypeId, within: Option<TypeId>, value: &mut Value) {
+fn fill_element(table: &Table, ty: TypeId, within: Option<TypeId>, value: &mut Value, added: &mut usize) {
     if value.is_null()
+        && *added <= DEFAULTED_BYTES_MAX
         && let NullElement::Defaulted(default) = &table.get(ty).null_element
     {
+        *added += default.to_string().len();
         value.clone_from(default);
     }
-    fill(table, ty, within, value);
+    fill(table, ty, within, value, added);
 }
 
 fn fill_object(
@@ -45,7 +50,11 @@ fn fill_object(
     fields: &[Field],
     within: Option<TypeId>,
     map: &mut Map<String, Value>,
+    added: &mut usize,
 ) {
+    if *added > DEFAULTED_BYTES_MAX {
+        return;
+    }
     // Compute all defaults before setting any, because conditional defaults depend on the original values of
     // sibling fields.
     let missing: Vec<(&Field, Value)> = fields
@@ -55,11 +64,14 @@ fn fill_object(
         .filter_map(|field| Some((field, decide(table, ty, field, within, map)?)))
         .collect();
     for (field, value) in missing {
+        if table.is_custom() {
+            *added += field.name.len() + r#""":"#.len() + value.to_string().len();
+        }
         map.insert(field.name.clone(), value);
     }
     for (name, value) in map.iter_mut().filter(|(_, value)| value.is_object() || value.is_array()) {
         if let Some(field) = table.field(ty, name) {
-            fill(table, field.ty, Some(ty), value);
+            fill(table, field.ty, Some(ty), value, added);
         }
     }
 }

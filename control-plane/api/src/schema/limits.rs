@@ -28,3 +28,10 @@ pub const OBJECT_DEPTH_MAX: usize = 110;
 
 /// Maximum nesting depth of `metadata`, which contains the managed fields.
 pub const METADATA_DEPTH_MAX: usize = 120;
+
+/// Maximum JSON bytes that defaults add to a custom resource. Nested list defaults grow exponentially. The
+/// limit exceeds the size of a stored object, so a write that reaches it is rejected as too large.
+pub const DEFAULTED_BYTES_MAX: usize = 2 * 1024 * 1024;
+
+/// Maximum bytes of a key in a reported path. Every error below a key repeats it.
+pub const REPORTED_KEY_BYTES_MAX: usize = 512;

@@ -2,6 +2,8 @@
 
 use std::fmt;
 
+use super::limits::REPORTED_KEY_BYTES_MAX;
+
 /// A position in a document.
 #[derive(Clone, Copy)]
 pub(super) enum Path<'a> {
@@ -49,9 +51,13 @@ impl fmt::Display for Path<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Path::Root => Ok(()),
-            Path::Key(Path::Root, name) | Path::Entry(Path::Root, name) => f.write_str(name),
-            Path::Key(parent, name) | Path::Entry(parent, name) => write!(f, "{parent}.{name}"),
+            Path::Key(Path::Root, name) | Path::Entry(Path::Root, name) => f.write_str(shortened(name)),
+            Path::Key(parent, name) | Path::Entry(parent, name) => write!(f, "{parent}.{}", shortened(name)),
             Path::Index(parent, at) => write!(f, "{parent}[{at}]"),
         }
     }
+}
+
+fn shortened(key: &str) -> &str {
+    &key[..key.floor_char_boundary(REPORTED_KEY_BYTES_MAX)]
 }

@@ -102,3 +102,20 @@ fn a_null_in_a_map_or_list_is_pruned_kept_or_defaulted_as_its_schema_says() {
         assert_eq!(boat, json!({"map": map, "list": list}), "{element}");
     }
 }
+
+#[test]
+fn nested_defaults_stop_growing_once_the_object_is_too_large_to_store() {
+    let gvk = GroupVersionKind::new("example.com", "v1", "Boat");
+    let holder = |field| json!({"type": "object", "properties": {"a": field}});
+    for item in [json!({}), json!(null)] {
+        let mut schema = holder(json!({"type": "string", "default": "x".repeat(1_000)}));
+        for _ in 0..4 {
+            schema["default"] = json!({});
+            schema = holder(json!({"type": "array", "default": vec![&item; 10], "items": schema}));
+        }
+        let table = Table::custom(&gvk, &schema).expect("the schema compiles");
+        let mut object = json!({});
+        apply_defaults(&table, table.kind(&gvk).expect("the kind exists"), &mut object);
+        assert!((2_000_000..3_000_000).contains(&object.to_string().len()));
+    }
+}

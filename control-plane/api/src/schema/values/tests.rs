@@ -152,3 +152,10 @@ fn string_formats_are_validated() {
     }
     assert!(formats::matches("of my own", "anything"));
 }
+
+#[test]
+fn errors_do_not_repeat_a_long_key() {
+    let schema = json!({"type": "object", "additionalProperties": {"type": "string"}});
+    let found = faults(&schema, json!({"€".repeat(10_000): 1}), None);
+    assert!(found[0].len() < 2_000);
+}
