@@ -14,6 +14,9 @@ pub const PAGE_LINES_MAX: usize = 5_000;
 pub const PAGE_BYTES_MAX: usize = 2 << 20;
 /// Maximum size of a compiled `grep` expression.
 const PATTERN_BYTES_MAX: usize = 1 << 20;
+/// Maximum character classes in a pattern that may ignore case. Folding one class can take milliseconds, which
+/// the size limit does not reflect.
+const FOLDED_CLASSES_MAX: usize = 16;
 /// Size in bytes of a log line serialized as JSON, excluding its string values.
 const LINE_OVERHEAD_BYTES: usize = 192;
 
@@ -49,6 +52,12 @@ pub struct Search {
 impl Search {
     /// Compiles `grep`.
     pub fn pattern(&self) -> Result<regex::Regex, regex::Error> {
+        let count = |parts: &[&str]| parts.iter().map(|part| self.grep.matches(part).count()).sum::<usize>();
+        // Inside brackets, the operands of a set operation are folded separately.
+        let operations = if self.grep.contains('[') { count(&["&&", "--", "~~"]) } else { 0 };
+        if self.grep.contains("(?") && count(&["[", r"\p", r"\P"]) + operations > FOLDED_CLASSES_MAX {
+            return Err(regex::Error::Syntax(format!("more than {FOLDED_CLASSES_MAX} character classes")));
+        }
         regex::RegexBuilder::new(&self.grep).size_limit(PATTERN_BYTES_MAX).build()
     }
 }
@@ -251,5 +260,12 @@ mod tests {
         let line =
             Line { time: Timestamp::MAX, restart: u32::MAX, text: "\u{1}\"é".repeat(99), ..Line::default() };
         assert!(serde_json::to_vec(&Item::Line(line.clone())).unwrap().len() < line.bytes());
+    }
+
+    #[test]
+    fn a_pattern_that_ignores_case_has_few_classes() {
+        let compiles = |grep: String| Search { grep, ..Search::default() }.pattern().is_ok();
+        assert!(compiles(format!("(?i)größe{}", "[a-f]".repeat(FOLDED_CLASSES_MAX))));
+        assert!(!compiles(format!("(?i){}", r"\p{Any}".repeat(FOLDED_CLASSES_MAX + 1))));
     }
 }

@@ -17,6 +17,12 @@ const BYTES_MAX: usize = 2 * 1024 * 1024;
 const LARGE_BYTES_MAX: usize = 32 * 1024 * 1024;
 /// Maximum number of distinct patterns per schema that may exceed the normal limit on compiled size.
 const LARGE_PATTERNS_MAX: usize = 8;
+/// Maximum length of a pattern. Parsing precedes the size check, and needs kilobytes for each Unicode class.
+const TEXT_BYTES_MAX: usize = 64 * 1024;
+/// Maximum compiled size for [`compile_small`].
+const SMALL_BYTES_MAX: usize = 128 * 1024;
+/// Maximum length of a pattern for [`compile_small`].
+const SMALL_TEXT_BYTES_MAX: usize = 1024;
 /// Go's maximum repetition count.
 const REPETITIONS_MAX: u32 = 1_000;
 
@@ -26,6 +32,31 @@ const REPETITIONS_MAX: u32 = 1_000;
 /// pattern must keep it.
 pub fn compile(pattern: &str) -> Result<Regex, Invalid> {
     compile_within(pattern, BYTES_MAX).map_err(Invalid)
+}
+
+/// Like [`compile`], but accepts only patterns that compile quickly. Use it for patterns from tenants.
+pub fn compile_small(pattern: &str) -> Result<Regex, Invalid> {
+    if pattern.len() > SMALL_TEXT_BYTES_MAX {
+        return Err(TOO_LARGE.into());
+    }
+    if may_fold_unicode(pattern) {
+        return Err("error parsing regexp: a case-insensitive pattern must not use Unicode classes".into());
+    }
+    compile_within(pattern, SMALL_BYTES_MAX).map_err(Invalid)
+}
+
+/// Whether a case-insensitive class may extend beyond ASCII. Folding visits each of its code points, which
+/// takes milliseconds although the result is small.
+fn may_fold_unicode(pattern: &str) -> bool {
+    let text = translate(pattern);
+    // The `x` flag permits spaces, which could hide an `i` flag.
+    let folds = text.split("(?").skip(1).any(|rest| {
+        rest.chars().take_while(|c| c.is_ascii_alphabetic() || *c == '-').any(|c| matches!(c, 'i' | 'x'))
+    });
+    let is_wide = [r"\p", r"\P", r"\x", r"\u", r"\U", "[:^"].iter().any(|part| text.contains(part));
+    let nests_negation =
+        pattern.contains('[') && [r"\D", r"\S", r"\W"].iter().any(|part| pattern.contains(part));
+    folds && (is_wide || nests_negation || !text.is_ascii())
 }
 
 /// A per-schema cache that compiles each distinct pattern once.
@@ -51,6 +82,9 @@ impl Patterns {
 }
 
 fn compile_within(pattern: &str, bytes_max: usize) -> Result<Regex, String> {
+    if pattern.len() > TEXT_BYTES_MAX {
+        return Err(TOO_LARGE.into());
+    }
     if let Some(fault) = repetition_fault(pattern) {
         return Err(format!("error parsing regexp: {fault}"));
     }
@@ -63,6 +97,7 @@ fn compile_within(pattern: &str, bytes_max: usize) -> Result<Regex, String> {
     })
 }
 
+const TOO_LARGE: &str = "error parsing regexp: expression too large";
 /// Maps `regex` error messages to Go's. Both of these errors quote the whole pattern.
 const GO_MESSAGES: [(&str, &str); 2] =
     [("unclosed group", "missing closing )"), ("unopened group", "unexpected )")];
@@ -317,6 +352,18 @@ mod tests {
             ("a{1001}", "invalid repeat count: `{1001}`"),
         ] {
             assert_eq!(compile(pattern).unwrap_err().0, format!("error parsing regexp: {why}"));
+        }
+    }
+
+    #[test]
+    fn patterns_that_compile_slowly_are_rejected() {
+        assert_eq!(compile(&"(?:)".repeat(TEXT_BYTES_MAX)).unwrap_err().0, TOO_LARGE);
+        for slow in [r"(?i)\p{Any}", r"(?\Q\Ei)[a\S]", r"(?si:[a-\x{ffff}])", "(?i)[a-💥]", r"\pL{9}"] {
+            compile(slow).expect(slow);
+            compile_small(slow).expect_err(slow);
+        }
+        for usual in [r"(?i)^.*[ah]100\b[^/]*$", r"(?i)rtx\S+", r"^\pL+$", "^.{1,64}$"] {
+            compile_small(usual).expect(usual);
         }
     }
 }

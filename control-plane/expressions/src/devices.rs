@@ -56,7 +56,9 @@ impl Selector {
     /// Compiles a selector. The result type must be `bool` or `dyn`, because attribute types are known only
     /// at runtime.
     pub fn compile(text: &str) -> Result<Self, CompileError> {
-        let environment = Environment::new().with_bind().variable("device", device_type());
+        let mut environment = Environment::new().with_bind().variable("device", device_type());
+        // Unlike rules and policies, selectors are written by tenants.
+        environment.small_patterns = true;
         let expression = Expression::compile(text, &environment, &Type::Dyn)?;
         match expression.result_type() {
             Type::Bool | Type::Dyn => Ok(Self(expression)),
@@ -193,5 +195,14 @@ mod tests {
         let nested =
             (0..5).fold("true".to_owned(), |inner, n| format!("device.attributes.all(d{n}, {inner})"));
         assert!(Selector::compile(&nested).unwrap().is_too_complex());
+    }
+
+    #[test]
+    fn selectors_cannot_use_patterns_that_compile_slowly() {
+        assert_eq!(evaluate("device.driver.matches('(?i)^GPU')"), Ok(true));
+        Selector::compile(r"device.driver.matches(r'(?i)\p{Any}')").unwrap_err();
+        Selector::compile(r"device.driver.find(r'(?i)\p{Any}') == ''").unwrap_err();
+        let computed = evaluate(r"device.driver.matches(r'(?i)\p{Any}' + device.driver)");
+        assert!(computed.unwrap_err().contains("Unicode classes"));
     }
 }

@@ -11,6 +11,8 @@ pub struct Environment {
     pub(crate) variables: Vec<(String, Type)>,
     mutations: bool,
     bindings: bool,
+    /// Restricts regular expressions to those that compile quickly.
+    pub(crate) small_patterns: bool,
 }
 
 impl Environment {

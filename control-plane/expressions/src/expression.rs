@@ -106,6 +106,7 @@ pub struct Expression {
     cost: u64,
     step: Step,
     patterns: Arc<Patterns>,
+    small_patterns: bool,
     /// The variables (`a`) and their fields (`a.b`) that the expression reads.
     reads: BTreeSet<String>,
 }
@@ -141,6 +142,7 @@ impl Expression {
             cost: estimate(node, checked, &environment.variables).max,
             step,
             patterns: Arc::new(std::mem::take(&mut checked.patterns)),
+            small_patterns: environment.small_patterns,
             reads,
         })
     }
@@ -167,7 +169,7 @@ impl Expression {
         budget: &mut Budget,
     ) -> Result<Value<'a>, EvaluationError> {
         let variables = bindings.slots(&self.variables);
-        let meter = Meter::new(self.patterns.clone());
+        let meter = Meter::new(self.patterns.clone(), self.small_patterns);
         let mut machine = Machine { variables, locals: Vec::new(), meter };
         let result = machine.evaluate(&self.step);
         let cost = machine.meter.cost();

@@ -16,11 +16,18 @@ struct Literals<'c> {
     checked: &'c Checked,
     issues: Vec<Issue>,
     patterns: Patterns,
+    small_patterns: bool,
 }
 
 /// Validates the literals of a type-checked tree and returns its compiled regular expressions.
-pub(super) fn check(node: &Node, tree: &Tree, checked: &Checked) -> Result<Patterns, Vec<Issue>> {
-    let mut literals = Literals { tree, checked, issues: Vec::new(), patterns: Patterns::new() };
+pub(super) fn check(
+    node: &Node,
+    tree: &Tree,
+    checked: &Checked,
+    small_patterns: bool,
+) -> Result<Patterns, Vec<Issue>> {
+    let mut literals =
+        Literals { tree, checked, issues: Vec::new(), patterns: Patterns::new(), small_patterns };
     literals.visit(node, false);
     if literals.issues.is_empty() { Ok(literals.patterns) } else { Err(literals.issues) }
 }
@@ -80,7 +87,8 @@ impl Literals<'_> {
         if self.patterns.len() >= PATTERNS_MAX {
             return self.fault(node, format!("expression has more than {PATTERNS_MAX} regular expressions"));
         }
-        match api::pattern::compile(text) {
+        let compile = if self.small_patterns { api::pattern::compile_small } else { api::pattern::compile };
+        match compile(text) {
             Ok(compiled) => {
                 self.patterns.insert((&**text).into(), Arc::new(compiled));
             }

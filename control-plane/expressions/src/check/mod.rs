@@ -65,7 +65,7 @@ pub(crate) fn check(node: &mut Node, tree: &Tree, environment: &Environment) -> 
     let Checker { mut inference, types, overloads, .. } = checker;
     let types = types.iter().map(|of| inference.resolve(of, true)).collect();
     let mut checked = Checked { types, overloads, patterns: Patterns::new() };
-    checked.patterns = literals::check(node, tree, &checked)?;
+    checked.patterns = literals::check(node, tree, &checked, environment.small_patterns)?;
     Ok(checked)
 }
 

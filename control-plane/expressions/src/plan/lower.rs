@@ -20,7 +20,8 @@ struct Lowering<'c> {
 
 /// Lowers a tree. Fails if a constant subexpression fails, such as `int('a')`.
 pub(crate) fn lower(node: &Node, checked: &Checked, environment: &Environment) -> Result<Step, Failure> {
-    Lowering { checked, environment, scopes: Vec::new(), meter: Meter::default() }.step(node)
+    let meter = Meter::new(Default::default(), environment.small_patterns);
+    Lowering { checked, environment, scopes: Vec::new(), meter }.step(node)
 }
 
 impl Lowering<'_> {

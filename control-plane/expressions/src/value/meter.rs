@@ -44,11 +44,12 @@ pub(crate) struct Meter {
     constant: Arc<Patterns>,
     /// Regular expressions compiled at runtime.
     computed: Vec<(Box<str>, Arc<Regex>)>,
+    small_patterns: bool,
 }
 
 impl Meter {
-    pub fn new(constant: Arc<Patterns>) -> Self {
-        Self { constant, ..Self::default() }
+    pub fn new(constant: Arc<Patterns>, small_patterns: bool) -> Self {
+        Self { constant, small_patterns, ..Self::default() }
     }
 
     pub fn cost(&self) -> u64 {
@@ -91,7 +92,8 @@ impl Meter {
         }
         self.work = self.work.saturating_add(REGEX_WORK);
         self.work(0)?;
-        let compiled = Arc::new(api::pattern::compile(text).map_err(|why| Failure::message(why.0))?);
+        let compile = if self.small_patterns { api::pattern::compile_small } else { api::pattern::compile };
+        let compiled = Arc::new(compile(text).map_err(|why| Failure::message(why.0))?);
         if self.computed.len() >= REGEX_CACHE_MAX {
             self.computed.remove(0);
         }
