@@ -12,6 +12,8 @@ use crate::strategy::{
 };
 
 const SELECTABLE_MAX: usize = 8;
+/// Maximum fields in a scale path. Scaling creates the missing ones, so a long path would overflow the stack.
+const SCALE_DEPTH_MAX: usize = 100;
 const COLUMN_TYPES: [&str; 5] = ["boolean", "date", "integer", "number", "string"];
 const COLUMN_FORMATS: [&str; 9] =
     ["byte", "date", "date-time", "double", "float", "int32", "int64", "password", "name"];
@@ -191,6 +193,9 @@ fn scale(path: &str, scale: &Value, causes: &mut Vec<Cause>) {
             "" if is_required => causes.push(Cause::required(at, "")),
             "" => {}
             of if !of.starts_with('.') => simple_path(&at, of, causes),
+            of if of.matches('.').count() > SCALE_DEPTH_MAX => {
+                causes.push(Cause::too_many(at, of.matches('.').count(), SCALE_DEPTH_MAX));
+            }
             of if !roots.iter().any(|root| of.starts_with(root)) => {
                 causes.push(Cause::invalid(at, &of.into(), why));
             }
@@ -257,5 +262,22 @@ fn conversion(conversion: &Value, causes: &mut Vec<Cause>) {
     } else if !items(Some(reviews)).any(known) {
         let why = "must include at least one of v1, v1beta1";
         causes.push(Cause::invalid(format!("{path}.conversionReviewVersions"), reviews, why));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_scale_path_has_a_bounded_depth() {
+        for (depth, errors) in [(SCALE_DEPTH_MAX, 0), (SCALE_DEPTH_MAX + 1, 1)] {
+            let paths = json!({"specReplicasPath": ".spec".repeat(depth), "statusReplicasPath": ".status.n"});
+            let mut causes = Vec::new();
+            scale("subresources", &paths, &mut causes);
+            assert_eq!(causes.len(), errors);
+        }
     }
 }
