@@ -31,8 +31,10 @@ pub use check::{
 };
 pub use custom::SchemaError;
 pub use defaults::apply_defaults;
+pub use limits::CAUSES_MAX;
 pub(crate) use limits::DOCUMENT_OBJECTS_MAX;
 pub use parse::{Decoded, ParseError, Tree, parse_json};
+pub use path::reported_key;
 pub use shape::{DefaultRule, Field, Format, GoField, ListKind, NullElement, PatchStrategy, Shape, Type};
 pub use strict::strict_errors;
 pub use table::{Doc, Table, TypeId};

@@ -51,13 +51,16 @@ impl fmt::Display for Path<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Path::Root => Ok(()),
-            Path::Key(Path::Root, name) | Path::Entry(Path::Root, name) => f.write_str(shortened(name)),
-            Path::Key(parent, name) | Path::Entry(parent, name) => write!(f, "{parent}.{}", shortened(name)),
+            Path::Key(Path::Root, name) | Path::Entry(Path::Root, name) => f.write_str(reported_key(name)),
+            Path::Key(parent, name) | Path::Entry(parent, name) => {
+                write!(f, "{parent}.{}", reported_key(name))
+            }
             Path::Index(parent, at) => write!(f, "{parent}[{at}]"),
         }
     }
 }
 
-fn shortened(key: &str) -> &str {
+/// Shortens a key for use in the path of an error.
+pub fn reported_key(key: &str) -> &str {
     &key[..key.floor_char_boundary(REPORTED_KEY_BYTES_MAX)]
 }

@@ -1,5 +1,6 @@
 //! Applies rules to an object.
 
+use api::schema::{CAUSES_MAX, reported_key};
 use api::status::{Cause, CauseType};
 use serde_json::{Value as Json, json};
 
@@ -41,7 +42,7 @@ impl Run<'_> {
         pair: Pair<'v>,
     ) {
         // Rules do not apply to null values.
-        if new.is_null() || self.stopped {
+        if new.is_null() || self.stopped || self.outcome.causes.len() >= CAUSES_MAX {
             return;
         }
         let old = old.filter(|old| !old.is_null());
@@ -89,7 +90,7 @@ impl Run<'_> {
         if let Some(inner) = &node.inner {
             for (name, value) in map {
                 let old = old.and_then(|old| old.get(name));
-                self.node(inner, format!("{path}[{name}]"), value, old, pair.field(name));
+                self.node(inner, format!("{path}[{}]", reported_key(name)), value, old, pair.field(name));
             }
         }
         for (name, field) in &node.fields {
@@ -232,5 +233,23 @@ fn cause(path: String, value: &Json, detail: &str, reason: &str) -> Cause {
             field: path,
         },
         _ => Cause::invalid(path, value, detail),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::rules::Rules;
+
+    #[test]
+    fn errors_below_a_long_key_are_bounded() {
+        let items = json!({"type": "integer", "x-kubernetes-validations": [{"rule": "self > 1"}]});
+        let list = json!({"type": "array", "items": items});
+        let map = json!({"type": "object", "additionalProperties": list});
+        let schema = json!({"type": "object", "properties": {"a": map}});
+        let object = json!({"a": {"k".repeat(5_000): vec![1; 2 * CAUSES_MAX]}});
+        let causes = Rules::of_stored(&schema).validate(&object, None, &mut Budget::new(Budget::OBJECT));
+        assert_eq!(causes.len(), CAUSES_MAX);
+        assert!(causes[0].field.len() < 1_000);
     }
 }

@@ -1,7 +1,10 @@
 //! Validates the kind and metadata of API objects embedded in a custom resource
 //! (`x-kubernetes-embedded-resource`).
 
-use api::status::Cause;
+use api::{
+    schema::{CAUSES_MAX, reported_key},
+    status::Cause,
+};
 use serde_json::Value;
 
 use crate::strategy::{
@@ -34,7 +37,7 @@ impl Embedded {
     /// Validates the embedded objects in a value. Skips the root (empty `path`), which goes through regular
     /// object validation.
     pub(super) fn validate(&self, path: &str, value: &Value, causes: &mut Vec<Cause>) {
-        if self.is_here && !path.is_empty() {
+        if self.is_here && !path.is_empty() && causes.len() < CAUSES_MAX {
             check(path, value, causes);
         }
         for (name, inner) in &self.properties {
@@ -45,7 +48,7 @@ impl Embedded {
             inner.validate(&format!("{path}[{at}]"), item, causes);
         }
         for (key, item) in entries(Some(value)) {
-            inner.validate(&format!("{path}[{key}]"), item, causes);
+            inner.validate(&format!("{path}[{}]", reported_key(key)), item, causes);
         }
     }
 }
@@ -77,5 +80,18 @@ mod tests {
         Embedded::of(&schema).unwrap().validate("", &object, &mut causes);
         let fields: Vec<_> = causes.iter().map(|cause| cause.field.as_str()).collect();
         assert_eq!(fields, ["all[1].kind", "all[1].metadata.name", "all[1].metadata.labels"]);
+    }
+
+    #[test]
+    fn errors_below_a_long_key_are_bounded() {
+        let items = json!({"x-kubernetes-embedded-resource": true});
+        let list = json!({"type": "array", "items": items});
+        let map = json!({"type": "object", "additionalProperties": list});
+        let schema = json!({"type": "object", "properties": {"a": map}});
+        let object = json!({"a": {"k".repeat(5_000): vec![json!({"kind": "!"}); 2 * CAUSES_MAX]}});
+        let mut causes = Vec::new();
+        Embedded::of(&schema).unwrap().validate("", &object, &mut causes);
+        assert_eq!(causes.len(), CAUSES_MAX);
+        assert!(causes[0].field.len() < 1_000);
     }
 }
