@@ -61,7 +61,7 @@ pub struct BasicAuthentication {
     /// The value of `WWW-Authenticate`.
     pub challenge: HeaderValue,
     /// Password hashes by user, in `htpasswd` format.
-    pub users: BTreeMap<String, String>,
+    pub users: Arc<BTreeMap<String, String>>,
 }
 
 /// An external authentication server. It receives each request's headers, and allows the request by

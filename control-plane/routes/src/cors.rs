@@ -2,6 +2,8 @@
 
 use http::{HeaderMap, HeaderName, HeaderValue, Method, header};
 
+use crate::limits;
+
 /// A CORS policy. In each list, `*` matches everything.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Cors {
@@ -79,6 +81,9 @@ fn includes(allowed: &str, origin: &str) -> bool {
     if allowed == "*" {
         return true;
     }
+    if origin.len() > limits::ORIGIN_BYTES_MAX {
+        return false;
+    }
     let (allowed, origin) = (allowed.to_ascii_lowercase(), origin.to_ascii_lowercase());
     let (Some((scheme, host, port)), Some(origin)) = (parts(&allowed), parts(&origin)) else { return false };
     let is_below = |end: &str| origin.1.len() > end.len() && origin.1.ends_with(end);
@@ -116,6 +121,12 @@ mod tests {
         ] {
             assert_eq!(includes(allowed, origin), expect, "{allowed} {origin}");
         }
+    }
+
+    #[test]
+    fn an_oversized_origin_is_not_compared() {
+        let matches = |length| includes("https://*:8443", &format!("https://{}:8443", "a".repeat(length)));
+        assert_eq!([253, limits::ORIGIN_BYTES_MAX].map(matches), [true, false]);
     }
 
     #[test]

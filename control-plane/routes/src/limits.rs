@@ -24,6 +24,10 @@ pub const RETRY_BACKOFF: Duration = Duration::from_millis(25);
 /// header many times.
 pub const URL_BYTES_MAX: usize = 64 * 1024;
 
+/// Maximum length of an `Origin` header that is compared with each allowed origin. A DNS name has at most 253
+/// bytes.
+pub const ORIGIN_BYTES_MAX: usize = 320;
+
 /// Maximum aliases per host. Each gets a copy of all the host's rules.
 pub const ALIASES_MAX: usize = 32;
 
@@ -54,6 +58,10 @@ pub const QUERY_BYTE_WORK: usize = 24;
 
 /// Maximum rules that an Ingress or route can expand to across its hosts and listeners.
 pub const RULES_MAX: usize = 32 * 1024;
+
+/// Bytes of a rule's path and match conditions that count as one more rule toward [`RULES_MAX`], because each
+/// host gets a copy of them.
+pub const RULE_TEXT_BYTES: usize = 256;
 
 /// Maximum `spec.tls` entries per Ingress. Every node watches each Secret.
 pub const CERTIFICATES_MAX: usize = 512;

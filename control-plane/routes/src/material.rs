@@ -2,7 +2,11 @@
 //!
 //! Parsing a key is slow, so callers should cache a [`Material`] until its object changes.
 
-use std::{collections::BTreeMap, fmt, sync::Arc};
+use std::{
+    collections::BTreeMap,
+    fmt,
+    sync::{Arc, OnceLock},
+};
 
 use k8s_openapi::{
     api::core::v1::{ConfigMap, Secret},
@@ -48,6 +52,8 @@ pub struct Material {
     /// The CAs from `ca.crt`.
     pub(crate) authorities: Result<RootCertStore, String>,
     pub(crate) data: BTreeMap<String, Vec<u8>>,
+    /// The password hashes, parsed as an `auth-file` and as an `auth-map`. All Ingresses share them.
+    pub(crate) users: [OnceLock<Arc<BTreeMap<String, String>>>; 2],
 }
 
 impl Material {
@@ -72,6 +78,7 @@ impl Material {
             certificate: certificate(&data),
             authorities: authorities(&data),
             data,
+            users: Default::default(),
         }
     }
 }

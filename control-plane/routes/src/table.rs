@@ -139,7 +139,7 @@ pub struct Rule {
     /// The weighted backends.
     pub backends: Arc<Shares>,
     /// The canary settings and backend, if any.
-    pub canary: Option<Arc<(Canary, Target)>>,
+    pub canary: Option<Arc<(Arc<Canary>, Target)>>,
     /// The request processing settings.
     pub behavior: Arc<Behavior>,
 }
@@ -155,6 +155,18 @@ impl Rule {
             canary: None,
             behavior: Arc::clone(behavior),
         }
+    }
+
+    /// How much a copy of this rule counts toward [`limits::RULES_MAX`].
+    pub(crate) fn cost(&self) -> usize {
+        let path = match &self.path {
+            Path::Exact(text) | Path::Prefix(text) | Path::Start(text) => text.len(),
+            Path::Pattern { .. } => 0,
+        };
+        let bytes = |text: &Text| if let Text::Exact(text) = text { text.len() } else { 0 };
+        let headers = self.conditions.headers.iter().map(|(_, text)| bytes(text));
+        let query = self.conditions.query.iter().map(|(name, text)| name.len() + bytes(text));
+        1 + (path + headers.chain(query).sum::<usize>()) / limits::RULE_TEXT_BYTES
     }
 
     /// Selects the backend for a request. With session affinity, a client stays on the backend that contains

@@ -150,10 +150,11 @@ impl Plan {
         let listeners: BTreeSet<usize> =
             parents.iter().flat_map(|(_, found)| found).flatten().copied().collect();
         let (mut attached, mut refusals, mut added) = (BTreeSet::new(), BTreeMap::new(), 0);
+        let cost: usize = read.rules.iter().map(|rule| rule.cost()).sum();
         for at in listeners {
             let mut hosts = common_hosts(open[at].listener.hostname.as_deref(), &route.spec.hostnames);
             hosts.retain(|host| {
-                added += read.rules.len();
+                added += cost;
                 let taken = match added > limits::RULES_MAX {
                     true => Err(format!(
                         "the route's hosts and listeners expand to more than {} rules",

@@ -58,7 +58,7 @@ pub(super) fn resolve(sites: &mut [Site]) {
     let (mut taken, mut by_host) = (HashSet::new(), HashMap::<String, Vec<String>>::new());
     let mut rule_counts = HashMap::<String, usize>::new();
     for entry in sites.iter().flat_map(|site| &site.entries).filter(|entry| entry.alias.is_none()) {
-        *rule_counts.entry(entry.host.clone()).or_default() += 1;
+        *rule_counts.entry(entry.host.clone()).or_default() += entry.cost();
         // An ACME challenge path does not count as a rule of the alias. Otherwise the Ingress that
         // cert-manager adds for a challenge would disable the alias.
         if !entry.path.as_ref().is_some_and(|path| path.starts_with(ACME_CHALLENGES)) {

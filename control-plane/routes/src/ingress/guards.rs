@@ -66,7 +66,9 @@ fn basic(of: &mut Annotations<'_>, namespace: &str, lookup: Lookup<'_>) -> Optio
             return Err(format!("auth-secret: {secret:?} is not a valid Secret name"));
         }
         let source = Source::Secret((namespace.to_owned(), name.to_owned()));
-        let users = users(&material::read(lookup, &source)?.data, is_map == Some(true));
+        let (material, is_map) = (material::read(lookup, &source)?, is_map == Some(true));
+        let parse = || Arc::new(users(&material.data, is_map));
+        let users = Arc::clone(material.users[usize::from(is_map)].get_or_init(parse));
         if users.is_empty() {
             return Err(format!("{source} has no users"));
         }

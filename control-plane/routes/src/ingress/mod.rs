@@ -161,12 +161,14 @@ fn attach_canaries(sites: &mut [Site]) {
         }
     }
     for site in canaries {
-        let Some(canary) = site.settings.canary.clone() else { continue };
+        let Some(canary) = site.settings.canary.clone().map(Arc::new) else { continue };
         for entry in std::mem::take(&mut site.entries) {
             let main = rules.get_mut(&(site.owner.key.0.clone(), entry.host.clone(), entry.path.clone()));
             match main.filter(|main| main.rule.canary.is_none()).zip(entry.rule.backends.pick(0)) {
                 Some(_) if entry.rule.behavior.refusal.is_some() => {}
-                Some((main, target)) => main.rule.canary = Some(Arc::new((canary.clone(), target.clone()))),
+                Some((main, target)) => {
+                    main.rule.canary = Some(Arc::new((Arc::clone(&canary), target.clone())))
+                }
                 None => {
                     let place = format!("{}{}", entry.host, entry.path.unwrap_or_default());
                     let why = "no primary Ingress in the namespace has this rule, or it already has a canary";
@@ -200,6 +202,8 @@ fn certificates(sites: &[Site]) -> HashMap<String, Identity> {
 /// Adds an Ingress's rules to a port. Each host gets a separate listener.
 fn serve(site: &mut Site, number: u16, port: &mut Port, certificates: &HashMap<String, Identity>) {
     let passes_through = site.settings.passes_through;
+    // Annotations can make a behavior megabytes large, so rules that share one also share its modified copy.
+    let mut without_redirect = HashMap::new();
     for entry in site.entries.clone() {
         let host = entry.host.as_str();
         if belongs_to_gateway(port, host, &site.owner.key.0) {
@@ -227,8 +231,9 @@ fn serve(site: &mut Site, number: u16, port: &mut Port, certificates: &HashMap<S
         }
         let mut rule = entry.rule;
         if rule.behavior.redirects_to_tls && certificate.is_none() && !passes_through {
-            let behavior = Behavior { redirects_to_tls: false, ..Behavior::clone(&rule.behavior) };
-            rule = Rule { behavior: Arc::new(behavior), ..rule };
+            let copy = || Arc::new(Behavior { redirects_to_tls: false, ..Behavior::clone(&rule.behavior) });
+            let behavior = without_redirect.entry(Arc::as_ptr(&rule.behavior)).or_insert_with(copy);
+            rule = Rule { behavior: Arc::clone(behavior), ..rule };
         }
         host.clone_into(&mut listener.table.ingress_host);
         listener.table.add("", rule);

@@ -48,6 +48,13 @@ pub(super) struct Entry {
     pub alias: Option<Alias>,
 }
 
+impl Entry {
+    /// How much a copy of this entry counts toward [`limits::RULES_MAX`].
+    pub fn cost(&self) -> usize {
+        1 + self.path.as_ref().map_or(0, String::len) / limits::RULE_TEXT_BYTES
+    }
+}
+
 impl Site {
     pub fn read(
         ingress: &Arc<Ingress>,
@@ -96,6 +103,7 @@ impl Site {
         budget: &mut Budget<'_>,
     ) {
         let behavior = Arc::new(self.settings.behavior.clone());
+        let challenges = for_challenges(&behavior);
         let default = spec.default_backend.as_ref().map(|backend| {
             let shares = Shares::one(self.target(backend, backends));
             Rule::new(&self.owner, Path::prefix("/"), shares, &behavior)
@@ -108,7 +116,7 @@ impl Site {
                 let shares = Shares::one(self.target(&path.backend, backends));
                 let rule = match read_path(path, text, self.settings.is_pattern, budget) {
                     Ok(_) if text.starts_with(ACME_CHALLENGES) => {
-                        Rule::new(&self.owner, challenge_path(path, text), shares, &for_challenges(&behavior))
+                        Rule::new(&self.owner, challenge_path(path, text), shares, &challenges)
                     }
                     Ok(path) => Rule::new(&self.owner, path, shares, &behavior),
                     Err(why) => {
@@ -158,10 +166,12 @@ impl Site {
         let for_all: Vec<Entry> =
             self.entries.iter().filter(|entry| entry.host.is_empty()).cloned().collect();
         let mut served: BTreeSet<String> = self.entries.iter().map(|entry| entry.host.clone()).collect();
+        let host_cost: usize = for_all.iter().map(Entry::cost).sum();
+        let mut cost = self.entries.len();
         for (number, tls) in spec.tls.iter().flatten().enumerate() {
             let mut hosts: Vec<String> =
                 tls.hosts.iter().flatten().map(|host| host.to_ascii_lowercase()).collect();
-            let rules = self.entries.len() + hosts.len() * for_all.len();
+            let rules = cost + hosts.len() * host_cost;
             if number == limits::CERTIFICATES_MAX || rules.max(self.certificates.len()) > limits::RULES_MAX {
                 return self.fault(
                     NOT_SERVED,
@@ -171,6 +181,7 @@ impl Site {
             // A host listed only in `spec.tls` is served by the hostless rules.
             for host in &hosts {
                 if !for_all.is_empty() && served.insert(host.clone()) {
+                    cost += host_cost;
                     self.entries
                         .extend(for_all.iter().map(|entry| Entry { host: host.clone(), ..entry.clone() }));
                 }

@@ -8,7 +8,8 @@ use super::*;
 use crate::{
     behavior::{Redirect, RedirectTarget},
     fixtures::{get, headers, lookup, object, outcome, read, rule, with_backends},
-    gateway,
+    gateway, limits,
+    material::Source,
 };
 
 fn backend(service: &str, port: Value) -> Value {
@@ -112,7 +113,7 @@ fn annotations_are_applied_or_reported() {
     assert_eq!(of.access.allowed, ["10.0.0.0/8", "192.0.2.1/32"].map(|range| range.parse().unwrap()));
     assert_eq!(of.access.limits.rates[1].map(|rate| (rate.interval.as_secs(), rate.burst)), Some((2, 150)));
     assert!(!of.cors.as_ref().unwrap().allows_credentials, "not to every site on the internet");
-    assert_eq!(of.access.basic.as_ref().unwrap().users, [("ann".into(), "hash".into())].into());
+    assert_eq!(*of.access.basic.as_ref().unwrap().users, [("ann".into(), "hash".into())].into());
     let server = of.access.external.as_ref().unwrap();
     assert_eq!(server.service.as_ref().unwrap().backend.pods, ["10.0.0.3:81".parse().unwrap()]);
     assert_eq!((server.path.as_str(), reasons(&plan)), ("/check?from=$host", vec![IGNORED; 3]));
@@ -348,5 +349,57 @@ fn a_trusted_namespace_may_add_paths_to_any_host() {
         let access = HostAccess::new(&plan.claims);
         assert_eq!([is_reported, access.refuses_all(&sites[1])], [backend == "a"; 2]);
         assert!(!access.refuses_all(&sites[0]));
+    }
+}
+
+/// An Ingress with several paths on one host, and without a certificate.
+fn with_paths(key: &str, host: &str, paths: &[&str], annotations: &[(&str, &str)]) -> Ingress {
+    let path =
+        |path| json!({"path": path, "pathType": "Prefix", "backend": backend("a", json!({"number": 80}))});
+    let rules = json!([{"host": host, "http": {"paths": paths.iter().map(path).collect::<Vec<_>>()}}]);
+    let spec = read(json!({"ingressClassName": "kontiki", "rules": rules}));
+    Ingress { spec: Arc::into_inner(spec), ..Arc::unwrap_or_clone(site(key, "/", "a", annotations)) }
+}
+
+#[test]
+fn annotations_are_not_copied_for_each_path() {
+    for paths in [["/a", "/b"], ["/.well-known/acme-challenge/a", "/.well-known/acme-challenge/b"]] {
+        let canary = with_paths("canary", "a.io", &paths, &[("canary", "true")]);
+        let plan = plan(&[with_paths("main", "a.io", &paths, &[]).into(), canary.into()]);
+        let [a, b] = paths.map(|path| rule(&plan, 80, &format!("a.io{path}")).unwrap());
+        assert!(Arc::ptr_eq(&a.behavior, &b.behavior));
+        assert!(Arc::ptr_eq(&a.canary.as_ref().unwrap().0, &b.canary.as_ref().unwrap().0));
+    }
+}
+
+#[test]
+fn passwords_are_not_copied_for_each_ingress() {
+    let secret = lookup(&Source::Secret(("ns".into(), "users".into())));
+    let [first, second, map] = ["auth-file", "auth-file", "auth-map"].map(|kind| {
+        let annotations = [("auth-type", "basic"), ("auth-secret", "users"), ("auth-secret-type", kind)];
+        let ingress = site("site", "a.io/", "a", &annotations);
+        let site =
+            with_backends(|all| Site::read(&ingress, all, &|_| secret.clone(), &mut Default::default()));
+        site.settings.behavior.access.basic.unwrap()
+    });
+    assert!(Arc::ptr_eq(&first.users, &second.users));
+    assert_ne!(first.users, map.users);
+}
+
+#[test]
+fn a_huge_path_is_not_copied_to_many_hosts() {
+    let hosts: Vec<_> = (0..limits::ALIASES_MAX).map(|number| format!("h{number}.io")).collect();
+    let huge = limits::RULES_MAX * limits::RULE_TEXT_BYTES / hosts.len();
+    for (length, is_served) in [(1000, true), (huge, false)] {
+        let path = format!("/{}", "a".repeat(length));
+        let aliased = with_paths("site", "a.io", &[&path], &[("server-alias", &hosts.join(","))]);
+        let mut hostless = with_paths("site", "", &[&path], &[]);
+        let tls = hosts.iter().map(|host| Arc::into_inner(read(json!({"hosts": [host]}))));
+        hostless.spec.as_mut().unwrap().tls = tls.collect();
+        for ingress in [aliased, hostless] {
+            let plan = plan(&[ingress.into()]);
+            assert_eq!(plan.ports[&80].listeners.get(hosts.last().unwrap()).is_some(), is_served);
+            assert_eq!(plan.faults.is_empty(), is_served);
+        }
     }
 }

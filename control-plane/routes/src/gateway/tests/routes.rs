@@ -229,3 +229,16 @@ fn connections_go_to_the_oldest_route_of_their_name() {
         assert_eq!(statuses.of_route(name), [expect], "{name}");
     }
 }
+
+#[test]
+fn huge_matches_are_not_copied_to_many_hosts() {
+    let listeners: Vec<_> = (80..96).map(|port| listener(&format!("l{port}"), "HTTP", port, "")).collect();
+    let hosts: Vec<_> = (0..16).map(|number| format!("h{number}.io")).collect();
+    for (length, status) in [(100, ""), (4096, "PartiallyInvalid:HostnameConflict")] {
+        let matches = vec![json!({"headers": [{"name": "a", "value": "a".repeat(length)}]}); 16];
+        let spec = with(route("", "a"), json!({"hostnames": hosts, "rules": [{"matches": matches}]}));
+        let mut objects = objects(json!({"listeners": listeners}));
+        objects.http_routes.push(object("route", spec));
+        assert_eq!(plan(&objects).1.of_route("route"), [status]);
+    }
+}
