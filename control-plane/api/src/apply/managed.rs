@@ -68,6 +68,10 @@ impl Entry {
 /// Maximum number of `Update` entries. As upstream, the oldest entries are merged beyond this limit.
 const UPDATE_MANAGERS_MAX: usize = 10;
 
+/// Maximum number of changed top-level fields that are searched for in the text of an entry. Beyond this,
+/// parsing the entry is cheaper. A custom resource can have any number of them.
+const SEARCHED_FIELDS_MAX: usize = 32;
+
 /// The field managers of one object.
 #[derive(Clone, Debug, Default)]
 pub struct Managers {
@@ -150,6 +154,7 @@ impl Managers {
                 time: raw.time,
             };
             if may_fold
+                || changed.len() > SEARCHED_FIELDS_MAX
                 || fields == "{}"
                 || entry.is(manager, Operation::Update)
                 || changed.iter().any(|key| fields.contains(key.as_str()))

@@ -244,28 +244,33 @@ fn is_reset(entries: &[Value]) -> bool {
     }
 }
 
+/// Size at which the list of conflicts ends. Each conflict repeats its manager and all keys above its field,
+/// so the full list can be thousands of times larger than the object.
+const CONFLICT_BYTES_MAX: usize = 1024 * 1024;
+
 fn conflict(conflicts: &[(String, Set)]) -> Status {
-    let mut causes = Vec::new();
+    let (mut causes, mut rendered) = (Vec::new(), Vec::new());
+    let (mut count, mut bytes) = (0_usize, 0);
     for (manager, fields) in conflicts {
-        for path in fields.paths() {
-            causes.push(Cause {
-                kind: CauseType::FieldManagerConflict,
-                message: format!("conflict with {manager}"),
-                field: path,
-            });
-        }
-    }
-    let rendered: Vec<String> = conflicts
-        .iter()
-        .map(|(manager, fields)| {
-            let paths = fields.paths();
-            match paths.as_slice() {
-                [one] => format!("conflict with {manager}: {one}"),
-                many => format!("conflicts with {manager}:\n- {}", many.join("\n- ")),
+        let mut paths: Vec<String> = Vec::new();
+        fields.visit_paths(&mut String::new(), &mut |path: &str| {
+            count += 1;
+            if bytes < CONFLICT_BYTES_MAX {
+                bytes += manager.len() + path.len();
+                paths.push(path.to_owned());
             }
-        })
-        .collect();
-    let count = causes.len();
+        });
+        match paths.as_slice() {
+            [] => {}
+            [one] => rendered.push(format!("conflict with {manager}: {one}")),
+            many => rendered.push(format!("conflicts with {manager}:\n- {}", many.join("\n- "))),
+        }
+        causes.extend(paths.into_iter().map(|field| Cause {
+            kind: CauseType::FieldManagerConflict,
+            message: format!("conflict with {manager}"),
+            field,
+        }));
+    }
     let plural = if count == 1 { "conflict" } else { "conflicts" };
     let message = format!("Apply failed with {count} {plural}: {}", rendered.join("\n"));
     let mut status = Status::failure(Reason::Conflict, message);

@@ -166,19 +166,16 @@ impl Set {
         self.here = false;
     }
 
-    /// Returns all paths in human-readable form, such as `.spec.replicas`.
-    pub fn paths(&self) -> Vec<String> {
-        let mut paths = Vec::new();
-        self.collect("", &mut paths);
-        paths
-    }
-
-    fn collect(&self, prefix: &str, paths: &mut Vec<String>) {
+    /// Visits all paths in human-readable form, such as `.spec.replicas`, each appended to `prefix`.
+    pub(super) fn visit_paths(&self, prefix: &mut String, visit: &mut impl FnMut(&str)) {
         if self.here {
-            paths.push(prefix.to_owned());
+            visit(prefix);
         }
+        let length = prefix.len();
         for (element, set) in &self.below {
-            set.collect(&format!("{prefix}{}", element.describe()), paths);
+            prefix.push_str(&element.describe());
+            set.visit_paths(prefix, visit);
+            prefix.truncate(length);
         }
     }
 

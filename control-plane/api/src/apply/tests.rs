@@ -69,6 +69,34 @@ fn changing_a_field_of_another_manager_conflicts_unless_forced() {
 }
 
 #[test]
+fn conflicts_repeat_a_long_key_or_manager_only_up_to_a_limit() {
+    let long = "k".repeat(CONFLICT_BYTES_MAX / 4);
+    for (name, manager) in [(long.as_str(), "me"), ("c", long.as_str())] {
+        let with = |value: &str| {
+            let env: Vec<Value> = (0..50).map(|n| json!({"name": format!("v{n}"), "value": value})).collect();
+            config(json!({"template": {"spec": {"containers": [{"name": name, "env": env}]}}}))
+        };
+        let live = applied(None, with("a"), manager, false).unwrap();
+        let status = applied(Some(&live), with("b"), "you", false).unwrap_err();
+        assert!(status.message.starts_with("Apply failed with 50 conflicts"));
+        assert!(status.message.len() < 2 * CONFLICT_BYTES_MAX);
+        assert_eq!(status.details.unwrap().causes.len(), 4);
+    }
+}
+
+#[test]
+fn an_entry_is_parsed_instead_of_searched_for_many_fields() {
+    let (table, ty) = deployment();
+    let record = r#"[{"manager":"you","operation":"Update","fieldsV1":{"f:x":{}}}]"#;
+    for (count, is_parsed) in [(3, false), (100, true)] {
+        let new: Value = (0..count).map(|n| (format!("k{n}"), 1)).collect();
+        let difference = walk::compare(table, ty, &json!({}), &new);
+        let managers = Managers::from_text(record, &by("me"), &difference).unwrap();
+        assert_ne!(managers.union().is_empty(), is_parsed);
+    }
+}
+
+#[test]
 fn the_same_value_is_shared_without_conflict() {
     let live = applied(None, config(json!({"replicas": 3})), "me", false).unwrap();
     let both = applied(Some(&live), config(json!({"replicas": 3})), "you", false).unwrap();
