@@ -256,7 +256,7 @@ pub const REPEATED_NAME_BYTES_MAX: usize = 253;
 /// Maximum item counts by type and field. Upstream has no such limits. For these lists, the cost in the
 /// server, scheduler or node agent is the product of two list lengths. The limits are far above what real
 /// workloads use.
-pub const ITEMS_MAX: [(&str, &str, usize); 23] = [
+pub const ITEMS_MAX: [(&str, &str, usize); 28] = [
     ("ObjectMeta", "finalizers", 2_000),
     ("ObjectMeta", "labels", 5_000),
     ("ObjectMeta", "managedFields", 1_000),
@@ -271,8 +271,10 @@ pub const ITEMS_MAX: [(&str, &str, usize); 23] = [
     ("PodSpec", "tolerations", 1_000),
     ("PodSpec", "topologySpreadConstraints", 100),
     ("PodSpec", "volumes", 2_000),
+    ("PodDNSConfig", "options", 100),
     ("Container", "volumeMounts", 2_000),
     ("EphemeralContainer", "volumeMounts", 2_000),
+    ("ResourceRequirements", "claims", 500),
     ("ResourceRequirements", "limits", 100),
     ("ResourceRequirements", "requests", 100),
     ("CustomResourceDefinitionSpec", "versions", 100),
@@ -280,6 +282,9 @@ pub const ITEMS_MAX: [(&str, &str, usize); 23] = [
     ("ValidatingAdmissionPolicySpec", "variables", 500),
     ("StatefulSetSpec", "volumeClaimTemplates", 500),
     ("HorizontalPodAutoscalerSpec", "metrics", 100),
+    ("ServiceSpec", "ipFamilies", 100),
+    ("CertificateSigningRequestSpec", "usages", 100),
+    ("CertificateSigningRequestStatus", "conditions", 100),
 ];
 /// Maximum total items in all lists and maps nested under a field. Each item is evaluated against every
 /// candidate pod or node.

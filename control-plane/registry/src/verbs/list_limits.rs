@@ -125,6 +125,21 @@ mod tests {
     }
 
     #[test]
+    fn lists_whose_items_are_compared_in_pairs_are_limited() {
+        let many = vec![Value::Null; 501];
+        for (group, kind, object) in [
+            ("", "Pod", json!({"spec": {"containers": [{"resources": {"claims": many}}]}})),
+            ("", "Pod", json!({"spec": {"dnsConfig": {"options": many}}})),
+            ("", "Service", json!({"spec": {"ipFamilies": many}})),
+            ("certificates.k8s.io", "CertificateSigningRequest", json!({"spec": {"usages": many}})),
+            ("certificates.k8s.io", "CertificateSigningRequest", json!({"status": {"conditions": many}})),
+        ] {
+            let schema = Schema::builtin(&GroupVersionKind::new(group, "v1", kind)).unwrap();
+            check(&schema, None, &object).unwrap_err();
+        }
+    }
+
+    #[test]
     fn limits_apply_to_templates_and_exempt_stored_values() {
         let schema = Schema::builtin(&GroupVersionKind::new("apps", "v1", "Deployment")).unwrap();
         let with = |spec: Value| json!({"spec": {"template": {"spec": spec}}});

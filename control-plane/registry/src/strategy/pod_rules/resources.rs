@@ -149,7 +149,7 @@ fn named_claims(path: &str, resources: Option<&Value>, pod: &Pod<'_>, causes: &m
             causes.push(Cause::duplicate(path.as_str(), &key.into()));
         }
         if !pod.claims.contains(name) {
-            let known: Vec<&str> = pod.claims.iter().copied().collect();
+            let known = listed(&pod.claims);
             let all = if known.is_empty() {
                 " which is empty".to_owned()
             } else {
@@ -160,6 +160,20 @@ fn named_claims(path: &str, resources: Option<&Value>, pod: &Pod<'_>, causes: &m
             causes.push(cause);
         }
     }
+}
+
+/// Returns the first few names, for a message that is repeated for every bad reference.
+fn listed<'a>(names: &BTreeSet<&'a str>) -> Vec<&'a str> {
+    let (mut shown, mut bytes) = (Vec::new(), 0);
+    for name in names {
+        bytes += name.len();
+        if bytes > crate::limits::REPEATED_NAME_BYTES_MAX {
+            shown.push("...");
+            break;
+        }
+        shown.push(*name);
+    }
+    shown
 }
 
 /// Validates `spec.resourceClaims` and returns their names.

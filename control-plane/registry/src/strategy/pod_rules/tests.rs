@@ -81,6 +81,13 @@ fn pod_spec_errors_match_upstream() {
 }
 
 #[test]
+fn a_bad_claim_reference_does_not_repeat_long_names() {
+    let claims = ["a", "b", &"c".repeat(1000)].map(|name| json!({"name": name, "resourceClaimName": "c"}));
+    let found = faults(json!({"resourceClaims": claims}), json!({"resources": {"claims": [{"name": "x"}]}}));
+    assert!(found.iter().any(|fault| fault.ends_with("pod.spec.resourceClaims: a, b, ...")), "{found:?}");
+}
+
+#[test]
 fn container_errors_match_upstream() {
     let at = "spec.containers[0]";
     let cases = [
