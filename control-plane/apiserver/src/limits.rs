@@ -261,6 +261,13 @@ pub const WATCH_TIMEOUT_S: u64 = 1800;
 /// plus this number. The margin keeps pruning rare in small clusters.
 pub const NODE_GRAPH_SLACK_PODS: usize = 256;
 
+/// Maximum comparisons in the privilege escalation check of one role or binding. Checking 3,000 typical rules
+/// against as many takes less than half of this.
+pub const ESCALATION_STEPS_MAX: usize = 50_000_000;
+
+/// Number of compared bytes that count as one extra step toward [`ESCALATION_STEPS_MAX`].
+pub const ESCALATION_STEP_BYTES: usize = 64;
+
 /// Minimum interval between reauthorizations of an open watch after authorization changes.
 pub const WATCH_REVIEW_INTERVAL: Duration = Duration::from_secs(5);
 

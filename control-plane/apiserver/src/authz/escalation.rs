@@ -7,15 +7,17 @@
 //! verb on that role. The result of a patch is known only after merging, so the patch is dry-run at a fixed
 //! resource version, checked, and then applied at that same version.
 
+use std::collections::BTreeSet;
+
 use api::{Reason, Status, meta, objects::Target};
 use registry::{PatchBody, WriteOptions, Written};
 use serde_json::{Value, json};
 
 use super::{
     Authorizer,
-    rbac::{Role, RoleRef, Rule},
+    rbac::{Role, RoleRef, Rule, has},
 };
-use crate::{authn::Identity, authn::MASTERS, request::Attributes};
+use crate::{authn::Identity, authn::MASTERS, limits, request::Attributes};
 
 const GROUP: &str = "rbac.authorization.k8s.io";
 
@@ -128,12 +130,15 @@ impl<'a> Guard<'a> {
         }
         let role: Role = api::json::from_value(after.clone())
             .map_err(|e| Status::bad_request(format!("the role cannot be read: {e}")))?;
-        // Include the rules that the role would gain through aggregation.
-        let rules = self.authorizer.read(|policy| policy.rules_with(&role));
         let aggregates = after.get("aggregationRule").is_some_and(|a| !a.is_null());
-        if aggregates && !same("aggregationRule") && !self.holds("", &everything()) {
+        if aggregates
+            && !same("aggregationRule")
+            && self.missing("", &everything()).is_none_or(|rules| !rules.is_empty())
+        {
             return Err(self.refused(name, "must have cluster-admin privileges to use an aggregationRule"));
         }
+        // Include the rules that the role would gain through aggregation.
+        let rules = self.authorizer.read(|policy| policy.rules_with(&role));
         self.require_held(name, &rules)
     }
 
@@ -170,10 +175,9 @@ impl<'a> Guard<'a> {
     }
 
     fn require_held(&self, name: &str, rules: &[Rule]) -> Result<(), Status> {
-        let missing: Vec<&Rule> = rules
-            .iter()
-            .filter(|rule| !self.holds(&self.target.scope.namespace, std::slice::from_ref(rule)))
-            .collect();
+        let Some(missing) = self.missing(&self.target.scope.namespace, rules) else {
+            return Err(self.refused(name, "is attempting to grant too many RBAC permissions to check"));
+        };
         if missing.is_empty() {
             return Ok(());
         }
@@ -191,10 +195,16 @@ impl<'a> Guard<'a> {
         Status::forbidden(&self.target.scope.resource.group_resource(), name, &message)
     }
 
-    /// Whether the user's rules cover every permission in `wanted`.
-    fn holds(&self, namespace: &str, wanted: &[Rule]) -> bool {
+    /// Returns the rules in `wanted` that the user's rules do not cover, or `None` if that takes too long.
+    fn missing<'r>(&self, namespace: &str, wanted: &'r [Rule]) -> Option<Vec<&'r Rule>> {
         let owned = self.authorizer.read(|policy| policy.rules_for(&self.requester.caller, namespace));
-        wanted.iter().all(|rule| covers(&owned, rule))
+        let (mut missing, mut steps) = (Vec::new(), limits::ESCALATION_STEPS_MAX);
+        for rule in wanted {
+            if !covers(&owned, rule, &mut steps)? {
+                missing.push(rule);
+            }
+        }
+        Some(missing)
     }
 }
 
@@ -252,36 +262,53 @@ fn format_rule(rule: &Rule) -> String {
     format!("{{{}}}", parts.join(", "))
 }
 
-/// Whether the `owned` rules together allow everything that `wanted` allows.
-pub fn covers(owned: &[Rule], wanted: &Rule) -> bool {
-    let any = |list: &[String], item: &String| list.iter().any(|have| have == "*" || have == item);
-    let paths = wanted.non_resource_urls.iter().all(|url| {
-        wanted.verbs.iter().all(|verb| {
-            owned.iter().any(|own| {
-                any(&own.verbs, verb) && own.non_resource_urls.iter().any(|have| path_covers(have, url))
-            })
-        })
-    });
-    let names: Vec<Option<&String>> = match wanted.resource_names.as_slice() {
-        [] => vec![None],
-        some => some.iter().map(Some).collect(),
+/// One of the lists of a rule, and the test for whether an owned list covers a wanted item.
+type Dimension = (fn(&Rule) -> &[String], fn(&[String], &str) -> bool);
+
+const VERBS: Dimension = (|rule| &rule.verbs, has);
+const GROUPS: Dimension = (|rule| &rule.api_groups, has);
+const RESOURCES: Dimension = (|rule| &rule.resources, resource_covers);
+const NAMES: Dimension =
+    (|rule| &rule.resource_names, |have, name| have.is_empty() || have.iter().any(|have| have == name));
+const URLS: Dimension =
+    (|rule| &rule.non_resource_urls, |have, url| have.iter().any(|have| path_covers(have, url)));
+
+/// Whether the `owned` rules together allow everything that `wanted` allows, or `None` if `steps` run out.
+fn covers(owned: &[Rule], wanted: &Rule, steps: &mut usize) -> Option<bool> {
+    let dimensions: &[Dimension] = if wanted.resource_names.is_empty() {
+        &[GROUPS, RESOURCES, VERBS]
+    } else {
+        &[GROUPS, RESOURCES, VERBS, NAMES]
     };
-    let resources = wanted.api_groups.iter().all(|group| {
-        wanted.resources.iter().all(|resource| {
-            wanted.verbs.iter().all(|verb| {
-                names.iter().all(|name| {
-                    owned.iter().any(|own| {
-                        any(&own.verbs, verb)
-                            && any(&own.api_groups, group)
-                            && resource_covers(&own.resources, resource)
-                            && (own.resource_names.is_empty()
-                                || name.is_some_and(|n| own.resource_names.contains(n)))
-                    })
-                })
-            })
-        })
-    });
-    paths && resources
+    let paths = candidates(owned, wanted, &[URLS, VERBS], steps)?;
+    let resources = candidates(owned, wanted, dimensions, steps)?;
+    // A rule without names grants every name, so only another rule without names covers it.
+    let fits = |at: &usize| !wanted.resource_names.is_empty() || owned[*at].resource_names.is_empty();
+    Some(paths.iter().all(|set| !set.is_empty()) && resources.iter().all(|set| set.iter().any(fits)))
+}
+
+/// Returns the indexes of the owned rules that match each combination of wanted items. Combinations that match
+/// the same rules are merged after each dimension, because a rule of a few kilobytes has trillions of them.
+fn candidates(
+    owned: &[Rule],
+    wanted: &Rule,
+    dimensions: &[Dimension],
+    steps: &mut usize,
+) -> Option<BTreeSet<Vec<usize>>> {
+    let mut sets: BTreeSet<Vec<usize>> = BTreeSet::new();
+    if dimensions.iter().all(|(list, _)| !list(wanted).is_empty()) {
+        sets.insert((0..owned.len()).collect());
+    }
+    for (list, matches) in dimensions {
+        for set in std::mem::take(&mut sets) {
+            let comparisons: usize = set.iter().map(|at| 1 + list(&owned[*at]).len()).sum();
+            for item in list(wanted) {
+                *steps = steps.checked_sub(comparisons * (1 + item.len() / limits::ESCALATION_STEP_BYTES))?;
+                sets.insert(set.iter().copied().filter(|at| matches(list(&owned[*at]), item)).collect());
+            }
+        }
+    }
+    Some(sets)
 }
 
 fn path_covers(have: &str, wanted: &str) -> bool {
@@ -325,8 +352,20 @@ mod tests {
             (json!({"verbs": ["get"], "nonResourceURLs": ["*"]}), false),
         ];
         for (wanted, expect) in table {
-            assert_eq!(covers(&owned, &rule(wanted.clone())), expect, "{wanted}");
+            assert_eq!(covers(&owned, &rule(wanted.clone()), &mut 1000), Some(expect), "{wanted}");
         }
+    }
+
+    #[test]
+    fn the_cost_of_a_rule_is_the_sum_of_its_lists_and_is_limited() {
+        let many: Vec<String> = (0..1000).map(|n| n.to_string()).collect();
+        let wanted =
+            rule(json!({"verbs": many, "apiGroups": many, "resources": many, "resourceNames": many}));
+        let (mut owned, mut steps) = (everything(), 10_000);
+        assert_eq!(covers(&owned, &wanted, &mut steps), Some(true));
+        assert_eq!(covers(&owned, &wanted, &mut steps), None);
+        owned[0].resource_names = vec!["0".into(), "*".into()];
+        assert_eq!(covers(&owned, &wanted, &mut 10_000), Some(false));
     }
 
     #[test]

@@ -2,7 +2,7 @@
 //!
 //! Semantics are those of k8s.io/kubernetes plugin/pkg/auth/authorizer/rbac.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 
 use api::selector::LabelSelector;
 use registry::Caller;
@@ -67,7 +67,7 @@ impl Rule {
     }
 }
 
-fn has(list: &[String], wanted: &str) -> bool {
+pub(super) fn has(list: &[String], wanted: &str) -> bool {
     list.iter().any(|item| item == "*" || item == wanted)
 }
 
@@ -255,8 +255,12 @@ impl Policy {
     /// Returns the user's cluster-wide rules, plus those in `namespace` if it is not empty.
     pub fn rules_for(&self, requester: &Caller, namespace: &str) -> Vec<Rule> {
         let mut out = Vec::new();
+        // Many small bindings can reference one large role, so copy each role only once.
+        let mut seen = HashSet::new();
         for (binding, of) in self.bindings_of(requester, namespace) {
-            if let Some(role) = self.resolve(&binding.role_ref, of) {
+            if let Some(role) = self.resolve(&binding.role_ref, of)
+                && seen.insert((&role.metadata.namespace, &role.metadata.name))
+            {
                 out.extend(self.rules_of(role).cloned());
             }
         }
@@ -363,6 +367,22 @@ mod tests {
             name: name.into(),
             ..Attributes::default()
         }
+    }
+
+    #[test]
+    fn a_role_that_is_bound_repeatedly_is_copied_once() {
+        let mut policy = Policy::default();
+        for (kind, namespace) in [("Role", "n"), ("ClusterRole", "")] {
+            let role =
+                json!({"metadata": {"name": "r", "namespace": namespace}, "rules": [{"verbs": ["get"]}]});
+            policy.put_role(serde_json::from_value(role).unwrap());
+            for n in 0..3 {
+                let binding = json!({"metadata": {"name": format!("{kind}{n}"), "namespace": "n"},
+                    "roleRef": {"kind": kind, "name": "r"}, "subjects": [{"kind": "User", "name": "u"}]});
+                policy.put_binding(serde_json::from_value(binding).unwrap());
+            }
+        }
+        assert_eq!(policy.rules_for(&Caller { user: "u".into(), ..Caller::default() }, "n").len(), 2);
     }
 
     #[test]
