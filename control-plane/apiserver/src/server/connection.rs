@@ -185,9 +185,8 @@ pub async fn serve(
         // Box the future so that its memory is freed when it completes. Otherwise, a watch's task would
         // retain that memory for the lifetime of the watch.
         Box::pin(async move {
-            let response = chain.handle(&from, request).await;
-            let status = response.status();
-            drain.finish(status).await;
+            let mut response = chain.handle(&from, request).await;
+            drain.finish(&mut response).await;
             Ok::<_, Infallible>(response)
         })
     });

@@ -1,7 +1,8 @@
 //! Reads the rest of a rejected request's body before the response is sent.
 //!
 //! Dropping an unfinished HTTP/2 body resets its stream with `NO_ERROR`. RFC 9113, section 8.1 allows that,
-//! but curl 7.88 then reports a framing error instead of the response.
+//! but curl 7.88 then reports a framing error instead of the response. Dropping an unfinished HTTP/1 body
+//! closes the connection, which fails the client's next request unless the response announced it.
 
 use std::{
     pin::Pin,
@@ -10,7 +11,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use http::{Request, StatusCode, Version};
+use http::{HeaderValue, Request, Response, Version, header};
 use http_body::{Body as _, Frame, SizeHint};
 use http_body_util::BodyExt as _;
 use parking_lot::Mutex;
@@ -19,32 +20,46 @@ use tonic::body::Body;
 use crate::limits;
 
 /// Keeps a request body open after its handler has dropped it.
-pub(super) struct Drain(Option<Arc<Mutex<Body>>>);
+pub(super) struct Drain {
+    body: Option<Arc<Mutex<Body>>>,
+    is_http1: bool,
+    /// Whether reading the body would invite the client to send it, with `100 Continue`.
+    awaits_continue: bool,
+}
 
 impl Drain {
     pub(super) fn new(request: &mut Request<Body>) -> Self {
-        if request.version() != Version::HTTP_2 || request.body().is_end_stream() {
-            return Self(None);
-        }
-        let body = Arc::new(Mutex::new(std::mem::take(request.body_mut())));
-        *request.body_mut() = Body::new(SharedBody(Arc::clone(&body)));
-        Self(Some(body))
+        let body = (!request.body().is_end_stream()).then(|| {
+            let body = Arc::new(Mutex::new(std::mem::take(request.body_mut())));
+            *request.body_mut() = Body::new(SharedBody(Arc::clone(&body)));
+            body
+        });
+        let is_http1 = request.version() != Version::HTTP_2;
+        Self { body, is_http1, awaits_continue: is_http1 && request.headers().contains_key(header::EXPECT) }
     }
 
-    /// Discards the rest of the body if `status` is an error and the body has no other reader.
-    pub(super) async fn finish(self, status: StatusCode) {
-        let is_error = status.is_client_error() || status.is_server_error();
-        let Some(body) = self.0.filter(|_| is_error).and_then(Arc::into_inner) else { return };
-        _ = tokio::time::timeout(limits::BODY_DRAIN_TIMEOUT, discard(body.into_inner())).await;
+    /// Discards the rest of the body if the response is an error and the body has no other reader.
+    pub(super) async fn finish<B>(self, response: &mut Response<B>) {
+        let is_error = response.status().is_client_error() || response.status().is_server_error();
+        let Some(body) = self.body.filter(|_| is_error).and_then(Arc::into_inner) else { return };
+        let discarding = tokio::time::timeout(limits::BODY_DRAIN_TIMEOUT, discard(body.into_inner()));
+        let has_ended = !self.awaits_continue && discarding.await == Ok(true);
+        if self.is_http1 && !has_ended {
+            response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
+        }
     }
 }
 
-async fn discard(mut body: Body) {
+/// Returns whether the body has ended.
+async fn discard(mut body: Body) -> bool {
     let mut bytes = 0;
     while bytes <= limits::BODY_BYTES_MAX && !body.is_end_stream() {
-        let Some(Ok(frame)) = body.frame().await else { return };
-        bytes += frame.data_ref().map_or(0, Bytes::len);
+        match body.frame().await {
+            Some(Ok(frame)) => bytes += frame.data_ref().map_or(0, Bytes::len),
+            end => return end.is_none(),
+        }
     }
+    body.is_end_stream()
 }
 
 struct SharedBody(Arc<Mutex<Body>>);
@@ -74,6 +89,7 @@ mod tests {
     use std::sync::atomic::{AtomicUsize, Ordering};
 
     use futures::{StreamExt as _, stream};
+    use http::StatusCode;
     use http_body_util::StreamBody;
 
     use super::*;
@@ -94,8 +110,23 @@ mod tests {
             *request.version_mut() = Version::HTTP_2;
             let drain = Drain::new(&mut request);
             drop(request);
-            drain.finish(status).await;
+            drain.finish(&mut Response::builder().status(status).body(()).unwrap()).await;
             assert_eq!(read.load(Ordering::Relaxed), expected, "{status}, {sent} frames");
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn an_http1_connection_is_either_drained_or_announced_as_closing() {
+        for (ends, name, closes) in
+            [(true, header::ACCEPT, false), (false, header::ACCEPT, true), (true, header::EXPECT, true)]
+        {
+            let frame = Ok::<_, std::io::Error>(Frame::data(Bytes::from_static(b"{}")));
+            let frames = stream::iter([frame]).chain(stream::pending().take(usize::from(!ends)));
+            let body = Body::new(StreamBody::new(frames));
+            let drain = Drain::new(&mut Request::builder().header(&name, "100-continue").body(body).unwrap());
+            let mut response = Response::builder().status(StatusCode::NOT_FOUND).body(()).unwrap();
+            drain.finish(&mut response).await;
+            assert_eq!(response.headers().contains_key(header::CONNECTION), closes, "{ends}, {name}");
         }
     }
 }
