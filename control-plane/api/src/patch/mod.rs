@@ -5,6 +5,7 @@
 
 use serde_json::Value;
 
+use crate::schema::{DOCUMENT_OBJECTS_MAX, count_objects};
 use crate::status::{Reason, Status};
 
 pub mod strategic;
@@ -27,7 +28,16 @@ pub fn json(object: &Value, patch: &Value) -> Result<Value, Status> {
     copies_are_bounded(object, &operations)?;
     nesting_is_bounded(&operations)?;
     let mut result = object.clone();
+    let mut copied = 0;
     for (index, operation) in operations.0.into_iter().enumerate() {
+        // The limit on bytes is not enough: a small object takes a hundred times its JSON size in memory.
+        if let json_patch::PatchOperation::Copy(copy) = &operation {
+            copied += result.pointer(copy.from.as_str()).map_or(0, count_objects);
+            if copied > DOCUMENT_OBJECTS_MAX {
+                let message = format!("the patch copies more than {DOCUMENT_OBJECTS_MAX} objects");
+                return Err(Status::failure(Reason::RequestEntityTooLarge, message));
+            }
+        }
         apply_one(&mut result, operation).map_err(|mut why| {
             why.operation = index;
             Status::failure(
@@ -187,5 +197,14 @@ mod tests {
         let patched = merge(&json!({"a": {"b": 1, "c": [1]}}), &json!({"a": {"b": null, "c": [2]}})).unwrap();
         assert_eq!(patched, json!({"a": {"c": [2]}}));
         assert!(merge(&json!({}), &json!([])).is_err());
+    }
+
+    #[test]
+    fn copied_objects_are_limited() {
+        let object = json!({"a": vec![json!({"": 0}); DOCUMENT_OBJECTS_MAX / 100]});
+        let doublings =
+            |count| Value::Array(vec![json!({"op": "copy", "from": "/a", "path": "/a/-"}); count]);
+        json(&object, &doublings(6)).unwrap();
+        assert_eq!(json(&object, &doublings(7)).err().map(|status| status.code), Some(413));
     }
 }

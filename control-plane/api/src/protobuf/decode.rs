@@ -89,11 +89,16 @@ impl Decoder<'_> {
         self.depth -= 1;
         // Count every non-empty message toward the limit on decoded objects. Its map may be empty after zero
         // values are removed, but it still occupies memory.
-        self.objects += usize::from(!message.is_empty());
+        self.count(usize::from(!message.is_empty()))?;
+        Ok(map)
+    }
+
+    fn count(&mut self, objects: usize) -> Result<(), DecodeError> {
+        self.objects += objects;
         if self.objects > DOCUMENT_OBJECTS_MAX {
             return Err(DecodeError::TooManyObjects);
         }
-        Ok(map)
+        Ok(())
     }
 
     /// Decodes one level of struct embedding. Embedded messages are flattened into `map`.
@@ -218,7 +223,9 @@ impl Decoder<'_> {
         }
         match read_first_bytes(message)? {
             Some(raw) if !raw.is_empty() => {
-                Ok(Some(crate::schema::parse_json(raw).map_err(|_not_json| Malformed)?.value))
+                let value = crate::schema::parse_json(raw).map_err(|_not_json| Malformed)?.value;
+                self.count(crate::schema::count_objects(&value))?;
+                Ok(Some(value))
             }
             _ => Ok(None),
         }

@@ -202,3 +202,11 @@ fn events_are_framed_with_their_length() {
     assert_eq!(length, frame.len() - 4);
     assert_eq!(frame[4..], *b"\x0a\x05ADDED\x12\x06\x0a\x04k8s\0");
 }
+
+#[test]
+fn raw_json_fields_share_the_object_limit() {
+    let pod = gvk("v1", "Pod");
+    let entry = json!({"fieldsV1": {"a": vec![json!({"": 0}); crate::schema::DOCUMENT_OBJECTS_MAX / 2]}});
+    let body = encode(&pod, &json!({"metadata": {"managedFields": [entry, entry]}}));
+    assert_eq!(decode(Table::builtin(), &pod, &body).err(), Some(DecodeError::TooManyObjects));
+}

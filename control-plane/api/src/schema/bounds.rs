@@ -25,6 +25,17 @@ pub(super) fn check(object: &Value, is_custom: bool) -> Result<(), String> {
     Ok(())
 }
 
+/// Counts the non-empty objects in `value`, as the parser does for its limit.
+pub(crate) fn count_objects(value: &Value) -> usize {
+    match value {
+        Value::Array(items) => items.iter().map(count_objects).sum(),
+        Value::Object(fields) => {
+            usize::from(!fields.is_empty()) + fields.values().map(count_objects).sum::<usize>()
+        }
+        Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => 0,
+    }
+}
+
 fn count_items(value: &Value, depth_left: usize) -> Result<usize, String> {
     let inner = |value: &Value| match depth_left.checked_sub(1) {
         Some(depth_left) => count_items(value, depth_left),

@@ -25,6 +25,7 @@ mod table;
 mod union;
 mod values;
 
+pub(crate) use bounds::count_objects;
 pub(crate) use check::is_omitted;
 pub use check::{
     TypeError, Unknown, cannot_be_handled, check, check_applied, check_custom_bounds, strict_error,
