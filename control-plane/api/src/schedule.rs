@@ -173,6 +173,10 @@ impl Fields {
 
     /// The first matching minute at or after `at`.
     fn first_from(&self, mut at: DateTime, year_max: i16) -> Option<DateTime> {
+        // The field `,` is valid but matches nothing. Avoid visiting every minute or hour to find that out.
+        if self.minutes == 0 || self.hours == 0 {
+            return None;
+        }
         let has = |set: u64, value: i8| set & 1 << value != 0;
         while at.year() <= year_max {
             at = if !has(self.months, at.month()) {
@@ -351,6 +355,13 @@ mod tests {
         ];
         for (text, expect) in cases {
             assert_eq!(Schedule::parse(text).unwrap_err().0, expect, "{text}");
+        }
+    }
+
+    #[test]
+    fn an_empty_field_is_not_searched() {
+        for text in [", * * * *", "* , * * *"] {
+            assert_eq!(Fields::parse(text).unwrap().first_from(DateTime::MIN, i16::MAX), None);
         }
     }
 }

@@ -46,6 +46,8 @@ impl Walk {
         if old == new || BOOKKEEPING.contains(&path) || (path == "status" && !self.view.with_status) {
             return;
         }
+        // Every child copies the path. Keep just enough for `cut` to see that it is too long.
+        let path = &path[..path.ceil_char_boundary(limits::VALUE_BYTES_MAX + 1)];
         match (old, new) {
             (Some(Value::Object(old)), Some(Value::Object(new))) => {
                 for key in old.keys().chain(new.keys()).collect::<BTreeSet<_>>() {
@@ -194,5 +196,15 @@ mod tests {
         assert_eq!(lines(text("a"), text("b"), View::default()), [r#"t "…a" "…b""#]);
         let long = lines(json!({}), json!({"t": "€".repeat(9000)}), View::default());
         assert!(long[0].len() < limits::VALUE_BYTES_MAX + 20 && long[0].ends_with("…\""));
+    }
+
+    #[test]
+    fn a_long_path_is_not_copied_for_each_child() {
+        let name = "€".repeat(10_000_000);
+        let mut item: Value = (0..100_000).map(|number| (format!("k{number}"), number)).collect();
+        item["name"] = json!(name);
+        let found = compare(&json!([{"name": name}]), &Value::Array(vec![item]), View::default());
+        assert_eq!(found.changes.len() + found.omitted, 100_000);
+        assert_eq!(found.changes[0].path, cut(&format!("[{name}]")));
     }
 }

@@ -118,6 +118,15 @@ impl Set {
     /// Removes every path in `other`.
     pub fn subtract(&mut self, other: &Self) {
         self.here &= !other.here;
+        // Iterate over the smaller side, because one large set may be subtracted from many small ones.
+        if self.below.len() < other.below.len() {
+            self.below.retain(|element, set| {
+                let Some(there) = other.below.get(element) else { return true };
+                set.subtract(there);
+                !set.is_empty()
+            });
+            return;
+        }
         for (element, there) in &other.below {
             let Some(set) = self.below.get_mut(element) else { continue };
             set.subtract(there);

@@ -315,3 +315,16 @@ fn unparsed_entries_are_kept_taken_over_and_folded_like_parsed_ones() {
     };
     assert_same_records("Pod", (0..14).chain([2, 0, 1]).map(write));
 }
+
+#[test]
+fn subtracting_a_large_set_from_many_small_ones_is_not_quadratic() {
+    use super::set::{Element, Set};
+    let of = |range: std::ops::Range<usize>| Set {
+        here: false,
+        below: range.map(|at| (Element::Index(at), Set::leaf())).collect(),
+    };
+    let large = of(1..200_000);
+    for _ in 0..50_000 {
+        assert_eq!(of(0..2).minus(&large), of(0..1));
+    }
+}

@@ -1,6 +1,8 @@
 //! Converts CRD schemas from OpenAPI 3.0 to 2.0. Clients validate against the result, so it may be more
 //! permissive than the original but never stricter.
 
+use std::collections::BTreeSet;
+
 use serde_json::{Map, Value};
 
 /// Composition keywords that are dropped for OpenAPI 2.0.
@@ -39,14 +41,14 @@ fn forget_nullable(schema: &mut Map<String, Value>) {
     let may_be_null = |schema: &Value| schema.get("nullable") == Some(&Value::Bool(true));
     let any_value = schema.get("additionalProperties").is_some_and(may_be_null);
     let properties = schema.get("properties").and_then(Value::as_object);
-    let nullable: Vec<String> = properties
+    let nullable: BTreeSet<String> = properties
         .into_iter()
         .flatten()
         .filter(|(_, property)| may_be_null(property))
         .map(|(name, _)| name.clone())
         .collect();
     let Some(Value::Array(required)) = schema.get_mut("required") else { return };
-    required.retain(|name| !any_value && !nullable.iter().any(|nullable| name == nullable));
+    required.retain(|name| !any_value && !name.as_str().is_some_and(|name| nullable.contains(name)));
     if required.is_empty() {
         schema.remove("required");
     }
@@ -93,5 +95,16 @@ mod tests {
             json!({"type": "object", "properties": {"spec": open}}),
             json!({"type": "object", "properties": {"spec": {"x-kubernetes-preserve-unknown-fields": true}}}),
         );
+    }
+
+    #[test]
+    fn many_nullable_fields_are_not_compared_in_pairs() {
+        let properties: Value = (0..50_000).map(|at| (at.to_string(), json!({"nullable": true}))).collect();
+        let mut required = vec!["other"; 200_000];
+        required.push("7");
+        let mut schema =
+            Map::from_iter([("properties".into(), properties), ("required".into(), required.into())]);
+        forget_nullable(&mut schema);
+        assert_eq!(schema["required"].as_array().map(Vec::len), Some(200_000));
     }
 }
