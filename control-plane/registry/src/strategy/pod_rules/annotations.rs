@@ -191,4 +191,12 @@ mod tests {
         assert_eq!(containers[0]["securityContext"]["appArmorProfile"]["localhostProfile"], "a");
         assert_eq!(containers[1], json!({"name": "c"}));
     }
+
+    #[test]
+    fn the_causes_of_the_tolerations_annotation_are_bounded() {
+        let list = json!(vec![json!({}); 3 * api::schema::CAUSES_MAX]).to_string();
+        let mut causes = Vec::new();
+        validate("", &json!({"metadata": {"annotations": {TOLERATIONS: list}}}), &mut causes);
+        assert_eq!(causes.len(), api::schema::CAUSES_MAX);
+    }
 }

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use api::{pointer::Pointer as _, status::Cause};
+use api::{pointer::Pointer as _, schema::CAUSES_MAX, status::Cause};
 use serde_json::Value;
 
 use super::rules::{self, items, one_of, text};
@@ -203,6 +203,10 @@ pub(super) fn spread(path: &str, spec: &Value, causes: &mut Vec<Cause>) {
 /// Validates a list of tolerations.
 pub(in crate::strategy) fn tolerations(path: &str, list: Option<&Value>, causes: &mut Vec<Cause>) {
     for (at, toleration) in items(list).enumerate() {
+        // No list limit applies to the legacy annotation.
+        if causes.len() >= CAUSES_MAX {
+            return;
+        }
         let of = |field: &str| subpath!(path, "[{at}].{field}");
         let part = |field: &str| text(toleration, &format!("/{field}"));
         let (key, operator, value, effect) = (part("key"), part("operator"), part("value"), part("effect"));
