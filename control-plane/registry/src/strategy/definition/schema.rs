@@ -3,7 +3,7 @@
 
 use api::{
     GroupVersionKind,
-    schema::{Table, check, is_known_format},
+    schema::{CAUSES_MAX, Table, check, is_known_format, reported_key},
     status::Cause,
 };
 use expressions::rules::Rules;
@@ -64,7 +64,7 @@ pub(super) fn validate(path: &str, schema: &Value, has_status: bool, causes: &mu
     }
     let before = causes.len();
     node(path, schema, Level::Root, true, causes);
-    if causes.len() > before {
+    if causes.len() > before || before >= CAUSES_MAX {
         return;
     }
     // Report compilation errors only if no more specific error was found.
@@ -85,7 +85,15 @@ fn entries(schema: &Value) -> impl Iterator<Item = (&String, &Value)> {
     schema.as_object().into_iter().flat_map(Map::iter)
 }
 
+/// Shortens the name, because every cause below a property repeats its path.
+fn property_path(parent: &str, name: &str) -> String {
+    format!("{parent}.properties[{}]", reported_key(name))
+}
+
 fn node(path: &str, schema: &Value, level: Level, may_default: bool, causes: &mut Vec<Cause>) {
+    if causes.len() >= CAUSES_MAX {
+        return;
+    }
     let flag = |key: &str| schema[key] == true;
     let at = |key: &str| format!("{path}.{key}");
     for key in UNSUPPORTED.iter().filter(|key| !schema[**key].is_null()) {
@@ -114,7 +122,7 @@ fn node(path: &str, schema: &Value, level: Level, may_default: bool, causes: &mu
     }
     let has_metadata = level == Level::Root || flag("x-kubernetes-embedded-resource");
     for (name, property) in entries(properties) {
-        let at = format!("{path}.properties[{name}]");
+        let at = property_path(path, name);
         let is_meta = has_metadata && matches!(name.as_str(), "apiVersion" | "kind" | "metadata");
         if is_meta {
             metadata(&at, name, property, level, causes);
@@ -259,6 +267,9 @@ fn map_keys(path: &str, schema: &Value, keys: &[&str], causes: &mut Vec<Cause>) 
         return;
     }
     for (index, key) in keys.iter().enumerate() {
+        if causes.len() >= CAUSES_MAX {
+            return;
+        }
         let bad_value = &schema["x-kubernetes-list-map-keys"];
         let Some(property) = of["properties"].get(key) else {
             causes.push(Cause::invalid(
@@ -271,7 +282,7 @@ fn map_keys(path: &str, schema: &Value, keys: &[&str], causes: &mut Vec<Cause>) 
         if keys[..index].contains(key) {
             causes.push(Cause::invalid(at.clone(), bad_value, "must not contain duplicate entries"));
         }
-        let field = |what: &str| format!("{path}.items.properties[{key}].{what}");
+        let field = |what: &str| format!("{path}.items.properties[{}].{what}", reported_key(key));
         if matches!(text(property, "/type"), "array" | "object") {
             let why = "must be a scalar type if parent array's x-kubernetes-list-type is map";
             causes.push(Cause::invalid(field("type"), &property["type"], why));
@@ -349,6 +360,9 @@ fn nested(path: &str, declared: &str, schema: &Value, outside: &Value, causes: &
         "x-kubernetes-embedded-resource",
         "x-kubernetes-int-or-string",
     ];
+    if causes.len() >= CAUSES_MAX {
+        return;
+    }
     let words = [(&EMPTY, "empty"), (&UNDEFINED, "undefined"), (&FALSE, "false")];
     for (keys, word) in words {
         for key in keys.iter().filter(|key| !matches!(schema[**key], Value::Null | Value::Bool(false))) {
@@ -362,7 +376,10 @@ fn nested(path: &str, declared: &str, schema: &Value, outside: &Value, causes: &
     }
     let missing = |at: String, from: String| Cause::required(at, &format!("because it is defined in {from}"));
     for (name, property) in entries(&schema["properties"]) {
-        let (here, there) = (format!("{path}.properties[{name}]"), format!("{declared}.properties[{name}]"));
+        if causes.len() >= CAUSES_MAX {
+            return;
+        }
+        let (here, there) = (property_path(path, name), property_path(declared, name));
         if name == "metadata" {
             causes.push(Cause::forbidden(here.clone(), "must not be specified in a nested context"));
         }
@@ -415,6 +432,9 @@ fn has_unknown_fields(schema: &Value, value: &Value) -> bool {
 
 /// Validates a default value against its schema.
 fn defaults(path: &str, schema: &Value, default: &Value, causes: &mut Vec<Cause>) {
+    if causes.len() >= CAUSES_MAX {
+        return;
+    }
     let has_fields = default.is_array() || default.as_object().is_some_and(|fields| !fields.is_empty());
     // Skip the unknown field check for defaults under `metadata`, whose fields a CRD schema does not have to
     // declare.
@@ -448,6 +468,27 @@ pub(super) fn unknown_formats(schema: &Value, found: &mut Vec<String>) {
     for key in ["items", "additionalProperties"] {
         if schema[key].is_object() {
             unknown_formats(&schema[key], found);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn causes_are_bounded_in_number_and_size() {
+        let many: Value = (0..2 * CAUSES_MAX).map(|at| (at.to_string(), json!({}))).collect();
+        for property in [
+            json!({"type": "object", "properties": many}),
+            json!({"type": "object", "not": {"properties": many}}),
+            json!({"type": "object", "allOf": vec![json!({"type": "object"}); 2 * CAUSES_MAX]}),
+        ] {
+            let schema = json!({"type": "object", "properties": {"k".repeat(5_000): property}});
+            let mut causes = Vec::new();
+            validate("schema", &schema, false, &mut causes);
+            assert_eq!(causes.len(), CAUSES_MAX);
+            assert!(causes.iter().all(|cause| cause.field.len() + cause.message.len() < 2_000));
         }
     }
 }
