@@ -256,7 +256,7 @@ pub const REPEATED_NAME_BYTES_MAX: usize = 253;
 /// Maximum item counts by type and field. Upstream has no such limits. For these lists, the cost in the
 /// server, scheduler or node agent is the product of two list lengths. The limits are far above what real
 /// workloads use.
-pub const ITEMS_MAX: [(&str, &str, usize); 28] = [
+pub const ITEMS_MAX: [(&str, &str, usize); 34] = [
     ("ObjectMeta", "finalizers", 2_000),
     ("ObjectMeta", "labels", 5_000),
     ("ObjectMeta", "managedFields", 1_000),
@@ -277,7 +277,13 @@ pub const ITEMS_MAX: [(&str, &str, usize); 28] = [
     ("ResourceRequirements", "claims", 500),
     ("ResourceRequirements", "limits", 100),
     ("ResourceRequirements", "requests", 100),
+    ("LimitRangeItem", "default", 100),
+    ("LimitRangeItem", "defaultRequest", 100),
+    ("LimitRangeItem", "max", 100),
+    ("LimitRangeItem", "maxLimitRequestRatio", 100),
+    ("LimitRangeItem", "min", 100),
     ("CustomResourceDefinitionSpec", "versions", 100),
+    ("CustomResourceDefinitionVersion", "additionalPrinterColumns", 100),
     ("MutatingAdmissionPolicySpec", "variables", 500),
     ("ValidatingAdmissionPolicySpec", "variables", 500),
     ("StatefulSetSpec", "volumeClaimTemplates", 500),

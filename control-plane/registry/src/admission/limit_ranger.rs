@@ -10,11 +10,13 @@ use api::{
     pointer::Pointer as _,
     quantity::Quantity,
     quota::{Amounts, Basis, ResourceField, pod_total},
+    schema::CAUSES_MAX,
 };
 use serde_json::{Map, Value};
 
 use super::{Operation, Request};
 use crate::{
+    limits::OBJECT_BYTES_MAX,
     strategy::rules::{items, text},
     tree::{items_mut, object_at, set},
 };
@@ -55,7 +57,11 @@ fn ranges(request: &Request<'_>) -> Result<Vec<Value>, Status> {
 /// Sets default requests and limits on a pod's containers.
 pub(super) fn apply(request: &Request<'_>, pod: &mut Value) -> Result<(), Status> {
     if limited(request) == Some(Limited::Pod) {
-        ranges(request)?.iter().for_each(|range| set_defaults(range, pod));
+        let mut room = OBJECT_BYTES_MAX;
+        for range in ranges(request)? {
+            room = set_defaults(&range, pod, room)
+                .ok_or_else(|| request.forbid("LimitRange defaults make the pod too large"))?;
+        }
     }
     Ok(())
 }
@@ -81,7 +87,8 @@ fn items_of<'a>(range: &'a Value, kind: &'static str) -> impl Iterator<Item = &'
     items(range.at("/spec/limits")).filter(move |limit| text(limit, "/type") == kind)
 }
 
-fn set_defaults(range: &Value, pod: &mut Value) {
+/// Adds resource names of at most `room` bytes in total. Returns the room left, or `None` if it ran out.
+fn set_defaults(range: &Value, pod: &mut Value, mut room: usize) -> Option<usize> {
     let collect = |field: &str| -> Map<String, Value> {
         let maps = items_of(range, "Container").filter_map(|limit| limit.get(field)?.as_object());
         maps.flatten().map(|(name, amount)| (name.clone(), amount.clone())).collect()
@@ -94,6 +101,7 @@ fn set_defaults(range: &Value, pod: &mut Value) {
             let name = text(container, "/name").to_owned();
             for (field, word, defaults) in &defaults {
                 let added = add_missing(container, field, defaults);
+                room = room.checked_sub(added.iter().map(String::len).sum())?;
                 if !added.is_empty() {
                     reported.push(format!("{} {word} for {noun} {name}", added.join(", ")));
                 }
@@ -104,6 +112,7 @@ fn set_defaults(range: &Value, pod: &mut Value) {
         let text = format!("LimitRanger plugin set: {}", reported.join("; "));
         set(pod, &["metadata", "annotations", ANNOTATION], text);
     }
+    Some(room)
 }
 
 /// Adds defaults for the resources that the container omits. Returns their names, sorted.
@@ -136,7 +145,7 @@ fn pod_faults(range: &Value, pod: &Value) -> Vec<String> {
             _ => {}
         }
     }
-    faults.0
+    faults.ordered
 }
 
 fn claim_faults(range: &Value, claim: &Value) -> Vec<String> {
@@ -152,16 +161,21 @@ fn claim_faults(range: &Value, claim: &Value) -> Vec<String> {
             faults.add(above(KIND, name, max, "request", requests.get(name), None));
         }
     }
-    faults.0
+    faults.ordered
 }
 
-/// Deduplicated violation messages.
+/// The first [`CAUSES_MAX`] distinct violation messages.
 #[derive(Default)]
-struct Faults(Vec<String>);
+struct Faults {
+    ordered: Vec<String>,
+    seen: BTreeSet<String>,
+}
 
 impl Faults {
     fn add(&mut self, fault: Option<String>) {
-        self.0.extend(fault.filter(|fault| !self.0.contains(fault)));
+        if self.ordered.len() < CAUSES_MAX {
+            self.ordered.extend(fault.filter(|fault| self.seen.insert(fault.clone())));
+        }
     }
 
     fn check(&mut self, kind: &str, limit: &Value, requests: &Amounts, limits: &Amounts) {
@@ -338,7 +352,7 @@ mod tests {
             "defaultRequest": {"cpu": "1"}}));
         let mut pod = json!({"spec": {"initContainers": [{"name": "i"}],
             "containers": [{"name": "a", "resources": {"limits": {"cpu": "3"}, "requests": {"cpu": "3"}}}]}});
-        set_defaults(&limit, &mut pod);
+        set_defaults(&limit, &mut pod, OBJECT_BYTES_MAX).unwrap();
         let resources = pod.pointer("/spec/containers/0/resources").unwrap();
         assert_eq!(*resources, json!({"limits": {"cpu": "3", "memory": "2Gi"}, "requests": {"cpu": "3"}}));
         assert_eq!(
@@ -346,7 +360,18 @@ mod tests {
             "LimitRanger plugin set: memory limit for container a; cpu request for init container i; cpu, memory limit for init container i"
         );
         let before = pod.clone();
-        set_defaults(&limit, &mut pod);
+        set_defaults(&limit, &mut pod, OBJECT_BYTES_MAX).unwrap();
         assert_eq!(pod, before);
+    }
+
+    #[test]
+    fn violations_and_defaults_are_bounded() {
+        let many: Value = (0..2 * CAUSES_MAX).map(|at| (format!("a/{at}"), "1")).collect();
+        let limit = range(json!({"type": "Container", "min": many, "default": {"cpu": "1"}}));
+        let mut pod = json!({"spec": {"containers": [{}, {}, {}]}});
+        assert_eq!(pod_faults(&limit, &pod).len(), CAUSES_MAX);
+        assert_eq!(set_defaults(&limit, &mut pod.clone(), 10), Some(1));
+        assert_eq!(set_defaults(&limit, &mut pod, 5), None);
+        assert_eq!(pod["spec"]["containers"][2], json!({}));
     }
 }

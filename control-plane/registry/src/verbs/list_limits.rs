@@ -156,4 +156,18 @@ mod tests {
         let cause = check(&schema, None, &with(json!({"affinity": far}))).unwrap_err();
         assert_eq!(cause.field, "spec.template.spec.affinity.podAntiAffinity");
     }
+
+    #[test]
+    fn printer_columns_and_the_resources_of_a_limit_range_are_limited() {
+        let refuses = |group: &str, kind: &str, spec: Value| {
+            let schema = Schema::builtin(&GroupVersionKind::new(group, "v1", kind)).unwrap();
+            check(&schema, None, &json!({"spec": spec})).is_err()
+        };
+        let spec = json!({"versions": [{"additionalPrinterColumns": vec![json!({}); 101]}]});
+        assert!(refuses("apiextensions.k8s.io", "CustomResourceDefinition", spec));
+        let many: Value = (0..101).map(|at| (at.to_string(), "1")).collect();
+        for field in ["default", "defaultRequest", "max", "maxLimitRequestRatio", "min"] {
+            assert!(refuses("", "LimitRange", json!({"limits": [{field: many}]})), "{field}");
+        }
+    }
 }
