@@ -15,7 +15,7 @@ use k8s_openapi::api::{
 };
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 
-use crate::{Key, behavior::Behavior, key, tls::BackendTls};
+use crate::{Key, behavior::Behavior, key, limits, quota::Quota, tls::BackendTls};
 
 /// The label that names the Service owning an EndpointSlice.
 const SERVICE_NAME: &str = "kubernetes.io/service-name";
@@ -186,6 +186,9 @@ pub struct Backends<'a> {
     by_import: OnceLock<HashMap<Key, Key>>,
     /// The Services that were looked up.
     read: HashSet<Key>,
+    /// The number of addresses of each Service that was resolved.
+    sizes: HashMap<Key, usize>,
+    endpoints: Quota<{ limits::NAMESPACE_ENDPOINTS_MAX }>,
 }
 
 impl<'a> Backends<'a> {
@@ -200,8 +203,18 @@ impl<'a> Backends<'a> {
             }
         }
         let services = services.iter().map(|service| (key(&service.metadata), &**service)).collect();
-        let (known, foreign, by_cluster_ip, by_import, read) = Default::default();
-        Self { services, slices: by_service, known, foreign, by_cluster_ip, by_import, read }
+        let (known, foreign, by_cluster_ip, by_import, read, sizes, endpoints) = Default::default();
+        Self {
+            services,
+            slices: by_service,
+            known,
+            foreign,
+            by_cluster_ip,
+            by_import,
+            read,
+            sizes,
+            endpoints,
+        }
     }
 
     /// Whether this Service was looked up while resolving backends, so that the routing plan depends on it.
@@ -259,7 +272,7 @@ impl<'a> Backends<'a> {
                 key(&self.with_cluster_ip(address)?.metadata)
             }
         };
-        Some(self.find(service.clone(), PortRef::Number(port.into()), "TCP").map(|found| {
+        Some(self.find_for(from, service.clone(), PortRef::Number(port.into()), "TCP").map(|found| {
             if service.0 == from || found.origin != Origin::Pods {
                 return found;
             }
@@ -310,6 +323,17 @@ impl<'a> Backends<'a> {
         port: PortRef,
         protocol: &'static str,
     ) -> Result<Arc<Backend>, String> {
+        self.find_for(&service.0.clone(), service, port, protocol)
+    }
+
+    /// Counts the endpoints toward the limit of `from`, so that a namespace cannot use up that of another.
+    fn find_for(
+        &mut self,
+        from: &str,
+        service: Key,
+        port: PortRef,
+        protocol: &'static str,
+    ) -> Result<Arc<Backend>, String> {
         let id = (service, port, protocol);
         if let Some(known) = self.known.get(&id) {
             return Ok(Arc::clone(known));
@@ -325,8 +349,12 @@ impl<'a> Backends<'a> {
             .ok_or_else(|| format!("{rendered} has no port {wanted}"))?;
         let name = port.name.as_deref().unwrap_or_default();
         let slices = self.slices.get(service).into_iter().flatten();
-        let mut references =
-            slices.clone().flat_map(|slice| slice.endpoints.iter().flatten()).map(|one| &one.target_ref);
+        let endpoints = slices.clone().flat_map(|slice| slice.endpoints.iter().flatten());
+        let size = || endpoints.clone().map(|one| one.addresses.len()).sum();
+        if !self.endpoints.spend(from, *self.sizes.entry(service.clone()).or_insert_with(size)) {
+            return Err(format!("{rendered}: the backends of the namespace have too many endpoints"));
+        }
+        let mut references = endpoints.map(|one| &one.target_ref);
         let are_pods = references.all(|to| to.as_ref().is_some_and(|to| to.kind.as_deref() == Some("Pod")));
         let origin = if are_pods { Origin::Pods } else { Origin::Addresses };
         let near = slices
@@ -365,7 +393,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::fixtures::{object, read};
+    use crate::fixtures::{object, read, with_backends};
 
     fn backend(count: u16) -> Backend {
         Backend::new((1..=count).map(|port| SocketAddr::from(([10, 0, 0, 1], port))).collect())
@@ -445,6 +473,16 @@ mod tests {
             );
             assert_eq!(format!("{:?}", found.unwrap().pods), expect);
         }
+    }
+
+    #[test]
+    fn each_port_counts_toward_the_endpoints_of_the_referring_namespace() {
+        with_backends(|all| {
+            assert!(all.endpoints.spend("ns", limits::NAMESPACE_ENDPOINTS_MAX - 2));
+            assert!(all.find_by_host("other", "b.ns.svc", 80).unwrap().is_ok());
+            let find = |port| all.find(("ns".into(), "a".into()), PortRef::Number(port), "TCP").is_ok();
+            assert_eq!([80, 81, 80].map(find), [true, false, true]);
+        });
     }
 
     #[test]

@@ -32,6 +32,7 @@ pub mod material;
 pub mod path;
 pub mod pattern;
 pub mod port;
+mod quota;
 pub mod table;
 pub mod tls;
 pub mod variables;
@@ -88,6 +89,8 @@ pub struct Plan {
     /// Host and port ownership.
     pub claims: Claims,
     patterns: Patterns,
+    copies: quota::Copies,
+    bundles: tls::Bundles,
     /// Temporary routing plans for Gateways with dedicated addresses. They are keyed by listener port until
     /// those ports are remapped to the node ports of the Gateway's Service.
     apart: BTreeMap<Key, Plan>,

@@ -63,6 +63,15 @@ pub const RULES_MAX: usize = 32 * 1024;
 /// host gets a copy of them.
 pub const RULE_TEXT_BYTES: usize = 256;
 
+/// Maximum copies of rules per namespace for additional hosts and listeners, counted as for [`RULES_MAX`].
+pub const NAMESPACE_COPIES_MAX: usize = 8 * RULES_MAX;
+
+/// Maximum endpoint addresses per namespace. An address counts once for each Service port in use.
+pub const NAMESPACE_ENDPOINTS_MAX: usize = 1_000_000;
+
+/// Maximum total size of a namespace's distinct lists of CA bundles, in bytes of PEM.
+pub const NAMESPACE_CA_BYTES_MAX: usize = 64 * 1024 * 1024;
+
 /// Maximum `spec.tls` entries per Ingress. Every node watches each Secret.
 pub const CERTIFICATES_MAX: usize = 512;
 

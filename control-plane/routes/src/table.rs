@@ -166,7 +166,8 @@ impl Rule {
         let bytes = |text: &Text| if let Text::Exact(text) = text { text.len() } else { 0 };
         let headers = self.conditions.headers.iter().map(|(_, text)| bytes(text));
         let query = self.conditions.query.iter().map(|(name, text)| name.len() + bytes(text));
-        1 + (path + headers.chain(query).sum::<usize>()) / limits::RULE_TEXT_BYTES
+        let fixed = size_of_val(&self.conditions.headers[..]) + size_of_val(&self.conditions.query[..]);
+        1 + (fixed + path + headers.chain(query).sum::<usize>()) / limits::RULE_TEXT_BYTES
     }
 
     /// Selects the backend for a request. With session affinity, a client stays on the backend that contains

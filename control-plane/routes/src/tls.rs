@@ -3,14 +3,20 @@
 //! Each type has a `version` that changes with its content. It is used to detect connections that were
 //! established under outdated settings.
 
-use std::sync::Arc;
+use std::{collections::HashMap, sync::Arc};
 
-use rustls::{RootCertStore, server::danger::ClientCertVerifier, sign::CertifiedKey};
+use rustls::{
+    RootCertStore,
+    crypto::aws_lc_rs::default_provider,
+    server::{WebPkiClientVerifier, danger::ClientCertVerifier},
+    sign::CertifiedKey,
+};
 use rustls_pki_types::ServerName;
 
 use crate::{
-    Key,
-    material::{self, Lookup, Source},
+    Key, limits,
+    material::{self, Lookup, Material, Source},
+    quota::Quota,
 };
 
 /// A certificate with its key.
@@ -29,6 +35,42 @@ impl Identity {
         let material = material::read(lookup, &source)?;
         let key = material.certificate.clone().map_err(|why| format!("{source}: {why}"))?;
         Ok(Self { version: Arc::clone(&material.version), key })
+    }
+}
+
+/// The merged CAs of a list of ConfigMaps.
+#[derive(Clone, Debug)]
+pub(crate) struct Bundle {
+    pub roots: Arc<RootCertStore>,
+    /// Verifies clients against `roots`. It is shared too, because it copies the name of each CA.
+    pub verifier: Arc<dyn ClientCertVerifier>,
+}
+
+/// The bundles of a routing plan. Listeners and policies that list the same ConfigMaps share one.
+#[derive(Debug, Default)]
+pub(crate) struct Bundles {
+    by_version: HashMap<String, Bundle>,
+    pub bytes: Quota<{ limits::NAMESPACE_CA_BYTES_MAX }>,
+}
+
+impl Bundles {
+    /// Merges `parts`, which `version` identifies. Returns `None` if there are none, or if they exceed the
+    /// namespace's limit.
+    pub fn merge(&mut self, namespace: &str, version: &str, parts: &[Arc<Material>]) -> Option<Bundle> {
+        if let Some(known) = self.by_version.get(version) {
+            return Some(known.clone());
+        }
+        let bytes = parts.iter().filter_map(|part| part.data.get("ca.crt")).map(Vec::len).sum();
+        if !self.bytes.spend(namespace, bytes) {
+            return None;
+        }
+        let stores = parts.iter().flat_map(|part| &part.authorities);
+        let roots = Arc::new(stores.flat_map(|store| &store.roots).cloned().collect::<RootCertStore>());
+        let builder =
+            WebPkiClientVerifier::builder_with_provider(Arc::clone(&roots), Arc::new(default_provider()));
+        let bundle = Bundle { roots, verifier: builder.build().ok()? };
+        self.by_version.insert(version.to_owned(), bundle.clone());
+        Some(bundle)
     }
 }
 

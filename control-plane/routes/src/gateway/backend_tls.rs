@@ -16,7 +16,7 @@ use crate::{
     Key, Owner, key,
     material::Lookup,
     seniority,
-    tls::{AlternativeName, BackendTls, Trust},
+    tls::{AlternativeName, BackendTls, Bundles, Trust},
 };
 
 /// The maximum number of ancestors in a policy's status.
@@ -28,6 +28,7 @@ pub(super) struct Policies<'a> {
     /// Sorted oldest first.
     all: Vec<Policy<'a>>,
     lookup: Lookup<'a>,
+    bundles: Bundles,
 }
 
 struct Policy<'a> {
@@ -65,11 +66,11 @@ pub(super) fn import_target(namespace: &str, name: &str) -> Key {
 }
 
 impl<'a> Policies<'a> {
-    pub fn new(all: &'a [Arc<BackendTLSPolicy>], lookup: Lookup<'a>) -> Self {
+    pub fn new(all: &'a [Arc<BackendTLSPolicy>], lookup: Lookup<'a>, bundles: Bundles) -> Self {
         let mut all: Vec<_> =
             all.iter().map(|object| Policy { object, read: None, gateways: BTreeSet::new() }).collect();
         all.sort_by_key(|policy| seniority(&policy.object.metadata));
-        Self { all, lookup }
+        Self { all, lookup, bundles }
     }
 
     /// Returns the TLS settings for a Service port, if a policy applies. A port-specific policy takes
@@ -81,7 +82,7 @@ impl<'a> Policies<'a> {
         port: &str,
     ) -> Option<Result<Arc<BackendTls>, Condition>> {
         for policy in self.all.iter_mut().filter(|policy| policy.targets().any(|(of, _)| of == *service)) {
-            policy.read.get_or_insert_with(|| read(objects, policy.object, self.lookup));
+            policy.read.get_or_insert_with(|| read(objects, policy.object, self.lookup, &mut self.bundles));
         }
         let at = self.winner(service, Some(port)).or_else(|| self.winner(service, None))?;
         Some(self.all[at].read.as_ref()?.tls.clone())
@@ -123,15 +124,15 @@ impl<'a> Policies<'a> {
     }
 }
 
-fn read(objects: &Objects, policy: &BackendTLSPolicy, lookup: Lookup<'_>) -> Read {
+fn read(objects: &Objects, policy: &BackendTLSPolicy, lookup: Lookup<'_>, bundles: &mut Bundles) -> Read {
     let validation = &policy.spec.validation;
     let owner = Owner { kind: "BackendTLSPolicy", key: key(&policy.metadata) };
-    let found = objects.authorities(&owner, validation, lookup, "InvalidKind");
+    let found = objects.authorities(&owner, validation, lookup, bundles, "InvalidKind");
     let trust = match validation["wellKnownCACertificates"].as_str().unwrap_or_default() {
         "System" => Ok(Trust::System),
         "" => found
-            .roots
-            .map(Trust::Authorities)
+            .bundle
+            .map(|bundle| Trust::Authorities(bundle.roots))
             .ok_or(("NoValidCACertificate", "no CA certificate can be read")),
         _ => Err(("Invalid", "wellKnownCACertificates must be System")),
     };

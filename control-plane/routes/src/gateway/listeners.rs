@@ -1,10 +1,7 @@
 //! Plans a listener: its port and host claims, allowed route kinds and certificates.
 
-use std::sync::Arc;
-
 use api::traffic_claims::INGRESS_PORTS;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
-use rustls::{crypto::aws_lc_rs::default_provider, server::WebPkiClientVerifier};
 
 use super::{
     Condition, ListenerStatus, Objects,
@@ -15,7 +12,7 @@ use crate::{
     Key, Owner, Plan, key,
     material::Lookup,
     port::{self, Mode, Port, Transport},
-    tls::{ClientValidation, Identity},
+    tls::{Bundles, ClientValidation, Identity},
 };
 
 /// A Gateway or a ListenerSet.
@@ -104,7 +101,8 @@ impl<'a> Parent<'a> {
             let mut faults = Vec::new();
             match protocol(listener) {
                 Some(protocol) => {
-                    let mut served = self.prepare(objects, listener, protocol, lookup, &mut faults);
+                    let mut served =
+                        self.prepare(objects, listener, protocol, lookup, &mut plan.bundles, &mut faults);
                     served.table.scope = super::claims::scope(&gateway, self.is_at_nodes);
                     served.table.parent_namespaces = vec![gateway.0.clone(), self.owner.key.0.clone()];
                     status.kinds = kinds(listener, protocol, &mut faults);
@@ -145,6 +143,7 @@ impl<'a> Parent<'a> {
         listener: &Listener,
         protocol: Protocol,
         lookup: Lookup<'_>,
+        bundles: &mut Bundles,
         faults: &mut Vec<Condition>,
     ) -> port::Listener {
         let client_certificate = self.client_certificate.clone();
@@ -171,7 +170,7 @@ impl<'a> Parent<'a> {
         }
         let mut is_valid = !served.certificates.is_empty();
         if protocol.mode == Mode::Http {
-            match self.client_validation(objects, listener.port, lookup, faults) {
+            match self.client_validation(objects, listener.port, lookup, bundles, faults) {
                 Ok(validation) => served.client_validation = validation,
                 Err(fault) => {
                     faults.push(fault);
@@ -188,6 +187,7 @@ impl<'a> Parent<'a> {
         objects: &Objects,
         port: i32,
         lookup: Lookup<'_>,
+        bundles: &mut Bundles,
         faults: &mut Vec<Condition>,
     ) -> Result<Option<ClientValidation>, Condition> {
         let frontend = &self.gateway.spec.tls["frontend"];
@@ -197,13 +197,9 @@ impl<'a> Parent<'a> {
             return Ok(None);
         }
         let gateway = Owner { kind: "Gateway", key: key(&self.gateway.metadata) };
-        let found = objects.authorities(&gateway, validation, lookup, "InvalidCACertificateKind");
+        let found = objects.authorities(&gateway, validation, lookup, bundles, "InvalidCACertificateKind");
         faults.extend(found.fault);
-        let provider = Arc::new(default_provider());
-        let verifier = found
-            .roots
-            .and_then(|roots| WebPkiClientVerifier::builder_with_provider(roots, provider).build().ok());
-        let verifier = verifier.ok_or_else(|| {
+        let verifier = found.bundle.map(|bundle| bundle.verifier).ok_or_else(|| {
             Condition::no("Accepted", "NoValidCACertificate", "no CA certificate can be read")
         })?;
         let is_optional = validation["mode"] == "AllowInsecureFallback";

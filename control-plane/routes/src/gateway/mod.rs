@@ -114,7 +114,8 @@ impl Plan {
     ) -> Statuses {
         let mut statuses = Statuses::default();
         let mut open = parents::open(self, objects, lookup, &mut statuses);
-        let mut policies = Policies::new(&objects.backend_tls_policies, lookup);
+        let mut policies =
+            Policies::new(&objects.backend_tls_policies, lookup, std::mem::take(&mut self.bundles));
         for route in objects.routes() {
             let parents = self.add_route(route, &mut open, objects, backends, &mut policies);
             statuses.routes.insert(Owner { kind: route.kind, key: key(route.metadata) }, parents);
@@ -151,6 +152,7 @@ impl Plan {
             parents.iter().flat_map(|(_, found)| found).flatten().copied().collect();
         let (mut attached, mut refusals, mut added) = (BTreeSet::new(), BTreeMap::new(), 0);
         let cost: usize = read.rules.iter().map(|rule| rule.cost()).sum();
+        let namespace = route.metadata.namespace.as_deref().unwrap_or_default();
         for at in listeners {
             let mut hosts = common_hosts(open[at].listener.hostname.as_deref(), &route.spec.hostnames);
             hosts.retain(|host| {
@@ -160,6 +162,9 @@ impl Plan {
                         "the route's hosts and listeners expand to more than {} rules",
                         limits::RULES_MAX
                     )),
+                    false if added > cost && !self.copies.spend(namespace, cost) => {
+                        Err("the namespace has too many rules".to_owned())
+                    }
                     false => self.claim_for_route(host, route, &open[at], open, objects),
                 };
                 taken.map_err(|why| refusals.insert(at, why)).is_ok()

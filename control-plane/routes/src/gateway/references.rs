@@ -1,10 +1,7 @@
 //! Resolves and authorizes object references. The node authorizer applies the same rules to Secrets and
 //! ConfigMaps.
 
-use std::sync::Arc;
-
 use api::selector::LabelSelector;
-use rustls::RootCertStore;
 use serde_json::Value;
 
 use super::{
@@ -15,7 +12,7 @@ use crate::{
     Key, Owner,
     backends::MULTICLUSTER,
     material::{self, Lookup, Source},
-    tls::Identity,
+    tls::{Bundle, Bundles, Identity},
 };
 
 impl ObjectRef {
@@ -106,9 +103,10 @@ impl Objects {
         from: &Owner,
         validation: &Value,
         lookup: Lookup<'_>,
+        bundles: &mut Bundles,
         wrong_kind: &'static str,
     ) -> Authorities {
-        let (mut roots, mut version, mut fault) = (RootCertStore::empty(), String::new(), None);
+        let (mut parts, mut version, mut fault) = (Vec::new(), String::new(), None);
         for one in validation["caCertificateRefs"].as_array().into_iter().flatten() {
             let mut add = || {
                 let one: ObjectRef = api::json::from_value(one.clone()).unwrap_or_default();
@@ -121,22 +119,26 @@ impl Objects {
                 let source = Source::ConfigMap(self.permitted(from, "ConfigMap", &one)?);
                 let invalid = |why: String| Condition::unresolved("InvalidCACertificateRef", why);
                 let material = material::read(lookup, &source).map_err(invalid)?;
-                let found =
-                    material.authorities.as_ref().map_err(|why| invalid(format!("{source}: {why}")))?;
-                roots.extend(found.roots.iter().cloned());
+                material.authorities.as_ref().map_err(|why| invalid(format!("{source}: {why}")))?;
                 version.push_str(&material.version);
+                parts.push(material);
                 Ok(())
             };
             fault = fault.or(add().err());
         }
-        Authorities { roots: (!roots.is_empty()).then(|| Arc::new(roots)), version, fault }
+        let bundle = bundles.merge(&from.key.0, &version, &parts);
+        if bundle.is_none() && !parts.is_empty() {
+            let why = "the namespace uses too many CA certificates";
+            fault = Some(Condition::unresolved("InvalidCACertificateRef", why));
+        }
+        Authorities { bundle, version, fault }
     }
 }
 
 /// The result of resolving CA references.
 pub(super) struct Authorities {
     /// The CAs that were loaded, if any.
-    pub roots: Option<Arc<RootCertStore>>,
+    pub bundle: Option<Bundle>,
     /// An identifier that changes whenever the CAs change.
     pub version: String,
     /// The condition for the first reference that failed.

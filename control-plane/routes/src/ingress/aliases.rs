@@ -18,6 +18,7 @@ use crate::{
     behavior::{Behavior, Redirect, RedirectTarget},
     limits,
     path::ACME_CHALLENGES,
+    quota::Copies,
     table::{Path, Rule},
 };
 
@@ -54,7 +55,7 @@ pub(super) fn add(site: &mut Site) {
 
 /// Copies each host's rules to its successfully claimed aliases. An alias that has its own rules keeps them
 /// instead.
-pub(super) fn resolve(sites: &mut [Site]) {
+pub(super) fn resolve(sites: &mut [Site], copies: &mut Copies) {
     let (mut taken, mut by_host) = (HashSet::new(), HashMap::<String, Vec<String>>::new());
     let mut rule_counts = HashMap::<String, usize>::new();
     for entry in sites.iter().flat_map(|site| &site.entries).filter(|entry| entry.alias.is_none()) {
@@ -79,9 +80,17 @@ pub(super) fn resolve(sites: &mut [Site]) {
             let aliases_max = limits::ALIASES_MAX.min(limits::RULES_MAX / rule_counts[main]);
             match alias {
                 Alias::RedirectTo(_) => site.entries.push(entry),
-                Alias::Of(_) if aliases.len() < aliases_max => aliases.push(entry.host),
-                Alias::Of(_) => {
+                Alias::Of(_) if aliases.len() >= aliases_max => {
                     site.fault(NOT_SERVED, format!("host {main:?} has more than {aliases_max} aliases"));
+                }
+                Alias::Of(_) if copies.spend(&site.owner.key.0, rule_counts[main]) => {
+                    aliases.push(entry.host)
+                }
+                Alias::Of(_) => {
+                    site.fault(
+                        NOT_SERVED,
+                        format!("alias {:?}: the namespace has too many rules", entry.host),
+                    );
                 }
             }
         }

@@ -92,11 +92,11 @@ impl Plan {
             return;
         }
         ours.sort_by_key(|one| seniority(&one.metadata));
-        let read = |one| Site::read(one, backends, lookup, &mut self.patterns);
+        let read = |one| Site::read(one, backends, lookup, &mut self.patterns, &mut self.copies);
         let mut sites: Vec<Site> = ours.into_iter().map(read).collect();
         drop_foreign_hosts(&mut sites, &mut self.claims);
         attach_canaries(&mut sites);
-        aliases::resolve(&mut sites);
+        aliases::resolve(&mut sites, &mut self.copies);
         let certificates = certificates(&sites);
         for (number, transport) in [(plain, Transport::Http), (secure, Transport::Tls)] {
             if let Some(holder) = self.claims.service_on("TCP", number.into()) {

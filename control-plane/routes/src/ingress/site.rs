@@ -20,6 +20,7 @@ use crate::{
     material::Lookup,
     path::ACME_CHALLENGES,
     pattern::{Budget, Pattern, Patterns},
+    quota::Copies,
     table::{Path, Rule},
     tls::{BackendTls, Identity, Trust},
 };
@@ -61,6 +62,7 @@ impl Site {
         backends: &mut Backends<'_>,
         lookup: Lookup<'_>,
         patterns: &mut Patterns,
+        copies: &mut Copies,
     ) -> Self {
         let owner = Arc::new(Owner { kind: "Ingress", key: key(&ingress.metadata) });
         let no_spec = IngressSpec::default();
@@ -84,7 +86,7 @@ impl Site {
         annotations.ignored.into_iter().for_each(|why| site.fault(IGNORED, why));
         site.read_rules(spec, annotations.has_guard, backends, &mut budget);
         aliases::add(&mut site);
-        site.read_certificates(spec, lookup);
+        site.read_certificates(spec, lookup, copies);
         site
     }
 
@@ -162,7 +164,7 @@ impl Site {
         target
     }
 
-    fn read_certificates(&mut self, spec: &IngressSpec, lookup: Lookup<'_>) {
+    fn read_certificates(&mut self, spec: &IngressSpec, lookup: Lookup<'_>, copies: &mut Copies) {
         let for_all: Vec<Entry> =
             self.entries.iter().filter(|entry| entry.host.is_empty()).cloned().collect();
         let mut served: BTreeSet<String> = self.entries.iter().map(|entry| entry.host.clone()).collect();
@@ -177,6 +179,15 @@ impl Site {
                     NOT_SERVED,
                     format!("spec.tls is too large: entry {number} and later entries are ignored"),
                 );
+            }
+            let copied = match hosts.is_empty() && number > 0 {
+                // Each further entry without hosts repeats all of them.
+                true => served.len(),
+                false => hosts.iter().filter(|host| !served.contains(*host)).count() * host_cost,
+            };
+            if !copies.spend(&self.owner.key.0, copied) {
+                self.fault(NOT_SERVED, format!("spec.tls entry {number}: the namespace has too many rules"));
+                return;
             }
             // A host listed only in `spec.tls` is served by the hostless rules.
             for host in &hosts {

@@ -378,8 +378,9 @@ fn passwords_are_not_copied_for_each_ingress() {
     let [first, second, map] = ["auth-file", "auth-file", "auth-map"].map(|kind| {
         let annotations = [("auth-type", "basic"), ("auth-secret", "users"), ("auth-secret-type", kind)];
         let ingress = site("site", "a.io/", "a", &annotations);
-        let site =
-            with_backends(|all| Site::read(&ingress, all, &|_| secret.clone(), &mut Default::default()));
+        let site = with_backends(|all| {
+            Site::read(&ingress, all, &|_| secret.clone(), &mut Default::default(), &mut Default::default())
+        });
         site.settings.behavior.access.basic.unwrap()
     });
     assert!(Arc::ptr_eq(&first.users, &second.users));
@@ -401,5 +402,26 @@ fn a_huge_path_is_not_copied_to_many_hosts() {
             assert_eq!(plan.ports[&80].listeners.get(hosts.last().unwrap()).is_some(), is_served);
             assert_eq!(plan.faults.is_empty(), is_served);
         }
+    }
+}
+
+#[test]
+fn the_ingresses_of_a_namespace_share_a_limit_on_copies() {
+    for is_alias in [true, false] {
+        let sites = [("ns/a", "a.io"), ("ns/b", "b.io"), ("other/c", "c.io")];
+        let ingresses = sites.map(|(key, host)| {
+            if is_alias {
+                return site(key, &format!("main.{host}/"), "a", &[("server-alias", host)]);
+            }
+            let mut hostless = with_paths(key, "", &["/"], &[]);
+            hostless.spec.as_mut().unwrap().tls = Arc::into_inner(read(json!([{"hosts": [host]}])));
+            hostless.into()
+        });
+        let mut plan = Plan::default();
+        assert!(plan.copies.spend("ns", limits::NAMESPACE_COPIES_MAX - 1));
+        let plan = add(add(plan, &ingresses), &[site("plain", "d.io/", "a", &[])]);
+        assert_eq!(sites.map(|(_, host)| plan.ports[&80].listeners.get(host).is_some()), [true, false, true]);
+        assert_eq!(plan.faults.iter().filter(|fault| fault.message.contains("too many rules")).count(), 1);
+        assert!(certificate(&plan, "d.io").is_some());
     }
 }

@@ -234,11 +234,25 @@ fn connections_go_to_the_oldest_route_of_their_name() {
 fn huge_matches_are_not_copied_to_many_hosts() {
     let listeners: Vec<_> = (80..96).map(|port| listener(&format!("l{port}"), "HTTP", port, "")).collect();
     let hosts: Vec<_> = (0..16).map(|number| format!("h{number}.io")).collect();
-    for (length, status) in [(100, ""), (4096, "PartiallyInvalid:HostnameConflict")] {
-        let matches = vec![json!({"headers": [{"name": "a", "value": "a".repeat(length)}]}); 16];
+    let refused = "PartiallyInvalid:HostnameConflict";
+    for (count, length, status) in [(1, 100, ""), (1, 4096, refused), (16, 100, refused)] {
+        let header = |number| json!({"name": format!("a{number}"), "value": "a".repeat(length)});
+        let matches = vec![json!({"headers": (0..count).map(header).collect::<Vec<_>>()}); 16];
         let spec = with(route("", "a"), json!({"hostnames": hosts, "rules": [{"matches": matches}]}));
         let mut objects = objects(json!({"listeners": listeners}));
         objects.http_routes.push(object("route", spec));
         assert_eq!(plan(&objects).1.of_route("route"), [status]);
     }
+}
+
+#[test]
+fn the_routes_of_a_namespace_share_a_limit_on_copies() {
+    let (mut objects, mut plan) = (on_port_80(""), Plan::default());
+    for (name, hosts) in [("first", ["a.io", "b.io"]), ("second", ["c.io", "d.io"])] {
+        objects.http_routes.push(object(name, with(route("", "a"), json!({"hostnames": hosts}))));
+    }
+    assert!(plan.copies.spend("ns", crate::limits::NAMESPACE_COPIES_MAX - 1));
+    let statuses = fixtures::with_backends(|all| plan.add_gateways(&objects, all, &fixtures::lookup));
+    assert_eq!(["a.io/", "b.io/", "c.io/", "d.io/"].map(|url| get(&plan, 80, url)), ["a", "a", "a", "404"]);
+    assert_eq!(statuses.of_route("second"), ["PartiallyInvalid:HostnameConflict"]);
 }

@@ -163,3 +163,19 @@ fn invalid_backend_policy_does_not_fall_back_to_plaintext() {
         assert_eq!(["/80", "/81"].map(|path| get(&plan, 80, path)), ["500", "a"]);
     }
 }
+
+#[test]
+fn listeners_share_their_cas_and_are_closed_beyond_the_limit() {
+    let listeners = [listener("a", "HTTPS", 443, ""), listener("b", "HTTPS", 8443, "")];
+    let frontend = json!({"default": {"validation": authority("ConfigMap", "ca")}});
+    let objects = objects(json!({"listeners": listeners, "tls": {"frontend": frontend}}));
+    let (plan, _) = plan(&objects);
+    let validation = |port| plan.ports[&port].listeners.get("").unwrap().client_validation.as_ref().unwrap();
+    assert!(Arc::ptr_eq(&validation(443).verifier, &validation(8443).verifier));
+
+    let mut full = Plan::default();
+    assert!(full.bundles.bytes.spend("ns", crate::limits::NAMESPACE_CA_BYTES_MAX - 1));
+    let statuses = fixtures::with_backends(|all| full.add_gateways(&objects, all, &fixtures::lookup));
+    assert_eq!(full.ports[&443].listeners.get("").unwrap().mode, Mode::Closed);
+    assert!(statuses.of_listeners("gw")[0].contains("InvalidCACertificateRef"));
+}
