@@ -8,6 +8,8 @@ use super::{Row, cell};
 /// Maximum number of JSONPath steps used to decide which fields to parse. This bounds recursion, because the
 /// path comes from a CRD.
 const SELECTION_DEPTH_MAX: usize = 8;
+/// Maximum length of a cell. Each column can select the whole object.
+const CELL_BYTES_MAX: usize = 16 << 10;
 
 /// One declared column.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -132,7 +134,10 @@ impl Column {
             "integer" => first.as_i64().map_or(Value::Null, Value::from),
             "number" => first.as_f64().map_or(Value::Null, Value::from),
             "boolean" => first.as_bool().map_or(Value::Null, Value::from),
-            _ => found.iter().map(|v| cell::plain(Some(v))).collect::<Vec<_>>().join(" ").into(),
+            _ => {
+                let text = found.iter().map(|v| cell::plain(Some(v))).collect::<Vec<_>>().join(" ");
+                text[..text.floor_char_boundary(CELL_BYTES_MAX)].into()
+            }
         }
     }
 
@@ -175,6 +180,14 @@ mod tests {
                 assert_same_row(&Printer::custom(columns.into()), &object);
             }
         }
+    }
+
+    #[test]
+    fn a_long_cell_is_truncated() {
+        let column = declared(&json!({"jsonPath": ".spec", "type": "string"})).unwrap();
+        let object = json!({"spec": "é".repeat(CELL_BYTES_MAX)});
+        let cell = column.cell(Row { object: &object, now: jiff::Timestamp::UNIX_EPOCH });
+        assert_eq!(cell.as_str().unwrap().len(), CELL_BYTES_MAX);
     }
 
     #[test]
