@@ -81,7 +81,7 @@ a_lost_copy_is_restored() {
 	on s2 "rm $copy"
 	await "the running s2 restores its copy" on s2 "grep $tokens $copy"
 	on s1 'systemctl stop kontiki'
-	on s2 "systemctl stop kontiki; rm $copy; systemctl start kontiki"
+	on s2 "systemctl stop kontiki; rm $copy; systemctl start --no-block kontiki"
 	await "s2 refuses to start" prints 'missing or damaged' on s2 'journalctl --unit kontiki --lines 20'
 	on s1 'systemctl start kontiki'
 	await "s2 accepts the token" prints NamespaceList request s2 static /api/v1/namespaces
