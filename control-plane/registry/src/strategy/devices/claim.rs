@@ -16,6 +16,8 @@ use crate::strategy::{
 const SUBREQUESTS_MAX: usize = 8;
 /// Maximum tolerations per request.
 const TOLERATIONS_MAX: usize = 16;
+/// Maximum regular expressions in all selectors of a claim. Each takes up to milliseconds to compile.
+const PATTERNS_MAX: usize = 64;
 
 pub(in crate::strategy) struct ResourceClaim;
 
@@ -51,7 +53,21 @@ impl Strategy for ResourceClaimTemplate {
     }
 }
 
+/// Returns an upper bound on the calls of `matches`, `find` and `findAll`, without compiling any selector.
+fn count_patterns(requests: &Value) -> usize {
+    items(Some(requests))
+        .flat_map(|request| items(request.get("firstAvailable")).chain(request.get("exactly")))
+        .flat_map(|request| items(request.get("selectors")))
+        .map(|selector| text(selector, "/cel/expression"))
+        .map(|expression| expression.matches("matches").count() + expression.matches("find").count())
+        .sum()
+}
+
 fn devices(path: &str, devices: &Value, causes: &mut Vec<Cause>) {
+    if count_patterns(&devices["requests"]) > PATTERNS_MAX {
+        let why = format!("the selectors may have at most {PATTERNS_MAX} regular expressions in total");
+        return causes.push(Cause::forbidden(format!("{path}.requests"), &why));
+    }
     for (path, one) in set(&format!("{path}.requests"), &devices["requests"], LIST_MAX, "/name", causes) {
         request(&path, one, causes);
     }
@@ -157,5 +173,27 @@ pub(super) fn request_name(path: &str, name: &Value, devices: &Value, causes: &m
     if !items(devices.get("requests")).any(|request| request["name"] == main && has_sub(request)) {
         let why = "must be the name of a request in the claim or the name of a request and a subrequest separated by '/'";
         causes.push(Cause::invalid(path, name, why));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_patterns_of_all_selectors_share_one_limit() {
+        let exact = |call: &str, count| {
+            json!({"name": "s", "deviceClassName": "c", "allocationMode": "All",
+                "selectors": [{"cel": {"expression": vec![call; count].join(" || ")}}]})
+        };
+        for excess in [0, 1] {
+            let requests = json!([
+                {"name": "a", "exactly": exact("'a'.matches('a')", PATTERNS_MAX / 2)},
+                {"name": "b", "firstAvailable": [exact("'a'.find('a') == ''", PATTERNS_MAX / 2 + excess)]},
+            ]);
+            let mut causes = Vec::new();
+            devices("devices", &json!({"requests": requests}), &mut causes);
+            assert_eq!(causes.len(), excess, "{causes:?}");
+        }
     }
 }
