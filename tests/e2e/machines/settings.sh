@@ -87,6 +87,18 @@ a_lost_copy_is_restored() {
 	await "s2 accepts the token" prints NamespaceList request s2 static /api/v1/namespaces
 }
 
+a_lost_copy_is_replaced_by_hand() {
+	local copy=/var/lib/kontiki/cluster-settings.json
+	on s1 'systemctl stop kontiki'
+	on s2 "systemctl stop kontiki; cp /etc/kontiki/config.yaml /root/own.yaml; rm $copy"
+	on s2 "cp /var/lib/kontiki/config.yaml /etc/kontiki/config.yaml; echo {} >$copy"
+	on s2 'systemctl start --no-block kontiki'
+	await "s2 accepts the token" prints NamespaceList request s2 static /api/v1/namespaces
+	on s1 'systemctl start kontiki'
+	on s2 "systemctl stop kontiki; cp /root/own.yaml /etc/kontiki/config.yaml; rm $copy; systemctl start kontiki"
+	await "s2 inherits again" on s2 "grep $tokens $copy"
+}
+
 differences_are_reported() {
 	local name
 	prints 's2 differs.*3h instead of 2h' on s2 'kontiki install --backup-interval 3h'
@@ -146,7 +158,7 @@ a_restore_keeps_inherited_settings() {
 }
 
 steps='only_administrators_have_access a_starting_server_serves_the_settings a_lost_copy_is_restored
-	servers_behave_alike_after_a_failover differences_are_reported
+	a_lost_copy_is_replaced_by_hand servers_behave_alike_after_a_failover differences_are_reported
 	invalid_changes_are_reverted the_virtual_ip_must_be_unused a_change_survives_a_crash
 	a_restore_keeps_inherited_settings'
 begin 1800
