@@ -60,6 +60,8 @@ impl Service for Logs {
         let action = Action { namespace: &namespace, name: &pod, ..anywhere };
         let forbidden = self.access.until_forbidden(&call.caller, action);
         self.access.require(&call.caller, action).await?;
+        // Compiling is expensive, so it follows authorization.
+        search.pattern().map_err(|why| Status::bad_request(format!("invalid grep: {why}")))?;
         // Without cluster-wide permission, return only lines written since the namespace was created. An
         // earlier namespace of the same name may have belonged to another tenant.
         if !namespace.is_empty() && !self.access.may(&call.caller, anywhere).await {
@@ -113,7 +115,6 @@ fn parse(query: &Query, now: Timestamp) -> Result<Search, Status> {
     }
     LabelSelector::parse(&search.selector)
         .map_err(|why| Status::bad_request(format!("invalid selector: {why}")))?;
-    search.pattern().map_err(|why| Status::bad_request(format!("invalid grep: {why}")))?;
     Ok(search)
 }
 
@@ -145,11 +146,11 @@ mod tests {
         let search = parsed("namespace=a&since=1d&until=1970-01-01T00:01:00Z&tail=7").unwrap();
         assert_eq!((search.after, search.until), (Some(Position::before(at(13_600))), Some(at(60))));
         assert_eq!((search.lines, search.newest), (7, true));
+        assert!(parsed("grep=(").is_ok(), "parsing precedes authorization and must not compile");
         for refused in [
             "namespace=a_b",
             "since=yesterday",
             "tail=5001",
-            "grep=(",
             "selector=a+in",
             "workload=web",
             "until=1h&follow=true",

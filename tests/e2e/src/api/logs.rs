@@ -53,6 +53,8 @@ fn logs_of_deleted_pods_are_found() -> anyhow::Result<()> {
     let read = wait_for("the reader may read", || as_reader("namespace=default"))?;
     ensure!(read.contains("timeout at last"), "{read}");
     ensure!(is_forbidden("namespace=kube-system") && is_forbidden("grep=timeout"));
+    ensure!(is_forbidden("grep=("), "the pattern was compiled before authorization");
+    ensure!(as_reader("namespace=default&grep=(").is_err_and(|why| why.to_string().contains("invalid grep")));
 
     let node = cluster.status()?["agents"][0]["name"].as_str().context("there is no agent")?.to_owned();
     cluster.kill(&node)?;
