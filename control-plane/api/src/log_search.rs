@@ -8,15 +8,19 @@ use std::collections::BTreeMap;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
+use crate::{
+    Invalid,
+    pattern::{Budget, Regex},
+};
+
 /// Maximum lines per page, chosen so that a browser can render a page quickly.
 pub const PAGE_LINES_MAX: usize = 5_000;
 /// Maximum JSON size of a page's lines. A single line may exceed it.
 pub const PAGE_BYTES_MAX: usize = 2 << 20;
 /// Maximum size of a compiled `grep` expression.
 const PATTERN_BYTES_MAX: usize = 1 << 20;
-/// Maximum character classes in a pattern that may ignore case. Folding one class can take milliseconds, which
-/// the size limit does not reflect.
-const FOLDED_CLASSES_MAX: usize = 16;
+/// Maximum length of a `grep` expression whose literals are searched for separately, which is faster.
+const PREFILTER_BYTES_MAX: usize = 256;
 /// Size in bytes of a log line serialized as JSON, excluding its string values.
 const LINE_OVERHEAD_BYTES: usize = 192;
 
@@ -51,14 +55,8 @@ pub struct Search {
 
 impl Search {
     /// Compiles `grep`.
-    pub fn pattern(&self) -> Result<regex::Regex, regex::Error> {
-        let count = |parts: &[&str]| parts.iter().map(|part| self.grep.matches(part).count()).sum::<usize>();
-        // Inside brackets, the operands of a set operation are folded separately.
-        let operations = if self.grep.contains('[') { count(&["&&", "--", "~~"]) } else { 0 };
-        if self.grep.contains("(?") && count(&["[", r"\p", r"\P"]) + operations > FOLDED_CLASSES_MAX {
-            return Err(regex::Error::Syntax(format!("more than {FOLDED_CLASSES_MAX} character classes")));
-        }
-        regex::RegexBuilder::new(&self.grep).size_limit(PATTERN_BYTES_MAX).build()
+    pub fn pattern(&self) -> Result<Regex, Invalid> {
+        Budget::new(PATTERN_BYTES_MAX, usize::MAX).build(&self.grep, self.grep.len() <= PREFILTER_BYTES_MAX)
     }
 }
 
@@ -263,9 +261,9 @@ mod tests {
     }
 
     #[test]
-    fn a_pattern_that_ignores_case_has_few_classes() {
+    fn a_pattern_that_ignores_case_has_few_wide_classes() {
         let compiles = |grep: String| Search { grep, ..Search::default() }.pattern().is_ok();
-        assert!(compiles(format!("(?i)größe{}", "[a-f]".repeat(FOLDED_CLASSES_MAX))));
-        assert!(!compiles(format!("(?i){}", r"\p{Any}".repeat(FOLDED_CLASSES_MAX + 1))));
+        assert!(compiles(format!("(?i)größe{}", "[a-f]".repeat(99))));
+        assert!(!compiles(format!("(?i){}", r"\p{Any}".repeat(4))));
     }
 }

@@ -73,6 +73,11 @@ impl Selector {
         self.0.cost() > CALL_COST_MAX
     }
 
+    /// The cost of compiling the constant regular expressions, in the units of [`api::pattern::Budget`].
+    pub fn pattern_cost(&self) -> usize {
+        self.0.pattern_cost
+    }
+
     /// Evaluates the selector for a device. Fails if the result is not a boolean.
     pub fn matches(&self, device: &Device<'_>, budget: &mut Budget) -> Result<bool, EvaluationError> {
         let attributes = device.attributes.iter().map(|(name, value)| (*name, attribute(*value)));
@@ -203,6 +208,14 @@ mod tests {
         Selector::compile(r"device.driver.matches(r'(?i)\p{Any}')").unwrap_err();
         Selector::compile(r"device.driver.find(r'(?i)\p{Any}') == ''").unwrap_err();
         let computed = evaluate(r"device.driver.matches(r'(?i)\p{Any}' + device.driver)");
-        assert!(computed.unwrap_err().contains("Unicode classes"));
+        assert!(computed.unwrap_err().contains("expression too large"));
+    }
+
+    #[test]
+    fn computed_patterns_share_a_budget_across_devices() {
+        let selector = Selector::compile(r"''.matches(r'(?i)\p{Any}' + device.driver) || true").unwrap();
+        let mut budget = Budget::new(Budget::OBJECT);
+        let results: Vec<_> = (0..200).map(|_| selector.matches(&Device::default(), &mut budget)).collect();
+        assert_eq!((&results[0], &results[199]), (&Ok(true), &Err(EvaluationError::OutOfBudget)));
     }
 }

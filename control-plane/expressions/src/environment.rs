@@ -1,6 +1,9 @@
 //! The compilation environment of an expression.
 
+use api::pattern;
+
 use crate::library::MUTATIONS_ONLY;
+use crate::limits::{PATTERN_BYTES_MAX, PATTERNS_COST_MAX, SMALL_PATTERN_BYTES_MAX};
 use crate::syntax::Macros;
 use crate::types::Type;
 
@@ -11,6 +14,7 @@ pub struct Environment {
     pub(crate) variables: Vec<(String, Type)>,
     mutations: bool,
     bindings: bool,
+    is_stored: bool,
     /// Restricts regular expressions to those that compile quickly.
     pub(crate) small_patterns: bool,
 }
@@ -42,6 +46,24 @@ impl Environment {
     pub fn with_bind(mut self) -> Self {
         self.bindings = true;
         self
+    }
+
+    /// Sets whether the expression was already accepted. If so, the cost of its constant patterns is not
+    /// limited.
+    #[must_use]
+    pub fn stored(mut self, is_stored: bool) -> Self {
+        self.is_stored = is_stored;
+        self
+    }
+
+    pub(crate) fn pattern_bytes_max(&self) -> usize {
+        if self.small_patterns { SMALL_PATTERN_BYTES_MAX } else { PATTERN_BYTES_MAX }
+    }
+
+    /// Returns the budget for one expression's constant patterns.
+    pub(crate) fn pattern_budget(&self) -> pattern::Budget {
+        let budget = pattern::Budget::new(self.pattern_bytes_max(), PATTERNS_COST_MAX);
+        if self.is_stored { budget.for_stored() } else { budget }
     }
 
     pub(crate) fn macros(&self) -> Macros {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use crate::check::{Checked, check};
 use crate::cost::estimate;
-use crate::limits::CALL_COST_MAX;
+use crate::limits::{CALL_COST_MAX, PATTERNS_COST_MAX};
 use crate::plan::{Machine, Step, lower};
 use crate::syntax::{Issue, Kind, Node, Source, parse};
 use crate::value::Patterns;
@@ -70,6 +70,8 @@ impl From<EvaluationError> for Failure {
 #[derive(Clone, Debug)]
 pub struct Budget {
     remaining: u64,
+    /// The cost of compiling computed patterns so far, which upstream's cost model omits.
+    pattern_cost: usize,
 }
 
 impl Budget {
@@ -81,7 +83,7 @@ impl Budget {
 
     /// A budget of `cost` units.
     pub fn new(cost: u64) -> Self {
-        Self { remaining: cost }
+        Self { remaining: cost, pattern_cost: 0 }
     }
 
     /// Returns the remaining cost units.
@@ -106,7 +108,8 @@ pub struct Expression {
     cost: u64,
     step: Step,
     patterns: Arc<Patterns>,
-    small_patterns: bool,
+    pattern_bytes_max: usize,
+    pub(crate) pattern_cost: usize,
     /// The variables (`a`) and their fields (`a.b`) that the expression reads.
     reads: BTreeSet<String>,
 }
@@ -142,7 +145,8 @@ impl Expression {
             cost: estimate(node, checked, &environment.variables).max,
             step,
             patterns: Arc::new(std::mem::take(&mut checked.patterns)),
-            small_patterns: environment.small_patterns,
+            pattern_bytes_max: environment.pattern_bytes_max(),
+            pattern_cost: checked.pattern_cost,
             reads,
         })
     }
@@ -168,10 +172,14 @@ impl Expression {
         bindings: &Bindings<'a>,
         budget: &mut Budget,
     ) -> Result<Value<'a>, EvaluationError> {
+        if budget.pattern_cost > PATTERNS_COST_MAX {
+            return Err(EvaluationError::OutOfBudget);
+        }
         let variables = bindings.slots(&self.variables);
-        let meter = Meter::new(self.patterns.clone(), self.small_patterns);
+        let meter = Meter::new(self.patterns.clone(), self.pattern_bytes_max);
         let mut machine = Machine { variables, locals: Vec::new(), meter };
         let result = machine.evaluate(&self.step);
+        budget.pattern_cost += machine.meter.pattern_cost();
         let cost = machine.meter.cost();
         // Charge at most `CALL_COST_MAX`, so that an evaluation that exceeds this limit reports a cost limit
         // error. It reports `OutOfBudget` only if even the capped cost exceeds the budget.

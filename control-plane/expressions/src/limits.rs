@@ -38,8 +38,15 @@ pub const TIME_BYTES_MAX: usize = 1024;
 pub const VALUE_DEPTH_MAX: u16 = 250;
 /// Maximum constant regular expressions per expression. Each may use 2 MiB.
 pub const PATTERNS_MAX: usize = 64;
-/// Work charged against [`WORK_MAX`] for compiling a regular expression at runtime.
-pub const REGEX_WORK: u64 = 512 * 1024;
+/// Maximum compiled size of a regular expression, enough for dozens of repetitions of a Unicode class.
+pub const PATTERN_BYTES_MAX: usize = 2 << 20;
+/// Like [`PATTERN_BYTES_MAX`], for device selectors, which tenants write.
+pub const SMALL_PATTERN_BYTES_MAX: usize = 128 << 10;
+/// Maximum compilation cost of an expression's constant patterns, or of the patterns computed under one
+/// [`Budget`](crate::Budget). It allows thousands of typical patterns. See [`api::pattern::Budget`].
+pub const PATTERNS_COST_MAX: usize = 64 << 20;
+/// Maximum compilation cost of the patterns that one evaluation computes: hundreds of typical ones.
+pub const CALL_PATTERNS_COST_MAX: usize = 16 << 20;
 /// Maximum runtime-compiled regular expressions cached per evaluation.
 pub const REGEX_CACHE_MAX: usize = 32;
 

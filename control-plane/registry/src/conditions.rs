@@ -52,8 +52,9 @@ pub(crate) fn request_type() -> Type {
     )
 }
 
-fn compile(expression: &str, has_parameters: bool) -> Result<Expression, String> {
+fn compile(expression: &str, has_parameters: bool, is_stored: bool) -> Result<Expression, String> {
     let mut environment = Environment::new()
+        .stored(is_stored)
         .variable("object", Type::Dyn)
         .variable("oldObject", Type::Dyn)
         .variable("request", request_type())
@@ -68,7 +69,7 @@ fn compile(expression: &str, has_parameters: bool) -> Result<Expression, String>
 
 /// Checks that a condition compiles. If `has_parameters` is set, it may reference `params`.
 pub(crate) fn check(expression: &str, has_parameters: bool) -> Result<(), String> {
-    compile(expression, has_parameters).map(drop)
+    compile(expression, has_parameters, false).map(drop)
 }
 
 impl Conditions {
@@ -77,7 +78,7 @@ impl Conditions {
     pub(crate) fn compile(list: Option<&Value>, ignores_failure: bool) -> Self {
         let one = |condition| {
             let expression = text(condition, "/expression").trim();
-            (expression.to_owned(), compile(expression, false))
+            (expression.to_owned(), compile(expression, false, true))
         };
         Self { expressions: items(list).map(one).collect(), ignores_failure }
     }

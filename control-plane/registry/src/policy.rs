@@ -68,15 +68,16 @@ fn environment(object: &Type, parameters: Option<&Type>) -> Environment {
 }
 
 impl Expressions {
-    /// Compiles the `spec` of a validating or mutating admission policy.
-    pub(crate) fn compile(spec: &Value) -> Self {
-        Self::typed(spec, &Type::Dyn, &Type::Dyn)
+    /// Compiles the `spec` of a stored validating or mutating admission policy.
+    pub(crate) fn of_stored(spec: &Value) -> Self {
+        Self::typed(spec, &Type::Dyn, &Type::Dyn, true)
     }
 
     /// Compiles a policy with known object and parameter types.
-    fn typed(spec: &Value, object: &Type, parameters: &Type) -> Self {
+    fn typed(spec: &Value, object: &Type, parameters: &Type, is_stored: bool) -> Self {
         // Match conditions cannot use `variables`, because they are evaluated before the policy's variables.
-        let before = environment(object, spec["paramKind"].is_object().then_some(parameters));
+        let before =
+            environment(object, spec["paramKind"].is_object().then_some(parameters)).stored(is_stored);
         let conditions = items(spec.get("matchConditions"))
             .map(|condition| Compiled::new(text(condition, "/expression"), &before, &Type::Bool));
         let (mut variables, mut fields) = (Vec::new(), Vec::new());
@@ -135,7 +136,7 @@ pub(crate) struct Fault {
 
 /// Returns the compilation errors in a policy's `spec`, excluding `matchConditions`.
 pub(crate) fn faults(spec: &Value) -> Vec<Fault> {
-    let policy = Expressions::compile(spec);
+    let policy = Expressions::typed(spec, &Type::Dyn, &Type::Dyn, false);
     let mut faults = Vec::new();
     let mut check = |path: String, of: &Compiled| {
         if let Err(why) = of.expression.as_ref()
@@ -169,7 +170,7 @@ pub(crate) fn faults(spec: &Value) -> Vec<Fault> {
 /// `status.typeChecking.expressionWarnings`.
 pub fn type_warnings(spec: &Value, kinds: &[(GroupVersionKind, Type)], parameters: &Type) -> Vec<Value> {
     let compiled: Vec<_> =
-        kinds.iter().map(|(kind, of)| (kind, Expressions::typed(spec, of, parameters))).collect();
+        kinds.iter().map(|(kind, of)| (kind, Expressions::typed(spec, of, parameters, false))).collect();
     let mut warnings = Vec::new();
     for at in 0..items(spec.get("validations")).count() {
         for field in ["expression", "messageExpression"] {

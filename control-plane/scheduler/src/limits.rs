@@ -32,6 +32,9 @@ pub const DEVICE_CHECKS_MAX: usize = 20_000_000;
 /// Maximum number of `firstAvailable` alternatives and CEL selectors across a pod's device requests. Each
 /// selector may need compiling.
 pub const POD_SELECTORS_MAX: usize = 1_024;
+/// Maximum cost of compiling the constant regular expressions in a pod's selectors. It allows a typical one
+/// in each of [`POD_SELECTORS_MAX`] selectors.
+pub const POD_PATTERNS_COST_MAX: usize = 32 << 20;
 /// Capacity of the compiled selector cache and of each pool's result cache. A full cache is cleared.
 pub const SELECTORS_MAX: usize = 64;
 /// Retry interval for failed claim writes.

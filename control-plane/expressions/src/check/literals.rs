@@ -3,6 +3,8 @@
 
 use std::sync::Arc;
 
+use api::pattern;
+
 use super::Checked;
 use crate::library::template_arguments;
 use crate::limits::PATTERNS_MAX;
@@ -16,7 +18,7 @@ struct Literals<'c> {
     checked: &'c Checked,
     issues: Vec<Issue>,
     patterns: Patterns,
-    small_patterns: bool,
+    budget: &'c mut pattern::Budget,
 }
 
 /// Validates the literals of a type-checked tree and returns its compiled regular expressions.
@@ -24,10 +26,9 @@ pub(super) fn check(
     node: &Node,
     tree: &Tree,
     checked: &Checked,
-    small_patterns: bool,
+    budget: &mut pattern::Budget,
 ) -> Result<Patterns, Vec<Issue>> {
-    let mut literals =
-        Literals { tree, checked, issues: Vec::new(), patterns: Patterns::new(), small_patterns };
+    let mut literals = Literals { tree, checked, issues: Vec::new(), patterns: Patterns::new(), budget };
     literals.visit(node, false);
     if literals.issues.is_empty() { Ok(literals.patterns) } else { Err(literals.issues) }
 }
@@ -87,8 +88,7 @@ impl Literals<'_> {
         if self.patterns.len() >= PATTERNS_MAX {
             return self.fault(node, format!("expression has more than {PATTERNS_MAX} regular expressions"));
         }
-        let compile = if self.small_patterns { api::pattern::compile_small } else { api::pattern::compile };
-        match compile(text) {
+        match pattern::compile(text, self.budget) {
             Ok(compiled) => {
                 self.patterns.insert((&**text).into(), Arc::new(compiled));
             }

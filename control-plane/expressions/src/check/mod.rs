@@ -22,6 +22,8 @@ pub(crate) struct Checked {
     /// The candidate overloads of each call. There can be several if arguments are dynamic.
     overloads: Vec<Vec<&'static Overload>>,
     pub patterns: Patterns,
+    /// The cost of compiling `patterns`.
+    pub pattern_cost: usize,
 }
 
 impl std::fmt::Debug for Overload {
@@ -64,8 +66,10 @@ pub(crate) fn check(node: &mut Node, tree: &Tree, environment: &Environment) -> 
     }
     let Checker { mut inference, types, overloads, .. } = checker;
     let types = types.iter().map(|of| inference.resolve(of, true)).collect();
-    let mut checked = Checked { types, overloads, patterns: Patterns::new() };
-    checked.patterns = literals::check(node, tree, &checked, environment.small_patterns)?;
+    let mut checked = Checked { types, overloads, patterns: Patterns::new(), pattern_cost: 0 };
+    let mut budget = environment.pattern_budget();
+    checked.patterns = literals::check(node, tree, &checked, &mut budget)?;
+    checked.pattern_cost = budget.spent();
     Ok(checked)
 }
 

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use regex::Regex;
+use api::pattern::Regex;
 
 use super::{Row, row};
 use crate::cost::Cost;
@@ -31,13 +31,13 @@ fn pattern(meter: &mut Meter, args: &[Value<'_>]) -> Result<Arc<Regex>, Failure>
 fn matches<'a>(meter: &mut Meter, args: &mut [Value<'a>]) -> EvalResult<'a> {
     let [Value::String(text), Value::String(_)] = args else { return Err(Failure::Overload) };
     let text = text.clone();
-    Ok(Value::Bool(pattern(meter, args)?.is_match(&text)))
+    Ok(Value::Bool(pattern(meter, args)?.is_match(&*text)))
 }
 
 fn find<'a>(meter: &mut Meter, args: &mut [Value<'a>]) -> EvalResult<'a> {
     let [Value::String(text), Value::String(_)] = args else { return Err(Failure::Overload) };
     let text = text.clone();
-    let found = pattern(meter, args)?.find(&text).map_or("", |found| found.as_str()).to_owned();
+    let found = pattern(meter, args)?.find(&*text).map_or("", |found| &text[found.range()]).to_owned();
     Ok(Value::text(found))
 }
 
@@ -49,9 +49,9 @@ fn find_all<'a>(meter: &mut Meter, args: &mut [Value<'a>]) -> EvalResult<'a> {
     };
     let pattern = pattern(meter, args)?;
     let mut found = Vec::new();
-    for one in pattern.find_iter(&text).take(usize::try_from(count).unwrap_or(usize::MAX)) {
+    for one in pattern.find_iter(&*text).take(usize::try_from(count).unwrap_or(usize::MAX)) {
         meter.work(one.len() + 2 * size_of::<Value<'_>>())?;
-        found.push(one.as_str().to_owned());
+        found.push(text[one.range()].to_owned());
     }
     Ok(List::texts(found.into_iter()))
 }

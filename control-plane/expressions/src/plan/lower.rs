@@ -20,7 +20,7 @@ struct Lowering<'c> {
 
 /// Lowers a tree. Fails if a constant subexpression fails, such as `int('a')`.
 pub(crate) fn lower(node: &Node, checked: &Checked, environment: &Environment) -> Result<Step, Failure> {
-    let meter = Meter::new(Default::default(), environment.small_patterns);
+    let meter = Meter::new(Default::default(), environment.pattern_bytes_max());
     Lowering { checked, environment, scopes: Vec::new(), meter }.step(node)
 }
 

@@ -178,7 +178,7 @@ impl Compiler {
             return Vec::new();
         }
         let of = Type::Schema(schema.clone());
-        let environment = Environment::new().variable("self", of.clone());
+        let environment = Environment::new().stored(self.stored).variable("self", of.clone());
         let plain = environment.clone().variable("oldSelf", of.clone());
         let optional = environment.variable("oldSelf", Type::optional(of.checked()));
         let compile = |(at, rule): (usize, &Json)| {

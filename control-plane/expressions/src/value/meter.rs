@@ -3,9 +3,9 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use regex::Regex;
+use api::pattern::{self, Regex};
 
-use crate::limits::{CALL_COST_MAX, REGEX_CACHE_MAX, REGEX_WORK, WORK_MAX};
+use crate::limits::{CALL_COST_MAX, CALL_PATTERNS_COST_MAX, REGEX_CACHE_MAX, WORK_MAX};
 use crate::value::{EvalResult, Value};
 
 /// Compiled regular expressions, by pattern.
@@ -36,7 +36,7 @@ impl From<String> for Failure {
 
 /// Tracks two quantities: the cost as Kubernetes defines it, and the work in bytes, which bounds time and
 /// memory.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct Meter {
     cost: u64,
     work: u64,
@@ -44,12 +44,18 @@ pub(crate) struct Meter {
     constant: Arc<Patterns>,
     /// Regular expressions compiled at runtime.
     computed: Vec<(Box<str>, Arc<Regex>)>,
-    small_patterns: bool,
+    pattern_budget: pattern::Budget,
 }
 
 impl Meter {
-    pub fn new(constant: Arc<Patterns>, small_patterns: bool) -> Self {
-        Self { constant, small_patterns, ..Self::default() }
+    pub fn new(constant: Arc<Patterns>, pattern_bytes_max: usize) -> Self {
+        let pattern_budget = pattern::Budget::new(pattern_bytes_max, CALL_PATTERNS_COST_MAX);
+        Self { cost: 0, work: 0, constant, computed: Vec::new(), pattern_budget }
+    }
+
+    /// The cost of compiling the computed patterns.
+    pub fn pattern_cost(&self) -> usize {
+        self.pattern_budget.spent()
     }
 
     pub fn cost(&self) -> u64 {
@@ -90,10 +96,12 @@ impl Meter {
         if let Some(found) = self.constant.get(text).or(computed) {
             return Ok(found.clone());
         }
-        self.work = self.work.saturating_add(REGEX_WORK);
-        self.work(0)?;
-        let compile = if self.small_patterns { api::pattern::compile_small } else { api::pattern::compile };
-        let compiled = Arc::new(compile(text).map_err(|why| Failure::message(why.0))?);
+        self.work(text.len())?;
+        let compiled = pattern::compile(text, &mut self.pattern_budget);
+        if self.pattern_budget.is_exhausted() {
+            return Err(Failure::Cost);
+        }
+        let compiled = Arc::new(compiled.map_err(|why| Failure::message(why.0))?);
         if self.computed.len() >= REGEX_CACHE_MAX {
             self.computed.remove(0);
         }

@@ -319,3 +319,19 @@ fn compiled_rules_are_shared_by_threads() {
     shared::<Rules>();
     shared::<kontiki_expressions::Expression>();
 }
+
+#[test]
+fn only_a_stored_constant_pattern_may_compile_slowly() {
+    let slow = r"(?i)\p{Any}".repeat(8);
+    let schema = |rule: &str| {
+        json!({"type": "object", "properties": {
+    "a": {"type": "string", "maxLength": 99, "x-kubernetes-validations": [{"rule": rule}]}}})
+    };
+    let causes = |schema| {
+        Rules::of_stored(&schema).validate(&json!({"a": slow}), None, &mut Budget::new(Budget::OBJECT))
+    };
+    let constant = schema(&format!("self.matches(r'{slow}')"));
+    assert!(Rules::compile(&constant).is_err());
+    assert!(causes(constant).is_empty());
+    assert!(causes(schema("self.matches(self)"))[0].message.contains("expression too large"));
+}

@@ -77,7 +77,7 @@ pub(super) fn rows(definition: &Value, at: i64, converter: Converter) -> Vec<Arc
         let own = kind(text(version, "/name"));
         let schema = location.declared.get(&own.api_version())?.clone();
         let declared = &version["schema"]["openAPIV3Schema"];
-        let validator = Validator::new(declared).ok()?;
+        let validator = Validator::of_stored(declared).ok()?;
         let rules = Rules::of_stored(declared);
         let scale = scale(&version["subresources"]["scale"]);
         let terminating = api::meta::is_terminating(definition);

@@ -14,7 +14,7 @@ use super::{
     capacity::{self, Amounts},
 };
 pub(crate) use crate::framework::CycleError;
-use crate::limits::{POD_SELECTORS_MAX, SELECTORS_MAX};
+use crate::limits::{POD_PATTERNS_COST_MAX, POD_SELECTORS_MAX, SELECTORS_MAX};
 
 /// Compiled selectors, keyed by source text.
 #[derive(Debug, Default)]
@@ -87,7 +87,7 @@ macro_rules! written {
 
 impl<'a> Requests<'a> {
     pub(crate) fn read(claims: Vec<&'a ResourceClaim>, devices: &'a Devices) -> Result<Self, CycleError> {
-        let (mut requests, mut size) = (Vec::new(), 0);
+        let (mut requests, mut size, mut pattern_cost) = (Vec::new(), 0, 0);
         for (at, claim) in claims.iter().copied().enumerate() {
             let requested = claim.spec.as_ref().and_then(|spec| spec.devices.as_ref());
             for request in requested.into_iter().flat_map(|requested| requested.requests.iter().flatten()) {
@@ -108,6 +108,12 @@ impl<'a> Requests<'a> {
                          selectors in total"
                     );
                     return Err(CycleError::Unschedulable(why));
+                }
+                let selectors = alternatives.iter().flat_map(|one| &one.selectors);
+                pattern_cost += selectors.map(|(.., selector)| selector.pattern_cost()).sum::<usize>();
+                if pattern_cost > POD_PATTERNS_COST_MAX {
+                    let why = "the regular expressions in the claims of the pod are too large in total";
+                    return Err(CycleError::Unschedulable(why.into()));
                 }
                 requests.push(Request { claim: at, name: &request.name, alternatives });
             }

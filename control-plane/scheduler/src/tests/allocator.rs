@@ -264,3 +264,14 @@ fn preemption_skips_nodes_without_suitable_devices() {
     let refused = Scheduler::default().choose(&incoming, &mut cluster).unwrap_err();
     assert_eq!(refused.resolvable_nodes, [cluster.slot_of("b").unwrap()]);
 }
+
+#[test]
+fn the_patterns_of_a_pod_share_one_limit() {
+    for (pattern, is_rejected) in [("^gpu", false), (r"(?i)[a-\x{5ffff}]", true)] {
+        let exactly = requesting(selecting(&format!("device.driver.matches(r'{pattern}')")));
+        let requests: Vec<_> =
+            (0..100).map(|n| json!({"name": format!("r{n}"), "exactly": exactly})).collect();
+        let why = allocate(&mut two_nodes(), "c", json!({"requests": requests}));
+        assert_eq!(why.contains("too large in total"), is_rejected, "{why}");
+    }
+}

@@ -14,7 +14,16 @@ use crate::schema::{
 impl Validator {
     /// Compiles an `openAPIV3Schema`.
     pub fn new(schema: &Value) -> Result<Self, SchemaError> {
-        let mut root = node(schema, &mut Vec::new(), &RefCell::default())?;
+        Self::compile(schema, Patterns::new(false))
+    }
+
+    /// Like [`new`](Self::new), for a CRD that was already accepted. The cost of its patterns is not limited.
+    pub fn of_stored(schema: &Value) -> Result<Self, SchemaError> {
+        Self::compile(schema, Patterns::new(true))
+    }
+
+    fn compile(schema: &Value, patterns: Patterns) -> Result<Self, SchemaError> {
+        let mut root = node(schema, &mut Vec::new(), &RefCell::new(patterns))?;
         // `apiVersion` and `kind` are validated together with the metadata.
         root.properties.retain(|(name, _)| !matches!(name.as_str(), "apiVersion" | "kind"));
         Ok(Self { root })

@@ -33,7 +33,7 @@ struct Node {
     nullable: bool,
     format: Option<String>,
     /// The pattern's source text and compiled form.
-    pattern: Option<(String, regex::Regex)>,
+    pattern: Option<(String, crate::pattern::Regex)>,
     min_length: Option<u64>,
     max_length: Option<u64>,
     minimum: Option<f64>,

@@ -67,7 +67,7 @@ impl Policy {
             name: api::meta::name(policy).to_owned(),
             constraints: Constraints::of_policy(&spec["matchConstraints"]),
             ignores_failure: text(spec, "/failurePolicy") == "Ignore",
-            expressions: Expressions::compile(spec),
+            expressions: Expressions::of_stored(spec),
             parameters,
             is_reinvoked: text(spec, "/reinvocationPolicy") == "IfNeeded",
             bindings,

@@ -2,102 +2,67 @@
 //! user-supplied patterns. Both engines derive from RE2 and run in linear time, but they differ in character
 //! classes such as `\d` and in escaping rules.
 
+mod budget;
+
 use std::collections::HashMap;
 
-use regex::{Regex, RegexBuilder};
+pub use regex_automata::meta::Regex;
 
+pub use self::budget::Budget;
+use self::budget::TOO_LARGE;
 use crate::Invalid;
 
-/// Maximum size of a compiled pattern, enough for a few hundred repetitions of a class that matches any
-/// letter. The limit is lower than Go's because a CRD may contain thousands of patterns.
-const BYTES_MAX: usize = 2 * 1024 * 1024;
-/// Higher limit on the compiled size, which a few patterns per schema may use. For example,
-/// `[\p{L}\p{N}]{1,256}`, found in cloud provider CRDs, takes 13 MB. Go compiles a Unicode class to one
-/// instruction, whereas `regex` builds a byte-level automaton.
-const LARGE_BYTES_MAX: usize = 32 * 1024 * 1024;
-/// Maximum number of distinct patterns per schema that may exceed the normal limit on compiled size.
-const LARGE_PATTERNS_MAX: usize = 8;
-/// Maximum length of a pattern. Parsing precedes the size check, and needs kilobytes for each Unicode class.
+/// Maximum compiled size of a pattern in a schema. For example, `[\p{L}\p{N}]{1,256}`, found in cloud
+/// provider CRDs, takes 13 MB. Go compiles a Unicode class to one instruction, whereas `regex` builds a
+/// byte-level automaton.
+const SCHEMA_BYTES_MAX: usize = 32 << 20;
+/// Maximum cost of all patterns in a schema, enough for eight of the largest.
+const SCHEMA_COST_MAX: usize = 8 * SCHEMA_BYTES_MAX;
+/// Maximum length of a pattern, which bounds the cost of translating it.
 const TEXT_BYTES_MAX: usize = 64 * 1024;
-/// Maximum compiled size for [`compile_small`].
-const SMALL_BYTES_MAX: usize = 128 * 1024;
-/// Maximum length of a pattern for [`compile_small`].
-const SMALL_TEXT_BYTES_MAX: usize = 1024;
+/// How far to search for the end of a POSIX class name. The longest is `^xdigit`.
+const CLASS_NAME_BYTES_MAX: usize = 32;
 /// Go's maximum repetition count.
 const REPETITIONS_MAX: u32 = 1_000;
 
-/// Compiles a pattern with Go semantics. Common errors use Go's wording.
-///
-/// Displaying the returned [`Regex`] shows the pattern in Rust syntax. Callers that need the original Go
-/// pattern must keep it.
-pub fn compile(pattern: &str) -> Result<Regex, Invalid> {
-    compile_within(pattern, BYTES_MAX).map_err(Invalid)
-}
-
-/// Like [`compile`], but accepts only patterns that compile quickly. Use it for patterns from tenants.
-pub fn compile_small(pattern: &str) -> Result<Regex, Invalid> {
-    if pattern.len() > SMALL_TEXT_BYTES_MAX {
-        return Err(TOO_LARGE.into());
-    }
-    if may_fold_unicode(pattern) {
-        return Err("error parsing regexp: a case-insensitive pattern must not use Unicode classes".into());
-    }
-    compile_within(pattern, SMALL_BYTES_MAX).map_err(Invalid)
-}
-
-/// Whether a case-insensitive class may extend beyond ASCII. Folding visits each of its code points, which
-/// takes milliseconds although the result is small.
-fn may_fold_unicode(pattern: &str) -> bool {
-    let text = translate(pattern);
-    // The `x` flag permits spaces, which could hide an `i` flag.
-    let folds = text.split("(?").skip(1).any(|rest| {
-        rest.chars().take_while(|c| c.is_ascii_alphabetic() || *c == '-').any(|c| matches!(c, 'i' | 'x'))
-    });
-    let is_wide = [r"\p", r"\P", r"\x", r"\u", r"\U", "[:^"].iter().any(|part| text.contains(part));
-    let nests_negation =
-        pattern.contains('[') && [r"\D", r"\S", r"\W"].iter().any(|part| pattern.contains(part));
-    folds && (is_wide || nests_negation || !text.is_ascii())
-}
-
-/// A per-schema cache that compiles each distinct pattern once.
-#[derive(Default)]
-pub(crate) struct Patterns {
-    compiled: HashMap<String, Regex>,
-    large: usize,
-}
-
-impl Patterns {
-    /// Like [`compile`], but lets a few patterns per schema exceed the normal limit on compiled size.
-    pub(crate) fn compile(&mut self, pattern: &str) -> Result<Regex, String> {
-        if let Some(compiled) = self.compiled.get(pattern) {
-            return Ok(compiled.clone());
-        }
-        let mut compiled = compile_within(pattern, BYTES_MAX);
-        if compiled.is_err() && self.large < LARGE_PATTERNS_MAX {
-            self.large += 1;
-            compiled = compile_within(pattern, LARGE_BYTES_MAX);
-        }
-        compiled.inspect(|compiled| _ = self.compiled.insert(pattern.to_owned(), compiled.clone()))
-    }
-}
-
-fn compile_within(pattern: &str, bytes_max: usize) -> Result<Regex, String> {
+/// Compiles a pattern with Go semantics and charges its cost to `budget`. Common errors use Go's wording.
+pub fn compile(pattern: &str, budget: &mut Budget) -> Result<Regex, Invalid> {
+    let invalid = |why: &str| Invalid(format!("error parsing regexp: {why}"));
     if pattern.len() > TEXT_BYTES_MAX {
-        return Err(TOO_LARGE.into());
+        return Err(invalid(TOO_LARGE));
     }
+    // Translation searches ahead for closing braces, which takes quadratic time.
+    budget.spend(pattern.len() * (1 + pattern.len() / 512));
     if let Some(fault) = repetition_fault(pattern) {
-        return Err(format!("error parsing regexp: {fault}"));
+        return Err(invalid(&fault));
     }
-    let built = RegexBuilder::new(&translate(pattern)).size_limit(bytes_max).build();
-    built.map_err(|error| {
-        let reason = error.to_string();
-        let reason = reason.lines().last().unwrap_or_default().trim_start_matches("error: ");
-        let reason = GO_MESSAGES.iter().find(|(ours, _)| *ours == reason).map_or(reason, |(_, gos)| gos);
-        format!("error parsing regexp: {reason}: `{pattern}`")
+    budget.build(&translate(pattern), false).map_err(|Invalid(why)| {
+        let why = GO_MESSAGES.iter().find(|(ours, _)| *ours == why).map_or(why.as_str(), |(_, gos)| gos);
+        invalid(&format!("{why}: `{pattern}`"))
     })
 }
 
-const TOO_LARGE: &str = "error parsing regexp: expression too large";
+/// A per-schema cache that compiles each distinct pattern once.
+pub(crate) struct Patterns {
+    compiled: HashMap<String, Regex>,
+    budget: Budget,
+}
+
+impl Patterns {
+    pub(crate) fn new(is_stored: bool) -> Self {
+        let budget = Budget::new(SCHEMA_BYTES_MAX, SCHEMA_COST_MAX);
+        Self { compiled: HashMap::new(), budget: if is_stored { budget.for_stored() } else { budget } }
+    }
+
+    pub(crate) fn compile(&mut self, pattern: &str) -> Result<Regex, Invalid> {
+        if let Some(compiled) = self.compiled.get(pattern) {
+            return Ok(compiled.clone());
+        }
+        compile(pattern, &mut self.budget)
+            .inspect(|compiled| _ = self.compiled.insert(pattern.to_owned(), compiled.clone()))
+    }
+}
+
 /// Maps `regex` error messages to Go's. Both of these errors quote the whole pattern.
 const GO_MESSAGES: [(&str, &str); 2] =
     [("unclosed group", "missing closing )"), ("unopened group", "unexpected )")];
@@ -158,7 +123,9 @@ fn translate(pattern: &str) -> String {
 /// Returns the length of a POSIX class tail such as `:alpha:]` after a nested `[`, or 0 if that bracket is
 /// literal.
 fn named_class(after: &str) -> usize {
-    after.strip_prefix(':').and_then(|name| name.find(":]")).map_or(0, |at| at + 3)
+    let end =
+        |name: &str| name.as_bytes().windows(2).take(CLASS_NAME_BYTES_MAX).position(|pair| pair == b":]");
+    after.strip_prefix(':').and_then(end).map_or(0, |at| at + 3)
 }
 
 /// Translates one escape sequence and returns the remaining input.
@@ -289,6 +256,10 @@ fn is_repetition(after: &str) -> bool {
 mod tests {
     use super::*;
 
+    fn compile(pattern: &str) -> Result<Regex, Invalid> {
+        super::compile(pattern, &mut Budget::new(2 << 20, usize::MAX))
+    }
+
     #[test]
     fn patterns_follow_go_semantics() {
         let cases = [
@@ -330,10 +301,14 @@ mod tests {
 
     #[test]
     fn a_schema_may_have_a_few_large_patterns() {
-        let (large, mut patterns) = (r"^[\p{L}\p{N}]{1,256}$", Patterns::default());
+        let (large, mut patterns) = (r"^[\p{L}\p{N}]{1,256}$", Patterns::new(false));
         assert!(compile(large).is_err());
         assert!(patterns.compile(large).unwrap().is_match("Ærø1"));
-        patterns.large = LARGE_PATTERNS_MAX;
+        assert!(patterns.budget.spent() < SCHEMA_COST_MAX / 8);
+        let slow = r"(?i)\p{Any}".repeat(300);
+        for _ in 0..2 {
+            patterns.compile(&slow).unwrap_err();
+        }
         assert!(patterns.compile(large).is_ok(), "it is compiled already");
         assert!(patterns.compile(r"\p{L}{1,255}").is_err());
     }
@@ -357,8 +332,11 @@ mod tests {
 
     #[test]
     fn patterns_that_compile_slowly_are_rejected() {
-        assert_eq!(compile(&"(?:)".repeat(TEXT_BYTES_MAX)).unwrap_err().0, TOO_LARGE);
-        for slow in [r"(?i)\p{Any}", r"(?\Q\Ei)[a\S]", r"(?si:[a-\x{ffff}])", "(?i)[a-💥]", r"\pL{9}"] {
+        let compile_small = |pattern| super::compile(pattern, &mut Budget::new(128 << 10, usize::MAX));
+        assert!(compile(&"(?:)".repeat(TEXT_BYTES_MAX)).unwrap_err().0.ends_with(TOO_LARGE));
+        compile(r"(?i)^[\p{L}\p{Z}\p{N}_.:/=+\-@]*$").unwrap();
+        for slow in [r"(?i)\p{Any}", r"(?\Q\Ei)[a\S]", r"(?si:[a-\x{fffff}])", "(?i)[a-\u{fffff}]", r"\pL{9}"]
+        {
             compile(slow).expect(slow);
             compile_small(slow).expect_err(slow);
         }
