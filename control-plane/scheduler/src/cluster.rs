@@ -45,8 +45,8 @@ pub struct Node {
     pub requested: Resources,
     /// Total requests for scoring, with defaults for unset requests.
     pub scored: Resources,
-    /// Host ports used by the node's pods.
-    pub host_ports: Vec<HostPort>,
+    /// Host ports used by the node's pods, each with its number of uses.
+    pub host_ports: BTreeMap<HostPort, usize>,
     /// The node's pods, by UID.
     pub pods: HashMap<String, Arc<Pod>>,
     /// Number of pods with pod affinity or anti-affinity.
@@ -77,7 +77,9 @@ impl Node {
         let pod = &placed.requirements;
         self.requested.add(&pod.requests);
         self.scored.add(&pod.scored);
-        self.host_ports.extend(pod.host_ports.iter().cloned());
+        for port in &pod.host_ports {
+            *self.host_ports.entry(port.clone()).or_default() += 1;
+        }
         self.affine += usize::from(pod.is_affine());
         self.pods.insert(placed.uid.clone(), placed);
     }
@@ -97,8 +99,8 @@ impl Node {
             self.scored.subtract(&pod.scored);
         }
         for port in &pod.host_ports {
-            if let Some(at) = self.host_ports.iter().position(|other| other == port) {
-                self.host_ports.swap_remove(at);
+            if let Some((port, uses @ 2..)) = self.host_ports.remove_entry(port) {
+                self.host_ports.insert(port, uses - 1);
             }
         }
         self.affine -= usize::from(pod.is_affine());

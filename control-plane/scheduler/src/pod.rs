@@ -23,15 +23,15 @@ use crate::{
 /// The reason in a preemption victim's `DisruptionTarget` condition.
 pub const PREEMPTED: &str = "PreemptionByScheduler";
 
-/// A host port used by a pod.
+/// A host port used by a pod. Ports that can conflict are adjacent in sort order.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct HostPort {
-    /// The host IP. `0.0.0.0` conflicts with every address.
-    pub ip: String,
     /// `TCP`, `UDP` or `SCTP`.
     pub protocol: String,
     /// The port.
     pub port: i32,
+    /// The host IP. `0.0.0.0` conflicts with every address.
+    pub ip: String,
 }
 
 impl HostPort {

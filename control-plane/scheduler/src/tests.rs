@@ -206,6 +206,27 @@ fn a_host_port_belongs_to_one_pod_of_a_node() {
 }
 
 #[test]
+fn many_host_ports_are_not_compared_pairwise() {
+    let wanting = |name: &str, ip: &str| {
+        let mut pod = pod(name, json!({}));
+        let port = |port| crate::pod::HostPort { protocol: "TCP".into(), port, ip: ip.into() };
+        std::sync::Arc::get_mut(&mut pod.requirements).unwrap().host_ports = (1..50_000).map(port).collect();
+        pod
+    };
+    let mut cluster = cluster(vec![node("a", json!({}))]);
+    let fits = |cluster: &mut Cluster, ip| Scheduler::default().choose(&wanting("p", ip), cluster).is_ok();
+    for name in ["x", "y"] {
+        cluster.place(&wanting(name, "10.0.0.2"), "a");
+    }
+    cluster.displace("x");
+    for (ip, expected) in [("10.0.0.1", true), ("10.0.0.2", false), ("0.0.0.0", false), ("", false)] {
+        assert_eq!(fits(&mut cluster, ip), expected, "{ip}");
+    }
+    cluster.displace("y");
+    assert!(fits(&mut cluster, ""));
+}
+
+#[test]
 fn emptier_nodes_are_preferred() {
     let full = pod("x", json!({}));
     check(vec![node("a", json!({})), node("b", json!({}))], &[(full, "a")], &pod("p", json!({})), Ok("b"));

@@ -19,6 +19,10 @@ struct Domains(Vec<Term>);
 
 impl Domains {
     fn add(&mut self, node: &Node, key: &str, by: i64) {
+        // Pods can name any number of keys, but only those that label a node have an effect.
+        if !node.labels.contains_key(key) {
+            return;
+        }
         let at = self.0.iter().position(|term| term.key == key).unwrap_or_else(|| {
             self.0.push(Term { key: key.to_owned(), domains: HashMap::new() });
             self.0.len() - 1
@@ -123,22 +127,26 @@ fn related<'a>(pod: &'a Requirements, cluster: &'a Cluster) -> BTreeMap<u64, &'a
     let matches_incoming = |group: &&Group| {
         terms(&group.example).any(|term| term_matches(term, &group.example, pod, namespaces))
     };
-    let mut groups: Vec<&Group> = pod_counts.affine().filter(matches_incoming).collect();
+    let keyed = |group: &'a Group| (group.example.class, group);
+    let mut groups: BTreeMap<_, _> = pod_counts.affine().filter(matches_incoming).map(keyed).collect();
     for term in terms(pod) {
         let Some(selector) = &term.label_selector else { continue };
         match term.namespaces.as_deref().unwrap_or_default() {
             _ if term.namespace_selector.is_some() => {
                 groups.extend(
-                    pod_counts.groups().filter(|group| term_matches(term, pod, &group.example, namespaces)),
+                    pod_counts
+                        .groups()
+                        .filter(|group| term_matches(term, pod, &group.example, namespaces))
+                        .map(keyed),
                 );
             }
-            [] => groups.extend(pod_counts.selected(&pod.namespace, selector)),
-            named => {
-                groups.extend(named.iter().flat_map(|namespace| pod_counts.selected(namespace, selector)))
-            }
+            [] => groups.extend(pod_counts.selected(&pod.namespace, selector).map(keyed)),
+            named => groups.extend(
+                named.iter().flat_map(|namespace| pod_counts.selected(namespace, selector)).map(keyed),
+            ),
         }
     }
-    groups.into_iter().map(|group| (group.example.class, group)).collect()
+    groups
 }
 
 /// Whether `other` matches all required affinity terms of `pod`.
@@ -231,5 +239,18 @@ impl Prepared for InterPodAffinity {
         let (low, high) = (raw.iter().min()?, raw.iter().max()?);
         let span = high - low;
         Some(raw.iter().map(|score| if span == 0 { 0 } else { (score - low) * SCORE_MAX / span }).collect())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn topology_keys_that_label_no_node_are_not_tracked() {
+        let node = Node { labels: [("7".into(), "a".into())].into(), ..Node::default() };
+        let mut domains = Domains::default();
+        (0..100).for_each(|key| domains.add(&node, &key.to_string(), key));
+        assert_eq!((domains.0.len(), domains.of(&node).sum::<i64>()), (1, 7));
     }
 }
