@@ -121,7 +121,7 @@ pub struct Role {
 }
 
 /// The role that a binding references.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Deserialize)]
 #[serde(default)]
 pub struct RoleRef {
     /// `Role` or `ClusterRole`.
@@ -255,12 +255,8 @@ impl Policy {
     /// Returns the user's cluster-wide rules, plus those in `namespace` if it is not empty.
     pub fn rules_for(&self, requester: &Caller, namespace: &str) -> Vec<Rule> {
         let mut out = Vec::new();
-        // Many small bindings can reference one large role, so copy each role only once.
-        let mut seen = HashSet::new();
         for (binding, of) in self.bindings_of(requester, namespace) {
-            if let Some(role) = self.resolve(&binding.role_ref, of)
-                && seen.insert((&role.metadata.namespace, &role.metadata.name))
-            {
+            if let Some(role) = self.resolve(&binding.role_ref, of) {
                 out.extend(self.rules_of(role).cloned());
             }
         }
@@ -272,6 +268,7 @@ impl Policy {
         Some(self.rules_of(self.resolve(reference, namespace)?).cloned().collect())
     }
 
+    /// Returns one of the user's bindings per role, because many small bindings can reference one large role.
     fn bindings_of<'a>(
         &'a self,
         requester: &'a Caller,
@@ -282,7 +279,10 @@ impl Policy {
         };
         let cluster = self.cluster_bindings.values().filter(is_for).map(|b| (b, ""));
         let here = self.bindings.get(namespace).into_iter().flat_map(HashMap::values);
-        cluster.chain(here.filter(is_for).map(move |b| (b, namespace)))
+        let mut seen = HashSet::new();
+        cluster
+            .chain(here.filter(is_for).map(move |b| (b, namespace)))
+            .filter(move |&(b, _)| seen.insert(&b.role_ref))
     }
 
     fn resolve(&self, reference: &RoleRef, namespace: &str) -> Option<&Role> {
@@ -370,7 +370,7 @@ mod tests {
     }
 
     #[test]
-    fn a_role_that_is_bound_repeatedly_is_copied_once() {
+    fn a_role_that_is_bound_repeatedly_is_visited_once() {
         let mut policy = Policy::default();
         for (kind, namespace) in [("Role", "n"), ("ClusterRole", "")] {
             let role =
@@ -383,6 +383,9 @@ mod tests {
             }
         }
         assert_eq!(policy.rules_for(&Caller { user: "u".into(), ..Caller::default() }, "n").len(), 2);
+        policy.remove_role("n", "r");
+        let why = policy.authorize(&Caller::new("u", &[]), &what("get pods n/")).refusal();
+        assert_eq!(why.as_deref(), Some(r#"RBAC: role.rbac.authorization.k8s.io "r" not found"#));
     }
 
     #[test]
