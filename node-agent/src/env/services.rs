@@ -5,6 +5,8 @@ use std::{collections::BTreeMap, sync::Arc};
 use client::Informer;
 use k8s_openapi::api::core::v1::{Service, ServicePort};
 
+use crate::budget::{Budget, Exceeded};
+
 /// The namespace of the API server's Service, which every pod sees.
 const MASTER_NAMESPACE: &str = "default";
 /// The name of the API server's Service.
@@ -29,7 +31,8 @@ pub fn variables<'a>(
     namespace: &str,
     links: bool,
     services: impl IntoIterator<Item = &'a Service>,
-) -> BTreeMap<String, String> {
+    budget: &Budget,
+) -> Result<BTreeMap<String, String>, Exceeded> {
     let mut chosen: BTreeMap<&str, &Service> = BTreeMap::new();
     for service in services {
         let name = service.metadata.name.as_deref().unwrap_or("");
@@ -44,35 +47,45 @@ pub fn variables<'a>(
     }
     let mut variables = BTreeMap::new();
     for (name, service) in chosen {
-        of_service(name, service, &mut variables);
+        of_service(name, service, budget, &mut variables)?;
     }
-    variables
+    Ok(variables)
 }
 
-fn of_service(name: &str, service: &Service, out: &mut BTreeMap<String, String>) {
-    let Some(spec) = &service.spec else { return };
+fn of_service(
+    name: &str,
+    service: &Service,
+    budget: &Budget,
+    out: &mut BTreeMap<String, String>,
+) -> Result<(), Exceeded> {
+    // Only the text counts, so that an environment that Linux accepts fits.
+    let mut add = |name: String, value: String| {
+        budget.spend(name.len() + value.len()).map(|()| _ = out.insert(name, value))
+    };
+    let Some(spec) = &service.spec else { return Ok(()) };
     let ports = spec.ports.as_deref().unwrap_or(&[]);
-    let (Some(ip), Some(first)) = (spec.cluster_ip.as_deref(), ports.first()) else { return };
+    let (Some(ip), Some(first)) = (spec.cluster_ip.as_deref(), ports.first()) else { return Ok(()) };
     if ip.is_empty() || ip == "None" {
-        return;
+        return Ok(());
     }
     let prefix = upper(name);
-    out.insert(format!("{prefix}_SERVICE_HOST"), ip.to_owned());
-    out.insert(format!("{prefix}_SERVICE_PORT"), first.port.to_string());
+    add(format!("{prefix}_SERVICE_HOST"), ip.to_owned())?;
+    add(format!("{prefix}_SERVICE_PORT"), first.port.to_string())?;
     for port in ports.iter().filter(|p| p.name.as_deref().is_some_and(|n| !n.is_empty())) {
         let named = upper(port.name.as_deref().unwrap_or(""));
-        out.insert(format!("{prefix}_SERVICE_PORT_{named}"), port.port.to_string());
+        add(format!("{prefix}_SERVICE_PORT_{named}"), port.port.to_string())?;
     }
     let address = if ip.contains(':') { format!("[{ip}]") } else { ip.to_owned() };
-    out.insert(format!("{prefix}_PORT"), url(&address, first));
+    add(format!("{prefix}_PORT"), url(&address, first))?;
     for port in ports {
         let protocol = port.protocol.as_deref().unwrap_or("TCP");
         let link = format!("{prefix}_PORT_{}_{protocol}", port.port);
-        out.insert(link.clone(), url(&address, port));
-        out.insert(format!("{link}_PROTO"), protocol.to_lowercase());
-        out.insert(format!("{link}_PORT"), port.port.to_string());
-        out.insert(format!("{link}_ADDR"), ip.to_owned());
+        add(link.clone(), url(&address, port))?;
+        add(format!("{link}_PROTO"), protocol.to_lowercase())?;
+        add(format!("{link}_PORT"), port.port.to_string())?;
+        add(format!("{link}_ADDR"), ip.to_owned())?;
     }
+    Ok(())
 }
 
 fn url(address: &str, port: &ServicePort) -> String {
@@ -89,7 +102,7 @@ mod tests {
     use k8s_openapi::api::core::v1::Service;
     use serde_json::json;
 
-    use super::variables;
+    use super::{Budget, variables};
 
     fn service(namespace: &str, name: &str, ip: &str) -> Service {
         serde_json::from_value(json!({
@@ -107,13 +120,21 @@ mod tests {
             service("shop", "headless", "None"),
             service("default", "kubernetes", "10.0.0.3"),
         ];
-        let env = variables("shop", true, &services);
+        let budget = |bytes| Budget::new("the variables", bytes);
+        let env = variables("shop", true, &services, &budget(1000)).unwrap();
         assert_eq!(env["MY_DB_SERVICE_HOST"], "10.0.0.1");
         assert_eq!(env["MY_DB_SERVICE_PORT_HTTP"], "80");
         assert_eq!(env["MY_DB_PORT_80_TCP"], "tcp://10.0.0.1:80");
         assert_eq!(env["KUBERNETES_SERVICE_HOST"], "10.0.0.3");
         assert!(!env.keys().any(|k| k.starts_with("DB_") || k.starts_with("HEADLESS_")));
-        let without = variables("shop", false, &services);
+        let without = variables("shop", false, &services, &budget(1000)).unwrap();
         assert!(without.keys().all(|k| k.starts_with("KUBERNETES_")));
+    }
+
+    #[test]
+    fn all_services_share_one_budget() {
+        let services: Vec<_> = (0..10).map(|n| service("shop", &format!("s{n}"), "10.0.0.1")).collect();
+        let fits = |count| variables("shop", true, &services[..count], &Budget::new("", 1000)).is_ok();
+        assert!(fits(2) && !fits(10));
     }
 }

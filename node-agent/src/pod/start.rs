@@ -21,6 +21,7 @@ use super::{
     security::{self, ImageUser},
 };
 use crate::{
+    budget::Budget,
     cri::{labels, v1},
     device, dra, env,
     gc::log_links::Link,
@@ -222,7 +223,7 @@ impl Start {
                 (mount.uid_mappings, mount.gid_mappings) = (users.uids.clone(), users.gids.clone());
             }
         }
-        let budget = crate::budget::Budget::of_container("the command and its arguments", &self.pod);
+        let budget = Budget::of_container("the command and its arguments", &self.pod);
         let known = env::by_name(&variables);
         let expand = |list: &Option<Vec<String>>| {
             let expand = |text: &String| env::expand::expand(text, |name| known.get(name).copied(), &budget);
@@ -262,8 +263,13 @@ impl Start {
         };
         let links = spec::of(&self.pod).enable_service_links.unwrap_or(true);
         let known = env::services::visible(&self.shared.services, spec::namespace(&self.pod), links);
-        let services =
-            env::services::variables(spec::namespace(&self.pod), links, known.iter().map(AsRef::as_ref));
+        let budget = Budget::of_container("the service variables (see enableServiceLinks)", &self.pod);
+        let services = env::services::variables(
+            spec::namespace(&self.pod),
+            links,
+            known.iter().map(AsRef::as_ref),
+            &budget,
+        )?;
         let pod_dir = self.shared.options.pod_dir(spec::uid(&self.pod));
         let read = |volume: &_, path: &str| env::file::read(&volume::path(&pod_dir, volume), path);
         env::of(&facts, container, services, &*self.hold, &read)
