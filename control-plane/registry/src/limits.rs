@@ -252,6 +252,8 @@ pub const WARNINGS_MAX: usize = 256;
 pub const PORTS_COMPARED_MAX: usize = 8;
 /// Maximum bytes of a name or path quoted in volume warnings and errors. No object name is longer.
 pub const REPEATED_NAME_BYTES_MAX: usize = 253;
+/// Maximum fields in a scale path. Scaling creates the missing ones, so a long path would overflow the stack.
+pub const SCALE_DEPTH_MAX: usize = 100;
 
 /// Maximum item counts by type and field. Upstream has no such limits. For these lists, the cost in the
 /// server, scheduler or node agent is the product of two list lengths. The limits are far above what real

@@ -13,6 +13,7 @@ use super::{embedded::Embedded, resource::CustomResource};
 use crate::{
     Converter, Resource, Subresource,
     catalog::{Conversion, ScalePaths, Schema, StorageLocation, maturity, prefix},
+    limits::SCALE_DEPTH_MAX,
     strategy::{
         Selectable, StrategyRef,
         definition::storage_version,
@@ -94,7 +95,7 @@ pub(super) fn rows(definition: &Value, at: i64, converter: Converter) -> Vec<Arc
             short_names: texts("shortNames"),
             categories: texts("categories"),
             verbs: VERBS.map(str::to_owned).into(),
-            subresources: subresources(&own, version),
+            subresources: subresources(&own, version, scale.is_some()),
             location: Some(location.clone()),
             selectable: own_fields.collect(),
             conversion: conversion.clone(),
@@ -147,16 +148,18 @@ fn field(json_path: &str) -> Selectable {
 fn scale(scale: &Value) -> Option<ScalePaths> {
     let path = |field: &str| scale[field].as_str().filter(|path| !path.is_empty()).map(keys);
     Some(ScalePaths {
-        wanted: path("specReplicasPath")?,
+        // The CRD may have been stored before validation limited the depth.
+        wanted: path("specReplicasPath").filter(|keys| keys.len() <= SCALE_DEPTH_MAX)?,
         running: path("statusReplicasPath")?,
         selector: path("labelSelectorPath").unwrap_or_default(),
     })
 }
 
-fn subresources(own: &GroupVersionKind, version: &Value) -> Vec<Subresource> {
+fn subresources(own: &GroupVersionKind, version: &Value, can_scale: bool) -> Vec<Subresource> {
     let kinds = [("status", own.clone()), ("scale", GroupVersionKind::new("autoscaling", "v1", "Scale"))];
     let declared = kinds.into_iter().filter(|(name, _)| version["subresources"][name].is_object());
     declared
+        .filter(|(name, _)| can_scale || *name != "scale")
         .map(|(name, kind)| Subresource {
             name: name.into(),
             kind,
@@ -188,5 +191,17 @@ mod tests {
         assert_eq!(message(1).as_deref(), Some(expect));
         assert_eq!(message(3), None);
         assert_eq!(message(4).as_deref(), Some("Sunk."));
+    }
+
+    #[test]
+    fn a_stored_crd_with_a_deep_scale_path_is_served_without_scale() {
+        for (depth, expected) in [(SCALE_DEPTH_MAX, 1), (SCALE_DEPTH_MAX + 1, 0)] {
+            let scale = json!({"specReplicasPath": ".spec".repeat(depth), "statusReplicasPath": ".status.n"});
+            let version = json!({"name": "v1", "served": true, "storage": true,
+                "schema": {"openAPIV3Schema": {"type": "object"}}, "subresources": {"scale": scale}});
+            let definition = json!({"status": {"acceptedNames": {"kind": "Boat"}},
+                "spec": {"group": "example.com", "names": {"plural": "boats"}, "versions": [version]}});
+            assert_eq!(rows(&definition, 1, Converter::default())[0].subresources.len(), expected);
+        }
     }
 }

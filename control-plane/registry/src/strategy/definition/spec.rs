@@ -6,14 +6,13 @@ use api::status::Cause;
 use serde_json::Value;
 
 use super::{api_approval, schema};
+use crate::limits::SCALE_DEPTH_MAX;
 use crate::strategy::{
     NameRule,
     rules::{dns_subdomain, items, name_faults, one_of, text},
 };
 
 const SELECTABLE_MAX: usize = 8;
-/// Maximum fields in a scale path. Scaling creates the missing ones, so a long path would overflow the stack.
-const SCALE_DEPTH_MAX: usize = 100;
 const COLUMN_TYPES: [&str; 5] = ["boolean", "date", "integer", "number", "string"];
 const COLUMN_FORMATS: [&str; 9] =
     ["byte", "date", "date-time", "double", "float", "int32", "int64", "password", "name"];
