@@ -12,7 +12,7 @@ fn config_maps() -> Value {
 }
 
 /// Creates a policy and a binding with the same name, and waits until both are cached.
-async fn bind(world: &World, kind: &str, name: &str, mut spec: Value, mut binding: Value) {
+pub async fn bind(world: &World, kind: &str, name: &str, mut spec: Value, mut binding: Value) {
     let (policies, bindings) = (format!("{kind}admissionpolicies"), format!("{kind}admissionpolicybindings"));
     if spec["matchConstraints"].is_null() {
         spec["matchConstraints"] = config_maps();

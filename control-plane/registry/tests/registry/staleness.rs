@@ -16,6 +16,7 @@ use tokio::sync::watch;
 
 use crate::{
     custom::{boat, boats, definitions},
+    policies::bind,
     support::{World, at, next, scope, world},
 };
 
@@ -330,5 +331,26 @@ async fn c12_only_a_request_without_effect_invites_a_retry() {
         assert_eq!(retry(created.err()), expected);
         let patch = PatchBody::Merge(json!({"data": {"k": "v"}}));
         assert_eq!(retry(server.patch(&world.caller, &target, patch, &options).await.err()), expected);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_policy_that_cannot_read_its_parameters_invites_a_retry() {
+    for (failure_policy, expected) in [("Fail", Some(429)), ("Ignore", None)] {
+        let world = world().await;
+        let spec = json!({"paramKind": {"apiVersion": "example.com/v1", "kind": "Boat"},
+            "failurePolicy": failure_policy, "validations": [{"expression": "true"}]});
+        let reference = json!({"name": "a", "parameterNotFoundAction": "Allow"});
+        bind(&world, "validating", "p", spec, json!({"validationActions": ["Deny"], "paramRef": reference}))
+            .await;
+        let (server, hold) = second(&world).await;
+        hold.send_replace(Faults { ranges: true, ..Faults::default() });
+        world.define().await;
+        server.get(&definitions("boats.example.com"), "").await.unwrap();
+        let object = json!({"metadata": {"name": "a"}});
+        let refused =
+            server.create(&world.caller, &at("configmaps", ""), object, &World::strict()).await.err();
+        assert_eq!(refused.as_ref().map(|status| status.code), expected, "{refused:?}");
+        assert!(refused.is_none_or(|status| status.message.contains("paramKind")));
     }
 }

@@ -69,19 +69,21 @@ struct Denial {
 }
 
 /// Returns the policy evaluations that a request requires, in order: one per matching binding and parameter
-/// object. Configuration errors are reported to `fails`.
+/// object. Configuration errors are reported to `fails`. A temporary failure to read is returned instead,
+/// so that the client retries, unless the policy ignores failures.
 async fn invocations<'p>(
     request: &Request<'_>,
     subject: &Subject<'_>,
     policies: &'p [std::sync::Arc<Policy>],
     object: &Value,
     mut fails: impl FnMut(&'p Policy, Option<&'p Binding>, String),
-) -> Vec<Invocation<'p>> {
+) -> Result<Vec<Invocation<'p>>, Status> {
     let mut found = Vec::new();
     for policy in policies {
         let resource_index = match subject.find_match(&policy.constraints, object).await {
             Ok(None) => continue,
             Ok(Some(resource_index)) => resource_index,
+            Err(why) if is_temporary(&why) && !policy.ignores_failure => return Err(why),
             Err(why) => {
                 fails(policy, None, format!("failed to configure policy: {}", why.message));
                 continue;
@@ -92,7 +94,7 @@ async fn invocations<'p>(
                 Some(constraints) => match subject.find_match(constraints, object).await {
                     Ok(None) => continue,
                     Ok(Some(_)) => params::collect(request, policy, binding).await,
-                    Err(why) => Err(why.message),
+                    Err(why) => Err(why),
                 },
                 None => params::collect(request, policy, binding).await,
             };
@@ -103,11 +105,18 @@ async fn invocations<'p>(
                     resource_index,
                     parameters,
                 })),
-                Err(why) => fails(policy, Some(binding), format!("failed to configure binding: {why}")),
+                Err(why) if is_temporary(&why) && !policy.ignores_failure => return Err(why),
+                Err(why) => {
+                    fails(policy, Some(binding), format!("failed to configure binding: {}", why.message))
+                }
             }
         }
     }
-    found
+    Ok(found)
+}
+
+fn is_temporary(status: &Status) -> bool {
+    matches!(status.code, 429 | 503 | 504)
 }
 
 /// Builds a denial in upstream's format, with the policy's reason or 422 Invalid by default.

@@ -60,7 +60,7 @@ impl Mutation {
                 refused.get_or_insert(format!("{by}: {message}"));
             }
         };
-        let found = invocations(request, &subject, &self.policies, object, fails).await;
+        let found = invocations(request, &subject, &self.policies, object, fails).await?;
         let before = object.clone();
         for invocation in found.iter().filter(|invocation| !is_second || invocation.policy.is_reinvoked) {
             let Invocation { policy, binding, .. } = invocation;

@@ -46,7 +46,7 @@ pub(in crate::admission) async fn validate(request: &Request<'_>, object: &Value
             );
         }
     };
-    let found = invocations(request, &subject, &policies, object, fails).await;
+    let found = invocations(request, &subject, &policies, object, fails).await?;
     // An audit annotation key can have several values, because a policy is evaluated once per binding and
     // parameter object.
     let mut annotations: BTreeMap<String, Vec<String>> = BTreeMap::new();
