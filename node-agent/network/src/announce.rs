@@ -26,6 +26,7 @@ use nix::{
     sys::socket::{LinkAddr, MsgFlags, SockaddrStorage},
 };
 use rtnetlink::packet_route::address::{AddressAttribute, AddressFlags, CacheInfo};
+use rustix::io::Errno;
 use rustix::net::{AddressFamily, SendFlags, SocketFlags, SocketType, ipproto, sockopt};
 
 /// Why an address could not be added, announced or removed.
@@ -94,7 +95,7 @@ pub async fn remove(address: IpAddr) -> Result<(), Error> {
         for message in all {
             let is_single = message.header.prefix_len == IpNet::from(address).prefix_len();
             if is_single && message.attributes.contains(&AddressAttribute::Address(address)) {
-                handle.address().del(message).execute().await?;
+                handle.address().del(message).execute().await.or_else(ignore_missing)?;
             }
         }
         Ok::<(), rtnetlink::Error>(())
@@ -105,6 +106,15 @@ pub async fn remove(address: IpAddr) -> Result<(), Error> {
 /// Checks that `address` can be added, without changing anything.
 pub fn check(address: IpAddr) -> Result<(), Error> {
     link(address).map(drop)
+}
+
+/// An address can expire, or lose its interface, between being listed and being deleted.
+fn ignore_missing(error: rtnetlink::Error) -> Result<(), rtnetlink::Error> {
+    let missing = [Errno::ADDRNOTAVAIL, Errno::NODEV].map(|errno| -errno.raw_os_error());
+    match error {
+        rtnetlink::Error::NetlinkError(message) if missing.contains(&message.raw_code()) => Ok(()),
+        other => Err(other),
+    }
 }
 
 fn failed(action: &'static str, address: IpAddr) -> impl FnOnce(io::Error) -> Error {
@@ -221,5 +231,14 @@ mod tests {
         let address: Ipv6Addr = "fd00::100".parse().unwrap();
         let message = neighbour_advertisement(MAC, address);
         assert_eq!((&message[8..24], &message[26..]), (&address.octets()[..], &MAC[..]));
+    }
+
+    #[test]
+    fn removing_an_expired_address_succeeds() {
+        for (errno, succeeds) in [(Errno::ADDRNOTAVAIL, true), (Errno::PERM, false)] {
+            let mut message = rtnetlink::packet_core::ErrorMessage::default();
+            message.code = std::num::NonZero::new(-errno.raw_os_error());
+            assert_eq!(ignore_missing(rtnetlink::Error::NetlinkError(message)).is_ok(), succeeds);
+        }
     }
 }
