@@ -182,6 +182,14 @@ pub(crate) const PROMOTE_LAG_MAX: u64 = 256;
 /// which allows about the same round-trip time as a heartbeat does.
 pub(crate) const PROBES_PER_ELECTION_TIMEOUT: u32 = 3;
 
+/// How many times more often a follower probes a leader that has stalled recently. By default it then notices
+/// the next stall within 83 ms.
+pub(crate) const PROBE_SPEEDUP: u32 = 4;
+
+/// Maximum stall time that counts against a leader, in probe intervals. The excess over an election timeout
+/// lets a suspicion outlast an election, even if the leader responds meanwhile.
+pub(crate) const STALLED_PROBES_MAX: u32 = 8;
+
 /// A probe is late if it takes this much longer than the fastest one. A process that has used its CPU quota
 /// waits for up to 100 ms, the default cgroup period.
 pub(crate) const PROBE_LATE: Duration = Duration::from_millis(40);
@@ -190,12 +198,12 @@ pub(crate) const PROBE_LATE: Duration = Duration::from_millis(40);
 /// bursts of two followers exceed 1% of a core.
 pub(crate) const BURST_PROBES: usize = 64;
 
-/// Number of probes during which the successor of a suspected leader is not suspected. By default this is one
-/// minute, so elections take about 2% of the time if every leader is overloaded.
+/// Number of probe intervals during which the successor of a suspected leader is not suspected. By default
+/// this is one minute, so elections take about 2% of the time if every leader is overloaded.
 pub(crate) const SUCCESSOR_GRACE_PROBES: u32 = 180;
 
-/// Number of consecutive successful probes that end the grace period early. By default this is 10 s, enough
-/// for clients to move to the new leader.
+/// Number of probe intervals without a failure that end the grace period early. By default this is 10 s,
+/// enough for clients to move to the new leader.
 pub(crate) const SUCCESSOR_HEALTHY_PROBES: u32 = 30;
 
 /// Timeout for a requested leadership transfer.

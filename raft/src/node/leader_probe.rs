@@ -2,8 +2,9 @@
 //! blocks its incoming connections or because it is starved of CPU.
 //!
 //! 1. Each follower probes the leader over the connection that carries its forwarded requests.
-//! 2. After a failure, it also probes the other voters. It *suspects* a leader that keeps failing while a
-//!    quorum without the leader responds, and says so in its own responses.
+//! 2. After a failure, it also probes the other voters, and measures how long the leader stalls. It
+//!    *suspects* a leader that stalls most of the time while a quorum without the leader responds, and says
+//!    so in its own responses.
 //! 3. While a quorum suspects the leader, each of its members rejects the leader's appends and vote requests.
 //!    An ordinary election follows, which that leader cannot win.
 //!
@@ -19,17 +20,11 @@ use futures::future::{join, join_all};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until, timeout_at};
 
-use super::probe_burst::ProbeBurst;
+use super::probe_burst::{ProbeBurst, Response};
 use crate::adapter::group::Group;
 use crate::limits;
 use crate::member::{Leadership, MemberId};
 use crate::network::{Peers, Suspect, Suspicion};
-
-/// A failure outweighs a success, because a starved leader still responds to some probes.
-const FAILURE_WEIGHT: u32 = 2;
-
-/// The score of a leader that has failed every probe for an election timeout.
-const SUSPECT_SCORE: u32 = limits::PROBES_PER_ELECTION_TIMEOUT * FAILURE_WEIGHT;
 
 /// The task that probes the leader.
 pub(super) struct LeaderProbe {
@@ -47,7 +42,7 @@ pub(super) struct LeaderProbe {
 impl LeaderProbe {
     /// Runs until the group stops.
     pub(super) async fn run(self, mut leadership: watch::Receiver<Leadership>) {
-        let (mut last_leader, mut detector) = (None, Detector::default());
+        let (mut last_leader, mut detector) = (None, Detector::new(self.interval));
         loop {
             // Keep probing the last leader during an election, so that it cannot win while it still fails.
             let leader = leadership.borrow_and_update().leader.or(last_leader);
@@ -61,17 +56,16 @@ impl LeaderProbe {
                 }
                 continue;
             };
-            let until = Instant::now() + self.interval;
-            let suspect = self.round(leader, &mut detector, until).await;
+            let (suspect, next_round) = self.round(leader, &mut detector).await;
             let is_confirmed = |suspect: Option<Suspect>| suspect.is_some_and(|suspect| suspect.is_confirmed);
             if !is_confirmed(self.suspicion.replace(suspect)) && is_confirmed(suspect) {
                 tracing::warn!(%leader, "the leader is unreachable or too slow for a quorum; replacing it");
             }
             // The grace period is for a slow leader, not for one that does not respond at all.
-            if detector.score >= SUSPECT_SCORE && detector.grace > 0 && !self.responds(leader).await {
-                detector.grace = 0;
+            if detector.is_failing() && !detector.grace.is_zero() && !self.responds(leader).await {
+                detector.grace = Duration::ZERO;
             }
-            sleep_until(until).await;
+            sleep_until(next_round).await;
         }
     }
 
@@ -89,79 +83,114 @@ impl LeaderProbe {
             || *self.log_full.borrow()
     }
 
-    /// Probes the leader once, and the other voters too if it has failed recently.
-    async fn round(&self, leader: MemberId, detector: &mut Detector, until: Instant) -> Option<Suspect> {
+    /// Probes the leader once, and the other voters too if it has failed recently. Also returns when the next
+    /// round is due.
+    async fn round(&self, leader: MemberId, detector: &mut Detector) -> (Option<Suspect>, Instant) {
+        let begin = Instant::now();
+        let until = begin + self.interval;
         let consensus = &self.group.consensus;
         let voters = consensus.members().into_iter().filter(|(id, (_, votes))| *votes && *id != leader);
         let mut others: BTreeSet<MemberId> = voters.map(|(id, _)| id).collect();
         // A learner could not help to elect a successor.
         if !consensus.is_quorum(&others) || !others.remove(&consensus.id) || self.abstains() {
-            *detector = Detector::default();
-            return None;
+            *detector = Detector::new(self.interval);
+            return (None, until);
         }
-        let compares = detector.score > 0;
+        let compares = !detector.stalled.is_zero();
         let probe = |id| async move { Some((id, timeout_at(until, self.peers.probe(id)).await.ok()?.ok()?)) };
         let others = join_all(others.into_iter().filter(|_| compares).map(probe));
         let probe_leader = || {
             let peers = self.peers.clone();
             async move { peers.probe(leader).await.is_ok() }
         };
-        let (succeeded, others) = join(detector.burst.succeeds(probe_leader, until), others).await;
+        let (response, others) = join(detector.burst.send(probe_leader, until), others).await;
         let responses = others.into_iter().flatten().chain([(consensus.id, Some(leader))]);
-        if compares && !consensus.is_quorum(&responses.clone().map(|(id, _)| id).collect()) {
-            detector.observe(Round::QuorumFailed);
-        } else if !succeeded || self.is_unreachable.load(Ordering::Relaxed) {
-            detector.observe(Round::LeaderFailed);
+        let round = if compares && !consensus.is_quorum(&responses.clone().map(|(id, _)| id).collect()) {
+            Round::QuorumFailed
+        } else if self.is_unreachable.load(Ordering::Relaxed) {
+            Round::LeaderFailed
         } else {
-            detector.observe(Round::Succeeded);
-        }
+            response.map_or(Round::LeaderFailed, Round::Succeeded)
+        };
+        let next_round = begin + detector.observe(round, begin.elapsed());
         let agreeing = responses.filter(|(_, suspect)| *suspect == Some(leader)).map(|(id, _)| id).collect();
-        detector.suspects().then(|| Suspect { leader, is_confirmed: consensus.is_quorum(&agreeing) })
+        let suspect = Suspect { leader, is_confirmed: consensus.is_quorum(&agreeing) };
+        (detector.suspects().then_some(suspect), next_round)
     }
 }
 
 /// The result of one round of probes.
 #[derive(Clone, Copy)]
 enum Round {
-    Succeeded,
+    Succeeded(Response),
     LeaderFailed,
     /// Too few of the other voters responded, so another leader would not do better.
     QuorumFailed,
 }
 
 /// Decides whether to suspect one leader.
+///
+/// A *stall* lasts from the start of a failed probe until the next response. The detector measures time,
+/// because the share of failed probes depends on their phase: a leader that runs for an instant per second
+/// responds to up to two of three probes.
 #[derive(Default)]
 struct Detector {
-    score: u32,
-    /// The number of consecutive rounds that succeeded.
-    successes: u32,
-    /// The number of rounds for which the leader cannot be suspected.
-    grace: u32,
+    /// The timeout of a probe, and the usual length of a round.
+    interval: Duration,
+    /// The time in recent stalls, minus the time between and after them.
+    stalled: Duration,
+    /// The time since the last round that failed.
+    healthy: Duration,
+    /// The remaining time for which the leader cannot be suspected.
+    grace: Duration,
     burst: ProbeBurst,
 }
 
 impl Detector {
-    fn observe(&mut self, round: Round) {
-        (self.score, self.successes) = match round {
-            Round::Succeeded => (self.score.saturating_sub(1), self.successes.saturating_add(1)),
-            // The margin lets a suspicion outlast an election, even if some probes succeed meanwhile.
-            Round::LeaderFailed => ((self.score + FAILURE_WEIGHT).min(2 * SUSPECT_SCORE), 0),
-            Round::QuorumFailed => (0, 0),
+    fn new(interval: Duration) -> Self {
+        Self { interval, ..Self::default() }
+    }
+
+    /// Records a round whose probes took `elapsed`. Returns its length, including the pause that follows.
+    fn observe(&mut self, round: Round, elapsed: Duration) -> Duration {
+        let mut length = self.interval;
+        (self.stalled, self.healthy) = match round {
+            Round::Succeeded(Response { waited, is_late }) => {
+                let ends_stall = !self.stalled.is_zero() && self.healthy.is_zero();
+                // Probe again soon, to see when the next stall begins. A leader that is only late keeps the
+                // full interval, which limits the rate of bursts.
+                if ends_stall || !self.stalled.is_zero() && !is_late {
+                    length = length.min(elapsed);
+                }
+                // A longer wait means that this member was not running.
+                let waited = waited.min(self.interval);
+                // A probe directly after a response would find even a starved leader running.
+                length = length.max(waited + self.interval / limits::PROBE_SPEEDUP);
+                let stall = if ends_stall { waited } else { Duration::ZERO };
+                ((self.stalled + stall).saturating_sub(length - stall), self.healthy + length)
+            }
+            Round::LeaderFailed => (self.stalled + length, Duration::ZERO),
+            Round::QuorumFailed => (Duration::ZERO, Duration::ZERO),
         };
-        let is_healthy = self.successes >= limits::SUCCESSOR_HEALTHY_PROBES;
-        self.grace = if is_healthy { 0 } else { self.grace.saturating_sub(1) };
+        self.stalled = self.stalled.min(self.interval * limits::STALLED_PROBES_MAX);
+        let is_healthy = self.healthy >= self.interval * limits::SUCCESSOR_HEALTHY_PROBES;
+        self.grace = if is_healthy { Duration::ZERO } else { self.grace.saturating_sub(length) };
+        length
+    }
+
+    fn is_failing(&self) -> bool {
+        self.stalled >= self.interval * limits::PROBES_PER_ELECTION_TIMEOUT
     }
 
     fn suspects(&self) -> bool {
-        self.score >= SUSPECT_SCORE && self.grace == 0
+        self.is_failing() && self.grace.is_zero()
     }
 
     /// If a suspect's successor fails too, the cause is probably load, which follows the leadership. More
     /// elections would not help, so the successor gets a grace period. It gets none after a crash.
     fn for_successor(&self, was_rejected: bool) -> Self {
-        let grace =
-            if was_rejected && self.score >= SUSPECT_SCORE { limits::SUCCESSOR_GRACE_PROBES } else { 0 };
-        Self { grace, ..Self::default() }
+        let probes = if was_rejected && !self.stalled.is_zero() { limits::SUCCESSOR_GRACE_PROBES } else { 0 };
+        Self { grace: self.interval * probes, ..Self::new(self.interval) }
     }
 }
 
@@ -169,19 +198,58 @@ impl Detector {
 mod tests {
     use super::*;
 
+    const INTERVAL: Duration = Duration::from_millis(333);
+
     /// `.` is a success, `x` a failure of the leader, `q` a failure of the quorum and `|` a new leader.
-    /// `!` is a new leader after a crash.
+    /// `!` is a new leader after a crash. Each round takes a full interval, and a response half of one.
     fn suspects_after(rounds: &str) -> bool {
-        let mut detector = Detector::default();
+        let mut detector = Detector::new(INTERVAL);
+        let response = Response { waited: INTERVAL / 2, is_late: true };
         for round in rounds.chars() {
             match round {
-                '.' => detector.observe(Round::Succeeded),
-                'x' => detector.observe(Round::LeaderFailed),
-                'q' => detector.observe(Round::QuorumFailed),
+                '.' => _ = detector.observe(Round::Succeeded(response), INTERVAL),
+                'x' => _ = detector.observe(Round::LeaderFailed, INTERVAL),
+                'q' => _ = detector.observe(Round::QuorumFailed, INTERVAL),
                 _ => detector = detector.for_successor(round == '|'),
             }
         }
         detector.suspects()
+    }
+
+    /// Probes a leader that alternately pauses and runs for a minute, with the first probe at `now`. Returns
+    /// the times at which the verdict changes. All times are in milliseconds.
+    fn verdict_changes(pause: u64, run: u64, mut now: u64) -> Vec<u64> {
+        let (mut detector, mut changes) = (Detector::new(INTERVAL), Vec::new());
+        while now < 60_000 {
+            let waited = Duration::from_millis(pause.saturating_sub(now % (pause + run))).min(INTERVAL);
+            let response = Response { waited, is_late: waited > limits::PROBE_LATE };
+            let round = if waited < INTERVAL { Round::Succeeded(response) } else { Round::LeaderFailed };
+            let suspected = detector.suspects();
+            now += detector.observe(round, waited).as_millis() as u64;
+            changes.extend((detector.suspects() != suspected).then_some(now));
+        }
+        changes
+    }
+
+    #[test]
+    fn a_starved_leader_is_suspected_soon_whatever_its_period_and_phase() {
+        for pause in (550..2000).step_by(10) {
+            for (run, phase) in (0..333).step_by(37).flat_map(|phase| [(5, phase), (20, phase), (80, phase)])
+            {
+                let changes = verdict_changes(pause, run, phase);
+                let is_lasting = changes.len() % 2 == 1 && changes.iter().all(|at| *at < 3000);
+                assert!(is_lasting, "{pause} {run} {phase}: {changes:?}");
+            }
+        }
+    }
+
+    #[test]
+    fn a_leader_that_pauses_briefly_or_runs_half_of_the_time_is_never_suspected() {
+        for (pause, run) in (50..1000).step_by(10).map(|pause| (pause, if pause < 333 { 5 } else { pause })) {
+            for phase in (0..333).step_by(37) {
+                assert_eq!(verdict_changes(pause, run, phase), [0; 0], "{pause} {run} {phase}");
+            }
+        }
     }
 
     #[test]

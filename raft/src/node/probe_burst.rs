@@ -11,19 +11,28 @@ use tokio::time::{Instant, timeout_at};
 
 use crate::limits;
 
+/// The timing of a successful probe.
+#[derive(Clone, Copy)]
+pub(super) struct Response {
+    pub(super) waited: Duration,
+    /// Whether a burst accompanies the next probe.
+    pub(super) is_late: bool,
+}
+
 /// Probes one leader, and adds a burst of probes after each late response.
 #[derive(Default)]
 pub(super) struct ProbeBurst {
     /// The shortest response time, which estimates the network's round-trip time.
     fastest: Option<Duration>,
     was_late: bool,
+    has_timed_out: bool,
     /// The burst outlives a timeout, because an HTTP/2 server closes a connection that resets many streams.
     pending: JoinSet<bool>,
 }
 
 impl ProbeBurst {
-    /// Whether a call of `probe` succeeds, and any burst completes, before `until`.
-    pub(super) async fn succeeds<F>(&mut self, probe: impl Fn() -> F, until: Instant) -> bool
+    /// Returns `None` unless a call of `probe` succeeds, and any burst completes, before `until`.
+    pub(super) async fn send<F>(&mut self, probe: impl Fn() -> F, until: Instant) -> Option<Response>
     where
         F: Future<Output = bool> + Send + 'static,
     {
@@ -37,14 +46,16 @@ impl ProbeBurst {
             while pending.join_next().await.is_some() {}
             succeeded
         };
-        let Ok(succeeded) = timeout_at(until, all).await else { return false };
-        let elapsed = begin.elapsed();
-        let fastest = self.fastest.unwrap_or(elapsed).min(elapsed);
-        self.was_late = succeeded && elapsed - fastest > limits::PROBE_LATE;
+        let outcome = timeout_at(until, all).await;
+        let had_timed_out = std::mem::replace(&mut self.has_timed_out, outcome.is_err());
+        let (succeeded, waited) = (outcome.ok()?, begin.elapsed());
+        let fastest = self.fastest.unwrap_or(waited).min(waited);
+        // After a timeout, `waited` is only the end of a longer wait.
+        self.was_late = succeeded && (had_timed_out || waited - fastest > limits::PROBE_LATE);
         if succeeded {
             self.fastest = Some(fastest);
         }
-        succeeded
+        succeeded.then_some(Response { waited, is_late: self.was_late })
     }
 }
 
@@ -69,7 +80,7 @@ mod tests {
                 sleep_until(busy_until.get() + Duration::from_millis(delay)).map(|()| true)
             };
             let until = Instant::now() + Duration::from_millis(333);
-            results.push(if burst.succeeds(probe, until).await { '.' } else { 'x' });
+            results.push(if burst.send(probe, until).await.is_some() { '.' } else { 'x' });
             sleep_until(until).await;
         }
         (results, (sent.get() - rounds.len()) / limits::BURST_PROBES)
@@ -84,6 +95,11 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_busy_leader_passes_and_gets_no_bursts_after_it_recovers() {
         assert_eq!(run(&[(1, 0), (200, 1), (200, 1), (1, 0), (1, 0)]).await, (".....".into(), 2));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_response_that_ends_a_stall_is_late() {
+        assert_eq!(run(&[(1, 0), (334, 0), (1, 0), (1, 0), (1, 0)]).await, (".x...".into(), 1));
     }
 
     #[tokio::test(start_paused = true)]
