@@ -84,6 +84,7 @@ pub(crate) fn supervise(
     .liveness(hosting.liveness);
     let mut threads = Threads(Vec::new());
     if hosting.has_own_threads {
+        supervisor = supervisor.detect_starvation();
         let units: BTreeSet<String> = plugins.iter().map(|plugin| unit(&**plugin)).collect();
         for pool in POOLS {
             let members: Vec<&String> = units.iter().filter(|name| pool_of(name) == pool).collect();

@@ -128,6 +128,19 @@ pub const LIVENESS_TIMEOUT: Duration = Duration::from_secs(1);
 /// Consecutive failed probes after which the leader's machine counts as unreachable. A single failure may be
 /// packet loss.
 pub const LIVENESS_FAILURE_THRESHOLD: u32 = 2;
+/// Delay of the renewal timer after which a leader probes for CPU starvation. Well below the period of a
+/// CPU quota.
+pub const RENEWAL_TIMER_LATE: Duration = Duration::from_millis(20);
+/// Consecutive failed CPU probes after which a leader reports starvation. A single pause fails only one.
+pub const STARVED_PROBES: u32 = 3;
+/// Interval between a starved leader's CPU probes, which use up its scarce CPU time.
+pub const STARVED_HOLDER_INTERVAL: Duration = Duration::from_secs(5);
+/// Interval between a starved standby's CPU probes. Longer, so that the leader usually withdraws its report
+/// first when all servers recover.
+pub const STARVED_STANDBY_BACKOFF: Duration = Duration::from_secs(15);
+/// How long a former leader that was starved does not replace another starved leader. If the leader's work
+/// exhausts a quota, every standby looks healthy, and the Lease would otherwise move continuously.
+pub const STARVED_HOLDER_BACKOFF: Duration = Duration::from_secs(3600);
 /// Maximum number of values in an interner. A workload's pods arrive close together, so keeping only recent
 /// values is enough.
 pub(crate) const INTERNED_VALUES_MAX: u64 = 1_024;

@@ -96,9 +96,9 @@ pub(super) const KEY_TABLE: &[KeyRow] = &[
     row("settings", ANY, &[Editor], &[
         "kontiki.io/address", "kontiki.io/address-pool", "kontiki.io/configuration",
         "kontiki.io/conversion-function", "kontiki.io/created-by-manifest", "kontiki.io/enable-access-log",
-        "kontiki.io/heartbeat-requested", "kontiki.io/holder-address", "kontiki.io/lags", "kontiki.io/left",
-        "kontiki.io/legacy-token", "kontiki.io/managed-by", "kontiki.io/manifests",
-        "kontiki.io/member-definitions", "kontiki.io/neighbors", "kontiki.io/plugin",
+        "kontiki.io/heartbeat-requested", "kontiki.io/holder-address", "kontiki.io/holder-starved",
+        "kontiki.io/lags", "kontiki.io/left", "kontiki.io/legacy-token", "kontiki.io/managed-by",
+        "kontiki.io/manifests", "kontiki.io/member-definitions", "kontiki.io/neighbors", "kontiki.io/plugin",
         "kontiki.io/prometheus-client", "kontiki.io/propagated", "kontiki.io/prune",
         "kontiki.io/retain-expired", "kontiki.io/server", "kontiki.io/share-hosts-with",
         "kontiki.io/unreachable", "multicluster.kontiki.io/fallback", "multicluster.kontiki.io/imported",

@@ -13,6 +13,7 @@
 //!
 //! - immediately, when the holder has released the Lease or its process has exited (see [`Liveness`]);
 //! - when the holder has missed a renewal and its machine is unreachable;
+//! - when the holder reports that it is starved of CPU, and the standby is not;
 //! - when the Lease has not changed for its duration, measured on the standby's clock and only while the
 //!   standby can read the Lease.
 //!
@@ -20,6 +21,7 @@
 //! leadership is lost.
 
 mod liveness;
+mod starvation;
 #[cfg(test)]
 mod tests;
 
@@ -41,8 +43,12 @@ use k8s_openapi::{
 use tokio::{runtime::Handle, sync::Notify, task::JoinSet, time::Instant};
 use tracing::{debug, info, warn};
 
-use self::liveness::FailedProbes;
 pub use self::liveness::{Connect, Liveness};
+pub(crate) use self::starvation::Probe;
+use self::{
+    liveness::FailedProbes,
+    starvation::{Detector, RunProbe},
+};
 use crate::{Client, Context, Error, backoff::Backoff, clock, error::chain, limits, refs};
 
 /// The Lease, candidate identity and timing of an election.
@@ -88,6 +94,8 @@ pub(crate) struct Resources {
     pub on_access: Option<Arc<OnAccess>>,
     /// Decides whether the leader may skip a Lease renewal. If `None`, every renewal is written.
     pub may_skip_renewal: Option<MaySkipRenewal>,
+    /// Probes for CPU starvation. If `None`, this candidate neither reports it nor acts on a report.
+    pub run_probe: Option<RunProbe>,
 }
 
 /// Decides whether a leader may skip a renewal, given the Lease name and the revision of the leader's last
@@ -113,6 +121,8 @@ pub(crate) struct Elector {
     transitions: i32,
     /// Whether no holder, including this candidate, has been observed yet.
     is_new: bool,
+    /// The earliest time at which this candidate may try to replace a starved holder.
+    replace_after: Instant,
 }
 
 struct Observed {
@@ -121,6 +131,7 @@ struct Observed {
     read_at: Instant,
     /// How long the Lease has been observed unchanged.
     silence: Duration,
+    is_starved: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -150,6 +161,7 @@ impl Elector {
             failed_probes: FailedProbes::default(),
             transitions: 0,
             is_new: true,
+            replace_after: Instant::now(),
         }
     }
 
@@ -182,8 +194,15 @@ impl Elector {
             let context = self.context.for_term(fence.clone(), refs::revision(&lease.metadata), term.clone());
             let mut renewals = JoinSet::new();
             let runtime = self.resources.runtime.clone().unwrap_or_else(Handle::current);
+            let detector = Arc::new(Detector::default());
+            if let Some(run_probe) = self.resources.run_probe.clone() {
+                renewals.spawn_on(detector.clone().run(run_probe).boxed(), &runtime);
+            }
             renewals.spawn_on(
-                self.lock.clone().hold(lease, fence.clone(), context.recovered.clone()).boxed(),
+                self.lock
+                    .clone()
+                    .hold(lease, fence.clone(), context.recovered.clone(), detector.clone())
+                    .boxed(),
                 &runtime,
             );
             let mut work = Box::pin(lead(context)).fuse();
@@ -197,6 +216,9 @@ impl Elector {
                 () = &mut work => if term.is_cancelled() { Ended::Resigned } else { Ended::Finished },
             };
             term.cancel();
+            if detector.is_starved() {
+                self.replace_after = Instant::now() + limits::STARVED_HOLDER_BACKOFF;
+            }
             if !work.is_terminated() && tokio::time::timeout(limits::STEP_DOWN_TIMEOUT, work).await.is_err() {
                 warn!(lease = name, "leader task did not stop in time and was aborted");
             }
@@ -221,9 +243,14 @@ impl Elector {
     fn campaign(&mut self) -> BoxFuture<'_, Option<Lease>> {
         Box::pin(async move {
             let (retry, mut failures) = (self.lock.options.retry, 0u32);
+            let mut replaces_starved = false;
             loop {
                 let was_new = self.is_new;
-                let attempt = tokio::time::timeout(self.lock.call_timeout(), self.try_acquire()).await;
+                let attempt = tokio::time::timeout(
+                    self.lock.call_timeout(),
+                    self.try_acquire(std::mem::take(&mut replaces_starved)),
+                )
+                .await;
                 if let (Some(on_access), Ok(outcome)) = (&self.resources.on_access, &attempt) {
                     match outcome {
                         Ok(_) => on_access(None),
@@ -240,6 +267,10 @@ impl Elector {
                     Ok(Ok(None)) if was_new => return None,
                     Ok(Ok(None)) => {
                         failures = 0;
+                        replaces_starved = self.may_replace_starved().await;
+                        if replaces_starved {
+                            continue;
+                        }
                         // Poll faster while the holder is unreachable, so that it is replaced as soon as it
                         // misses a renewal.
                         let pause = if self.failed_probes.is_unreachable() { retry / 8 } else { retry };
@@ -270,9 +301,25 @@ impl Elector {
         })
     }
 
-    async fn try_acquire(&mut self) -> Result<Option<Lease>, Error> {
+    /// Whether the observed holder is starved of CPU and this candidate would do better.
+    async fn may_replace_starved(&mut self) -> bool {
+        let Some(run_probe) = &self.resources.run_probe else { return false };
+        let is_starved = self.observed.as_ref().is_some_and(|observed| observed.is_starved);
+        if !is_starved || Instant::now() < self.replace_after {
+            return false;
+        }
+        let passes = run_probe(Probe::STANDBY).await;
+        if passes {
+            info!(lease = self.lock.options.name, "the leader is starved of CPU; trying to replace it");
+        } else {
+            self.replace_after = Instant::now() + limits::STARVED_STANDBY_BACKOFF;
+        }
+        passes
+    }
+
+    async fn try_acquire(&mut self, replaces_starved: bool) -> Result<Option<Lease>, Error> {
         let found = self.lock.read().await?;
-        if found.as_ref().is_some_and(|lease| !self.is_free(lease)) {
+        if found.as_ref().is_some_and(|lease| !self.is_free(lease, replaces_starved)) {
             return Ok(None);
         }
         let Options { namespace, name, identity, lease: duration, .. } = &self.lock.options;
@@ -293,12 +340,13 @@ impl Elector {
         if let Some(liveness) = &self.resources.liveness {
             liveness.publish(&mut lease, identity);
         }
+        starvation::report(&mut lease, identity, false);
         let client = &self.lock.client;
         if exists { client.update(&lease).await } else { client.create(&lease).await }.map(Some)
     }
 
     /// Records an observation of the Lease and returns whether it can be acquired.
-    fn is_free(&mut self, lease: &Lease) -> bool {
+    fn is_free(&mut self, lease: &Lease, replaces_starved: bool) -> bool {
         let (options, spec) = (&self.lock.options, lease.spec.as_ref());
         let holder = spec.and_then(|spec| spec.holder_identity.as_deref()).unwrap_or("");
         self.transitions = self.transitions.max(transitions(lease));
@@ -323,7 +371,8 @@ impl Elector {
                 self.holder_ended = ended.unwrap_or_else(|| futures::future::pending().boxed()).fuse();
             }
         }
-        self.observed = Some(Observed { holder: holder.to_owned(), revision, read_at, silence });
+        let is_starved = starvation::is_reported(lease, holder);
+        self.observed = Some(Observed { holder: holder.to_owned(), revision, read_at, silence, is_starved });
         self.is_new = false;
         let _ = (&mut self.holder_ended).now_or_never();
         let seconds = spec.and_then(|spec| u64::try_from(spec.lease_duration_seconds?).ok());
@@ -331,6 +380,7 @@ impl Elector {
         let is_cut_off = self.failed_probes.is_unreachable() && silence >= options.retry * 3 / 2;
         self.holder_ended.is_terminated()
             || is_cut_off
+            || is_starved && replaces_starved
             || silence >= seconds.map_or(options.lease, Duration::from_secs)
     }
 }
@@ -362,20 +412,25 @@ impl Lock {
     }
 
     /// Renews the Lease until it is known to be lost.
-    async fn hold(self, mut lease: Lease, fence: Fence, recovered: Arc<Notify>) {
+    async fn hold(self, mut lease: Lease, fence: Fence, recovered: Arc<Notify>, detector: Arc<Detector>) {
         let (mut renewed, mut has_failed) = (Instant::now(), false);
         loop {
-            tokio::time::sleep(if has_failed { self.options.retry / 2 } else { self.options.retry }).await;
+            let due = Instant::now() + if has_failed { self.options.retry / 2 } else { self.options.retry };
+            tokio::time::sleep_until(due).await;
             if known_bugs::is_on(Bug::K1) && renewed.elapsed() > self.options.retry + Duration::from_secs(1) {
                 return;
             }
             let revision = refs::revision(&lease.metadata);
-            if !has_failed && self.may_skip_renewal.as_ref().is_some_and(|may| may(&fence.name, revision)) {
+            // Only a renewal can withdraw a report of starvation.
+            let must_write = has_failed || starvation::is_reported(&lease, &fence.holder);
+            if !must_write && self.may_skip_renewal.as_ref().is_some_and(|may| may(&fence.name, revision)) {
                 renewed = Instant::now();
                 continue;
             }
+            detector.observe_timer(due.elapsed());
             let had_failed = std::mem::replace(&mut has_failed, true);
-            match tokio::time::timeout(self.call_timeout(), self.renew(&lease, &fence)).await {
+            let renewal = self.renew(&lease, &fence, detector.is_starved());
+            match tokio::time::timeout(self.call_timeout(), renewal).await {
                 Ok(Ok(Some(newer))) => {
                     (lease, renewed, has_failed) = (newer, Instant::now(), false);
                     if had_failed {
@@ -392,9 +447,10 @@ impl Lock {
     }
 
     /// Updates `renewTime`. Returns `None` if the Lease has been lost.
-    async fn renew(&self, lease: &Lease, fence: &Fence) -> Result<Option<Lease>, Error> {
+    async fn renew(&self, lease: &Lease, fence: &Fence, is_starved: bool) -> Result<Option<Lease>, Error> {
         let write = |mut lease: Lease| async move {
             lease.spec.get_or_insert_default().renew_time = Some(clock::micro_time());
+            starvation::report(&mut lease, &fence.holder, is_starved);
             self.client.update(&lease).await.map(Some)
         };
         match write(lease.clone()).await {

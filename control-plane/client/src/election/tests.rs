@@ -29,6 +29,8 @@ struct Rig {
     closed: Arc<Mutex<BTreeSet<u16>>>,
     /// Ports whose machines are unreachable.
     unreachable: Arc<Mutex<BTreeSet<u16>>>,
+    /// Ports whose processes fail CPU probes.
+    starved: Arc<Mutex<BTreeSet<u16>>>,
     /// Counts live handlers across all leadership terms: each handler holds a clone.
     handlers: Arc<()>,
     sender: mpsc::UnboundedSender<Term>,
@@ -44,6 +46,7 @@ impl Rig {
             client,
             closed: Arc::default(),
             unreachable: Arc::default(),
+            starved: Arc::default(),
             handlers: Arc::default(),
             sender,
             terms,
@@ -77,10 +80,15 @@ impl Rig {
                 context.shutdown.cancelled().await;
             }
         };
+        let starved = self.starved.clone();
+        let run_probe: RunProbe = Arc::new(move |_| {
+            let passes = !starved.lock().contains(&port);
+            sleep(Duration::from_secs(1)).map(move |()| passes).boxed()
+        });
         let elector = Elector::new(
             context.clone(),
             Options::new("kube-system", "x", "test"),
-            Resources { liveness, ..Resources::default() },
+            Resources { liveness, run_probe: Some(run_probe), ..Resources::default() },
         );
         (context, tokio::spawn(elector.run(lead)))
     }
@@ -97,6 +105,16 @@ impl Rig {
         rig.candidate(2);
         assert!(rig.term_within(MINUTE).await.is_none());
         (rig, term, leader)
+    }
+
+    /// Starves only these candidates, and makes all timers fire late.
+    async fn starve(&self, ports: &[u16]) {
+        *self.starved.lock() = ports.iter().copied().collect();
+        tokio::time::advance(Duration::from_secs(3)).await;
+    }
+
+    async fn is_reported(&self, term: &Term) -> bool {
+        starvation::is_reported(&self.client.get("kube-system", "x").await.unwrap(), &term.fence.holder)
     }
 
     async fn clear_holder(&self) {
@@ -237,4 +255,44 @@ async fn a_deleted_lease_does_not_revive_an_old_fence() {
     let first = rig.term_within(MINUTE).await.unwrap();
     rig.client.delete::<Lease>("kube-system", "x", &Deletion::default()).await.unwrap();
     assert_ne!(rig.term_within(MINUTE).await.unwrap().fence, first.fence);
+}
+
+#[tokio::test(start_paused = true)]
+async fn c12_a_starved_leader_is_replaced_and_does_not_take_the_lease_back() {
+    let (mut rig, first, _) = Rig::with_standby().await;
+    rig.starve(&[1]).await;
+    let second = rig.term_within(Duration::from_secs(8)).await.unwrap();
+    assert_eq!((second.port, rig.is_reported(&first).await), (2, false));
+    // The load follows the leadership.
+    rig.starve(&[2]).await;
+    assert!(rig.term_within(10 * MINUTE).await.is_none());
+    rig.candidate(3);
+    assert_eq!(rig.term_within(MINUTE).await.unwrap().port, 3);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_starved_leader_keeps_its_term_without_a_healthy_standby() {
+    let (mut rig, term, _) = Rig::with_standby().await;
+    for (starved, is_reported) in [(&[1, 2][..], true), (&[2], false), (&[], false), (&[1, 2], true)] {
+        rig.starve(starved).await;
+        assert!(rig.term_within(MINUTE).await.is_none());
+        assert_eq!(rig.is_reported(&term).await, is_reported);
+    }
+    rig.starve(&[1]).await;
+    assert_eq!(rig.term_within(MINUTE).await.unwrap().port, 2);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_leader_reports_no_starvation_if_it_is_brief_or_delays_no_timer() {
+    let (mut rig, term, _) = Rig::with_standby().await;
+    for _ in 0..5 {
+        rig.starve(&[1]).await;
+        sleep(Duration::from_millis(1500)).await;
+        rig.starved.lock().clear();
+        sleep(Duration::from_secs(1)).await;
+        assert!(!rig.is_reported(&term).await);
+        assert!(rig.term_within(MINUTE).await.is_none());
+    }
+    rig.starved.lock().insert(1);
+    assert!(rig.term_within(MINUTE).await.is_none());
 }

@@ -52,6 +52,7 @@ pub struct Supervisor {
     lease: Duration,
     liveness: Option<Liveness>,
     may_skip_renewal: Option<MaySkipRenewal>,
+    detects_starvation: bool,
     runtimes: BTreeMap<String, Handle>,
     monitor: Monitor,
 }
@@ -123,6 +124,7 @@ impl Supervisor {
             lease: limits::LEASE_DURATION,
             liveness: None,
             may_skip_renewal: None,
+            detects_starvation: false,
             runtimes: BTreeMap::new(),
             monitor: Monitor::default(),
         }
@@ -178,6 +180,13 @@ impl Supervisor {
     /// expire.
     pub fn liveness(mut self, liveness: Liveness) -> Self {
         self.liveness = Some(liveness);
+        self
+    }
+
+    /// Lets a healthy standby replace a leader that is starved of CPU. Both must enable this. It uses real
+    /// time on a separate thread, so it does not suit simulations.
+    pub fn detect_starvation(mut self) -> Self {
+        self.detects_starvation = true;
         self
     }
 
@@ -325,6 +334,7 @@ impl Supervisor {
             election,
             liveness: self.liveness.clone(),
             may_skip_renewal: self.may_skip_renewal.clone(),
+            detects_starvation: self.detects_starvation,
             members,
         })
     }
@@ -352,6 +362,7 @@ struct Unit {
     election: Option<(election::Options, Arc<dyn Objects>)>,
     liveness: Option<Liveness>,
     may_skip_renewal: Option<MaySkipRenewal>,
+    detects_starvation: bool,
     members: Vec<Arc<Member>>,
 }
 
@@ -381,6 +392,7 @@ impl Unit {
             on_access: Some(Arc::new(move |denial: Option<String>| unit.report_lease_access(denial))),
             objects: Some(objects),
             runtime: Some(renewals),
+            run_probe: self.detects_starvation.then(|| Arc::new(election::Probe::run) as _),
             may_skip_renewal: self.may_skip_renewal.clone(),
             liveness: self.liveness.clone(),
         };

@@ -114,7 +114,9 @@ mod nightly {
     mod timing {
         use harness::{Need, missing};
 
-        use crate::store_faults::partial::{System, require_none, servers::Servers, stores::Stores, table};
+        use crate::store_faults::partial::{
+            Failure, System, require_none, servers::Servers, stores::Stores, table,
+        };
         use crate::store_faults::{cluster, power, quota};
 
         fn skips(needs: &[Need]) -> bool {
@@ -160,6 +162,18 @@ mod nightly {
         #[test]
         fn the_lease_holder_fails() -> anyhow::Result<()> {
             check_servers(Servers::lease_holder)
+        }
+
+        #[test]
+        fn a_starved_lease_holder_hands_over() -> anyhow::Result<()> {
+            if skips(&[Need::Kubectl, Need::Program("curl")]) {
+                return Ok(());
+            }
+            let servers = Servers::start()?;
+            for failure in [Failure::Starved, Failure::Throttled] {
+                servers.check_handover(failure).inspect_err(|_| servers.network.show_logs())?;
+            }
+            Ok(())
         }
     }
 }

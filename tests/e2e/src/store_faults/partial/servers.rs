@@ -10,13 +10,14 @@ use harness::{Bridge, process::output, wait_for};
 use rustix::process::Pid;
 use serde_json::json;
 
-use super::{System, WRITE_TIMEOUT, address};
+use super::{Failure, System, WRITE_TIMEOUT, address};
 use crate::hosts::{network::Network, wait_for_voters};
 use crate::store_faults::{network::PEER_PORT, power::PoweredDisk};
 
 const API_PORT: u16 = 6443;
 const VIRTUAL_IP: Ipv4Addr = Bridge::address(100);
 const HOSTS: [(&str, u8); 3] = [("m0", 1), ("m1", 2), ("m2", 3)];
+const LEASES: [&str; 2] = ["kube-controller-manager", "kube-scheduler"];
 /// The controllers must work again within this time: an election, the expiry of their Lease and a margin.
 const CONTROLLERS_OUTAGE_MAX: Duration = Duration::from_secs(30);
 
@@ -48,11 +49,30 @@ impl Servers {
     }
 
     pub fn lease_holder(&self) -> anyhow::Result<usize> {
-        wait_for("a server runs the controllers", || {
-            let get = "get lease -n kube-system kube-controller-manager -o jsonpath={.spec.holderIdentity}";
-            let holder = self.network.kubectl(get)?;
-            HOSTS.iter().position(|(name, _)| holder.starts_with(name)).context(holder)
-        })
+        wait_for("a server runs the controllers", || self.holder_of(LEASES[0]))
+    }
+
+    /// Requires that the server with the controllers holds neither Lease after some time with this failure.
+    pub fn check_handover(&self, failure: Failure) -> anyhow::Result<()> {
+        wait_for("all servers accept writes", || (0..3).try_for_each(|at| self.write(address(at))))?;
+        let at = self.lease_holder()?;
+        let ((pid, data), failed_at) = (self.machine(at)?, Instant::now());
+        failure.during(HOSTS[at].0, pid, &data, || {
+            wait_for("other servers hold the Leases", || {
+                for lease in LEASES {
+                    ensure!(self.holder_of(lease)? != at, "{failure}: {lease} has not moved");
+                }
+                Ok(())
+            })?;
+            self.check(failed_at).map(|remark| println!("{failure}: {remark}"))
+        })?
+    }
+
+    fn holder_of(&self, lease: &str) -> anyhow::Result<usize> {
+        // The request may reach the failing server before the virtual IP moves.
+        let get = "get lease -n kube-system --request-timeout 3s -o jsonpath={.spec.holderIdentity}";
+        let holder = self.network.kubectl(&format!("{get} {lease}"))?;
+        HOSTS.iter().position(|(name, _)| holder.starts_with(name)).context(holder)
     }
 }
 
