@@ -164,8 +164,8 @@ pub const DELETE_BATCH: usize = 64;
 pub const ADMISSION_PLUGIN_TIMEOUT: Duration = Duration::from_secs(10);
 /// Default admission webhook timeout, as upstream.
 pub const WEBHOOK_TIMEOUT: Duration = Duration::from_secs(10);
-/// Maximum admission webhook timeout for the writes that join a node. A registration passes both admission
-/// phases about four times, and must finish within the client's 30 seconds.
+/// Total time for the webhooks of one admission phase, for the writes that join a node. A registration passes
+/// both phases about four times, and must finish within the client's 30 seconds.
 pub const RECOVERY_WEBHOOK_TIMEOUT: Duration = Duration::from_secs(3);
 /// Conversion webhook timeout. Matches upstream's limit for calls without a deadline.
 pub const CONVERSION_TIMEOUT: Duration = Duration::from_secs(30);

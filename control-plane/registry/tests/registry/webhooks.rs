@@ -430,24 +430,30 @@ async fn a_webhook_does_not_block_recovery() {
     }
 }
 
-/// A webhook client whose calls never get a response.
+/// A webhook client whose calls never get a response, except that the webhook `deny` rejects after a second.
 struct Hanging;
 
 #[async_trait]
 impl Webhooks for Hanging {
-    async fn call(&self, _: &Value, _: Bytes, timeout: Duration) -> Result<Bytes, CallError> {
+    async fn call(&self, config: &Value, body: Bytes, timeout: Duration) -> Result<Bytes, CallError> {
+        let latency = Duration::from_secs(1);
+        if config["url"] == "https://x.io/deny" && timeout > latency {
+            tokio::time::sleep(latency).await;
+            let deny = Fake { responder: |_, _| Ok(json!({"allowed": false})), received: Mutex::default() };
+            return deny.call(config, body, timeout).await;
+        }
         tokio::time::sleep(timeout).await;
         Err(CallError::Timeout { url: String::new() })
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_hanging_webhook_does_not_time_out_a_registration() {
+async fn hanging_webhooks_do_not_time_out_a_registration() {
     let world = world().await;
     world.registry.set_webhooks(Arc::new(Hanging));
     for kind in ["mutating", "validating"] {
-        let all = webhook("all", &["*/*"], json!({"timeoutSeconds": 30}));
-        configure(&world, kind, "all", json!([all])).await;
+        let all = ["a", "b", "c"].map(|name| webhook(name, &["*/*"], json!({"timeoutSeconds": 30})));
+        configure(&world, kind, "all", json!(all)).await;
     }
     let master = |name| Caller::new(name, &["system:masters"]);
     let placeholder = json!({"name": "n1", "annotations": {api::identity::RESERVED: "true"}});
@@ -461,4 +467,17 @@ async fn a_hanging_webhook_does_not_time_out_a_registration() {
         let result = world.registry.create(&caller, &target, node, &World::strict()).await.map(drop);
         assert_eq!((result.is_ok(), started.elapsed().as_secs()), expected, "{}: {result:?}", caller.user);
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_webhook_after_a_hanging_one_can_still_reject_a_node() {
+    let world = world().await;
+    world.registry.set_webhooks(Arc::new(Hanging));
+    let all = [("hang", "nodes"), ("unrelated", "pods"), ("deny", "nodes")];
+    let all = all.map(|(name, resource)| webhook(name, &[resource], json!({})));
+    configure(&world, "mutating", "all", json!(all)).await;
+    let (target, node) = (Target::new(gvr("nodes"), "", ""), json!({"metadata": {"name": "n1"}}));
+    let result = world.registry.create(&as_node("n1"), &target, node, &World::strict()).await;
+    let why = result.map(drop).unwrap_err();
+    assert!(why.message.contains("deny.x.io"), "{why}");
 }

@@ -1,5 +1,7 @@
 //! A single call to an admission webhook.
 
+use std::time::Duration;
+
 use api::Status;
 use serde_json::Value;
 
@@ -9,7 +11,7 @@ use super::{
     review::{self, ReviewInput, WebhookResponse},
     subject::{Subject, VersionedObjects},
 };
-use crate::{admission::recovery, limits};
+use crate::admission::recovery;
 
 /// An unsuccessful webhook call.
 #[derive(Debug)]
@@ -27,7 +29,8 @@ impl From<Status> for Failure {
 }
 
 /// Calls `webhook` with the objects in the API version that its rules matched. Returns the response if the
-/// webhook allows the request, and an error otherwise.
+/// webhook allows the request, and an error otherwise. If the write fails open, the call gets at most
+/// `recovery_timeout`.
 pub(super) async fn invoke(
     subject: &Subject<'_>,
     object: &Value,
@@ -35,6 +38,7 @@ pub(super) async fn invoke(
     resource_index: usize,
     versioned: &VersionedObjects,
     phase: Phase,
+    recovery_timeout: Duration,
 ) -> Result<WebhookResponse, Failure> {
     let request = subject.request;
     if request.is_dry_run() {
@@ -55,7 +59,7 @@ pub(super) async fn invoke(
     let review_input = ReviewInput { uid: &uid, ..subject.review_input(resource_index, versioned) };
     let body = review_input.body(version).map_err(|why| Failure::Refused(Status::internal(why)))?;
     let timeout = match recovery::fails_open(request, object) {
-        true => webhook.timeout.min(limits::RECOVERY_WEBHOOK_TIMEOUT),
+        true => webhook.timeout.min(recovery_timeout),
         false => webhook.timeout,
     };
     let reply = request.call_webhook(&webhook.client, body, timeout).await;

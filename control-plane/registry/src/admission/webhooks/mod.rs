@@ -19,7 +19,10 @@ mod review;
 mod rounds;
 mod subject;
 
-use std::collections::{BTreeMap, btree_map::Entry};
+use std::{
+    collections::{BTreeMap, btree_map::Entry},
+    time::Duration,
+};
 
 use api::Status;
 use futures::{FutureExt as _, StreamExt as _, future::BoxFuture, stream};
@@ -89,12 +92,18 @@ async fn configured(request: &Request<'_>, phase: Phase) -> Result<Option<Webhoo
 pub(super) struct Mutation {
     webhooks: Option<Webhooks>,
     rounds: Rounds,
+    /// The time that the calls have taken so far.
+    spent: Duration,
 }
 
 impl Mutation {
     /// Takes a snapshot of the current webhooks.
     pub(super) async fn begin(request: &Request<'_>) -> Result<Self, Status> {
-        Ok(Self { webhooks: configured(request, Phase::Mutating).await?, rounds: Rounds::default() })
+        Ok(Self {
+            webhooks: configured(request, Phase::Mutating).await?,
+            rounds: Rounds::default(),
+            spent: Duration::ZERO,
+        })
     }
 
     /// Calls each matching mutating webhook in order. `object` is null if the request has none.
@@ -108,7 +117,12 @@ impl Mutation {
                 continue;
             }
             let call = self.rounds.call(at);
-            let outcome = change(&subject, webhook, resource_index, &call, object).await;
+            // Half of the time is kept, so that a hanging webhook cannot disable the later ones.
+            let left = limits::RECOVERY_WEBHOOK_TIMEOUT.saturating_sub(self.spent);
+            let recovery_timeout = if at + 1 < webhooks.len() { left / 2 } else { left };
+            let started = tokio::time::Instant::now();
+            let outcome = change(&subject, webhook, resource_index, &call, object, recovery_timeout).await;
+            self.spent += started.elapsed();
             let key = format!("mutation.webhook.admission.k8s.io/{call}");
             request.write_options().audit.add(&key, || {
                 let mutated = matches!(outcome, Ok(true));
@@ -139,10 +153,12 @@ async fn change(
     resource_index: usize,
     call: &str,
     object: &mut Value,
+    recovery_timeout: Duration,
 ) -> Result<bool, Failure> {
     let versioned = subject.show(resource_index, object).await?;
     let response =
-        call::invoke(subject, object, webhook, resource_index, &versioned, Phase::Mutating).await?;
+        call::invoke(subject, object, webhook, resource_index, &versioned, Phase::Mutating, recovery_timeout)
+            .await?;
     let Some(operations) = patch::read(response.patch.as_deref())? else { return Ok(false) };
     let Some(seen) = &versioned.object else {
         let why = format!(
@@ -179,10 +195,20 @@ pub(super) async fn validate(request: &Request<'_>, object: &Value) -> Result<()
         }
         concerned.push((webhook, resource_index));
     }
+    let batches = concerned.len().div_ceil(limits::WEBHOOKS_PARALLEL).max(1);
+    let recovery_timeout = limits::RECOVERY_WEBHOOK_TIMEOUT.div_f64(batches as f64);
     let calls = concerned.iter().enumerate();
     let verdicts: Vec<_> = calls
         .map(|(at, (webhook, resource_index))| {
-            call_validating(&subject, object, webhook, at, *resource_index, &versioned[resource_index])
+            call_validating(
+                &subject,
+                object,
+                webhook,
+                at,
+                *resource_index,
+                &versioned[resource_index],
+                recovery_timeout,
+            )
         })
         .collect();
     let verdicts: Vec<Result<(), Status>> =
@@ -197,10 +223,19 @@ fn call_validating<'a>(
     at: usize,
     resource_index: usize,
     versioned: &'a VersionedObjects,
+    recovery_timeout: Duration,
 ) -> BoxFuture<'a, Result<(), Status>> {
     let verdict = async move {
-        let response =
-            call::invoke(subject, object, webhook, resource_index, versioned, Phase::Validating).await;
+        let response = call::invoke(
+            subject,
+            object,
+            webhook,
+            resource_index,
+            versioned,
+            Phase::Validating,
+            recovery_timeout,
+        )
+        .await;
         response.map(drop).or_else(|failure| {
             let key = format!("validating.webhook.admission.k8s.io/round_0_index_{at}");
             apply_failure_policy(subject.request, object, webhook, &key, failure)
