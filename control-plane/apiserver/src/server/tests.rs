@@ -108,3 +108,34 @@ async fn c7_a_server_without_a_quorum_serves_discovery_but_no_objects() {
         assert_eq!(get(&server, path).await, expected, "{path}");
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn c12_discovery_with_a_valid_token_needs_no_quorum() {
+    let (server, is_cut) = start().await;
+    let registry = &server.chain.registry;
+    registry::bootstrap::ensure(registry).await.unwrap();
+    let accounts = api::GroupVersionResource::new("", "v1", "serviceaccounts");
+    let (target, account) =
+        (api::objects::Target::new(accounts, "default", ""), json!({"metadata": {"name": "a"}}));
+    let admin = Identity::new("admin", &["system:masters"]);
+    registry.create(&admin.caller, &target, account, &Default::default()).await.unwrap();
+    sleep(Duration::from_secs(1)).await;
+    let uid = token::bound::find(registry, "serviceaccounts", "default", "a").unwrap().uid.to_string();
+    let serviceaccount = token::Reference { name: "a".into(), uid };
+    let kubernetes = token::Kubernetes { namespace: "default".into(), serviceaccount, ..Default::default() };
+    let issuer = server.chain.authenticator.issuer().unwrap();
+    let (iss, aud) = (issuer.name().to_owned(), issuer.audiences().to_vec());
+    let token =
+        issuer.sign(&token::Claims { iss, aud, exp: i64::MAX, kubernetes, ..Default::default() }).unwrap();
+    let mut from = Connection::local(Identity::anonymous());
+    from.remote = Some(([192, 0, 2, 1], 1).into());
+    is_cut.store(true, Ordering::SeqCst);
+    for second in 0..40 {
+        let request = http::Request::get("/apis").header("authorization", format!("Bearer {token}"));
+        let (request, started) = (request.body(Default::default()).unwrap(), Instant::now());
+        let response = Box::pin(server.chain.handle(&from, request)).await;
+        assert_eq!((response.status().as_u16(), started.elapsed().as_secs()), (200, 0), "after {second} s");
+        sleep(Duration::from_secs(1)).await;
+    }
+    assert!(registry.readiness().is_stale);
+}
