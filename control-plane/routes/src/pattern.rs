@@ -162,6 +162,7 @@ fn compile(text: &str) -> Compiled {
     if text.len() > limits::REGEX_TEXT_BYTES_MAX || has_foreign_flag(text) {
         return failed;
     }
+    let Ok(unrolled @ ..=limits::REGEX_BYTES_MAX) = api::pattern::unrolled_cost(text) else { return failed };
     let engines =
         Regex::config().hybrid(false).dfa(false).onepass(false).backtrack(false).auto_prefilter(false);
     let config = engines.utf8_empty(false).nfa_size_limit(Some(limits::REGEX_BYTES_MAX));
@@ -169,7 +170,7 @@ fn compile(text: &str) -> Compiled {
     let Ok(regex) = Regex::builder().configure(config).syntax(syntax).build(text) else { return failed };
     // A search stores the offsets of every capture group for every regex state.
     let cost = limits::REGEX_BYTES_MIN + text.len() + regex.memory_usage() * (1 + regex.captures_len());
-    (Some(Pattern(Arc::new(Matcher::Regex(regex)))), cost)
+    (Some(Pattern(Arc::new(Matcher::Regex(regex)))), cost.max(unrolled))
 }
 
 /// Returns whether a regex uses the `u` or `x` flag, which RE2 lacks. `u` enables Unicode mode, in which a
@@ -194,6 +195,9 @@ mod tests {
         assert_eq!(pattern.groups("/a"), None);
         for refused in [r"\pL", r"(?iu)\pL", r"(?x)( ?u)\pL", "(a{1000}){1000}", "(", &"a".repeat(9000)] {
             assert!(Pattern::new(refused).is_none(), "{refused}");
+        }
+        for slow in [format!("/a{}", "*".repeat(240)), format!("(?:{}ab){{500}}", "ab|".repeat(240))] {
+            assert!(Pattern::new(&slow).is_none(), "{slow}");
         }
         assert!(compile(r"(?i)^/1\w{18}").1 < 16 * 1024);
     }

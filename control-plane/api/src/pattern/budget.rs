@@ -20,6 +20,10 @@ const PATTERN_COST: usize = 16 << 10;
 const TABLE_COST: usize = 8 << 10;
 /// Cost of a class such as `\p{age=16.0}`, which merges dozens of tables.
 const PROPERTY_COST: usize = 128 << 10;
+/// Cost of compiling one copy of a literal or class, even if it adds nothing to the automaton.
+const ITEM_COST: usize = 8;
+/// Maximum depth of the syntax tree. The compiler is recursive, and can overflow the stack at its default of 250.
+const DEPTH_MAX: u32 = 64;
 /// The width of a class that matches everything.
 const CODE_POINTS: usize = 0x11_0000;
 /// Approximate number of code points that have another case.
@@ -83,6 +87,36 @@ impl Budget {
     }
 }
 
+/// Returns the cost of unrolling the repetitions of a pattern in Rust's syntax, for callers that configure the
+/// engine themselves. Fails if the pattern is invalid, or too deeply nested to compile safely.
+pub fn unrolled_cost(text: &str) -> Result<usize, Invalid> {
+    parse(text).map(|tree| unroll(&tree))
+}
+
+fn parse(text: &str) -> Result<Ast, Invalid> {
+    let mut parser = ast::parse::ParserBuilder::new().nest_limit(DEPTH_MAX).build();
+    parser.parse(text).map_err(|why| Invalid(why.kind().to_string()))
+}
+
+/// The size limit does not bound this cost, because duplicate alternatives are merged again for each copy.
+fn unroll(node: &Ast) -> usize {
+    use ast::RepetitionRange::{AtLeast, Bounded, Exactly};
+    let sum = |nodes: &[Ast]| nodes.iter().map(unroll).fold(0, usize::saturating_add);
+    match node {
+        Ast::Repetition(repetition) => {
+            let copies = match repetition.op.kind {
+                ast::RepetitionKind::Range(Exactly(count) | AtLeast(count) | Bounded(_, count)) => count,
+                _ => 1,
+            };
+            unroll(&repetition.ast).saturating_mul(copies.max(1) as usize)
+        }
+        Ast::Group(group) => unroll(&group.ast),
+        Ast::Concat(all) => sum(&all.asts),
+        Ast::Alternation(all) => sum(&all.asts),
+        _ => ITEM_COST,
+    }
+}
+
 /// The cost of parsing a pattern and expanding its classes.
 struct Estimate<'a> {
     text: &'a str,
@@ -99,8 +133,8 @@ impl Estimate<'_> {
         // Merging the items of a class, or alternative classes, takes quadratic time.
         self.add(self.text.len().saturating_mul(32 + self.text.len() / 512))?;
         self.add(PATTERN_COST)?;
-        let tree =
-            ast::parse::Parser::new().parse(self.text).map_err(|why| Invalid(why.kind().to_string()))?;
+        let tree = parse(self.text)?;
+        self.add(unroll(&tree))?;
         ast::visit(&tree, self)?;
         Ok(tree)
     }
@@ -199,6 +233,15 @@ mod tests {
             build(class).expect(class);
             for text in [format!("(?i){class}"), format!("(?si:{class})"), format!("(?x)( ?i){class}")] {
                 assert_eq!(build(&text).unwrap_err().0, TOO_LARGE, "{text}");
+            }
+        }
+    }
+
+    #[test]
+    fn deep_nesting_and_repeated_duplicates_are_rejected() {
+        for (count, is_accepted) in [(20, true), (240, false)] {
+            for text in [format!("a{}", "*".repeat(count)), format!("(?:{}ab){{500}}", "ab|".repeat(count))] {
+                assert_eq!(Budget::new(128 << 10, 0).build(&text, false).is_ok(), is_accepted, "{text}");
             }
         }
     }

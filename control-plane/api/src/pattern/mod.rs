@@ -8,8 +8,8 @@ use std::collections::HashMap;
 
 pub use regex_automata::meta::Regex;
 
-pub use self::budget::Budget;
 use self::budget::TOO_LARGE;
+pub use self::budget::{Budget, unrolled_cost};
 use crate::Invalid;
 
 /// Maximum compiled size of a pattern in a schema. For example, `[\p{L}\p{N}]{1,256}`, found in cloud
