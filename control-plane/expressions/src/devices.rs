@@ -212,6 +212,19 @@ mod tests {
     }
 
     #[test]
+    fn a_search_is_charged_for_the_size_of_its_pattern() {
+        for (length, is_allowed) in [(64, true), (8000, false)] {
+            let text = "a".repeat(length);
+            for source in [
+                format!("[1, 2].all(i, !matches('{text}', 'a[ab]{{999}}c'))"),
+                format!("'{text}'.findAll('a*b|a').size() > 0"),
+            ] {
+                assert_eq!(evaluate(&source).is_ok(), is_allowed, "{length}");
+            }
+        }
+    }
+
+    #[test]
     fn computed_patterns_share_a_budget_across_devices() {
         let selector = Selector::compile(r"''.matches(r'(?i)\p{Any}' + device.driver) || true").unwrap();
         let mut budget = Budget::new(Budget::OBJECT);

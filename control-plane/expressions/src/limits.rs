@@ -47,6 +47,8 @@ pub const SMALL_PATTERN_BYTES_MAX: usize = 128 << 10;
 pub const PATTERNS_COST_MAX: usize = 64 << 20;
 /// Maximum compilation cost of the patterns that one evaluation computes: hundreds of typical ones.
 pub const CALL_PATTERNS_COST_MAX: usize = 16 << 20;
+/// In a device selector, searching one byte of text costs a unit for this many bytes of automaton.
+pub const SEARCH_BYTES_PER_COST: usize = 256;
 /// Maximum runtime-compiled regular expressions cached per evaluation.
 pub const REGEX_CACHE_MAX: usize = 32;
 

@@ -20,12 +20,13 @@ pub(super) const ROWS: &[Row] = &[
     ),
 ];
 
-/// Returns the compiled pattern, which is the second argument of every regex function.
+/// Returns the compiled pattern, which is the second argument of every regex function, and charges for one
+/// search.
 fn pattern(meter: &mut Meter, args: &[Value<'_>]) -> Result<Arc<Regex>, Failure> {
-    match args.get(1) {
-        Some(Value::String(pattern)) => meter.pattern(pattern),
-        _ => Err(Failure::Overload),
-    }
+    let [Value::String(text), Value::String(pattern), ..] = args else { return Err(Failure::Overload) };
+    let pattern = meter.pattern(pattern)?;
+    meter.search(&pattern, text)?;
+    Ok(pattern)
 }
 
 fn matches<'a>(meter: &mut Meter, args: &mut [Value<'a>]) -> EvalResult<'a> {
@@ -51,6 +52,7 @@ fn find_all<'a>(meter: &mut Meter, args: &mut [Value<'a>]) -> EvalResult<'a> {
     let mut found = Vec::new();
     for one in pattern.find_iter(&*text).take(usize::try_from(count).unwrap_or(usize::MAX)) {
         meter.work(one.len() + 2 * size_of::<Value<'_>>())?;
+        meter.search(&pattern, &text[one.end()..])?;
         found.push(text[one.range()].to_owned());
     }
     Ok(List::texts(found.into_iter()))

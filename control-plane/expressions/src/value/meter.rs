@@ -5,7 +5,10 @@ use std::sync::Arc;
 
 use api::pattern::{self, Regex};
 
-use crate::limits::{CALL_COST_MAX, CALL_PATTERNS_COST_MAX, REGEX_CACHE_MAX, WORK_MAX};
+use crate::limits::{
+    CALL_COST_MAX, CALL_PATTERNS_COST_MAX, REGEX_CACHE_MAX, SEARCH_BYTES_PER_COST, SMALL_PATTERN_BYTES_MAX,
+    WORK_MAX,
+};
 use crate::value::{EvalResult, Value};
 
 /// Compiled regular expressions, by pattern.
@@ -45,12 +48,14 @@ pub(crate) struct Meter {
     /// Regular expressions compiled at runtime.
     computed: Vec<(Box<str>, Arc<Regex>)>,
     pattern_budget: pattern::Budget,
+    charges_searches: bool,
 }
 
 impl Meter {
     pub fn new(constant: Arc<Patterns>, pattern_bytes_max: usize) -> Self {
         let pattern_budget = pattern::Budget::new(pattern_bytes_max, CALL_PATTERNS_COST_MAX);
-        Self { cost: 0, work: 0, constant, computed: Vec::new(), pattern_budget }
+        let charges_searches = pattern_bytes_max <= SMALL_PATTERN_BYTES_MAX;
+        Self { cost: 0, work: 0, constant, computed: Vec::new(), pattern_budget, charges_searches }
     }
 
     /// The cost of compiling the computed patterns.
@@ -88,6 +93,15 @@ impl Meter {
             _ => {}
         }
         result
+    }
+
+    /// Charges a device selector for the worst case of a search. Upstream's cost ignores repetition counts, which
+    /// would let a tenant stall the scheduler.
+    pub fn search(&mut self, pattern: &Regex, text: &str) -> Result<(), Failure> {
+        if !self.charges_searches {
+            return Ok(());
+        }
+        self.charge(((text.len() + 1).saturating_mul(pattern.memory_usage()) / SEARCH_BYTES_PER_COST) as u64)
     }
 
     /// Returns a compiled regular expression, compiling and caching it if needed.
