@@ -237,6 +237,11 @@ impl Worker {
         match input {
             Input::Removed => self.memory.removed = true,
             Input::Desired(pod) if Arc::ptr_eq(&pod, &self.wanted) => {}
+            // A cluster restore has undone the deletion. Termination cannot be reversed, so this worker cleans
+            // up, and the supervisor then starts a new one.
+            Input::Desired(pod) if spec::is_deleting(&self.wanted) && !spec::is_deleting(&pod) => {
+                self.memory.removed = true;
+            }
             Input::Desired(pod) => {
                 let shows = |p: &Pod| (p.metadata.labels.clone(), p.metadata.annotations.clone());
                 if shows(&pod) != shows(&self.pod) {
