@@ -55,6 +55,13 @@ impl Servers for Endpoints {
         }
         Err(Error::Repository(failure.into()))
     }
+
+    async fn refusal(&self, url: &str) -> Option<String> {
+        let (address, path) = url.strip_prefix("rest:https://")?.split_once('/')?;
+        let client = Client::new(&self.options.tls().ok()?).ok()?;
+        let reason = client.request_bytes(Method::GET, address, &format!("/{path}refusal")).await.ok()?;
+        (!reason.is_empty()).then(|| String::from_utf8_lossy(&reason).into_owned())
+    }
 }
 
 async fn request_access(tls: &ClientTls, address: &str, repository: &str) -> Result<Access, HttpError> {

@@ -331,8 +331,9 @@ impl Builder {
         let can_rotate = !in_memory && options.etcd_servers.is_empty();
         let ca = can_rotate.then(|| tokio::sync::watch::Sender::new(built_in::cluster_ca(&pki)));
         let rotating_ca = ca.as_ref().map(tokio::sync::watch::Sender::subscribe);
-        let mut built_in =
-            built_in::plugins(&options, &pki, rotating_ca, std::mem::take(&mut self.scheduler_plugins))?;
+        let scheduling = built_in::scheduling(&options, std::mem::take(&mut self.scheduler_plugins))?;
+        let profiles = scheduling.iter().flat_map(|scheduling| scheduling.profiles.clone()).collect();
+        let mut built_in = built_in::plugins(&options, &pki, rotating_ca, scheduling)?;
         built_in.retain(|ours| self.plugins.iter().all(|theirs| theirs.name() != ours.name()));
         let Self {
             plugins,
@@ -358,6 +359,7 @@ impl Builder {
             peer_listener,
             crds,
             plugins,
+            profiles,
             admission,
             backups,
             replicas,

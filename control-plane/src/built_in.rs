@@ -11,24 +11,35 @@ use tokio::sync::watch;
 
 use crate::{Component, Error, Options};
 
+/// Returns the configuration of the built-in scheduler, if it is enabled.
+pub(crate) fn scheduling(
+    options: &Options,
+    plugins: Vec<Arc<dyn SchedulerPlugin>>,
+) -> Result<Option<scheduler::Options>, Error> {
+    if options.scheduler && options.apis != Apis::Generic {
+        let mut registry = scheduler::Registry::default();
+        for plugin in plugins {
+            registry.register(plugin).map_err(Error::options)?;
+        }
+        crate::scheduling::options(options.scheduler_config.as_deref(), registry).map(Some)
+    } else if plugins.is_empty() {
+        Ok(None)
+    } else {
+        Err(Error::options("a scheduler plugin is registered, but the scheduler is disabled"))
+    }
+}
+
 /// Returns the built-in plugins enabled by `options`.
 pub(crate) fn plugins(
     options: &Options,
     pki: &Pki,
     rotating_ca: Option<watch::Receiver<controllers::ClusterCa>>,
-    scheduler_plugins: Vec<Arc<dyn SchedulerPlugin>>,
+    scheduling: Option<scheduler::Options>,
 ) -> Result<Vec<Arc<dyn Plugin>>, Error> {
     let is_generic = options.apis == Apis::Generic;
     let mut plugins: Vec<Arc<dyn Plugin>> = Vec::new();
-    if options.scheduler && !is_generic {
-        let mut registry = scheduler::Registry::default();
-        for plugin in scheduler_plugins {
-            registry.register(plugin).map_err(Error::options)?;
-        }
-        let scheduling = crate::scheduling::options(options.scheduler_config.as_deref(), registry)?;
+    if let Some(scheduling) = scheduling {
         plugins.push(Arc::new(scheduler::Scheduling::new(scheduling)));
-    } else if !scheduler_plugins.is_empty() {
-        return Err(Error::options("a scheduler plugin is registered, but the scheduler is disabled"));
     }
     if options.controllers {
         let settings = controllers::Options {
@@ -104,7 +115,7 @@ mod tests {
             let disable = names.iter().map(|name| name.parse().unwrap()).collect();
             let options =
                 Options { disable, enabled_controllers: vec!["*".to_owned()], ..Options::default() };
-            plugins(&options, &pki, None, Vec::new()).unwrap().len()
+            plugins(&options, &pki, None, scheduling(&options, Vec::new()).unwrap()).unwrap().len()
         };
         assert_eq!(count(&[]) - count(&["traefik", "local-storage", "servicelb"]), 3);
         assert!("nginx".parse::<Component>().unwrap_err().to_string().contains("network-policy"));
@@ -116,7 +127,7 @@ mod tests {
         let names = |list: &str| {
             let enabled_controllers = list.split(',').map(str::to_owned).collect();
             let options = Options { scheduler: false, enabled_controllers, ..Options::default() };
-            let selected = plugins(&options, &pki, None, Vec::new());
+            let selected = plugins(&options, &pki, None, scheduling(&options, Vec::new()).unwrap());
             selected.map(|all| all.iter().map(|plugin| plugin.name().to_owned()).collect::<Vec<_>>())
         };
         let mut all = names("*").unwrap();

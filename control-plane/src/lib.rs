@@ -122,6 +122,7 @@ mod tests;
 mod tunnel;
 #[cfg(feature = "virtual-ip")]
 mod virtual_ip;
+mod volume_placement;
 
 #[cfg(feature = "node")]
 pub use agent::Agent;

@@ -4,9 +4,9 @@
 use std::sync::Arc;
 
 use apiserver::pki::Validity;
-use console::overview::{Backup, ControlPlane, Overview, Server, Source, Usage};
+use console::overview::{Backup, ControlPlane, Overview, Server, Source, Usage, Volume};
 use jiff::Timestamp;
-use operations::{backup, certificates::CertificateRole, presence};
+use operations::{backup, certificates::CertificateRole, presence, volumes::Report};
 use registry::Registry;
 
 use crate::{Options, services::Wiring};
@@ -34,12 +34,18 @@ struct OwnServer {
 
 impl Source for OwnServer {
     fn control_plane(&self) -> ControlPlane {
+        let report = Report::cached(&self.registry).unwrap_or_default();
+        let volumes = report.volumes.into_iter();
         ControlPlane {
             server: self.options.name.clone(),
             servers: self.member.as_ref().map(|member| self.servers(member)).unwrap_or_default(),
             is_store_full: self.member.as_ref().is_some_and(|member| member.maintenance().no_space()),
             certificates: if self.in_memory { Vec::new() } else { self.certificates() },
             backup: if self.in_memory { None } else { self.backup() },
+            location_faults: report.location_faults,
+            volumes: volumes
+                .map(|it| (it.name, Volume { unprotected: it.unprotected, failure: it.failure }))
+                .collect(),
         }
     }
 

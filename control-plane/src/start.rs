@@ -34,6 +34,7 @@ use crate::{
     startup::{Progress, StartStage, Startup},
     storage,
     tasks::Tasks,
+    volume_placement::VolumePlacement,
 };
 
 /// See [`Builder::before_serving`](crate::Builder::before_serving).
@@ -57,6 +58,8 @@ pub(crate) struct Plan {
     pub(crate) peer_listener: Option<TcpListener>,
     pub(crate) crds: Vec<crds::Definition>,
     pub(crate) plugins: Vec<Arc<dyn Plugin>>,
+    /// The profiles of the built-in scheduler.
+    pub(crate) profiles: Vec<scheduler::Profile>,
     pub(crate) admission: registry::admission::Registry,
     pub(crate) replicas: Option<crate::Replicas>,
     pub(crate) backups: Option<backup::Options>,
@@ -156,8 +159,11 @@ pub(crate) async fn start(mut plan: Plan, startup: &mut Startup) -> Result<Contr
             && options.apis == registry::Apis::Kubernetes
             && !options.disable.contains(&Component::LocalStorage)
         {
-            let controller =
-                operations::volumes::serve(&api, backups.options(), &this.pki_dir, has_backup_location);
+            let placement = Arc::new(VolumePlacement { profiles: plan.profiles });
+            let (controller, announcing) =
+                operations::volumes::serve(&api, backups.options(), &this, placement, has_backup_location);
+            let announcing = stop.clone().run_until_cancelled_owned(announcing);
+            tasks.spawn("the backup location", announcing.map(|_| Ok(())).boxed());
             if options.controllers {
                 plugins.push(Arc::new(controller));
             }

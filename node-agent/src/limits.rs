@@ -229,6 +229,17 @@ pub const DELTA_METADATA_BYTES_MAX: usize = 32 << 20;
 /// Maximum size of the delta (the changed blocks) that completes a volume move. The source and target nodes
 /// each store it in a temporary file.
 pub const DELTA_BYTES_MAX: usize = 1 << 30;
+/// Restores and clones stop 1% of the disk short of the eviction threshold, but at most this much. It exceeds
+/// what a fast disk takes within [`VOLUME_SPACE_POLL`].
+pub const VOLUME_SPACE_MARGIN_BYTES_MAX: u64 = 256 << 20;
+/// How often the free space is checked during a restore, and while a clone exists.
+pub const VOLUME_SPACE_POLL: Duration = Duration::from_millis(50);
+/// How often a volume task's heartbeat changes. Each change is an API write.
+pub const VOLUME_HEARTBEAT: Duration = Duration::from_secs(10);
+/// How long a process of a volume transfer may make no progress before its task fails.
+pub const VOLUME_STALL_TIMEOUT: Duration = Duration::from_secs(300);
+/// The limit for one sync or scan of a volume, whose progress cannot be observed.
+pub const VOLUME_DISK_TIMEOUT: Duration = Duration::from_secs(3600);
 /// Time between two updates of a volume task's status.
 pub const VOLUME_PROGRESS: Duration = Duration::from_secs(2);
 /// How often a task checks whether pods have released a volume. This adds to the downtime of a move.
@@ -245,14 +256,23 @@ pub const FREEZE_TIMEOUT_MAX: Duration = Duration::from_secs(600);
 pub const PROBE_PAUSE_AFTER_THAW: Duration = Duration::from_secs(2);
 /// Backup hook timeout, in seconds.
 pub const BACKUP_HOOK_TIMEOUT_S: i64 = 60;
-/// The range of volume sizes for which a backup may make a temporary copy without reflinks. restic rereads a
-/// smaller volume quickly, and a larger one takes most of [`FREEZE_TIMEOUT`] to copy at 200 MB/s.
-pub const BACKUP_COPY_BYTES: std::ops::RangeInclusive<u64> = (64 << 20)..=(4 << 30);
+/// The size of recently modified files below which a volume is not copied, because restic rereads them quickly.
+pub const BACKUP_COPY_BYTES_MIN: u64 = 64 << 20;
+/// The length of the trial from which the time to copy a volume is estimated.
+pub const BACKUP_COPY_TRIAL: Duration = Duration::from_secs(2);
+/// Maximum number of restic passes before a freeze. The first uploads the data, and the second the changes
+/// made meanwhile, so only the third resembles the pass during the freeze.
+pub const BACKUP_WARM_UPS_MAX: usize = 3;
+/// How far the apparent size of a backup may exceed both the volume's capacity and four times its disk usage.
+/// restic reads this many zeros in a minute or two.
+pub const BACKUP_SPARSE_BYTES_MAX: u64 = 16 << 30;
 /// A file modified within this period is expected to change during a backup. The period covers two PostgreSQL
 /// checkpoint intervals.
 pub const BACKUP_COPY_WINDOW: Duration = Duration::from_secs(600);
 /// How long restic may retry requests without progress before its task fails.
 pub const BACKUP_RETRY_TIMEOUT: Duration = Duration::from_secs(20);
+/// How long a failed backup waits for its server to name the cause. That server may be dead.
+pub const BACKUP_REFUSAL_TIMEOUT: Duration = Duration::from_secs(3);
 /// Maximum line length in restic's output. A longer line fails the task.
 pub const BACKUP_LINE_BYTES_MAX: usize = 1024 * 1024;
 /// Maximum number of characters from a restic or hook error message to include in an event.

@@ -12,6 +12,7 @@ use host::program;
 use operations::{
     ClusterAdmin,
     backup::{self, Key, Location, Options},
+    volumes::admin::Volumes,
 };
 
 /// Create, list and verify server backups.
@@ -118,6 +119,9 @@ impl Backup {
                 let options = options(s3, source.is_none())?;
                 let key = key.key_or_server_key(&self.server)?;
                 verify(source.as_ref().unwrap_or(&options.location), &options, &key)?;
+                if source.is_none() {
+                    host::program::block_on(Box::pin(report_volumes(&self.server)))??;
+                }
             }
             Command::Key => println!("{}", key_of(&data_dir()?)?),
         }
@@ -155,6 +159,19 @@ fn verify(source: &str, options: &Options, key: &Key) -> anyhow::Result<()> {
         }
     }
     ensure!(failures == 0, "{failures} of {} backups cannot be restored", names.len());
+    Ok(())
+}
+
+/// Prints the results of the cluster's own checks of volume backups, which are too large to read on demand.
+async fn report_volumes(server: &crate::location::Location) -> anyhow::Result<()> {
+    let (data_dir, port) = server.find()?;
+    let read = async { Volumes::connect(&ClusterAdmin::new(data_dir, port)).await?.report().await };
+    let Ok(Ok(report)) = tokio::time::timeout(Duration::from_secs(10), read).await else {
+        eprintln!("The state of volume backups is unknown, because the server does not respond.");
+        return Ok(());
+    };
+    report.volumes.iter().for_each(|volume| println!("Volume {volume}"));
+    ensure!(report.location_faults.is_empty(), "{}", report.location_faults.join("; "));
     Ok(())
 }
 

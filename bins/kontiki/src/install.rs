@@ -100,7 +100,7 @@ impl Install {
     }
 }
 
-/// Warns about flags that do not have the cluster-wide effect that the user may expect.
+/// Warns about a missing backup location, and about flags that lack the expected cluster-wide effect.
 fn warn_about_settings(config: &Config, given: &Config) -> anyhow::Result<()> {
     let effective = service::settings::effective(config)?;
     for (key, _) in given.iter().filter(|(key, _)| config.get(key).is_none()) {
@@ -108,7 +108,11 @@ fn warn_about_settings(config: &Config, given: &Config) -> anyhow::Result<()> {
             println!("\n{key} is inherited from the cluster: {value}. `kontiki config set` changes it.");
         }
     }
-    for difference in program::block_on(host::status::of_machine(config))?.settings {
+    let status = program::block_on(host::status::of_machine(config))?;
+    if let Some(warning) = status.loss_warning() {
+        println!("\nNote: {warning}");
+    }
+    for difference in status.settings {
         eprintln!("\nwarning: {}\n  {}", difference.problem, difference.remedy);
     }
     Ok(())

@@ -16,9 +16,14 @@ pub struct Location {
 }
 
 impl Location {
+    /// Whether `--data-dir` or `--port` was specified.
+    pub fn is_named(&self) -> bool {
+        self.data_dir.is_some() || self.port.is_some()
+    }
+
     /// Returns the installed configuration, if there is one and no other cluster is selected.
     pub fn installed(&self) -> anyhow::Result<Option<config::Config>> {
-        if self.data_dir.is_some() || self.port.is_some() || config::targets_local_cluster() {
+        if self.is_named() || config::targets_local_cluster() {
             return Ok(None);
         }
         Ok(config::Config::installed()?)

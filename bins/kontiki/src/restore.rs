@@ -1,6 +1,6 @@
 //! `kontiki restore`
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use anyhow::ensure;
 use clap::Args;
@@ -59,6 +59,11 @@ impl Restore {
         if config.get("virtual-ip").is_none() {
             println!("\nIf the nodes do not know this server's address or name yet, run on each of them:");
             println!("  sudo kontiki install --join ADDRESS");
+        }
+        if let Some(location) = config.text("backup-location").filter(|it| !Path::new(source).starts_with(it))
+        {
+            println!("\nLocal volumes wait for their backups in {location}. If those have moved, run:");
+            println!("  sudo kontiki install --backup-location LOCATION");
         }
         println!("\nRemove lost nodes, such as those of the old servers, with `kubectl delete node NAME`.");
         Ok(())

@@ -123,14 +123,13 @@ fn summary(status: &status::Status) {
     if let Some(backup) = &status.backup {
         println!("Last backup:  {}", describe(backup));
     }
+    for warning in status.loss_warning().iter().chain(&status.backup_location_faults) {
+        println!("Warning:      {warning}");
+    }
     for volume in status.volumes.iter().take(VOLUMES_SHOWN_MAX) {
-        let failure = volume.failure.as_ref().map(|why| format!("; the last operation failed: {why}"));
-        let (name, age) = (volume.label(), volume.backup_age());
-        println!(
-            "Volume:       {name} on {}, last backup: {age}{}",
-            volume.node,
-            failure.unwrap_or_default()
-        );
+        let shorten =
+            |line: String, fault: &String| line.replace(fault, "see the warning about the backup location");
+        println!("Volume:       {}", status.backup_location_faults.iter().fold(volume.to_string(), shorten));
     }
     if status.volumes.len() > VOLUMES_SHOWN_MAX {
         println!("Volumes:      `kontiki volume list` shows all {}", status.volumes.len());

@@ -1,27 +1,35 @@
 //! `kontiki volume`
 
+use std::sync::atomic::{AtomicUsize, Ordering};
+
 use anyhow::{Context as _, ensure};
 use clap::{Args, Subcommand};
-use futures::future::join_all;
 use host::{
     program, service,
     volumes::{self, State},
 };
 use operations::{
     ClusterAdmin,
-    volumes::admin::{Error, Request, Verb, Volumes},
+    volumes::{
+        Summary,
+        admin::{Error, Observer, Volumes},
+        resources::{OperationSpec, OperationType, VolumeBackup},
+    },
 };
 use store_ctl::Table;
 
-use crate::{backup::KeyFlag, location::Location};
+use crate::{backup::KeyFlag, cluster::Cluster, location::Location};
 
 /// List, back up, restore and move local volumes, and recover deleted ones.
 ///
-/// Run `list --local`, `recover` and `purge` on the volume's node, and the other commands on a server.
+/// Run `list --local`, `recover` and `purge` on the volume's node. The other commands use the server on this
+/// machine, unless there is none, or --kubeconfig, --context or KUBECONFIG is set.
 #[derive(Args)]
 pub struct Volume {
     #[command(flatten)]
     location: Location,
+    #[command(flatten)]
+    cluster: Cluster,
     #[command(subcommand)]
     action: Action,
 }
@@ -40,7 +48,7 @@ struct Selection {
     all: bool,
 }
 
-#[derive(Args, Default)]
+#[derive(Args)]
 struct Placement {
     /// Target node [default: chosen automatically]
     #[arg(long, value_name = "NODE")]
@@ -62,13 +70,13 @@ enum Action {
     },
     /// Back up volumes now
     Backup(Selection),
-    /// Restore volumes from their backups, for example after their node has failed. Deletes their pods
+    /// Restore volumes from their newest copies, for example after their node has failed. Deletes their pods
     Restore {
         #[command(flatten)]
         selection: Selection,
         #[command(flatten)]
         placement: Placement,
-        /// The backup to restore, from `kontiki volume list VOLUME` [default: the newest]
+        /// The backup to restore, from `kontiki volume list VOLUME` [default: the newest copy]
         #[arg(long, value_name = "ID", conflicts_with_all = ["node", "all"])]
         backup: Option<String>,
         /// Also restore a volume whose node is ready. Its current data goes to the trash
@@ -107,29 +115,34 @@ enum Action {
 
 impl Volume {
     pub fn run(self) -> anyhow::Result<()> {
-        let Self { location, action } = self;
+        let Self { location, cluster, action } = self;
         let nodes = || service::find_nodes(location.data_dir.clone());
-        let run = |verb,
-                   selection: Selection,
-                   Placement { to, dry_run },
-                   snapshot,
-                   overwrite|
-         -> anyhow::Result<()> {
-            let request = Request { verb, node: to, snapshot, ..Request::default() };
-            program::block_on(Box::pin(operate(&location, selection, request, overwrite, dry_run)))?
+        let run = |selection, spec| -> anyhow::Result<()> {
+            program::block_on(Box::pin(operate(&location, &cluster, selection, spec)))?
+        };
+        let placed = |type_, Placement { to, dry_run }| OperationSpec {
+            type_,
+            node: to,
+            dry_run,
+            ..Default::default()
         };
         match action {
-            Action::Backup(selection) => run(Verb::Backup, selection, Placement::default(), None, false)?,
-            Action::Cancel(selection) => run(Verb::Cancel, selection, Placement::default(), None, false)?,
-            Action::Move { selection, placement } => run(Verb::Move, selection, placement, None, false)?,
-            Action::Restore { selection, placement, backup, overwrite } => {
-                run(Verb::Restore, selection, placement, backup, overwrite)?
+            Action::Backup(selection) => run(selection, OperationSpec::default())?,
+            Action::Cancel(selection) => {
+                run(selection, OperationSpec { cancel: true, ..Default::default() })?
             }
+            Action::Move { selection, placement } => run(selection, placed(OperationType::Move, placement))?,
+            Action::Restore { selection, placement, backup, overwrite } => run(
+                selection,
+                OperationSpec { backup, overwrite, ..placed(OperationType::Restore, placement) },
+            )?,
             Action::Password { name, key } => {
                 ensure!(!name.contains('/'), "expected the name of a PersistentVolume, not a claim");
                 println!("{}", key.key_or_server_key(&location)?.volume_password(&name));
             }
-            Action::List { volume, local: false } => program::block_on(Box::pin(list(&location, volume)))??,
+            Action::List { volume, local: false } => {
+                program::block_on(Box::pin(list(&location, &cluster, volume)))??
+            }
             Action::List { local: true, .. } => {
                 let mut table = Table::new(&["NODE", "VOLUME", "CLAIM", "SIZE", "STATE"]);
                 for (node, entry) in volumes::list(&nodes()?)? {
@@ -159,40 +172,43 @@ impl Volume {
     }
 }
 
-async fn connect(location: &Location) -> anyhow::Result<Volumes> {
+/// Connects to the cluster that the flags select, or else the environment, or else this machine.
+async fn connect(location: &Location, cluster: &Cluster) -> anyhow::Result<Volumes> {
+    let has_kubeconfig = std::env::var_os("KUBECONFIG").is_some_and(|paths| !paths.is_empty());
+    let has_server = location.find().is_ok_and(|(dir, _)| dir.exists());
+    if cluster.is_named() || !location.is_named() && (has_kubeconfig || !has_server) {
+        return Ok(Volumes::new(cluster.connect().await?));
+    }
     let (data_dir, port) = location.find()?;
     Ok(Volumes::connect(&ClusterAdmin::new(data_dir, port)).await?)
 }
 
-async fn list(location: &Location, name: Option<String>) -> anyhow::Result<()> {
-    let cluster = connect(location)
+async fn list(location: &Location, cluster: &Cluster, name: Option<String>) -> anyhow::Result<()> {
+    let cluster = connect(location, cluster)
         .await
         .context("cannot list the cluster's volumes (--local lists this machine's)")?;
     let found = cluster.find(name.as_slice()).await?;
     if let (Some(_), [volume]) = (name, found.as_slice()) {
-        let mut table = Table::new(&["BACKUP", "TIME", "SIZE"]);
-        for backup in cluster.backups(&volume.name).await? {
-            let size = format!("{} MiB", backup.bytes.div_ceil(1 << 20));
-            table.row(&[
-                &format!("{:.8}", backup.snapshot),
-                &jiff::Timestamp::from_second(backup.time)?,
-                &size,
-            ]);
+        let mut table = Table::new(&["BACKUP", "TIME", "SIZE", "STATE"]);
+        for VolumeBackup { spec, status, .. } in cluster.backups(&volume.name).await? {
+            let state = match status.conditions.get(VolumeBackup::RESTORABLE) {
+                Some(verdict) if verdict.status != "True" => verdict.reason.to_lowercase(),
+                _ if status.rejected => "rejected".to_owned(),
+                _ => "complete".to_owned(),
+            };
+            let size = format!("{} MiB", spec.bytes.div_ceil(1 << 20));
+            let time = spec.time.map(|time| time.0).unwrap_or_default();
+            table.row(&[&format!("{:.8}", spec.snapshot), &time, &size, &state]);
         }
         println!("{table}");
+        warn_if_unprotected(volume);
         return Ok(());
     }
     let mut table = Table::new(&["CLAIM", "VOLUME", "NODE", "LAST BACKUP", "STATE"]);
     for volume in found {
-        let failure = volume.failure.as_ref().map(|why| format!("; last error: {why}")).unwrap_or_default();
-        let state = format!("{}{failure}", volume.activity.as_deref().unwrap_or("idle"));
-        table.row(&[
-            &volume.claim.as_deref().unwrap_or("-"),
-            &volume.name,
-            &volume.node,
-            &volume.backup_age(),
-            &state,
-        ]);
+        let claim = volume.claim.as_deref().unwrap_or("-");
+        let state = format!("{}{}", volume.activity.as_deref().unwrap_or("idle"), volume.problems());
+        table.row(&[&claim, &volume.name, &volume.node, &volume.backup_age(), &state]);
     }
     println!("{table}");
     Ok(())
@@ -200,34 +216,51 @@ async fn list(location: &Location, name: Option<String>) -> anyhow::Result<()> {
 
 async fn operate(
     location: &Location,
+    cluster: &Cluster,
     selection: Selection,
-    request: Request,
-    overwrite: bool,
-    dry_run: bool,
+    spec: OperationSpec,
 ) -> anyhow::Result<()> {
-    let cluster = &connect(location).await?;
+    let cluster = connect(location, cluster).await?;
     let mut found = cluster.find(&selection.names).await?;
     found.retain(|volume| selection.node.as_ref().is_none_or(|node| *node == volume.node));
     // Fail on an empty selection. Otherwise a mistyped node name would suggest that the node is safe to
     // remove.
     ensure!(selection.all || !found.is_empty(), "no node with that name has local volumes");
-    // Plans depend on the pods, so compute all plans before an operation deletes any pod.
-    let mut plans = Vec::new();
-    for volume in &found {
-        plans.push(cluster.plan(&volume.name, request.clone(), overwrite).await);
+    if spec == OperationSpec::default() && cluster.report().await?.is_remote == Some(false) {
+        found.iter().for_each(warn_if_unprotected);
     }
-    let runs = found.iter().zip(plans).map(|(volume, plan)| async move {
-        let result: Result<String, Error> = match plan {
-            Ok(plan) if dry_run => Ok(plan.to_string()),
-            Ok(plan) => cluster.run(&plan, |name, activity| eprintln!("{name}: {activity}")).await,
-            Err(error) => Err(error),
-        };
-        let has_failed = result.is_err();
-        let message = result.unwrap_or_else(|error| format!("Error: {:#}", anyhow::Error::from(error)));
-        println!("{}: {}", volume.label(), message.replace(char::is_control, " "));
-        usize::from(has_failed)
-    });
-    let failures: usize = join_all(runs).await.into_iter().sum();
+    let printer = Printer::default();
+    if spec.cancel {
+        cluster.cancel(&found, &printer).await?;
+    } else {
+        cluster.run(&found, &spec, &printer).await?;
+    }
+    let failures = printer.failures.into_inner();
     ensure!(failures == 0, "{failures} of {} volumes failed", found.len());
     Ok(())
+}
+
+fn warn_if_unprotected(volume: &Summary) {
+    if let Some(why) = &volume.unprotected {
+        eprintln!("warning: {} is not protected: {why}", volume.label());
+    }
+}
+
+#[derive(Default)]
+struct Printer {
+    failures: AtomicUsize,
+}
+
+impl Observer for Printer {
+    fn progress(&self, volume: &Summary, activity: &str) {
+        eprintln!("{}: {activity}", volume.name);
+    }
+
+    fn finished(&self, volume: &Summary, result: &Result<String, Error>) {
+        self.failures.fetch_add(result.is_err().into(), Ordering::Relaxed);
+        match result {
+            Ok(message) => println!("{}: {message}", volume.label()),
+            Err(error) => println!("{}: Error: {}", volume.label(), kontiki::client::error::chain(error)),
+        }
+    }
 }

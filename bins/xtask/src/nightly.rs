@@ -70,8 +70,7 @@ const PARTS: &[(&str, &str, Suite)] = &[
 const SIMULATIONS: &[&str] = &[
     "kontiki-simulate --seeds 400",
     "kontiki-simulate-cluster --seeds 200",
-    "kontiki-simulate-cluster --recovery --seeds 200",
-    "kontiki-simulate-cluster --volumes --seeds 200",
+    "kontiki-simulate-cluster --recovery --seeds 300",
 ];
 
 const STRESS: &[&str] = &[

@@ -39,6 +39,12 @@ pub enum Bug {
     R3 = 11,
     /// A rollback ignores the PVCs that controllers will delete as a result of it.
     R4 = 12,
+    /// A volume backup is reported without checking that the location has all of its data.
+    V1 = 13,
+    /// A restored cluster treats a node that it does not know as dead, and reverts the node's volumes.
+    V2 = 14,
+    /// Recovery uses an older backup, although the source of a move has newer data.
+    V3 = 15,
 }
 
 static ACTIVE: AtomicU8 = AtomicU8::new(0);

@@ -52,6 +52,7 @@ pub mod finalizer;
 pub mod grpc;
 pub mod informer;
 pub mod isolation;
+mod kind;
 pub mod labels;
 pub mod limits;
 pub mod local_volumes;

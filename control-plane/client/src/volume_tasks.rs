@@ -14,8 +14,8 @@ use crate::volumes::annotation;
 
 /// Node annotation indicating that the agent runs volume tasks and honors [`EPOCH`] and [`HOLD`].
 pub const SUPPORTED: &str = "volumes.kontiki.io/tasks";
-/// The value of [`SUPPORTED`] if the agent also supports [`Action::SendDelta`] and [`Action::ApplyDelta`].
-pub const WITH_DELTAS: &str = "deltas";
+/// The value of [`SUPPORTED`] for agents that implement this version of the contract.
+pub const VERSION: &str = "v2";
 /// PersistentVolume annotation that identifies, by epoch (version number), the only copy of the volume's data
 /// that may be mounted.
 pub const EPOCH: &str = "volumes.kontiki.io/epoch";
@@ -51,6 +51,9 @@ pub struct Spec {
     pub epoch: u64,
     /// The work to do.
     pub action: Action,
+    /// The number of CPU cores that a transfer may use, or 0 for all.
+    #[serde(default)]
+    pub cores: u32,
 }
 
 /// The action that a [`VolumeTask`] performs.
@@ -81,6 +84,14 @@ pub enum Action {
     ApplyDelta {
         /// The ID of the snapshot that contains the changed blocks.
         snapshot: String,
+    },
+    /// Reports [`Status::copies`] and [`Status::bytes_available`]. Changes nothing.
+    Inspect,
+    /// Like `Activate`, but for an earlier copy that is still on this node, in place or in the trash. The
+    /// copy gets the task's epoch.
+    Reactivate {
+        /// The epoch of the earlier copy.
+        from: u64,
     },
     /// Makes the staged copy of the volume the one that pods mount, and moves any older live copy to the
     /// trash.
@@ -122,6 +133,25 @@ pub struct Status {
     pub bytes_done: u64,
     /// The size of the data, if known.
     pub bytes_total: u64,
+    /// Changes every ten seconds while the node works on the task, including steps that move no bytes. The
+    /// node itself fails a task that stops advancing.
+    pub heartbeat: u64,
+    /// How long a backup kept pods frozen.
+    pub frozen_milliseconds: u64,
+    /// The complete copies of the volume on the node, in place or in the trash.
+    pub copies: Vec<NodeCopy>,
+    /// How much data the node's volume directory can take without causing disk pressure.
+    pub bytes_available: u64,
+}
+
+/// A complete copy of a volume on a node.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct NodeCopy {
+    /// The epoch of the copy.
+    pub epoch: u64,
+    /// The disk space that it uses.
+    pub bytes: u64,
 }
 
 /// The life cycle of a [`VolumeTask`].

@@ -21,7 +21,6 @@ pub mod admin;
 mod cluster_info;
 mod clusters;
 mod hub;
-mod kind;
 pub mod limits;
 mod manifests;
 mod member;

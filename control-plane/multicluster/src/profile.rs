@@ -4,8 +4,6 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, ObjectMeta, Time
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use crate::kind::kind;
-
 /// Condition that reports whether a member is renewing its Lease on the hub.
 pub(crate) const HEALTHY: &str = "ControlPlaneHealthy";
 
@@ -54,7 +52,7 @@ pub struct ClusterProfile {
     pub status: ProfileStatus,
 }
 
-kind!(ClusterProfile, "multicluster.x-k8s.io", "v1alpha1", "clusterprofiles", NamespaceResourceScope);
+client::kind!(ClusterProfile, "multicluster.x-k8s.io", "v1alpha1", "clusterprofiles", NamespaceResourceScope);
 
 /// The status of a [`ClusterProfile`].
 #[derive(Clone, Debug, Default, Deserialize, PartialEq, Serialize)]
@@ -135,4 +133,4 @@ pub struct ClusterProperty {
     pub spec: Value,
 }
 
-kind!(ClusterProperty, "about.k8s.io", "v1beta1", "clusterproperties", ClusterResourceScope);
+client::kind!(ClusterProperty, "about.k8s.io", "v1beta1", "clusterproperties", ClusterResourceScope);

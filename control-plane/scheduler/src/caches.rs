@@ -2,7 +2,7 @@
 
 use api::Reason;
 use client::{
-    Client, Informer, Informers,
+    Client, Informer, Informers, Permissions,
     informer::{Interner, Selection},
     typed::resource_of,
 };
@@ -44,6 +44,20 @@ pub(crate) struct Caches {
 }
 
 impl Caches {
+    /// The permissions to read everything that the scheduler watches.
+    pub(crate) fn permissions() -> Permissions {
+        const READ: &[&str] = &["get", "list", "watch"];
+        let (storage, devices) = ("storage.k8s.io", "resource.k8s.io");
+        Permissions::new()
+            .allow(READ, "", &["pods", "nodes", "namespaces", "services", "replicationcontrollers"])
+            .allow(READ, "", &["persistentvolumes", "persistentvolumeclaims"])
+            .allow(READ, "apps", &["replicasets", "statefulsets"])
+            .allow(READ, "policy", &["poddisruptionbudgets"])
+            .allow(READ, "scheduling.x-k8s.io", &["podgroups"])
+            .allow(READ, storage, &["storageclasses", "csinodes", "csidrivers", "csistoragecapacities"])
+            .allow(READ, devices, &["deviceclasses", "devicetaintrules", "resourceclaims", "resourceslices"])
+    }
+
     pub(crate) fn new(informers: &Informers) -> Self {
         let pods = informers.custom::<CachedPod>(&resource_of::<Pod>(), Selection::default());
         pods.decode_with(crate::known::decoder());

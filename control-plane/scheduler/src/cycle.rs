@@ -117,8 +117,8 @@ struct Class {
 }
 
 /// The nodes that passed all filters.
-struct Feasible {
-    slots: Vec<Slot>,
+pub(crate) struct Feasible {
+    pub(crate) slots: Vec<Slot>,
     class: u64,
     global: Vec<Active>,
     /// The weight and raw scores of each `LastFilter`.
@@ -295,7 +295,7 @@ impl Scheduler {
     }
 
     /// Filters the candidates. Returns at least one feasible node, or the reasons why none fits.
-    fn filter(
+    pub(crate) fn filter(
         &mut self,
         pod: &Pod,
         cluster: &mut Cluster,
@@ -394,7 +394,13 @@ impl Scheduler {
         reasons
     }
 
-    fn best(&self, pod: &Pod, feasible: Feasible, cluster: &Cluster, verdict: Option<&Verdict>) -> Slot {
+    pub(crate) fn best(
+        &self,
+        pod: &Pod,
+        feasible: Feasible,
+        cluster: &Cluster,
+        verdict: Option<&Verdict>,
+    ) -> Slot {
         let Feasible { slots, class, global, last_scores } = feasible;
         let mut totals: Vec<i64> = match verdict {
             Some(verdict) => slots.iter().map(|slot| verdict.score(&cluster.nodes[*slot].name)).collect(),

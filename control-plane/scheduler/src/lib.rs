@@ -54,6 +54,7 @@ mod profile;
 mod projection;
 mod queue;
 mod registry;
+mod relocation;
 mod report;
 mod reservations;
 mod reserve;
@@ -68,6 +69,7 @@ mod workloads;
 pub use framework::{Reason, Reserved, SchedulerPlugin, View, Watches};
 pub use profile::Profile;
 pub use registry::{DuplicatePlugin, Registry};
+pub use relocation::Relocation;
 pub use service::{Options, Scheduling};
 
 #[cfg(test)]

@@ -10,6 +10,7 @@ use tracing::info;
 
 use crate::{
     bind::{self, Placed},
+    caches::Caches,
     claims::Claims,
     evict,
     extender::{Extender, ExtenderCall},
@@ -80,17 +81,9 @@ impl Plugin for Scheduling {
     }
 
     fn permissions(&self) -> Permissions {
-        const READ: &[&str] = &["get", "list", "watch"];
         const CHANGE: &[&str] = &["update", "patch"];
-        let (storage, devices) = ("storage.k8s.io", "resource.k8s.io");
-        Permissions::new()
-            .allow(READ, "", &["pods", "nodes", "namespaces", "services", "replicationcontrollers"])
-            .allow(READ, "", &["persistentvolumes", "persistentvolumeclaims"])
-            .allow(READ, "apps", &["replicasets", "statefulsets"])
-            .allow(READ, "policy", &["poddisruptionbudgets"])
-            .allow(READ, "scheduling.x-k8s.io", &["podgroups"])
-            .allow(READ, storage, &["storageclasses", "csinodes", "csidrivers", "csistoragecapacities"])
-            .allow(READ, devices, &["deviceclasses", "devicetaintrules", "resourceclaims", "resourceslices"])
+        let devices = "resource.k8s.io";
+        Caches::permissions()
             .allow(&["create"], "", &["pods/binding"])
             .allow(&["delete"], "", &["pods"])
             .allow(&["update"], "", &["pods/finalizers"])

@@ -9,6 +9,7 @@ mod images;
 mod plugins;
 mod preemption;
 mod profiles;
+mod relocation;
 mod reserved;
 mod service;
 mod spread;

@@ -2,6 +2,7 @@
 
 use std::{path::Path, time::Duration};
 
+use api::objects::Scope;
 use async_recursion::async_recursion as boxed;
 use bytes::Bytes;
 use futures::{StreamExt as _, stream::BoxStream};
@@ -13,7 +14,13 @@ use kube::{
     client::Body,
     config::{KubeConfigOptions, KubeconfigError},
 };
-use operations::files::failed;
+use operations::{
+    files::failed,
+    volumes::{
+        admin::{Connection, Response},
+        resources::VolumeOperation,
+    },
+};
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
@@ -24,6 +31,7 @@ const RESPONSE_BYTES_MAX: usize = 64 * 1024 * 1024;
 /// Timeout for the response headers, and separately for a buffered body. Slightly longer than the server's
 /// request timeout.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(70);
+const VOLUME_OPERATIONS: &str = "/apis/kontiki.io/v1alpha1/volumeoperations";
 
 /// An error from using a kubeconfig or sending an API request.
 #[derive(Debug, thiserror::Error)]
@@ -154,6 +162,48 @@ impl Api {
             Err(_) => Error::Http { code, body: String::from_utf8_lossy(&text).trim().to_owned() },
         })
     }
+}
+
+impl Connection for Api {
+    fn list_json(&self, Scope { resource, namespace }: Scope, fields: String) -> Response<'_, Vec<Bytes>> {
+        let root = if resource.group.is_empty() { "api" } else { "apis" };
+        let within = if namespace.is_empty() { namespace } else { format!("/namespaces/{namespace}") };
+        let path = format!(
+            "/{root}/{}{within}/{}?fieldSelector={fields}",
+            resource.api_version(),
+            resource.resource
+        );
+        Box::pin(async move {
+            let list: Result<Value, _> = self.json(Method::GET, &path, None).await;
+            let list = list.map_err(|why| client_error("list", resource.resource, why))?;
+            Ok(list["items"].as_array().into_iter().flatten().map(|item| item.to_string().into()).collect())
+        })
+    }
+
+    fn create_operation(&self, operation: VolumeOperation) -> Response<'_, ()> {
+        let body = json!(operation);
+        Box::pin(async move {
+            let created: Result<Value, _> = self.json(Method::POST, VOLUME_OPERATIONS, Some(&body)).await;
+            created.map(drop).map_err(|why| client_error("create", "a VolumeOperation".to_owned(), why))
+        })
+    }
+
+    fn patch_operation(&self, name: String, patch: Value) -> Response<'_, ()> {
+        Box::pin(async move {
+            let path = format!("{VOLUME_OPERATIONS}/{name}");
+            let patched: Result<Value, _> = self.json(Method::PATCH, &path, Some(&patch)).await;
+            patched.map(drop).map_err(|why| client_error("patch", name, why))
+        })
+    }
+}
+
+fn client_error(doing: &'static str, what: String, error: Error) -> client::Error {
+    let status = match error {
+        Error::Status(status) => status,
+        Error::Http { code: http::StatusCode::NOT_FOUND, .. } => api::Status::no_such_resource(),
+        other => api::Status::unavailable(client::error::chain(&other)),
+    };
+    client::Error::Api { doing, what, source: Box::new(status) }
 }
 
 async fn read(body: Body) -> Result<Bytes, Error> {

@@ -62,6 +62,10 @@ pub struct Status {
     pub nodes: Option<Vec<Node>>,
     /// Backup status of this machine's server.
     pub backup: Option<backup::Status>,
+    /// Whether the backup location survives the loss of a machine, if that is known. Only on a server.
+    pub has_remote_backups: Option<bool>,
+    /// What the volume controller's checks found wrong with the backup location. Only on a server.
+    pub backup_location_faults: Vec<String>,
     /// The local volumes and their backups. Only on a server.
     pub volumes: Vec<volumes::Summary>,
     /// The phase and status message of the current or last upgrade. Only on a server.
@@ -70,6 +74,19 @@ pub struct Status {
     pub settings: Vec<settings::Difference>,
     /// Errors that occurred while collecting the status.
     pub errors: Vec<String>,
+}
+
+impl Status {
+    /// Describes what the loss of a machine would cost, if there is no remote backup location.
+    pub fn loss_warning(&self) -> Option<String> {
+        let servers = if self.servers.len() > 1 { "all servers" } else { "the server" };
+        (self.has_remote_backups == Some(false)).then(|| {
+            format!(
+                "backups are not stored remotely. Losing a machine loses its local volumes, and losing \
+                 {servers} loses the cluster. Set backup-location to an S3 bucket or a network share."
+            )
+        })
+    }
 }
 
 /// The server or the agent of this machine.
@@ -157,6 +174,12 @@ pub async fn of_machine(config: &Config) -> Status {
             Err(why) => status.errors.push(format!("cannot read the cluster settings: {}", chain(&why))),
         }
     }
+    if let (None, Some(_), Ok(effective)) =
+        (status.has_remote_backups, server_dir, settings::effective(config))
+    {
+        let location = effective.text("backup-location");
+        status.has_remote_backups = Some(location.is_some_and(|location| backup::is_remote(&location)));
+    }
     Status { roles, ..status }
 }
 
@@ -208,6 +231,8 @@ async fn survey(access: Result<Access, ProbeError>, server_dir: Option<&Path>) -
         Some(Err(why)) => status.errors.push(chain(&why)),
         None => {}
     }
+    // The controller's verdict replaces this, but there is none before the first volume exists.
+    status.has_remote_backups = status.backup.as_ref().map(|backup| backup::is_remote(&backup.location));
     let access = match access {
         Ok(access) => access,
         Err(why) => {
@@ -242,9 +267,12 @@ async fn survey(access: Result<Access, ProbeError>, server_dir: Option<&Path>) -
             Ok(found) => status.upgrade = found.map(|found| (found.status.phase, found.status.message)),
             Err(why) => status.errors.push(format!("cannot read the upgrade: {why}")),
         }
-        let read = async { Ok(volumes::list(&access.client.objects(&api).await?).await?) };
+        let read = async { Ok(volumes::Report::read(&access.client.objects(&api).await?).await?) };
         match in_time(&api, read).await {
-            Ok(volumes) => status.volumes = volumes,
+            Ok(report) => {
+                status.has_remote_backups = report.is_remote.or(status.has_remote_backups);
+                (status.volumes, status.backup_location_faults) = (report.volumes, report.location_faults);
+            }
             Err(why) => status.errors.push(format!("cannot list the volumes: {why}")),
         }
     }

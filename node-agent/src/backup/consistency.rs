@@ -1,8 +1,9 @@
 //! Point-in-time consistency of snapshots.
 //!
-//! With reflink support, pods are frozen while the volume is cloned, and restic reads the clone. A busy
-//! volume of moderate size is copied in the same way without reflinks. Otherwise, a warm-up pass uploads the
-//! data while the pods run. The pods are then frozen for a second pass that reads the changed files.
+//! If the file system has reflinks, or if the volume is busy and a copy fits on the disk, the pods are frozen
+//! while the volume is cloned, and restic reads the clone. Otherwise, restic reads the volume in place while
+//! the pods run, and the pods are frozen while it rereads the files that have changed. The choice is made
+//! before the freeze, so a backup freezes its pods at most once.
 //!
 //! restic skips files whose timestamps match the parent snapshot. However, a write leaves timestamps
 //! unchanged if it occurs in the same clock tick as the previous write, or targets an already dirty
@@ -11,17 +12,24 @@
 
 use std::{io, path::Path, time::Duration};
 
-use client::{error::chain, volume_tasks::Mode};
+use client::volume_tasks::Mode;
 use jiff::Timestamp;
-use tracing::warn;
+use tokio::{
+    sync::SemaphorePermit,
+    time::{Instant, timeout},
+};
 
 use super::{
     Error, Transfer,
-    restic::{Pass, Session, Snapshot, on_files},
+    process::on_files,
+    restic::{Pass, Session, Snapshot},
 };
 use crate::{
     limits,
-    sys::{snapshot, tree},
+    sys::{
+        snapshot::{self, Usage},
+        tree,
+    },
 };
 
 /// Safety margin for comparing file timestamps with a snapshot's time. Snapshot times have a resolution of
@@ -31,84 +39,126 @@ pub(super) const SLACK: Duration = Duration::from_secs(3);
 
 /// Backs up a volume and returns the new snapshot's ID, which old versions of restic abbreviate.
 pub(super) async fn back_up(session: &Session<'_>, mode: Mode) -> Result<String, Error> {
-    let Transfer { path, writers, .. } = session.transfer;
-    // This snapshot time is used only with `Mode::Final`. That mode does not need to flush dirty pages first,
-    // because no process has the files mapped.
-    let mut time = Timestamp::now();
-    let mut parent = session.latest().await?.filter(|parent| parent.time <= Timestamp::now() + SLACK);
-    if mode == Mode::Consistent {
-        remove_clone(path).await?;
-    }
-    let freezes = !writers.may_write();
-    let probe = move |path: &Path| {
-        let has_reflinks = snapshot::has_reflinks(path);
-        Ok((has_reflinks || (freezes && should_copy(path))).then_some(has_reflinks))
-    };
-    if mode == Mode::Consistent
-        && let Some(has_reflinks) = on_files("examine the volume", path, probe).await?
-    {
-        match Box::pin(from_clone(session, parent.as_ref(), has_reflinks)).await {
-            // Copying can fail: Btrfs does not clone files that have copy-on-write disabled, and a slow disk
-            // may exceed the freeze timeout.
-            Err(error @ (Error::Command { command: "cp", .. } | Error::FreezeTimeout { .. })) => {
-                warn!(error = chain(&error), "cannot clone a volume; backing it up in place");
-            }
-            outcome => return outcome,
+    let Transfer { path, reserve, .. } = session.transfer;
+    let parent = session.latest().await?.filter(|parent| parent.time <= Timestamp::now() + SLACK);
+    match mode {
+        Mode::Live => {
+            // Hash the blocks afterwards, or the delta would include every file modified since `parent`.
+            let time = write_back(path, parent.as_ref()).await?;
+            return Box::pin(session.back_up_with_baseline(parent.as_ref(), time)).await;
         }
+        // No process has the files mapped, so dirty pages need not be written back first.
+        Mode::Final => return last_pass(session, parent.as_ref(), Timestamp::now()).await,
+        Mode::Consistent => remove_clone(path).await?,
     }
-    if mode != Mode::Final {
-        let mut warm = warm_up(session, mode, parent.as_ref()).await?;
-        // Many files can change during a long warm-up pass, so run another one to shorten the final pass,
-        // during which the pods are frozen.
-        if warm.time + limits::FREEZE_TIMEOUT < Timestamp::now() {
-            warm = warm_up(session, mode, Some(&warm)).await?;
-        }
-        if mode == Mode::Live {
-            return Ok(warm.id);
-        }
-        time = warm.time + Duration::from_secs(1);
-        parent = Some(warm);
+    let has_reflinks = on_files("examine the volume", path, |path| Ok(snapshot::has_reflinks(path))).await?;
+    let copying = if has_reflinks { None } else { Box::pin(prepare_copy(session)).await? };
+    if !(has_reflinks || copying.is_some()) || reserve.bytes_available(path) == 0 {
+        drop(copying);
+        return Box::pin(in_place(session, parent)).await;
     }
-    let last_pass = async {
-        invalidate(path, parent.as_ref()).await?;
-        let started = Timestamp::now();
-        let id = session.back_up(path, Pass::Exact, parent.as_ref(), time).await?;
-        check_unchanged(session.transfer, started).await?;
-        Ok::<_, Error>(id)
-    };
-    writers.quiesce(Box::pin(last_pass)).await
+    // Even a clone with reflinks takes more space as the pods overwrite the original.
+    let outcome = reserve.guard(path, Box::pin(from_clone(session, parent.as_ref(), copying))).await;
+    remove_clone(path).await?;
+    outcome
 }
 
-fn should_copy(path: &Path) -> bool {
-    snapshot::usage(path, Timestamp::now() - limits::BACKUP_COPY_WINDOW).is_ok_and(is_worth_copying)
-}
-
-/// Removes the temporary copy of a volume, if there is one.
+/// Removes the clone of a volume, if there is one.
 pub(super) async fn remove_clone(path: &Path) -> Result<(), Error> {
     on_files("remove the clone", &snapshot::clone_path(path), tree::remove).await
 }
 
-/// Whether backing up from a local copy of the volume would keep the pods frozen for less time, and still
-/// leave enough free space to avoid eviction. Copying is at least four times as fast as restic, which would
-/// reread every modified file.
-pub(super) fn is_worth_copying(usage: snapshot::Usage) -> bool {
-    limits::BACKUP_COPY_BYTES.contains(&usage.total)
-        && usage.modified >= usage.total / 4
-        && usage.available >= usage.capacity / 5 + usage.total * limits::VOLUME_TRANSFERS_MAX as u64
+/// Whether a clone without reflinks would shorten the freeze, and fits with room to grow. Copying is at least
+/// four times as fast as restic, which would reread every modified file.
+pub(super) fn is_worth_copying(usage: Usage, bytes_available: u64) -> bool {
+    usage.modified >= (usage.allocated / 4).max(limits::BACKUP_COPY_BYTES_MIN)
+        && bytes_available >= usage.allocated + usage.allocated / 10
 }
 
-async fn warm_up(session: &Session<'_>, mode: Mode, parent: Option<&Snapshot>) -> Result<Snapshot, Error> {
-    let (path, time) = (&session.transfer.path, Timestamp::now());
+/// Returns a permit to clone the volume without reflinks, or `None` if it is better read in place.
+async fn prepare_copy<'a>(session: &Session<'a>) -> Result<Option<SemaphorePermit<'a>>, Error> {
+    let Transfer { path, writers, reserve, .. } = session.transfer;
+    let measure = |since| on_files("measure the volume", path, move |path| snapshot::usage(path, since));
+    let usage = measure(Timestamp::now() - limits::BACKUP_COPY_WINDOW).await?;
+    if writers.may_write() || snapshot::is_mount_point(path) || !is_worth_copying(usage, u64::MAX) {
+        return Ok(None);
+    }
+    let permit = session.restic.copying.acquire().await.ok();
+    if !is_worth_copying(usage, reserve.bytes_available(path)) {
+        return Ok(None);
+    }
+    let Some(limit) = writers.freeze_timeout() else { return Ok(permit) };
+    let started = Timestamp::now();
+    match estimate_copy(session, usage.allocated).await? {
+        needed if needed <= limit => Ok(permit),
+        // restic would be even slower, unless the writes have stopped.
+        needed if is_worth_copying(measure(started).await?, u64::MAX) => {
+            Err(Error::TooSlow { needed, limit })
+        }
+        _ => Ok(None),
+    }
+}
+
+/// Estimates the time to copy a volume of `bytes` from a short trial, during which the pods run.
+async fn estimate_copy(session: &Session<'_>, bytes: u64) -> Result<Duration, Error> {
+    let Transfer { path, reserve, .. } = session.transfer;
+    on_files("sync the volume", path, snapshot::sync).await?;
+    let started = Instant::now();
+    // The trial fails if a pod deletes a file meanwhile, which does not matter.
+    drop(timeout(limits::BACKUP_COPY_TRIAL, reserve.guard(path, Box::pin(session.clone_volume()))).await);
+    let (elapsed, clone) = (started.elapsed(), snapshot::clone_path(path));
+    let copied = on_files("measure the clone", &clone, |clone| Ok(tree::measure(clone).0)).await?;
+    remove_clone(path).await?;
+    // A trial that has met only small files says little about the large ones.
+    let is_partial = elapsed >= limits::BACKUP_COPY_TRIAL && copied >= limits::BACKUP_COPY_BYTES_MIN;
+    Ok(if is_partial { elapsed.mul_f64(bytes as f64 / copied as f64) } else { elapsed })
+}
+
+async fn in_place(session: &Session<'_>, parent: Option<Snapshot>) -> Result<String, Error> {
+    let writers = &session.transfer.writers;
+    let limit = writers.freeze_timeout().unwrap_or(Duration::MAX);
+    let (mut warm, mut needed) = warm_up(session, parent.as_ref()).await?;
+    // Many files can change during a long pass. Repeating it shortens the last pass, and predicts its length.
+    for _ in 1..limits::BACKUP_WARM_UPS_MAX {
+        if needed > limit.min(limits::FREEZE_TIMEOUT) {
+            (warm, needed) = warm_up(session, Some(&warm)).await?;
+        }
+    }
+    if needed > limit {
+        return Err(Error::TooSlow { needed, limit });
+    }
+    writers.quiesce(Box::pin(last_pass(session, Some(&warm), warm.time + Duration::from_secs(1)))).await
+}
+
+/// Backs up the volume while the pods run. Also returns how long restic took.
+async fn warm_up(session: &Session<'_>, parent: Option<&Snapshot>) -> Result<(Snapshot, Duration), Error> {
+    let path = &session.transfer.path;
+    let time = write_back(path, parent).await?;
+    let started = Instant::now();
+    let id = session.back_up(path, Pass::WarmUp, parent, time).await?;
+    Ok((Snapshot { id, time, tags: Vec::new() }, started.elapsed()))
+}
+
+/// Prepares a volume that is in use for a pass, and returns the time of that pass's snapshot.
+async fn write_back(path: &Path, parent: Option<&Snapshot>) -> Result<Timestamp, Error> {
+    let time = Timestamp::now();
     on_files("sync the volume", path, snapshot::sync).await?;
     invalidate(path, parent).await?;
-    // Hash the volume's blocks (the baseline) only after `invalidate`. Otherwise, the delta that completes
-    // the volume move would include every file modified since `parent`.
-    let id = if mode == Mode::Live {
-        Box::pin(session.back_up_with_baseline(parent, time)).await?
-    } else {
-        session.back_up(path, Pass::WarmUp, parent, time).await?
-    };
-    Ok(Snapshot { id, time, tags: Vec::new() })
+    Ok(time)
+}
+
+/// Backs up a volume that is frozen or unused.
+async fn last_pass(
+    session: &Session<'_>,
+    parent: Option<&Snapshot>,
+    time: Timestamp,
+) -> Result<String, Error> {
+    let path = &session.transfer.path;
+    invalidate(path, parent).await?;
+    let started = Timestamp::now();
+    let id = session.back_up(path, Pass::Exact, parent, time).await?;
+    check_unchanged(session.transfer, started).await?;
+    Ok(id)
 }
 
 /// Forces restic to reread files that may have changed since `parent` without a timestamp update.
@@ -128,26 +178,23 @@ pub(super) async fn check_unchanged(transfer: &Transfer, since: Timestamp) -> Re
     Ok(())
 }
 
-/// Backs up a temporary copy of the volume, which is made while the pods are frozen.
+/// Backs up a clone that is made while the pods are frozen. A clone without reflinks needs `copying`.
 async fn from_clone(
     session: &Session<'_>,
     parent: Option<&Snapshot>,
-    with_reflinks: bool,
+    copying: Option<SemaphorePermit<'_>>,
 ) -> Result<String, Error> {
     let Transfer { path, writers, epoch, .. } = session.transfer;
-    let clone = snapshot::clone_path(path);
+    let (clone, has_reflinks) = (snapshot::clone_path(path), copying.is_none());
     on_files("sync the volume", path, snapshot::sync).await?;
     // Use the parent snapshot only with reflinks. Reflinking writes back dirty pages, so any later write
     // updates the file's mtime. A plain copy gives no such guarantee, so restic must read every file.
-    let parent = parent.filter(|parent| with_reflinks && parent.tags.contains(&Pass::clone_tag(*epoch)));
+    let parent = parent.filter(|parent| has_reflinks && parent.tags.contains(&Pass::clone_tag(*epoch)));
     let since = parent.map_or(Timestamp::UNIX_EPOCH, |parent| parent.time - SLACK);
     let take = async {
         let time = Timestamp::now();
-        // The volume may have grown since it was measured, for example by a hook.
-        if !with_reflinks && !on_files("measure the volume", path, |path| Ok(should_copy(path))).await? {
-            return Err(Error::Command { command: "cp", output: "the disk usage has changed".to_owned() });
-        }
-        session.clone_volume(&clone, with_reflinks).await?;
+        session.clone_volume().await?;
+        drop(copying);
         check_unchanged(session.transfer, time).await?;
         // Wait for the kernel's clock to tick, so that the next write gets a newer timestamp.
         tokio::time::sleep(Duration::from_millis(20)).await;
@@ -158,12 +205,6 @@ async fn from_clone(
         };
         Ok::<_, Error>((time, on_files("scan the volume", path, scan).await?))
     };
-    let outcome = match writers.quiesce(Box::pin(take)).await {
-        Ok((time, is_backdated)) => {
-            session.back_up(&clone, Pass::Clone, parent.filter(|_| !is_backdated), time).await
-        }
-        Err(error) => Err(error),
-    };
-    remove_clone(path).await?;
-    outcome
+    let (time, is_backdated) = writers.quiesce(Box::pin(take)).await?;
+    session.back_up(&clone, Pass::Clone { has_reflinks }, parent.filter(|_| !is_backdated), time).await
 }

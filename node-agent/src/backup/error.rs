@@ -15,6 +15,8 @@ pub enum Error {
     Repository(#[source] Box<dyn std::error::Error + Send + Sync>),
     #[error("the backup location is full, read-only or unreachable; see the server's log ({0})")]
     Location(String),
+    #[error("{0}")]
+    Refused(String),
     #[error("{command} failed: {output}")]
     Command { command: &'static str, output: String },
     #[error("{0:?} is not a snapshot of a volume")]
@@ -26,6 +28,22 @@ pub enum Error {
     FreezeTimeout { limit: Duration },
     #[error("a process wrote to the volume during the last pass, so the snapshot is not consistent")]
     Modified,
+    #[error(
+        "the backup would freeze the pods for about {}s, but they allow {limit:?}, so they were not frozen; raise their annotation {}. \
+         Free disk space for a copy of the volume shortens the freeze, and a file system with reflinks nearly removes it",
+        needed.as_secs() + 1,
+        FREEZE_TIMEOUT
+    )]
+    TooSlow { needed: Duration, limit: Duration },
+    #[error("the node's disk has too little free space above its eviction threshold")]
+    NoSpace,
+    #[error(
+        "the volume's files have an apparent size of {} GiB, far more than its capacity and disk usage; shrink its sparse files, or expand the claim",
+        .0 >> 30
+    )]
+    TooSparse(u64),
+    #[error("{0} has stopped making progress; check the backup location and the node's disk")]
+    Stalled(&'static str),
     #[error(
         "the node has no record of the first pass: its agent has restarted, or could not hash the volume"
     )]

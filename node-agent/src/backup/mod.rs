@@ -6,19 +6,26 @@
 mod consistency;
 mod delta;
 mod error;
+mod process;
 mod quiesce;
 mod restic;
+mod space;
 #[cfg(test)]
 mod tests;
 
-use std::{collections::BTreeMap, convert::Infallible, path::PathBuf, sync::Arc};
+use std::{
+    collections::BTreeMap,
+    convert::Infallible,
+    path::{Path, PathBuf},
+    sync::Arc,
+};
 
 use async_trait::async_trait;
 use client::{
     Informer,
     error::chain,
     refs,
-    volume_tasks::{Action, Mode, Phase, Spec, Status, VolumeTask},
+    volume_tasks::{Action, Mode, NodeCopy, Phase, Spec, Status, VolumeTask},
     volumes,
 };
 use futures::{StreamExt as _, stream::FuturesUnordered};
@@ -27,26 +34,31 @@ use parking_lot::Mutex;
 use serde_json::{Value, json};
 use tokio::{
     sync::Semaphore,
-    time::{sleep, timeout},
+    time::{Instant, sleep, timeout},
 };
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, warn};
 
-use self::quiesce::{Writer, Writers};
 pub use self::{
     error::Error,
     restic::{Access, Restic, Servers, Version},
 };
+use self::{
+    quiesce::{Writer, Writers},
+    space::Reserve,
+};
 use crate::{
+    eviction,
     keyed_mutex::KeyedMutex,
     limits,
     shared::Shared,
     spec,
+    sys::{facts, snapshot},
     volume::local::{self, Directory},
 };
 
 /// Copies data between a directory and a repository. Simulations replace [`Restic`] with a fake
-/// implementation.
+/// implementation. A transfer that stops advancing must fail, because its task's heartbeat continues.
 #[async_trait]
 pub trait Engine: Send + Sync + 'static {
     /// Creates a snapshot of the directory and returns its ID. Dropping the future cancels the backup.
@@ -60,6 +72,8 @@ pub trait Engine: Send + Sync + 'static {
     /// Durably applies a delta to the restored copy of its base snapshot. Fails unless the result matches the
     /// source.
     async fn apply_delta(&self, transfer: &Transfer, snapshot: &str) -> Result<(), Error>;
+    /// Returns how much data the directory's file system can take without causing disk pressure.
+    fn bytes_available(&self, transfer: &Transfer) -> u64;
 }
 
 /// The parameters of an [`Engine`] call.
@@ -70,6 +84,10 @@ pub struct Transfer {
     /// The local directory to back up or restore into. It already exists.
     pub path: PathBuf,
     epoch: u64,
+    cores: u32,
+    reserve: Reserve,
+    /// The largest apparent size that a backup reads.
+    bytes_max: Option<u64>,
     writers: Writers,
     status: Arc<Mutex<Status>>,
 }
@@ -79,6 +97,18 @@ impl Transfer {
     pub fn report(&self, bytes_done: u64, bytes_total: u64) {
         let mut status = self.status.lock();
         (status.bytes_done, status.bytes_total) = (bytes_done, bytes_total);
+    }
+
+    /// Limits the apparent size of a backup. restic reads every hole and hard link, so a few files that take no
+    /// space could keep it busy for days. A claim can ask for any `capacity`, so the disk limits that too.
+    fn limit_size(&mut self, usage: snapshot::Usage, capacity: u64) -> Result<(), Error> {
+        let capacity = capacity.min(facts::disk(&self.path).unwrap_or_default().0);
+        self.bytes_max = Some(capacity.max(4 * usage.allocated) + limits::BACKUP_SPARSE_BYTES_MAX);
+        self.check_size(usage.apparent)
+    }
+
+    fn check_size(&self, bytes: u64) -> Result<(), Error> {
+        if self.bytes_max.is_some_and(|max| bytes > max) { Err(Error::TooSparse(bytes)) } else { Ok(()) }
     }
 }
 
@@ -100,6 +130,10 @@ pub(crate) async fn run(
         backups: Semaphore::new(limits::VOLUME_TRANSFERS_MAX),
         moves: Semaphore::new(limits::VOLUME_TRANSFERS_MAX),
     };
+    let volumes = runner.directory.root();
+    if let Err(error) = process::on_files("remove clones", volumes, snapshot::remove_clones).await {
+        warn!(error = chain(&error), "cannot clean up after interrupted backups");
+    }
     let (mut changes, mut running) = (tasks.changes(), FuturesUnordered::new());
     // Keyed by task UID. Removing an entry cancels its task.
     let mut started = BTreeMap::new();
@@ -151,8 +185,12 @@ impl Runner {
             _ => None,
         };
         let status = Arc::new(Mutex::new(Status::default()));
-        let mut transfer =
-            Transfer { epoch: task.spec.epoch, status: Arc::clone(&status), ..Transfer::default() };
+        let mut transfer = Transfer {
+            epoch: task.spec.epoch,
+            cores: task.spec.cores,
+            status: Arc::clone(&status),
+            ..Transfer::default()
+        };
         let outcome = tokio::select! {
             biased;
             () = cancel.cancelled() => None,
@@ -170,8 +208,9 @@ impl Runner {
         {
             warn!(volume = task.spec.volume, error = chain(&error), "cannot clean up a canceled backup");
         }
+        let frozen_milliseconds = transfer.writers.frozen.lock().as_millis() as u64;
         drop((transfer, clone_lock));
-        let progress = status.lock().clone();
+        let progress = Status { frozen_milliseconds, ..status.lock().clone() };
         let result = match outcome {
             None => return,
             Some(Ok(snapshot)) => Status { phase: Phase::Succeeded, snapshot, ..progress },
@@ -206,12 +245,13 @@ impl Runner {
     /// Periodically reports the task's progress. The phase is omitted, because a progress update may arrive
     /// after the final result.
     async fn report_progress(&self, task: &VolumeTask, status: &Mutex<Status>) -> Infallible {
-        let mut reported = Status::default();
+        let (mut reported, started) = (Status::default(), Instant::now());
         loop {
             sleep(limits::VOLUME_PROGRESS).await;
-            let current = status.lock().clone();
-            let bytes = json!({"bytesDone": current.bytes_done, "bytesTotal": current.bytes_total});
-            if current != reported && self.report(task, bytes).await {
+            let heartbeat = started.elapsed().as_secs() / limits::VOLUME_HEARTBEAT.as_secs();
+            let current = Status { heartbeat, ..status.lock().clone() };
+            let progress = json!({"bytesDone": current.bytes_done, "bytesTotal": current.bytes_total, "heartbeat": heartbeat});
+            if current != reported && self.report(task, progress).await {
                 reported = current;
             }
         }
@@ -228,13 +268,20 @@ impl Runner {
         match &task.action {
             Action::Backup { mode } => return self.back_up(task, *mode, transfer).await,
             Action::Restore { repository, snapshot } => {
-                let _permit = self.moves.acquire().await;
+                // The pods are down during the second download of a move, so it does not queue.
+                let is_second = self.on_disk(task, Directory::has_staged_data).await?;
+                let _permit = if is_second { None } else { self.moves.acquire().await.ok() };
                 transfer.repository.clone_from(repository);
                 transfer.path = self.on_disk(task, Directory::begin_staging).await?;
                 // Assign the quota project ID now, because only an empty directory can get one. The quota
                 // limit is set when the volume is first mounted.
                 self.shared.kernel.limit(&transfer.path, 0).map_err(Error::io("assign a quota project"))?;
-                self.engine.restore(transfer, snapshot).await?;
+                transfer.reserve = self.reserve(&transfer.path).await;
+                let outcome = self.engine.restore(transfer, snapshot).await;
+                if matches!(outcome, Err(Error::NoSpace)) {
+                    self.on_disk(task, Directory::abandon).await?;
+                }
+                outcome?;
                 self.on_disk(task, Directory::finish_staging).await?;
             }
             Action::SendDelta { base } => {
@@ -249,15 +296,15 @@ impl Runner {
                 self.engine.apply_delta(transfer, snapshot).await?;
                 self.on_disk(task, Directory::finish_staging).await?;
             }
-            Action::Activate => {
-                let client = &self.shared.client;
-                let volume = Arc::new(client.get::<PersistentVolume>("", &task.volume).await?);
-                let (cluster, node) = (local::cluster_id(client).await?, task.node_name.clone());
-                let activate = move |directory: &Directory, _: &str, epoch| {
-                    directory.activate(&volume, epoch, cluster, node)
-                };
-                self.when_unused(task, activate).await?;
+            Action::Inspect => {
+                let copies = self.on_disk(task, |directory, name, _| directory.copies(name)).await?;
+                transfer.path = self.directory.root().to_owned();
+                transfer.reserve = self.reserve(&transfer.path).await;
+                let bytes_available = self.engine.bytes_available(transfer);
+                *transfer.status.lock() = Status { copies, bytes_available, ..Status::default() };
             }
+            Action::Activate => self.activate(task, None).await?,
+            &Action::Reactivate { from } => self.activate(task, Some(from)).await?,
             &Action::Retire { keep } => {
                 self.when_unused(task, move |directory, name, epoch| directory.retire(name, epoch, keep))
                     .await?;
@@ -269,11 +316,12 @@ impl Runner {
 
     async fn back_up(&self, task: &Spec, mode: Mode, transfer: &mut Transfer) -> Result<String, Error> {
         transfer.repository.clone_from(&task.volume);
+        let volume: Box<PersistentVolume> = Box::new(self.shared.client.get("", &task.volume).await?);
         let _permit = match mode {
             Mode::Live => self.moves.acquire().await.ok(),
             Mode::Consistent => {
                 let permit = self.backups.acquire().await.ok();
-                transfer.writers = Box::pin(self.writers(&task.volume)).await?;
+                transfer.writers.pods = Box::pin(self.writers(&volume)).await?;
                 permit
             }
             // The application is down during the final pass of a volume move, so do not queue behind other
@@ -284,14 +332,36 @@ impl Runner {
             }
         };
         transfer.path = self.on_disk(task, Directory::live_copy).await?;
+        let measure = |path: &Path| snapshot::usage(path, jiff::Timestamp::MAX);
+        let usage = process::on_files("measure the volume", &transfer.path, measure).await?;
+        // A restore needs this much space, whereas restic reports the apparent size.
+        transfer.status.lock().copies = vec![NodeCopy { epoch: task.epoch, bytes: usage.allocated }];
+        transfer.limit_size(usage, u64::try_from(volumes::capacity(&volume).units()).unwrap_or(0))?;
+        transfer.reserve = self.reserve(&transfer.path).await;
         self.engine.back_up(transfer, mode).await
     }
 
+    /// Activates the staged copy, or the earlier copy with the epoch `from`.
+    async fn activate(&self, task: &Spec, from: Option<u64>) -> Result<(), Error> {
+        let client = &self.shared.client;
+        let volume = Arc::new(client.get::<PersistentVolume>("", &task.volume).await?);
+        let (cluster, node) = (local::cluster_id(client).await?, task.node_name.clone());
+        self.when_unused(task, move |directory, _, epoch| {
+            directory.activate(&volume, epoch, from, cluster, node)
+        })
+        .await
+    }
+
+    async fn reserve(&self, path: &Path) -> Reserve {
+        let options = &self.shared.options;
+        let images = eviction::image_fs(&self.shared).await;
+        Reserve::new(options, images.as_deref().unwrap_or(&options.root_dir), path)
+    }
+
     /// Returns the pods on this node that use a volume.
-    async fn writers(&self, volume: &str) -> Result<Writers, Error> {
+    async fn writers(&self, volume: &PersistentVolume) -> Result<Vec<Writer>, Error> {
         self.pods.wait_synced().await;
-        let volume: PersistentVolume = self.shared.client.get("", volume).await?;
-        let claim = volume.spec.and_then(|spec| spec.claim_ref).unwrap_or_default();
+        let claim = volume.spec.as_ref().and_then(|spec| spec.claim_ref.clone()).unwrap_or_default();
         let mut pods = self.pods.in_namespace(claim.namespace.as_deref().unwrap_or_default());
         pods.retain(|pod| {
             let mut claims =
@@ -304,7 +374,7 @@ impl Runner {
             let lock = self.locks.lock(spec::uid(&pod).to_owned()).await;
             writers.push(Writer::new(Arc::clone(&self.shared), pod, lock)?);
         }
-        Ok(Writers(writers))
+        Ok(writers)
     }
 
     /// Retries `work` while a pod still uses the volume.
@@ -316,21 +386,22 @@ impl Runner {
         let attempts = async {
             loop {
                 match self.on_disk(task, work.clone()).await {
-                    Err(local::Error::InUse(_)) => sleep(limits::VOLUME_RELEASE_POLL).await,
+                    Err(Error::Volume(local::Error::InUse(_))) => sleep(limits::VOLUME_RELEASE_POLL).await,
                     outcome => return outcome,
                 }
             }
         };
         let outcome = timeout(limits::VOLUME_RELEASE_TIMEOUT, attempts).await;
-        Ok(outcome.map_err(|_| local::Error::InUse(task.volume.clone()))??)
+        outcome.map_err(|_| local::Error::InUse(task.volume.clone()))?
     }
 
     async fn on_disk<T: Send + 'static>(
         &self,
         task: &Spec,
         work: impl FnOnce(&Directory, &str, u64) -> Result<T, local::Error> + Send + 'static,
-    ) -> Result<T, local::Error> {
+    ) -> Result<T, Error> {
         let (directory, name, epoch) = (self.directory.clone(), task.volume.clone(), task.epoch);
-        tokio::task::spawn_blocking(move || work(&directory, &name, epoch)).await?
+        let work = move |_: &Path| Ok(work(&directory, &name, epoch));
+        Ok(process::on_files("access the volumes", self.directory.root(), work).await??)
     }
 }

@@ -12,6 +12,7 @@ use std::{
 use client::volumes::annotation;
 use futures::future::BoxFuture;
 use k8s_openapi::api::core::v1::Pod;
+use parking_lot::Mutex;
 use tokio::{sync::OwnedSemaphorePermit, time::timeout};
 use tracing::info;
 
@@ -35,7 +36,11 @@ const HOOK_CONTAINER: &str = "volumes.kontiki.io/hook-container";
 
 /// The pods that use a volume.
 #[derive(Default)]
-pub(super) struct Writers(pub(super) Vec<Writer>);
+pub(super) struct Writers {
+    pub(super) pods: Vec<Writer>,
+    /// How long the pods were frozen.
+    pub(super) frozen: Mutex<Duration>,
+}
 
 pub(super) struct Writer {
     shared: Arc<Shared>,
@@ -51,13 +56,18 @@ pub(super) struct Writer {
 impl Writers {
     /// Whether a pod has opted out of the freeze, so that writes during the backup are expected.
     pub(super) fn may_write(&self) -> bool {
-        self.0.iter().any(|writer| writer.freeze_timeout.is_zero())
+        self.pods.iter().any(|writer| writer.freeze_timeout.is_zero())
+    }
+
+    /// The longest freeze that all pods allow, or `None` if no pod is frozen.
+    pub(super) fn freeze_timeout(&self) -> Option<Duration> {
+        self.pods.iter().map(|writer| writer.freeze_timeout).filter(|limit| !limit.is_zero()).min()
     }
 
     /// Runs `work` with the pods frozen, between the pre- and post-backup hooks. Dropping the future thaws
     /// the pods, but the caller must then run the post-backup hooks.
     pub(super) async fn quiesce<T>(&self, work: BoxFuture<'_, Result<T, Error>>) -> Result<T, Error> {
-        for writer in &self.0 {
+        for writer in &self.pods {
             writer.needs_post_hook.store(true, Ordering::Relaxed);
             writer.run_hook(PRE_HOOK, &writer.pre_hook).await?;
         }
@@ -69,7 +79,7 @@ impl Writers {
     /// Runs the post-backup hooks that are due.
     pub(super) async fn run_post_hooks(&self) -> Result<(), Error> {
         let mut outcome = Ok(());
-        for writer in &self.0 {
+        for writer in &self.pods {
             if writer.needs_post_hook.load(Ordering::Relaxed) {
                 outcome = outcome.and(writer.run_hook(POST_HOOK, &writer.post_hook).await);
                 writer.needs_post_hook.store(false, Ordering::Relaxed);
@@ -79,11 +89,9 @@ impl Writers {
     }
 
     async fn freeze<T>(&self, work: BoxFuture<'_, Result<T, Error>>) -> Result<T, Error> {
-        let writers: Vec<&Writer> = self.0.iter().filter(|writer| !writer.freeze_timeout.is_zero()).collect();
-        let limit = writers.iter().map(|writer| writer.freeze_timeout).min();
-        let Some(limit) = limit else { return work.await };
+        let Some(limit) = self.freeze_timeout() else { return work.await };
         let (mut groups, mut pauses) = (Vec::new(), Vec::new());
-        for Writer { shared, pod, .. } in writers {
+        for Writer { shared, pod, .. } in self.pods.iter().filter(|writer| !writer.freeze_timeout.is_zero()) {
             groups.push(resources::cgroup_parent(&shared.options.cgroup_root, pod));
             pauses.push(shared.probe_pauses.pause(spec::uid(pod)));
         }
@@ -94,6 +102,7 @@ impl Writers {
             work.await
         };
         let outcome = timeout(limit, frozen).await;
+        *self.frozen.lock() = started.elapsed();
         info!(cgroups = ?groups, frozen_for = ?started.elapsed(), "thawed pods after a volume backup");
         outcome.map_err(|_| Error::FreezeTimeout { limit })?
     }

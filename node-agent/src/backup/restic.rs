@@ -12,18 +12,17 @@ use std::{
 
 use async_trait::async_trait;
 use client::{error::chain, volume_tasks::Mode};
-use futures::StreamExt as _;
 use jiff::Timestamp;
 use parking_lot::Mutex;
 use rustix::fs::{MemfdFlags, memfd_create};
 use serde::Deserialize;
-use tokio::{process::Command, time::Instant};
-use tokio_util::codec::{AnyDelimiterCodec, FramedRead};
+use tokio::{process::Command, sync::Semaphore, time::timeout};
 use tracing::warn;
 
 use super::{
     Engine, Error, Transfer, consistency,
     delta::{self, Baseline},
+    process::{self, Output, on_files},
 };
 use crate::{
     limits,
@@ -33,7 +32,7 @@ use crate::{
     },
 };
 
-/// The exit code of a backup that could not read some files.
+/// The exit code of a backup that could not read some files, or parts of its parent snapshot.
 const INCOMPLETE: i32 = 3;
 
 /// The control plane servers through which a node reaches the restic backup repositories.
@@ -41,6 +40,9 @@ const INCOMPLETE: i32 = 3;
 pub trait Servers: Send + Sync + 'static {
     /// Finds a server that grants access to a repository.
     async fn access(&self, repository: &str) -> Result<Access, Error>;
+    /// Asks the server at `url`, from an [`Access`], why it has refused an upload, if it has. restic does not
+    /// report the reason.
+    async fn refusal(&self, url: &str) -> Option<String>;
 }
 
 /// The location and credentials of a repository.
@@ -88,12 +90,22 @@ pub struct Restic {
     /// Maps each directory being moved to its snapshot ID (possibly abbreviated) and to the block hashes from
     /// which the final delta is computed.
     baselines: Mutex<BTreeMap<PathBuf, (String, Baseline)>>,
+    /// Held while a volume is cloned without reflinks. Concurrent copies would count on the same free space,
+    /// and lengthen each other's freeze.
+    pub(super) copying: Semaphore,
 }
 
 impl Restic {
     /// Creates an engine that runs `binary` (a path, or a name in `PATH`) and keeps its cache under `dir`.
     pub fn new(binary: PathBuf, dir: PathBuf, servers: Arc<dyn Servers>) -> Self {
-        Self { binary, dir, servers, restored: Mutex::default(), baselines: Mutex::default() }
+        Self {
+            binary,
+            dir,
+            servers,
+            restored: Mutex::default(),
+            baselines: Mutex::default(),
+            copying: Semaphore::new(1),
+        }
     }
 
     /// Runs blocking file operations with an empty, unlinked temporary file. Does not rely on `O_TMPFILE`,
@@ -137,12 +149,22 @@ impl Restic {
 impl Engine for Restic {
     async fn back_up(&self, transfer: &Transfer, mode: Mode) -> Result<String, Error> {
         let session = self.open(transfer).await?;
-        if !session.exists {
-            session.run("restic init", session.command("init", &transfer.path)?, 0).await?;
-        }
         self.baselines.lock().remove(&transfer.path);
-        let id = Box::pin(consistency::back_up(&session, mode)).await?;
-        session.full_id(id).await
+        let backup = async {
+            if !session.exists {
+                session.run("restic init", session.command("init", &transfer.path)?).await?;
+            }
+            let id = Box::pin(consistency::back_up(&session, mode)).await?;
+            session.full_id(id).await
+        };
+        match Box::pin(backup).await {
+            Err(error @ (Error::Command { .. } | Error::Location(_) | Error::FreezeTimeout { .. })) => {
+                let reason =
+                    timeout(limits::BACKUP_REFUSAL_TIMEOUT, self.servers.refusal(&session.url)).await;
+                Err(reason.ok().flatten().map_or(error, Error::Refused))
+            }
+            outcome => outcome,
+        }
     }
 
     async fn send_delta(&self, transfer: &Transfer, base: &str) -> Result<String, Error> {
@@ -156,7 +178,8 @@ impl Engine for Restic {
         // the volume's latest one.
         command.args(["--stdin", "--force", "--host=kontiki", "--tag=delta", "--time=2000-01-01 00:00:00"]);
         command.stdin(file);
-        let id = session.upload(command, 0).await?;
+        let mut output = session.run("restic backup", command).await?;
+        let id = output.snapshot.take().ok_or_else(|| output.into_error())?;
         consistency::check_unchanged(transfer, started).await?;
         session.full_id(id).await
     }
@@ -174,7 +197,7 @@ impl Engine for Restic {
             .await?;
         let mut command = session.command("dump", path)?;
         command.args(["--no-lock", id, "/stdin"]).stdout(output);
-        session.run("restic dump", command, 0).await?;
+        session.run("restic dump", command).await?;
         on_files("apply the changed blocks", path, move |path| delta::apply(path, file)).await
     }
 
@@ -185,33 +208,17 @@ impl Engine for Restic {
         let (session, path) = (self.open(transfer).await?, &transfer.path);
         on_files("wait for a canceled delta", path, |path| File::open(path)?.lock()).await?;
         let previous = self.restored.lock().remove(path);
-        let mut is_done = false;
-        if session.version >= Version::INCREMENTAL
-            && fs::read_dir(path).is_ok_and(|mut all| all.next().is_some())
-        {
-            // restic does not break hard links that no longer exist in the snapshot, and fails if a directory
-            // has become a symlink.
-            on_files("remove hard links", path, snapshot::remove_hard_links).await?;
-            let trusts_times = match previous {
-                Some(previous) => session.mark_changes(&previous, id).await.is_ok(),
-                None => false,
-            };
-            is_done = session.restore(id, trusts_times).await.is_ok();
-        }
-        if !is_done {
-            on_files("empty the staging directory", path, snapshot::clear).await?;
-            session.restore(id, false).await?;
-        }
-        if session.version < Version::SPARSE {
-            on_files("make files sparse", path, snapshot::punch_holes).await?;
-        }
-        on_files("sync the restored data", path, snapshot::sync).await?;
+        transfer.reserve.guard(path, Box::pin(session.update(previous, id))).await?;
         let mut restored = self.restored.lock();
         if restored.len() >= limits::STAGED_SNAPSHOTS_MAX {
             restored.clear();
         }
         restored.insert(path.clone(), id.to_owned());
         Ok(())
+    }
+
+    fn bytes_available(&self, transfer: &Transfer) -> u64 {
+        transfer.reserve.bytes_available(&transfer.path)
     }
 }
 
@@ -231,8 +238,8 @@ pub(super) enum Pass {
     WarmUp,
     /// A volume that is frozen or unused.
     Exact,
-    /// A temporary copy of the volume.
-    Clone,
+    /// A clone of the volume.
+    Clone { has_reflinks: bool },
 }
 
 impl Pass {
@@ -241,25 +248,9 @@ impl Pass {
     }
 }
 
-/// The fields of restic's status, summary, change and error lines.
-#[derive(Default, Deserialize)]
-#[serde(default)]
-struct Message {
-    #[serde(alias = "bytes_restored")]
-    bytes_done: u64,
-    bytes_skipped: u64,
-    #[serde(alias = "total_bytes_processed")]
-    total_bytes: u64,
-    snapshot_id: Option<String>,
-    message: Option<String>,
-    error: serde_json::Value,
-    path: String,
-    modifier: String,
-}
-
 /// Runs the restic commands for one transfer.
 pub(super) struct Session<'a> {
-    restic: &'a Restic,
+    pub(super) restic: &'a Restic,
     pub(super) transfer: &'a Transfer,
     version: Version,
     url: String,
@@ -280,17 +271,15 @@ impl Session<'_> {
         parent: Option<&Snapshot>,
         time: Timestamp,
     ) -> Result<String, Error> {
-        let mut command = self.command("backup", path)?;
-        command.args([DATA, "--host=kontiki"]).arg(format!("--time={}", time.strftime("%Y-%m-%d %H:%M:%S")));
-        command.arg(parent.map_or("--force".to_owned(), |parent| format!("--parent={}", parent.id)));
-        match pass {
-            Pass::WarmUp => command.arg("--tag=warm-up"),
-            Pass::Exact => command.arg("--tag=consistent"),
-            Pass::Clone => command
-                .args(["--ignore-inode", "--tag=consistent", "--tag"])
-                .arg(Pass::clone_tag(self.transfer.epoch)),
-        };
-        self.upload(command, if pass == Pass::WarmUp { INCOMPLETE } else { 0 }).await
+        let mut output = self.upload(path, pass, parent.map(|parent| parent.id.as_str()), time).await?;
+        let is_incomplete = |output: &Output| output.status.code() == Some(INCOMPLETE);
+        // restic uploads again what its parent snapshot has lost, but then exits as if it had skipped files.
+        // A second run tells the two cases apart.
+        if is_incomplete(&output) && pass != Pass::WarmUp && parent.is_some() {
+            output = self.upload(path, pass, output.snapshot.as_deref(), time).await?;
+        }
+        let is_usable = output.status.success() || (is_incomplete(&output) && pass == Pass::WarmUp);
+        output.snapshot.take().filter(|_| is_usable).ok_or_else(|| output.into_error())
     }
 
     /// Backs up the volume while it is in use, and records its block hashes so that later changes can be sent
@@ -319,37 +308,81 @@ impl Session<'_> {
         Ok(id)
     }
 
+    async fn upload(
+        &self,
+        path: &Path,
+        pass: Pass,
+        parent: Option<&str>,
+        time: Timestamp,
+    ) -> Result<Output, Error> {
+        let mut command = self.command("backup", path)?;
+        command.args([DATA, "--host=kontiki"]).arg(format!("--time={}", time.strftime("%Y-%m-%d %H:%M:%S")));
+        command.arg(parent.map_or("--force".to_owned(), |parent| format!("--parent={parent}")));
+        match pass {
+            Pass::WarmUp => command.arg("--tag=warm-up"),
+            Pass::Exact => command.arg("--tag=consistent"),
+            Pass::Clone { has_reflinks: false } => command.arg("--tag=consistent,copy"),
+            Pass::Clone { has_reflinks: true } => command
+                .args(["--ignore-inode", "--tag=consistent", "--tag"])
+                .arg(Pass::clone_tag(self.transfer.epoch)),
+        };
+        process::run("restic backup", command, self.transfer, true).await
+    }
+
     async fn full_id(&self, id: String) -> Result<String, Error> {
-        if is_snapshot_id(&id) {
+        if id.len() == 64 {
             return Ok(id);
         }
         let found = self.snapshots(&id).await?.pop();
         found.map(|snapshot| snapshot.id).ok_or(Error::InvalidSnapshot(id))
     }
 
-    async fn upload(&self, command: Command, tolerated: i32) -> Result<String, Error> {
-        let output = self.run("restic backup", command, tolerated).await?;
-        let summary: Message = api::json::from_str(&output).unwrap_or_default();
-        self.transfer.report(summary.total_bytes, summary.total_bytes);
-        summary.snapshot_id.ok_or(Error::Command { command: "restic backup", output })
-    }
-
     /// Copies the volume to a sibling directory. Older kernels allow reflinks only within one mount.
-    pub(super) async fn clone_volume(&self, clone: &Path, with_reflinks: bool) -> Result<(), Error> {
+    pub(super) async fn clone_volume(&self) -> Result<(), Error> {
+        let clone = &snapshot::clone_path(&self.transfer.path);
         let mut command = self.confined(Path::new("cp"), clone.parent().unwrap_or(clone), true)?;
-        command.args(["--archive", "--preserve=xattr", "--no-target-directory"]);
-        command.args(with_reflinks.then_some("--reflink=always"));
+        command.args(["--archive", "--reflink=auto", "--preserve=xattr", "--no-target-directory"]);
         for path in [self.transfer.path.as_path(), clone] {
             command.arg(Path::new(DATA).join(path.file_name().unwrap_or_default()));
         }
-        self.run("cp", command, 0).await.map(drop)
+        process::run("cp", command, self.transfer, false).await?.check().map(drop)
     }
 
     async fn snapshots(&self, filter: &str) -> Result<Vec<Snapshot>, Error> {
         let mut command = self.command("snapshots", &self.transfer.path)?;
         command.args(["--no-lock", filter]);
-        let output = self.run("restic snapshots", command, 0).await?;
+        let output = self.run("restic snapshots", command).await?.last_line;
         api::json::from_str(&output).map_err(|_| Error::Command { command: "restic snapshots", output })
+    }
+
+    /// Makes the directory match the snapshot `id`. If `previous` is set, it matches that snapshot now.
+    async fn update(&self, previous: Option<String>, id: &str) -> Result<(), Error> {
+        let path = &self.transfer.path;
+        let mut is_done = false;
+        if self.version >= Version::INCREMENTAL
+            && fs::read_dir(path).is_ok_and(|mut all| all.next().is_some())
+        {
+            // restic does not break hard links that no longer exist in the snapshot, and fails if a directory
+            // has become a symlink.
+            on_files("remove hard links", path, snapshot::remove_hard_links).await?;
+            let trusts_times = match previous {
+                Some(previous) => self.mark_changes(&previous, id).await.is_ok(),
+                None => false,
+            };
+            match self.restore(id, trusts_times).await {
+                Ok(()) => is_done = true,
+                Err(Error::Command { .. }) => {}
+                Err(error) => return Err(error),
+            }
+        }
+        if !is_done {
+            on_files("empty the staging directory", path, snapshot::clear).await?;
+            self.restore(id, false).await?;
+        }
+        if self.version < Version::SPARSE {
+            on_files("make files sparse", path, snapshot::punch_holes).await?;
+        }
+        on_files("sync the restored data", path, snapshot::sync).await
     }
 
     /// Changes the modification time of each file whose content differs between two snapshots, so that a
@@ -357,9 +390,13 @@ impl Session<'_> {
     async fn mark_changes(&self, from: &str, to: &str) -> Result<(), Error> {
         let mut command = self.command("diff", &self.transfer.path)?;
         command.args([from, to, "--no-lock"]);
-        let changed = self.run("restic diff", command, 0).await?;
+        let output = self.run("restic diff", command).await?;
+        // `restic diff` skips directories that it cannot load and still exits with 0.
+        if !output.errors.is_empty() {
+            return Err(output.into_error());
+        }
         let mark = move |root: &Path| {
-            for name in changed.split_terminator('\0') {
+            for name in output.modified.split_terminator('\0') {
                 // Reject a name with a replacement character: restic's JSON output cannot represent every
                 // file name.
                 let name =
@@ -386,13 +423,18 @@ impl Session<'_> {
                 "--delete",
             ]);
         }
-        self.run("restic restore", command, 0).await.map(drop)
+        // Older versions report no progress here, and soon stop retrying by themselves.
+        let limits_retries = self.version >= Version::INCREMENTAL;
+        process::run("restic restore", command, self.transfer, limits_retries).await?.check().map(drop)
     }
 
     fn command(&self, verb: &str, path: &Path) -> Result<Command, Error> {
         let mut command = self.confined(&self.restic.binary, path, verb == "restore")?;
         command.env("TZ", "UTC").env("RESTIC_PROGRESS_FPS", "1").env("RESTIC_REPOSITORY", &self.url);
         command.env("RESTIC_CACHE_DIR", self.restic.dir.join("cache"));
+        if self.transfer.cores > 0 {
+            command.env("GOMAXPROCS", self.transfer.cores.to_string());
+        }
         // Set the pack size and connection count, because the control plane servers limit the size and the
         // number of uploads.
         command.args([verb, "--json", "--cleanup-cache", "--pack-size=8", "--option=rest.connections=4"]);
@@ -409,86 +451,14 @@ impl Session<'_> {
         Ok(command)
     }
 
-    /// Runs a command and reports its progress. Returns its result line, or the modified paths, each
-    /// NUL-terminated. `tolerated` is an additional exit code to treat as success.
-    async fn run(&self, name: &'static str, mut command: Command, tolerated: i32) -> Result<String, Error> {
-        let child = command.spawn();
-        let mut child =
-            child.map_err(Error::io("start a confined process, which needs Linux 5.10 or later"))?;
-        let codec =
-            AnyDelimiterCodec::new_with_max_length(b"\n".to_vec(), Vec::new(), limits::BACKUP_LINE_BYTES_MAX);
-        let stdout = child.stdout.take().map(|stdout| FramedRead::new(stdout, codec.clone()));
-        let stderr = FramedRead::new(child.stderr.take().expect("it is piped"), codec);
-        let mut lines = futures::stream::select(futures::stream::iter(stdout).flatten(), stderr);
-        let (mut result, mut errors) = (String::new(), Vec::<String>::new());
-        let (mut bytes_done, mut failing_since) = (0, None::<Instant>);
-        let is_success = loop {
-            let Some(line) = lines.next().await else {
-                let status = child.wait().await.map_err(Error::io("wait for restic"))?;
-                errors.push(status.to_string());
-                break status.success() || status.code() == Some(tolerated);
-            };
-            let line = line.map_err(io::Error::other).map_err(Error::io("read the output of restic"))?;
-            let line = String::from_utf8_lossy(&line).into_owned();
-            let message: Message = api::json::from_str(&line).unwrap_or_default();
-            if message.snapshot_id.is_some() || line.starts_with('[') {
-                result = line;
-            } else if message.modifier.contains('M') {
-                result.extend([message.path.as_str(), "\0"]);
-                if result.len() > limits::BACKUP_LINE_BYTES_MAX {
-                    break false;
-                }
-            } else if line.starts_with(r#"{"message_type":"s"#) {
-                let done = message.bytes_done.saturating_add(message.bytes_skipped);
-                if done != bytes_done {
-                    (bytes_done, failing_since) = (done, None);
-                }
-                self.transfer.report(done, message.total_bytes.max(done));
-            } else if !line.is_empty() && !line.starts_with("restoring <") {
-                // Enforce our own retry timeout, because newer restic versions retry for 15 minutes and never
-                // switch servers.
-                let is_stuck = self.version >= Version::INCREMENTAL
-                    && line.contains(", retrying after ")
-                    && failing_since.get_or_insert_with(Instant::now).elapsed()
-                        > limits::BACKUP_RETRY_TIMEOUT;
-                // `restic diff` skips directories that it cannot load and still exits with 0.
-                let is_partial = name == "restic diff" && line.starts_with("error");
-                // Keep only the first error line, which usually has the cause, and the last, which has the
-                // outcome.
-                errors.truncate(1);
-                let text = message.error["message"].as_str().or(message.message.as_deref()).unwrap_or(&line);
-                errors.push(text.trim().chars().take(limits::BACKUP_OUTPUT_CHARS_MAX).collect());
-                if is_stuck || is_partial {
-                    break false;
-                }
-            }
-        };
-        if is_success {
-            return Ok(result);
-        }
-        let output = errors.join("; ");
-        // Classify the error by its HTTP status code, because restic does not print the response body.
-        Err(if output.contains("(503)") {
-            Error::Location(output)
-        } else {
-            Error::Command { command: name, output }
-        })
+    async fn run(&self, name: &'static str, command: Command) -> Result<Output, Error> {
+        process::run(name, command, self.transfer, true).await?.check()
     }
 }
 
-/// Runs blocking file operations.
-pub(super) async fn on_files<T: Send + 'static>(
-    action: &'static str,
-    path: &Path,
-    work: impl FnOnce(&Path) -> io::Result<T> + Send + 'static,
-) -> Result<T, Error> {
-    let path = path.to_owned();
-    let outcome = tokio::task::spawn_blocking(move || work(&path)).await;
-    outcome.unwrap_or_else(|panic| Err(panic.into())).map_err(Error::io(action))
-}
-
+/// Whether `text` is a full or abbreviated snapshot ID.
 fn is_snapshot_id(text: &str) -> bool {
-    text.len() == 64 && text.bytes().all(|byte| byte.is_ascii_hexdigit())
+    (8..=64).contains(&text.len()) && text.bytes().all(|byte| byte.is_ascii_hexdigit())
 }
 
 /// Creates an anonymous in-memory file.

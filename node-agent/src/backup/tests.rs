@@ -1,6 +1,11 @@
 //! Backups and restores with real restic binaries and a repository in a directory.
 
-use std::{collections::BTreeSet, env, path::Path, process::Command};
+use std::{
+    collections::BTreeSet,
+    env,
+    path::Path,
+    process::{Command, Stdio},
+};
 
 use super::*;
 use crate::sys::{confine, snapshot};
@@ -21,6 +26,10 @@ impl Servers for Repository {
     async fn access(&self, _: &str) -> Result<Access, Error> {
         let (url, exists) = (self.0.display().to_string(), self.0.join("config").exists());
         Ok(Access { url, exists, password: b"secret".to_vec(), ..Access::default() })
+    }
+
+    async fn refusal(&self, _: &str) -> Option<String> {
+        None
     }
 }
 
@@ -149,6 +158,81 @@ fn a_forged_delta_cannot_leave_the_volume() {
     }
 }
 
+mod nightly {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_backup_uploads_again_what_its_parent_has_lost() {
+        for binary in binaries() {
+            let dir = tempfile::tempdir().unwrap();
+            let node = Fixture::new(binary.clone(), dir.path());
+            sh(&node.source.path, "head -c 1M /dev/urandom >table; touch -d 2001-01-01 table");
+            node.copy(Mode::Final).await;
+            // The large pack has the file's data. The small ones have the trees, which the node has cached.
+            for size in ["+500k", "-500k"] {
+                let damage = format!(
+                    "rm -r target/* $(find repository/data -type f -size {size})
+                    RESTIC_PASSWORD=secret {} -r repository --no-cache rebuild-index",
+                    binary.display()
+                );
+                sh(dir.path(), &damage);
+                let id = node.restic.back_up(&node.source, Mode::Final).await.unwrap();
+                sh(dir.path(), "rm -r restic/cache");
+                node.restic.restore(&node.target, &id).await.unwrap();
+                assert_eq!(sh(&node.source.path, DESCRIBE), sh(&node.target.path, DESCRIBE));
+            }
+        }
+    }
+}
+
+#[test]
+fn huge_sparse_files_are_refused_whatever_the_claim_asks_for() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut transfer = Transfer { path: dir.path().to_owned(), ..Transfer::default() };
+    for (script, capacity, is_allowed) in [
+        ("truncate -s 10G a", 1 << 20, true),
+        ("ln a b", 1 << 20, false),
+        ("truncate -s 1T $(seq 1000)", u64::MAX, false),
+    ] {
+        sh(dir.path(), script);
+        let usage = snapshot::usage(dir.path(), jiff::Timestamp::MAX).unwrap();
+        assert_eq!(transfer.limit_size(usage, capacity).is_ok(), is_allowed, "{script}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_process_that_makes_no_progress_is_stopped() {
+    let mut command = tokio::process::Command::new("sleep");
+    command.arg("60").stdout(Stdio::piped()).stderr(Stdio::piped()).kill_on_drop(true);
+    assert!(matches!(
+        process::run("sleep", command, &Transfer::default(), true).await,
+        Err(Error::Stalled(_))
+    ));
+}
+
+#[tokio::test]
+async fn a_restore_stops_at_the_highest_eviction_threshold() {
+    let Some(binary) = binaries().pop_first() else { return };
+    let dir = tempfile::tempdir().unwrap();
+    nix::sched::unshare(nix::sched::CloneFlags::CLONE_NEWNS).unwrap();
+    let mut node = Fixture::new(binary, dir.path());
+    sh(
+        dir.path(),
+        "mount --make-rprivate /; mount -t tmpfs -o size=100M tmpfs target; yes | head -c 8M >source/table",
+    );
+    let disk = node.target.path.clone();
+    let mut options = crate::Options { root_dir: disk.clone(), ..crate::Options::default() };
+    assert_eq!(Reserve::new(&options, &disk, &disk).bytes_available(&disk), 84 << 20);
+    assert_eq!(Reserve::new(&options, dir.path(), &disk).bytes_available(&disk), 89 << 20);
+    options.eviction_soft.insert("nodefs.available".into(), "95Mi".into());
+    node.target.reserve = Reserve::new(&options, &disk, &disk);
+    assert_eq!(node.restic.bytes_available(&node.target), 4 << 20);
+
+    let id = node.restic.back_up(&node.source, Mode::Final).await.unwrap();
+    assert!(matches!(node.restic.restore(&node.target, &id).await, Err(Error::NoSpace)));
+    sh(dir.path(), "umount -l target");
+}
+
 #[tokio::test]
 async fn a_write_to_a_dirty_mapped_page_reaches_the_next_backup() {
     let Some(binary) = binaries().pop_first() else { return };
@@ -171,21 +255,20 @@ page[0] = 65; open('written', 'w').close(); open('resume').read(); page[0] = 66"
 
 #[test]
 fn only_a_busy_volume_that_fits_is_copied() {
-    // All sizes are in MiB, on a disk of 50,000 MiB.
+    // All sizes are in MiB.
     for (total, modified, available, expected) in [
         (1000_u64, 250_u64, 20_000_u64, true),
         (1000, 200, 20_000, false),
-        (1000, 1000, 11_000, false),
+        (1000, 1000, 1050, false),
         (10, 10, 20_000, false),
-        (5000, 5000, 45_000, false),
+        (10_000, 10_000, 12_000, true),
     ] {
-        let usage = snapshot::Usage {
-            total: total << 20,
-            modified: modified << 20,
-            available: available << 20,
-            capacity: 50_000 << 20,
-        };
-        assert_eq!(consistency::is_worth_copying(usage), expected, "{total} {modified} {available}");
+        let usage = snapshot::Usage { apparent: 0, allocated: total << 20, modified: modified << 20 };
+        assert_eq!(
+            consistency::is_worth_copying(usage, available << 20),
+            expected,
+            "{total} {modified} {available}"
+        );
     }
 }
 
@@ -207,7 +290,7 @@ async fn a_busy_volume_is_backed_up_from_a_copy_without_reflinks() {
         "RESTIC_PASSWORD=secret {} -r disk/repository --no-cache snapshots; umount -l disk",
         binary.display()
     );
-    assert!(sh(dir.path(), &list).contains("clone-0"));
+    assert!(sh(dir.path(), &list).contains("copy"));
 }
 
 #[tokio::test]

@@ -192,9 +192,7 @@ impl Watchdog {
 
     async fn observe(&self) -> (Observations, Option<PathBuf>) {
         // If the runtime reports no image filesystem, assume that it shares the agent's.
-        let info = self.shared.runtime.image_fs().await.unwrap_or_default();
-        let image_fs = info.image_filesystems.into_iter().find_map(|fs| fs.fs_id).map(|id| id.mountpoint);
-        let image_fs = image_fs.filter(|path| !path.is_empty()).map(PathBuf::from);
+        let image_fs = image_fs(&self.shared).await;
         (self.measure(image_fs.as_deref()), image_fs)
     }
 
@@ -415,4 +413,11 @@ impl Watchdog {
             tokio::time::sleep(Duration::from_secs(1)).await;
         }
     }
+}
+
+/// Returns the mount point of the runtime's image filesystem, if it reports one.
+pub(crate) async fn image_fs(shared: &Shared) -> Option<PathBuf> {
+    let info = shared.runtime.image_fs().await.unwrap_or_default();
+    let image_fs = info.image_filesystems.into_iter().find_map(|fs| fs.fs_id).map(|id| id.mountpoint);
+    image_fs.filter(|path| !path.is_empty()).map(PathBuf::from)
 }

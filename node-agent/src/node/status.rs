@@ -79,9 +79,9 @@ pub fn annotations(options: &Options) -> BTreeMap<String, String> {
     ]
     .into_iter()
     .chain(
-        options.runs_volume_tasks.then(|| {
-            (client::volume_tasks::SUPPORTED.to_owned(), client::volume_tasks::WITH_DELTAS.to_owned())
-        }),
+        options
+            .runs_volume_tasks
+            .then(|| (client::volume_tasks::SUPPORTED.to_owned(), client::volume_tasks::VERSION.to_owned())),
     )
     .chain(cloud::provided_node_ip(options).map(|addresses| (cloud::PROVIDED_NODE_IP.to_owned(), addresses)))
     .collect()

@@ -105,35 +105,84 @@ fn locate(mount: &Path, group: &str) -> (PathBuf, Freezer) {
 
 #[cfg(test)]
 mod tests {
+    use tokio::{
+        io::{AsyncReadExt as _, AsyncWriteExt as _},
+        time::timeout,
+    };
+
     use super::*;
+
+    /// Set, to the cgroup mount and the group, in the process that plays the agent.
+    const AGENT: &str = "FREEZER_TEST_AGENT";
+    const HOUR: Duration = Duration::from_secs(3600);
 
     #[tokio::test]
     async fn a_freeze_ends_when_it_is_dropped_or_the_agent_dies_or_hangs() {
+        if let Some((mount, group)) = std::env::var(AGENT).unwrap_or_default().rsplit_once(' ') {
+            let _freeze = Freeze::begin(Path::new(mount), &[group.to_owned()], HOUR).await.unwrap();
+            return tokio::time::sleep(HOUR).await;
+        }
         if !rustix::process::geteuid().is_root() {
             return test_support::skip("root");
         }
-        // A cgroup v1 machine may also mount v2.
-        for mount in
-            [cgroup::MOUNT, "/sys/fs/cgroup/unified"].map(Path::new).into_iter().filter(|at| at.exists())
-        {
-            let groups = [format!("freezer-test-{}", std::process::id())];
-            let (directory, freezer) = locate(mount, &groups[0]);
-            fs::create_dir(&directory).unwrap();
-            let state = || fs::read_to_string(directory.join(freezer.control)).unwrap().trim().to_owned();
-            let hour = Duration::from_secs(3600);
+        // The freezer of cgroup v2 needs no controller, so it also works on a machine that uses v1.
+        let v2 = tempfile::tempdir().unwrap();
+        nix::sched::unshare(nix::sched::CloneFlags::CLONE_NEWNS).unwrap();
+        let script = r#"mount --make-rprivate / && if [ -e "$1/cgroup.controllers" ]
+            then mount --bind "$1" "$0"; else mount -t cgroup2 none "$0"; fi"#;
+        // Do not remove the directory recursively after a failure, because that would remove cgroups.
+        let v2 = v2.keep();
+        assert!(
+            Command::new("sh")
+                .args(["-c", script])
+                .arg(&v2)
+                .arg(cgroup::MOUNT)
+                .status()
+                .await
+                .unwrap()
+                .success()
+        );
+        assert_eq!(locate(&v2, "").1.control, V2.control);
+        tokio::join!(check(Path::new(cgroup::MOUNT), "host"), check(&v2, "v2"));
+        nix::mount::umount(&v2).unwrap();
+        fs::remove_dir(v2).unwrap();
+    }
 
-            let freeze = Freeze::begin(mount, &groups, hour).await.unwrap();
-            assert_eq!(state(), freezer.frozen);
-            drop(freeze);
-            assert_eq!(state(), freezer.thawed);
+    async fn check(mount: &Path, name: &str) {
+        let groups = [format!("freezer-test-{name}-{}", std::process::id())];
+        let (pod, freezer) = locate(mount, &groups[0]);
+        let container = pod.join("container");
+        fs::create_dir_all(&container).unwrap();
+        let mut cat = Command::new("cat")
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .kill_on_drop(true)
+            .spawn()
+            .unwrap();
+        fs::write(container.join("cgroup.procs"), cat.id().unwrap().to_string()).unwrap();
+        let mut is_frozen_until = async |thaw: Box<dyn FnOnce()>| {
+            cat.stdin.as_mut().unwrap().write_all(b"x").await.unwrap();
+            let echo = cat.stdout.as_mut().unwrap();
+            let was_frozen = timeout(Duration::from_millis(200), echo.read_u8()).await.is_err();
+            thaw();
+            was_frozen && matches!(timeout(Duration::from_secs(60), echo.read_u8()).await, Ok(Ok(b'x')))
+        };
 
-            for (limit, is_alive) in [(hour, false), (Duration::ZERO, true)] {
-                let mut freeze = Freeze::begin(mount, &groups, limit).await.unwrap();
-                let _pipe = freeze._watchdog.stdin.take().filter(|_| is_alive);
-                freeze._watchdog.wait().await.unwrap();
-                assert_eq!(state(), freezer.thawed);
-            }
-            fs::remove_dir(&directory).unwrap();
+        let freeze = Freeze::begin(mount, &groups, HOUR).await.unwrap();
+        assert!(is_frozen_until(Box::new(|| drop(freeze))).await, "{name}: dropped");
+
+        let mut agent = Command::new(std::env::current_exe().unwrap());
+        agent.arg("a_freeze_ends_when").env(AGENT, format!("{} {}", mount.display(), groups[0]));
+        let mut agent = agent.stdout(Stdio::null()).kill_on_drop(true).spawn().unwrap();
+        let (state, frozen) = freezer.confirmation;
+        while !fs::read_to_string(pod.join(state)).unwrap().contains(frozen) {
+            assert!(timeout(Duration::from_millis(10), agent.wait()).await.is_err(), "the agent has exited");
         }
+        assert!(is_frozen_until(Box::new(|| drop(agent))).await, "{name}: killed");
+
+        let _hanging = Freeze::begin(mount, &groups, Duration::from_secs(2)).await.unwrap();
+        assert!(is_frozen_until(Box::new(|| ())).await, "{name}: hanging");
+        cat.kill().await.unwrap();
+        [container, pod].iter().try_for_each(fs::remove_dir).unwrap();
     }
 }

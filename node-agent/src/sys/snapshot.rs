@@ -5,7 +5,7 @@ use std::{
     fs::{self, File},
     io,
     os::{
-        fd::{AsFd as _, BorrowedFd, OwnedFd},
+        fd::{AsFd as _, AsRawFd as _, BorrowedFd, OwnedFd},
         unix::fs::FileExt as _,
     },
     path::{Path, PathBuf},
@@ -15,9 +15,9 @@ use durable_file::resolve::openat2;
 use jiff::Timestamp;
 use rustix::{
     fs::{
-        AtFlags, FallocateFlags, FileType, Mode, OFlags, ResolveFlags, Statx, StatxFlags, StatxTimestamp,
-        Timespec, Timestamps, UTIME_NOW, UTIME_OMIT, fallocate, ioctl_ficlone, openat, statx, syncfs,
-        unlinkat, utimensat,
+        AtFlags, FallocateFlags, FileType, IFlags, Mode, OFlags, ResolveFlags, Statx, StatxFlags,
+        StatxTimestamp, Timespec, Timestamps, UTIME_NOW, UTIME_OMIT, fallocate, ioctl_ficlone,
+        ioctl_getflags, openat, statx, syncfs, unlinkat, utimensat,
     },
     io::Errno,
 };
@@ -26,6 +26,7 @@ use super::tree;
 
 /// The minimum run of zero bytes that is converted to a sparse file hole.
 const HOLE_BYTES: usize = 64 * 1024;
+const CLONE: &str = ".clone-";
 
 /// Syncs the filesystem that contains `path`. Unlike `fsync`, this does not consume write errors that the
 /// application writing a file needs to see.
@@ -33,49 +34,72 @@ pub(crate) fn sync(path: &Path) -> io::Result<()> {
     Ok(syncfs(File::open(path)?)?)
 }
 
-/// The location of a directory's temporary reflink copy.
+/// The location of a directory's temporary clone.
 pub(crate) fn clone_path(path: &Path) -> PathBuf {
-    path.with_file_name(format!(".clone-{}", path.file_name().unwrap_or_default().display()))
+    path.with_file_name(format!("{CLONE}{}", path.file_name().unwrap_or_default().display()))
 }
 
-/// Whether a directory can be copied to its [`clone_path`] with reflinks.
+/// Removes the clones of all entries of a directory.
+pub(crate) fn remove_clones(parent: &Path) -> io::Result<()> {
+    let entries = fs::read_dir(parent).into_iter().flatten().flatten();
+    let mut clones = entries.filter(|entry| entry.file_name().to_string_lossy().starts_with(CLONE));
+    clones.try_for_each(|entry| tree::remove(&entry.path()))
+}
+
+/// Whether all files in a directory can be copied to its [`clone_path`] with reflinks.
 pub(crate) fn has_reflinks(path: &Path) -> bool {
     let attempt = || -> io::Result<()> {
         let parent = parent_on_same_mount(path)?;
         let create = || openat(&parent, c".", OFlags::TMPFILE | OFlags::RDWR | OFlags::CLOEXEC, Mode::RWXU);
-        Ok(ioctl_ficlone(create()?, create()?)?)
+        ioctl_ficlone(create()?, create()?)?;
+        // Btrfs clones a file only if the copy, which inherits this flag, has the same copy-on-write setting.
+        let inherited = ioctl_getflags(&parent).unwrap_or(IFlags::empty());
+        visit(path, |at, name, _| match file_flags(at, name) {
+            Some(flags) if (flags ^ inherited).contains(IFlags::NOCOW) => Err(Errno::INVAL.into()),
+            _ => Ok(()),
+        })
     };
     attempt().is_ok()
 }
 
-/// The disk usage of a directory and its file system, in bytes.
-pub(crate) struct Usage {
-    /// Space allocated to all files in the directory.
-    pub(crate) total: u64,
-    /// Space allocated to the recently modified files.
-    pub(crate) modified: u64,
-    pub(crate) available: u64,
-    pub(crate) capacity: u64,
+/// Returns the flags of a regular file. Never opens a device, even if one replaces the file.
+fn file_flags(at: BorrowedFd<'_>, name: &CStr) -> Option<IFlags> {
+    let handle = File::from(tree::open_entry(at, name, OFlags::PATH).ok()?);
+    handle.metadata().ok().filter(fs::Metadata::is_file)?;
+    let path = format!("/proc/self/fd/{}", handle.as_raw_fd());
+    ioctl_getflags(openat(at, path, OFlags::NONBLOCK | OFlags::CLOEXEC, Mode::empty()).ok()?).ok()
 }
 
-/// Measures a directory, counting files modified at or after `since` as recent. Fails for a mount point,
-/// which cannot be copied to its [`clone_path`].
+/// The size of a directory, in bytes.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Usage {
+    /// The lengths of all files, including holes and once for each hard link.
+    pub(crate) apparent: u64,
+    /// Space allocated to all files.
+    pub(crate) allocated: u64,
+    /// Space allocated to the recently modified files.
+    pub(crate) modified: u64,
+}
+
+/// Measures a directory, counting files modified between `since` and now as recent.
 pub(crate) fn usage(path: &Path, since: Timestamp) -> io::Result<Usage> {
-    let disk = rustix::fs::fstatvfs(parent_on_same_mount(path)?)?;
-    let (mut total, mut modified) = (0, 0);
+    let mut usage = Usage::default();
     visit(path, |_, _, found| {
-        total += found.stx_blocks * 512;
-        if time(found.stx_mtime) >= since {
-            modified += found.stx_blocks * 512;
+        let links = if is_file(found) { found.stx_nlink.max(1) } else { 1 };
+        let allocated = found.stx_blocks * 512 / u64::from(links);
+        usage.apparent = usage.apparent.saturating_add(found.stx_size);
+        usage.allocated += allocated;
+        if (since..=Timestamp::now()).contains(&time(found.stx_mtime)) {
+            usage.modified += allocated;
         }
         Ok(())
     })?;
-    Ok(Usage {
-        total,
-        modified,
-        available: disk.f_bavail * disk.f_frsize,
-        capacity: disk.f_blocks * disk.f_frsize,
-    })
+    Ok(usage)
+}
+
+/// Whether a directory is on another mount than its [`clone_path`].
+pub(crate) fn is_mount_point(path: &Path) -> bool {
+    parent_on_same_mount(path).is_err()
 }
 
 fn parent_on_same_mount(path: &Path) -> io::Result<File> {

@@ -28,7 +28,7 @@ volume() { k get pvc "${claim#*/}" --output 'jsonpath={.spec.volumeName}'; }
 
 # FIELD: prints the `time` or the `snapshot` of the newest backup.
 last_backup() {
-	k get pv "$(volume)" --output 'jsonpath={.metadata.annotations.volumes\.kontiki\.io/state}' | on client "jq -er .lastBackup.$1"
+	k get volumebackups --output json | on client "jq -er '[.items[].spec | .time |= fromdate] | max_by(.time).$1'"
 }
 
 # WHAT VALUE [LIMIT]
@@ -221,6 +221,7 @@ chapter_benchmark() {
 	await_writes
 	figure "backup: ms frozen" "$(downtime_ms "$began")"
 
+	prints "$claim on s3, last backup: 0h" book s2 'sudo kontiki status' || fail "the volume is not protected"
 	time=$(last_backup time)
 	stock=$(measure stock_restic client "kontiki/volumes/$(volume)" "restore $(last_backup snapshot) --target /srv/restored")
 	on client "chmod 755 /srv/restored; rm /srv/restored/data/pg/postmaster.pid; $pg_ctl start --log /tmp/log --options '-k /tmp'"
@@ -300,9 +301,10 @@ chapter_cluster_loss() {
 	new_machine s2
 	began=$(now_ms)
 	as_operator s2 "sudo ./kontiki restore $location --key-file /shared/backup.key $s3_flags"
-	k delete node s1 s3
+	k taint node s1 s3 node.kubernetes.io/out-of-service=nodeshutdown:NoExecute
 	patience=$((2 * patience)) await_writes
 	figure "cluster restore: ms from the command to the first write" $(($(now_ms) - began))
+	k delete node s1 s3
 	check_database
 }
 
@@ -317,7 +319,7 @@ chapter_two_nodes() {
 }
 
 describe() {
-	k get nodes,pods,pv,volumetasks --output wide
+	k get nodes,pods,pv,backuplocations,volumebackups,volumeoperations,volumetasks --output wide
 	k get events | tail -n 30
 	k logs postgres-0 --tail 20
 	cat "$MACHINES/figures"

@@ -13,12 +13,14 @@ await kubectl exec db-0 -- touch /data/saved
 volume=$(field pvc/data-db-0 .spec.volumeName) first=$(field pod/db-0 .spec.nodeName)
 second=$(kubectl get nodes -o name | cut -d / -f 2 | grep -vx "$first")
 kontiki volume backup --all
+prints "$volume" env -C / KUBECONFIG= kontiki volume list --kubeconfig "$KUBECONFIG"
 backup=$(kontiki volume list "$volume" | awk 'NR == 2 { print $1 }')
 kubectl exec db-0 -- touch /data/later
+refuses overwrite kontiki volume restore "$volume"
 prints "$second" kontiki volume move --all --dry-run
 kontiki volume move --node "$first" --to "$second"
 await prints later kubectl exec db-0 -- ls /data
-kontiki volume backup --node "$second"
+prints 'not protected.*Created backup' kontiki volume backup --node "$second"
 prints data-db-0 kontiki volume restore --all --overwrite --dry-run
 prints data-db-0 kontiki volume restore --node "$second" --overwrite --dry-run
 kontiki volume restore "$volume" --backup "$backup" --to "$first" --overwrite

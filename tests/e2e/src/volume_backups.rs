@@ -1,5 +1,7 @@
 //! A local volume is backed up, cloned, moved and recovered on two real nodes.
 
+use std::process::Command;
+
 use anyhow::{Result, ensure};
 use harness::{Cluster, Need, missing, process::output, wait_for};
 use serde_json::{Value, json};
@@ -18,6 +20,8 @@ fn a_volume_is_backed_up_cloned_moved_and_recovered() -> Result<()> {
         wait_for("the pod runs", || cluster.kubectl(&["exec", pod, "--", "sh", "-c", script]))
             .map(|text| text.split_whitespace().collect::<Vec<_>>().join(" "))
     };
+    let shell =
+        |script: &str| output(Command::new("sh").args(["-c", script]).current_dir(cluster.data_dir()));
     let node = || cluster.kubectl_line("get pod db-0 -o jsonpath={.spec.nodeName}");
     cluster.apply(definition("VolumeSnapshot", "Namespaced"))?;
     cluster.apply(definition("VolumeSnapshotContent", "Cluster"))?;
@@ -36,13 +40,23 @@ fn a_volume_is_backed_up_cloned_moved_and_recovered() -> Result<()> {
     let copied = exec("copy-0", "cat /tmp/at-start && echo $(($(wc -l <a) - $(wc -l <b)))")?;
     ensure!(matches!(copied.as_str(), "pre 0" | "pre 1"), "{copied}");
 
-    cluster.kubectl(&["annotate", "pv", &volume, r#"volumes.kontiki.io/request={"verb":"Move"}"#])?;
+    // The move's backup must not rely on the lost files, because the recovery below restores it.
+    let lost = shell(&format!("find . -path '*/backups/volumes/{volume}/data/*' -type f -print -delete"))?;
+    ensure!(!lost.is_empty(), "the repository has no pack files");
+    cluster.apply(json!({"apiVersion": "kontiki.io/v1alpha1", "kind": "VolumeOperation",
+        "metadata": {"name": "move"}, "spec": {"type": "Move", "volume": volume}}))?;
     let second = wait_for("the pod has moved", || {
         let now = node()?;
-        ensure!(!now.is_empty() && now != first, "{}", cluster.kubectl_line("get pv,volumetasks -o yaml")?);
+        ensure!(
+            !now.is_empty() && now != first,
+            "{}",
+            cluster.kubectl_line("get pv,volumeoperations -o yaml")?
+        );
         Ok(now)
     })?;
     assert_eq!(exec("db-0", "cat log; echo unsaved >>log")?, "pre post stopped");
+    cluster.kubectl_line("wait volumeoperation/move --for=condition=Complete --timeout=120s")?;
+    wait_for("the backups are reported", || check_reports(&cluster))?;
 
     // The pod keeps writing, as on a partitioned machine. Patch the node status to avoid waiting for its
     // Lease to expire.
@@ -51,20 +65,33 @@ fn a_volume_is_backed_up_cloned_moved_and_recovered() -> Result<()> {
     cluster.kubectl(&["patch", "node", &second, "--subresource=status", "-p", &status])?;
     cluster.kubectl(&["taint", "node", &second, "node.kubernetes.io/out-of-service=:NoExecute"])?;
     wait_for("the pod is back on the first node", || {
-        ensure!(node()? == first, "{}", cluster.kubectl_line("get pv,volumetasks -o yaml")?);
+        ensure!(node()? == first, "{}", cluster.kubectl_line("get pv,volumeoperations -o yaml")?);
         Ok(())
     })?;
     assert_eq!(exec("db-0", "cat log")?, "pre post stopped");
 
     cluster.again()?;
     wait_for("the returning node's copy is in the trash", || {
-        let mut grep = std::process::Command::new("sh");
-        let found = output(
-            grep.args(["-c", "grep -rl unsaved agents/*/data/agent/volumes"]).current_dir(cluster.data_dir()),
-        )?;
+        let found = shell("grep -rl unsaved agents/*/data/agent/volumes")?;
         ensure!(found.contains(&format!(".trash/{volume}.epoch-")), "{found}");
         Ok(())
     })
+}
+
+/// The first backup is damaged, and the second is complete but on a server's own disk.
+fn check_reports(cluster: &Cluster) -> Result<()> {
+    let kontiki = |arguments: &[&str]| output(&mut cluster.command(arguments));
+    let backups = kontiki(&["volume", "list", "default/data-db-0"])?;
+    ensure!(backups.matches("complete").count() == 1, "{backups}");
+    for (text, expected) in [
+        (cluster.kubectl_line("get backuplocations")?, ["REMOTE", "False"]),
+        (cluster.kubectl_line("get volumebackups")?, ["RESTORABLE", "True"]),
+        (cluster.kubectl_line("get volumeoperation move")?, ["Move", "Succeeded"]),
+        (kontiki(&["status"])?, ["loses its local volumes", "last backup: none; not protected"]),
+    ] {
+        ensure!(expected.iter().all(|part| text.contains(part)), "expected {expected:?} in {text}");
+    }
+    Ok(())
 }
 
 fn definition(kind: &str, scope: &str) -> Value {

@@ -36,10 +36,8 @@ pub(super) const KEY_TABLE: &[KeyRow] = &[
         "container.seccomp.security.alpha.kubernetes.io/*", "seccomp.security.alpha.kubernetes.io/pod",
         "kubernetes.io/config.hash", "kubernetes.io/config.mirror", "kubernetes.io/config.source",
     ]),
-    // An operation reads backups, replaces data and deletes pods.
-    row("volume-operations", VOLUME, &[VOLUME_BACKUPS], &[
-        "volumes.kontiki.io/request", "volumes.kontiki.io/restored", "volumes.kontiki.io/state",
-    ]),
+    // The controller then points the volume at the copy that the backup location records.
+    row("volume-restored", VOLUME, &[VOLUME_BACKUPS], &["volumes.kontiki.io/restored"]),
     // These select a volume's data, which in Kubernetes only its creator does.
     row("volume-source", VOLUME, &[Creator, VOLUME_BACKUPS], &[
         "kontiki.io/ephemeral", "volumes.kontiki.io/epoch", "volumes.kontiki.io/hold",

@@ -19,6 +19,9 @@ const CRD: Resource =
     ("apiextensions.k8s.io", "customresourcedefinitions", "CustomResourceDefinition", false);
 const API_SERVICE: Resource = ("apiregistration.k8s.io", "apiservices", "APIService", false);
 const UPGRADE: Resource = ("kontiki.io", "upgrades", "Upgrade", false);
+const BACKUP_LOCATION: Resource = ("kontiki.io", "backuplocations", "BackupLocation", false);
+const VOLUME_BACKUP: Resource = ("kontiki.io", "volumebackups", "VolumeBackup", false);
+const VOLUME_OPERATION: Resource = ("kontiki.io", "volumeoperations", "VolumeOperation", false);
 const VOLUME_TASK: Resource = ("kontiki.io", "volumetasks", "VolumeTask", false);
 const WORK: Resource = ("multicluster.kontiki.io", "works", "Work", true);
 const CLUSTER_NETWORK: Resource = ("multicluster.kontiki.io", "clusternetworks", "ClusterNetwork", false);
@@ -129,6 +132,12 @@ table! {
     API_SERVICES = row("api-services", API_SERVICE, "*", "*.kontiki.io", &[]);
     /// Upgrade objects, which instruct machines to run a different binary.
     UPGRADES = row("upgrades", UPGRADE, "*", "*", &[Plugin("upgrade")]);
+    /// The BackupLocation, which sets the limits and the minimum retention of volume backups.
+    BACKUP_LOCATIONS = row("backup-locations", BACKUP_LOCATION, "*", "*", &[Plugin("volume-backups")]);
+    /// VolumeBackups, which report what can be restored.
+    VOLUME_BACKUPS = row("volume-backups", VOLUME_BACKUP, "*", "*", &[Plugin("volume-backups")]);
+    /// VolumeOperations, which replace the data of volumes and delete pods.
+    VOLUME_OPERATIONS = row("volume-operations", VOLUME_OPERATION, "*", "*", &[Plugin("volume-backups")]);
     /// VolumeTasks, which give a node access to a volume's backups.
     VOLUME_TASKS = row("volume-tasks", VOLUME_TASK, "*", "*", &[Plugin("volume-backups"), AssignedNode]);
     /// Node objects, which record the public key with which each machine joined the cluster.

@@ -42,7 +42,7 @@ use self::{
 };
 pub use self::{
     nodes::Gauge,
-    servers::{Backup, ControlPlane, Server},
+    servers::{Backup, ControlPlane, Server, Volume},
 };
 
 /// Provides overview data that is not available from API objects. Both methods may block briefly.
@@ -96,7 +96,7 @@ impl Overview {
             return Ok(Arc::clone(survey));
         }
         let (registry, source) = (self.access.registry().clone(), Arc::clone(&self.source));
-        for resource in survey::needed().into_iter().map(Kind::resource) {
+        for resource in survey::needed() {
             // An empty cache would look like a healthy cluster, so issue a list request, which waits for the
             // cache to sync.
             if registry.catalog().get(&resource).is_some() && registry.cached(&resource).is_none() {

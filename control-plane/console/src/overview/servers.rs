@@ -1,5 +1,7 @@
 //! Control plane state that is not in API objects: store members, certificates and backups.
 
+use std::collections::HashMap;
+
 use apiserver::pki::Validity;
 use jiff::Timestamp;
 use serde::Serialize;
@@ -22,6 +24,19 @@ pub struct ControlPlane {
     pub certificates: Vec<(String, Validity)>,
     /// This server's backup status, if it takes backups.
     pub backup: Option<Backup>,
+    /// What is wrong with the location of volume backups.
+    pub location_faults: Vec<String>,
+    /// The local volumes that can be backed up, by the name of their PersistentVolume.
+    pub volumes: HashMap<String, Volume>,
+}
+
+/// The protection of a local volume.
+#[derive(Clone, Debug, Default)]
+pub struct Volume {
+    /// Why the volume would not survive the loss of its machine.
+    pub unprotected: Option<String>,
+    /// The error of its latest operation.
+    pub failure: Option<String>,
 }
 
 /// A member of the store.
@@ -87,6 +102,12 @@ pub(super) fn problems(plane: &ControlPlane, now: Timestamp) -> Vec<Problem> {
         let cause = backup.failure.as_deref().unwrap_or("Run `kontiki backup now` to create one.");
         problems.push(warning("BackupMissing", format!("Server {own} {state}.")).because(cause));
     }
+    for fault in &plane.location_faults {
+        problems.push(
+            warning("BackupLocation", "The backup location is unhealthy.".to_owned())
+                .because(&format!("Error: {fault}")),
+        );
+    }
     problems
 }
 
@@ -117,6 +138,7 @@ mod tests {
             is_store_full: false,
             certificates: vec![("ca.crt".into(), Validity { from_s: 0, until_s: 2_000_000 })],
             backup: Some(Backup::default()),
+            ..ControlPlane::default()
         };
         let check = |change: fn(&mut ControlPlane), expected: &str| {
             let mut plane = healthy.clone();
@@ -129,6 +151,7 @@ mod tests {
         check(|it| it.servers[0].leads = false, "The servers have no leader.");
         check(|it| it.servers[1].answers = Some(false), "Server b is not responding.");
         check(|it| it.servers[2].lag = Some(9000), "Server c is 9000 log entries behind the leader.");
+        check(|it| it.location_faults.push("full".into()), "The backup location is unhealthy.");
         check(|it| it.is_store_full = true, "The store is rejecting writes.");
         check(
             |it| it.certificates[0].1.until_s = 1_007_200,

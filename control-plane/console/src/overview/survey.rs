@@ -3,6 +3,7 @@
 
 use std::collections::{BTreeMap, HashMap};
 
+use api::GroupVersionResource;
 use apiserver::pki::Validity;
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use jiff::Timestamp;
@@ -25,9 +26,9 @@ const WORKLOADS: [Kind; 4] = [Kind::DEPLOYMENT, Kind::STATEFUL_SET, Kind::DAEMON
 /// Kinds besides pods and workloads that are checked for stuck deletions.
 const DELETABLE: [Kind; 3] = [Kind::NAMESPACE, Kind::CLAIM, Kind::VOLUME];
 
-/// Returns the kinds whose watch caches must be filled before scanning for problems. Excludes Events, which
+/// Returns the resources whose caches must be filled before scanning for problems. Excludes Events, which
 /// are cached on demand, and Secrets, whose cache stays empty while a KMS provider is down.
-pub(super) fn needed() -> Vec<Kind> {
+pub(super) fn needed() -> Vec<GroupVersionResource> {
     let read = [
         Kind::POD,
         Kind::NODE,
@@ -37,7 +38,11 @@ pub(super) fn needed() -> Vec<Kind> {
         Kind::STORAGE_CLASS,
     ];
     let checked = rules::BUILT_IN.iter().map(|row| row.0);
-    read.into_iter().chain(WORKLOADS).chain(DELETABLE).chain(checked).collect()
+    let built_in = read.into_iter().chain(WORKLOADS).chain(DELETABLE).chain(checked).map(Kind::resource);
+    let backups = ["backuplocations", "volumebackups", "volumeoperations"];
+    built_in
+        .chain(backups.map(|plural| GroupVersionResource::new("kontiki.io", "v1alpha1", plural)))
+        .collect()
 }
 
 /// A snapshot of all problems in the cluster.
@@ -124,7 +129,7 @@ impl Survey {
     }
 
     fn apply_rules(&mut self, registry: &Registry, cache: &Cache<'_>, now: Timestamp) {
-        let context = rules::Context::new(cache, now);
+        let context = rules::Context::new(cache, std::mem::take(&mut self.control_plane.volumes), now);
         let mut apply = |kind: &AnyKind, rules: &[rules::Rule], object: &Encoded| {
             context.problems(kind, rules, object).into_iter().for_each(|problem| self.add(Some(problem)));
         };

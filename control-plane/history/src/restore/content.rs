@@ -358,7 +358,7 @@ mod tests {
     #[test]
     fn an_update_restores_settings_but_keeps_the_state_of_components() {
         for (kind, key, is_kept) in [
-            ("persistentvolumes", "volumes.kontiki.io/state", true),
+            ("persistentvolumes", "volumes.kontiki.io/restored", true),
             ("persistentvolumes", "volumes.kontiki.io/hold", true),
             ("persistentvolumes", "kontiki.io/data-created-on", true),
             ("namespaces", "kontiki.io/restore-generation", true),

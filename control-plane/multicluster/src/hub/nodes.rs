@@ -7,7 +7,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use crate::{Cluster, kind::kind, names::member_of};
+use crate::{Cluster, names::member_of};
 
 /// A leniently decoded [`crate::network::ClusterNetwork`], so that one member's malformed address cannot fail
 /// every join.
@@ -18,7 +18,13 @@ struct ClusterNetwork {
     spec: Value,
 }
 
-kind!(ClusterNetwork, "multicluster.kontiki.io", "v1alpha1", "clusternetworks", NamespaceResourceScope);
+client::kind!(
+    ClusterNetwork,
+    "multicluster.kontiki.io",
+    "v1alpha1",
+    "clusternetworks",
+    NamespaceResourceScope
+);
 
 /// Returns the members' WireGuard endpoints, as (member name, IP address).
 pub(super) async fn addresses(client: &Client, members: &[Cluster]) -> Result<Vec<(String, IpAddr)>, Error> {

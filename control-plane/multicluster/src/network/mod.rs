@@ -27,7 +27,7 @@ use k8s_openapi::{
 };
 use serde::{Deserialize, Serialize};
 
-use crate::{HubResource, Member, Part, kind::kind};
+use crate::{HubResource, Member, Part};
 
 /// The name of each member's singleton ClusterNetwork.
 const NAME: &str = "nodes";
@@ -50,7 +50,13 @@ pub struct ClusterNetworkSpec {
     pub nodes: Vec<RemoteNode>,
 }
 
-kind!(ClusterNetwork, "multicluster.kontiki.io", "v1alpha1", "clusternetworks", NamespaceResourceScope);
+client::kind!(
+    ClusterNetwork,
+    "multicluster.kontiki.io",
+    "v1alpha1",
+    "clusternetworks",
+    NamespaceResourceScope
+);
 
 /// The cluster set feature that connects the members' pod networks.
 pub struct Network;

@@ -8,8 +8,6 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, LabelSelector, O
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use crate::kind::kind;
-
 /// Replica counts by cluster name.
 pub(super) type Shares = BTreeMap<String, i32>;
 
@@ -23,7 +21,7 @@ pub(super) struct Placement {
     pub(super) status: Status,
 }
 
-kind!(Placement, "multicluster.kontiki.io", "v1alpha1", "placements", NamespaceResourceScope);
+client::kind!(Placement, "multicluster.kontiki.io", "v1alpha1", "placements", NamespaceResourceScope);
 
 /// The user whose permissions a Placement uses. Only admission sets it.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -140,7 +138,7 @@ pub(super) struct Work {
     pub(super) status: Value,
 }
 
-kind!(Work, "multicluster.kontiki.io", "v1alpha1", "works", NamespaceResourceScope);
+client::kind!(Work, "multicluster.kontiki.io", "v1alpha1", "works", NamespaceResourceScope);
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]

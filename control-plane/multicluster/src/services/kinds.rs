@@ -9,8 +9,6 @@ use k8s_openapi::{
 };
 use serde::{Deserialize, Serialize};
 
-use crate::kind::kind;
-
 /// Marks the objects that the importer manages.
 pub const IMPORTED: &str = "multicluster.kontiki.io/imported";
 /// Label that names the ServiceImport that an object belongs to.
@@ -33,7 +31,7 @@ pub struct ServiceExport {
     pub status: ExportStatus,
 }
 
-kind!(ServiceExport, "multicluster.x-k8s.io", "v1beta1", "serviceexports", NamespaceResourceScope);
+client::kind!(ServiceExport, "multicluster.x-k8s.io", "v1beta1", "serviceexports", NamespaceResourceScope);
 
 /// The labels and annotations that a ServiceExport propagates to the ServiceImport.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize, Serialize)]
@@ -60,7 +58,7 @@ pub struct ServiceImport {
     pub status: ImportStatus,
 }
 
-kind!(ServiceImport, "multicluster.x-k8s.io", "v1beta1", "serviceimports", NamespaceResourceScope);
+client::kind!(ServiceImport, "multicluster.x-k8s.io", "v1beta1", "serviceimports", NamespaceResourceScope);
 
 /// Describes how clients reach a multi-cluster Service.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize, Serialize)]
@@ -137,7 +135,13 @@ pub struct ExportedService {
     pub spec: ExportedSpec,
 }
 
-kind!(ExportedService, "multicluster.kontiki.io", "v1alpha1", "exportedservices", NamespaceResourceScope);
+client::kind!(
+    ExportedService,
+    "multicluster.kontiki.io",
+    "v1alpha1",
+    "exportedservices",
+    NamespaceResourceScope
+);
 
 impl ExportedService {
     pub fn name_for(service: &ObjectKey) -> String {

@@ -15,7 +15,7 @@ use tracing::warn;
 
 use super::{
     CompletedBackup, Entry, Error, Key, Location, Manifest, Source, archive,
-    location::{Writer, expired},
+    location::{Writer, check_mounted, expired},
 };
 use crate::files::{failed, read};
 
@@ -43,7 +43,9 @@ impl Job {
         let location = Location::open(&options.location, options)?;
         let now = jiff::Timestamp::now();
         let entry = Entry::new(now, &self.source.name, &key, self.store.cluster_id());
+        check_mounted(&options.location, &self.data_dir)?;
         let bytes = self.write(&location, &entry, &key)?;
+        check_mounted(&options.location, &self.data_dir)?;
         let delete_old = |name: &str, revision| {
             if let Err(why) = prune(&location, name, &key, revision) {
                 warn!(backup = name, error = chain(&why), "cannot delete an old backup");

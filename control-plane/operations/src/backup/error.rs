@@ -35,6 +35,11 @@ pub enum Error {
         "this server has no quorum, so its data may be stale; use `kontiki snapshot save` to save it anyway"
     )]
     NoQuorum,
+    /// The directory looks like an empty mount point. Contains it, and the file that records its earlier use.
+    #[error(
+        "{0} no longer has the cluster's backups: mount the share, or delete {1} to use the directory as it is"
+    )]
+    Unmounted(PathBuf, PathBuf),
     /// The backup thread panicked.
     #[error(transparent)]
     Task(#[from] tokio::task::JoinError),

@@ -15,15 +15,19 @@ use registry::encryption::Undecryptable;
 use store::backup::file::Draft;
 
 use super::{
-    Error, Key, Options, Verified, archive,
+    Error, Key, Options, STATE, Verified, archive,
     s3::{Bucket, Download, S3Error, Upload},
 };
-use crate::files::{create_dir, failed, free_bytes};
+use crate::files::{create_dir, failed, free_bytes, write_private};
 
+/// The file with a location's identity, which the volume controller creates.
+pub(crate) const ID: &str = "/identity/id";
+/// The state file that names the directory in which this server last found an identity.
+const IDENTIFIED: &str = "identified-location";
 const PREFIX: &str = "kontiki-";
 const SUFFIX: &str = ".backup";
 /// Disk space that a backup must leave free: twice the free space that the store requires to accept writes.
-const FREE_BYTES_MIN: u64 = 512 << 20;
+pub(crate) const FREE_BYTES_MIN: u64 = 512 << 20;
 
 /// A directory, or a prefix in an S3 bucket. Its methods block, and must not be called from async code.
 pub struct Location {
@@ -209,7 +213,25 @@ impl Writer {
     }
 }
 
-pub(crate) fn check_free_space(dir: &Path, bytes: u64) -> Result<(), Error> {
+/// Fails if a configured directory has lost the identity that this server has seen in it, as the mount point of
+/// a share does. This does not use the BackupLocation, because backups must work while the API is down.
+pub(crate) fn check_mounted(location: &str, data_dir: &Path) -> Result<(), Error> {
+    let (dir, record) = (Path::new(location), data_dir.join(STATE).join(IDENTIFIED));
+    if location.contains("://") || std::path::absolute(data_dir).is_ok_and(|own| dir == own.join("backups")) {
+        return Ok(());
+    }
+    let had_id = fs::read_to_string(&record).is_ok_and(|seen| Path::new(&seen) == dir);
+    let has_id = fs::exists(format!("{location}{ID}")).map_err(failed("inspect", dir))?;
+    if has_id
+        && !had_id
+        && let Err(why) = write_private(&record, location.as_bytes())
+    {
+        tracing::warn!(error = client::error::chain(&why), "cannot record the backup location");
+    }
+    if had_id && !has_id { Err(Error::Unmounted(dir.to_owned(), record)) } else { Ok(()) }
+}
+
+fn check_free_space(dir: &Path, bytes: u64) -> Result<(), Error> {
     let free = free_bytes(dir).map_err(failed("check free space in", dir))?;
     let needed = bytes.saturating_add(FREE_BYTES_MIN);
     if free >= needed {

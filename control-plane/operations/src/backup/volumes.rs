@@ -16,9 +16,10 @@ use std::{
 use api::known_bugs::{self, Bug};
 use api::{Status, meta};
 use client::{
-    local_volumes::{CREATED_ON, REMOVED},
-    volume_backups::{REQUEST, RESTORED, STATE},
+    local_volumes::{PROVISIONER, REMOVED},
+    volume_backups::RESTORED,
     volume_tasks::HOLD,
+    volumes::PROVISIONED_BY,
 };
 use registry::Registry;
 use serde_json::Value;
@@ -99,21 +100,22 @@ fn retain(volume: &mut Value, claims: &BTreeMap<String, bool>) {
 }
 
 /// Marks a local PersistentVolume as restored, because its data may have moved to another node since the
-/// backup. Drops any pending request annotation, because the request may already have been executed.
+/// backup. The mark also ends the volume's restored operations, which may already have run.
 pub(crate) fn mark_restored(volume: &mut Value) {
     let Some(Value::Object(annotations)) = volume.pointer_mut("/metadata/annotations") else { return };
-    annotations.remove(REQUEST);
-    if annotations.contains_key(STATE) {
+    if annotations.get(PROVISIONED_BY).is_some_and(|name| name == PROVISIONER) {
         let reason = "the cluster was restored, and the backup location has yet to confirm the volume's node";
         annotations.insert(HOLD.to_owned(), reason.into());
-    }
-    if annotations.contains_key(STATE) || annotations.contains_key(CREATED_ON) {
         annotations.insert(RESTORED.to_owned(), "true".into());
     }
 }
 
 fn cancel_orders(node: &mut Value) {
     let name = meta::name(node).to_owned();
+    // The machine may have been repaired since the backup, and this taint would revert its volumes.
+    if let Some(Value::Array(taints)) = node.pointer_mut("/spec/taints") {
+        taints.retain(|taint| taint["key"] != "node.kubernetes.io/out-of-service");
+    }
     let Some(Value::Object(annotations)) = node.pointer_mut("/metadata/annotations") else { return };
     annotations.retain(|key, _| {
         let Some(volume) = key.strip_prefix(REMOVED) else { return true };
@@ -127,6 +129,14 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn a_restored_node_is_not_out_of_service() {
+        let mut node =
+            json!({"spec": {"taints": [{"key": "node.kubernetes.io/out-of-service"}, {"key": "a"}]}});
+        cancel_orders(&mut node);
+        assert_eq!(node["spec"]["taints"], json!([{"key": "a"}]));
+    }
 
     #[test]
     fn a_csi_volume_is_retained_if_the_garbage_collector_could_delete_its_claim() {

@@ -1,39 +1,28 @@
-//! Plans, submits and monitors volume operations on behalf of an administrator.
-//!
-//! A request includes the node and backup chosen by its [`Plan`], so the controller performs exactly the
-//! operation that a dry run reports (invariant D3).
+//! Creates and follows VolumeOperations on behalf of an administrator. The controller makes all decisions.
 
-use std::{fmt, sync::Arc, time::Duration};
+use std::{collections::BTreeSet, time::Duration};
 
+use api::objects::{ListOptions, Scope};
 use async_recursion::async_recursion as boxed;
-pub use client::volume_backups::{Request, Verb};
-use client::{
-    Client, clock,
-    error::chain,
-    refs,
-    volume_backups::{Backup, Catalog, Operation, REQUEST, State, Step},
-    volume_tasks::{self, VolumeTask},
-    volumes::{annotation, is_bound_to},
-};
-use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim, Pod};
-use serde_json::json;
-use tokio::time::{Instant, sleep, timeout_at};
+use bytes::Bytes;
+use client::{Client, Object, error::chain, refs, typed};
+use futures::future::{BoxFuture, join_all};
+use k8s_openapi::api::core::v1::{PersistentVolume, Pod};
+use serde_json::{Value, json};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::{
-    plan::{self, View},
-    summary::{self, Summary},
+    Report, Summary, objects,
+    resources::{OperationSpec, OperationType, Phase, VolumeBackup, VolumeOperation},
+    summary::{activity, message},
 };
 use crate::{ClusterAdmin, join};
 
 const POLL: Duration = Duration::from_millis(200);
-/// How long the admin client waits for a volume operation that makes no progress. This exceeds the volume
-/// controller's timeout for stopping pods.
+const POLL_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long to wait for the server, or for the controller to notice an operation. After that, the controller
+/// ends an operation that makes no progress.
 const STALL_TIMEOUT: Duration = Duration::from_secs(15 * 60);
-/// Maximum number of resubmissions after a conflict with the controller.
-const CONFLICTS_MAX: usize = 5;
-
-/// Receives progress reports.
-pub type Reporter = fn(&str, &str);
 
 /// Why a request was refused or did not succeed.
 #[derive(Debug, thiserror::Error)]
@@ -46,271 +35,318 @@ pub enum Error {
     Http(#[from] crate::http::Error),
     #[error(transparent)]
     Api(#[from] client::Error),
-    #[error(transparent)]
-    Impossible(#[from] super::Error),
     #[error("{0} is neither a local PersistentVolume nor the NAMESPACE/NAME of a claim that is bound to one")]
     NotFound(String),
-    #[error("node {0} is ready and has newer data; move the volume, or add --overwrite to replace its data")]
-    HasNewerData(String),
+    #[error("{0} has no backup")]
+    NoBackup(String),
     #[error("another operation is in progress; see `kontiki volume list`")]
     Busy,
-    #[error("no operation is running, or the volume has already switched to its new copy")]
+    #[error("no operation is running")]
     NothingToCancel,
+    #[error("it was too late to cancel: {0}")]
+    TooLate(String),
     #[error("{0}")]
     Failed(String),
-    #[error("the volume has switched to its new copy, and the cluster keeps retrying the last steps: {0}")]
-    Unfinished(String),
-    #[error("the request was canceled or superseded; see the claim's events")]
-    Superseded,
-    #[error("there is no progress; the request stays active until `kontiki volume cancel`")]
+    #[error("the operation was deleted; see the claim's events")]
+    Deleted,
+    #[error("there is no progress; the operation stays active until `kontiki volume cancel`")]
     Stalled,
 }
 
-/// A connection to a server on this machine.
-pub struct Volumes {
-    server: join::Admin,
-    client: Client,
+/// The result of a request through a [`Connection`].
+pub type Response<'a, T> = BoxFuture<'a, Result<T, client::Error>>;
+
+/// The requests that [`Volumes`] makes. A [`Client`] uses gRPC, whereas a kubeconfig only promises REST.
+pub trait Connection: Send + Sync {
+    /// Lists the objects that match a field selector, as JSON.
+    fn list_json(&self, scope: Scope, fields: String) -> Response<'_, Vec<Bytes>>;
+
+    /// Creates an operation.
+    fn create_operation(&self, operation: VolumeOperation) -> Response<'_, ()>;
+
+    /// Applies a merge patch to an operation.
+    fn patch_operation(&self, name: String, patch: Value) -> Response<'_, ()>;
 }
 
-/// A validated request for one volume. Its `Display` implementation produces the dry-run output.
-#[derive(Debug)]
-pub struct Plan {
-    volume: String,
-    epoch: u64,
-    request: Request,
-    description: String,
+/// Receives the progress and the results of operations.
+pub trait Observer: Sync {
+    /// Called when the activity of a volume's operation changes.
+    fn progress(&self, volume: &Summary, activity: &str);
+
+    /// Called once for each volume.
+    fn finished(&self, volume: &Summary, result: &Result<String, Error>);
+}
+
+/// The local volumes of a cluster.
+pub struct Volumes {
+    api: Box<dyn Connection>,
 }
 
 impl Volumes {
-    /// Connects as the cluster's administrator.
+    /// Uses an existing connection.
+    pub fn new(api: impl Connection + 'static) -> Self {
+        Self { api: Box::new(api) }
+    }
+
+    /// Connects to a server on this machine as the cluster's administrator.
     #[boxed]
     pub async fn connect(cluster: &ClusterAdmin) -> Result<Self, Error> {
-        let server = cluster.connect().map_err(Box::new)?;
-        let client = server.objects().await?;
-        Ok(Self { server, client })
+        Ok(Self::new(cluster.connect().map_err(Box::new)?.objects().await?))
+    }
+
+    /// Reads the protection of all volumes.
+    #[boxed]
+    pub async fn report(&self) -> Result<Report, Error> {
+        Ok(Report::read(&*self.api).await?)
     }
 
     /// Finds volumes by their names or by `NAMESPACE/CLAIM`. Without names, returns all.
     #[boxed]
     pub async fn find(&self, names: &[String]) -> Result<Vec<Summary>, Error> {
-        let mut all = summary::list(&self.client).await?;
-        if let Some(unknown) = names.iter().find(|name| !all.iter().any(|volume| volume.is_named(name))) {
+        let is_named = |volume: &Summary, name: &str| volume.name == name || volume.label() == name;
+        let mut all = self.report().await?.volumes;
+        if let Some(unknown) = names.iter().find(|name| !all.iter().any(|volume| is_named(volume, name))) {
             return Err(Error::NotFound(unknown.clone()));
         }
-        all.retain(|volume| names.is_empty() || names.iter().any(|name| volume.is_named(name)));
+        all.retain(|volume| names.is_empty() || names.iter().any(|name| is_named(volume, name)));
         Ok(all)
     }
 
-    /// Reads the list of a volume's backups from the backup location, oldest first.
+    /// Lists a volume's backups, oldest first.
     #[boxed]
-    pub async fn backups(&self, volume: &str) -> Result<Vec<Backup>, Error> {
-        let path = format!("{}catalog", volume_tasks::repository_path(volume));
-        Ok(self.server.request_json::<Catalog>(http::Method::GET, &path).await?.backups)
+    pub async fn backups(&self, volume: &str) -> Result<Vec<VolumeBackup>, Error> {
+        let mut backups = self.api.all::<VolumeBackup>("").await?;
+        backups.retain(|backup| backup.spec.volume == volume);
+        backups.sort_by_key(|backup| backup.spec.time.clone());
+        Ok(backups)
     }
 
-    /// Validates a request and selects the target node and the backup. A restore requires `overwrite` if the
-    /// volume's data is still available.
+    /// Applies `spec` to the volumes and waits for the results. Operations continue if the future is dropped.
     #[boxed]
-    pub async fn plan(&self, volume: &str, request: Request, overwrite: bool) -> Result<Plan, Error> {
-        // A move lists the backups to verify that the backup location is reachable.
-        let needs_location = matches!(request.verb, Verb::Move | Verb::Restore);
-        let backups = if needs_location { self.backups(volume).await? } else { Vec::new() };
-        Plan::new(&self.client, volume, request, backups, overwrite).await
-    }
-
-    /// Submits a plan, waits for the operation and returns its result message. `progress` is called with the
-    /// volume name whenever the current activity changes. The operation continues if the future is dropped.
-    #[boxed]
-    pub async fn run(&self, plan: &Plan, progress: Reporter) -> Result<String, Error> {
-        plan.submit(&self.client).await?;
-        if plan.request.verb == Verb::Cancel {
-            return Ok("Requested the cancellation".to_owned());
-        }
-        plan.wait(&self.client, progress).await
-    }
-}
-
-impl Plan {
-    #[boxed]
-    pub(super) async fn new(
-        client: &Client,
-        name: &str,
-        request: Request,
-        backups: Vec<Backup>,
-        overwrite: bool,
-    ) -> Result<Self, Error> {
-        let volume = Arc::new(client.get::<PersistentVolume>("", name).await?);
-        check_state(&volume, request.verb)?;
-        let mut result = Self {
-            volume: name.to_owned(),
-            epoch: volume_tasks::epoch(&volume),
-            description: format!("Would request {:?}", request.verb),
-            request: Request { id: format!("{:016x}", rand::random::<u64>()), ..request },
-        };
-        if matches!(result.request.verb, Verb::Move | Verb::Restore) {
-            let (view, pods) = Box::pin(read_view(client, volume)).await?;
-            result.choose(&view, &pods, backups, overwrite)?;
-        }
-        Ok(result)
-    }
-
-    fn choose(
-        &mut self,
-        view: &View,
-        pods: &[Pod],
-        mut backups: Vec<Backup>,
-        overwrite: bool,
+    pub async fn run(
+        &self,
+        volumes: &[Summary],
+        spec: &OperationSpec,
+        observer: &dyn Observer,
     ) -> Result<(), Error> {
-        let from = view.holder();
-        let operation =
-            Operation { request: self.request.clone(), from: from.to_owned(), ..Operation::default() };
-        let to = plan::target(view, &operation, pods)?;
-        self.description = if self.request.verb == Verb::Move {
-            view.available(from)?;
-            format!("Would move from node {from} to node {to}")
-        } else {
-            if !overwrite && view.node(from).is_some_and(plan::is_ready) && !view.is_missing() {
-                return Err(Error::HasNewerData(from.to_owned()));
+        let (groups, mut running) = match spec.type_ {
+            OperationType::Backup => (volumes.iter().map(|volume| vec![volume]).collect(), Vec::new()),
+            OperationType::Move | OperationType::Restore => {
+                (self.groups(volumes).await?, self.running().await?)
             }
-            let prefix = self.request.snapshot.take().unwrap_or_default();
-            backups.retain(|backup| backup.snapshot.starts_with(&prefix));
-            let found = backups.pop().filter(|_| prefix.is_empty() || backups.is_empty());
-            let Backup { snapshot, time, .. } = found.ok_or(super::Error::NoBackup)?;
-            let minutes = view.now.abs_diff(time).div_ceil(60);
-            self.request.snapshot = Some(snapshot.clone());
-            format!("Would restore backup {snapshot:.8} on node {to}, losing up to {minutes} min of writes")
         };
-        let bound: Vec<&str> =
-            pods.iter().filter(|pod| plan::node_of(pod).is_some()).map(refs::name).collect();
-        if !bound.is_empty() {
-            self.description += &format!("; pods to delete: {}", bound.join(", "));
+        // A restore that waited for another one would discard the data written between the two.
+        running.retain(|operation| operation.spec.type_ != OperationType::Backup);
+        let busy: BTreeSet<&str> = running.iter().flat_map(VolumeOperation::volumes).collect();
+        let backups = if spec.overwrite { self.api.all("").await? } else { Vec::new() };
+        let mut runs = Vec::new();
+        for group in groups {
+            if group.iter().any(|volume| busy.contains(volume.name.as_str())) {
+                group.iter().for_each(|volume| observer.finished(volume, &Err(Error::Busy)));
+            } else {
+                runs.push(self.run_group(group, spec, &backups, observer));
+            }
         }
-        self.request.node = Some(to);
+        join_all(runs).await;
         Ok(())
     }
 
+    /// Cancels the operations of the volumes, and waits until they have ended.
     #[boxed]
-    pub(super) async fn submit(&self, client: &Client) -> Result<(), Error> {
-        let patch = json!({"metadata": {"annotations": {REQUEST: json!(self.request).to_string()}}});
-        for _ in 0..=CONFLICTS_MAX {
-            let volume = Box::new(client.get::<PersistentVolume>("", &self.volume).await?);
-            check_state(&volume, self.request.verb)?;
-            if volume_tasks::epoch(&volume) != self.epoch {
-                break;
-            }
-            match client.merge_if_unchanged(&*volume, patch.clone()).await {
-                Ok(_) => return Ok(()),
-                Err(error) if error.is_conflict() => {}
-                Err(error) => return Err(error.into()),
-            }
+    pub async fn cancel(&self, volumes: &[Summary], observer: &dyn Observer) -> Result<(), Error> {
+        let running = &self.running().await?;
+        let runs = volumes.iter().map(|volume| async move {
+            observer.finished(volume, &self.cancel_volume(volume, running, observer).await);
+        });
+        join_all(runs).await;
+        Ok(())
+    }
+
+    async fn running(&self) -> Result<Vec<VolumeOperation>, Error> {
+        let mut all = self.api.all::<VolumeOperation>("").await?;
+        all.retain(|operation| !operation.is_finished() && !operation.spec.dry_run);
+        Ok(all)
+    }
+
+    /// Partitions the volumes into groups that share pods.
+    async fn groups<'a>(&self, selected: &'a [Summary]) -> Result<Vec<Vec<&'a Summary>>, Error> {
+        let volumes = self.api.all::<PersistentVolume>("").await?;
+        let mut namespaces: BTreeSet<&str> = selected.iter().map(|volume| volume.claim_key().0).collect();
+        namespaces.remove("");
+        let mut pods = Vec::new();
+        for namespace in namespaces {
+            pods.extend(self.api.all::<Pod>(namespace).await?);
         }
-        Err(Error::Busy)
+        let (mut rest, mut groups) = (Vec::from_iter(selected), Vec::new());
+        while let Some(&first) = rest.first() {
+            let volume = volumes.iter().find(|volume| refs::name(*volume) == first.name);
+            let names = volume.map(|volume| objects::group(volume, &volumes, &pods)).unwrap_or_default();
+            groups
+                .push(rest.extract_if(.., |it| it.name == first.name || names.contains(&it.name)).collect());
+        }
+        Ok(groups)
+    }
+
+    /// Runs one operation, and then one for each volume that is not covered yet.
+    async fn run_group(
+        &self,
+        mut group: Vec<&Summary>,
+        spec: &OperationSpec,
+        backups: &[VolumeBackup],
+        observer: &dyn Observer,
+    ) {
+        let size = group.len();
+        while let Some(&first) = group.first() {
+            let mut spec = OperationSpec { volume: first.name.clone(), ..spec.clone() };
+            // The previous operation may have backed up the data that this one should discard.
+            let must_name = group.len() < size && spec.overwrite && spec.backup.is_none();
+            if must_name {
+                let own = backups.iter().filter(|it| it.spec.volume == first.name && !it.status.rejected);
+                spec.backup = own.max_by_key(|it| &it.spec.time).map(|it| it.spec.snapshot.clone());
+            }
+            let ended = match spec.backup {
+                None if must_name => Err(Error::NoBackup(first.label().to_owned())),
+                _ => self.run_operation(first, spec, observer).await,
+            };
+            let is_covered =
+                |volume: &mut &Summary| ended.as_ref().map_or(true, |it| covers(it, &volume.name));
+            let covered: Vec<_> = group.extract_if(.., is_covered).collect();
+            let result = ended.and_then(|operation| {
+                let text = message(&operation).to_owned();
+                if operation.status.phase == Phase::Succeeded { Ok(text) } else { Err(Error::Failed(text)) }
+            });
+            observer.finished(first, &result);
+            let result = result.map(|text| format!("Together with {}: {text}", first.label()));
+            covered.into_iter().skip(1).for_each(|volume| observer.finished(volume, &result));
+        }
     }
 
     #[boxed]
-    pub(super) async fn wait(&self, client: &Client, progress: Reporter) -> Result<String, Error> {
-        let (mut shown, mut deadline) = (String::new(), Instant::now() + STALL_TIMEOUT);
-        while Instant::now() < deadline {
-            let Ok(polled) = timeout_at(deadline, Box::pin(self.poll(client))).await else { break };
-            let activity = match polled {
-                Ok(Progress::Done(message)) => return Ok(message),
-                Ok(Progress::Running(activity)) => activity,
-                // Keep polling after an API error, because the volume operation survives a restart of the
-                // server.
-                Err(Error::Api(error)) if !error.is_not_found() => chain(&error),
-                Err(error) => return Err(error),
-            };
-            if activity != shown {
-                progress(&self.volume, &activity);
-                (shown, deadline) = (activity, Instant::now() + STALL_TIMEOUT);
+    async fn run_operation(
+        &self,
+        volume: &Summary,
+        spec: OperationSpec,
+        observer: &dyn Observer,
+    ) -> Result<VolumeOperation, Error> {
+        let name = format!("{:?}-{:08x}", spec.type_, rand::random::<u32>()).to_lowercase();
+        let mut operation = VolumeOperation { spec, ..VolumeOperation::default() };
+        operation.metadata.name = Some(name.clone());
+        let started = Instant::now();
+        // The controller defines the resource only after the first volume has appeared.
+        while let Err(error) = self.api.create_operation(operation.clone()).await {
+            if !error.is_not_found() || started.elapsed() > POLL_TIMEOUT {
+                return Err(error.into());
             }
             sleep(POLL).await;
         }
+        self.wait(&name, volume, observer).await
+    }
+
+    #[boxed]
+    async fn cancel_volume(
+        &self,
+        volume: &Summary,
+        running: &[VolumeOperation],
+        observer: &dyn Observer,
+    ) -> Result<String, Error> {
+        let own = running.iter().filter(|operation| operation.volumes().any(|name| name == volume.name));
+        let names: Vec<&str> = own.map(refs::name).collect();
+        if names.is_empty() {
+            return Err(Error::NothingToCancel);
+        }
+        for &name in &names {
+            self.api.patch_operation(name.to_owned(), json!({"spec": {"cancel": true}})).await?;
+        }
+        let mut outcomes = Vec::new();
+        for name in names {
+            let ended = self.wait(name, volume, observer).await?;
+            if ended.status.phase == Phase::Succeeded {
+                return Err(Error::TooLate(message(&ended).to_owned()));
+            }
+            outcomes.push(format!("Stopped {name}: {}", message(&ended)));
+        }
+        Ok(outcomes.join(". "))
+    }
+
+    /// Returns the operation once it has finished.
+    #[boxed]
+    async fn wait(
+        &self,
+        name: &str,
+        volume: &Summary,
+        observer: &dyn Observer,
+    ) -> Result<VolumeOperation, Error> {
+        let (mut shown, mut last_report) = (String::new(), Instant::now());
+        while last_report.elapsed() < STALL_TIMEOUT {
+            sleep(POLL).await;
+            let poll = self.api.select::<VolumeOperation>("", format!("metadata.name={name}"));
+            let Ok(polled) = timeout(POLL_TIMEOUT, poll).await else { continue };
+            let text = match polled.map(|mut found| found.pop()) {
+                Ok(None) => return Err(Error::Deleted),
+                Ok(Some(operation)) if operation.is_finished() => return Ok(operation),
+                Ok(Some(operation)) if operation.spec.dry_run => continue,
+                Ok(Some(operation)) => {
+                    if !message(&operation).is_empty() {
+                        last_report = Instant::now();
+                    }
+                    activity(&operation)
+                }
+                // The operation survives a restart of the server.
+                Err(error) => chain(&error),
+            };
+            if text != shown {
+                observer.progress(volume, &text);
+                shown = text;
+            }
+        }
         Err(Error::Stalled)
     }
+}
 
-    async fn poll(&self, client: &Client) -> Result<Progress, Error> {
-        let volume = Box::new(client.get::<PersistentVolume>("", &self.volume).await?);
-        let (state, id) = (State::of(&volume).unwrap_or_default(), self.request.id.as_str());
-        match state.outcome.filter(|outcome| outcome.id == id) {
-            Some(outcome) if outcome.is_success => return Ok(Progress::Done(outcome.message)),
-            Some(outcome) => return Err(Error::Failed(outcome.message)),
-            None => {}
+/// Whether the operation did to `volume` what was asked. A restore leaves out the intact volumes that it does
+/// not name, or only moves them along.
+fn covers(VolumeOperation { spec, status, .. }: &VolumeOperation, volume: &str) -> bool {
+    let member = status.volumes.iter().find(|member| member.name == volume);
+    spec.volume == volume
+        || spec.type_ == OperationType::Move
+        || member.is_some_and(|member| status.phase == Phase::Failed || !status.moves(member))
+}
+
+impl dyn Connection + '_ {
+    /// Lists the objects of a namespace, or of the cluster. A resource that is not defined yet has none.
+    pub(super) async fn all<K: Object>(&self, namespace: &str) -> Result<Vec<K>, client::Error> {
+        match self.select(namespace, String::new()).await {
+            Err(error) if error.is_not_found() => Ok(Vec::new()),
+            result => result,
         }
-        let is_queued = annotation(&volume.metadata, REQUEST).is_some_and(|request| request.contains(id));
-        let operation = match state.operation {
-            Some(operation) if is_queued || operation.request.id == id => operation,
-            None if is_queued => return Ok(Progress::Running("waiting to start".to_owned())),
-            _ => return Err(Error::Superseded),
-        };
-        if let Some(failure) = state.failure.filter(|failure| failure.id == id) {
-            return Err(Error::Unfinished(failure.message));
-        }
-        let mut activity = summary::activity(&operation);
-        let task = client.find::<VolumeTask>("", &operation.task_name(&self.volume)).await?;
-        if let Some(status) = task.map(|task| task.status).filter(|status| status.bytes_total > 0) {
-            let [done, total] = [status.bytes_done, status.bytes_total].map(|bytes| bytes.div_ceil(1 << 20));
-            activity += &format!(", {done} of {total} MiB");
-        }
-        Ok(Progress::Running(activity))
+    }
+
+    async fn select<K: Object>(&self, namespace: &str, fields: String) -> Result<Vec<K>, client::Error> {
+        let scope = Scope { resource: typed::resource_of::<K>(), namespace: namespace.to_owned() };
+        self.list_json(scope, fields).await?.iter().map(|json| typed::decode(json)).collect()
     }
 }
 
-impl fmt::Display for Plan {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        formatter.write_str(&self.description)
+impl Connection for Client {
+    fn list_json(&self, scope: Scope, field_selector: String) -> Response<'_, Vec<Bytes>> {
+        Box::pin(async move {
+            let options = ListOptions { field_selector, ..ListOptions::default() };
+            match typed::list_all(&**self.objects(), &scope, &options).await {
+                Ok((items, _)) => Ok(items),
+                Err(status) => Err(client::Error::Api {
+                    doing: "list",
+                    what: scope.resource.resource,
+                    source: status.into(),
+                }),
+            }
+        })
     }
-}
 
-enum Progress {
-    Running(String),
-    Done(String),
-}
+    fn create_operation(&self, operation: VolumeOperation) -> Response<'_, ()> {
+        Box::pin(async move { self.create(&operation).await.map(drop) })
+    }
 
-/// Checks that the volume's state permits a request with this verb. A request may be queued only behind a
-/// backup. A restore queued behind another restore would discard the data written between the two.
-fn check_state(volume: &PersistentVolume, verb: Verb) -> Result<(), Error> {
-    let State { operation, failure, .. } = State::of(volume).unwrap_or_default();
-    let has_request = annotation(&volume.metadata, REQUEST).is_some();
-    if verb == Verb::Cancel {
-        let can_cancel = has_request || operation.is_some_and(|running| running.step < Step::Activate);
-        return if can_cancel { Ok(()) } else { Err(Error::NothingToCancel) };
+    fn patch_operation(&self, name: String, patch: Value) -> Response<'_, ()> {
+        Box::pin(async move { self.merge::<VolumeOperation>("", &name, &patch).await.map(drop) })
     }
-    let is_free = operation.is_none_or(|running| {
-        let is_stuck = running.step >= Step::Activate && failure.is_some();
-        running.request.verb == Verb::Backup || is_stuck && verb == Verb::Restore
-    });
-    if is_free && !has_request { Ok(()) } else { Err(Error::Busy) }
-}
-
-/// Reads the objects that determine the target node, and the pods that use the volume.
-async fn read_view(
-    client: &Client,
-    volume: Arc<PersistentVolume>,
-) -> Result<(View, Vec<Pod>), client::Error> {
-    let (namespace, name) = plan::claim_key(&volume);
-    let (mut claim, mut pods) = (None, Vec::new());
-    if !name.is_empty() {
-        let found = client.find::<PersistentVolumeClaim>(namespace, name).await?;
-        claim = found.filter(|claim| is_bound_to(&volume, claim)).map(Arc::new);
-    }
-    if claim.is_some() {
-        pods = client.list::<Pod>(namespace, "").await?;
-        pods.retain(|pod| plan::uses(pod, name));
-    }
-    let nodes = client.list::<Node>("", "").await?.into_iter().map(Arc::new).collect();
-    let (state, now) = (State::of(&volume).unwrap_or_default(), clock::now().as_second());
-    Ok((
-        View {
-            volume,
-            state,
-            claim,
-            class: None,
-            nodes,
-            snapshot: None,
-            default_interval: Duration::ZERO,
-            now,
-        },
-        pods,
-    ))
 }

@@ -1,19 +1,19 @@
 //! Serves the repositories to nodes, with version 2 of [restic's REST
 //! protocol](https://restic.readthedocs.io/en/stable/REST_backend.html).
 //!
-//! Two paths extend the protocol: `NAME/password` for nodes, and `NAME/catalog` for users with `get`
-//! permission on the PersistentVolume.
+//! Two paths extend the protocol: `NAME/password`, and `NAME/refusal`, which explains a refused upload, because
+//! restic reports only the status code.
 
 use std::{ops::Range, sync::Arc, time::Duration};
 
 use api::{Reason, Status, identity};
-use apiserver::endpoint::{self, Access, Call, Service, ServiceResponse};
+use apiserver::endpoint::{Access, Call, Service, ServiceResponse};
 use async_trait::async_trait;
-use aws_lc_rs::digest::{SHA256, digest};
 use bytes::Bytes;
 use client::{
     error::chain,
     protected::{self, VOLUME_TASKS},
+    refs,
     typed::resource_of,
     volume_tasks::{Action, VolumeTask},
 };
@@ -22,11 +22,10 @@ use http::{HeaderValue, header};
 use registry::Caller;
 
 use super::{
-    Error, Repositories as _,
-    repositories::CATALOG,
-    storage::{FILE_BYTES_MAX, Part, Storage, is_id},
+    Error,
+    quota::Quotas,
+    storage::{FILE_BYTES_MAX, NODE_LOCKS, Part, Storage, hash, is_id},
 };
-use crate::backup::hex;
 
 const BINARY: &str = "application/octet-stream";
 const LISTING: &str = "application/vnd.x.restic.rest.v2";
@@ -42,13 +41,15 @@ const CACHE_WAITS_MS: [u64; 4] = [20, 100, 400, 1500];
 pub(super) struct Endpoint {
     pub(super) access: Access,
     pub(super) storage: Arc<Storage>,
+    pub(super) quotas: Quotas,
 }
 
 /// A node's access to a repository.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Grant {
     Read,
-    Append,
+    /// Has the UID of the backup task.
+    Append(String),
 }
 
 #[async_trait]
@@ -59,22 +60,12 @@ impl Service for Endpoint {
             return Err(Status::no_such_resource());
         }
         let Some(node) = identity::node_of(&call.caller.user, &call.caller.groups) else {
-            if (call.method.as_str(), path) != ("GET", "catalog") {
-                return Err(forbidden("only nodes can access a repository"));
-            }
-            let get = endpoint::Action {
-                verb: "get",
-                resource: "persistentvolumes",
-                name: volume,
-                ..Default::default()
-            };
-            self.access.require(&call.caller, get).await?;
-            return ServiceResponse::json(&self.storage.catalog(volume).await?.unwrap_or_default());
+            return Err(forbidden("only nodes can access a repository"));
         };
         let mut waits = CACHE_WAITS_MS.into_iter();
         loop {
             if let Some(grant) = self.find_grant(node, volume)? {
-                return execute(&self.storage, grant, volume, path, &call).await;
+                return execute(&self.storage, &self.quotas, &grant, volume, path, &call).await;
             }
             let wait = waits.next().ok_or_else(|| forbidden("the node has no task for this repository"))?;
             tokio::time::sleep(Duration::from_millis(wait)).await;
@@ -104,7 +95,7 @@ impl Endpoint {
             let task = protected::accept::<VolumeTask>(&VOLUME_TASKS, api::json::from_str(json).ok()?)?;
             grant(&task, node, repository)
         });
-        Ok(grants.max())
+        Ok(grants.max_by_key(|grant| *grant != Grant::Read))
     }
 }
 
@@ -112,23 +103,32 @@ impl From<Error> for Status {
     fn from(error: Error) -> Self {
         // Log the error here, because restic reports only the status code.
         tracing::warn!(error = chain(&error), "cannot serve a volume's repository");
-        Self::unavailable(chain(&error))
+        // restic does not retry a forbidden request.
+        let is_final = matches!(error, Error::Full | Error::OverQuota(_));
+        if is_final { forbidden(&chain(&error)) } else { Self::unavailable(chain(&error)) }
     }
 }
 
 pub(super) fn grant(task: &VolumeTask, node: &str, wanted: &str) -> Option<Grant> {
     let (repository, grant) = match &task.spec.action {
-        Action::Backup { .. } | Action::SendDelta { .. } => (&task.spec.volume, Grant::Append),
         Action::ApplyDelta { .. } => (&task.spec.volume, Grant::Read),
+        Action::Backup { .. } | Action::SendDelta { .. } => {
+            (&task.spec.volume, Grant::Append(refs::uid(task).to_owned()))
+        }
         Action::Restore { repository, .. } => (repository, Grant::Read),
-        Action::Activate | Action::Retire { .. } | Action::Abandon => return None,
+        Action::Inspect
+        | Action::Reactivate { .. }
+        | Action::Activate
+        | Action::Retire { .. }
+        | Action::Abandon => return None,
     };
     (task.spec.node_name == node && repository == wanted && !task.is_finished()).then_some(grant)
 }
 
 pub(super) async fn execute(
     storage: &Storage,
-    grant: Grant,
+    quotas: &Quotas,
+    grant: &Grant,
     volume: &str,
     path: &str,
     call: &Call,
@@ -145,8 +145,11 @@ pub(super) async fn execute(
         ("GET", _) if path == "password" => {
             // The controller has already written the volume's catalog. If it is missing here, this server
             // uses a different backup location, so fail the VolumeTask on its first request.
-            storage.size(&format!("{volume}/{CATALOG}")).await?.ok_or(Error::NoCatalog)?;
-            Ok(ServiceResponse::bytes("text/plain", storage.password(volume).await?))
+            let (_, key) = storage.read_catalog(volume).await?.ok_or(Error::NoCatalog)?;
+            Ok(ServiceResponse::bytes("text/plain", key.volume_password(volume)))
+        }
+        ("GET", Grant::Append(task)) if path == "refusal" => {
+            Ok(ServiceResponse::bytes("text/plain", quotas.refusal(volume, task)))
         }
         ("GET", _) if KINDS.contains(&path) => {
             let entries = storage.list(&format!("{volume}/{kind}")).await?;
@@ -157,7 +160,7 @@ pub(super) async fn execute(
             let size = storage.size(&file()?).await?.ok_or_else(Status::no_such_resource)?;
             Ok(empty().with_header(header::CONTENT_LENGTH, size.into()))
         }
-        ("POST", Grant::Append) if path.is_empty() => {
+        ("POST", Grant::Append(_)) if path.is_empty() => {
             require_uninitialized(storage, volume).await?;
             // An interrupted `restic init` leaves a key file behind, which would make every later
             // `restic init` fail.
@@ -166,22 +169,26 @@ pub(super) async fn execute(
             }
             Ok(empty())
         }
-        ("POST", Grant::Append) => {
+        ("POST", Grant::Append(task)) => {
             let (file, body) = (file()?, call.body.clone());
             if matches!(kind, "config" | "keys") {
                 require_uninitialized(storage, volume).await?;
             }
             // Require the name to match the content hash, so that a file can be overwritten only with
             // identical content.
-            let digest = tokio::task::spawn_blocking(move || hex(digest(&SHA256, &body).as_ref())).await;
-            if kind != "config" && digest.map_err(Status::internal)? != id {
+            if kind != "config" && hash(body.clone()).await? != id {
                 return Err(Status::bad_request("the name is not the SHA-256 of the content"));
             }
-            storage.write(&file, call.body.clone()).await?;
+            quotas.charge(storage, volume, task, body.len() as u64).await?;
+            if kind == "locks" {
+                storage.write(&format!("{volume}/{NODE_LOCKS}/{id}"), Bytes::new()).await?;
+            }
+            storage.write(&file, body).await?;
             Ok(empty())
         }
-        ("DELETE", Grant::Append) if kind == "locks" => {
-            storage.delete(&file()?).await?;
+        ("DELETE", Grant::Append(_)) if kind == "locks" => {
+            file()?;
+            storage.delete_lock(volume, id).await?;
             Ok(empty())
         }
         _ => Err(forbidden("the node's task does not allow this change")),
@@ -219,7 +226,7 @@ pub(super) fn parse_range(header: &HeaderValue) -> Option<Range<u64>> {
 
 async fn require_uninitialized(storage: &Storage, volume: &str) -> Result<(), Status> {
     if storage.size(&format!("{volume}/config")).await?.is_some()
-        || !storage.snapshots(volume).await?.is_empty()
+        || !storage.list(&format!("{volume}/snapshots")).await?.is_empty()
     {
         return Err(forbidden("the repository is already initialized"));
     }

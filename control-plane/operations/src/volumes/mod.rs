@@ -1,9 +1,11 @@
 //! Backups, snapshots, moves and recovery of local volumes.
 //!
 //! ```text
-//!   request, schedule, VolumeSnapshot, taint ──► Controller ──► VolumeTask ──► node agent ──► restic
-//!                                                    │ catalog, retention                       │ REST protocol
-//!                                                    └──────► LOCATION/volumes/NAME/ ◄──── API server
+//!   timer, VolumeSnapshot, taint ──► schedule ──► VolumeOperation ◄── kontiki volume, kubectl
+//!                                                       │
+//!   BackupLocation, VolumeBackup ◄── location ◄──── operation ──► VolumeTask ──► node agent ──► restic
+//!                                       │ catalog, checks, retention                              │ REST
+//!                                       └──────────► LOCATION/volumes/NAME/ ◄──────────────── API server
 //! ```
 //!
 //! Each volume has its own restic repository and [password](crate::backup::Key::volume_password).
@@ -18,44 +20,62 @@
 //! The repository of a deleted volume is never removed.
 
 pub mod admin;
+mod catalog;
 mod controller;
 mod endpoint;
 mod error;
+mod location;
 mod metrics;
-mod plan;
+mod objects;
+mod operation;
+mod placement;
+mod policy;
+mod quota;
 mod repositories;
+pub mod resources;
+mod schedule;
 mod snapshots;
-mod steps;
 mod storage;
 mod summary;
 mod tasks;
 #[cfg(test)]
 mod tests;
+mod users;
 
-use std::{path::Path, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
+pub use catalog::{Backup, Catalog};
 pub use controller::Controller;
 pub use error::Error;
-pub use repositories::Repositories;
-pub use summary::{Summary, list};
+pub use location::{CHECK_PERIOD, SAMPLE_PERIOD_S};
+pub use placement::Placement;
+pub use repositories::{Files, Probe, Repositories};
+pub use summary::{Report, Summary, list};
 
-use crate::backup;
+use crate::{ServerOptions, backup};
 
 /// The backup interval used if neither the claim nor the StorageClass sets one.
 const DEFAULT_INTERVAL: Duration = Duration::from_secs(15 * 60);
 
-/// Serves the repositories and the backup age metric, and returns the plugin for the caller to run. If
-/// `is_scheduled` is false, only the claims of classes that set an interval get scheduled backups.
+/// Serves the repositories and the backup age metric. Returns the plugin, and an endless task that every server
+/// must run. Unless the administrator has configured a location, only the claims of classes that set an interval
+/// get scheduled backups.
 pub fn serve(
     api: &apiserver::Handle,
     options: &backup::Options,
-    pki_dir: &Path,
-    is_scheduled: bool,
-) -> Controller {
-    let storage = Arc::new(storage::Storage::new(options.clone(), pki_dir.to_owned()));
-    let access = api.access();
+    server: &ServerOptions,
+    placement: Arc<dyn Placement>,
+    has_location: bool,
+) -> (Controller, futures::future::BoxFuture<'static, ()>) {
+    let ServerOptions { name, data_dir, pki_dir, .. } = server.clone();
+    let server = storage::Server { name, data_dir, pki_dir, has_location };
+    let storage = Arc::new(storage::Storage::new(options.clone(), server));
+    let (access, quotas) = (api.access(), quota::Quotas::default());
     api.add_report(Arc::new(metrics::BackupAges(access.registry().clone())));
-    access
-        .serve("volumes", Arc::new(endpoint::Endpoint { access: access.clone(), storage: storage.clone() }));
-    Controller::new(storage, if is_scheduled { DEFAULT_INTERVAL } else { Duration::ZERO })
+    access.serve(
+        "volumes",
+        Arc::new(endpoint::Endpoint { access: access.clone(), storage: storage.clone(), quotas }),
+    );
+    let interval = if has_location { DEFAULT_INTERVAL } else { Duration::ZERO };
+    (Controller::new(storage.clone(), placement, interval), Box::pin(storage.keep_announcing()))
 }

@@ -7,7 +7,7 @@
 //! Tenants cannot write VolumeSnapshotContents, so only these objects are trusted to map a VolumeSnapshot to
 //! a backup.
 
-use std::{collections::BTreeSet, sync::Arc};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use api::objects::PatchType;
 use async_trait::async_trait;
@@ -18,7 +18,6 @@ use client::{
     local_volumes::PROVISIONER,
     refs,
     typed::Deletion,
-    volume_backups::Backup,
     volumes,
 };
 use k8s_openapi::{
@@ -29,11 +28,13 @@ use k8s_openapi::{
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use super::{controller::Shared, plan};
+use super::{Backup, controller::Shared, objects};
 
 const API_VERSION: &str = "snapshot.storage.k8s.io/v1";
 /// The external controller adds this finalizer, and expects the driver to remove it.
 const FINALIZER: &str = "snapshot.storage.kubernetes.io/volumesnapshotcontent-bound-protection";
+/// How often a snapshot checks whether its claim and class exist.
+const RETRY: Duration = Duration::from_secs(10);
 
 macro_rules! resource {
     ($name:ident, $kind:literal, $plural:literal, $scope:ty) => {
@@ -96,9 +97,21 @@ impl Content {
     }
 }
 
+pub(super) fn start(shared: &Arc<Shared>) {
+    let snapshots = shared.context.informers.separate().get::<Snapshot>().usually_absent();
+    shared
+        .context
+        .controller("volume-snapshots")
+        .watches(&snapshots, |change| vec![change.key()])
+        .watches(&shared.contents, |change| {
+            change.object().volume().map(|_| change.object().snapshot_key()).into_iter().collect()
+        })
+        .run(Binder(shared.clone()));
+}
+
 /// The reconciler that binds each VolumeSnapshot to its VolumeSnapshotContent, and removes the content after
 /// the snapshot is deleted.
-pub(super) struct Binder(pub(super) Arc<Shared>);
+struct Binder(Arc<Shared>);
 
 #[async_trait]
 impl Reconcile for Binder {
@@ -149,8 +162,8 @@ impl Binder {
             let volume = shared.volumes.find("", claim.spec.as_ref()?.volume_name.as_deref()?)?;
             volumes::is_bound_to(&volume, &claim).then_some(volume)
         });
-        let Some(volume) = volume else { return Ok(After::Delay(super::controller::IDLE_POLL)) };
-        if !plan::is_local(&volume) {
+        let Some(volume) = volume else { return Ok(After::Delay(RETRY)) };
+        if !objects::is_local(&volume) {
             return Ok(After::Change);
         }
         let mut fields = json!({"apiVersion": API_VERSION, "kind": "VolumeSnapshotContent", "spec": {
@@ -165,7 +178,7 @@ impl Binder {
             let Some(class) = class.filter(|class| class.fields["driver"] == PROVISIONER) else {
                 let message = format!("There is no VolumeSnapshotClass {name} with the driver {PROVISIONER}");
                 shared.recorder.warning(snapshot, "GetSnapshotClassFailed", message);
-                return Ok(After::Delay(super::controller::IDLE_POLL));
+                return Ok(After::Delay(RETRY));
             };
             fields["spec"]["volumeSnapshotClassName"] = name.into();
             fields["spec"]["deletionPolicy"] = class.fields["deletionPolicy"].clone();

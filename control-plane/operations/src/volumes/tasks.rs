@@ -1,70 +1,79 @@
 //! Creates and removes VolumeTasks.
+//!
+//! A task either belongs to one plan of an operation, or is a cleanup, which no operation waits for. Its name
+//! tells which.
 
+use std::{sync::Arc, time::Duration};
+
+use async_trait::async_trait;
 use client::{
-    Client, Error, clock, refs,
+    Client, Error, ObjectKey, clock,
+    driver::{After, Reconcile},
+    refs,
     typed::Deletion,
-    volume_backups::State,
-    volume_tasks::{Action, Phase, Spec, Status, VolumeTask},
+    volume_tasks::{self, Action, Phase, Spec, Status, VolumeTask},
 };
-use k8s_openapi::{
-    api::core::v1::PersistentVolume,
-    apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceDefinition,
-};
-use serde_json::json;
+use k8s_openapi::api::core::v1::PersistentVolume;
 
-use super::plan::DAY;
+use super::{controller::Shared, objects::DAY, resources::VolumeOperation};
 
 /// How long a cleanup task waits for its node. A node that returns later keeps its stale copy of the volume,
 /// but cannot mount it.
 const CLEANUP_SECONDS_MAX: i64 = 90 * DAY;
+/// The interval between the attempts of a cleanup.
+const SWEEP_PERIOD: Duration = Duration::from_secs(30);
 
-/// Creates a task unless it exists. If the VolumeTask CRD is missing, installs the CRD and returns an error,
-/// so the caller must retry.
-pub(super) async fn create(client: &Client, name: String, spec: Spec) -> Result<(), Error> {
-    match client.create(&VolumeTask::new(name, spec)).await {
-        Err(error) if error.is_already_exists() => Ok(()),
-        Err(error) if error.is_not_found() => match client.create(&definition()).await {
-            Err(failure) if !failure.is_already_exists() => Err(failure),
-            _ => Err(error),
-        },
-        result => result.map(drop),
+/// Starts to delete the tasks that are no longer needed, and to retry failed cleanups.
+pub(super) fn start(shared: &Arc<Shared>) {
+    let tasks = shared.tasks.clone();
+    shared
+        .context
+        .controller("volume-tasks")
+        .watches(&shared.tasks, |change| {
+            let is_retry = change.old.is_some() && change.object().status.phase != Phase::Succeeded;
+            if is_retry { Vec::new() } else { vec![change.key()] }
+        })
+        .watches(&shared.operations, move |change| {
+            let operation = change.object();
+            let all = operation.volumes().flat_map(|volume| tasks.by_index("volume", volume));
+            all.filter(|task| belongs_to(task, operation)).map(|task| ObjectKey::of(&task.metadata)).collect()
+        })
+        .run(Sweeper(shared.clone()));
+}
+
+/// The start of the names of the tasks of an operation's current plan.
+pub(super) fn prefix(operation: &VolumeOperation) -> String {
+    format!("{}-{}-", refs::uid(operation), operation.status.epoch)
+}
+
+pub(super) fn belongs_to(task: &VolumeTask, operation: &VolumeOperation) -> bool {
+    refs::name(task).starts_with(&prefix(operation))
+}
+
+/// Creates a task unless it exists.
+pub(super) async fn create(client: &Client, task: &VolumeTask) -> Result<(), Error> {
+    match client.create(task).await {
+        Err(error) if !error.is_already_exists() => Err(error),
+        _ => Ok(()),
     }
 }
 
-/// Creates a cleanup task for a node. No operation waits for the result.
-pub(super) async fn clean_up(
-    client: &Client,
-    volume: &str,
-    node: &str,
-    epoch: u64,
-    action: Action,
-) -> Result<(), Error> {
-    let name = format!("{volume}-{epoch}-{}", if action == Action::Abandon { "abandon" } else { "retire" });
-    create(client, name, Spec { node_name: node.to_owned(), volume: volume.to_owned(), epoch, action }).await
+pub(super) async fn clean_up(client: &Client, spec: Spec) -> Result<(), Error> {
+    let name = cleanup_name(&spec).expect("the action is a cleanup");
+    create(client, &VolumeTask::new(name, spec)).await
 }
 
-pub(super) async fn delete(client: &Client, name: &str) -> Result<(), Error> {
-    ignore_missing(client.delete::<VolumeTask>("", name, &Deletion::default()).await)
-}
-
-/// Deletes a task that is no longer needed, or retries a failed cleanup.
-pub(super) async fn sweep(client: &Client, task: &VolumeTask) -> Result<(), Error> {
-    let Spec { volume, action, .. } = &task.spec;
-    let is_cleanup = matches!(action, Action::Retire { .. } | Action::Abandon);
-    let is_needed = if is_cleanup {
-        let created = task.metadata.creation_timestamp.as_ref().map_or(0, |time| time.0.as_second());
-        task.status.phase != Phase::Succeeded && clock::now().as_second() - created < CLEANUP_SECONDS_MAX
-    } else {
-        let current = client.find::<PersistentVolume>("", volume).await?;
-        let operation = current.and_then(|current| State::of(&current).ok()?.operation);
-        operation.is_some_and(|operation| operation.task_name(volume) == refs::name(task))
+/// Deletes an operation's tasks, so that no download recreates a staged copy after its cleanup.
+pub(super) async fn cancel(shared: &Shared, operation: &VolumeOperation) -> Result<(), Error> {
+    let all = match shared.client.list::<VolumeTask>("", "").await {
+        // A task of an earlier version, or with a malformed status, cannot be decoded.
+        Err(Error::Shape { .. }) => shared.tasks.list(),
+        listed => listed?.into_iter().map(Arc::new).collect(),
     };
-    if !is_needed {
-        delete(client, refs::name(task)).await?;
-    } else if is_cleanup && task.status.phase == Phase::Failed {
-        let mut task = task.clone();
-        task.status = Status::default();
-        client.update_status(&task).await?;
+    for task in all {
+        if belongs_to(&task, operation) {
+            delete(&shared.client, &task).await?;
+        }
     }
     Ok(())
 }
@@ -73,25 +82,71 @@ pub(super) fn ignore_missing(result: Result<(), Error>) -> Result<(), Error> {
     result.or_else(|error| if error.is_not_found() { Ok(()) } else { Err(error) })
 }
 
-fn definition() -> CustomResourceDefinition {
-    let (text, count) =
-        (json!({"type": "string"}), json!({"type": "integer", "format": "int64", "minimum": 0}));
-    let spec = json!({"type": "object", "x-kubernetes-preserve-unknown-fields": true, "properties": {"nodeName": text}});
-    let phase = json!({"type": "string", "enum": ["Pending", "Running", "Succeeded", "Failed"]});
-    let status = json!({"type": "object", "properties": {
-        "phase": phase, "message": text, "snapshot": text, "bytesDone": count, "bytesTotal": count}});
-    let column = |name: &str, path: &str| json!({"name": name, "type": "string", "jsonPath": path});
-    let version = json!({
-        "name": "v1alpha1", "served": true, "storage": true,
-        "subresources": {"status": {}},
-        "selectableFields": [{"jsonPath": ".spec.nodeName"}],
-        "additionalPrinterColumns": [column("Node", ".spec.nodeName"), column("Phase", ".status.phase")],
-        "schema": {"openAPIV3Schema": {"type": "object", "properties": {"spec": spec, "status": status}}},
-    });
-    let names = json!({"plural": "volumetasks", "singular": "volumetask", "kind": "VolumeTask"});
-    let definition = json!({
-        "metadata": {"name": "volumetasks.kontiki.io"},
-        "spec": {"group": "kontiki.io", "scope": "Cluster", "names": names, "versions": [version]},
-    });
-    api::json::from_value(definition).expect("the definition is constant")
+struct Sweeper(Arc<Shared>);
+
+#[async_trait]
+impl Reconcile for Sweeper {
+    type Key = ObjectKey;
+
+    async fn reconcile(&self, key: &ObjectKey) -> Result<After, Error> {
+        let shared = &*self.0;
+        let Some(task) = shared.tasks.get(key) else { return Ok(After::Change) };
+        let is_cleanup = cleanup_name(&task.spec) == task.metadata.name;
+        let is_needed = if is_cleanup {
+            is_outstanding(&shared.client, &task).await?
+        } else {
+            is_owned(shared, &task).await?
+        };
+        if !is_needed {
+            delete(&shared.client, &task).await?;
+        } else if is_cleanup && task.status.phase == Phase::Failed {
+            let mut task = VolumeTask::clone(&task);
+            task.status = Status::default();
+            shared.client.send_status(&task).await?;
+        }
+        Ok(After::Delay(SWEEP_PERIOD))
+    }
+}
+
+async fn is_outstanding(client: &Client, cleanup: &VolumeTask) -> Result<bool, Error> {
+    let created = cleanup.metadata.creation_timestamp.as_ref().map_or(0, |time| time.0.as_second());
+    if cleanup.status.phase == Phase::Succeeded || clock::now().as_second() - created > CLEANUP_SECONDS_MAX {
+        return Ok(false);
+    }
+    let spec = &cleanup.spec;
+    if matches!(spec.action, Action::Activate | Action::Reactivate { .. }) {
+        let volume = client.find::<PersistentVolume>("", &spec.volume).await?;
+        if volume.is_none_or(|volume| volume_tasks::epoch(&volume) != spec.epoch) {
+            clean_up(client, Spec { action: Action::Abandon, ..spec.clone() }).await?;
+            return Ok(false);
+        }
+    }
+    Ok(true)
+}
+
+async fn is_owned(shared: &Shared, task: &VolumeTask) -> Result<bool, Error> {
+    let cached = shared.operations.by_index("volume", &task.spec.volume);
+    if let Some(owner) = cached.iter().find(|operation| belongs_to(task, operation)) {
+        return Ok(!owner.is_finished());
+    }
+    let all = shared.client.list::<VolumeOperation>("", "").await?;
+    Ok(all.iter().any(|operation| belongs_to(task, operation) && !operation.is_finished()))
+}
+
+fn cleanup_name(spec: &Spec) -> Option<String> {
+    let verb = match spec.action {
+        Action::Abandon => "abandon",
+        Action::Retire { .. } => "retire",
+        Action::Activate | Action::Reactivate { .. } => "activate",
+        Action::Backup { .. }
+        | Action::Restore { .. }
+        | Action::SendDelta { .. }
+        | Action::ApplyDelta { .. }
+        | Action::Inspect => return None,
+    };
+    Some(format!("{}-{}-{verb}", spec.volume, spec.epoch))
+}
+
+async fn delete(client: &Client, task: &VolumeTask) -> Result<(), Error> {
+    ignore_missing(client.delete::<VolumeTask>("", refs::name(task), &Deletion::default()).await)
 }

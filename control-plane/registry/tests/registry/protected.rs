@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 use crate::support::{World, as_node, at, deployment, pod, world};
 
 const HOOK: &str = "volumes.kontiki.io/pre-backup";
-const STATE: &str = "volumes.kontiki.io/state";
+const RESTORED: &str = "volumes.kontiki.io/restored";
 const EPOCH: &str = "volumes.kontiki.io/epoch";
 const BACKUPS: &str = "system:kontiki:plugin:volume-backups";
 
@@ -58,9 +58,9 @@ async fn only_its_writers_add_change_or_remove_a_key() {
         ("pods/status", "volumes.kontiki.io/freeze-timeout", "patch pods/ d/x"),
         ("pods/status", "volumes.kontiki.io/freeze-timeout", "update pods/ d/x"),
         ("deployments/status", "multicluster.kontiki.io/local-replicas", "patch deployments/ d/x"),
-        ("persistentvolumes/", STATE, BACKUPS),
+        ("persistentvolumes/", RESTORED, BACKUPS),
         ("persistentvolumes/status", EPOCH, BACKUPS),
-        ("persistentvolumes/", "volumes.kontiki.io/request", "write protecteddata/ /volume-operations"),
+        ("persistentvolumes/", RESTORED, "write protecteddata/ /volume-restored"),
         ("nodes/", "kontiki.io/leaving", "delete nodes/ /x"),
         ("nodes/", "removed-volume.kontiki.io/v", manager),
         ("nodes/status", "kontiki.io/join-key", manager),
@@ -100,9 +100,9 @@ async fn a_binding_cannot_add_a_backup_hook() {
 async fn an_exported_object_is_created_without_the_keys_of_other_writers() {
     let mut world = world().await;
     world.caller = Caller::new("restorer", &[]);
-    let exported = volume(json!({STATE: "{}", EPOCH: "2"}));
+    let exported = volume(json!({RESTORED: "true", EPOCH: "2"}));
     let written = world.create_with("persistentvolumes", exported, &World::strict()).await.unwrap();
-    assert!(written.warnings.concat().contains(STATE));
+    assert!(written.warnings.concat().contains(RESTORED));
     let stored = world.get("persistentvolumes", "x").await.unwrap();
     assert_eq!(stored["metadata"]["annotations"], json!({EPOCH: "2"}));
     world.delete("persistentvolumes", "x", json!({})).await.unwrap();

@@ -47,3 +47,4 @@ pub use self::{
     tree::Tree,
     world::{HostId, World},
 };
+pub use crate::volume_placement::VolumePlacement;

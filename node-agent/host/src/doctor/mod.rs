@@ -136,6 +136,7 @@ const CHECKS: &[(&str, Check)] = &[
     ("dns", network::dns),
     ("registry", network::registry),
     ("backups", cluster::backups),
+    ("protection", volumes::protection),
     ("upgrade-key", machine::upgrade_key),
     ("upgrade", cluster::upgrade),
     ("rotation", cluster::rotation),

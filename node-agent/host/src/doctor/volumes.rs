@@ -2,6 +2,7 @@
 
 use client::local_volumes::CREATED_ON;
 use node_agent::backup::Version;
+use operations::volumes::Summary;
 
 use super::{Finding, Skip, Subject, Verdict};
 use crate::{
@@ -18,15 +19,34 @@ pub(super) fn missing(subject: &Subject) -> Result<Verdict, Skip> {
     let nodes = nodes.iter().filter(|node| subject.config.has(Role::Server) || is_own(&node.name));
     let findings = nodes.filter(|node| !node.missing_volumes.is_empty()).map(|node| {
         let (name, volumes) = (&node.name, node.missing_volumes.join(" "));
+        let has_backup = |it: &Summary| it.unprotected.is_none() && node.missing_volumes.contains(&it.name);
+        let caveat = if status.volumes.iter().any(has_backup) { "" } else { " if they have backups" };
         Finding::new(
             format!(
                 "Pods cannot start because the data of local volumes is missing on the node {name}: {volumes}. Mount their disk, \
-                 or run `kontiki volume restore {volumes}` on a server"
+                 or run `kontiki volume restore {volumes}` on a server{caveat}"
             ),
             format!("kubectl annotate pv {volumes} {CREATED_ON}-   # only if the data is lost: starts with empty volumes"),
         )
     });
     Ok(Verdict::new("no data is reported missing", findings))
+}
+
+/// Reports faults of the backup location. The overview names the volumes that need a backup.
+pub(super) fn protection(subject: &Subject) -> Result<Verdict, Skip> {
+    subject.has(Role::Server)?;
+    subject.api()?;
+    let status = subject.status()?;
+    let protected = status.volumes.iter().filter(|volume| volume.unprotected.is_none()).count();
+    let observed =
+        format!("{protected} of {} volumes would survive the loss of their machine", status.volumes.len());
+    let faults = status.backup_location_faults.iter();
+    let mut verdict =
+        Verdict::new(&observed, faults.map(|fault| Finding::new(fault, "kubectl describe backuplocation")));
+    if protected < status.volumes.len() {
+        verdict.warnings.push(format!("{observed}; see `kontiki volume list`"));
+    }
+    Ok(verdict)
 }
 
 pub(super) fn trash(subject: &Subject) -> Result<Verdict, Skip> {
@@ -52,7 +72,7 @@ pub(super) fn trash(subject: &Subject) -> Result<Verdict, Skip> {
     ))
 }
 
-/// Checks restic, which nodes need for volume backups and moves, and servers need for pruning repositories.
+/// Checks restic, which nodes need for volume backups and moves, and servers need for checking repositories.
 pub(super) fn restic(subject: &Subject) -> Result<Verdict, Skip> {
     let has_volumes = |node: &kontiki::agent::Options| {
         volumes::of_agent(&node.data_dir).list().is_ok_and(|all| !all.is_empty())

@@ -8,6 +8,7 @@ use std::{
         unix::fs::{MetadataExt as _, chown, lchown, symlink},
     },
     path::Path,
+    process::Command,
     time::Duration,
 };
 
@@ -128,12 +129,34 @@ fn prepare_backups(config: &mut Config, dir: &Path) -> Result<(), kontiki::FileE
 }
 
 pub(super) fn create_backup_dir(location: &str) -> Result<(), kontiki::FileError> {
+    if location.starts_with('/') && !responds(location.as_ref()) {
+        return Err(failed("inspect", location)(io::ErrorKind::TimedOut.into()));
+    }
     if location.starts_with('/') && !Path::new(location).exists() {
         let created = fs::create_dir_all(location)
             .and_then(|()| lchown(location, Some(SERVER_USER), Some(SERVER_USER)));
         created.map_err(failed("create directory", location))?;
     }
     Ok(())
+}
+
+/// Returns false if `path` is on a network share that hangs. This needs a child process, because a blocked
+/// thread would also block the change of the user ID.
+pub(super) fn responds(path: &Path) -> bool {
+    const POLL: Duration = Duration::from_millis(10);
+    const POLLS_MAX: u32 = 500;
+    let Ok(mut child) = Command::new("test").arg("-e").arg(path).spawn() else { return true };
+    for _ in 0..POLLS_MAX {
+        std::thread::sleep(POLL);
+        if !matches!(child.try_wait(), Ok(None)) {
+            return true;
+        }
+    }
+    _ = child.kill();
+    // The process may be unable to exit, so wait only briefly.
+    std::thread::sleep(POLL);
+    _ = child.try_wait();
+    false
 }
 
 fn is_ipv6_first(cidrs: &str) -> bool {
@@ -174,7 +197,12 @@ fn chown_to_server(path: &Path) -> io::Result<()> {
     }
     if found.is_dir() {
         for entry in fs::read_dir(&opened)? {
-            let given = chown_to_server(&entry?.path());
+            let entry = entry?;
+            // A share can be mounted on the default backup location.
+            if entry.file_name() == "backups" && !responds(&path.join("backups")) {
+                continue;
+            }
+            let given = chown_to_server(&entry.path());
             outcome = outcome.and(given);
         }
     }

@@ -17,7 +17,7 @@ use client::{
     Client,
     error::chain,
     local_volumes::{self, GROWN, MISSING, REMOVED},
-    refs,
+    refs, volume_tasks,
 };
 use k8s_openapi::api::core::v1::{Node, PersistentVolume};
 use tokio_util::sync::CancellationToken;
@@ -79,8 +79,7 @@ enum Order {
     Remove {
         claim_uid: String,
     },
-    /// Check whether a PersistentVolume whose data this node reported as missing still exists, and clear the
-    /// report if it does not.
+    /// Clear the report that a volume's data is missing if the PersistentVolume is gone or the data is back.
     RecheckMissing,
 }
 
@@ -117,17 +116,24 @@ impl Collector {
         let (prefix, is_done) = match order {
             Order::Grow { bytes } => (GROWN, !has_files || self.grow(name, bytes).await.map(|()| true)?),
             Order::Remove { claim_uid } => (REMOVED, !has_files || self.remove(name, claim_uid).await?),
-            Order::RecheckMissing => match self.presence(name).await {
+            Order::RecheckMissing => match self.is_missing(name).await {
                 // This node is no longer authorized to read the PersistentVolume, because the volume was
                 // restored on another node.
                 Err(Error::Api(error)) if error.is(api::Reason::Forbidden) => (MISSING, true),
-                presence => (MISSING, presence? == Presence::Absent),
+                is_missing => (MISSING, !is_missing?),
             },
         };
         if is_done {
             local_volumes::annotate(&self.client, &self.node, prefix, name, None).await?;
         }
         Ok(())
+    }
+
+    /// A disk can return together with the mounts of its pods, so that no new mount withdraws the report.
+    async fn is_missing(&self, name: &str) -> Result<bool, Error> {
+        let Some(volume) = self.client.find::<PersistentVolume>("", name).await? else { return Ok(false) };
+        let (name, epoch) = (name.to_owned(), volume_tasks::epoch(&volume));
+        Ok(!self.on_disk(move |directory| Ok(directory.live_copy(&name, epoch).is_ok())).await?)
     }
 
     async fn grow(&self, name: &str, bytes: u64) -> Result<(), Error> {

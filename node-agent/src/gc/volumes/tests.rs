@@ -252,7 +252,7 @@ async fn only_a_complete_copy_with_the_current_epoch_is_mounted() {
     assert!(matches!(node.mount().await, Err(Error::OtherEpoch { .. })));
 
     let volume: PersistentVolume = node.client.get("", "v").await.unwrap();
-    let activate = || node.directory.activate(&volume, 2, String::new(), "n".into());
+    let activate = || node.directory.activate(&volume, 2, None, String::new(), "n".into());
     let forgotten = node.directory.begin_staging("v", 1).unwrap();
     for pass in ["first", "second"] {
         fs::write(node.directory.begin_staging("v", 2).unwrap().join(pass), "").unwrap();
@@ -272,6 +272,38 @@ async fn only_a_complete_copy_with_the_current_epoch_is_mounted() {
     node.annotate(json!({EPOCH: "1"})).await;
     assert!(matches!(node.mount().await, Err(Error::OtherEpoch { .. })));
     assert_eq!(local_volumes::missing(&node.client.get("", "n").await.unwrap()).count(), 0);
+}
+
+#[tokio::test]
+async fn an_earlier_copy_is_reactivated_without_erasing_another() {
+    let node = Fixture::new().await;
+    let epochs = || node.directory.copies("v").unwrap().iter().map(|copy| copy.epoch).collect::<Vec<_>>();
+    let activate = async |epoch: u64, from| {
+        node.annotate(json!({EPOCH: epoch.to_string()})).await;
+        let volume: PersistentVolume = node.client.get("", "v").await.unwrap();
+        (0..2).try_for_each(|_| node.directory.activate(&volume, epoch, from, String::new(), "n".into()))
+    };
+    fs::write(node.path("volumes/v/first"), "").unwrap();
+    activate(1, Some(0)).await.unwrap();
+    fs::write(node.directory.begin_staging("v", 2).unwrap().join("second"), "").unwrap();
+    assert_eq!(epochs(), [1]);
+    node.directory.finish_staging("v", 2).unwrap();
+    activate(2, None).await.unwrap();
+    assert!(matches!(activate(3, Some(0)).await, Err(Error::NoCopy { .. })));
+    assert_eq!(epochs(), [2, 1]);
+
+    activate(3, Some(1)).await.unwrap();
+    // Undo the last rename, as if the agent had crashed before it.
+    fs::rename(node.path("volumes/v"), node.path("volumes/.trash/v.epoch-1")).unwrap();
+    assert_eq!(epochs(), [1, 2]);
+    activate(3, Some(1)).await.unwrap();
+    node.mount().await.unwrap();
+    assert!(node.path("volumes/v/first").exists() && node.path("volumes/.trash/v.epoch-2/second").exists());
+
+    fs::rename(node.path("volumes/.trash/v.epoch-2"), node.path("volumes/.trash/.erasing-v.epoch-2"))
+        .unwrap();
+    assert_eq!(epochs(), [3]);
+    assert_eq!(node.directory.copies("other").unwrap(), []);
 }
 
 #[tokio::test]

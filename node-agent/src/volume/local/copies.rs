@@ -3,24 +3,28 @@
 //!
 //! ```text
 //!   .staging-NAME-EPOCH <--> .staged-NAME-EPOCH --activate--> NAME --retire--> .trash/NAME.epoch-EPOCH
+//!                                                            ^-----reactivate-----'
 //! ```
 //!
 //! Each arrow in the diagram is one durable rename. A superseded copy has a distinct name in the trash, so it
 //! is never automatically recovered as the live copy of its volume.
 
-use std::{cmp::Ordering, fs, path::PathBuf, time::Duration};
+use std::{fs, path::PathBuf, time::Duration};
 
-use client::{refs, volume_tasks};
+use client::{
+    refs,
+    volume_tasks::{self, NodeCopy},
+};
 use k8s_openapi::api::core::v1::PersistentVolume;
 use tracing::info;
 
 use super::{
     Directory, Error,
-    directory::{Record, exists, failed, has_files, rename},
+    directory::{Paths, Record, exists, failed, has_files, remove_file, rename},
 };
 use crate::{
     sys::{snapshot, tree},
-    volume::{create_dir, entries},
+    volume::{create_dir, entries, ignore_missing},
 };
 
 impl Directory {
@@ -34,6 +38,26 @@ impl Directory {
         }
     }
 
+    /// Lists the copies of a volume that can be reactivated. A copy is renamed before it is erased, so these
+    /// are complete.
+    pub(crate) fn copies(&self, name: &str) -> Result<Vec<NodeCopy>, Error> {
+        let (paths, lock) = (self.paths(name)?, self.lock()?);
+        let mut found = Vec::new();
+        if exists(&paths.trashed)? && !has_files(&paths.live)? {
+            found.push((paths.read_record().map_or(0, |record| record.epoch), paths.trashed));
+        } else if let Some(epoch) = self.live_epoch(name)? {
+            found.push((epoch, paths.live));
+        }
+        let prefix = format!("{name}.epoch-");
+        for entry in self.list()? {
+            if let Some(Ok(epoch)) = entry.name.strip_prefix(&prefix).map(str::parse) {
+                found.extend(self.superseded(name, epoch)?.map(|paths| (epoch, paths.trashed)));
+            }
+        }
+        drop(lock);
+        Ok(found.into_iter().map(|(epoch, path)| NodeCopy { epoch, bytes: tree::measure(&path).0 }).collect())
+    }
+
     /// Fails while a pod uses the live copy.
     pub(crate) fn check_unused(&self, name: &str) -> Result<(), Error> {
         let live = self.path(name)?;
@@ -41,6 +65,12 @@ impl Directory {
             return Err(Error::InUse(name.to_owned()));
         }
         Ok(())
+    }
+
+    /// Whether a staged copy exists, even an incomplete one.
+    pub(crate) fn has_staged_data(&self, name: &str, epoch: u64) -> Result<bool, Error> {
+        let [staging, staged] = self.stages(name, epoch)?;
+        Ok(exists(&staging)? || exists(&staged)?)
     }
 
     /// Returns the directory to restore into, and marks it as incomplete.
@@ -80,12 +110,13 @@ impl Directory {
         tree::remove(&staging).map_err(failed("erase", &staging))
     }
 
-    /// Makes the volume copy staged by a move or restore the one that pods mount. Any previous copy is held
-    /// in the trash.
+    /// Makes the volume copy staged by a move or restore the one that pods mount, or else the earlier copy
+    /// with the epoch `from`. That copy gets `epoch`, and any other live copy is held in the trash.
     pub(crate) fn activate(
         &self,
         volume: &PersistentVolume,
         epoch: u64,
+        from: Option<u64>,
         cluster: String,
         machine: String,
     ) -> Result<(), Error> {
@@ -96,16 +127,34 @@ impl Directory {
             return Err(other(epoch, volume_tasks::epoch(volume)));
         }
         paths.take_back()?;
-        match self.live_epoch(name)?.map(|found| (found.cmp(&epoch), found)) {
-            Some((Ordering::Equal, _)) => return Ok(()),
-            Some((Ordering::Greater, found)) => return Err(other(found, epoch)),
-            _ if !exists(&staged)? => return Err(Error::NotStaged(name.to_owned())),
-            Some((Ordering::Less, found)) => self.supersede(name, found, true)?,
-            None => {}
+        let live = self.live_epoch(name)?;
+        if let Some(found) = live.filter(|found| *found >= epoch) {
+            return if found == epoch { Ok(()) } else { Err(other(found, epoch)) };
         }
         let spec = volume.spec.clone().unwrap_or_default();
-        paths.write_record(&Record { cluster, machine, is_ephemeral: false, epoch, spec })?;
-        rename(&staged, &paths.live)
+        let record = Record { cluster, machine, is_ephemeral: false, epoch, spec };
+        let earlier = match from {
+            None if exists(&staged)? => None,
+            None => return Err(Error::NotStaged(name.to_owned())),
+            Some(_) if from == live => {
+                return self.check_unused(name).and_then(|()| paths.write_record(&record));
+            }
+            Some(epoch) => {
+                let earlier =
+                    self.superseded(name, epoch)?.ok_or(Error::NoCopy { name: name.to_owned(), epoch })?;
+                // Stop its expiry first, in case the steps below are interrupted.
+                remove_file(&earlier.waited)?;
+                Some(earlier)
+            }
+        };
+        match live {
+            Some(found) => self.supersede(name, found, true)?,
+            // After a crash, the new record would make an empty directory pass for the data.
+            None => ignore_missing(fs::remove_dir(&paths.live)).map_err(failed("remove", &paths.live))?,
+        }
+        paths.write_record(&record)?;
+        rename(earlier.as_ref().map_or(&staged, |earlier| &earlier.trashed), &paths.live)?;
+        earlier.map_or(Ok(()), |earlier| earlier.remove_record())
     }
 
     /// Moves the live copy to the trash if it is older than `epoch`. If `keep` is set, the trashed copy does
@@ -131,6 +180,16 @@ impl Directory {
         info!(path = %to.trashed.display(), "moved a superseded copy of a volume to the trash");
         from.remove_record()?;
         if keep { Ok(()) } else { to.write_waited(Duration::ZERO) }
+    }
+
+    /// Finds a superseded copy in the trash. One that was recovered as a separate volume does not count,
+    /// because it may have been modified.
+    fn superseded(&self, name: &str, epoch: u64) -> Result<Option<Paths>, Error> {
+        let name = format!("{name}.epoch-{epoch}");
+        let paths = self.paths(&name)?;
+        let local = paths.read_record().and_then(|record| record.spec.local);
+        let was_recovered = local.is_some_and(|local| local.path.ends_with(&name));
+        Ok((exists(&paths.trashed)? && !was_recovered).then_some(paths))
     }
 
     fn live_epoch(&self, name: &str) -> Result<Option<u64>, Error> {

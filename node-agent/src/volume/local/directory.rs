@@ -97,7 +97,7 @@ pub(super) struct Paths {
     pub(super) record: PathBuf,
     pub(super) trashed: PathBuf,
     epoch: PathBuf,
-    waited: PathBuf,
+    pub(super) waited: PathBuf,
     erasing: PathBuf,
 }
 
@@ -173,6 +173,11 @@ impl Directory {
         paths.condemn()?;
         drop(lock);
         self.erase_condemned()
+    }
+
+    /// The directory that contains the volumes.
+    pub(crate) fn root(&self) -> &Path {
+        &self.volumes
     }
 
     /// The location of a live volume.

@@ -47,6 +47,8 @@ pub enum Error {
     OtherEpoch { name: String, found: u64, expected: u64 },
     #[error("this node has no completely restored copy of volume {0}")]
     NotStaged(String),
+    #[error("this node no longer has the copy of volume {name} with epoch {epoch}")]
+    NoCopy { name: String, epoch: u64 },
     #[error("a pod still uses volume {0}")]
     InUse(String),
     #[error("there is no volume {0:?} on this machine")]

@@ -29,7 +29,6 @@ mod cluster;
 mod recovery;
 mod simulator;
 mod store;
-mod volumes;
 
 /// Runs a simulation, which must succeed, and returns its output.
 fn simulate(binary: &str, arguments: &str) -> String {

@@ -8,13 +8,14 @@ mod services;
 #[cfg(test)]
 mod tests;
 
-use std::cell::LazyCell;
+use std::{cell::LazyCell, collections::HashMap};
 
 use jiff::Timestamp;
 use registry::Encoded;
 use serde_json::Value;
 
 use super::{
+    Volume,
     cache::Objects,
     limits::CONFIGURATION_GRACE_S,
     object::{age_s, time},
@@ -71,7 +72,9 @@ const CLAIM: &[Rule] = &[
     rule("VolumeOperationFailed", "could not be backed up, moved or restored", backups::failed)
         .only(BOUND)
         .reads(&[Kind::VOLUME]),
-    rule("NoVolumeBackup", "has no backup", backups::missing).only(BOUND).reads(&[Kind::VOLUME]),
+    rule("NoVolumeBackup", "would be lost with its machine", backups::missing)
+        .only(BOUND)
+        .reads(&[Kind::VOLUME]),
 ];
 const WEBHOOKS: &[Rule] = &[rule("WebhookUnreachable", "has an unreachable webhook", references::webhooks)
     .reads(&[Kind::SERVICE, Kind::ENDPOINT_SLICE])];
@@ -105,12 +108,13 @@ impl Rule {
 pub(super) struct Context<'a> {
     objects: &'a dyn Objects,
     services: services::Index,
+    volumes: HashMap<String, Volume>,
     now: Timestamp,
 }
 
 impl<'a> Context<'a> {
-    pub(super) fn new(objects: &'a dyn Objects, now: Timestamp) -> Self {
-        Self { objects, services: services::Index::new(objects), now }
+    pub(super) fn new(objects: &'a dyn Objects, volumes: HashMap<String, Volume>, now: Timestamp) -> Self {
+        Self { objects, services: services::Index::new(objects), volumes, now }
     }
 
     /// Applies rules to an object, unless it is new or terminating.

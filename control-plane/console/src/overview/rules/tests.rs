@@ -42,15 +42,12 @@ fn check(rules: &[Rule], name: &str, object: Value, grace_s: i64, cause: &str) {
     let app = |app: &str| json!({"metadata": {"labels": {"app": app}}});
     let service = json!({"spec": {"ports": [{"name": "http", "port": 80}]}});
     let slice = json!({"metadata": {"labels": {"kubernetes.io/service-name": "web"}}, "ports": [{"name": "http"}], "endpoints": [{}]});
-    let volume = |state: Value| {
-        json!({"metadata": {"annotations": {
-            "pv.kubernetes.io/provisioned-by": "kontiki.io/local", "volumes.kontiki.io/state": state.to_string()}}})
-    };
+    let volumes = HashMap::from([
+        ("saved".to_owned(), Volume::default()),
+        ("unsaved".to_owned(), Volume { unprotected: Some("it has no backup".into()), failure: None }),
+        ("failing".to_owned(), Volume { unprotected: None, failure: Some("bucket is full".into()) }),
+    ]);
     let objects = vec![
-        (Kind::VOLUME, encoded("csi", json!({}))),
-        (Kind::VOLUME, encoded("unsaved", volume(json!({})))),
-        (Kind::VOLUME, encoded("saved", volume(json!({"lastBackup": {"time": 0}})))),
-        (Kind::VOLUME, encoded("failing", volume(json!({"failure": {"message": "bucket is full"}})))),
         (Kind::SERVICE, encoded("web", service.clone())),
         (Kind::SERVICE, encoded("empty", service)),
         (Kind::SERVICE, encoded("external", json!({"spec": {"type": "ExternalName"}}))),
@@ -66,7 +63,7 @@ fn check(rules: &[Rule], name: &str, object: Value, grace_s: i64, cause: &str) {
     ];
     let object = encoded(name, object);
     let cause_at = |second: i64| {
-        let context = Context::new(&objects, Timestamp::from_second(second).unwrap());
+        let context = Context::new(&objects, volumes.clone(), Timestamp::from_second(second).unwrap());
         context.problems(&Kind::POD.any(), rules, &object).into_iter().next().map(|problem| problem.cause)
     };
     assert_eq!(cause_at(grace_s - 1), None);
@@ -148,7 +145,7 @@ fn false_conditions_are_reported_once_waiting_will_not_help() {
 #[test]
 fn local_claims_without_a_backup_are_reported_unless_they_opt_out() {
     let claim = |volume: &str| json!({"spec": {"volumeName": volume}, "status": {"phase": "Bound"}});
-    check(CLAIM, "c", claim("unsaved"), BACKUP_GRACE_S, "kontiki volume backup n/c");
+    check(CLAIM, "c", claim("unsaved"), BACKUP_GRACE_S, "it has no backup");
     check(CLAIM, "c", claim("failing"), SOON, "bucket is full");
     let mut opted_out = claim("unsaved");
     opted_out["metadata"]["annotations"]["volumes.kontiki.io/backup-interval"] = "0".into();

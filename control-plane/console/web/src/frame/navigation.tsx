@@ -19,11 +19,13 @@ const SECTIONS = {
   ],
   Network: ["services", "ingresses.networking.k8s.io", "httproutes.gateway.networking.k8s.io"],
   "Configuration and storage": ["configmaps", "secrets", "persistentvolumeclaims"],
+  "Volume backups": ["volumebackups.kontiki.io", "volumeoperations.kontiki.io", "backuplocations.kontiki.io"],
   Cluster: ["nodes", "namespaces", "events"],
 };
 const CUSTOM_KINDS_MAX = 12;
 
-const isCustom = ({ group }: Kind) => group.includes(".") && !group.endsWith(".k8s.io");
+const isCustom = ({ group }: Kind) =>
+  group.includes(".") && !group.endsWith(".k8s.io") && group !== "kontiki.io";
 
 function named(name: string): Kind[] {
   const [resource = "", ...group] = name.split(".");

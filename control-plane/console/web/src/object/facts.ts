@@ -1,6 +1,6 @@
 // The summary fields of each kind. To add a kind, add an entry to `FACTS`.
 import type { KubeObject } from "../api/kinds";
-import { bytes, duration } from "../format";
+import { bytes } from "../format";
 import { is, selectorOf } from "./references";
 
 type Facts = Record<string, unknown>;
@@ -14,17 +14,6 @@ const workload = (object: KubeObject): Facts => ({
   Strategy: (object.spec.strategy ?? object.spec.updateStrategy)?.type,
   Selector: selectorOf(object),
 });
-
-/** The age of a local volume's last backup. */
-function lastBackup(annotations: Record<string, string> = {}): string | undefined {
-  if (annotations["pv.kubernetes.io/provisioned-by"] !== "kontiki.io/local") return undefined;
-  try {
-    const backup = JSON.parse(annotations["volumes.kontiki.io/state"] ?? "{}").lastBackup;
-    return backup ? `${duration(Date.now() / 1000 - backup.time)} ago` : "none";
-  } catch {
-    return "unknown";
-  }
-}
 
 const FACTS: Record<string, (object: KubeObject) => Facts> = {
   Deployment: workload,
@@ -82,11 +71,10 @@ const FACTS: Record<string, (object: KubeObject) => Facts> = {
     Class: spec.storageClassName,
     Access: spec.accessModes,
   }),
-  PersistentVolume: ({ metadata, spec }) => ({
+  PersistentVolume: ({ spec }) => ({
     Size: spec.capacity?.storage,
     Class: spec.storageClassName,
     "Reclaim policy": spec.persistentVolumeReclaimPolicy,
-    "Last backup": lastBackup(metadata.annotations),
   }),
   Secret: ({ type }) => ({ Type: type }),
 };

@@ -83,6 +83,7 @@ export function references(object: KubeObject): Reference[] {
   if (is(object, "PersistentVolumeClaim")) add("PersistentVolume", spec.volumeName);
   if (is(object, "PersistentVolume"))
     add("PersistentVolumeClaim", spec.claimRef?.name, { namespace: spec.claimRef?.namespace });
+  if (object.apiVersion.startsWith("kontiki.io/")) add("PersistentVolume", spec.volume);
   if (is(object, "HorizontalPodAutoscaler"))
     add(spec.scaleTargetRef?.kind, spec.scaleTargetRef?.name, {
       group: spec.scaleTargetRef?.apiVersion?.split("/").at(-2) ?? "",

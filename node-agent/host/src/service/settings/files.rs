@@ -38,6 +38,9 @@ pub(super) fn check(own: &Config, values: &Values, state: &State) -> Result<(), 
                 let Some((server, ..)) = other else { continue };
                 format!("differs from the file on {server}: copy it from there")
             }
+            Scope::Output if path.is_absolute() && !crate::service::child::responds(path) => {
+                "does not respond: check its file server".to_owned()
+            }
             Scope::Output if path.is_absolute() && !server_may(own, "-w", path) => {
                 format!("must be writable by the server's user, {SERVER_USER}: mount or create the directory")
             }

@@ -11,7 +11,6 @@ use simulation_tests::Report;
 
 use crate::limits::BATCH_SEEDS;
 use crate::recovery::{self, Recovery};
-use crate::volumes::Volumes;
 use crate::{log, run};
 
 /// Selects the cluster and the operations of a run.
@@ -19,7 +18,6 @@ use crate::{log, run};
 pub enum Suite {
     Workloads,
     Recovery(recovery::Options),
-    Volumes,
 }
 
 /// A booted cluster that is the starting state for every seed in a batch.
@@ -74,7 +72,6 @@ fn boot(batch: u64, suite: Suite, directory: &Path, loud: bool) -> Result<&'stat
             let booted = Recovery::boot(batch, directory, loud, options);
             Box::new(booted.map_err(|why| Failure::new("boot", format!("{why:#}")))?)
         }
-        Suite::Volumes => Box::new(Volumes::boot(batch, directory, loud)?),
         Suite::Workloads => Box::new(run::boot(batch, directory, loud)?),
     };
     Ok(Box::leak(booted))

@@ -9,8 +9,7 @@
 //!  host clients:   the workloads, and the invariants on API objects (tests/harness/src/workloads)
 //! ```
 //!
-//! With `--recovery` or `--volumes`, a smaller cluster runs the [`recovery`] or [`volumes`] operations
-//! instead.
+//! With `--recovery`, a smaller cluster runs the [`recovery`] operations instead.
 //!
 //! Disks, the storage engine, connections, TLS (hosts are identified by address), clocks and randomness are
 //! simulated. `docs/testing.md` lists the checks.
@@ -23,7 +22,6 @@ mod plan;
 mod recovery;
 mod run;
 mod scenarios;
-mod volumes;
 
 use api::known_bugs::switch;
 use clap::Parser;
@@ -40,24 +38,18 @@ struct Flags {
     /// With --loud, also print every change of the store at the end.
     #[arg(long, requires = "loud")]
     history: bool,
-    /// Combine deletions, undelete, rollback, backup, restore and disk faults, and check that no data is
-    /// lost.
+    /// Combine deletions, undelete, rollback, backup, restore, volume operations and faults, and check that no
+    /// data is lost.
     #[arg(long)]
     recovery: bool,
     #[command(flatten)]
     recovery_options: recovery::Options,
-    /// Interrupt backups, moves and restores of a local volume, and check that exactly one valid copy is in
-    /// use.
-    #[arg(long, conflicts_with = "recovery")]
-    volumes: bool,
 }
 
 fn main() -> anyhow::Result<()> {
-    let Flags { common, history, recovery, recovery_options, volumes } = Flags::parse();
+    let Flags { common, history, recovery, recovery_options } = Flags::parse();
     let (flags, bugs, suite): (_, &[_], _) = if recovery {
         (recovery_options.flags(), &RECOVERY_BUGS[..], batch::Suite::Recovery(recovery_options))
-    } else if volumes {
-        (vec!["--volumes".to_owned()], Default::default(), batch::Suite::Volumes)
     } else {
         (Vec::new(), &CLUSTER_BUGS[..], batch::Suite::Workloads)
     };

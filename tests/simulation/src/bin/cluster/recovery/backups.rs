@@ -8,12 +8,12 @@ use kontiki::operations::backup::probe::Dialer;
 use kontiki::operations::backup::restore::{Archive, Member};
 use kontiki::operations::backup::{self, CompletedBackup, Key, Location};
 use kontiki::simulation::engine::server::{connect, peer};
-use kontiki::simulation::engine::{Tree, grpc, system};
+use kontiki::simulation::engine::{Direction, Fault, FaultTarget, Reach, Tree, grpc, system};
 use rand::Rng;
 use store::engine::rocks::RocksEngine;
 
 use super::Recovery;
-use super::limits::RECOVERY_MS;
+use super::limits::{LOSS_MS, RECOVERY_MS};
 use super::objects::Contents;
 use super::servers::{Image, copy};
 use crate::scenarios::expect;
@@ -24,6 +24,8 @@ pub struct Backup {
     completed: CompletedBackup,
     contents: Contents,
     is_rotating: bool,
+    /// The number of nodes that had joined.
+    nodes: usize,
 }
 
 /// Returns the backup options. All servers share one backup location, which survives the loss of their disks.
@@ -38,8 +40,12 @@ impl Recovery {
     pub(super) fn back_up(&mut self, server: usize) -> Result<()> {
         let service = self.cluster.servers[server].backups().context("the server is not running")?;
         let completed = self.blocking(server, || Ok(service.write_archive()?))?;
-        self.backup =
-            Some(Backup { completed, contents: self.expected.clone(), is_rotating: self.is_rotating });
+        self.backup = Some(Backup {
+            completed,
+            contents: self.expected.clone(),
+            is_rotating: self.is_rotating,
+            nodes: self.nodes,
+        });
         Ok(())
     }
 
@@ -76,6 +82,16 @@ impl Recovery {
         self.moments.clear();
         self.server_snapshots.clear();
         self.volumes.values_mut().for_each(|volume| volume.claim_uid = None);
+        // The restored cluster does not know the newer nodes until they reconnect.
+        for node in backup.nodes..self.nodes {
+            let for_ms = self.cluster.chance.random_range(LOSS_MS);
+            self.strike_node(
+                node,
+                Fault::Cut(FaultTarget::Node(node), Reach::Servers, Direction::Both),
+                for_ms,
+            );
+            self.cluster.coverage.hit("nodes unknown to a restored cluster");
+        }
         self.start_server(server);
         self.await_members()?;
         self.read_objects()?;

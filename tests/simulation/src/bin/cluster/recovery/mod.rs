@@ -1,17 +1,21 @@
-//! Combines deletions, recovery features and disk faults at random, and checks that no data is lost
-//! (invariants D1 to D3).
+//! Combines deletions, recovery features, volume operations and faults at random, and checks that no data is
+//! lost (invariants D1 to D3 and D5 to D7).
 //!
 //! Operations run sequentially. Node outages, clock skew, key rotations and all grace periods continue in the
 //! background. After each operation, the driver compares the API objects and node disks with the state that
-//! the user requested.
+//! the user requested. The [`model`] checks the data that pods find in their volumes at all times.
 
 mod backups;
+mod faults;
 mod limits;
+mod model;
 mod objects;
 mod past;
 mod plan;
+mod protection;
 mod requests;
 mod servers;
+mod transfers;
 mod volumes;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -19,18 +23,19 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, ensure};
 use clap::ValueEnum;
+use kontiki::operations::volumes::{Summary, resources::OperationType};
 use kontiki::simulation::engine::{
-    Cluster, Direction, Failure, Fault, FaultTarget, Node, Reach, Tree, World, generate_cluster_keys,
+    Cluster, Failure, Fault, FaultTarget, Node, Tree, World, generate_cluster_keys,
 };
 use rand::Rng;
 use rand::seq::IteratorRandom;
 
 use self::limits::{
-    BOOT_WRITES, ERASURE_MS, NODES, PAUSE_MS, QUIET_MS, SERVERS, SETTLE_MS, TRASH_S, WINDOW_S,
+    BOOT_WRITES, ERASURE_MS, IDLE_MS, NODES, PAUSE_MS, QUIET_MS, SERVERS, SETTLE_MS, WINDOW_S,
 };
+use self::model::Location;
 use self::objects::{Contents, Objects, SETS};
 use self::plan::Operation;
-pub use self::{limits::IDLE_MS, servers::CONTROLLERS};
 use crate::batch::Booted;
 
 /// Options that select the recovery operations.
@@ -67,6 +72,13 @@ pub struct Recovery {
     directory: PathBuf,
     /// The servers that should be serving.
     members: BTreeSet<usize>,
+    /// The number of nodes that have joined.
+    nodes: usize,
+    model: model::Handle,
+    /// The names of the volume operations that have finished, and descriptions of the others.
+    finished: BTreeSet<String>,
+    unfinished: Vec<String>,
+    awaited_revision: i64,
     /// The UID of the namespace `kube-system`.
     cluster_uid: String,
     /// The API objects after the last operation.
@@ -92,7 +104,9 @@ impl Booted for Recovery {
     }
 
     fn play_seed(&mut self, _seed: u64) -> Result<(), Failure> {
-        self.run().map_err(|why| {
+        let outcome = self.run();
+        self.cluster.coverage.merge(&self.model.lock().coverage);
+        outcome.map_err(|why| {
             let failure = why.downcast().unwrap_or_else(|why| Failure::new("operation", format!("{why:#}")));
             Failure::new(&failure.check, format!("{}, after {:?}", failure.detail, self.done))
         })
@@ -104,20 +118,28 @@ impl Recovery {
     pub fn boot(batch: u64, directory: &Path, loud: bool, options: Options) -> Result<Self> {
         let (mut world, founders) = (World::new(batch), plan::founders(batch));
         generate_cluster_keys(&directory.join("pki"))?;
-        let servers = (0..SERVERS).map(|index| servers::machine(&mut world, index, founders, directory));
+        let model = model::Handle::new(directory, Location::new(plan::has_remote_location(batch)));
+        let servers =
+            (0..SERVERS).map(|index| servers::machine(&mut world, index, founders, directory, model.clone()));
         let servers = servers.collect::<Result<_>>()?;
         let mut nodes = Vec::new();
         for index in 0..NODES {
             let root_dir = volumes::root(directory, index);
             std::fs::create_dir(&root_dir)?;
-            let disk = node_sim::Disk { root_dir, trash_seconds: TRASH_S };
+            let disk = node_sim::Disk { root_dir, trash_seconds: plan::trash_s(batch) };
             nodes.push(Node::new(&mut world, index, SERVERS, Some(disk)));
+            nodes[index].volume_engine = Some(model.engine(index));
         }
         let mut recovery = Self {
             cluster: Cluster::of(world, servers, nodes, batch, loud),
             options,
             directory: directory.to_owned(),
             members: BTreeSet::new(),
+            nodes: NODES - 1,
+            model: model.clone(),
+            finished: BTreeSet::new(),
+            unfinished: Vec::new(),
+            awaited_revision: 0,
             cluster_uid: String::new(),
             objects: Objects::default(),
             expected: Contents::new(),
@@ -130,6 +152,7 @@ impl Recovery {
             is_rotating: false,
             done: Vec::new(),
         };
+        recovery.cluster.observer = Some(Box::new(model));
         recovery.set_members((0..founders).collect());
         recovery.populate()?;
         Ok(recovery)
@@ -139,36 +162,38 @@ impl Recovery {
         self.cluster.world.set_idle_ms(self.cluster.clients, IDLE_MS);
         self.members.clone().into_iter().for_each(|server| self.start_server(server));
         self.await_members()?;
-        self.start_nodes();
+        self.install_snapshots()?;
+        (0..self.nodes).for_each(|node| self.start_node(node));
         self.cluster_uid = api::meta::uid(&self.get(servers::KUBE_SYSTEM)?).to_owned();
-        for set in SETS {
-            self.apply_set(set, 1)?;
+        for (set, replicas) in SETS.into_iter().zip([2, 1]) {
+            self.apply_set(set, replicas)?;
         }
+        self.apply_budget()?;
         for _ in 0..BOOT_WRITES {
             self.cluster.pass(WINDOW_S * 1000 / 4)?;
             self.write()?;
             self.observe()?;
         }
         ensure!(
-            self.volumes.len() == SETS.len(),
+            self.volumes.len() == self.objects.names(objects::CLAIMS).len() && !self.volumes.is_empty(),
             "the databases do not run: {}",
             self.get("/api/v1/events")?
         );
+        self.converge()?;
         self.snapshot()?;
         // Stop the agents, because their file I/O threads would not survive a fork. Each seed restarts them.
         self.cluster.nodes.iter_mut().for_each(|node| node.kill(&mut self.cluster.world));
         Ok(self.cluster.pass(QUIET_MS)?)
     }
 
-    fn start_nodes(&mut self) {
-        for node in &mut self.cluster.nodes {
-            self.cluster.world.set_idle_ms(node.host, IDLE_MS);
-            node.start(&mut self.cluster.world);
-        }
+    fn start_node(&mut self, node: usize) {
+        let node = &mut self.cluster.nodes[node];
+        self.cluster.world.set_idle_ms(node.host, IDLE_MS);
+        node.start(&mut self.cluster.world);
     }
 
     fn run(&mut self) -> Result<()> {
-        self.start_nodes();
+        (0..self.nodes).for_each(|node| self.start_node(node));
         let Options { mut operations, in_order, steps } = self.options.clone();
         if operations.is_empty() {
             operations = plan::operations(&mut self.cluster.chance);
@@ -185,13 +210,14 @@ impl Recovery {
             }
         }
         self.cluster.repair_until(u64::MAX);
+        self.model.lock().location.outage = None;
         let erased_ms = self.cluster.now_ms() + ERASURE_MS;
         if self.is_rotating {
             self.finish_rotation()?;
         }
         self.cluster.pass(erased_ms.saturating_sub(self.cluster.now_ms()))?;
         self.await_members()?;
-        self.observe()?;
+        self.converge()?;
         self.check_single_cluster()?;
         self.orphaned_volumes().iter().try_for_each(|name| self.recover_volume(name))
     }
@@ -210,7 +236,7 @@ impl Recovery {
             self.rotate()?;
         }
         self.settle()?;
-        self.observe()
+        self.observe().map(drop)
     }
 
     /// Chooses a target and runs the operation. Returns `None` if it is not possible now.
@@ -218,7 +244,7 @@ impl Recovery {
         let is_writable = !self.objects.is_namespace_terminating();
         let (member, members) = (self.any_member(), self.members.len());
         let running: Vec<_> = (0..NODES).filter(|node| self.cluster.nodes[*node].is_up).collect();
-        let node = self.pick(running);
+        let (node, volume) = (self.pick(running), self.any_volume());
         let pause_ms = self.cluster.chance.random_range(PAUSE_MS);
         match operation {
             Operation::Write => is_writable.then(|| self.write()),
@@ -276,13 +302,7 @@ impl Recovery {
             }
             Operation::CloneNodeDisk => Some(self.clone_node_disk(node?)),
             Operation::NodeOutage => {
-                let target = FaultTarget::Node(node?);
-                let fault = self.pick([
-                    Fault::Kill(target),
-                    Fault::PowerOff(target),
-                    Fault::Cut(target, Reach::Servers, Direction::Both),
-                ])?;
-                self.cluster.inject_fault(fault, pause_ms);
+                self.fail_node(node?, pause_ms);
                 Some(Ok(()))
             }
             Operation::WrongClock => {
@@ -293,6 +313,33 @@ impl Recovery {
                 ])?;
                 let hours: i64 = self.pick([-240, -2, 2, 240])?;
                 self.cluster.inject_fault(Fault::Clock(target, hours * 3_600_000), pause_ms);
+                Some(Ok(()))
+            }
+            Operation::BackUpVolume => Some(self.transfer(OperationType::Backup, volume?)),
+            Operation::MoveVolume => Some(self.transfer(OperationType::Move, volume?)),
+            Operation::RestoreVolume => Some(self.transfer(OperationType::Restore, volume?)),
+            Operation::RollBackVolume => self.roll_back_volume(&volume?),
+            Operation::CloneVolume => self.clone_volume(volume.filter(|_| is_writable)?),
+            Operation::TransferSet => self.transfer_set(),
+            Operation::AddNode => volume.filter(|_| self.nodes < NODES).map(|volume| self.add_node(volume)),
+            Operation::LoseMachine => Some(self.lose_machine(node?)),
+            Operation::LoseTarget => Some(self.lose_target(volume?)),
+            Operation::LocationOutage => {
+                self.fail_location(pause_ms);
+                Some(Ok(()))
+            }
+            Operation::DamageBackup => {
+                self.damage_backup(volume.as_ref()?)?;
+                Some(if self.cluster.chance.random() {
+                    self.transfer(OperationType::Backup, volume?)
+                } else {
+                    Ok(())
+                })
+            }
+            Operation::FillLocation => Some(self.fill_location(&volume?)),
+            Operation::AwaitDetection => Some(self.await_detection()),
+            Operation::SkipAhead => {
+                self.skip_ahead(limits::SKIP_MS);
                 Some(Ok(()))
             }
         }
@@ -316,13 +363,15 @@ impl Recovery {
         Ok(())
     }
 
-    /// Checks the objects and the volumes, and remembers the state for later rollbacks.
-    fn observe(&mut self) -> Result<()> {
+    /// Checks the objects and the volumes, and remembers the state for later rollbacks. Returns the volumes as
+    /// the cluster reports them.
+    fn observe(&mut self) -> Result<Vec<Summary>> {
+        self.read_operations()?;
         self.read_objects()?;
         self.check_volumes()?;
-        self.use_volumes()?;
+        self.note_used_volumes();
         self.record_moment();
-        Ok(())
+        self.check_protection()
     }
 
     fn pick<T>(&mut self, choices: impl IntoIterator<Item = T>) -> Option<T> {

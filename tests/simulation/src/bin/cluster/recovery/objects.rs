@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use anyhow::{Context, Result};
 use api::meta;
+use kontiki::client::volume_backups::RECOVERY;
 use rand::Rng;
 use serde_json::{Value, json};
 
@@ -14,6 +15,7 @@ use crate::scenarios::expect;
 pub const NAMESPACE: &str = "shop";
 pub const CLAIMS: &str = "persistentvolumeclaims";
 pub const CONFIG_MAPS: &str = "configmaps";
+pub const PODS: &str = "pods";
 pub const SECRETS: &str = "secrets";
 pub const STATEFUL_SETS: &str = "statefulsets";
 pub const VOLUMES: &str = "persistentvolumes";
@@ -22,7 +24,9 @@ const NAMESPACES: &str = "namespaces";
 pub const WRITTEN: [&str; 3] = [CONFIG_MAPS, SECRETS, STATEFUL_SETS];
 /// The StatefulSet whose claims are deleted with their replicas. The other StatefulSet retains its claims.
 const OWNER: &str = "cache";
-pub const SETS: [&str; 2] = [OWNER, "db"];
+/// The StatefulSet whose pods have two volumes and no disruption budget.
+const DATABASE: &str = "db";
+pub const SETS: [&str; 2] = [OWNER, DATABASE];
 
 /// Each object's data or replica count, keyed by resource and name.
 pub type Contents = BTreeMap<(&'static str, String), String>;
@@ -52,6 +56,11 @@ impl Objects {
         let released =
             self.live(VOLUMES).into_iter().filter(|volume| volume["status"]["phase"] == "Released");
         released.map(|volume| meta::name(volume).to_owned()).collect()
+    }
+
+    pub fn node_of(&self, volume: &str) -> Option<String> {
+        let path = "/spec/nodeAffinity/required/nodeSelectorTerms/0/matchExpressions/0/values/0";
+        self.find(VOLUMES, volume)?.pointer(path)?.as_str().map(str::to_owned)
     }
 
     pub fn has_namespace(&self) -> bool {
@@ -89,10 +98,28 @@ pub fn contents(resource: &'static str, objects: &[Value]) -> Contents {
     objects.iter().filter(|object| !meta::is_terminating(object)).map(entry).collect()
 }
 
+/// The names of the volumes of a pod, or of a StatefulSet's pods.
+pub fn mounts(name: &str) -> &'static [&'static str] {
+    if name.starts_with(DATABASE) { &["data", "journal"] } else { &["data"] }
+}
+
+pub fn pod_spec(name: &str) -> Value {
+    let mounts: Value =
+        mounts(name).iter().map(|name| json!({"name": name, "mountPath": format!("/{name}")})).collect();
+    json!({
+        "automountServiceAccountToken": false, "terminationGracePeriodSeconds": 1,
+        "containers": [{"name": "main", "image": "docker.io/library/kontiki-hello:1", "volumeMounts": mounts}],
+    })
+}
+
+pub fn claim_spec() -> Value {
+    json!({"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Mi"}}})
+}
+
 impl Recovery {
     /// Reads the objects and checks that they match the expected contents.
     pub(super) fn read_objects(&mut self) -> Result<()> {
-        for resource in [NAMESPACES, CONFIG_MAPS, SECRETS, STATEFUL_SETS, CLAIMS, VOLUMES] {
+        for resource in [NAMESPACES, CONFIG_MAPS, SECRETS, STATEFUL_SETS, PODS, CLAIMS, VOLUMES] {
             let list = self.get(&collection(resource))?;
             self.objects.revision =
                 list["metadata"]["resourceVersion"].as_str().context("no revision")?.parse()?;
@@ -119,21 +146,30 @@ impl Recovery {
     pub(super) fn apply_set(&mut self, name: &str, replicas: u32) -> Result<()> {
         self.cluster.note(format_args!("{name} gets {replicas} replicas"));
         let policy = if name == OWNER { "Delete" } else { "Retain" };
+        let claim = |name| json!({"metadata": {"name": name, "annotations": {RECOVERY: "automatic"}}, "spec": claim_spec()});
+        // The database keeps writing while it terminates.
+        let stop_after = if name == DATABASE { "1s" } else { "0s" };
+        let metadata =
+            json!({"labels": {"app": name}, "annotations": {"simulated.kontiki.io/stop-after": stop_after}});
         let set = json!({
             "apiVersion": "apps/v1", "kind": "StatefulSet", "metadata": {"name": name},
             "spec": {
                 "replicas": replicas, "podManagementPolicy": "Parallel", "selector": {"matchLabels": {"app": name}},
                 "persistentVolumeClaimRetentionPolicy": {"whenScaled": policy, "whenDeleted": policy},
-                "template": {"metadata": {"labels": {"app": name}}, "spec": {
-                    "automountServiceAccountToken": false, "terminationGracePeriodSeconds": 1,
-                    "containers": [{"name": "main", "image": "docker.io/library/kontiki-hello:1",
-                                    "volumeMounts": [{"name": "data", "mountPath": "/data"}]}]}},
-                "volumeClaimTemplates": [{"metadata": {"name": "data"}, "spec": {
-                    "accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Mi"}}}}],
+                "template": {"metadata": metadata, "spec": pod_spec(name)},
+                "volumeClaimTemplates": mounts(name).iter().map(claim).collect::<Value>(),
             },
         });
         self.give_up_replicas(name, replicas)?;
         self.put(STATEFUL_SETS, set)
+    }
+
+    pub(super) fn apply_budget(&mut self) -> Result<()> {
+        let budget = json!({
+            "apiVersion": "policy/v1", "kind": "PodDisruptionBudget", "metadata": {"name": OWNER},
+            "spec": {"maxUnavailable": 1, "selector": {"matchLabels": {"app": OWNER}}},
+        });
+        self.apply(&format!("/apis/policy/v1/namespaces/{NAMESPACE}/poddisruptionbudgets"), &budget)
     }
 
     pub(super) fn delete_set(&mut self, name: &str) -> Result<()> {

@@ -31,6 +31,20 @@ impl Recovery {
         self.require("PATCH", &path, object).map(drop)
     }
 
+    /// Edits an object, if it exists, and retries after a conflict.
+    pub(super) fn update(&mut self, path: &str, edit: impl Fn(&mut Value)) -> Result<()> {
+        let server = self.any_member();
+        while let (200, mut object) = self.request(server, "GET", path, &Value::Null)? {
+            edit(&mut object);
+            let (code, body) = self.request(server, "PUT", path, &object)?;
+            if code != 409 {
+                ensure!(code == 200, "PUT {path}: {body}");
+                break;
+            }
+        }
+        Ok(())
+    }
+
     /// Sends a request to a random member and requires success. Deleting an object that no longer exists
     /// counts as success.
     pub(super) fn require(&mut self, method: &str, path: &str, body: &Value) -> Result<Value> {

@@ -5,20 +5,24 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::net::SocketAddr;
 use std::path::Path;
+use std::sync::Arc;
 
 use anyhow::{Context, Result};
 use apiserver::membership;
-use kontiki::Component;
-use kontiki::operations::{files::write_private, lineage, rotation};
+use kontiki::operations::{files::write_private, lineage, rotation, volumes::Controller};
 use kontiki::simulation::engine::server::{PEER_PORT, Server, address, peer};
-use kontiki::simulation::engine::{self, Failure, Fault, FaultTarget, Tree, World};
+use kontiki::simulation::engine::{self, Failure, Fault, FaultTarget, Tree, VolumePlacement, World};
+use kontiki::{Builder, Component};
 use raft::disk::SimDisk;
 use rand::Rng;
 use serde_json::{Value, json};
 use store::engine::memory::MemoryEngine;
 use store::engine::{Batch, Engine};
 
-use super::limits::{ELECTION_MS, GRACE_S, IDLE_MS, QUIET_MS, RECOVERY_MS, RETRY_MS, SERVERS, WINDOW_S};
+use super::limits::{
+    BACKUP_INTERVAL, ELECTION_MS, GRACE_S, IDLE_MS, QUIET_MS, RECOVERY_MS, RETRY_MS, SERVERS, WINDOW_S,
+};
+use super::model::Handle;
 use super::objects::{SECRETS, collection};
 use super::requests::send;
 use super::{Recovery, backups};
@@ -27,7 +31,8 @@ use crate::scenarios::expect;
 
 pub const KUBE_SYSTEM: &str = "/api/v1/namespaces/kube-system";
 /// The controllers that StatefulSets with local volumes need.
-pub const CONTROLLERS: [&str; 11] = [
+const CONTROLLERS: [&str; 12] = [
+    "disruption",
     "garbagecollector",
     "local-volume",
     "namespace",
@@ -50,9 +55,22 @@ pub struct Image {
 }
 
 /// Creates a server. Initial members get a copy of the keys; the others are spare machines.
-pub fn machine(world: &mut World, index: usize, founders: usize, directory: &Path) -> Result<Server> {
+pub fn machine(
+    world: &mut World,
+    index: usize,
+    founders: usize,
+    directory: &Path,
+    model: Handle,
+) -> Result<Server> {
     let mut server = Server::new(world, index, founders, LONG_LOG, directory);
     server.may_end = true;
+    server.configure.push(Arc::new(move |builder: Builder| {
+        builder.plugin(Controller::new(
+            Arc::new(model.clone()),
+            Arc::new(VolumePlacement::default()),
+            BACKUP_INTERVAL,
+        ))
+    }));
     server.backup_options = Some(backups::options(directory));
     let options = &mut server.options;
     options.pki_dir = None;
@@ -127,6 +145,9 @@ impl Recovery {
                 self.request(server, "GET", path, &Value::Null)?;
             }
         }
+        // The servers may have been away.
+        self.mark_unwatched(0);
+        (0..self.nodes).for_each(|node| self.mark_unreachable(node, 0));
         Ok(())
     }
 

@@ -1,14 +1,20 @@
-//! The files below `LOCATION/volumes`, in a directory or an S3 bucket. Callers validate the paths.
+//! The files of the backup location, in a directory or an S3 bucket. Paths are relative to `LOCATION/volumes`,
+//! or to `LOCATION` if they start with a slash. Callers validate them.
+
+mod directory;
+mod keys;
+mod restic;
 
 use std::{
-    fs::{self, File},
-    io,
+    fs,
     ops::Range,
-    os::unix::fs::{FileExt as _, MetadataExt as _},
+    os::unix::fs::MetadataExt as _,
     path::{Path, PathBuf},
+    sync::Arc,
     time::Duration,
 };
 
+use aws_lc_rs::digest::{SHA256, digest};
 use bytes::Bytes;
 use futures::{
     StreamExt as _, TryStreamExt as _,
@@ -20,14 +26,16 @@ use object_store::{
 use parking_lot::Mutex;
 use tokio::{
     process::Command,
+    sync::Semaphore,
     task::spawn_blocking,
     time::{Instant, timeout},
 };
 
+use self::directory::{Threads, if_exists, list_files, read_file, write_file};
 use super::Error;
 use crate::{
-    backup::{self, Key, Options, check_free_space, s3},
-    files::{create_dir, failed},
+    backup::{self, FREE_BYTES_MIN, Key, Options, s3},
+    files::free_bytes,
 };
 
 /// Maximum file size. restic's packs are about 16 MiB by default.
@@ -36,12 +44,32 @@ pub(super) const FILE_BYTES_MAX: usize = 32 << 20;
 const CHUNK_BYTES: u64 = 512 << 10;
 /// Maximum number of files in a listing: enough for 4 TB in 8 MiB packs.
 const FILES_MAX: usize = 500_000;
+/// Maximum number of restic processes, each of which uses one core.
+const PROCESSES_MAX: usize = 4;
 /// How long an S3 client is used before its credentials file is read again.
 const CLIENT_LIFETIME: Duration = Duration::from_secs(60);
+/// The directory in a repository that has an empty file for each lock that a node created.
+pub(super) const NODE_LOCKS: &str = "node-locks";
+/// The directory in which each server keeps a file up to date, to show that it shares the location.
+const SERVERS: &str = "/identity/servers";
+const ANNOUNCE_PERIOD: Duration = Duration::from_secs(300);
+
+/// The server that accesses the location.
+pub(super) struct Server {
+    pub(super) name: String,
+    pub(super) data_dir: PathBuf,
+    pub(super) pki_dir: PathBuf,
+    /// Whether the administrator has configured the location.
+    pub(super) has_location: bool,
+}
 
 pub(super) struct Storage {
     options: Options,
-    pki_dir: PathBuf,
+    server: Server,
+    threads: Threads,
+    processes: Semaphore,
+    /// Prunes take turns, so that they leave processes for the checks that pods wait for.
+    prunes: Semaphore,
     client: Mutex<Option<(Instant, AmazonS3)>>,
 }
 
@@ -50,8 +78,11 @@ pub(super) struct Storage {
 pub(super) struct Entry {
     pub(super) name: String,
     size: u64,
+    /// The path below the listed directory.
     #[serde(skip)]
-    pub(super) modified_s: i64,
+    path: String,
+    #[serde(skip)]
+    modified_s: i64,
 }
 
 /// A part of a file that is read on demand.
@@ -67,17 +98,64 @@ enum Place {
 }
 
 impl Storage {
-    pub(super) fn new(options: Options, pki_dir: PathBuf) -> Self {
-        Self { options, pki_dir, client: Mutex::default() }
+    pub(super) fn new(options: Options, server: Server) -> Self {
+        Self {
+            options,
+            server,
+            threads: Threads::new(),
+            processes: Semaphore::new(PROCESSES_MAX),
+            prunes: Semaphore::new(1),
+            client: Mutex::default(),
+        }
     }
 
-    pub(super) async fn password(&self, volume: &str) -> Result<String, Error> {
-        Ok(self.key().await?.volume_password(volume))
+    /// Periodically records this server's backup key, and its use of the directory. Never returns.
+    pub(super) async fn keep_announcing(self: Arc<Self>) {
+        loop {
+            if let Err(error) = self.keys().await.and(self.announce().await) {
+                tracing::debug!(error = client::error::chain(&error), "cannot prepare volume backups");
+            }
+            tokio::time::sleep(ANNOUNCE_PERIOD).await;
+        }
     }
 
-    pub(super) async fn key(&self) -> Result<Key, Error> {
-        let pki_dir = self.pki_dir.clone();
-        Ok(spawn_blocking(move || Key::of_cluster(&pki_dir)).await??)
+    pub(super) async fn announce(&self) -> Result<(), Error> {
+        if self.server.has_location && self.bucket().is_none() {
+            self.check_mounted().await?;
+            let name = hash(self.server.name.clone().into()).await?;
+            self.write(&format!("{SERVERS}/{name}"), Bytes::new()).await?;
+        }
+        Ok(())
+    }
+
+    /// Also records that the directory has an identity, which guards even the first cluster backup.
+    async fn check_mounted(&self) -> Result<(), Error> {
+        let (location, data_dir) = (self.options.location.clone(), self.server.data_dir.clone());
+        Ok(self
+            .threads
+            .run("inspect", data_dir, move |dir| Ok(backup::check_mounted(&location, dir)))
+            .await??)
+    }
+
+    async fn is_remote(&self) -> Result<bool, Error> {
+        let Place::File(root) = self.locate("/").await? else { return Ok(true) };
+        let mut times: Vec<i64> = self.list(SERVERS).await?.iter().map(|server| server.modified_s).collect();
+        times.sort_unstable();
+        if matches!(times[..], [.., other, latest] if latest.abs_diff(other) < 3 * ANNOUNCE_PERIOD.as_secs())
+        {
+            return Ok(true);
+        }
+        self.threads
+            .run("inspect", root, |root| Ok(backup::is_remote(&root.canonicalize()?.to_string_lossy())))
+            .await
+    }
+
+    /// The space that backups can use, which only a directory reports.
+    pub(super) async fn available_bytes(&self) -> Result<Option<u64>, Error> {
+        let Place::File(root) = self.locate("/").await? else { return Ok(None) };
+        Ok(Some(
+            self.threads.run("check free space in", root, free_bytes).await?.saturating_sub(FREE_BYTES_MIN),
+        ))
     }
 
     /// The size of a file, if it exists.
@@ -88,8 +166,10 @@ impl Storage {
     /// The size of a file and its modification time in seconds, if it exists.
     pub(super) async fn stat(&self, path: &str) -> Result<Option<(u64, i64)>, Error> {
         Ok(match self.locate(path).await? {
-            Place::File(path) => if_exists(tokio::fs::metadata(&path).await)
-                .map_err(failed("inspect", path))?
+            Place::File(path) => self
+                .threads
+                .run("inspect", path, |path| if_exists(fs::metadata(path)))
+                .await?
                 .map(|file| (file.len(), file.mtime())),
             Place::Object(store, path) => if_found(store.head(&path).await)?
                 .map(|object| (object.size, object.last_modified.timestamp())),
@@ -100,8 +180,7 @@ impl Storage {
     pub(super) async fn read(&self, path: &str) -> Result<Option<Bytes>, Error> {
         match self.locate(path).await? {
             Place::File(path) => {
-                let read = move || if_exists(read_file(&path, 0..u64::MAX)).map_err(failed("read", &path));
-                Ok(spawn_blocking(read).await??)
+                self.threads.run("read", path, |path| if_exists(read_file(path, 0..u64::MAX))).await
             }
             Place::Object(store, path) => {
                 let found = if_found(store.get(&path).await)?;
@@ -119,12 +198,13 @@ impl Storage {
         match self.locate(path).await? {
             Place::File(file) => {
                 let Some(size) = self.size(path).await? else { return Ok(None) };
-                let (start, end) = (range.start, range.end.min(size));
+                let (start, end, threads) = (range.start, range.end.min(size), self.threads.clone());
                 let chunks = stream::iter((start..end).step_by(CHUNK_BYTES as usize)).then(move |at| {
-                    let (file, chunk) = (file.clone(), at..end.min(at + CHUNK_BYTES));
-                    spawn_blocking(move || read_file(&file, chunk).map_err(failed("read", &file)))
+                    let (threads, file, chunk) =
+                        (threads.clone(), file.clone(), at..end.min(at + CHUNK_BYTES));
+                    async move { threads.run("read", file, |file| read_file(file, chunk)).await }
                 });
-                Ok(Some(Part { range: start..end, chunks: chunks.map(|chunk| Ok(chunk??)).boxed() }))
+                Ok(Some(Part { range: start..end, chunks: chunks.boxed() }))
             }
             Place::Object(store, path) => {
                 let mut options = GetOptions::new().with_range(Some(range));
@@ -145,7 +225,9 @@ impl Storage {
     /// Writes a file atomically and durably.
     pub(super) async fn write(&self, path: &str, content: Bytes) -> Result<(), Error> {
         match self.locate(path).await? {
-            Place::File(path) => spawn_blocking(move || write_file(&path, &content)).await?,
+            Place::File(path) => {
+                self.threads.run("write", path, move |path| write_file(path, &content)).await
+            }
             Place::Object(store, path) => Ok(store.put(&path, content.into()).await.map(drop)?),
         }
     }
@@ -153,22 +235,41 @@ impl Storage {
     pub(super) async fn delete(&self, path: &str) -> Result<(), Error> {
         match self.locate(path).await? {
             Place::File(path) => {
-                if_exists(tokio::fs::remove_file(&path).await).map_err(failed("remove", path))?
+                self.threads.run("remove", path, |path| if_exists(fs::remove_file(path))).await?
             }
             Place::Object(store, path) => if_found(store.delete(&path).await)?,
         };
         Ok(())
     }
 
+    pub(super) async fn delete_lock(&self, volume: &str, id: &str) -> Result<(), Error> {
+        self.delete(&format!("{volume}/locks/{id}")).await?;
+        self.delete(&format!("{volume}/{NODE_LOCKS}/{id}")).await
+    }
+
+    async fn directories(&self) -> Result<Vec<String>, Error> {
+        match self.locate("").await? {
+            Place::File(path) => self.threads.run("list", path, directory::list_directories).await,
+            Place::Object(store, path) => {
+                let prefixes = store.list_with_delimiter(Some(&path)).await?.common_prefixes;
+                Ok(prefixes.iter().filter_map(ObjectPath::filename).map(str::to_owned).collect())
+            }
+        }
+    }
+
     /// Lists restic's files below a directory, recursively.
     pub(super) async fn list(&self, path: &str) -> Result<Vec<Entry>, Error> {
         let mut entries: Vec<Entry> = match self.locate(path).await? {
-            Place::File(path) => {
-                spawn_blocking(move || list_files(&path).map_err(failed("list", &path))).await??
-            }
+            Place::File(path) => self.threads.run("list", path, list_files).await?,
             Place::Object(store, path) => {
                 let entries = store.list(Some(&path)).take(FILES_MAX).map_ok(|object| Entry {
                     name: object.location.filename().unwrap_or_default().to_owned(),
+                    path: object
+                        .location
+                        .as_ref()
+                        .get(path.as_ref().len() + 1..)
+                        .unwrap_or_default()
+                        .to_owned(),
                     size: object.size,
                     modified_s: object.last_modified.timestamp(),
                 });
@@ -178,13 +279,13 @@ impl Storage {
         if entries.len() >= FILES_MAX {
             return Err(Error::TooLarge);
         }
-        entries.retain(|entry| is_id(&entry.name));
+        entries.retain(|entry| is_id(&entry.name) || entry.path == "config");
         Ok(entries)
     }
 
     /// A restic command with direct access to a volume's repository.
-    pub(super) async fn restic(&self, volume: &str) -> Result<Command, Error> {
-        let (password, place) = (self.password(volume).await?, self.locate(volume).await?);
+    pub(super) async fn restic(&self, volume: &str, key: &Key) -> Result<Command, Error> {
+        let (password, place) = (key.volume_password(volume), self.locate(volume).await?);
         let mut command = Command::new("restic");
         command.env("RESTIC_PASSWORD", password).args(["--no-cache", "--quiet", "--repo"]).kill_on_drop(true);
         match place {
@@ -221,12 +322,13 @@ impl Storage {
     }
 
     async fn locate(&self, path: &str) -> Result<Place, Error> {
+        let path = path.strip_prefix('/').map_or_else(|| format!("volumes/{path}"), str::to_owned);
         let Some((bucket, prefix)) = self.bucket() else {
             let location = &self.options.location;
             if location.contains("://") {
                 return Err(backup::Error::UnknownScheme(location.clone()).into());
             }
-            return Ok(Place::File(Path::new(location).join("volumes").join(path)));
+            return Ok(Place::File(Path::new(location).join(path)));
         };
         let cached = self.client.lock().clone();
         let store = match cached {
@@ -238,7 +340,7 @@ impl Storage {
                 store
             }
         };
-        Ok(Place::Object(store, ObjectPath::parse(format!("{prefix}/volumes/{path}"))?))
+        Ok(Place::Object(store, ObjectPath::parse(format!("{prefix}/{path}"))?))
     }
 }
 
@@ -247,55 +349,9 @@ pub(super) fn is_id(name: &str) -> bool {
     name.len() == 64 && name.bytes().all(|byte| byte.is_ascii_hexdigit())
 }
 
-fn read_file(path: &Path, range: Range<u64>) -> io::Result<Bytes> {
-    let file = File::open(path)?;
-    let length = range.end.min(file.metadata()?.len()).saturating_sub(range.start);
-    if length > FILE_BYTES_MAX as u64 {
-        return Err(io::ErrorKind::FileTooLarge.into());
-    }
-    let mut content = vec![0; length as usize];
-    file.read_exact_at(&mut content, range.start)?;
-    Ok(content.into())
-}
-
-fn write_file(path: &Path, content: &[u8]) -> Result<(), Error> {
-    let directory = path.parent().unwrap_or(path);
-    let missing = directory.ancestors().take_while(|ancestor| !ancestor.exists()).count();
-    create_dir(directory)?;
-    for parent in directory.ancestors().skip(1).take(missing) {
-        durable_file::sync_directory(parent).map_err(failed("sync", parent))?;
-    }
-    // Catalogs skip the free space check, because restores and expiry must work when the backup location is
-    // full.
-    if path.extension().is_none() {
-        check_free_space(directory, content.len() as u64)?;
-    }
-    Ok(durable_file::write(path, content).map_err(failed("write", path))?)
-}
-
-fn list_files(root: &Path) -> io::Result<Vec<Entry>> {
-    let (mut entries, mut directories) = (Vec::new(), vec![root.to_owned()]);
-    while let Some(directory) = directories.pop() {
-        for child in if_exists(fs::read_dir(directory))?.into_iter().flatten().take(FILES_MAX - entries.len())
-        {
-            let child = child?;
-            let Some(file) = if_exists(child.metadata())? else { continue };
-            if file.is_dir() {
-                directories.push(child.path());
-            } else {
-                let name = child.file_name().to_string_lossy().into_owned();
-                entries.push(Entry { name, size: file.len(), modified_s: file.mtime() });
-            }
-        }
-    }
-    Ok(entries)
-}
-
-fn if_exists<T>(result: io::Result<T>) -> io::Result<Option<T>> {
-    match result {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-        result => result.map(Some),
-    }
+/// Returns the name that restic gives a file with this content.
+pub(super) async fn hash(content: Bytes) -> Result<String, Error> {
+    Ok(spawn_blocking(move || backup::hex(digest(&SHA256, &content).as_ref())).await?)
 }
 
 fn if_found<T>(result: object_store::Result<T>) -> Result<Option<T>, Error> {

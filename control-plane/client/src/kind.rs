@@ -1,10 +1,12 @@
 //! A macro that declares a struct as a custom resource type.
 
-/// Implements the traits that [`client::Object`] requires for a struct with a `metadata` field. The scope is
+/// Implements the traits that [`Object`](crate::Object) requires for a struct with a `metadata` field. The scope is
 /// `NamespaceResourceScope` or `ClusterResourceScope`.
 ///
 /// The struct is encoded without `apiVersion` and `kind`, which the server fills in. Server-side apply
 /// requests must set them explicitly.
+#[doc(hidden)]
+#[macro_export]
 macro_rules! kind {
     ($name:ident, $group:literal, $version:literal, $plural:literal, $scope:ident) => {
         impl k8s_openapi::Resource for $name {
@@ -29,5 +31,3 @@ macro_rules! kind {
         }
     };
 }
-
-pub(crate) use kind;

@@ -1,0 +1,48 @@
+//! The fields of a PersistentVolume that operations read and write.
+
+use client::{
+    local_volumes::CREATED_ON,
+    volume_backups::{RESTORED, SOURCE},
+    volume_tasks::{self, EPOCH, HOLD},
+    volumes::annotation,
+};
+use k8s_openapi::api::core::v1::PersistentVolume;
+use serde_json::{Value, json};
+
+use crate::volumes::objects::HOSTNAME;
+
+/// The reason that operations give for blocking mounts.
+pub(super) const HOLD_REASON: &str = "it is being moved or restored";
+
+/// Whether the cluster was restored, and the volume has yet to be compared with its catalog.
+pub(in crate::volumes) fn is_unconfirmed(volume: &PersistentVolume) -> bool {
+    annotation(&volume.metadata, RESTORED).is_some() && restored_at(volume).is_none()
+}
+
+/// When the cluster was restored, in Unix seconds, if the volume may be recovered automatically because of it.
+pub(in crate::volumes) fn restored_at(volume: &PersistentVolume) -> Option<i64> {
+    annotation(&volume.metadata, RESTORED)?.parse().ok()
+}
+
+/// Whether mounts are blocked, and only an operation can be the reason.
+pub(super) fn is_releasable(volume: &PersistentVolume) -> bool {
+    volume_tasks::hold(volume).is_some() && !is_unfilled(volume) && !is_unconfirmed(volume)
+}
+
+pub(super) fn is_unfilled(volume: &PersistentVolume) -> bool {
+    annotation(&volume.metadata, SOURCE).is_some()
+}
+
+/// Builds the patch that blocks or allows new mounts.
+pub(super) fn hold(is_held: bool) -> Value {
+    json!({"metadata": {"annotations": {HOLD: is_held.then_some(HOLD_REASON)}}})
+}
+
+/// Builds the patch that points a volume at the copy at `path` on `node`.
+pub(super) fn switch(epoch: u64, node: &str, path: &str) -> Value {
+    let term = json!({"matchExpressions": [{"key": HOSTNAME, "operator": "In", "values": [node]}]});
+    json!({
+        "metadata": {"annotations": {EPOCH: epoch.to_string(), CREATED_ON: node, SOURCE: null}},
+        "spec": {"local": {"path": path}, "nodeAffinity": {"required": {"nodeSelectorTerms": [term]}}},
+    })
+}
