@@ -144,7 +144,8 @@ mod tests {
         );
         assert_eq!(locate(&v2, "").1.control, V2.control);
         tokio::join!(check(Path::new(cgroup::MOUNT), "host"), check(&v2, "v2"));
-        nix::mount::umount(&v2).unwrap();
+        // A watchdog may still have its control file open.
+        nix::mount::umount2(&v2, nix::mount::MntFlags::MNT_DETACH).unwrap();
         fs::remove_dir(v2).unwrap();
     }
 
