@@ -4,7 +4,7 @@
 #   kubectl exec log-0 -- cat /data/starts
 #   kubectl delete pod log-0                 # the replacement pod uses the same volume
 #   kubectl exec log-0 -- cat /data/starts   # both starts are there
-#   kubectl delete -f examples/database.yaml && kubectl delete pvc -l app=log   # the data is deleted an hour after the claims
+#   kubectl delete -f examples/database.yaml && kubectl delete pvc -l app=log   # the data is erased a day after the claims
 apiVersion: v1
 kind: Service
 metadata:

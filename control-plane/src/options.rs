@@ -137,8 +137,8 @@ pub struct Options {
     /// Node monitor grace period, in seconds. A node that does not renew its Lease for this long is
     /// considered not ready.
     pub node_grace_s: u64,
-    /// Seconds to keep a local volume's data after its claim is deleted, so that `kontiki undelete` can
-    /// restore the claim and the data.
+    /// Seconds that a local PersistentVolume stays `Released` before it is deleted and its data moves to the
+    /// trash. During this time, undeleting its claim requires no permissions on PersistentVolumes.
     pub local_volume_grace_s: u64,
     /// Eviction rates for nodes that are not ready. The defaults are upstream's.
     pub node_eviction: controllers::NodeEviction,
@@ -240,7 +240,7 @@ impl Default for Options {
             apis: Apis::Kubernetes,
             leadership_s: 10,
             node_grace_s: 40,
-            local_volume_grace_s: 3600,
+            local_volume_grace_s: 0,
             node_eviction: controllers::NodeEviction::default(),
             pod_security: registry::pod_security::PodSecurityConfiguration::default(),
             cloud_provider: None,

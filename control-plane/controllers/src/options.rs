@@ -107,7 +107,7 @@ pub struct Options {
     /// Minimum seconds to retain a deleted ServiceCIDR, so that every server has stopped allocating from it.
     /// Default 10, as upstream.
     pub service_cidr_grace_seconds: u64,
-    /// Seconds that a local volume keeps its data after its claim was deleted. Default 0.
+    /// Seconds that a local volume stays `Released` after its claim was deleted. Default 0.
     pub local_volume_grace_seconds: u64,
     /// The PEM-encoded cluster CA certificates to publish in every namespace. Empty disables publishing.
     pub root_ca: String,

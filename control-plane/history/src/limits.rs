@@ -69,3 +69,9 @@ pub const DEFINITION_WAIT_MAX: Duration = Duration::from_secs(10);
 
 /// Poll interval while waiting for a restored CRD.
 pub const DEFINITION_POLL: Duration = Duration::from_millis(50);
+/// How long an undelete waits for the deletion of a claim's volume to finish, which takes a few writes.
+pub const VOLUME_WAIT_MAX: Duration = Duration::from_secs(3);
+/// The poll interval during that wait.
+pub const VOLUME_POLL: Duration = Duration::from_millis(100);
+/// The default time that a node keeps a deleted volume, in seconds. Servers do not know a node's setting.
+pub const TRASH_S: i64 = 24 * 3600;

@@ -36,7 +36,7 @@ const UNLISTED: [&str; 6] = [
 /// A write with its before and after states parsed.
 pub struct Write {
     pub change: Change,
-    before: Option<Value>,
+    pub before: Option<Value>,
     after: Option<Value>,
 }
 

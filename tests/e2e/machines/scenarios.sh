@@ -13,7 +13,7 @@ a_claim_or_a_local_volume_was_deleted() {
 	local node volume
 	pick node "${nodes[@]}"
 	volume=$(volume_of "$node")
-	delete_database "$node" "$volume"
+	delete_database "$node"
 	await "the volume is in the trash" prints "$volume .*in trash" page "$node" 'volume list'
 	page "$node" 'volume recover' NAME="$volume" pv.json=/shared/pv.json
 	page s1 'kubectl create' pv.json=/shared/pv.json
@@ -121,7 +121,7 @@ a_disk_is_full() {
 	create_database scratch s3
 	volume=$(volume_of scratch)
 	refuses 'trash' page s3 'volume purge' NAME="$volume"
-	delete_database scratch "$volume"
+	delete_database scratch
 	await "the volume is in the trash" prints "$volume .*in trash" page s3 'volume list'
 	# The server soon releases its 384 MiB reserve. Free space must still stay below the node's 15% threshold.
 	on s3 'mount -o remount,size=3G /var/lib'
@@ -232,8 +232,8 @@ refuses() {
 	if output=$("${@:2}" 2>&1) || ! grep -E "^kontiki: .*$1" <<<"$output"; then fail "expected a refusal with \"$1\": $output"; fi
 }
 
-# NAME VOLUME
-delete_database() { k delete --namespace shop "statefulset/$1" "pvc/$1" "pv/$2" --timeout "${patience}s"; }
+# NAME
+delete_database() { k delete --namespace shop "statefulset/$1" "pvc/$1" --timeout "${patience}s"; }
 
 # SERVER HEALTHY: boots the stale SERVER and resets it so that it rejoins through HEALTHY.
 rejoin_old_server() {

@@ -23,7 +23,7 @@ settings server server.json <<END
 		"webhookConfigFile": "audit-webhook.yaml"
 	},
 	"schedulerConfig": "scheduler.yaml", "enabledControllers": ["*", "-cronjob"], "leadershipS": 20, "nodeGraceS": 90,
-	"localVolumeGraceS": 0,
+	"localVolumeGraceS": 60,
 	"nodeEviction": {"rate": 0, "secondaryRate": 0, "largeClusterSizeThreshold": 0, "unhealthyZoneThreshold": 1},
 	"podSecurity": {
 		"apiVersion": "pod-security.admission.config.k8s.io/v1", "kind": "PodSecurityConfiguration",

@@ -42,7 +42,7 @@ for role in scheduler controller-manager; do
 			"name": "separate", "servers": ["https://192.0.2.1:6443"], "ca": "server/pki/ca.crt", "key": "$role.key",
 			"certificate": "$role.certificate", "schedulerConfig": "scheduler.yaml", "cloudProvider": "external",
 			"cluster": {
-				"clusterCidr": "10.244.128.0/17", "leadershipS": 20, "nodeGraceS": 90, "localVolumeGraceS": 0,
+				"clusterCidr": "10.244.128.0/17", "leadershipS": 20, "nodeGraceS": 90, "localVolumeGraceS": 60,
 				"nodeEviction": {"rate": 1, "secondaryRate": 1, "largeClusterSizeThreshold": 1, "unhealthyZoneThreshold": 0}
 			}
 		}

@@ -8,10 +8,10 @@
 //! A volume is deleted as soon as the request is recorded on its Node, so an unavailable agent blocks
 //! nothing.
 //!
-//! A released volume is first retained for [`Options::local_volume_grace_seconds`], so that its claim can be
-//! undeleted. A claim with the same namespace and name that requests the volume is bound to it again. If the
-//! namespace was recreated, a user with permission to patch the volume must first free it for the claim. The
-//! grace period is skipped if the node has `DiskPressure` or the volume itself is deleted.
+//! The node's trash protects the data. If [`Options::local_volume_grace_seconds`] is set, the volume is kept
+//! that long, and a claim with the same namespace and name that requests the volume is bound to it again. If
+//! the namespace was recreated, a user with permission to patch the volume must first free it for the claim.
+//! The grace period is skipped if the node has `DiskPressure` or the volume itself is deleted.
 //!
 //! All access modes are supported. The volume is accessible only from its node, so the scheduler places all
 //! of its pods there.

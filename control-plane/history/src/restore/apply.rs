@@ -14,10 +14,10 @@ use serde_json::{Value, json};
 use tokio::time::Instant;
 
 use super::{
-    content::{self, Rebinding},
-    is_container, is_definitions,
+    content, is_container, is_definitions,
     load::{Gap, find, get},
     plan::{Key, Task},
+    volumes::{self, Reservation, Reserved},
 };
 use crate::{
     fields::{self, View},
@@ -191,7 +191,10 @@ impl<'a> Writer<'a> {
     /// Creates the object and returns whether all of its owner references were restored.
     async fn create(&mut self, key: &Key, row: &Resource, then: &Value) -> Result<bool, Status> {
         let mut object = content::for_create(&key.resource, then);
-        let volume = self.prepare_claim(key, &mut object).await?;
+        Box::pin(self.prepare_claim(key, &mut object)).await?;
+        if is_core(&key.resource, "persistentvolumes") {
+            volumes::await_claim(self.access.registry(), &mut object).await?;
+        }
         let is_definition_pending = self.is_pending(&Key::new(
             selection::resource("apiextensions.k8s.io", "customresourcedefinitions"),
             "",
@@ -224,16 +227,6 @@ impl<'a> Writer<'a> {
         if !owners.is_empty() {
             object["metadata"]["ownerReferences"] = owners.into();
         }
-        // Patch the PersistentVolume before creating the PVC, so that the volume's data survives if the
-        // restore is interrupted between the two writes.
-        if let Some(volume) = volume.filter(|_| !self.dry_run) {
-            let patch = json!({
-                "metadata": {"resourceVersion": meta::resource_version(&volume)},
-                "spec": {"claimRef": {"uid": null, "resourceVersion": null}},
-            });
-            let uri = format!("/api/v1/persistentvolumes/{}", encode(meta::name(&volume)));
-            self.access.json(self.caller, Method::PATCH, &uri, Some(&patch)).await?;
-        }
         match self.write(Method::POST, &path(row, &key.namespace, ""), key, object).await {
             // A controller may already have created the ServiceAccount of the new namespace.
             Err(status)
@@ -261,32 +254,38 @@ impl<'a> Writer<'a> {
         self.dry_run && self.created.contains(key)
     }
 
-    /// Decides how a claim rebinds to its volume. Returns the volume if its `claimRef` must be reset, which
-    /// is done with the requesting user's permissions.
-    async fn prepare_claim(&mut self, key: &Key, object: &mut Value) -> Result<Option<Value>, Status> {
-        let Some(name) = content::volume(&key.resource, object).map(str::to_owned) else { return Ok(None) };
-        let core =
-            |plural: &str, name: &str| Target::new(GroupVersionResource::new("", "v1", plural), "", name);
-        let volume = get(self.access.registry(), core("persistentvolumes", &name)).await?;
-        let namespace = get(self.access.registry(), core("namespaces", &key.namespace)).await?;
-        let rebinding = content::rebinding(object, volume.as_ref(), namespace.as_ref());
-        if rebinding == Rebinding::Impossible {
-            content::forget_volume(object);
-            self.shortfall = Some(format!(
-                "its data is NOT restored: volume {name} no longer exists or is bound to another \
-                 claim, so it gets a new volume. To recover a local volume, run `kontiki undelete \
-                 pv/{name}`, or `kontiki volume recover {name}` on its node, before undeleting the \
-                 claim"
-            ));
-            return Ok(None);
+    /// Reserves a claim's volume. This precedes the creation of the claim, so that the data survives if the
+    /// restore is interrupted between the two writes.
+    async fn prepare_claim(&mut self, key: &Key, claim: &mut Value) -> Result<(), Status> {
+        let Some(name) = content::volume(&key.resource, claim).map(str::to_owned) else { return Ok(()) };
+        let reservation = Reservation {
+            access: self.access,
+            caller: self.caller,
+            claim,
+            name: &name,
+            dry_run: self.dry_run,
+        };
+        match reservation.apply(&mut self.permissions).await? {
+            Reserved::Existing => self.notes.push(format!("with its volume {name}")),
+            Reserved::FromTrash => {
+                self.notes.push(format!("with its volume {name}, unless the node has emptied its trash"));
+            }
+            Reserved::Expired => {
+                self.shortfall = Some(format!(
+                    "its data is probably NOT restored: volume {name} was deleted more than a day ago. If \
+                     its pods report FailedMount, restore a backup of the volume or delete the claim"
+                ));
+            }
+            Reserved::Lost => {
+                content::forget_volume(claim);
+                self.shortfall = Some(format!(
+                    "its data is NOT restored: volume {name} no longer exists or is bound to another \
+                     claim, so it gets a new volume. To recover a local volume, run `kontiki volume \
+                     recover {name}` on its node before undeleting the claim"
+                ));
+            }
         }
-        if rebinding == Rebinding::ByCaller {
-            self.permissions
-                .require("patch", &selection::resource("", "persistentvolumes"), "", &name)
-                .await?;
-        }
-        self.notes.push(format!("with its volume {name}"));
-        Ok(volume.filter(|_| rebinding == Rebinding::ByCaller))
+        Ok(())
     }
 
     /// Whether a custom resource is served. Waits if its CRD was just restored.

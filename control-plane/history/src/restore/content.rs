@@ -268,7 +268,7 @@ pub fn rebinding(claim: &Value, volume: Option<&Value>, namespace: Option<&Value
     if reference.is_null() {
         return Rebinding::Automatic;
     }
-    if reference["namespace"] != meta::namespace(claim) || reference["name"] != meta::name(claim) {
+    if !names(volume, claim) {
         return Rebinding::Impossible;
     }
     let created_at = |object: &Value| object["metadata"]["creationTimestamp"].as_str().map(str::to_owned);
@@ -281,6 +281,25 @@ pub fn rebinding(claim: &Value, volume: Option<&Value>, namespace: Option<&Value
 /// Whether the built-in provisioner manages a PersistentVolume.
 pub fn is_local_volume(volume: &Value) -> bool {
     meta::annotation(volume, "pv.kubernetes.io/provisioned-by") == Some("kontiki.io/local")
+}
+
+/// Whether the volume belonged to a claim of this name, and its data outlasts its deletion.
+pub fn is_recoverable_by(volume: &Value, claim: &Value) -> bool {
+    is_local_volume(volume)
+        && meta::annotation(volume, "kontiki.io/ephemeral").is_none()
+        && names(volume, claim)
+}
+
+fn names(volume: &Value, claim: &Value) -> bool {
+    let reference = &volume["spec"]["claimRef"];
+    reference["namespace"] == meta::namespace(claim) && reference["name"] == meta::name(claim)
+}
+
+/// Makes a volume available to the next claim with the name of its previous one.
+pub fn forget_claim_uid(volume: &mut Value) {
+    for field in ["uid", "resourceVersion"] {
+        put(volume, &["spec", "claimRef", field], None);
+    }
 }
 
 /// Returns the claim without the fields that controllers set when binding it.
@@ -338,6 +357,23 @@ mod tests {
         assert!(clear_rejected_address(&mut service, &refusal("spec.clusterIPs")).is_some());
         assert_eq!(service, json!({"spec": {"ports": [{"nodePort": 1}, {}]}}));
         assert!(clear_rejected_address(&mut service, &refusal("spec.clusterIPs")).is_none());
+    }
+
+    #[test]
+    fn only_a_claims_own_local_volume_is_recreated() {
+        let claim = json!({"metadata": {"namespace": "a", "name": "data"}});
+        for (namespace, provisioner, ephemeral, expected) in [
+            ("a", "kontiki.io/local", None, true),
+            ("b", "kontiki.io/local", None, false),
+            ("a", "ebs.csi.aws.com", None, false),
+            ("a", "kontiki.io/local", Some("true"), false),
+        ] {
+            let annotations =
+                json!({"pv.kubernetes.io/provisioned-by": provisioner, "kontiki.io/ephemeral": ephemeral});
+            let volume = json!({"metadata": {"annotations": annotations},
+                "spec": {"claimRef": {"namespace": namespace, "name": "data"}}});
+            assert_eq!(is_recoverable_by(&volume, &claim), expected, "{volume}");
+        }
     }
 
     #[test]

@@ -135,8 +135,8 @@ fn review_autoscaler<'a>(
 fn review_volume(task: &mut Task<'_>, then: &Value, now: Option<&Value>) {
     let is_at_risk = match now {
         Some(now) => now["spec"][RECLAIM] == "Retain" && now["status"]["phase"] != "Bound",
-        // A recreated volume whose claim is missing is released immediately. Only local volumes have a grace
-        // period before erasure.
+        // A recreated volume whose claim is missing is released immediately. A local volume is instead
+        // made to wait for its claim.
         None => then["spec"]["claimRef"]["uid"].is_string() && !content::is_local_volume(then),
     };
     if is_at_risk && then["spec"][RECLAIM] != "Retain" {

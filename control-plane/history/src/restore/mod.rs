@@ -9,6 +9,7 @@ mod load;
 mod plan;
 #[cfg(test)]
 mod tests;
+mod volumes;
 
 use api::{GroupResource, Reason, Status};
 use apiserver::endpoint::{Access, Call};

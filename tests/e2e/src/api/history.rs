@@ -192,7 +192,14 @@ fn undelete_restores_a_namespace_with_its_data(cluster: &Cluster) -> anyhow::Res
     cluster.kubectl_with(&["-n", "db", "apply", "-f", "-"], DATABASE)?;
     let exec = |command: &str| cluster.kubectl(&["-n", "db", "exec", "log-0", "--", "sh", "-c", command]);
     wait_for("the database takes a row", || exec("echo precious > /data/rows"))?;
+    let claim = get(cluster, "-n db pvc data-log-0")?;
+    let volume = format!("pv/{}", claim["spec"]["volumeName"].as_str().context("no volume")?);
+    let is_volume_gone = || {
+        ensure!(cluster.kubectl_line(&format!("get {volume} --ignore-not-found"))?.is_empty());
+        Ok(())
+    };
     cluster.kubectl_line("delete namespace db")?;
+    wait_for("the volume is deleted", is_volume_gone)?;
 
     let plan = kontiki(cluster, "undelete namespace/db --dry-run")?;
     ensure!(
@@ -200,19 +207,37 @@ fn undelete_restores_a_namespace_with_its_data(cluster: &Cluster) -> anyhow::Res
         "{plan}"
     );
     ensure!(cluster.kubectl_line("get namespace db").is_err());
+    is_volume_gone()?;
     kontiki(cluster, "undelete namespace/db")?;
     ensure!(wait_for("the database runs again", || exec("cat /data/rows || true"))?.contains("precious"));
     let again = kontiki(cluster, "undelete namespace/db")?;
     ensure!(!again.contains("created"), "{again}");
 
-    // A new tenant that reuses the namespace name gets neither its history nor its data.
     let set = get(cluster, "-n db statefulset log")?;
+
+    // A tenant cannot create the volume, but can bind it after an administrator has undeleted it.
+    cluster.kubectl_line("-n db create rolebinding owner --clusterrole=admin --user=owner")?;
+    cluster.kubectl_line("-n db delete statefulset/log pvc/data-log-0")?;
+    wait_for("the volume is deleted again", is_volume_gone)?;
+    let undelete = "/kontiki/v1/undelete?resource=pvc&namespace=db&name=data-log-0";
+    let as_owner = || cluster.kubectl_with(&["--as=owner", "create", "--raw", undelete, "-f", "-"], "");
+    let refusal = as_owner();
+    ensure!(refusal.as_ref().is_err_and(|why| why.to_string().contains(&volume)), "{refusal:?}");
+    let has_phase = |phase: &str| {
+        ensure!(get(cluster, &volume)?["status"]["phase"] == phase);
+        Ok(())
+    };
+    kontiki(cluster, &format!("undelete {volume}"))?;
+    wait_for("the volume waits for its claim", || has_phase("Available"))?;
+    as_owner()?;
+    wait_for("the volume is bound", || has_phase("Bound"))?;
+
+    // A new tenant that reuses the namespace name gets neither its history nor its data.
     let then = set["metadata"]["resourceVersion"].as_str().context("no resource version")?;
     cluster.kubectl_line("delete namespace db")?;
     cluster.kubectl_line("create namespace db")?;
     cluster.kubectl_line("-n db create rolebinding next --clusterrole=admin --user=next")?;
     wait_for("the next tenant may list", || cluster.kubectl_line("-n db --as=next get pvc"))?;
-    let undelete = "/kontiki/v1/undelete?resource=pvc&namespace=db&name=data-log-0";
     for (more, expect) in
         [(String::new(), "no deletion"), (format!("&to={then}"), "cluster-wide permissions")]
     {

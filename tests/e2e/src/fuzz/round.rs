@@ -29,8 +29,8 @@ const EXPECTED_ERRORS: [&str; 2] =
     ["failed to create typed patch object", "more than one PodDisruptionBudget"];
 /// Larger objects are not changed further, because they would slow down the rest of the round.
 const RETAINED_BYTES_MAX: usize = 8 << 10;
-/// What controllers create for the tenant outside its namespace, and would accumulate: a released volume is
-/// kept for an hour so that its claim can be undeleted, and no driver releases an attachment.
+/// What controllers create for the tenant outside its namespace, and would accumulate: a released volume may
+/// be retained, and no driver releases an attachment.
 const OUTLIVING_COLLECTIONS: [&str; 2] =
     ["/api/v1/persistentvolumes", "/apis/storage.k8s.io/v1/volumeattachments"];
 

@@ -119,8 +119,9 @@ impl Recovery {
         let (mut world, founders) = (World::new(batch), plan::founders(batch));
         generate_cluster_keys(&directory.join("pki"))?;
         let model = model::Handle::new(directory, Location::new(plan::has_remote_location(batch)));
-        let servers =
-            (0..SERVERS).map(|index| servers::machine(&mut world, index, founders, directory, model.clone()));
+        let servers = (0..SERVERS).map(|index| {
+            servers::machine(&mut world, index, founders, plan::grace_s(batch), directory, model.clone())
+        });
         let servers = servers.collect::<Result<_>>()?;
         let mut nodes = Vec::new();
         for index in 0..NODES {

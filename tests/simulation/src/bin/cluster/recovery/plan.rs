@@ -4,7 +4,7 @@ use clap::ValueEnum;
 use rand::Rng;
 use rand::rngs::StdRng;
 
-use super::limits::{LONG_TRASH_S, TRASH_S};
+use super::limits::{GRACE_S, LONG_TRASH_S, TRASH_S};
 
 /// A user action, operator action or fault. Skipped if the cluster's state does not allow it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -107,6 +107,11 @@ impl Operation {
 /// Returns the number of initial servers for a batch.
 pub fn founders(batch: u64) -> usize {
     if batch % 7 == 1 { 3 } else { 1 }
+}
+
+/// Returns the grace period of released volumes for a batch. Most batches have none, which is the default.
+pub fn grace_s(batch: u64) -> u64 {
+    if batch.is_multiple_of(3) { GRACE_S } else { 0 }
 }
 
 /// Returns the retention period of the trash for a batch.

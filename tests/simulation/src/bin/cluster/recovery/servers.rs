@@ -20,7 +20,7 @@ use store::engine::memory::MemoryEngine;
 use store::engine::{Batch, Engine};
 
 use super::limits::{
-    BACKUP_INTERVAL, ELECTION_MS, GRACE_S, IDLE_MS, QUIET_MS, RECOVERY_MS, RETRY_MS, SERVERS, WINDOW_S,
+    BACKUP_INTERVAL, ELECTION_MS, IDLE_MS, QUIET_MS, RECOVERY_MS, RETRY_MS, SERVERS, WINDOW_S,
 };
 use super::model::Handle;
 use super::objects::{SECRETS, collection};
@@ -59,6 +59,7 @@ pub fn machine(
     world: &mut World,
     index: usize,
     founders: usize,
+    grace_s: u64,
     directory: &Path,
     model: Handle,
 ) -> Result<Server> {
@@ -78,7 +79,7 @@ pub fn machine(
     options.listen_peer = Some(SocketAddr::new(address(index), PEER_PORT));
     options.enabled_controllers = CONTROLLERS.map(str::to_owned).into();
     options.disable = vec![Component::Console, Component::Monitoring];
-    options.local_volume_grace_s = GRACE_S;
+    options.local_volume_grace_s = grace_s;
     options.history_window = Some(format!("{WINDOW_S}s"));
     options.history_retention = vec![format!("{SECRETS}=0")];
     if index < founders {
