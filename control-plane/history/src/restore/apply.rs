@@ -6,6 +6,7 @@ use std::collections::BTreeSet;
 use api::{GroupVersionResource, Reason, Status, meta, objects::Target};
 use apiserver::endpoint::{Access, encode};
 use http::Method;
+use jiff::Timestamp;
 use registry::{
     Caller, Resource,
     past::{FIELD_MANAGER, PointInTime},
@@ -34,6 +35,8 @@ pub struct Writer<'a> {
     root: &'a Key,
     /// The oldest revision that the restore reads.
     oldest: i64,
+    /// The time of the revision at which the restore was planned.
+    now: Timestamp,
     dry_run: bool,
     /// Whether the object named in the request is a namespace or CRD that this restore created.
     is_container_new: bool,
@@ -52,6 +55,7 @@ impl<'a> Writer<'a> {
         permissions: Permissions<'a>,
         root: &'a Key,
         oldest: i64,
+        now: Timestamp,
         dry_run: bool,
     ) -> Self {
         Self {
@@ -60,6 +64,7 @@ impl<'a> Writer<'a> {
             permissions,
             root,
             oldest,
+            now,
             dry_run,
             is_container_new: false,
             notes: Vec::new(),
@@ -267,10 +272,12 @@ impl<'a> Writer<'a> {
         };
         match reservation.apply(&mut self.permissions).await? {
             Reserved::Existing => self.notes.push(format!("with its volume {name}")),
-            Reserved::FromTrash => {
+            Reserved::Recreated { deleted }
+                if self.now.duration_since(deleted).as_secs() <= limits::TRASH_S =>
+            {
                 self.notes.push(format!("with its volume {name}, unless the node has emptied its trash"));
             }
-            Reserved::Expired => {
+            Reserved::Recreated { .. } => {
                 self.shortfall = Some(format!(
                     "its data is probably NOT restored: volume {name} was deleted more than a day ago. If \
                      its pods report FailedMount, restore a backup of the volume or delete the claim"

@@ -68,7 +68,8 @@ pub async fn run(access: &Access, call: &Call, mode: Mode) -> Result<Report, Sta
     let oldest = since.map_or(point.revision, |since| since.min(point.revision));
     permissions.read_at(&root.resource, &root.namespace, &root.name, oldest).await?;
     let past = registry.at(PointInTime::Revision(point.revision)).await?;
-    let planned_at = registry.resolve(PointInTime::Revision(0)).await?.revision;
+    let newest = registry.resolve(PointInTime::Revision(0)).await?;
+    let planned_at = newest.revision;
     let mut loader = Loader::new(access, &past, mode);
     Box::pin(loader.load(&root, is_namespace)).await?;
     let (items, gaps) = (std::mem::take(&mut loader.items), std::mem::take(&mut loader.gaps));
@@ -86,7 +87,7 @@ pub async fn run(access: &Access, call: &Call, mode: Mode) -> Result<Report, Sta
     let present = Box::pin(loader.affected(&tasks)).await?;
     let tasks = effects::review(tasks, &items, &present);
     let dry_run = query.flag("dryRun");
-    let mut writer = Writer::new(access, &call.caller, permissions, &root, oldest, dry_run);
+    let mut writer = Writer::new(access, &call.caller, permissions, &root, oldest, newest.time, dry_run);
     if let Some(since) = since {
         Box::pin(writer.check_unchanged(&tasks, since)).await?;
     }

@@ -9,7 +9,7 @@ use http::Method;
 use jiff::Timestamp;
 use registry::{
     Caller, Registry,
-    past::{Changes, FIELD_MANAGER, PointInTime},
+    past::{Changes, FIELD_MANAGER},
 };
 use serde_json::{Value, json};
 use tokio::time::Instant;
@@ -27,9 +27,7 @@ pub enum Reserved {
     /// The PersistentVolume still existed.
     Existing,
     /// The PersistentVolume was recreated.
-    FromTrash,
-    /// The PersistentVolume was recreated, but its node has probably erased the data.
-    Expired,
+    Recreated { deleted: Timestamp },
     /// The volume cannot be recreated, or belongs to another claim.
     Lost,
 }
@@ -101,15 +99,13 @@ impl Reservation<'_> {
             refusal.message += &format!("; ask an administrator to run `kontiki undelete pv/{name}` first");
             return Err(refusal);
         }
-        let now = registry.resolve(PointInTime::Revision(0)).await?.time;
         if writes {
             let mut volume = content::for_create(&resource, &last);
             content::forget_claim_uid(&mut volume);
             let uri = format!("/api/v1/{VOLUMES}?fieldManager={FIELD_MANAGER}");
             self.access.json(self.caller, Method::POST, &uri, Some(&volume)).await?;
         }
-        let is_expired = now.duration_since(deleted).as_secs() > limits::TRASH_S;
-        Ok(if is_expired { Reserved::Expired } else { Reserved::FromTrash })
+        Ok(Reserved::Recreated { deleted })
     }
 }
 
