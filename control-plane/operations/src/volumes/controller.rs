@@ -114,6 +114,7 @@ impl Plugin for Controller {
             .status::<Snapshot>()
             .allow(&["patch"], "", &["persistentvolumes"])
             .allow(&["get"], "discovery.k8s.io", &["endpointslices"])
+            .allow(&["list"], "batch", &["jobs"])
             .allow(&["delete"], "", &["pods"])
             .allow(&["create"], "", &["pods/eviction"])
             .allow(&["get", "create"], group, definitions)

@@ -52,6 +52,8 @@ pub enum Error {
     SameNode(String),
     #[error("pod {0} has no controller to recreate it; delete it first")]
     UnmanagedPod(String),
+    #[error("pod {0} cannot follow the volume; remove nodeName from its controller's template")]
+    PinnedPod(String),
     #[error("an ephemeral volume is deleted with its pod")]
     Ephemeral,
     #[error("node {node}: {message}")]

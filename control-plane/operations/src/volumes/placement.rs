@@ -2,12 +2,22 @@
 
 use std::collections::BTreeMap;
 
+use api::objects::Scope;
 use async_trait::async_trait;
-use client::{Informers, Permissions, refs, volumes};
-use k8s_openapi::api::core::v1::Pod;
+use client::{
+    Informers, Permissions, refs,
+    typed::{decode, resource_of},
+    volumes,
+};
+use k8s_openapi::api::{
+    apps::v1::{ReplicaSet, StatefulSet},
+    batch::v1::Job,
+    core::v1::{Pod, ReplicationController},
+};
+use serde_json::Value;
 use sha2::{Digest as _, Sha256};
 
-use super::{Error, controller::Shared, objects, resources::OperationType};
+use super::{Error, admin::Connection as _, controller::Shared, objects, resources::OperationType};
 
 /// The number of rejected nodes that an error explains.
 const REFUSALS_MAX: usize = 5;
@@ -35,6 +45,7 @@ pub(super) async fn candidates(
     shared: &Shared,
     volumes: &[String],
     wanted: Option<&str>,
+    type_: OperationType,
 ) -> Result<Vec<String>, Error> {
     let current: Vec<_> = volumes.iter().filter_map(|name| shared.volumes.find("", name)).collect();
     let is_new = |node: &str| current.iter().any(|volume| objects::affinity(volume) != Some(node));
@@ -48,6 +59,14 @@ pub(super) async fn candidates(
         // Only the administrator knows which taints the future pods tolerate.
         Some(_) if pods.is_empty() => return Ok(nodes),
         _ => {}
+    }
+    // A restore is exempt, because the pods of a lost node are down anyway.
+    for pod in pods.iter().filter(|_| type_ == OperationType::Move) {
+        let Some(pinned) = template_node(shared, pod).await? else { continue };
+        nodes.retain(|node| *node == pinned);
+        if nodes.is_empty() {
+            return Err(Error::PinnedPod(refs::name(pod).to_owned()));
+        }
     }
     let others = shared.operations.list().into_iter().filter(|other| {
         other.is_running()
@@ -73,6 +92,22 @@ pub(super) async fn candidates(
     }
     refusals.truncate(REFUSALS_MAX);
     if fitting.is_empty() { Err(Error::NoTarget(refusals.join("; "))) } else { Ok(fitting) }
+}
+
+/// Returns the `nodeName` with which the pod's replacement would bypass the scheduler.
+async fn template_node(shared: &Shared, pod: &Pod) -> Result<Option<String>, client::Error> {
+    let Some(owner) = refs::controller_of(&pod.metadata) else { return Ok(None) };
+    let resource = match (&*owner.api_version, &*owner.kind) {
+        ("apps/v1", "ReplicaSet") => resource_of::<ReplicaSet>(),
+        ("apps/v1", "StatefulSet") => resource_of::<StatefulSet>(),
+        ("batch/v1", "Job") => resource_of::<Job>(),
+        ("v1", "ReplicationController") => resource_of::<ReplicationController>(),
+        _ => return Ok(None),
+    };
+    let scope = Scope { resource, namespace: refs::namespace(pod).to_owned() };
+    let found = shared.client.list_json(scope, format!("metadata.name={}", owner.name)).await?;
+    let owner: Value = found.first().map(|json| decode(json)).transpose()?.unwrap_or_default();
+    Ok(owner["spec"]["template"]["spec"]["nodeName"].as_str().filter(|name| !name.is_empty()).map(Into::into))
 }
 
 /// Returns the pods of the named volumes, without the claims of those volumes.

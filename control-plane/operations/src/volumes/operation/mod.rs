@@ -153,14 +153,15 @@ async fn observe_surroundings(shared: &Arc<Shared>, seen: &mut Observed) -> Resu
     let outsiders =
         group.filter(|name| !names.contains(name)).filter_map(|name| shared.volumes.find("", &name));
     seen.outsiders = outsiders.filter(|volume| !is_ephemeral(shared, volume)).collect();
+    let type_ = seen.spec().type_;
     let unpinned: Vec<_> = names.iter().chain(&seen.status().left_behind).cloned().collect();
     if phase == Phase::Planning {
         seen.others = shared.operations.list();
-        seen.fitting = placement::candidates(shared, &unpinned, seen.spec().node.as_deref()).await;
+        seen.fitting = placement::candidates(shared, &unpinned, seen.spec().node.as_deref(), type_).await;
     } else if phase == Phase::Copying && seen.own_tasks().all(|task| task.is_finished()) {
-        seen.fitting = placement::candidates(shared, &unpinned, Some(&seen.status().node)).await;
+        seen.fitting = placement::candidates(shared, &unpinned, Some(&seen.status().node), type_).await;
     }
-    let is_restore = seen.spec().type_ == OperationType::Restore;
+    let is_restore = type_ == OperationType::Restore;
     if phase == Phase::Planning
         || is_restore && phase == Phase::Copying
         || seen.volumes.values().any(is_unconfirmed)

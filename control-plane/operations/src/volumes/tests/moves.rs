@@ -265,3 +265,22 @@ async fn a_move_waits_for_the_grace_period_unless_the_source_dies() {
     cluster.reconcile().await;
     assert_has(&cluster.result().await, "Failed: node a is not ready");
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_node_name_in_the_pod_template_restricts_a_move_but_not_a_recovery() {
+    for (type_, pinned, result, data) in [
+        ("Move", "a", "remove nodeName", "old on a"),
+        ("Move", "c", "Succeeded", "old on c"),
+        ("Restore", "a", "Succeeded", "old on b"),
+    ] {
+        let mut cluster = Cluster::new().await;
+        let spec = json!({"selector": {}, "template": {"spec": {"nodeName": pinned, "containers": []}}});
+        let owner = json!({"metadata": {"namespace": "ns", "name": "s"}, "spec": spec});
+        cluster.create::<k8s_openapi::api::apps::v1::StatefulSet>(owner).await;
+        cluster.back_up("v", "old").await;
+        cluster.add_pod(&["v"]).await;
+        cluster.set_ready("a", type_ == "Move").await;
+        assert_has(&cluster.run(json!({"type": type_})).await, result);
+        assert_eq!((cluster.read("v").await.as_str(), cluster.has_pod().await), (data, data == "old on a"));
+    }
+}
