@@ -11,12 +11,14 @@ use super::{Catalog, Error};
 pub type Files = BTreeMap<String, u64>;
 
 /// The properties of a backup location.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Probe {
     /// Whether the location is known to be outside this machine, or shared with another one.
     pub is_remote: bool,
     /// The space left for backups, if the location reports it.
     pub available_bytes: Option<u64>,
+    /// Why a directory cannot be written. Buckets are not tested, because they may keep every version of a file.
+    pub write_error: Option<String>,
 }
 
 /// The restic repositories in the backup location, keyed by volume name. Every call ends, even if the location

@@ -106,7 +106,12 @@ impl Report {
         let mut volumes = summaries(all, outage.clone().or_else(|| fault(BackupLocation::REMOTE)), now);
         volumes.sort_by_key(|volume| volume.backup_age_seconds.map(Reverse));
         let is_configured = location.is_some_and(|location| !location.status.url.is_empty());
-        let faults = [outage, fault(BackupLocation::HAS_SPACE), fault(BackupLocation::INTACT)];
+        let faults = [
+            outage,
+            fault(BackupLocation::WRITABLE),
+            fault(BackupLocation::HAS_SPACE),
+            fault(BackupLocation::INTACT),
+        ];
         Self {
             is_remote: condition(BackupLocation::REMOTE).map(|remote| remote.status == "True"),
             location_faults: faults.into_iter().flatten().filter(|_| is_configured).collect(),

@@ -101,6 +101,7 @@ fn describe(shared: &Shared, status: &mut LocationStatus, probe: &Probe) {
     let (reason, message) =
         if url.is_empty() { ("NotConfigured", NOT_CONFIGURED) } else { ("LocalDisk", NOT_REMOTE) };
     set(conditions, BackupLocation::REMOTE, reason, (!probe.is_remote).then_some(message));
+    set(conditions, BackupLocation::WRITABLE, "WriteFailed", probe.write_error.as_deref());
 
     *used_bytes = shared.location.used_bytes();
     let space = Space {

@@ -14,6 +14,7 @@
       - {name: URL, type: string, jsonPath: .status.url}
       - {name: Reachable, type: string, jsonPath: '.status.conditions[?(@.type=="Reachable")].status'}
       - {name: Remote, type: string, jsonPath: '.status.conditions[?(@.type=="Remote")].status'}
+      - {name: Writable, type: string, jsonPath: '.status.conditions[?(@.type=="Writable")].status'}
       - {name: HasSpace, type: string, jsonPath: '.status.conditions[?(@.type=="HasSpace")].status'}
       - {name: Intact, type: string, jsonPath: '.status.conditions[?(@.type=="Intact")].status'}
       - {name: Checked, type: date, jsonPath: .status.checkTime}
@@ -82,8 +83,8 @@
                   additionalProperties: &count {type: integer, format: int64, minimum: 0}
                 conditions:
                   description: >-
-                    Reachable, Remote (the location survives the loss of any one machine), HasSpace, and
-                    Intact (the newest backup of every volume has all of its data).
+                    Reachable, Remote (the location survives the loss of any one machine), Writable, HasSpace,
+                    and Intact (the newest backup of every volume has all of its data).
                   type: array
                   items: &condition
                     type: object

@@ -31,6 +31,8 @@ impl BackupLocation {
     pub const REACHABLE: &'static str = "Reachable";
     /// Condition: the location survives the loss of any one machine.
     pub const REMOTE: &'static str = "Remote";
+    /// Condition: the location accepts new files. Restores do not depend on it.
+    pub const WRITABLE: &'static str = "Writable";
     /// Condition: there is room for volume backups, in addition to the reserve for cluster backups.
     pub const HAS_SPACE: &'static str = "HasSpace";
     /// Condition: the newest backup of every volume has all of its data.

@@ -46,7 +46,11 @@ impl Repositories for Storage {
 
     async fn probe(&self) -> Result<Probe, Error> {
         self.check_mounted().await?;
-        Ok(Probe { is_remote: self.is_remote().await?, available_bytes: self.available_bytes().await? })
+        Ok(Probe {
+            is_remote: self.is_remote().await?,
+            available_bytes: self.available_bytes().await?,
+            write_error: self.announce().await.err().map(|error| chain(&error)),
+        })
     }
 
     async fn volumes(&self) -> Result<Vec<String>, Error> {

@@ -53,6 +53,7 @@ pub(super) struct World {
     /// Whether the location is an empty mount point.
     pub(super) has_no_id: bool,
     pub(super) is_local: bool,
+    pub(super) write_error: Option<String>,
     pub(super) is_restic_failing: bool,
     pub(super) unreadable: &'static str,
     pub(super) prunes: usize,
@@ -140,7 +141,12 @@ impl Repositories for Fakes {
     }
 
     async fn probe(&self) -> Result<Probe, Error> {
-        Ok(Probe { is_remote: !self.world.lock().is_local, ..Probe::default() })
+        let world = self.world.lock();
+        Ok(Probe {
+            is_remote: !world.is_local,
+            available_bytes: None,
+            write_error: world.write_error.clone(),
+        })
     }
 
     async fn volumes(&self) -> Result<Vec<String>, Error> {

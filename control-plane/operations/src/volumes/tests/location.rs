@@ -6,7 +6,7 @@ use serde_json::json;
 
 use super::cluster::{Cluster, assert_has, is_upload};
 use crate::volumes::{
-    CHECK_PERIOD, Catalog,
+    CHECK_PERIOD, Catalog, Report,
     objects::DAY,
     resources::{BackupLocation, VolumeBackup},
 };
@@ -175,4 +175,15 @@ async fn an_outdated_catalog_does_not_turn_backups_into_leftovers() {
     cluster.world().catalogs.get_mut("v").unwrap().backups.pop();
     cluster.back_up("v", "c").await;
     assert_eq!(backups(&mut cluster).await, "a1 Checked, b2 Checked, c3 Checked");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_read_only_location_is_reported_and_its_backups_still_protect() {
+    let mut cluster = backed_up().await;
+    for error in [Some("read-only".to_owned()), None] {
+        cluster.world().write_error.clone_from(&error);
+        backups(&mut cluster).await;
+        let report = Report::read(&cluster.client).await.unwrap();
+        assert_eq!((report.location_faults, &report.volumes[0].unprotected), (Vec::from_iter(error), &None));
+    }
 }

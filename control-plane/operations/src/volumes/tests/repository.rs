@@ -304,6 +304,18 @@ async fn a_local_directory_is_remote_once_another_server_shares_it() {
 }
 
 #[tokio::test]
+async fn a_probe_reports_a_failed_write() {
+    let dir = tempfile::tempdir().unwrap();
+    let storage = open(dir.path(), "a");
+    // Permissions would not stop root, but a directory with the file's name does.
+    let obstacle = dir.path().join("identity/servers").join(hex(&Sha256::digest("a")));
+    std::fs::create_dir_all(&obstacle).unwrap();
+    assert!(storage.probe().await.unwrap().write_error.is_some());
+    std::fs::remove_dir(obstacle).unwrap();
+    assert_eq!(storage.probe().await.unwrap().write_error, None);
+}
+
+#[tokio::test]
 async fn cluster_backups_refuse_a_directory_only_while_its_identity_is_missing() {
     let dir = tempfile::tempdir().unwrap();
     let storage = open(dir.path(), "a");

@@ -153,8 +153,14 @@ impl Repositories for Handle {
     }
 
     async fn probe(&self) -> Result<Probe, Error> {
-        self.read(|it| Some(Probe { is_remote: it.is_remote, available_bytes: Some(it.available_bytes()) }))
-            .await
+        self.read(|it| {
+            Some(Probe {
+                is_remote: it.is_remote,
+                available_bytes: Some(it.available_bytes()),
+                write_error: None,
+            })
+        })
+        .await
     }
 
     async fn volumes(&self) -> Result<Vec<String>, Error> {
