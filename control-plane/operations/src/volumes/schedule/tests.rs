@@ -453,13 +453,20 @@ fn a_backup_is_due_soon_after_a_move_without_one() {
 
 #[test]
 fn a_move_is_refused_if_a_budget_can_spare_only_some_of_its_pods() {
-    for (desired, expected) in [(4, "Move-a Fail"), (3, "Move-a takes a b")] {
+    // A budget that spares none may be relaxed, so only a dry run fails.
+    for (desired, is_dry, expected) in [
+        (4, false, "Move-a Fail"),
+        (3, false, "Move-a takes a b"),
+        (3, true, "Move-a takes a b"),
+        (5, false, "Move-a takes a b"),
+        (5, true, "Move-a Fail"),
+    ] {
         let mut view = cluster("x/a@1 x/b@1");
         view.pod("db", &["a"], true);
         view.pod("db", &["a", "b"], true);
         view.budget(1, 5);
         Arc::make_mut(&mut view.budgets[0]).status.as_mut().unwrap().desired_healthy = Some(desired);
-        view.request("Move-a");
+        view.put("Move-a", json!({"dryRun": is_dry}), json!({}));
         assert_eq!(view.admit(), expected);
     }
 }

@@ -6,7 +6,7 @@ use apiserver::endpoint::Call;
 use client::volume_tasks::{Action, Mode, Phase, Spec, VolumeTask};
 use futures::TryStreamExt as _;
 use sha2::{Digest as _, Sha256};
-use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
+use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 
 use crate::{
     backup::{Key, Options, hex},
@@ -115,18 +115,23 @@ async fn a_range_of_a_file_is_read_in_chunks() {
     }
 }
 
-#[tokio::test]
-async fn a_range_of_an_object_is_forwarded_before_all_of_it_has_arrived() {
-    let dir = tempfile::tempdir().unwrap();
-    std::fs::write(dir.path().join("keys"), "aws_access_key_id=a\naws_secret_access_key=s").unwrap();
+/// Opens a bucket whose requests arrive at the listener.
+async fn open_bucket(dir: &Path) -> (Storage, tokio::net::TcpListener) {
+    std::fs::write(dir.join("keys"), "aws_access_key_id=a\naws_secret_access_key=s").unwrap();
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let options = Options {
         location: "s3://bucket".into(),
         s3_endpoint: Some(format!("http://{}", listener.local_addr().unwrap())),
-        s3_credentials_file: Some(dir.path().join("keys")),
+        s3_credentials_file: Some(dir.join("keys")),
         ..Options::default()
     };
-    let storage = Storage::new(options, server(dir.path(), "a"));
+    (Storage::new(options, server(dir, "a")), listener)
+}
+
+#[tokio::test]
+async fn a_range_of_an_object_is_forwarded_before_all_of_it_has_arrived() {
+    let dir = tempfile::tempdir().unwrap();
+    let (storage, listener) = open_bucket(dir.path()).await;
     let respond = async {
         let mut lines = BufReader::new(listener.accept().await.unwrap().0).lines();
         while !lines.next_line().await.unwrap().unwrap().is_empty() {}
@@ -153,6 +158,43 @@ async fn only_stale_locks_of_other_processes_are_removed() {
     }
     storage.unlock("v").await.unwrap();
     assert_eq!((stale.exists(), held.exists()), (false, true));
+}
+
+#[tokio::test]
+async fn locks_expire_by_the_clock_of_the_location() {
+    let dir = tempfile::tempdir().unwrap();
+    let (storage, listener) = open_bucket(dir.path()).await;
+    let [stale, held] = ["0", "1"].map(|digit| format!("volumes/v/locks/{}", digit.repeat(64)));
+    let locks = [(&stale, "00"), (&held, "58")].map(|(key, minute)| {
+        let time = format!("<LastModified>1970-01-01T00:{minute}:00Z</LastModified>");
+        format!("<Contents><Key>{key}</Key><Size>0</Size>{time}</Contents>")
+    });
+    let headers = "connection: close\r\netag: e\r\nlast-modified: Thu, 01 Jan 1970 01:00:00 GMT";
+    // Only a deletion names a lock.
+    let mut requests = String::new();
+    let serve = async {
+        loop {
+            let (mut stream, mut head) = (BufReader::new(listener.accept().await.unwrap().0), String::new());
+            while stream.read_line(&mut head).await.unwrap() > 2 {}
+            let length = head.lines().find_map(|line| line.strip_prefix("content-length: ")?.parse().ok());
+            (&mut stream).take(length.unwrap_or(0)).read_to_string(&mut head).await.unwrap();
+            requests += &head;
+            let body = match head.split(' ').next() {
+                Some("GET") if head.contains("node-locks") => "<ListBucketResult/>".to_owned(),
+                Some("GET") => format!("<ListBucketResult>{}</ListBucketResult>", locks.concat()),
+                Some("POST") => "<DeleteResult><Deleted><Key>k</Key></Deleted></DeleteResult>".to_owned(),
+                _ => String::new(),
+            };
+            let reply =
+                format!("HTTP/1.1 200 OK\r\n{headers}\r\ncontent-length: {}\r\n\r\n{body}", body.len());
+            stream.write_all(reply.as_bytes()).await.unwrap();
+        }
+    };
+    tokio::select! {
+        result = storage.unlock("v") => result.unwrap(),
+        () = serve => {}
+    }
+    assert_eq!((requests.contains(&stale), requests.contains(&held)), (true, false));
 }
 
 #[tokio::test]
