@@ -174,11 +174,11 @@ pub async fn of_machine(config: &Config) -> Status {
             Err(why) => status.errors.push(format!("cannot read the cluster settings: {}", chain(&why))),
         }
     }
-    if let (None, Some(_), Ok(effective)) =
+    if let (None, Some(dir), Ok(effective)) =
         (status.has_remote_backups, server_dir, settings::effective(config))
     {
         let location = effective.text("backup-location");
-        status.has_remote_backups = Some(location.is_some_and(|location| backup::is_remote(&location)));
+        status.has_remote_backups = Some(location.is_some_and(|location| backup::is_remote(&location, &dir)));
     }
     Status { roles, ..status }
 }
@@ -232,7 +232,8 @@ async fn survey(access: Result<Access, ProbeError>, server_dir: Option<&Path>) -
         None => {}
     }
     // The controller's verdict replaces this, but there is none before the first volume exists.
-    status.has_remote_backups = status.backup.as_ref().map(|backup| backup::is_remote(&backup.location));
+    status.has_remote_backups =
+        status.backup.as_ref().zip(server_dir).map(|(backup, dir)| backup::is_remote(&backup.location, dir));
     let access = match access {
         Ok(access) => access,
         Err(why) => {

@@ -145,8 +145,11 @@ impl Storage {
         {
             return Ok(true);
         }
+        let data_dir = self.server.data_dir.clone();
         self.threads
-            .run("inspect", root, |root| Ok(backup::is_remote(&root.canonicalize()?.to_string_lossy())))
+            .run("inspect", root, move |root| {
+                Ok(backup::is_remote(&root.canonicalize()?.to_string_lossy(), &data_dir))
+            })
             .await
     }
 
