@@ -13,6 +13,7 @@ use serde::Serialize;
 use super::{
     admin::Connection,
     objects,
+    operation::{is_unconfirmed, manual_confirmation},
     resources::{BackupLocation, OperationType, Phase, Trigger, VolumeBackup, VolumeOperation},
 };
 
@@ -43,7 +44,7 @@ pub struct Summary {
     pub unprotected: Option<String>,
     /// The running operation and its step.
     pub activity: Option<String>,
-    /// The error of the latest operation, if it failed.
+    /// Why a restored cluster cannot use the volume, or else the error of the latest operation, if it failed.
     pub failure: Option<String>,
 }
 
@@ -182,7 +183,9 @@ fn summaries(all: &Objects, location_problem: Option<String>, now: i64) -> Vec<S
             backup_age_seconds: age,
             unprotected: age.is_none().then(|| why.to_owned()),
             activity: running.min_by_key(|it| it.status.phase == Phase::Pending).map(|it| activity(it)),
-            failure: failure(&operations),
+            failure: is_unconfirmed(volume)
+                .then(|| manual_confirmation(volume))
+                .or_else(|| failure(&operations)),
         });
     }
     summaries

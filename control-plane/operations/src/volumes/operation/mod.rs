@@ -36,7 +36,7 @@ use k8s_openapi::api::core::v1::PersistentVolume;
 use tokio::{sync::Mutex, time::timeout};
 
 use self::observed::{Action, Observed};
-pub(super) use self::volume::{is_unconfirmed, restored_at};
+pub(super) use self::volume::{is_unconfirmed, manual_confirmation, restored_at};
 use super::{
     Catalog, Error,
     controller::Shared,

@@ -124,8 +124,7 @@ async fn confirm(shared: &Arc<Shared>, name: &str) -> Result<(), client::Error> 
         Err(Error::Api(error)) => return Err(error),
         Err(error) => chain(&error),
     };
-    let remedy = format!("kubectl annotate pv {name} {RESTORED}- {HOLD}-");
-    let message = format!("{error}. If the volume has not moved since the cluster backup: {remedy}");
+    let message = format!("{error}; {}", volume::manual_confirmation(&current));
     shared.event(&current, EventType::Warning, "VolumeUnconfirmed", message);
     Ok(())
 }

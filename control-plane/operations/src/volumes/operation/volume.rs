@@ -2,6 +2,7 @@
 
 use client::{
     local_volumes::CREATED_ON,
+    refs,
     volume_backups::{RESTORED, SOURCE},
     volume_tasks::{self, EPOCH, HOLD},
     volumes::annotation,
@@ -17,6 +18,17 @@ pub(super) const HOLD_REASON: &str = "it is being moved or restored";
 /// Whether the cluster was restored, and the volume has yet to be compared with its catalog.
 pub(in crate::volumes) fn is_unconfirmed(volume: &PersistentVolume) -> bool {
     annotation(&volume.metadata, RESTORED).is_some() && restored_at(volume).is_none()
+}
+
+/// Tells an administrator how to use an unconfirmed volume. The controller cannot decide that, because even a
+/// volume without backups may have changed nodes since the cluster backup (invariant D6).
+pub(in crate::volumes) fn manual_confirmation(volume: &PersistentVolume) -> String {
+    let release = if is_unfilled(volume) { String::new() } else { format!(" {HOLD}-") };
+    format!(
+        "the cluster was restored, so pods cannot mount the volume until the backup location confirms its node. \
+         If it was not moved or restored since the cluster backup, run: kubectl annotate pv {} {RESTORED}-{release}",
+        refs::name(volume)
+    )
 }
 
 /// When the cluster was restored, in Unix seconds, if the volume may be recovered automatically because of it.

@@ -4,7 +4,7 @@ use client::{
     Object,
     local_volumes::{self, CREATED_ON, MISSING},
     typed::Deletion,
-    volume_backups::{RECOVERY, SOURCE},
+    volume_backups::{RECOVERY, RESTORED, SOURCE},
     volume_tasks::{Action, HOLD},
 };
 use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim};
@@ -16,7 +16,7 @@ use super::{
 };
 use crate::{
     backup::volumes::mark_restored,
-    volumes::{CHECK_PERIOD, resources::VolumeOperation, snapshots},
+    volumes::{CHECK_PERIOD, list, resources::VolumeOperation, snapshots},
 };
 
 fn restore() -> Value {
@@ -305,6 +305,21 @@ async fn a_restored_volume_and_a_new_request_wait_for_the_location() {
     assert_eq!(cluster.read("v").await, "held");
     cluster.world().is_location_down = false;
     assert_has(&cluster.finish().await, "Succeeded");
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_status_says_how_to_use_a_restored_volume_without_the_location() {
+    let mut cluster = backed_up().await;
+    let saved = save(&cluster).await;
+    restore_cluster(&mut cluster, saved).await;
+    cluster.world().is_location_down = true;
+    cluster.settle().await;
+    let status = list(&cluster.client).await.unwrap()[0].to_string();
+    assert_has(&status, &format!("kubectl annotate pv v {RESTORED}- {HOLD}-"));
+    cluster.annotate("v", json!({RESTORED: null, HOLD: null})).await;
+    cluster.settle().await;
+    assert_eq!(cluster.read("v").await, "new on a");
+    assert_eq!(list(&cluster.client).await.unwrap()[0].failure, None);
 }
 
 #[tokio::test(start_paused = true)]
