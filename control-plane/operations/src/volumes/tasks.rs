@@ -5,6 +5,7 @@
 
 use std::{sync::Arc, time::Duration};
 
+use api::objects::ListOptions;
 use async_trait::async_trait;
 use client::{
     Client, Error, ObjectKey, clock,
@@ -50,6 +51,12 @@ pub(super) fn belongs_to(task: &VolumeTask, operation: &VolumeOperation) -> bool
     refs::name(task).starts_with(&prefix(operation))
 }
 
+/// Reads a volume's tasks from the API server.
+pub(super) async fn list(client: &Client, volume: &str) -> Result<Vec<VolumeTask>, Error> {
+    let options = ListOptions { field_selector: format!("spec.volume={volume}"), ..ListOptions::default() };
+    client.list_with("", &options).await
+}
+
 /// Creates a task unless it exists.
 pub(super) async fn create(client: &Client, task: &VolumeTask) -> Result<(), Error> {
     match client.create(task).await {
@@ -65,14 +72,14 @@ pub(super) async fn clean_up(client: &Client, spec: Spec) -> Result<(), Error> {
 
 /// Deletes an operation's tasks, so that no download recreates a staged copy after its cleanup.
 pub(super) async fn cancel(shared: &Shared, operation: &VolumeOperation) -> Result<(), Error> {
-    let all = match shared.client.list::<VolumeTask>("", "").await {
-        // A task of an earlier version, or with a malformed status, cannot be decoded.
-        Err(Error::Shape { .. }) => shared.tasks.list(),
-        listed => listed?.into_iter().map(Arc::new).collect(),
-    };
-    for task in all {
-        if belongs_to(&task, operation) {
-            delete(&shared.client, &task).await?;
+    for volume in operation.volumes() {
+        let tasks = match list(&shared.client, volume).await {
+            // A task of an earlier version, or with a malformed status, cannot be decoded.
+            Err(Error::Shape { .. }) => shared.tasks.by_index("volume", volume),
+            listed => listed?.into_iter().map(Arc::new).collect(),
+        };
+        for task in tasks.iter().filter(|task| belongs_to(task, operation)) {
+            delete(&shared.client, task).await?;
         }
     }
     Ok(())

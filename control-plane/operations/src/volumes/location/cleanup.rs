@@ -1,14 +1,7 @@
 //! Deletes expired backups, and the leftovers of first passes and failed backups. No other module deletes
 //! backups.
 
-use api::objects::ListOptions;
-use client::{
-    clock,
-    error::chain,
-    events::EventType,
-    refs,
-    volume_tasks::{Action, VolumeTask},
-};
+use client::{clock, error::chain, events::EventType, refs, volume_tasks::Action};
 use futures::FutureExt as _;
 use tracing::warn;
 
@@ -17,7 +10,7 @@ use crate::volumes::{
     Catalog, Error,
     controller::Shared,
     resources::{Phase, VolumeOperation},
-    snapshots,
+    snapshots, tasks,
 };
 
 impl Repository {
@@ -87,9 +80,7 @@ impl Repository {
 
     /// Removes the locks that interrupted processes left behind, unless a node is writing.
     pub(super) async fn unlock(&self, shared: &Shared) -> Result<(), Error> {
-        let own =
-            ListOptions { field_selector: format!("spec.volume={}", self.volume), ..ListOptions::default() };
-        let is_writing = shared.client.list_with::<VolumeTask>("", &own).await?.iter().any(|task| {
+        let is_writing = tasks::list(&shared.client, &self.volume).await?.iter().any(|task| {
             matches!(task.spec.action, Action::Backup { .. } | Action::SendDelta { .. })
                 && !task.is_finished()
         });
