@@ -45,6 +45,7 @@ pub(super) struct Shared {
     pub(super) claims: Informer<PersistentVolumeClaim>,
     pub(super) classes: Informer<StorageClass>,
     pub(super) nodes: Informer<Node>,
+    /// Indexed by `volume`.
     pub(super) contents: Informer<Content>,
     /// Indexed by `volume`, which includes all affected volumes.
     pub(super) operations: Informer<VolumeOperation>,
@@ -158,6 +159,7 @@ impl Plugin for Controller {
             default_interval: self.default_interval,
             context,
         });
+        shared.contents.add_index("volume", |content| Vec::from_iter(content.volume().map(str::to_owned)));
         shared.backups.add_index("volume", |backup| vec![backup.spec.volume.clone()]);
         shared.operations.add_index("volume", |operation| operation.volumes().map(str::to_owned).collect());
         location::start(&shared);

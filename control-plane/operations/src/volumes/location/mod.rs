@@ -320,6 +320,11 @@ impl<T: Clone + Send + 'static> Job<T> {
     }
 }
 
+/// Whether the volume or one of its VolumeSnapshots exists. Only then are its backups checked and reported.
+fn is_referenced(shared: &Shared, volume: &str) -> bool {
+    shared.volumes.find("", volume).is_some() || !shared.contents.by_index("volume", volume).is_empty()
+}
+
 /// Refuses a backup that the next leader would not find.
 async fn check_shared(shared: &Shared, operation: &VolumeOperation) -> Result<(), Error> {
     if !status::refresh(shared).await?.is_remote && operation.spec.type_ == OperationType::Backup {

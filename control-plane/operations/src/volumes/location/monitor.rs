@@ -8,7 +8,7 @@ use futures::FutureExt as _;
 use tokio::sync::Semaphore;
 use tracing::debug;
 
-use super::{Repository, State, catalog, plan, status};
+use super::{Repository, State, catalog, is_referenced, plan, status};
 use crate::volumes::{
     Error, Files,
     controller::Shared,
@@ -42,6 +42,7 @@ enum Maintenance {
 
 /// The state of a repository's volume.
 struct Situation {
+    /// Whether the volume or one of its VolumeSnapshots exists.
     exists: bool,
     is_idle: bool,
     /// Whether the volume may soon be restored, which a prune could disturb, or belongs to another cluster.
@@ -84,7 +85,7 @@ async fn survey(shared: &Shared, round: usize) -> Result<(), Error> {
     status::identify(shared).boxed().await?;
     let surveyed = async {
         let mut volumes = discover(shared).boxed().await?;
-        volumes.retain(|volume| shared.volumes.find("", volume).is_some());
+        volumes.retain(|volume| is_referenced(shared, volume));
         volumes.extend(shared.backups.index_values("volume"));
         let all: Vec<_> = volumes.iter().map(|volume| shared.location.repository(volume)).collect();
         let files = all.iter().map(|repository| repository.state.lock().files.as_ref().map_or(0, Files::len));
@@ -104,9 +105,7 @@ async fn survey(shared: &Shared, round: usize) -> Result<(), Error> {
 pub(super) async fn discover(shared: &Shared) -> Result<BTreeSet<String>, Error> {
     let volumes = BTreeSet::from_iter(shared.location.repositories.volumes().await?);
     shared.location.known.lock().retain(|volume, repository| {
-        volumes.contains(volume)
-            || Arc::strong_count(repository) > 1
-            || shared.volumes.find("", volume).is_some()
+        volumes.contains(volume) || Arc::strong_count(repository) > 1 || is_referenced(shared, volume)
     });
     for volume in &volumes {
         let repository = shared.location.repository(volume);
@@ -167,7 +166,7 @@ impl Repository {
         let (volume, epoch) = (shared.volumes.find("", &self.volume), self.state.lock().catalog.epoch);
         let operations = shared.operations.by_index("volume", &self.volume);
         Situation {
-            exists: volume.is_some(),
+            exists: is_referenced(shared, &self.volume),
             is_idle: !operations.iter().any(|operation| plan::uses(operation, &self.volume)),
             is_unsettled: volume.is_some_and(|volume| {
                 let node = objects::affinity(&volume).and_then(|name| shared.nodes.find("", name));

@@ -7,7 +7,7 @@ use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use tokio::time::timeout;
 
-use super::{Repository, State, plan::Space};
+use super::{Repository, State, is_referenced, plan::Space};
 use crate::volumes::{
     Catalog, Error, Probe,
     controller::Shared,
@@ -116,8 +116,8 @@ fn describe(shared: &Shared, status: &mut LocationStatus, probe: &Probe) {
         space.is_full().then(|| chain(&Error::Full)).as_deref(),
     );
 
-    let problem = shared.location.all().iter().find_map(|repository| {
-        shared.volumes.find("", &repository.volume)?;
+    let mut referenced = shared.location.all().into_iter().filter(|one| is_referenced(shared, &one.volume));
+    let problem = referenced.find_map(|repository| {
         let state = repository.state.lock();
         let newest = state.catalog.backups.iter().rfind(|backup| !backup.rejected);
         let why = state.doubt().or(newest.filter(|backup| backup.damaged).map(|_| DAMAGED))?;
@@ -133,9 +133,10 @@ impl Repository {
         for object in shared.backups.by_index("volume", &self.volume) {
             existing.insert(object.spec.snapshot.clone(), (*object).clone());
         }
-        let wanted = match shared.volumes.find("", &self.volume) {
-            Some(_) => objects(&self.volume, &self.known_catalog(shared), &self.state.lock(), &existing),
-            None => Vec::new(),
+        let wanted = if is_referenced(shared, &self.volume) {
+            objects(&self.volume, &self.known_catalog(shared), &self.state.lock(), &existing)
+        } else {
+            Vec::new()
         };
         for object in &wanted {
             let written = match existing.remove(&object.spec.snapshot) {

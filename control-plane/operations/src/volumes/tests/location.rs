@@ -1,7 +1,7 @@
 //! Tests of the checks of the backup location.
 
 use client::{typed::Deletion, volume_backups::RESTORED};
-use k8s_openapi::api::discovery::v1::EndpointSlice;
+use k8s_openapi::api::{core::v1::PersistentVolume, discovery::v1::EndpointSlice};
 use serde_json::json;
 
 use super::cluster::{Cluster, assert_has, is_upload};
@@ -9,6 +9,7 @@ use crate::volumes::{
     CHECK_PERIOD, Catalog, Report,
     objects::DAY,
     resources::{BackupLocation, VolumeBackup},
+    snapshots::Snapshot,
 };
 
 /// Returns a cluster with the backups `a1` and `b2`.
@@ -186,4 +187,18 @@ async fn a_read_only_location_is_reported_and_its_backups_still_protect() {
         let report = Report::read(&cluster.client).await.unwrap();
         assert_eq!((report.location_faults, &report.volumes[0].unprotected), (Vec::from_iter(error), &None));
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_backups_of_a_deleted_volume_are_checked_while_it_has_a_snapshot() {
+    let (mut cluster, spec) = (Cluster::new().await, json!({"source": {"persistentVolumeClaimName": "v"}}));
+    cluster.create::<Snapshot>(json!({"metadata": {"namespace": "ns", "name": "s"}, "spec": spec})).await;
+    cluster.settle().await;
+    cluster.client.delete::<PersistentVolume>("", "v", &Deletion::default()).await.unwrap();
+    cluster.world().lost.insert("old1".into());
+    assert_eq!(backups(&mut cluster).await, "old1 Damaged");
+    assert!(!location(&cluster).await.status.conditions.is_true(BackupLocation::INTACT));
+    cluster.client.delete::<Snapshot>("ns", "s", &Deletion::default()).await.unwrap();
+    assert_eq!(backups(&mut cluster).await, "");
+    assert!(location(&cluster).await.status.conditions.is_true(BackupLocation::INTACT));
 }
