@@ -115,7 +115,7 @@ impl Agent {
         fs::set_permissions(&path, fs::Permissions::from_mode(0o750))
             .map_err(|source| Error::CreateDir { path, source })?;
         if let Some(host_root) = options.host_root.clone() {
-            if let Err(error) = host_paths::publish_root(&options, &host_root) {
+            if let Err(error) = host_paths::publish_root(&mut options, &host_root) {
                 warn!(%error, "cannot publish /var/lib/kubelet on the host; the path is only available to pods");
             }
             if let Err(error) = host_paths::publish_logs(&options, &host_root) {
@@ -268,7 +268,7 @@ impl Agent {
                 .without_port(self.options.server_addr.port()),
             facts,
             references: References::new(self.objects, shutdown.clone()),
-            csi: csi::Drivers::new(&self.options.root_dir, cluster.get::<CSIDriver>()),
+            csi: csi::Drivers::new(self.options.kubelet_dir(), cluster.get::<CSIDriver>()),
             devices,
             dra: dra::Drivers::load(&self.options),
             services: cluster.get::<Service>(),

@@ -6,22 +6,23 @@
 //! | `/var/lib/kubelet` | the agent's directory |
 //! | `/var/log/pods`, `/var/log/containers` | `logs/pods` and `logs/containers` in it |
 //!
-//! A node on a dedicated machine publishes its directories at these paths. `/var/lib/kubelet` is a symlink,
-//! because a bind mount would duplicate all volume mounts. The log paths are bind mounts, because a symlink
-//! would dangle in a container that mounts only `/var/log`. Nodes that share a machine publish nothing; for
-//! their pods, `/var/log` maps to the node's `logs` directory.
+//! A node on a dedicated machine bind-mounts its directories at these paths. Symlinks would not do: the mount
+//! table, which the node exporter filters by path, lists resolved paths, and a link would dangle in a
+//! container that mounts only `/var/log`. Nodes that share a machine publish nothing; for their pods,
+//! `/var/log` maps to the node's `logs` directory.
 
 use std::{
     fs, io,
     os::{
         fd::AsFd,
-        unix::fs::{DirBuilderExt, MetadataExt, symlink},
+        unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt},
     },
-    path::{Component, Path, PathBuf},
+    path::{Path, PathBuf},
     sync::Arc,
 };
 
 use k8s_openapi::api::core::v1::Pod;
+use rustix::mount::{MountPropagationFlags as Propagation, mount_bind_recursive, mount_change};
 
 use crate::{
     options::Options,
@@ -50,23 +51,51 @@ fn log_mounts(options: &Options, host_root: &Path) -> [(PathBuf, PathBuf); 2] {
     [(options.log_root(), logs.join("pods")), (options.log_links_dir(), logs.join("containers"))]
 }
 
-/// Exposes the agent's root directory at `/var/lib/kubelet`, unless that path is in use.
-pub fn publish_root(options: &Options, host_root: &Path) -> io::Result<()> {
-    let place = on_host(host_root, KUBELET);
-    if is_same(&options.root_dir, &place) {
-        return Ok(());
+/// Mounts the agent's root directory at `/var/lib/kubelet`, unless that path is in use, and sets
+/// [`Options::published_root`].
+pub fn publish_root(options: &mut Options, host_root: &Path) -> io::Result<()> {
+    let (root, place) = (&options.root_dir, on_host(host_root, KUBELET));
+    if place.is_symlink() && is_same(root, &place) {
+        // Replace the link once that cannot disturb any pod, usually after a reboot.
+        if root.starts_with(&place) || has_volume_mounts(root)? {
+            return Ok(());
+        }
+        fs::remove_file(&place)?;
     }
+    if !is_same(root, &place) {
+        mount_root(root, &place)?;
+    }
+    options.published_root = Some(place.canonicalize()?);
+    Ok(())
+}
+
+fn mount_root(root: &Path, place: &Path) -> io::Result<()> {
     match (place.is_symlink(), place.try_exists()?) {
-        (true, true) => return Err(in_use(&place)),
+        (true, true) => return Err(in_use(place)),
         // A dangling link, left by a node that was deleted without cleanup.
-        (true, false) => fs::remove_file(&place)?,
-        (false, true) => fs::remove_dir(&place).map_err(|_| in_use(&place))?,
-        (false, false) => {}
+        (true, false) => fs::remove_file(place)?,
+        (false, _) => {}
     }
-    let parent = place.parent().unwrap_or(host_root);
-    fs::create_dir_all(parent)?;
-    // A relative link also works in a container that mounts the machine's root at `/host`.
-    symlink(relative(&parent.canonicalize()?, &options.root_dir.canonicalize()?), place)
+    let _lock = reserve(place)?;
+    if has_volume_mounts(root)? {
+        return Err(io::Error::other(format!("volumes are still mounted in {}", root.display())));
+    }
+    // The permissions of the data directory do not protect the new path.
+    fs::set_permissions(root, fs::Permissions::from_mode(0o750))?;
+    // The operator may have mounted disks inside the directory.
+    mount_bind_recursive(root, place)?;
+    // Start a new peer group, so that volume mounts propagate to and from CSI drivers, but are not duplicated
+    // in the data directory.
+    mount_change(place, Propagation::DOWNSTREAM | Propagation::REC)?;
+    Ok(mount_change(place, Propagation::SHARED | Propagation::REC)?)
+}
+
+/// Whether volumes are mounted below this path. They could not be unmounted through another one.
+fn has_volume_mounts(root: &Path) -> io::Result<bool> {
+    let root = root.canonicalize()?;
+    let is_volume =
+        |parent: &Path| ["pods", "plugins"].iter().any(|name| parent.starts_with(root.join(name)));
+    Ok(Linux.mounts_below(&root)?.iter().filter_map(|point| point.parent()).any(is_volume))
 }
 
 /// Exposes pod logs under `/var/log`, unless the target directories are in use.
@@ -77,7 +106,7 @@ pub fn publish_logs(options: &Options, host_root: &Path) -> io::Result<()> {
     mounts.iter().try_for_each(|(ours, place)| Linux.bind(fs::File::open(ours)?.as_fd(), place))
 }
 
-/// Locks an empty mount point, so that agents starting concurrently do not mount their log directories over
+/// Locks an empty mount point, so that agents starting concurrently do not mount their directories over
 /// each other.
 fn reserve(place: &Path) -> io::Result<fs::File> {
     let lock = || {
@@ -117,8 +146,16 @@ pub fn withdraw(options: &Options) -> io::Result<()> {
         }
     }
     let place = on_host(host_root, KUBELET);
-    if place.is_symlink() && is_same(&options.root_dir, &place) && place != options.root_dir {
+    if !is_same(&options.root_dir, &place) || place == options.root_dir {
+        return Ok(());
+    }
+    if place.is_symlink() {
         fs::remove_file(place)?;
+    } else if place.canonicalize()? != options.root_dir.canonicalize()? {
+        // Otherwise, unmounting a volume's submounts would also unmount them at their source.
+        mount_change(&place, Propagation::PRIVATE | Propagation::REC)?;
+        Linux.unmount(&place)?;
+        let _ = fs::remove_dir(&place);
     }
     Ok(())
 }
@@ -132,13 +169,6 @@ fn is_same(one: &Path, other: &Path) -> bool {
     identity(one).is_some_and(|one| Some(one) == identity(other))
 }
 
-/// Returns the relative path from directory `from` to `to`. Both must be canonical.
-fn relative(from: &Path, to: &Path) -> PathBuf {
-    let common = from.components().zip(to.components()).take_while(|(a, b)| a == b).count();
-    let up = from.components().skip(common).map(|_| Component::ParentDir);
-    up.chain(to.components().skip(common)).collect()
-}
-
 /// Replaces the prefix `old` of `path` with `new`. Returns `None` if the prefix does not match.
 pub fn rebased(path: &Path, old: &str, new: &Path) -> Option<PathBuf> {
     // `join` with an empty path would add a trailing slash.
@@ -149,7 +179,7 @@ pub fn rebased(path: &Path, old: &str, new: &Path) -> Option<PathBuf> {
 pub fn localize(options: &Options, pod: Arc<Pod>) -> Arc<Pod> {
     let here = |text: &str| {
         let path = Path::new(text);
-        let here = rebased(path, KUBELET, &options.root_dir);
+        let here = rebased(path, KUBELET, options.kubelet_dir());
         here.or_else(|| rebased(path, LOGS, &node_logs(options))).filter(|here| here != path)
     };
     let mut hosts = spec::of(&pod).volumes.iter().flatten().filter_map(|volume| volume.host_path.as_ref());
@@ -180,12 +210,14 @@ mod tests {
         };
         let shared = Options { root_dir: "/data/agent".into(), ..Options::default() };
         let alone = Options { host_root: Some("/".into()), ..shared.clone() };
+        let published = Options { published_root: Some(KUBELET.into()), ..alone.clone() };
         for (options, written, here) in [
             (&shared, "/var/lib/kubelet/pods", "/data/agent/pods"),
             (&shared, "/var/log/", "/data/agent/logs"),
             (&shared, "/var/log/containers", "/data/agent/logs/containers"),
             (&shared, "/var/logs", "/var/logs"),
             (&alone, "/var/lib/kubelet", "/data/agent"),
+            (&published, "/var/lib/kubelet/pods", "/var/lib/kubelet/pods"),
             (&alone, "/var/log", "/var/log"),
         ] {
             assert_eq!(localize(options, pod(written)), pod(here), "{written}");
@@ -209,33 +241,66 @@ mod tests {
     }
 
     #[test]
+    fn volumes_are_mounted_only_below_the_kubelets_path() {
+        let dir = tempfile::tempdir().unwrap();
+        let host = &dir.path().canonicalize().unwrap();
+        let mount = |path: &Path| {
+            fs::create_dir_all(path)
+                .and_then(|()| Linux.mount_tmpfs(path, crate::sys::kernel::Tmpfs::default()))
+        };
+        if mount(host).is_err() {
+            return test_support::skip("root");
+        }
+        mount_change(host, Propagation::SHARED).unwrap();
+        let (mut options, place) = (node(host, "agent"), host.join("var/lib/kubelet"));
+        let (disk, earlier) = (options.pods_dir(), options.pods_dir().join("earlier"));
+        mount(&disk).and_then(|()| mount(&earlier)).unwrap();
+        publish_root(&mut options, host).unwrap_err();
+        fs::remove_dir(&place).and_then(|()| std::os::unix::fs::symlink("../../agent", &place)).unwrap();
+        publish_root(&mut options, host).unwrap();
+        assert_eq!(options.pods_dir(), disk, "running pods keep their paths");
+
+        Linux.unmount(&earlier).unwrap();
+        publish_root(&mut options, host).unwrap();
+        mount(&options.pods_dir().join("token")).unwrap();
+        let mut points = Linux.mounts_below(host).unwrap();
+        points.retain(|point| point.ends_with("token"));
+        assert_eq!(points, [place.join("pods/token")]);
+        assert!(disk.join("token").exists());
+        assert_eq!(fs::metadata(&place).unwrap().mode() & 0o777, 0o750);
+
+        withdraw(&options).unwrap();
+        assert_eq!(Linux.mounts_below(host).unwrap(), [disk, host.clone()]);
+        Linux.unmount(host).unwrap();
+    }
+
+    #[test]
     fn the_first_node_of_a_machine_has_the_paths_until_it_is_gone() {
         let dir = tempfile::tempdir().unwrap();
         let host = dir.path();
-        let [first, second] = ["first", "second"].map(|name| node(host, name));
-        let link = host.join("var/lib/kubelet");
-        for _restart in 0..2 {
-            publish_root(&first, host).unwrap();
-        }
-        publish_root(&second, host).unwrap_err();
-        withdraw(&second).unwrap();
-        assert_eq!(fs::read_link(&link).unwrap(), Path::new("../../first"));
+        let [mut first, mut second] = ["first", "second"].map(|name| node(host, name));
+        let place = host.join("var/lib/kubelet");
         match publish_logs(&first, host) {
             Err(why) if why.kind() == io::ErrorKind::PermissionDenied => {
                 return test_support::skip("root");
             }
             published => published.unwrap(),
         }
+        for _restart in 0..2 {
+            publish_root(&mut first, host).unwrap();
+        }
+        publish_root(&mut second, host).unwrap_err();
+        assert_eq!(second.kubelet_dir(), second.root_dir);
         publish_logs(&first, host).unwrap();
         publish_logs(&second, host).unwrap_err();
         withdraw(&second).unwrap();
-        assert!(host.join("var/log/pods/first").exists());
+        assert!(host.join("var/log/pods/first").exists() && place.join("logs/pods/first").exists());
 
         fs::remove_dir_all(&first.root_dir).unwrap();
-        publish_root(&second, host).and_then(|()| publish_logs(&second, host)).unwrap();
-        assert!(host.join("var/log/pods/second").exists() && link.join("logs/pods/second").exists());
+        publish_root(&mut second, host).and_then(|()| publish_logs(&second, host)).unwrap();
+        assert!(host.join("var/log/pods/second").exists() && place.join("logs/pods/second").exists());
         withdraw(&second).unwrap();
-        assert!(!link.is_symlink() && fs::read_dir(host.join("var/log")).unwrap().next().is_none());
+        assert!(!place.exists() && fs::read_dir(host.join("var/log")).unwrap().next().is_none());
         assert!(second.log_root().join("second").exists());
     }
 }

@@ -4,7 +4,7 @@
 use std::{
     collections::BTreeMap,
     net::{IpAddr, Ipv4Addr, SocketAddr},
-    path::PathBuf,
+    path::{Path, PathBuf},
     time::Duration,
 };
 
@@ -45,6 +45,9 @@ pub struct Options {
     /// The host's root directory, under which the agent publishes the [kubelet's paths](crate::host_paths).
     /// `None` if the node shares its machine.
     pub host_root: Option<PathBuf>,
+    /// The bind mount of `root_dir` under `host_root`. The agent sets this when it starts.
+    #[serde(skip)]
+    pub published_root: Option<PathBuf>,
     /// Unix socket of the CRI runtime.
     pub runtime_endpoint: PathBuf,
     /// DNS servers for pods with `dnsPolicy: ClusterFirst`. If empty, pods use the host's servers.
@@ -173,6 +176,7 @@ impl Default for Options {
             root_dir: PathBuf::from("/var/lib/kontiki/agent"),
             log_dir: None,
             host_root: None,
+            published_root: None,
             runtime_endpoint: PathBuf::from("/run/kontiki/runtime.sock"),
             cluster_dns: Vec::new(),
             cluster_domain: "cluster.local".into(),
@@ -299,9 +303,14 @@ impl Options {
         self.root_dir.join("seccomp")
     }
 
+    /// Returns the path of `root_dir` below which volumes are mounted.
+    pub fn kubelet_dir(&self) -> &Path {
+        self.published_root.as_deref().unwrap_or(&self.root_dir)
+    }
+
     /// Returns the parent of all pod directories.
     pub fn pods_dir(&self) -> PathBuf {
-        self.root_dir.join("pods")
+        self.kubelet_dir().join("pods")
     }
 
     /// Directory of local persistent volumes, which outlive pods.

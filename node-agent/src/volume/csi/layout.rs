@@ -10,9 +10,9 @@
 //! pods/UID/volumes/kubernetes.io~csi/NAME/vol_data.json  volume metadata, see [`Record`](super::record::Record)
 //! ```
 //!
-//! CSI driver manifests expect these directories below `/var/lib/kubelet`. They are actually below the
-//! agent's root directory, and a machine may run several agents. The `/var/lib/kubelet` prefix is
-//! therefore translated, both in hostPath volumes and in requests to drivers.
+//! CSI driver manifests expect these directories below `/var/lib/kubelet`. A machine may run several agents,
+//! and only one can have that path. The prefix is therefore translated, both in hostPath volumes and in
+//! requests to drivers.
 
 use std::path::{Path, PathBuf};
 
