@@ -284,6 +284,7 @@ impl Agent {
                 true => PullRecords::in_memory(),
                 false => PullRecords::load(&self.options.root_dir),
             },
+            probe_counts: Default::default(),
             probe_pauses: Default::default(),
             probes: Arc::new(Semaphore::new(limits::PROBES_AT_ONCE_MAX)),
             options: self.options,

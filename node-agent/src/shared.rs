@@ -22,7 +22,7 @@ use crate::{
         report, status,
         terminations::Terminations,
     },
-    probe::Pauses,
+    probe::{Counts, Pauses},
     pull_records::PullRecords,
     references::References,
     sys::{Clock, Facts, Kernel, Pressure},
@@ -104,6 +104,8 @@ pub struct Shared {
     pub pull_records: PullRecords,
     /// Limits concurrent probes.
     pub probes: Arc<Semaphore>,
+    /// Probe result counters.
+    pub probe_counts: Counts,
     /// The pods that are frozen for a volume backup.
     pub probe_pauses: Pauses,
     /// The machine's capacity and system information.

@@ -183,8 +183,10 @@ async fn each_metric_is_on_its_page_and_no_other(stage: &Stage) {
             "/metrics/cadvisor",
             "container_cpu_usage_seconds_total container_memory_working_set_bytes container_memory_rss \
              container_memory_cache container_memory_swap container_network_receive_bytes_total \
-             container_network_transmit_packets_dropped_total",
+             container_network_transmit_packets_dropped_total container_oom_events_total container_last_seen \
+             container_start_time_seconds container_spec_memory_limit_bytes",
         ),
+        ("/metrics/probes", "prober_probe_total"),
         (
             "/metrics/node",
             "node_cpu_seconds_total node_memory_MemAvailable_bytes node_load1 node_netstat_Tcp_RetransSegs \

@@ -4,6 +4,7 @@
 //! the pod's worker, which reads the results as [`Health`].
 
 pub mod check;
+mod counts;
 pub mod http;
 mod pause;
 mod tally;
@@ -22,11 +23,11 @@ use tokio::{
     task::JoinSet,
 };
 
-pub use self::pause::Pauses;
 use self::{
     check::{ProbeResult, Subject},
     tally::Tally,
 };
+pub use self::{counts::Counts, pause::Pauses};
 use crate::{
     host::Host,
     sys::{Clock, clock},
@@ -69,7 +70,7 @@ pub fn has_any(container: &Container) -> bool {
     PROBE_KINDS.iter().any(|probe_kind| probe_kind.of(container).is_some())
 }
 
-/// A callback that records an event for a probe failure or warning.
+/// A callback that receives the container name and the result of each probe.
 pub type Report = Arc<dyn Fn(&str, ProbeKind, &ProbeResult) + Send + Sync>;
 
 type Key = (String, ProbeKind);
@@ -119,7 +120,7 @@ pub struct Probed {
 
 impl Set {
     /// Creates an empty set. `changed` is notified when a probe's state changes, and `report` receives every
-    /// result except success.
+    /// result.
     pub fn new(
         host: Arc<dyn Host>,
         clock: Clock,
@@ -261,9 +262,7 @@ impl Task {
     }
 
     fn take(&self, tally: &mut Tally, result: &ProbeResult) {
-        if *result != ProbeResult::Success {
-            (self.context.report)(&self.subject.container.name, self.probe_kind, result);
-        }
+        (self.context.report)(&self.subject.container.name, self.probe_kind, result);
         // As in upstream, a probe that could not be run counts as a failure.
         let Some(verdict) = tally.count(matches!(result, ProbeResult::Success | ProbeResult::Warning(_)))
         else {

@@ -27,13 +27,15 @@ struct Container {
     stats: v1::ContainerStats,
     /// The `image` label. Prometheus queries use `image!=""` to distinguish container series from pod series.
     image: String,
+    created_at_s: i64,
+    seen_at_s: i64,
     group: Group,
 }
 
 /// A container metric's name, type, help text and value accessor.
 type ContainerMetric = (&'static str, Kind, &'static str, fn(&Container) -> Option<f64>);
 
-const CONTAINER_METRICS: [ContainerMetric; 10] = [
+const CONTAINER_METRICS: [ContainerMetric; 19] = [
     ("container_cpu_usage_seconds_total", Kind::Counter, "Cumulative CPU time consumed, in seconds.", |c| {
         Some(c.stats.cpu.as_ref()?.usage_core_nano_seconds.as_ref()?.value as f64 / 1e9)
     }),
@@ -60,25 +62,43 @@ const CONTAINER_METRICS: [ContainerMetric; 10] = [
     ("container_fs_usage_bytes", Kind::Gauge, "Bytes used by the container's writable layer.", |c| {
         Some(c.stats.writable_layer.as_ref()?.used_bytes.as_ref()?.value as f64)
     }),
+    ("container_memory_max_usage_bytes", Kind::Gauge, "Peak memory usage.", |c| c.group.memory_peak_bytes),
+    ("container_oom_events_total", Kind::Counter, "Number of OOM-killed processes.", |c| c.group.oom_kills),
+    ("container_processes", Kind::Gauge, "Number of processes.", |c| c.group.processes),
+    ("container_threads", Kind::Gauge, "Number of threads.", |c| c.group.threads),
+    ("container_spec_memory_limit_bytes", Kind::Gauge, "Memory limit, or 0.", |c| c.group.memory_limit_bytes),
+    ("container_spec_cpu_quota", Kind::Gauge, "CFS quota, in microseconds.", |c| c.group.cpu_quota_us),
+    ("container_spec_cpu_period", Kind::Gauge, "CFS period, in microseconds.", |c| c.group.cpu_period_us),
+    ("container_start_time_seconds", Kind::Gauge, "Unix time of creation.", |c| Some(c.created_at_s as f64)),
+    ("container_last_seen", Kind::Gauge, "Unix time when last seen running.", |c| Some(c.seen_at_s as f64)),
 ];
 
-/// Renders the metrics of all containers on the node.
+/// Renders the metrics of the running containers on the node.
 pub async fn of_containers(shared: &Shared) -> String {
     let (stats, listed) =
         tokio::join!(shared.runtime.container_stats(), shared.runtime.list_containers(Selector::new()));
-    let images =
-        listed.unwrap_or_default().into_iter().filter_map(|c| Some((c.id, cri::image_name(c.image?))));
-    let mut images: HashMap<String, String> = images.collect();
+    let running =
+        listed.unwrap_or_default().into_iter().filter(|c| c.state() == v1::ContainerState::ContainerRunning);
+    let mut running: HashMap<String, v1::Container> = running.map(|c| (c.id.clone(), c)).collect();
+    let seen_at_s = shared.clock.now().as_second();
     let root = shared.options.cgroup_root.clone();
     let machine = [shared.facts.cpus, shared.facts.memory_bytes];
     let read = move || {
         let container = |stats: v1::ContainerStats| {
             let of = stats.attributes.as_ref()?;
+            let listed = running.remove(&of.id)?;
             let uid = of.labels.get(labels::POD_UID)?;
             let pods = [Qos::Burstable, Qos::BestEffort, Qos::Guaranteed]
                 .map(|class| format!("{}/pod{uid}", resources::class_cgroup(&root, class)));
             let group = Group::of_container(Path::new(cgroup::MOUNT), &pods, &of.id).unwrap_or_default();
-            Some(Container { image: images.remove(&of.id).unwrap_or_default(), group, stats })
+            let image = listed.image.map(cri::image_name).unwrap_or_default();
+            Some(Container {
+                image,
+                created_at_s: listed.created_at / 1_000_000_000,
+                seen_at_s,
+                group,
+                stats,
+            })
         };
         let all: Vec<Container> = stats.unwrap_or_default().into_iter().filter_map(container).collect();
         write(&all, Path::new("/proc"), machine)
@@ -175,7 +195,7 @@ mod tests {
             }),
             ..Default::default()
         };
-        Container { stats, image: "web:1".into(), group }
+        Container { stats, image: "web:1".into(), created_at_s: 5, seen_at_s: 7, group }
     }
 
     #[test]
@@ -186,6 +206,8 @@ mod tests {
         let text = write(&[container("p", "1", group)], proc.path(), [2, 4096]);
         let labels = r#"container="web",image="web:1",name="1",namespace="ns",pod="p""#;
         for line in [
+            format!("container_start_time_seconds{{{labels}}} 5"),
+            format!("container_last_seen{{{labels}}} 7"),
             format!("container_memory_rss{{{labels}}} 9"),
             format!("container_cpu_cfs_throttled_periods_total{{{labels}}} 4"),
             format!("container_fs_writes_bytes_total{{{labels},device=\"/dev/sda\"}} 1024"),

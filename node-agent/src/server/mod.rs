@@ -10,7 +10,7 @@
 //! | `/keptLogs?search={JSON}` | a page of the lines that the [`LogArchive`](crate::LogArchive) finds |
 //! | `/logs/{path}` | a file or a directory of the node's `/var/log` |
 //! | `/exec/...`, `/attach/...`, `/portForward/...` | an upgraded connection, proxied to the runtime |
-//! | `/pods`, `/stats/summary`, `/metrics`, `/metrics/{resource,cadvisor,node}`, other node components' metrics, `/configz`, `/healthz` | monitoring data |
+//! | `/pods`, `/stats/summary`, `/metrics`, `/metrics/{resource,cadvisor,probes,node}`, other node components' metrics, `/configz`, `/healthz` | monitoring data |
 
 mod bearer;
 mod cadvisor;

@@ -142,6 +142,7 @@ impl Routes {
             ["metrics", "cadvisor"] if get => {
                 Ok(text(StatusCode::OK, cadvisor::of_containers(&self.shared).await))
             }
+            ["metrics", "probes"] if get => Ok(text(StatusCode::OK, self.shared.probe_counts.render())),
             ["metrics", "resource"] if get => {
                 Ok(text(StatusCode::OK, metrics::of_resources(&self.shared).await))
             }

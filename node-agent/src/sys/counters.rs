@@ -17,6 +17,20 @@ pub struct Group {
     pub cache_bytes: Option<f64>,
     /// Swap, in bytes.
     pub swap_bytes: Option<f64>,
+    /// The memory limit in bytes, or 0 without one.
+    pub memory_limit_bytes: Option<f64>,
+    /// The highest memory usage so far, in bytes.
+    pub memory_peak_bytes: Option<f64>,
+    /// Processes that the OOM killer has killed.
+    pub oom_kills: Option<f64>,
+    /// CPU time allowed per period, in microseconds. `None` without a limit.
+    pub cpu_quota_us: Option<f64>,
+    /// The CFS period, in microseconds.
+    pub cpu_period_us: Option<f64>,
+    /// The number of processes.
+    pub processes: Option<f64>,
+    /// The number of threads.
+    pub threads: Option<f64>,
     /// Reads, writes, bytes read and bytes written, by `major:minor` of the disk.
     pub disks: BTreeMap<String, [f64; 4]>,
     /// The PID of any process in the cgroup.
@@ -58,7 +72,15 @@ impl Group {
                 disks.entry(disk.to_owned()).or_default()[at] = number.parse().unwrap_or(0.0);
             }
         }
-        let swap = file("memory", "memory.swap.current").trim().parse().ok();
+        let number = |text: &str| text.trim().parse::<f64>().ok();
+        let swap = number(&file("memory", "memory.swap.current"));
+        // Only the files of one cgroup version exist.
+        let either = |v1: &str, v2: &str| file("memory", v1) + &file("memory", v2);
+        let limit = either("memory.limit_in_bytes", "memory.max").replace("max", "0");
+        let bandwidth =
+            ["cpu.cfs_quota_us", "cpu.cfs_period_us", "cpu.max"].map(|name| file("cpu", name)).concat();
+        let bandwidth = numbers(&bandwidth);
+        let processes = file("memory", "cgroup.procs");
         Self {
             throttling: periods
                 .map(|periods| [periods, keyed(&cpu, "nr_throttled").unwrap_or(0.0), waited.unwrap_or(0.0)]),
@@ -67,7 +89,15 @@ impl Group {
             // the memory statistics were readable.
             swap_bytes: swap.or(keyed(&memory, "total_swap")).or((!memory.is_empty()).then_some(0.0)),
             disks,
-            process: file("memory", "cgroup.procs").lines().next().and_then(|pid| pid.parse().ok()),
+            // cgroup v1 reports no limit as a value close to `i64::MAX`.
+            memory_limit_bytes: number(&limit).map(|bytes| if bytes > 2_f64.powi(62) { 0.0 } else { bytes }),
+            memory_peak_bytes: number(&either("memory.max_usage_in_bytes", "memory.peak")),
+            oom_kills: keyed(&either("memory.oom_control", "memory.events"), "oom_kill"),
+            cpu_quota_us: bandwidth.first().copied().filter(|quota| *quota > 0.0),
+            cpu_period_us: bandwidth.get(1).copied(),
+            processes: Some(processes.lines().count() as f64),
+            threads: number(&file("pids", "pids.current")),
+            process: processes.lines().next().and_then(|pid| pid.parse().ok()),
         }
     }
 }
@@ -147,6 +177,14 @@ pub(crate) mod tests {
     #[test]
     fn cgroup_v1_and_v2_report_the_same_values() {
         let v1 = [
+            ("cpu/pod/c1/cpu.cfs_quota_us", "50000\n"),
+            ("cpu/pod/c1/cpu.cfs_period_us", "100000\n"),
+            ("pids/pod/c1/pids.current", "5\n"),
+            ("memory/pod/c1/memory.limit_in_bytes", "4096\n"),
+            ("memory/pod/c1/memory.max_usage_in_bytes", "99\n"),
+            ("memory/pod/c1/memory.oom_control", "oom_kill_disable 0\noom_kill 3\n"),
+            ("cpu/pod/unlimited/cpu.cfs_quota_us", "-1\n"),
+            ("memory/pod/unlimited/memory.limit_in_bytes", "9223372036854771712\n"),
             ("cpu/pod/c1/cpu.stat", "nr_periods 10\nnr_throttled 4\nthrottled_time 500000000\n"),
             ("memory/pod/c1/memory.stat", "cache 1\ntotal_cache 30\ntotal_swap 7\n"),
             ("memory/pod/c1/cgroup.procs", "42\n43\n"),
@@ -159,13 +197,27 @@ pub(crate) mod tests {
             ("pod/crio-c1/cpu.stat", "nr_periods 10\nnr_throttled 4\nthrottled_usec 500000\n"),
             ("pod/crio-c1/memory.stat", "file_mapped 1\nfile 30\n"),
             ("pod/crio-c1/memory.swap.current", "7\n"),
-            ("pod/crio-c1/cgroup.procs", "42\n"),
+            ("pod/crio-c1/cgroup.procs", "42\n43\n"),
+            ("pod/crio-c1/cpu.max", "50000 100000\n"),
+            ("pod/crio-c1/pids.current", "5\n"),
+            ("pod/crio-c1/memory.max", "4096\n"),
+            ("pod/crio-c1/memory.peak", "99\n"),
+            ("pod/crio-c1/memory.events", "oom 4\noom_kill 3\n"),
+            ("pod/unlimited/cpu.max", "max 100000\n"),
+            ("pod/unlimited/memory.max", "max\n"),
             ("pod/crio-c1/io.stat", "8:0 rbytes=512 wbytes=1024 rios=1 wios=2 dbytes=0 dios=0\n"),
         ];
         let expect = Group {
             throttling: Some([10.0, 4.0, 0.5]),
             cache_bytes: Some(30.0),
             swap_bytes: Some(7.0),
+            memory_limit_bytes: Some(4096.0),
+            memory_peak_bytes: Some(99.0),
+            oom_kills: Some(3.0),
+            cpu_quota_us: Some(50_000.0),
+            cpu_period_us: Some(100_000.0),
+            processes: Some(2.0),
+            threads: Some(5.0),
             disks: [("8:0".to_owned(), [1.0, 2.0, 512.0, 1024.0])].into(),
             process: Some(42),
         };
@@ -174,6 +226,8 @@ pub(crate) mod tests {
             let mount = tree(files);
             assert_eq!(Group::of_container(mount.path(), &pods, "c1").as_ref(), Some(&expect));
             assert_eq!(Group::of_container(mount.path(), &pods, "c2"), None);
+            let unlimited = Group::of_container(mount.path(), &pods, "unlimited").unwrap();
+            assert_eq!((unlimited.memory_limit_bytes, unlimited.cpu_quota_us), (Some(0.0), None));
         }
     }
 

@@ -142,6 +142,7 @@ impl Node {
             shutting_down: watch::Sender::new(false),
             pulls: KeyedMutex::default(),
             pull_records: PullRecords::load(self.dir.path()),
+            probe_counts: Default::default(),
             probe_pauses: self.probe_pauses.clone(),
             probes: Arc::new(Semaphore::new(limits::PROBES_AT_ONCE_MAX)),
             facts: Facts { cgroup_v2: true, ..Facts::default() },

@@ -122,8 +122,11 @@ impl Worker {
         let sources_changed = Arc::new(Notify::new());
         let hold = Arc::new(shared.references.hold(&pod, &sources_changed));
         let events = shared.events(&pod);
-        let report: probe::Report =
-            Arc::new(move |name, probe_kind, result| health::unhealthy(&events, name, probe_kind, result));
+        let counts = shared.probe_counts.register(&pod);
+        let report: probe::Report = Arc::new(move |name, probe_kind, result| {
+            counts.count(name, probe_kind, result);
+            health::unhealthy(&events, name, probe_kind, result);
+        });
         let probes = probe::Set::new(
             Arc::clone(&shared.host),
             shared.clock.clone(),
