@@ -22,7 +22,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
 use crate::{
-    Component, agent_metrics, agent_volumes, dns_process, image_import, ingress_proxy, peers, ranges,
+    Component, agent_metrics, agent_volumes, dns_process, ingress_proxy, peers, ranges,
     remote_nodes::RemoteNodes, resolver, tunnel,
 };
 pub use crate::{
@@ -113,12 +113,9 @@ impl Agent {
             Some(socket) => (socket.clone(), None),
             None => {
                 let (of, ending) = (options.runtime()?, stop.clone());
-                let (socket, dirs) = (of.socket.clone(), of.image_dirs.clone());
+                let socket = of.socket.clone();
                 let server = runtime::Server::start(of).await?;
                 let network = server.pod_network();
-                let imports =
-                    image_import::follow(server.images(), dirs, server.failed_imports(), stop.clone());
-                spawn(&mut parts, "image import", imports);
                 parts.spawn(async move {
                     ("the container runtime", server.serve(ending).await.map_err(Error::from))
                 });

@@ -79,8 +79,6 @@ mod host;
 mod hosting_tests;
 mod http_proxy;
 #[cfg(feature = "node")]
-mod image_import;
-#[cfg(feature = "node")]
 mod ingress_proxy;
 #[cfg(feature = "kube")]
 mod kube_client;

@@ -4,25 +4,40 @@ use std::path::PathBuf;
 
 use anyhow::Context;
 use clap::Subcommand;
-use host::{local::images, program, service};
+use host::{local::images, service};
 use runtime::image::build::{self, Recipe};
 use store_ctl::Table;
 
-/// Build, import and list container images without a registry.
+/// Build, import, list and remove container images without a registry.
 #[derive(Subcommand)]
 pub enum Image {
-    /// Import an archive (OCI or `docker save`, optionally gzipped) into every node on this machine
+    /// Import an archive (OCI or `docker save`, optionally compressed) into every node on this machine
     ///
-    /// The archive is stored in the `images` directory and imported again whenever a node starts.
+    /// Prints the digest of each image. Containers that start afterwards use the imported build. The nodes
+    /// may be stopped.
     Import {
-        /// Path to the archive
+        /// Path to the archive, or `-` for standard input
         file: PathBuf,
         /// Directory of a cluster started by `up` [default: the installed node, or .kontiki]
         #[arg(long, value_name = "DIR", env = "KONTIKI_DATA_DIR")]
         data_dir: Option<PathBuf>,
     },
-    /// List the images of every running node on this machine
+    /// List the images of every node on this machine
     List {
+        /// Directory of a cluster started by `up` [default: the installed node, or .kontiki]
+        #[arg(long, value_name = "DIR", env = "KONTIKI_DATA_DIR")]
+        data_dir: Option<PathBuf>,
+    },
+    /// Remove images from every node on this machine
+    ///
+    /// If an image has several tags, naming one of them removes only that tag.
+    Rm {
+        /// Tag, NAME@DIGEST or image ID
+        #[arg(required = true, value_name = "IMAGE")]
+        names: Vec<String>,
+        /// Remove an image even if a running container uses it. The container keeps running
+        #[arg(long)]
+        force: bool,
         /// Directory of a cluster started by `up` [default: the installed node, or .kontiki]
         #[arg(long, value_name = "DIR", env = "KONTIKI_DATA_DIR")]
         data_dir: Option<PathBuf>,
@@ -47,15 +62,30 @@ impl Image {
     pub fn run(self) -> anyhow::Result<()> {
         match self {
             Self::Import { file, data_dir } => {
-                let names = program::block_on(images::import(&service::find_nodes(data_dir)?, &file))??;
-                names.iter().for_each(|name| println!("imported {name}"));
+                let imported = images::import(&service::find_nodes(data_dir)?, &file);
+                for image in imported.with_context(|| format!("cannot import {}", file.display()))? {
+                    // Pods report the first digest in their status.
+                    let reference = image.digests.first().unwrap_or(&image.id);
+                    let digest = reference.rsplit('@').next().unwrap_or_default();
+                    for name in image.tags.iter().chain(image.tags.is_empty().then_some(reference)) {
+                        println!("imported {name} {digest}");
+                    }
+                }
+                Ok(())
+            }
+            Self::Rm { names, force, data_dir } => {
+                let nodes = service::find_nodes(data_dir)?;
+                for name in names {
+                    images::remove(&nodes, &name, force)?;
+                    println!("removed {name}");
+                }
                 Ok(())
             }
             Self::List { data_dir } => {
-                let listed = program::block_on(images::list(&service::find_nodes(data_dir)?))??;
-                let mut table = Table::new(&["NODE", "SIZE", "IMAGE"]);
-                for image in listed {
-                    table.row(&[&image.node, &image.bytes, &image.names.join(", ")]);
+                let mut table = Table::new(&["NODE", "ID", "SIZE", "IMAGE"]);
+                for (node, image) in images::list(&service::find_nodes(data_dir)?)? {
+                    let id = format!("{:.12}", image.id.trim_start_matches("sha256:"));
+                    table.row(&[&node, &id, &image.size, &Vec::from_iter(image.tags).join(", ")]);
                 }
                 println!("{table}");
                 Ok(())

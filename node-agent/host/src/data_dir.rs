@@ -25,7 +25,7 @@ use crate::{
 
 /// The marker file that identifies a directory as an agent's data directory.
 const CLAIM: &str = ".kontiki-agent";
-/// Lists the archives that `kontiki image import` created in `images`. The other files there are the
+/// Lists the archives that `kontiki up --image` created in `images`. The other files there are the
 /// operator's.
 const IMPORTED: &str = "imported-images";
 /// Matches the temporary files left by a crash during an atomic write.

@@ -44,7 +44,6 @@
 //! let options = Options::in_dir("/var/lib/kontiki".as_ref(), "node-1", command);
 //! let server = Server::start(options).await?;
 //! let network = server.pod_network(); // for routes to other nodes: set_peers
-//! let images = server.images(); // for `kontiki image import`: image::archive::import
 //! server.serve(Default::default()).await
 //! # }
 //! ```

@@ -149,6 +149,15 @@ pub const REGISTRY_REDIRECTS_MAX: usize = 10;
 /// Maximum nesting depth of image indexes.
 pub const INDEX_DEPTH_MAX: usize = 4;
 
+/// Poll interval for the image directories. An archive is imported once it is unchanged for one interval.
+pub const IMAGE_DIRECTORY_POLL: Duration = Duration::from_secs(1);
+
+/// How long a suspended `kontiki image` command can delay other imports.
+pub const IMAGE_CLIENT_STALL_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Maximum tags whose last import or removal is recorded. The record then takes about a megabyte.
+pub const IMPORTED_TAGS_MAX: usize = 10_000;
+
 /// Maximum layers unpacked concurrently on a node. Each uses a thread, and all share one disk.
 pub const UNPACKS_AT_ONCE_MAX: usize = 4;
 

@@ -16,6 +16,8 @@ prints https://localhost:7443 kontiki console --no-browser --address localhost:7
 cp /bin/busybox busybox
 kontiki image build-hello other.tar --name example.test/other:2 --version 2 --busybox busybox
 kontiki image import other.tar --data-dir "$cluster"
+kontiki image rm example.test/other:2 --force --data-dir "$cluster"
+gzip <other.tar | kontiki image import - --data-dir "$cluster" | grep 'other:2 sha256:'
 prints example.test/other:2 kontiki image list --data-dir "$cluster"
 
 await prints '^\{.*listening' kontiki logs --all-namespaces --selector run=web --container web --since 1h --until 1s \

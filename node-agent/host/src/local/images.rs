@@ -1,42 +1,28 @@
-//! Imports and lists images on this machine's nodes. Archives are copied to a directory from which all agents
-//! import.
+//! Imports, lists and removes the images of this machine's nodes, whether they are running or stopped.
 
 use std::{
+    fs::{self, File},
+    io::{self, Read, Seek as _},
     path::{Path, PathBuf},
-    time::{Duration, Instant},
 };
 
-use async_recursion::async_recursion as boxed;
-use node_agent::cri::{self, Runtime as _};
 use operations::files::failed;
-
-use super::{
-    Error, process,
-    state::{self, Layout},
+use runtime::image::{
+    Image,
+    admin::{self, Request},
 };
 
-/// Timeout for all running agents to import an archive.
-const IMPORT_TIMEOUT: Duration = Duration::from_secs(120);
-/// Interval for polling the agents during an import.
-const POLL: Duration = Duration::from_millis(100);
-
-/// An image stored on a node.
-#[derive(Clone, Debug)]
-pub struct Image {
-    /// The node name.
-    pub node: String,
-    /// The image's tags.
-    pub names: Vec<String>,
-    /// The image size in bytes.
-    pub bytes: u64,
-}
+use super::{Error, state::Layout};
+use crate::{
+    config::{Config, Role},
+    data_dir,
+};
 
 /// The nodes on this machine.
 pub struct Nodes {
-    /// The directory from which the nodes import archives.
-    archives: PathBuf,
-    /// The name and data directory of each running node.
-    running: Vec<(String, PathBuf)>,
+    /// The data directory of the cluster or of the installed agent.
+    dir: PathBuf,
+    installed: Option<Config>,
     /// The name and data directory of every node, including stopped nodes.
     pub(crate) all: Vec<(String, PathBuf)>,
 }
@@ -46,79 +32,86 @@ impl Nodes {
     pub fn of_cluster(data_dir: &Path) -> Result<Self, Error> {
         let layout = Layout::new(data_dir);
         let agents = layout.read()?.agents;
-        let dirs = agents.iter().map(|agent| (layout.agent(&agent.name), agent.name.clone()));
-        let all = dirs.clone().map(|(dir, name)| (name, dir.join("data"))).collect();
-        let running = dirs.filter(|(dir, _)| process::running(dir).is_some());
-        let running = running.map(|(dir, name)| (name, dir.join("data"))).collect();
-        Ok(Self { archives: layout.images(), running, all })
+        let all = agents.iter().map(|agent| (agent.name.clone(), layout.agent(&agent.name).join("data")));
+        Ok(Self { dir: layout.root().to_owned(), installed: None, all: all.collect() })
     }
 
     /// Returns the single node of an installed machine.
-    pub fn of_agent(name: String, data_dir: PathBuf, is_running: bool) -> Self {
-        let archives = data_dir.join("images");
-        let all = vec![(name, data_dir)];
-        Self { archives, running: if is_running { all.clone() } else { Vec::new() }, all }
+    pub fn of_agent(config: Config) -> Self {
+        let dir = config.data_dir(Role::Agent);
+        Self { all: vec![(config.name(), dir.clone())], dir, installed: Some(config) }
     }
 }
 
-/// Makes an archive available to all nodes, and waits until the running nodes have imported it. Returns the
-/// image names.
-#[boxed]
-pub async fn import(nodes: &Nodes, file: &Path) -> Result<Vec<String>, Error> {
-    let name = file.file_name().ok_or_else(|| Error::NoArchive(file.to_owned()))?;
-    state::create_dir(&nodes.archives)?;
-    let names = names_in(&nodes.archives.with_file_name("importing"), file)?;
-    crate::data_dir::record_import(&nodes.archives, name.as_ref())?;
-    let copied = durable_file::Options::new().copy(file, &nodes.archives.join(name));
-    copied.map_err(failed("copy", file))?;
-    let deadline = Instant::now() + IMPORT_TIMEOUT;
-    for (node, dir) in &nodes.running {
-        let runtime = runtime(node, dir)?;
-        for name in &names {
-            while !matches!(runtime.image(name).await, Ok(Some(_))) {
-                if Instant::now() > deadline {
-                    return Err(Error::Timeout {
-                        what: format!("{node} to import {name}"),
-                        after: IMPORT_TIMEOUT,
-                    });
-                }
-                tokio::time::sleep(POLL).await;
-            }
+/// Imports an archive into all nodes, and returns its images. `-` is standard input. Sets the process's umask.
+pub fn import(nodes: &Nodes, path: &Path) -> Result<Vec<Image>, Error> {
+    if let Some(config) = &nodes.installed {
+        // Otherwise a later installation would mistake the image store for the operator's files.
+        data_dir::claim_for_agent(config)?;
+    }
+    // This process unpacks the layers of a stopped node, and their modes must not depend on the shell.
+    rustix::process::umask(rustix::fs::Mode::from_raw_mode(0o022));
+    let mut archive = open(path, &nodes.dir)?;
+    let mut images = None;
+    for node in &nodes.all {
+        archive.rewind().map_err(failed("read", path))?;
+        images = Some(send(node, &Request::Import, &mut archive)?);
+    }
+    images.ok_or(Error::NoNodes)
+}
+
+/// Lists the images of all nodes, each with the node's name.
+pub fn list(nodes: &Nodes) -> Result<Vec<(String, Image)>, Error> {
+    send_to_all(nodes, &Request::List)
+}
+
+/// Removes a tag or an image from all nodes. Without `force`, changes nothing if a running container would
+/// lose its image.
+pub fn remove(nodes: &Nodes, name: &str, force: bool) -> Result<(), Error> {
+    if !force {
+        send_to_all(nodes, &Request::CheckUnused(name.to_owned()))?;
+    }
+    let removed = send_to_all(nodes, &Request::Remove(name.to_owned()))?;
+    if removed.is_empty() { Err(Error::NoImage(name.to_owned())) } else { Ok(()) }
+}
+
+/// Opens an archive. A pipe is first copied to an unlinked file in `dir`, so that every node can read it and
+/// a slow writer does not delay other imports.
+fn open(path: &Path, dir: &Path) -> Result<File, Error> {
+    let mut pipe: Box<dyn Read> = if path == Path::new("-") {
+        Box::new(io::stdin())
+    } else {
+        let file = File::open(path).map_err(failed("read", path))?;
+        if file.metadata().is_ok_and(|file| file.is_file()) {
+            return Ok(file);
         }
-    }
-    Ok(names)
+        Box::new(file)
+    };
+    let name = dir.join(format!(".{}.kontiki.tmp", uuid::Uuid::new_v4()));
+    let mut copy = File::create_new(&name).map_err(failed("create", &name))?;
+    fs::remove_file(&name).map_err(failed("remove", &name))?;
+    io::copy(&mut pipe, &mut copy).map_err(failed("copy the archive to", dir))?;
+    Ok(copy)
 }
 
-/// Validates an archive by unpacking it, and returns the names of its images.
-fn names_in(scratch: &Path, file: &Path) -> Result<Vec<String>, Error> {
-    let unpacked = runtime::image::Store::open(scratch.to_owned())
-        .and_then(|store| runtime::image::archive::import(&store, file, None));
-    let _ = std::fs::remove_dir_all(scratch);
-    let names: Vec<String> = unpacked
-        .map_err(|why| Error::Import(file.to_owned(), why.into()))?
-        .into_iter()
-        .flat_map(|image| image.tags)
-        .collect();
-    if names.is_empty() {
-        return Err(Error::UnnamedImage(file.to_owned()));
-    }
-    Ok(names)
-}
-
-/// Lists the images on all running nodes.
-#[boxed]
-pub async fn list(nodes: &Nodes) -> Result<Vec<Image>, Error> {
+fn send_to_all(nodes: &Nodes, request: &Request) -> Result<Vec<(String, Image)>, Error> {
     let mut all = Vec::new();
-    for (node, dir) in &nodes.running {
-        let images = runtime(node, dir)?.list_images().await;
-        for image in images.map_err(|why| Error::Runtime { node: node.clone(), source: why.into() })? {
-            all.push(Image { node: node.clone(), names: image.repo_tags, bytes: image.size });
-        }
+    for node in &nodes.all {
+        all.extend(send(node, request, &mut io::empty())?.into_iter().map(|image| (node.0.clone(), image)));
     }
     Ok(all)
 }
 
-fn runtime(node: &str, data_dir: &Path) -> Result<cri::Remote, Error> {
-    cri::Remote::new(&data_dir.join("run/cri.sock"))
-        .map_err(|why| Error::Runtime { node: node.to_owned(), source: why.into() })
+fn send(
+    (node, dir): &(String, PathBuf),
+    request: &Request,
+    body: &mut dyn Read,
+) -> Result<Vec<Image>, Error> {
+    kontiki::data_format::check_node(dir)?;
+    let options = kontiki::agent::last_options(dir).ok().flatten();
+    if let Some(socket) = options.and_then(|options| options.container_runtime_endpoint) {
+        return Err(Error::ExternalRuntime { node: node.clone(), socket });
+    }
+    admin::request(&runtime::Options::in_dir(dir, node, Vec::new()), request, body)
+        .map_err(|why| Error::Images { node: node.clone(), source: why.into() })
 }

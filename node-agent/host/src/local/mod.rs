@@ -84,12 +84,16 @@ pub enum Error {
     NotUtf8(PathBuf),
     #[error("{0} is not an image archive")]
     NoArchive(PathBuf),
-    #[error("{0} cannot be imported")]
-    Import(PathBuf, #[source] Box<runtime::Error>),
-    #[error("{0} cannot be imported: it contains no tagged image")]
-    UnnamedImage(PathBuf),
-    #[error("cannot reach the runtime of {node}")]
-    Runtime { node: String, source: Box<node_agent::cri::Error> },
+    #[error("the cluster has no node that runs containers")]
+    NoNodes,
+    #[error("no node has the image {0}")]
+    NoImage(String),
+    #[error(
+        "{node} uses the container runtime at {socket}: manage its images with `ctr -n k8s.io` or `crictl`"
+    )]
+    ExternalRuntime { node: String, socket: PathBuf },
+    #[error("node {node}")]
+    Images { node: String, source: Box<runtime::Error> },
 }
 
 /// Returns `port` if set, or otherwise the API port of the `kontiki up` cluster in `data_dir`, if any.

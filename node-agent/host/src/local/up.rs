@@ -13,7 +13,7 @@ use kontiki::{Peer, agent};
 use operations::{files::failed, pki::Pki};
 
 use super::{
-    Error, machine,
+    Error, images, machine,
     plan::{self, Agent, Cluster, Server},
     process,
     ready::{self, Probe},
@@ -111,6 +111,13 @@ pub async fn up(request: Request, progress: &(dyn Fn(&str) + Sync)) -> Result<St
         start_agent(&layout, &cluster, agent, &pki, &request, progress)?;
     }
     let pods = wait_for_nodes(&layout, &cluster, &probe).await?;
+    if !request.images.is_empty() {
+        // A node that was already running imports the new archives before it responds.
+        let nodes = images::Nodes::of_cluster(layout.root())?;
+        if let Ok(Err(why)) = tokio::task::spawn_blocking(move || images::list(&nodes)).await {
+            progress(&format!("the images may not be imported yet: {}", runtime::error::chain(&why)));
+        }
+    }
     if cluster.segment.is_some() {
         machine::route(&cluster.agents, &pods)?;
         machine::route_services(&cluster)?;
@@ -301,6 +308,10 @@ fn copy_images(layout: &Layout, images: &[PathBuf]) -> Result<(), Error> {
         let Some(name) = image.file_name() else {
             return Err(Error::NoArchive(image.clone()));
         };
+        let mut name = name.to_owned();
+        if !runtime::image::imports::is_archive(image) {
+            name.push(".tar");
+        }
         crate::data_dir::record_import(&layout.images(), name.as_ref())?;
         durable_file::Options::new()
             .no_sync()

@@ -126,8 +126,7 @@ pub fn find_nodes(data_dir: Option<PathBuf>) -> Result<Nodes, config::Error> {
         && !config::targets_local_cluster()
         && let Some(config) = Config::installed()?
     {
-        let node = Nodes::of_agent(config.name(), config.data_dir(Role::Agent), pid(Role::Agent).is_some());
-        return config.has(Role::Agent).then_some(node).ok_or(config::Error::OnlyServer);
+        return config.has(Role::Agent).then(|| Nodes::of_agent(config)).ok_or(config::Error::OnlyServer);
     }
     Ok(Nodes::of_cluster(&data_dir.unwrap_or_else(|| config::LOCAL_DIR.into()))?)
 }

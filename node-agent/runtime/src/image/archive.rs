@@ -10,7 +10,7 @@ use serde_json::json;
 
 use super::config::{self, Descriptor, Index, Manifest};
 use super::reference::{Reference, is_digest};
-use super::store::{Image, LayerSource, Store, check_layer_count, digest_of};
+use super::store::{Image, LayerSource, Source, Store, check_layer_count, digest_of};
 use super::unpack::decompress;
 use crate::error::{Error, Result};
 use crate::limits::{IMAGE_DOCUMENT_BYTES_MAX, INDEX_DEPTH_MAX};
@@ -25,62 +25,55 @@ struct DockerImage {
     layers: Vec<String>,
 }
 
-/// Imports every image in an archive that matches this machine's platform. `name`, if set, is an additional
-/// name for the first image.
-pub fn import(store: &Store, file: &Path, name: Option<&Reference>) -> Result<Vec<Image>> {
+/// Edits the names of an image, and returns whether to import it.
+type Select<'a> = &'a dyn Fn(&mut Vec<Reference>) -> bool;
+
+/// Imports every image in an archive that matches this machine's platform.
+pub fn import(store: &Store, file: &Path) -> Result<Vec<Image>> {
+    read(store, File::open(file).map_err(Error::file("opening", file))?, Source::File, &|_| true)
+}
+
+/// Imports the selected images of an archive. Returns each with only the tags that the archive gave it.
+pub(super) fn read(
+    store: &Store,
+    archive: impl Read,
+    source: Source,
+    select: Select<'_>,
+) -> Result<Vec<Image>> {
     let work = store.work_dir()?;
-    extract(file, work.path())?;
-    let layout = Layout { directory: work.path() };
+    extract(archive, work.path())?;
+    let layout = Layout { directory: work.path(), source, select };
     let images = if work.path().join("manifest.json").exists() {
         // Docker 25 and containerd write both formats. Only the OCI index has the registry's digests, but it
         // may lack blobs.
         if work.path().join("index.json").exists()
-            && let Err(error) = layout.import_oci(store, None)
+            && let Err(error) = layout.import_oci(store)
         {
             tracing::warn!(error = error.chain(), "the archive's images cannot be referenced by digest");
         }
-        layout.import_docker(store, name)?
+        layout.import_docker(store)?
     } else if work.path().join("index.json").exists() {
-        layout.import_oci(store, name)?
+        layout.import_oci(store)?
     } else {
-        return Err(Error::Image(format!(
-            "{} is not an image archive: it contains neither index.json nor manifest.json",
-            file.display()
-        )));
+        return Err(Error::Image(
+            "not an image archive: it contains neither index.json nor manifest.json".into(),
+        ));
     };
     if images.is_empty() {
-        return Err(Error::Image(format!("{} has no image for this platform", file.display())));
+        return Err(Error::Image("the archive has no image for this platform".into()));
     }
-    images.into_iter().map(|image| store.pin(image)).collect()
-}
-
-/// Imports every archive in a directory and returns the result for each. A missing directory is treated as
-/// empty.
-pub fn import_dir(store: &Store, directory: &Path) -> Vec<(PathBuf, Result<Vec<Image>>)> {
-    let mut paths: Vec<_> =
-        fs::read_dir(directory).into_iter().flatten().flatten().map(|entry| entry.path()).collect();
-    paths.sort();
-    paths.retain(|path| {
-        let name = path.to_string_lossy();
-        [".tar", ".tar.gz", ".tgz", ".tar.zst"].iter().any(|end| name.ends_with(end))
-    });
-    paths.into_iter().map(|path| (path.clone(), import(store, &path, None))).collect()
+    Ok(images.into_iter().flatten().collect())
 }
 
 /// Extracts the archive's regular files and links into `directory`. Rejects absolute paths and `..`.
-fn extract(file: &Path, directory: &Path) -> Result<()> {
-    let failed = |source| Error::File { action: "reading image archive", path: file.into(), source };
-    let source = File::open(file).map_err(failed)?;
+fn extract(source: impl Read, directory: &Path) -> Result<()> {
+    let failed = |source| Error::System { action: "extracting the image archive", source };
     let mut archive = tar::Archive::new(decompress(source).map_err(failed)?);
     for entry in archive.entries().map_err(failed)? {
         let mut entry = entry.map_err(failed)?;
         let path = entry.path().map_err(failed)?.into_owned();
         if !path.components().all(|part| matches!(part, Component::Normal(_) | Component::CurDir)) {
-            return Err(Error::Image(format!(
-                "{} has an entry {} outside the archive root",
-                file.display(),
-                path.display()
-            )));
+            return Err(Error::Image(format!("the entry {} is outside the archive root", path.display())));
         }
         let target = directory.join(&path);
         if let Some(parent) = target.parent() {
@@ -128,24 +121,25 @@ fn copy_linked(entry: &tar::Entry<'_, impl Read>, directory: &Path, target: &Pat
 
 struct Layout<'a> {
     directory: &'a Path,
+    source: Source,
+    select: Select<'a>,
 }
 
 impl Layout<'_> {
-    fn import_docker(&self, store: &Store, name: Option<&Reference>) -> Result<Vec<Image>> {
+    fn import_docker(&self, store: &Store) -> Result<Vec<Option<Image>>> {
         let entries: Vec<DockerImage> =
             api::json::from_slice(&self.document("manifest.json")?).map_err(Error::parse("manifest.json"))?;
         let mut images = Vec::new();
-        for (position, entry) in entries.iter().enumerate() {
+        for entry in &entries {
             let config = self.document(&entry.config)?;
             let manifest = self.docker_manifest(entry, &config)?;
-            let mut names = entry
+            let names = entry
                 .repo_tags
                 .iter()
                 .flatten()
                 .map(|tag| Ok(Reference::parse(tag)?))
                 .collect::<Result<Vec<_>>>()?;
-            names.extend(name.filter(|_| position == 0).cloned());
-            let image = store.add(&manifest, &config, &names, |layer| {
+            let image = self.add(store, &manifest, &config, names, |layer| {
                 let path =
                     entry.layers.get(layer).ok_or_else(|| Error::Image("layer missing in archive".into()))?;
                 self.open(path)
@@ -182,19 +176,17 @@ impl Layout<'_> {
         Ok(manifest.to_string().into_bytes())
     }
 
-    fn import_oci(&self, store: &Store, name: Option<&Reference>) -> Result<Vec<Image>> {
+    fn import_oci(&self, store: &Store) -> Result<Vec<Option<Image>>> {
         let index: Index =
             api::json::from_slice(&self.document("index.json")?).map_err(Error::parse("index.json"))?;
         let mut images = Vec::new();
-        let mut extra = name.cloned();
         for descriptor in &index.manifests {
             let mut names = names_of(&descriptor.annotations)?;
             if let Some(manifest) = self.resolve(descriptor, INDEX_DEPTH_MAX)? {
-                names.extend(extra.take());
                 for name in &mut names {
                     name.digest.get_or_insert_with(|| descriptor.digest.clone());
                 }
-                images.push(self.import_manifest(store, &manifest, &names)?);
+                images.push(self.import_manifest(store, &manifest, names)?);
             }
         }
         Ok(images)
@@ -223,15 +215,36 @@ impl Layout<'_> {
         Ok(None)
     }
 
-    fn import_manifest(&self, store: &Store, descriptor: &Descriptor, names: &[Reference]) -> Result<Image> {
+    fn import_manifest(
+        &self,
+        store: &Store,
+        descriptor: &Descriptor,
+        names: Vec<Reference>,
+    ) -> Result<Option<Image>> {
         let manifest_bytes = self.verified(&descriptor.digest)?;
         let manifest: Manifest =
             api::json::from_slice(&manifest_bytes).map_err(Error::parse("image manifest"))?;
         let config_bytes = self.verified(&manifest.config.digest)?;
         check_layer_count(&manifest, &config_bytes)?;
-        store.add(&manifest_bytes, &config_bytes, names, |layer| {
+        self.add(store, &manifest_bytes, &config_bytes, names, |layer| {
             self.open(&blob(&manifest.layers[layer].digest)?)
         })
+    }
+
+    /// Adds an image to the store, if it is selected.
+    fn add<'a>(
+        &self,
+        store: &Store,
+        manifest: &[u8],
+        config: &[u8],
+        mut names: Vec<Reference>,
+        layer: impl Fn(usize) -> Result<LayerSource<'a>>,
+    ) -> Result<Option<Image>> {
+        if !(self.select)(&mut names) {
+            return Ok(None);
+        }
+        let image = store.add(manifest, config, &names, self.source, layer)?;
+        Ok(Some(Image { tags: names.iter().filter_map(Reference::tagged).collect(), ..image }))
     }
 
     fn verified(&self, digest: &str) -> Result<Vec<u8>> {

@@ -8,16 +8,20 @@
 //! | [`unpack`] | extracting a layer into an overlayfs directory, including whiteouts |
 //! | [`implicit`] | the owner and mode of directories that a layer does not list |
 //! | [`archive`] | importing OCI archives and `docker save` files |
+//! | [`imports`] | the order of imports and removals, and the image directories |
+//! | [`admin`] | the requests of `kontiki image` |
 //! | [`pull`] | pulling an image, and sharing downloads of missing layers |
 //! | [`registries`] | `registries.yaml`: mirrors, credentials and certificates |
 //! | `registry`, `tls` | the registry HTTP client |
 //! | [`progress`] | pull progress |
 //! | [`build`] | assembling an image from files, offline |
 
+pub mod admin;
 pub mod archive;
 pub mod build;
 pub mod config;
 pub mod implicit;
+pub mod imports;
 pub mod progress;
 pub mod pull;
 pub mod registries;

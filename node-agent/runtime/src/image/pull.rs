@@ -26,7 +26,7 @@ use super::progress::Progress;
 use super::reference::Reference;
 use super::registries::{self, Endpoint};
 use super::registry::{Repository, checked};
-use super::store::{Image, Lease, Origin, Store, check_layer_count, digest_of};
+use super::store::{Image, Lease, Origin, Source, Store, check_layer_count, digest_of};
 use crate::error::{Error, Result};
 use crate::limits::{INDEX_DEPTH_MAX, LAYERS_AT_ONCE_MAX, UNPACKS_AT_ONCE_MAX};
 use crate::sys::blocking;
@@ -147,7 +147,7 @@ impl Attempt<'_> {
         }
         futures::stream::iter(layers).buffer_unordered(LAYERS_AT_ONCE_MAX).try_collect::<()>().await?;
         let missing = |_| Err(Error::Image("a layer is missing".into()));
-        blocking(move || store.add(&manifest_bytes, &config_bytes, &[name], missing)).await
+        blocking(move || store.add(&manifest_bytes, &config_bytes, &[name], Source::Registry, missing)).await
     }
 
     /// Returns the name with its resolved digest, which may be that of an index, and the manifest for this

@@ -4,6 +4,7 @@
 //!
 //! ```text
 //! <root>/images.json            the catalog of images and their names
+//! <root>/imports.json           the order of imports and removals
 //! <root>/documents/<hex>        manifests and configurations, by sha256
 //! <root>/layers/<16 hex>/       one unpacked layer, stackable by overlayfs
 //! <root>/layers/<16 hex>.json   written last: the layer is complete
@@ -58,6 +59,24 @@ pub struct Image {
     /// pullable.
     #[serde(default)]
     pub pinned: bool,
+}
+
+impl Image {
+    /// Returns the tag that `name` refers to, if the image also has other tags.
+    pub(super) fn alias(&self, name: &str) -> Option<String> {
+        Reference::parse(name).ok()?.tagged().filter(|tag| self.tags.contains(tag) && self.tags.len() > 1)
+    }
+}
+
+/// Where an image comes from.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Source {
+    /// A registry. Only these images are subject to garbage collection.
+    Registry,
+    /// An archive that can be imported again after a power failure.
+    File,
+    /// An archive that is not retained, so its layers are flushed before the image gets its names.
+    Stream,
 }
 
 /// The metadata of a fully unpacked layer.
@@ -122,7 +141,14 @@ impl Store {
         }
         let path = root.join("images.json");
         let images: Vec<Image> = if path.exists() { files::read_json(&path)? } else { Vec::new() };
-        let catalogue = images.into_iter().map(|image| (image.id.clone(), image)).collect();
+        // A removal that was interrupted on a full disk leaves an image without its files.
+        let is_complete = |image: &Image| {
+            let records = image.layers.iter().map(|name| format!("layers/{name}.json"));
+            let mut paths = records.chain([image.id.replace("sha256:", "documents/")]);
+            paths.all(|path| root.join(path).try_exists().unwrap_or(true))
+        };
+        let catalogue =
+            images.into_iter().filter(is_complete).map(|image| (image.id.clone(), image)).collect();
         let store =
             Self { root, catalogue: Mutex::new(catalogue), layers: Arc::default(), leases: Mutex::default() };
         store.empty_work()?;
@@ -208,6 +234,7 @@ impl Store {
         manifest_bytes: &[u8],
         config_bytes: &[u8],
         names: &[Reference],
+        source: Source,
         layer: impl Fn(usize) -> Result<LayerSource<'a>>,
     ) -> Result<Image> {
         let config: ImageConfig =
@@ -221,7 +248,10 @@ impl Store {
             };
         }
         self.inherit_directories(&lease.layers)?;
-        self.flush_in_background();
+        match source {
+            Source::Registry | Source::File => self.flush_in_background(),
+            Source::Stream => flush(&self.layers_dir(), &self.layers)?,
+        }
         let _adding = self.layers.lock();
         self.save_document(manifest_bytes)?;
         let id = self.save_document(config_bytes)?;
@@ -234,7 +264,7 @@ impl Store {
             size,
             layers: lease.layers.iter().map(|layer| directory_name(&layer.chain_id)).collect(),
             defaults: config.config,
-            pinned: false,
+            pinned: source != Source::Registry,
         };
         self.name(image, &manifest_digest, names)
     }
@@ -365,12 +395,14 @@ impl Store {
     }
 
     fn name(&self, mut image: Image, manifest_digest: &str, names: &[Reference]) -> Result<Image> {
-        let mut catalogue = self.catalogue.lock();
+        let mut current = self.catalogue.lock();
+        // Change a copy, so that a tag does not move if the catalog cannot be saved.
+        let mut catalogue = current.clone();
         if let Some(old) = catalogue.get(&image.id) {
             image.tags.extend(old.tags.iter().cloned());
             image.digests.extend(old.digests.iter().cloned());
             image.platform_digests.extend(old.platform_digests.iter().cloned());
-            image.pinned = old.pinned;
+            image.pinned |= old.pinned;
         }
         for name in names {
             image.digests.insert(name.at(name.digest.as_deref().unwrap_or(manifest_digest)));
@@ -385,17 +417,9 @@ impl Store {
             image.tags.insert(tag);
         }
         catalogue.insert(image.id.clone(), image.clone());
-        self.save(&catalogue)?;
-        Ok(image)
-    }
-
-    /// Exempts an image from garbage collection.
-    pub fn pin(&self, mut image: Image) -> Result<Image> {
-        image.pinned = true;
-        let mut catalogue = self.catalogue.lock();
-        if let Some(entry) = catalogue.get_mut(&image.id).filter(|entry| !entry.pinned) {
-            entry.pinned = true;
+        if catalogue != *current {
             self.save(&catalogue)?;
+            *current = catalogue;
         }
         Ok(image)
     }
@@ -408,11 +432,9 @@ impl Store {
     /// with other images are kept. Succeeds if the image does not exist.
     pub fn remove(&self, name: &str, in_use: &BTreeSet<String>) -> Result<()> {
         let Some(image) = self.find(name) else { return Ok(()) };
-        {
+        let saved = {
             let mut catalogue = self.catalogue.lock();
-            let tag = Reference::parse(name).ok().and_then(|name| name.tagged());
-            let by_tag = tag.filter(|tag| image.tags.contains(tag) && image.tags.len() > 1);
-            match (by_tag, catalogue.get_mut(&image.id)) {
+            match (image.alias(name), catalogue.get_mut(&image.id)) {
                 (Some(tag), Some(entry)) => {
                     entry.tags.remove(&tag);
                 }
@@ -420,9 +442,11 @@ impl Store {
                     catalogue.remove(&image.id);
                 }
             }
-            self.save(&catalogue)?;
-        }
-        self.sweep(in_use)
+            self.save(&catalogue)
+        };
+        self.sweep(in_use)?;
+        // On a full disk, the catalog can be saved only after the layers are deleted.
+        saved.or_else(|_| self.save(&self.catalogue.lock()))
     }
 
     /// Removes layers, manifests and configurations that no image or container uses.

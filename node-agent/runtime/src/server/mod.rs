@@ -6,6 +6,7 @@
 //! | [`sandbox`] | pods: namespaces, network, shim |
 //! | [`container`] | container lifecycle |
 //! | [`follow`] | watching shims, and adopting them after a restart |
+//! | [`imports`] | image directories and `kontiki image` requests |
 //! | [`stats`] | resource usage of pods and containers |
 //! | [`status`] | conversion to CRI status types |
 //! | [`runtime_service`], [`image_service`] | thin gRPC adapters |
@@ -13,6 +14,7 @@
 mod container;
 mod follow;
 mod image_service;
+mod imports;
 mod record;
 mod runtime_service;
 mod sandbox;
@@ -35,9 +37,10 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use crate::error::{Error, Result};
+use crate::image::imports::Importer;
 use crate::image::progress::Pulls;
 use crate::image::pull::Puller;
-use crate::image::{Store, archive};
+use crate::image::{Store, admin};
 use crate::limits::{EVENT_QUEUE_MAX, SHIM_MESSAGE_BYTES_MAX};
 use crate::lsm::apparmor::AppArmor;
 use crate::lsm::selinux::SeLinux;
@@ -55,7 +58,8 @@ use sandbox::Sandbox;
 /// A CRI runtime that is ready to serve.
 #[derive(Debug)]
 pub struct Server {
-    failed_imports: Vec<PathBuf>,
+    importer: Importer,
+    admin_listener: std::os::unix::net::UnixListener,
     runtime: Arc<Runtime>,
     listener: std::os::unix::net::UnixListener,
 }
@@ -95,6 +99,8 @@ impl Server {
         if let Some(parent) = options.socket.parent() {
             files::create_private_dir(parent)?;
         }
+        let locked = options.clone();
+        let _starting = blocking(move || admin::lock(&locked)).await?;
         let images = Arc::new(Store::open(options.root.join("images"))?);
         let network = Arc::new(PodNetwork::new(options.network.clone())?);
         let streaming = Streaming::bind(options.streaming_address).await?;
@@ -119,15 +125,20 @@ impl Server {
             options,
         });
         runtime.recover().await?;
-        let failed_imports = runtime.import_images().await?;
+        let importer = imports::start(runtime.clone()).await?;
+        let admin_listener = sockets::bind(&admin::socket(&runtime.options))?;
         let listener = sockets::bind(&runtime.options.socket)?;
-        Ok(Self { failed_imports, runtime, listener })
+        Ok(Self { importer, admin_listener, runtime, listener })
     }
 
     /// Serves CRI until `shutdown` is canceled. Pods keep running afterwards.
     #[boxed]
     pub async fn serve(self, shutdown: CancellationToken) -> Result<()> {
-        let Self { runtime, listener, .. } = self;
+        let Self { importer, admin_listener, runtime, listener } = self;
+        // Keep listening until all tasks have exited, because clients otherwise write to the store directly.
+        let admin_listener = tokio::net::UnixListener::from_std(admin_listener)
+            .map_err(Error::system("serving the image socket"))?;
+        let imports = imports::serve(&runtime, importer, &admin_listener, shutdown.clone());
         let listener =
             tokio::net::UnixListener::from_std(listener).map_err(Error::system("serving the CRI socket"))?;
         let streaming = streaming::serve(runtime.clone(), shutdown.child_token());
@@ -140,19 +151,22 @@ impl Server {
                 UnixListenerStream::new(listener),
                 shutdown.clone().cancelled_owned(),
             );
-        let (served, ()) = tokio::join!(
+        let (served, (), imported) = tokio::join!(
             async {
                 let served = served.await;
                 // Stop the streaming server too if the CRI server failed.
                 shutdown.cancel();
                 served
             },
-            streaming
+            streaming,
+            imports
         );
         runtime.stopping.cancel();
         runtime.tasks.close();
         runtime.tasks.wait().await;
         files::remove_all(&runtime.options.socket)?;
+        files::remove_all(&admin::socket(&runtime.options))?;
+        imported?;
         served.map_err(|error| Error::State(format!("serving CRI: {}", crate::error::chain(&error))))
     }
 
@@ -170,17 +184,8 @@ impl Server {
         runtime.tasks.wait().await;
         runtime.network.remove().await?;
         files::remove_all(&runtime.options.socket)?;
+        files::remove_all(&admin::socket(&runtime.options))?;
         runtime.cgroups.remove(&runtime.options.cgroup_parent)
-    }
-
-    /// Returns the image store, for imports that bypass CRI.
-    pub fn images(&self) -> Arc<Store> {
-        self.runtime.images.clone()
-    }
-
-    /// Returns the image archives that failed to import at startup.
-    pub fn failed_imports(&self) -> Vec<PathBuf> {
-        self.failed_imports.clone()
     }
 
     /// Returns the pod network, for setting routes to other nodes, which CRI does not support.
@@ -190,28 +195,6 @@ impl Server {
 }
 
 impl Runtime {
-    /// Imports the archives in the image directories. Returns those that failed.
-    async fn import_images(&self) -> Result<Vec<PathBuf>> {
-        let (images, directories) = (self.images.clone(), self.options.image_dirs.clone());
-        let in_use = self.layers_in_use();
-        let import = move || {
-            let mut failed = Vec::new();
-            for directory in &directories {
-                for (path, outcome) in archive::import_dir(&images, directory) {
-                    match outcome {
-                        Ok(found) => tracing::info!(path = %path.display(), images = found.len(), "imported"),
-                        Err(error) => {
-                            tracing::error!(path = %path.display(), error = error.chain(), "importing images");
-                            failed.push(path);
-                        }
-                    }
-                }
-            }
-            images.sweep(&in_use).map(|()| failed)
-        };
-        blocking(import).await
-    }
-
     fn layers_in_use(&self) -> BTreeSet<String> {
         let containers = self.containers.lock();
         containers.values().flat_map(|container| container.record.layers.iter().cloned()).collect()

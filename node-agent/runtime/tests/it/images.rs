@@ -211,7 +211,7 @@ fn no_image_metadata_damages_the_store() {
             paths.iter().zip(&blobs).map(|(path, blob)| (&path[..], tar::EntryType::Regular, &blob[..]));
         std::fs::write(&file, tar_of(&entries.collect::<Vec<_>>())).unwrap();
 
-        let imported = archive::import(&store, &file, None);
+        let imported = archive::import(&store, &file);
         assert!(imported.is_ok() || !seeds.iter().any(|seed| seed == input), "{imported:?}");
         for image in store.list() {
             assert!(store.layer_paths(&image).iter().all(|path| path.is_dir()));
@@ -267,8 +267,8 @@ fn built_images_are_imported_named_and_removed() {
     build(&small("app:2", "two"), &second).unwrap();
 
     let store = Store::open(directory.path().join("store")).unwrap();
-    let one = archive::import(&store, &first, None).unwrap().remove(0);
-    let two = archive::import(&store, &second, None).unwrap().remove(0);
+    let one = archive::import(&store, &first).unwrap().remove(0);
+    let two = archive::import(&store, &second).unwrap().remove(0);
     assert!(store.list().iter().all(|image| image.pinned), "it may not be possible to pull them");
     for name in ["app:1", "docker.io/library/app:1", &one.id, &one.id[7..20], one.digests.first().unwrap()] {
         assert_eq!(store.find(name).unwrap().id, one.id, "{name}");
@@ -280,7 +280,7 @@ fn built_images_are_imported_named_and_removed() {
 
     // A tag moves to the most recently imported image.
     build(&small("app:2", "three"), &second).unwrap();
-    let three = archive::import(&store, &second, None).unwrap().remove(0);
+    let three = archive::import(&store, &second).unwrap().remove(0);
     assert_eq!(store.find("app:2").unwrap().id, three.id);
     assert!(!store.find(&two.id).unwrap().pinned, "a replaced image is unpinned");
 
@@ -326,15 +326,15 @@ fn docker_archives_are_distinguished_from_corrupt_ones() {
     };
     let path = directory.path().join("docker.tar");
     write(&path, &tar_of(&[("file", tar::EntryType::Regular, "something else")]));
-    let error = archive::import(&store, &path, None).unwrap_err().to_string();
+    let error = archive::import(&store, &path).unwrap_err().to_string();
     assert!(error.contains("but should be"), "{error}");
     assert!(store.list().is_empty());
     write(&path, &layer);
-    let image = archive::import(&store, &path, None).unwrap().remove(0);
+    let image = archive::import(&store, &path).unwrap().remove(0);
     assert_eq!(image.tags.first().unwrap(), "docker.io/team/app:v1");
     assert_eq!(image.defaults.cmd, ["/file"]);
     std::fs::write(&path, "no archive at all").unwrap();
-    assert!(archive::import(&store, &path, None).is_err());
+    assert!(archive::import(&store, &path).is_err());
 }
 
 #[test]
@@ -347,7 +347,7 @@ fn layers_that_a_power_cut_may_have_damaged_are_forgotten() {
     build(&small("app:1", "one"), &archive_path).unwrap();
     let root = directory.path().join("store");
     let store = Store::open(root.clone()).unwrap();
-    let image = archive::import(&store, &archive_path, None).unwrap().remove(0);
+    let image = archive::import(&store, &archive_path).unwrap().remove(0);
     let record = root.join("layers").join(format!("{}.json", image.layers[0]));
     // Wait for the background flush to clear `unflushed_in` before the test sets it.
     let deadline = std::time::Instant::now() + std::time::Duration::from_secs(60);
@@ -361,7 +361,7 @@ fn layers_that_a_power_cut_may_have_damaged_are_forgotten() {
     std::fs::write(&record, marked.to_string()).unwrap();
     let store = Store::open(root).unwrap();
     assert!(store.find("app:1").is_none() && !record.exists());
-    archive::import(&store, &archive_path, None).unwrap();
+    archive::import(&store, &archive_path).unwrap();
     assert!(store.find("app:1").is_some());
 }
 
@@ -396,7 +396,7 @@ fn an_imported_multi_platform_image_is_found_by_both_digests() {
     std::fs::write(directory.path().join("app.tar"), tar_of(&entries)).unwrap();
 
     let store = Store::open(directory.path().join("store")).unwrap();
-    archive::import(&store, &directory.path().join("app.tar"), None).unwrap();
+    archive::import(&store, &directory.path().join("app.tar")).unwrap();
     let [by_index, by_manifest] =
         [index, manifest].map(|blob| format!("example.com/app@{}", blob["digest"].as_str().unwrap()));
     for name in ["example.com/app:1", &by_index, &by_manifest] {

@@ -12,6 +12,7 @@ mod crash;
 mod cri;
 mod devices;
 mod images;
+mod imports;
 mod isolation;
 mod pull;
 mod stalls;

@@ -39,7 +39,6 @@ const ENTRANCES: &[&str] = &[
     "control-plane/operations/src/upgrade/connection.rs",
     "node-agent/host/src/local/mod.rs",
     "node-agent/host/src/local/down.rs",
-    "node-agent/host/src/local/images.rs",
     "node-agent/host/src/local/up.rs",
     "control-plane/operations/src/upgrade/administrator.rs",
     "node-agent/host/src/upgrade/candidate.rs",
