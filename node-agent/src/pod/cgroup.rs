@@ -64,10 +64,11 @@ fn huge_pages(facts: &Facts, requested: impl Fn(&str) -> Option<Quantity>) -> Ve
     facts.huge_pages.iter().filter(|(_, count)| **count > 0).map(limit).collect()
 }
 
-/// Returns a container's swap limit, or `None` if the node has no swap or cannot limit it. Only containers in
+/// Returns a container's swap limit, or `None` if the node cannot limit it. Only containers in
 /// Burstable pods whose memory request differs from their limit get swap, in proportion to that request.
 fn swap_bytes(pod: &Pod, container: &Container, facts: &Facts, behavior: SwapBehavior) -> Option<u64> {
-    if facts.swap_bytes == 0 || !facts.cgroup_v2 {
+    // A node without swap also sets the limit, because swap can be enabled after the agent has started.
+    if !facts.cgroup_v2 || (facts.swap_bytes == 0 && !facts.swap_controller) {
         return None;
     }
     let request = spec::request(container, "memory");
@@ -112,6 +113,8 @@ mod tests {
             let pod: Pod = serde_json::from_value(json!({ "spec": spec })).unwrap();
             let on = |facts: &Facts| swap_bytes(&pod, &spec::regular(&pod)[0], facts, behavior);
             assert_eq!(on(&node), Some(expected), "{spec} {behavior:?}");
+            assert_eq!(on(&Facts { swap_bytes: 0, swap_controller: true, ..node.clone() }), Some(0));
+            assert_eq!(on(&Facts { swap_bytes: 0, ..node.clone() }), None);
             assert_eq!(on(&Facts { cgroup_v2: false, ..node.clone() }), None);
         }
     }

@@ -80,7 +80,7 @@ impl Group {
         let bandwidth =
             ["cpu.cfs_quota_us", "cpu.cfs_period_us", "cpu.max"].map(|name| file("cpu", name)).concat();
         let bandwidth = numbers(&bandwidth);
-        let processes = file("memory", "cgroup.procs");
+        let processes = process_list(directory(mount, "memory", group).0);
         Self {
             throttling: periods
                 .map(|periods| [periods, keyed(&cpu, "nr_throttled").unwrap_or(0.0), waited.unwrap_or(0.0)]),
@@ -100,6 +100,22 @@ impl Group {
             process: processes.lines().next().and_then(|pid| pid.parse().ok()),
         }
     }
+}
+
+/// Returns the PIDs in a cgroup and its descendants, one per line. A container that runs systemd or Docker
+/// has all its processes in nested cgroups.
+fn process_list(group: PathBuf) -> String {
+    let (mut pending, mut list) = (vec![group], String::new());
+    while let Some(group) = pending.pop() {
+        list.push_str(&text(group.join("cgroup.procs")));
+        let entries = fs::read_dir(group).into_iter().flatten().flatten();
+        pending.extend(
+            entries
+                .filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir()))
+                .map(|entry| entry.path()),
+        );
+    }
+    list
 }
 
 /// A device name and its counters.
@@ -197,7 +213,8 @@ pub(crate) mod tests {
             ("pod/crio-c1/cpu.stat", "nr_periods 10\nnr_throttled 4\nthrottled_usec 500000\n"),
             ("pod/crio-c1/memory.stat", "file_mapped 1\nfile 30\n"),
             ("pod/crio-c1/memory.swap.current", "7\n"),
-            ("pod/crio-c1/cgroup.procs", "42\n43\n"),
+            ("pod/crio-c1/cgroup.procs", "42\n"),
+            ("pod/crio-c1/nested/cgroup.procs", "43\n"),
             ("pod/crio-c1/cpu.max", "50000 100000\n"),
             ("pod/crio-c1/pids.current", "5\n"),
             ("pod/crio-c1/memory.max", "4096\n"),

@@ -15,6 +15,8 @@ pub struct Facts {
     pub swap_bytes: u64,
     /// Whether the machine uses the cgroup v2 unified hierarchy.
     pub cgroup_v2: bool,
+    /// Whether a top-level cgroup has `memory.swap.max`. The root cgroup never has it.
+    pub swap_controller: bool,
     /// Size of the filesystem that holds the agent's root directory, in bytes.
     pub disk_bytes: u64,
     /// `/etc/machine-id`.
@@ -59,6 +61,9 @@ impl Facts {
             huge_pages: huge_pages(),
             swap_bytes: meminfo(&line("/proc/meminfo"), "SwapTotal"),
             cgroup_v2: Path::new("/sys/fs/cgroup/cgroup.controllers").exists(),
+            swap_controller: fs::read_dir("/sys/fs/cgroup").is_ok_and(|groups| {
+                groups.flatten().any(|group| group.path().join("memory.swap.max").exists())
+            }),
             disk_bytes: disk(root_dir).map_or(0, |(total, _)| total),
             machine_id: line("/etc/machine-id"),
             system_uuid: line("/sys/class/dmi/id/product_uuid"),

@@ -43,7 +43,7 @@ impl Nodes {
     }
 }
 
-/// Imports an archive into all nodes, and returns its images. `-` is standard input. Sets the process's umask.
+/// Imports an archive into all nodes, and returns its images. `-` is standard input. Sets the umask.
 pub fn import(nodes: &Nodes, path: &Path) -> Result<Vec<Image>, Error> {
     if let Some(config) = &nodes.installed {
         // Otherwise a later installation would mistake the image store for the operator's files.

@@ -112,7 +112,7 @@ impl Importer {
             match &outcome {
                 Ok(images) => tracing::info!(path = %path.display(), images, "imported"),
                 Err(error) => {
-                    tracing::error!(path = %path.display(), error = error.chain(), "cannot import an archive");
+                    tracing::error!(path = %path.display(), error = error.chain(), "importing images");
                     self.sweep(&in_use());
                 }
             }

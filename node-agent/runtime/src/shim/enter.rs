@@ -167,7 +167,7 @@ fn enter(document: &Path, container: File) -> Result<u32> {
     // Open host files now, because they are unreachable from the container's mount namespace.
     let terminal = entry.terminal.as_deref().map(connect).transpose()?;
     let users = entry.users.as_ref().map(|users| UserNamespaceHandle::open(users, false)).transpose()?;
-    Layout::detect()?.join(&entry.cgroup, std::process::id())?;
+    Layout::detect()?.join_container(&entry.cgroup, container.as_fd(), std::process::id())?;
     enter_namespaces(container)?;
     let terminal = terminal.map(open_terminal).transpose()?;
     if let Some(terminal) = &terminal {

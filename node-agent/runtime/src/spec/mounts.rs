@@ -32,6 +32,16 @@ pub fn document(request: &Request<'_>, privileged: bool) -> Result<Vec<Value>> {
     let own = mounted_by_config(config);
     // devpts is mounted from the host's user namespace, so the `tty` group must be a host GID.
     let terminals = format!("gid={}", around.users.map_or(0, |ids| ids.first) + 5);
+    let cgroups = if privileged && around.unified_cgroups {
+        // A new mount in the host's cgroup namespace would clear options such as `nsdelegate` for the host.
+        bind(
+            "/sys/fs/cgroup",
+            Path::new("/sys/fs/cgroup"),
+            &["bind", "rprivate", "nosuid", "noexec", "nodev", sys],
+        )
+    } else {
+        mount("/sys/fs/cgroup", "cgroup", "cgroup", &["nosuid", "noexec", "nodev", "relatime", sys])
+    };
     let base = [
         mount("/proc", "proc", "proc", &["nosuid", "noexec", "nodev"]),
         labelled("/dev", "tmpfs", &["nosuid", "strictatime", "mode=755", "size=65536k"]),
@@ -42,7 +52,7 @@ pub fn document(request: &Request<'_>, privileged: bool) -> Result<Vec<Value>> {
         ),
         mount("/dev/mqueue", "mqueue", "mqueue", &["nosuid", "noexec", "nodev"]),
         mount("/sys", "sysfs", "sysfs", &["nosuid", "noexec", "nodev", sys]),
-        mount("/sys/fs/cgroup", "cgroup", "cgroup", &["nosuid", "noexec", "nodev", "relatime", sys]),
+        cgroups,
         bind("/dev/shm", &around.shm, &["rbind", "rprivate", "rw"]),
     ];
     let access = if request.security().readonly_rootfs { "ro" } else { "rw" };
@@ -54,7 +64,7 @@ pub fn document(request: &Request<'_>, privileged: bool) -> Result<Vec<Value>> {
         .filter(|mount| !own.contains(mount["destination"].as_str().unwrap_or_default()))
         // Omit the cgroup mount if a volume replaces `/sys`, because the mount path could then resolve to an
         // untrusted location.
-        .filter(|mount| mount["type"] != "cgroup" || !own.contains("/sys"))
+        .filter(|mount| mount["destination"] != "/sys/fs/cgroup" || !own.contains("/sys"))
         .collect();
     for requested in &config.mounts {
         all.push(host_mount(requested)?);

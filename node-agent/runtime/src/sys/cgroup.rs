@@ -7,6 +7,7 @@
 
 use std::collections::BTreeMap;
 use std::fs;
+use std::os::fd::{AsRawFd, BorrowedFd};
 use std::path::{Path, PathBuf};
 
 use proto::cri::LinuxContainerResources as Resources;
@@ -15,6 +16,9 @@ use rustix::io::Errno;
 use super::files::subdirectories;
 use crate::error::{Error, Result};
 use crate::limits::CGROUP_CREATE_ATTEMPTS_MAX;
+
+/// The standard mount point.
+const MOUNT: &str = "/sys/fs/cgroup";
 
 /// How control groups are mounted on this machine.
 #[derive(Clone, Debug)]
@@ -57,12 +61,16 @@ impl Layout {
 
     fn parse(mountinfo: &str) -> Option<Self> {
         let mut controllers = BTreeMap::new();
-        let mut unified = None;
+        let (mut unified, mut is_unified) = (None, false);
         for line in mountinfo.lines() {
             let Some((left, right)) = line.split_once(" - ") else { continue };
             let Some(point) = left.split(' ').nth(4) else { continue };
             let mut fields = right.split(' ');
-            match (fields.next(), fields.nth(1)) {
+            let kind = fields.next();
+            if point == MOUNT {
+                is_unified = kind == Some("cgroup2");
+            }
+            match (kind, fields.nth(1)) {
                 (Some("cgroup2"), _) => unified = unified.or(Some(PathBuf::from(point))),
                 (Some("cgroup"), Some(options)) => {
                     for option in options.split(',').filter(|option| *option != "rw" && *option != "ro") {
@@ -72,7 +80,11 @@ impl Layout {
                 _ => {}
             }
         }
-        if controllers.is_empty() {
+        // As in runc and libcontainer, the topmost mount at the standard path decides. A v2 host may have
+        // v1 hierarchies elsewhere, such as `net_cls` for a VPN client.
+        if is_unified {
+            Some(Self::Unified(MOUNT.into()))
+        } else if controllers.is_empty() {
             unified.map(Self::Unified)
         } else {
             Some(Self::PerController(controllers))
@@ -143,6 +155,21 @@ impl Layout {
             joined = true;
         }
         if joined { Ok(()) } else { Err(Error::State(format!("there is no cgroup {group:?}"))) }
+    }
+
+    /// Moves a process into a container's cgroup. `init` is a pidfd for the container's first process.
+    ///
+    /// On v2, a cgroup that delegates controllers to nested cgroups, as systemd and Docker arrange, cannot
+    /// contain processes. The process then joins the cgroup of `init`, as in runc.
+    pub fn join_container(&self, group: &str, init: BorrowedFd<'_>, pid: u32) -> Result<()> {
+        self.join(group, pid).or_else(|error| match (&error, unified_group_of(init)) {
+            (Error::File { source, .. }, Some(nested))
+                if self.is_unified() && Errno::from_io_error(source) == Some(Errno::BUSY) =>
+            {
+                self.join(&nested, pid)
+            }
+            _ => Err(error),
+        })
     }
 
     /// On v2, creates a container's cgroup and applies its OCI device rules. On v1, libcontainer does this.
@@ -408,6 +435,15 @@ fn create_unified(root: &Path, group: &str) -> Result<()> {
     Ok(())
 }
 
+/// Returns the v2 cgroup of the process that a pidfd refers to, or `None` if it has exited.
+fn unified_group_of(process: BorrowedFd<'_>) -> Option<String> {
+    let field = |path: String, key: &str| {
+        fs::read_to_string(path).ok()?.lines().find_map(|line| line.strip_prefix(key)).map(str::to_owned)
+    };
+    let pid = field(format!("/proc/self/fdinfo/{}", process.as_raw_fd()), "Pid:\t")?;
+    field(format!("/proc/{pid}/cgroup"), "0::")
+}
+
 fn inherit_cpuset(root: &Path, group: &str) -> Result<()> {
     let mut directory = root.to_path_buf();
     for part in group.split('/').filter(|part| !part.is_empty()) {
@@ -496,6 +532,10 @@ mod tests {
         assert!(
             matches!(Layout::parse(v2), Some(Layout::Unified(root)) if root == Path::new("/sys/fs/cgroup"))
         );
+        let others = "28 24 0:26 / /run/cilium/cgroupv2 rw - cgroup2 none rw\n\
+                      29 24 0:27 / /run/net_cls rw - cgroup net_cls rw,net_cls\n";
+        let layout = Layout::parse(&format!("{others}{v2}"));
+        assert!(matches!(layout, Some(Layout::Unified(root)) if root == Path::new(MOUNT)));
         let hybrid = "32 31 0:29 / /sys/fs/cgroup/cpu,cpuacct rw - cgroup cgroup rw,cpu,cpuacct\n\
                       41 31 0:38 / /sys/fs/cgroup/unified rw - cgroup2 cgroup2 rw\n";
         let Some(Layout::PerController(roots)) = Layout::parse(hybrid) else {

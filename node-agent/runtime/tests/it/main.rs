@@ -7,6 +7,7 @@
     reason = "a test fails where it stands"
 )]
 
+mod cgroup_v2;
 mod compatibility;
 mod crash;
 mod cri;
