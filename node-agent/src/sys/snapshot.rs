@@ -21,6 +21,7 @@ use rustix::{
     },
     io::Errno,
 };
+use sha2::{Digest as _, Sha256};
 
 use super::tree;
 
@@ -142,6 +143,24 @@ pub(crate) fn any(path: &Path, test: impl Fn(Timestamp, Timestamp) -> bool) -> i
         Ok(())
     })?;
     Ok(is_found)
+}
+
+/// Hashes the names, permissions, sizes and modification times below a directory. Renaming the directory, or
+/// copying it with `cp -a`, does not change the result.
+pub(crate) fn fingerprint(path: &Path) -> io::Result<u64> {
+    let mut sum = 0_u64;
+    visit(path, |_, name, found| {
+        if name != c"." {
+            let Statx { stx_mode, stx_uid, stx_gid, stx_mtime, .. } = *found;
+            let (size, modified) = (if is_file(found) { found.stx_size } else { 0 }, time(stx_mtime));
+            let metadata = format!("{stx_mode} {stx_uid} {stx_gid} {size} {} ", modified.as_nanosecond());
+            let digest = Sha256::new_with_prefix(metadata).chain_update(name.to_bytes()).finalize();
+            // A sum does not depend on the order of the entries.
+            sum = sum.wrapping_add(digest.iter().fold(0, |hash, byte| hash << 8 | u64::from(*byte)));
+        }
+        Ok(())
+    })?;
+    Ok(sum)
 }
 
 /// Removes all but one hard link of each file.

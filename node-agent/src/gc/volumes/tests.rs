@@ -327,3 +327,30 @@ async fn a_retired_copy_with_a_damaged_record_never_expires() {
     node.sweep(PERIOD + 1).await;
     assert_eq!(node.state(), Some(State::Held));
 }
+
+#[tokio::test]
+async fn a_copy_that_has_changed_in_the_trash_is_not_restored() {
+    for (script, is_intact) in [
+        ("cp -a . ../new; rm -r $PWD; mv ../new $PWD", true),
+        ("rm row", false),
+        ("mv a/table b", false),
+        ("echo 2 >a/table", false),
+        (": >a/table; touch -r a a/table", false),
+    ] {
+        let node = Fixture::new().await;
+        let sh = |dir: &str, script: &str| {
+            let mut command = std::process::Command::new("sh");
+            assert!(command.args(["-ec", script]).current_dir(node.path(dir)).status().unwrap().success());
+        };
+        sh("volumes/v", "mkdir a b; echo 1 >a/table; touch -d 2001-01-01 a b a/table");
+        node.directory.retire("v", 1, false).unwrap();
+        sh("volumes/.trash/v.epoch-0", script);
+        assert_eq!(node.directory.copies("v").unwrap().len(), usize::from(is_intact), "{script}");
+        node.annotate(json!({EPOCH: "2"})).await;
+        let volume: PersistentVolume = node.client.get("", "v").await.unwrap();
+        let outcome = node.directory.activate(&volume, 2, Some(0), String::new(), "n".into());
+        assert_eq!(outcome.is_ok(), is_intact, "{script}");
+        node.sweep(PERIOD + 1).await;
+        assert!(!node.path("volumes/.records/.fingerprint-v.epoch-0").is_symlink(), "{script}");
+    }
+}

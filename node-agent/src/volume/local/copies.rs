@@ -9,14 +9,19 @@
 //! Each arrow in the diagram is one durable rename. A superseded copy has a distinct name in the trash, so it
 //! is never automatically recovered as the live copy of its volume.
 
-use std::{fs, path::PathBuf, time::Duration};
+use std::{
+    fs,
+    os::unix::fs::symlink,
+    path::{Path, PathBuf},
+    time::Duration,
+};
 
 use client::{
     refs,
     volume_tasks::{self, NodeCopy},
 };
 use k8s_openapi::api::core::v1::PersistentVolume;
-use tracing::info;
+use tracing::{info, warn};
 
 use super::{
     Directory, Error,
@@ -38,8 +43,7 @@ impl Directory {
         }
     }
 
-    /// Lists the copies of a volume that can be reactivated. A copy is renamed before it is erased, so these
-    /// are complete.
+    /// Lists the copies of a volume that are complete, and can be reactivated.
     pub(crate) fn copies(&self, name: &str) -> Result<Vec<NodeCopy>, Error> {
         let (paths, lock) = (self.paths(name)?, self.lock()?);
         let mut found = Vec::new();
@@ -48,13 +52,13 @@ impl Directory {
         } else if let Some(epoch) = self.live_epoch(name)? {
             found.push((epoch, paths.live));
         }
+        drop(lock);
         let prefix = format!("{name}.epoch-");
         for entry in self.list()? {
             if let Some(Ok(epoch)) = entry.name.strip_prefix(&prefix).map(str::parse) {
                 found.extend(self.superseded(name, epoch)?.map(|paths| (epoch, paths.trashed)));
             }
         }
-        drop(lock);
         Ok(found.into_iter().map(|(epoch, path)| NodeCopy { epoch, bytes: tree::measure(&path).0 }).collect())
     }
 
@@ -160,6 +164,11 @@ impl Directory {
     /// Moves the live copy to the trash if it is older than `epoch`. If `keep` is set, the trashed copy does
     /// not expire.
     pub(crate) fn retire(&self, name: &str, epoch: u64, keep: bool) -> Result<(), Error> {
+        // Otherwise a power failure could change the copy after its fingerprint is taken. A failing disk must
+        // not prevent the retirement.
+        if self.check_unused(name).is_ok() {
+            drop(snapshot::sync(&self.volumes));
+        }
         let _lock = self.lock()?;
         match self.live_epoch(name)? {
             Some(found) if found < epoch => self.supersede(name, found, keep),
@@ -176,20 +185,34 @@ impl Directory {
         }
         let clone = snapshot::clone_path(&from.live);
         tree::remove(&clone).map_err(failed("erase", &clone))?;
+        remove_file(&to.fingerprint)?;
+        let recorded =
+            symlink(fingerprint(&from.live).unwrap_or_else(|| "unreadable".into()), &to.fingerprint)
+                .and_then(|()| durable_file::sync_directory(&to.fingerprint.with_file_name("")));
+        if let Err(error) = recorded {
+            warn!(volume = name, %error, "cannot record the fingerprint of a superseded copy");
+        }
         rename(&from.live, &to.trashed)?;
         info!(path = %to.trashed.display(), "moved a superseded copy of a volume to the trash");
         from.remove_record()?;
         if keep { Ok(()) } else { to.write_waited(Duration::ZERO) }
     }
 
-    /// Finds a superseded copy in the trash. One that was recovered as a separate volume does not count,
-    /// because it may have been modified.
+    /// Finds a superseded copy in the trash. One that has changed there does not count, nor does one that was
+    /// recovered as a separate volume.
     fn superseded(&self, name: &str, epoch: u64) -> Result<Option<Paths>, Error> {
         let name = format!("{name}.epoch-{epoch}");
         let paths = self.paths(&name)?;
         let local = paths.read_record().and_then(|record| record.spec.local);
         let was_recovered = local.is_some_and(|local| local.path.ends_with(&name));
-        Ok((exists(&paths.trashed)? && !was_recovered).then_some(paths))
+        if was_recovered || !exists(&paths.trashed)? {
+            return Ok(None);
+        }
+        if fs::read_link(&paths.fingerprint).is_ok_and(|old| Some(old) != fingerprint(&paths.trashed)) {
+            warn!(path = %paths.trashed.display(), "ignoring a copy of a volume that has changed in the trash");
+            return Ok(None);
+        }
+        Ok(Some(paths))
     }
 
     fn live_epoch(&self, name: &str) -> Result<Option<u64>, Error> {
@@ -207,4 +230,8 @@ impl Directory {
         let live = self.path(name)?;
         Ok(["staging", "staged"].map(|stage| live.with_file_name(format!(".{stage}-{name}-{epoch}"))))
     }
+}
+
+fn fingerprint(copy: &Path) -> Option<PathBuf> {
+    snapshot::fingerprint(copy).ok().map(|hash| hash.to_string().into())
 }

@@ -5,6 +5,7 @@
 //! | `NAME/` | the data of a volume |
 //! | `.records/NAME` | the cluster and the claim that last mounted it, as JSON |
 //! | `.records/.epoch-NAME` | the epoch in that record, which an older agent drops when it rewrites the record |
+//! | `.records/.fingerprint-NAME` | a symlink, which needs no disk block, whose target is the fingerprint of a superseded copy |
 //! | `.staging-*/`, `.staged-*/`, `.clone-NAME/` | temporary copies for restores and backups |
 //! | `.trash/NAME/` | the data of a deleted volume |
 //! | `.trash/.waited-NAME` | a sparse file whose length is the seconds it has spent in the trash; without this file it never expires |
@@ -97,6 +98,7 @@ pub(super) struct Paths {
     pub(super) record: PathBuf,
     pub(super) trashed: PathBuf,
     epoch: PathBuf,
+    pub(super) fingerprint: PathBuf,
     pub(super) waited: PathBuf,
     erasing: PathBuf,
 }
@@ -300,6 +302,7 @@ impl Directory {
             record: self.volumes.join(RECORDS).join(name),
             trashed: trash.join(name),
             epoch: self.volumes.join(RECORDS).join(format!(".epoch-{name}")),
+            fingerprint: self.volumes.join(RECORDS).join(format!(".fingerprint-{name}")),
             waited: trash.join(format!(".waited-{name}")),
             erasing: trash.join(format!("{ERASING}{name}")),
         })
@@ -358,6 +361,7 @@ impl Paths {
     }
 
     pub(super) fn remove_record(&self) -> Result<(), Error> {
+        remove_file(&self.fingerprint)?;
         remove_file(&self.epoch)?;
         remove_file(&self.record)
     }
@@ -413,7 +417,11 @@ pub(super) fn rename(from: &Path, to: &Path) -> Result<(), Error> {
 pub(super) fn remove_file(path: &Path) -> Result<(), Error> {
     // Check for the file first, because removal fails on a read-only filesystem even if the file does not
     // exist.
-    if exists(path)? { fs::remove_file(path).map_err(failed("remove", path)) } else { Ok(()) }
+    if path.is_symlink() || exists(path)? {
+        fs::remove_file(path).map_err(failed("remove", path))
+    } else {
+        Ok(())
+    }
 }
 
 pub(super) fn failed(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> Error + use<> {

@@ -33,8 +33,8 @@ impl Candidate {
     }
 }
 
-/// Returns the newest complete copies, which have the same data. A backup is first, because nothing checks
-/// a kept copy. Also returns the newest backup that would be better if it were not damaged.
+/// Returns the newest complete copies, which have the same data. A backup is first, because a kept copy
+/// has no checksums. Also returns the newest backup that would be better if it were not damaged.
 pub(super) fn newest<'a>(
     volume: &str,
     backups: &'a [Backup],
