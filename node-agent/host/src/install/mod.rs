@@ -375,3 +375,34 @@ fn create_public_dir(dir: &Path) -> Result<(), kontiki::FileError> {
     fs::create_dir_all(dir).map_err(failed("create directory", dir))?;
     fs::set_permissions(dir, fs::Permissions::from_mode(0o755)).map_err(failed("change the mode of", dir))
 }
+
+#[cfg(test)]
+mod tests {
+    use std::{fs, process::Command};
+
+    use super::UNIT_TEXT;
+
+    #[test]
+    fn a_stopped_service_thaws_its_pods_and_nothing_else() {
+        let unit = UNIT_TEXT.replace("\\\n", " ");
+        let command = unit.lines().find_map(|line| line.strip_prefix("ExecStopPost=-")).unwrap();
+        for (tree, control, thawed) in
+            [("", "cgroup.freeze", "0\n"), ("freezer", "freezer.state", "THAWED\n")]
+        {
+            for (group, expected) in [
+                ("kontiki-a/pods/kubepods/pod1", thawed),
+                ("kontiki-a/pods/kubepods/burstable/pod1", thawed),
+                ("kontiki-a/pods/kubepods/besteffort/pod1", thawed),
+                ("kubepods/pod1", "frozen"),
+            ] {
+                let mount = tempfile::tempdir().unwrap();
+                let pod = mount.path().join(tree).join(group);
+                fs::create_dir_all(&pod).unwrap();
+                fs::write(pod.join(control), "frozen").unwrap();
+                let command = command.replace("/sys/fs/cgroup", mount.path().to_str().unwrap());
+                assert!(Command::new("sh").args(["-c", &command]).status().unwrap().success());
+                assert_eq!(fs::read_to_string(pod.join(control)).unwrap(), expected, "{group}");
+            }
+        }
+    }
+}
