@@ -34,7 +34,7 @@ use rustix::{
 };
 use serde::{Deserialize, Serialize};
 
-use super::consistency::SLACK;
+use super::{consistency::SLACK, space::Reserve};
 use crate::{
     limits,
     sys::{snapshot, tree},
@@ -94,15 +94,13 @@ struct Entry {
 
 impl Baseline {
     /// Reads a volume that may be in use, and stores its hashes in an empty file.
-    pub(super) fn read(path: &Path, hashes: File) -> io::Result<Self> {
+    pub(super) fn read(path: &Path, hashes: File, reserve: Reserve) -> io::Result<Self> {
         let settled = (Timestamp::now() - SLACK).as_second();
-        // Flush dirty pages, so that any later write to a memory-mapped page updates the file's ctime.
-        snapshot::sync(path)?;
         let mut key = [0; 16];
         aws_lc_rs::rand::fill(&mut key).map_err(io::Error::other)?;
         let (root, hasher) = (File::open(path)?, Hasher::new(&key));
         let (mut files, mut count, mut buffer) = (BTreeMap::new(), 0, [0; BLOCK_BYTES]);
-        let mut output = BufWriter::new(hashes);
+        let mut output = Spool::buffered(hashes, reserve);
         for (name, entry) in scan(&root)?.into_iter().filter(|(_, entry)| entry.is_file()) {
             // If a file vanishes or shrinks while it is hashed, some of its blocks get no hash. The delta
             // always includes such blocks.
@@ -120,7 +118,10 @@ impl Baseline {
             let version = (metadata.mtime() < settled).then_some(version_of(&metadata));
             files.insert(name, BaselineFile { version, first_hash, hash_count: count - first_hash });
         }
-        Ok(Self { key, settled, hashes: output.into_inner()?, files })
+        // A write to a dirty memory-mapped page changes no timestamp. Flush such pages after the versions are
+        // recorded, so that each write either precedes the first pass or changes the file's version.
+        snapshot::sync(path)?;
+        Ok(Self { key, settled, hashes: output.into_inner()?.file, files })
     }
 
     /// Marks files as changed if an ancestor directory may have been renamed during the first restic pass of
@@ -151,7 +152,7 @@ impl Baseline {
 
     /// Writes the changes since the baseline to the empty file `delta`, then rewinds the file. The volume
     /// must no longer be in use.
-    pub(super) fn diff(&self, path: &Path, delta: File) -> io::Result<File> {
+    pub(super) fn diff(&self, path: &Path, delta: File, reserve: Reserve) -> io::Result<File> {
         let (root, hasher) = (File::open(path)?, Hasher::new(&self.key));
         let mut header = Header { key: self.key, entries: scan(&root)?, changed: BTreeSet::new() };
         for (name, _) in header.entries.iter().filter(|(_, entry)| entry.is_file()) {
@@ -160,7 +161,7 @@ impl Baseline {
                 header.changed.insert(name.clone());
             }
         }
-        let (mut output, mut sent, mut buffer) = (BufWriter::new(delta), 0, [0; BLOCK_BYTES]);
+        let (mut output, mut sent, mut buffer) = (Spool::buffered(delta, reserve), 0, [0; BLOCK_BYTES]);
         serde_json::to_writer(&mut output, &header)?;
         output.write_all(b"\n")?;
         for name in &header.changed {
@@ -180,14 +181,40 @@ impl Baseline {
                 output.write_all(record)?;
             }
         }
-        output.rewind()?;
-        Ok(output.into_inner()?)
+        let mut delta = output.into_inner()?.file;
+        delta.rewind()?;
+        Ok(delta)
+    }
+}
+
+/// A temporary file that does not grow into the disk's reserve.
+struct Spool {
+    file: File,
+    reserve: Reserve,
+}
+
+impl Spool {
+    fn buffered(file: File, reserve: Reserve) -> BufWriter<Self> {
+        BufWriter::with_capacity(32 * BLOCK_BYTES, Self { file, reserve })
+    }
+}
+
+impl io::Write for Spool {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.reserve.check(&path_of(&self.file), bytes.len() as u64)?;
+        self.file.write(bytes)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.file.flush()
     }
 }
 
 /// Durably applies an untrusted delta to the volume copy that is staged on the target node. On error, the
 /// copy's contents are unspecified.
-pub(super) fn apply(path: &Path, delta: File) -> io::Result<()> {
+pub(super) fn apply(path: &Path, delta: File, reserve: Reserve) -> io::Result<()> {
+    // Each block of the delta may extend a file or fill a hole.
+    reserve.check(path, delta.metadata()?.len())?;
     let (root, mut input, mut line) = (File::open(path)?, BufReader::new(delta), Vec::new());
     // Lock the directory. This thread keeps running if its task is canceled, and a later restore of the same
     // directory must wait until it finishes.

@@ -288,11 +288,13 @@ impl Runner {
                 transfer.repository.clone_from(&task.volume);
                 self.when_unused(task, |directory, name, _| directory.check_unused(name)).await?;
                 transfer.path = self.on_disk(task, Directory::live_copy).await?;
+                transfer.reserve = self.reserve(&transfer.path).await;
                 return self.engine.send_delta(transfer, base).await;
             }
             Action::ApplyDelta { snapshot } => {
                 transfer.repository.clone_from(&task.volume);
                 transfer.path = self.on_disk(task, Directory::begin_staging).await?;
+                transfer.reserve = self.reserve(&transfer.path).await;
                 self.engine.apply_delta(transfer, snapshot).await?;
                 self.on_disk(task, Directory::finish_staging).await?;
             }

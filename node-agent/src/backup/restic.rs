@@ -23,6 +23,7 @@ use super::{
     Engine, Error, Transfer, consistency,
     delta::{self, Baseline},
     process::{self, Output, on_files},
+    space::Reserve,
 };
 use crate::{
     limits,
@@ -108,25 +109,6 @@ impl Restic {
         }
     }
 
-    /// Runs blocking file operations with an empty, unlinked temporary file. Does not rely on `O_TMPFILE`,
-    /// which some file systems lack.
-    async fn with_temporary_file<T: Send + 'static>(
-        &self,
-        action: &'static str,
-        path: &Path,
-        work: impl FnOnce(&Path, File) -> io::Result<T> + Send + 'static,
-    ) -> Result<T, Error> {
-        let dir = self.dir.clone();
-        on_files(action, path, move |path| {
-            fs::create_dir_all(&dir)?;
-            let name = dir.join(format!("temporary-{}", Timestamp::now().as_nanosecond()));
-            let file = File::options().read(true).write(true).create_new(true).mode(0o600).open(&name)?;
-            fs::remove_file(name)?;
-            work(path, file)
-        })
-        .await
-    }
-
     async fn open<'a>(&'a self, transfer: &'a Transfer) -> Result<Session<'a>, Error> {
         let version = on_files("run restic", &self.binary, |binary| Ok(Version::of(binary))).await?;
         let version = version.ok_or(Error::NoRestic)?;
@@ -171,8 +153,8 @@ impl Engine for Restic {
         let found = self.baselines.lock().remove(&transfer.path);
         let (_, baseline) = found.filter(|(id, _)| base.starts_with(id.as_str())).ok_or(Error::NoBaseline)?;
         let (session, started) = (self.open(transfer).await?, Timestamp::now());
-        let diff = move |path: &Path, file: File| baseline.diff(path, file);
-        let file = self.with_temporary_file("find the changed blocks", &transfer.path, diff).await?;
+        let diff = move |path: &Path, file, reserve| baseline.diff(path, file, reserve);
+        let file = with_temporary_file("find the changed blocks", transfer, diff).await?;
         let mut command = session.command("backup", &transfer.path)?;
         // The delta is stored as a restic snapshot. Backdate that snapshot so that it is never mistaken for
         // the volume's latest one.
@@ -191,14 +173,14 @@ impl Engine for Restic {
         // Remove the record of the restored snapshot. If applying the delta fails, the fallback full pass
         // then compares the contents of all files.
         self.restored.lock().remove(&transfer.path).ok_or(Error::NoBaseline)?;
-        let (session, path) = (self.open(transfer).await?, &transfer.path);
-        let (output, file) = self
-            .with_temporary_file("store the delta", path, |_, file| Ok((file.try_clone()?, file)))
-            .await?;
+        let (session, path, reserve) = (self.open(transfer).await?, &transfer.path, transfer.reserve);
+        let (output, file) =
+            with_temporary_file("store the delta", transfer, |_, file, _| Ok((file.try_clone()?, file)))
+                .await?;
         let mut command = session.command("dump", path)?;
         command.args(["--no-lock", id, "/stdin"]).stdout(output);
-        session.run("restic dump", command).await?;
-        on_files("apply the changed blocks", path, move |path| delta::apply(path, file)).await
+        reserve.guard(path, Box::pin(session.run("restic dump", command))).await?;
+        on_files("apply the changed blocks", path, move |path| delta::apply(path, file, reserve)).await
     }
 
     async fn restore(&self, transfer: &Transfer, id: &str) -> Result<(), Error> {
@@ -290,7 +272,7 @@ impl Session<'_> {
         time: Timestamp,
     ) -> Result<String, Error> {
         let path = &self.transfer.path;
-        let mut baseline = self.restic.with_temporary_file("hash the volume", path, Baseline::read).await;
+        let mut baseline = with_temporary_file("hash the volume", self.transfer, Baseline::read).await;
         let id = self.back_up(path, Pass::WarmUp, parent, time).await?;
         if let Ok(read) = baseline {
             baseline = on_files("scan the volume", path, move |path| read.invalidate_renamed(path)).await;
@@ -454,6 +436,23 @@ impl Session<'_> {
     async fn run(&self, name: &'static str, command: Command) -> Result<Output, Error> {
         process::run(name, command, self.transfer, true).await?.check()
     }
+}
+
+/// Runs blocking file operations with an empty, unlinked temporary file on the volume's disk, to which the
+/// reserve applies. Does not rely on `O_TMPFILE`, which some file systems lack.
+async fn with_temporary_file<T: Send + 'static>(
+    action: &'static str,
+    transfer: &Transfer,
+    work: impl FnOnce(&Path, File, Reserve) -> io::Result<T> + Send + 'static,
+) -> Result<T, Error> {
+    let reserve = transfer.reserve;
+    on_files(action, &transfer.path, move |path| {
+        let name = path.with_file_name(format!(".temporary-{}", Timestamp::now().as_nanosecond()));
+        let file = File::options().read(true).write(true).create_new(true).mode(0o600).open(&name)?;
+        fs::remove_file(name)?;
+        work(path, file, reserve)
+    })
+    .await
 }
 
 /// Whether `text` is a full or abbreviated snapshot ID.

@@ -1,6 +1,6 @@
-//! Keeps restores and clones from causing disk pressure.
+//! Keeps restores, clones and deltas from causing disk pressure.
 
-use std::path::Path;
+use std::{io, path::Path};
 
 use futures::future::BoxFuture;
 
@@ -47,6 +47,11 @@ impl Reserve {
     pub(super) fn bytes_available(self, path: &Path) -> u64 {
         let [bytes, inodes] = [facts::disk, facts::inodes].map(|read| read(path).unwrap_or_default().1);
         if inodes < self.inodes { 0 } else { bytes.saturating_sub(self.bytes) }
+    }
+
+    /// Fails unless `bytes` fit beyond the reserve. Blocking work needs this, because it cannot be canceled.
+    pub(super) fn check(self, path: &Path, bytes: u64) -> io::Result<()> {
+        if bytes <= self.bytes_available(path) { Ok(()) } else { Err(io::Error::other(Error::NoSpace)) }
     }
 
     /// Runs `work`, and cancels it when only the reserve is left. The caller must then free the space.

@@ -18,6 +18,7 @@ const FILL: &str = r#"mkdir dir; echo 1 >dir/inner; echo 1 >file; echo 1 >old; l
     python3 -c 'import os; [os.setxattr(path, "user.a", b"1") for path in (".", "file")]'"#;
 /// A script that deletes a file and makes changes that cannot be detected from sizes or modification times.
 const EDIT: &str = "echo 2 >old; touch -d 2001-01-01 old; rm hard fifo; cp -p file hard";
+const NO_RESERVE: Reserve = Reserve { bytes: 0, inodes: 0 };
 
 struct Repository(PathBuf);
 
@@ -120,10 +121,14 @@ fn a_delta_fails_unless_the_result_equals_the_source() {
         let dir = tempfile::tempdir().unwrap();
         let (source, file) = (dir.path().join("source"), || tempfile::tempfile().unwrap());
         sh(dir.path(), "mkdir source; truncate -s 2M source/large; cp -a source target");
-        let baseline = delta::Baseline::read(&source, file()).unwrap();
+        let baseline = delta::Baseline::read(&source, file(), NO_RESERVE).unwrap();
         sh(dir.path(), script);
-        let error =
-            delta::apply(&dir.path().join("target"), baseline.diff(&source, file()).unwrap()).unwrap_err();
+        let error = delta::apply(
+            &dir.path().join("target"),
+            baseline.diff(&source, file(), NO_RESERVE).unwrap(),
+            NO_RESERVE,
+        )
+        .unwrap_err();
         assert!(error.to_string().contains(expected), "{script}: {error}");
     }
 }
@@ -133,10 +138,10 @@ fn a_delta_repairs_a_directory_that_was_swapped_during_the_first_pass() {
     let dir = tempfile::tempdir().unwrap();
     let (source, file) = (dir.path().join("source"), || tempfile::tempfile().unwrap());
     sh(dir.path(), "mkdir source; cd source; mkdir a b; echo a >a/f; echo b >b/f; touch -d 2001-01-01 */f");
-    let baseline = delta::Baseline::read(&source, file()).unwrap();
+    let baseline = delta::Baseline::read(&source, file(), NO_RESERVE).unwrap();
     sh(&source, "swap() { mv a c; mv b a; mv c b; }; swap; cp -a . ../target; swap");
-    let changes = baseline.invalidate_renamed(&source).unwrap().diff(&source, file()).unwrap();
-    delta::apply(&dir.path().join("target"), changes).unwrap();
+    let changes = baseline.invalidate_renamed(&source).unwrap().diff(&source, file(), NO_RESERVE).unwrap();
+    delta::apply(&dir.path().join("target"), changes, NO_RESERVE).unwrap();
     assert_eq!(sh(dir.path(), "cat target/a/f target/b/f"), "a\nb\n");
 }
 
@@ -152,9 +157,83 @@ fn a_forged_delta_cannot_leave_the_volume() {
         entries["./link"] = entry(0o120_777);
         let (file, key) = (tempfile::tempfile().unwrap(), [0_u8; 16]);
         serde_json::to_writer(&file, &json!({"key": key, "entries": entries, "changed": [name]})).unwrap();
-        let error = delta::apply(&dir.path().join("target"), file).unwrap_err();
+        let error = delta::apply(&dir.path().join("target"), file, NO_RESERVE).unwrap_err();
         assert_ne!(error.kind(), std::io::ErrorKind::InvalidData, "the header is valid");
         assert_eq!(sh(dir.path(), "ls; cat secret"), "secret\ntarget\n1\n", "{name}");
+    }
+}
+
+#[tokio::test]
+async fn a_delta_leaves_the_reserve_free_on_both_nodes() {
+    let Some(binary) = binaries().pop_first() else { return };
+    let dir = tempfile::tempdir().unwrap();
+    nix::sched::unshare(nix::sched::CloneFlags::CLONE_NEWNS).unwrap();
+    sh(dir.path(), "mount --make-rprivate /; mkdir disk; mount -t tmpfs -o size=100M tmpfs disk");
+    let disk = dir.path().join("disk");
+    let mut node = Fixture::new(binary, &disk);
+    let (source, file) = (&node.source.path, || tempfile::tempfile_in(&disk).unwrap());
+    let leaving = |bytes: u64| Reserve { bytes: NO_RESERVE.bytes_available(&disk) - bytes, inodes: 0 };
+    let base = node.copy(Mode::Live).await;
+    let baseline = delta::Baseline::read(source, file(), leaving(1 << 20)).unwrap();
+    sh(source, "yes | head -c 2M >table");
+    let changes = baseline.diff(source, file(), leaving(3 << 20)).unwrap();
+    for error in [
+        delta::Baseline::read(source, file(), leaving(4096)).err(),
+        baseline.diff(source, file(), leaving(1 << 20)).err(),
+        delta::apply(&node.target.path, changes, leaving(1 << 20)).err(),
+    ] {
+        assert_eq!(error.unwrap().to_string(), Error::NoSpace.to_string());
+    }
+    let id = node.restic.send_delta(&node.source, &base).await.unwrap();
+    node.target.reserve = leaving(1 << 20);
+    assert!(matches!(node.restic.apply_delta(&node.target, &id).await, Err(Error::NoSpace)));
+    sh(dir.path(), "umount -l disk");
+}
+
+#[tokio::test]
+async fn a_delta_has_the_writes_to_a_mapped_file_whose_time_was_set_back() {
+    if !rustix::process::geteuid().is_root() {
+        return test_support::skip("root");
+    }
+    let dir = tempfile::tempdir().unwrap();
+    nix::sched::unshare(nix::sched::CloneFlags::CLONE_NEWNS).unwrap();
+    sh(dir.path(), "mount --make-rprivate /; mkdir disk; truncate -s 16M image");
+    if sh(dir.path(), "PATH=$PATH:/sbin; mkfs.ext4 -q image && mount -o loop image disk || echo no") == "no\n"
+    {
+        return test_support::skip("loop devices");
+    }
+    let (disk, file) = (dir.path().join("disk"), || tempfile::tempfile().unwrap());
+    sh(&disk, "mkfifo ready resume; mkdir source; echo 1 | tee source/a source/b");
+    // The lease on the first file pauses the baseline while the second file gets a dirty page.
+    let script = "import fcntl, mmap, os, signal; a, b = open('source/a'), open('source/b', 'r+b')
+signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGIO]); page = mmap.mmap(b.fileno(), 0)
+with open('ready', 'w'): fcntl.fcntl(a, fcntl.F_SETLEASE, fcntl.F_WRLCK)
+signal.sigwait([signal.SIGIO]); page[0] = 65; os.utime('source/b', (0, 0)); a.close()
+open('resume').read(); page[0] = 66";
+    let mut writer = tokio::process::Command::new("python3");
+    let mut writer = writer.args(["-c", script]).current_dir(&disk).kill_on_drop(true).spawn().unwrap();
+    sh(&disk, "cat ready");
+    let baseline = delta::Baseline::read(&disk.join("source"), file(), NO_RESERVE).unwrap();
+    sh(&disk, "cp -a source target; sleep 0.02; : >resume");
+    assert!(writer.wait().await.unwrap().success());
+    let changes = baseline.diff(&disk.join("source"), file(), NO_RESERVE).unwrap();
+    delta::apply(&disk.join("target"), changes, NO_RESERVE).unwrap();
+    assert_eq!(sh(dir.path(), "cat disk/target/b; umount -l disk"), "B\n");
+}
+
+#[tokio::test]
+async fn restic_is_limited_to_the_cores_of_its_transfer() {
+    if !rustix::process::geteuid().is_root() {
+        return test_support::skip("root");
+    }
+    let dir = tempfile::tempdir().unwrap();
+    let script = "#!/bin/sh\necho restic 0.18.0; echo cores=${GOMAXPROCS-all} >&2; exit 1";
+    sh(dir.path(), &format!("echo '{script}' >fake; chmod +x fake"));
+    let mut node = Fixture::new(dir.path().join("fake"), dir.path());
+    for (cores, expected) in [(3, "cores=3;"), (0, "cores=all;")] {
+        node.source.cores = cores;
+        let error = node.restic.back_up(&node.source, Mode::Consistent).await.unwrap_err();
+        assert!(error.to_string().contains(expected), "{error}");
     }
 }
 
