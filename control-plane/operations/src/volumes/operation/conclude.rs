@@ -36,6 +36,8 @@ pub(super) fn conclude(seen: &Observed, status: &OperationStatus) -> Action {
             (next.epoch, next.node) = (0, String::new());
             for member in &mut next.volumes {
                 member.epoch = return_epoch(seen, member).unwrap_or(member.epoch);
+                // The pods can write again, and the next attempt may end with a delta instead of a backup.
+                member.snapshot.clear();
             }
             (Phase::Planning, "looking for another copy".to_owned())
         }

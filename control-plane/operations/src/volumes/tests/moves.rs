@@ -11,7 +11,7 @@ use super::{
     cluster::{Cluster, assert_has, is_activation, is_download, is_last_upload, is_upload},
     fakes::VOLUME_BYTES,
 };
-use crate::volumes::resources::VolumeOperation;
+use crate::volumes::resources::{BackupLocation, VolumeOperation};
 
 const STEPS: [fn(&Action) -> bool; 4] = [is_upload, is_download, is_last_upload, is_activation];
 
@@ -68,6 +68,18 @@ async fn a_large_move_ends_with_a_backup_only_if_its_delta_fails_and_survives_it
         cluster.run(json!({"type": "Restore"})).await;
         assert_eq!(cluster.read("v").await, "new on a");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_backups_are_limited_to_the_cores_of_a_slot() {
+    let mut cluster = Cluster::new().await;
+    cluster.back_up("v", "one").await;
+    let limit = json!({"spec": {"coresPerSlot": 3}});
+    cluster.client.merge::<BackupLocation>("", BackupLocation::NAME, &limit).await.unwrap();
+    cluster.back_up("v", "two").await;
+    cluster.run(move_to_b()).await;
+    let cores: Vec<_> = cluster.world().log.iter().map(|task| task.cores).collect();
+    assert_eq!(cores[..6], [2, 3, 0, 0, 0, 0]);
 }
 
 #[tokio::test(start_paused = true)]

@@ -12,6 +12,7 @@ use serde_json::{Value, json};
 
 use super::{
     cluster::{Cluster, assert_has, is_activation, is_download, is_last_upload, is_upload},
+    fakes::VOLUME_BYTES,
     moves::move_to_b,
 };
 use crate::{
@@ -129,6 +130,27 @@ async fn a_restore_changes_its_plan_when_a_newer_copy_appears() {
     assert_has(&cluster.run(restore()).await, "Restored the copy that node a had kept");
     assert_eq!(cluster.read("v").await, "new on a");
     assert!(cluster.world().staged.is_empty());
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_final_backup_of_an_abandoned_plan_does_not_replace_a_newer_kept_copy() {
+    let mut cluster = backed_up().await;
+    cluster.add_volume("w").await;
+    cluster.write("w", "early").await;
+    cluster.add_pod(&["v", "w"]).await;
+    cluster.request(json!({"type": "Restore", "overwrite": true, "node": "b"})).await;
+    cluster.until(is_activation).await;
+    cluster.stop_controller();
+    cluster.world().catalogs.get_mut("v").unwrap().backups.pop();
+    cluster.world().apparent_bytes = VOLUME_BYTES;
+    cluster.until(is_upload).await;
+    cluster.write("w", "late").await;
+    assert_has(&cluster.finish().await, "Succeeded");
+    assert_eq!(cluster.read("w").await, "late on b");
+
+    cluster.set_ready("b", false).await;
+    cluster.run(json!({"type": "Restore", "volume": "w"})).await;
+    assert_eq!(cluster.read("w").await, "late on a");
 }
 
 #[tokio::test(start_paused = true)]
