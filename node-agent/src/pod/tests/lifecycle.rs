@@ -1,14 +1,20 @@
+use std::time::Duration;
+
 use k8s_openapi::api::{
     core::v1::{ConfigMap, PersistentVolume, PersistentVolumeClaim},
     node::v1::RuntimeClass,
 };
 use serde_json::json;
+use tokio_util::sync::CancellationToken;
 
 use super::{Node, is_ready, phase, restarts, row, waiting};
 use crate::{
     cri::{Error, Kind},
     limits,
-    pod::tests::Pod,
+    pod::{
+        tests::Pod,
+        worker::{Handle, Input},
+    },
 };
 
 #[tokio::test(start_paused = true)]
@@ -229,6 +235,32 @@ async fn a_deleted_pod_gets_its_grace_period_and_is_cleaned_up() {
     assert!(at("stop_sandbox") < at("remove_sandbox"));
     assert!(calls.iter().any(|c| c == "stop_container web 7" || c == "stop_container web 30"), "{calls:?}");
     node.wait_for_event("Killing", "Stopping container web").await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_worker_makes_way_for_another_when_the_deletion_of_its_pod_is_undone() {
+    let mut node = Node::start().await;
+    node.stop_agent().await;
+    let shared = node.start_agent();
+    node.create(json!({"containers": [{"name": "web", "image": "web:1"}]})).await;
+    let pod = node.wait_for_pod("ready", is_ready).await;
+    // No API request can undo a deletion, so the test takes the supervisor's place.
+    node.stop_agent().await;
+    node.objects.fail_writes(u32::MAX, api::Status::bad_request("the cluster is down"));
+    let mut deleted = pod.clone();
+    deleted.metadata.deletion_timestamp = Some(client::clock::time());
+    let (handle, worker) = Handle::new(shared, deleted.into());
+    let restore = async {
+        node.wait_until("the pod has stopped", || node.runtime.running().is_empty()).await;
+        handle.send_input(Input::Desired(pod.into()));
+    };
+    let work = tokio::time::timeout(Duration::from_secs(600), worker.run(CancellationToken::new()));
+    tokio::join!(work, restore).0.expect("the worker exits");
+    assert_eq!(node.runtime.counts(), (0, 0));
+
+    node.objects.fail_writes(0, api::Status::bad_request(""));
+    node.start_agent();
+    node.wait_until("the pod runs again", || node.runtime.running() == ["web"]).await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -541,7 +573,7 @@ async fn an_ephemeral_container_sees_its_targets_processes_and_never_restarts() 
     let ended = |pod: &Pod| of(pod).and_then(|s| s.state?.terminated).is_some_and(|t| t.exit_code == 3);
     let pod = node.wait_for_pod("debugger ended", ended).await;
     assert!(is_ready(&pod));
-    tokio::time::sleep(std::time::Duration::from_secs(600)).await;
+    tokio::time::sleep(Duration::from_secs(600)).await;
     assert_eq!(node.count("start_container debug"), 1);
 }
 
@@ -601,7 +633,7 @@ async fn a_resize_restarts_a_container_if_its_policy_requires() {
     // A restarted agent recovers the container's applied resources.
     node.stop_agent().await;
     node.start_agent();
-    tokio::time::sleep(std::time::Duration::from_secs(300)).await;
+    tokio::time::sleep(Duration::from_secs(300)).await;
     assert_eq!((node.count("start_container"), node.count("update_container")), (2, 0));
 }
 

@@ -98,7 +98,7 @@ impl Node {
         node
     }
 
-    fn start_agent(&mut self) {
+    fn start_agent(&mut self) -> Arc<Shared> {
         let shutdown = CancellationToken::new();
         let objects: Arc<fake::Objects> = Arc::new(self.objects.clone());
         let informers = Informers::new(objects.clone(), shutdown.clone());
@@ -163,8 +163,9 @@ impl Node {
         }
         let (orders, order_receiver) = mpsc::channel(limits::ORDERS_MAX);
         self.orders = Some(orders);
-        tasks.spawn(Supervisor::new(shared, pods, order_receiver).run(shutdown.clone()));
+        tasks.spawn(Supervisor::new(shared.clone(), pods, order_receiver).run(shutdown.clone()));
         self.agent = Some((shutdown, tasks));
+        shared
     }
 
     /// Returns a slow isolation hook that records the running containers. Fails twice for a pod with the
