@@ -182,6 +182,12 @@ pub fn port_rules(options: &Options, id: &str, addresses: &[IpAddr], mappings: &
             }
         }
     }
+    // A pod that connects to its own host port would drop packets that arrive from its own address.
+    nft.reset_chain(&format!("{chain}-hairpin"), "nat hook postrouting priority srcnat");
+    for address in addresses {
+        let ip = Family::of(*address).nft();
+        nft.rule(&format!("{chain}-hairpin {ip} saddr {address} {ip} daddr {address} masquerade"));
+    }
     nft.text
 }
 
@@ -208,8 +214,9 @@ fn port_rule(mapping: &PortMapping, address: IpAddr) -> Option<String> {
 pub fn port_removal(options: &Options, id: &str) -> String {
     let (table, chain) = (options.table(), chain(id));
     // Add the chains first, so that deleting them succeeds even if they did not exist.
-    let deletion = format!("delete chain inet {table} {chain}-in\ndelete chain inet {table} {chain}-out\n");
-    port_rules(options, id, &[], &[]) + &deletion
+    let deletion =
+        ["in", "out", "hairpin"].map(|suffix| format!("delete chain inet {table} {chain}-{suffix}\n"));
+    port_rules(options, id, &[], &[]) + &deletion.concat()
 }
 
 #[cfg(test)]
