@@ -194,39 +194,40 @@ impl Agent {
         spawn(&mut parts, "load balancers", async move {
             network::load_balancer::run(name, of, has_proxy.then_some(health), ending).await
         });
-        let (recorder, writer) =
-            Recorder::new(Client::new(objects.clone()), "network-policies", &options.name);
-        let enforcer = Enforcer::new(options.policy()).reporting_to(outages.clone(), recorder);
-        let enforcer = enforcer.with_marker_file(options.data_dir.join("no-network-policies"));
-        let policies = enforcer.handle();
-        let server =
-            ingress::Server::new(ingress_proxy::options(&options), objects.clone(), informers.clone());
-        // Tell network policy enforcement the ingress ports now, because a proxy started by a previous agent
-        // may already be listening on them.
-        policies.set_proxy_ports(&options.ingress_ports, &[]);
-        let policy_handle = policies.clone();
-        let server =
-            server.with_ports_handler(Box::new(move |tcp, udp| policy_handle.set_proxy_ports(tcp, udp)));
-        let server = server.with_reachability(remote_nodes.reachability());
-        let ingress_metrics = server.metrics();
-        if options.disable.contains(&Component::Ingress) {
-            drop(server);
-            policies.set_proxy_ports(&[], &[]);
-            ingress_proxy::remove(&options).await?;
+        let policies = if options.disable.contains(&Component::NetworkPolicy) {
+            warn!("network policies are disabled: this node does not enforce them");
+            Enforcer::new(options.policy()).remove().await.map_err(Error::network)?;
+            None
         } else {
-            let ending = stop.clone();
-            spawn(&mut parts, "ingress", async move { server.run(ending).await });
-        }
-        let enforces_policies = !options.disable.contains(&Component::NetworkPolicy);
-        if enforces_policies {
-            let (of, ending) = (informers.clone(), stop.clone());
+            let (recorder, writer) =
+                Recorder::new(Client::new(objects.clone()), "network-policies", &options.name);
+            let enforcer = Enforcer::new(options.policy()).reporting_to(outages.clone(), recorder);
+            let enforcer = enforcer.with_marker_file(options.data_dir.join("no-network-policies"));
+            let (policies, of, ending) = (enforcer.handle(), informers.clone(), stop.clone());
+            if !options.disable.contains(&Component::Ingress) {
+                // A proxy started by a previous agent may already be listening on these ports.
+                policies.set_proxy_ports(&options.ingress_ports, &[]);
+            }
             spawn(&mut parts, "network policies", async move {
                 tokio::join!(writer.run(ending.clone()), enforcer.run(of, ending))
             });
+            Some(policies)
+        };
+        let of_ingress: node_agent::WriteMetrics = if options.disable.contains(&Component::Ingress) {
+            ingress_proxy::remove(&options).await?;
+            Arc::new(|_| ())
         } else {
-            warn!("network policies are disabled: this node does not enforce them");
-            enforcer.remove().await.map_err(Error::network)?;
-        }
+            let mut server =
+                ingress::Server::new(ingress_proxy::options(&options), objects.clone(), informers.clone())
+                    .with_reachability(remote_nodes.reachability());
+            if let Some(policies) = policies.clone() {
+                server =
+                    server.with_ports_handler(Box::new(move |tcp, udp| policies.set_proxy_ports(tcp, udp)));
+            }
+            let (metrics, ending) = (server.metrics(), stop.clone());
+            spawn(&mut parts, "ingress", async move { server.run(ending).await });
+            Arc::new(move |text| text.push_str(&metrics.to_string()))
+        };
         {
             let (name, of, ending) = (options.name.clone(), informers.clone(), stop.clone());
             let (client, is_built_in) = (Client::new(objects.clone()), options.has_built_in_network());
@@ -254,15 +255,16 @@ impl Agent {
         let monitor = supervisor.monitor();
         let isolate: node_agent::Isolate = Arc::new(move |pod, addresses| {
             let policies = policies.clone();
-            Box::pin(async move { !enforces_policies || policies.isolate(&pod, &addresses).await })
+            Box::pin(async move {
+                let Some(policies) = policies else { return true };
+                policies.isolate(&pod, &addresses).await
+            })
         });
         let health: node_agent::HealthCheck = Arc::new(move || outages.describe());
         let readiness: node_agent::HealthCheck =
             Arc::new(move || Some(own_address.as_ref()?.fault()?.to_string()));
         let of_dns: node_agent::WriteMetrics =
             Arc::new(move |text| dns_feed.iter().for_each(|feed| feed.write_metrics(text)));
-        let of_ingress: node_agent::WriteMetrics =
-            Arc::new(move |text| text.push_str(&ingress_metrics.to_string()));
         let of_proxy: node_agent::WriteMetrics = Arc::new(move |text| proxy_health.write_metrics(text));
         let requests = connection.metrics();
         let metrics: node_agent::WriteMetrics = Arc::new(move |text| {
@@ -375,6 +377,7 @@ pub async fn clean_up(options: Options) -> Result<(), Error> {
     if options.container_runtime_endpoint.is_none() {
         let mut of = options.runtime()?;
         of.image_dirs.clear();
+        of.network.cni.force_detach = true;
         let server = runtime::Server::start(of.clone()).await?;
         let network = server.pod_network();
         let stop = CancellationToken::new();

@@ -354,7 +354,8 @@ impl Options {
         options.network.no_masquerade = self.cluster_cidr.iter().chain(self.service_cidr.iter()).collect();
         options.network.service_cidrs = self.service_cidr.iter().collect();
         options.network.node_addresses = self.addresses();
-        options.network.ingress_proxy = Some(network::IngressProxy {
+        let has_ingress = !self.disable.contains(&crate::Component::Ingress);
+        options.network.ingress_proxy = has_ingress.then_some(network::IngressProxy {
             user: ingress::process::USER,
             priority: ingress::IDENTITY_PRIORITY,
         });
@@ -396,7 +397,8 @@ impl Options {
     pub(crate) fn firewall(&self) -> firewall::Needs {
         let tunnel =
             if self.wireguard().is_some() { network::pod::WIREGUARD_PORT } else { network::pod::VXLAN_PORT };
-        let mut ports = vec![format!("{}/tcp", self.port), format!("{tunnel}/udp")];
+        let mut ports = vec![format!("{}/tcp", self.port)];
+        ports.extend(self.has_built_in_network().then(|| format!("{tunnel}/udp")));
         ports.extend(
             self.clusterset_key_file().exists().then(|| format!("{}/udp", client::remote_nodes::PORT)),
         );

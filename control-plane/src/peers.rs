@@ -22,8 +22,9 @@ const RETRY_MIN: Duration = Duration::from_millis(200);
 /// Route resync interval. The kernel drops routes when an interface goes down.
 const RESYNC: Duration = Duration::from_secs(30);
 
-/// Maintains routes to the pods on other nodes. Never returns.
+/// Maintains routes to the pods on other nodes. Returns only if a CNI plugin is responsible for them.
 pub(crate) async fn follow(own: &str, network: &PodNetwork, informers: &Informers) {
+    let Some(network) = network.built_in() else { return };
     let nodes = Peers::follow(informers);
     let mut changes = nodes.changes();
     nodes.wait_synced().await;
@@ -54,6 +55,10 @@ pub(crate) async fn start_wireguard(
     options: &Options,
     network: &PodNetwork,
 ) -> Result<Option<String>, Error> {
+    let Some(network) = network.built_in() else {
+        let why = "WireGuard cannot be used with a CNI configuration: use the plugin's encryption";
+        return options.wireguard().map_or(Ok(None), |_| Err(Error::options(why)));
+    };
     if let Some(settings) = options.wireguard().filter(|settings| !settings.key_file.exists()) {
         create_key(&settings.key_file).map_err(Error::network)?;
     }

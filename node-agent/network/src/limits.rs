@@ -111,3 +111,6 @@ pub const PROBES_PER_ROUND_MAX: usize = 128;
 
 /// Timeout for one call to a CNI plugin. Shorter than the CRI timeout, so that the error names the plugin.
 pub const CNI_TIMEOUT: Duration = Duration::from_secs(110);
+
+/// Timeout for a CNI status check or a forced detach, neither of which may wait for a plugin's daemon.
+pub const CNI_SHORT_TIMEOUT: Duration = Duration::from_secs(10);

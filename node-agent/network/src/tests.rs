@@ -29,7 +29,7 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 
 use crate::{
     Family,
-    pod::{self, Peer, PodNetwork, PortMapping, cni::PodIdentity},
+    pod::{self, Peer, PodNetwork, PortMapping, cni::PodConfig},
     proxy::{
         self, Proxy,
         tests::{InNamespace, namespace},
@@ -83,7 +83,7 @@ fn socket_in(namespace: &InNamespace, family: Family, port: u16) -> UdpSocket {
 fn attach(node: &InNamespace, network: &PodNetwork, id: &str) -> (InNamespace, Vec<IpAddr>) {
     let pod = namespace(&format!("{}-{id}", node.0)).unwrap();
     let path = Path::new("/run/netns").join(&pod.0);
-    let attached = inside(node, || block_on(network.attach(id, &path, &PodIdentity::default())));
+    let attached = inside(node, || block_on(network.attach(id, &path, &PodConfig::default())));
     (pod, attached.unwrap().addresses)
 }
 
@@ -138,7 +138,7 @@ impl Node {
     }
 
     fn set_peers(&self, peers: Vec<Peer>) {
-        inside(&self.namespace, || block_on(self.network.set_peers(peers))).unwrap();
+        inside(&self.namespace, || block_on(self.network.built_in().unwrap().set_peers(peers))).unwrap();
     }
 
     fn pod_address(&self, family: Family) -> IpAddr {

@@ -15,12 +15,15 @@ has_monitoring() { prints kube_pod_info kubectl get --raw /metrics/state; }
 has_console() { curl -fsSk https://192.0.2.1:7443/; }
 has_retained-logs() { prints listening kontiki logs deleted; }
 
-[ "$disabled" != pod-network ] || install_cni
 start server kontiki server --data-dir server --advertise 192.0.2.1 --disable "$disabled"
 await_api server
 # Only a server token lets a node use a server's address.
 token=$(kontiki token create --data-dir server --server)
 start agent kontiki agent --config node.json --data-dir "$PWD/agent" --join 192.0.2.1 --token "$token" --disable "$disabled"
+if [ "$disabled" = pod-network ]; then
+	await prints 'cni plugin not initialized' field "node/$node" .status.conditions
+	install_cni
+fi
 run_pod
 kubectl run isolated "${pod[@]}"
 kubectl run deleted "${pod[@]}"
@@ -46,4 +49,8 @@ for check in $(compgen -A function has_); do
 	esac
 done
 ! "has_$disabled" || fail "$disabled is not disabled"
+if [ "$disabled" = pod-network ]; then
+	lacks kontiki-pods nft list tables
+	[ "$(ip netns | grep -c ^cni-)" = 2 ] || fail "/run/netns must hold the namespaces of the two remaining pods"
+fi
 stop agent server

@@ -87,7 +87,7 @@ enum Skip {
     NoPodReached,
     #[error("{summary}")]
     BehindNat { summary: String },
-    #[error("an external container runtime manages the pod network")]
+    #[error("a CNI plugin manages the pod network")]
     ExternalNetwork,
     #[error("an external container runtime pulls the images")]
     ExternalPulls,

@@ -158,7 +158,7 @@ fn paths(subject: &Subject) -> Result<&[PodPath], Skip> {
 
 fn try_paths(subject: &Subject) -> Result<Vec<PodPath>, Skip> {
     let own = subject.node()?;
-    if own.container_runtime_endpoint.is_some() {
+    if own.container_runtime_endpoint.is_some() || own.disable.contains(&Component::PodNetwork) {
         return Err(Skip::ExternalNetwork);
     }
     subject.api()?;

@@ -7,6 +7,7 @@ use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 
 use super::error::{Error, Result};
+use super::ipam::Ipam;
 use super::peers::Encapsulation;
 use super::wireguard::WireGuard;
 
@@ -19,7 +20,7 @@ const INTERFACE_NAME_BYTES_MAX: usize = 15;
 pub struct Options {
     /// Distinguishes this network from others on the same machine.
     pub name: String,
-    /// The node's pod CIDRs, if already known. Otherwise, call [`super::PodNetwork::set_pod_cidrs`] later.
+    /// The node's pod CIDRs, if already known. Otherwise, call [`super::BuiltIn::set_pod_cidrs`] later.
     #[serde(default)]
     pub pod_cidrs: Vec<IpNet>,
     /// Addresses by which other nodes reach this one, at most one of each family.
@@ -59,11 +60,19 @@ pub struct Cni {
     pub conf_dir: Option<PathBuf>,
     /// Directories of CNI plugin binaries.
     pub bin_dirs: Vec<PathBuf>,
+    /// Whether to detach pods even if a plugin fails. Set it to remove the node, because plugins may depend
+    /// on pods or credentials that are already gone.
+    #[serde(default)]
+    pub force_detach: bool,
 }
 
 impl Default for Cni {
     fn default() -> Self {
-        Self { conf_dir: None, bin_dirs: vec!["/opt/cni/bin".into(), "/usr/lib/cni".into()] }
+        Self {
+            conf_dir: None,
+            bin_dirs: vec!["/opt/cni/bin".into(), "/usr/lib/cni".into()],
+            force_detach: false,
+        }
     }
 }
 
@@ -103,6 +112,10 @@ impl Options {
         let [.., a, b, c] = fnv1a(self.name.as_bytes()).to_be_bytes();
         // Set a high byte, to avoid the small interface group numbers that administrators typically use.
         u32::from_be_bytes([0x4b, a, b, c])
+    }
+
+    pub(super) fn ipam(&self) -> Ipam {
+        Ipam::new(self.state_dir.join("addresses"))
     }
 
     /// Name of the nftables table.

@@ -10,8 +10,8 @@ use k8s_openapi::api::core::v1::Service;
 use serde_json::json;
 
 use super::{
-    DEADLINE, READ_TIMEOUT, attach, block_on, cluster, create_service, inside, round_trip, set_endpoint,
-    socket_in, wait_for,
+    DEADLINE, READ_TIMEOUT, attach, block_on, cluster, create_service, inside, ip, nft, round_trip,
+    set_endpoint, socket_in, wait_for,
 };
 use crate::{Family, address, pod::PortMapping, proxy::plan::service::ANNOUNCED};
 
@@ -82,4 +82,33 @@ fn a_host_port_captures_neither_cluster_dns_nor_services_nor_other_pods() {
             round_trip(&socket_in(&one.namespace, Family::V4, 0), resolver.parse().unwrap(), &server, 10);
         }
     }
+}
+
+#[test]
+fn a_pod_reaches_its_own_host_port_and_only_host_ports_survive_a_switch_to_cni() {
+    let Some((_router, [one, _two, _three])) = cluster("kontiki-hairpin") else { return };
+    let ports = [PortMapping { protocol: "udp".into(), host_ip: None, host_port: 81, container_port: 80 }];
+    let reach_own_port = || {
+        for node in &one.peer.addresses {
+            let family = Family::of(*node);
+            round_trip(&one.socket(family, 0), (*node, 81).into(), &one.socket(family, 80), 10);
+        }
+    };
+    let leftovers = || {
+        let state = ip(&one.namespace, "route") + &nft(&one.namespace, "list ruleset");
+        ["proto 177", "unreachable", "/24 masquerade", "tunnel-input"].map(|text| state.contains(text))
+    };
+    inside(&one.namespace, || block_on(one.network.map_ports("pod", &one.pod_addresses, &ports))).unwrap();
+    reach_own_port();
+    assert_eq!(leftovers(), [true; 4]);
+
+    let state = tempfile::tempdir().unwrap();
+    let mut options = crate::pod::Options::new("test", state.path().into());
+    options.pod_cidrs.clone_from(&one.peer.pod_cidrs);
+    options.cni.conf_dir = Some(state.path().into());
+    let network = crate::pod::PodNetwork::new(options).unwrap();
+    network.adopt_ports("pod", &one.pod_addresses, &ports);
+    inside(&one.namespace, || block_on(network.prepare())).unwrap();
+    reach_own_port();
+    assert_eq!(leftovers(), [false; 4]);
 }

@@ -44,6 +44,11 @@ impl Runtime {
             let partial =
                 SandboxRecord { cgroup: record::load_cgroup(&directory), ..SandboxRecord::default() };
             let sandbox = Arc::new(self.sandbox_of(id.to_string(), config, partial));
+            if self.network.built_in().is_none() && !self.options.network.cni.force_detach {
+                // A plugin may need pods or Services that start only after the recovery.
+                self.clean_up_later(sandbox).await;
+                return Ok(());
+            }
             self.tear_down(&sandbox).await?;
             // Without the configuration, it is unknown whether the pod has host ports.
             self.network.unmap_ports(id).await?;

@@ -346,14 +346,16 @@ impl RuntimeService for Service {
             .filter(|text| !text.is_empty())
             .map(|text| text.parse::<IpNet>().map_err(|_| Error::Invalid(format!("{text:?} is not a CIDR"))))
             .collect::<Result<Vec<_>>>()?;
-        if !cidrs.is_empty() {
-            self.runtime.network.set_pod_cidrs(cidrs).await.map_err(Error::Network)?;
+        if !cidrs.is_empty()
+            && let Some(network) = self.runtime.network.built_in()
+        {
+            network.set_pod_cidrs(cidrs).await.map_err(Error::Network)?;
         }
         ok(UpdateRuntimeConfigResponse {})
     }
 
     async fn status(&self, request: Request<StatusRequest>) -> Reply<StatusResponse> {
-        let reason = self.runtime.network.not_ready();
+        let reason = self.runtime.network.not_ready().await;
         let network = RuntimeCondition {
             r#type: "NetworkReady".into(),
             status: reason.is_none(),

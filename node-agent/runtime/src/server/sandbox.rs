@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use network::pod::{PortMapping, cni::PodIdentity};
+use network::pod::{PortMapping, cni};
 use parking_lot::Mutex;
 use proto::cri::{
     ContainerEventType, DnsConfig, IdMapping, NamespaceMode, NamespaceOption, PodSandboxConfig, Protocol,
@@ -113,6 +113,22 @@ impl Sandbox {
         })
     }
 
+    fn network_config(&self) -> Result<cni::PodConfig> {
+        let metadata = self.config.metadata.clone().unwrap_or_default();
+        let dns = |DnsConfig { servers, searches, options }| {
+            [("servers", servers), ("searches", searches), ("options", options)]
+        };
+        Ok(cni::PodConfig {
+            namespace: metadata.namespace,
+            name: metadata.name,
+            uid: metadata.uid,
+            annotations: self.config.annotations.clone().into_iter().collect(),
+            port_mappings: port_mappings(&self.config)?,
+            dns: self.config.dns_config.clone().into_iter().flat_map(dns).collect(),
+            cgroup: self.record.lock().cgroup.clone(),
+        })
+    }
+
     /// Returns the PID of the pause process, which holds the pod's shared PID namespace.
     pub fn pause_pid(&self) -> Result<i32> {
         let pid = self.description.lock().as_ref().and_then(|description| description.pause_pid);
@@ -203,11 +219,7 @@ impl Runtime {
                     error = leftover.chain(),
                     "cannot clean up a failed sandbox; retrying"
                 );
-                if let Err(error) = self.release_cgroup(&sandbox).await {
-                    tracing::warn!(sandbox = id, error = error.chain(), "releasing the pod's cgroup");
-                }
-                let retries = self.clone().retry_cleanup(sandbox);
-                self.tasks.spawn(self.stopping.clone().run_until_cancelled_owned(retries));
+                self.clean_up_later(sandbox).await;
             } else {
                 files::remove_all(&sandbox.directory)?;
             }
@@ -219,6 +231,15 @@ impl Runtime {
         self.announce(&id, &id, ContainerEventType::ContainerCreatedEvent);
         self.announce(&id, &id, ContainerEventType::ContainerStartedEvent);
         Ok(id)
+    }
+
+    /// Cleans up a failed sandbox in the background.
+    pub(super) async fn clean_up_later(self: &Arc<Self>, sandbox: Arc<Sandbox>) {
+        if let Err(error) = self.release_cgroup(&sandbox).await {
+            tracing::warn!(sandbox = sandbox.id, error = error.chain(), "releasing the pod's cgroup");
+        }
+        let retries = self.clone().retry_cleanup(sandbox);
+        self.tasks.spawn(self.stopping.clone().run_until_cancelled_owned(retries));
     }
 
     /// Removes the pod's cgroup and forgets it, because a replacement sandbox may be using the same path by
@@ -240,6 +261,7 @@ impl Runtime {
                 break;
             }
         }
+        outcome = outcome.and(cni::forget(&self.options.network, &sandbox.id).map_err(Error::Network));
         if let Err(error) = outcome.and(sandbox.pins.remove()).and(files::remove_all(&sandbox.directory)) {
             tracing::error!(sandbox = sandbox.id, error = error.chain(), "cleaning up a failed sandbox");
         }
@@ -272,12 +294,14 @@ impl Runtime {
         let command = self.options.shim_command.clone();
         blocking(move || prepare(&prepared, &cgroups, &command)).await?;
         if !sandbox.on_host_network() {
-            let metadata = sandbox.config.metadata.clone().unwrap_or_default();
-            let pod = PodIdentity { namespace: metadata.namespace, name: metadata.name, uid: metadata.uid };
-            let attached = self.network.attach(&sandbox.id, &sandbox.pins.network(), &pod).await?;
+            if self.network.built_in().is_none() {
+                let pins = sandbox.pins.clone();
+                blocking(move || pins.publish_network()).await?;
+            }
+            let pod = sandbox.network_config()?;
+            let attached = self.network.attach(&sandbox.id, &sandbox.pins.attached_network(), &pod).await?;
             sandbox.record.lock().addresses.clone_from(&attached.addresses);
-            let mappings = port_mappings(&sandbox.config)?;
-            self.network.map_ports(&sandbox.id, &attached.addresses, &mappings).await?;
+            self.network.map_ports(&sandbox.id, &attached.addresses, &pod.port_mappings).await?;
         }
         self.start_shim(sandbox).await?;
         let record = sandbox.record.lock().clone();
@@ -372,7 +396,7 @@ impl Runtime {
         }
         sandbox.alive.store(false, Ordering::Release);
         if !sandbox.on_host_network() {
-            self.network.detach(&sandbox.id, &sandbox.pins.network()).await?;
+            self.network.detach(&sandbox.id, &sandbox.pins.attached_network()).await?;
         }
         self.remove_shim_cgroup(&sandbox.id).await;
         let (gone, group) = (sandbox.clone(), sandbox.record.lock().cgroup.clone());

@@ -25,6 +25,9 @@ use serde::{Deserialize, Serialize};
 use super::{files, mounts};
 use crate::error::{Error, Result};
 
+/// Where containerd pins network namespaces. The daemons of Multus, Cilium and Istio mount only this directory.
+const PUBLISHED_DIR: &str = "/var/run/netns";
+
 /// The range of host IDs for a pod's users and groups. Container ID 0 maps to `first`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Ids {
@@ -65,7 +68,7 @@ pub struct Pins {
 }
 
 impl Pins {
-    /// Uses `directory` for the namespace bind mounts.
+    /// Uses `directory` for the namespace bind mounts. Its name must be unique on the machine.
     pub fn new(directory: PathBuf) -> Self {
         Self { directory }
     }
@@ -73,6 +76,24 @@ impl Pins {
     /// Returns the path of the bind mount that keeps the network namespace alive.
     pub fn network(&self) -> PathBuf {
         self.directory.join("net")
+    }
+
+    /// Also pins the network namespace where CNI plugins expect it.
+    pub fn publish_network(&self) -> Result<()> {
+        let directory = fs::create_dir_all(PUBLISHED_DIR).and_then(|()| fs::canonicalize(PUBLISHED_DIR));
+        // `ip netns add` may later mount the directory on itself, and unmounts must then reach both copies.
+        mounts::share(&directory.map_err(Error::file("creating", PUBLISHED_DIR))?)?;
+        pin(&self.network(), &self.published())
+    }
+
+    /// Returns the path with which the network namespace is attached and detached.
+    pub fn attached_network(&self) -> PathBuf {
+        let published = self.published();
+        if published.exists() { published } else { self.network() }
+    }
+
+    fn published(&self) -> PathBuf {
+        format!("{PUBLISHED_DIR}/cni-{}", self.directory.file_name().unwrap_or_default().display()).into()
     }
 
     /// Returns the path of the bind mount that keeps the UTS namespace alive.
@@ -161,6 +182,11 @@ impl Pins {
 
     /// Unpins the namespaces. Each is destroyed when its last process exits.
     pub fn remove(&self) -> Result<()> {
+        let published = self.published();
+        if published.exists() {
+            mounts::unmount(&published)?;
+            files::remove_all(&published)?;
+        }
         mounts::unmount_below(&self.directory)?;
         files::remove_all(&self.directory)
     }
