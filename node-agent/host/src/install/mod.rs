@@ -261,7 +261,9 @@ pub async fn start(config: &Config, progress: &(dyn Fn(&str) + Sync)) -> Result<
 pub async fn working_configuration() -> Option<String> {
     let config = Config::installed().ok().flatten().filter(|_| is_current())?;
     for role in config.roles() {
-        service::health(&config, role).await.ok()?;
+        if service::health(&config, role).await.is_err_and(|why| !why.awaits_cni()) {
+            return None;
+        }
     }
     config::read(Path::new(config::FILE)).ok()
 }
@@ -296,6 +298,10 @@ pub async fn wait(config: &Config, progress: &(dyn Fn(&str) + Sync)) -> Result<(
         let started = Instant::now();
         let (mut explained, mut exits, mut had_exited) = (started, 0, false);
         while let Err(why) = service::health(config, role).await {
+            if why.awaits_cni() {
+                progress("the node becomes ready once you install a CNI plugin");
+                break;
+            }
             let has_exited = service::last_error(role).is_some();
             exits += u32::from(has_exited && !had_exited);
             had_exited = has_exited;

@@ -74,6 +74,15 @@ impl Probe {
 
     /// Returns the ready nodes and their pod CIDRs. The map is empty if no server responds.
     pub async fn ready_nodes(&self, cluster: &Cluster) -> BTreeMap<String, Vec<String>> {
+        self.nodes(cluster, is_ready).await
+    }
+
+    /// Like [`Self::ready_nodes`], but includes nodes that lack only a CNI plugin.
+    pub(super) async fn started_nodes(&self, cluster: &Cluster) -> BTreeMap<String, Vec<String>> {
+        self.nodes(cluster, |node| is_ready(node) || awaits_cni(node)).await
+    }
+
+    async fn nodes(&self, cluster: &Cluster, filter: fn(&Node) -> bool) -> BTreeMap<String, Vec<String>> {
         let urls: Vec<String> = cluster.servers.iter().map(Server::api_url).collect();
         let Ok(remote) = Remote::connect(&urls, &self.tls) else { return BTreeMap::new() };
         let client = client::Client::new(std::sync::Arc::new(remote));
@@ -81,8 +90,9 @@ impl Probe {
         let nodes = tokio::time::timeout(time_limit, client.list::<Node>("", "")).await;
         let nodes = nodes.ok().and_then(Result::ok).unwrap_or_default();
         let ranges = |node: &Node| node.spec.as_ref().and_then(|spec| spec.pod_cidrs.clone());
-        let ready = nodes.into_iter().filter(is_ready);
-        ready
+        nodes
+            .into_iter()
+            .filter(filter)
             .filter_map(|node| Some((node.metadata.name.clone()?, ranges(&node).unwrap_or_default())))
             .collect()
     }
@@ -93,6 +103,12 @@ pub fn count_simulated(cluster: &Cluster, ready: &BTreeMap<String, Vec<String>>)
     (1..=cluster.simulated_nodes)
         .map(|number| u32::from(ready.contains_key(&crate::simulated::name(number))))
         .sum()
+}
+
+fn awaits_cni(node: &Node) -> bool {
+    let conditions = node.status.iter().flat_map(|status| status.conditions.iter().flatten());
+    let mut messages = conditions.filter_map(|condition| condition.message.as_ref());
+    messages.any(|message| message.contains(network::pod::cni::NOT_INITIALIZED))
 }
 
 fn is_ready(node: &Node) -> bool {

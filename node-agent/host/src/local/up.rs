@@ -122,7 +122,9 @@ pub async fn up(request: Request, progress: &(dyn Fn(&str) + Sync)) -> Result<St
         machine::route(&cluster.agents, &pods)?;
         machine::route_services(&cluster)?;
     }
-    if !cluster.agents.is_empty() {
+    if request.disable.contains(&kontiki::Component::PodNetwork) {
+        progress("nodes are ready once a CNI plugin is installed");
+    } else if !cluster.agents.is_empty() {
         progress(&format!("{} of {} nodes are ready", cluster.agents.len(), cluster.agents.len()));
     }
     if cluster.simulated_nodes > 0 {
@@ -486,7 +488,7 @@ async fn wait_for_nodes(
 ) -> Result<BTreeMap<String, Vec<String>>, Error> {
     let deadline = Instant::now() + NODES_TIMEOUT;
     loop {
-        let ready = probe.ready_nodes(cluster).await;
+        let ready = probe.started_nodes(cluster).await;
         let Some(missing) = cluster.agents.iter().find(|agent| !ready.contains_key(&agent.name)) else {
             return Ok(ready);
         };

@@ -7,6 +7,7 @@ use client::grpc::ClientTls;
 use futures::future::select_ok;
 use k8s_openapi::api::{coordination::v1::Lease, core::v1::Node};
 use kontiki::agent;
+use network::pod::cni::NOT_INITIALIZED;
 use operations::{files::read, http::Client, identity, pki::Pki};
 use serde_json::Value;
 
@@ -28,6 +29,14 @@ pub enum Unhealthy {
     Stopped(Role),
     #[error("the {0} is not ready")]
     NotReady(Role, #[source] Box<ProbeError>),
+}
+
+impl Unhealthy {
+    /// Whether the node lacks only a CNI plugin, which is usually installed after the cluster.
+    pub(crate) fn awaits_cni(&self) -> bool {
+        let Self::NotReady(_, why) = self else { return false };
+        matches!(&**why, ProbeError::NodeCondition { message } if message.contains(NOT_INITIALIZED))
+    }
 }
 
 /// Why a probe of a running server or agent failed.

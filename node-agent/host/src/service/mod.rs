@@ -134,7 +134,9 @@ pub fn find_nodes(data_dir: Option<PathBuf>) -> Result<Nodes, config::Error> {
 /// Reports startup progress to `systemctl status` until this machine's server and agent have become healthy.
 async fn report_readiness(supervisor: Supervisor) {
     for role in supervisor.config().roles() {
-        while let Err(why) = supervisor.health(role).await {
+        while let Err(why) = supervisor.health(role).await
+            && !why.awaits_cni()
+        {
             notify(&[NotifyState::Status(&chain(&why).replace('\n', "; "))]);
             tokio::time::sleep(READY_POLL).await;
         }
