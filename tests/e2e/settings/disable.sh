@@ -52,5 +52,11 @@ done
 if [ "$disabled" = pod-network ]; then
 	lacks kontiki-pods nft list tables
 	[ "$(ip netns | grep -c ^cni-)" = 2 ] || fail "/run/netns must hold the namespaces of the two remaining pods"
+elif [ "$disabled" = servicelb ]; then
+	# A pool address from before the component was disabled must no longer be announced.
+	kubectl patch service balanced --subresource status -p '{"status": {"loadBalancer": {"ingress": [{"ip": "192.0.2.77"}]},
+		"conditions": [{"type": "kontiki.io/Announced", "status": "True", "reason": "AddressPool", "message": "",
+			"lastTransitionTime": "2026-01-01T00:00:00Z"}]}}'
+	await lacks '192.0.2.77|Announced' field service/balanced .status
 fi
 stop agent server

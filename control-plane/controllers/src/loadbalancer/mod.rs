@@ -100,7 +100,8 @@ pub(crate) fn start(context: &Context, options: &Options) {
                 .into_iter()
                 .flatten()
                 .any(|service| plan::is_ours(service, has_cloud));
-            if concerns { all() } else { Vec::new() }
+            let left = change.new.iter().filter(|service| plan::must_withdraw(service, has_cloud));
+            if concerns { all() } else { left.map(|service| ObjectKey::of(&service.metadata)).collect() }
         })
         .watches(&controller.pools, move |_| for_pools())
         .watches(&controller.claims, move |_| for_claims())
@@ -165,10 +166,16 @@ impl Reconcile for Controller {
         if self.services.revision() < *given_at {
             return Ok(After::Delay(limits::ADDRESS_CATCH_UP));
         }
-        let Some(service) = self.services.get(key).filter(|service| plan::is_ours(service, self.has_cloud))
-        else {
+        let Some(service) = self.services.get(key) else { return Ok(After::Change) };
+        if plan::must_withdraw(&service, self.has_cloud) {
+            let patch = status(&service, &[], false);
+            self.client
+                .patch::<Service>(&key.namespace, &key.name, "status", PatchType::Merge, &patch)
+                .await?;
+        }
+        if !plan::is_ours(&service, self.has_cloud) {
             return Ok(After::Change);
-        };
+        }
         let (nodes, others) = (self.nodes.list(), self.services.list());
         let pools = Pools::read(self.pools.protected(&ADDRESS_POOLS).as_ref());
         let of_pool = pools.plan(&service, &nodes, &others);

@@ -46,6 +46,13 @@ pub(super) fn is_ours(service: &Service, has_cloud: bool) -> bool {
         && !refs::is_terminating(service)
 }
 
+/// Returns whether a Service that is now left to another load balancer still has this controller's addresses.
+/// Nodes serve and announce them until they are withdrawn.
+pub(super) fn must_withdraw(service: &Service, has_cloud: bool) -> bool {
+    let is_left = is_ours(service, false) && !is_ours(service, has_cloud);
+    is_left && !given(service).is_empty() && !has_foreign_address(service)
+}
+
 /// Returns whether a node is simulated, so that nothing listens on its address.
 pub(super) fn is_simulated(node: &Node) -> bool {
     node.metadata.labels.as_ref().is_some_and(|labels| labels.contains_key(client::nodes::SIMULATED))
