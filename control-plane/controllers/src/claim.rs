@@ -1,12 +1,19 @@
-//! Adoption and release by controller reference.
+//! Selects, adopts and releases the children of an owner.
 //!
-//! An owner adopts orphans that match its selector, and releases children that no longer match.
+//! A restore from an export gives every object a new UID, and drops or invalidates its owner references. As
+//! upstream, what a controller then does with a child depends on the child's kind:
 //!
-//! The decision performs no I/O and follows upstream's controller reference rules. Owners are matched by UID,
-//! never by name.
+//! | Children | Found by | An orphan is |
+//! |---|---|---|
+//! | pods, ReplicaSets, ControllerRevisions, a Gateway's Service | [`Claimant`] | adopted if the selector matches |
+//! | a CronJob's Jobs, a pod's ResourceClaims | [`owned`] | ignored |
+//! | EndpointSlices | [`crate::endpoints::managed`] | replaced or overwritten |
+//!
+//! Owners are matched by UID, never by name. The garbage collector deletes the children of an earlier owner.
 
-use std::sync::Arc;
+use std::{collections::BTreeSet, sync::Arc};
 
+use api::{Reason, Status};
 use client::{
     Client, Error, Informer, Object, ObjectKey,
     informer::{Cached, Change},
@@ -14,12 +21,18 @@ use client::{
     refs::{self, controller_of},
 };
 use k8s_openapi::{
-    api::apps::v1::ReplicaSet,
+    api::{
+        apps::v1::{ControllerRevision, ReplicaSet},
+        core::v1::Service,
+    },
     apimachinery::pkg::apis::meta::v1::{LabelSelector, OwnerReference},
 };
 use serde_json::{Value, json};
 
-use crate::{pods::Pod, writes::if_found};
+use crate::{label_index, pods::Pod, writes::if_found};
+
+/// Label index of the objects that have no controller. [`Claimant::candidates`] requires it.
+pub(crate) const ORPHANS: &str = "orphans";
 
 /// An object that can be adopted.
 pub(crate) trait Child: Object {
@@ -29,11 +42,21 @@ pub(crate) trait Child: Object {
     }
 }
 
+impl Child for ControllerRevision {}
 impl Child for ReplicaSet {}
+impl Child for Service {}
 
 impl Child for Pod {
     fn labels(&self) -> Option<&Labels> {
         Pod::labels(self)
+    }
+}
+
+/// Returns an object's entries in the [`ORPHANS`] index.
+pub(crate) fn orphan_entries<K: Child>(object: &K) -> Vec<String> {
+    match controller_of(object.metadata()) {
+        Some(_) => Vec::new(),
+        None => label_index::entries(refs::namespace(object), object.labels()),
     }
 }
 
@@ -42,99 +65,146 @@ pub(crate) fn selects(selector: Option<&LabelSelector>, labels: Option<&Labels>)
     selector.is_some_and(|s| !labels::is_empty(s) && labels::matches(s, labels))
 }
 
-/// Returns the workloads affected by a pod change: the old and new owner, and every potential adopter of a
-/// new or relabeled orphan.
-pub(crate) fn concerned<O: Object, K: Cached>(
-    candidates: &Informer<K>,
-    change: &Change<Pod>,
-    selects: impl Fn(&K, Option<&Labels>) -> bool,
+/// Returns the workloads affected by a child's change: the old and new owner, and every potential adopter of
+/// a new or relabeled orphan.
+pub(crate) fn concerned<O: Object, W: Cached, K: Child>(
+    workloads: &Informer<W>,
+    change: &Change<K>,
+    selects: impl Fn(&W, Option<&Labels>) -> bool,
 ) -> Vec<ObjectKey> {
     let mut keys = change.owners::<O>();
-    let was_offered = |old: &Pod, new: &Pod| {
-        old.metadata.uid == new.metadata.uid
-            && controller_of(&old.metadata).is_none()
+    let was_offered = |old: &K, new: &K| {
+        refs::uid(old) == refs::uid(new)
+            && controller_of(old.metadata()).is_none()
             && old.labels() == new.labels()
     };
-    if let Some(pod) = change.new.as_deref()
-        && controller_of(&pod.metadata).is_none()
-        && pod.labels().is_some()
-        && !change.old.as_deref().is_some_and(|old| was_offered(old, pod))
+    if let Some(child) = change.new.as_deref()
+        && controller_of(child.metadata()).is_none()
+        && child.labels().is_some()
+        && !change.old.as_deref().is_some_and(|old| was_offered(old, child))
     {
-        let candidates = candidates.in_namespace(refs::namespace(pod));
-        let fitting = candidates.iter().filter(|c| selects(c, pod.labels()));
-        keys.extend(fitting.map(|c| ObjectKey::of(c.meta())));
+        let workloads = workloads.in_namespace(refs::namespace(child));
+        let fitting = workloads.iter().filter(|workload| selects(workload, child.labels()));
+        keys.extend(fitting.map(|workload| ObjectKey::of(workload.meta())));
     }
     keys
 }
 
-/// An owner's candidate children, grouped by action.
-pub(crate) struct Claim<K> {
-    /// Owned children that match the selector.
-    pub(crate) mine: Vec<Arc<K>>,
-    /// Orphans that match the selector.
-    pub(crate) adopt: Vec<Arc<K>>,
-    /// Children that no longer match the owner's selector.
-    pub(crate) release: Vec<Arc<K>>,
+/// Returns the objects that the owner controls. Ignores other namespaces, because a tenant can put any UID in
+/// an owner reference.
+pub(crate) fn owned<O: Object, C: Cached>(cache: &Informer<C>, owner: &O) -> Vec<Arc<C>> {
+    let mut found = cache.owned_by(refs::uid(owner));
+    found.retain(|child| {
+        child.meta().namespace == owner.metadata().namespace
+            && refs::is_controlled_by(child.meta(), refs::uid(owner))
+    });
+    found
 }
 
-/// Sorts candidate children into those that the owner with this UID keeps, adopts or releases.
-pub(crate) fn claim<K: Child>(
-    owner_uid: &str,
-    owner_ends: bool,
-    selector: &LabelSelector,
-    candidates: Vec<Arc<K>>,
-) -> Claim<K> {
-    let mut claim = Claim { mine: Vec::new(), adopt: Vec::new(), release: Vec::new() };
-    for object in candidates {
-        let meta = object.metadata();
-        let selected = labels::matches(selector, object.labels());
-        match controller_of(meta) {
-            Some(owner) if owner.uid != owner_uid => {}
-            Some(_) if selected => claim.mine.push(object),
-            Some(_) if owner_ends => {}
-            Some(_) => claim.release.push(object),
-            None if selected && !owner_ends && meta.deletion_timestamp.is_none() => claim.adopt.push(object),
-            None => {}
+/// An owner that adopts the orphans that match its selector, and releases children that no longer match.
+pub(crate) struct Claimant<'a, O, K> {
+    pub(crate) owner: &'a O,
+    pub(crate) selector: &'a LabelSelector,
+    /// A condition that a child must meet in addition to the selector.
+    pub(crate) is_member: fn(&O, &K) -> bool,
+    /// Whether an object may be adopted or released.
+    pub(crate) is_transferable: fn(&K) -> bool,
+    /// The finalizer that the owner puts on each child.
+    pub(crate) finalizer: Option<&'static str>,
+}
+
+#[derive(Debug, PartialEq)]
+enum Decision {
+    Keep,
+    Adopt,
+    Release,
+    Ignore,
+}
+
+impl<'a, O: Object, K: Child> Claimant<'a, O, K> {
+    pub(crate) fn new(owner: &'a O, selector: &'a LabelSelector) -> Self {
+        Self { owner, selector, is_member: |_, _| true, is_transferable: |_| true, finalizer: None }
+    }
+
+    /// Adopts and releases objects of the cache, and returns all children.
+    pub(crate) async fn claim(&self, client: &Client, cache: &Informer<K>) -> Result<Vec<Arc<K>>, Error> {
+        self.claim_among(client, self.candidates(cache)).await
+    }
+
+    /// Returns the owner's children, and the orphans that its selector may match.
+    pub(crate) fn candidates<C: Cached>(&self, cache: &Informer<C>) -> Vec<Arc<C>> {
+        // An object can be adopted or orphaned between two reads. If it were missed, it would be replaced.
+        let (before, mut found, after) = (self.orphans(cache), owned(cache, self.owner), self.orphans(cache));
+        if !before.is_empty() || !after.is_empty() {
+            let mut names: BTreeSet<_> = found.iter().map(|child| child.meta().name.clone()).collect();
+            found.extend(
+                after.into_iter().chain(before).filter(|orphan| names.insert(orphan.meta().name.clone())),
+            );
+        }
+        found
+    }
+
+    /// Returns the orphans that the selector may match.
+    pub(crate) fn orphans<C: Cached>(&self, cache: &Informer<C>) -> Vec<Arc<C>> {
+        label_index::labeled(cache, ORPHANS, refs::namespace(self.owner), self.selector.match_labels.as_ref())
+    }
+
+    /// Like [`Self::claim`], for the given objects of the owner's namespace.
+    pub(crate) async fn claim_among(
+        &self,
+        client: &Client,
+        candidates: Vec<Arc<K>>,
+    ) -> Result<Vec<Arc<K>>, Error> {
+        let (mut children, mut is_owner_checked) = (Vec::new(), false);
+        for object in candidates {
+            match self.decide(&object) {
+                Decision::Keep => children.push(object),
+                Decision::Adopt => {
+                    if !std::mem::replace(&mut is_owner_checked, true) {
+                        self.check_owner(client).await?;
+                    }
+                    children.extend(self.link(client, &object, true).await?.map(Arc::new));
+                }
+                Decision::Release => drop(self.link(client, &object, false).await?),
+                Decision::Ignore => {}
+            }
+        }
+        Ok(children)
+    }
+
+    fn decide(&self, object: &K) -> Decision {
+        let is_selected =
+            labels::matches(self.selector, object.labels()) && (self.is_member)(self.owner, object);
+        match controller_of(object.metadata()) {
+            Some(owner) if owner.uid != refs::uid(self.owner) => Decision::Ignore,
+            Some(_) if is_selected => Decision::Keep,
+            _ if refs::is_terminating(self.owner) || !(self.is_transferable)(object) => Decision::Ignore,
+            Some(_) => Decision::Release,
+            None if is_selected && !refs::is_terminating(object) => Decision::Adopt,
+            None => Decision::Ignore,
         }
     }
-    claim
-}
 
-/// Applies the adoptions and releases, and returns all children. Rereads the owner before the first adoption,
-/// so that a stale cache cannot cause adoption by a deleted owner.
-pub(crate) async fn settle<O: Object, K: Object>(
-    client: &Client,
-    owner: &O,
-    claim: Claim<K>,
-) -> Result<Vec<Arc<K>>, Error> {
-    settle_holding(client, owner, claim, None).await
-}
-
-/// Like [`settle`], for owners that put a finalizer on each child.
-pub(crate) async fn settle_holding<O: Object, K: Object>(
-    client: &Client,
-    owner: &O,
-    claim: Claim<K>,
-    finalizer: Option<&str>,
-) -> Result<Vec<Arc<K>>, Error> {
-    let mut mine = claim.mine;
-    // Ignore children in other namespaces. The owner index is keyed by UID alone, and a tenant can put any
-    // UID in an owner reference.
-    mine.retain(|child| child.metadata().namespace == owner.metadata().namespace);
-    for child in &claim.release {
-        let owners = without(child.metadata().owner_references.as_deref().unwrap_or(&[]), refs::uid(owner));
-        if_found(client.merge_if_unchanged(&**child, links(&**child, owners, finalizer, false)).await)?;
-    }
-    if !claim.adopt.is_empty() && may_adopt(client, owner).await? {
-        for orphan in &claim.adopt {
-            let mut owners = orphan.metadata().owner_references.clone().unwrap_or_default();
-            owners.push(refs::controller_reference(owner));
-            let adopted =
-                client.merge_if_unchanged(&**orphan, links(&**orphan, owners, finalizer, true)).await;
-            mine.extend(if_found(adopted)?.map(Arc::new));
+    /// Fails if the cached owner has been deleted. It must then neither adopt nor replace the children that
+    /// its deletion has orphaned.
+    async fn check_owner(&self, client: &Client) -> Result<(), Error> {
+        let fresh = client.find::<O>(refs::namespace(self.owner), refs::name(self.owner)).await?;
+        if fresh
+            .is_some_and(|fresh| refs::uid(&fresh) == refs::uid(self.owner) && !refs::is_terminating(&fresh))
+        {
+            return Ok(());
         }
+        let source = Box::new(Status::failure(Reason::Conflict, "it has been deleted"));
+        Err(Error::Api { doing: "adopt orphans for", what: refs::name(self.owner).to_owned(), source })
     }
-    Ok(mine)
+
+    /// Adds or removes the controller reference. Returns `None` if the object no longer exists.
+    async fn link(&self, client: &Client, object: &K, is_owned: bool) -> Result<Option<K>, Error> {
+        let mut owners = object.metadata().owner_references.clone().unwrap_or_default();
+        owners.retain(|owner| owner.uid != refs::uid(self.owner));
+        owners.extend(is_owned.then(|| refs::controller_reference(self.owner)));
+        if_found(client.merge_if_unchanged(object, links(object, owners, self.finalizer, is_owned)).await)
+    }
 }
 
 /// Builds a patch of a child's owner references and finalizers.
@@ -149,51 +219,53 @@ fn links<K: Object>(child: &K, owners: Vec<OwnerReference>, finalizer: Option<&s
     json!({"metadata": metadata})
 }
 
-async fn may_adopt<O: Object>(client: &Client, owner: &O) -> Result<bool, Error> {
-    let fresh = client.find::<O>(refs::namespace(owner), refs::name(owner)).await?;
-    Ok(fresh.is_some_and(|fresh| refs::uid(&fresh) == refs::uid(owner) && !refs::is_terminating(&fresh)))
-}
-
-fn without(owners: &[OwnerReference], uid: &str) -> Vec<OwnerReference> {
-    owners.iter().filter(|o| o.uid != uid).cloned().collect()
-}
-
 #[cfg(test)]
 mod tests {
-    use super::*;
+    use super::{Decision::*, *};
 
     #[test]
     fn children_are_matched_by_uid_and_selector() {
         let selector: LabelSelector = serde_json::from_value(json!({"matchLabels": {"app": "web"}})).unwrap();
         let owned = |uid: &str| json!([{"apiVersion": "v1", "kind": "X", "name": "x", "uid": uid, "controller": true}]);
         let cases = [
-            ("mine", json!({"labels": {"app": "web"}, "ownerReferences": owned("me")}), false, "mine"),
-            ("foreign", json!({"labels": {"app": "web"}, "ownerReferences": owned("other")}), false, "none"),
-            ("relabeled", json!({"labels": {"app": "db"}, "ownerReferences": owned("me")}), false, "release"),
+            ("mine", json!({"labels": {"app": "web"}, "ownerReferences": owned("me")}), false, Keep),
+            ("foreign", json!({"labels": {"app": "web"}, "ownerReferences": owned("other")}), false, Ignore),
+            ("relabeled", json!({"labels": {"app": "db"}, "ownerReferences": owned("me")}), false, Release),
             (
                 "relabeled, owner ends",
                 json!({"labels": {"app": "db"}, "ownerReferences": owned("me")}),
                 true,
-                "none",
+                Ignore,
             ),
-            ("orphan", json!({"labels": {"app": "web"}}), false, "adopt"),
-            ("orphan, owner ends", json!({"labels": {"app": "web"}}), true, "none"),
+            ("orphan", json!({"labels": {"app": "web"}}), false, Adopt),
+            ("orphan, owner ends", json!({"labels": {"app": "web"}}), true, Ignore),
             (
                 "ending",
                 json!({"labels": {"app": "web"}, "deletionTimestamp": "2026-01-01T00:00:00Z"}),
                 false,
-                "none",
+                Ignore,
             ),
-            ("unrelated", json!({"labels": {"app": "db"}}), false, "none"),
+            ("unrelated", json!({"labels": {"app": "db"}}), false, Ignore),
         ];
         for (name, metadata, owner_ends, expect) in cases {
             let pod: Pod = serde_json::from_value(json!({"metadata": metadata})).unwrap();
-            let claim = claim("me", owner_ends, &selector, vec![Arc::new(pod)]);
-            let lists =
-                [("mine", claim.mine.len()), ("adopt", claim.adopt.len()), ("release", claim.release.len())];
-            let found = lists.iter().find(|(_, n)| *n == 1).map_or("none", |(list, _)| list);
-            assert_eq!(found, expect, "{name}");
+            let deleted = owner_ends.then_some("2026-01-01T00:00:00Z");
+            let owner: Service =
+                serde_json::from_value(json!({"metadata": {"uid": "me", "deletionTimestamp": deleted}}))
+                    .unwrap();
+            assert_eq!(Claimant::new(&owner, &selector).decide(&pod), expect, "{name}");
         }
+    }
+
+    #[tokio::test]
+    async fn a_deleted_owner_does_not_continue_without_its_orphans() {
+        let client = Client::new(Arc::new(client::fake::Objects::new()));
+        let owner: Service =
+            serde_json::from_value(json!({"metadata": {"namespace": "ns", "name": "x"}})).unwrap();
+        let (selector, orphans) = (LabelSelector::default(), vec![Arc::new(Service::default())]);
+        assert!(
+            Claimant::new(&owner, &selector).claim_among(&client, orphans).await.unwrap_err().is_conflict()
+        );
     }
 
     #[test]

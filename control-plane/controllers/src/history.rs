@@ -3,7 +3,7 @@
 
 use std::{collections::BTreeSet, sync::Arc};
 
-use client::{Client, Error, Informer, Object, refs};
+use client::{Client, Error, Informer, Informers, Object, refs};
 use k8s_openapi::{
     api::{apps::v1::ControllerRevision, core::v1::PodTemplateSpec},
     apimachinery::pkg::runtime::RawExtension,
@@ -11,6 +11,7 @@ use k8s_openapi::{
 use serde_json::{Value, json};
 
 use crate::{
+    claim::{self, Claimant},
     template::{is_same, template_hash},
     writes::{delete_seen, if_found},
 };
@@ -35,6 +36,13 @@ impl History {
     }
 }
 
+/// Returns the informer that [`sync`] reads.
+pub(crate) fn follow(informers: &Informers) -> Informer<ControllerRevision> {
+    let revisions = informers.get::<ControllerRevision>();
+    revisions.add_index(claim::ORPHANS, claim::orphan_entries);
+    revisions
+}
+
 /// Returns the pod template stored in a ControllerRevision.
 pub(crate) fn template(revision: &ControllerRevision) -> Option<PodTemplateSpec> {
     let mut template = revision.data.0.pointer("/spec/template")?.clone();
@@ -42,22 +50,20 @@ pub(crate) fn template(revision: &ControllerRevision) -> Option<PodTemplateSpec>
     api::json::from_value(template).ok()
 }
 
-/// The hash in a revision's label.
+/// The hash in a revision's label, or the name of an adopted revision that has no such label.
 pub(crate) fn hash(revision: &ControllerRevision) -> &str {
     let labels = revision.metadata.labels.as_ref();
-    labels.and_then(|l| l.get(HASH_LABEL)).map_or("", String::as_str)
+    labels.and_then(|l| l.get(HASH_LABEL)).map_or(refs::name(revision), String::as_str)
 }
 
 /// Finds or creates the revision for the current template, and ensures that it has the highest number.
 pub(crate) async fn sync<O: Object>(
     client: &Client,
     revisions: &Informer<ControllerRevision>,
-    owner: &O,
+    claimant: Claimant<'_, O, ControllerRevision>,
     wanted: &PodTemplateSpec,
 ) -> Result<History, Error> {
-    let owned = revisions.owned_by(refs::uid(owner));
-    let mut known: Vec<_> =
-        owned.into_iter().filter(|r| refs::is_controlled_by(&r.metadata, refs::uid(owner))).collect();
+    let (owner, mut known) = (claimant.owner, claimant.claim(client, revisions).await?);
     known.sort_by_key(|r| (r.revision, refs::name(&**r).to_owned()));
     let highest = known.last().and_then(|r| r.revision).unwrap_or(0);
     let same = |r: &Arc<ControllerRevision>| template(r).is_some_and(|t| is_same(&t, wanted));
@@ -90,8 +96,8 @@ async fn create<O: Object>(
             Err(error) if error.is_already_exists() => {
                 let found: ControllerRevision =
                     client.get(refs::namespace(owner), refs::name(&revision)).await?;
-                let ours = refs::is_controlled_by(&found.metadata, refs::uid(owner));
-                if ours && template(&found).is_some_and(|t| is_same(&t, wanted)) {
+                // The owner is irrelevant: another name would replace every pod with an identical one.
+                if template(&found).is_some_and(|t| is_same(&t, wanted)) {
                     return Ok(found);
                 }
                 refused = Some(error);

@@ -11,6 +11,7 @@ mod namespaces;
 mod nodes;
 mod ownership;
 mod resource_claims;
+mod restores;
 pub(crate) mod restricted;
 mod service_cidrs;
 mod services;

@@ -15,7 +15,7 @@ use client::{
 };
 use k8s_openapi::api::batch::v1::{CronJob, Job};
 
-use crate::{Options, catalog::READ, limits};
+use crate::{Options, catalog::READ, claim, limits};
 
 struct Controller {
     client: Client,
@@ -59,9 +59,7 @@ impl Reconcile for Controller {
         if !seen {
             return Ok(After::Delay(limits::EXPECTATION_RECHECK));
         }
-        let uid = refs::uid(&*cron);
-        let owned = self.jobs.owned_by(uid);
-        let jobs: Vec<_> = owned.into_iter().filter(|j| refs::is_controlled_by(&j.metadata, uid)).collect();
+        let jobs = claim::owned(&self.jobs, &*cron);
         let plan = plan::plan(&cron, &jobs, clock::now());
         self.apply(&cron, plan).await
     }

@@ -13,7 +13,7 @@ use super::{
     survey::{Examined, Survey},
 };
 use crate::{
-    claim::{claim, settle},
+    claim::{self, Claimant},
     history,
     podcontrol::from_template,
     pods::recheck,
@@ -22,10 +22,12 @@ use crate::{
 impl Controller {
     pub(super) async fn apply(&self, key: &ObjectKey, set: &DaemonSet) -> Result<After, Error> {
         let spec = &set.spec;
-        let history = history::sync(&self.client, &self.revisions, set, &spec.template).await?;
+        let history =
+            history::sync(&self.client, &self.revisions, Claimant::new(set, &spec.selector), &spec.template)
+                .await?;
         let hash = history::hash(&history.newest).to_owned();
         let Examined { nodes, pods, rest, live } = self.examine(key, set, &hash);
-        let pods = settle(&self.client, set, claim(refs::uid(set), false, &spec.selector, pods)).await?;
+        let pods = Claimant::new(set, &spec.selector).claim_among(&self.client, pods).await?;
         let plan = plan::plan(set, &nodes, &pods, rest, &hash, clock::now());
         if set.status.as_ref() != Some(&plan.status) {
             self.client
@@ -44,7 +46,7 @@ impl Controller {
     fn examine(&self, key: &ObjectKey, set: &DaemonSet, hash: &str) -> Examined {
         let (uid, mut surveys) = (refs::uid(set), self.surveys.lock());
         let mut survey = surveys.remove(key).filter(|survey| survey.is_of(set, hash)).unwrap_or_else(|| {
-            let (nodes, pods) = (self.nodes.list(), self.pods.owned_by(uid));
+            let (nodes, pods) = (self.nodes.list(), claim::owned(&self.pods, set));
             let names =
                 nodes.iter().map(|node| refs::name(&**node)).chain(pods.iter().map(|pod| plan::node_of(pod)));
             Survey::new(set, hash, names.map(str::to_owned).collect())

@@ -26,8 +26,8 @@ use self::survey::Survey;
 use crate::{
     Options,
     catalog::READ,
-    claim::{claim, concerned, selects, settle},
-    limits,
+    claim::{Claimant, concerned, selects},
+    history, limits,
     pacing::{enqueue_pods, enqueue_workloads},
     podcontrol::PodControl,
     pods::{self, Pod},
@@ -62,7 +62,7 @@ pub(crate) fn start(context: &Context, _: &Options) {
         sets: context.informers.get(),
         pods: pods::follow(&context.informers),
         nodes: context.informers.get(),
-        revisions: context.informers.get(),
+        revisions: history::follow(&context.informers),
         control: PodControl { client: context.client.clone(), recorder, expectations: Default::default() },
         surveys: Arc::default(),
     };
@@ -83,12 +83,17 @@ pub(crate) fn start(context: &Context, _: &Options) {
                     survey.reopen(plan::node_of(pod));
                 }
             }
-            concerned::<DaemonSet, _>(&sets, change, |set, l| selects(Some(&set.spec.selector), l))
+            concerned::<DaemonSet, _, _>(&sets, change, |set, l| selects(Some(&set.spec.selector), l))
         }
     });
     context
         .controller_with_queue("daemonset", queue)
-        .watches(&controller.revisions, |change| change.owners::<DaemonSet>())
+        .watches(&controller.revisions, {
+            let sets = controller.sets.clone();
+            move |change| {
+                concerned::<DaemonSet, _, _>(&sets, change, |set, l| selects(Some(&set.spec.selector), l))
+            }
+        })
         .watches(&controller.nodes, {
             let surveys = controller.surveys.clone();
             move |change| {
@@ -134,9 +139,8 @@ impl Reconcile for Controller {
         if labels::is_empty(&spec.selector) || refs::is_terminating(&*set) {
             return Ok(After::Change);
         }
-        let orphans = pods::orphans(&self.pods, &key.namespace, spec.selector.match_labels.as_ref());
-        let claim = claim(refs::uid(&*set), false, &spec.selector, orphans);
-        if !settle(&self.client, &*set, claim).await?.is_empty() {
+        let claimant = Claimant::new(&*set, &spec.selector);
+        if !claimant.claim_among(&self.client, claimant.orphans(&self.pods)).await?.is_empty() {
             // The cache does not reflect the adoptions yet. The watch will trigger the next reconcile.
             return Ok(After::Change);
         }

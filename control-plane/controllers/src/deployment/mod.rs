@@ -34,15 +34,11 @@ use k8s_openapi::api::apps::v1::{Deployment, ReplicaSet};
 use crate::{
     Options,
     catalog::READ,
-    claim::{claim, settle},
-    label_index,
+    claim::{self, Claimant},
     pacing::enqueue_pods,
     packed::{self, Packed},
     pods::{self, Pod},
 };
-
-/// Label index of the ReplicaSets that have no controller.
-const ORPHANS: &str = "orphans";
 
 struct Controller {
     client: Client,
@@ -69,11 +65,9 @@ pub(crate) fn start(context: &Context, _: &Options) {
         sets: packed::follow(&context.informers),
         pods: pods::follow(&context.informers),
     };
-    controller.sets.add_index(ORPHANS, |set| {
-        let entries =
-            |set: ReplicaSet| label_index::entries(refs::namespace(&set), set.metadata.labels.as_ref());
-        orphan(set).map(entries).unwrap_or_default()
-    });
+    controller
+        .sets
+        .add_index(claim::ORPHANS, |set| orphan(set).as_ref().map(claim::orphan_entries).unwrap_or_default());
     let queue = Queue::default();
     enqueue_pods(&controller.pods, &queue, {
         let sets = controller.sets.clone();
@@ -139,22 +133,14 @@ impl Reconcile for Controller {
             self.recorder.warning(&deployment, "SelectingAll", message);
             return Ok(After::Change);
         }
-        let (uid, ends) = (refs::uid(&deployment), refs::is_terminating(&deployment));
-        let required = spec.selector.match_labels.as_ref();
-        // Read orphaned ReplicaSets before owned ones, so that a ReplicaSet that is adopted between the two
-        // reads is not missed.
-        let mut candidates = label_index::labeled(&self.sets, ORPHANS, &key.namespace, required);
-        let owned = self.sets.owned_by(uid);
-        candidates.retain(|orphan| owned.iter().all(|set| set.metadata.name != orphan.metadata.name));
-        candidates
-            .extend(owned.into_iter().filter(|set| set.metadata.namespace == deployment.metadata.namespace));
+        let claimant = Claimant::<_, ReplicaSet>::new(&deployment, &spec.selector);
+        let candidates = claimant.candidates(&self.sets);
         let candidates = candidates.iter().map(|set| set.unpack().map(Arc::new)).collect::<Result<_, _>>()?;
-        let claim = claim(uid, ends, &spec.selector, candidates);
-        let sets = settle(&self.client, &deployment, claim).await?;
+        let sets = claimant.claim_among(&self.client, candidates).await?;
         let running: Vec<String> = sets
             .iter()
             .filter(|_| rolling::is_recreate(&deployment))
-            .filter(|set| self.pods.owned_by(refs::uid(&***set)).iter().any(|p| !pods::is_terminal(p)))
+            .filter(|set| claim::owned(&self.pods, &***set).iter().any(|p| !pods::is_terminal(p)))
             .map(|set| refs::uid(&**set).to_owned())
             .collect();
         let sets = sets.into_iter().map(Arc::unwrap_or_clone).collect();

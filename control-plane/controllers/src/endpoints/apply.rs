@@ -8,7 +8,7 @@ use k8s_openapi::api::{core::v1::Service, discovery::v1::EndpointSlice};
 use super::{
     Controller,
     hints::{self, Topology},
-    legacy, slices,
+    legacy, managed, slices,
 };
 use crate::{
     podcontrol::why,
@@ -29,7 +29,12 @@ impl Controller {
             pods.iter().filter_map(|pod| self.nodes.find("", node_name(pod))).collect()
         };
         let topology = Topology::of(&nodes);
-        let plan = slices::plan(service, pods, &self.managed_slices(service), &topology);
+        let (owned, foreign): (Vec<_>, Vec<_>) = managed::slices(&self.slices, slices::MANAGER, key)
+            .into_iter()
+            .partition(|slice| refs::is_controlled_by(&slice.metadata, refs::uid(service)));
+        let mut plan = slices::plan(service, pods, &owned, &topology);
+        // These are replaced, not adopted, because the garbage collector may be about to delete them.
+        plan.delete.extend(foreign);
         if plan.left_out > 0 {
             let message = format!(
                 "{} pods were omitted: named ports resolve to too many different port numbers",
@@ -65,15 +70,6 @@ impl Controller {
         delete_slices(&self.client, key, &plan.delete).await
     }
 
-    fn managed_slices(&self, service: &Service) -> Vec<Arc<EndpointSlice>> {
-        let ours = |slice: &Arc<EndpointSlice>| {
-            let labels = slice.metadata.labels.as_ref();
-            labels.and_then(|l| l.get(slices::MANAGED_BY)).is_some_and(|m| m == slices::MANAGER)
-                && !refs::is_terminating(&**slice)
-        };
-        self.slices.owned_by(refs::uid(service)).into_iter().filter(ours).collect()
-    }
-
     pub(super) async fn apply_endpoints(
         &self,
         key: &ObjectKey,
@@ -93,15 +89,21 @@ impl Controller {
         }
     }
 
-    /// Deletes the managed Endpoints of a deleted Service.
+    /// Deletes the Endpoints of a deleted Service. A user's Endpoints that precede their Service are kept.
     pub(super) async fn remove_endpoints(&self, key: &ObjectKey) -> Result<(), Error> {
-        let Some(endpoints) = self.endpoints.get(key).filter(|e| legacy::is_managed(e)) else {
-            return Ok(());
-        };
-        match delete_seen(&self.client, &*endpoints).await {
-            Err(error) if !error.is_not_found() && !error.is_conflict() => Err(error),
-            _ => Ok(()),
+        let abandoned = self.abandoned.lock().get(key).cloned();
+        if let Some(endpoints) = self.endpoints.get(key)
+            && (legacy::is_managed(&endpoints) || abandoned.as_deref() == Some(refs::uid(&*endpoints)))
+            && let Err(error) = delete_seen(&self.client, &*endpoints).await
+            && !error.is_not_found()
+            && !error.is_conflict()
+        {
+            return Err(error);
         }
+        if abandoned.is_some() {
+            self.abandoned.lock().remove(key);
+        }
+        Ok(())
     }
 }
 

@@ -7,9 +7,10 @@ mod apply;
 mod backends;
 mod hints;
 mod legacy;
+pub(crate) mod managed;
 mod slices;
 
-use std::sync::Arc;
+use std::{collections::BTreeMap, sync::Arc};
 
 use async_trait::async_trait;
 use client::{
@@ -23,6 +24,7 @@ use k8s_openapi::api::{
     core::v1::{Endpoints, Node, Service},
     discovery::v1::EndpointSlice,
 };
+use parking_lot::Mutex;
 
 pub(crate) use self::{
     apply::delete_slices,
@@ -49,6 +51,8 @@ struct Controller {
     slices: Informer<EndpointSlice>,
     endpoints: Informer<Endpoints>,
     written: Arc<Written>,
+    /// For each deleted Service that has not been reconciled yet, the UID of the Endpoints that it had.
+    abandoned: Arc<Mutex<BTreeMap<ObjectKey, String>>>,
 }
 
 pub(crate) fn permissions() -> Permissions {
@@ -67,9 +71,10 @@ pub(crate) fn start(context: &Context, _: &Options) {
         services: context.informers.get(),
         pods: pods::follow(&context.informers),
         nodes: context.informers.get(),
-        slices: context.informers.get(),
+        slices: managed::follow(&context.informers),
         endpoints: context.informers.get(),
         written: Arc::default(),
+        abandoned: Arc::default(),
     };
     controller.services.add_index(BY_SELECTOR, |service| match selector(service) {
         Some(selector) => label_index::selector_entry(refs::namespace(service), Some(selector)),
@@ -84,9 +89,21 @@ pub(crate) fn start(context: &Context, _: &Options) {
     controller.slices.on_change({
         let (queue, written) = (queue.clone(), controller.written.clone());
         move |change| {
-            for key in change.owners::<Service>() {
+            for key in managed::concerned(change, slices::MANAGER) {
                 let may_wait = !written.is_awaited(&key);
                 pacing::add(&queue, key, may_wait);
+            }
+        }
+    });
+    controller.services.on_change({
+        let (endpoints, abandoned) = (controller.endpoints.clone(), controller.abandoned.clone());
+        let queue = queue.clone();
+        move |change| {
+            if change.new.is_none()
+                && let Some(left) = endpoints.get(&change.key())
+            {
+                abandoned.lock().insert(change.key(), refs::uid(&*left).to_owned());
+                queue.add(change.key());
             }
         }
     });
@@ -181,6 +198,7 @@ impl Reconcile for Controller {
             self.remove_endpoints(key).await?;
             return Ok(After::Change);
         };
+        self.abandoned.lock().remove(key);
         let spec = service.spec.as_ref();
         let Some(selector) = selector(&service) else {
             return Ok(After::Change);

@@ -25,7 +25,7 @@ use k8s_openapi::api::{
 use crate::{
     Options,
     catalog::READ,
-    endpoints::{MANAGED_BY, SERVICE_NAME, delete_slices},
+    endpoints::{delete_slices, managed},
     limits,
 };
 
@@ -34,8 +34,6 @@ const MANAGER: &str = "endpointslicemirroring-controller.k8s.io";
 const SKIP: &str = "endpointslice.kubernetes.io/skip-mirror";
 /// Marks Endpoints used for legacy leader election. They change every few seconds and have no addresses.
 const ELECTION: &str = "control-plane.alpha.kubernetes.io/leader";
-/// Index of mirrored EndpointSlices, keyed by namespace and Service.
-const MIRRORED: &str = "mirrored";
 
 struct Controller {
     client: Client,
@@ -60,10 +58,9 @@ pub(crate) fn start(context: &Context, _: &Options) {
         recorder: context.recorder("endpoint-slice-mirroring-controller"),
         endpoints: context.informers.get(),
         services: context.informers.get(),
-        slices: context.informers.get(),
+        slices: managed::follow(&context.informers),
         written: Written::default(),
     };
-    controller.slices.add_index(MIRRORED, |slice| mirrored(slice).iter().map(ObjectKey::to_string).collect());
     context
         .controller("endpointslicemirroring")
         .reconciles(&controller.endpoints)
@@ -72,17 +69,8 @@ pub(crate) fn start(context: &Context, _: &Options) {
             let concerns = selects(&change.old) != selects(&change.new);
             if concerns { vec![change.key()] } else { Vec::new() }
         })
-        .watches(&controller.slices, |change| {
-            [&change.old, &change.new].into_iter().flatten().filter_map(|slice| mirrored(slice)).collect()
-        })
+        .watches(&controller.slices, |change| managed::concerned(change, MANAGER))
         .run(controller);
-}
-
-/// Returns the key of the source Endpoints, if this controller manages the slice.
-fn mirrored(slice: &EndpointSlice) -> Option<ObjectKey> {
-    let labels = slice.metadata.labels.as_ref()?;
-    let service = labels.get(SERVICE_NAME)?;
-    (labels.get(MANAGED_BY)? == MANAGER).then(|| ObjectKey::new(refs::namespace(slice), service))
 }
 
 fn has_selector(service: &Service) -> bool {
@@ -105,7 +93,7 @@ impl Reconcile for Controller {
         }
         let is_wanted = self.services.get(key).is_some_and(|service| !has_selector(&service));
         let endpoints = self.endpoints.get(key).filter(|endpoints| is_wanted && is_for_us(endpoints));
-        let existing = self.slices.by_index(MIRRORED, &key.to_string());
+        let existing = managed::slices(&self.slices, MANAGER, key);
         let Some(endpoints) = endpoints else {
             delete_slices(&self.client, key, &existing).await?;
             return Ok(After::Change);

@@ -92,7 +92,12 @@ impl Controller {
                 // pod's status.
                 Err(error) if error.is_conflict() && tries < limits::CONFLICT_TRIES => {
                     let fresh = self.client.find::<Pod>(refs::namespace(&*pod), refs::name(&*pod)).await?;
-                    match fresh.filter(|fresh| refs::uid(fresh) == refs::uid(&*pod)) {
+                    // A Job that has just adopted the pod needs the finalizer.
+                    let is_same = |fresh: &Pod| {
+                        refs::uid(fresh) == refs::uid(&*pod)
+                            && refs::controller_of(&fresh.metadata) == refs::controller_of(&pod.metadata)
+                    };
+                    match fresh.filter(is_same) {
                         Some(fresh) => pod = Cow::Owned(fresh),
                         None => break,
                     }
@@ -103,19 +108,14 @@ impl Controller {
         Ok(())
     }
 
-    /// Removes the tracking finalizer from the owned and orphaned pods of a deleted Job, because these pods
-    /// will never be counted. `present` is the UID of a new Job with the same name, if any.
+    /// Removes the tracking finalizer from orphans and from the pods of a deleted Job, because no Job counts
+    /// them. Adoption adds it again. `present` is the UID of the Job that has this name now, if any.
     pub(super) async fn release_abandoned(
         &self,
         key: &ObjectKey,
         present: Option<&str>,
     ) -> Result<(), Error> {
-        let is_abandoned = |pod: &Pod| match refs::controller_of(&pod.metadata) {
-            Some(owner) => {
-                owner.kind == "Job" && owner.name == key.name && Some(owner.uid.as_str()) != present
-            }
-            None => present.is_none() && job_of_orphan(pod).as_ref() == Some(key),
-        };
+        let is_abandoned = |pod: &Pod| !present.is_some_and(|uid| refs::is_controlled_by(&pod.metadata, uid));
         let pods = self.pods.by_index(TRACKED, &key.to_string()).into_iter();
         let abandoned: Vec<Arc<Pod>> = pods.filter(|p| is_abandoned(p)).collect();
         self.release(key, &abandoned).await
@@ -132,11 +132,12 @@ pub(super) fn holder(pod: &Pod) -> Option<ObjectKey> {
     job.or_else(|| job_of_orphan(pod))
 }
 
-/// Returns the original Job of an orphaned pod that still has the tracking finalizer.
+/// Returns the original Job of an orphaned pod that still has the tracking finalizer. A pod that has
+/// lost its labels is queued under its own name.
 pub(super) fn job_of_orphan(pod: &Pod) -> Option<ObjectKey> {
-    let name = pod.labels().and_then(|l| NAME_LABELS.iter().find_map(|key| l.get(*key)))?;
+    let name = pod.labels().and_then(|l| NAME_LABELS.iter().find_map(|key| l.get(*key)));
     let orphan = refs::controller_of(&pod.metadata).is_none() && tracking::is_tracked(pod);
-    orphan.then(|| ObjectKey::new(refs::namespace(pod), name))
+    orphan.then(|| ObjectKey::new(refs::namespace(pod), name.map_or(refs::name(pod), String::as_str)))
 }
 
 fn new_pod(job: &Job, spec: &JobSpec, new: &New) -> KubePod {

@@ -37,7 +37,7 @@ use k8s_openapi::api::batch::v1::Job;
 use crate::{
     Options,
     catalog::READ,
-    claim::{claim, concerned, selects, settle_holding},
+    claim::{self, Claimant, concerned, selects},
     limits,
     pacing::enqueue_pods,
     podcontrol::PodControl,
@@ -90,7 +90,7 @@ pub(crate) fn start(context: &Context, _: &Options) {
             let selects = |job: &Job, labels: Option<&labels::Labels>| {
                 selects(job.spec.as_ref().and_then(|s| s.selector.as_ref()), labels)
             };
-            let mut keys = concerned::<Job, _>(&jobs, change, selects);
+            let mut keys = concerned::<Job, _, _>(&jobs, change, selects);
             keys.extend(change.new.as_ref().and_then(|pod| apply::job_of_orphan(pod)));
             keys
         }
@@ -125,11 +125,7 @@ impl Reconcile for Controller {
             self.released.forget(key);
             return Ok(After::Change);
         };
-        // This new Job may have replaced a deleted Job with the same name, whose pods still need their
-        // tracking finalizer removed.
-        if job.status.as_ref().is_none_or(|status| status.start_time.is_none()) {
-            self.release_abandoned(key, Some(refs::uid(&*job))).await?;
-        }
+        self.release_abandoned(key, Some(refs::uid(&*job))).await?;
         let seen = self.written.is_seen(key, self.jobs.revision())
             && self.released.is_seen(key, self.pods.revision())
             && self.control.expectations.satisfied(key, &self.pods);
@@ -138,13 +134,13 @@ impl Reconcile for Controller {
         }
         let selector = job.spec.as_ref().and_then(|s| s.selector.as_ref());
         let Some(selector) = selector.filter(|s| !labels::is_empty(s)) else { return Ok(After::Change) };
-        let uid = refs::uid(&*job);
-        let mut pods = self.pods.owned_by(uid);
-        if plan::is_ours(&job) {
-            pods.extend(pods::orphans(&self.pods, &key.namespace, selector.match_labels.as_ref()));
-            let claim = claim(uid, refs::is_terminating(&*job), selector, pods);
-            pods = settle_holding(&self.client, &*job, claim, Some(tracking::FINALIZER)).await?;
-        }
+        let pods = if plan::is_ours(&job) {
+            let claimant =
+                Claimant { finalizer: Some(tracking::FINALIZER), ..Claimant::new(&*job, selector) };
+            claimant.claim(&self.client, &self.pods).await?
+        } else {
+            claim::owned(&self.pods, &*job)
+        };
         let plan = plan::plan(&job, &pods, clock::now());
         self.apply(&job, plan).await
     }

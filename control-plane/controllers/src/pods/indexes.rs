@@ -5,7 +5,7 @@ use std::sync::Arc;
 use client::{Informer, Informers, informer::Interner, labels::Labels, refs};
 
 use super::{Pod, is_active, is_ready, is_terminal, node_name};
-use crate::label_index;
+use crate::{claim, label_index};
 
 /// Index of pods by the name of their node.
 pub(crate) const BY_NODE: &str = "node";
@@ -13,8 +13,6 @@ pub(crate) const BY_NODE: &str = "node";
 pub(crate) const IN_TRANSITION: &str = "in-transition";
 /// Index of all pods by their labels.
 const BY_LABEL: &str = "label";
-/// Label index for pods that have no controller.
-const ORPHANS: &str = "orphans";
 
 /// Returns the pod informer with the shared indexes.
 pub(crate) fn follow(informers: &Informers) -> Informer<Pod> {
@@ -32,30 +30,13 @@ pub(crate) fn follow(informers: &Informers) -> Informer<Pod> {
         owner.map(|owner| owner.uid.clone()).into_iter().collect()
     });
     pods.add_index(BY_LABEL, |pod| label_index::entries(refs::namespace(pod), pod.labels()));
-    pods.add_index(ORPHANS, |pod| match refs::controller_of(&pod.metadata) {
-        Some(_) => Vec::new(),
-        None => label_index::entries(refs::namespace(pod), pod.labels()),
-    });
+    pods.add_index(claim::ORPHANS, claim::orphan_entries);
     pods
 }
 
 /// Returns the pods in a namespace that have the required labels, sorted by name.
 pub(crate) fn labeled(pods: &Informer<Pod>, namespace: &str, required: Option<&Labels>) -> Vec<Arc<Pod>> {
-    matching(pods, BY_LABEL, namespace, required)
-}
-
-/// Like [`labeled`], but returns only pods without a controller.
-pub(crate) fn orphans(pods: &Informer<Pod>, namespace: &str, required: Option<&Labels>) -> Vec<Arc<Pod>> {
-    matching(pods, ORPHANS, namespace, required)
-}
-
-fn matching(
-    pods: &Informer<Pod>,
-    index: &'static str,
-    namespace: &str,
-    required: Option<&Labels>,
-) -> Vec<Arc<Pod>> {
-    let mut found = label_index::labeled(pods, index, namespace, required);
+    let mut found = label_index::labeled(pods, BY_LABEL, namespace, required);
     found.retain(|pod| client::labels::matches_map(required, pod.labels()));
     found
 }

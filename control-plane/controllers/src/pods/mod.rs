@@ -19,7 +19,7 @@ use serde_json::{Value, json};
 
 pub(crate) use self::{
     cached::{Container, ContainerState, ContainerStatus, Pod, Requests, Volume},
-    indexes::{BY_NODE, IN_TRANSITION, follow, labeled, orphans},
+    indexes::{BY_NODE, IN_TRANSITION, follow, labeled},
 };
 
 pub(crate) fn phase(pod: &Pod) -> &str {

@@ -21,7 +21,7 @@ use self::kind::Replicated;
 use crate::{
     Options,
     catalog::READ,
-    claim::{claim, concerned, settle},
+    claim::{Claimant, concerned},
     limits,
     pacing::{enqueue_pods, enqueue_workloads},
     packed::{self, Packed},
@@ -66,7 +66,7 @@ fn start_for<S: Replicated>(context: &Context) {
     enqueue_workloads(&sets, &queue);
     enqueue_pods(&pods, &queue, {
         let sets = sets.clone();
-        move |change| concerned::<S, _>(&sets, change, Packed::may_select)
+        move |change| concerned::<S, _, _>(&sets, change, Packed::may_select)
     });
     let control = PodControl { client: context.client.clone(), recorder, expectations: Default::default() };
     context.controller_with_queue(S::NAME, queue).run(Controller {
@@ -99,13 +99,9 @@ impl<S: Replicated> Reconcile for Controller<S> {
         // Check expectations before reading the pods from the cache. If the expectations are satisfied, the
         // pods read afterward are then guaranteed to reflect this controller's earlier writes.
         let is_current = self.control.expectations.satisfied(key, &self.pods);
-        let mut candidates = self.pods.owned_by(refs::uid(&set));
-        let orphans = pods::orphans(&self.pods, &key.namespace, spec.selector.match_labels.as_ref());
-        candidates.extend(orphans.into_iter().filter(|p| pods::is_active(p)));
-        let ends = refs::is_terminating(&set);
-        let claim = claim(refs::uid(&set), ends, &spec.selector, candidates);
-        let pods = settle(&self.client, &set, claim).await?;
-        if !ends && !is_current {
+        let claimant = Claimant { is_transferable: pods::is_active, ..Claimant::new(&set, &spec.selector) };
+        let pods = claimant.claim(&self.client, &self.pods).await?;
+        if !refs::is_terminating(&set) && !is_current {
             return Ok(After::Delay(limits::EXPECTATION_RECHECK));
         }
         self.apply(&set, &view, &pods).await

@@ -19,6 +19,7 @@ use serde_json::{Value, json};
 
 use super::plan::{self, Need};
 use crate::{
+    claim,
     pods::{self, Pod},
     writes::{delete_seen, merge_status},
 };
@@ -61,11 +62,7 @@ impl Reconcile for ForPods {
 
 impl ForPods {
     async fn provide(&self, key: &ObjectKey, pod: &Pod) -> Result<(), Error> {
-        let mut owned = self.claims.owned_by(refs::uid(pod));
-        owned.retain(|claim| {
-            refs::namespace(&**claim) == key.namespace
-                && refs::is_controlled_by(&claim.metadata, refs::uid(pod))
-        });
+        let owned = claim::owned(&self.claims, pod);
         let before =
             pod.status.as_ref().and_then(|status| status.resource_claim_statuses.clone()).unwrap_or_default();
         let mut statuses = before.clone();

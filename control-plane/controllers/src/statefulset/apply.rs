@@ -4,7 +4,7 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use client::{Error, ObjectKey, clock, driver::After, refs};
 use k8s_openapi::api::{
-    apps::v1::StatefulSet,
+    apps::v1::{ControllerRevision, StatefulSet},
     core::v1::{PersistentVolumeClaim, PodTemplateSpec},
 };
 use serde_json::json;
@@ -15,6 +15,7 @@ use super::{
     plan, pod,
 };
 use crate::{
+    claim::Claimant,
     history,
     podcontrol::why,
     pods::{self, Pod},
@@ -24,7 +25,11 @@ use crate::{
 impl Controller {
     pub(super) async fn apply(&self, set: &StatefulSet, all: &[Arc<Pod>]) -> Result<After, Error> {
         let spec = &set.spec;
-        let history = history::sync(&self.client, &self.revisions, set, &spec.template).await?;
+        // As upstream, a StatefulSet adopts revisions but never releases them.
+        let is_transferable =
+            |revision: &ControllerRevision| refs::controller_of(&revision.metadata).is_none();
+        let claimant = Claimant { is_transferable, ..Claimant::new(set, &spec.selector) };
+        let history = history::sync(&self.client, &self.revisions, claimant, &spec.template).await?;
         let plan = plan::plan(set, all, refs::name(&*history.newest), clock::now());
         if set.status.as_ref() != Some(&plan.status) {
             self.client
@@ -42,6 +47,11 @@ impl Controller {
             let recorded = history.find(revision).and_then(|found| history::template(found));
             let template = recorded.unwrap_or_else(|| spec.template.clone());
             self.create(set, &template, *ordinal, revision).await?;
+        }
+        for pod in all.iter().filter(|pod| !plan.delete.iter().any(|doomed| Arc::ptr_eq(doomed, pod))) {
+            if let Some(patch) = pod::identity_patch(set, pod) {
+                if_found(self.client.merge_if_unchanged(&**pod, patch).await)?;
+            }
         }
         let label = |p: &Arc<Pod>| p.labels()?.get(history::HASH_LABEL).cloned();
         let mut live: BTreeSet<String> = all.iter().filter_map(label).collect();

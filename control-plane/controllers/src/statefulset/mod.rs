@@ -23,8 +23,8 @@ use k8s_openapi::api::{
 use crate::{
     Options,
     catalog::READ,
-    claim::{claim, concerned, selects, settle},
-    limits,
+    claim::{Claimant, concerned, selects},
+    history, limits,
     pacing::enqueue_pods,
     pods::{self, Pod},
 };
@@ -56,7 +56,7 @@ pub(crate) fn start(context: &Context, _: &Options) {
         recorder: context.recorder("statefulset-controller"),
         sets: context.informers.get(),
         pods: pods::follow(&context.informers),
-        revisions: context.informers.get(),
+        revisions: history::follow(&context.informers),
         claims: context.informers.get(),
         expectations: Expectations::default(),
     };
@@ -64,13 +64,18 @@ pub(crate) fn start(context: &Context, _: &Options) {
     enqueue_pods(&controller.pods, &queue, {
         let sets = controller.sets.clone();
         move |change| {
-            concerned::<StatefulSet, _>(&sets, change, |set, l| selects(Some(&set.spec.selector), l))
+            concerned::<StatefulSet, _, _>(&sets, change, |set, l| selects(Some(&set.spec.selector), l))
         }
     });
     context
         .controller_with_queue("statefulset", queue)
         .reconciles(&controller.sets)
-        .owns(&controller.revisions)
+        .watches(&controller.revisions, {
+            let sets = controller.sets.clone();
+            move |change| {
+                concerned::<StatefulSet, _, _>(&sets, change, |set, l| selects(Some(&set.spec.selector), l))
+            }
+        })
         .run(controller);
 }
 
@@ -94,13 +99,10 @@ impl Reconcile for Controller {
         // Check expectations before reading the pods from the cache. If the expectations are satisfied, the
         // pods read afterward are then guaranteed to reflect this controller's earlier writes.
         let is_current = self.expectations.satisfied(key, &self.pods);
-        let mut candidates = self.pods.owned_by(refs::uid(&*set));
-        // Only pods named `<set>-<ordinal>` can be adopted.
-        let orphans = pods::orphans(&self.pods, &key.namespace, spec.selector.match_labels.as_ref());
-        candidates
-            .extend(orphans.into_iter().filter(|p| plan::ordinal(&key.name, refs::name(&**p)).is_some()));
-        let claim = claim(refs::uid(&*set), refs::is_terminating(&*set), &spec.selector, candidates);
-        let pods = settle(&self.client, &*set, claim).await?;
+        let is_member =
+            |set: &StatefulSet, pod: &Pod| plan::ordinal(refs::name(set), refs::name(pod)).is_some();
+        let claimant = Claimant { is_member, ..Claimant::new(&*set, &spec.selector) };
+        let pods = claimant.claim(&self.client, &self.pods).await?;
         if refs::is_terminating(&*set) {
             return Ok(After::Change);
         }

@@ -5,8 +5,10 @@ use k8s_openapi::api::{
     apps::v1::StatefulSet,
     core::v1::{PersistentVolumeClaim, PersistentVolumeClaimVolumeSource, Pod, PodTemplateSpec, Volume},
 };
+use serde_json::{Value, json};
 
-use crate::{history, podcontrol::from_template};
+use super::plan;
+use crate::{history, podcontrol::from_template, pods};
 
 const POD_NAME: &str = "statefulset.kubernetes.io/pod-name";
 const POD_INDEX: &str = "apps.kubernetes.io/pod-index";
@@ -37,6 +39,15 @@ pub(super) fn claim(
     claim.metadata.labels.get_or_insert_default().extend(selector.into_iter().flatten());
     claim.status = None;
     claim
+}
+
+/// Returns the patch for an adopted or relabeled pod that lacks the labels by which Services select one
+/// replica.
+pub(super) fn identity_patch(set: &StatefulSet, pod: &pods::Pod) -> Option<Value> {
+    let name = refs::name(pod);
+    let is_labeled = pod.labels().and_then(|labels| labels.get(POD_NAME)).is_some_and(|value| value == name);
+    let ordinal = plan::ordinal(refs::name(set), name).filter(|_| !is_labeled && pods::is_active(pod))?;
+    Some(json!({"metadata": {"labels": {POD_NAME: name, POD_INDEX: ordinal.to_string()}}}))
 }
 
 /// Builds the pod for an ordinal from the given template revision.

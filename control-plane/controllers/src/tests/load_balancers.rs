@@ -216,6 +216,13 @@ async fn the_second_gateway_on_a_port_gets_a_service_and_then_an_address_of_a_po
     cluster.create::<ConfigMap>(pools).await;
     wait_for_status::<Gateway>(&cluster, "ns", "/addresses/0/value", json!("192.0.2.1")).await;
 
+    // A restore drops owner references.
+    let orphan = json!({"metadata": {"ownerReferences": null}});
+    cluster.client.merge::<Service>("ns", "x-ours", &orphan).await.unwrap();
+    cluster.client.merge::<EndpointSlice>("ns", "x-ours-ipv4-0", &orphan).await.unwrap();
+    cluster.wait("the slice to be adopted", async |c| slice(c).await?.metadata.owner_references).await;
+    assert_eq!(cluster.client.list::<Service>("ns", "").await.unwrap().len(), 1);
+
     cluster
         .client
         .merge::<Gateway>("ns", "x", &json!({"spec": {"gatewayClassName": "theirs"}}))

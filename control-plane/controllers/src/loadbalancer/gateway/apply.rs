@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use client::{Error, Object, refs, typed::Deletion};
+use client::{Error, Object, ObjectKey, refs, typed::Deletion};
 use k8s_openapi::api::{
     core::v1::{Node, Service},
     discovery::v1::EndpointSlice,
@@ -11,7 +11,7 @@ use routes::gateway::{CONTROLLER, Objects, Placement, kinds::Gateway};
 use serde_json::{Value, json};
 
 use super::{Controller, service};
-use crate::writes::if_found;
+use crate::{claim::Claimant, endpoints::managed, writes::if_found};
 
 impl Controller {
     /// Performs the next step in reconciling a Gateway's Service. Each write triggers another reconcile.
@@ -19,11 +19,21 @@ impl Controller {
         &self,
         gateway: &Gateway,
         placement: &Placement,
+        objects: &Objects,
         nodes: &[Arc<Node>],
     ) -> Result<(), Error> {
+        let namespace = refs::namespace(gateway);
+        if placement.service.is_none() {
+            // A restored Service has no owner, but holds the Gateway's address.
+            let selector = service::selector(gateway);
+            let nearby = objects.services.iter().filter(|service| refs::namespace(&***service) == namespace);
+            let nearby = nearby.cloned().collect();
+            if !Claimant::new(gateway, &selector).claim_among(&self.client, nearby).await?.is_empty() {
+                return Ok(());
+            }
+        }
         let wanted = service::wanted(gateway, placement).filter(|_| !refs::is_terminating(gateway));
         let Some(mut wanted) = wanted else { return Ok(()) };
-        let namespace = refs::namespace(gateway);
         let Some(known) = placement.service.as_deref() else {
             let metadata = &mut wanted["metadata"];
             metadata["namespace"] = namespace.into();
@@ -35,11 +45,15 @@ impl Controller {
             return Ok(());
         }
         self.put(Some(known), wanted).await?;
-        let mut slices = self.slices.owned_by(refs::uid(known));
-        slices.retain(|slice| service::is_our_slice(slice));
+        let mut slices = managed::slices(&self.slices, service::MANAGER, &ObjectKey::of(&known.metadata));
         for wanted in service::slices(known, placement, nodes) {
             let at = slices.iter().position(|slice| wanted["metadata"]["name"] == refs::name(&**slice));
-            self.put::<EndpointSlice>(at.map(|at| slices.swap_remove(at)).as_deref(), wanted).await?;
+            // A slice that has lost its labels still occupies the name.
+            let named = || self.slices.find(namespace, wanted["metadata"]["name"].as_str()?);
+            let is_owned =
+                |slice: &Arc<EndpointSlice>| refs::is_controlled_by(&slice.metadata, refs::uid(known));
+            let slice = at.map(|at| slices.swap_remove(at)).or_else(|| named().filter(is_owned));
+            self.put(slice.as_deref(), wanted).await?;
         }
         for slice in slices {
             self.delete(&*slice).await?;

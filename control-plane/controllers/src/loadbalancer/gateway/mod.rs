@@ -34,7 +34,7 @@ use serde_json::{Value, json};
 pub(super) use self::followed::{Followed, follow};
 use self::materials::Materials;
 use super::ingress;
-use crate::{Options, catalog::READ};
+use crate::{Options, catalog::READ, endpoints::managed};
 
 struct Controller {
     client: Client,
@@ -93,7 +93,7 @@ pub(crate) fn start(context: &Context, _: &Options) {
         recorder: context.recorder("gateway-controller"),
         followed: Followed::new(context, &queue),
         services: follow(context, &queue),
-        slices: context.informers.get(),
+        slices: managed::follow(&context.informers),
         nodes: follow(context, &queue),
         definition,
         materials: Materials::new(context, &queue),
@@ -102,7 +102,7 @@ pub(crate) fn start(context: &Context, _: &Options) {
     controller.followed.retry_on_install(context);
     let rings = queue.clone();
     controller.slices.on_change(move |change| {
-        if [&change.old, &change.new].into_iter().flatten().any(|slice| service::is_our_slice(slice)) {
+        if !managed::concerned(change, service::MANAGER).is_empty() {
             rings.add(ALL);
         }
     });
@@ -146,7 +146,7 @@ impl Reconcile for Controller {
             };
             let placement = statuses.placements.get(&routes::key(&gateway.metadata));
             if let Some(placement) = placement {
-                let exposed = self.expose(gateway, placement, &nodes).await;
+                let exposed = self.expose(gateway, placement, &objects, &nodes).await;
                 let tell = |error: &Error| {
                     self.recorder.warning(&**gateway, "SyncServiceFailed", client::error::chain(error))
                 };

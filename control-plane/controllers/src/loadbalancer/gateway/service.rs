@@ -8,9 +8,9 @@ use std::{net::IpAddr, sync::Arc};
 
 use api::names::{is_dns_label, is_label_value};
 use client::refs;
-use k8s_openapi::api::{
-    core::v1::{Node, Service},
-    discovery::v1::EndpointSlice,
+use k8s_openapi::{
+    api::core::v1::{Node, Service},
+    apimachinery::pkg::apis::meta::v1::LabelSelector,
 };
 use routes::gateway::{Placement, SERVICE_LABEL, belongs_to_gateway, kinds::Gateway};
 use serde_json::{Value, json};
@@ -25,7 +25,7 @@ const GATEWAY_NAME: &str = "gateway.networking.k8s.io/gateway-name";
 const PROPAGATED: &str = "kontiki.io/propagated";
 
 /// The `managed-by` label value of the slices.
-const MANAGER: &str = "gateway-controller.kontiki.io";
+pub(super) const MANAGER: &str = "gateway-controller.kontiki.io";
 
 /// The maximum number of endpoints per slice.
 const ENDPOINTS_MAX: usize = 1000;
@@ -139,8 +139,11 @@ pub(super) fn slices(service: &Service, placement: &Placement, nodes: &[Arc<Node
     slices
 }
 
-pub(super) fn is_our_slice(slice: &EndpointSlice) -> bool {
-    slice.metadata.labels.as_ref().and_then(|labels| labels.get(MANAGED_BY)).is_some_and(|by| by == MANAGER)
+/// Selects the Services that were created for a Gateway of this name.
+pub(super) fn selector(gateway: &Gateway) -> LabelSelector {
+    let labels = [SERVICE_LABEL, (GATEWAY_NAME, refs::name(gateway))];
+    let labels = labels.map(|(key, value)| (key.to_owned(), value.to_owned()));
+    LabelSelector { match_labels: Some(labels.into()), match_expressions: None }
 }
 
 /// Builds a node's endpoint. Skips loopback addresses, which the API rejects.
