@@ -177,6 +177,7 @@ for group; do
 	machines) packages jq mmdebstrap ;;
 	software)
 		packages jq python3-etcd3
+		conda_forge coredns=1.8 coredns
 		ensure "the Kubernetes client for Python" "$dir/python" python_client
 		ensure "the Kubernetes client for JavaScript" "$dir/node" javascript_client
 		ensure "Go and client-go" "$dir/go" go_client

@@ -25,6 +25,8 @@ pub fn answer(table: &Table, name: &Name, kind: RecordType) -> Answer {
     let imports = Imports(table);
     match labels.iter().map(String::as_str).collect::<Vec<_>>()[..] {
         [.., "pod"] => Answer::default(),
+        // The name server has no name in this zone.
+        [] if kind == RecordType::NS => Answer { exists: true, ..Answer::default() },
         ["dns-version"] => {
             zone::only(kind == RecordType::TXT, name, vec![RData::TXT(TXT::new(vec!["1.0.0".to_owned()]))])
         }

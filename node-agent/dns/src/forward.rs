@@ -1,33 +1,25 @@
 //! Forwarding to upstream name servers.
 //!
 //! Queries for external names go to the servers of the matching stub domain, or else to the upstream servers.
-//! Both positive and negative responses are cached.
+//! Their responses are relayed with all flags and records.
 
-use std::{
-    fs::File,
-    io::Read,
-    net::{IpAddr, SocketAddr},
-    path::Path,
-};
+use std::{fs::File, io::Read, net::SocketAddr, path::Path};
 
 use hickory_server::{
-    net::{DnsError, NetError, runtime::TokioRuntimeProvider},
     proto::{
-        op::ResponseCode,
-        rr::{Name, RecordType},
+        op::{Message, MessageType, OpCode, ResponseCode},
+        rr::Name,
     },
-    resolver::{
-        Resolver, TokioResolver,
-        config::{NameServerConfig, ResolverConfig},
-        system_conf::parse_resolv_conf,
-    },
+    resolver::system_conf::parse_resolv_conf,
 };
 use tokio::sync::Semaphore;
 
 use crate::{
+    cache::Cache,
     config::Config,
-    limits::{CACHE_ANSWERS_MAX, CACHE_TTL_MAX, FORWARDS_MAX, RESOLV_CONF_BYTES_MAX},
-    reply::Reply,
+    limits::{FORWARDS_MAX, RESOLV_CONF_BYTES_MAX},
+    reply::{self, Reply},
+    upstream::Upstream,
 };
 
 /// The settings in the node's `resolv.conf`.
@@ -54,9 +46,9 @@ impl Host {
 
 /// Forwards queries to other name servers.
 pub struct Forwarder {
-    /// Resolvers by domain, longest first and the root last. Queries for a domain without a resolver fail
-    /// immediately.
-    domains: Vec<(Name, Option<TokioResolver>)>,
+    /// Name servers by domain, longest first and the root last.
+    domains: Vec<(Name, Upstream)>,
+    cache: Cache,
     in_flight: Semaphore,
 }
 
@@ -66,10 +58,15 @@ impl Forwarder {
         let upstream = if config.upstream.is_empty() { &host.servers } else { &config.upstream };
         let root = (Name::root(), upstream.clone());
         let all = config.stub_domains.iter().chain([&root]);
+        // Port 53 of a listen address is redirected to this server.
+        let is_own = |to: &SocketAddr| {
+            own.iter().any(|own| own.ip() == to.ip() && [own.port(), 53].contains(&to.port()))
+        };
+        let others = |servers: &[SocketAddr]| servers.iter().copied().filter(|to| !is_own(to)).collect();
         let mut domains: Vec<_> =
-            all.map(|(domain, servers)| (domain.clone(), resolver(servers, own))).collect();
+            all.map(|(domain, servers)| (domain.clone(), Upstream::new(others(servers)))).collect();
         domains.sort_by_key(|(domain, _)| std::cmp::Reverse(domain.num_labels()));
-        Self { domains, in_flight: Semaphore::new(FORWARDS_MAX) }
+        Self { domains, cache: Cache::default(), in_flight: Semaphore::new(FORWARDS_MAX) }
     }
 
     /// Whether `name` belongs to a stub domain within `zone`.
@@ -77,40 +74,28 @@ impl Forwarder {
         self.domains.iter().any(|(domain, _)| zone.zone_of(domain) && domain.zone_of(name))
     }
 
-    /// Resolves a name through the servers responsible for it.
-    pub async fn lookup(&self, name: &Name, kind: RecordType) -> Reply {
-        let Some((_, Some(resolver))) = self.domains.iter().find(|(domain, _)| domain.zone_of(name)) else {
-            return Reply::empty(ResponseCode::ServFail);
-        };
-        let Ok(_permit) = self.in_flight.try_acquire() else { return Reply::empty(ResponseCode::Refused) };
-        match resolver.lookup(name.clone(), kind).await {
-            Ok(found) => Reply { answers: found.answers().to_vec(), ..Reply::empty(ResponseCode::NoError) },
-            Err(NetError::Dns(DnsError::NoRecordsFound(none))) => {
-                // The SOA tells the client how long to cache the negative response.
-                let authorities = none.soa.map(|soa| soa.into_record_of_rdata()).into_iter().collect();
-                Reply { authorities, ..Reply::empty(none.response_code) }
-            }
-            Err(_) => Reply::empty(ResponseCode::ServFail),
-        }
+    /// Queries the servers responsible for `name`, with the type, class and flags of `request`.
+    pub async fn lookup(&self, name: &Name, request: &Message) -> Reply {
+        self.relay(name, request).await.unwrap_or_else(|| Reply::empty(ResponseCode::ServFail))
     }
-}
 
-fn resolver(servers: &[SocketAddr], own: &[SocketAddr]) -> Option<TokioResolver> {
-    let server = |ip: IpAddr, port: u16| {
-        let mut server = NameServerConfig::udp_and_tcp(ip);
-        server.connections.iter_mut().for_each(|connection| connection.port = port);
-        server
-    };
-    let others = servers.iter().filter(|server| !own.contains(server));
-    let servers: Vec<_> = others.map(|address| server(address.ip(), address.port())).collect();
-    if servers.is_empty() {
-        return None;
+    async fn relay(&self, name: &Name, request: &Message) -> Option<Reply> {
+        let (_, upstream) = self.domains.iter().find(|(domain, _)| domain.zone_of(name))?;
+        // Copy only these fields, so that a client cannot influence the response that others get.
+        let mut query = Message::new(0, MessageType::Query, OpCode::Query);
+        query.metadata.recursion_desired = request.recursion_desired;
+        query.metadata.authentic_data = request.authentic_data;
+        query.metadata.checking_disabled = request.checking_disabled;
+        query.edns = reply::edns(request);
+        query.queries.clone_from(&request.queries);
+        query.queries.first_mut()?.set_name(name.clone());
+        let key = query.to_vec().ok()?;
+        if let Some(cached) = self.cache.get(&key) {
+            return Some(Reply::relayed(cached));
+        }
+        let Ok(_permit) = self.in_flight.try_acquire() else {
+            return Some(Reply::empty(ResponseCode::Refused));
+        };
+        self.cache.fetch(&key, Box::pin(upstream.exchange(&query))).await.map(Reply::relayed)
     }
-    let config = ResolverConfig::from_parts(None, Vec::new(), servers);
-    let mut builder = Resolver::builder_with_config(config, TokioRuntimeProvider::default());
-    let options = builder.options_mut();
-    options.cache_size = CACHE_ANSWERS_MAX;
-    options.positive_max_ttl = Some(CACHE_TTL_MAX);
-    options.negative_max_ttl = Some(CACHE_TTL_MAX);
-    builder.build().ok()
 }

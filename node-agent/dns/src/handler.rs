@@ -10,9 +10,9 @@ use std::{
 };
 
 use hickory_server::proto::{
-    op::{Header, Message, MessageType, Metadata, OpCode, ResponseCode},
+    op::{Header, Message, MessageType, OpCode, ResponseCode},
     rr::{Name, RData, Record, RecordType, rdata::CNAME},
-    serialize::binary::{BinDecodable, BinDecoder, BinEncodable, BinEncoder},
+    serialize::binary::BinDecodable,
 };
 use tokio::sync::watch;
 use tracing::debug;
@@ -21,9 +21,9 @@ use crate::{
     autopath, cluster_set,
     config::Config,
     forward::{Forwarder, Host},
-    limits::TTL_S,
+    limits::{ALIASES_MAX, TTL_S, UDP_BYTES_MAX},
     metrics::Metrics,
-    reply::Reply,
+    reply::{self, Reply},
     table::Table,
     zone::{Answer, Zone, addresses},
 };
@@ -33,6 +33,13 @@ pub struct Configured {
     pub config: Config,
     pub host: Host,
     pub forwarder: Forwarder,
+}
+
+/// The protocol over which a query arrived.
+#[derive(Clone, Copy)]
+pub enum Transport {
+    Udp,
+    Tcp,
 }
 
 /// Handles DNS queries.
@@ -46,47 +53,51 @@ pub struct Handler {
 }
 
 impl Handler {
-    /// Returns the encoded response, truncated to `bytes_max`, or `None` if the message is not a query.
-    pub async fn answer(&self, client: IpAddr, message: &[u8], bytes_max: u16) -> Option<Vec<u8>> {
-        let query_header = Header::read(&mut BinDecoder::new(message)).ok()?.metadata;
-        if query_header.message_type != MessageType::Query {
+    /// Returns the encoded response, or `None` if the message is not a query.
+    pub async fn answer(&self, client: IpAddr, message: &[u8], transport: Transport) -> Option<Vec<u8>> {
+        let Header { metadata: header, counts } = Header::from_bytes(message).ok()?;
+        if header.message_type != MessageType::Query {
             return None;
         }
-        // Infer the protocol from the size limit: only TCP allows the maximum message length.
-        let protocol = if bytes_max == u16::MAX { "tcp" } else { "udp" };
-        let mut response = Message::response(query_header.id, query_header.op_code);
-        response.metadata = Metadata::response_from_request(&query_header);
-        response.queries = Message::from_vec(message).map(|message| message.queries).unwrap_or_default();
-        let reply = match &response.queries[..] {
-            [query] if query_header.op_code == OpCode::Query => {
+        // Records are much larger once decoded, so accept only as many as a query can need.
+        let is_small =
+            counts.queries == 1 && counts.answers.max(counts.authorities).max(counts.additionals) <= 2;
+        let request = is_small.then(|| Message::from_vec(message).ok()).flatten();
+        let mut request = request.unwrap_or_else(Message::query);
+        request.metadata = header;
+        // Do not retain EDNS options and records while the query is in flight.
+        let (version, udp_bytes_max) = (request.version(), request.max_payload().min(UDP_BYTES_MAX));
+        request.edns = reply::edns(&request);
+        drop(request.take_all_sections());
+        let (protocol, bytes_max) = match transport {
+            Transport::Udp => ("udp", udp_bytes_max),
+            Transport::Tcp => ("tcp", u16::MAX),
+        };
+        let reply = match &request.queries[..] {
+            _ if header.op_code != OpCode::Query => Reply::empty(ResponseCode::NotImp),
+            _ if version > 0 => Reply::empty(ResponseCode::BADVERS),
+            [query] if matches!(query.query_type(), RecordType::AXFR | RecordType::IXFR) => {
+                Reply::empty(ResponseCode::Refused)
+            }
+            [query] => {
                 let (begin, kind) = (Instant::now(), query.query_type());
-                let reply = self.reply(client, &query.name().to_lowercase(), kind).await;
+                let reply = self.reply(client, &query.name().to_lowercase(), kind, &request).await;
                 self.metrics.record_request(kind, protocol, client);
                 self.metrics.record_response(reply.code, reply.authoritative, begin.elapsed());
                 debug!(%client, name = %query.name(), %kind, code = %reply.code, "answered");
                 reply
             }
-            [_] => Reply::empty(ResponseCode::NotImp),
             _ => Reply::empty(ResponseCode::FormErr),
         };
-        response.metadata.response_code = reply.code;
-        response.metadata.authoritative = reply.authoritative;
-        response.metadata.recursion_available = true;
-        (response.answers, response.authorities) = (reply.answers, reply.authorities);
-        response.additionals = reply.additionals;
-        let answer = encode(&response, bytes_max).or_else(|| {
-            encode(
-                &Message::error_msg(query_header.id, query_header.op_code, ResponseCode::ServFail),
-                bytes_max,
-            )
-        })?;
+        let encode = |reply: Reply| reply.encode(&request, bytes_max);
+        let answer = encode(reply).or_else(|| encode(Reply::empty(ResponseCode::ServFail)))?;
         self.metrics.exchanged(protocol, message.len(), answer.len());
         Some(answer)
     }
 
-    async fn reply(&self, client: IpAddr, name: &Name, kind: RecordType) -> Reply {
+    async fn reply(&self, client: IpAddr, name: &Name, kind: RecordType, request: &Message) -> Reply {
         let configured = Arc::clone(&self.configured.borrow());
-        let reply = self.resolve(&configured.forwarder, name, kind).await;
+        let reply = self.resolve(&configured.forwarder, name, kind, request).await;
         if !configured.config.autopath || reply.code != ResponseCode::NXDomain {
             return reply;
         }
@@ -94,11 +105,13 @@ impl Handler {
             autopath::next_names(name, namespace, &self.zone.domain, &configured.host.search)
         });
         for next in next_names.unwrap_or_default() {
-            let mut found = self.resolve(&configured.forwarder, &next, kind).await;
+            let mut found = self.resolve(&configured.forwarder, &next, kind, request).await;
             match found.code {
                 ResponseCode::NXDomain => {}
                 ResponseCode::NoError => {
                     self.metrics.autopath.inc();
+                    // The added record is not signed.
+                    found.upstream.iter_mut().for_each(|header| header.authentic_data = false);
                     found
                         .answers
                         .insert(0, Record::from_rdata(name.clone(), TTL_S, RData::CNAME(CNAME(next))));
@@ -112,7 +125,13 @@ impl Handler {
         reply
     }
 
-    async fn resolve(&self, forwarder: &Forwarder, name: &Name, kind: RecordType) -> Reply {
+    async fn resolve(
+        &self,
+        forwarder: &Forwarder,
+        name: &Name,
+        kind: RecordType,
+        request: &Message,
+    ) -> Reply {
         let is_imported = self.is_imported(forwarder, name);
         // Respond with SERVFAIL until the initial snapshot arrives. Clients retry after SERVFAIL, whereas
         // they would cache NXDOMAIN.
@@ -123,8 +142,8 @@ impl Handler {
         }
         let zone = if is_imported { &*cluster_set::ZONE } else { &self.zone };
         match self.look_up(forwarder, name, kind) {
-            Some(answer) => self.inside(forwarder, zone, answer, kind).await,
-            None => forwarder.lookup(name, kind).await,
+            Some(answer) => self.inside(forwarder, zone, answer, kind, request).await,
+            None => forwarder.lookup(name, request).await,
         }
     }
 
@@ -147,14 +166,29 @@ impl Handler {
         })
     }
 
-    async fn inside(&self, forwarder: &Forwarder, zone: &Zone, answer: Answer, kind: RecordType) -> Reply {
-        let mut answers = answer.answers;
-        if let Some(target) = answer.resolve {
-            // The CNAME alone is a valid answer; the client may be able to resolve the target itself.
-            answers.extend(match self.look_up(forwarder, &target, kind) {
-                Some(inside) => inside.answers,
-                None => forwarder.lookup(&target, kind).await.answers,
-            });
+    async fn inside(
+        &self,
+        forwarder: &Forwarder,
+        zone: &Zone,
+        answer: Answer,
+        kind: RecordType,
+        request: &Message,
+    ) -> Reply {
+        let (mut answers, mut alias) = (answer.answers, answer.resolve);
+        if alias.is_some() {
+            // The CNAMEs alone are a valid answer; the client may be able to resolve the target itself.
+            while let Some(target) = alias.take()
+                && answers.len() <= ALIASES_MAX
+                && answers.iter().all(|record| record.name != target)
+            {
+                answers.extend(match self.look_up(forwarder, &target, kind) {
+                    Some(inside) => {
+                        alias = inside.resolve;
+                        inside.answers
+                    }
+                    None => forwarder.lookup(&target, request).await.answers,
+                });
+            }
         } else if kind.is_ip_addr() && answers.len() > 1 {
             // Rotate the addresses, because many clients use only the first.
             let first = self.rotation.fetch_add(1, Ordering::Relaxed) % answers.len();
@@ -162,15 +196,13 @@ impl Handler {
         }
         let code = if answer.exists { ResponseCode::NoError } else { ResponseCode::NXDomain };
         let authorities = if answers.is_empty() { vec![zone.soa()] } else { Vec::new() };
-        Reply { code, authoritative: true, answers, authorities, additionals: answer.additionals }
+        Reply {
+            code,
+            authoritative: true,
+            upstream: None,
+            answers,
+            authorities,
+            additionals: answer.additionals,
+        }
     }
-}
-
-/// Encodes a message. Omits records beyond `bytes_max` and sets the truncation flag.
-fn encode(message: &Message, bytes_max: u16) -> Option<Vec<u8>> {
-    let mut bytes = Vec::with_capacity(512);
-    let mut encoder = BinEncoder::new(&mut bytes);
-    encoder.set_max_size(bytes_max);
-    message.emit(&mut encoder).ok()?;
-    Some(bytes)
 }

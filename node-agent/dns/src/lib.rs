@@ -30,6 +30,7 @@
 //! are closed after [`limits::TCP_IDLE`].
 
 mod autopath;
+mod cache;
 mod cluster_set;
 mod config;
 mod feed;
@@ -43,6 +44,7 @@ mod server;
 mod table;
 #[cfg(test)]
 mod tests;
+mod upstream;
 pub mod zone;
 
 pub use feed::Feed;

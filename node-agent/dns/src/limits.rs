@@ -5,6 +5,12 @@ use std::time::Duration;
 /// Maximum forwarded queries in flight. CoreDNS allows 1000 by default.
 pub const FORWARDS_MAX: usize = 1000;
 
+/// Delay before a forwarded query is repeated, to the next server if there is one.
+pub const FORWARD_RETRY: Duration = Duration::from_secs(1);
+
+/// Timeout for all attempts of a forwarded query. Clients repeat their query after this long.
+pub const FORWARD_TIMEOUT: Duration = Duration::from_secs(5);
+
 /// Idle timeout for TCP connections.
 pub const TCP_IDLE: Duration = Duration::from_secs(10);
 
@@ -19,11 +25,14 @@ pub const TCP_CONNECTIONS_PER_CLIENT_MAX: usize = 250;
 /// [`FORWARDS_MAX`], so that slow upstream servers cannot block queries for cluster names.
 pub const UDP_QUERIES_MAX: usize = 4 * FORWARDS_MAX;
 
-/// Maximum size of a UDP query: the largest size that clients advertise with EDNS.
-pub const UDP_QUERY_BYTES_MAX: usize = 4096;
+/// Maximum size of a UDP message, and of a cached response: the largest size that clients advertise with EDNS.
+pub const UDP_BYTES_MAX: u16 = 4096;
 
-/// Maximum size of a UDP response (RFC 1035). Clients retry over TCP for larger responses.
-pub const UDP_ANSWER_BYTES_MAX: u16 = 512;
+/// The UDP message size that this server advertises. It avoids fragmentation on any IPv6 path.
+pub const EDNS_BYTES: u16 = 1232;
+
+/// Maximum length of a chain of ExternalName Services, as in CoreDNS.
+pub const ALIASES_MAX: usize = 8;
 
 /// Maximum number of SRV records generated per query. This is more than fit in any response. Without a limit,
 /// one record per endpoint and port could amount to hundreds of thousands.
@@ -48,14 +57,14 @@ pub const METRICS_BYTES_MAX: u32 = 1 << 20;
 /// often.
 pub const TTL_S: u32 = 5;
 
-/// Maximum cached responses for each stub domain and for the upstream servers. Similar to CoreDNS.
-pub const CACHE_ANSWERS_MAX: u64 = 10_000;
+/// Maximum cached responses. Similar to CoreDNS.
+pub const CACHE_ANSWERS_MAX: usize = 10_000;
 
 /// Maximum time that a forwarded response is cached, regardless of its TTL. Matches kubeadm's CoreDNS
 /// configuration.
-pub const CACHE_TTL_MAX: Duration = Duration::from_secs(30);
+pub const CACHE_TTL_S_MAX: u32 = 30;
 
-/// Maximum stub domains. Each has a cache, and every forwarded name is compared with all of them.
+/// Maximum stub domains. Every forwarded name is compared with all of them.
 pub const STUB_DOMAINS_MAX: usize = 64;
 
 /// Maximum bytes read from `resolv.conf`, as in the libc resolver.

@@ -17,7 +17,10 @@ use tokio::{
 use tokio_util::task::TaskTracker;
 use tracing::debug;
 
-use crate::{handler::Handler, limits};
+use crate::{
+    handler::{Handler, Transport},
+    limits,
+};
 
 /// The UDP and TCP sockets of one listen address.
 #[derive(Debug)]
@@ -46,7 +49,7 @@ impl Sockets {
 /// Serves UDP queries. Cancel-safe: each received query runs in a task tracked by `tasks`.
 pub(crate) async fn udp(socket: UdpSocket, handler: &Arc<Handler>, tasks: &TaskTracker) {
     let (socket, slots) = (Arc::new(socket), Arc::new(Semaphore::new(limits::UDP_QUERIES_MAX)));
-    let mut buffer = vec![0; limits::UDP_QUERY_BYTES_MAX];
+    let mut buffer = vec![0; limits::UDP_BYTES_MAX.into()];
     while let Ok(slot) = slots.clone().acquire_owned().await {
         let Ok((length, client)) = socket.recv_from(&mut buffer).await else {
             sleep(limits::SOCKET_RETRY).await;
@@ -54,7 +57,7 @@ pub(crate) async fn udp(socket: UdpSocket, handler: &Arc<Handler>, tasks: &TaskT
         };
         let (query, socket, handler) = (buffer[..length].to_vec(), socket.clone(), handler.clone());
         tasks.spawn(async move {
-            if let Some(answer) = handler.answer(client.ip(), &query, limits::UDP_ANSWER_BYTES_MAX).await
+            if let Some(answer) = handler.answer(client.ip(), &query, Transport::Udp).await
                 && let Err(why) = socket.send_to(&answer, client).await
             {
                 debug!(error = %why, "failed to send a DNS response");
@@ -91,7 +94,7 @@ pub(crate) async fn tcp(listener: TcpListener, handler: &Arc<Handler>, tasks: &T
 async fn exchange(stream: &mut TcpStream, client: IpAddr, handler: &Handler) -> io::Result<()> {
     let (length, mut query) = (timeout(limits::TCP_IDLE, stream.read_u16()).await??, Vec::new());
     timeout(limits::TCP_IDLE, (&mut *stream).take(length.into()).read_to_end(&mut query)).await??;
-    let answer = handler.answer(client, &query, u16::MAX).await.ok_or(io::ErrorKind::InvalidData)?;
+    let answer = handler.answer(client, &query, Transport::Tcp).await.ok_or(io::ErrorKind::InvalidData)?;
     let length = u16::try_from(answer.len()).map_err(io::Error::other)?;
     timeout(limits::TCP_IDLE, stream.write_all(&[&length.to_be_bytes()[..], &answer].concat())).await?
 }

@@ -34,7 +34,7 @@ use crate::{
 /// DNS server options.
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// The listen addresses, usually the node's cluster DNS address on port 53. Queries are never forwarded
+    /// The listen addresses, usually the node's cluster DNS address. Queries are never forwarded
     /// to them.
     pub listen: Vec<SocketAddr>,
     /// The cluster's domain, such as `cluster.local`.

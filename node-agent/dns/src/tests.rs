@@ -1,5 +1,8 @@
 //! Tests the server over real sockets, with upstream name servers on loopback.
 
+mod nightly;
+mod relay;
+
 use std::{
     net::SocketAddr,
     path::PathBuf,
@@ -76,9 +79,13 @@ impl Running {
     }
 }
 
-fn serving(resolv_conf: PathBuf, stop: &CancellationToken) -> (Arc<Server>, SocketAddr) {
+fn sockets() -> Sockets {
     // The kernel picks a free UDP port, but another test may be using that number for TCP.
-    let sockets = (0..10).find_map(|_| Sockets::bind("127.0.0.1:0".parse().unwrap()).ok()).unwrap();
+    (0..10).find_map(|_| Sockets::bind("127.0.0.1:0".parse().unwrap()).ok()).unwrap()
+}
+
+fn serving(resolv_conf: PathBuf, stop: &CancellationToken) -> (Arc<Server>, SocketAddr) {
+    let sockets = sockets();
     let address = sockets.udp.local_addr().unwrap();
     let options = Options { listen: vec![address], domain: "cluster.local".into(), resolv_conf };
     let server = Arc::new(Server::new(options).unwrap());
@@ -94,8 +101,12 @@ fn question(name: &str, kind: RecordType) -> Vec<u8> {
 }
 
 async fn lookup(server: SocketAddr, name: &str, kind: RecordType) -> Message {
+    exchange(server, &question(name, kind)).await
+}
+
+async fn exchange(server: SocketAddr, query: &[u8]) -> Message {
     let (socket, mut buffer) = (UdpSocket::bind("127.0.0.1:0").await.unwrap(), [0; 4096]);
-    socket.send_to(&question(name, kind), server).await.unwrap();
+    socket.send_to(query, server).await.unwrap();
     let bytes = timeout(DEADLINE, socket.recv(&mut buffer)).await.unwrap().unwrap();
     Message::from_vec(&buffer[..bytes]).unwrap()
 }

@@ -9,7 +9,7 @@ use std::{
 
 use hickory_server::proto::rr::{
     Name, RData, Record, RecordType,
-    rdata::{CNAME, PTR, SOA, SRV, TXT},
+    rdata::{CNAME, NS, PTR, SOA, SRV, TXT},
 };
 
 use crate::limits::{SRV_RECORDS_MAX, TTL_S};
@@ -98,6 +98,16 @@ pub struct Zone {
     pub domain: Name,
 }
 
+/// The SRV records of a Service that a name selects.
+#[derive(Clone, Copy)]
+enum Selection<'a> {
+    All,
+    /// Those of the endpoint with this label.
+    Host(&'a str),
+    /// Those with this port name and protocol.
+    Port(&'a str, &'a str),
+}
+
 impl Zone {
     /// Answers a query for a name in the domain, or a reverse lookup. Returns `None` if the zone is not
     /// authoritative for the name.
@@ -126,6 +136,12 @@ impl Zone {
             [] if kind == RecordType::SOA => {
                 Answer { exists: true, answers: vec![self.soa()], ..Answer::default() }
             }
+            [] if kind == RecordType::NS => {
+                let server =
+                    Name::from_ascii("kube-dns.kube-system.svc").and_then(|n| n.append_domain(&self.domain));
+                only(true, name, server.into_iter().map(|server| RData::NS(NS(server))).collect())
+            }
+            ["ns", "dns"] => self.service(source, name, kind, "kube-system", "kube-dns"),
             [] | ["svc" | "pod"] => exists(),
             ["dns-version"] => {
                 let text = RData::TXT(TXT::new(vec!["1.1.0".to_owned()]));
@@ -139,15 +155,19 @@ impl Zone {
             [protocol, service, namespace, "svc"] if protocol.starts_with('_') => {
                 Answer { exists: source.service(namespace, service).is_some(), ..only(false, name, vec![]) }
             }
+            [host, service, namespace, "svc"] if kind == RecordType::SRV => {
+                self.ports(source, name, namespace, service, Selection::Host(host))
+            }
             [host, service, namespace, "svc"] => endpoint(source, name, kind, namespace, service, host),
-            [port, protocol, service, namespace, "svc"]
-                if port.starts_with('_') && protocol.starts_with('_') =>
-            {
-                let answer = self.ports(source, name, namespace, service, Some((&port[1..], &protocol[1..])));
+            [port, protocol, service, namespace, "svc"] => {
+                // As in CoreDNS, the underscores are optional.
+                let [port, protocol] = [port, protocol].map(|label| label.strip_prefix('_').unwrap_or(label));
+                let answer = self.ports(source, name, namespace, service, Selection::Port(port, protocol));
                 if kind == RecordType::SRV {
                     answer
                 } else {
-                    Answer { exists: answer.exists, ..Answer::default() }
+                    let ips = answer.additionals.iter().filter_map(|record| record.data.ip_addr());
+                    Answer { exists: answer.exists, ..addresses(name, kind, ips) }
                 }
             }
             _ => Answer::default(),
@@ -165,7 +185,7 @@ impl Zone {
         match source.service(namespace, service) {
             None => Answer::default(),
             Some(Service::Headless | Service::Cluster { .. }) if kind == RecordType::SRV => {
-                self.ports(source, name, namespace, service, None)
+                self.ports(source, name, namespace, service, Selection::All)
             }
             Some(Service::Headless) => {
                 let endpoints = source.endpoints(namespace, service);
@@ -193,14 +213,22 @@ impl Zone {
         name: &Name,
         namespace: &str,
         service: &str,
-        only: Option<(&str, &str)>,
+        selection: Selection<'_>,
     ) -> Answer {
+        let (host, only) = match selection {
+            Selection::All => (None, None),
+            Selection::Host(host) => (Some(host), None),
+            Selection::Port(name, protocol) => (None, Some((name, protocol))),
+        };
         let wanted =
             |port: &Port| only.is_none_or(|(name, protocol)| port.name == name && port.protocol == protocol);
+        let mut exists = false;
         // A dual-stack target gets a single SRV record.
         let (mut targets, mut known) = (Vec::<(String, u16)>::new(), BTreeSet::new());
         let mut ips_of: BTreeMap<String, BTreeSet<IpAddr>> = BTreeMap::new();
         let mut add = |target: String, ips: &[IpAddr], ports: &[Port]| {
+            // The name of a Service or endpoint exists even without ports.
+            exists |= only.is_none();
             for port in ports.iter().filter(|port| wanted(port)) {
                 if targets.len() == SRV_RECORDS_MAX {
                     return;
@@ -212,9 +240,12 @@ impl Zone {
             }
         };
         match source.service(namespace, service) {
-            Some(Service::Cluster { ips, ports }) => add(format!("{service}.{namespace}.svc"), &ips, &ports),
-            Some(Service::Headless) => {
-                for endpoint in source.endpoints(namespace, service) {
+            Some(Service::Cluster { ips, ports }) if host.is_none() => {
+                add(format!("{service}.{namespace}.svc"), &ips, &ports)
+            }
+            Some(Service::Headless | Service::Cluster { .. }) => {
+                let endpoints = source.endpoints(namespace, service).into_iter();
+                for endpoint in endpoints.filter(|one| host.is_none_or(|host| one.label() == host)) {
                     add(
                         format!("{}.{service}.{namespace}.svc", endpoint.label()),
                         &[endpoint.ip],
@@ -224,7 +255,7 @@ impl Zone {
             }
             Some(Service::External(_)) | None => {}
         }
-        let mut answer = Answer { exists: !targets.is_empty(), ..Answer::default() };
+        let mut answer = Answer { exists: exists || !targets.is_empty(), ..Answer::default() };
         let weight = u16::try_from(100 / targets.len().max(1)).unwrap_or(1).max(1);
         for (target, port) in targets {
             let ips = ips_of.remove(&target).unwrap_or_default();
@@ -281,6 +312,8 @@ pub(crate) fn only(type_matches: bool, name: &Name, data: Vec<RData>) -> Answer 
 
 /// Builds the answer for an existing name from the addresses of the requested type.
 pub(crate) fn addresses(name: &Name, kind: RecordType, ips: impl IntoIterator<Item = IpAddr>) -> Answer {
+    // An address can be in several EndpointSlices.
+    let ips = BTreeSet::from_iter(ips);
     only(true, name, ips.into_iter().map(RData::from).filter(|data| data.record_type() == kind).collect())
 }
 
@@ -320,7 +353,7 @@ mod tests {
     impl Source for Fixed {
         fn service(&self, namespace: &str, name: &str) -> Option<Service> {
             match (namespace, name) {
-                ("default", "web") => {
+                ("default", "web") | ("kube-system", "kube-dns") => {
                     Some(Service::Cluster { ips: vec![[10, 96, 0, 5].into()], ports: vec![port("http", 80)] })
                 }
                 ("default", "db" | "empty") => Some(Service::Headless),
@@ -401,6 +434,12 @@ mod tests {
         check("fd00--9.default.pod.cluster.local.", RecordType::A, &[]);
         check("5.0.96.10.in-addr.arpa.", RecordType::PTR, &["web.default.svc.cluster.local."]);
         check("dns-version.cluster.local.", RecordType::TXT, &["1.1.0"]);
+    }
+
+    #[test]
+    fn the_zone_has_a_name_server() {
+        check("cluster.local.", RecordType::NS, &["kube-dns.kube-system.svc.cluster.local."]);
+        check("ns.dns.cluster.local.", RecordType::A, &["10.96.0.5"]);
     }
 
     #[test]
