@@ -10,7 +10,7 @@ use std::{
 use async_recursion::async_recursion as boxed;
 use client::{Client, Informers, Supervisor, events::Recorder, grpc::Remote};
 use futures::FutureExt as _;
-use network::{firewall, policy::Enforcer, proxy};
+use network::{dns_redirect::DnsRedirect, firewall, policy::Enforcer, proxy};
 use node_agent::cri;
 use operations::{
     files::failed,
@@ -148,6 +148,9 @@ impl Agent {
                 ("the address monitor", changed.await.map_or(Ok(()), |moved| Err(Error::from(moved))))
             });
         }
+        let health = proxy::Health::default();
+        let (outages, proxy_health) = (health.outages(), health.clone());
+        let redirect = DnsRedirect::new(options.instance());
         let dns_address = ranges::dns_address(options.service_cidr);
         let dns_feed =
             (!options.disable.contains(&Component::Dns)).then(|| dns::Feed::new(&informers, &options.name));
@@ -157,12 +160,15 @@ impl Agent {
             let dns = dns_process::Supervisor::start(of, &options.data_dir, feed, stop.clone());
             let dns = dns.await.map_err(Error::Dns)?;
             parts.spawn(async move { ("cluster DNS", dns.await.map_err(Error::Dns)) });
+            let (outages, ending) = (outages.clone(), stop.clone());
+            spawn(&mut parts, "the cluster DNS rules", async move {
+                ending.run_until_cancelled(redirect.maintain(dns_address, &outages)).await
+            });
         } else {
             dns_process::remove(&options.data_dir).await.map_err(Error::Dns)?;
+            redirect.remove().await.map_err(Error::network)?;
             network::address::remove(dns_address).await?;
         }
-        let health = proxy::Health::default();
-        let (outages, proxy_health) = (health.outages(), health.clone());
         let has_proxy = !options.disable.contains(&Component::ServiceProxy);
         let (recorder, events) = Recorder::new(Client::new(objects.clone()), "service-proxy", &options.name);
         if has_proxy {
@@ -397,6 +403,7 @@ pub async fn clean_up(options: Options) -> Result<(), Error> {
     }
     RemoteNodes::new(&options).remove().await.map_err(Error::network)?;
     Enforcer::new(options.policy()).remove().await.map_err(Error::network)?;
+    DnsRedirect::new(options.instance()).remove().await.map_err(Error::network)?;
     network::address::remove(ranges::dns_address(options.service_cidr)).await?;
     Ok(())
 }

@@ -32,17 +32,13 @@ pub(crate) fn resolv_conf() -> PathBuf {
 }
 
 pub(crate) fn dns_options(options: &Options, address: IpAddr) -> dns::Options {
-    let mut listen = vec![address];
+    let mut listen = vec![SocketAddr::new(address, network::dns_redirect::PORT)];
     if options.network_namespace.is_some() {
         // Image pulls send DNS queries to the systemd-resolved stub addresses. Nothing else listens on those
         // addresses in this network namespace, so cluster DNS must.
-        listen.extend(stubs());
+        listen.extend(stubs().into_iter().map(|stub| SocketAddr::new(stub, 53)));
     }
-    dns::Options {
-        listen: listen.into_iter().map(|address| SocketAddr::new(address, 53)).collect(),
-        domain: options.domain.clone(),
-        resolv_conf: resolv_conf(),
-    }
+    dns::Options { listen, domain: options.domain.clone(), resolv_conf: resolv_conf() }
 }
 
 #[cfg(test)]

@@ -9,6 +9,7 @@ pub mod announce;
 #[cfg(feature = "proxy")]
 pub mod clusterset;
 mod conntrack;
+pub mod dns_redirect;
 pub mod firewall;
 pub mod forwarding;
 mod ingress_proxy;

@@ -1,9 +1,12 @@
 //! Tracks rules and routes that are missing from the kernel. The node's health checks fail while any are
 //! missing.
 
-use std::{collections::BTreeSet, sync::Arc};
+use std::{collections::BTreeSet, fmt::Display, sync::Arc};
 
 use parking_lot::Mutex;
+use tracing::warn;
+
+use crate::limits;
 
 /// The rules and routes that are currently not applied on this node. Cheap to clone.
 #[derive(Clone, Debug, Default)]
@@ -23,4 +26,23 @@ impl Outages {
     pub(crate) fn end(&self, name: &'static str) {
         self.0.lock().remove(name);
     }
+}
+
+/// Retries `attempt` until it succeeds. From the first failure until success, `name` is listed in `outages`,
+/// which fails the node's health checks.
+pub(crate) async fn restore<E: Display, F: Future<Output = Result<(), E>>>(
+    name: &'static str,
+    outages: &Outages,
+    attempt: impl Fn() -> F,
+) {
+    let mut retry = limits::LOAD_RETRY_MIN;
+    while let Err(error) = attempt().await {
+        outages.begin(name);
+        warn!(%error, "the {name} could not be restored");
+        tokio::time::sleep(retry).await;
+        retry = (retry * 2).min(limits::LOAD_RETRY_MAX);
+    }
+    outages.end(name);
+    // Avoid a busy loop with a program that reverts every change.
+    tokio::time::sleep(limits::LOAD_RETRY_MIN).await;
 }

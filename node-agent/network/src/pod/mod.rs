@@ -36,7 +36,7 @@ pub use peers::{Encapsulation, Peer};
 pub use vxlan::PORT as VXLAN_PORT;
 pub use wireguard::{PORT as WIREGUARD_PORT, WireGuard};
 
-use crate::{Outages, conntrack, limits, nftables::removal};
+use crate::{Outages, conntrack, nftables::removal, outages::restore};
 use table::PodTable;
 
 /// The result of attaching a pod to the network.
@@ -217,23 +217,4 @@ impl PodNetwork {
         routes::set(empty_peer, Vec::new(), Encapsulation::Never).await?;
         routes::refuse_unused(Vec::new(), self.options.interface_group()).await
     }
-}
-
-/// Retries `attempt` until it succeeds. From the first failure until success, `name` is listed in `outages`,
-/// which fails the node's health checks.
-async fn restore<F: Future<Output = Result<()>>>(
-    name: &'static str,
-    outages: &Outages,
-    attempt: impl Fn() -> F,
-) {
-    let mut retry = limits::LOAD_RETRY_MIN;
-    while let Err(error) = attempt().await {
-        outages.begin(name);
-        warn!(%error, "the {name} could not be restored");
-        tokio::time::sleep(retry).await;
-        retry = (retry * 2).min(limits::LOAD_RETRY_MAX);
-    }
-    outages.end(name);
-    // Avoid a busy loop with a program that reverts every change.
-    tokio::time::sleep(limits::LOAD_RETRY_MIN).await;
 }

@@ -8,12 +8,18 @@ use std::{
 use client::{Client, fake};
 use k8s_openapi::api::core::v1::Service;
 use serde_json::json;
+use tokio_util::sync::CancellationToken;
 
 use super::{
     DEADLINE, READ_TIMEOUT, attach, block_on, cluster, create_service, inside, ip, nft, round_trip,
     set_endpoint, socket_in, wait_for,
 };
-use crate::{Family, address, pod::PortMapping, proxy::plan::service::ANNOUNCED};
+use crate::{
+    Family, Outages, address,
+    dns_redirect::{self, DnsRedirect},
+    pod::PortMapping,
+    proxy::plan::service::ANNOUNCED,
+};
 
 #[test]
 fn a_host_port_captures_neither_cluster_dns_nor_services_nor_other_pods() {
@@ -111,4 +117,47 @@ fn a_pod_reaches_its_own_host_port_and_only_host_ports_survive_a_switch_to_cni()
     inside(&one.namespace, || block_on(network.prepare())).unwrap();
     reach_own_port();
     assert_eq!(leftovers(), [false; 4]);
+}
+
+#[test]
+fn cluster_dns_leaves_port_53_to_the_host() {
+    let Some((router, [one, ..])) = cluster("kontiki-port-53") else { return };
+    for (family, node, dns) in
+        [(Family::V4, "192.168.1.1", "10.96.0.10"), (Family::V6, "fd00:1::1", "fd02::a")]
+    {
+        let [node, dns] = [node, dns].map(|address| SocketAddr::new(address.parse().unwrap(), 53));
+        let host_server = socket_in(&one.namespace, family, 53);
+        let (server, _listener) = inside(&one.namespace, || {
+            block_on(address::add(dns.ip())).unwrap();
+            let listen = (dns.ip(), dns_redirect::PORT);
+            (UdpSocket::bind(listen).unwrap(), TcpListener::bind(listen).unwrap())
+        });
+        server.set_read_timeout(Some(READ_TIMEOUT)).unwrap();
+        let check = || {
+            for from in [&one.pod, &one.namespace] {
+                round_trip(&socket_in(from, family, 0), dns, &server, 4000);
+                inside(from, || TcpStream::connect_timeout(&dns, DEADLINE)).unwrap();
+            }
+        };
+        let (redirect, outages, stop) = (DnsRedirect::new("n"), Outages::default(), CancellationToken::new());
+        let maintain = || block_on(stop.run_until_cancelled(redirect.maintain(dns.ip(), &outages)));
+        std::thread::scope(|scope| {
+            let _stop = stop.clone().drop_guard();
+            scope.spawn(|| inside(&one.namespace, maintain));
+            check();
+            nft(&one.namespace, "delete table inet kontiki-dns-n");
+            check();
+        });
+        round_trip(&socket_in(&router, family, 0), node, &host_server, 10);
+        // A CNI plugin's host port, and a firewall that knows only port 53.
+        let foreign = format!(
+            "table {} foreign {{
+                chain a {{ type nat hook prerouting priority -100; udp dport 53 redirect to 7; }}
+                chain b {{ type filter hook input priority 10; udp sport 53 accept; udp dport != 53 drop; }}
+            }}",
+            family.nft()
+        );
+        nft(&one.namespace, &foreign);
+        check();
+    }
 }

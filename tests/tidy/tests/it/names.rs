@@ -260,9 +260,13 @@ fn a_name_in_the_wrong_place_is_found() {
 #[test]
 fn listeners_take_their_ports_from_the_api_crate() {
     // The port constants in these files do not belong to listeners. They are netlink attributes, a port
-    // inside a pod, and a remote server's port.
-    const NO_LISTENERS: [&str; 3] =
-        ["network/src/conntrack.rs", "runtime/src/image/build.rs", "src/sys/nfs.rs"];
+    // on a Service IP, a port inside a pod, and a remote server's port.
+    const NO_LISTENERS: [&str; 4] = [
+        "network/src/conntrack.rs",
+        "network/src/dns_redirect.rs",
+        "runtime/src/image/build.rs",
+        "src/sys/nfs.rs",
+    ];
     let mut faults = Vec::new();
     for source in sources().expect("the sources are readable") {
         if source.path.contains("tests") || NO_LISTENERS.iter().any(|path| source.path.ends_with(path)) {
