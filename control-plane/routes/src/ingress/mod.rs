@@ -97,7 +97,7 @@ impl Plan {
         drop_foreign_hosts(&mut sites, &mut self.claims);
         attach_canaries(&mut sites);
         aliases::resolve(&mut sites, &mut self.copies);
-        let certificates = certificates(&sites);
+        let (certificates, tls_hosts) = (certificates(&sites), tls_hosts(&sites));
         for (number, transport) in [(plain, Transport::Http), (secure, Transport::Tls)] {
             if let Some(holder) = self.claims.service_on("TCP", number.into()) {
                 let why = format!(
@@ -110,7 +110,7 @@ impl Plan {
             let port = self.ports.entry(number).or_insert_with(|| Port::new(transport));
             for site in &mut sites {
                 match port.transport == transport {
-                    true => serve(site, number, port, &certificates),
+                    true => serve(site, number, port, &certificates, &tls_hosts),
                     false => site
                         .fault(NOT_SERVED, format!("a Gateway uses port {number} with a different protocol")),
                 }
@@ -199,8 +199,22 @@ fn certificates(sites: &[Site]) -> HashMap<String, Identity> {
     by_host
 }
 
+/// Returns the hosts of the Ingresses that have `spec.tls`. Other hosts are not redirected to HTTPS merely
+/// because another Ingress's certificate covers them.
+fn tls_hosts(sites: &[Site]) -> BTreeSet<String> {
+    let has_tls =
+        |site: &&Site| site.ingress.spec.iter().flat_map(|spec| &spec.tls).any(|tls| !tls.is_empty());
+    sites.iter().filter(has_tls).flat_map(|site| &site.entries).map(|entry| entry.host.clone()).collect()
+}
+
 /// Adds an Ingress's rules to a port. Each host gets a separate listener.
-fn serve(site: &mut Site, number: u16, port: &mut Port, certificates: &HashMap<String, Identity>) {
+fn serve(
+    site: &mut Site,
+    number: u16,
+    port: &mut Port,
+    certificates: &HashMap<String, Identity>,
+    tls_hosts: &BTreeSet<String>,
+) {
     let passes_through = site.settings.passes_through;
     // Annotations can make a behavior megabytes large, so rules that share one also share its modified copy.
     let mut without_redirect = HashMap::new();
@@ -230,7 +244,8 @@ fn serve(site: &mut Site, number: u16, port: &mut Port, certificates: &HashMap<S
             listener.mode = Mode::Closed;
         }
         let mut rule = entry.rule;
-        if rule.behavior.redirects_to_tls && certificate.is_none() && !passes_through {
+        let has_tls = certificate.is_some() && tls_hosts.contains(host);
+        if rule.behavior.redirects_to_tls && !has_tls && !passes_through {
             let copy = || Arc::new(Behavior { redirects_to_tls: false, ..Behavior::clone(&rule.behavior) });
             let behavior = without_redirect.entry(Arc::as_ptr(&rule.behavior)).or_insert_with(copy);
             rule = Rule { behavior: Arc::clone(behavior), ..rule };

@@ -29,7 +29,7 @@ use crate::{
 pub(super) const UNPROTECTED: u16 = 503;
 
 pub(super) struct Site {
-    ingress: Arc<Ingress>,
+    pub ingress: Arc<Ingress>,
     pub owner: Arc<Owner>,
     pub settings: Settings,
     pub entries: Vec<Entry>,

@@ -77,6 +77,26 @@ fn a_site_leads_to_its_ready_pods() {
 }
 
 #[test]
+fn a_wildcard_certificate_redirects_only_hosts_with_tls() {
+    let with_tls = |name: &str, url: &str, tls: Value| {
+        let mut ingress = site(name, url, "a", &[]);
+        Arc::make_mut(&mut ingress).spec.as_mut().unwrap().tls = serde_json::from_value(tls).unwrap();
+        ingress
+    };
+    let plan = plan(&[
+        with_tls("secure", "secure.a.io/", json!([{"secretName": "cert", "hosts": ["*.a.io"]}])),
+        with_tls("path", "secure.a.io/path", Value::Null),
+        with_tls("borrows", "borrows.a.io/", json!([{"hosts": ["borrows.a.io"]}])),
+        with_tls("plain", "plain.a.io/", Value::Null),
+    ]);
+    let urls = ["secure.a.io/", "secure.a.io/path", "borrows.a.io/", "plain.a.io/"];
+    assert_eq!(
+        urls.map(|url| rule(&plan, 80, url).unwrap().behavior.redirects_to_tls),
+        [true, true, true, false]
+    );
+}
+
+#[test]
 fn ingresses_of_other_controllers_are_ignored() {
     for class in [json!("nginx"), json!("gone"), Value::Null] {
         let spec = json!({"ingressClassName": class, "defaultBackend": backend("a", json!({"number": 80}))});
