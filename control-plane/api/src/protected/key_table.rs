@@ -108,7 +108,7 @@ pub(super) const KEY_TABLE: &[KeyRow] = &[
         "simulated.kontiki.io/exit-code", "simulated.kontiki.io/ready-after", "simulated.kontiki.io/run-for",
         "simulated.kontiki.io/stop-after", "volumes.kontiki.io/backup-interval",
         "volumes.kontiki.io/backup-retention", "volumes.kontiki.io/freeze-timeout",
-        "volumes.kontiki.io/recovery",
+        "volumes.kontiki.io/recovery", "metallb.io/allow-shared-ip", "metallb.universe.tf/allow-shared-ip",
     ]),
     // These have the meaning and the writers that they have in Kubernetes, and must be given no other
     // meaning. For example, any node can claim any `kubernetes.io/hostname`.

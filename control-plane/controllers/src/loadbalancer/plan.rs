@@ -179,7 +179,7 @@ fn hosts(slices: &[Arc<EndpointSlice>]) -> BTreeSet<&str> {
     ready.filter_map(|endpoint| endpoint.node_name.as_deref()).collect()
 }
 
-fn ports(service: &Service) -> impl Iterator<Item = (&str, i32)> {
+pub(super) fn ports(service: &Service) -> impl Iterator<Item = (&str, i32)> {
     let ports = service.spec.iter().flat_map(|spec| spec.ports.iter().flatten());
     ports.map(|port| (port.protocol.as_deref().unwrap_or("TCP"), port.port))
 }

@@ -18,7 +18,7 @@ use ipnet::IpNet;
 use k8s_openapi::api::core::v1::{ConfigMap, Node, Service};
 use routes::gateway::ADDRESS_POOL;
 
-use super::plan::{Assignment, age, given, has_foreign_address, is_announced};
+use super::plan::{Assignment, age, given, has_foreign_address, is_announced, ports};
 
 /// The namespace and name of the ConfigMap that defines the address pools.
 pub(super) const NAMESPACE: &str = ADDRESS_POOLS.namespace;
@@ -26,6 +26,9 @@ const NAME: &str = ADDRESS_POOLS.name;
 
 /// The pool used, if it exists, for Services that specify none.
 const DEFAULT: &str = "default";
+
+/// MetalLB's annotations for the sharing key. Charts set them on their TCP and UDP Services.
+const SHARING_KEYS: [&str; 2] = ["metallb.io/allow-shared-ip", "metallb.universe.tf/allow-shared-ip"];
 
 type Ranges = Vec<RangeInclusive<IpAddr>>;
 
@@ -90,11 +93,13 @@ impl Pools {
                 "the address {wanted} is taken, or not in the pool {name:?}"
             )));
         }
+        let shared = others.iter().filter(|other| can_share(service, other)).flat_map(|other| of_pool(other));
+        let preferred: Vec<IpAddr> = wanted.into_iter().chain(own).chain(shared).collect();
         let families = spec.ip_families.clone().unwrap_or_else(|| vec!["IPv4".into()]);
         let found = families.iter().filter_map(|family| {
             let is_of_family = |address: &IpAddr| address.is_ipv4() == (family == "IPv4");
             let all = ranges.iter().filter(|range| is_of_family(range.start())).flat_map(each);
-            wanted.into_iter().chain(own.iter().copied()).filter(is_of_family).chain(all).find(is_free)
+            preferred.iter().copied().filter(is_of_family).chain(all).find(is_free)
         });
         let found: Vec<String> = found.map(|address| address.to_string()).collect();
         Some(if found.is_empty() {
@@ -128,8 +133,28 @@ fn addresses(service: &Service) -> Vec<IpAddr> {
     given(service).iter().filter_map(|address| address.parse().ok()).collect()
 }
 
-/// Returns the addresses used by nodes and other Services. If two Services share one, for example after a
-/// restore, the older Service keeps it.
+/// Returns whether `service` may use the pool addresses of `other`. A sharing key is not secret, so it applies
+/// only within a namespace.
+fn can_share(service: &Service, other: &Service) -> bool {
+    let (Some(ours), Some(theirs)) = (&service.spec, &other.spec) else { return false };
+    // One node announces the address, so with the `Local` policy it needs pods of both Services.
+    let has_same_nodes = ours.external_traffic_policy == theirs.external_traffic_policy
+        && (ours.external_traffic_policy.as_deref() != Some("Local")
+            || ours.selector == theirs.selector && ours.selector.iter().any(|labels| !labels.is_empty()));
+    sharing_key(service).is_some_and(|key| sharing_key(other) == Some(key))
+        && refs::namespace(service) == refs::namespace(other)
+        && is_announced(other)
+        && has_same_nodes
+        && BTreeSet::from_iter(ports(service)).is_disjoint(&ports(other).collect())
+}
+
+fn sharing_key(service: &Service) -> Option<&String> {
+    let annotations = service.metadata.annotations.as_ref()?;
+    SHARING_KEYS.iter().find_map(|name| annotations.get(*name)).filter(|key| !key.is_empty())
+}
+
+/// Returns the addresses used by nodes, and by Services that cannot share them. If two such Services have the
+/// same address, for example after a restore, the older Service keeps it.
 fn taken(
     service: &Service,
     own: &[IpAddr],
@@ -139,7 +164,7 @@ fn taken(
     let others = others.iter().filter(|other| {
         (refs::namespace(&***other), refs::name(&***other)) != (refs::namespace(service), refs::name(service))
     });
-    let of_others = others.flat_map(|other| {
+    let of_others = others.filter(|other| !can_share(service, other)).flat_map(|other| {
         addresses(other).into_iter().filter(|address| !own.contains(address) || age(other) < age(service))
     });
     let of_nodes =
@@ -222,6 +247,37 @@ mod tests {
             (wants("192.0.2.1"), vec![], "nodes"),
         ] {
             assert_eq!(plan(&pools, &service, &others), expect, "{service:?}");
+        }
+    }
+
+    #[test]
+    fn compatible_services_with_one_key_share_an_address() {
+        let pools = pools(json!({"default": "10.0.0.8-10.0.0.9"}));
+        // The words are the namespace, the key, the protocol, the traffic policy and the selected app.
+        let keyed = |at: usize, words: &str, has: &str| {
+            let words: Vec<&str> = words.split(' ').collect();
+            let spec = json!({"ports": [{"port": 53, "protocol": words[2]}], "externalTrafficPolicy": words[3],
+                "selector": words.get(4).map(|app| json!({"app": app}))});
+            let mut service = service(&at.to_string(), spec, has);
+            service.metadata.namespace = Some(words[0].into());
+            service.metadata.annotations = Some([(SHARING_KEYS[at].into(), words[1].into())].into());
+            service
+        };
+        for (first, second, shares) in [
+            ("a k TCP Cluster x", "a k UDP Cluster y", true),
+            ("a k TCP Local x", "a k UDP Local x", true),
+            ("a k TCP Local x", "a k UDP Local y", false),
+            ("a k TCP Local", "a k UDP Local", false),
+            ("a k TCP Local x", "a k UDP Cluster x", false),
+            ("a k TCP Cluster", "a k TCP Cluster", false),
+            ("a k TCP Cluster", "a j UDP Cluster", false),
+            ("a  TCP Cluster", "a  UDP Cluster", false),
+            ("a k TCP Cluster", "b k UDP Cluster", false),
+        ] {
+            for has in ["", "10.0.0.9"] {
+                let found = plan(&pools, &keyed(1, second, has), &[keyed(0, first, "10.0.0.9")]);
+                assert_eq!(found, if shares { "10.0.0.9" } else { "10.0.0.8" }, "{first}, {second}");
+            }
         }
     }
 
