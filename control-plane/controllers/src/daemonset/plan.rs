@@ -134,6 +134,7 @@ pub(super) fn plan(
     let mut rollout = Vec::new();
     let tolerations = tolerations(set);
     let is_new = |p: &Pod| hash_of(p) == hash;
+    let surges = update_bounds(set, 1).is_some_and(|(_, surge)| surge > 0);
     for node in nodes {
         let own = by_node.remove(refs::name(&**node)).unwrap_or_default();
         let Fit { may_stay, may_run } = fits(set, &tolerations, node);
@@ -141,25 +142,37 @@ pub(super) fn plan(
         // Terminated pods are deleted, and replaced once they are gone.
         let replaced_later = !ended.is_empty();
         plan.delete.extend(ended.into_iter().filter(|p| !refs::is_terminating(&**p)));
-        // Keep the oldest pod of each revision. The others are duplicates.
         own.sort_by_key(|p| {
-            (refs::is_terminating(&**p), p.metadata.creation_timestamp.clone(), p.metadata.name.clone())
+            (pods::node_name(p).is_empty(), p.metadata.creation_timestamp.clone(), p.metadata.name.clone())
         });
         counts.note(may_run, &own, min_ready, now, is_new);
+        // Without surge, a node never has two pods, even if one of them is terminating.
+        let has_room = surges || own.is_empty();
+        own.retain(|p| !refs::is_terminating(&**p));
         if !may_stay {
-            plan.delete.extend(own.into_iter().filter(|p| !refs::is_terminating(&**p)));
+            plan.delete.extend(own);
             continue;
         }
         if own.is_empty() {
-            if may_run && !replaced_later {
+            if may_run && has_room && !replaced_later {
                 plan.create.push(refs::name(&**node).to_owned());
             }
             continue;
         }
+        // Keep the oldest pod, or with surge the oldest current and the oldest outdated one.
+        if !surges {
+            plan.delete.extend(own.drain(1..));
+        }
         let (new, old): (Vec<_>, Vec<_>) = own.into_iter().partition(|p| is_new(p));
-        let extra = new.iter().skip(1).chain(old.iter().skip(1)).filter(|p| !refs::is_terminating(&***p));
-        plan.delete.extend(extra.cloned());
-        rollout.push((refs::name(&**node).to_owned(), new.into_iter().next(), old.into_iter().next()));
+        plan.delete.extend(new.iter().skip(1).chain(old.iter().skip(1)).cloned());
+        if let Some(old) = old.into_iter().next() {
+            rollout.push(Outdated {
+                node: refs::name(&**node).to_owned(),
+                may_run,
+                old,
+                new: new.into_iter().next(),
+            });
+        }
     }
     // Delete unbound pods that target deleted nodes. The pod garbage collector handles bound pods.
     let lost = by_node.into_values().flatten();
@@ -171,29 +184,40 @@ pub(super) fn plan(
     plan
 }
 
-type OnNode = (String, Option<Arc<Pod>>, Option<Arc<Pod>>);
+/// A node that has an outdated pod.
+struct Outdated {
+    node: String,
+    may_run: bool,
+    old: Arc<Pod>,
+    new: Option<Arc<Pod>>,
+}
 
 /// Replaces outdated pods within the limits of the update strategy.
 fn update(
     set: &DaemonSet,
-    nodes: Vec<OnNode>,
+    nodes: Vec<Outdated>,
     counts: &Counts,
     min_ready: i32,
     now: Timestamp,
     plan: &mut Plan,
 ) {
     let Some((unavailable, surge)) = update_bounds(set, counts.desired) else { return };
-    let available = |pod: &Arc<Pod>| pods::is_available(pod, min_ready, now) && !refs::is_terminating(&**pod);
-    let mut surging = nodes.iter().filter(|(_, new, old)| new.is_some() && old.is_some()).count();
-    let mut missing = counts.desired.saturating_sub(counts.available);
-    for (node, new, old) in nodes {
-        let Some(old) = old.filter(|p| !refs::is_terminating(&**p)) else { continue };
+    let available = |pod: &Arc<Pod>| pods::is_available(pod, min_ready, now);
+    let mut surging = nodes.iter().filter(|node| node.new.is_some()).count();
+    let mut missing = counts.desired.saturating_sub(counts.serving);
+    let mut spare = (counts.serving + counts.serving_misscheduled).saturating_sub(counts.desired);
+    for Outdated { node, may_run, old, new } in nodes {
         match new {
-            Some(new) if available(&new) => plan.delete.push(old),
+            Some(new) if available(&new) || !pods::is_ready(&old) => plan.delete.push(old),
             Some(_) => {}
             None if !available(&old) => {
                 // The old pod is unavailable, so replacing it does not reduce availability.
-                if surge > 0 { plan.create.push(node) } else { plan.delete.push(old) }
+                if surge > 0 && may_run { plan.create.push(node) } else { plan.delete.push(old) }
+            }
+            // A replacement could not be scheduled on this node, and would hold up the update.
+            None if surge > 0 && !may_run => {
+                plan.delete.extend((spare > 0).then_some(old));
+                spare = spare.saturating_sub(1);
             }
             None if surge > 0 && surging < surge => {
                 surging += 1;
@@ -208,6 +232,7 @@ fn update(
     }
 }
 
+#[derive(Default)]
 struct Counts {
     desired: usize,
     current: usize,
@@ -215,11 +240,23 @@ struct Counts {
     ready: usize,
     available: usize,
     updated: usize,
+    /// Eligible nodes with an available pod that is not terminating.
+    serving: usize,
+    /// Other nodes with such a pod.
+    serving_misscheduled: usize,
 }
 
 impl Counts {
     fn of(Settled { nodes, updated }: Settled) -> Self {
-        Self { desired: nodes, current: nodes, misscheduled: 0, ready: nodes, available: nodes, updated }
+        Self {
+            desired: nodes,
+            current: nodes,
+            ready: nodes,
+            available: nodes,
+            updated,
+            serving: nodes,
+            ..Self::default()
+        }
     }
 
     fn note(
@@ -230,16 +267,21 @@ impl Counts {
         now: Timestamp,
         is_new: impl Fn(&Pod) -> bool,
     ) {
+        let serves = own.iter().any(|p| !refs::is_terminating(&**p) && pods::is_available(p, min_ready, now));
         if !may_run {
             self.misscheduled += usize::from(!own.is_empty());
+            self.serving_misscheduled += usize::from(serves);
             return;
         }
-        let alive: Vec<&Arc<Pod>> = own.iter().filter(|p| !refs::is_terminating(&***p)).collect();
         self.desired += 1;
-        self.current += usize::from(!own.is_empty());
-        self.ready += usize::from(alive.iter().any(|p| pods::is_ready(p)));
-        self.available += usize::from(alive.iter().any(|p| pods::is_available(p, min_ready, now)));
-        self.updated += usize::from(alive.iter().any(|p| is_new(p)));
+        self.serving += usize::from(serves);
+        // The status describes one pod per node. Otherwise, an available old pod and its pending replacement
+        // would together look like a finished update.
+        let Some(oldest) = own.first() else { return };
+        self.current += 1;
+        self.ready += usize::from(pods::is_ready(oldest));
+        self.available += usize::from(pods::is_available(oldest, min_ready, now));
+        self.updated += usize::from(is_new(oldest));
     }
 
     fn status(&self, set: &DaemonSet) -> DaemonSetStatus {
@@ -339,5 +381,38 @@ mod tests {
         let mut surged = old(true).to_vec();
         surged.push(pod("4", "a", "new", true));
         assert_eq!(check(rolling(0, 1), &nodes, &surged), (vec![], names(&["1"])));
+    }
+
+    fn surge() -> Value {
+        json!({"rollingUpdate": {"maxUnavailable": 0, "maxSurge": 1}})
+    }
+
+    #[test]
+    fn a_node_is_not_updated_while_it_has_its_old_pod() {
+        let (nodes, pods) =
+            ([node("a", "linux", None)], [pod("1", "a", "old", true), pod("2", "a", "new", false)]);
+        let status = plan(&set(surge()), &nodes, &pods, Settled::default(), "new", Timestamp::MAX).status;
+        assert_eq!((status.number_available, status.updated_number_scheduled), (Some(1), None));
+    }
+
+    #[test]
+    fn surge_decides_which_pods_share_a_node() {
+        let mut terminating = pod("1", "a", "new", true);
+        Arc::make_mut(&mut terminating).metadata.deletion_timestamp = Some(client::clock::time());
+        let old = |ready| pod("1", "a", "old", ready);
+        let (new, taint) = (pod("2", "a", "new", false), Some(("mine", "NoSchedule")));
+        // Each case ends with the nodes that get a pod, and the deleted pods.
+        let cases = [
+            (surge(), None, vec![terminating.clone()], ("a", "")),
+            (json!(null), None, vec![terminating], ("", "")),
+            (surge(), None, vec![old(false), new.clone()], ("", "1")),
+            (json!({"type": "OnDelete"}), None, vec![old(true), new], ("", "2")),
+            (surge(), taint, vec![old(true)], ("", "1")),
+            (surge(), taint, vec![old(false)], ("", "1")),
+        ];
+        for (at, (strategy, taint, pods, expected)) in cases.into_iter().enumerate() {
+            let (create, delete) = check(strategy, &[node("a", "linux", taint)], &pods);
+            assert_eq!((create.concat().as_str(), delete.concat().as_str()), expected, "case {at}");
+        }
     }
 }
