@@ -1,6 +1,6 @@
 //! Applies a Deployment plan: writes ReplicaSets, the revision and the status, and records events.
 
-use client::{Error, clock, driver::After, refs};
+use client::{Client, Error, clock, driver::After, refs};
 use k8s_openapi::api::apps::v1::{Deployment, DeploymentStatus, ReplicaSet};
 use serde_json::json;
 
@@ -24,7 +24,8 @@ impl Controller {
                 Action::Revise(revision) => self.revise(deployment, *revision).await?,
             }
         }
-        self.write_status(deployment, plan.status).await?;
+        let is_revised = plan.actions.iter().any(|action| matches!(action, Action::Revise(_)));
+        write_status(&self.client, deployment, plan.status, is_revised).await?;
         Ok(plan.recheck.map_or(After::Change, After::Delay))
     }
 
@@ -45,7 +46,7 @@ impl Controller {
             let message = format!("Failed to create new replica set {:?}: {}", refs::name(set), why(&error));
             self.recorder.warning(deployment, "ReplicaSetCreateError", message.clone());
             let status = status::of_failed_creation(deployment, message, clock::now());
-            self.write_status(deployment, status).await?;
+            write_status(&self.client, deployment, status, false).await?;
         }
         Err(error)
     }
@@ -66,7 +67,7 @@ impl Controller {
         }
         let mut status = deployment.status.clone().unwrap_or_default();
         status.collision_count = Some(status.collision_count.unwrap_or(0).saturating_add(1));
-        self.write_status(deployment, status).await?;
+        write_status(&self.client, deployment, status, false).await?;
         Err(error)
     }
 
@@ -96,35 +97,65 @@ impl Controller {
         }});
         self.client.send_merge(deployment, "", &patch).await
     }
+}
 
-    /// Writes the status with a merge patch. An update could conflict, because writing the revision
-    /// annotation may just have changed the resource version. Patching is safe because the status has no
-    /// other writer.
-    async fn write_status(&self, deployment: &Deployment, status: DeploymentStatus) -> Result<(), Error> {
-        if deployment.status.as_ref() == Some(&status) {
-            return Ok(());
+/// Writes the status. Conditions derive from their previous values, so the write fails if `deployment` is
+/// stale, unless writing the revision annotation has just changed the resource version.
+async fn write_status(
+    client: &Client,
+    deployment: &Deployment,
+    status: DeploymentStatus,
+    is_revised: bool,
+) -> Result<(), Error> {
+    if deployment.status.as_ref() == Some(&status) {
+        return Ok(());
+    }
+    // For a Deployment placed in a cluster set, the hub cluster writes the status, aggregated across all
+    // clusters.
+    if client::placement::local_replicas(deployment).is_some() {
+        if deployment.status.as_ref().and_then(|old| old.collision_count) != status.collision_count {
+            let patch = json!({"metadata": {"uid": refs::uid(deployment)}, "status": {"collisionCount": status.collision_count}});
+            client.send_merge(deployment, "status", &patch).await?;
         }
-        // For a Deployment placed in a cluster set, the hub cluster writes the status, aggregated across all
-        // clusters.
-        if client::placement::local_replicas(deployment).is_some() {
-            if deployment.status.as_ref().and_then(|old| old.collision_count) != status.collision_count {
-                let patch = json!({"metadata": {"uid": refs::uid(deployment)}, "status": {"collisionCount": status.collision_count}});
-                self.client.send_merge(deployment, "status", &patch).await?;
-            }
-            return Ok(());
-        }
-        // Unset fields are sent as null, because a merge patch keeps omitted fields.
-        let patch = json!({"metadata": {"uid": refs::uid(deployment)}, "status": {
-            "observedGeneration": status.observed_generation,
-            "replicas": status.replicas,
-            "updatedReplicas": status.updated_replicas,
-            "readyReplicas": status.ready_replicas,
-            "availableReplicas": status.available_replicas,
-            "unavailableReplicas": status.unavailable_replicas,
-            "terminatingReplicas": status.terminating_replicas,
-            "collisionCount": status.collision_count,
-            "conditions": status.conditions,
-        }});
-        self.client.send_merge(deployment, "status", &patch).await
+        return Ok(());
+    }
+    // Unset fields are sent as null, because a merge patch keeps omitted fields.
+    let mut patch = json!({"metadata": {"uid": refs::uid(deployment)}, "status": {
+        "observedGeneration": status.observed_generation,
+        "replicas": status.replicas,
+        "updatedReplicas": status.updated_replicas,
+        "readyReplicas": status.ready_replicas,
+        "availableReplicas": status.available_replicas,
+        "unavailableReplicas": status.unavailable_replicas,
+        "terminatingReplicas": status.terminating_replicas,
+        "collisionCount": status.collision_count,
+        "conditions": status.conditions,
+    }});
+    if !is_revised {
+        patch["metadata"]["resourceVersion"] = json!(deployment.metadata.resource_version);
+    }
+    client.send_merge(deployment, "status", &patch).await
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use client::fake;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_status_from_a_stale_deployment_is_not_written() {
+        let client = Client::new(Arc::new(fake::Objects::new()));
+        let namespace: k8s_openapi::api::core::v1::Namespace =
+            serde_json::from_value(json!({"metadata": {"name": "ns"}})).unwrap();
+        client.create(&namespace).await.unwrap();
+        let web =
+            json!({"metadata": {"namespace": "ns", "name": "web"}, "spec": {"selector": {}, "template": {}}});
+        let seen: Deployment = client.create(&serde_json::from_value(web).unwrap()).await.unwrap();
+        let status = |replicas| DeploymentStatus { replicas: Some(replicas), ..DeploymentStatus::default() };
+        write_status(&client, &seen, status(1), false).await.unwrap();
+        assert!(write_status(&client, &seen, status(2), false).await.unwrap_err().is_conflict());
     }
 }

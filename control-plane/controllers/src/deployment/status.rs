@@ -126,7 +126,7 @@ pub(super) fn count(
         ready_replicas: nonzero(sum(&|s| s.ready_replicas.unwrap_or(0))),
         available_replicas: nonzero(available),
         unavailable_replicas: nonzero((total_size(sets) - available).max(0)),
-        terminating_replicas: nonzero(sum(&|s| s.terminating_replicas.unwrap_or(0))),
+        terminating_replicas: Some(sum(&|s| s.terminating_replicas.unwrap_or(0))),
         collision_count: from.collision_count,
         conditions: from.conditions.clone(),
     };
