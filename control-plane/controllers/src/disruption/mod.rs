@@ -20,7 +20,7 @@ use k8s_openapi::api::{
     apps::v1::{Deployment, ReplicaSet, StatefulSet},
     policy::v1::PodDisruptionBudget,
 };
-use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
+use k8s_openapi::apimachinery::pkg::{apis::meta::v1::OwnerReference, util::intstr::IntOrString};
 
 use self::ages::Ages;
 use crate::{
@@ -82,6 +82,13 @@ pub(crate) fn start(context: &Context, _: &Options) {
         .watches(&controller.deployments, {
             let budgets = controller.budgets.clone();
             move |change| resized(&budgets, change, |d: &Packed<Deployment>| d.replicas)
+        })
+        .watches(&controller.replica_sets, {
+            let budgets = controller.budgets.clone();
+            // A ReplicaSet's own count matters only while no Deployment controls it.
+            let size =
+                |s: &Packed<ReplicaSet>| refs::controller_of(&s.metadata).map_or(s.replicas, |_| Some(-1));
+            move |change| resized(&budgets, change, size)
         })
         .watches(&controller.stateful_sets, {
             let budgets = controller.budgets.clone();
@@ -159,7 +166,7 @@ impl Controller {
             let namespace = refs::namespace(&**pod);
             let (uid, size) = match group_of(&owner.api_version) {
                 _ if sizes.contains_key(&owner.uid) => continue,
-                "apps" => self.size_of(namespace, &owner.kind, &owner.name)?,
+                "apps" => self.size_of(namespace, owner)?,
                 group => {
                     (owner.uid.clone(), self.scale_of(namespace, group, &owner.kind, &owner.name).await?)
                 }
@@ -183,14 +190,18 @@ impl Controller {
         }
     }
 
-    fn size_of(&self, namespace: &str, kind: &str, name: &str) -> Option<(String, i32)> {
-        let of = |uid: &str, replicas: Option<i32>| Some((uid.to_owned(), replicas.unwrap_or(1)));
-        match kind {
+    fn size_of(&self, namespace: &str, owner: &OwnerReference) -> Option<(String, i32)> {
+        let of = |uid: &str, replicas: Option<i32>| {
+            (uid == owner.uid).then(|| (uid.to_owned(), replicas.unwrap_or(1)))
+        };
+        let name = &owner.name;
+        match owner.kind.as_str() {
             "ReplicaSet" => {
                 let set = self.replica_sets.find(namespace, name)?;
+                let own = of(set.metadata.uid.as_deref()?, set.replicas)?;
                 match refs::controller_of(&set.metadata).filter(|o| o.kind == "Deployment") {
-                    Some(owner) => self.size_of(namespace, "Deployment", &owner.name),
-                    None => of(set.metadata.uid.as_deref()?, set.replicas),
+                    Some(owner) => self.size_of(namespace, owner),
+                    None => Some(own),
                 }
             }
             "Deployment" => {

@@ -32,7 +32,10 @@ pub(super) fn plan(
         pods::is_active(pod) && pods::is_ready(pod) && !disrupted.contains_key(refs::name(&***pod))
     };
     let healthy = number(selected.iter().filter(counts).count());
-    let (expected, desired) = goal(budget, number(selected.len()), wanted);
+    let present = number(selected.len());
+    let goal = goal(budget, present, wanted);
+    // Allow no disruptions if the expected count is unknown.
+    let (expected, desired) = goal.unwrap_or((present, present));
     let allowed = if expected == 0 { 0 } else { (healthy - desired).max(0) };
     let status = PodDisruptionBudgetStatus {
         current_healthy: Some(healthy),
@@ -41,7 +44,12 @@ pub(super) fn plan(
         disruptions_allowed: Some(allowed),
         disrupted_pods: Some(disrupted).filter(|d| !d.is_empty()),
         observed_generation: budget.metadata.generation,
-        conditions: Some(conditions(before.conditions.unwrap_or_default(), budget, allowed, now)),
+        conditions: Some(conditions(
+            before.conditions.unwrap_or_default(),
+            budget,
+            goal.map(|_| allowed),
+            now,
+        )),
     };
     (status, recheck)
 }
@@ -65,21 +73,16 @@ fn announced(
     (left, recheck)
 }
 
-/// Returns the expected pod count and the desired healthy count.
-fn goal(budget: &PodDisruptionBudget, present: i32, wanted: Option<i32>) -> (i32, i32) {
+/// Returns the expected pod count and the desired healthy count, if they are known.
+fn goal(budget: &PodDisruptionBudget, present: i32, wanted: Option<i32>) -> Option<(i32, i32)> {
     let spec = budget.spec.as_ref();
     if let Some(max_unavailable) = spec.and_then(|s| s.max_unavailable.as_ref()) {
-        // Allow no disruptions if the expected count is unknown.
-        let Some(expected) = wanted else { return (present, present) };
-        return (expected, (expected - scaled(max_unavailable, expected)).max(0));
+        return wanted.map(|expected| (expected, (expected - scaled(max_unavailable, expected)).max(0)));
     }
     match spec.and_then(|s| s.min_available.as_ref()) {
-        Some(IntOrString::Int(least)) => (present, *least),
-        Some(share) => {
-            let Some(expected) = wanted else { return (present, present) };
-            (expected, scaled(share, expected))
-        }
-        None => (present, 0),
+        Some(IntOrString::Int(least)) => Some((present, *least)),
+        Some(share) => wanted.map(|expected| (expected, scaled(share, expected))),
+        None => Some((present, 0)),
     }
 }
 
@@ -96,18 +99,21 @@ fn scaled(value: &IntOrString, total: i32) -> i32 {
 fn conditions(
     mut all: Vec<Condition>,
     budget: &PodDisruptionBudget,
-    allowed: i32,
+    allowed: Option<i32>,
     now: Timestamp,
 ) -> Vec<Condition> {
-    let (status, reason) =
-        if allowed > 0 { ("True", "SufficientPods") } else { ("False", "InsufficientPods") };
+    let (status, reason, message) = match allowed {
+        Some(1..) => ("True", "SufficientPods", ""),
+        Some(_) => ("False", "InsufficientPods", ""),
+        None => ("False", "SyncFailed", "the controller of a selected pod does not exist or has no scale"),
+    };
     let known = all.iter().position(|c| c.type_ == "DisruptionAllowed").map(|i| all.remove(i));
     let since = known.filter(|c| c.status == status).map(|c| c.last_transition_time);
     all.push(Condition {
         type_: "DisruptionAllowed".to_owned(),
         status: status.to_owned(),
         reason: reason.to_owned(),
-        message: String::new(),
+        message: message.to_owned(),
         observed_generation: budget.metadata.generation,
         last_transition_time: since.unwrap_or_else(|| whole_seconds(now)),
     });

@@ -16,6 +16,7 @@ async fn a_deployment_creates_ready_pods_and_reports_status() {
     let cluster = Cluster::start().await.with_kubelet();
     cluster.create::<Deployment>(web(3)).await;
     let deployment = cluster.rolled_out(3, "one").await;
+    assert_eq!(deployment.status.as_ref().unwrap().terminating_replicas, Some(0));
     let conditions = deployment.status.unwrap().conditions.unwrap();
     let shown: Vec<_> = conditions
         .iter()
@@ -247,4 +248,22 @@ async fn a_replication_controller_adopts_scales_and_reports_its_pods() {
             })
             .await;
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_disruption_budget_reports_a_pod_whose_controller_was_replaced() {
+    let cluster = Cluster::with_web(2).await;
+    let mut owners = json!(cluster.pods().await[0].metadata.owner_references);
+    owners[0]["uid"] = json!("earlier");
+    let metadata =
+        json!({"name": "old", "namespace": "ns", "ownerReferences": owners, "finalizers": ["a/b"]});
+    cluster.create::<Pod>(json!({"metadata": metadata, "spec": {"containers": []}})).await;
+    let budget =
+        json!({"metadata": {"name": "b", "namespace": "ns"}, "spec": {"maxUnavailable": 1, "selector": {}}});
+    cluster.create::<PodDisruptionBudget>(budget).await;
+    let failed = async |c: &Cluster| {
+        let status = c.client.get::<PodDisruptionBudget>("ns", "b").await.unwrap().status?;
+        (status.conditions?[0].reason == "SyncFailed").then_some(status.disruptions_allowed)
+    };
+    assert_eq!(cluster.wait("the condition", failed).await, Some(0));
 }
