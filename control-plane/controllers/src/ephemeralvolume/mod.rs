@@ -16,7 +16,7 @@ use k8s_openapi::{
 use crate::{
     Options,
     catalog::READ,
-    pods::{Pod, claim_of},
+    pods::{self, Pod, claim_of},
 };
 
 struct Controller {
@@ -40,6 +40,8 @@ pub(crate) fn start(context: &Context, _: &Options) {
         pods: context.informers.get(),
         claims: context.informers.get(),
     };
+    controller.pods.add_index(pods::BY_CLAIM, pods::claims);
+    let users = controller.pods.clone();
     context
         .controller("ephemeral-volume")
         .watches(&controller.pods, |change| {
@@ -49,13 +51,13 @@ pub(crate) fn start(context: &Context, _: &Options) {
                 .map(|pod| ObjectKey::of(&pod.metadata))
                 .collect()
         })
-        .watches(&controller.claims, |change| {
-            // If a pod's PVC is deleted, reconcile the pod.
-            let owner = refs::controller_of(&change.object().metadata).filter(|owner| owner.kind == "Pod");
-            let pod = owner.filter(|_| change.new.is_none());
-            pod.map(|pod| ObjectKey::new(refs::namespace(&**change.object()), &pod.name))
-                .into_iter()
-                .collect()
+        .watches(&controller.claims, move |change| {
+            if change.new.is_some() {
+                return Vec::new();
+            }
+            // The deleted PVC may have had no owner, as after a restore.
+            let users = users.by_index(pods::BY_CLAIM, &change.key().to_string());
+            users.iter().map(|pod| ObjectKey::of(&pod.metadata)).collect()
         })
         .run(controller);
 }

@@ -28,7 +28,7 @@ use crate::{
     catalog::READ,
     limits,
     pods::{self, Pod},
-    storage::{Item, claim_key},
+    storage::{Item, claim_key, volume_of},
 };
 
 struct Controller {
@@ -101,7 +101,7 @@ fn pending(claims: &Informer<PersistentVolumeClaim>) -> impl Iterator<Item = Arc
 }
 
 /// Returns the claim that a volume references. For an unbound volume, returns the pending claims of its
-/// StorageClass.
+/// StorageClass, and the claims that name it.
 fn concerned(change: &Change<PersistentVolume>, claims: &Informer<PersistentVolumeClaim>) -> Vec<ObjectKey> {
     if let Some(key) = claim_key(change.object()) {
         return vec![key];
@@ -109,7 +109,8 @@ fn concerned(change: &Change<PersistentVolume>, claims: &Informer<PersistentVolu
     let Some(volume) = &change.new else { return Vec::new() };
     let class = matching::class_of_volume(volume);
     let fits = pending(claims).filter(|claim| matching::class_of_claim(claim).unwrap_or("") == class);
-    fits.map(|claim| ObjectKey::of(&claim.metadata)).collect()
+    let naming = claims.list().into_iter().filter(|claim| volume_of(claim) == Some(refs::name(&**volume)));
+    fits.chain(naming).map(|claim| ObjectKey::of(&claim.metadata)).collect()
 }
 
 #[async_trait]

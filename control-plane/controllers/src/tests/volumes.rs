@@ -67,6 +67,11 @@ async fn a_claim_is_bound_and_kept_until_it_is_free() {
         (claim.status?.phase? == "Bound" && claim.metadata.finalizers.is_some()).then_some(())
     };
     cluster.wait("the claim to be bound", phase).await;
+    tokio::time::sleep(std::time::Duration::from_secs(10)).await;
+    cluster.client.merge::<PersistentVolume>("", "disk", &json!({"spec": {"claimRef": null}})).await.unwrap();
+    let reference =
+        async |c: &Cluster| c.client.get::<PersistentVolume>("", "disk").await.unwrap().spec?.claim_ref;
+    cluster.wait("the binding to be repaired", reference).await;
     let user = json!({
         "metadata": {"name": "user", "namespace": "ns"},
         "spec": {"nodeName": "n", "containers": [{"name": "c"}],
@@ -124,6 +129,13 @@ async fn an_ephemeral_volume_has_a_claim_of_its_pod() {
         .await;
     assert!(client::refs::is_controlled_by(&claim.metadata, client::refs::uid(&pod)));
     assert_eq!(claim.metadata.labels.unwrap()["a"], "b");
+    let orphan = json!({"metadata": {"ownerReferences": null}});
+    cluster.client.merge::<PersistentVolumeClaim>("ns", "web-scratch", &orphan).await.unwrap();
+    cluster.client.delete::<PersistentVolumeClaim>("ns", "web-scratch", &Deletion::default()).await.unwrap();
+    let owned = async |c: &Cluster| {
+        c.client.find::<PersistentVolumeClaim>("ns", "web-scratch").await.unwrap()?.metadata.owner_references
+    };
+    cluster.wait("the claim to be replaced", owned).await;
     cluster.select_node("web-scratch").await;
     cluster.bound_volume("web-scratch").await;
 }
