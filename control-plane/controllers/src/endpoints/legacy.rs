@@ -43,8 +43,9 @@ fn subsets(service: &Service, selected: &[Arc<Pod>]) -> (Vec<EndpointSubset>, bo
     let mut groups: BTreeMap<Vec<Port>, (Vec<EndpointAddress>, Vec<EndpointAddress>)> = BTreeMap::new();
     let backends::Groups { by_ports, left_out } = backends::groups(service, selected, publish);
     let (mut count, mut cut) = (0, left_out > 0);
+    let has_ports = service.spec.iter().flat_map(|spec| &spec.ports).any(|ports| !ports.is_empty());
     for (ports, members) in by_ports {
-        if ports.is_empty() && !backends::is_headless(service) {
+        if ports.is_empty() && (has_ports || !backends::is_headless(service)) {
             continue;
         }
         let (mut ready, mut not_ready) = (Vec::new(), Vec::new());
@@ -95,4 +96,22 @@ fn port(port: &Port) -> EndpointPort {
 pub(super) fn is_managed(endpoints: &Endpoints) -> bool {
     let labels = endpoints.metadata.labels.as_ref();
     labels.and_then(|l| l.get(MANAGED_BY)).is_some_and(|m| m == MANAGER) && !refs::is_terminating(endpoints)
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_headless_service_omits_a_pod_that_has_none_of_its_ports() {
+        let pod = json!({"metadata": {"name": "a"}, "status": {"podIP": "10.0.0.1"}});
+        let pods = [Arc::new(serde_json::from_value(pod).unwrap())];
+        for (ports, count) in [(json!([]), 1), (json!([{"port": 80, "targetPort": "http"}]), 0)] {
+            let service =
+                serde_json::from_value(json!({"spec": {"clusterIP": "None", "ports": ports}})).unwrap();
+            assert_eq!(subsets(&service, &pods).0.len(), count);
+        }
+    }
 }
