@@ -54,7 +54,6 @@ pub(super) fn identity_patch(set: &StatefulSet, pod: &pods::Pod) -> Option<Value
 pub(super) fn pod(set: &StatefulSet, template: &PodTemplateSpec, ordinal: i32, revision: &str) -> Pod {
     let mut pod = from_template(set, template);
     let name = format!("{}-{ordinal}", refs::name(set));
-    pod.metadata.generate_name = None;
     pod.metadata.name = Some(name.clone());
     let labels = pod.metadata.labels.get_or_insert_default();
     labels.insert(POD_NAME.to_owned(), name.clone());

@@ -34,6 +34,7 @@ async fn a_stateful_set_rolls_its_numbered_pods_and_keeps_its_claims() {
             })
             .await;
     }
+    assert_eq!(cluster.pods().await[0].metadata.generate_name.as_deref(), Some("db-"));
     let claims = cluster.client.list::<PersistentVolumeClaim>("ns", "").await.unwrap();
     assert_eq!(
         claims.iter().map(client::refs::name).collect::<Vec<_>>(),
