@@ -4,7 +4,7 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use client::{Error, ObjectKey, clock, driver::After, refs};
 use k8s_openapi::api::{
-    apps::v1::{ControllerRevision, StatefulSet},
+    apps::v1::{ControllerRevision, StatefulSet, StatefulSetStatus},
     core::v1::{PersistentVolumeClaim, PodTemplateSpec},
 };
 use serde_json::json;
@@ -30,12 +30,11 @@ impl Controller {
             |revision: &ControllerRevision| refs::controller_of(&revision.metadata).is_none();
         let claimant = Claimant { is_transferable, ..Claimant::new(set, &spec.selector) };
         let history = history::sync(&self.client, &self.revisions, claimant, &spec.template).await?;
-        let plan = plan::plan(set, all, refs::name(&*history.newest), clock::now());
-        if set.status.as_ref() != Some(&plan.status) {
-            self.client
-                .update_status(&StatefulSet { status: Some(plan.status.clone()), ..set.clone() })
-                .await?;
-        }
+        // Pods cannot be created from a revision that no longer exists.
+        let mut known = set.clone();
+        known.status.get_or_insert_default().current_revision.take_if(|name| history.find(name).is_none());
+        let plan = plan::plan(&known, all, refs::name(&*history.newest), clock::now());
+        self.write_status(set, &plan.status).await?;
         // Update claim owners first, because a pod's claims may have to be deleted with it.
         for pod in all {
             self.claim_owners(set, pod).await?;
@@ -58,6 +57,25 @@ impl Controller {
         live.extend(plan.status.current_revision.clone());
         history::prune(&self.client, &history, &live, spec.revision_history_limit).await?;
         Ok(pods::recheck(all, spec.min_ready_seconds.unwrap_or(0)))
+    }
+
+    /// Keeps the counts of a terminating StatefulSet current.
+    pub(super) async fn apply_terminating(
+        &self,
+        set: &StatefulSet,
+        all: &[Arc<Pod>],
+    ) -> Result<After, Error> {
+        if let Some(update) = set.status.as_ref().and_then(|status| status.update_revision.as_ref()) {
+            self.write_status(set, &plan::plan(set, all, update, clock::now()).status).await?;
+        }
+        Ok(After::Change)
+    }
+
+    async fn write_status(&self, set: &StatefulSet, status: &StatefulSetStatus) -> Result<(), Error> {
+        if set.status.as_ref() != Some(status) {
+            self.client.update_status(&StatefulSet { status: Some(status.clone()), ..set.clone() }).await?;
+        }
+        Ok(())
     }
 
     async fn create(

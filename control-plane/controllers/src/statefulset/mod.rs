@@ -13,6 +13,7 @@ use client::{
     Client, Context, Error, Expectations, Informer, ObjectKey, Permissions, Queue,
     driver::{After, Reconcile},
     events::Recorder,
+    informer::{Cached, Change},
     labels, refs,
 };
 use k8s_openapi::api::{
@@ -76,7 +77,27 @@ pub(crate) fn start(context: &Context, _: &Options) {
                 concerned::<StatefulSet, _, _>(&sets, change, |set, l| selects(Some(&set.spec.selector), l))
             }
         })
+        .watches(&controller.pods, {
+            let sets = controller.sets.clone();
+            move |change| unblocked(&sets, change)
+        })
+        .watches(&controller.claims, {
+            let sets = controller.sets.clone();
+            move |change| unblocked(&sets, change)
+        })
         .run(controller);
+}
+
+/// Returns the StatefulSets that may have been waiting for the name of a deleted pod or claim.
+fn unblocked<K: Cached>(sets: &Informer<StatefulSet>, change: &Change<K>) -> Vec<ObjectKey> {
+    if change.new.is_some() {
+        return Vec::new();
+    }
+    let key = change.key();
+    let Some((stem, _)) = key.name.rsplit_once('-') else { return Vec::new() };
+    // A pod is named SET-ORDINAL, and a claim TEMPLATE-SET-ORDINAL.
+    let names = std::iter::successors(Some(stem), |name| Some(name.split_once('-')?.1));
+    names.filter_map(|name| sets.find(&key.namespace, name)).map(|set| ObjectKey::of(&set.metadata)).collect()
 }
 
 #[async_trait]
@@ -104,7 +125,7 @@ impl Reconcile for Controller {
         let claimant = Claimant { is_member, ..Claimant::new(&*set, &spec.selector) };
         let pods = claimant.claim(&self.client, &self.pods).await?;
         if refs::is_terminating(&*set) {
-            return Ok(After::Change);
+            return self.apply_terminating(&set, &pods).await;
         }
         if !is_current {
             return Ok(After::Delay(limits::EXPECTATION_RECHECK));

@@ -1,8 +1,10 @@
 //! Tests of StatefulSet pods and claims.
 
+use std::time::Duration;
+
 use client::typed::Deletion;
 use k8s_openapi::api::{
-    apps::v1::{ControllerRevision, StatefulSet},
+    apps::v1::{ControllerRevision, StatefulSet, StatefulSetStatus},
     core::v1::{PersistentVolumeClaim, Pod},
 };
 use serde_json::json;
@@ -94,4 +96,59 @@ async fn a_pod_is_scaled_away_although_its_claim_is_being_deleted() {
     cluster.client.merge::<StatefulSet>("ns", "db", &json!({"spec": {"replicas": 0}})).await.unwrap();
     cluster.wait("the pod to go", async |c| c.pods().await.is_empty().then_some(())).await;
     assert!(cluster.client.find::<PersistentVolumeClaim>("ns", "data-db-0").await.unwrap().is_some());
+}
+
+impl Cluster {
+    async fn create_db(&self) {
+        self.create::<StatefulSet>(json!({
+            "metadata": {"name": "db", "namespace": "ns", "finalizers": ["example.com/hold"]},
+            "spec": {"selector": {"matchLabels": {"app": "db"}}, "updateStrategy": {"type": "OnDelete"},
+                     "volumeClaimTemplates": [{"metadata": {"name": "my-data"}, "spec": {}}],
+                     "template": {"metadata": {"labels": {"app": "db"}}, "spec": {"containers": []}}}
+        }))
+        .await;
+    }
+
+    async fn db_after_a_second(&self) -> StatefulSetStatus {
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        self.client.get::<StatefulSet>("ns", "db").await.unwrap().status.unwrap()
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_pod_or_claim_is_created_as_soon_as_its_name_is_free() {
+    let (cluster, deletion) =
+        (Cluster::start().await, Deletion { grace_seconds: Some(0), ..Deletion::default() });
+    cluster
+        .create::<Pod>(json!({"metadata": {"name": "db-0", "namespace": "ns"}, "spec": {"containers": []}}))
+        .await;
+    cluster.create_db().await;
+    tokio::time::sleep(Duration::from_secs(100)).await;
+    cluster.client.delete::<Pod>("ns", "db-0", &deletion).await.unwrap();
+    assert_eq!(cluster.db_after_a_second().await.replicas, 1);
+    tokio::time::sleep(Duration::from_secs(100)).await;
+    cluster.merge_status::<Pod>("ns", "db-0", json!({"phase": "Pending"})).await;
+    cluster.db_after_a_second().await;
+    cluster.client.delete::<PersistentVolumeClaim>("ns", "my-data-db-0", &deletion).await.unwrap();
+    cluster.db_after_a_second().await;
+    let claim = cluster.client.get::<PersistentVolumeClaim>("ns", "my-data-db-0").await.unwrap();
+    assert!(!client::refs::is_terminating(&claim));
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_status_follows_deleted_revisions_and_pods_to_the_end() {
+    let (cluster, deletion) =
+        (Cluster::start().await, Deletion { grace_seconds: Some(0), ..Deletion::default() });
+    cluster.create_db().await;
+    let first = cluster.db_after_a_second().await.current_revision.unwrap();
+    cluster.client.merge::<StatefulSet>("ns", "db", &image("two")).await.unwrap();
+    assert_eq!(cluster.db_after_a_second().await.current_revision.unwrap(), first);
+    cluster.client.delete::<ControllerRevision>("ns", &first, &deletion).await.unwrap();
+    let status = cluster.db_after_a_second().await;
+    assert_eq!(status.current_revision, status.update_revision);
+
+    cluster.client.delete::<StatefulSet>("ns", "db", &deletion).await.unwrap();
+    cluster.db_after_a_second().await;
+    cluster.client.delete::<Pod>("ns", "db-0", &deletion).await.unwrap();
+    assert_eq!(cluster.db_after_a_second().await.replicas, 0);
 }
