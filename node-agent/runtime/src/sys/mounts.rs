@@ -224,27 +224,14 @@ pub fn below(directory: &Path) -> io::Result<Vec<PathBuf>> {
     Ok(points)
 }
 
-/// Makes the mount that contains `path` shared, so that mounts propagate between namespaces. systemd does
-/// this for all mounts, but other init systems may not.
+/// Makes the mount that contains a canonical path shared, so that mounts propagate between namespaces. systemd
+/// does this for all mounts, but other init systems may not.
 pub fn share(path: &Path) -> Result<()> {
-    let table = fs::read("/proc/self/mountinfo").map_err(Error::file("reading", "/proc/self/mountinfo"))?;
-    match mount_of(&table, path) {
-        Some((point, false)) => rustix::mount::mount_change(&point, MountPropagationFlags::SHARED)
-            .map_err(|error| Error::file("sharing the mounts of", &point)(error.into())),
-        _ => Ok(()),
-    }
-}
-
-/// The mount that a path is on, and whether it is shared.
-fn mount_of(table: &[u8], path: &Path) -> Option<(PathBuf, bool)> {
-    let mounts = table.split(|byte| *byte == b'\n').filter_map(|line| {
-        let mut fields = line.split(|byte| *byte == b' ');
-        let point = fields.nth(4).map(unescape)?;
-        let mut tags = fields.skip(1).take_while(|field| *field != b"-");
-        Some((point, tags.any(|tag| tag.starts_with(b"shared:"))))
-    });
-    // Among mounts at the same path, the last is on top.
-    mounts.filter(|(point, _)| path.starts_with(point)).max_by_key(|(point, _)| point.components().count())
+    // The mount table also lists hidden mounts, so ask the kernel: it rejects paths that are not mount points.
+    let mut attempts =
+        path.ancestors().map(|point| rustix::mount::mount_change(point, MountPropagationFlags::SHARED));
+    let outcome = attempts.find(|outcome| *outcome != Err(rustix::io::Errno::INVAL)).unwrap_or(Ok(()));
+    outcome.map_err(|error| Error::file("sharing the mounts of", path)(error.into()))
 }
 
 /// Undoes the octal escapes of mountinfo (space is `\040`).
@@ -272,16 +259,23 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_mount_of_a_path_is_the_nearest() {
-        let table = b"1 0 8:1 / / rw shared:1 - ext4 /dev/a rw\n\
-            2 1 8:2 / /data rw,noatime - ext4 /dev/b rw\n\
-            3 1 8:3 / /data/a\\040b rw master:4 shared:7 - ext4 /dev/c rw\n\
-            4 2 8:4 / /data rw master:2 - ext4 /dev/d rw\n";
-        let table = [("/etc", "/", true), ("/data/x", "/data", false), ("/data/a b/c", "/data/a b", true)]
-            .map(|(path, point, is_shared)| (mount_of(table, Path::new(path)), point, is_shared));
-        for (found, point, is_shared) in table {
-            assert_eq!(found, Some((PathBuf::from(point), is_shared)));
+    fn the_nearest_visible_mount_is_shared() {
+        if !rustix::process::geteuid().is_root() {
+            test_support::skip("root");
+            return;
         }
+        let root = tempfile::tempdir().unwrap();
+        let outer = root.path().canonicalize().unwrap().join("a b");
+        let hidden = outer.join("hidden");
+        fs::create_dir_all(&hidden).unwrap();
+        bind(&hidden, &hidden).unwrap();
+        bind(&outer, &outer).unwrap();
+        let (shared, points) = (share(&hidden), below(&outer).unwrap());
+        let table = fs::read_to_string("/proc/self/mountinfo").unwrap();
+        unmount(&outer).and(unmount(&hidden)).unwrap();
+        shared.unwrap();
+        assert!(points.contains(&hidden) && points.contains(&outer), "{points:?}");
+        assert!(table.lines().any(|line| line.contains("/a\\040b ") && line.contains(" shared:")), "{table}");
     }
 
     #[test]
