@@ -3,7 +3,7 @@
 //!
 //! | path | where the files are |
 //! |---|---|
-//! | `/var/lib/kubelet` | the agent's directory |
+//! | `/var/lib/kubelet/*` | some subdirectories of the agent's directory |
 //! | `/var/log/pods`, `/var/log/containers` | `logs/pods` and `logs/containers` in it |
 //!
 //! A node on a dedicated machine bind-mounts its directories at these paths. Symlinks would not do: the mount
@@ -22,7 +22,7 @@ use std::{
 };
 
 use k8s_openapi::api::core::v1::Pod;
-use rustix::mount::{MountPropagationFlags as Propagation, mount_bind_recursive, mount_change};
+use rustix::mount::{MountPropagationFlags as Propagation, mount_bind, mount_change};
 
 use crate::{
     options::Options,
@@ -34,6 +34,10 @@ use crate::{
 pub const KUBELET: &str = "/var/lib/kubelet";
 /// The well-known path of the node's logs.
 pub const LOGS: &str = "/var/log";
+/// The subdirectories that appear in [`KUBELET`]. Local volumes must not, because the uninstallers of other
+/// distributions delete everything in that directory.
+const PUBLISHED: [&str; 6] =
+    ["pods", "plugins", "plugins_registry", "device-plugins", "pod-resources", "seccomp"];
 
 /// Resolves a well-known path under `host_root`.
 fn on_host(host_root: &Path, path: &str) -> PathBuf {
@@ -51,43 +55,44 @@ fn log_mounts(options: &Options, host_root: &Path) -> [(PathBuf, PathBuf); 2] {
     [(options.log_root(), logs.join("pods")), (options.log_links_dir(), logs.join("containers"))]
 }
 
-/// Mounts the agent's root directory at `/var/lib/kubelet`, unless that path is in use, and sets
+/// Mounts the agent's public directories in `/var/lib/kubelet`, unless that path is in use, and sets
 /// [`Options::published_root`].
 pub fn publish_root(options: &mut Options, host_root: &Path) -> io::Result<()> {
     let (root, place) = (&options.root_dir, on_host(host_root, KUBELET));
-    if place.is_symlink() && is_same(root, &place) {
-        // Replace the link once that cannot disturb any pod, usually after a reboot.
-        if root.starts_with(&place) || has_volume_mounts(root)? {
-            return Ok(());
+    if place.is_symlink() {
+        // Replace an earlier build's link once that cannot disturb any pod, usually after a reboot.
+        match is_same(root, &place) {
+            true if root.starts_with(&place) || has_volume_mounts(root)? => return Ok(()),
+            false if place.try_exists()? => return Err(in_use(&place)),
+            _ => fs::remove_file(&place)?,
         }
-        fs::remove_file(&place)?;
     }
-    if !is_same(root, &place) {
-        mount_root(root, &place)?;
+    let mounted = mount_published(root, &place);
+    // Even after a failure, running pods may have their volumes there.
+    if is_same(&root.join("pods"), &place.join("pods")) {
+        options.published_root = Some(place.canonicalize()?);
     }
-    options.published_root = Some(place.canonicalize()?);
-    Ok(())
+    mounted
 }
 
-fn mount_root(root: &Path, place: &Path) -> io::Result<()> {
-    match (place.is_symlink(), place.try_exists()?) {
-        (true, true) => return Err(in_use(place)),
-        // A dangling link, left by a node that was deleted without cleanup.
-        (true, false) => fs::remove_file(place)?,
-        (false, _) => {}
-    }
-    let _lock = reserve(place)?;
-    if has_volume_mounts(root)? {
+fn mount_published(root: &Path, place: &Path) -> io::Result<()> {
+    let mut mounts = PUBLISHED.map(|name| (root.join(name), place.join(name))).to_vec();
+    mounts.iter().try_for_each(|(ours, _)| fs::create_dir_all(ours))?;
+    mounts.retain(|(ours, point)| !is_same(ours, point));
+    if !mounts.is_empty() && has_volume_mounts(root)? {
         return Err(io::Error::other(format!("volumes are still mounted in {}", root.display())));
     }
-    // The permissions of the data directory do not protect the new path.
-    fs::set_permissions(root, fs::Permissions::from_mode(0o750))?;
-    // The operator may have mounted disks inside the directory.
-    mount_bind_recursive(root, place)?;
-    // Start a new peer group, so that volume mounts propagate to and from CSI drivers, but are not duplicated
-    // in the data directory.
-    mount_change(place, Propagation::DOWNSTREAM | Propagation::REC)?;
-    Ok(mount_change(place, Propagation::SHARED | Propagation::REC)?)
+    let _locks = mounts.iter().map(|(_, point)| reserve(point)).collect::<io::Result<Vec<_>>>()?;
+    // The permissions of the data directory do not protect the new paths.
+    fs::set_permissions(place, fs::Permissions::from_mode(0o750))?;
+    for (ours, point) in &mounts {
+        mount_bind(ours, point)?;
+        // Start a new peer group, so that volume mounts propagate to and from CSI drivers, but are not
+        // duplicated in the data directory.
+        mount_change(point, Propagation::PRIVATE)?;
+        mount_change(point, Propagation::SHARED)?;
+    }
+    Ok(())
 }
 
 /// Whether volumes are mounted below this path. They could not be unmounted through another one.
@@ -146,16 +151,16 @@ pub fn withdraw(options: &Options) -> io::Result<()> {
         }
     }
     let place = on_host(host_root, KUBELET);
-    if !is_same(&options.root_dir, &place) || place == options.root_dir {
-        return Ok(());
+    if is_same(&options.root_dir, &place) {
+        return if place.is_symlink() && place != options.root_dir { fs::remove_file(place) } else { Ok(()) };
     }
-    if place.is_symlink() {
-        fs::remove_file(place)?;
-    } else if place.canonicalize()? != options.root_dir.canonicalize()? {
-        // Otherwise, unmounting a volume's submounts would also unmount them at their source.
-        mount_change(&place, Propagation::PRIVATE | Propagation::REC)?;
-        Linux.unmount(&place)?;
-        let _ = fs::remove_dir(&place);
+    for (ours, point) in PUBLISHED.map(|name| (options.root_dir.join(name), place.join(name))) {
+        if is_same(&ours, &point) && Linux.is_mount_point(&point)? {
+            // Otherwise, unmounting a volume's submounts would also unmount them at their source.
+            mount_change(&point, Propagation::PRIVATE | Propagation::REC)?;
+            Linux.unmount(&point)?;
+            let _ = fs::remove_dir(&point).and_then(|()| fs::remove_dir(&place));
+        }
     }
     Ok(())
 }
@@ -256,7 +261,9 @@ mod tests {
         let (disk, earlier) = (options.pods_dir(), options.pods_dir().join("earlier"));
         mount(&disk).and_then(|()| mount(&earlier)).unwrap();
         publish_root(&mut options, host).unwrap_err();
-        fs::remove_dir(&place).and_then(|()| std::os::unix::fs::symlink("../../agent", &place)).unwrap();
+        fs::create_dir_all(host.join("var/lib"))
+            .and_then(|()| std::os::unix::fs::symlink("../../agent", &place))
+            .unwrap();
         publish_root(&mut options, host).unwrap();
         assert_eq!(options.pods_dir(), disk, "running pods keep their paths");
 
@@ -268,6 +275,11 @@ mod tests {
         assert_eq!(points, [place.join("pods/token")]);
         assert!(disk.join("token").exists());
         assert_eq!(fs::metadata(&place).unwrap().mode() & 0o777, 0o750);
+
+        let volume = options.root_dir.join("volumes/data");
+        fs::create_dir_all(&volume).unwrap();
+        std::process::Command::new("rm").arg("-rf").arg(&place).output().unwrap();
+        assert!(volume.exists(), "uninstalling k3s must not delete local volumes");
 
         withdraw(&options).unwrap();
         assert_eq!(Linux.mounts_below(host).unwrap(), [disk, host.clone()]);
@@ -294,11 +306,17 @@ mod tests {
         publish_logs(&first, host).unwrap();
         publish_logs(&second, host).unwrap_err();
         withdraw(&second).unwrap();
-        assert!(host.join("var/log/pods/first").exists() && place.join("logs/pods/first").exists());
+        assert!(
+            host.join("var/log/pods/first").exists()
+                && is_same(&first.root_dir.join("pods"), &place.join("pods"))
+        );
 
         fs::remove_dir_all(&first.root_dir).unwrap();
         publish_root(&mut second, host).and_then(|()| publish_logs(&second, host)).unwrap();
-        assert!(host.join("var/log/pods/second").exists() && place.join("logs/pods/second").exists());
+        assert!(
+            host.join("var/log/pods/second").exists()
+                && is_same(&second.root_dir.join("pods"), &place.join("pods"))
+        );
         withdraw(&second).unwrap();
         assert!(!place.exists() && fs::read_dir(host.join("var/log")).unwrap().next().is_none());
         assert!(second.log_root().join("second").exists());

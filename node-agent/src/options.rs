@@ -45,7 +45,7 @@ pub struct Options {
     /// The host's root directory, under which the agent publishes the [kubelet's paths](crate::host_paths).
     /// `None` if the node shares its machine.
     pub host_root: Option<PathBuf>,
-    /// The bind mount of `root_dir` under `host_root`. The agent sets this when it starts.
+    /// Where the public parts of `root_dir` are mounted. The agent sets this when it starts.
     #[serde(skip)]
     pub published_root: Option<PathBuf>,
     /// Unix socket of the CRI runtime.
@@ -303,7 +303,7 @@ impl Options {
         self.root_dir.join("seccomp")
     }
 
-    /// Returns the path of `root_dir` below which volumes are mounted.
+    /// Returns the directory below which volumes are mounted.
     pub fn kubelet_dir(&self) -> &Path {
         self.published_root.as_deref().unwrap_or(&self.root_dir)
     }
