@@ -39,13 +39,17 @@ impl Controller {
         for pod in all {
             self.claim_owners(set, pod).await?;
         }
-        for doomed in &plan.delete {
+        for doomed in plan.delete.iter().filter(|pod| pods::is_terminal(pod)) {
             self.delete(set, doomed).await?;
         }
         for (ordinal, revision) in &plan.create {
             let recorded = history.find(revision).and_then(|found| history::template(found));
             let template = recorded.unwrap_or_else(|| spec.template.clone());
             self.create(set, &template, *ordinal, revision).await?;
+        }
+        // This comes after the creations, so that no pod is stopped while a missing one cannot be created.
+        for doomed in plan.delete.iter().filter(|pod| !pods::is_terminal(pod)) {
+            self.delete(set, doomed).await?;
         }
         for pod in all.iter().filter(|pod| !plan.delete.iter().any(|doomed| Arc::ptr_eq(doomed, pod))) {
             if let Some(patch) = pod::identity_patch(set, pod) {

@@ -152,3 +152,22 @@ async fn the_status_follows_deleted_revisions_and_pods_to_the_end() {
     cluster.client.delete::<Pod>("ns", "db-0", &deletion).await.unwrap();
     assert_eq!(cluster.db_after_a_second().await.replicas, 0);
 }
+
+#[tokio::test(start_paused = true)]
+async fn an_update_waits_while_a_pod_cannot_be_created() {
+    let cluster = Cluster::start().await.with_kubelet();
+    let mut set = super::web(2);
+    set["spec"]
+        .as_object_mut()
+        .unwrap()
+        .retain(|key, _| ["replicas", "selector", "template"].contains(&key.as_str()));
+    set["spec"]["podManagementPolicy"] = json!("Parallel");
+    cluster.create::<StatefulSet>(set).await;
+    tokio::time::sleep(Duration::from_secs(10)).await;
+    let relabel = json!({"metadata": {"labels": {"app": "other"}}});
+    cluster.client.merge::<Pod>("ns", "web-0", &relabel).await.unwrap();
+    tokio::time::sleep(Duration::from_secs(10)).await;
+    cluster.client.merge::<StatefulSet>("ns", "web", &image("two")).await.unwrap();
+    tokio::time::sleep(Duration::from_secs(10)).await;
+    assert_eq!(cluster.pods().await.len(), 2);
+}
