@@ -161,11 +161,12 @@ async fn adopt_catalog(shared: &Arc<Shared>, current: &PersistentVolume) -> Resu
     Ok(())
 }
 
-/// Removes the hold of an earlier version, or of an operation that was deleted by force.
+/// Removes the hold of an earlier version, of an undeleted volume, or of an operation that was deleted by force.
 async fn release(shared: &Shared, held: &PersistentVolume) -> Result<(), client::Error> {
     // Otherwise the hold may belong to an operation that has just finished.
     let is_orphaned = !unfinished(shared, refs::name(held)).await?.iter().any(may_hold)
-        && shared.client.get::<PersistentVolume>("", refs::name(held)).await?.metadata == held.metadata;
+        && shared.client.get::<PersistentVolume>("", refs::name(held)).await?.metadata.resource_version
+            == held.metadata.resource_version;
     if !is_orphaned {
         return Ok(());
     }

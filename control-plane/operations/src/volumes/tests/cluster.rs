@@ -81,7 +81,9 @@ impl Cluster {
         let affinity = json!({"required": {"nodeSelectorTerms": [term]}});
         let spec =
             json!({"claimRef": claim, "local": {"path": format!("/a/{name}")}, "nodeAffinity": affinity});
-        let metadata = json!({"name": name, "annotations": {PROVISIONED_BY: PROVISIONER, CREATED_ON: "a"}});
+        let annotations = json!({PROVISIONED_BY: PROVISIONER, CREATED_ON: "a"});
+        // Informers drop managed fields, so a cached volume differs from the stored one.
+        let metadata = json!({"name": name, "annotations": annotations, "managedFields": [{"manager": "m"}]});
         self.create::<PersistentVolume>(json!({"metadata": metadata, "spec": spec})).await;
         self.write(name, "old").await;
     }
