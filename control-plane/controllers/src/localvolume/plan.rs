@@ -140,10 +140,14 @@ pub(super) fn retire(volume: &PersistentVolume) -> Retire {
     let phase = volume.status.as_ref().and_then(|status| status.phase.as_deref()).unwrap_or("");
     let policy = volume.spec.as_ref().and_then(|spec| spec.persistent_volume_reclaim_policy.as_deref());
     let (deletes, is_ending) = (policy == Some("Delete"), refs::is_terminating(volume));
+    let may_switch = volume_tasks::hold(volume).is_some()
+        && annotation(&volume.metadata, volume_backups::SOURCE).is_none();
     match phase {
         _ if !is_ours => Retire::Nothing,
         _ if !has_finalizer && is_ending => Retire::Nothing,
         _ if !has_finalizer => Retire::Adopt,
+        // An undelete recreates the volume's last state, which must not point at a copy that a move abandons.
+        _ if may_switch && !is_ending => Retire::Nothing,
         "Released" | "Failed" if deletes => Retire::Remove,
         "Bound" => Retire::Nothing,
         _ if is_ending && deletes => Retire::Remove,
@@ -325,6 +329,18 @@ mod tests {
         let volume: PersistentVolume = serde_json::from_value(created_in(2026)).unwrap();
         let of = |year: u16| was_created_in(&volume, &serde_json::from_value(created_in(year)).unwrap());
         assert_eq!([of(2025), of(2026), of(2027)], [true, true, false]);
+    }
+
+    #[test]
+    fn a_released_volume_outlasts_its_move() {
+        let mut volume = json!({
+            "metadata": {"finalizers": [FINALIZER],
+                         "annotations": {PROVISIONED_BY: PROVISIONER, volume_tasks::HOLD: "moving"}},
+            "spec": {"persistentVolumeReclaimPolicy": "Delete"}, "status": {"phase": "Released"}});
+        let of = |volume: &Value| retire(&serde_json::from_value(volume.clone()).unwrap());
+        assert_eq!(of(&volume), Retire::Nothing);
+        volume["metadata"]["annotations"][volume_backups::SOURCE] = "s".into();
+        assert_eq!(of(&volume), Retire::Remove, "nothing releases a volume that was never filled");
     }
 
     #[test]
