@@ -28,7 +28,7 @@ use k8s_openapi::{
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use super::{Backup, controller::Shared, objects};
+use super::{Backup, controller::Shared, objects, resources::VolumeBackup};
 
 const API_VERSION: &str = "snapshot.storage.k8s.io/v1";
 /// The external controller adds this finalizer, and expects the driver to remove it.
@@ -99,12 +99,19 @@ impl Content {
 
 pub(super) fn start(shared: &Arc<Shared>) {
     let snapshots = shared.context.informers.separate().get::<Snapshot>().usually_absent();
+    let contents = shared.contents.clone();
     shared
         .context
         .controller("volume-snapshots")
         .watches(&snapshots, |change| vec![change.key()])
         .watches(&shared.contents, |change| {
             change.object().volume().map(|_| change.object().snapshot_key()).into_iter().collect()
+        })
+        .watches(&shared.backups, move |change| {
+            let spec = &change.object().spec;
+            let all = contents.by_index("volume", &spec.volume);
+            let own = all.iter().filter(|content| content.backup() == Some(spec.snapshot.as_str()));
+            own.map(|content| content.snapshot_key()).collect()
         })
         .run(Binder(shared.clone()));
 }
@@ -142,7 +149,10 @@ impl Reconcile for Binder {
             return Ok(After::Change);
         };
         match find_content(client, refs::uid(&snapshot)).await? {
-            Some(content) if content.volume().is_some() => copy_status(client, &snapshot, &content).await?,
+            Some(content) if content.volume().is_some() => {
+                update_readiness(client, &content).await?;
+                copy_status(client, &snapshot, &content).await?;
+            }
             None if snapshot.fields["status"]["boundVolumeSnapshotContentName"].is_null() => {
                 return self.create_content(&snapshot).await;
             }
@@ -189,11 +199,25 @@ impl Binder {
     }
 }
 
+/// Reports a content as ready only while its backup can be restored (invariant D5).
+async fn update_readiness(client: &Client, content: &Content) -> Result<(), Error> {
+    let Some((volume, id)) = content.volume().zip(content.backup()) else { return Ok(()) };
+    // The cache may not have a new backup yet.
+    let backup = client.find::<VolumeBackup>("", &VolumeBackup::name_for(volume, id)).await?;
+    let is_ready = backup.is_some_and(|backup| backup.status.conditions.is_true(VolumeBackup::RESTORABLE));
+    if content.fields["status"]["readyToUse"] == is_ready {
+        return Ok(());
+    }
+    let message = format!("backup {id:.8} is missing, damaged or cannot be verified");
+    let error = (!is_ready).then(|| json!({"message": message, "time": client::clock::time()}));
+    patch_status(client, content, json!({"readyToUse": is_ready, "error": error})).await
+}
+
 /// Copies the content's status to the snapshot. An error set by the external controller does not trigger
 /// another write.
 async fn copy_status(client: &Client, snapshot: &Snapshot, content: &Content) -> Result<(), Error> {
     let (current, source) = (&snapshot.fields["status"], &content.fields["status"]);
-    let is_ready = content.backup().is_some();
+    let is_ready = source["readyToUse"] == true;
     if current["boundVolumeSnapshotContentName"] == refs::name(content)
         && current["readyToUse"] == is_ready
         && (source["error"].is_null() || !current["error"].is_null())

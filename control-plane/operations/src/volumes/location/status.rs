@@ -168,7 +168,7 @@ fn objects(
     let doubt = state.doubt();
     let objects = catalog.backups.iter().map(|backup| {
         let mut object = existing.get(&backup.snapshot).cloned().unwrap_or_default();
-        object.metadata.name.get_or_insert_with(|| format!("{volume}-{:.12}", backup.snapshot));
+        object.metadata.name.get_or_insert_with(|| VolumeBackup::name_for(volume, &backup.snapshot));
         object.spec = BackupSpec {
             volume: volume.to_owned(),
             claim: catalog.claim.clone(),

@@ -23,6 +23,11 @@ client::kind!(VolumeBackup, "kontiki.io", "v1alpha1", "volumebackups", ClusterRe
 impl VolumeBackup {
     /// Condition: the latest check found all of the backup's data in the location.
     pub const RESTORABLE: &'static str = "Restorable";
+
+    /// Returns the name of the object for a volume's restic snapshot.
+    pub(in crate::volumes) fn name_for(volume: &str, snapshot: &str) -> String {
+        format!("{volume}-{snapshot:.12}")
+    }
 }
 
 /// The spec of a [`VolumeBackup`].

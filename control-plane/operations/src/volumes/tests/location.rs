@@ -202,3 +202,18 @@ async fn the_backups_of_a_deleted_volume_are_checked_while_it_has_a_snapshot() {
     assert_eq!(backups(&mut cluster).await, "");
     assert!(location(&cluster).await.status.conditions.is_true(BackupLocation::INTACT));
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_snapshot_is_not_ready_while_its_backup_is_damaged() {
+    let (mut cluster, spec) = (Cluster::new().await, json!({"source": {"persistentVolumeClaimName": "v"}}));
+    cluster.create::<Snapshot>(json!({"metadata": {"namespace": "ns", "name": "s"}, "spec": spec})).await;
+    cluster.settle().await;
+    cluster.back_up("v", "new").await;
+    cluster.world().lost.insert("old1".into());
+    for is_ready in [false, true] {
+        backups(&mut cluster).await;
+        let status = &cluster.client.get::<Snapshot>("ns", "s").await.unwrap().fields["status"];
+        assert_eq!((&status["readyToUse"], status["error"].is_null()), (&json!(is_ready), is_ready));
+        cluster.world().lost.clear();
+    }
+}
