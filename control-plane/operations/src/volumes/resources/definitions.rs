@@ -90,6 +90,17 @@ mod tests {
         }
     }
 
+    /// The console fills any column of that name from the creation time.
+    #[test]
+    fn an_age_column_shows_the_creation_time() {
+        for definition in definitions() {
+            let columns = definition["spec"]["versions"][0]["additionalPrinterColumns"].as_array().unwrap();
+            for column in columns.iter().filter(|column| column["name"] == "Age") {
+                assert_eq!(column["jsonPath"], ".metadata.creationTimestamp");
+            }
+        }
+    }
+
     #[test]
     fn every_field_survives_pruning() {
         let mut location = BackupLocation::default();

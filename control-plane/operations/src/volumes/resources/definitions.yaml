@@ -111,7 +111,7 @@
       - {name: Bytes, type: integer, jsonPath: .spec.bytes}
       - {name: Restorable, type: string, jsonPath: '.status.conditions[?(@.type=="Restorable")].status'}
       - {name: Rejected, type: boolean, jsonPath: .status.rejected}
-      - {name: Age, type: date, jsonPath: .spec.time}
+      - {name: Time, type: string, jsonPath: .spec.time}
       schema:
         openAPIV3Schema:
           description: >-
