@@ -62,7 +62,7 @@ impl Image {
     pub fn run(self) -> anyhow::Result<()> {
         match self {
             Self::Import { file, data_dir } => {
-                let imported = images::import(&service::find_nodes(data_dir)?, &file);
+                let imported = images::import(&service::claim_nodes(data_dir)?, &file);
                 for image in imported.with_context(|| format!("cannot import {}", file.display()))? {
                     // Pods report the first digest in their status.
                     let reference = image.digests.first().unwrap_or(&image.id);

@@ -13,16 +13,11 @@ use runtime::image::{
 };
 
 use super::{Error, state::Layout};
-use crate::{
-    config::{Config, Role},
-    data_dir,
-};
 
 /// The nodes on this machine.
 pub struct Nodes {
     /// The data directory of the cluster or of the installed agent.
     dir: PathBuf,
-    installed: Option<Config>,
     /// The name and data directory of every node, including stopped nodes.
     pub(crate) all: Vec<(String, PathBuf)>,
 }
@@ -33,22 +28,17 @@ impl Nodes {
         let layout = Layout::new(data_dir);
         let agents = layout.read()?.agents;
         let all = agents.iter().map(|agent| (agent.name.clone(), layout.agent(&agent.name).join("data")));
-        Ok(Self { dir: layout.root().to_owned(), installed: None, all: all.collect() })
+        Ok(Self { dir: layout.root().to_owned(), all: all.collect() })
     }
 
     /// Returns the single node of an installed machine.
-    pub fn of_agent(config: Config) -> Self {
-        let dir = config.data_dir(Role::Agent);
-        Self { all: vec![(config.name(), dir.clone())], dir, installed: Some(config) }
+    pub fn of_agent(name: String, dir: PathBuf) -> Self {
+        Self { all: vec![(name, dir.clone())], dir }
     }
 }
 
 /// Imports an archive into all nodes, and returns its images. `-` is standard input. Sets the umask.
 pub fn import(nodes: &Nodes, path: &Path) -> Result<Vec<Image>, Error> {
-    if let Some(config) = &nodes.installed {
-        // Otherwise a later installation would mistake the image store for the operator's files.
-        data_dir::claim_for_agent(config)?;
-    }
     // This process unpacks the layers of a stopped node, and their modes must not depend on the shell.
     rustix::process::umask(rustix::fs::Mode::from_raw_mode(0o022));
     let mut archive = open(path, &nodes.dir)?;

@@ -122,13 +122,29 @@ pub async fn run(
 /// Returns the nodes of the local cluster in `data_dir`. Defaults to the installed node, falling back to the
 /// local cluster in the working directory.
 pub fn find_nodes(data_dir: Option<PathBuf>) -> Result<Nodes, config::Error> {
-    if data_dir.is_none()
-        && !config::targets_local_cluster()
-        && let Some(config) = Config::installed()?
-    {
-        return config.has(Role::Agent).then(|| Nodes::of_agent(config)).ok_or(config::Error::OnlyServer);
+    match installed_node(data_dir.as_deref())? {
+        Some(config) => Ok(Nodes::of_agent(config.name(), config.data_dir(Role::Agent))),
+        None => Ok(Nodes::of_cluster(&data_dir.unwrap_or_else(|| config::LOCAL_DIR.into()))?),
     }
-    Ok(Nodes::of_cluster(&data_dir.unwrap_or_else(|| config::LOCAL_DIR.into()))?)
+}
+
+/// Like [`find_nodes`], for a command that creates files. Marks an installed node's data directory, so that a
+/// later installation does not mistake those files for the operator's.
+pub fn claim_nodes(data_dir: Option<PathBuf>) -> Result<Nodes, config::Error> {
+    if let Some(config) = installed_node(data_dir.as_deref())? {
+        crate::data_dir::claim_for_agent(&config).map_err(crate::local::Error::from)?;
+    }
+    find_nodes(data_dir)
+}
+
+fn installed_node(data_dir: Option<&std::path::Path>) -> Result<Option<Config>, config::Error> {
+    if data_dir.is_some() || config::targets_local_cluster() {
+        return Ok(None);
+    }
+    match Config::installed()? {
+        Some(config) if !config.has(Role::Agent) => Err(config::Error::OnlyServer),
+        installed => Ok(installed),
+    }
 }
 
 /// Reports startup progress to `systemctl status` until this machine's server and agent have become healthy.
