@@ -16,7 +16,7 @@ use crate::{
     claim::{self, Claimant},
     history,
     podcontrol::from_template,
-    pods::recheck,
+    pods::{number, recheck},
 };
 
 impl Controller {
@@ -36,7 +36,10 @@ impl Controller {
         }
         self.control.delete(set, &plan.delete).await?;
         self.control.create(set, plan.create.len(), &|at| new_pod(set, &plan.create[at], &hash)).await?;
-        history::prune(&self.client, &history, &live, spec.revision_history_limit).await?;
+        // Unlike a StatefulSet's limit, this one includes the old revisions that still have pods.
+        let in_use = history.older.iter().filter(|revision| live.contains(history::hash(revision))).count();
+        let limit = spec.revision_history_limit.map(|limit| limit.saturating_sub(number(in_use)).max(0));
+        history::prune(&self.client, &history, &live, limit).await?;
         Ok(recheck(&pods, spec.min_ready_seconds.unwrap_or(0)))
     }
 

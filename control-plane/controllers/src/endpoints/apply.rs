@@ -82,18 +82,24 @@ impl Controller {
             None => match self.client.create(&wanted).await {
                 // The cache is stale. The watch will trigger another reconcile.
                 Err(error) if error.is_already_exists() => Ok(()),
-                other => other.map(|_| ()),
+                other => other.map(|_| _ = self.created.lock().insert(key.clone())),
             },
             Some(known) if *known == wanted => Ok(()),
             Some(_) => self.client.update(&wanted).await.map(|_| ()),
         }
     }
 
-    /// Deletes the Endpoints of a deleted Service. A user's Endpoints that precede their Service are kept.
+    /// Deletes the Endpoints of a deleted Service. Endpoints that precede their Service, as in a restore, are
+    /// kept.
     pub(super) async fn remove_endpoints(&self, key: &ObjectKey) -> Result<(), Error> {
         let abandoned = self.abandoned.lock().get(key).cloned();
-        if let Some(endpoints) = self.endpoints.get(key)
-            && (legacy::is_managed(&endpoints) || abandoned.as_deref() == Some(refs::uid(&*endpoints)))
+        let known = self.endpoints.get(key);
+        let is_left_over = known.as_ref().is_some_and(|endpoints| {
+            let is_old = endpoints.metadata.creation_timestamp.as_ref() < Some(&self.started);
+            legacy::is_managed(endpoints) && (is_old || self.created.lock().contains(key))
+        });
+        if let Some(endpoints) = known
+            && (is_left_over || abandoned.as_deref() == Some(refs::uid(&*endpoints)))
             && let Err(error) = delete_seen(&self.client, &*endpoints).await
             && !error.is_not_found()
             && !error.is_conflict()

@@ -10,7 +10,10 @@ mod legacy;
 pub(crate) mod managed;
 mod slices;
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use async_trait::async_trait;
 use client::{
@@ -24,6 +27,7 @@ use k8s_openapi::api::{
     core::v1::{Endpoints, Node, Service},
     discovery::v1::EndpointSlice,
 };
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use parking_lot::Mutex;
 
 pub(crate) use self::{
@@ -53,6 +57,10 @@ struct Controller {
     written: Arc<Written>,
     /// For each deleted Service that has not been reconciled yet, the UID of the Endpoints that it had.
     abandoned: Arc<Mutex<BTreeMap<ObjectKey, String>>>,
+    /// The Services for which this controller has created Endpoints. These can reach the cache after the
+    /// deletion of their Service.
+    created: Arc<Mutex<BTreeSet<ObjectKey>>>,
+    started: Time,
 }
 
 pub(crate) fn permissions() -> Permissions {
@@ -75,6 +83,8 @@ pub(crate) fn start(context: &Context, _: &Options) {
         endpoints: context.informers.get(),
         written: Arc::default(),
         abandoned: Arc::default(),
+        created: Arc::default(),
+        started: client::clock::time(),
     };
     controller.services.add_index(BY_SELECTOR, |service| match selector(service) {
         Some(selector) => label_index::selector_entry(refs::namespace(service), Some(selector)),
@@ -108,8 +118,13 @@ pub(crate) fn start(context: &Context, _: &Options) {
         }
     });
     controller.endpoints.on_change({
-        let queue = queue.clone();
-        move |change| pacing::add(&queue, change.key(), change.new.is_some())
+        let (queue, created) = (queue.clone(), controller.created.clone());
+        move |change| {
+            if change.new.is_none() {
+                created.lock().remove(&change.key());
+            }
+            pacing::add(&queue, change.key(), change.new.is_some());
+        }
     });
     pacing::enqueue_pods(&controller.pods, &queue, {
         let services = controller.services.clone();

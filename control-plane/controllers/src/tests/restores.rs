@@ -125,3 +125,30 @@ async fn a_restored_pod_keeps_the_tracking_finalizer_only_if_a_job_adopts_it() {
         assert_eq!(pod.metadata.finalizers.unwrap_or_default().len(), expected, "{name}");
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn restored_endpoints_wait_for_their_service() {
+    let cluster = Cluster::start().await;
+    settle().await;
+    let labels = json!({"endpoints.kubernetes.io/managed-by": "endpoint-controller"});
+    cluster
+        .create::<Endpoints>(json!({"metadata": {"namespace": "ns", "name": "db", "labels": labels}}))
+        .await;
+    settle().await;
+    cluster.client.get::<Endpoints>("ns", "db").await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_revision_with_pods_counts_toward_a_daemon_set_history_limit() {
+    let (cluster, mut set) = (Cluster::start().await.with_kubelet(), workload());
+    cluster.create::<Node>(json!({"metadata": {"name": "node"}})).await;
+    set["spec"]["revisionHistoryLimit"] = json!(1);
+    set["spec"]["updateStrategy"] = json!({"type": "OnDelete"});
+    cluster.create::<DaemonSet>(set).await;
+    for image in ["two", "three"] {
+        settle().await;
+        cluster.client.merge::<DaemonSet>("ns", "db", &super::image(image)).await.unwrap();
+    }
+    settle().await;
+    assert_eq!(cluster.client.list::<ControllerRevision>("ns", "").await.unwrap().len(), 2);
+}
