@@ -194,6 +194,10 @@ for group; do
 		ensure "containerd and CNI plugins" "$dir/containerd" containerd
 		ensure runc "$dir/usr/sbin/runc" unpack runc
 		;;
+	controllers)
+		packages curl python3-yaml
+		conda_forge kubernetes-server=1.34 kube-controller-manager
+		;;
 	upstream)
 		packages jq
 		conda_forge prometheus=2.34 prometheus

@@ -57,6 +57,7 @@ const PARTS: &[(&str, &str, Suite)] = &[
     ("volume-recovery", "machines", Tests("test(nightly::volume_recovery::)")),
     ("container", "machines container", Tests("test(nightly::container::)")),
     ("kubelet", "differential", Tests("test(nightly::kubelet::)")),
+    ("controllers", "controllers", Tests("test(nightly::controller_manager::)")),
     ("upstream", "upstream", Tests("test(nightly::upstream::)")),
     // This must follow all other filters. It ensures that every test has a part.
     ("other", "machines software", Tests("all()")),

@@ -6,12 +6,9 @@ Needs root, the binary under test in $KONTIKI, and the tools of `setup.sh differ
 import argparse, collections, json, os, re, shutil, subprocess, sys, tempfile
 from pathlib import Path
 
-import yaml
-
+from listed import SIDES, Listed, difference
 from pods import HERE, SHAPES
 
-SIDES = "reference", "ours"
-ABSENT = "(absent)"
 # Signals 32 and 33 are ignored after glibc's `posix_spawn`, which the test runner uses. containerd and runc
 # pass that on to containers. Our runtime must not.
 GLIBC_SIGNALS = 0b11 << 31
@@ -52,13 +49,12 @@ def differences(reference, ours):
     is_comparable = reference["outcome"] == ours["outcome"] in ("Running", "Succeeded", "Failed", "Pending")
     for key in sorted({*reference, *ours}) if is_comparable else ["outcome"]:
         if reference.get(key) != ours.get(key):
-            yield f"{re.sub(r'^[a-z0-9]+: ', '', key)}: {reference.get(key, ABSENT)} => {ours.get(key, ABSENT)}"
+            yield difference(re.sub(r"^[a-z0-9]+: ", "", key), reference.get(key), ours.get(key))
 
 
 def compare(directory, names):
     """Prints the differences, and returns whether all of them are listed."""
-    listed = yaml.safe_load((HERE / "differences.yaml").read_text())
-    rules = [dict(rule, kind=kind, seen=set()) for kind in listed for rule in listed[kind]]
+    listed = Listed(HERE, "shapes")
     failures, outcomes, values = collections.defaultdict(set), collections.Counter(), 0
     for name in names:
         reference, ours = (load(directory / side, name) for side in SIDES)
@@ -67,15 +63,12 @@ def compare(directory, names):
             continue
         outcomes[reference["outcome"]] += 1
         values += len(reference)
-        applicable = [rule for rule in rules if re.fullmatch(rule.get("shapes", ".*"), name)]
         for line in differences(reference, ours):
-            rule = next((rule for rule in applicable if any(re.fullmatch(pattern, line, re.S) for pattern in rule["lines"])), None)
-            (rule["seen"] if rule else failures[line]).add(name)
-    for rule in rules:
-        if rule["seen"]:
-            print(f"{rule['kind']} ({len(rule['seen'])} shapes): {rule['reason']}")
-        elif len(names) == len(SHAPES):
-            failures[f"listed, but not observed: {rule['reason']}"] = set()
+            entry = listed.find(name, line)
+            (entry["seen"] if entry else failures[line]).add(name)
+    unobserved = listed.report("shapes")
+    if len(names) == len(SHAPES):
+        failures.update({line: set() for line in unobserved})
     if len(names) == len(SHAPES) and outcomes["Running"] < len(names) * 2 / 3:
         failures["too few pods run on the reference"] = set()
     for line, shapes in failures.items():

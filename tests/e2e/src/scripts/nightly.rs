@@ -160,6 +160,18 @@ mod kubelet {
     }
 }
 
+mod controller_manager {
+    use super::*;
+
+    #[test]
+    fn controllers_act_as_those_of_kube_controller_manager() -> anyhow::Result<()> {
+        if missing(&[Root, Program("curl"), Program("kube-controller-manager")]) {
+            return Ok(());
+        }
+        run(&mut Command::new(source("differential/controllers/run.py")))
+    }
+}
+
 mod console {
     use super::*;
 
