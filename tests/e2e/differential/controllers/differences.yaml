@@ -23,7 +23,7 @@ intended:
   diverges: true
 - reason: Template hashes differ, so a pod from another cluster counts as outdated if its revision is lost.
   steps: statefulset.*
-  when: '^(?=.*restore pods/)(?=.*(delete|labels.app of) controllerrevisions/)'
+  when: '^(?=.*restore statefulsets/)(?=.*(delete|labels.app of) controllerrevisions/)'
   lines: ['controllerrevisions/\S+: \(absent\) => exists', 'statefulsets/web .status.(current|updated)Replicas: .*', 'pods/\S+ .metadata.deletion.*']
   diverges: true
 - reason: The claim retention policy applies at once. With OrderedReady, upstream waits until a pod and its predecessors are ready.
@@ -39,8 +39,8 @@ intended:
   steps: 'cronjob: set metadata.ownerReferences of jobs/.*'
   lines: ['cronjobs/web .status.active\S+ \S+ => \(absent\)']
   diverges: true
-- reason: A pod whose generated ResourceClaim has lost its owner gets a new one.
-  steps: 'pod-claims: set metadata.ownerReferences of resourceclaims/.*'
+- reason: A pod whose generated ResourceClaim is deleted or loses its owner gets a new one at once. Upstream can keep referring to the old one.
+  steps: 'pod-claims: (delete|set metadata.ownerReferences of) resourceclaims/.*'
   lines: ['resourceclaims/.*: \(absent\) => .*']
   diverges: true
 - reason: The token controller never writes ServiceAccounts, so the name of a deleted Secret stays in `secrets`.
