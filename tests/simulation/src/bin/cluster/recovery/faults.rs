@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use super::Recovery;
 use super::limits::{DETECTION_MS, HANG_MS, LOSS_MS, NOT_READY_MS, PAUSE_MS, QUIET_MS, SKIP_MS};
 use super::model::{self, Outage};
-use super::objects::VOLUMES;
+use super::objects::{OWNER, VOLUMES};
 use super::transfers::OPERATIONS;
 
 impl Recovery {
@@ -20,7 +20,7 @@ impl Recovery {
         let source = status.volumes.first().map(|volume| &volume.node);
         let nodes = source.into_iter().chain([&status.node]).filter_map(|name| model::index(name));
         let (node, for_ms) = (self.pick(nodes).unwrap_or(0), self.cluster.chance.random_range(PAUSE_MS));
-        match self.cluster.chance.random_range(0..12) {
+        match self.cluster.chance.random_range(0..13) {
             0 => self.update(&format!("{OPERATIONS}/{}", refs::name(operation)), |it| {
                 it["spec"]["cancel"] = true.into()
             })?,
@@ -36,9 +36,25 @@ impl Recovery {
                 self.await_members()?;
             }
             6..9 => _ = self.fail_node(node, for_ms),
-            _ => self.lose_machine(node)?,
+            9..12 => self.lose_machine(node)?,
+            _ => self.delete_and_undelete(node, for_ms)?,
         }
         Ok(())
+    }
+
+    /// Deletes a StatefulSet with its claims and undeletes it, often while a failed node delays the operation.
+    fn delete_and_undelete(&mut self, node: usize, for_ms: u64) -> Result<()> {
+        let Some(before) = self.moments.last().filter(|_| self.objects.has_namespace()).cloned() else {
+            return Ok(());
+        };
+        if self.cluster.chance.random() {
+            self.fail_node(node, for_ms);
+        }
+        self.cluster.coverage.hit("deletions during an operation");
+        self.delete_set(OWNER)?;
+        self.settle()?;
+        self.observe()?;
+        self.go_back("undelete", &before, false)
     }
 
     /// Injects a random fault into a node, and returns whether it lost power.

@@ -23,7 +23,7 @@ const NAMESPACES: &str = "namespaces";
 /// The resources that only the user writes.
 pub const WRITTEN: [&str; 3] = [CONFIG_MAPS, SECRETS, STATEFUL_SETS];
 /// The StatefulSet whose claims are deleted with their replicas. The other StatefulSet retains its claims.
-const OWNER: &str = "cache";
+pub const OWNER: &str = "cache";
 /// The StatefulSet whose pods have two volumes and no disruption budget.
 const DATABASE: &str = "db";
 pub const SETS: [&str; 2] = [OWNER, DATABASE];
