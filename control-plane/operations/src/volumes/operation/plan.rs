@@ -117,8 +117,12 @@ fn stop(seen: &Observed) -> Step<Action> {
         });
     }
     let Some(listed) = &status.pods else {
-        // Pods that already wait for the data on the right node can stay.
-        let can_stay = seen.spec().trigger != Trigger::Request && !status.changes_node();
+        // Pods that already wait for the data on the right node can stay. But they may be running on a copy
+        // that has reappeared, which the node cannot activate while it is in use.
+        let has_reappeared = status.volumes.iter().any(
+            |member| matches!(member.source, Some(CopySource::Node { epoch, .. }) if epoch == member.epoch),
+        );
+        let can_stay = seen.spec().trigger != Trigger::Request && !status.changes_node() && !has_reappeared;
         let pods = seen.bound_pods().filter(|_| !can_stay).map(|pod| refs::uid(pod).to_owned());
         return Ok(Action::Save(Box::new(OperationStatus { pods: Some(pods.collect()), ..status.clone() })));
     };

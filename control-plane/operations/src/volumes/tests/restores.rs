@@ -317,6 +317,20 @@ async fn a_restored_cluster_recovers_missing_data_but_leaves_an_unknown_node_alo
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_recovery_in_place_stops_the_pods_only_if_their_data_has_reappeared() {
+    for (is_lost, expected) in [(true, "two on a"), (false, "new on a")] {
+        let mut cluster = backed_up().await;
+        cluster.add_pod(&["v"]).await;
+        let saved = save(&cluster).await;
+        restore_cluster(&mut cluster, saved).await;
+        cluster.world().copies.retain(|_, _| !is_lost);
+        local_volumes::annotate(&cluster.client, "a", MISSING, "v", Some("")).await.unwrap();
+        cluster.settle().await;
+        assert_eq!((&*cluster.read("v").await, cluster.has_pod().await), (expected, is_lost));
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_restored_volume_and_a_new_request_wait_for_the_location() {
     let mut cluster = backed_up().await;
     let saved = save(&cluster).await;
