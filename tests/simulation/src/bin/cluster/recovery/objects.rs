@@ -63,6 +63,12 @@ impl Objects {
         self.find(VOLUMES, volume)?.pointer(path)?.as_str().map(str::to_owned)
     }
 
+    /// Whether a pod refers to the volume's claim. The name of each claim ends with the name of its pod.
+    pub fn has_pod(&self, volume: &str) -> bool {
+        let claim = self.find(VOLUMES, volume).and_then(|it| it["spec"]["claimRef"]["name"].as_str());
+        claim.is_some_and(|claim| self.names(PODS).iter().any(|pod| claim.ends_with(pod)))
+    }
+
     pub fn has_namespace(&self) -> bool {
         self.find(NAMESPACES, NAMESPACE).is_some() && !self.is_namespace_terminating()
     }

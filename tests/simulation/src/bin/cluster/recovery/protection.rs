@@ -67,17 +67,18 @@ impl Recovery {
         Err(Failure::new("liveness", problems.join("; ")).into())
     }
 
-    /// Acts as the operator of a pod that does not run after a disk fault or a restore.
+    /// Acts as the operator of a pod that does not run after a disk fault, a restore, or a move in its absence.
     fn rescue(&mut self, volumes: &[String]) -> Result<()> {
         let nodes: Vec<_> = volumes.iter().map(|volume| self.objects.node_of(volume)).collect();
+        let was_unused = volumes.iter().filter_map(|name| self.volumes.get(name)).any(|it| it.was_unused);
         for (volume, node) in volumes.iter().zip(&nodes) {
-            if !self.model.lock().volumes[volume].may_recover {
-                continue;
-            }
+            let may_recover = self.model.lock().volumes[volume].may_recover;
             let spec = OperationSpec { volume: volume.clone(), ..OperationSpec::default() };
-            self.submit(OperationSpec { type_: OperationType::Restore, ..spec.clone() })?;
+            if may_recover {
+                self.submit(OperationSpec { type_: OperationType::Restore, ..spec.clone() })?;
+            }
             // A restore leaves a volume without a backup on the lost machine, which can return.
-            if *node != nodes[0] {
+            if *node != nodes[0] && (may_recover || was_unused) {
                 self.submit(OperationSpec { type_: OperationType::Move, node: nodes[0].clone(), ..spec })?;
             }
         }

@@ -21,6 +21,8 @@ pub struct Volume {
     deleted_ms: Option<u64>,
     /// The UID of the volume's claim, set while the claim is expected to exist.
     pub claim_uid: Option<String>,
+    /// Whether the volume had no pod, so that a move could not know which volumes belong with it.
+    pub was_unused: bool,
     /// The PersistentVolume's UID at the last check.
     uid: Option<String>,
 }
@@ -65,6 +67,7 @@ impl Recovery {
                 self.cluster.coverage.hit("volumes erased on request");
             }
             volume.uid = uid;
+            volume.was_unused |= !self.objects.has_pod(name);
         }
         Ok(())
     }
@@ -86,6 +89,7 @@ impl Recovery {
                 self.cluster.coverage.hit("deleted volumes back in use");
             }
             if is_settled {
+                volume.was_unused = false;
                 model.volumes.entry(name.to_owned()).or_default().end_restores();
             }
         }
