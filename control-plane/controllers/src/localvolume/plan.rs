@@ -142,12 +142,14 @@ pub(super) fn retire(volume: &PersistentVolume) -> Retire {
     let (deletes, is_ending) = (policy == Some("Delete"), refs::is_terminating(volume));
     let may_switch = volume_tasks::hold(volume).is_some()
         && annotation(&volume.metadata, volume_backups::SOURCE).is_none();
+    // The hold of a cluster restore never ends if the backup location is lost.
+    let is_unconfirmed = annotation(&volume.metadata, volume_backups::RESTORED) == Some("true");
     match phase {
         _ if !is_ours => Retire::Nothing,
         _ if !has_finalizer && is_ending => Retire::Nothing,
         _ if !has_finalizer => Retire::Adopt,
         // An undelete recreates the volume's last state, which must not point at a copy that a move abandons.
-        _ if may_switch && !is_ending => Retire::Nothing,
+        _ if may_switch && !(is_ending && is_unconfirmed) => Retire::Nothing,
         "Released" | "Failed" if deletes => Retire::Remove,
         "Bound" => Retire::Nothing,
         _ if is_ending && deletes => Retire::Remove,
@@ -339,6 +341,11 @@ mod tests {
             "spec": {"persistentVolumeReclaimPolicy": "Delete"}, "status": {"phase": "Released"}});
         let of = |volume: &Value| retire(&serde_json::from_value(volume.clone()).unwrap());
         assert_eq!(of(&volume), Retire::Nothing);
+        let mut deleted = volume.clone();
+        deleted["metadata"]["deletionTimestamp"] = "2026-01-01T00:00:00Z".into();
+        assert_eq!(of(&deleted), Retire::Nothing);
+        deleted["metadata"]["annotations"][volume_backups::RESTORED] = "true".into();
+        assert_eq!(of(&deleted), Retire::Remove);
         volume["metadata"]["annotations"][volume_backups::SOURCE] = "s".into();
         assert_eq!(of(&volume), Retire::Remove, "nothing releases a volume that was never filled");
     }
