@@ -13,6 +13,8 @@ use super::objects::{CLAIMS, NAMESPACE, PODS, SETS, VOLUMES, claim_spec, collect
 pub const OPERATIONS: &str = "/apis/kontiki.io/v1alpha1/volumeoperations";
 /// The name prefix of the operator's operations.
 pub const REQUEST: &str = "request-";
+/// Tells the operator that a failed operation takes effect nevertheless.
+const DEFERRED: &str = "activates the new copy when it can";
 const SNAPSHOT_GROUP: &str = "snapshot.storage.k8s.io";
 /// The phases that faults are aimed at, in their usual order.
 const PHASES: [Phase; 6] =
@@ -179,10 +181,12 @@ impl Recovery {
                 self.cluster
                     .coverage
                     .add(format!("volume: {:?} by {:?} {:?}", spec.type_, spec.trigger, status.phase), 1);
-                if status.phase == Phase::Succeeded
-                    && let Some(history) = self.model.lock().volumes.get_mut(&spec.volume)
-                {
+                let mut model = self.model.lock();
+                let Some(history) = model.volumes.get_mut(&spec.volume) else { continue };
+                if status.phase == Phase::Succeeded {
                     history.complete_rollback(name);
+                } else if let Some(rollback) = history.rollbacks.get_mut(name) {
+                    rollback.is_over |= !state.contains(DEFERRED);
                 }
             }
         }

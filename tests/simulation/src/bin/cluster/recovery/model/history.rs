@@ -31,6 +31,8 @@ pub struct History {
 pub struct Rollback {
     pub to: Write,
     is_applied: bool,
+    /// Whether the rollback has failed, or a pod has seen its result.
+    pub is_over: bool,
 }
 
 impl History {
@@ -62,7 +64,7 @@ impl History {
     }
 
     pub fn request_rollback(&mut self, operation: String, to: Write) {
-        self.rollbacks.insert(operation, Rollback { to, is_applied: false });
+        self.rollbacks.insert(operation, Rollback { to, is_applied: false, is_over: false });
     }
 
     /// Applies a rollback that is reported as complete, even if no pod has seen its result.
@@ -72,7 +74,15 @@ impl History {
         }
     }
 
-    pub fn reject_after(&mut self, write: Write) {
+    /// Applies a rollback whose data a pod has found. A later recovery from the same backup rejects nothing.
+    pub fn observe_rollback(&mut self, to: Write) {
+        if let Some(rollback) = self.rollbacks.values_mut().find(|one| one.to == to && !one.is_over) {
+            rollback.is_over = true;
+            self.reject_after(to);
+        }
+    }
+
+    fn reject_after(&mut self, write: Write) {
         self.rollbacks.values_mut().for_each(|rollback| rollback.is_applied |= rollback.to == write);
         self.rejected.extend(self.parents.keys().filter(|later| **later > write));
         self.rejected.remove(&write);

@@ -184,7 +184,7 @@ impl Model {
         }
         if history.rollbacks.values().any(|rollback| rollback.to == found) {
             self.coverage.hit("rolled back volumes in use");
-            self.volumes.entry(name.to_owned()).or_default().reject_after(found);
+            self.volumes.entry(name.to_owned()).or_default().observe_rollback(found);
             return Ok(());
         }
         let detail = format!("{} finds write {found} in {name}, and the last was {}", pod.name, history.head);
