@@ -198,6 +198,7 @@ impl<'a> Writer<'a> {
         let mut object = content::for_create(&key.resource, then);
         Box::pin(self.prepare_claim(key, &mut object)).await?;
         if is_core(&key.resource, "persistentvolumes") {
+            volumes::follow_moves(self.access.registry(), meta::uid(then), &mut object).await?;
             volumes::await_claim(self.access.registry(), &mut object).await?;
         }
         let is_definition_pending = self.is_pending(&Key::new(

@@ -109,6 +109,22 @@ impl Reservation<'_> {
     }
 }
 
+/// Points an undeleted local volume at its last copy. It can move or be recovered after the restore point, even
+/// while it is terminating.
+pub async fn follow_moves(registry: &Registry, uid: &str, volume: &mut Value) -> Result<(), Status> {
+    if content::is_local_volume(volume)
+        && let Some((last, _)) = last_state(registry, meta::name(volume)).await?
+        && meta::uid(&last) == uid
+    {
+        let last = content::for_create(&selection::resource("", VOLUMES), &last);
+        // The annotations hold the epoch of the copy.
+        for (parent, field) in [("metadata", "annotations"), ("spec", "nodeAffinity"), ("spec", "local")] {
+            volume[parent][field] = last[parent][field].clone();
+        }
+    }
+    Ok(())
+}
+
 /// Makes an undeleted local volume wait for its claim. With the UID of a deleted claim, it would be released
 /// and deleted again.
 pub async fn await_claim(registry: &Registry, volume: &mut Value) -> Result<(), Status> {

@@ -20,11 +20,12 @@ spec:
   - {name: v1, served: true, storage: true, schema: {openAPIV3Schema: {type: object, x-kubernetes-preserve-unknown-fields: true}}}
 ";
 
-const TESTS: [Shared<'static, Cluster>; 5] = [
+const TESTS: [Shared<'static, Cluster>; 6] = [
     ("a change is listed and rolled back", a_change_is_listed_and_rolled_back),
     ("the caller's permissions apply", history_and_restore_use_the_callers_permissions),
     ("a definition returns", undelete_restores_a_crd_with_its_objects_and_dependents),
     ("a Service returns", undelete_restores_a_service_whose_address_is_taken),
+    ("a volume returns at its last epoch", undelete_restores_the_last_copy_of_a_volume),
     ("a namespace returns", undelete_restores_a_namespace_with_its_data),
 ];
 
@@ -184,6 +185,34 @@ fn undelete_restores_a_service_whose_address_is_taken(cluster: &Cluster) -> anyh
     ensure!(report.contains("no longer free"), "{report}");
     let new = get(cluster, "service front")?["spec"].clone();
     ensure!(new["clusterIP"] != address && new["ports"] == old["ports"], "{new}");
+    Ok(())
+}
+
+fn undelete_restores_the_last_copy_of_a_volume(cluster: &Cluster) -> anyhow::Result<()> {
+    let volume = "
+apiVersion: v1
+kind: PersistentVolume
+metadata: {name: moved, finalizers: [example.com/wait], annotations: {pv.kubernetes.io/provisioned-by: kontiki.io/local}}
+spec:
+  accessModes: [ReadWriteOnce]
+  capacity: {storage: 1Mi}
+  local: {path: /volumes/moved}
+  nodeAffinity: {required: {nodeSelectorTerms: [{matchExpressions: [{key: kubernetes.io/hostname, operator: In, values: [a]}]}]}}
+";
+    cluster.kubectl_with(&["create", "-f", "-"], volume)?;
+    cluster.kubectl_line("delete pv moved --wait=false")?;
+    cluster.kubectl_line("annotate pv moved volumes.kontiki.io/epoch=1")?;
+    cluster.kubectl(&[
+        "patch",
+        "pv",
+        "moved",
+        "--type=merge",
+        "-p",
+        r#"{"metadata":{"finalizers":null}}"#,
+    ])?;
+    kontiki(cluster, "undelete pv/moved")?;
+    let restored = get(cluster, "pv moved")?;
+    ensure!(restored["metadata"]["annotations"]["volumes.kontiki.io/epoch"] == "1", "{restored}");
     Ok(())
 }
 
