@@ -278,13 +278,21 @@ fn clear_claimed(config: &Config, role: Role) -> Result<(), Error> {
         match path.file_name().and_then(|name| name.to_str()) {
             _ if path.is_symlink() || !path.is_dir() => remove(&path)?,
             Some("agent") => clear_agent_state(&path)?,
-            Some("backups") => remove_files(&path, |name| backup::Entry::parse(name, 0).is_some())?,
+            Some("backups") => clear_backups(&path)?,
             Some("pki") => remove_files(&path, |name| keys.contains(&name))?,
             _ => remove(&path)?,
         }
     }
     let _ = fs::remove_dir(dir);
     Ok(())
+}
+
+/// Deletes the cluster backups, and the location's ID unless volume backups or other servers may need it.
+fn clear_backups(dir: &Path) -> Result<(), Error> {
+    if !dir.join("volumes").exists() && !dir.join("identity/servers").exists() {
+        remove_named(&dir.join("identity"), &["id"])?;
+    }
+    remove_files(dir, |name| backup::Entry::parse(name, 0).is_some())
 }
 
 /// Deletes Kontiki's files from `dir`, then removes `dir` if it is empty.
@@ -439,6 +447,7 @@ mod tests {
         for (file, stays) in [
             ("dump.sql", true),
             ("backups/dump.sql", true),
+            ("backups/identity/id", false),
             ("pki/company.key", true),
             ("store-before-1/log", false),
             ("backups/kontiki-20261121T030000.000Z-s1-5f0c2a9e41d7b6c3.backup", false),
