@@ -75,8 +75,9 @@ pub const OPERATION_MS: u64 = 10_000;
 pub const POLL_MS: u64 = 2;
 /// The interval between checks after the last fault.
 pub const CONVERGENCE_POLL_MS: u64 = 5_000;
-/// The number of those checks after which the cluster must be healthy.
-pub const CONVERGENCE_ROUNDS: u64 = 40;
+/// The number of those checks after which the cluster must be healthy. Each queued move that a disruption
+/// budget blocks takes 18 of them to time out.
+pub const CONVERGENCE_ROUNDS: u64 = 64;
 /// The number of those checks after which the clocks skip the delays of retries.
 pub const PATIENCE_ROUNDS: u64 = 6;
 /// How far they skip then: past those delays, but not so far that every backup is due again.
