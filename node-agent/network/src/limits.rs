@@ -112,5 +112,14 @@ pub const PROBES_PER_ROUND_MAX: usize = 128;
 /// Timeout for one call to a CNI plugin. Shorter than the CRI timeout, so that the error names the plugin.
 pub const CNI_TIMEOUT: Duration = Duration::from_secs(110);
 
+/// Maximum standard output of a CNI plugin. A typical result has less than a kilobyte.
+pub const CNI_RESULT_BYTES_MAX: u64 = 1 << 20;
+
+/// How much of the end of a CNI plugin's standard error is kept to explain a failure.
+pub const CNI_LOG_BYTES_MAX: usize = 2048;
+
+/// Maximum length of a CNI plugin's error message, which must fit in a gRPC trailer when percent-encoded.
+pub const CNI_MESSAGE_BYTES_MAX: usize = 4096;
+
 /// Timeout for a CNI status check or a forced detach, neither of which may wait for a plugin's daemon.
 pub const CNI_SHORT_TIMEOUT: Duration = Duration::from_secs(10);

@@ -1,15 +1,16 @@
 //! Runs one plugin binary.
 
 use std::path::Path;
-use std::process::Stdio;
+use std::process::{Output, Stdio};
 use std::time::Duration;
 
 use rustix::process::{Pid, Signal, kill_process_group};
 use serde_json::{Map, Value};
-use tokio::io::AsyncWriteExt;
-use tokio::process::Command;
+use tokio::io::{self, AsyncRead, AsyncReadExt, AsyncWriteExt};
+use tokio::process::{Child, Command};
 
 use super::{Cni, Error, INTERFACE, Record, Result, list};
+use crate::limits::{CNI_LOG_BYTES_MAX, CNI_MESSAGE_BYTES_MAX, CNI_RESULT_BYTES_MAX};
 
 /// The parameters that all plugins of a chain share.
 pub(super) struct Call<'a> {
@@ -46,19 +47,13 @@ impl Call<'_> {
             .spawn()
             .map_err(|error| failed(error.to_string()))?;
         let group = child.id().and_then(|pid| Pid::from_raw(pid.cast_signed()));
-        let run = std::pin::pin!(async {
-            if let Some(mut stdin) = child.stdin.take() {
-                // A plugin may exit without reading its input. Its output and exit status decide.
-                _ = stdin.write_all(input(plugin, record, previous).to_string().as_bytes()).await;
-            }
-            child.wait_with_output().await
-        });
-        let Ok(output) = tokio::time::timeout(timeout, run).await else {
+        let run = Box::pin(communicate(&mut child, input(plugin, record, previous).to_string()));
+        let timed_out = |_| Err(io::Error::other(format!("timed out after {timeout:?}")));
+        let output = tokio::time::timeout(timeout, run).await.unwrap_or_else(timed_out).map_err(|error| {
             // Also kill delegated plugins, which could otherwise allocate an address after the rollback.
             _ = group.map(|group| kill_process_group(group, Signal::KILL));
-            return Err(failed(format!("timed out after {timeout:?}")));
-        };
-        let output = output.map_err(|error| failed(error.to_string()))?;
+            failed(error.to_string())
+        })?;
         let response: Value = api::json::from_slice(&output.stdout).unwrap_or(Value::Null);
         if output.status.success() {
             return Ok(response);
@@ -70,8 +65,39 @@ impl Call<'_> {
             let text = [output.stderr, output.stdout].concat();
             format!("{}: {}", output.status, String::from_utf8_lossy(&text))
         };
-        Err(failed(error_message.unwrap_or_else(printed).trim().to_owned()))
+        let message = error_message.unwrap_or_else(printed);
+        Err(failed(message[..message.floor_char_boundary(CNI_MESSAGE_BYTES_MAX)].trim().to_owned()))
     }
+}
+
+/// Sends a plugin its input, and collects its result and the end of its log.
+async fn communicate(child: &mut Child, input: String) -> io::Result<Output> {
+    let pipes = child.stdin.take().zip(child.stdout.take()).zip(child.stderr.take());
+    let ((mut stdin, stdout), stderr) = pipes.expect("all three streams are piped");
+    let send = async move {
+        // A plugin may exit without reading its input. Its output and exit status decide.
+        _ = stdin.write_all(input.as_bytes()).await;
+        Ok(())
+    };
+    let ((), stdout, stderr) = tokio::try_join!(send, read_result(stdout), read_log(stderr))?;
+    Ok(Output { status: child.wait().await?, stdout, stderr })
+}
+
+async fn read_result(pipe: impl AsyncRead + Unpin) -> io::Result<Vec<u8>> {
+    let (mut pipe, mut result) = (pipe.take(CNI_RESULT_BYTES_MAX + 1), Vec::new());
+    pipe.read_to_end(&mut result).await?;
+    if pipe.limit() == 0 {
+        return Err(io::Error::other(format!("the result exceeds {CNI_RESULT_BYTES_MAX} bytes")));
+    }
+    Ok(result)
+}
+
+async fn read_log(mut pipe: impl AsyncRead + Unpin) -> io::Result<Vec<u8>> {
+    let mut log = Vec::with_capacity(2 * CNI_LOG_BYTES_MAX);
+    while pipe.read_buf(&mut log).await? > 0 {
+        log.drain(..log.len().saturating_sub(CNI_LOG_BYTES_MAX));
+    }
+    Ok(log)
 }
 
 /// Builds a plugin's input from its own configuration.

@@ -174,3 +174,18 @@ async fn a_hung_plugin_is_killed_with_its_children_and_undone() {
     node.delete().await.unwrap();
     assert_eq!(node.calls("/call")[3], "DEL first eth0");
 }
+
+#[tokio::test]
+async fn the_output_of_a_plugin_is_bounded() {
+    let (node, pod) = (Node::new(), PodConfig::default());
+    node.install("first", "seq 300000 >&2 && echo {}");
+    node.add(&pod).await.expect("a verbose log is not an error");
+    for (script, expected) in [
+        ("seq 300000", "the result exceeds"),
+        ("seq 9000 >&2; echo the cause >&2; seq 9000; exit 1", "the cause"),
+    ] {
+        node.install("first", script);
+        let error = node.add(&pod).await.unwrap_err().to_string();
+        assert!(error.contains(expected) && error.len() < 5000, "{error}");
+    }
+}
