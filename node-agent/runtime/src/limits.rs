@@ -155,6 +155,15 @@ pub const IMAGE_DIRECTORY_POLL: Duration = Duration::from_secs(1);
 /// How long a suspended `kontiki image` command can delay other imports.
 pub const IMAGE_CLIENT_STALL_TIMEOUT: Duration = Duration::from_secs(30);
 
+/// How long `kontiki image` waits for a runtime that is starting, busy or hung.
+pub const IMAGE_REQUEST_TIMEOUT: Duration = Duration::from_secs(120);
+
+/// The slowest unpacking that `kontiki image import` waits for: a compressed archive on a busy SD card.
+pub const IMPORT_BYTES_PER_SECOND_MIN: u64 = 500_000;
+
+/// Poll interval for the image store's lock, because `flock` has no timeout.
+pub const IMAGE_LOCK_POLL: Duration = Duration::from_millis(50);
+
 /// Maximum tags whose last import or removal is recorded. The record then takes about a megabyte.
 pub const IMPORTED_TAGS_MAX: usize = 10_000;
 

@@ -102,6 +102,7 @@ fn send(
     if let Some(socket) = options.and_then(|options| options.container_runtime_endpoint) {
         return Err(Error::ExternalRuntime { node: node.clone(), socket });
     }
-    admin::request(&runtime::Options::in_dir(dir, node, Vec::new()), request, body)
+    let options = runtime::Options::in_dir(dir, node, Vec::new());
+    admin::request(&options, request, body, runtime::limits::IMAGE_REQUEST_TIMEOUT)
         .map_err(|why| Error::Images { node: node.clone(), source: why.into() })
 }

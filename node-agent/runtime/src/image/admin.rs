@@ -5,18 +5,21 @@
 //! the client applies the request to the store itself, under a lock that delays the runtime's start.
 
 use std::collections::BTreeSet;
-use std::fs::File;
+use std::fs::{File, TryLockError};
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::os::unix::net::UnixStream;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use serde::{Deserialize, Serialize};
 
 use super::imports::Importer;
 use super::{Image, Store};
 use crate::error::{Error, Result};
-use crate::limits::{IMAGE_CLIENT_STALL_TIMEOUT, IMAGE_DOCUMENT_BYTES_MAX};
+use crate::limits::{
+    IMAGE_CLIENT_STALL_TIMEOUT, IMAGE_DOCUMENT_BYTES_MAX, IMAGE_LOCK_POLL, IMPORT_BYTES_PER_SECOND_MIN,
+};
 use crate::options::Options;
 use crate::sys::{files, sockets};
 
@@ -48,19 +51,29 @@ pub(crate) struct InUse {
     pub layers: BTreeSet<String>,
 }
 
-/// Applies a request to a running or stopped runtime, and blocks until the result is durable.
-pub fn request(options: &Options, request: &Request, body: &mut dyn Read) -> Result<Vec<Image>> {
+/// Applies a request to a running or stopped runtime, and blocks until the result is durable. `timeout`
+/// limits each wait for another process. An import gets extra time in proportion to its size.
+pub fn request(
+    options: &Options,
+    request: &Request,
+    body: &mut dyn Read,
+    timeout: Duration,
+) -> Result<Vec<Image>> {
     if !matches!(request, Request::Import) && matches!(options.root.try_exists(), Ok(false)) {
         return Ok(Vec::new());
     }
     files::create_private_dir(&options.root)?;
-    let lock = lock(options)?;
+    let lock = lock(options, timeout)?;
     match sockets::connect(&socket(options)) {
         Ok(stream) => {
             drop(lock);
-            match send(&stream, request, body).map_err(Error::system("the runtime did not respond"))? {
-                Response::Images(images) => Ok(images),
-                Response::Failure(why) => Err(Error::Image(why)),
+            match send(&stream, request, body, timeout) {
+                Ok(Response::Images(images)) => Ok(images),
+                Ok(Response::Failure(why)) => Err(Error::Image(why)),
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => Err(Error::Timeout(
+                    "timed out waiting for the runtime, which may still apply the request".into(),
+                )),
+                Err(error) => Err(Error::system("the runtime did not respond")(error)),
             }
         }
         Err(error) if !matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::ConnectionRefused) => {
@@ -87,9 +100,20 @@ pub(crate) fn socket(options: &Options) -> PathBuf {
 }
 
 /// Waits for the lock that protects the store while no runtime listens on the socket.
-pub(crate) fn lock(options: &Options) -> Result<File> {
-    let locked = File::open(&options.root).and_then(|root| root.lock().map(|()| root));
-    locked.map_err(Error::file("locking", &options.root))
+pub(crate) fn lock(options: &Options, timeout: Duration) -> Result<File> {
+    let root = File::open(&options.root).map_err(Error::file("opening", &options.root))?;
+    let started = Instant::now();
+    loop {
+        match root.try_lock() {
+            Ok(()) => return Ok(root),
+            Err(TryLockError::WouldBlock) if started.elapsed() > timeout => break,
+            Err(TryLockError::WouldBlock) => std::thread::sleep(IMAGE_LOCK_POLL),
+            Err(TryLockError::Error(error)) => return Err(Error::file("locking", &options.root)(error)),
+        }
+    }
+    Err(Error::Timeout(
+        "timed out waiting for the node to start, or for another `kontiki image` command".into(),
+    ))
 }
 
 /// Serves one connection.
@@ -110,10 +134,17 @@ pub(crate) fn respond(
     stream.write_all(&serde_json::to_vec(&response)?)
 }
 
-fn send(mut stream: &UnixStream, request: &Request, body: &mut dyn Read) -> io::Result<Response> {
+fn send(
+    mut stream: &UnixStream,
+    request: &Request,
+    body: &mut dyn Read,
+    timeout: Duration,
+) -> io::Result<Response> {
     stream.set_nonblocking(false)?;
+    stream.set_write_timeout(Some(timeout))?;
     writeln!(stream, "{}", serde_json::to_string(request)?)?;
-    io::copy(body, &mut stream)?;
+    let bytes = io::copy(body, &mut stream)?;
+    stream.set_read_timeout(Some(timeout + Duration::from_secs(bytes / IMPORT_BYTES_PER_SECOND_MIN)))?;
     stream.shutdown(std::net::Shutdown::Write)?;
     let mut response = Vec::new();
     stream.read_to_end(&mut response)?;

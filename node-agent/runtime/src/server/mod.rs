@@ -100,7 +100,8 @@ impl Server {
             files::create_private_dir(parent)?;
         }
         let locked = options.clone();
-        let _starting = blocking(move || admin::lock(&locked)).await?;
+        // An import into the stopped node may take any time, and exiting would not help.
+        let _starting = blocking(move || admin::lock(&locked, std::time::Duration::MAX)).await?;
         let images = Arc::new(Store::open(options.root.join("images"))?);
         let network = Arc::new(PodNetwork::new(options.network.clone())?);
         let streaming = Streaming::bind(options.streaming_address).await?;

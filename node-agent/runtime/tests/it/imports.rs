@@ -10,6 +10,7 @@ use kontiki_runtime::image::admin::{self, Request};
 use kontiki_runtime::image::build::{Content, Recipe, build};
 use kontiki_runtime::image::imports::Importer;
 use kontiki_runtime::image::{Image, Store};
+use kontiki_runtime::limits::IMAGE_REQUEST_TIMEOUT;
 use kontiki_runtime::{Options, Result};
 
 use crate::support::*;
@@ -25,7 +26,27 @@ fn version(store: &Store) -> Option<String> {
 }
 
 fn send(node: &Path, request: Request, mut body: &[u8]) -> Result<Vec<Image>> {
-    admin::request(&Options::in_dir(node, "test", Vec::new()), &request, &mut body)
+    admin::request(&Options::in_dir(node, "test", Vec::new()), &request, &mut body, IMAGE_REQUEST_TIMEOUT)
+}
+
+#[test]
+fn a_request_times_out_on_a_held_lock_or_a_hung_runtime() {
+    let node = tempfile::tempdir_in("/dev/shm").unwrap();
+    let options = Options::in_dir(node.path(), "test", Vec::new());
+    let check = |mut body: &[u8], expected| {
+        let outcome = admin::request(&options, &Request::Import, &mut body, Duration::from_millis(50));
+        let error = outcome.unwrap_err().to_string();
+        assert!(error.contains(expected), "{error}");
+    };
+    fs::create_dir(&options.root).unwrap();
+    let holder = fs::File::open(&options.root).unwrap();
+    holder.lock().unwrap();
+    check(&[], "timed out waiting for the node");
+    holder.unlock().unwrap();
+    fs::create_dir(&options.run_dir).unwrap();
+    let _hung = std::os::unix::net::UnixListener::bind(options.run_dir.join("images.sock")).unwrap();
+    check(&[], "timed out waiting for the runtime");
+    check(&vec![0; 8 << 20], "timed out waiting for the runtime");
 }
 
 #[test]
