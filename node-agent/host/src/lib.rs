@@ -26,6 +26,8 @@
 #[cfg(feature = "cluster")]
 pub mod addon;
 #[cfg(feature = "cluster")]
+mod cni;
+#[cfg(feature = "cluster")]
 pub mod config;
 #[cfg(feature = "cluster")]
 pub mod data_dir;

@@ -78,11 +78,25 @@ impl Probe {
     }
 
     /// Like [`Self::ready_nodes`], but includes nodes that lack only a CNI plugin.
-    pub(super) async fn started_nodes(&self, cluster: &Cluster) -> BTreeMap<String, Vec<String>> {
-        self.nodes(cluster, |node| is_ready(node) || awaits_cni(node)).await
+    pub(super) async fn started_nodes(
+        &self,
+        layout: &Layout,
+        cluster: &Cluster,
+    ) -> BTreeMap<String, Vec<String>> {
+        let mut awaiting_cni = Vec::new();
+        for agent in &cluster.agents {
+            if crate::cni::is_awaited(&layout.agent(&agent.name).join("data"), None).await {
+                awaiting_cni.push(Some(agent.name.clone()));
+            }
+        }
+        self.nodes(cluster, |node| is_ready(node) || awaiting_cni.contains(&node.metadata.name)).await
     }
 
-    async fn nodes(&self, cluster: &Cluster, filter: fn(&Node) -> bool) -> BTreeMap<String, Vec<String>> {
+    async fn nodes(
+        &self,
+        cluster: &Cluster,
+        filter: impl Fn(&Node) -> bool,
+    ) -> BTreeMap<String, Vec<String>> {
         let urls: Vec<String> = cluster.servers.iter().map(Server::api_url).collect();
         let Ok(remote) = Remote::connect(&urls, &self.tls) else { return BTreeMap::new() };
         let client = client::Client::new(std::sync::Arc::new(remote));
@@ -103,12 +117,6 @@ pub fn count_simulated(cluster: &Cluster, ready: &BTreeMap<String, Vec<String>>)
     (1..=cluster.simulated_nodes)
         .map(|number| u32::from(ready.contains_key(&crate::simulated::name(number))))
         .sum()
-}
-
-fn awaits_cni(node: &Node) -> bool {
-    let conditions = node.status.iter().flat_map(|status| status.conditions.iter().flatten());
-    let mut messages = conditions.filter_map(|condition| condition.message.as_ref());
-    messages.any(|message| message.contains(network::pod::cni::NOT_INITIALIZED))
 }
 
 fn is_ready(node: &Node) -> bool {

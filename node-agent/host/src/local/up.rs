@@ -488,7 +488,7 @@ async fn wait_for_nodes(
 ) -> Result<BTreeMap<String, Vec<String>>, Error> {
     let deadline = Instant::now() + NODES_TIMEOUT;
     loop {
-        let ready = probe.started_nodes(cluster).await;
+        let ready = probe.started_nodes(layout, cluster).await;
         let Some(missing) = cluster.agents.iter().find(|agent| !ready.contains_key(&agent.name)) else {
             return Ok(ready);
         };

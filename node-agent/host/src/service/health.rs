@@ -7,7 +7,6 @@ use client::grpc::ClientTls;
 use futures::future::select_ok;
 use k8s_openapi::api::{coordination::v1::Lease, core::v1::Node};
 use kontiki::agent;
-use network::pod::cni::NOT_INITIALIZED;
 use operations::{files::read, http::Client, identity, pki::Pki};
 use serde_json::Value;
 
@@ -35,7 +34,7 @@ impl Unhealthy {
     /// Whether the node lacks only a CNI plugin, which is usually installed after the cluster.
     pub(crate) fn awaits_cni(&self) -> bool {
         let Self::NotReady(_, why) = self else { return false };
-        matches!(&**why, ProbeError::NodeCondition { message } if message.contains(NOT_INITIALIZED))
+        matches!(&**why, ProbeError::NodeCondition { awaits_cni: true, .. })
     }
 }
 
@@ -62,7 +61,7 @@ pub enum ProbeError {
     #[error("it has not renewed the Lease of its Node")]
     StaleLease,
     #[error("{message}")]
-    NodeCondition { message: String },
+    NodeCondition { message: String, awaits_cni: bool },
 }
 
 /// Probes the server or the agent once. A server is healthy when it is ready. An agent is healthy when its
@@ -130,6 +129,7 @@ pub(crate) fn node_options(config: &Config) -> Result<agent::Options, ProbeError
     let servers = servers.iter().filter_map(Value::as_str).map(str::to_owned).collect();
     let mut options = agent::Options { name: config.name(), servers, ..agent::Options::default() };
     options.data_dir = config.data_dir(Role::Agent);
+    options.container_runtime_endpoint = config.text("container-runtime-endpoint").map(Into::into);
     options.use_pki_dir(std::path::Path::new(&pki));
     Ok(options)
 }
@@ -142,7 +142,12 @@ async fn node_at(client: &Client, url: &str, options: &agent::Options) -> Result
     let started = lock::started(Role::Agent.as_str()).unwrap_or_else(SystemTime::now);
     // If the clock was set back, the start time is in the future, so accept any recent renewal.
     let now = SystemTime::now();
-    check_node(&node, &lease, if started > now { now - LEASE_DURATION } else { started })
+    let mut outcome = check_node(&node, &lease, if started > now { now - LEASE_DURATION } else { started });
+    if let Err(ProbeError::NodeCondition { awaits_cni, .. }) = &mut outcome {
+        *awaits_cni =
+            crate::cni::is_awaited(&options.data_dir, options.container_runtime_endpoint.as_deref()).await;
+    }
+    outcome
 }
 
 async fn node_and_lease(api: &client::Client, name: &str) -> Result<(Node, Lease), operations::http::Error> {
@@ -161,7 +166,7 @@ fn check_node(node: &Node, lease: &Lease, started: SystemTime) -> Result<(), Pro
         Some(ready) if ready.status == "True" => Ok(()),
         ready => {
             let message = ready.and_then(|ready| ready.message.as_deref()).unwrap_or("no status");
-            Err(ProbeError::NodeCondition { message: message.to_owned() })
+            Err(ProbeError::NodeCondition { message: message.to_owned(), awaits_cni: false })
         }
     }
 }

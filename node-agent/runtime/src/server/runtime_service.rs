@@ -355,12 +355,17 @@ impl RuntimeService for Service {
     }
 
     async fn status(&self, request: Request<StatusRequest>) -> Reply<StatusResponse> {
-        let reason = self.runtime.network.not_ready().await;
+        let message = self.runtime.network.not_ready().await;
+        let reason = match (&message, self.runtime.network.built_in()) {
+            (None, _) => "",
+            (Some(_), Some(_)) => "NoPodCIDR",
+            (Some(_), None) => network::pod::cni::NOT_READY_REASON,
+        };
         let network = RuntimeCondition {
             r#type: "NetworkReady".into(),
-            status: reason.is_none(),
-            reason: reason.as_ref().map(|_| "NetworkPluginNotReady".to_string()).unwrap_or_default(),
-            message: reason.unwrap_or_default(),
+            status: message.is_none(),
+            reason: reason.into(),
+            message: message.unwrap_or_default(),
         };
         let ready =
             RuntimeCondition { r#type: "RuntimeReady".into(), status: true, ..RuntimeCondition::default() };

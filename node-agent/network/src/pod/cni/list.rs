@@ -6,7 +6,7 @@ use std::{fs, io};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use super::{Cni, Error, NOT_INITIALIZED, Result};
+use super::{Cni, Error, Result};
 
 /// The supported specification versions, newest first.
 const VERSIONS: [&str; 7] = ["1.1.0", "1.0.0", "0.4.0", "0.3.1", "0.3.0", "0.2.0", "0.1.0"];
@@ -25,7 +25,7 @@ impl List {
     /// one may connect pods to another network, or bypass a policy or a service mesh.
     pub fn load(options: &Cni) -> Result<Self> {
         let directory = options.conf_dir.as_deref().unwrap_or(Path::new(""));
-        let failed = |why| Error::Invalid(format!("{NOT_INITIALIZED}: {why}"));
+        let failed = |why| Error::Invalid(format!("cni plugin not initialized: {why}"));
         let path = files(directory, &["conf", "conflist", "json"]).into_iter().next();
         let path = path.ok_or_else(|| failed(format!("no CNI configuration in {}", directory.display())))?;
         Self::read(&path).map_err(|why| failed(format!("{}: {why}", path.display())))

@@ -25,8 +25,8 @@ use crate::{Family, forwarding};
 use call::Call;
 use list::List;
 
-/// Part of a Node's `Ready` message until a plugin is configured. containerd uses the same words.
-pub const NOT_INITIALIZED: &str = "cni plugin not initialized";
+/// The reason of CRI's `NetworkReady` condition until plugins are ready, also in containerd and CRI-O.
+pub const NOT_READY_REASON: &str = "NetworkPluginNotReady";
 
 /// The interface name inside the pod.
 const INTERFACE: &str = "eth0";
