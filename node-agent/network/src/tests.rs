@@ -354,6 +354,29 @@ fn a_udp_client_that_never_pauses_moves_on_to_the_next_pod() {
 }
 
 #[test]
+fn only_local_pods_keep_their_address_at_a_node_port() {
+    let Some((_router, [one, two, three])) = cluster("kontiki-source") else { return };
+    // Some CNI plugins do not masquerade traffic to nodes.
+    nft(&two.namespace, "flush ruleset");
+    // A tunnel's outer packet would inherit a leftover mark.
+    nft(
+        &one.namespace,
+        "table inet t { chain c { type filter hook postrouting priority 200; meta mark != 0 drop; }; }",
+    );
+    let objects = Arc::new(fake::Objects::new());
+    let (client, _proxy) = (Client::new(objects.clone()), one.proxy(&objects));
+    create_service(&client, "UDP");
+    set_endpoint(&client, three.pod_address(Family::V4));
+    for (from, to, is_kept) in
+        [(&one, "10.96.0.5:53", true), (&one, "192.168.1.1:30053", true), (&two, "192.168.1.1:30053", false)]
+    {
+        let (pod, server) = (from.socket(Family::V4, 0), three.socket(Family::V4, 5353));
+        let seen = round_trip(&pod, to.parse().unwrap(), &server, 10);
+        assert_eq!(seen == from.pod_address(Family::V4), is_kept, "{to} saw {seen}");
+    }
+}
+
+#[test]
 fn only_unanswered_connections_move_on_from_a_removed_endpoint() {
     let Some((router, [one, two, three])) = cluster("kontiki-syn") else { return };
     let objects = Arc::new(fake::Objects::new());

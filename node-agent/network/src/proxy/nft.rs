@@ -14,6 +14,7 @@ pub use crate::nftables::Error;
 use crate::{
     Family,
     nftables::{Table, Transaction},
+    pod::links::HOST_END_PREFIX,
 };
 
 #[async_trait]
@@ -96,6 +97,21 @@ fn key(family: Family) -> String {
     format!("{} daddr . {NODE_KEY}", family.nft())
 }
 
+/// Returns the rule that marks connections to a Service address. A pod keeps its source address, because its
+/// own node translates the connection and therefore sees the replies.
+fn mark_service(options: &Options) -> String {
+    let (family, pods) = (options.family(), options.cluster_cidr);
+    format!("{} saddr != {pods} {} != @keep-source-of {MARK}", family.nft(), key(family))
+}
+
+/// Returns the rules that mark connections to a node port. Only local pods of the built-in network are
+/// exempt. With a CNI plugin, a pod may be on another node, and replies would then bypass this one.
+fn mark_node_port(options: &Options) -> Vec<String> {
+    let (ip, pods) = (options.family().nft(), options.cluster_cidr);
+    let sources = [format!("{ip} saddr != {pods}"), format!("iifname != \"{HOST_END_PREFIX}*\"")];
+    sources.map(|source| format!("{source} {NODE_KEY} != @keep-source {MARK}")).into()
+}
+
 /// Returns a rule that rejects packets still addressed to a Service CIDR after DNAT, since no endpoint serves
 /// them.
 fn refusal(family: Family, range: IpNet) -> String {
@@ -104,7 +120,7 @@ fn refusal(family: Family, range: IpNet) -> String {
 }
 
 fn skeleton(text: &mut String, options: &Options, chains: usize) {
-    let Options { table, service_cidr, cluster_cidr, .. } = options;
+    let Options { table, service_cidr, .. } = options;
     let refusal = refusal(options.family(), *service_cidr);
     let (ip, address) = (options.family().nft(), options.family().nft_address());
     // Node ports are reachable on localhost only with IPv4. The kernel cannot route IPv6 loopback packets off
@@ -146,13 +162,14 @@ fn skeleton(text: &mut String, options: &Options, chains: usize) {
 \tset sources {{ type {address} . inet_proto . inet_service . {address}; flags interval; }}
 "
     );
+    let (mark_inside, mark_outside) = (mark_service(options), mark_node_port(options).join("\n\t\t"));
     for count in 1..=chains {
         let choice = format!("numgen random mod {count}");
         let (inside, outside) = (chain("", count), chain("node-", count));
         let _ = write!(
             text,
-            "\tchain {inside} {{\n\t\t{key} != @keep-source-of {MARK}\n\t\tdnat {ip} to {key} . {choice} map @endpoints\n\t}}\n\
-             \tchain {outside} {{\n\t\t{node_key} != @keep-source {MARK}\n\
+            "\tchain {inside} {{\n\t\t{mark_inside}\n\t\tdnat {ip} to {key} . {choice} map @endpoints\n\t}}\n\
+             \tchain {outside} {{\n\t\t{mark_outside}\n\
              \t\tdnat {ip} to {node_key} . {choice} map @node-endpoints\n\t}}\n"
         );
     }
@@ -173,7 +190,7 @@ fn skeleton(text: &mut String, options: &Options, chains: usize) {
 \t}}
 \tchain postrouting {{
 \t\ttype nat hook postrouting priority srcnat; policy accept;
-\t\tmeta mark & 0x4000 != 0 {ip} saddr != {cluster_cidr} {UNMARK} masquerade
+\t\tmeta mark & 0x4000 != 0 {UNMARK} masquerade
 \t\t{localhost_source}
 \t\tct status dnat {ip} saddr . {ip} daddr @hairpin masquerade
 \t}}
@@ -279,12 +296,12 @@ fn changed<'a, K: Ord, V: PartialEq>(
 /// Returns the rules of a session affinity chain. It marks packets for masquerading like the `pick` chains,
 /// which choose a random endpoint, and falls back to one of those chains.
 fn affinity_rules(options: &Options, entry: Entry, affinity: &Affinity) -> Vec<String> {
-    let (mark, prefix) = match entry {
-        Entry::Address(_) => (format!("{} != @keep-source-of {MARK}", key(options.family())), ""),
-        Entry::NodePort(_) => (format!("{NODE_KEY} != @keep-source {MARK}"), "node-"),
+    let (marks, prefix) = match entry {
+        Entry::Address(_) => (vec![mark_service(options)], ""),
+        Entry::NodePort(_) => (mark_node_port(options), "node-"),
     };
     let any = format!("goto {}", chain(prefix, affinity.backends.len()));
-    [mark].into_iter().chain(affinity.rules(options)).chain([any]).collect()
+    marks.into_iter().chain(affinity.rules(options)).chain([any]).collect()
 }
 
 fn chain(prefix: &str, count: usize) -> String {
