@@ -46,14 +46,30 @@ impl Registrar {
 
     async fn work(&mut self) {
         let shared = Arc::clone(&self.shared);
-        let options = &shared.options;
+        let name = &shared.options.node_name;
         let mut wait = limits::STATUS_RETRY_MIN;
-        while let Err(error) = self.register().await {
-            warn!(error = chain(&error), "the node could not be registered");
+        let deferred = loop {
+            match self.register().await {
+                Ok(deferred) => break deferred,
+                Err(error) => warn!(error = chain(&error), "the node could not be registered"),
+            }
             tokio::time::sleep(wait).await;
             wait = (wait * 2).min(limits::STATUS_RETRY_MAX);
-        }
-        info!(node = options.node_name, "registered");
+        };
+        info!(node = name, "registered");
+        let label = Box::pin(async {
+            let Some(patch) = deferred else { return };
+            while let Err(error) = shared.client.merge::<Node>("", name, &patch).await {
+                warn!(error = chain(&error), "the node's labels could not be written");
+                tokio::time::sleep(limits::STATUS_RETRY_MAX).await;
+            }
+        });
+        tokio::join!(label, Box::pin(self.report()));
+    }
+
+    async fn report(&mut self) {
+        let shared = Arc::clone(&self.shared);
+        let options = &shared.options;
         let mut last: Option<(NodeStatus, jiff::Timestamp)> = None;
         let mut devices = self.shared.devices.changes();
         let mut shutting_down = self.shared.shutting_down.subscribe();
@@ -95,19 +111,26 @@ impl Registrar {
         }
     }
 
-    async fn register(&self) -> Result<(), client::Error> {
+    /// Creates or updates the Node. Returns a patch to retry if its labels could not be written: an admission
+    /// webhook must approve them, and the webhook's pod may be waiting for this node to become ready.
+    async fn register(&self) -> Result<Option<Value>, client::Error> {
         let options = &self.shared.options;
         let inputs = self.inputs().await;
         let node = status::registration(options, &inputs);
         match self.shared.client.create(&node).await {
-            Ok(_) => Ok(()),
+            Ok(_) => Ok(None),
             Err(error) if error.is(Reason::AlreadyExists) => {
                 let labels = status::labels(options, &inputs.facts);
                 let mut annotations = json!(status::annotations(options));
                 // Null removes the annotation if the node no longer uses a cloud provider.
                 annotations[cloud::PROVIDED_NODE_IP] = cloud::provided_node_ip(options).into();
                 let patch = json!({"metadata": {"labels": labels, "annotations": annotations}});
-                self.shared.client.merge::<Node>("", &options.node_name, &patch).await.map(|_| ())
+                if self.shared.client.merge::<Node>("", &options.node_name, &patch).await.is_ok() {
+                    return Ok(None);
+                }
+                let required = json!({"metadata": {"annotations": annotations}});
+                self.shared.client.merge::<Node>("", &options.node_name, &required).await?;
+                Ok(Some(patch))
             }
             Err(error) => Err(error),
         }

@@ -96,7 +96,20 @@ stop agent
 settings agent agent.json <<END
 {"containerRuntimeEndpoint": "/run/containerd/containerd.sock", "evictionHard": {}}
 END
-start agent kontiki agent "${agent[@]}" --config agent.json
+# A new label needs this webhook's approval, but the node must not wait for it: it may host the webhook.
+kubectl patch "node/$node" --subresource status -p '{"status": {"conditions": [{"type": "Ready", "status": "False"}]}}'
+kubectl create -f - <<END
+---
+{apiVersion: admissionregistration.k8s.io/v1, kind: ValidatingWebhookConfiguration, metadata: {name: down}, webhooks: [{
+  name: down.example.test, clientConfig: {url: "https://127.0.0.1:1"}, sideEffects: None, admissionReviewVersions: [v1],
+  rules: [{apiGroups: [""], apiVersions: [v1], resources: [nodes], operations: [UPDATE]}]}]}
+END
+await refuses down.example.test kubectl label "node/$node" a=b --dry-run=server
+start agent kontiki agent "${agent[@]}" --config agent.json --node-label rack=new
+await prints ' Ready' kubectl get "node/$node"
+lacks new field "node/$node" .metadata.labels.rack
+kubectl delete validatingwebhookconfiguration down
+await prints new field "node/$node" .metadata.labels.rack
 await fetch web web
 # This is less than the CRI timeout, so it fails if the agent waits for an event from an idle containerd.
 kubectl delete pod web --timeout 90s
