@@ -53,8 +53,10 @@ pub const REVISION_HISTORY_CHARS: usize = 2_000;
 /// Delay before the content of a deleted namespace is removed. Manifests usually list their namespace first,
 /// and `kubectl delete -f` fails on each object that is already gone. Upstream waits five seconds.
 pub const NAMESPACE_DELETION_DELAY: Duration = Duration::from_secs(2);
-/// Interval between checks of a terminating namespace's remaining content.
-pub const NAMESPACE_RECHECK: Duration = Duration::from_secs(1);
+/// Minimum interval between checks of a terminating namespace's remaining content.
+pub const NAMESPACE_RECHECK_MIN: Duration = Duration::from_secs(1);
+/// Maximum interval between those checks. Upstream waits 8 s for finalizers, and up to a minute after errors.
+pub const NAMESPACE_RECHECK_MAX: Duration = Duration::from_secs(20);
 /// Maximum number of nodes reconciled concurrently. This is enough to update 500 failed nodes in 16 rounds of
 /// writes, and leaves most seats of the controllers' priority level free.
 pub const NODE_WORKERS: usize = 32;

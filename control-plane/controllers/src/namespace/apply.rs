@@ -18,7 +18,6 @@ use super::{
 };
 use crate::{
     discovery::{self, proves_absence},
-    limits,
     writes::if_found,
 };
 
@@ -36,7 +35,7 @@ impl Controller {
         if changed != *namespace {
             self.client.update_status(&changed).await?;
         }
-        Ok(After::Delay(limits::NAMESPACE_RECHECK))
+        Ok(After::Delay(plan::recheck_delay(namespace, clock::now())))
     }
 
     async fn delete_content(&self, namespace: &str) -> RemainingContent {

@@ -1,10 +1,12 @@
 //! Computes a terminating namespace's status from its remaining content. Performs no I/O.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, time::Duration};
 
 use client::clock::whole_seconds;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Namespace, NamespaceCondition};
+
+use crate::limits;
 
 /// The finalizer this controller clears.
 const FINALIZER: &str = "kubernetes";
@@ -41,6 +43,14 @@ pub(super) fn without_finalizer(namespace: &Namespace) -> Namespace {
         finalizers.retain(|f| f != FINALIZER);
     }
     namespace
+}
+
+/// Returns the delay before the next deletion attempt: a tenth of the time spent so far. Each attempt lists
+/// every resource, and a finalizer or an unavailable APIService can block a namespace for months.
+pub(super) fn recheck_delay(namespace: &Namespace, now: Timestamp) -> Duration {
+    let deleted = namespace.metadata.deletion_timestamp.as_ref().map_or(now, |time| time.0);
+    let spent = Duration::try_from(now.duration_since(deleted)).unwrap_or_default();
+    (spent / 10).clamp(limits::NAMESPACE_RECHECK_MIN, limits::NAMESPACE_RECHECK_MAX)
 }
 
 /// Returns the namespace with conditions that describe its remaining content.
@@ -129,6 +139,16 @@ fn listed(counts: &BTreeMap<String, usize>, show: fn(&str, usize) -> String) -> 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_blocked_namespace_is_checked_less_and_less_often() {
+        let mut namespace = Namespace::default();
+        namespace.metadata.deletion_timestamp = Some(whole_seconds(Timestamp::UNIX_EPOCH));
+        for (now, expected) in [(-3600, 1), (2, 1), (60, 6), (86_400, 20)] {
+            let delay = recheck_delay(&namespace, Timestamp::from_second(now).unwrap());
+            assert_eq!(delay, Duration::from_secs(expected), "after {now} s");
+        }
+    }
 
     #[test]
     fn status_reports_remaining_content() {
