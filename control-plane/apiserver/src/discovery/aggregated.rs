@@ -1,6 +1,8 @@
 //! Aggregated discovery: all groups and resources in one `APIGroupDiscoveryList`, with an ETag for client
 //! caching.
 
+use std::collections::BTreeMap;
+
 use api::GroupVersionKind;
 use registry::{Catalog, Resource};
 use serde::Serialize;
@@ -148,34 +150,36 @@ fn of_version<'a>(
 
 /// Converts an `APIResourceList` to aggregated discovery entries.
 fn described(list: &Value, group: &str, version: &str) -> Vec<Value> {
-    let all = || list["resources"].as_array().into_iter().flatten();
-    let name = |resource: &Value| resource["name"].as_str().unwrap_or_default().to_owned();
-    let kind = |resource: &Value| {
+    let mut entries = BTreeMap::new();
+    for resource in list["resources"].as_array().into_iter().flatten() {
         let own = |field: &str, default: &str| resource[field].as_str().unwrap_or(default).to_owned();
-        json!({"group": own("group", group), "version": own("version", version), "kind": resource["kind"]})
-    };
-    let resources = all().filter(|resource| !name(resource).contains('/')).map(|resource| {
-        let subresources = all().filter_map(|sub| {
-            let full = name(sub);
-            let (_, short) = full.split_once('/').filter(|(of, _)| *of == name(resource))?;
-            Some(json!({"subresource": short, "responseKind": kind(sub), "verbs": sub["verbs"]}))
+        let kind = json!({"group": own("group", group), "version": own("version", version), "kind": resource["kind"]});
+        let name = resource["name"].as_str().unwrap_or_default();
+        let (parent, subresource) = name.split_once('/').unwrap_or((name, ""));
+        // The custom metrics API lists `pods/NAME` but not `pods`. Clients skip a parent whose kind is empty.
+        let entry = entries.entry(parent).or_insert_with(|| {
+            json!({
+                "resource": parent,
+                "responseKind": {"group": "", "version": "", "kind": ""},
+                "scope": if resource["namespaced"] == true { "Namespaced" } else { "Cluster" },
+                "singularResource": "",
+                "verbs": [],
+                "subresources": [],
+            })
         });
-        let mut one = json!({
-            "resource": name(resource),
-            "responseKind": kind(resource),
-            "scope": if resource["namespaced"] == true { "Namespaced" } else { "Cluster" },
-            "singularResource": resource["singularName"],
-            "verbs": resource["verbs"],
-            "subresources": subresources.collect::<Vec<_>>(),
-        });
-        for field in ["shortNames", "categories"] {
-            if resource[field].is_array() {
-                one[field] = resource[field].clone();
+        if subresource.is_empty() {
+            entry["responseKind"] = kind;
+            entry["singularResource"] = own("singularName", "").into();
+            for field in ["verbs", "shortNames", "categories"] {
+                if resource[field].is_array() {
+                    entry[field] = resource[field].clone();
+                }
             }
+        } else if let Some(all) = entry["subresources"].as_array_mut() {
+            all.push(json!({"subresource": subresource, "responseKind": kind, "verbs": resource["verbs"]}));
         }
-        one
-    });
-    resources.collect()
+    }
+    entries.into_values().collect()
 }
 
 fn kind(kind: &GroupVersionKind) -> Kind<'_> {

@@ -46,7 +46,8 @@ async fn echo_request(mut request: Request<Incoming>, connection: usize) -> http
     let response = Response::builder().header("content-type", "application/json");
     let thing = json!({"properties": {"size": {"type": "integer"}}});
     let published = match path.as_str() {
-        "/apis/behind.io/v1" => json!({"resources": [{"name": "things", "kind": "Thing", "verbs": ["get"]}]}),
+        "/apis/behind.io/v1" => json!({"resources": [{"name": "things", "kind": "Thing", "verbs": ["get"]},
+            {"name": "workers/load", "kind": "Load", "verbs": ["get"]}]}),
         "/openapi/v3" => {
             let url = json!({"serverRelativeURL": "/openapi/v3/apis/behind.io/v1?hash=ABC"});
             json!({"paths": {"apis/behind.io/v1": url, "apis/apps/v1": url, "apis/other.io/v1": url}})
@@ -180,6 +181,11 @@ async fn a_group_is_in_discovery_and_in_openapi_as_soon_as_it_is_available() {
     assert_eq!(
         (&version["freshness"], &version["resources"][0]["resource"]),
         (&json!("Current"), &json!("things"))
+    );
+    let implied = &version["resources"][1];
+    assert_eq!(
+        [&implied["resource"], &implied["responseKind"]["kind"], &implied["subresources"][0]["subresource"]],
+        ["workers", "", "load"]
     );
 
     let mut admin = cluster.admin().await;
