@@ -1,10 +1,14 @@
 //! Pod spec accessors that apply the API's defaults.
 
-use std::{borrow::Cow, collections::BTreeMap, str::FromStr};
+use std::{
+    borrow::Cow,
+    collections::{BTreeMap, BTreeSet},
+    str::FromStr,
+};
 
 use api::quantity::Quantity;
 use k8s_openapi::{
-    api::core::v1::{Container, Pod, PodSpec, PodStatus, ResourceRequirements},
+    api::core::v1::{Container, Pod, PodSpec, PodStatus, ResourceRequirements, Volume},
     apimachinery::pkg::{api::resource::Quantity as Text, apis::meta::v1::ObjectMeta},
 };
 
@@ -84,6 +88,19 @@ pub fn regular(pod: &Pod) -> &[Container] {
 pub fn ephemeral(pod: &Pod) -> Vec<Container> {
     let all = of(pod).ephemeral_containers.iter().flatten();
     all.filter_map(|e| api::json::from_value(serde_json::to_value(e).ok()?).ok()).collect()
+}
+
+/// Returns the volumes to set up. Like the kubelet, this omits volumes that no container uses, so they cannot
+/// keep the pod from starting. An emptyDir is always included, because `fileKeyRef` reads it without a mount.
+pub fn needed_volumes(pod: &Pod) -> Vec<&Volume> {
+    let ephemeral = ephemeral(pod);
+    let mut used = BTreeSet::new();
+    for container in init(pod).iter().chain(regular(pod)).chain(&ephemeral) {
+        used.extend(container.volume_mounts.iter().flatten().map(|mount| &mount.name));
+        used.extend(container.volume_devices.iter().flatten().map(|device| &device.name));
+    }
+    let all = of(pod).volumes.iter().flatten();
+    all.filter(|volume| volume.empty_dir.is_some() || used.contains(&volume.name)).collect()
 }
 
 /// Returns an ephemeral container's `targetContainerName`, if set.

@@ -21,7 +21,7 @@ use crate::{
     volume::{self, Credentials, Failure, payload},
 };
 
-/// Sets up or refreshes all of a pod's volumes.
+/// Sets up or refreshes the volumes that a pod needs.
 pub(super) async fn volumes(
     shared: Arc<Shared>,
     pod: Arc<Pod>,
@@ -49,7 +49,7 @@ async fn set_up(
     cancel: &CancellationToken,
 ) -> Result<Option<jiff::Timestamp>, Failure> {
     let now = shared.clock.now();
-    let volumes = spec::of(&pod).volumes.clone().unwrap_or_default();
+    let volumes: Vec<_> = spec::needed_volumes(&pod).into_iter().cloned().collect();
     let first = volumes.first().map(|v| v.name.clone()).unwrap_or_default();
     hold.synced().await.map_err(|error| Failure::new(&first, error))?;
     // Continue after a failure, so that tokens in other volumes are refreshed before they expire.
@@ -86,26 +86,12 @@ async fn set_up(
         for volume in volumes.into_iter().filter(|volume| !settled.contains(&volume.name)) {
             match claims.remove(&volume.name).unwrap_or_else(|| volume::work(&inputs, &volume)) {
                 Ok(work) => works.push((volume, work)),
-                // Ignore errors for Secret and ConfigMap volumes that no container mounts, because the
-                // kubelet skips unused volumes. Some Helm charts rely on this and reference Secrets that they
-                // do not create.
-                Err(_)
-                    if (volume.secret.is_some() || volume.config_map.is_some())
-                        && !is_mounted(&pod, &volume.name) => {}
                 Err(failure) => drop(failed.get_or_insert(failure)),
             }
         }
     }
     shared.host.set_up_volumes(&shared, &pod, works).await?;
     failed.map_or(Ok(due), Err)
-}
-
-fn is_mounted(pod: &Pod, volume: &str) -> bool {
-    let ephemeral = spec::ephemeral(pod);
-    let containers = spec::init(pod).iter().chain(spec::regular(pod)).chain(&ephemeral);
-    containers
-        .flat_map(|container| container.volume_mounts.iter().flatten())
-        .any(|mount| mount.name == volume)
 }
 
 /// Creates the sandbox, with the directories it needs, once the pod's ResourceClaims are prepared.

@@ -94,7 +94,7 @@ pub async fn works(
     pod_dir: &Path,
     cancel: &CancellationToken,
 ) -> (BTreeMap<String, Result<Work, Failure>>, BTreeSet<String>) {
-    let all = spec::of(pod).volumes.iter().flatten();
+    let all = spec::needed_volumes(pod).into_iter();
     let is_elsewhere = |volume: &&Volume| volume.csi.is_some() || volumes::claim_of(pod, volume).is_some();
     let claims: Vec<Volume> = all.filter(is_elsewhere).cloned().collect();
     if claims.is_empty() {

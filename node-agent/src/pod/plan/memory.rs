@@ -86,6 +86,8 @@ pub struct Memory {
     pub files: Files,
     /// Whether the pod's volumes are set up.
     pub volumes_ready: bool,
+    /// Whether an ephemeral container has needed another volume since the last setup began.
+    pub volumes_added: bool,
     /// When to set up the volumes again. A past time means immediately.
     pub volumes_due: Option<Timestamp>,
     /// Whether an event has reported that a volume is being moved or restored.

@@ -20,8 +20,8 @@ fn pem(body: &str) -> String {
 /// Creates a pod with a projected `source` and returns the host path of its file `f`.
 async fn mount(node: &Node, source: Value) -> PathBuf {
     let volumes = json!([{"name": "v", "projected": {"sources": [source]}}]);
-    let pod =
-        node.create(json!({"volumes": volumes, "containers": [{"name": "web", "image": "web:1"}]})).await;
+    let web = json!({"name": "web", "image": "web:1", "volumeMounts": [{"name": "v", "mountPath": "/v"}]});
+    let pod = node.create(json!({"volumes": volumes, "containers": [web]})).await;
     node.dir.path().join(format!("pods/{}/volumes/kubernetes.io~projected/v/f", refs::uid(&pod)))
 }
 

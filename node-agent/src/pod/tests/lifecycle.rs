@@ -378,11 +378,24 @@ async fn readiness_is_probed_as_soon_as_the_startup_probe_succeeds() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_missing_secret_that_no_container_mounts_is_ignored() {
+async fn a_volume_is_set_up_only_once_a_container_mounts_it() {
     let node = Node::start().await;
-    let volumes = json!([{"name": "unused", "secret": {"secretName": "missing"}}]);
+    let host = node.dir.path().join("host");
+    let volumes = json!([
+        {"name": "secret", "secret": {"secretName": "missing"}},
+        {"name": "claim", "persistentVolumeClaim": {"claimName": "missing"}},
+        {"name": "host", "hostPath": {"path": host, "type": "DirectoryOrCreate"}},
+    ]);
     node.create(json!({"containers": [{"name": "web", "image": "web:1"}], "volumes": volumes})).await;
     node.wait_for_pod("ready", is_ready).await;
+    assert!(!host.exists());
+
+    let mounts = json!([{"name": "host", "mountPath": "/host"}]);
+    let debug = json!({"name": "debug", "image": "web:2", "volumeMounts": mounts});
+    let patch = json!({"spec": {"ephemeralContainers": [debug]}});
+    node.client.merge::<Pod>("default", "p", &patch).await.unwrap();
+    node.wait_until("the debugger starts", || node.count("start_container debug") == 1).await;
+    assert!(host.exists());
 }
 
 #[tokio::test(start_paused = true)]

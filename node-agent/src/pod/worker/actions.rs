@@ -32,6 +32,7 @@ impl Worker {
             Action::MountVolumes => {
                 let (hold, credentials) = (Arc::clone(&self.hold), Arc::clone(&self.credentials));
                 self.memory.volumes_due = None;
+                self.memory.volumes_added = false;
                 let ips = self.pod_ips(observed);
                 self.actions.spawn(effects::volumes(shared, pod, hold, credentials, ips, self.cancel.clone()))
             }
@@ -188,7 +189,7 @@ impl Worker {
     fn on_volumes_result(&mut self, outcome: Result<Option<Timestamp>, volume::Failure>) {
         match outcome {
             Ok(due) => {
-                self.memory.volumes_ready = true;
+                self.memory.volumes_ready = !self.memory.volumes_added;
                 self.memory.volumes_due = self.memory.volumes_due.or(due);
                 self.setups.reset("volumes");
             }

@@ -250,6 +250,10 @@ impl Worker {
                 if shows(&pod) != shows(&self.pod) {
                     self.memory.volumes_due = Some(self.shared.clock.now());
                 }
+                if spec::needed_volumes(&pod).len() > spec::needed_volumes(&self.pod).len() {
+                    (self.memory.volumes_added, self.memory.volumes_ready) = (true, false);
+                    self.memory.volumes_due = Some(self.shared.clock.now());
+                }
                 if references::of(&pod) != references::of(&self.pod) {
                     self.hold = Arc::new(self.shared.references.hold(&pod, &self.sources_changed));
                 }
