@@ -37,8 +37,20 @@ impl DnsRedirect {
     #[boxed]
     pub async fn maintain(&self, address: IpAddr, outages: &Outages) {
         let rules = self.rules(address);
+        // A transparent proxy, such as Cilium's for DNS policies, must see the original port. The mark
+        // distinguishes intercepted queries from those that merely match a host's socket on all addresses.
+        let exemption =
+            format!("insert rule inet {} queries mark != 0 socket transparent 1 accept", self.name);
+        let preferred = format!("{rules}{exemption}\n");
+        // The exemption needs `nft_socket`, which is optional.
+        let load = || async {
+            match self.table.change(&preferred).await {
+                Ok(()) => Ok(()),
+                Err(_) => self.table.change(&rules).await,
+            }
+        };
         loop {
-            restore("cluster DNS rules", outages, || self.table.change(&rules)).await;
+            restore("cluster DNS rules", outages, load).await;
             self.table.changed_by_others().await;
         }
     }

@@ -7,11 +7,12 @@ use std::{
 
 use client::{Client, fake};
 use k8s_openapi::api::core::v1::Service;
+use nix::sys::socket::{setsockopt, sockopt::IpTransparent};
 use serde_json::json;
 use tokio_util::sync::CancellationToken;
 
 use super::{
-    DEADLINE, READ_TIMEOUT, attach, block_on, cluster, create_service, inside, ip, nft, round_trip,
+    DEADLINE, Node, READ_TIMEOUT, attach, block_on, cluster, create_service, inside, ip, nft, round_trip,
     set_endpoint, socket_in, wait_for,
 };
 use crate::{
@@ -127,6 +128,7 @@ fn cluster_dns_leaves_port_53_to_the_host() {
     {
         let [node, dns] = [node, dns].map(|address| SocketAddr::new(address.parse().unwrap(), 53));
         let host_server = socket_in(&one.namespace, family, 53);
+        setsockopt(&host_server, IpTransparent, &true).unwrap();
         let (server, _listener) = inside(&one.namespace, || {
             block_on(address::add(dns.ip())).unwrap();
             let listen = (dns.ip(), dns_redirect::PORT);
@@ -159,5 +161,21 @@ fn cluster_dns_leaves_port_53_to_the_host() {
         );
         nft(&one.namespace, &foreign);
         check();
+        check_transparent_proxy_sees_destination(&one, dns);
     }
+}
+
+/// Intercepts a pod's connection to `dns` as Cilium's DNS proxy does.
+fn check_transparent_proxy_sees_destination(node: &Node, dns: SocketAddr) {
+    let proxy = inside(&node.namespace, || TcpListener::bind((dns.ip(), 0))).unwrap();
+    setsockopt(&proxy, IpTransparent, &true).unwrap();
+    let (family, address) = (Family::of(dns.ip()).nft(), proxy.local_addr().unwrap());
+    let rules = format!(
+        "table {family} proxy {{
+            chain a {{ type filter hook prerouting priority mangle; tcp dport 53 mark set 0x200 tproxy to {address}; }}
+        }}"
+    );
+    nft(&node.namespace, &rules);
+    let _client = inside(&node.pod, || TcpStream::connect_timeout(&dns, DEADLINE)).unwrap();
+    assert_eq!(proxy.accept().unwrap().0.local_addr().unwrap(), dns);
 }
