@@ -51,9 +51,10 @@ pub fn of_pod(shared: &Shared, pod: &Pod) -> LinuxContainerResources {
     limits
 }
 
-/// Returns a limit for each huge page size on the node. Sizes that are not requested are limited to 0.
+/// Returns a limit for each huge page size on the node. Sizes that are not requested are limited to 0,
+/// even if their pool is empty, because it can grow after the agent has started.
 fn huge_pages(facts: &Facts, requested: impl Fn(&str) -> Option<Quantity>) -> Vec<HugepageLimit> {
-    let limit = |(size, _): (&u64, &u64)| {
+    let limit = |size: &u64| {
         let name = resources::huge_pages_name(*size);
         HugepageLimit {
             // The kernel names the `hugepages-2Mi` page size `2MB`.
@@ -61,7 +62,7 @@ fn huge_pages(facts: &Facts, requested: impl Fn(&str) -> Option<Quantity>) -> Ve
             limit: requested(&name).and_then(|bytes| u64::try_from(bytes.units()).ok()).unwrap_or(0),
         }
     };
-    facts.huge_pages.iter().filter(|(_, count)| **count > 0).map(limit).collect()
+    facts.huge_pages.keys().map(limit).collect()
 }
 
 /// Returns a container's swap limit, or `None` if the node cannot limit it. Only containers in
@@ -95,7 +96,7 @@ mod tests {
         let limits =
             huge_pages(&facts, |name| (name == "hugepages-2Mi").then(|| Quantity::from_bytes(4 << 20)));
         let limits: Vec<_> = limits.iter().map(|limit| (limit.page_size.as_str(), limit.limit)).collect();
-        assert_eq!(limits, [("2MB", 4 << 20), ("1GB", 0)]);
+        assert_eq!(limits, [("64KB", 0), ("2MB", 4 << 20), ("1GB", 0)]);
     }
 
     #[test]
