@@ -15,7 +15,10 @@ use std::{
     fs, io,
     os::{
         fd::AsFd,
-        unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt},
+        unix::{
+            fs::{DirBuilderExt, MetadataExt, PermissionsExt},
+            net::UnixStream,
+        },
     },
     path::{Path, PathBuf},
     sync::Arc,
@@ -75,17 +78,32 @@ pub fn publish_root(options: &mut Options, host_root: &Path) -> io::Result<()> {
     mounted
 }
 
+/// The node that mounts `pods` owns `place`. Another subdirectory that already has contents, such as seccomp
+/// profiles or the socket of a plugin on the host, is used where it is.
 fn mount_published(root: &Path, place: &Path) -> io::Result<()> {
-    let mut mounts = PUBLISHED.map(|name| (root.join(name), place.join(name))).to_vec();
-    mounts.iter().try_for_each(|(ours, _)| fs::create_dir_all(ours))?;
-    mounts.retain(|(ours, point)| !is_same(ours, point));
-    if !mounts.is_empty() && has_volume_mounts(root)? {
+    PUBLISHED.iter().try_for_each(|name| fs::create_dir_all(root.join(name)))?;
+    // After a restart, a new mount would hide a directory that running pods use.
+    if is_same(&root.join("pods"), &place.join("pods")) {
+        return Ok(());
+    }
+    if has_volume_mounts(root)? {
         return Err(io::Error::other(format!("volumes are still mounted in {}", root.display())));
     }
-    let _locks = mounts.iter().map(|(_, point)| reserve(point)).collect::<io::Result<Vec<_>>>()?;
+    // A running kubelet may have no pods yet.
+    if UnixStream::connect(place.join("device-plugins/kubelet.sock")).is_ok() {
+        return Err(in_use(place));
+    }
+    let mut reserved = Vec::new();
+    for name in PUBLISHED {
+        match reserve(&place.join(name)) {
+            Err(error) if name != "pods" && error.kind() == io::ErrorKind::AlreadyExists => {}
+            lock => reserved.push((root.join(name), place.join(name), lock?)),
+        }
+    }
     // The permissions of the data directory do not protect the new paths.
     fs::set_permissions(place, fs::Permissions::from_mode(0o750))?;
-    for (ours, point) in &mounts {
+    // Mount `pods` last, so that the next start completes an interrupted attempt.
+    for (ours, point, _lock) in reserved.iter().rev() {
         mount_bind(ours, point)?;
         // Start a new peer group, so that volume mounts propagate to and from CSI drivers, but are not
         // duplicated in the data directory.
@@ -284,6 +302,34 @@ mod tests {
         withdraw(&options).unwrap();
         assert_eq!(Linux.mounts_below(host).unwrap(), [disk, host.clone()]);
         Linux.unmount(host).unwrap();
+    }
+
+    #[test]
+    fn existing_subdirectories_are_used_in_place_unless_a_kubelet_is_running() {
+        if !rustix::process::geteuid().is_root() {
+            return test_support::skip("root");
+        }
+        let dir = tempfile::tempdir().unwrap();
+        let host = &dir.path().canonicalize().unwrap();
+        let (mut options, place) = (node(host, "agent"), host.join("var/lib/kubelet"));
+        let (profile, socket) = (place.join("seccomp/a.json"), place.join("device-plugins/kubelet.sock"));
+        for file in [&profile, &socket] {
+            fs::create_dir_all(file.parent().unwrap()).unwrap();
+        }
+        fs::write(&profile, "{}").unwrap();
+        let kubelet = std::os::unix::net::UnixListener::bind(&socket).unwrap();
+        publish_root(&mut options, host).unwrap_err();
+        drop(kubelet);
+
+        publish_root(&mut options, host).unwrap();
+        assert_eq!(options.seccomp_dir("a.json"), place.join("seccomp"));
+        assert_eq!(options.seccomp_dir("b.json"), host.join("agent/seccomp"));
+        fs::remove_file(socket).unwrap();
+        publish_root(&mut options, host).unwrap();
+        let is_mounted = |name| is_same(&options.root_dir.join(name), &place.join(name));
+        assert_eq!(PUBLISHED.map(is_mounted), [true, true, true, false, true, false]);
+        withdraw(&options).unwrap();
+        assert!(profile.exists() && Linux.mounts_below(host).unwrap().is_empty());
     }
 
     #[test]

@@ -298,12 +298,14 @@ impl Options {
         self.static_pod_path.clone().unwrap_or_else(|| self.root_dir.join("manifests"))
     }
 
-    /// Directory of `Localhost` seccomp profiles.
-    pub fn seccomp_dir(&self) -> PathBuf {
-        self.root_dir.join("seccomp")
+    /// Returns the directory of a `Localhost` seccomp profile. There are two candidates if the kubelet's path
+    /// had profiles before the agent started.
+    pub fn seccomp_dir(&self, profile: &str) -> PathBuf {
+        let published = self.kubelet_dir().join("seccomp");
+        if published.join(profile).exists() { published } else { self.root_dir.join("seccomp") }
     }
 
-    /// Returns the directory below which volumes are mounted.
+    /// Returns the directory below which volumes are mounted and plugins have their sockets.
     pub fn kubelet_dir(&self) -> &Path {
         self.published_root.as_deref().unwrap_or(&self.root_dir)
     }

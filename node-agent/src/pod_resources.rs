@@ -25,7 +25,7 @@ use crate::{
 /// Serves until shutdown.
 pub async fn run(shared: Arc<Shared>, pods: Informer<Pod>, shutdown: CancellationToken) {
     let serve = async {
-        let path = shared.options.root_dir.join("pod-resources/kubelet.sock");
+        let path = shared.options.kubelet_dir().join("pod-resources/kubelet.sock");
         let incoming = socket::listen(&path)?;
         let service = PodResourcesListerServer::new(Service { shared, pods });
         let server = tonic::transport::Server::builder().add_service(service);

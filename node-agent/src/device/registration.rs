@@ -64,7 +64,7 @@ pub async fn register(
 }
 
 async fn serve(shared: &Arc<Shared>) {
-    let dir = shared.options.root_dir.join("device-plugins");
+    let dir = shared.options.kubelet_dir().join("device-plugins");
     // Remove the existing sockets. Device plugins register again when their socket is removed or
     // `kubelet.sock` is recreated.
     for entry in fs::read_dir(&dir).into_iter().flatten().flatten() {

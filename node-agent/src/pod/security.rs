@@ -223,7 +223,7 @@ fn seccomp(requested: Option<&SeccompProfile>, options: &Options) -> Result<v1::
     match (requested.map(|requested| requested.type_.as_str()), named) {
         (Some("Localhost"), None) => Err(Error::NoProfile),
         (Some("Localhost"), Some(name)) => {
-            let path = profile_file(&options.seccomp_dir(), name)?;
+            let path = profile_file(&options.seccomp_dir(name), name)?;
             Ok(profile(ProfileType::Localhost, path.to_string_lossy().into_owned()))
         }
         (Some("RuntimeDefault"), _) => Ok(profile(ProfileType::RuntimeDefault, String::new())),
