@@ -94,10 +94,9 @@ impl Controller {
     pub(super) async fn remove_endpoints(&self, key: &ObjectKey) -> Result<(), Error> {
         let abandoned = self.abandoned.lock().get(key).cloned();
         let known = self.endpoints.get(key);
-        let is_left_over = known.as_ref().is_some_and(|endpoints| {
-            let is_old = endpoints.metadata.creation_timestamp.as_ref() < Some(&self.started);
-            legacy::is_managed(endpoints) && (is_old || self.created.lock().contains(key))
-        });
+        let is_left_over = known
+            .as_ref()
+            .is_some_and(|endpoints| legacy::is_managed(endpoints) && self.created.lock().contains(key));
         if let Some(endpoints) = known
             && (is_left_over || abandoned.as_deref() == Some(refs::uid(&*endpoints)))
             && let Err(error) = delete_seen(&self.client, &*endpoints).await

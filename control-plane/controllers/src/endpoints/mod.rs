@@ -27,7 +27,6 @@ use k8s_openapi::api::{
     core::v1::{Endpoints, Node, Service},
     discovery::v1::EndpointSlice,
 };
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use parking_lot::Mutex;
 
 pub(crate) use self::{
@@ -57,10 +56,9 @@ struct Controller {
     written: Arc<Written>,
     /// For each deleted Service that has not been reconciled yet, the UID of the Endpoints that it had.
     abandoned: Arc<Mutex<BTreeMap<ObjectKey, String>>>,
-    /// The Services for which this controller has created Endpoints. These can reach the cache after the
-    /// deletion of their Service.
+    /// The Services for which this controller has created Endpoints, or found them at startup. These can
+    /// reach the cache after the deletion of their Service.
     created: Arc<Mutex<BTreeSet<ObjectKey>>>,
-    started: Time,
 }
 
 pub(crate) fn permissions() -> Permissions {
@@ -84,7 +82,6 @@ pub(crate) fn start(context: &Context, _: &Options) {
         written: Arc::default(),
         abandoned: Arc::default(),
         created: Arc::default(),
-        started: client::clock::time(),
     };
     controller.services.add_index(BY_SELECTOR, |service| match selector(service) {
         Some(selector) => label_index::selector_entry(refs::namespace(service), Some(selector)),
@@ -126,6 +123,7 @@ pub(crate) fn start(context: &Context, _: &Options) {
             pacing::add(&queue, change.key(), change.new.is_some());
         }
     });
+    context.spawn(find_leftovers(controller.endpoints.clone(), controller.created.clone(), queue.clone()));
     pacing::enqueue_pods(&controller.pods, &queue, {
         let services = controller.services.clone();
         move |change| concerned(&services, change)
@@ -138,6 +136,21 @@ pub(crate) fn start(context: &Context, _: &Options) {
             move |change| moved(&services, &pods, change)
         })
         .run(controller);
+}
+
+/// Checks the Endpoints that exist at startup, because their Service may have been deleted while no controller
+/// was running.
+async fn find_leftovers(
+    endpoints: Informer<Endpoints>,
+    created: Arc<Mutex<BTreeSet<ObjectKey>>>,
+    queue: Queue<ObjectKey>,
+) {
+    endpoints.wait_synced().await;
+    for found in endpoints.list() {
+        let key = ObjectKey::of(&found.metadata);
+        created.lock().insert(key.clone());
+        queue.add(key);
+    }
 }
 
 fn selector(service: &Service) -> Option<&labels::Labels> {
