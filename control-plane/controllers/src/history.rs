@@ -50,6 +50,11 @@ pub(crate) fn template(revision: &ControllerRevision) -> Option<PodTemplateSpec>
     api::json::from_value(template).ok()
 }
 
+/// Returns whether a ControllerRevision stores this template.
+pub(crate) fn records(revision: &ControllerRevision, wanted: &PodTemplateSpec) -> bool {
+    template(revision).is_some_and(|stored| is_same(&stored, wanted))
+}
+
 /// The hash in a revision's label, or the name of an adopted revision that has no such label.
 pub(crate) fn hash(revision: &ControllerRevision) -> &str {
     let labels = revision.metadata.labels.as_ref();
@@ -66,8 +71,7 @@ pub(crate) async fn sync<O: Object>(
     let (owner, mut known) = (claimant.owner, claimant.claim(client, revisions).await?);
     known.sort_by_key(|r| (r.revision, refs::name(&**r).to_owned()));
     let highest = known.last().and_then(|r| r.revision).unwrap_or(0);
-    let same = |r: &Arc<ControllerRevision>| template(r).is_some_and(|t| is_same(&t, wanted));
-    let newest = match known.iter().rposition(same) {
+    let newest = match known.iter().rposition(|revision| records(revision, wanted)) {
         Some(index) => {
             let found = known.remove(index);
             if found.revision.unwrap_or(0) < highest {
@@ -97,7 +101,7 @@ async fn create<O: Object>(
                 let found: ControllerRevision =
                     client.get(refs::namespace(owner), refs::name(&revision)).await?;
                 // The owner is irrelevant: another name would replace every pod with an identical one.
-                if template(&found).is_some_and(|t| is_same(&t, wanted)) {
+                if records(&found, wanted) {
                     return Ok(found);
                 }
                 refused = Some(error);

@@ -2,11 +2,12 @@
 
 use client::{Error, ObjectKey, clock, driver::After, refs};
 use k8s_openapi::api::{
-    apps::v1::DaemonSet,
+    apps::v1::{ControllerRevision, DaemonSet},
     core::v1::{
         Affinity, NodeAffinity, NodeSelector, NodeSelectorRequirement, NodeSelectorTerm, Pod as KubePod,
     },
 };
+use serde_json::json;
 
 use super::{
     BY_DAEMON_NODE, Controller, daemon_node, plan,
@@ -17,6 +18,7 @@ use crate::{
     history,
     podcontrol::from_template,
     pods::{number, recheck},
+    writes::{delete_seen, if_found},
 };
 
 impl Controller {
@@ -26,6 +28,12 @@ impl Controller {
             history::sync(&self.client, &self.revisions, Claimant::new(set, &spec.selector), &spec.template)
                 .await?;
         let hash = history::hash(&history.newest).to_owned();
+        // A finalizer can keep a deleted duplicate indefinitely.
+        let mut older = history.older.iter().filter(|revision| !refs::is_terminating(&***revision));
+        if let Some(duplicate) = older.find(|revision| history::records(revision, &spec.template)) {
+            self.merge_revision(set, duplicate, &hash).await?;
+            return Ok(After::Change);
+        }
         let Examined { nodes, pods, rest, live } = self.examine(key, set, &hash);
         let pods = Claimant::new(set, &spec.selector).claim_among(&self.client, pods).await?;
         let plan = plan::plan(set, &nodes, &pods, rest, &hash, clock::now());
@@ -41,6 +49,26 @@ impl Controller {
         let limit = spec.revision_history_limit.map(|limit| limit.saturating_sub(number(in_use)).max(0));
         history::prune(&self.client, &history, &live, limit).await?;
         Ok(recheck(&pods, spec.min_ready_seconds.unwrap_or(0)))
+    }
+
+    /// Moves the pods of a duplicate of the current revision to `hash`. The duplicate is deleted only once the
+    /// cache shows no such pods, because they would then look outdated.
+    async fn merge_revision(
+        &self,
+        set: &DaemonSet,
+        duplicate: &ControllerRevision,
+        hash: &str,
+    ) -> Result<(), Error> {
+        let mut pods = claim::owned(&self.pods, set);
+        pods.retain(|pod| plan::hash_of(pod) == history::hash(duplicate) && plan::hash_of(pod) != hash);
+        for pod in &pods {
+            let patch = json!({"metadata": {"labels": {history::HASH_LABEL: hash}}});
+            if_found(self.client.merge_if_unchanged(&**pod, patch).await)?;
+        }
+        if pods.is_empty() {
+            if_found(delete_seen(&self.client, duplicate).await)?;
+        }
+        Ok(())
     }
 
     /// Collects the nodes and pods needed for planning. The caches are read while holding the lock on the set
@@ -69,7 +97,11 @@ impl Controller {
 fn new_pod(set: &DaemonSet, node: &str, hash: &str) -> KubePod {
     let template = set.spec.template.clone();
     let mut pod = from_template(set, &template);
-    pod.metadata.labels.get_or_insert_default().insert(history::HASH_LABEL.to_owned(), hash.to_owned());
+    let labels = pod.metadata.labels.get_or_insert_default();
+    labels.insert(history::HASH_LABEL.to_owned(), hash.to_owned());
+    if let Some(generation) = plan::template_generation(set) {
+        labels.insert(plan::GENERATION_LABEL.to_owned(), generation.clone());
+    }
     let spec = pod.spec.get_or_insert_default();
     spec.tolerations = Some(plan::tolerations(set));
     let affinity: &mut Affinity = spec.affinity.get_or_insert_default();

@@ -17,6 +17,8 @@ use crate::{
     pods::{self, Pod, number},
 };
 
+/// The pod label that records the DaemonSet's [`template_generation`].
+pub(super) const GENERATION_LABEL: &str = "pod-template-generation";
 /// The keys and effects of the taints that all DaemonSet pods tolerate.
 const TOLERATED: [(&str, &str); 6] = [
     ("node.kubernetes.io/not-ready", "NoExecute"),
@@ -61,6 +63,18 @@ pub(super) fn fits(set: &DaemonSet, tolerations: &[Toleration], node: &Node) -> 
 /// Returns the pod's revision hash, or an empty string.
 pub(super) fn hash_of(pod: &Pod) -> &str {
     pod.labels().and_then(|labels| labels.get(history::HASH_LABEL)).map_or("", String::as_str)
+}
+
+/// Returns the API server's count of changes to the template.
+pub(super) fn template_generation(set: &DaemonSet) -> Option<&String> {
+    set.metadata.annotations.as_ref()?.get("deprecated.daemonset.template.generation")
+}
+
+/// Returns whether the pod has the current template, whose revision is `hash`. The generation identifies pods
+/// whose revision was lost and recreated with another hash.
+pub(super) fn is_current(set: &DaemonSet, hash: &str, pod: &Pod) -> bool {
+    let generation = pod.labels().and_then(|labels| labels.get(GENERATION_LABEL));
+    hash_of(pod) == hash || (generation.is_some() && generation == template_generation(set))
 }
 
 /// Returns all tolerations for this DaemonSet's pods.
@@ -133,7 +147,7 @@ pub(super) fn plan(
     let (mut plan, mut counts) = (Plan::default(), Counts::of(rest));
     let mut rollout = Vec::new();
     let tolerations = tolerations(set);
-    let is_new = |p: &Pod| hash_of(p) == hash;
+    let is_new = |p: &Pod| is_current(set, hash, p);
     let surges = update_bounds(set, 1).is_some_and(|(_, surge)| surge > 0);
     for node in nodes {
         let own = by_node.remove(refs::name(&**node)).unwrap_or_default();

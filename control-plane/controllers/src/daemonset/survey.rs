@@ -80,7 +80,9 @@ impl Survey {
             match own.as_slice() {
                 [] if !may_run => {}
                 [pod] if may_run && serves(set, pod, now) => {
-                    self.settled.entry(plan::hash_of(pod).to_owned()).or_default().insert(name);
+                    let current = self.basis.2.as_str();
+                    let hash = if plan::is_current(set, current, pod) { current } else { plan::hash_of(pod) };
+                    self.settled.entry(hash.to_owned()).or_default().insert(name);
                 }
                 _ => drop(open.insert(name, (node, own))),
             }

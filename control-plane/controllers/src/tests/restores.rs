@@ -127,6 +127,16 @@ async fn a_restored_pod_keeps_the_tracking_finalizer_only_if_a_job_adopts_it() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_new_leader_deletes_leftover_endpoints_of_any_age() {
+    let cluster = Cluster::without_leader().await;
+    let labels = json!({"endpoints.kubernetes.io/managed-by": "endpoint-controller"});
+    let metadata = json!({"namespace": "ns", "name": "db", "labels": labels});
+    cluster.create::<Endpoints>(json!({"metadata": metadata})).await;
+    cluster.lead(crate::Options::default());
+    cluster.gone::<Endpoints>("ns", "db").await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn restored_endpoints_wait_for_their_service() {
     let cluster = Cluster::start().await;
     settle().await;
@@ -151,4 +161,43 @@ async fn a_revision_with_pods_counts_toward_a_daemon_set_history_limit() {
     }
     settle().await;
     assert_eq!(cluster.client.list::<ControllerRevision>("ns", "").await.unwrap().len(), 2);
+}
+
+/// Restores a DaemonSet with template generation 3, its revisions, and a pod with the hash `a`. Returns the
+/// remaining revisions if the pod is kept.
+async fn restore_daemon_set(pod_generation: &str, hashes: &[&str]) -> Option<Vec<ControllerRevision>> {
+    let (cluster, mut set) = (Cluster::start().await.with_kubelet(), workload());
+    cluster.create::<Node>(json!({"metadata": {"name": "node"}})).await;
+    let metadata = |hash: &str| json!({"namespace": "ns", "name": hash, "labels": {"app": "db", "controller-revision-hash": hash}});
+    let mut pod = json!({"metadata": metadata("a"), "spec": {"nodeName": "node", "containers": []}});
+    pod["metadata"]["labels"]["pod-template-generation"] = pod_generation.into();
+    cluster.create::<Pod>(pod).await;
+    for (number, hash) in hashes.iter().enumerate() {
+        let revision = json!({"metadata": metadata(hash), "revision": number, "data": set});
+        cluster.create::<ControllerRevision>(revision).await;
+    }
+    settle().await;
+    set["metadata"]["annotations"] = json!({"deprecated.daemonset.template.generation": "3"});
+    cluster.create::<DaemonSet>(set).await;
+    settle().await;
+    let status = cluster.client.get::<DaemonSet>("ns", "db").await.unwrap().status.unwrap();
+    assert_eq!(status.updated_number_scheduled, Some(1));
+    let pod = cluster.pods().await.remove(0);
+    if refs::name(&pod) != "a" {
+        assert_eq!(pod.metadata.labels.unwrap()["pod-template-generation"], "3");
+        return None;
+    }
+    Some(cluster.client.list("ns", "").await.unwrap())
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_daemon_pod_without_a_revision_is_recognized_by_its_generation() {
+    assert!(restore_daemon_set("3", &[]).await.is_some());
+    assert!(restore_daemon_set("2", &[]).await.is_none());
+}
+
+#[tokio::test(start_paused = true)]
+async fn duplicate_daemon_set_revisions_are_merged_without_a_restart() {
+    let revisions = restore_daemon_set("1", &["a", "b", "c"]).await.unwrap();
+    assert_eq!(revisions.iter().map(refs::name).collect::<Vec<_>>(), ["c"]);
 }

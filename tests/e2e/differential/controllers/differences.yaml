@@ -10,8 +10,6 @@ intended:
   when: '"endpoints": (null|\[\])'
   lines: ['endpointslices/\S+ .metadata.ownerReferences\S+ \(absent\) => .*']
   diverges: true
-- reason: DaemonSet pods lack the deprecated template generation. The revision hash alone decides whether a pod is current.
-  lines: ['pods/\S+ .metadata.labels.pod-template-generation: \d+ => \(absent\)']
 - reason: The revisions of a StatefulSet have the same hash label as those of a DaemonSet.
   steps: statefulset.*
   lines:
@@ -45,12 +43,6 @@ intended:
   diverges: true
 - reason: The token controller never writes ServiceAccounts, so the name of a deleted Secret stays in `secrets`.
   lines: ['serviceaccounts/a .secrets.token.name: \(absent\) => token']
-
-known bug:
-- reason: A DaemonSet replaces its pods if it loses its current revision and the new one has another hash. Upstream recognizes the template generation.
-  steps: 'daemonset: (set metadata.labels.app of|delete) controllerrevisions/.*'
-  lines: ['pods.*', 'daemonsets/web .status.*']
-  diverges: true
 
 older reference:
 - reason: Suspending a Job clears its start time, as in 1.36.

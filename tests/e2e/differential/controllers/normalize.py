@@ -56,7 +56,7 @@ def view(cluster, namespace):
 
 def order(entry):
     """Orders objects with the same generated name. Listed differences must not affect the order."""
-    return re.sub(r'"annotations": {.*?}, |, "pod-template-generation": "\d+"', "", entry.text), entry.created
+    return re.sub(r'"annotations": {.*?}, ', "", entry.text), entry.created
 
 
 def differences(views):
