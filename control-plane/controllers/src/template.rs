@@ -31,7 +31,7 @@ fn images(template: &PodTemplateSpec) -> impl Iterator<Item = Option<&str>> {
     template.spec.iter().flat_map(|spec| &spec.containers).map(|container| container.image.as_deref())
 }
 
-/// Converts the template to JSON without the hash label, nulls and empty lists.
+/// Converts the template to JSON without the hash label, nulls, empty lists and unset divisors.
 fn comparable(template: &PodTemplateSpec) -> Value {
     let mut tree = serde_json::to_value(template).expect("a decoded template encodes");
     if let Some(labels) = tree.pointer_mut("/metadata/labels").and_then(Value::as_object_mut) {
@@ -44,6 +44,11 @@ fn comparable(template: &PodTemplateSpec) -> Value {
 fn prune(tree: &mut Value) {
     match tree {
         Value::Object(fields) => {
+            // A Go client that recreates a workload writes an unset divisor as zero, but does not decode the
+            // template in a ControllerRevision.
+            if let Some(Value::Object(selector)) = fields.get_mut("resourceFieldRef") {
+                selector.retain(|name, value| name != "divisor" || value.as_str() != Some("0"));
+            }
             fields.values_mut().for_each(prune);
             fields.retain(|_, value| !is_empty(value));
         }
@@ -62,6 +67,17 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn a_zero_divisor_equals_an_unset_one() {
+        let [unset, zero, one] = [None, Some("0"), Some("1m")].map(|divisor| {
+            let from = json!({"resourceFieldRef": {"resource": "limits.cpu", "divisor": divisor}});
+            let container = json!({"name": "c", "env": [{"name": "CPUS", "valueFrom": from}]});
+            serde_json::from_value::<PodTemplateSpec>(json!({"spec": {"containers": [container]}})).unwrap()
+        });
+        assert!(is_same(&unset, &zero));
+        assert!(!is_same(&unset, &one));
+    }
 
     #[test]
     fn templates_are_compared_without_the_hash_label_and_empty_lists() {
