@@ -3,6 +3,9 @@
 //! Each kernel notification identifies the socket that requested the change. Exactly one socket is expected
 //! during our own transaction. A notification from any other socket indicates an external change, such as the
 //! `flush ruleset` run by `systemctl restart nftables`.
+//!
+//! Declare maps and single-field sets with `typeof`. For `type`, nft 1.1.3 stores metadata that crashes an
+//! older nft in the same network namespace, such as the one in the image of kube-proxy or a CNI plugin.
 
 use std::{collections::BTreeSet, process::Stdio, sync::OnceLock, time::Duration};
 
@@ -65,6 +68,8 @@ impl Table {
 
     /// Applies an nft script as one atomic transaction.
     pub async fn change(&self, transaction: &str) -> Result<(), Error> {
+        #[cfg(all(test, feature = "proxy"))]
+        assert_readable_by_old_nft(transaction);
         let _guard = self.transaction_lock.lock().await;
         let was_tampered = self.read_notifications() != (0, true);
         let outcome = run(transaction).await;
@@ -116,6 +121,15 @@ impl Table {
             .notifications()
             .is_none_or(|notifications| notifications.drain(|message| tally.add(self, &message)));
         (tally.writers.len(), is_complete || tally.is_mostly_ours())
+    }
+}
+
+/// Checks the declarations of sets and maps; see the module documentation.
+#[cfg(all(test, feature = "proxy"))]
+pub(crate) fn assert_readable_by_old_nft(transaction: &str) {
+    for kind in transaction.split("{ type ").skip(1).filter_map(|rest| rest.split(';').next()) {
+        let is_compound_set = kind.contains(" . ") && !kind.contains(':');
+        assert!(is_compound_set || kind.contains(" hook "), "use `typeof` instead of `type {kind}`");
     }
 }
 

@@ -102,8 +102,8 @@ pub fn tunnel_rules(options: &Options, peers: &[Peer]) -> String {
         nft.reset_chain(chain, hook);
     }
     for family in [Family::V4, Family::V6] {
-        let (ip, address) = (family.nft(), family.nft_address());
-        nft.push("add set", &format!("nodes-{ip} {{ type {address}; }}"));
+        let ip = family.nft();
+        nft.push("add set", &format!("nodes-{ip} {{ typeof {ip} saddr; }}"));
         nft.push("flush set", &format!("nodes-{ip}"));
         nft.rule(&format!("tunnel-input {wrapped} {ip} saddr != @nodes-{ip} drop"));
     }

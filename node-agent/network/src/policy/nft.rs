@@ -37,15 +37,15 @@ fn skeleton(
     let (ip, family) = (Family::of(*dns).nft(), if dns.is_ipv4() { 4 } else { 6 });
     format!(
         "table inet {table} {{
-\tset pods-4 {{ type ipv4_addr; }}
-\tset pods-6 {{ type ipv6_addr; }}
+\tset pods-4 {{ typeof ip daddr; }}
+\tset pods-6 {{ typeof ip6 daddr; }}
 \tset itself-4 {{ type ipv4_addr . ipv4_addr; }}
 \tset itself-6 {{ type ipv6_addr . ipv6_addr; }}
 \tset proxy-ports {{ type inet_proto . inet_service; }}
-\tmap egress-4 {{ type ipv4_addr : verdict; }}
-\tmap egress-6 {{ type ipv6_addr : verdict; }}
-\tmap ingress-4 {{ type ipv4_addr : verdict; }}
-\tmap ingress-6 {{ type ipv6_addr : verdict; }}
+\tmap egress-4 {{ typeof ip daddr : verdict; }}
+\tmap egress-6 {{ typeof ip6 daddr : verdict; }}
+\tmap ingress-4 {{ typeof ip daddr : verdict; }}
+\tmap ingress-6 {{ typeof ip6 daddr : verdict; }}
 \tchain forward {{
 \t\ttype filter hook forward priority filter + 10; policy accept;
 \t\tiifgroup {group} ip saddr != @pods-4 drop
@@ -172,10 +172,10 @@ const FAMILIES: [(Family, &str); 2] = [(Family::V4, "4"), (Family::V6, "6")];
 
 fn set_type(set: &Set) -> String {
     match set.kind {
-        Kind::Addresses(family) => format!("type {};", family.nft_address()),
-        Kind::Ranges(family) => format!("type {}; flags interval;", family.nft_address()),
+        Kind::Addresses(family) => format!("typeof {} daddr;", family.nft()),
+        Kind::Ranges(family) => format!("typeof {} daddr; flags interval;", family.nft()),
         Kind::Endpoints(family) => format!("type {} . inet_proto . inet_service;", family.nft_address()),
-        Kind::Ports => "type inet_service; flags interval;".to_owned(),
+        Kind::Ports => "typeof th dport; flags interval;".to_owned(),
     }
 }
 

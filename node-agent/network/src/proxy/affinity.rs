@@ -101,8 +101,8 @@ pub(super) fn difference(
     }
     let (old_sets, new_sets) = (sets(before), sets(after));
     for set in new_sets.difference(&old_sets) {
-        let address = options.family().nft_address();
-        writer.push("add set", &format!("{set} {{ type {address}; flags dynamic,timeout; }}"));
+        let ip = options.family().nft();
+        writer.push("add set", &format!("{set} {{ typeof {ip} saddr; flags dynamic,timeout; }}"));
     }
     for (entry, affinity) in after.iter().filter(|(entry, affinity)| before.get(*entry) != Some(*affinity)) {
         let (verb, chain) = (if before.contains_key(entry) { "flush" } else { "add" }, entry.chain());

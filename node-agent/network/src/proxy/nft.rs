@@ -148,16 +148,16 @@ fn skeleton(text: &mut String, options: &Options, chains: usize) {
     let _ = write!(
         text,
         "table {ip} {table} {{
-\tmap services {{ type {address} . inet_proto . inet_service : verdict; }}
+\tmap services {{ typeof {key} : verdict; }}
 \tmap endpoints {{ typeof {key} . numgen random mod 2 : {ip} daddr . th dport; }}
-\tmap node-ports {{ type inet_proto . inet_service : verdict; }}
+\tmap node-ports {{ typeof {node_key} : verdict; }}
 \tmap node-endpoints {{ typeof {node_key} . numgen random mod 2 : {ip} daddr . th dport; }}
 \tset hairpin {{ type {address} . {address}; }}
 \tset keep-source {{ type inet_proto . inet_service; }}
 \tset dead-node-ports {{ type inet_proto . inet_service; }}
 \tset keep-source-of {{ type {address} . inet_proto . inet_service; }}
 \tset guarded {{ type {address} . inet_proto . inet_service; }}
-\tset pool-addresses {{ type {address}; }}
+\tset pool-addresses {{ typeof {ip} daddr; }}
 \tset pool-ports {{ type {address} . inet_proto . inet_service; }}
 \tset sources {{ type {address} . inet_proto . inet_service . {address}; flags interval; }}
 "

@@ -561,6 +561,7 @@ pub(crate) struct InNamespace(pub(crate) String);
 impl Loader for InNamespace {
     async fn load(&self, transaction: String) -> Result<(), nft::Error> {
         use tokio::io::AsyncWriteExt;
+        crate::nftables::assert_readable_by_old_nft(&transaction);
         let mut child = tokio::process::Command::new("ip")
             .args(["netns", "exec", &self.0, "nft", "-f", "-"])
             .stdin(std::process::Stdio::piped())
