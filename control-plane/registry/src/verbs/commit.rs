@@ -305,9 +305,6 @@ impl Write<'_> {
             true => admitted.in_version(|object| self.core.to_be_stored(self.row, object)).await?,
             false => admitted,
         };
-        // Read the leader election Lease for the fence only after the webhooks have run. Otherwise a webhook
-        // slower than the Lease renewal interval would make every attempt fail.
-        let side = side.and(fence::side(self.core, self.options.fence.as_ref(), retry).await?);
         let resource = self.row.group_resource();
         let charge = Charge {
             resource: &resource,
@@ -317,7 +314,12 @@ impl Write<'_> {
             now: self.now.parse().map_err(Status::internal)?,
         };
         let writer = self.core.writer(self.caller, self.options.dry_run);
-        let write = |cost| writer.put(key.clone(), expected, &admitted, lease, side.clone().and(cost));
+        let write = |cost| async {
+            // Read the leader election Lease only after the webhooks and the wait for the namespace's quotas.
+            // Otherwise a delay longer than the Lease renewal interval would make every attempt fail.
+            let fence = fence::side(self.core, self.options.fence.as_ref(), retry).await?;
+            writer.put(key.clone(), expected, &admitted, lease, side.clone().and(fence).and(cost)).await
+        };
         if self.options.dry_run
             && self.caller.groups.iter().any(|group| group == api::identity::ADMISSION_PROBES)
         {

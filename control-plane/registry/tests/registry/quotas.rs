@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use crate::support::{World, at, config_map, pod, service, world};
 
 /// Creates a quota with the status that the controller would set.
-async fn limit(world: &World, hard: Value, used: Value) {
+pub async fn limit(world: &World, hard: Value, used: Value) {
     let quota = json!({"metadata": {"name": "q"}, "spec": {"hard": hard}});
     world.create("resourcequotas", quota).await.unwrap();
     let status = json!({"status": {"hard": hard, "used": used}});

@@ -3,10 +3,10 @@
 
 use std::{sync::Arc, time::Duration};
 
-use api::status::CauseType;
+use api::{objects::Fence, status::CauseType};
 use async_trait::async_trait;
-use futures::StreamExt as _;
-use registry::{EventKind, ListOptions, Options, PatchBody, Registry, WatchOptions};
+use futures::{StreamExt as _, future::try_join_all};
+use registry::{EventKind, ListOptions, Options, PatchBody, Registry, WatchOptions, WriteOptions};
 use serde_json::json;
 use store_client::{
     Error, Kv, Lease, LeaseId, Op, Range, RangeResult, Revision, Txn, TxnResult, Watch, WatchStream,
@@ -17,6 +17,7 @@ use tokio::sync::watch;
 use crate::{
     custom::{boat, boats, definitions},
     policies::bind,
+    quotas::limit,
     support::{World, at, next, scope, world},
 };
 
@@ -34,6 +35,8 @@ struct Faults {
     reads: bool,
     /// Transactions are refused, because there is no leader.
     leader: bool,
+    /// The duration of each transaction.
+    latency: Option<Duration>,
 }
 
 struct Link {
@@ -68,6 +71,10 @@ impl Kv for Link {
         }
         // Yield so that other requests can interleave, as they would over a network.
         tokio::task::yield_now().await;
+        let latency = self.faults.borrow().latency;
+        if let Some(latency) = latency {
+            tokio::time::sleep(latency).await;
+        }
         let result = self.kv.txn(txn).await;
         if self.faults.borrow().responses {
             Err(Error::Timeout("the leader was lost".into()))
@@ -352,5 +359,31 @@ async fn a_policy_that_cannot_read_its_parameters_invites_a_retry() {
             server.create(&world.caller, &at("configmaps", ""), object, &World::strict()).await.err();
         assert_eq!(refused.as_ref().map(|status| status.code), expected, "{refused:?}");
         assert!(refused.is_none_or(|status| status.message.contains("paramKind")));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn fenced_writes_succeed_when_the_wait_for_a_quota_spans_lease_renewals() {
+    let world = world().await;
+    limit(&world, json!({"configmaps": "20"}), json!({"configmaps": "0"})).await;
+    let lease = json!({"metadata": {"name": "leader"}, "spec": {"holderIdentity": "a"}});
+    world.create("leases", lease).await.unwrap();
+    let (server, hold) = second(&world).await;
+    hold.send_replace(Faults { latency: Some(Duration::from_millis(150)), ..Faults::default() });
+
+    let fence = Fence { namespace: "d".into(), name: "leader".into(), holder: "a".into(), transitions: 0 };
+    let (target, options) = (at("configmaps", ""), WriteOptions { fence: Some(fence), ..World::strict() });
+    let create =
+        |i| server.create(&world.caller, &target, json!({"metadata": {"name": format!("c{i}")}}), &options);
+    let renewals = async {
+        for second in 0..30 {
+            tokio::time::sleep(Duration::from_secs(1)).await;
+            let renewal = json!({"spec": {"renewTime": format!("2026-01-01T00:00:{second:02}.000000Z")}});
+            world.merge(&at("leases", "leader"), renewal).await.unwrap();
+        }
+    };
+    tokio::select! {
+        created = try_join_all((0..20).map(create)) => assert_eq!(created.unwrap().len(), 20),
+        () = renewals => panic!("the writes have not finished"),
     }
 }
