@@ -1,4 +1,4 @@
-//! Conntrack cleanup.
+//! Conntrack cleanup and limits.
 //!
 //! Removes flows from the kernel's connection tracking.
 //!
@@ -67,6 +67,24 @@ pub struct Flow {
     pub to_node: bool,
     /// The destination after NAT; equal to `destination` if the flow is not translated.
     pub endpoint: SocketAddr,
+}
+
+/// Raises the kernel's limits to suit a node. The sysctls exist only after a rule has loaded the conntrack
+/// module, and a container may not write all of them.
+#[cfg(feature = "proxy")]
+pub(crate) fn raise_limits() {
+    for (name, minimum) in [
+        ("tcp_timeout_close_wait", limits::CONNTRACK_CLOSE_WAIT_S_MIN),
+        ("max", limits::CONNTRACK_ENTRIES_MIN),
+    ] {
+        let path = format!("/proc/sys/net/netfilter/nf_conntrack_{name}");
+        let current = std::fs::read_to_string(&path).ok().and_then(|text| text.trim().parse::<u64>().ok());
+        if current.is_some_and(|current| current < minimum)
+            && let Err(error) = std::fs::write(&path, minimum.to_string())
+        {
+            tracing::warn!(%path, minimum, %error, "cannot raise a connection tracking limit");
+        }
+    }
 }
 
 /// Deletes the stale UDP flows of an IP family and returns their count.

@@ -123,3 +123,13 @@ pub const CNI_MESSAGE_BYTES_MAX: usize = 4096;
 
 /// Timeout for a CNI status check or a forced detach, neither of which may wait for a plugin's daemon.
 pub const CNI_SHORT_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Minimum time that a half-closed TCP connection keeps its NAT mapping, as in kube-proxy. With the kernel's
+/// default of a minute, a slow response or a late FIN would never reach the peer.
+#[cfg(feature = "proxy")]
+pub const CONNTRACK_CLOSE_WAIT_S_MIN: u64 = 3600;
+
+/// Minimum capacity of the conntrack table, as in kube-proxy. The kernel's default depends on the machine's
+/// memory, and can be a few thousand.
+#[cfg(feature = "proxy")]
+pub const CONNTRACK_ENTRIES_MIN: u64 = 131_072;

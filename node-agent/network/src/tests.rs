@@ -237,6 +237,14 @@ fn check_pods_talk(from: &Node, to: &Node, family: Family) {
 }
 
 #[test]
+fn half_closed_connections_are_tracked_for_an_hour() {
+    let Some((_router, [one, _two, _three])) = cluster("kontiki-close-wait") else { return };
+    let _proxy = one.proxy(&Arc::new(fake::Objects::new()));
+    let read = || std::fs::read_to_string("/proc/sys/net/netfilter/nf_conntrack_tcp_timeout_close_wait");
+    inside(&one.namespace, || wait_for("the timeout", || read().is_ok_and(|seconds| seconds == "3600\n")));
+}
+
+#[test]
 fn pods_talk_by_routes_on_one_link_and_by_vxlan_across_a_router() {
     let Some((_router, [one, two, three])) = cluster("kontiki-routes") else { return };
     assert!(ip(&one.pod, "link show eth0").contains("mtu 1400"));

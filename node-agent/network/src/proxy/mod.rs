@@ -42,7 +42,11 @@
 //! [`Health`] reports whether the rules are up to date. [`crate::load_balancer`] serves health check node
 //! ports.
 
-use std::{collections::BTreeSet, sync::Arc, time::Duration};
+use std::{
+    collections::BTreeSet,
+    sync::{Arc, Once},
+    time::Duration,
+};
 
 use api::protected::TRAFFIC_CLAIMS;
 use async_recursion::async_recursion as boxed;
@@ -205,6 +209,7 @@ impl Proxy {
         refresh_machine(&mut planner).await;
         let (mut reachability, mut avoided) = (self.reachability.clone(), Reachability::default());
         let (mut endpoints, mut sweep_at) = (BTreeSet::new(), None);
+        let first_load = Once::new();
         loop {
             self.health.loading(self.options.family());
             let reachable = reachability.borrow_and_update().clone();
@@ -216,6 +221,7 @@ impl Proxy {
                 continue;
             }
             if let Some(applied) = &applied {
+                first_load.call_once(conntrack::raise_limits);
                 self.health.loaded(self.options.family());
                 self.delete_stale_flows(&applied.desired, &mut cleaned).await;
                 self.delete_unreachable_flows(&applied.desired, reachable, &mut avoided).await;
