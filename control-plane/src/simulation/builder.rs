@@ -27,12 +27,13 @@ pub(super) enum Controller {
 /// example.
 #[must_use = "a simulation starts with `run`"]
 pub struct Simulation {
-    pub(super) servers: usize,
+    servers: Option<usize>,
     pub(super) nodes: usize,
     pub(super) configure: Vec<Configure>,
     /// The controller processes and their names.
     pub(super) controllers: Vec<(String, Controller)>,
     pub(super) faults: Faults,
+    pub(super) ignored: Vec<String>,
     pub(super) always: Vec<Check>,
     pub(super) eventually: Vec<Check>,
     pub(super) convergence_timeout: Duration,
@@ -46,14 +47,15 @@ impl Default for Simulation {
 }
 
 impl Simulation {
-    /// Creates a simulation with three servers, no nodes, all faults enabled and the seeds `0..20`.
+    /// Creates a simulation with no nodes, the default [`Faults`] and the seeds `0..20`.
     pub fn new() -> Self {
         Self {
-            servers: 3,
+            servers: None,
             nodes: 0,
             configure: Vec::new(),
             controllers: Vec::new(),
-            faults: Faults::all(),
+            faults: Faults::default(),
+            ignored: Vec::new(),
             always: Vec::new(),
             eventually: Vec::new(),
             convergence_timeout: CONVERGENCE_TIMEOUT,
@@ -61,9 +63,10 @@ impl Simulation {
         }
     }
 
-    /// Sets the number of servers.
+    /// Sets the number of servers. The default is three if [`Faults::leader_kills`] is selected, and otherwise
+    /// one, which is much faster.
     pub fn servers(self, servers: usize) -> Self {
-        Self { servers, ..self }
+        Self { servers: Some(servers), ..self }
     }
 
     /// Sets the number of simulated nodes.
@@ -93,8 +96,8 @@ impl Simulation {
         self
     }
 
-    /// Runs a kube-rs controller in one process, as an administrator. `main` is called at each process start,
-    /// and must not return.
+    /// Runs a kube-rs controller in one process, as an administrator. `main` is called at each process start.
+    /// If it returns after a fault, the process restarts.
     pub fn controller<F>(
         mut self,
         name: &str,
@@ -111,6 +114,13 @@ impl Simulation {
     /// Selects the faults.
     pub fn faults(self, faults: Faults) -> Self {
         Self { faults, ..self }
+    }
+
+    /// Excludes a kind (`Job`) or a field (`Backup.status.attempts`) from the automatic checks. `*` matches
+    /// every kind, so `ignore("*")` turns those checks off.
+    pub fn ignore(mut self, path: &str) -> Self {
+        self.ignored.push(path.to_owned());
+        self
     }
 
     /// Adds a check that must hold after every committed write.
@@ -134,9 +144,9 @@ impl Simulation {
         self
     }
 
-    /// Sets how long the workload may go without writing or returning, counting only virtual time without
-    /// faults. The same timeout then applies to the [`eventually`](Self::eventually) checks. The default is
-    /// two minutes.
+    /// Sets the longest time that a controller may wait before it retries. A run waits this long for a failed
+    /// request to be retried, for the workload to write or return, and for the checks to hold. The default is
+    /// 330 seconds.
     pub fn convergence_timeout(self, convergence_timeout: Duration) -> Self {
         Self { convergence_timeout, ..self }
     }
@@ -147,7 +157,7 @@ impl Simulation {
         Self { seeds, ..self }
     }
 
-    /// Runs the workload once per seed. The workload acts as the cluster's user, and its requests are delayed
+    /// Runs the workload once per plan. The workload acts as the cluster's user, and its requests are delayed
     /// while any server has an active fault.
     ///
     /// Call this on the thread of a `#[test]`. The test is executed again in a child process, up to this
@@ -181,17 +191,26 @@ impl Simulation {
         }))
     }
 
+    pub(super) fn server_count(&self) -> usize {
+        self.servers.unwrap_or_else(|| chaos::Planner::servers(&self.faults))
+    }
+
     fn start(mut self, workload: Workload) -> Result<(), Report> {
-        self.seeds = worker::requested_seeds()?.unwrap_or(self.seeds);
-        if !(1..=CLUSTER_SERVERS_MAX).contains(&self.servers) || self.nodes > NODES_MAX {
+        let (seeds, plans) = (worker::requested(worker::SEED)?, worker::requested(worker::PLAN)?);
+        let (seeds, plans) = match (seeds, plans) {
+            (None, None) => (self.seeds.clone(), None),
+            (seeds, plans) => (seeds.unwrap_or_default(), Some(plans.unwrap_or_default())),
+        };
+        self.seeds = seeds;
+        if !(1..=CLUSTER_SERVERS_MAX).contains(&self.server_count()) || self.nodes > NODES_MAX {
             let why =
                 format!("a simulation has 1 to {CLUSTER_SERVERS_MAX} servers and at most {NODES_MAX} nodes");
             return Err(Failure::setup(why).into());
         }
-        if self.seeds.is_empty() || (self.always.is_empty() && self.eventually.is_empty()) {
-            return Err(Failure::setup("a simulation needs at least one seed and one check").into());
+        if self.seeds.is_empty() && plans.as_ref().is_none_or(Range::is_empty) {
+            return Err(Failure::setup("a simulation needs at least one seed").into());
         }
-        worker::run(|| search::search(self, workload))
+        worker::run(|| search::search(self, workload, plans))
     }
 }
 

@@ -24,28 +24,27 @@
 //! ```
 //!
 //! ```text
-//!  test ──► worker process boots a cluster ──► two runs without faults ──► one run for each seed ──► shrink the first failure
+//!  test ──► a worker boots a cluster ──► fault-free runs ──► single faults ──► seeds ──► shrink the failure
 //!
 //!  workload ────► proxy ──┐
 //!  controllers ─► proxy ──┴─► simulated network ──► servers ──► each revision of the store ──► State ──► checks
 //! ```
 //!
-//! Each seed's faults are triggered by writes observed in the fault-free run, so they occur while the
+//! Faults are triggered by requests observed in the fault-free run, so they occur while the
 //! controller is active.
 
 mod builder;
-mod call;
 pub mod engine;
-mod faults;
 mod injector;
 mod limits;
 mod proxy;
-mod report;
 mod run;
 mod search;
 mod state;
 mod worker;
 
-pub use self::{builder::Simulation, faults::Faults, report::Report, state::State};
+pub use chaos::{Faults, Report};
+
+pub use self::{builder::Simulation, state::State};
 #[doc(inline)]
 pub use crate::__install_simulation as install;

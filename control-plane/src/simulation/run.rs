@@ -8,25 +8,23 @@ use std::{
 };
 
 use api::Health;
+use chaos::{Criteria, Injection, Outcome, Run};
 use client::{Connection, Identity, Supervisor};
 use k8s_openapi::api::core::v1::Node;
-use parking_lot::Mutex;
-use serde::{Deserialize, Serialize};
 use tokio_util::sync::CancellationToken;
 
 use super::{
     Simulation, State,
     builder::{Controller, Workload},
     engine::{
-        Cluster, Failure, Journal, Program,
+        self, Cluster, Exit, Failure, Journal, Program,
         limits::{BOOT_MS, LONG_LOG, SAMPLE_MS},
         server::{self, Server},
+        system,
     },
-    faults::{Injection, Profile},
-    injector::{self, Injector, Shared},
-    limits::{EVENTS_MAX, LEASE, QUIET_MS, WARM_UP_MS},
+    injector::{self, Clients, Shared},
+    limits::{LEASE, QUIET_MS, WARM_UP_MS},
     proxy,
-    report::{Event, Topic},
 };
 use crate::{Component, kube_client};
 
@@ -35,6 +33,13 @@ const NO_ENCRYPTION: &str = "apiVersion: apiserver.config.k8s.io/v1
 kind: EncryptionConfiguration
 resources: [{resources: [secrets], providers: [{identity: {}}]}]
 ";
+
+const EXIT: &str = "a controller called `std::process::exit`, which ends every simulated process. Return from \
+     its `main` instead";
+const SOCKET: &str = "a controller or the workload opened a real TCP socket. Use the given client, and fakes \
+     for other services";
+const SUBSCRIBER: &str = "a controller set the global `tracing` subscriber, which outlives a simulated \
+     process. Use `try_init`";
 
 /// A booted cluster. Each run uses a forked copy.
 pub(super) struct Runner<'a> {
@@ -45,14 +50,14 @@ pub(super) struct Runner<'a> {
     state: State,
 }
 
-#[derive(Serialize, Deserialize)]
-pub(super) struct Outcome {
-    pub(super) failure: Option<Failure>,
-    pub(super) events: Vec<Event>,
-    pub(super) triggered: Vec<Injection>,
-    pub(super) profile: Profile,
-    /// A hash of every packet's timestamp and connection.
-    pub(super) digest: u64,
+/// Everything that determines a run.
+#[derive(Clone)]
+pub(super) struct Parameters {
+    pub(super) seed: u64,
+    pub(super) plan: Vec<Injection>,
+    /// The time that passes before the controllers start.
+    pub(super) delay_ms: u64,
+    pub(super) criteria: Criteria,
 }
 
 impl<'a> Runner<'a> {
@@ -63,7 +68,8 @@ impl<'a> Runner<'a> {
         workload: &'a Workload,
         directory: &Path,
     ) -> Result<&'a mut Self, Failure> {
-        let mut cluster = Cluster::new(0, simulation.servers, simulation.nodes, LONG_LOG, directory, false)?;
+        let mut cluster =
+            Cluster::new(0, simulation.server_count(), simulation.nodes, LONG_LOG, directory, false)?;
         let (journal, encryption) = (Journal::default(), directory.join("encryption.yaml"));
         std::fs::write(&encryption, NO_ENCRYPTION).map_err(Failure::setup)?;
         for server in &mut cluster.servers {
@@ -87,7 +93,7 @@ impl<'a> Runner<'a> {
         let mut ready_ms = 0;
         let has_booted = self.cluster.until(BOOT_MS, |cluster| {
             for change in self.journal.take() {
-                self.state.apply(&change)?;
+                self.state.objects.apply(&change.key, &change.value, change.mod_revision.0)?;
             }
             let nodes = self.state.list::<Node>().iter().filter(is_ready).count();
             if nodes == cluster.nodes.len() && cluster.servers.iter().all(Server::is_recording) {
@@ -104,81 +110,71 @@ impl<'a> Runner<'a> {
         }
     }
 
-    pub(super) fn run(&mut self, seed: u64, plan: &[Injection]) -> Outcome {
-        self.cluster.reseed(seed);
+    pub(super) fn run(&mut self, parameters: &Parameters, exit: Exit<Outcome>) -> Outcome {
+        self.cluster.reseed(parameters.seed);
+        system::confine(parameters.seed);
         let names = self.simulation.controllers.iter().map(|(name, _)| name.clone()).collect();
-        let shared = Arc::new(Mutex::new(Injector::new(plan, names)));
-        let result = catch_unwind(AssertUnwindSafe(|| self.drive(&shared)));
-        let failure = result.unwrap_or_else(|_| Err(Failure::panicked())).err();
-        let mut injector = shared.lock();
-        let end = failure
-            .as_ref()
-            .map_or_else(|| "all checks pass".to_owned(), |why| format!("{:?} fails", why.check));
-        injector.note(Topic::Progress, end);
-        let Injector { mut events, triggered, profile, .. } = std::mem::take(&mut *injector);
-        events.retain(|event| !matches!(&event.topic, Topic::Object(kind) if !self.state.was_read(kind)));
-        Outcome { failure, events, triggered, profile, digest: self.cluster.world.network().digest().0 }
+        let run = Run::start(&parameters.plan, names, parameters.criteria.clone());
+        let shared = Shared { run: run.clone(), clients: Arc::default() };
+        exit.handle(move || run.lock().finish(Err(Failure::new("unsupported", EXIT))));
+        let result = catch_unwind(AssertUnwindSafe(|| self.drive(&shared, parameters.delay_ms)));
+        let mut outcome = shared.run.lock().finish(result.unwrap_or_else(|_| Err(engine::panicked())));
+        if system::has_refused_socket() {
+            outcome.failure = Some(Failure::new("unsupported", SOCKET));
+        } else if engine::PANIC.get().is_some_and(|panic| panic.contains("global default trace dispatcher")) {
+            outcome.failure = Some(Failure::new("unsupported", SUBSCRIBER));
+        }
+        Outcome { digest: self.cluster.world.network().digest().0, ..outcome }
     }
 
-    fn drive(&mut self, shared: &Shared) -> Result<(), Failure> {
+    fn drive(&mut self, shared: &Shared, delay_ms: u64) -> Result<(), Failure> {
+        self.pass(shared, delay_ms)?;
         self.start_controllers(shared);
         self.pass(shared, WARM_UP_MS)?;
         self.start_workload(shared);
-        let mut failed_ms = 0;
-        loop {
+        while !system::has_refused_socket() {
             let revision = self.cluster.revision();
             self.pass(shared, SAMPLE_MS)?;
-            let (now_ms, mut injector) = (self.cluster.now_ms(), shared.lock());
-            injector.update_workload_server(&self.cluster);
-            let Some(idle_ms) = now_ms.checked_sub(injector.busy_until_ms) else { continue };
-            match self.journal.require(revision).and_then(|()| self.check_convergence(&injector)) {
-                Ok(()) if idle_ms.min(now_ms - failed_ms) >= QUIET_MS => return Ok(()),
-                Ok(()) => {}
-                Err(failure) if u128::from(idle_ms) > self.simulation.convergence_timeout.as_millis() => {
-                    return Err(failure);
-                }
-                Err(_) => failed_ms = now_ms,
+            let mut clients = shared.clients.lock();
+            clients.update_workload_server(&self.cluster);
+            let checks = self.journal.require(revision).and_then(|()| self.check_convergence(&clients));
+            if let Some(verdict) = shared.run.lock().verdict(checks) {
+                return verdict;
             }
         }
+        Err(Failure::new("unsupported", SOCKET))
     }
 
     fn pass(&mut self, shared: &Shared, ms: u64) -> Result<(), Failure> {
         for _ in 0..ms {
             injector::inject_fault(shared, &mut self.cluster);
             self.cluster.pass(1)?;
-            let mut injector = shared.lock();
             for revision in self.journal.take().chunk_by(|a, b| a.mod_revision == b.mod_revision) {
                 for change in revision {
-                    if let Some((kind, text)) = self.state.apply(change)? {
-                        injector.note(Topic::Object(kind), text);
-                    }
+                    let change =
+                        self.state.objects.apply(&change.key, &change.value, change.mod_revision.0)?;
+                    shared.run.lock().observe(&change);
                 }
                 self.simulation.always.iter().try_for_each(|check| check(&self.state))?;
             }
-            if let Some(failure) = injector.failure.take() {
-                return Err(failure);
-            }
-            if injector.events.len() > EVENTS_MAX {
-                return Err(Failure::new(
-                    "hang",
-                    format!("more than {EVENTS_MAX} events; a client may write in a loop"),
-                ));
+            if let Some(failure) = shared.run.lock().failure() {
+                return Err(failure.clone());
             }
         }
         Ok(())
     }
 
     /// Checks whether the run has converged. Root causes are checked before their symptoms.
-    fn check_convergence(&self, injector: &Injector) -> Result<(), Failure> {
-        if let Some(message) = injector.denied.values().next() {
+    fn check_convergence(&self, clients: &Clients) -> Result<(), Failure> {
+        if let Some(message) = clients.denied.values().next() {
             return Err(Failure::new("permissions", message));
         }
-        for (name, health) in injector.monitors.values().flat_map(client::Monitor::health) {
+        for (name, health) in clients.monitors.values().flat_map(client::Monitor::health) {
             if let Health::Unhealthy(why) = health {
                 return Err(Failure::new("health", format!("plugin {name}: {why}")));
             }
         }
-        if !injector.has_workload_ended {
+        if !clients.has_workload_ended {
             let why = format!(
                 "it has neither written nor returned within the timeout of {:?}",
                 self.simulation.convergence_timeout
@@ -190,7 +186,7 @@ impl<'a> Runner<'a> {
 
     fn start_controllers(&mut self, shared: &Shared) {
         for (index, (name, controller)) in self.simulation.controllers.iter().cloned().enumerate() {
-            let (shared, servers) = (shared.clone(), self.simulation.servers);
+            let (shared, servers) = (shared.clone(), self.simulation.server_count());
             let program = Program::spawn(&mut self.cluster.world, index, move || {
                 Box::pin(run_controller(name.clone(), controller.clone(), index, servers, shared.clone()))
             });
@@ -199,17 +195,16 @@ impl<'a> Runner<'a> {
     }
 
     fn start_workload(&mut self, shared: &Shared) {
-        shared.lock().stay_busy(0);
+        shared.run.lock().stay_busy(0);
         let (shared, workload, servers) =
-            (shared.clone(), Arc::clone(self.workload), self.simulation.servers);
+            (shared.clone(), Arc::clone(self.workload), self.simulation.server_count());
         let task = async move {
             let channel = proxy::connect(shared.clone(), servers, None, None);
             let result = workload(kube_client::connect(channel, "workload", None)).await;
-            let mut injector = shared.lock();
-            injector.has_workload_ended = true;
-            injector.stay_busy(0);
+            shared.clients.lock().has_workload_ended = true;
+            shared.run.lock().stay_busy(0);
             if let Err(failure) = result {
-                injector.failure = Some(failure);
+                shared.run.lock().fail(failure);
             }
         };
         self.cluster.world.spawn(self.cluster.clients, || Box::pin(task));
@@ -232,11 +227,13 @@ async fn run_controller(name: String, controller: Controller, index: usize, serv
                 })
                 .lease_duration(LEASE)
                 .plugins(vec![new()]);
-            shared.lock().monitors.insert(index, supervisor.monitor());
+            shared.clients.lock().monitors.insert(index, supervisor.monitor());
             supervisor.run(CancellationToken::new()).await.err()
         }
     };
-    let failure = error
-        .map_or_else(|| Failure::new("ended", format!("the controller {name} returned")), Failure::setup);
-    shared.lock().failure = Some(failure);
+    match error {
+        Some(error) => shared.run.lock().fail(Failure::setup(error)),
+        None => shared.run.lock().exited(index, "returned"),
+    }
+    shared.clients.lock().exited.push(index);
 }

@@ -1,54 +1,125 @@
-//! Runs seeds until one fails, verifies that the failure repeats, and shrinks its faults.
+//! Runs plans until one fails, shrinks its faults, and verifies that the failure repeats.
+
+use std::ops::Range;
+
+use chaos::{Criteria, Event, Expected, Injection, Outcome, Planner, Topology};
 
 use super::{
     Report, Simulation,
     builder::Workload,
     engine::{self, Checkpoint, Failure},
-    faults::Injection,
-    limits::REPEAT_EVERY,
-    report::Event,
-    run::{Outcome, Runner},
+    limits::{LINGER_MS, QUIET_MS, REPEAT_EVERY, STAGGER_MS},
+    run::{Parameters, Runner},
     worker,
 };
 
 struct Search<'a> {
     runner: &'a mut Runner<'a>,
     checkpoint: Checkpoint,
+    criteria: Criteria,
+    fault_free_runs: u64,
 }
 
-pub(super) fn search(simulation: Simulation, workload: Workload) -> Result<(), Report> {
+/// Runs the single-fault plans in `plans`, or all of them, and then the seeds.
+pub(super) fn search(
+    simulation: Simulation,
+    workload: Workload,
+    plans: Option<Range<u64>>,
+) -> Result<(), Report> {
     engine::isolate(0, move |directory| -> Result<(), Report> {
         let runner = Runner::boot(&simulation, &workload, directory)?;
-        let mut search = Search { checkpoint: Checkpoint::new(&runner.cluster, directory)?, runner };
-        let baseline = search.run(0, &[], false)?;
-        search.confirm(0, &baseline)?;
-        for seed in simulation.seeds.clone() {
-            let plan = simulation.faults.plan(seed, &baseline.profile, simulation.servers, simulation.nodes);
-            let plan = plan.ok_or_else(|| {
-                Failure::setup("the clients make no request to which the selected faults apply")
-            })?;
-            search.try_seed(seed, &plan).map_err(|report| Report { seed: Some(seed), ..report })?;
-        }
-        Ok(())
+        let timeout_ms = simulation.convergence_timeout.as_millis().try_into().unwrap_or(u64::MAX);
+        let ignored = simulation.ignored.clone();
+        let criteria = Criteria { ignored, quiet_ms: QUIET_MS, timeout_ms, ..Criteria::default() };
+        let checkpoint = Checkpoint::new(&runner.cluster, directory)?;
+        let mut search = Search { runner, checkpoint, criteria, fault_free_runs: 0 };
+        let profile = search.run_without_faults(LINGER_MS.min(timeout_ms))?.profile;
+        search.run_without_faults(LINGER_MS.min(timeout_ms))?;
+        let (servers, controllers) = (simulation.server_count(), simulation.controllers.len());
+        let topology = Topology { servers, nodes: simulation.nodes, controllers };
+        let planner = Planner { faults: &simulation.faults, profile: &profile, topology };
+        search.try_single_faults(&planner.enumerate(), plans)?;
+        search.try_seeds(&planner, simulation.seeds.clone())
     })?
 }
 
 impl Search<'_> {
-    fn try_seed(&mut self, seed: u64, plan: &[Injection]) -> Result<(), Report> {
-        let mut outcome = self.run(seed, plan, false)?;
-        if outcome.failure.is_some() {
-            outcome = shrink(outcome, |plan| self.run(seed, plan, false))?;
-        } else if !seed.is_multiple_of(REPEAT_EVERY) {
+    /// Adds a run to the expected results.
+    fn run_without_faults(&mut self, linger_ms: u64) -> Result<Outcome, Report> {
+        let seed = self.fault_free_runs;
+        self.fault_free_runs += 1;
+        let criteria = Criteria { expected: Expected::default(), linger_ms, ..self.criteria.clone() };
+        let parameters = Parameters { seed, plan: Vec::new(), delay_ms: seed * STAGGER_MS, criteria };
+        let first = self.run(&parameters, false)?;
+        if seed == 0 || first.failure.is_some() {
+            self.confirm(&parameters, &first)?;
+        }
+        self.criteria.expected.add(first.summary.clone());
+        Ok(first)
+    }
+
+    fn try_single_faults(
+        &mut self,
+        faults: &[Injection],
+        selected: Option<Range<u64>>,
+    ) -> Result<(), Report> {
+        let selected = match selected {
+            Some(range) if !range.is_empty() && range.start >= faults.len() as u64 => {
+                return Err(Failure::setup(format!("there are only {} plans", faults.len())).into());
+            }
+            range => range.unwrap_or(0..u64::MAX),
+        };
+        for (number, fault) in (0..).zip(faults).filter(|(number, _)| selected.contains(number)) {
+            // The profile was recorded with seed 0, so the trigger is certain to occur.
+            self.try_plan(0, vec![fault.clone()], false).map_err(|mut report| {
+                report.plan = Some(number);
+                report
+            })?;
+        }
+        Ok(())
+    }
+
+    fn try_seeds(&mut self, planner: &Planner<'_>, seeds: Range<u64>) -> Result<(), Report> {
+        for seed in seeds {
+            let plan = planner.random(seed).ok_or_else(|| {
+                Failure::setup("the clients make no request to which the selected faults apply")
+            })?;
+            self.try_plan(seed, plan, seed.is_multiple_of(REPEAT_EVERY)).map_err(|mut report| {
+                report.seed = Some(seed);
+                report
+            })?;
+        }
+        Ok(())
+    }
+
+    fn try_plan(&mut self, seed: u64, plan: Vec<Injection>, repeat: bool) -> Result<(), Report> {
+        let mut parameters = Parameters { seed, plan, delay_ms: 0, criteria: self.criteria.clone() };
+        let mut run = self.run(&parameters, false)?;
+        if run.failure.as_ref().is_some_and(Expected::is_difference) {
+            // The difference may be due to chance or to the time that has passed, not to the faults.
+            self.run_without_faults(run.duration_ms)?;
+            parameters.criteria = self.criteria.clone();
+            run = self.run(&parameters, false)?;
+        }
+        if run.failure.is_some() {
+            let retry = |plan: &[Injection]| {
+                self.run(&Parameters { plan: plan.to_vec(), ..parameters.clone() }, false)
+            };
+            run = chaos::shrink(run, retry)?;
+            parameters.plan.clone_from(&run.triggered);
+        } else if run.triggered.is_empty() && !parameters.plan.is_empty() {
+            eprintln!("seed {seed} tested nothing: none of its faults was triggered");
+        } else if !repeat {
             return Ok(());
         }
-        self.confirm(seed, &outcome)
+        self.confirm(&parameters, &run)
     }
 
     /// Repeats a run. Reports any difference between the two runs; otherwise reports the run's failure, if
     /// any.
-    fn confirm(&mut self, seed: u64, first: &Outcome) -> Result<(), Report> {
+    fn confirm(&mut self, parameters: &Parameters, first: &Outcome) -> Result<(), Report> {
         let logs = first.failure.is_some() && worker::is_verbose() && std::env::var_os("RUST_LOG").is_some();
-        let second = self.run(seed, &first.triggered, logs)?;
+        let second = self.run(parameters, logs)?;
         if first.events == second.events && first.digest == second.digest {
             return first.failure.clone().map_or(Ok(()), |failure| Err(Report::new(failure, &first.events)));
         }
@@ -61,75 +132,24 @@ impl Search<'_> {
         let failed =
             first.failure.as_ref().map(|why| format!("The first run failed: {why}\n")).unwrap_or_default();
         let detail = format!(
-            "two identical runs diverged. Look for threads, files, sockets, process IDs or memory addresses in the controller \
-             and the workload.\nfirst:  {a}\nsecond: {b}\n{failed}Both began with:"
+            "two identical runs diverged. Look for threads, files, process IDs or memory addresses in the \
+             controller and the workload.\nfirst:  {a}\nsecond: {b}\n{failed}Both began with:"
         );
         Err(Report::new(Failure::new("determinism", detail), &first.events[..common]))
     }
 
-    fn run(&mut self, seed: u64, plan: &[Injection], logs: bool) -> Result<Outcome, Failure> {
-        let outcome: Outcome = self.checkpoint.fork(|| {
+    fn run(&mut self, parameters: &Parameters, logs: bool) -> Result<Outcome, Failure> {
+        let outcome: Outcome = self.checkpoint.fork_with_exit(|exit| {
             if logs {
                 // The log filter creates hash maps. Doing so on this thread would change the hash seeds of
                 // all later maps, and thus alter the run.
                 _ = std::thread::spawn(engine::log::start).join();
             }
-            self.runner.run(seed, plan)
+            self.runner.run(parameters, exit)
         })?;
         if let Some(end) = outcome.events.last().filter(|_| worker::is_verbose()) {
-            println!("seed {seed}, {} faults: {} after {} ms", outcome.triggered.len(), end.text, end.at_ms);
+            println!("{end} (seed {}, {} faults)", parameters.seed, outcome.triggered.len());
         }
         Ok(outcome)
-    }
-}
-
-/// Minimizes a failing run by removing faults as long as the same check still fails.
-fn shrink(
-    mut best: Outcome,
-    mut run: impl FnMut(&[Injection]) -> Result<Outcome, Failure>,
-) -> Result<Outcome, Failure> {
-    let check = |outcome: &Outcome| outcome.failure.as_ref().map(|failure| failure.check.clone());
-    let without_one = |plan: &[Injection]| -> Vec<Vec<Injection>> {
-        (0..plan.len()).map(|index| [&plan[..index], &plan[index + 1..]].concat()).collect()
-    };
-    let mut candidates = without_one(&best.triggered);
-    if best.triggered.len() > 2 {
-        // Single-fault plans are tried first, because most bugs need only one fault, usually a late one.
-        candidates.extend(best.triggered.iter().map(|fault| vec![fault.clone()]));
-    }
-    while let Some(plan) = candidates.pop() {
-        let outcome = run(&plan)?;
-        if check(&outcome) == check(&best) {
-            candidates = without_one(&outcome.triggered);
-            best = outcome;
-        }
-    }
-    Ok(best)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::simulation::faults::{Action, Profile, Write};
-
-    #[test]
-    fn shrinking_keeps_exactly_the_faults_that_the_same_failure_needs() {
-        let fault = |number: usize| {
-            let trigger = Write { by_controller: true, operation: String::new(), number };
-            Injection { trigger, action: Action::Crash, for_ms: 0 }
-        };
-        let run = |plan: &[Injection]| {
-            let check = if plan.contains(&fault(3)) { "original" } else { "other" };
-            let failure = plan.contains(&fault(1)).then(|| Failure::new(check, ""));
-            Outcome {
-                failure,
-                events: Vec::new(),
-                triggered: plan.to_vec(),
-                profile: Profile::default(),
-                digest: 0,
-            }
-        };
-        let shrunk = shrink(run(&[0, 1, 2, 3, 4].map(fault)), |plan| Ok(run(plan))).unwrap();
-        assert!(shrunk.triggered == [fault(1), fault(3)]);
     }
 }

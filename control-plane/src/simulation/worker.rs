@@ -16,7 +16,8 @@ use nix::sys::{prctl::set_pdeathsig, signal::Signal};
 
 use super::{Report, engine::Failure};
 
-const SEED: &str = "KONTIKI_SEED";
+pub(super) const SEED: &str = "KONTIKI_SEED";
+pub(super) const PLAN: &str = "KONTIKI_PLAN";
 const RESULTS_FILE: &str = "KONTIKI_SIMULATION_RESULTS";
 
 type Verdict = Result<(), Report>;
@@ -35,21 +36,26 @@ pub(super) fn run(simulate: impl FnOnce() -> Verdict) -> Verdict {
     let verdict = verdict.unwrap_or_else(|why| Err(Failure::setup(why).into()));
     results.push(verdict.clone());
     RESULTS.set(results);
-    verdict.map_err(|report| Report { replay: report.seed.map(replay_command), ..report })
+    verdict.map_err(|mut report| {
+        let seed = report.seed.map(|seed| format!("{SEED}={seed}"));
+        report.replay = seed.or(report.plan.map(|plan| format!("{PLAN}={plan}"))).map(replay_command);
+        report
+    })
 }
 
-/// Returns whether the user selected seeds with `KONTIKI_SEED`, which turns on verbose output.
+/// Returns whether the user selected seeds or plans, which turns on verbose output.
 pub(super) fn is_verbose() -> bool {
-    env::var_os(SEED).is_some()
+    [SEED, PLAN].iter().any(|variable| env::var_os(variable).is_some())
 }
 
-pub(super) fn requested_seeds() -> Result<Option<Range<u64>>, Failure> {
-    let Ok(text) = env::var(SEED) else { return Ok(None) };
-    let seeds = match text.split_once("..") {
+/// Reads a number or a range from an environment variable.
+pub(super) fn requested(variable: &str) -> Result<Option<Range<u64>>, Failure> {
+    let Ok(text) = env::var(variable) else { return Ok(None) };
+    let range = match text.split_once("..") {
         Some((start, end)) => start.parse::<u64>().and_then(|start| Ok(start..end.parse()?)),
-        None => text.parse::<u64>().map(|seed| seed..seed.saturating_add(1)),
+        None => text.parse::<u64>().map(|number| number..number.saturating_add(1)),
     };
-    seeds.map(Some).map_err(|why| Failure::setup(format!("{SEED}={text}: {why}")))
+    range.map(Some).map_err(|why| Failure::setup(format!("{variable}={text}: {why}")))
 }
 
 fn in_parent(earlier: &[Verdict]) -> io::Result<Verdict> {
@@ -94,10 +100,10 @@ fn test_name() -> Option<String> {
     (name != "main").then(|| name.to_owned())
 }
 
-fn replay_command(seed: u64) -> String {
+fn replay_command(selection: String) -> String {
     let package = env::var("CARGO_PKG_NAME").map(|name| format!(" -p {name}")).unwrap_or_default();
     match test_name() {
-        Some(name) => format!("{SEED}={seed} cargo test{package} -- --include-ignored --exact {name}"),
-        None => format!("{SEED}={seed} {}", env::args().collect::<Vec<_>>().join(" ")),
+        Some(name) => format!("{selection} cargo test{package} -- --include-ignored --exact {name}"),
+        None => format!("{selection} {}", env::args().collect::<Vec<_>>().join(" ")),
     }
 }

@@ -1,9 +1,8 @@
 //! Simulation failures.
 
-use std::fmt;
 use std::sync::OnceLock;
 
-use serde::{Deserialize, Serialize};
+pub use chaos::Failure;
 
 /// The first panic of this process. A panic in a task would otherwise go unnoticed.
 pub static PANIC: OnceLock<String> = OnceLock::new();
@@ -17,35 +16,6 @@ pub fn record_first_panic() {
     }));
 }
 
-/// A violated invariant.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Failure {
-    /// The name of the invariant.
-    pub check: String,
-    /// What was observed.
-    pub detail: String,
-}
-
-impl Failure {
-    /// A violation of the invariant `check`.
-    pub fn new(check: &str, detail: impl fmt::Display) -> Self {
-        Self { check: check.to_owned(), detail: detail.to_string() }
-    }
-
-    pub(crate) fn panicked() -> Self {
-        Self::new("panic", PANIC.get().map_or("see standard error", String::as_str))
-    }
-
-    /// The simulation could not be set up.
-    pub fn setup(detail: impl fmt::Display) -> Self {
-        Self::new("setup", detail)
-    }
-}
-
-impl std::error::Error for Failure {}
-
-impl fmt::Display for Failure {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}: {}", self.check, self.detail)
-    }
+pub(crate) fn panicked() -> Failure {
+    Failure::new("panic", PANIC.get().map_or("see standard error", String::as_str))
 }

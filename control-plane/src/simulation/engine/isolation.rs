@@ -4,6 +4,7 @@
 use std::{
     fs,
     io::{self, Write as _},
+    marker::PhantomData,
     panic::{AssertUnwindSafe, catch_unwind},
     path::{Path, PathBuf},
 };
@@ -22,7 +23,7 @@ use serde::{Serialize, de::DeserializeOwned};
 use super::{
     Cluster, Failure, Tree,
     limits::{FREE_BYTES_MIN, HANG_S, STACK_BYTES},
-    system,
+    panicked, system,
 };
 
 /// Seeds the randomness of the whole process, and calls `simulate` with a temporary directory. No other
@@ -50,7 +51,7 @@ pub fn isolate<T: Send>(seed: u64, simulate: impl FnOnce(&Path) -> T + Send + 's
     let outcome = std::thread::scope(|scope| {
         let thread = std::thread::Builder::new().stack_size(STACK_BYTES);
         let thread = thread.spawn_scoped(scope, || simulate(directory.path())).map_err(Failure::setup)?;
-        thread.join().map_err(|_| Failure::panicked())
+        thread.join().map_err(|_| panicked())
     });
     alarm::cancel();
     outcome
@@ -64,6 +65,21 @@ impl ahash::random_state::RandomSource for HasherSeeds {
     fn gen_hasher_seed(&self) -> usize {
         0
     }
+}
+
+/// Returns a result from a forked process that calls `std::process::exit`.
+pub(crate) struct Exit<T>(io::PipeWriter, PhantomData<T>);
+
+impl<T: Serialize> Exit<T> {
+    pub(crate) fn handle(self, result: impl FnOnce() -> T + Send + 'static) {
+        let writer = self.0;
+        system::on_exit(Box::new(move || send(writer, &Ok(result()))));
+    }
+}
+
+fn send<T: Serialize>(mut writer: io::PipeWriter, result: &Result<T, Failure>) -> ! {
+    _ = serde_json::to_vec(result).map(|json| writer.write_all(&json));
+    system::exit()
 }
 
 /// The state from which each run starts.
@@ -91,17 +107,24 @@ impl Checkpoint {
     /// Calls `run` in a forked child process and returns the result. The child's memory changes are
     /// discarded.
     pub fn fork<T: Serialize + DeserializeOwned>(&self, run: impl FnOnce() -> T) -> Result<T, Failure> {
+        self.fork_with_exit(|_| run())
+    }
+
+    /// Like [`fork`](Self::fork), but `run` can supply a result for a call to `std::process::exit`.
+    pub(crate) fn fork_with_exit<T: Serialize + DeserializeOwned>(
+        &self,
+        run: impl FnOnce(Exit<T>) -> T,
+    ) -> Result<T, Failure> {
         // Recreate the cluster's files, so that the file locks held by this parent process do not block the
         // forked child.
         self.files.write(&self.directory).map_err(Failure::setup)?;
-        let (reader, mut writer) = io::pipe().map_err(Failure::setup)?;
+        let (reader, writer) = io::pipe().map_err(Failure::setup)?;
+        let exit = Exit(writer.try_clone().map_err(Failure::setup)?, PhantomData);
         let ForkResult::Parent { child } = system::fork().map_err(Failure::setup)? else {
             alarm::set(HANG_S);
-            let outcome = catch_unwind(AssertUnwindSafe(run)).map_err(|_| Failure::panicked());
-            _ = serde_json::to_vec(&outcome).map(|json| writer.write_all(&json));
-            system::exit();
+            send(writer, &catch_unwind(AssertUnwindSafe(|| run(exit))).map_err(|_| panicked()));
         };
-        drop(writer);
+        drop((writer, exit));
         let json = io::read_to_string(reader).map_err(Failure::setup)?;
         match waitpid(child, None).map_err(Failure::setup)? {
             WaitStatus::Exited(_, 0) => {

@@ -34,7 +34,6 @@ mod trace;
 mod tree;
 mod world;
 
-pub(crate) use self::journal::Journal;
 pub use self::{
     cluster::{Cluster, Observer, generate_cluster_keys},
     coverage::Coverage,
@@ -47,4 +46,5 @@ pub use self::{
     tree::Tree,
     world::{HostId, World},
 };
+pub(crate) use self::{failure::panicked, isolation::Exit, journal::Journal};
 pub use crate::volume_placement::VolumePlacement;

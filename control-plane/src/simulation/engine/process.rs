@@ -19,10 +19,14 @@ pub(crate) struct Process {
 }
 
 impl Process {
-    pub(crate) fn new(now_ms: u64) -> Self {
+    pub(crate) fn new(now_ms: u64, has_signals: bool) -> Self {
         let blocking = Arc::new(Blocking::default());
         let [named, started, stopped, idle] = std::array::from_fn(|_| blocking.clone());
-        let runtime = Builder::new_current_thread()
+        let mut builder = Builder::new_current_thread();
+        if has_signals {
+            builder.enable_io();
+        }
+        let runtime = builder
             .enable_time()
             .start_paused(true)
             .max_blocking_threads(1)
@@ -32,7 +36,7 @@ impl Process {
             .on_thread_stop(move || stopped.end_turn())
             .on_thread_park(move || idle.give_turn())
             .build()
-            .expect("building a runtime without I/O cannot fail");
+            .expect("the process has file descriptors left");
         let started = (runtime.block_on(async { Instant::now() }), now_ms);
         Self { runtime, blocking, started, ran_ms: now_ms }
     }

@@ -23,6 +23,7 @@ impl Program {
     ) -> Self {
         let address = Ipv4Addr::from_bits(Ipv4Addr::new(10, 0, 3, 1).to_bits() + index as u32);
         let mut program = Self { host: world.add(address.into()), main: Box::new(main), is_up: false };
+        world.enable_signals(program.host);
         program.start(world);
         program
     }

@@ -26,6 +26,7 @@ struct Host {
     process: Option<Process>,
     starts: u64,
     is_paused: bool,
+    has_signals: bool,
     idle_ms: u64,
     ahead_ms: i64,
     memory_bytes: i64,
@@ -59,7 +60,7 @@ impl World {
     pub fn spawn(&mut self, id: HostId, task: impl FnOnce() -> BoxFuture<'static, ()>) {
         self.on(id, |host, now_ms, _| {
             host.starts += u64::from(host.process.is_none());
-            host.process.get_or_insert_with(|| Process::new(now_ms)).handle().spawn(task());
+            host.process.get_or_insert_with(|| Process::new(now_ms, host.has_signals)).handle().spawn(task());
         });
     }
 
@@ -102,6 +103,11 @@ impl World {
     /// packets.
     pub fn set_idle_ms(&mut self, id: HostId, idle_ms: u64) {
         self.hosts[id.0].idle_ms = idle_ms;
+    }
+
+    /// Lets a host's processes use `tokio::signal`. This costs a system call each time that the host runs.
+    pub(crate) fn enable_signals(&mut self, id: HostId) {
+        self.hosts[id.0].has_signals = true;
     }
 
     /// Whether a host has a process that is not paused.

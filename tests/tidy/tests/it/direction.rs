@@ -40,6 +40,7 @@ const MAY_DEPEND_ON: &[(&str, &[&str])] = &[
         ],
     ),
     ("multicluster", &["api", "client"]),
+    ("chaos", &["api", "proto"]),
     ("history", &["api", "client", "registry", "apiserver"]),
     ("monitoring", &["proto", "api", "client", "registry", "apiserver"]),
     ("console", &["api", "registry", "apiserver", "monitoring", "store-client"]),

@@ -4,9 +4,9 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use super::{engine::Failure, limits::CONTEXT_EVENTS};
+use crate::limits::CONTEXT_EVENTS;
 
-/// Why a simulation failed. Its `Display` output includes all fields.
+/// Why a search for bugs failed. Its `Display` output includes all fields.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Report {
@@ -15,9 +15,11 @@ pub struct Report {
     pub check: String,
     /// The check's error message.
     pub detail: String,
-    /// The failing seed, or `None` if the failure occurred before any seed ran.
+    /// The seed, if a random plan failed.
     pub seed: Option<u64>,
-    /// The shell command that runs this seed again.
+    /// The number of the plan, if a single-fault plan failed.
+    pub plan: Option<u64>,
+    /// The shell command that repeats the failure.
     pub replay: Option<String>,
     /// A minimal set of faults that reproduces the failure: the check passes if any one of them is removed.
     pub faults: Vec<String>,
@@ -27,22 +29,57 @@ pub struct Report {
 
 /// One line of a timeline.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Event {
-    pub(super) at_ms: u64,
-    pub(super) text: String,
-    pub(super) topic: Topic,
+pub struct Event {
+    pub(crate) at_ms: u64,
+    pub(crate) text: String,
+    pub(crate) topic: Topic,
 }
 
+/// The source of an [`Event`].
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) enum Topic {
+pub enum Topic {
+    /// An injected fault.
     Fault,
-    Progress,
-    /// An event about an object of the given kind. Shown only if a check reads that kind.
-    Object(String),
+    /// The workload or the controller with this name.
+    Client(String),
+    /// The creation or deletion of an object.
+    Store,
+    /// The end of the run.
+    Verdict,
+}
+
+/// A violated invariant.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Failure {
+    /// The name of the invariant.
+    pub check: String,
+    /// What was observed.
+    pub detail: String,
+}
+
+impl Failure {
+    /// A violation of the invariant `check`.
+    pub fn new(check: &str, detail: impl fmt::Display) -> Self {
+        Self { check: check.to_owned(), detail: detail.to_string() }
+    }
+
+    /// The run could not be set up.
+    pub fn setup(detail: impl fmt::Display) -> Self {
+        Self::new("setup", detail)
+    }
+}
+
+impl std::error::Error for Failure {}
+
+impl fmt::Display for Failure {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}: {}", self.check, self.detail)
+    }
 }
 
 impl Report {
-    pub(super) fn new(failure: Failure, events: &[Event]) -> Self {
+    /// Selects the events that explain a failure.
+    pub fn new(failure: Failure, events: &[Event]) -> Self {
         let is_fault = |event: &Event| event.topic == Topic::Fault;
         let line = |(index, event): (usize, &Event)| {
             // Also show the three events before each fault, because the write that triggers a fault comes
@@ -68,10 +105,12 @@ impl std::error::Error for Report {}
 
 impl fmt::Display for Report {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self.seed {
-            Some(seed) => writeln!(f, "{:?} failed with seed {seed}: {}", self.check, self.detail)?,
-            None => writeln!(f, "{:?} failed before any fault: {}", self.check, self.detail)?,
-        }
+        let when = match (self.seed, self.plan) {
+            (Some(seed), _) => format!("with seed {seed}"),
+            (_, Some(plan)) => format!("with plan {plan}"),
+            _ => "before any fault".to_owned(),
+        };
+        writeln!(f, "{:?} failed {when}: {}", self.check, self.detail)?;
         self.timeline.iter().try_for_each(|line| writeln!(f, "{line}"))?;
         self.replay.iter().try_for_each(|command| writeln!(f, "replay: {command}"))
     }
@@ -80,6 +119,10 @@ impl fmt::Display for Report {
 impl fmt::Display for Event {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mark = if self.topic == Topic::Fault { "FAULT" } else { "" };
-        write!(f, "{:>4}.{:03}s {mark:5} {}", self.at_ms / 1000, self.at_ms % 1000, self.text)
+        write!(f, "{:>4}.{:03}s {mark:5} ", self.at_ms / 1000, self.at_ms % 1000)?;
+        if let Topic::Client(name) = &self.topic {
+            write!(f, "{name}: ")?;
+        }
+        f.write_str(&self.text)
     }
 }

@@ -1,14 +1,17 @@
 //! Recognizes the verb and the resource of a REST or gRPC request.
 
+use std::fmt;
+
 use http::request::Parts;
 use proto::objects as wire;
 
 const GRPC_PREFIX: &str = "/kontiki.objects.v1.Objects/";
 
-pub(super) struct Call {
-    pub(super) verb: String,
-    pub(super) resource: String,
-    pub(super) name: String,
+/// An API request. It is displayed as, for example, `patch jobs backup/status`.
+pub struct Call {
+    pub(crate) verb: String,
+    pub(crate) resource: String,
+    pub(crate) name: String,
 }
 
 /// The leading fields common to all gRPC object requests.
@@ -21,26 +24,35 @@ struct Head {
 }
 
 impl Call {
-    pub(super) fn of(request: &Parts, body: &[u8]) -> Self {
+    pub(crate) fn of(request: &Parts, body: &[u8]) -> Self {
         match grpc_method(request) {
             Some(method) => Self::grpc(method, body),
             None => Self::rest(request),
         }
     }
 
-    /// Whether the request is for leader election, Events or access reviews. These requests are so frequent
-    /// that they would receive most injected faults if they were treated like the others.
-    pub(super) fn is_housekeeping(&self) -> bool {
+    /// Whether the request is for leader election, Events, discovery or access reviews. These requests are so
+    /// frequent that they would receive most injected faults if they were treated like the others.
+    pub(crate) fn is_housekeeping(&self) -> bool {
         matches!(self.resource.as_str(), "leases" | "events")
+            || self.resource.starts_with('/')
             || ["accessreviews", "rulesreviews"].iter().any(|suffix| self.resource.ends_with(suffix))
     }
 
-    pub(super) fn is_write(&self) -> bool {
-        matches!(self.verb.as_str(), "create" | "update" | "patch" | "delete" | "deletecollection" | "batch")
+    pub(crate) fn is_write(&self) -> bool {
+        is_write(&self.verb)
     }
 
-    pub(super) fn operation(&self) -> String {
+    pub(crate) fn operation(&self) -> String {
         format!("{} {}", self.verb, self.resource)
+    }
+
+    /// Identifies what a retry of this request would read or write.
+    pub(crate) fn target(&self) -> String {
+        match self.name.split('/').next() {
+            None | Some("") => self.operation(),
+            Some(name) => format!("{} {name}", self.resource),
+        }
     }
 
     fn grpc(method: &str, body: &[u8]) -> Self {
@@ -63,7 +75,7 @@ impl Call {
             "PUT" => "update",
             "PATCH" => "patch",
             "DELETE" => "delete",
-            _ if request.uri.query().is_some_and(|query| query.contains("watch=true")) => "watch",
+            _ if matches!(parameter(request, "watch"), Some("true" | "True" | "1")) => "watch",
             _ if rest.is_empty() => "list",
             _ => "get",
         };
@@ -71,12 +83,27 @@ impl Call {
     }
 }
 
-pub(super) fn grpc_method(request: &Parts) -> Option<&str> {
+impl fmt::Display for Call {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(format!("{} {}", self.operation(), self.name).trim_end())
+    }
+}
+
+pub(crate) fn is_write(verb: &str) -> bool {
+    matches!(verb, "create" | "update" | "patch" | "delete" | "deletecollection" | "batch")
+}
+
+/// Returns a query parameter without decoding it.
+pub(crate) fn parameter<'a>(request: &'a Parts, name: &str) -> Option<&'a str> {
+    request.uri.query()?.split('&').find_map(|pair| pair.strip_prefix(name)?.strip_prefix('='))
+}
+
+pub(crate) fn grpc_method(request: &Parts) -> Option<&str> {
     request.uri.path().strip_prefix(GRPC_PREFIX)
 }
 
 /// Returns the watched resource if this gRPC frame starts a watch.
-pub(super) fn watched_resource(frame: &[u8]) -> Option<String> {
+pub(crate) fn watched_resource(frame: &[u8]) -> Option<String> {
     match decode::<wire::WatchRequest>(frame)?.action? {
         wire::watch_request::Action::Start(start) => Some(start.resource?.resource),
         wire::watch_request::Action::Stop(_) => None,

@@ -1,0 +1,167 @@
+//! Compares a run with fault-free runs. Anything that differs between those runs is masked.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::{Failure, Summary, limits::DIFFERENCES_MAX, summary::Group};
+
+const FINAL_STATE: &str = "final state";
+const COUNTS: &str = "creations and deletions";
+
+/// The results of fault-free runs. While there are none, every run matches.
+#[derive(Clone, Default)]
+pub struct Expected(Vec<Summary>);
+
+impl Expected {
+    /// Adds the result of a fault-free run.
+    pub fn add(&mut self, summary: Summary) {
+        self.0.push(summary);
+    }
+
+    /// Whether a failure is a difference from the fault-free runs, which a further such run may explain.
+    pub fn is_difference(failure: &Failure) -> bool {
+        [FINAL_STATE, COUNTS].contains(&failure.check.as_str())
+    }
+
+    /// Fails if an object was created or deleted more often than in any fault-free run. Fewer times is
+    /// correct, because a controller may skip intermediate states.
+    pub(crate) fn check_counts(&self, run: &Summary) -> Result<(), Failure> {
+        self.compare(COUNTS, run, |group, expected| {
+            let excess = |verb: &str, count: fn(&Group) -> usize| {
+                let (found, most) = (count(group), expected.iter().map(count).max()?);
+                (found > most && expected.iter().all(|other| count(other) == most))
+                    .then(|| format!("was {verb} {}, but {} without faults", times(found), times(most)))
+            };
+            let deletions = excess("deleted", |group| group.deletions);
+            deletions.or_else(|| excess("created", |group| group.creations)).into_iter().collect()
+        })
+    }
+
+    pub(crate) fn check_state(&self, run: &Summary) -> Result<(), Failure> {
+        self.compare(FINAL_STATE, run, |group, expected| {
+            match (group.objects.len(), expected[0].objects.len()) {
+                (_, wanted) if expected.iter().any(|other| other.objects.len() != wanted) => Vec::new(),
+                (found, wanted) if found == wanted => field_differences(group, expected),
+                // The summary omits objects that predate the run and did not change.
+                (0, _) if group.deletions + expected[0].creations == 0 => vec!["was not updated".to_owned()],
+                (_, 0) if group.creations + expected[0].deletions == 0 => vec!["was updated".to_owned()],
+                (0, _) => vec!["is missing".to_owned()],
+                (_, 0) => vec!["is left over".to_owned()],
+                (found, wanted) => vec![format!("matches {found} objects, but {wanted} without faults")],
+            }
+        })
+    }
+
+    fn compare(
+        &self,
+        check: &str,
+        run: &Summary,
+        differences: impl Fn(&Group, &[Group]) -> Vec<String>,
+    ) -> Result<(), Failure> {
+        if self.0.is_empty() {
+            return Ok(());
+        }
+        let mut lines = Vec::new();
+        for (name, groups) in self.align(run) {
+            lines.extend(differences(&groups[0], &groups[1..]).iter().map(|text| format!("{name} {text}")));
+        }
+        if lines.len() > DIFFERENCES_MAX {
+            let omitted = lines.split_off(DIFFERENCES_MAX).len();
+            lines.push(format!("and {omitted} more"));
+        }
+        if lines.is_empty() { Ok(()) } else { Err(Failure::new(check, lines.join("\n  "))) }
+    }
+
+    /// Returns each group in `run`, followed by the same group in each fault-free run. Names that vary between
+    /// fault-free runs are random, so those objects are grouped by kind.
+    fn align(&self, run: &Summary) -> BTreeMap<String, Vec<Group>> {
+        let is_stable = |name: &str| self.0.iter().all(|other| other.0.contains_key(name));
+        let kind = |name: &str| name.split(' ').next().unwrap_or_default().to_owned();
+        let names = self.0.iter().flat_map(|other| other.0.keys());
+        let random: BTreeSet<_> = names.filter(|name| !is_stable(name)).map(|name| kind(name)).collect();
+        let mut aligned = BTreeMap::new();
+        for (index, summary) in std::iter::once(run).chain(&self.0).enumerate() {
+            for (name, group) in &summary.0 {
+                let is_random = !is_stable(name) && random.contains(&kind(name));
+                let name = if is_random { format!("{} *", kind(name)) } else { name.clone() };
+                let groups = aligned.entry(name).or_insert_with(|| vec![Group::default(); self.0.len() + 1]);
+                groups[index].creations += group.creations;
+                groups[index].deletions += group.deletions;
+                groups[index].objects.extend(group.objects.clone());
+            }
+        }
+        aligned
+    }
+}
+
+fn field_differences(group: &Group, expected: &[Group]) -> Vec<String> {
+    let known: BTreeSet<_> = expected.iter().flat_map(Group::paths).collect();
+    // If a key is missing from some fault-free runs, its map may have random keys.
+    let optional = known.iter().filter(|path| expected.iter().any(|other| other.values(path).is_none()));
+    let open_maps: Vec<_> = optional.filter_map(|path| Some(&path[..=path.rfind('.')?])).collect();
+    let difference = |path: &&str| {
+        let (found, wanted) = (group.values(path), expected[0].values(path));
+        let is_masked = expected.iter().any(|other| other.values(path) != wanted)
+            || wanted.is_none() && open_maps.iter().any(|map| path.starts_with(map));
+        let [found, wanted] = [found, wanted].map(|value| value.unwrap_or_else(|| "unset".to_owned()));
+        (found != wanted && !is_masked)
+            .then(|| format!("{path} is {found:.80}, but {wanted:.80} without faults"))
+    };
+    known.union(&group.paths()).filter_map(difference).collect()
+}
+
+fn times(count: usize) -> String {
+    match count {
+        0 => "never".to_owned(),
+        1 => "once".to_owned(),
+        _ => format!("{count} times"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::*;
+    use crate::Objects;
+
+    /// Summarizes writes of a name and a status. A null status deletes the object.
+    fn summarize(writes: &Value) -> Summary {
+        let (mut objects, mut summary) = (Objects::default(), Summary::default());
+        for write in writes.as_array().unwrap().chunks(2) {
+            let metadata = json!({"name": write[0], "uid": write[0]});
+            let object = json!({"kind": "App", "metadata": metadata, "status": write[1]});
+            let value = if write[1].is_null() { String::new() } else { format!("KTJ10000{object}") };
+            let change = objects.apply(&write[0].to_string().into(), value.as_bytes(), 1).unwrap();
+            summary.record(&change, &["App.status.attempts".to_owned(), "Ap".to_owned()]);
+        }
+        summary
+    }
+
+    #[test]
+    fn only_what_all_fault_free_runs_agree_on_is_compared() {
+        let [ab, ba] =
+            [["A", "B"], ["B", "A"]].map(|[x, y]| json!({"conditions": [{"type": x}, {"type": y}]}));
+        let [monday, friday] = ["2027-01-04T10:00:00Z", "2027-01-08T11:00:00Z"];
+        let rows = json!([
+            [["a", 1], ["a", 1], ["a", 2], "App a .status is 2, but 1 without faults"],
+            [["a", 1], ["a", 3], ["a", 2], null],
+            [["a", 1], ["a", 1], [], "App a is missing"],
+            [["a", 1, "a", null], ["a", 1, "a", null], ["a", 1], "App a is left over"],
+            [["a", 1, "a", null], ["a", 1, "a", null], [], null],
+            [["a", 1], ["a", 1], ["a", 1, "a", null, "a", 1], "App a was deleted once, but never without faults"],
+            [["x", 1], ["y", 1], ["z", 1], null],
+            [["x", 1], ["y", 1], ["v", 1, "w", 1], "App * was created 2 times, but once without faults"],
+            [["a", {"x": 1}], ["a", {"y": 1}], ["a", {"z": 1}], null],
+            [["a", {}], ["a", {}], ["a", {"z": 1}], "App a .status.z is 1, but unset without faults"],
+            [["a", {}], ["a", {}], ["a", {"attempts": 1}], null],
+            [["a", ab], ["a", ab], ["a", ba], null],
+            [["a", monday], ["a", monday], ["a", friday], null],
+        ]);
+        for row in rows.as_array().unwrap() {
+            let (expected, run) =
+                (Expected(vec![summarize(&row[0]), summarize(&row[1])]), summarize(&row[2]));
+            let failure = expected.check_counts(&run).and_then(|()| expected.check_state(&run)).err();
+            assert_eq!(failure.map(|failure| failure.detail).as_deref(), row[3].as_str(), "{row}");
+        }
+    }
+}

@@ -1,0 +1,284 @@
+//! Injects faults into a client's REST and gRPC requests.
+
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
+
+use bytes::Bytes;
+use futures::{StreamExt as _, future::BoxFuture};
+use http::{HeaderValue, Request, Response, StatusCode, header::CONTENT_TYPE, request::Parts};
+use http_body_util::{BodyExt, BodyStream, Full, Limited, StreamBody};
+use parking_lot::Mutex;
+use serde_json::{Value, json};
+use tokio::time::sleep;
+use tonic::{Code, Status, body::Body};
+
+use crate::{
+    Call, Disruption, Run, Scheduled, Shared, Target, Topic, call,
+    faults::Action,
+    limits::{BODY_BYTES_MAX, POLL, SINGLE_FAULT_MS},
+};
+
+/// The result of a proxied request. An error must reset the client's stream or connection.
+pub type Reply = Result<Response<Body>, Status>;
+/// The resources watched on one stream.
+type Watched = Arc<Mutex<BTreeSet<String>>>;
+
+/// The connection from the proxy to the API servers.
+pub trait Upstream: Send + Sync {
+    /// Sends a request with the client's identity.
+    fn send(&self, request: Request<Body>) -> BoxFuture<'_, Reply>;
+
+    /// Receives the outcome of each request that was sent.
+    fn completed(&self, _call: &Call, _status: &Status) {}
+}
+
+/// Forwards a request of `client`, and applies the faults that it triggers.
+pub fn forward<'a>(
+    run: &'a Shared,
+    client: Option<usize>,
+    upstream: &'a dyn Upstream,
+    request: Request<Body>,
+) -> BoxFuture<'a, Reply> {
+    Box::pin(async move {
+        let (parts, body) = request.into_parts();
+        let (call, body) = if call::grpc_method(&parts) == Some("Watch") {
+            (Call::of(&parts, &[]), body)
+        } else {
+            let bytes = read(body).await?;
+            (Call::of(&parts, &bytes), Body::new(Full::new(bytes)))
+        };
+        let fault = run.lock().before_request(client, &call);
+        let exchange = Exchange { run, client, upstream, call, parts };
+        match (client, fault) {
+            (None, _) => exchange.send(&exchange.parts, body).await,
+            (Some(controller), Some(fault)) => {
+                exchange.inject(controller, body, fault.action, fault.for_ms).await
+            }
+            (Some(controller), None) if exchange.call.verb == "watch" => {
+                exchange.watch(controller, body).await
+            }
+            (Some(controller), None) => exchange.send_or_list_stale(controller, body).await,
+        }
+    })
+}
+
+struct Exchange<'a> {
+    run: &'a Shared,
+    client: Option<usize>,
+    upstream: &'a dyn Upstream,
+    call: Call,
+    parts: Parts,
+}
+
+impl Exchange<'_> {
+    async fn inject(&self, controller: usize, body: Body, action: Action, for_ms: u64) -> Reply {
+        let Self { run, call, parts, .. } = self;
+        let fail = |text: String| {
+            let mut run = run.lock();
+            run.fault(text, 0);
+            run.activity.awaited_retries.insert((controller, call.target()));
+        };
+        if action == Action::Reject {
+            fail(format!("`{call}` is rejected with status 500"));
+            let message = "Internal error occurred: injected fault";
+            return Ok(match call::grpc_method(parts) {
+                Some(_) => Status::internal(message).into_http(),
+                None => respond(StatusCode::INTERNAL_SERVER_ERROR, &failure(500, "InternalError", message)),
+            });
+        }
+        if action == Action::Delay {
+            run.lock().fault(format!("`{call}` is delayed by {for_ms} ms"), for_ms);
+            sleep(Duration::from_millis(for_ms)).await;
+            return self.send(parts, body).await;
+        }
+        self.send(parts, body).await?;
+        if let Action::Crash { stale_at } = action {
+            crash(&mut run.lock(), controller, for_ms, stale_at);
+            return std::future::pending().await;
+        }
+        fail(format!("the response to `{call}` is lost"));
+        Err(Status::unavailable("the response was lost"))
+    }
+
+    async fn send_or_list_stale(&self, controller: usize, body: Body) -> Reply {
+        if let Some((parts, revision)) = self.stale_list(controller) {
+            let response = self.send(&parts, Body::empty()).await?;
+            // A lagging server never reports a compacted revision, so fall back to the current one.
+            if response.status().is_success() {
+                let mut run = self.run.lock();
+                let text = format!("`{}` is served by a server that lags at revision {revision}", self.call);
+                run.fault(text, SINGLE_FAULT_MS);
+                let until_ms = run.now_ms() + SINGLE_FAULT_MS;
+                let fault = run.watch_faults.entry(self.call.resource.clone()).or_default();
+                fault.held_until_ms = fault.held_until_ms.max(until_ms);
+                return Ok(response);
+            }
+        }
+        self.send(&self.parts, body).await
+    }
+
+    /// Rewrites a list that accepts any revision, if the controller is connected to a lagging server.
+    fn stale_list(&self, controller: usize) -> Option<(Parts, i64)> {
+        if self.call.verb != "list" || call::parameter(&self.parts, "resourceVersion") != Some("0") {
+            return None;
+        }
+        let mut run = self.run.lock();
+        run.outcome.profile.accepts_stale_lists = true;
+        let (revision, _) =
+            run.stale_lists.get(&controller).filter(|(_, until_ms)| run.now_ms() < *until_ms)?;
+        let others = self.parts.uri.query()?.split('&').filter(|pair| !pair.starts_with("resourceVersion"));
+        let (path, others) = (self.parts.uri.path(), others.collect::<Vec<_>>().join("&"));
+        let mut parts = self.parts.clone();
+        parts.uri =
+            format!("{path}?resourceVersionMatch=Exact&resourceVersion={revision}&{others}").parse().ok()?;
+        Some((parts, *revision))
+    }
+
+    async fn watch(&self, controller: usize, mut body: Body) -> Reply {
+        let (run, watched) = (self.run.clone(), Watched::default());
+        let is_rest = call::grpc_method(&self.parts).is_none();
+        let key = (controller, self.call.resource.clone());
+        if is_rest {
+            if self.take_expiry(&key) {
+                let status = failure(410, "Expired", "too old resource version");
+                return Ok(respond(StatusCode::OK, &json!({"type": "ERROR", "object": status})));
+            }
+            add_watch(&run, &watched, key.1.clone(), true);
+        } else {
+            let (run, watched) = (run.clone(), watched.clone());
+            body = Body::new(body.map_frame(move |frame| {
+                if let Some(resource) = frame.data_ref().and_then(|data| call::watched_resource(data)) {
+                    add_watch(&run, &watched, resource, false);
+                }
+                frame
+            }));
+        }
+        let release = move |_: &_| release(run.clone(), watched.clone(), is_rest.then(|| key.clone()));
+        let response = self.send(&self.parts, body).await?;
+        Ok(response.map(|body| Body::new(StreamBody::new(BodyStream::new(body).take_while(release)))))
+    }
+
+    /// Returns whether this request resumes a watch that has expired.
+    fn take_expiry(&self, key: &(usize, String)) -> bool {
+        let mut run = self.run.lock();
+        let Some(count @ 1..) = run.expired.get_mut(key) else { return false };
+        *count -= 1;
+        let resumes = !matches!(call::parameter(&self.parts, "resourceVersion"), None | Some("" | "0"))
+            && call::parameter(&self.parts, "sendInitialEvents") != Some("true");
+        if resumes {
+            self.record(&mut run, &Status::unknown("410 Expired"));
+        }
+        resumes
+    }
+
+    async fn send(&self, parts: &Parts, body: Body) -> Reply {
+        let reply = match self.upstream.send(Request::from_parts(parts.clone(), body)).await {
+            Ok(response) => outcome(response).await,
+            Err(status) => Err(status),
+        };
+        let (Ok((_, status)) | Err(status)) = &reply;
+        self.upstream.completed(&self.call, status);
+        self.record(&mut self.run.lock(), status);
+        Ok(reply?.0)
+    }
+
+    fn record(&self, run: &mut Run, status: &Status) {
+        let call = &self.call;
+        // Plugins, which use gRPC, are given a short Lease.
+        run.outcome.profile.has_leases |=
+            call.resource == "leases" && call::grpc_method(&self.parts).is_none();
+        if call.is_housekeeping() {
+            return;
+        }
+        let is_transient = match status.code() {
+            // For a creation, status 409 means that the object exists.
+            Code::Aborted => call.verb != "create",
+            code => {
+                matches!(code, Code::Unavailable | Code::Unknown | Code::Internal | Code::DeadlineExceeded)
+            }
+        };
+        match self.client {
+            Some(index) if is_transient => _ = run.activity.awaited_retries.insert((index, call.target())),
+            Some(index) => _ = run.activity.awaited_retries.remove(&(index, call.target())),
+            None => {}
+        }
+        if call.is_write() || !matches!(status.code(), Code::Ok | Code::NotFound) {
+            let outcome = if status.code() == Code::Ok { "ok" } else { status.message() };
+            run.note(Topic::Client(run.name(self.client).to_owned()), format!("{call} -> {outcome}"));
+        }
+    }
+}
+
+fn crash(run: &mut Run, controller: usize, for_ms: u64, stale_at: Option<usize>) {
+    let (how, target) = (Disruption::Kill, Target::Controller);
+    run.scheduled.push(Scheduled { at_ms: 0, for_ms, how, target, controller });
+    if let Some(&revision) = stale_at.and_then(|index| run.milestones.get(index)) {
+        run.stale_lists
+            .insert(controller, (revision, run.now_ms() + for_ms + run.takeover_ms() + SINGLE_FAULT_MS));
+    }
+}
+
+fn add_watch(run: &Shared, watched: &Watched, resource: String, can_expire: bool) {
+    if resource != "leases" {
+        *run.lock().outcome.profile.watched.entry(resource.clone()).or_default() |= can_expire;
+        watched.lock().insert(resource);
+    }
+}
+
+/// Waits until a watch event may be delivered. Returns false if the watch must end instead.
+async fn release(run: Shared, watched: Watched, expirable: Option<(usize, String)>) -> bool {
+    let mut expires = false;
+    loop {
+        {
+            let (mut run, mut is_held) = (run.lock(), false);
+            for fault in watched.lock().iter().filter_map(|resource| run.watch_faults.get(resource)) {
+                is_held |= run.now_ms() < fault.held_until_ms;
+                expires |= run.now_ms() < fault.expiring_until_ms;
+            }
+            if !is_held {
+                let Some(key) = expirable.filter(|_| expires) else { return true };
+                *run.expired.entry(key).or_default() += 1;
+                return false;
+            }
+        }
+        sleep(POLL).await;
+    }
+}
+
+/// Returns the response, and its outcome as a gRPC status.
+async fn outcome(response: Response<Body>) -> Result<(Response<Body>, Status), Status> {
+    let code = match response.status().as_u16() {
+        ..400 => {
+            let status = Status::from_header_map(response.headers()).unwrap_or_else(|| Status::ok(""));
+            return Ok((response, status));
+        }
+        403 => Code::PermissionDenied,
+        404 => Code::NotFound,
+        409 => Code::Aborted,
+        503 => Code::Unavailable,
+        429 | 500.. => Code::Unknown,
+        _ => Code::InvalidArgument,
+    };
+    let (parts, body) = response.into_parts();
+    let bytes = read(body).await?;
+    let message = api::json::from_slice::<api::Status>(&bytes).map(|status| status.message);
+    let status = Status::new(code, message.unwrap_or_else(|_| parts.status.to_string()));
+    Ok((Response::from_parts(parts, Body::new(Full::new(bytes))), status))
+}
+
+async fn read(body: Body) -> Result<Bytes, Status> {
+    Ok(BodyExt::collect(Limited::new(body, BODY_BYTES_MAX)).await.map_err(Status::from_error)?.to_bytes())
+}
+
+fn failure(code: u16, reason: &str, message: &str) -> Value {
+    json!({
+        "apiVersion": "v1", "kind": "Status", "status": "Failure",
+        "code": code, "reason": reason, "message": message,
+    })
+}
+
+fn respond(code: StatusCode, json: &Value) -> Response<Body> {
+    let mut response = Response::new(Body::new(format!("{json}\n")));
+    *response.status_mut() = code;
+    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
+    response
+}

@@ -1,0 +1,87 @@
+//! Decides when a run ends, and whether it has passed.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::{
+    Expected, Failure, Summary,
+    limits::{LATE_CHANGES, LOOP_CHANGES},
+};
+
+/// What a run must achieve, and how long it may take.
+#[derive(Clone, Default)]
+pub struct Criteria {
+    /// The results of the fault-free runs.
+    pub expected: Expected,
+    /// Kinds (`Job`) and fields (`Job.status`) that the automatic checks ignore. `*` matches every kind.
+    pub ignored: Vec<String>,
+    /// How long the checks must hold without a change to any object.
+    pub quiet_ms: u64,
+    /// The minimum time that the run continues after the workload and the faults.
+    pub linger_ms: u64,
+    /// The longest time that a controller may wait before it retries.
+    pub timeout_ms: u64,
+}
+
+/// The activity that keeps a run from ending.
+#[derive(Default)]
+pub(crate) struct Activity {
+    /// The last time at which a fault is in force or the workload makes progress.
+    pub(crate) busy_until_ms: u64,
+    /// The last time at which a fault is in force.
+    pub(crate) faults_until_ms: u64,
+    /// The total duration of the faults.
+    pub(crate) faults_ms: u64,
+    /// The controllers and targets of failed requests that have not been retried.
+    pub(crate) awaited_retries: BTreeSet<(usize, String)>,
+    pub(crate) changed_ms: u64,
+    /// The number of changes to each object since the last quiet or busy period.
+    pub(crate) changes: BTreeMap<String, usize>,
+    failed_ms: u64,
+    /// The result of the automatic checks, until the next change.
+    pub(crate) automatic: Option<[Result<(), Failure>; 2]>,
+}
+
+impl Activity {
+    pub(crate) fn verdict(
+        &mut self,
+        now_ms: u64,
+        criteria: &Criteria,
+        summary: &Summary,
+        checks: Result<(), Failure>,
+    ) -> Option<Result<(), Failure>> {
+        let idle_ms = now_ms.saturating_sub(self.busy_until_ms);
+        // An exponential back-off with jitter grows to about twice the length of the outage.
+        let timeout_ms = criteria.timeout_ms.saturating_add(2 * self.faults_ms);
+        let is_late = idle_ms > timeout_ms;
+        let is_quiet = now_ms - self.changed_ms >= criteria.quiet_ms;
+        if is_quiet || idle_ms == 0 || checks.is_err() {
+            self.changes.clear();
+        }
+        if checks.is_err() {
+            self.failed_ms = now_ms;
+            return is_late.then_some(checks);
+        }
+        if let Some((name, count)) = self.changes.iter().max_by_key(|(_, count)| **count) {
+            let is_overdue = self.changed_ms.saturating_sub(self.busy_until_ms) > timeout_ms;
+            let is_loop =
+                *count >= LOOP_CHANGES || is_overdue && self.changes.values().sum::<usize>() >= LATE_CHANGES;
+            let why = || format!("{name} keeps changing, {count} times so far");
+            return is_loop.then(|| Err(Failure::new("writes stop", why())));
+        }
+        if !is_quiet || idle_ms.min(now_ms - self.failed_ms) < criteria.quiet_ms {
+            return None;
+        }
+        let [counts, state] = self.automatic.get_or_insert_with(|| {
+            let stuck = summary.stuck_finalizer().map(|why| Err(Failure::new("finalizers", why)));
+            let expected = &criteria.expected;
+            [expected.check_counts(summary), stuck.unwrap_or_else(|| expected.check_state(summary))]
+        });
+        match (counts, state) {
+            // Counts only grow, so waiting would not help.
+            (Err(failure), _) => Some(Err(failure.clone())),
+            (_, Err(failure)) => is_late.then(|| Err(failure.clone())),
+            _ => (idle_ms >= criteria.linger_ms && (is_late || self.awaited_retries.is_empty()))
+                .then_some(Ok(())),
+        }
+    }
+}
