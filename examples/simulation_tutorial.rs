@@ -253,13 +253,11 @@ kontiki::simulation::install!();
 
 fn simulation(bug: Option<Bug>) -> Simulation {
     Simulation::new()
-        .servers(3)
         // No check needs pods, and runs are faster without the built-in controllers.
         .configure(|server| server.without_controllers().without_scheduler())
         .crd(Database::crd())
         .crd(Backup::crd())
         .plugin(move || BackupController(bug))
-        .faults(Faults::all())
         .always("one job per backup", one_job_per_backup)
         .always("needed backups are kept", needed_backups_are_kept)
         .eventually("nothing leaks", one_backup_and_one_job_remain)
@@ -268,9 +266,17 @@ fn simulation(bug: Option<Bug>) -> Simulation {
 
 #[test]
 fn the_fixed_controller_survives_faults() {
-    simulation(None).seeds(0..8).run(workload);
+    // A short search that also kills store leaders.
+    simulation(None).faults(Faults::all().single_max(5)).seeds(0..8).run(workload);
 }
 // ANCHOR_END: simulation
+
+mod nightly {
+    #[test]
+    fn the_fixed_controller_survives_every_single_fault() {
+        super::simulation(None).run(super::workload);
+    }
+}
 
 fn find(bug: Bug, check: &str) -> Report {
     let report = simulation(Some(bug)).seeds(0..40).try_run(workload).expect_err("the bug is found");

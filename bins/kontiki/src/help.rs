@@ -11,7 +11,7 @@ const OTHER: &str = "Other";
 
 fn heading_of(command: &str) -> &'static str {
     match command {
-        "up" | "down" | "envtest" | "status" | "image" => LOCAL,
+        "up" | "down" | "envtest" | "chaos" | "status" | "image" => LOCAL,
         "console" | "logs" | "history" | "diff" | "undelete" | "rollback" | "addon" => OBSERVABILITY,
         "install" | "reset-server" | "uninstall" | "init" | "config" | "run" => MACHINES,
         "backup" | "restore" | "volume" | "upgrade" | "release" | "doctor" => MACHINES,

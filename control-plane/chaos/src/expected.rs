@@ -22,6 +22,20 @@ impl Expected {
         [FINAL_STATE, COUNTS].contains(&failure.check.as_str())
     }
 
+    /// Compares the result of a run.
+    pub fn check(&self, run: &Summary) -> Result<(), Failure> {
+        self.check_counts(run).and_then(|()| self.check_state(run))
+    }
+
+    /// Returns the objects that are masked entirely, because they exist in only some fault-free runs.
+    pub fn unstable(&self) -> Vec<String> {
+        let mut aligned = self.align(&Summary::default());
+        aligned.retain(|_, groups| {
+            groups[1..].iter().any(|group| group.objects.len() != groups[1].objects.len())
+        });
+        aligned.into_keys().collect()
+    }
+
     /// Fails if an object was created or deleted more often than in any fault-free run. Fewer times is
     /// correct, because a controller may skip intermediate states.
     pub(crate) fn check_counts(&self, run: &Summary) -> Result<(), Failure> {
@@ -160,7 +174,7 @@ mod tests {
         for row in rows.as_array().unwrap() {
             let (expected, run) =
                 (Expected(vec![summarize(&row[0]), summarize(&row[1])]), summarize(&row[2]));
-            let failure = expected.check_counts(&run).and_then(|()| expected.check_state(&run)).err();
+            let failure = expected.check(&run).err();
             assert_eq!(failure.map(|failure| failure.detail).as_deref(), row[3].as_str(), "{row}");
         }
     }

@@ -1,6 +1,9 @@
 //! Plans faults: first one at each request of a fault-free run, and then random combinations.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt,
+};
 
 use rand::{Rng as _, SeedableRng as _, rngs::StdRng, seq::IteratorRandom as _};
 use serde::{Deserialize, Serialize};
@@ -124,6 +127,37 @@ pub enum Target {
     Node(usize),
     /// The controller process that made the most recent write.
     Controller,
+}
+
+impl Profile {
+    /// Whether a controller wrote anything other than Leases and Events.
+    pub fn has_controller_writes(&self) -> bool {
+        self.requests.iter().any(|request| request.by_controller && call::is_write(&request.verb))
+    }
+}
+
+impl fmt::Display for Injection {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let fault = match &self.action {
+            Action::LoseResponse => "lost response",
+            Action::Reject => "rejection",
+            Action::Delay => "delay",
+            Action::Crash { stale_at: None } => "crash",
+            Action::Crash { stale_at: Some(milestone) } => &format!("crash and stale list {milestone}"),
+            Action::HoldWatches { resource, expire: false } => &format!("lagging watch of {resource}"),
+            Action::HoldWatches { resource, expire: true } => &format!("expired watch of {resource}"),
+            Action::Disrupt { target: Target::StoreLeader, .. } => "leader kill",
+            Action::Disrupt { how: Disruption::Kill, .. } => "restart",
+            Action::Disrupt { how: Disruption::Pause, .. } => "pause",
+            Action::Disrupt { how: Disruption::Partition, .. } => "partition",
+        };
+        let Trigger { by_controller, verb, resource, number } = &self.trigger;
+        write!(
+            f,
+            "{fault} at {}`{verb} {resource}` #{number}",
+            if *by_controller { "" } else { "the workload's " }
+        )
+    }
 }
 
 impl Default for Faults {

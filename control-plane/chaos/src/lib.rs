@@ -18,6 +18,7 @@ mod call;
 mod expected;
 mod faults;
 pub mod limits;
+pub mod markup;
 mod objects;
 pub mod proxy;
 mod report;

@@ -11,7 +11,7 @@ use crate::Failure;
 /// The registry stores an object as this tag, a four-byte offset and JSON.
 const OBJECT_TAG: &[u8] = b"KTJ1";
 
-/// All objects at one revision, in their storage versions. Encryption at rest must be disabled.
+/// All objects at one revision, in their storage versions.
 #[derive(Default)]
 pub struct Objects(BTreeMap<Bytes, Value>);
 
@@ -23,6 +23,12 @@ pub struct Change<'a> {
 }
 
 impl Objects {
+    /// The encryption configuration that the servers need, because Secrets are read directly from the store.
+    pub const NO_ENCRYPTION: &str = "apiVersion: apiserver.config.k8s.io/v1
+kind: EncryptionConfiguration
+resources: [{resources: [secrets], providers: [{identity: {}}]}]
+";
+
     /// Applies a store change. A deletion has an empty value.
     pub fn apply(&mut self, key: &Bytes, value: &[u8], revision: i64) -> Result<Change<'_>, Failure> {
         let before = self.0.remove(key);

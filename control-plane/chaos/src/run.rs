@@ -82,6 +82,19 @@ pub(crate) struct WatchFault {
     pub(crate) expiring_until_ms: u64,
 }
 
+impl Outcome {
+    /// Whether any fault was injected.
+    pub fn has_faults(&self) -> bool {
+        self.events.iter().any(|event| event.topic == Topic::Fault)
+    }
+}
+
+impl AsRef<Self> for Outcome {
+    fn as_ref(&self) -> &Self {
+        self
+    }
+}
+
 impl Run {
     /// Starts the clock of a run whose controller processes have these names.
     pub fn start(plan: &[Injection], controllers: Vec<String>, criteria: Criteria) -> Shared {
@@ -102,6 +115,23 @@ impl Run {
             last_writer: 0,
             exits: 0,
         }))
+    }
+
+    /// Starts a further step of the workload, which gets its own verdict.
+    pub fn start_step(&mut self, criteria: Criteria) {
+        (self.criteria, self.activity.automatic) = (criteria, None);
+        self.activity.awaited_retries.clear();
+        self.stay_busy(0);
+    }
+
+    /// Discards the faults that have not been triggered.
+    pub fn disarm(&mut self) {
+        self.plan.clear();
+    }
+
+    /// Returns the objects that have changed so far.
+    pub fn summary(&self) -> &Summary {
+        &self.outcome.summary
     }
 
     /// Returns the time since the run started.
@@ -194,6 +224,9 @@ impl Run {
     /// Returns the verdict once the run can end. `checks` is the current result of the driver's own checks,
     /// which must fail while the workload runs.
     pub fn verdict(&mut self, checks: Result<(), Failure>) -> Option<Result<(), Failure>> {
+        if !self.scheduled.is_empty() {
+            return None;
+        }
         self.activity.verdict(self.now_ms(), &self.criteria, &self.outcome.summary, checks)
     }
 

@@ -1,25 +1,25 @@
 //! Minimizes the faults of a failing run.
 
-use crate::{Failure, Injection, Outcome};
+use crate::{Injection, Outcome};
 
 /// Minimizes a failing run by removing faults as long as the same check still fails.
-pub fn shrink(
-    mut best: Outcome,
-    mut run: impl FnMut(&[Injection]) -> Result<Outcome, Failure>,
-) -> Result<Outcome, Failure> {
-    let check = |outcome: &Outcome| outcome.failure.as_ref().map(|failure| failure.check.clone());
+pub fn shrink<R: AsRef<Outcome>, E>(
+    mut best: R,
+    mut run: impl FnMut(&[Injection]) -> Result<R, E>,
+) -> Result<R, E> {
+    let check = |result: &R| result.as_ref().failure.as_ref().map(|failure| failure.check.clone());
     let without_one = |plan: &[Injection]| -> Vec<Vec<Injection>> {
         (0..plan.len()).map(|index| [&plan[..index], &plan[index + 1..]].concat()).collect()
     };
-    let mut candidates = without_one(&best.triggered);
-    if best.triggered.len() > 2 {
+    let mut candidates = without_one(&best.as_ref().triggered);
+    if best.as_ref().triggered.len() > 2 {
         // Single-fault plans are tried first, because most bugs need only one fault, usually a late one.
-        candidates.extend(best.triggered.iter().map(|fault| vec![fault.clone()]));
+        candidates.extend(best.as_ref().triggered.iter().map(|fault| vec![fault.clone()]));
     }
     while let Some(plan) = candidates.pop() {
         let outcome = run(&plan)?;
         if check(&outcome) == check(&best) {
-            candidates = without_one(&outcome.triggered);
+            candidates = without_one(&outcome.as_ref().triggered);
             best = outcome;
         }
     }
@@ -29,7 +29,10 @@ pub fn shrink(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::faults::{Action, Trigger};
+    use crate::{
+        Failure,
+        faults::{Action, Trigger},
+    };
 
     #[test]
     fn shrinking_keeps_exactly_the_faults_that_the_same_failure_needs() {
@@ -43,7 +46,7 @@ mod tests {
             let failure = plan.contains(&fault(1)).then(|| Failure::new(check, ""));
             Outcome { failure, triggered: plan.to_vec(), ..Outcome::default() }
         };
-        let shrunk = shrink(run(&[0, 1, 2, 3, 4].map(fault)), |plan| Ok(run(plan))).unwrap();
+        let shrunk = shrink(run(&[0, 1, 2, 3, 4].map(fault)), |plan| Ok::<_, Failure>(run(plan))).unwrap();
         assert!(shrunk.triggered == [fault(1), fault(3)]);
     }
 }

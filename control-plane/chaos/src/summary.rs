@@ -32,6 +32,22 @@ const IGNORED: &[&str] = &[
 /// Field names that are ignored at any depth.
 const IGNORED_NAMES: &[&str] = &["nodePort", "observedGeneration", "resourceVersion"];
 
+/// Matches the objects that the control plane maintains for itself. A run may start before they exist.
+static BUILT_IN: LazyLock<Regex> = LazyLock::new(|| {
+    let names = [
+        "(Cluster)?Role(Binding)? ([^/]+/)?kontiki:.+",
+        "(APIService|FlowSchema|PriorityLevelConfiguration|ServiceCIDR) .+",
+        "ClusterRole (admin|edit|view)",
+        "ClusterTrustBundle kubernetes.io:.+",
+        "ConfigMap [^/]+/kube-root-ca.crt",
+        "ConfigMap kube-public/cluster-info",
+        "ConfigMap kube-system/(extension-apiserver-authentication|traffic-claims)",
+        "Secret kube-system/front-proxy-ca",
+        "Service (default/kubernetes|kube-system/kube-dns)",
+        "ServiceAccount [^/]+/default",
+    ];
+    Regex::new(&format!("^({})$", names.join("|"))).expect("the pattern is valid")
+});
 /// Matches UIDs and RFC 3339 timestamps.
 static UNIQUE: LazyLock<Regex> = LazyLock::new(|| {
     Regex::new(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}|[0-9]{4}-[0-9]{2}-[0-9]{2}T[0-9:.]{8,}")
@@ -60,7 +76,10 @@ impl Summary {
         let rules = IGNORED.iter().copied().chain(ignored.iter().map(String::as_str));
         let paths: Vec<_> =
             rules.filter_map(|rule| rule.strip_prefix(kind(object)).or(rule.strip_prefix('*'))).collect();
-        if paths.contains(&"") || is_derived(object) {
+        if paths.contains(&"")
+            || is_derived(object)
+            || BUILT_IN.is_match(&objects::describe(object, meta::name(object)))
+        {
             return None;
         }
         let [before, after] = [change.before.as_ref(), change.after].map(|object| {

@@ -79,7 +79,14 @@ impl Activity {
         match (counts, state) {
             // Counts only grow, so waiting would not help.
             (Err(failure), _) => Some(Err(failure.clone())),
-            (_, Err(failure)) => is_late.then(|| Err(failure.clone())),
+            (_, Err(failure)) => is_late.then(|| {
+                let mut failure = failure.clone();
+                if let Some((_, target)) = self.awaited_retries.first() {
+                    failure.detail +=
+                        &format!("\n  A failed request (`{target}`) was not retried within the timeout.");
+                }
+                Err(failure)
+            }),
             _ => (idle_ms >= criteria.linger_ms && (is_late || self.awaited_retries.is_empty()))
                 .then_some(Ok(())),
         }

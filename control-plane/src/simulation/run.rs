@@ -28,18 +28,12 @@ use super::{
 };
 use crate::{Component, kube_client};
 
-/// Disables encryption at rest, because checks read Secrets directly from the store.
-const NO_ENCRYPTION: &str = "apiVersion: apiserver.config.k8s.io/v1
-kind: EncryptionConfiguration
-resources: [{resources: [secrets], providers: [{identity: {}}]}]
-";
-
 const EXIT: &str = "a controller called `std::process::exit`, which ends every simulated process. Return from \
-     its `main` instead";
-const SOCKET: &str = "a controller or the workload opened a real TCP socket. Use the given client, and fakes \
-     for other services";
+     its `main` instead, or test the binary with `kontiki chaos`";
+const SOCKET: &str = "a controller or the workload opened a real TCP socket. Use the given client and fakes \
+     for other services, or test the binary with `kontiki chaos`";
 const SUBSCRIBER: &str = "a controller set the global `tracing` subscriber, which outlives a simulated \
-     process. Use `try_init`";
+     process. Use `try_init`, or test the binary with `kontiki chaos`";
 
 /// A booted cluster. Each run uses a forked copy.
 pub(super) struct Runner<'a> {
@@ -71,7 +65,7 @@ impl<'a> Runner<'a> {
         let mut cluster =
             Cluster::new(0, simulation.server_count(), simulation.nodes, LONG_LOG, directory, false)?;
         let (journal, encryption) = (Journal::default(), directory.join("encryption.yaml"));
-        std::fs::write(&encryption, NO_ENCRYPTION).map_err(Failure::setup)?;
+        std::fs::write(&encryption, chaos::Objects::NO_ENCRYPTION).map_err(Failure::setup)?;
         for server in &mut cluster.servers {
             server.options.encryption_provider_config = Some(encryption.clone());
             server.options.disable = vec![Component::Console, Component::Monitoring];

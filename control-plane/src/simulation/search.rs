@@ -107,7 +107,7 @@ impl Search<'_> {
             };
             run = chaos::shrink(run, retry)?;
             parameters.plan.clone_from(&run.triggered);
-        } else if run.triggered.is_empty() && !parameters.plan.is_empty() {
+        } else if !run.has_faults() && !parameters.plan.is_empty() {
             eprintln!("seed {seed} tested nothing: none of its faults was triggered");
         } else if !repeat {
             return Ok(());

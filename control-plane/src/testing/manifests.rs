@@ -24,7 +24,8 @@ pub(super) fn read(path: &Path, kind: &'static str) -> Result<Vec<Value>, Error>
     Ok(objects)
 }
 
-fn files(path: &Path) -> io::Result<Vec<PathBuf>> {
+/// Returns a file itself, or the YAML and JSON files of a directory in name order.
+pub fn files(path: &Path) -> io::Result<Vec<PathBuf>> {
     if !fs::metadata(path)?.is_dir() {
         return Ok(vec![path.to_owned()]);
     }

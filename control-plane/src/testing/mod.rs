@@ -52,6 +52,8 @@ use operations::pki::{self, Pki};
 use tokio::{net::TcpListener, sync::watch, task::JoinSet};
 use tokio_util::sync::CancellationToken;
 
+#[doc(hidden)]
+pub use self::manifests::files as manifest_files;
 pub use self::{builder::Builder, user::User, webhooks::Webhooks};
 use self::{nodes::Nodes, slot::Slot};
 use crate::ControlPlane;

@@ -8,6 +8,7 @@
 //!   local         a whole cluster as processes of one machine              (`kontiki up`, `down`, `status`)
 //!   ephemeral     a cluster for tests, in the memory of one process        (`kontiki up --ephemeral`)
 //!   envtest       replacements for the binaries of Go's envtest            (`kontiki envtest`)
+//!   chaos         fault injection for unmodified operators                 (`kontiki chaos`)
 //!   simulated     thousands of simulated nodes in one process              (`kontiki simulate`)
 //!   rotate        local credentials for a new CA                           (`kontiki rotate`)
 //!   restore       a cluster from a backup, or from its last server         (`kontiki restore`)
@@ -25,6 +26,8 @@
 
 #[cfg(feature = "cluster")]
 pub mod addon;
+#[cfg(feature = "cluster")]
+pub mod chaos;
 #[cfg(feature = "cluster")]
 mod cni;
 #[cfg(feature = "cluster")]

@@ -15,6 +15,8 @@ mod api;
 #[cfg(test)]
 mod book;
 #[cfg(test)]
+mod chaos;
+#[cfg(test)]
 mod console;
 #[cfg(test)]
 mod crashes;

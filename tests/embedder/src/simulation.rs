@@ -17,7 +17,8 @@ pub fn the_controller_survives_one_seed() -> Result {
     Simulation::new()
         .crd(Backup::crd())
         .plugin(|| BackupController { terms: mpsc::channel(1).0 })
-        .faults(Faults::all())
+        .faults(Faults::all().single_max(0))
+        .convergence_timeout(std::time::Duration::from_secs(30))
         .eventually("the pod exists", |state: &State| {
             state.get::<Pod>("default", "monday").map(drop).ok_or("no pod")
         })

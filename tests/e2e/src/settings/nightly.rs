@@ -28,6 +28,7 @@ cases! {
     separate_roles_serve_with_containerd: "roles", [Peer("containerd"), Peer("usr/sbin/runc")];
     the_service_follows_its_configuration: "service", [];
     local_cluster_commands_work: "commands", [];
+    chaos_flags_work: "chaos", [Program("python3")];
     volume_commands_work: "volumes", [Program("restic")];
     membership_commands_work: "servers", [];
     store_flags_and_commands_work: "store", [];

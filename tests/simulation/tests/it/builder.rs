@@ -38,7 +38,7 @@ async fn create_named(client: Client, name: String) -> Result<()> {
     Ok(())
 }
 
-async fn create_map(client: Client) -> Result<()> {
+pub async fn create_map(client: Client) -> Result<()> {
     create_named(client, "a".to_owned()).await
 }
 
@@ -62,7 +62,7 @@ fn retry(_: Arc<ConfigMap>, _: &kube::Error, _: Arc<Api<Secret>>) -> Action {
 }
 
 #[track_caller]
-fn assert_fails(result: Result<(), Report>, check: &str, text: &str) {
+pub fn assert_fails(result: Result<(), Report>, check: &str, text: &str) {
     let report = result.expect_err("the simulation fails");
     assert!(report.check == check && report.to_string().contains(text), "{report}");
 }
@@ -76,10 +76,11 @@ fn a_failure_of_a_kube_controller_is_shrunk_and_replays_in_another_process() {
             .seeds(3..4)
             .try_run(create_map)
     };
-    let report = run(Faults::none().lost_responses()).unwrap_err();
+    let report = run(Faults::none().lost_responses().single_max(0)).unwrap_err();
     assert_eq!(report.faults, ["the response to `create secrets` is lost"], "{report}");
     assert!(report.to_string().contains("replay: KONTIKI_SEED=3 cargo test"), "{report}");
-    assert_eq!(run(Faults::none().lost_responses()), Err(report));
+    assert_eq!(run(Faults::none().lost_responses().single_max(0)), Err(report));
+    assert_fails(run(Faults::none().lost_responses()), "one secret", "replay: KONTIKI_PLAN=0 cargo test");
     assert_fails(run(Faults::none().crashes()), "one secret", "FAULT copier is killed");
 }
 
@@ -119,7 +120,7 @@ fn nondeterminism_is_reported() {
 
 #[test]
 fn setup_mistakes_are_failures() {
-    assert_fails(Simulation::new().try_run(create_map), "setup", "one check");
+    assert_fails(small().seeds(0..0).try_run(create_map), "setup", "one seed");
     let crd = json!({"apiVersion": "apiextensions.k8s.io/v1", "kind": "CustomResourceDefinition", "metadata": {"name": "broken"}});
     assert_fails(small().crd(crd).try_run(create_map), "setup", "broken");
     assert_fails(
@@ -157,7 +158,7 @@ fn a_missing_permission_is_named() {
 
 mod nightly {
     use super::{
-        Api, Client, Pod, PostParams, ReplicaSet, Result, Simulation, State, ensure, from_value, json,
+        Api, Client, Faults, Pod, PostParams, ReplicaSet, Result, Simulation, State, ensure, from_value, json,
     };
 
     async fn create_replica_set(client: Client) -> Result<()> {
@@ -180,6 +181,7 @@ mod nightly {
     fn a_replica_set_converges() {
         Simulation::new()
             .nodes(2)
+            .faults(Faults::all())
             .eventually("ready", three_pods_are_ready)
             .seeds(0..4)
             .run(create_replica_set);

@@ -29,6 +29,7 @@ mod cluster;
 mod recovery;
 mod simulator;
 mod store;
+mod verdicts;
 
 /// Runs a simulation, which must succeed, and returns its output.
 fn simulate(binary: &str, arguments: &str) -> String {

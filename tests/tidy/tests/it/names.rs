@@ -43,6 +43,7 @@ const RULES: &[Rule] = &[
             "control-plane/src/",
             "node-agent/src/server/",
             "node-agent/cri-client/",
+            "node-agent/host/src/chaos/listener.rs",
             "node-agent/src/sys/socket.rs",
             "node-agent/runtime/src/streaming/",
             "node-agent/ingress/",

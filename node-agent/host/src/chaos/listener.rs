@@ -1,0 +1,115 @@
+//! The API endpoint of one client. It passes each request through the fault-injecting proxy.
+
+use std::{collections::BTreeSet, net::Ipv4Addr, path::Path, sync::Arc};
+
+use chaos::proxy::{Reply, Upstream};
+use futures::future::BoxFuture;
+use http::{Method, Request, header};
+use http_client::BoxError;
+use hyper_util::rt::{TokioExecutor, TokioIo};
+use operations::pki::Pki;
+use parking_lot::Mutex;
+use tokio::{net::TcpListener, task::JoinSet};
+use tokio_rustls::{
+    TlsAcceptor,
+    rustls::{
+        RootCertStore, ServerConfig,
+        crypto::aws_lc_rs::default_provider,
+        pki_types::{PrivateKeyDer, pem::PemObject as _},
+        server::WebPkiClientVerifier,
+    },
+};
+use tonic::{Status, body::Body, transport::Channel};
+
+use super::limits::{CONNECTIONS_MAX, STARTUP_PATHS_MAX};
+
+pub(super) struct Endpoint {
+    run: chaos::Shared,
+    client: Option<usize>,
+    /// A connection that carries the client's identity.
+    channel: Channel,
+    /// The paths that the current process has read. A program that reads a new one is still starting.
+    pub(super) paths: Mutex<BTreeSet<String>>,
+}
+
+impl Endpoint {
+    pub(super) fn new(run: &chaos::Shared, client: Option<usize>, channel: Channel) -> Arc<Self> {
+        Arc::new(Self { run: run.clone(), client, channel, paths: Mutex::default() })
+    }
+
+    pub(super) fn kube_client(self: Arc<Self>) -> kube::Client {
+        let send = move |request: Request<kube::client::Body>| self.clone().forward(request.map(Body::new));
+        kube::Client::new(tower::service_fn(send), "default")
+    }
+
+    /// Listens on a loopback port until `tasks` is dropped, and writes a kubeconfig for it.
+    pub(super) async fn listen(
+        self: Arc<Self>,
+        pki: &Pki,
+        kubeconfig: &Path,
+        tasks: &mut JoinSet<()>,
+    ) -> Result<(), BoxError> {
+        let (listener, acceptor) = (TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await?, acceptor(pki)?);
+        let server = ("chaos".to_owned(), format!("https://{}", listener.local_addr()?));
+        std::fs::write(
+            kubeconfig,
+            operations::pki::kubeconfig(pki.ca(), &pki.client("chaos", &[])?, &[server]),
+        )?;
+        tasks.spawn(async move {
+            let mut connections = JoinSet::new();
+            while let Ok((stream, _)) = listener.accept().await {
+                while connections.try_join_next().is_some() {}
+                if connections.len() >= CONNECTIONS_MAX || stream.set_nodelay(true).is_err() {
+                    continue;
+                }
+                let (endpoint, handshake) = (self.clone(), acceptor.accept(stream));
+                let service = hyper::service::service_fn(move |request: Request<hyper::body::Incoming>| {
+                    endpoint.clone().forward(request.map(Body::new))
+                });
+                connections.spawn(async move {
+                    let stream = TokioIo::new(handshake.await?);
+                    http_client::server::builder(TokioExecutor::new(), None)
+                        .serve_connection(stream, service)
+                        .await
+                });
+            }
+            self.run.lock().fail(chaos::Failure::setup("cannot accept a connection; try fewer --jobs"));
+        });
+        Ok(())
+    }
+
+    fn forward(self: Arc<Self>, mut request: Request<Body>) -> BoxFuture<'static, Reply> {
+        if request.method() == Method::GET {
+            let mut paths = self.paths.lock();
+            if paths.len() < STARTUP_PATHS_MAX && paths.insert(request.uri().path().to_owned()) {
+                self.run.lock().stay_busy(0);
+            }
+        }
+        for name in [header::HOST, header::ACCEPT_ENCODING] {
+            request.headers_mut().remove(name);
+        }
+        Box::pin(async move { chaos::proxy::forward(&self.run, self.client, &*self, request).await })
+    }
+}
+
+impl Upstream for Endpoint {
+    fn send(&self, request: Request<Body>) -> BoxFuture<'_, Reply> {
+        let response = tower::ServiceExt::oneshot(self.channel.clone(), request);
+        Box::pin(async { response.await.map_err(|_| Status::unavailable("the connection failed")) })
+    }
+}
+
+/// Requires a client certificate, so that other local users cannot give the program instructions.
+fn acceptor(pki: &Pki) -> Result<TlsAcceptor, BoxError> {
+    let (provider, mut roots) = (Arc::new(default_provider()), RootCertStore::empty());
+    roots.add_parsable_certificates(api::pem::certificates(pki.ca()));
+    let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider.clone()).build()?;
+    let issued = pki.server("chaos", &[Ipv4Addr::LOCALHOST.into()], "cluster.local")?;
+    let key = PrivateKeyDer::from_pem_slice(issued.key.as_bytes())?;
+    let mut config = ServerConfig::builder_with_provider(provider)
+        .with_safe_default_protocol_versions()?
+        .with_client_cert_verifier(verifier)
+        .with_single_cert(api::pem::certificates(&issued.certificate).collect(), key)?;
+    config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
+    Ok(TlsAcceptor::from(Arc::new(config)))
+}

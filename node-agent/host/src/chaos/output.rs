@@ -1,0 +1,171 @@
+//! Shows the progress and the result of a search, and writes its files.
+
+use std::{
+    fs,
+    io::{self, IsTerminal as _, Write as _},
+    time::Instant,
+};
+
+use chaos::{
+    Expected, Injection, Report,
+    markup::{self, TestResult},
+};
+
+use super::{Chaos, Error, limits::LOG_LINES_SHOWN, run::Record};
+
+const JUNIT: &str = "junit.xml";
+const TIMELINE: &str = "timeline.html";
+const PLAN: &str = "plan.json";
+const BAR_WIDTH: usize = 30;
+
+/// The result of one plan.
+pub(super) enum Verdict {
+    NotRun,
+    NotTriggered,
+    Passed,
+    /// A check failed, but for the given reason the plan is not known to be the cause.
+    Unconfirmed(Box<Record>, &'static str),
+    Failed(Box<Record>),
+}
+
+pub(super) struct Output<'a> {
+    options: &'a Chaos,
+    started: Instant,
+    plans: Vec<(String, Verdict)>,
+}
+
+impl<'a> Output<'a> {
+    pub(super) fn new(options: &'a Chaos) -> Result<Self, Error> {
+        fs::create_dir_all(&options.output).map_err(|why| Error::File(options.output.clone(), why.into()))?;
+        // The results of an earlier search must not be mistaken for this one's.
+        for name in [JUNIT, TIMELINE] {
+            _ = fs::remove_file(options.output.join(name));
+        }
+        _ = writeln!(io::stderr(), "Recording runs without faults");
+        Ok(Self { options, started: Instant::now(), plans: Vec::new() })
+    }
+
+    pub(super) fn start(&mut self, plans: &[Vec<Injection>], expected: &[Expected]) {
+        let unstable: std::collections::BTreeSet<_> = expected.iter().flat_map(Expected::unstable).collect();
+        for name in unstable {
+            _ = writeln!(io::stderr(), "{name} is not fully compared: it exists in only some of those runs");
+        }
+        let name = |plan: &[Injection]| plan.iter().map(Injection::to_string).collect::<Vec<_>>().join("; ");
+        self.plans = plans.iter().map(|plan| (name(plan), Verdict::NotRun)).collect();
+        _ = writeln!(io::stderr(), "Plans to run: {}", plans.len());
+    }
+
+    pub(super) fn add(&mut self, number: usize, verdict: Verdict) {
+        self.plans[number].1 = verdict;
+        let done = self.count(|verdict| !matches!(verdict, Verdict::NotRun));
+        let (all, seconds) = (self.plans.len(), self.started.elapsed().as_secs());
+        let line =
+            format!("[{:BAR_WIDTH$}] {done}/{all} plans, {seconds} s", "#".repeat(done * BAR_WIDTH / all));
+        if io::stderr().is_terminal() {
+            _ = write!(io::stderr(), "\r{line}");
+        } else if done.is_multiple_of(20) {
+            _ = writeln!(io::stderr(), "{line}");
+        }
+    }
+
+    /// Reports a fault-free run that failed. That is a bug, or a program that this command cannot test.
+    pub(super) fn finish_without_faults(self, record: Record) -> Result<u8, Error> {
+        let text = self.explain(None, &record)?;
+        _ = writeln!(
+            io::stdout(),
+            "\n{text}\nNo plan has run, because the program must first pass without faults."
+        );
+        self.write(JUNIT, &markup::junit(&[("no faults".to_owned(), TestResult::Error(text))]))?;
+        Ok(2)
+    }
+
+    pub(super) fn finish(self) -> Result<u8, Error> {
+        let alarms = (0..).zip(&self.plans).filter_map(|(number, (_, verdict))| match verdict {
+            Verdict::Failed(record) => Some((number, record, None)),
+            Verdict::Unconfirmed(record, why) => Some((number, record, Some(why))),
+            Verdict::NotRun | Verdict::NotTriggered | Verdict::Passed => None,
+        });
+        if let Some((number, record, doubt)) = alarms.min_by_key(|(_, _, doubt)| doubt.is_some()) {
+            let doubt = doubt.map(|why| format!("This failure is unconfirmed: {why}.\n")).unwrap_or_default();
+            _ = write!(io::stdout(), "\n{}{doubt}", self.explain(Some(number), record)?);
+        }
+        let passed = self.count(|verdict| matches!(verdict, Verdict::Passed));
+        let failed = self.count(|verdict| matches!(verdict, Verdict::Failed(_)));
+        let unconfirmed = self.count(|verdict| matches!(verdict, Verdict::Unconfirmed(..)));
+        _ = writeln!(
+            io::stdout(),
+            "\n{passed} passed, {failed} failed, {unconfirmed} unconfirmed, {} not triggered, {} not run, in {} s",
+            self.count(|verdict| matches!(verdict, Verdict::NotTriggered)),
+            self.count(|verdict| matches!(verdict, Verdict::NotRun)),
+            self.started.elapsed().as_secs(),
+        );
+        let case = |(number, (name, verdict)): (u64, &(String, Verdict))| {
+            let result = match verdict {
+                Verdict::NotRun => TestResult::Skipped("not run"),
+                Verdict::NotTriggered => TestResult::Skipped("not triggered"),
+                Verdict::Passed => TestResult::Passed,
+                Verdict::Unconfirmed(record, why) => {
+                    TestResult::Error(format!("unconfirmed: {why}\n{}", report(Some(number), record)))
+                }
+                Verdict::Failed(record) => TestResult::Failure(report(Some(number), record).to_string()),
+            };
+            (format!("plan {number}: {name}"), result)
+        };
+        self.write(JUNIT, &markup::junit(&(0..).zip(&self.plans).map(case).collect::<Vec<_>>()))?;
+        Ok(match (failed, unconfirmed, passed) {
+            (1.., _, _) => 1,
+            (0, 0, 1..) => 0,
+            _ => 2,
+        })
+    }
+
+    /// Writes the files of a failure, and returns its description.
+    fn explain(&self, plan: Option<u64>, record: &Record) -> Result<String, Error> {
+        let mut report = report(plan, record);
+        let timeline = self.options.output.join(TIMELINE);
+        let mut text = format!("{report}\nlog:\n{}\ntimeline: {}\n", log_tail(record), timeline.display());
+        if plan.is_some() {
+            self.write(PLAN, &format!("{:#}\n", serde_json::json!(record.outcome.triggered)))?;
+            text += &format!("replay: {}\n", report.replay.insert(self.replay_command()));
+        }
+        self.write(TIMELINE, &markup::html(&report, &record.outcome.events, &record.log))?;
+        Ok(text)
+    }
+
+    fn replay_command(&self) -> String {
+        let mut words: Vec<_> = std::env::args_os().map(|word| word.to_string_lossy().into_owned()).collect();
+        if self.options.replay.is_none() {
+            let separator = words.len() - self.options.program.len() - 1;
+            words.insert(separator, format!("--replay={}", self.options.output.join(PLAN).display()));
+        }
+        let is_plain = |c: char| c.is_ascii_alphanumeric() || "-_./=:,".contains(c);
+        let quote = |word: String| match !word.is_empty() && word.chars().all(is_plain) {
+            true => word,
+            false => format!("'{}'", word.replace('\'', r"'\''")),
+        };
+        words.into_iter().map(quote).collect::<Vec<_>>().join(" ")
+    }
+
+    fn count(&self, is_counted: fn(&Verdict) -> bool) -> usize {
+        self.plans.iter().filter(|(_, verdict)| is_counted(verdict)).count()
+    }
+
+    fn write(&self, name: &str, text: &str) -> Result<(), Error> {
+        let path = self.options.output.join(name);
+        fs::write(&path, text).map_err(|why| Error::File(path, why.into()))
+    }
+}
+
+/// Returns the last log lines, without indented ones, which are usually stack traces.
+pub(super) fn log_tail(record: &Record) -> String {
+    let is_indented = |line: &str| line.split_once(": ").is_some_and(|(_, text)| text.starts_with(' '));
+    let lines: Vec<_> = record.log.iter().filter(|line| !is_indented(line)).collect();
+    lines[lines.len().saturating_sub(LOG_LINES_SHOWN)..].iter().map(|line| format!("{line:.200}\n")).collect()
+}
+
+fn report(plan: Option<u64>, record: &Record) -> Report {
+    let failure = record.outcome.failure.clone().expect("only failed runs are reported");
+    let mut report = Report::new(failure, &record.outcome.events);
+    report.plan = plan;
+    report
+}

@@ -1,0 +1,116 @@
+//! Child processes that cannot outlive their run.
+
+use std::{
+    collections::VecDeque,
+    io,
+    path::Path,
+    process::{ExitStatus, Stdio},
+    sync::Arc,
+};
+
+use parking_lot::Mutex;
+use rustix::process::{Pid, Signal, kill_process_group};
+use tokio::{
+    io::{AsyncBufReadExt as _, AsyncReadExt as _, BufReader},
+    net::unix::pipe,
+    process::{Child, Command},
+    task::JoinSet,
+    time::{Instant, timeout},
+};
+
+use super::limits::{LOG_LINE_BYTES_MAX, LOG_LINES_MAX, RETRY};
+
+/// Kills its process group when its input closes, which also happens if this process is killed.
+const WATCHDOG: &str = "trap '' HUP; read line; kill -s KILL 0";
+
+/// The most recent output of a run's processes.
+#[derive(Clone)]
+pub(super) struct Log {
+    started: Instant,
+    lines: Arc<Mutex<VecDeque<String>>>,
+}
+
+/// A process in a new process group, which is killed on drop.
+pub(super) struct Process {
+    child: Child,
+    /// The group's leader. It is not reaped before the drop, so the group's ID cannot be reused.
+    _watchdog: Child,
+    group: Pid,
+    reader: JoinSet<()>,
+}
+
+impl Log {
+    pub(super) fn start() -> Self {
+        Self { started: Instant::now(), lines: Arc::default() }
+    }
+
+    pub(super) fn take(&self) -> Vec<String> {
+        std::mem::take(&mut *self.lines.lock()).into()
+    }
+
+    async fn follow(self, name: String, output: pipe::Receiver) {
+        let (mut output, mut line) = (BufReader::new(output), Vec::new());
+        while let Ok(1..) = (&mut output).take(LOG_LINE_BYTES_MAX).read_until(b'\n', &mut line).await {
+            let text = String::from_utf8_lossy(line.trim_ascii_end()).replace(char::is_control, " ");
+            let mut lines = self.lines.lock();
+            if lines.len() == LOG_LINES_MAX {
+                lines.pop_front();
+            }
+            lines.push_back(format!("{:8.3}s {name}: {text}", self.started.elapsed().as_secs_f64()));
+            line.clear();
+        }
+    }
+}
+
+impl Process {
+    pub(super) fn spawn(name: &str, arguments: &[String], kubeconfig: &Path, log: &Log) -> io::Result<Self> {
+        let watchdog =
+            Command::new("sh").args(["-c", WATCHDOG]).stdin(Stdio::piped()).process_group(0).spawn()?;
+        let group = watchdog.id().and_then(|id| Pid::from_raw(id as i32)).expect("it has not been reaped");
+        let (output, writer) = io::pipe()?;
+        let child = Command::new(&arguments[0])
+            .args(&arguments[1..])
+            .env("KUBECONFIG", kubeconfig)
+            // kubectl would otherwise leave a cache for each cluster in the home directory.
+            .env("KUBECACHEDIR", kubeconfig.with_extension("cache"))
+            // In a pod, some clients would prefer the surrounding cluster.
+            .env_remove("KUBERNETES_SERVICE_HOST")
+            .env("NO_COLOR", "1")
+            .stdin(Stdio::null())
+            .stdout(writer.try_clone()?)
+            .stderr(writer)
+            .process_group(group.as_raw_pid())
+            .kill_on_drop(true)
+            .spawn()?;
+        let mut reader = JoinSet::new();
+        reader.spawn(log.clone().follow(name.to_owned(), pipe::Receiver::from_owned_fd(output.into())?));
+        Ok(Self { child, _watchdog: watchdog, group, reader })
+    }
+
+    pub(super) fn has_exited(&mut self) -> bool {
+        !matches!(self.child.try_wait(), Ok(None))
+    }
+
+    /// Waits for the exit and for the last output.
+    pub(super) async fn wait(mut self) -> io::Result<ExitStatus> {
+        let status = self.child.wait().await;
+        self.signal(Signal::KILL);
+        _ = timeout(RETRY, self.reader.join_next()).await;
+        status
+    }
+
+    pub(super) fn signal(&self, signal: Signal) {
+        // This fails only if no process is left.
+        _ = kill_process_group(self.group, signal);
+        // Wrappers such as `timeout` start their own group.
+        if let Some(child) = self.child.id().and_then(|id| Pid::from_raw(id as i32)) {
+            _ = kill_process_group(child, signal);
+        }
+    }
+}
+
+impl Drop for Process {
+    fn drop(&mut self) {
+        self.signal(Signal::KILL);
+    }
+}
