@@ -102,12 +102,19 @@ kubectl create -f - <<END
 ---
 {apiVersion: admissionregistration.k8s.io/v1, kind: ValidatingWebhookConfiguration, metadata: {name: down}, webhooks: [{
   name: down.example.test, clientConfig: {url: "https://127.0.0.1:1"}, sideEffects: None, admissionReviewVersions: [v1],
-  rules: [{apiGroups: [""], apiVersions: [v1], resources: [nodes], operations: [UPDATE]}]}]}
+  matchConditions: [{name: exempt, expression: "request.name != 'exempt'"}],
+  rules: [{apiGroups: [""], apiVersions: [v1], resources: [nodes, pods], operations: [UPDATE, DELETE]}]}]}
 END
 await refuses down.example.test kubectl label "node/$node" a=b --dry-run=server
 start agent kontiki agent "${agent[@]}" --config agent.json --node-label rack=new
 await prints ' Ready' kubectl get "node/$node"
 lacks new field "node/$node" .metadata.labels.rack
+# Pods that the webhook keeps on a lost node must not hold up the others, such as the webhook's own.
+kubectl create -f - <<<'{"apiVersion": "v1", "kind": "Node", "metadata": {"name": "lost"},
+	"spec": {"taints": [{"key": "lost", "effect": "NoExecute"}]}}'
+for name in blocked held exempt; do kubectl run $name --image "$image" --overrides '{"spec": {"nodeName": "lost"}}'; done
+await prints Terminating kubectl get pod exempt
+lacks Terminating kubectl get pod blocked held
 kubectl delete validatingwebhookconfiguration down
 await prints new field "node/$node" .metadata.labels.rack
 await fetch web web

@@ -104,18 +104,22 @@ impl Reconcile for Controller {
             Some(_) => {}
         }
         let consumers = claim.status.iter().flat_map(|status| status.reserved_for.iter().flatten());
+        let mut result = Ok(After::Change);
         for consumer in consumers.filter(|consumer| consumer.resource == "pods") {
             // Read the pod from the API server, because the cache may lack a pod that the ResourceClaim
             // already references. Evictions are rare, so the extra request is cheap.
             let pod = self.client.find::<Pod>(&key.namespace, &consumer.name).await?;
             if let Some(pod) = pod.filter(|pod| refs::uid(pod) == consumer.uid && pods::is_active(pod)) {
-                self.evict(&pod).await?;
+                if let Err(error) = self.evict(&pod).await {
+                    result = Err(error);
+                    continue;
+                }
                 for (_, rule) in rules.iter().filter(|(at, _)| *at <= clock::now()) {
                     self.evictions.count(rule);
                 }
             }
         }
-        Ok(After::Change)
+        result
     }
 }
 

@@ -43,10 +43,14 @@ impl Controller {
         let is_down = eviction == Eviction::On && health::is_confirmed_down(&node);
         let on_node = self.pods.by_index(BY_NODE, refs::name(&node));
         let evictions = evict::plan(&node, &on_node, now, |pod| is_down && self.is_replaceable(pod));
+        // Try every pod. An admission webhook may fail for some until its own pod has left this node.
+        let mut result = Ok(evictions.next);
         for pod in &evictions.now {
-            self.evict(pod).await?;
+            if let Err(error) = self.evict(pod).await {
+                result = Err(error);
+            }
         }
-        Ok(evictions.next)
+        result
     }
 
     fn is_replaceable(&self, pod: &Pod) -> bool {
