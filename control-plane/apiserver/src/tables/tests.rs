@@ -275,3 +275,12 @@ fn rows_are_canonical_wherever_the_metadata_is() {
         assert_eq!(String::from_utf8(out).unwrap(), api::json::canonical(&row), "{stored}");
     }
 }
+
+#[test]
+fn an_external_metric_shows_whether_its_target_is_per_pod() {
+    let metrics = ["averageValue", "value"]
+        .map(|field| json!({"type": "External", "external": {"target": {field: "5"}}}));
+    let autoscaler = json!({"metadata": {"name": "a"}, "spec": {"metrics": metrics}});
+    let row = cells("autoscaling", "horizontalpodautoscalers", autoscaler);
+    assert_eq!(row[2], "<unknown>/5 (avg), <unknown>/5");
+}

@@ -265,8 +265,11 @@ fn autoscaler_targets(row: Row<'_>) -> Value {
                 (None, None) => cell::UNKNOWN.into(),
             }
         };
+        let is_average =
+            matches!(source, "object" | "external") && !metric[source]["target"]["averageValue"].is_null();
+        let suffix = if is_average { " (avg)" } else { "" };
         presented.push(format!(
-            "{name}{}/{}",
+            "{name}{}/{}{suffix}",
             value(current.get(i), "current"),
             value(Some(&metric), "target")
         ));
