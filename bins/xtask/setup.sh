@@ -118,13 +118,12 @@ go_client() {
 	unpack_debian "$work" 'golang-*' golang-go golang-k8s-client-go-dev && mv "$work/root/usr" "$dir/go" && rm -rf "$work"
 }
 
-# Builds the root filesystem of an image shared by Patroni, PostgreSQL and rsyslog, omitting large unused
-# files.
+# Builds the root filesystem of the image for tests/e2e/software, omitting large unused files.
 debian_image() {
 	local work=$dir/debian-image.part
-	unpack_debian "$work" '*' base-files coreutils dash patroni python3-etcd postgresql-17 rsyslog-kubernetes &&
+	unpack_debian "$work" '*' base-files coreutils dash git nftables patroni python3-etcd postgresql-17 redis-server rsyslog-kubernetes &&
 		(cd "$work/root/usr" && rm -rf share/{doc,man,locale,i18n,perl,perl5} lib/*/{libLLVM*,libz3*,libperl*,perl,perl-base,gconv} lib/llvm-*) &&
-		mv "$work/root" "$dir/debian-image" && rm -rf "$work"
+		rm -rf "$dir/debian-image" && mv "$work/root" "$dir/debian-image" && rm -rf "$work"
 }
 
 # Debian 12 has containerd 1.6, which is older than the kubelet supports.
@@ -177,11 +176,13 @@ for group; do
 	machines) packages jq mmdebstrap ;;
 	software)
 		packages jq python3-etcd3
+		conda_forge argocd-cli=3.4 argocd
 		conda_forge coredns=1.8 coredns
+		conda_forge kubernetes-node=1.34 kube-proxy
 		ensure "the Kubernetes client for Python" "$dir/python" python_client
 		ensure "the Kubernetes client for JavaScript" "$dir/node" javascript_client
 		ensure "Go and client-go" "$dir/go" go_client
-		ensure "Patroni, PostgreSQL and rsyslog" "$dir/debian-image" debian_image
+		ensure "Patroni, PostgreSQL, Redis and rsyslog" "$dir/debian-image/usr/bin/redis-server" debian_image
 		ensure Traefik "$dir/usr/bin/traefik" traefik
 		ensure rotel "$dir/usr/bin/rotel-agent" rotel
 		ensure OpenSearch "$dir/opensearch/complete" conda_prefix "$dir/opensearch" opensearch=3 openjdk=21

@@ -3,9 +3,13 @@
 use anyhow::{Context, ensure};
 use harness::{Cluster, Need, missing, peer, process::output, share, wait_for};
 use runtime::image::build::{self, Content, Recipe};
+use serde_json::json;
 
 const DEBIAN: &str = "debian-image";
+const ARGO_CD: &str = "usr/bin/argocd";
+const KUBE_PROXY: &str = "usr/bin/kube-proxy";
 const TRAEFIK: &str = "usr/bin/traefik";
+const HELLO: &str = include_str!("../../../../../examples/hello.yaml");
 
 #[test]
 fn real_software_runs() -> anyhow::Result<()> {
@@ -13,8 +17,8 @@ fn real_software_runs() -> anyhow::Result<()> {
         return Ok(());
     }
     let cluster = Cluster::up(1, 2)?;
-    import_image(&cluster)?;
-    cluster.apply(include_str!("../../../../../examples/hello.yaml"))?;
+    import_image(&cluster, &[ARGO_CD, TRAEFIK])?;
+    cluster.apply(HELLO)?;
     roll_out(&cluster, "hello", "deployment/hello")?;
     share(
         &cluster,
@@ -22,18 +26,57 @@ fn real_software_runs() -> anyhow::Result<()> {
             ("Traefik serves an Ingress", traefik),
             ("Patroni fails over and keeps the data", patroni),
             ("rsyslog collects the logs of containers", rsyslog),
+            ("Argo CD syncs, heals and prunes an application", argo_cd),
         ],
     )
 }
 
-/// Imports one image that contains Traefik, Patroni and rsyslog.
-fn import_image(cluster: &Cluster) -> anyhow::Result<()> {
+#[test]
+fn kube_proxy_replaces_the_service_proxy() -> anyhow::Result<()> {
+    if missing(&[Need::Root, Need::Kubectl, Need::Peer(DEBIAN), Need::Peer(KUBE_PROXY)]) {
+        return Ok(());
+    }
+    let cluster = Cluster::up_with(1, 2, &["--disable", "service-proxy"])?;
+    import_image(&cluster, &[KUBE_PROXY])?;
+    cluster.apply(HELLO)?;
+    roll_out(&cluster, "hello", "deployment/hello")?;
+    let get =
+        |host: &str| exec(&cluster, "hello", "deployment/hello", &["timeout", "3", "wget", "-qO-", host]);
+    ensure!(get("hello").is_err(), "the Service responds without a proxy");
+
+    let template = "jsonpath={.endpoints[0].addresses[0]}:{.ports[0].port}";
+    let server = cluster.kubectl(&["get", "endpointslice", "kubernetes", "-o", template])?;
+    let (host, port) = server.split_once(':').context("no port")?;
+    let manifest = include_str!("../../../software/kube-proxy.yaml");
+    cluster.apply(manifest.replace("$HOST", host).replace("$PORT", port))?;
+    roll_out(&cluster, "kube-system", "daemonset/kube-proxy")?;
+
+    let nodes =
+        cluster.kubectl_line("get nodes -o jsonpath={..addresses[?(@.type=='InternalIP')].address}")?;
+    let pods = cluster.kubectl_line("-n hello get pods -o jsonpath={.items[*].metadata.name}")?;
+    for host in nodes.split(' ').map(|node| format!("{node}:30080")).chain(["hello".into()]) {
+        // The backends include the client itself and a pod on the other node.
+        let mut pending: Vec<_> = pods.split(' ').collect();
+        wait_for(&format!("every pod has responded at {host}"), || {
+            let page = get(&host)?;
+            pending.retain(|pod| !page.contains(pod));
+            ensure!(pending.is_empty(), "no response from {pending:?}");
+            Ok(())
+        })?;
+    }
+    Ok(())
+}
+
+/// Imports an image with the Debian packages and those of `binaries` that are installed.
+fn import_image(cluster: &Cluster, binaries: &[&str]) -> anyhow::Result<()> {
     let users = b"root:x:0:0::/root:/bin/sh\npostgres:x:999:999::/tmp:/bin/sh\n";
     let mut recipe = Recipe::new("docker.io/library/software:1")
         .tree(&peer(DEBIAN).context("it was there")?)?
         .file("etc/passwd", 0o644, Content::Bytes(users.to_vec()));
-    if let Some(traefik) = peer(TRAEFIK) {
-        recipe = recipe.file(TRAEFIK, 0o755, Content::Copy(traefik));
+    for binary in binaries {
+        if let Some(path) = peer(binary) {
+            recipe = recipe.file(binary, 0o755, Content::Copy(path));
+        }
     }
     recipe.defaults.env = vec!["PATH=/usr/lib/postgresql/17/bin:/usr/sbin:/usr/bin".into()];
     let archive = cluster.data_dir().with_file_name("software.tar");
@@ -100,6 +143,50 @@ fn patroni(cluster: &Cluster) -> anyhow::Result<()> {
     cluster.kubectl(&["uncordon", "--selector=kubernetes.io/os"])?;
     written?;
     has_rows("db-0", "bengt thor")
+}
+
+fn argo_cd(cluster: &Cluster) -> anyhow::Result<()> {
+    if missing(&[Need::Peer(ARGO_CD)]) {
+        return Ok(());
+    }
+    // Argo CD does not depend on the schemas of its own kinds.
+    for (kind, plural) in [("Application", "applications"), ("AppProject", "appprojects")] {
+        let schema = json!({"type": "object", "x-kubernetes-preserve-unknown-fields": true});
+        cluster.apply(json!({
+            "apiVersion": "apiextensions.k8s.io/v1", "kind": "CustomResourceDefinition",
+            "metadata": {"name": format!("{plural}.argoproj.io")},
+            "spec": {
+                "group": "argoproj.io", "scope": "Namespaced", "names": {"kind": kind, "plural": plural},
+                "versions": [{"name": "v1alpha1", "served": true, "storage": true,
+                    "schema": {"openAPIV3Schema": schema}}],
+            },
+        }))?;
+    }
+    wait_for("the kinds are served", || cluster.apply(include_str!("../../../software/argocd.yaml")))?;
+    roll_out(cluster, "argocd", "deployment/argocd")?;
+    let sync = |manifest: &str| {
+        let commit = "cd /tmp && git init -q repo && cd repo && echo \"$0\" >app.yaml && git add . \
+            && git -c user.name=test -c user.email=test@example.com commit -qm update && git rev-parse HEAD";
+        let revision = exec(cluster, "argocd", "deployment/argocd", &["sh", "-c", commit, manifest])?;
+        wait_for("the commit is synced and healthy", || {
+            let status = &cluster.get(&["-n", "argocd", "application", "site"])?["status"];
+            ensure!(status["sync"]["revision"] == revision.trim(), "{status}");
+            ensure!(
+                status["sync"]["status"] == "Synced" && status["health"]["status"] == "Healthy",
+                "{status}"
+            );
+            Ok(())
+        })
+    };
+    // Argo CD adopts the running application and adds a Secret.
+    sync(&format!("{HELLO}---\napiVersion: v1\nkind: Secret\nmetadata: {{name: extra}}"))?;
+    cluster.kubectl_line("-n hello get secret extra")?;
+    cluster.kubectl_line("-n hello scale deployment/hello --replicas=2")?;
+    cluster
+        .kubectl_line("-n hello wait deployment/hello --for=jsonpath={.spec.replicas}=3 --timeout=120s")?;
+    sync(HELLO)?;
+    ensure!(cluster.kubectl_line("-n hello get secret extra --ignore-not-found")?.is_empty(), "not pruned");
+    Ok(())
 }
 
 fn rsyslog(cluster: &Cluster) -> anyhow::Result<()> {
