@@ -172,6 +172,7 @@ for group; do
 		ensure "an image registry" "$dir/usr/bin/docker-registry" unpack docker-registry
 		ensure apparmor_parser "$dir/usr/bin/apparmor_parser" apparmor
 		;;
+	go) conda_forge go-nocgo=1.26 go ;;
 	browser) packages chromium ;;
 	machines) packages jq mmdebstrap ;;
 	software)

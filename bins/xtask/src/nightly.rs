@@ -50,6 +50,7 @@ const PARTS: &[(&str, &str, Suite)] = &[
     ("crashes", "", Tests("test(/^(crash|crashes)::/)")),
     ("settings", "machines differential", Tests("test(/^settings::/)")),
     ("book", "machines dist", Tests("test(/^book::/)")),
+    ("chaos", "go", Tests("test(/^chaos::/)")),
     ("timing", "", Tests("test(nightly::timing::)")),
     ("console", "browser", Tests("test(nightly::console::)")),
     ("lifecycle", "machines", Tests("test(nightly::lifecycle::)")),

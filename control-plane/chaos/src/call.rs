@@ -1,6 +1,9 @@
 //! Recognizes the verb and the resource of a REST or gRPC request.
 
-use std::fmt;
+use std::{
+    fmt,
+    hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher},
+};
 
 use http::request::Parts;
 use proto::objects as wire;
@@ -12,6 +15,8 @@ pub struct Call {
     pub(crate) verb: String,
     pub(crate) resource: String,
     pub(crate) name: String,
+    /// Distinguishes creations, whose path has no name.
+    digest: u64,
 }
 
 /// The leading fields common to all gRPC object requests.
@@ -25,10 +30,14 @@ struct Head {
 
 impl Call {
     pub(crate) fn of(request: &Parts, body: &[u8]) -> Self {
-        match grpc_method(request) {
+        let mut call = match grpc_method(request) {
             Some(method) => Self::grpc(method, body),
             None => Self::rest(request),
+        };
+        if call.verb == "create" && call.name.is_empty() {
+            call.digest = BuildHasherDefault::<DefaultHasher>::default().hash_one((request.uri.path(), body));
         }
+        call
     }
 
     /// Whether the request is for leader election, Events, discovery or access reviews. These requests are so
@@ -48,17 +57,17 @@ impl Call {
     }
 
     /// Identifies what a retry of this request would read or write.
-    pub(crate) fn target(&self) -> String {
+    pub(crate) fn target(&self) -> (String, u64) {
         match self.name.split('/').next() {
-            None | Some("") => self.operation(),
-            Some(name) => format!("{} {name}", self.resource),
+            None | Some("") => (self.operation(), self.digest),
+            Some(name) => (format!("{} {name}", self.resource), 0),
         }
     }
 
     fn grpc(method: &str, body: &[u8]) -> Self {
         let head = if method == "Batch" { first_of_batch(body) } else { decode::<Head>(body) };
         let Head { resource, name } = head.unwrap_or_default();
-        Self { verb: method.to_lowercase(), resource: resource.unwrap_or_default().resource, name }
+        Self { verb: method.to_lowercase(), resource: resource.unwrap_or_default().resource, name, digest: 0 }
     }
 
     fn rest(request: &Parts) -> Self {
@@ -79,7 +88,7 @@ impl Call {
             _ if rest.is_empty() => "list",
             _ => "get",
         };
-        Self { verb: verb.to_owned(), resource: resource.to_owned(), name: rest }
+        Self { verb: verb.to_owned(), resource: resource.to_owned(), name: rest, digest: 0 }
     }
 }
 

@@ -54,6 +54,9 @@ impl Expected {
         self.compare(FINAL_STATE, run, |group, expected| {
             match (group.objects.len(), expected[0].objects.len()) {
                 (_, wanted) if expected.iter().any(|other| other.objects.len() != wanted) => Vec::new(),
+                (0, 0) if !group.removed_existing() && expected.iter().all(Group::removed_existing) => {
+                    vec!["is left over".to_owned()]
+                }
                 (found, wanted) if found == wanted => field_differences(group, expected),
                 // The summary omits objects that predate the run and did not change.
                 (0, _) if group.deletions + expected[0].creations == 0 => vec!["was not updated".to_owned()],
@@ -114,8 +117,11 @@ fn field_differences(group: &Group, expected: &[Group]) -> Vec<String> {
     let open_maps: Vec<_> = optional.filter_map(|path| Some(&path[..=path.rfind('.')?])).collect();
     let difference = |path: &&str| {
         let (found, wanted) = (group.values(path), expected[0].values(path));
-        let is_masked = expected.iter().any(|other| other.values(path) != wanted)
-            || wanted.is_none() && open_maps.iter().any(|map| path.starts_with(map));
+        // A random value may differ, but must not be missing.
+        let is_masked = expected.iter().any(|other| match other.values(path) {
+            None => wanted.is_some(),
+            value => value != wanted && found.is_some(),
+        }) || wanted.is_none() && open_maps.iter().any(|map| path.starts_with(map));
         let [found, wanted] = [found, wanted].map(|value| value.unwrap_or_else(|| "unset".to_owned()));
         (found != wanted && !is_masked)
             .then(|| format!("{path} is {found:.80}, but {wanted:.80} without faults"))
@@ -159,6 +165,7 @@ mod tests {
         let rows = json!([
             [["a", 1], ["a", 1], ["a", 2], "App a .status is 2, but 1 without faults"],
             [["a", 1], ["a", 3], ["a", 2], null],
+            [["a", 1], ["a", 3], ["a", {}], "App a .status is unset, but 1 without faults"],
             [["a", 1], ["a", 1], [], "App a is missing"],
             [["a", 1, "a", null], ["a", 1, "a", null], ["a", 1], "App a is left over"],
             [["a", 1, "a", null], ["a", 1, "a", null], [], null],

@@ -11,7 +11,8 @@ use serde::{Deserialize, Serialize};
 use crate::{
     call,
     limits::{
-        DELAYS_MS, FAULT_MS, FAULTS_PER_RUN, RESTART_MS, SINGLE_FAULT_MS, SINGLE_FAULTS_MAX, TAKEOVER_MS,
+        DELAYS_MS, FAULT_MS, FAULTS_PER_RUN, KIND_BATCH, RESTART_MS, SINGLE_FAULT_MS, SINGLE_FAULTS_MAX,
+        TAKEOVER_MS,
     },
 };
 
@@ -282,14 +283,17 @@ impl Planner<'_> {
             let triggers: Vec<_> = self.triggers(kind).collect();
             // Going back in time does the most damage once the controller has finished its work.
             let skipped = if kind == Kind::StaleList { triggers.len().saturating_sub(1) } else { 0 };
+            let first = plans.len();
             for trigger in triggers.into_iter().skip(skipped) {
                 for action in actions.iter().filter(|action| self.is_promising(trigger, action)) {
-                    plans.push(Injection { trigger: trigger.clone(), action: action.clone(), for_ms });
+                    let fault = Injection { trigger: trigger.clone(), action: action.clone(), for_ms };
+                    plans.push(((plans.len() - first) / KIND_BATCH, fault));
                 }
             }
         }
+        plans.sort_by_key(|(round, _)| *round);
         let count = plans.len().min(self.faults.single_max);
-        (0..count).map(|index| plans[index * plans.len() / count].clone()).collect()
+        (0..count).map(|index| plans[index * plans.len() / count].1.clone()).collect()
     }
 
     /// Returns the random plan for a seed, or `None` if faults are selected but none applies to the profile.

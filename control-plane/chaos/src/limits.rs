@@ -15,6 +15,11 @@ pub const DELAYS_MS: [u64; 3] = [10, 100, 1_000];
 pub const FAULTS_PER_RUN: usize = 6;
 /// Default number of single-fault plans. A controller with 100 requests has about this many.
 pub const SINGLE_FAULTS_MAX: usize = 500;
+/// Number of consecutive single-fault plans of one kind. Kinds take turns, so that a search that runs out of
+/// time has tried them all.
+pub const KIND_BATCH: usize = 16;
+/// Interval between attempts of a workload request that failed because of a fault.
+pub const WORKLOAD_RETRY: Duration = Duration::from_millis(500);
 /// Requests that come this long after the last change are polling, and are not used as triggers.
 pub const POLLING_AFTER_MS: u64 = 1_000;
 /// How often the proxy checks whether a delayed watch event can be released.

@@ -14,7 +14,7 @@ use tonic::{Code, Status, body::Body};
 use crate::{
     Call, Disruption, Run, Scheduled, Shared, Target, Topic, call,
     faults::Action,
-    limits::{BODY_BYTES_MAX, POLL, SINGLE_FAULT_MS},
+    limits::{BODY_BYTES_MAX, POLL, SINGLE_FAULT_MS, WORKLOAD_RETRY},
 };
 
 /// The result of a proxied request. An error must reset the client's stream or connection.
@@ -49,6 +49,7 @@ pub fn forward<'a>(
         let fault = run.lock().before_request(client, &call);
         let exchange = Exchange { run, client, upstream, call, parts };
         match (client, fault) {
+            (None, _) if exchange.call.is_write() => exchange.write_for_workload(body).await,
             (None, _) => exchange.send(&exchange.parts, body).await,
             (Some(controller), Some(fault)) => {
                 exchange.inject(controller, body, fault.action, fault.for_ms).await
@@ -70,6 +71,28 @@ struct Exchange<'a> {
 }
 
 impl Exchange<'_> {
+    /// Lets a controller's fault precede the write that triggers it. Retries status 500, which the controller's
+    /// webhook causes while it is down. The run's timeout bounds both waits.
+    async fn write_for_workload(&self, body: Body) -> Reply {
+        let is_due = |run: &Run| {
+            run.scheduled
+                .iter()
+                .any(|fault| fault.target == Target::Controller && fault.at_ms <= run.now_ms())
+        };
+        while is_due(&self.run.lock()) {
+            sleep(POLL).await;
+        }
+        let bytes = read(body).await?;
+        loop {
+            let response = self.send(&self.parts, Body::new(Full::new(bytes.clone()))).await?;
+            if response.status() != StatusCode::INTERNAL_SERVER_ERROR || !self.run.lock().outcome.has_faults()
+            {
+                return Ok(response);
+            }
+            sleep(WORKLOAD_RETRY).await;
+        }
+    }
+
     async fn inject(&self, controller: usize, body: Body, action: Action, for_ms: u64) -> Reply {
         let Self { run, call, parts, .. } = self;
         let fail = |text: String| {

@@ -117,6 +117,11 @@ impl Summary {
 }
 
 impl Group {
+    /// Whether an object that predates the run was deleted.
+    pub(crate) fn removed_existing(&self) -> bool {
+        self.deletions > self.creations
+    }
+
     pub(crate) fn paths(&self) -> BTreeSet<&str> {
         self.objects.values().flat_map(Fields::keys).map(String::as_str).collect()
     }

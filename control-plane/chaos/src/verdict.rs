@@ -32,7 +32,7 @@ pub(crate) struct Activity {
     /// The total duration of the faults.
     pub(crate) faults_ms: u64,
     /// The controllers and targets of failed requests that have not been retried.
-    pub(crate) awaited_retries: BTreeSet<(usize, String)>,
+    pub(crate) awaited_retries: BTreeSet<(usize, (String, u64))>,
     pub(crate) changed_ms: u64,
     /// The number of changes to each object since the last quiet or busy period.
     pub(crate) changes: BTreeMap<String, usize>,
@@ -81,9 +81,9 @@ impl Activity {
             (Err(failure), _) => Some(Err(failure.clone())),
             (_, Err(failure)) => is_late.then(|| {
                 let mut failure = failure.clone();
-                if let Some((_, target)) = self.awaited_retries.first() {
+                if let Some((_, (target, _))) = self.awaited_retries.first() {
                     failure.detail +=
-                        &format!("\n  A failed request (`{target}`) was not retried within the timeout.");
+                        &format!("\n  If the retry of `{target}` was still pending, raise the timeout.");
                 }
                 Err(failure)
             }),

@@ -17,7 +17,6 @@ struct Search<'a> {
     runner: &'a mut Runner<'a>,
     checkpoint: Checkpoint,
     criteria: Criteria,
-    fault_free_runs: u64,
 }
 
 /// Runs the single-fault plans in `plans`, or all of them, and then the seeds.
@@ -32,9 +31,11 @@ pub(super) fn search(
         let ignored = simulation.ignored.clone();
         let criteria = Criteria { ignored, quiet_ms: QUIET_MS, timeout_ms, ..Criteria::default() };
         let checkpoint = Checkpoint::new(&runner.cluster, directory)?;
-        let mut search = Search { runner, checkpoint, criteria, fault_free_runs: 0 };
-        let profile = search.run_without_faults(LINGER_MS.min(timeout_ms))?.profile;
-        search.run_without_faults(LINGER_MS.min(timeout_ms))?;
+        let mut search = Search { runner, checkpoint, criteria };
+        let Outcome { profile, summary, .. } = search.run_without_faults(0, LINGER_MS.min(timeout_ms))?;
+        let second = search.run_without_faults(1, LINGER_MS.min(timeout_ms))?;
+        search.criteria.expected.add(summary);
+        search.criteria.expected.add(second.summary);
         let (servers, controllers) = (simulation.server_count(), simulation.controllers.len());
         let topology = Topology { servers, nodes: simulation.nodes, controllers };
         let planner = Planner { faults: &simulation.faults, profile: &profile, topology };
@@ -44,17 +45,13 @@ pub(super) fn search(
 }
 
 impl Search<'_> {
-    /// Adds a run to the expected results.
-    fn run_without_faults(&mut self, linger_ms: u64) -> Result<Outcome, Report> {
-        let seed = self.fault_free_runs;
-        self.fault_free_runs += 1;
+    fn run_without_faults(&mut self, seed: u64, linger_ms: u64) -> Result<Outcome, Report> {
         let criteria = Criteria { expected: Expected::default(), linger_ms, ..self.criteria.clone() };
         let parameters = Parameters { seed, plan: Vec::new(), delay_ms: seed * STAGGER_MS, criteria };
         let first = self.run(&parameters, false)?;
         if seed == 0 || first.failure.is_some() {
             self.confirm(&parameters, &first)?;
         }
-        self.criteria.expected.add(first.summary.clone());
         Ok(first)
     }
 
@@ -97,8 +94,7 @@ impl Search<'_> {
         let mut run = self.run(&parameters, false)?;
         if run.failure.as_ref().is_some_and(Expected::is_difference) {
             // The difference may be due to chance or to the time that has passed, not to the faults.
-            self.run_without_faults(run.duration_ms)?;
-            parameters.criteria = self.criteria.clone();
+            parameters.criteria.expected.add(self.run_without_faults(2, run.duration_ms)?.summary);
             run = self.run(&parameters, false)?;
         }
         if run.failure.is_some() {

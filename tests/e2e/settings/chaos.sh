@@ -22,7 +22,7 @@ kubectl create clusterrolebinding operator --clusterrole cluster-admin --service
 	--dry-run=client -o yaml >binding.yaml
 
 # The checks need the webhook and the second node.
-prints '^1 passed' kontiki chaos --apply "$example/config" --apply binding.yaml --service-account default/operator \
+prints '1 passed, 0 failed' kontiki chaos --apply "$example/config" --apply binding.yaml --service-account default/operator \
 	--workload-command "kubectl create -f $example/steps/1-create.yaml" --webhooks webhook.yaml --replicas 2 \
 	--check 'kubectl get node node-2' --nodes 2 --kill-leader \
 	--replay plan.json --timeout 60s --settle 4s --output leader \

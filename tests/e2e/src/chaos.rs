@@ -71,7 +71,7 @@ fn no_process_outlives_the_command() -> Result<()> {
     // A grandchild holds the pipe open for as long as it lives.
     let script = "mkfifo pipe
         for signal in INT KILL; do
-            TMPDIR=$PWD $CHAOS --jobs 1 -- sh -c 'sleep 300 >pipe & wait' &
+            TMPDIR=$PWD $CHAOS --jobs 1 -- timeout 300 sh -c 'sleep 300 >pipe & wait' &
             timeout 60 sh -c \"exec <pipe; kill -$signal $!; cat\"
         done";
     shell(tempfile::tempdir()?.path(), script, 0).map(drop)

@@ -125,7 +125,9 @@ impl<'a> Output<'a> {
         let timeline = self.options.output.join(TIMELINE);
         let mut text = format!("{report}\nlog:\n{}\ntimeline: {}\n", log_tail(record), timeline.display());
         if plan.is_some() {
-            self.write(PLAN, &format!("{:#}\n", serde_json::json!(record.outcome.triggered)))?;
+            if self.options.replay.is_none() {
+                self.write(PLAN, &format!("{:#}\n", serde_json::json!(record.outcome.triggered)))?;
+            }
             text += &format!("replay: {}\n", report.replay.insert(self.replay_command()));
         }
         self.write(TIMELINE, &markup::html(&report, &record.outcome.events, &record.log))?;

@@ -2,7 +2,7 @@
 
 use std::{
     collections::VecDeque,
-    io,
+    io::{self, Write as _},
     path::Path,
     process::{ExitStatus, Stdio},
     sync::Arc,
@@ -20,8 +20,9 @@ use tokio::{
 
 use super::limits::{LOG_LINE_BYTES_MAX, LOG_LINES_MAX, RETRY};
 
-/// Kills its process group when its input closes, which also happens if this process is killed.
-const WATCHDOG: &str = "trap '' HUP; read line; kill -s KILL 0";
+/// Kills the child's process group and its own when its input closes, which also happens if this process is
+/// killed.
+const WATCHDOG: &str = "trap '' HUP; read child; read end; kill -s KILL -- -$child 0";
 
 /// The most recent output of a run's processes.
 #[derive(Clone)]
@@ -35,6 +36,7 @@ pub(super) struct Process {
     child: Child,
     /// The group's leader. It is not reaped before the drop, so the group's ID cannot be reused.
     _watchdog: Child,
+    _lifeline: io::PipeWriter,
     group: Pid,
     reader: JoinSet<()>,
 }
@@ -64,8 +66,14 @@ impl Log {
 
 impl Process {
     pub(super) fn spawn(name: &str, arguments: &[String], kubeconfig: &Path, log: &Log) -> io::Result<Self> {
-        let watchdog =
-            Command::new("sh").args(["-c", WATCHDOG]).stdin(Stdio::piped()).process_group(0).spawn()?;
+        let (input, mut lifeline) = io::pipe()?;
+        let watchdog = Command::new("sh")
+            .args(["-c", WATCHDOG])
+            .stdin(input)
+            .stderr(Stdio::null())
+            .kill_on_drop(true)
+            .process_group(0)
+            .spawn()?;
         let group = watchdog.id().and_then(|id| Pid::from_raw(id as i32)).expect("it has not been reaped");
         let (output, writer) = io::pipe()?;
         let child = Command::new(&arguments[0])
@@ -82,9 +90,10 @@ impl Process {
             .process_group(group.as_raw_pid())
             .kill_on_drop(true)
             .spawn()?;
+        writeln!(lifeline, "{}", child.id().expect("it has not been reaped"))?;
         let mut reader = JoinSet::new();
         reader.spawn(log.clone().follow(name.to_owned(), pipe::Receiver::from_owned_fd(output.into())?));
-        Ok(Self { child, _watchdog: watchdog, group, reader })
+        Ok(Self { child, _watchdog: watchdog, _lifeline: lifeline, group, reader })
     }
 
     pub(super) fn has_exited(&mut self) -> bool {

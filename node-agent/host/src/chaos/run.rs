@@ -5,9 +5,7 @@ use std::{
     time::Duration,
 };
 
-use chaos::{
-    Criteria, Failure, Injection, Objects, Outcome, Run, Summary, Target, Topic, limits::TAKEOVER_MS,
-};
+use chaos::{Criteria, Failure, Injection, Objects, Outcome, Run, Summary, Target, Topic};
 use futures::{FutureExt as _, StreamExt as _, future::BoxFuture};
 use http_client::BoxError;
 use k8s_openapi::api::core::v1::ServiceAccount;
@@ -222,8 +220,7 @@ impl Driver {
             Step::Startup => async { Ok(()) }.boxed(),
             Step::Manifest(manifest) => {
                 announce(format!("step {}", manifest.path.display()));
-                // A webhook is unavailable for as long as the program is paused.
-                manifest.submit(&client, timeout + Duration::from_millis(TAKEOVER_MS)).boxed()
+                manifest.submit(&client, timeout).boxed()
             }
             Step::Command(command) => {
                 announce(format!("step `{command}`"));

@@ -54,15 +54,16 @@ pub(super) fn run(options: &Chaos, interrupt: &CancellationToken) -> Result<u8, 
     output.start(&plans, &search.expected);
     let output = Mutex::new(output);
     let pending = plans.iter().enumerate().take_while(|_| start.elapsed() < options.budget);
-    search.concurrently(jobs, pending, |(number, plan)| {
+    let searched = search.concurrently(jobs, pending, |(number, plan)| {
         let verdict = search.try_plan(plan)?;
         if matches!(verdict, Verdict::Failed(_)) {
             search.stop.cancel();
         }
         output.lock().add(number, verdict);
         Ok(())
-    })?;
+    });
     let status = output.into_inner().finish()?;
+    searched?;
     if interrupt.is_cancelled() { Err(Error::Interrupted) } else { Ok(status) }
 }
 
@@ -101,6 +102,9 @@ impl Search<'_> {
         }
         if best.outcome.triggered.len() > 1 {
             best = chaos::shrink(best, |plan| self.run_plan(plan))?;
+        }
+        if !best.outcome.has_faults() {
+            return Ok(Verdict::Unconfirmed(Box::new(best), "it also happens without faults"));
         }
         Ok(Verdict::Failed(Box::new(best)))
     }

@@ -42,7 +42,11 @@ fn keys(definitions: &Definitions, name: &str, value: &Value) -> Vec<Use> {
 /// Returns the `kontiki` command in `text`, if any, and its long flags.
 fn command(definitions: &Definitions, text: &str) -> Vec<Use> {
     let words = text.split([' ', '\t', '=']).map(|word| word.trim_matches(['"', '\'']));
-    let words: Vec<_> = words.filter(|word| !word.is_empty()).skip_while(|word| *word != "kontiki").collect();
+    let words: Vec<_> = words
+        .filter(|word| !word.is_empty())
+        .skip_while(|word| *word != "kontiki")
+        .take_while(|word| *word != "--")
+        .collect();
     if words.is_empty() {
         return Vec::new();
     }
