@@ -354,6 +354,10 @@ async fn a_policy_that_cannot_read_its_parameters_invites_a_retry() {
         hold.send_replace(Faults { ranges: true, ..Faults::default() });
         world.define().await;
         server.get(&definitions("boats.example.com"), "").await.unwrap();
+        let resource = api::GroupVersionResource::new("example.com", "v1", "boats");
+        while server.resource(&resource).await.is_none() {
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
         let object = json!({"metadata": {"name": "a"}});
         let refused =
             server.create(&world.caller, &at("configmaps", ""), object, &World::strict()).await.err();
