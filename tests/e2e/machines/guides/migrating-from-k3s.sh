@@ -1,5 +1,15 @@
-# Both clusters run Kontiki, because the command needs only `kubectl exec` from k3s.
 migrate_workloads() {
+	page_skip 'install' 'it needs Velero'
+	page_skip 'backup create' 'it needs Velero'
+	page_skip 'backup logs' 'it needs Velero'
+	page_skip 'ConfigMap' 'it needs Velero'
+	page_skip '--for=create' 'it needs Velero'
+	page_skip 'restore create' 'it needs Velero'
+	page_skip 'restore describe' 'it needs Velero'
+}
+
+# Both clusters run Kontiki, because the command needs only `kubectl exec` from k3s.
+copy_a_volume() {
 	local name number=10 list='cd /data && stat -c "%n %u:%g %a" . * && sha256sum *'
 	for name in k3s kontiki; do
 		new_machine $name $((++number))
