@@ -142,6 +142,10 @@ pub(crate) const SNAPSHOT_TRANSFER_MAX: Duration = Duration::from_secs(4 * 3600)
 /// election timeout.
 pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_millis(400);
 
+/// Timeout for the TLS handshake, which neither the connect timeout nor keep-alive pings cover. Long enough
+/// for an overloaded peer.
+pub(crate) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
+
 /// Idle time after which a keep-alive ping is sent.
 pub(crate) const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(1);
 

@@ -15,6 +15,7 @@ use kontiki_raft::disk::SimDisk;
 use kontiki_raft::{Environment, Error, LogIndex, MemberId, Node, Options, PeerTls, Status, Work};
 use support::Fault::{Fails, Panics};
 use support::{Cluster, Running, command};
+use tokio::io::AsyncReadExt;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
@@ -686,6 +687,18 @@ async fn only_members_with_the_same_ca_can_communicate() {
     assert_eq!(cluster.commands(2).len(), 10);
     assert!(cluster.commands(3).is_empty());
     assert!(!cluster.handle(3).is_initialized());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_stalled_tls_handshake_is_abandoned() {
+    let keys = (1..=3).map(|id| (id, support::our_keys())).collect();
+    let mut cluster = Cluster::with_tls_quorum(3, keys, &[1, 2, 3]).await;
+    let follower = cluster.leader().await % 3 + 1;
+    cluster.kill(follower).await;
+    let (mut silent, _) = cluster.listen_as(follower).await.accept().await.unwrap();
+    let mut hello = Vec::new();
+    let closed = tokio::time::timeout(Duration::from_secs(30), silent.read_to_end(&mut hello));
+    closed.await.expect("the leader closes the connection").unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]

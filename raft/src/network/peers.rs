@@ -227,7 +227,7 @@ impl Peers {
             .initial_stream_window_size(limits::STREAM_WINDOW_BYTES)
             .initial_connection_window_size(limits::CONNECTION_WINDOW_BYTES);
         if let Some(tls) = self.tls() {
-            endpoint = endpoint.tls_config(tls).map_err(unusable)?;
+            endpoint = endpoint.tls_config(tls.timeout(limits::HANDSHAKE_TIMEOUT)).map_err(unusable)?;
         }
         Ok((self.shared.dial)(endpoint))
     }

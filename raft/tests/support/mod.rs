@@ -538,15 +538,20 @@ impl Cluster {
 
     /// Restarts a member on its previous address.
     pub async fn start(&mut self, id: u64) {
+        let listener = self.listen_as(id).await;
+        self.launch(id, listener).await;
+    }
+
+    /// Binds the address of a stopped member.
+    pub async fn listen_as(&self, id: u64) -> TcpListener {
         let address = self.addresses[&id];
         let deadline = tokio::time::Instant::now() + TIMEOUT;
-        let listener = loop {
+        loop {
             match TcpListener::bind(address).await {
                 Ok(listener) => break listener,
                 Err(error) if tokio::time::Instant::now() > deadline => panic!("{address}: {error}"),
                 Err(_) => tokio::time::sleep(Duration::from_millis(10)).await,
             }
-        };
-        self.launch(id, listener).await;
+        }
     }
 }

@@ -38,6 +38,6 @@ impl Peers<'_> {
         if let Some(ca) = &tls.ca_pem {
             config = config.ca_certificate(Certificate::from_pem(ca));
         }
-        endpoint.tls_config(config)
+        endpoint.tls_config(config.timeout(JOIN_TIMEOUT))
     }
 }
