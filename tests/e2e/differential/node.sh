@@ -23,14 +23,14 @@ if [ $$ != 1 ]; then
 		# controllers.
 		parent=$tree$(sed -n "s/^[0-9]*:${options#rw,}://p" /proc/self/cgroup)
 		[ -d "$parent" ] || parent=$tree
+		[ "$tree" != /sys/fs/cgroup ] || sed 's/[^ ]*/+&/g' "$tree/cgroup.controllers" >"$tree/cgroup.subtree_control"
 		mkdir "$parent/differential-$$"
 		groups+=("$parent/differential-$$")
 		for file in cpuset.cpus cpuset.mems; do [ ! -e "$parent/$file" ] || cat "$parent/$file" >"${groups[-1]}/$file"; done
 	done <<<"$trees"
-	(
-		for group in "${groups[@]}"; do echo 0 >"$group/cgroup.procs"; done
-		exec unshare --pid --net --mount --uts --ipc --cgroup --fork --kill-child --mount-proc "$0" "$@"
-	) &
+	# Only PID 1 joins the cgroups, because it could not move `unshare` out of them again.
+	join='for group in $0; do echo 0 >"$group/cgroup.procs"; done; exec unshare --cgroup "$@"'
+	unshare --pid --net --mount --uts --ipc --fork --kill-child --mount-proc sh -ec "$join" "${groups[*]}" "$0" "$@" &
 	wait $!
 	exit
 fi

@@ -3,7 +3,8 @@ import contextlib, os, re, stat, zlib
 from pathlib import Path
 
 PROCESS = "Umask Uid Gid Groups SigBlk SigIgn CapInh CapPrm CapEff CapBnd CapAmb NoNewPrivs Seccomp Cpus_allowed_list".split()
-LIMITS = "cpu.shares cpu.cfs_quota_us cpu.cfs_period_us memory.limit_in_bytes pids.max devices.list cpu.weight cpu.max memory.max memory.oom.group".split()
+LIMITS = """cpu.shares cpu.cfs_quota_us cpu.cfs_period_us memory.limit_in_bytes pids.max devices.list
+    cpu.weight cpu.max memory.max memory.high memory.min memory.swap.max memory.oom.group hugetlb.2MB.max""".split()
 
 
 def flatten(key, value):

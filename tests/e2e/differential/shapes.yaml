@@ -196,6 +196,13 @@ resources-partial: {resources: *small, second: {}}
 resources-init: {resources: *small, init: [{sh: "true", resources: {limits: {cpu: 200m, memory: 64Mi}}}]}
 resources-sidecar: {resources: *small, init: [{restartPolicy: Always, resources: *small}]}
 resize: {resources: *small, then: {subresource: /resize, spec: {containers: [{name: main, resources: {limits: {cpu: 150m}, requests: {cpu: 150m}}}]}}, until: main.resources.limits.cpu=150m}
+resize-memory: {resources: *small, then: {subresource: /resize, spec: {containers: [{name: main, resources: {limits: {memory: 24Mi}, requests: {memory: 24Mi}}}]}}, until: main.resources.limits.memory=24Mi}
+out-of-memory: {resources: {limits: {memory: 32Mi}}, sh: sleep 5; exec dd if=/dev/zero of=/dev/null bs=64M count=1, until: exit}
+# On cgroup v2, the container delegates a controller, as systemd and Docker do. Its own cgroup then accepts no process.
+nested-cgroups-privileged:
+  security: {privileged: true}
+  sh: set -e; cd /sys/fs/cgroup; if [ -e cgroup.controllers ]; then cd .$(cut -c4- /proc/1/cgroup); mkdir a; echo 1 >a/cgroup.procs; echo +memory >cgroup.subtree_control; fi; cd /; unset OLDPWD; exec /probe
+  readinessProbe: {periodSeconds: 5, timeoutSeconds: 60, exec: {command: [sh, -c, "grep -q ^probe /proc/1/comm && cmp /proc/1/cgroup /proc/self/cgroup"]}}
 
 # Life cycle
 init-order: {volumes: [emptyDir: {}], init: [{sh: echo a >>/v/a, mounts: [{}]}, {sh: echo b >>/v/a, mounts: [{}]}]}
