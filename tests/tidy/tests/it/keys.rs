@@ -33,8 +33,9 @@ const NOT_KEYS: &[&str] = &[
     "validating.webhook.admission.k8s.io/* validation.policy.admission.k8s.io/*",
     // Protocols, watch filters, objects and images.
     "kubernetes.io/h2c watch.kontiki.io/* upgrades.kontiki.io/cluster docker.io/* quay.io/* registry.k8s.io/*",
-    // The path of a field that chaos tests ignore.
+    // The paths of fields that chaos tests ignore.
     "Deployment.metadata.annotations.deployment.kubernetes.io/revision",
+    "Node.metadata.annotations.node.alpha.kubernetes.io/ttl",
     // Quota resources, and the example in validation messages.
     ".deviceclass.resource.k8s.io/devices acme.io/foo",
 ];
