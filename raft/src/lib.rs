@@ -175,9 +175,6 @@ pub mod metrics;
 mod record;
 
 // Test support.
-#[cfg(any(feature = "known-bugs", feature = "testing"))]
-#[doc(hidden)]
-pub mod bugs;
 #[doc(hidden)]
 pub mod fuzzing;
 

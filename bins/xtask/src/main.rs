@@ -50,7 +50,7 @@ enum Task {
     Nightly(nightly::Options),
     /// Generate the checked-in schema table from the Kubernetes OpenAPI definitions.
     Schema(schema::Options),
-    /// Simulate store clusters with seeded faults: --seeds N --seed S --bug M4. `simulate cluster` adds
+    /// Simulate store clusters with seeded faults: --seeds N --seed S. `simulate cluster` adds
     /// servers, nodes and workloads.
     Simulate(program::Options),
     /// Run the randomized tests with new seeds for a given time.

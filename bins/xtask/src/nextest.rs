@@ -9,11 +9,11 @@ use anyhow::{Context, ensure};
 use crate::cargo::{self, target_directory};
 use crate::machine::{find, is_root};
 use crate::summary::Summary;
+use crate::verify::WORKSPACE;
 
-/// Runs the selected packages' tests that match both a profile from `.config/nextest.toml` and a filter.
+/// Runs the tests that match both a profile from `.config/nextest.toml` and a filter.
 /// Returns whether they passed.
 pub fn run(
-    selection: &str,
     profile: &str,
     filter: &str,
     variables: &[(&str, &str)],
@@ -26,7 +26,7 @@ pub fn run(
     let [binaries, metadata, events, skips] =
         ["binaries.json", "metadata.json", "events.json", "skips.txt"].map(|name| directory.join(name));
 
-    fs::write(&binaries, build_tests(selection)?)?;
+    fs::write(&binaries, build_tests()?)?;
     fs::write(&metadata, build("metadata --format-version 1 --all-features")?)?;
 
     File::create(&skips)?;
@@ -42,11 +42,11 @@ pub fn run(
     Ok(status.success())
 }
 
-/// Builds the selected packages' tests and binaries. Returns nextest's list of the test binaries, as JSON.
-pub fn build_tests(selection: &str) -> anyhow::Result<Vec<u8>> {
-    build(&format!("build --profile quick {selection} --bins --examples --tests --keep-going"))?;
+/// Builds the tests and binaries. Returns nextest's list of the test binaries, as JSON.
+pub fn build_tests() -> anyhow::Result<Vec<u8>> {
+    build(&format!("build --profile quick {WORKSPACE} --bins --examples --tests --keep-going"))?;
     let list = "nextest list --cargo-quiet --list-type binaries-only --message-format json";
-    build(&format!("{list} --cargo-profile quick {selection} --tests"))
+    build(&format!("{list} --cargo-profile quick {WORKSPACE} --tests"))
 }
 
 /// Runs cargo with `rustc-for-tests.sh`, unless the user has another wrapper. Returns its standard output.

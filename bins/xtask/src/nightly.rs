@@ -9,9 +9,9 @@ use clap::builder::PossibleValuesParser;
 
 use crate::cargo::target_directory;
 use crate::summary::Summary;
-use crate::verify::{self, Step, WORKSPACE};
+use crate::verify::{self, Step};
 use crate::{embedder, nextest};
-use Suite::{KnownBugs, Other, Seeded, SeededTests, Tests};
+use Suite::{Other, Seeded, SeededTests, Tests};
 
 /// Command-line options of the `nightly` task.
 #[derive(clap::Args)]
@@ -30,8 +30,6 @@ pub struct Options {
 enum Suite {
     /// The tests in `nightly` modules that match this nextest filter, unless an earlier part has them.
     Tests(&'static str),
-    /// Like `Tests`, with the known bugs compiled in.
-    KnownBugs(&'static str),
     /// The randomized tests of `make test`, with a fresh seed.
     SeededTests,
     /// Command lines to run with a fresh seed.
@@ -41,7 +39,6 @@ enum Suite {
 
 /// Each part's name, the groups of `setup.sh` that it needs in addition to `test`, and its tests.
 const PARTS: &[(&str, &str, Suite)] = &[
-    ("known-bugs", "", KnownBugs("package(simulation-tests) & test(::known_bugs::)")),
     ("fixed-seeds", "", Tests("package(simulation-tests)")),
     ("fresh-seeds", "", Seeded(SIMULATIONS)),
     ("randomized", "", SeededTests),
@@ -83,10 +80,6 @@ const STRESS: &[&str] = &[
     "kontiki-stress etcd --users --calls 10000",
 ];
 
-/// Builds the tests that enable known bugs separately, because cargo's feature unification would otherwise
-/// compile the bugs into the binaries that other tests start.
-const KNOWN_BUGS: &str = "--package simulation-tests --features known-bugs";
-
 /// Runs or lists the selected parts.
 pub fn run(options: &Options) -> anyhow::Result<ExitCode> {
     let is_selected = |name: &str| options.parts.is_empty() || options.parts.iter().any(|part| part == name);
@@ -108,7 +101,7 @@ pub fn fresh_seed() -> anyhow::Result<u64> {
 
 /// The names and positions of the parts that run the binaries of `make test` on this machine's kernel.
 pub fn instrumented_parts() -> impl Iterator<Item = (&'static str, usize)> {
-    let parts = PARTS.iter().enumerate().filter(|(_, (.., suite))| !matches!(suite, KnownBugs(_) | Other(_)));
+    let parts = PARTS.iter().enumerate().filter(|(_, (.., suite))| !matches!(suite, Other(_)));
     parts.map(|(at, (name, ..))| (*name, at))
 }
 
@@ -119,9 +112,8 @@ pub fn run_part(at: usize, seed: &str, summary: &mut Summary) -> anyhow::Result<
     setup.arg(target_directory()?.join("peers")).arg("test").args(tools.split_whitespace());
     ensure!(setup.status().context("running setup.sh")?.success(), "setup.sh failed");
     match suite {
-        Tests(filter) => nextest::run(WORKSPACE, "nightly", &without_earlier(at, filter), &[], summary),
-        KnownBugs(filter) => nextest::run(KNOWN_BUGS, "nightly", &without_earlier(at, filter), &[], summary),
-        SeededTests => nextest::run(WORKSPACE, "soak", "all()", &[("KONTIKI_SOAK", seed)], summary),
+        Tests(filter) => nextest::run("nightly", &without_earlier(at, filter), &[], summary),
+        SeededTests => nextest::run("soak", "all()", &[("KONTIKI_SOAK", seed)], summary),
         Seeded(lines) => run_seeded(lines, seed, summary),
         Other(step) => step(summary),
     }
@@ -130,14 +122,14 @@ pub fn run_part(at: usize, seed: &str, summary: &mut Summary) -> anyhow::Result<
 /// Removes the tests of the parts before `at` from a filter.
 fn without_earlier(at: usize, filter: &str) -> String {
     PARTS[..at].iter().fold(format!("({filter})"), |filter, (.., suite)| match suite {
-        Tests(earlier) | KnownBugs(earlier) => format!("{filter} - ({earlier})"),
+        Tests(earlier) => format!("{filter} - ({earlier})"),
         SeededTests | Seeded(_) | Other(_) => filter,
     })
 }
 
 /// Uses the binaries of `make test`, because a release build has no assertions.
 fn run_seeded(lines: &[&str], seed: &str, summary: &mut Summary) -> anyhow::Result<bool> {
-    nextest::build_tests(WORKSPACE)?;
+    nextest::build_tests()?;
     for line in lines {
         let line = format!("{line} --seed {seed}");
         println!("{line}");
@@ -152,7 +144,7 @@ fn run_seeded(lines: &[&str], seed: &str, summary: &mut Summary) -> anyhow::Resu
 /// Runs `emulated.sh`, which repeats the node's tests on Debian's kernel and therefore needs their binaries.
 fn emulated() -> anyhow::Result<bool> {
     const PACKAGES: [&str; 3] = ["kontiki-runtime", "kontiki-network", "kontiki-node-agent"];
-    let listed: serde_json::Value = serde_json::from_slice(&nextest::build_tests(WORKSPACE)?)?;
+    let listed: serde_json::Value = serde_json::from_slice(&nextest::build_tests()?)?;
     let binaries = listed["rust-binaries"].as_object().context("nextest listed no binaries")?.iter();
     let binaries = binaries.filter(|(id, _)| PACKAGES.contains(&id.split("::").next().unwrap_or(id)));
     let tests: Vec<_> = binaries.filter_map(|(_, binary)| binary["binary-path"].as_str()).collect();

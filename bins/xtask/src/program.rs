@@ -71,10 +71,8 @@ impl Options {
 pub fn run(program: &Program, arguments: &[&str]) -> anyhow::Result<()> {
     let mut build = vec!["build", "--release", "--bins", "--package", program.package];
     build.extend(program.starts.iter().flat_map(|package| ["--package", package]));
-    let features = if program.package == SIMULATE.package { "--features=known-bugs" } else { "--features=" };
-    build.push(features);
     cargo(&build)?;
     let name: Vec<&str> = program.name.split(' ').collect();
     let package = ["--package", program.package, "--bin", name[0], "--"];
-    cargo(&[&["run", "--release", "--quiet", features], &package[..], &name[1..], arguments].concat())
+    cargo(&[&["run", "--release", "--quiet"], &package[..], &name[1..], arguments].concat())
 }

@@ -42,9 +42,7 @@ const STEPS: &[(Tier, &str, Step)] = &[
     (Tier::Check, "packages", packages),
     (Tier::Check, "licenses", |summary| deny(&["licenses", "bans", "sources"], summary)),
     (Tier::Check, "advisories", advisories),
-    (Tier::Check, "lints", |_| {
-        quick("clippy", "--features simulation-tests/known-bugs --all-targets -- -D warnings")
-    }),
+    (Tier::Check, "lints", |_| quick("clippy", "--all-targets -- -D warnings")),
     (Tier::Check, "rustdoc", rustdoc),
     (Tier::Check, "book", book),
 ];
@@ -75,7 +73,7 @@ pub fn run_steps<S>(steps: &[(&str, S)], run: impl Fn(&S, &mut Summary) -> anyho
 
 /// Runs the tests of `make test`.
 pub fn tests(summary: &mut Summary) -> anyhow::Result<bool> {
-    nextest::run(WORKSPACE, "default", "all()", &[], summary)
+    nextest::run("default", "all()", &[], summary)
 }
 
 /// Runs a cargo command on the whole workspace in the quick profile.

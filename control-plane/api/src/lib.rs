@@ -13,8 +13,6 @@ mod health;
 pub mod identity;
 mod invalid;
 pub mod json;
-#[doc(hidden)]
-pub mod known_bugs;
 pub mod kubeconfig;
 pub mod listeners;
 pub mod log_search;

@@ -10,10 +10,7 @@
 
 use std::sync::{Arc, atomic::AtomicBool};
 
-use api::{
-    Status,
-    known_bugs::{self, Bug},
-};
+use api::Status;
 use registry::Registry;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
@@ -80,7 +77,7 @@ impl Readiness {
         is_grpc: bool,
         what: &Attributes,
     ) -> Result<(), &'static str> {
-        if !self.has_started() && !known_bugs::is_on(Bug::K5) {
+        if !self.has_started() {
             let start = async {
                 tokio::select! {
                     biased;

@@ -5,7 +5,6 @@ use std::{collections::BTreeMap, sync::Arc};
 use api::{
     GroupResource, GroupVersionResource, Reason, Status,
     discovery::{ApiResource, Discovery},
-    known_bugs::{self, Bug},
     objects::{Objects, Target},
 };
 use client::{Client, Context, Error, Informers, error::chain};
@@ -211,7 +210,7 @@ pub(crate) async fn proves_absence(
     if !status.is(Reason::NotFound) {
         return false;
     }
-    if names_object(status) || known_bugs::is_on(Bug::K5) {
+    if names_object(status) {
         return true;
     }
     let name = format!("{}.{}", resource.resource, resource.group);

@@ -19,7 +19,6 @@ use std::{
     time::Duration,
 };
 
-use api::known_bugs::{self, Bug};
 use async_recursion::async_recursion as boxed;
 use client::error::chain;
 use registry::encryption::Encryption;
@@ -128,10 +127,6 @@ pub fn is_unused(data_dir: &Path, pki_dir: Option<&Path>) -> bool {
 pub fn decide(data_dir: &Path, has_peers: bool) -> Result<Start, Error> {
     let has = |name: &str| data_dir.join("store").join(name).exists();
     let has_store = has("member.json") && (has("raft") || has("state"));
-    if !has_store && known_bugs::is_on(Bug::R1) {
-        forget(data_dir)?;
-        return Ok(Start::Found);
-    }
     plan(read(data_dir)?, has_store, has_peers).ok_or_else(|| match has_traces(data_dir) {
         true => Error::StoreLost(data_dir.to_owned()),
         false => Error::NoCluster(data_dir.to_owned()),

@@ -10,7 +10,7 @@ use crate::options::Options;
 ///
 /// An openraft follower first waits for the leader lease (openraft's maximum election timeout) to expire, and
 /// then for an election timeout. [`Options`] specifies the sum of the two waits, which this function splits.
-pub(super) fn election_timeout_and_lease(options: &Options) -> (u64, u64) {
+fn election_timeout_and_lease(options: &Options) -> (u64, u64) {
     let lease = options.election_timeout_max_ms / 2;
     (options.election_timeout_min_ms - lease, lease)
 }

@@ -144,8 +144,6 @@ impl Log {
             metrics: setup.metrics.clone(),
             jobs: VecDeque::new(),
             completed: 0,
-            #[cfg(feature = "known-bugs")]
-            late_votes: Vec::new(),
         };
         let lock = opened.lock;
         let running = match setup.environment.work {

@@ -176,10 +176,6 @@ impl Replay {
     /// durable when it was written. Fails if a valid record at or after `offset` shows that an unreadable
     /// record had already been durable.
     fn check_rest(&self, segment: &Segment, offset: u64) -> Result<(), Error> {
-        #[cfg(feature = "known-bugs")]
-        if crate::bugs::is_on(crate::bugs::Bug::M18) {
-            return Ok(());
-        }
         let reader = Reader::new(Arc::clone(&segment.file), segment.number, offset);
         match reader.proves_durable_beyond(self.sequence, self.epoch..=self.epoch_last).map_err(reading)? {
             false => Ok(()),
@@ -301,10 +297,6 @@ impl Replay {
 
     /// Checks that neither end of the log is missing records, and that no entry is newer than the saved vote.
     fn check(&self, superblock: &Superblock) -> Result<(), Error> {
-        #[cfg(feature = "known-bugs")]
-        if crate::bugs::is_on(crate::bugs::Bug::M18) {
-            return Ok(());
-        }
         if self.sequence < superblock.next() {
             return Err(damaged(format!(
                 "the log ends before record {} but was durable up to {}",

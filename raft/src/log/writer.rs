@@ -22,8 +22,6 @@ use crate::failure::StorageFailure;
 use crate::limits;
 use crate::metrics::Metrics;
 use crate::record::LogId;
-#[cfg(feature = "known-bugs")]
-use crate::record::Vote;
 
 /// The writer's own state.
 pub(super) struct Writer {
@@ -38,9 +36,6 @@ pub(super) struct Writer {
     pub(super) jobs: VecDeque<Queued>,
     /// The number of the last job that was completed.
     pub(super) completed: u64,
-    /// Votes that were acknowledged and are not written yet.
-    #[cfg(feature = "known-bugs")]
-    pub(super) late_votes: Vec<Vote>,
 }
 
 /// The writer's next action after a loop iteration.
@@ -217,8 +212,6 @@ impl Writer {
     /// Writes and fsyncs a batch of jobs, then completes them.
     fn write(&mut self, jobs: Vec<Queued>, round: &mut Round) -> Result<(), Error> {
         let mut result = Ok(());
-        #[cfg(feature = "known-bugs")]
-        let jobs = self.votes_last(jobs, round);
         for queued in jobs {
             // Add the job's completion callback to the batch even after an error, so that its caller is
             // notified.
@@ -227,11 +220,6 @@ impl Writer {
         }
         result?;
         self.journal.committed(round.committed);
-        #[cfg(feature = "known-bugs")]
-        if crate::bugs::is_on(crate::bugs::Bug::M4) {
-            self.journal.sync_former()?;
-            return self.complete(round);
-        }
         let begin = Instant::now();
         let written_bytes = self.journal.write()?;
         self.metrics.wrote(begin.elapsed(), written_bytes);
@@ -253,28 +241,6 @@ impl Writer {
         self.queue.finished(round.jobs, round.bytes);
         self.memory.lock().written_below(self.journal.next());
         self.journal.maintain(round.closing)
-    }
-
-    /// Implements the deliberately injected test bug M3: acknowledges votes immediately, but writes them only
-    /// when there are no entries to write.
-    #[cfg(feature = "known-bugs")]
-    fn votes_last(&mut self, jobs: Vec<Queued>, round: &mut Round) -> Vec<Queued> {
-        if !crate::bugs::is_on(crate::bugs::Bug::M3) {
-            return jobs;
-        }
-        let (votes, others): (Vec<_>, Vec<_>) =
-            jobs.into_iter().partition(|queued| matches!(queued.job, Job::Vote { .. }));
-        let entries = others.iter().any(|queued| matches!(queued.job, Job::Append { .. }));
-        let late = if entries { Vec::new() } else { std::mem::take(&mut self.late_votes) };
-        for Queued { job, .. } in votes {
-            round.jobs += 1;
-            if let Job::Vote { vote, done } = job {
-                self.late_votes.push(vote);
-                done(Ok(()));
-            }
-        }
-        late.into_iter().for_each(|vote| self.journal.vote(vote));
-        others
     }
 
     /// Adds a job's records to the journal's buffer.

@@ -83,10 +83,6 @@ impl Incarnations {
 
     /// Checks a member's incarnation against the recorded one, or records it on first contact.
     pub(crate) fn check(&self, id: MemberId, incarnation: u64) -> Result<(), WrongIncarnation> {
-        #[cfg(feature = "known-bugs")]
-        if crate::bugs::is_on(crate::bugs::Bug::M16) {
-            return Ok(());
-        }
         if id == self.shared.own {
             return match self.own().is_none_or(|own| own == incarnation) {
                 true => Ok(()),

@@ -77,12 +77,6 @@ impl Machine {
             "S1: each transaction that changes keys has the next revision"
         );
         let auth_changes = auth.finish(&mut writes);
-        #[cfg(feature = "known-bugs")]
-        if raft::bugs::is_on(raft::bugs::Bug::M5) {
-            let mut position_alone = engine::Batch::default();
-            meta::write_position(batch.position.clone(), &mut position_alone);
-            self.engine().write(&position_alone).map_err(mvcc::Error::from)?;
-        }
         meta::write_position(batch.position.clone(), &mut writes);
         if auth_changes.is_some() {
             self.auth.begin();

@@ -102,11 +102,10 @@ fn execute(
             return Ok(Response::Renewed(granted));
         }
         Command::LeaseExpire { term, leases } => {
-            let old_leaders_too = old_leaders_end_leases();
-            if *term == committed.term.0 || old_leaders_too {
+            if *term == committed.term.0 {
                 for (id, renewed) in leases {
                     let lease = write_txn.lease(*id)?;
-                    if lease.is_some_and(|lease| lease.renewed == *renewed || old_leaders_too) {
+                    if lease.is_some_and(|lease| lease.renewed == *renewed) {
                         end(write_txn, *id, index, lease_events)?;
                     }
                 }
@@ -115,14 +114,6 @@ fn execute(
         Command::Auth(change) => auth.apply(change, LogPosition { index, term: committed.term.0 })?,
     }
     Ok(Response::Done(Revision(write_txn.read_revision())))
-}
-
-/// Whether the deliberately injected bug that lets a deposed leader expire leases (M15) is enabled.
-fn old_leaders_end_leases() -> bool {
-    #[cfg(feature = "known-bugs")]
-    return raft::bugs::is_on(raft::bugs::Bug::M15);
-    #[cfg(not(feature = "known-bugs"))]
-    false
 }
 
 /// Restarts a lease with the given TTL.

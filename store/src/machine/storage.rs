@@ -66,11 +66,6 @@ impl Storage {
         let reader = engine.reader();
         let revisions = meta::read(reader.as_ref())?;
         let floors = meta::read_oldest(reader.as_ref())?;
-        #[cfg(feature = "known-bugs")]
-        let revisions = match raft::bugs::is_on(raft::bugs::Bug::M12) {
-            true => Revisions { current: newest_of_keys(reader.as_ref())?.max(1), ..revisions },
-            false => revisions,
-        };
         Ok(Self {
             engine,
             revisions: RwLock::new(revisions),
@@ -286,16 +281,4 @@ impl Replacement<'_> {
     pub(super) fn end(self) {
         self.storage.replacements.fetch_add(1, Ordering::AcqRel);
     }
-}
-
-/// Returns the highest revision at which any key was written. Used only by a bug that tests inject
-/// deliberately (M12).
-#[cfg(feature = "known-bugs")]
-fn newest_of_keys(reader: &dyn Reader) -> Result<i64, mvcc::Error> {
-    let (mut newest, keys) = (0, KeyRange::From(bytes::Bytes::new()));
-    mvcc::scan::visit(reader, &mvcc::overlay::Overlay::default(), &keys, i64::MAX, &mut |written| {
-        newest = newest.max(written.revision());
-        Ok(std::ops::ControlFlow::Continue(()))
-    })?;
-    Ok(newest)
 }

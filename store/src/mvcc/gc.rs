@@ -113,7 +113,7 @@ pub(super) fn sweep(
                     target.revision = revision;
                 }
             }
-            if revision < target.revision || removes_last_deletion(&logged) {
+            if revision < target.revision {
                 swept.remove_change(entry, &logged, revision);
             }
         }
@@ -146,15 +146,6 @@ impl SweepBatch {
             );
         }
     }
-}
-
-/// Whether a deliberately injected bug (M11) applies to this change. The bug removes a deletion at the
-/// compacted revision, which watches still need.
-fn removes_last_deletion(_logged: &ChangeLogRecord<'_>) -> bool {
-    #[cfg(feature = "known-bugs")]
-    return _logged.done == Done::Deleted && raft::bugs::is_on(raft::bugs::Bug::M11);
-    #[cfg(not(feature = "known-bugs"))]
-    false
 }
 
 /// Returns the storage cost in bytes of retaining a change and the version that it replaced.

@@ -118,7 +118,7 @@ pub fn write_position(position: Bytes, batch: &mut Batch) {
 }
 
 /// Reads the revision up to which this member has garbage collected.
-pub fn read_collected(reader: &dyn Reader) -> Result<i64, Error> {
+fn read_collected(reader: &dyn Reader) -> Result<i64, Error> {
     reader.get(&key(NAME_COLLECTED))?.map_or(Ok(0), |record| revision_of(&record))
 }
 

@@ -176,10 +176,6 @@ impl Subscription {
             Phase::History(reading) => reading.ready.is_empty() && reading.next > reading.end,
             Phase::New { .. } | Phase::Ended => false,
         };
-        #[cfg(feature = "known-bugs")]
-        if is_live && raft::bugs::is_on(raft::bugs::Bug::M8) {
-            return true;
-        }
         // A watch that starts in the future has not delivered the revisions before its start.
         is_live && self.watcher.start <= revision + 1 && self.watcher.is_past(revision)
     }
@@ -192,13 +188,6 @@ impl Subscription {
     /// Returns the next step without blocking.
     pub fn step(&mut self) -> Step {
         loop {
-            #[cfg(feature = "known-bugs")]
-            if raft::bugs::is_on(raft::bugs::Bug::M8)
-                && !matches!(self.phase, Phase::New { .. })
-                && self.watcher.take_progress_request()
-            {
-                return Step::Deliver(Delivery::Progress(Revision(self.history.hub().published())));
-            }
             match &mut self.phase {
                 Phase::Ended => return Step::Ended,
                 Phase::New { registered } => {
@@ -265,11 +254,6 @@ impl Subscription {
         self.watcher.begin_poll();
         let published = self.history.hub().published();
         match self.watcher.pop() {
-            #[cfg(feature = "known-bugs")]
-            Popped::Changes(change_set) if raft::bugs::is_on(raft::bugs::Bug::M13) => {
-                self.delivered = self.delivered.min(change_set.revision.0 - 1);
-                Live::Deliver(self.deliver(change_set))
-            }
             Popped::Changes(change_set) if change_set.revision.0 >= self.watcher.start => {
                 Live::Deliver(self.deliver(change_set))
             }
@@ -277,15 +261,6 @@ impl Subscription {
             Popped::Missed(from) => {
                 let end = self.history.hub().resume(&self.watcher);
                 let next = from.max(self.watcher.start);
-                #[cfg(feature = "known-bugs")]
-                let next = match raft::bugs::is_on(raft::bugs::Bug::M9) {
-                    true => {
-                        let oldest = self.watcher.start.max(self.history.compacted());
-                        self.delivered = oldest - 1;
-                        oldest
-                    }
-                    false => next,
-                };
                 if next <= end {
                     self.phase = Phase::history(next, end);
                 }

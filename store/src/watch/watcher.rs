@@ -154,12 +154,6 @@ impl Watcher {
             }
             return Pushed::Nothing;
         }
-        // Make the queue overflow early, so that a deliberately injected watch bug (M10) is easier to
-        // trigger. The short queue is not itself the bug.
-        #[cfg(feature = "known-bugs")]
-        if queue.change_sets.len() >= 8 && raft::bugs::is_on(raft::bugs::Bug::M10) {
-            return Pushed::Missed;
-        }
         queue.newest = change_set.revision.0;
         let full = queue.change_sets.len() >= WATCH_QUEUE_REVISIONS_MAX
             || queue.bytes + bytes > WATCH_QUEUE_BYTES_MAX;

@@ -1,8 +1,6 @@
 //! The command line of both simulations. Seeds run in worker processes, so a seed's result does not depend on
 //! earlier seeds.
 
-use std::collections::BTreeMap;
-use std::fmt::Debug;
 use std::io::{BufRead, BufReader};
 use std::ops::Range;
 use std::process::{Command, Stdio};
@@ -48,57 +46,47 @@ pub struct Arguments {
     /// Number of parallel worker processes.
     #[arg(long, default_value_t = 2)]
     jobs: usize,
-    /// Enable a known bug (such as M4 or K4), and stop at the first seed that fails with it and passes
-    /// without it.
-    #[arg(long)]
+    /// Enable this bug, and stop at the first seed that fails with it and passes without it. Requires a build
+    /// with the patches of tests/bugs.
+    #[arg(long, conflicts_with = "loud")]
     bug: Option<String>,
-    /// Enable each known bug in turn, and list the seeds that detect it.
-    #[arg(long)]
-    census: bool,
     /// Run seeds of one batch in this process, and print their reports as lines of JSON.
     #[arg(long, hide = true)]
     worker: bool,
 }
 
 /// Runs seeds of one batch, and prints each [`Report`] as a line of JSON.
-pub type Work<'a, B> = &'a (dyn Fn(Range<u64>, Option<B>) -> anyhow::Result<()> + Sync);
+pub type Work<'a> = &'a (dyn Fn(Range<u64>) -> anyhow::Result<()> + Sync);
 
-/// A simulation whose known bugs are of type `B`.
-pub struct Simulation<'a, B: 'static> {
+/// A simulation that the command line can run.
+pub struct Simulation<'a> {
     /// The command that runs this simulation, shown in replay hints.
     pub command: &'static str,
     /// Additional flags to pass to workers and replays.
     pub flags: &'a [String],
-    /// All known bugs.
-    pub bugs: &'static [B],
     /// How many consecutive seeds share a worker process.
     pub batch_seeds: u64,
     /// The entry point of a worker process.
-    pub work: Work<'a, B>,
+    pub work: Work<'a>,
 }
 
-impl<B: Copy + Debug + Sync> Simulation<'_, B> {
+impl Simulation<'_> {
     /// Runs the mode that `arguments` select. `replay` runs one seed in this process with verbose output.
     pub fn run(
         &self,
         arguments: Arguments,
-        replay: impl FnOnce(u64, Option<B>) -> anyhow::Result<Report>,
+        replay: impl FnOnce(u64) -> anyhow::Result<Report>,
     ) -> anyhow::Result<()> {
-        let Arguments { seeds, seed, loud, jobs, bug, census, worker } = arguments;
+        let Arguments { seeds, seed, loud, jobs, bug, worker } = arguments;
         let seeds = seed..seed.saturating_add(seeds);
-        let named = |name: String| {
-            let found = self.bugs.iter().copied().find(|bug| format!("{bug:?}") == name);
-            found.with_context(|| format!("the known bugs are {:?}", self.bugs))
-        };
-        match bug.map(named).transpose()? {
-            bug if worker => (self.work)(seeds, bug),
-            bug if loud => {
-                let report = replay(seed, bug)?;
+        match bug {
+            _ if worker => (self.work)(seeds),
+            _ if loud => {
+                let report = replay(seed)?;
                 println!("{}seed {seed}: {:016x}", report.coverage, report.digest);
                 report.failure.map_or(Ok(()), |failure| Err(anyhow!("seed {seed}: {failure}")))
             }
-            _ if census => self.bugs.iter().try_for_each(|bug| self.count(*bug, seeds.clone(), jobs)),
-            Some(bug) => self.look_for(bug, seeds),
+            Some(bug) => self.look_for(&bug, seeds),
             None => self.all(seeds, jobs),
         }
     }
@@ -121,36 +109,22 @@ impl<B: Copy + Debug + Sync> Simulation<'_, B> {
         Ok(())
     }
 
-    fn look_for(&self, bug: B, seeds: Range<u64>) -> anyhow::Result<()> {
+    fn look_for(&self, bug: &str, seeds: Range<u64>) -> anyhow::Result<()> {
         let mut found = None;
         self.each(seeds.clone(), Some(bug), 1, |report| {
             found = report.failure.map(|failure| (report.seed, failure));
             found.is_none()
         })?;
-        let Some((seed, failure)) = found else { bail!("{bug:?} was not found by the seeds {seeds:?}") };
+        let Some((seed, failure)) = found else { bail!("{bug} was not found by the seeds {seeds:?}") };
         let mut without = None;
         self.each(seed..seed + 1, None, 1, |report| {
             without = report.failure;
             true
         })?;
         if let Some(failure) = without {
-            bail!("seed {seed} also fails without {bug:?}: {failure}");
+            bail!("seed {seed} also fails without {bug}: {failure}");
         }
-        println!("{bug:?}: seed {seed}: {failure}");
-        Ok(())
-    }
-
-    fn count(&self, bug: B, seeds: Range<u64>, jobs: usize) -> anyhow::Result<()> {
-        let mut found: BTreeMap<String, Vec<u64>> = BTreeMap::new();
-        self.each(seeds, Some(bug), jobs, |report| {
-            report
-                .failure
-                .into_iter()
-                .for_each(|failure| found.entry(failure.check).or_default().push(report.seed));
-            true
-        })?;
-        found.values_mut().for_each(|seeds| seeds.sort_unstable());
-        println!("{bug:?}: {found:?}");
+        println!("{bug}: seed {seed}: {failure}");
         Ok(())
     }
 
@@ -158,7 +132,7 @@ impl<B: Copy + Debug + Sync> Simulation<'_, B> {
     fn each(
         &self,
         seeds: Range<u64>,
-        bug: Option<B>,
+        bug: Option<&str>,
         jobs: usize,
         take: impl FnMut(Report) -> bool + Send,
     ) -> anyhow::Result<()> {
@@ -188,7 +162,7 @@ impl<B: Copy + Debug + Sync> Simulation<'_, B> {
 /// Runs seeds in one worker process. Returns `false` if `take` stopped the run.
 fn in_worker(
     seeds: Range<u64>,
-    bug: Option<impl Debug>,
+    bug: Option<&str>,
     flags: &[String],
     mut take: impl FnMut(Report) -> bool,
 ) -> anyhow::Result<bool> {
@@ -198,7 +172,7 @@ fn in_worker(
         &format!("--seed={}", seeds.start),
         &format!("--seeds={}", seeds.end - seeds.start),
     ]);
-    command.args(flags).args(bug.map(|bug| format!("--bug={bug:?}")));
+    command.args(flags).envs(bug.map(|bug| ("KONTIKI_BUG", bug)));
     let mut worker = command.stdout(Stdio::piped()).spawn().context("starting a worker")?;
     let lines = BufReader::new(worker.stdout.take().context("the output of a worker")?).lines();
     let mut should_continue = true;

@@ -11,7 +11,7 @@ use anyhow::{Context, ensure};
 use serde_json::Value;
 
 use crate::cargo::target_directory;
-use crate::verify::{self, WORKSPACE};
+use crate::verify::{self};
 use crate::{nextest, nightly};
 use report::Report;
 
@@ -54,7 +54,7 @@ pub fn run(Options { parts, append }: &Options) -> anyhow::Result<ExitCode> {
 
 /// Builds the workspace. Returns the test binaries and the programs.
 fn build() -> anyhow::Result<Vec<PathBuf>> {
-    let listed: Value = serde_json::from_slice(&nextest::build_tests(WORKSPACE)?)?;
+    let listed: Value = serde_json::from_slice(&nextest::build_tests()?)?;
     let mut binaries = Vec::new();
     for binary in listed["rust-binaries"].as_object().context("nextest listed no binaries")?.values() {
         if binary["binary-name"] != "xtask" {

@@ -29,7 +29,6 @@ use std::{future::Future, sync::Arc, time::Duration};
 
 use api::{
     Reason,
-    known_bugs::{self, Bug},
     objects::{Fence, Objects},
 };
 use futures::{
@@ -413,18 +412,14 @@ impl Lock {
 
     /// Renews the Lease until it is known to be lost.
     async fn hold(self, mut lease: Lease, fence: Fence, recovered: Arc<Notify>, detector: Arc<Detector>) {
-        let (mut renewed, mut has_failed) = (Instant::now(), false);
+        let mut has_failed = false;
         loop {
             let due = Instant::now() + if has_failed { self.options.retry / 2 } else { self.options.retry };
             tokio::time::sleep_until(due).await;
-            if known_bugs::is_on(Bug::K1) && renewed.elapsed() > self.options.retry + Duration::from_secs(1) {
-                return;
-            }
             let revision = refs::revision(&lease.metadata);
             // Only a renewal can withdraw a report of starvation.
             let must_write = has_failed || starvation::is_reported(&lease, &fence.holder);
             if !must_write && self.may_skip_renewal.as_ref().is_some_and(|may| may(&fence.name, revision)) {
-                renewed = Instant::now();
                 continue;
             }
             detector.observe_timer(due.elapsed());
@@ -432,7 +427,7 @@ impl Lock {
             let renewal = self.renew(&lease, &fence, detector.is_starved());
             match tokio::time::timeout(self.call_timeout(), renewal).await {
                 Ok(Ok(Some(newer))) => {
-                    (lease, renewed, has_failed) = (newer, Instant::now(), false);
+                    (lease, has_failed) = (newer, false);
                     if had_failed {
                         recovered.notify_waiters();
                     }

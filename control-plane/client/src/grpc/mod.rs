@@ -27,7 +27,6 @@ use std::{
 use api::{
     Reason, Status,
     discovery::Discovery,
-    known_bugs::{self, Bug},
     objects::{
         List, ListOptions, Objects, PatchType, Scope, Target, WatchOptions, WatchStream, Write, WriteOptions,
     },
@@ -36,7 +35,6 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use proto::objects::{self as wire, objects_client::ObjectsClient};
 use tokio::sync::Mutex;
-use tokio_util::sync::CancellationToken;
 use tonic::{
     codegen::http::HeaderMap,
     transport::{Channel, Endpoint},
@@ -191,11 +189,8 @@ impl Remote {
             }
         };
         let _turn = self.endpoints.turn_to_watch().await;
-        let ((requests, incoming), mut route) = self.call_routed(Repeatable::Always, send).await?;
-        let mut idle_timeout = if start.bookmarks { limits::WATCH_IDLE_TIMEOUT } else { Duration::MAX };
-        if known_bugs::is_on(Bug::K3) {
-            (route.left, idle_timeout) = (CancellationToken::new(), Duration::MAX);
-        }
+        let ((requests, incoming), route) = self.call_routed(Repeatable::Always, send).await?;
+        let idle_timeout = if start.bookmarks { limits::WATCH_IDLE_TIMEOUT } else { Duration::MAX };
         let endpoints = Arc::clone(&self.endpoints);
         Ok(stream::Watch { requests, incoming, endpoints, route, idle_timeout })
     }

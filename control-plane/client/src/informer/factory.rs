@@ -11,7 +11,6 @@ use std::{
 
 use api::{
     GroupVersionResource, Status,
-    known_bugs::{self, Bug},
     objects::{ListOptions, Objects, Scope},
 };
 use async_recursion::async_recursion as boxed;
@@ -92,9 +91,7 @@ struct HandlersGuard(Arc<Shared>);
 
 impl Drop for HandlersGuard {
     fn drop(&mut self) {
-        if !known_bugs::is_on(Bug::K2) {
-            self.0.drop_handlers(true);
-        }
+        self.0.drop_handlers(true);
     }
 }
 

@@ -2,10 +2,7 @@
 
 use std::{any::Any, panic::AssertUnwindSafe, sync::Arc, time::Duration};
 
-use api::{
-    known_bugs::{self, Bug},
-    objects::{Fence, Objects},
-};
+use api::objects::{Fence, Objects};
 use futures::{FutureExt as _, future::BoxFuture};
 use prometheus_client::registry::Metric;
 use tokio::sync::{Notify, watch};
@@ -80,20 +77,14 @@ impl Context {
 
     /// Derives the context for a leadership term won at `revision`.
     pub(crate) fn for_term(&self, fence: Fence, revision: u64, term: CancellationToken) -> Self {
-        let informers = match known_bugs::is_on(Bug::K2) {
-            true => Informers::new(self.client.objects().clone(), term.clone()),
-            false => self.informers.for_term(revision, term.clone()),
-        };
+        let informers = self.informers.for_term(revision, term.clone());
         Self { client: self.client.clone().fenced(Some(fence)), informers, shutdown: term, ..self.clone() }
     }
 
     /// Derives the context for one run of a plugin within the current leadership term.
     pub(super) fn for_run(&self, plugin: &str, manager: &str, connection: &Connection) -> Self {
         let shutdown = self.shutdown.child_token();
-        let informers = match known_bugs::is_on(Bug::K2) {
-            true => self.informers.separate(),
-            false => self.informers.for_run(shutdown.clone()),
-        };
+        let informers = self.informers.for_run(shutdown.clone());
         let client =
             Client::new(connection.objects.clone()).fenced(self.fence().cloned()).managed_by(manager);
         Self {

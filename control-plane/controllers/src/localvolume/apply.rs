@@ -1,6 +1,5 @@
 //! Provisions and deletes local volumes. Every operation is idempotent.
 
-use api::known_bugs::{self, Bug};
 use client::{
     Error, clock,
     driver::After,
@@ -67,7 +66,7 @@ impl Controller {
             Retire::Adopt => {
                 // The volume was restored after a deletion, so cancel that deletion's request to remove the
                 // data. The request is still pending if the node is down.
-                if let Some(node) = node.filter(|_| !known_bugs::is_on(Bug::R3)) {
+                if let Some(node) = node {
                     if_found(
                         local_volumes::annotate(&self.client, refs::name(&*node), REMOVED, name, None).await,
                     )?;

@@ -8,7 +8,6 @@ use std::{
     time::Duration,
 };
 
-use api::known_bugs::{self, Bug};
 use client::{neighbors::Neighbor, refs};
 use k8s_openapi::api::{coordination::v1::Lease, core::v1::Node};
 
@@ -140,7 +139,7 @@ impl Monitor {
             Member::of(node, lease.filter(|_| is_member)?)
         });
         let ring = Ring::new(members.collect());
-        let reported = if known_bugs::is_on(Bug::K7) { BTreeSet::new() } else { ring.reported() };
+        let reported = ring.reported();
         let mut suspects = ring.suspects(&reported);
         let mut probes = ring.lacking_observers();
         probes.retain(|node| {
@@ -283,7 +282,7 @@ impl Monitor {
             };
             record.turn = match record.turn {
                 _ if !is_due || is_halted => Turn::None,
-                _ if taints::is_evicting(node) || known_bugs::is_on(Bug::K4) => Turn::Granted,
+                _ if taints::is_evicting(node) => Turn::Granted,
                 Turn::None => Turn::WaitingSince(self.clock),
                 Turn::WaitingSince(_) | Turn::Granted => record.turn,
             };

@@ -3,7 +3,6 @@
 
 use std::collections::{HashMap, HashSet};
 
-use api::known_bugs::{self, Bug};
 use api::meta;
 use serde_json::Value;
 
@@ -33,9 +32,6 @@ pub fn needs_present(task: &Task<'_>) -> bool {
 /// tasks can affect. It has StatefulSets in full, and only the metadata that `content::outline` keeps for
 /// other objects.
 pub fn review<'a>(mut tasks: Vec<Task<'a>>, items: &Items, present: &'a Items) -> Vec<Task<'a>> {
-    if known_bugs::is_on(Bug::R4) {
-        return tasks;
-    }
     let mut collector = Collector::new(present);
     let pruned: HashSet<&Key> =
         tasks.iter().filter(|task| task.verb == Verb::Delete).map(|task| task.key).collect();

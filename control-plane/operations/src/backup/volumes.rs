@@ -13,7 +13,6 @@ use std::{
     time::Duration,
 };
 
-use api::known_bugs::{self, Bug};
 use api::{Status, meta};
 use client::{
     local_volumes::{PROVISIONER, REMOVED},
@@ -61,9 +60,6 @@ async fn edit_objects(registry: &Registry, generation: &str) -> Result<(), Statu
         }
     };
     registry.edit_restored("namespaces", &mut note_namespace).await?;
-    if known_bugs::is_on(Bug::R2) {
-        return Ok(());
-    }
     let mut note_claim = |claim: &mut Value| {
         if !meta::is_terminating(claim) && !ending.contains(meta::namespace(claim)) {
             let has_owner = claim["metadata"]["ownerReferences"][0].is_object();

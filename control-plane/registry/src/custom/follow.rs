@@ -6,12 +6,7 @@ use std::{
     time::Duration,
 };
 
-use api::{
-    GroupVersionResource, Status,
-    known_bugs::{self, Bug},
-    meta,
-    objects::Scope,
-};
+use api::{GroupVersionResource, Status, meta, objects::Scope};
 use futures::{StreamExt as _, future::BoxFuture, stream::FuturesUnordered};
 use serde_json::Value;
 
@@ -28,8 +23,7 @@ use crate::{
 /// Waits until every CRD in this server's cache is served, so that a client that saw `Established` finds the
 /// resource. Returns `false` on timeout.
 pub(crate) async fn settled(core: &Core) -> bool {
-    let cache = core.cache_of(GROUP, "v1", PLURAL).filter(|_| !known_bugs::is_on(Bug::K5));
-    let Some(cache) = cache else { return true };
+    let Some(cache) = core.cache_of(GROUP, "v1", PLURAL) else { return true };
     let newest = cache.snapshot(0).revision();
     let mut followed = core.followed.subscribe();
     tokio::time::timeout(limits::DEFINITIONS_WAIT_MAX, followed.wait_for(|at| *at >= newest)).await.is_ok()
@@ -38,8 +32,7 @@ pub(crate) async fn settled(core: &Core) -> bool {
 /// Waits until this server serves every CRD that was stored before the call, including through other servers.
 /// Only then is it safe to report that a resource does not exist.
 pub(crate) async fn current(core: &Core) -> Result<(), Status> {
-    let cache = core.cache_of(GROUP, "v1", PLURAL).filter(|_| !known_bugs::is_on(Bug::K5));
-    let Some(cache) = cache else { return Ok(()) };
+    let Some(cache) = core.cache_of(GROUP, "v1", PLURAL) else { return Ok(()) };
     core.storage.wait_current(&cache).await?;
     core.follow_version();
     if settled(core).await { Ok(()) } else { Err(storage::behind()) }

@@ -8,7 +8,6 @@
 
 use std::sync::Arc;
 
-use api::known_bugs::{self, Bug};
 use futures::{StreamExt as _, stream::FuturesUnordered};
 use parking_lot::Mutex;
 use store_client::Kv;
@@ -90,7 +89,7 @@ impl Freshness {
                 }
                 _ = ticks.tick() => {
                     detector.tick(*reached.borrow());
-                    self.set_stale(detector.is_stale && !known_bugs::is_on(Bug::K3));
+                    self.set_stale(detector.is_stale);
                     if detector.should_restart_feed() {
                         self.feed_stalled.notify_waiters();
                     }

@@ -2,12 +2,7 @@
 //!
 //! Rejects writes from a client that is no longer the leader (invariant C4).
 
-use api::{
-    Status,
-    known_bugs::{self, Bug},
-    objects::Fence,
-    pointer::Pointer as _,
-};
+use api::{Status, objects::Fence, pointer::Pointer as _};
 use store_client::{Compare, Revision};
 
 use super::Core;
@@ -19,7 +14,7 @@ use crate::{
 /// Checks that the client still holds its leader election Lease, and returns a transaction condition that the
 /// Lease is unchanged. A concurrent renewal causes a retry; a new leader fails the write.
 pub(super) async fn side(core: &Core, fence: Option<&Fence>, fresh: bool) -> Result<TxnExtras, Status> {
-    let Some(fence) = fence.filter(|_| !known_bugs::is_on(Bug::K8)) else { return Ok(TxnExtras::default()) };
+    let Some(fence) = fence else { return Ok(TxnExtras::default()) };
     let lost = || {
         let resource = api::GroupResource { group: "coordination.k8s.io".into(), resource: "leases".into() };
         Status::conflict(&resource, &fence.name, "the writer no longer holds its leader election lease")

@@ -2,12 +2,7 @@
 
 use std::sync::Arc;
 
-use api::{
-    Status,
-    known_bugs::{self, Bug},
-    objects::Scope,
-    status::Cause,
-};
+use api::{Status, objects::Scope, status::Cause};
 use store_client::{Error, Revision};
 
 use super::{Core, convert::is_selected_converted, core::check_scope, withheld};
@@ -79,9 +74,6 @@ async fn read(
     let snapshot = match position.at {
         At::Exactly(revision) if !position.start.is_empty() && revision < past => {
             return Err(expired(&position.start));
-        }
-        At::Newest | At::NotOlderThan(_) if known_bugs::is_on(Bug::K6) => {
-            cache.snapshot(core.storage.reached())
         }
         At::Newest => core.storage.current(&cache).await?,
         At::NotOlderThan(revision) => {

@@ -11,7 +11,6 @@ mod tests;
 
 use std::{io, sync::Arc, time::Duration};
 
-use api::known_bugs::{self, Bug};
 use api::quantity::Quantity;
 use client::{
     Client,
@@ -191,7 +190,6 @@ impl Collector {
     /// Checks whether the PersistentVolume exists. The read has no resource version, so it is linearizable.
     async fn presence(&self, name: &str) -> Result<Presence, Error> {
         Ok(match self.client.find::<PersistentVolume>("", name).await? {
-            Some(_) if known_bugs::is_on(Bug::R3) => Presence::Absent,
             Some(volume) if refs::is_terminating(&volume) => Presence::Terminating,
             Some(_) => Presence::Present,
             None => Presence::Absent,

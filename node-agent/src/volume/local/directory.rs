@@ -21,7 +21,6 @@ use std::{
     time::Duration,
 };
 
-use api::known_bugs::{self, Bug};
 use client::{
     local_volumes::{CREATED_ON, PROVISIONER},
     refs,
@@ -87,8 +86,7 @@ pub(super) struct Record {
 impl Record {
     fn is_of(&self, cluster: &str, claim_uid: &str) -> bool {
         let uid = self.spec.claim_ref.as_ref().and_then(|claim| claim.uid.as_deref());
-        self.cluster == cluster
-            && (uid == Some(claim_uid) || [Bug::R2, Bug::R3].into_iter().any(known_bugs::is_on))
+        self.cluster == cluster && uid == Some(claim_uid)
     }
 }
 

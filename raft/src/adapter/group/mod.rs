@@ -114,8 +114,6 @@ impl Group {
                 log_full,
                 round_trip_max: Duration::from_millis(options.heartbeat_interval_ms)
                     * limits::ROUND_TRIP_INTERVALS,
-                #[cfg(feature = "known-bugs")]
-                lease: Duration::from_millis(config::election_timeout_and_lease(options).1),
             },
             membership: Membership {
                 consensus: consensus.clone(),

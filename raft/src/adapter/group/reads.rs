@@ -13,8 +13,6 @@ use tokio::time::Instant;
 
 use super::consensus::{Consensus, not_leader};
 use super::leadership::Leadership;
-#[cfg(feature = "known-bugs")]
-use crate::bugs::Bug;
 use crate::error::Error;
 use crate::request::{Outcome, Refusal};
 
@@ -26,18 +24,11 @@ pub(crate) struct Reads {
     /// The maximum expected time for a quorum to acknowledge a heartbeat, derived from the heartbeat
     /// interval.
     pub(super) round_trip_max: Duration,
-    /// The leader lease, during which followers do not vote for another candidate.
-    #[cfg(feature = "known-bugs")]
-    pub(super) lease: Duration,
 }
 
 impl Reads {
     /// Returns the commit index, confirmed by a quorum after this call starts. Only valid on the leader.
     pub(super) async fn read_index(&self) -> Result<Outcome, Refusal> {
-        #[cfg(feature = "known-bugs")]
-        if let Some(index) = self.unconfirmed_index() {
-            return Ok(Outcome::ReadIndex(index));
-        }
         let by_heartbeats = self.index_by_heartbeats();
         tokio::pin!(by_heartbeats);
         if let Ok(index) = tokio::time::timeout(self.round_trip_max, &mut by_heartbeats).await {
@@ -99,25 +90,5 @@ impl Reads {
                 detail: format!("this member has not applied entry {index} yet"),
             }),
         }
-    }
-
-    /// Implements the deliberately injected test bugs M6 and M7, in which the leader serves reads without
-    /// quorum confirmation. M7 relies on the leader lease, which is unsafe because the target of a leadership
-    /// transfer can be elected before the lease expires.
-    #[cfg(feature = "known-bugs")]
-    fn unconfirmed_index(&self) -> Option<u64> {
-        use openraft::Instant as _;
-        let metrics = self.consensus.metrics.borrow_watched();
-        if !self.leadership.now().is_self {
-            return None;
-        }
-        if crate::bugs::is_on(Bug::M6) {
-            return Some(metrics.last_applied.map_or(0, |id| id.index()));
-        }
-        let promised = metrics.last_quorum_acked.is_some_and(|at| at.into_inner().elapsed() < self.lease);
-        let own_term =
-            metrics.last_applied.is_some_and(|id| id.committed_leader_id().term == metrics.current_term);
-        let index = || self.consensus.machine.applied_next().checked_sub(1);
-        (crate::bugs::is_on(Bug::M7) && promised && own_term).then(index).flatten()
     }
 }

@@ -59,16 +59,9 @@ impl Connection {
         let (requests, input) = Requests::new(input, too_far_behind.child_token());
         let round_trip = (self.lane == Lane::Heartbeat).then(|| RoundTrip::new(self.peer_metrics.clone()));
         let (begun, peer_metrics) = (round_trip.clone(), self.peer_metrics.clone());
-        #[cfg(feature = "known-bugs")]
-        let overcounted = self.overcounted.stream(self.target.0);
-        #[cfg(feature = "known-bugs")]
-        let sending = overcounted.clone();
         let frames = input.map(move |request| {
             begun.iter().for_each(RoundTrip::begin);
-            let record = convert::append_record(&request);
-            #[cfg(feature = "known-bugs")]
-            sending.sent(&record);
-            let frame = frame(&record);
+            let frame = frame(&convert::append_record(&request));
             peer_metrics.sent(frame.payload.len());
             frame
         });
@@ -82,15 +75,7 @@ impl Connection {
             Ok(Err(status)) => return Err(rpc_error(status.into())),
             Err(_) => return Err(self.timeout(RPCTypes::AppendEntries, within)),
         };
-        Ok(AppendResponses {
-            stream,
-            too_far_behind,
-            in_flight,
-            round_trip,
-            #[cfg(feature = "known-bugs")]
-            overcounted,
-            _requests: requests,
-        })
+        Ok(AppendResponses { stream, too_far_behind, in_flight, round_trip, _requests: requests })
     }
 }
 
@@ -149,8 +134,6 @@ struct AppendResponses {
     too_far_behind: CancellationToken,
     in_flight: InFlight,
     round_trip: Option<RoundTrip>,
-    #[cfg(feature = "known-bugs")]
-    overcounted: super::overcounted_acks::Stream,
     /// Ends the corresponding stream of AppendEntries requests on drop.
     _requests: Requests,
 }
@@ -181,10 +164,7 @@ impl AppendResponses {
         Some(match frame {
             Ok(frame) => {
                 connection.peer_metrics.received(frame.payload.len());
-                let reply = codec::decode_owned(&frame.payload);
-                #[cfg(feature = "known-bugs")]
-                let reply = reply.map(|reply| self.overcounted.received(reply));
-                reply.map(convert::appended).map_err(malformed)
+                codec::decode_owned(&frame.payload).map(convert::appended).map_err(malformed)
             }
             Err(status) => Err(stream_error(status)),
         })

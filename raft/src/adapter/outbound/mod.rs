@@ -3,8 +3,6 @@
 
 mod append_stream;
 mod in_flight;
-#[cfg(feature = "known-bugs")]
-mod overcounted_acks;
 mod send_snapshot;
 
 use std::sync::Arc;
@@ -32,18 +30,11 @@ type RpcError = RPCError<Types>;
 pub(crate) struct NetworkFactory {
     peers: Peers,
     lagging: LaggingPeers,
-    #[cfg(feature = "known-bugs")]
-    overcounted: overcounted_acks::OvercountedAcks,
 }
 
 impl NetworkFactory {
     pub(crate) fn new(peers: Peers, lagging: LaggingPeers) -> Self {
-        Self {
-            peers,
-            lagging,
-            #[cfg(feature = "known-bugs")]
-            overcounted: Default::default(),
-        }
+        Self { peers, lagging }
     }
 
     fn connection(&self, target: u64, member: &Member, lane: Lane) -> Connection {
@@ -55,8 +46,6 @@ impl NetworkFactory {
             peer_metrics: self.peers.metrics().peer(target),
             target,
             lane,
-            #[cfg(feature = "known-bugs")]
-            overcounted: self.overcounted.clone(),
         }
     }
 }
@@ -84,8 +73,6 @@ pub(crate) struct Connection {
     peer_metrics: Arc<PeerMetrics>,
     target: MemberId,
     lane: Lane,
-    #[cfg(feature = "known-bugs")]
-    overcounted: overcounted_acks::OvercountedAcks,
 }
 
 fn rpc_error(error: CallError) -> RpcError {

@@ -238,13 +238,7 @@ impl Journal {
         self.write()?;
         self.on_disk("syncing the log", |journal| {
             let Some(active) = &journal.active else { return Ok(()) };
-            let synced = active.file.sync();
-            #[cfg(feature = "known-bugs")]
-            let synced = match crate::bugs::is_on(crate::bugs::Bug::M17) {
-                true => synced.or_else(|_| active.file.sync()),
-                false => synced,
-            };
-            synced?;
+            active.file.sync()?;
             journal.durable = journal.next_record.sequence;
             Ok(())
         })
@@ -253,17 +247,6 @@ impl Journal {
     /// Whether every record is durable.
     pub(super) fn is_durable(&self) -> bool {
         self.buffer.is_empty() && self.durable == self.next_record.sequence
-    }
-
-    /// Implements the deliberately injected test bug M4, which acknowledges entries before they are durable:
-    /// syncs the previous batch, then writes the current one without syncing.
-    #[cfg(feature = "known-bugs")]
-    pub(super) fn sync_former(&mut self) -> Result<(), Error> {
-        if let Some(active) = &self.active {
-            active.file.sync().map_err(|error| Error::storage("syncing the log", error))?;
-        }
-        self.durable = self.next_record.sequence;
-        self.write().map(drop)
     }
 
     /// Performs the work that is deferred until a write batch has been acknowledged: updates the superblock

@@ -163,11 +163,6 @@ impl<'a> WriteTxn<'a> {
 
     /// Fails if the range's revision is compacted or in the future.
     pub fn check_readable(&self, range: &Range) -> Result<(), Refusal> {
-        #[cfg(feature = "known-bugs")]
-        if raft::bugs::is_on(raft::bugs::Bug::M14) {
-            let compacted = meta::read_collected(self.reader).unwrap_or(0);
-            return check_readable(range.revision, Revisions { compacted, ..self.revisions });
-        }
         check_readable(range.revision, self.revisions)
     }
 

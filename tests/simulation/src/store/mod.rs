@@ -34,27 +34,3 @@ pub mod run;
 pub mod site;
 pub mod strike;
 pub mod wire;
-
-use raft::bugs::Bug;
-
-/// All bugs that can be injected to test the simulation itself. `docs/testing.md` describes each.
-pub const BUGS: &[Bug] = &[
-    Bug::M1,
-    Bug::M2,
-    Bug::M3,
-    Bug::M4,
-    Bug::M5,
-    Bug::M6,
-    Bug::M7,
-    Bug::M8,
-    Bug::M9,
-    Bug::M10,
-    Bug::M11,
-    Bug::M12,
-    Bug::M13,
-    Bug::M14,
-    Bug::M15,
-    Bug::M16,
-    Bug::M17,
-    Bug::M18,
-];

@@ -5,7 +5,6 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc;
 
 use kontiki::simulation::engine::{Failure, PANIC, record_first_panic};
-use raft::bugs::Bug;
 
 use crate::Report;
 use crate::store::cluster::{Cluster, MemberState};
@@ -13,23 +12,13 @@ use crate::store::invariants::{convergence, leases, linearizable, reads, watches
 use crate::store::limits::{BOOT_MS, CALLS_MIN, CONVERGE_MS, SAMPLE_MS, STEP_MAX};
 use crate::store::plan::{Plan, Versions};
 
-/// Options of a run.
-#[derive(Clone, Copy, Debug, Default)]
-pub struct RunOptions {
-    /// Whether every event is printed.
-    pub loud: bool,
-    /// The known bug to enable, if any.
-    pub bug: Option<Bug>,
-}
-
 /// The current simulated time of this process, in milliseconds.
 static REACHED_MS: AtomicU64 = AtomicU64::new(0);
 
 /// Runs a plan. Call it only once per process, because process-wide library state would differ in a second
 /// run: for example, tokio's scheduling choices depend on its runtime counter. The caller must have seeded
-/// the process's randomness.
-pub fn run(plan: &Plan, manner: RunOptions) -> Result<Report, Failure> {
-    raft::bugs::switch(manner.bug);
+/// the process's randomness. With `loud`, every event is printed.
+pub fn run(plan: &Plan, loud: bool) -> Result<Report, Failure> {
     record_first_panic();
     let plan = plan.clone();
     // Use a new thread, so that no thread-local library state predates the seeding.
@@ -37,7 +26,7 @@ pub fn run(plan: &Plan, manner: RunOptions) -> Result<Report, Failure> {
     let (teller, delivered) = mpsc::sync_channel(2);
     let warner = teller.clone();
     let simulate = move || {
-        let outcome = catch_unwind(AssertUnwindSafe(|| run_here(&plan, manner)));
+        let outcome = catch_unwind(AssertUnwindSafe(|| run_here(&plan, loud)));
         let outcome = outcome.unwrap_or_else(|_| Err(reached("the driver panicked")));
         drop(teller.send(outcome));
     };
@@ -74,8 +63,8 @@ pub fn wait_for_stall(counter: &AtomicU64, mut pause: impl FnMut()) {
     }
 }
 
-fn run_here(plan: &Plan, manner: RunOptions) -> Result<Report, Failure> {
-    let cluster = Cluster::new(plan, manner.loud);
+fn run_here(plan: &Plan, loud: bool) -> Result<Report, Failure> {
+    let cluster = Cluster::new(plan, loud);
     let mut cluster = cluster.map_err(|error| Failure::new("setting up", format!("{error:#}")))?;
     // Treat a panic in a member as an invariant violation.
     let played = catch_unwind(AssertUnwindSafe(|| play(&mut cluster, plan)));

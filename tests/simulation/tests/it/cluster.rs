@@ -35,16 +35,4 @@ mod nightly {
         assert_eq!(reports(BINARY, 15, 1)[0].digest, digests[1]);
         assert!(simulate(BINARY, "--loud --seed 15").ends_with(&format!("seed 15: {:016x}\n", digests[1])));
     }
-
-    bugs! {
-        simulation_tests::CLUSTER_BUGS, 200;
-        a_slow_leader_ends_its_term: K1 from 0,
-        terms_leak_their_caches: K2 from 1,
-        a_cut_server_keeps_its_watches: K3 from 2,
-        all_silent_nodes_are_evicted: K4 from 3,
-        a_new_server_knows_no_custom_resources: K5 from 4,
-        lists_go_back_in_time: K6 from 10,
-        dead_nodes_keep_their_endpoints: K7 from 6,
-        former_leaders_write: K8 from 0,
-    }
 }

@@ -1,28 +1,8 @@
-//! Checks that the invariants hold for fixed seeds, that seeds replay deterministically, and that each known
-//! bug is detected.
+//! Checks that the invariants hold for fixed seeds, and that seeds replay deterministically.
 
 use std::process::Command;
 
 use simulation_tests::Report;
-
-/// Generates one test per known bug. Each test starts at a seed known to trigger the bug, and tries up to
-/// `$seeds` seeds in case code changes have altered the run.
-macro_rules! bugs {
-    ($all:expr, $seeds:literal; $($name:ident: $bug:ident from $seed:literal $(with $flags:literal)?,)*) => {
-        mod known_bugs {
-            $(#[test]
-            fn $name() {
-                print!("{}", crate::simulate(super::super::BINARY, concat!("--bug ", stringify!($bug), " --seeds ", $seeds, " --seed ", $seed $(, " ", $flags)?)));
-            })*
-
-            #[test]
-            fn every_bug_has_a_search() {
-                let all: Vec<String> = $all.iter().map(|bug| format!("{bug:?}")).collect();
-                assert_eq!(all, [$(stringify!($bug)),*]);
-            }
-        }
-    };
-}
 
 mod builder;
 mod cluster;

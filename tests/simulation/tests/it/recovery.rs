@@ -78,18 +78,4 @@ mod nightly {
             simulate(BINARY, "--recovery --seeds 1 --in-order --operations join,join,revert-server-disk");
         assert!(printed.contains("servers replaced"), "{printed}");
     }
-
-    // Any change to the cluster's code alters which seeds trigger a bug. Restricting the simulated operations
-    // keeps the search for such a seed short.
-    bugs! {
-        simulation_tests::RECOVERY_BUGS, 128;
-        a_lost_store_founds_an_empty_cluster: R1 from 1 with "--recovery --steps 4 --operations write,scale,lose-server-disk",
-        a_restore_erases_an_undeleted_volume: R2 from 14 with "--recovery --in-order --operations delete-set,backup,undelete,restore",
-        a_stale_order_erases_an_undeleted_volume: R3 from 3 with "--recovery --in-order --operations \
-            delete-namespace,node-outage,delete-volume,delete-volume,undelete-volume,undelete-volume,undelete,delete-set,delete-set",
-        a_rollback_deletes_claims: R4 from 2 with "--recovery --operations scale,rollback",
-        a_lost_pack_spoils_later_backups: V1 from 3 with "--recovery --steps 4 --operations damage-backup",
-        a_cluster_restore_reverts_a_live_volume: V2 from 0 with "--recovery --in-order --operations backup,add-node,restore,wait",
-        recovery_ignores_the_source_of_a_move: V3 from 121 with "--recovery --steps 1 --operations lose-target",
-    }
 }

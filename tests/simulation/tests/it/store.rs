@@ -22,7 +22,7 @@ fn check_replay(seed: u64) {
 
 #[test]
 fn a_few_seeds_keep_the_invariants() {
-    // Seed 3 is known to detect injected bug M4, in which an acknowledged write is not durable.
+    // Seed 3 is known to detect an acknowledged write that is not durable.
     check_seeds([0, 2, 3]);
 }
 
@@ -54,28 +54,5 @@ mod nightly {
         from_32: 32, from_40: 40, from_48: 48, from_56: 56,
         from_64: 64, from_72: 72, from_80: 80, from_88: 88,
         from_96: 96, from_104: 104, from_112: 112, from_120: 120,
-    }
-
-    #[cfg(feature = "known-bugs")]
-    bugs! {
-        simulation_tests::store::BUGS, 512;
-        a_quorum_is_counted_wrongly: M1 from 16,
-        stale_acknowledgements_count: M2 from 13,
-        entries_are_written_before_the_vote: M3 from 0,
-        entries_are_told_durable_before_they_are: M4 from 3,
-        the_applied_index_is_written_apart: M5 from 0,
-        reads_are_not_confirmed: M6 from 1,
-        reads_are_served_under_a_lease: M7 from 1,
-        progress_runs_ahead: M8 from 6,
-        watches_are_told_twice_after_an_image: M9 from 10,
-        slow_watches_lose_changes: M10 from 1,
-        deletions_at_the_compacted_revision_go: M11 from 1,
-        the_revision_is_taken_from_the_keys: M12 from 3,
-        watches_of_the_future_are_told_the_past: M13 from 0,
-        reads_depend_on_what_was_removed_here: M14 from 1,
-        old_leaders_end_leases: M15 from 91,
-        wiped_members_vote: M16 from 5,
-        failed_syncs_are_tried_again: M17 from 4,
-        damaged_logs_pass_for_shorter_ones: M18 from 2,
     }
 }

@@ -2,7 +2,6 @@
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
-use api::known_bugs::{self, Bug};
 use client::{
     clock,
     error::chain,
@@ -21,10 +20,6 @@ impl Repository {
     /// Updates the catalog's damage marks, and repairs the index if necessary. Returns the damaged snapshots,
     /// which can include `new`. The caller holds `working`.
     pub(super) async fn check(&self, shared: &Shared, new: Option<&str>) -> Result<BTreeSet<String>, Error> {
-        if known_bugs::is_on(Bug::V1) {
-            self.state.lock().failure = None;
-            return Ok(BTreeSet::new());
-        }
         let result = self.mark_damage(shared, new).await;
         if let Err(error) = &result
             && !matches!(error, Error::Api(_))

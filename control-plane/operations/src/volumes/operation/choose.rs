@@ -1,6 +1,5 @@
 //! Chooses the copies that a move or restore starts from (invariant D6), and its target (invariant D7).
 
-use api::known_bugs::{self, Bug};
 use client::{
     local_volumes, refs,
     volume_tasks::{self as task, VolumeTask},
@@ -122,8 +121,7 @@ fn sources(seen: &Observed, member: &VolumeProgress, catalog: &Catalog) -> Step<
     }
     let (mut on_nodes, mut doubts) = (Vec::new(), Vec::new());
     let current = FormerCopy { node: member.node.clone(), epoch: member.epoch, ..FormerCopy::default() };
-    let known =
-        catalog.copies.iter().chain([&current]).filter(|_| !is_rollback && !known_bugs::is_on(Bug::V3));
+    let known = catalog.copies.iter().chain([&current]).filter(|_| !is_rollback);
     for copy in known.filter(|copy| seen.available(&copy.node).is_ok()) {
         let report = seen.inspect(member, &copy.node)?;
         // The volume's own node has already reported the loss.

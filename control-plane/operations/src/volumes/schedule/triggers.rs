@@ -3,7 +3,6 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
-use api::known_bugs::{self, Bug};
 use client::{
     backoff::Backoff, local_volumes::CREATED_ON, refs, volume_backups::SOURCE, volumes::annotation,
 };
@@ -86,7 +85,7 @@ pub(super) fn needs_recovery(view: &View, volume: &Volume) -> bool {
             Some(node) if objects::is_ready(node) => is_restored && !volume.is_live(),
             Some(node) => objects::is_out_of_service(node) && (is_restored || volume.policy.recovers),
             // A machine without a Node object may be running, and have the newest data.
-            None => is_restored && known_bugs::is_on(Bug::V2),
+            None => false,
         }
 }
 

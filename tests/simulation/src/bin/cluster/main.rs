@@ -23,10 +23,8 @@ mod recovery;
 mod run;
 mod scenarios;
 
-use api::known_bugs::switch;
 use clap::Parser;
 use simulation_tests::driver::{self, Simulation};
-use simulation_tests::{CLUSTER_BUGS, RECOVERY_BUGS};
 
 kontiki::simulation::install!();
 
@@ -48,23 +46,16 @@ struct Flags {
 
 fn main() -> anyhow::Result<()> {
     let Flags { common, history, recovery, recovery_options } = Flags::parse();
-    let (flags, bugs, suite): (_, &[_], _) = if recovery {
-        (recovery_options.flags(), &RECOVERY_BUGS[..], batch::Suite::Recovery(recovery_options))
+    let (flags, suite) = if recovery {
+        (recovery_options.flags(), batch::Suite::Recovery(recovery_options))
     } else {
-        (Vec::new(), &CLUSTER_BUGS[..], batch::Suite::Workloads)
+        (Vec::new(), batch::Suite::Workloads)
     };
     let simulation = Simulation {
         command: "cargo xtask simulate cluster",
         flags: &flags,
-        bugs,
         batch_seeds: limits::BATCH_SEEDS,
-        work: &|seeds, bug| {
-            switch(bug);
-            batch::work(seeds, &suite)
-        },
+        work: &|seeds| batch::work(seeds, &suite),
     };
-    simulation.run(common, |seed, bug| {
-        switch(bug);
-        batch::run_verbose(seed, &suite, history)
-    })
+    simulation.run(common, |seed| batch::run_verbose(seed, &suite, history))
 }
