@@ -11,7 +11,7 @@ use anyhow::{Context, ensure};
 use serde_json::Value;
 
 use crate::cargo::target_directory;
-use crate::verify::{self};
+use crate::verify;
 use crate::{nextest, nightly};
 use report::Report;
 

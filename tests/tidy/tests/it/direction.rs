@@ -98,7 +98,7 @@ fn no_package_depends_on_a_higher_layer() {
         |name: &String| packages.iter().any(|p| p.name == *name && p.directory.starts_with("proto/support/"));
     let restricted: Vec<String> = ours.into_iter().filter(|name| !is_support(name)).collect();
     let faults: Vec<String> = packages.iter().flat_map(|p| faults(p, &restricted)).collect();
-    assert!(faults.is_empty(), "edges that DESIGN forbids:\n{}", faults.join("\n"));
+    assert!(faults.is_empty(), "forbidden dependencies:\n{}", faults.join("\n"));
 }
 
 #[test]
