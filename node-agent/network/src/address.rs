@@ -5,7 +5,7 @@ use std::net::IpAddr;
 
 use async_recursion::async_recursion as boxed;
 use futures::TryStreamExt;
-use rtnetlink::packet_route::address::{AddressAttribute, AddressHeaderFlags};
+use rtnetlink::packet_route::address::{AddressAttribute, AddressHeaderFlags, AddressScope};
 
 /// Why an address could not be added or removed.
 #[derive(Debug, thiserror::Error)]
@@ -37,6 +37,8 @@ pub async fn add(address: IpAddr) -> Result<(), Error> {
     let mut request = handle.address().add(LOOPBACK, address, host_mask).replace();
     // Skip duplicate address detection, so that an IPv6 address can be bound immediately.
     request.message_mut().header.flags |= AddressHeaderFlags::Nodad;
+    // With global scope, this would be the IPv4 source address on unnumbered interfaces, such as Calico's.
+    request.message_mut().header.scope = AddressScope::Host;
     request.execute().await.map_err(|source| Error::Kernel { action: "add", address, source })
 }
 

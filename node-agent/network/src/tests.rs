@@ -476,3 +476,15 @@ fn a_pod_with_a_reused_address_is_reachable_immediately() {
         inside(&node, || block_on(network.detach(id, &path))).unwrap();
     }
 }
+
+#[test]
+fn the_dns_address_is_not_the_source_on_an_unnumbered_interface() {
+    let Some(node) = namespace("kontiki-unnumbered") else { return };
+    inside(&node, || block_on(crate::address::add([10, 96, 0, 10].into()))).unwrap();
+    ip(&node, "link add pod up type veth peer name eth0");
+    ip(&node, "link set eth0 up");
+    ip(&node, "address add 192.0.2.1/24 dev eth0");
+    ip(&node, "route add 10.244.0.2 dev pod");
+    let route = ip(&node, "route get 10.244.0.2");
+    assert!(route.contains("src 192.0.2.1"), "{route}");
+}
