@@ -7,9 +7,11 @@
 //! Declare maps and single-field sets with `typeof`. For `type`, nft 1.1.3 stores metadata that crashes an
 //! older nft in the same network namespace, such as the one in the image of kube-proxy or a CNI plugin.
 
-use std::{collections::BTreeSet, process::Stdio, sync::OnceLock, time::Duration};
+use std::{
+    collections::BTreeSet, os::unix::process::ExitStatusExt, process::Stdio, sync::OnceLock, time::Duration,
+};
 
-use rustix::net::netlink::NETFILTER;
+use rustix::{net::netlink::NETFILTER, process::Signal};
 use tokio::{
     io::AsyncWriteExt,
     process::Command,
@@ -41,6 +43,9 @@ pub enum Error {
     /// The kernel or `nft` refused the transaction.
     #[error("nft refused the rules: {0}")]
     Refused(String),
+    /// `nft` ended with a segmentation fault.
+    #[error("nft crashed, probably on the rules of a newer version: upgrade the nftables package")]
+    Crashed,
     /// `nft` timed out.
     #[error("nft did not finish within {0:?}")]
     Hung(Duration),
@@ -53,8 +58,8 @@ pub struct Table {
     family: Option<Family>,
     name: String,
     notifications: OnceLock<Option<Subscription>>,
-    /// Held while running a transaction or reading notifications.
-    transaction_lock: Mutex<()>,
+    /// Held while running a transaction or reading notifications. The value is whether `nft` has crashed.
+    transaction_lock: Mutex<bool>,
     /// Signals external changes detected before or during a transaction.
     tampered: Notify,
 }
@@ -70,14 +75,26 @@ impl Table {
     pub async fn change(&self, transaction: &str) -> Result<(), Error> {
         #[cfg(all(test, feature = "proxy"))]
         assert_readable_by_old_nft(transaction);
-        let _guard = self.transaction_lock.lock().await;
+        let mut has_crashed = self.transaction_lock.lock().await;
         let was_tampered = self.read_notifications() != (0, true);
-        let outcome = run(transaction).await;
+        let mut outcome = if *has_crashed { Err(Error::Crashed) } else { run(transaction).await };
+        if matches!(outcome, Err(Error::Crashed)) {
+            *has_crashed = true;
+            outcome = run(&self.ignoring_other_tables(transaction)).await;
+        }
         let (writers, is_complete) = self.read_notifications();
         if was_tampered || writers > usize::from(outcome.is_ok()) || !is_complete {
             self.tampered.notify_one();
         }
         outcome
+    }
+
+    /// Works around nft 1.0, which reads every table before a transaction, and crashes on sets that a newer
+    /// version has created, for example in a pod. If the last statement lists a table, it reads only that one.
+    /// This is slower, and a deleted table remains as an empty one.
+    fn ignoring_other_tables(&self, transaction: &str) -> String {
+        let table = format!("{} {}", self.family.map_or("inet", Family::nft), self.name);
+        format!("{transaction}\nadd table {table}\nlist table {table}\n")
     }
 
     /// Waits until another process may have changed or deleted the table. Cancel-safe.
@@ -190,6 +207,9 @@ async fn run(transaction: &str) -> Result<(), Error> {
         let output = child.wait_with_output().await.map_err(Error::Run)?;
         if output.status.success() {
             return written.map_err(Error::Run);
+        }
+        if output.status.signal() == Some(Signal::SEGV.as_raw()) {
+            return Err(Error::Crashed);
         }
         let error_output = String::from_utf8_lossy(&output.stderr);
         Err(Error::Refused(error_output.chars().take(limits::STDERR_CHARS_MAX).collect()))

@@ -48,7 +48,7 @@ impl Proxy {
         let transaction = nft::whole(&options, &planner.desired_of(services)) + &nft::removal(&options);
         match self.loader.load(transaction).await {
             Err(nft::Error::Refused(why)) => Some(why),
-            Ok(()) | Err(nft::Error::Run(_) | nft::Error::Hung(_)) => None,
+            Ok(()) | Err(nft::Error::Run(_) | nft::Error::Crashed | nft::Error::Hung(_)) => None,
         }
     }
 }

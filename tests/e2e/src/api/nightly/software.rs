@@ -64,7 +64,8 @@ fn kube_proxy_replaces_the_service_proxy() -> anyhow::Result<()> {
             Ok(())
         })?;
     }
-    Ok(())
+    // The agents must still be able to change their rules, although a newer nft has written kube-proxy's.
+    cluster.down()
 }
 
 /// Imports an image with the Debian packages and those of `binaries` that are installed.
