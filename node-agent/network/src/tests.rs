@@ -488,3 +488,29 @@ fn the_dns_address_is_not_the_source_on_an_unnumbered_interface() {
     let route = ip(&node, "route get 10.244.0.2");
     assert!(route.contains("src 192.0.2.1"), "{route}");
 }
+
+#[test]
+fn a_local_traffic_policy_refuses_only_external_clients_of_a_node_without_endpoints() {
+    let Some((router, [one, two, _three])) = cluster("kontiki-local-policy") else { return };
+    let objects = Arc::new(fake::Objects::new());
+    let (client, _proxy) = (Client::new(objects.clone()), one.proxy(&objects));
+    create_service(&client, "UDP");
+    let balanced: [IpAddr; 2] = ["203.0.113.1", "2001:db8::1"].map(|address| address.parse().unwrap());
+    let spec = json!({"externalTrafficPolicy": "Local", "type": "LoadBalancer"});
+    let status = json!({"loadBalancer": {"ingress": balanced.map(|ip| json!({"ip": ip}))}});
+    block_on(client.merge::<Service>("default", "s", &json!({"spec": spec, "status": status}))).unwrap();
+    for ((family, node), balanced) in FAMILIES.into_iter().zip(&one.peer.addresses).zip(balanced) {
+        set_endpoint(&client, two.pod_address(family));
+        ip(&router, &format!("route add {balanced} via {node}"));
+        for address in [SocketAddr::new(balanced, 53), SocketAddr::new(*node, 30053)] {
+            let server = two.socket(family, 5353);
+            round_trip(&one.socket(family, 0), address, &server, 10);
+            round_trip(&socket_in(&one.namespace, family, 0), address, &server, 10);
+            socket_in(&router, family, 0).send_to(b"external", address).unwrap();
+            let mut packet = [0; 8];
+            while server.recv(&mut packet).is_ok() {
+                assert_ne!(&packet, b"external", "{address}");
+            }
+        }
+    }
+}

@@ -22,7 +22,8 @@
 //! | `keep-source-of` (set) | address . protocol . port | the same for external addresses and those of load balancers |
 //! | `guarded` (set) | address . protocol . port | allows only clients in `sources` (`loadBalancerSourceRanges`) |
 //! | `pool-addresses`, `pool-ports` (sets) | address; address . protocol . port | the only open ports on a pool address |
-//! | `dead-node-ports` (set) | protocol . port | refused: a service without endpoints |
+//! | `dead-node-ports` (set) | protocol . port | no endpoints for external clients, which are refused |
+//! | `internal-only` (set) | address . protocol . port | no endpoints for external clients |
 //!
 //! Cluster IPs without endpoints are rejected by one rule per ServiceCIDR: a forwarded packet that still has
 //! such a destination was not translated.

@@ -120,7 +120,7 @@ fn refusal(family: Family, range: IpNet) -> String {
 }
 
 fn skeleton(text: &mut String, options: &Options, chains: usize) {
-    let Options { table, service_cidr, .. } = options;
+    let Options { table, service_cidr, cluster_cidr, .. } = options;
     let refusal = refusal(options.family(), *service_cidr);
     let (ip, address) = (options.family().nft(), options.family().nft_address());
     // Node ports are reachable on localhost only with IPv4. The kernel cannot route IPv6 loopback packets off
@@ -135,8 +135,9 @@ fn skeleton(text: &mut String, options: &Options, chains: usize) {
         Family::V6 => ("icmpv6", "ip6 daddr != ::1 fib daddr type local", "", ""),
     };
     let (key, node_key) = (key(options.family()), NODE_KEY);
+    let external = format!("{ip} saddr != {cluster_cidr} fib saddr type != local");
     // An address from a load balancer pool is assigned to a node interface, but must expose only its Service.
-    // `guard` drops packets for other ports. `dispatch` translates any remaining packet, such as one for a
+    // `guard` drops packets for other ports. `node` translates any remaining packet, such as one for a
     // port without endpoints, to its own destination, which makes the kernel skip the host port chains.
     let at_pool = format!("{ip} daddr @pool-addresses meta l4proto {{ tcp, udp, sctp }}");
     // Avoid `meta l4proto` here. In a set of ranges, nft 1.0.6 swaps its bytes in a way that new kernels
@@ -156,6 +157,7 @@ fn skeleton(text: &mut String, options: &Options, chains: usize) {
 \tset keep-source {{ type inet_proto . inet_service; }}
 \tset dead-node-ports {{ type inet_proto . inet_service; }}
 \tset keep-source-of {{ type {address} . inet_proto . inet_service; }}
+\tset internal-only {{ type {address} . inet_proto . inet_service; }}
 \tset guarded {{ type {address} . inet_proto . inet_service; }}
 \tset pool-addresses {{ typeof {ip} daddr; }}
 \tset pool-ports {{ type {address} . inet_proto . inet_service; }}
@@ -175,10 +177,15 @@ fn skeleton(text: &mut String, options: &Options, chains: usize) {
     }
     let _ = write!(
         text,
-        "\tchain dispatch {{
-\t\t{key} vmap @services
+        "\tchain node {{
 \t\t{ip} daddr @pool-addresses dnat {ip} to {ip} daddr
+\t\t{node_key} @dead-node-ports {external} return
 \t\t{node} {node_key} vmap @node-ports
+\t}}
+\tchain dispatch {{
+\t\t{key} @internal-only {external} goto node
+\t\t{key} vmap @services
+\t\tgoto node
 \t}}
 \tchain prerouting {{
 \t\ttype nat hook prerouting priority -101; policy accept;
@@ -243,6 +250,7 @@ pub(super) fn elements(options: &Options, before: &Desired, after: &Desired) -> 
     targets(&mut writer, "delete", before, after);
     let fronts = [
         ("keep-source-of", &before.keep_source_of, &after.keep_source_of),
+        ("internal-only", &before.internal_only, &after.internal_only),
         ("guarded", &before.guarded, &after.guarded),
         ("pool-ports", &before.pool_ports, &after.pool_ports),
     ];

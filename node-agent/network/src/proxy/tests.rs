@@ -119,7 +119,7 @@ fn node_ports_without_endpoints_are_refused_and_policies_keep_traffic_local() {
     web(&mut planner, node_port);
     put_slice(&mut planner, "web", 80, json!([{"addresses": ["10.244.2.2"], "nodeName": "n2"}]));
     let desired = planner.desired();
-    assert_eq!((desired.services.len(), desired.node_ports.len(), desired.dead_node_ports.len()), (1, 0, 1));
+    assert_eq!((desired.services.len(), desired.node_ports.len(), desired.dead_node_ports.len()), (1, 1, 1));
     put_slice(
         &mut planner,
         "web",

@@ -113,6 +113,8 @@ pub struct Desired {
     pub hairpin: BTreeSet<IpAddr>,
     /// Set `keep-source-of`.
     pub keep_source_of: BTreeSet<Frontend>,
+    /// Set `internal-only`.
+    pub internal_only: BTreeSet<Frontend>,
     /// Set `guarded`.
     pub guarded: BTreeSet<Frontend>,
     /// Set `sources`.
@@ -542,6 +544,9 @@ impl Planner {
         outside: &[Backend],
     ) {
         let inside = self.backends(key, port, fronts.local_inside);
+        // `externalTrafficPolicy: Local` must not cut off clients inside the cluster.
+        let refuses_external = outside.is_empty();
+        let outside = if refuses_external { &self.backends(key, port, false) } else { outside };
         let has_affinity = fronts.affinity_seconds.is_some();
         let pick = |backends: &[Backend]| Pick { count: backends.len(), has_affinity };
         let affinity = |entry: Entry, backends: &[Backend]| {
@@ -561,7 +566,9 @@ impl Planner {
         }
         for (address, is_external) in outer {
             let front = front(address);
-            if fronts.local_outside {
+            if refuses_external {
+                desired.internal_only.insert(front);
+            } else if fronts.local_outside {
                 desired.keep_source_of.insert(front);
             }
             if desired.pool_addresses.contains(address) {
@@ -579,12 +586,12 @@ impl Planner {
         }
         let Some(node_port) = port.node_port else { return };
         let front = (port.protocol, node_port);
-        if fronts.local_outside {
+        if refuses_external {
+            desired.dead_node_ports.insert(front);
+        } else if fronts.local_outside {
             desired.keep_source.insert(front);
         }
-        if outside.is_empty() {
-            desired.dead_node_ports.insert(front);
-        } else {
+        if !outside.is_empty() {
             desired.node_ports.insert(front, pick(outside));
             desired.affinity.extend(affinity(Entry::NodePort(front), outside));
             desired.node_endpoints.extend(outside.iter().enumerate().map(|(at, back)| ((front, at), *back)));

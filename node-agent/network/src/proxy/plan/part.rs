@@ -93,6 +93,7 @@ impl Plan {
             dead_node_ports,
             hairpin,
             keep_source_of,
+            internal_only,
             guarded,
             sources,
             pool_addresses,
@@ -112,6 +113,7 @@ impl Plan {
         replace_members(dead_node_ports, &before.dead_node_ports, &after.dead_node_ports);
         replace_members(hairpin, &before.hairpin, &after.hairpin);
         replace_members(keep_source_of, &before.keep_source_of, &after.keep_source_of);
+        replace_members(internal_only, &before.internal_only, &after.internal_only);
         replace_members(guarded, &before.guarded, &after.guarded);
         replace_members(sources, &before.sources, &after.sources);
         replace_members(pool_addresses, &before.pool_addresses, &after.pool_addresses);
