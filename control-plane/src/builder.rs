@@ -23,10 +23,13 @@ use scheduler::SchedulerPlugin;
 use tokio_util::sync::CancellationToken;
 
 use crate::{
-    ControlPlane, Crd, Error, Host, Options, Peer, built_in,
+    ControlPlane, Crd, Error, Host, Options, Peer,
     limits::CLUSTER_SERVERS_MAX,
-    start::{self, Plan},
-    startup::{Deadline, Progress, Startup, Timeout},
+    plugins::built_in,
+    start::{
+        self, Plan,
+        progress::{Deadline, Progress, Startup, Timeout},
+    },
     tasks::Tasks,
 };
 

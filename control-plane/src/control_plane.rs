@@ -12,7 +12,7 @@ use registry::Caller;
 use tokio_util::sync::CancellationToken;
 use tonic::service::Routes;
 
-use crate::{Builder, Error, limits::START_RETRY, startup::Progress, tasks::Tasks};
+use crate::{Builder, Error, limits::START_RETRY, start::progress::Progress, tasks::Tasks};
 
 /// A running server, started by a [`Builder`].
 ///

@@ -1,58 +1,15 @@
 //! Refuses data directories that an incompatible version has written.
 //!
-//! Servers and agents check their data directory at startup. Call these functions before writing anything
-//! else to a data directory.
+//! A server checks its data directory at startup. Check it before writing anything else to it.
 
 use std::path::Path;
 
 pub use store::UnsupportedFormat;
 
-/// The format version of a node's state. It covers the agent's and runtime's records and the protocol of
-/// running shims.
-const NODE_FORMAT: u8 = 1;
-/// File that contains the node's format version in decimal.
-const NODE_MARKER: &str = "agent/format";
-
 /// Checks a server's data directory without writing to it. The store's format determines compatibility.
 pub fn check_server(data_dir: &Path) -> Result<(), UnsupportedFormat> {
     store::check_format(&data_dir.join("store"))
         .map_err(|error| UnsupportedFormat { path: data_dir.to_owned(), ..error })
-}
-
-/// Checks the data directory of a node without writing to it.
-pub fn check_node(data_dir: &Path) -> Result<(), UnsupportedFormat> {
-    let found = match std::fs::read_to_string(data_dir.join(NODE_MARKER)) {
-        Ok(text) => text.trim().parse().unwrap_or(0),
-        // An agent writes the format marker before it creates this directory. If only the directory exists,
-        // it was written by a version that predates the marker.
-        Err(error)
-            if error.kind() == std::io::ErrorKind::NotFound && data_dir.join("agent/pods").exists() =>
-        {
-            0
-        }
-        Err(_) => return Ok(()),
-    };
-    match found {
-        NODE_FORMAT => Ok(()),
-        _ => Err(UnsupportedFormat { path: data_dir.to_owned(), found, supported: NODE_FORMAT }),
-    }
-}
-
-/// Checks a node's data directory, and writes the format marker if the directory is new. A restart writes
-/// nothing, so it works on a full disk.
-#[cfg(feature = "node")]
-pub(crate) fn claim_for_node(data_dir: &Path) -> Result<(), crate::agent::Error> {
-    check_node(data_dir)?;
-    let path = data_dir.join(NODE_MARKER);
-    let failed = |source| crate::agent::Error::File(operations::files::failed("use", &path)(source));
-    match std::fs::read(&path) {
-        Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
-            std::fs::create_dir_all(data_dir.join("agent")).map_err(failed)?;
-            operations::files::write_private(&path, format!("{NODE_FORMAT}\n").as_bytes())
-                .map_err(|error| failed(error.source))
-        }
-        read => read.map(drop).map_err(failed),
-    }
 }
 
 #[cfg(test)]
@@ -67,7 +24,7 @@ mod tests {
     use test_support::directory_state;
 
     use super::*;
-    use crate::{ControlPlane, Error, agent, tests::until};
+    use crate::{ControlPlane, Error, tests::until};
 
     #[tokio::test(flavor = "multi_thread")]
     async fn a_server_refuses_an_older_directory_and_leaves_it_untouched() {
@@ -83,24 +40,6 @@ mod tests {
         let before = directory_state(path);
         let refused = ControlPlane::builder().data_dir(path).start().await.err();
         assert!(matches!(&refused, Some(Error::Format(error)) if error.path == path), "{refused:?}");
-        assert_eq!(directory_state(path), before);
-    }
-
-    #[tokio::test]
-    async fn an_agent_refuses_an_older_directory_and_leaves_it_untouched() {
-        let directory = tempfile::tempdir().unwrap();
-        let path = directory.path();
-        claim_for_node(path).unwrap();
-        fs::create_dir(path.join("agent/pods")).unwrap();
-        check_node(path).unwrap();
-
-        fs::remove_file(path.join(NODE_MARKER)).unwrap();
-        let before = directory_state(path);
-        let (name, servers) = ("n".to_owned(), vec!["https://127.0.0.1:1".to_owned()]);
-        let mut options = agent::Options { name, servers, data_dir: path.to_owned(), ..Default::default() };
-        options.use_pki_dir(&path.join("pki"));
-        let refused = agent::Agent::start(options).await.err();
-        assert!(matches!(refused, Some(agent::Error::Format(_))), "{refused:?}");
         assert_eq!(directory_state(path), before);
     }
 

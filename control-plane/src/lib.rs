@@ -52,81 +52,43 @@
 //! | `full` | all of the above | |
 //! | `simulation` | `kontiki::simulation`: seeded fault tests in virtual time; Linux only | kube, the node agent |
 
-#[cfg(feature = "node")]
-pub mod agent;
-#[cfg(feature = "node")]
-mod agent_join;
-#[cfg(feature = "node")]
-mod agent_metrics;
-#[cfg(feature = "node")]
-mod agent_options;
-#[cfg(feature = "node")]
-mod agent_volumes;
 mod builder;
-mod built_in;
-mod cloud;
 #[cfg(feature = "multicluster")]
 mod clusterset;
-mod component;
 mod control_plane;
 mod crds;
 pub mod data_format;
-#[cfg(feature = "node")]
-mod dns_process;
 mod error;
 mod host;
 #[cfg(test)]
 mod hosting_tests;
-mod http_proxy;
-#[cfg(feature = "node")]
-mod ingress_proxy;
 #[cfg(feature = "kube")]
 mod kube_client;
 mod limits;
-#[cfg(feature = "pod-logs")]
-mod log_pipeline;
-mod metrics;
 mod options;
-#[cfg(feature = "console")]
-mod overview;
-#[cfg(feature = "node")]
-mod peers;
 mod plugins;
-#[doc(hidden)]
-pub mod ranges;
-#[cfg(feature = "node")]
-mod registration;
-#[cfg(feature = "node")]
-mod remote_nodes;
-#[cfg(feature = "node")]
-mod resolver;
 pub mod roles;
-mod scheduling;
-#[cfg(any(feature = "history", feature = "monitoring", feature = "console"))]
-mod services;
 #[cfg(all(feature = "simulation", target_os = "linux"))]
 pub mod simulation;
 mod start;
-mod startup;
-mod storage;
-#[cfg(feature = "node")]
-mod subprocess;
 mod tasks;
 #[cfg(feature = "testing")]
 pub mod testing;
 #[cfg(test)]
 mod tests;
-#[cfg(feature = "node")]
-mod tunnel;
-#[cfg(feature = "virtual-ip")]
-mod virtual_ip;
-mod volume_placement;
 
-#[cfg(feature = "node")]
+/// A node that runs containers.
+#[cfg(all(feature = "node", target_os = "linux"))]
+pub mod agent {
+    pub use node::{
+        Agent, Error, MOUNT_DIRS, Options, check_data_format, clean_up, last_options, leave, prepare,
+        run_subprocess,
+    };
+}
+
+#[cfg(all(feature = "node", target_os = "linux"))]
 pub use agent::Agent;
 pub use builder::Builder;
-pub use cloud::CloudProvider;
-pub use component::Component;
 pub use control_plane::ControlPlane;
 pub use crds::Crd;
 pub use error::Error;
@@ -134,7 +96,7 @@ pub use host::Host;
 #[cfg(feature = "kube")]
 pub use kube_client::{KubeContext, NotInProcess};
 pub use options::Options;
-pub use startup::StartStage;
+pub use start::progress::StartStage;
 
 // Re-export the crates and types that appear in the public API.
 pub use api::{self, Cidrs, Status};
@@ -152,7 +114,11 @@ pub use monitoring;
 #[cfg(feature = "multicluster")]
 pub use multicluster;
 pub use operations::{
-    self, ClusterAdmin, Peer, PodEncryption, files::FileError, join::replicas::Replicas, presence::Connect,
+    self, ClusterAdmin, Peer, PodEncryption,
+    files::FileError,
+    join::replicas::Replicas,
+    presence::Connect,
+    settings::{CloudProvider, Component, InvalidSetting},
 };
 pub use registry::{
     Apis, Caller, Encoded, Resource,

@@ -6,12 +6,12 @@ use std::{
 };
 
 use api::{Cidrs, Family};
-use ipnet::Ipv4Net;
+use operations::settings::{DEFAULT_DOMAIN, http_proxy, ranges};
 use operations::{Peer, ServerOptions, backup};
 use registry::{Apis, past};
 use serde::{Deserialize, Serialize};
 
-use crate::{Component, Error, http_proxy, limits::HISTORY_WINDOW_S_MIN, ranges};
+use crate::{Component, Error, limits::HISTORY_WINDOW_S_MIN};
 
 /// Server options, in the format read by `kontiki server --config`; see
 /// [`Builder::configure`](crate::Builder::configure). The defaults create a single-server cluster on a free
@@ -196,7 +196,7 @@ pub struct Options {
 
 impl Default for Options {
     fn default() -> Self {
-        let cidr = |a, b| Ipv4Net::new(Ipv4Addr::new(a, b, 0, 0), 16).expect("16 is a valid prefix length");
+        let [cluster_cidr, service_cidr] = ranges::defaults();
         Self {
             name: operations::DEFAULT_SERVER_NAME.to_owned(),
             data_dir: PathBuf::new(),
@@ -220,9 +220,9 @@ impl Default for Options {
             listen_etcd: None,
             etcd_servers: Vec::new(),
             cluster_token: "kontiki".to_owned(),
-            cluster_cidr: cidr(10, 244).into(),
-            service_cidr: cidr(10, 96).into(),
-            domain: "cluster.local".to_owned(),
+            cluster_cidr,
+            service_cidr,
+            domain: DEFAULT_DOMAIN.to_owned(),
             encryption_provider_config: None,
             authentication_config: None,
             service_account_issuer: Vec::new(),
@@ -293,11 +293,11 @@ impl Options {
         self.history_window_s()?;
         self.upgrade_delay_s()?;
         http_proxy::check(self.https_proxy.as_deref()).map_err(Error::options)?;
-        if self.virtual_ip.is_some() && !cfg!(feature = "virtual-ip") {
+        if self.virtual_ip.is_some() && !cfg!(all(feature = "virtual-ip", target_os = "linux")) {
             return Err(Error::options("virtualIp needs the cargo feature `virtual-ip`"));
         }
-        #[cfg(feature = "virtual-ip")]
-        crate::virtual_ip::check(self)?;
+        #[cfg(all(feature = "virtual-ip", target_os = "linux"))]
+        crate::start::virtual_ip::check(self)?;
         Ok(())
     }
 

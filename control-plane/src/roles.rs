@@ -13,7 +13,10 @@ use operations::files::read;
 use serde::{Deserialize, Serialize};
 use tokio_util::sync::CancellationToken;
 
-use crate::{Error, built_in};
+use crate::{
+    Error,
+    plugins::{built_in, scheduling},
+};
 
 /// Connection and identity options of a standalone scheduler or controller process.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -93,7 +96,7 @@ impl Options {
 pub async fn scheduler(options: Options, stop: CancellationToken) -> Result<(), Error> {
     let supervisor = options.supervisor(options.connect()?)?;
     let scheduling =
-        crate::scheduling::options(options.scheduler_config.as_deref(), scheduler::Registry::default())?;
+        scheduling::options(options.scheduler_config.as_deref(), scheduler::Registry::default())?;
     let supervisor = supervisor.plugin(scheduler::Scheduling::new(scheduling));
     supervisor.run(stop).await.map_err(Error::options)
 }

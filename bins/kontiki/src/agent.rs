@@ -143,7 +143,7 @@ impl Agent {
         if clean_up {
             return Ok(program::block_on(agent::clean_up(options))??);
         }
-        kontiki::data_format::check_node(&options.data_dir)?;
+        kontiki::agent::check_data_format(&options.data_dir)?;
         program::block_on(async move {
             let options = agent::prepare(options, invitation).await.context("the node cannot join")?;
             let stop = program::shutdown_token()?;

@@ -12,7 +12,7 @@ const SETTINGS: &[(&str, &str, &str)] = &[
     ("### `audit`", "control-plane/apiserver/src/audit/mod.rs", "Options"),
     ("### `delegatedAuthentication`", "control-plane/apiserver/src/authn/delegated.rs", "Options"),
     ("### `nodeEviction`", "control-plane/controllers/src/options.rs", "NodeEviction"),
-    ("## Node", "control-plane/src/agent_options.rs", "Options"),
+    ("## Node", "node-agent/assembly/src/options.rs", "Options"),
     ("## Scheduler and controllers", "control-plane/src/roles.rs", "Options"),
     ("### `cluster`", "control-plane/src/roles.rs", "Shared"),
 ];

@@ -24,6 +24,11 @@ impl Family {
         if address.is_ipv4() { Self::V4 } else { Self::V6 }
     }
 
+    /// Returns the default prefix length of a node's pod CIDR.
+    pub fn node_prefix(self) -> u8 {
+        if self == Self::V4 { 24 } else { 64 }
+    }
+
     /// The family's name in the Kubernetes API.
     pub fn name(self) -> &'static str {
         match self {

@@ -123,8 +123,8 @@ impl Default for Options {
     fn default() -> Self {
         Self {
             cluster_cidrs: vec!["10.244.0.0/16".parse().expect("a constant CIDR parses")],
-            node_cidr_prefix: 24,
-            node_cidr_prefix_ipv6: 64,
+            node_cidr_prefix: api::Family::V4.node_prefix(),
+            node_cidr_prefix_ipv6: api::Family::V6.node_prefix(),
             node_grace_seconds: 40,
             node_startup_grace_seconds: 60,
             node_eviction: NodeEviction::default(),

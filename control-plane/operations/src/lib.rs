@@ -13,6 +13,7 @@
 //! | [`upgrade`] | rolling upgrades with automatic rollback |
 //! | [`manifests`] | applies a directory of manifests, and deletes what is removed from it |
 //! | [`presence`] | publishes the addresses of the live API servers |
+//! | [`settings`], [`process_metrics`] | the settings and metrics that servers and nodes share |
 //!
 //! Most modules have a client side for administrators and a side that runs in a server or node. This crate
 //! does not start servers or nodes. The `kontiki` crate starts them and passes their configuration as
@@ -30,9 +31,10 @@ pub mod lineage;
 pub mod manifests;
 mod options;
 pub mod pki;
-mod pod_encryption;
 pub mod presence;
+pub mod process_metrics;
 pub mod rotation;
+pub mod settings;
 pub mod upgrade;
 pub mod volumes;
 
@@ -40,4 +42,4 @@ pub use cluster_admin::ClusterAdmin;
 pub use join::identity;
 
 pub use options::{DEFAULT_SERVER_NAME, NodeOptions, Peer, ServerOptions};
-pub use pod_encryption::PodEncryption;
+pub use settings::PodEncryption;

@@ -47,4 +47,4 @@ pub use self::{
     world::{HostId, World},
 };
 pub(crate) use self::{failure::panicked, isolation::Exit, journal::Journal};
-pub use crate::volume_placement::VolumePlacement;
+pub use crate::start::volume_placement::VolumePlacement;

@@ -233,8 +233,10 @@ pub(super) fn dns(subject: &Subject) -> Result<Verdict, Skip> {
     if node.disable.contains(&Component::Dns) {
         return Err(Skip::DnsDisabled);
     }
-    let (server, name) =
-        (kontiki::ranges::dns_address(node.service_cidr), format!("kubernetes.default.svc.{}", node.domain));
+    let (server, name) = (
+        operations::settings::ranges::dns_address(node.service_cidr),
+        format!("kubernetes.default.svc.{}", node.domain),
+    );
     // An RFC 1035 query: an ID, the "recursion desired" flag, and one A or AAAA question of class IN.
     let mut query = vec![b'K', b'T', 1, 0, 0, 1, 0, 0, 0, 0, 0, 0];
     for label in name.split('.').filter(|label| !label.is_empty()) {

@@ -81,7 +81,7 @@ impl Cluster {
         }
         let nodes = u64::from(simulated_nodes) + self.agents.len() as u64;
         for range in self.cluster_cidr.iter() {
-            let of_node = kontiki::ranges::node_prefix(range);
+            let of_node = api::Family::of(range.addr()).node_prefix();
             let bits = node_bits(nodes);
             if range.prefix_len() + bits > of_node {
                 let needed = of_node - bits;
@@ -128,7 +128,7 @@ pub enum Error {
     #[error(transparent)]
     Cidrs(#[from] network::CidrsError),
     #[error(transparent)]
-    Ranges(#[from] kontiki::ranges::Error),
+    Ranges(#[from] operations::settings::InvalidSetting),
 }
 
 /// The requested CIDRs.
@@ -183,7 +183,7 @@ impl Ranges {
             "pods",
         )?;
         let services = choose(self.service_cidr, (10, 96), 16, 112, "services")?;
-        kontiki::ranges::check(pods, services)?;
+        operations::settings::ranges::check(pods, services)?;
         Ok((pods, services))
     }
 }
@@ -392,7 +392,10 @@ mod tests {
             (cluster.agents[0].name.as_str(), cluster.agents[0].address),
             ("box", [192, 0, 2, 2].into())
         );
-        assert_eq!(kontiki::ranges::dns_address(cluster.service_cidr), Ipv4Addr::new(10, 96, 0, 10));
+        assert_eq!(
+            operations::settings::ranges::dns_address(cluster.service_cidr),
+            Ipv4Addr::new(10, 96, 0, 10)
+        );
     }
 
     #[test]
@@ -428,7 +431,10 @@ mod tests {
         let ranges = Ranges { cluster_cidr: "fd01::/56,10.1.0.0/16".parse().ok(), service_cidr: None };
         let cluster = cluster(1, 1, false, ranges, &offer()).unwrap();
         assert_eq!(cluster.service_cidr.to_string(), "fd00:10:96::/112,10.96.0.0/16");
-        assert_eq!(kontiki::ranges::dns_address(cluster.service_cidr).to_string(), "fd00:10:96::a");
+        assert_eq!(
+            operations::settings::ranges::dns_address(cluster.service_cidr).to_string(),
+            "fd00:10:96::a"
+        );
         let addresses: Vec<_> =
             cluster.addresses(cluster.agents[0].address).iter().map(ToString::to_string).collect();
         assert_eq!(addresses, ["fd4b:ac1e::b", "172.30.0.11"]);

@@ -52,6 +52,23 @@ const MAY_DEPEND_ON: &[(&str, &[&str])] = &[
     ("network", &["api", "client", "proto"]),
     ("dns", &["api", "client", "proto", "network"]),
     ("ingress", &["api", "client", "proto", "routes"]),
+    (
+        "node",
+        &[
+            "api",
+            "apiserver",
+            "client",
+            "dns",
+            "ingress",
+            "network",
+            "node-agent",
+            "operations",
+            "pod-logs",
+            "registry",
+            "runtime",
+            "store",
+        ],
+    ),
 ];
 
 /// Additional allowed dev-dependencies: implementations of the traits that a package calls.
@@ -62,6 +79,7 @@ const TESTS_MAY_USE: &[(&str, &[&str])] = &[
     ("client", &["registry", "apiserver", "store-client"]),
     ("runtime", &["node-agent"]),
     ("operations", &["kontiki"]),
+    ("node", &["kontiki"]),
 ];
 
 fn row<'a>(table: &[(&str, &'a [&'a str])], name: &str) -> Option<&'a [&'a str]> {

@@ -41,6 +41,7 @@ const RULES: &[Rule] = &[
             "control-plane/console/src/listener.rs",
             "control-plane/console/src/site.rs",
             "control-plane/src/",
+            "node-agent/assembly/src/tunnel/",
             "node-agent/src/server/",
             "node-agent/cri-client/",
             "node-agent/host/src/chaos/listener.rs",

@@ -1,5 +1,8 @@
 //! Hosts plugins in a server: each reaches the API over an in-memory channel under its own identity.
 
+pub(crate) mod built_in;
+pub(crate) mod scheduling;
+
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,

@@ -5,10 +5,7 @@ use std::{sync::Arc, time::Duration};
 use tokio::time::Instant;
 use tracing::warn;
 
-use crate::{
-    agent::{Error, Options},
-    subprocess,
-};
+use crate::{Error, Options, subprocess};
 
 /// Timeout for killed ingress proxy processes to exit and leave their cgroup.
 const REMOVAL_TIMEOUT: Duration = Duration::from_secs(10);

@@ -31,7 +31,7 @@ use tokio::{
 };
 use tracing::{info, warn};
 
-use crate::{agent::Options, peers};
+use crate::{Options, peers};
 
 /// Resync interval for the WireGuard device and routes. Each resync switches peers that have no session to
 /// their next endpoint. The interval gives WireGuard time for two handshake attempts.

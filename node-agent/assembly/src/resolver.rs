@@ -5,7 +5,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use crate::agent::Options;
+use crate::Options;
 
 /// The machine's resolver configuration.
 const RESOLV_CONF: &str = "/etc/resolv.conf";

@@ -21,7 +21,7 @@ use node_agent::cri::{self, labels, v1};
 use tokio::{net::TcpStream, sync::Semaphore, time::timeout};
 use tokio_util::sync::CancellationToken;
 
-use crate::agent::Options;
+use crate::Options;
 
 /// Header with the target pod as `namespace/name`. A stream without it targets the agent.
 const POD_HEADER: &str = "kontiki-pod";

@@ -6,7 +6,6 @@
 //! `dialer/tunnels.rs`.
 
 #[cfg(test)]
-#[cfg(feature = "rocksdb")]
 mod server_tests;
 mod streams;
 
@@ -33,7 +32,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::{debug, info, warn};
 
 use self::streams::Destinations;
-use crate::agent::Options;
+use crate::Options;
 
 const PATH: &str = "/kontiki/tunnel";
 const PROTOCOL: &str = "kontiki-tunnel";

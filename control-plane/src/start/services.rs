@@ -42,7 +42,7 @@ pub(crate) fn start(wiring: &mut Wiring<'_>) -> Result<(), Error> {
     }
     #[cfg(feature = "console")]
     if !wiring.options.disable.contains(&crate::Component::Console) {
-        crate::overview::serve(wiring);
+        super::overview::serve(wiring);
         start_console(wiring);
     }
     Ok(())

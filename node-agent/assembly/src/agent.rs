@@ -16,19 +16,14 @@ use operations::{
     files::failed,
     identity::Guard,
     join::maintenance::{self, NodeMaintenance},
+    settings::{Component, ranges},
 };
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
 use crate::{
-    Component, agent_metrics, agent_volumes, dns_process, ingress_proxy, peers, ranges,
-    remote_nodes::RemoteNodes, resolver, tunnel,
-};
-pub use crate::{
-    agent_join::{last_options, leave, prepare},
-    agent_options::Options,
-    subprocess::run_subprocess,
+    Options, dns_process, ingress_proxy, metrics, peers, remote_nodes::RemoteNodes, resolver, tunnel, volumes,
 };
 
 /// Why a node could not start or had to stop.
@@ -37,7 +32,7 @@ pub use crate::{
 pub enum Error {
     /// The data directory was written by an incompatible version.
     #[error(transparent)]
-    Format(#[from] crate::data_format::UnsupportedFormat),
+    Format(#[from] store::UnsupportedFormat),
     /// The options are invalid.
     #[error("{0}")]
     Options(String),
@@ -46,7 +41,7 @@ pub enum Error {
     Ingress(String),
     /// A certificate or key could not be read.
     #[error(transparent)]
-    File(#[from] crate::FileError),
+    File(#[from] operations::files::FileError),
     /// The servers' addresses or our certificates cannot be used.
     #[error("cannot connect to the servers")]
     Connect(#[from] client::grpc::ConnectError),
@@ -102,7 +97,7 @@ impl Agent {
     #[boxed]
     pub async fn start(options: Options) -> Result<Self, Error> {
         let options = options.settled()?;
-        crate::data_format::claim_for_node(&options.data_dir)?;
+        crate::data_format::claim(&options.data_dir)?;
         let lock = maintenance::lock(&options.operations())?;
         let connection = Arc::new(Remote::connect(&options.servers, &options.tls()?)?);
         let objects = Arc::new(Guard::new(connection.clone(), &options.data_dir, &options.name));
@@ -134,7 +129,7 @@ impl Agent {
             informers.clone(),
             stop.clone(),
         );
-        let certificates = agent_metrics::Certificates {
+        let certificates = metrics::Certificates {
             files: [options.client_certificate.clone(), options.server_certificate.clone()],
             failed_renewals: maintenance.failed_renewals.clone(),
         };
@@ -255,7 +250,7 @@ impl Agent {
         let runtime = cri::Remote::new(&socket).map_err(Error::Cri)?;
         let runtime = Arc::new(runtime);
         let tunnels = Arc::new(tunnel::Tunnels::new(&options, &informers, runtime.clone()));
-        let volume_engine = agent_volumes::engine(&options, &informers);
+        let volume_engine = volumes::engine(&options, &informers);
         let counted = tunnels.clone();
         let supervisor = Supervisor::new(&options.name, objects.clone()).informers(informers);
         let monitor = supervisor.monitor();
@@ -274,7 +269,7 @@ impl Agent {
         let of_proxy: node_agent::WriteMetrics = Arc::new(move |text| proxy_health.write_metrics(text));
         let requests = connection.metrics();
         let metrics: node_agent::WriteMetrics = Arc::new(move |text| {
-            crate::metrics::write_process(text);
+            operations::process_metrics::write(text);
             requests.write(text);
             certificates.write(client::clock::now().as_second(), text);
             monitor.write_metrics(text);

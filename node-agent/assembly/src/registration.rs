@@ -4,7 +4,7 @@
 use api::names::{is_label_value, is_qualified_name};
 use k8s_openapi::api::core::v1::Taint;
 
-use crate::agent::Error;
+use crate::Error;
 
 /// Rejects a label that is malformed or that a node may not set on itself.
 pub(crate) fn check_label(key: &str, value: &str) -> Result<(), Error> {

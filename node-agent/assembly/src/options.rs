@@ -14,12 +14,15 @@ use network::{
     policy,
     proxy::{self, Proxy},
 };
-use operations::files::failed;
+use operations::{
+    files::failed,
+    settings::{CloudProvider, Component, DEFAULT_DOMAIN, PodEncryption, http_proxy, ranges},
+};
 use serde::{Deserialize, Serialize};
 
-use crate::{Component, agent::Error, http_proxy, ranges, registration, resolver::resolv_conf};
+use crate::{Error, registration, resolver::resolv_conf};
 
-/// Options of an [`Agent`](crate::agent::Agent).
+/// Options of an [`Agent`](crate::Agent).
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase", deny_unknown_fields)]
 pub struct Options {
@@ -83,11 +86,11 @@ pub struct Options {
     pub encapsulation: Encapsulation,
     /// Encryption of pod traffic between nodes. Defaults to the cluster's setting when the node joined.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub pod_encryption: Option<crate::PodEncryption>,
+    pub pod_encryption: Option<PodEncryption>,
     /// DNS suffix of the cluster.
     pub domain: String,
     /// With `external`, a cloud-controller-manager initializes the node and sets its addresses.
-    pub cloud_provider: Option<crate::CloudProvider>,
+    pub cloud_provider: Option<CloudProvider>,
     /// Provider ID of this machine, if the cloud-controller-manager cannot determine it.
     #[serde(rename = "providerID")]
     pub provider_id: Option<String>,
@@ -184,7 +187,7 @@ pub struct Options {
 
 impl Default for Options {
     fn default() -> Self {
-        let defaults = crate::Options::default();
+        let [cluster_cidr, service_cidr] = ranges::defaults();
         Self {
             name: String::new(),
             address: IpAddr::V4(Ipv4Addr::LOCALHOST),
@@ -208,11 +211,11 @@ impl Default for Options {
             private_registry: None,
             container_runtime_endpoint: None,
             shim_command: Vec::new(),
-            cluster_cidr: defaults.cluster_cidr,
-            service_cidr: defaults.service_cidr,
+            cluster_cidr,
+            service_cidr,
             encapsulation: Encapsulation::default(),
             pod_encryption: None,
-            domain: defaults.domain,
+            domain: DEFAULT_DOMAIN.to_owned(),
             cloud_provider: None,
             provider_id: None,
             node_labels: BTreeMap::new(),
@@ -354,7 +357,7 @@ impl Options {
         options.network.no_masquerade = self.cluster_cidr.iter().chain(self.service_cidr.iter()).collect();
         options.network.service_cidrs = self.service_cidr.iter().collect();
         options.network.node_addresses = self.addresses();
-        let has_ingress = !self.disable.contains(&crate::Component::Ingress);
+        let has_ingress = !self.disable.contains(&Component::Ingress);
         options.network.ingress_proxy = has_ingress.then_some(network::IngressProxy {
             user: ingress::process::USER,
             priority: ingress::IDENTITY_PRIORITY,
@@ -366,11 +369,11 @@ impl Options {
     }
 
     pub(crate) fn has_built_in_network(&self) -> bool {
-        self.container_runtime_endpoint.is_none() && !self.disable.contains(&crate::Component::PodNetwork)
+        self.container_runtime_endpoint.is_none() && !self.disable.contains(&Component::PodNetwork)
     }
 
     pub(crate) fn wireguard(&self) -> Option<network::pod::WireGuard> {
-        (self.pod_encryption == Some(crate::PodEncryption::WireGuard)).then(|| network::pod::WireGuard {
+        (self.pod_encryption == Some(PodEncryption::WireGuard)).then(|| network::pod::WireGuard {
             key_file: self.data_dir.join("wireguard.key"),
             cluster_cidrs: self.cluster_cidr.iter().collect(),
         })
@@ -389,7 +392,7 @@ impl Options {
             node_name: self.name.clone(),
             service_cidr,
             cluster_cidr,
-            has_ingress: !self.disable.contains(&crate::Component::Ingress),
+            has_ingress: !self.disable.contains(&Component::Ingress),
         };
         self.service_cidr.iter().zip(self.cluster_cidr.iter()).map(options).map(Proxy::new).collect()
     }

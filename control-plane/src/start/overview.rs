@@ -9,7 +9,8 @@ use jiff::Timestamp;
 use operations::{backup, certificates::CertificateRole, presence, volumes::Report};
 use registry::Registry;
 
-use crate::{Options, services::Wiring};
+use super::services::Wiring;
+use crate::Options;
 
 pub(crate) fn serve(wiring: &Wiring<'_>) {
     let source = OwnServer {

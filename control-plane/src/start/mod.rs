@@ -1,5 +1,16 @@
 //! Assembles a server: store, registry, API server, default objects and plugins.
 
+mod metrics;
+#[cfg(feature = "console")]
+mod overview;
+pub(crate) mod progress;
+#[cfg(any(feature = "history", feature = "monitoring", feature = "console"))]
+mod services;
+mod storage;
+#[cfg(all(feature = "virtual-ip", target_os = "linux"))]
+pub(crate) mod virtual_ip;
+mod volume_placement;
+
 use std::{
     net::{IpAddr, SocketAddr, TcpListener},
     sync::Arc,
@@ -17,6 +28,7 @@ use operations::{
     lineage::{Recorder, Start},
     pki::Pki,
     presence::{Connect, Presence},
+    settings::ranges,
     upgrade,
 };
 use registry::Registry;
@@ -24,17 +36,17 @@ use store_client::Kv;
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
+use self::{
+    progress::{Progress, StartStage, Startup},
+    volume_placement::VolumePlacement,
+};
 use crate::{
     Component, ControlPlane, Error, Host, Options,
     control_plane::as_admin,
     crds, host,
     limits::START_RETRY,
     plugins::{self, Hosting},
-    ranges,
-    startup::{Progress, StartStage, Startup},
-    storage,
     tasks::Tasks,
-    volume_placement::VolumePlacement,
 };
 
 /// See [`Builder::before_serving`](crate::Builder::before_serving).
@@ -170,11 +182,11 @@ pub(crate) async fn start(mut plan: Plan, startup: &mut Startup) -> Result<Contr
         }
         api.add_report(backups);
     }
-    api.add_report(Arc::new(crate::metrics::Report(etcd_api.as_ref().map(|(_, routes)| routes.clone()))));
+    api.add_report(Arc::new(metrics::Report(etcd_api.as_ref().map(|(_, routes)| routes.clone()))));
     let (published_ca, rotating_ca) = tokio::sync::watch::channel(pki.ca().to_owned());
     if let (Some(ca), Some((member, etcd))) = (ca, etcd_api.clone()) {
         let on_change = Box::new(move |pki: &Pki| {
-            ca.send_replace(crate::built_in::cluster_ca(pki));
+            ca.send_replace(plugins::built_in::cluster_ca(pki));
             published_ca.send_replace(pki.ca().to_owned());
         });
         let client = client::Client::new(Arc::new(as_admin(&api)));
@@ -210,7 +222,7 @@ pub(crate) async fn start(mut plan: Plan, startup: &mut Startup) -> Result<Contr
         tasks.spawn("the address monitor", changed.boxed());
     }
     #[cfg(any(feature = "history", feature = "monitoring", feature = "console"))]
-    crate::services::start(&mut crate::services::Wiring {
+    services::start(&mut services::Wiring {
         options: &options,
         #[cfg(feature = "console")]
         api: &api,
@@ -229,12 +241,12 @@ pub(crate) async fn start(mut plan: Plan, startup: &mut Startup) -> Result<Contr
         charts: monitoring::charts::Charts::default(),
     })?;
     tasks.spawn("the API server", server.run(stop.clone()).map_err(Error::from).boxed());
-    #[cfg(feature = "virtual-ip")]
+    #[cfg(all(feature = "virtual-ip", target_os = "linux"))]
     if let (Some(ip), Some(store)) = (options.virtual_ip, store.clone()) {
-        let probing = crate::virtual_ip::probe(SocketAddr::new(ip, address.port()), store.clone());
+        let probing = virtual_ip::probe(SocketAddr::new(ip, address.port()), store.clone());
         let probing = stop.clone().run_until_cancelled_owned(probing);
         tasks.spawn("the virtual IP probe", probing.map(|_| Ok(())).boxed());
-        let holding = crate::virtual_ip::run(ip, store, api.clone(), stop.clone());
+        let holding = virtual_ip::run(ip, store, api.clone(), stop.clone());
         tasks.spawn("the virtual IP", holding.map(Ok).boxed());
     }
     if !in_memory {

@@ -11,7 +11,7 @@ use operations::{
     },
 };
 
-use crate::agent::{self, Options};
+use crate::{Options, agent};
 
 /// Joins if necessary and returns the agent's startup options; see [`node::prepare`]. The options of a
 /// manually configured node are returned unchanged.

@@ -4,6 +4,8 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
+use super::InvalidSetting;
+
 /// A value of `--disable`. The setting must match on all servers and nodes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
@@ -39,34 +41,15 @@ pub enum Component {
     RetainedLogs,
 }
 
-impl Component {
-    /// Returns the names of the component's built-in controllers.
-    pub(crate) fn controllers(self) -> &'static [&'static str] {
-        match self {
-            Self::Ingress => &["ingress-status", "gateway-status"],
-            Self::LocalStorage => &["local-volume"],
-            Self::LoadBalancer
-            | Self::Dns
-            | Self::PodNetwork
-            | Self::ServiceProxy
-            | Self::NetworkPolicy
-            | Self::History
-            | Self::Monitoring
-            | Self::Console
-            | Self::RetainedLogs => &[],
-        }
-    }
-}
-
 impl FromStr for Component {
-    type Err = crate::Error;
+    type Err = InvalidSetting;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         if text.starts_with("metrics") {
             let why = "the metrics API does not need to be disabled: it collects only on demand, and the \
              APIService of metrics-server replaces it";
-            return Err(crate::Error::options(why));
+            return Err(InvalidSetting(why.to_owned()));
         }
-        api::json::from_value(text.into()).map_err(crate::Error::options)
+        api::json::from_value(text.into()).map_err(|error| InvalidSetting(error.to_string()))
     }
 }

@@ -21,7 +21,7 @@ pub(crate) fn scheduling(
         for plugin in plugins {
             registry.register(plugin).map_err(Error::options)?;
         }
-        crate::scheduling::options(options.scheduler_config.as_deref(), registry).map(Some)
+        super::scheduling::options(options.scheduler_config.as_deref(), registry).map(Some)
     } else if plugins.is_empty() {
         Ok(None)
     } else {
@@ -54,7 +54,7 @@ pub(crate) fn plugins(
         };
         let all = if is_generic { controllers::generic(settings) } else { controllers::all(settings) };
         let mut selected = select(all.map_err(Error::options)?, &options.enabled_controllers)?;
-        selected.retain(|one| !options.disable.iter().any(|off| off.controllers().contains(&one.name())));
+        selected.retain(|one| !options.disable.iter().any(|off| controllers_of(*off).contains(&one.name())));
         plugins.extend(selected);
     }
     if let Some(directory) = &options.manifests_dir {
@@ -102,6 +102,15 @@ fn key(name: &str) -> String {
 pub(crate) fn cluster_ca(pki: &Pki) -> controllers::ClusterCa {
     let key = controllers::Secret(pki.ca_key().to_owned());
     controllers::ClusterCa { certificates: pki.ca().to_owned(), key }
+}
+
+/// Returns the names of a component's built-in controllers.
+fn controllers_of(component: crate::Component) -> &'static [&'static str] {
+    match component {
+        crate::Component::Ingress => &["ingress-status", "gateway-status"],
+        crate::Component::LocalStorage => &["local-volume"],
+        _ => &[],
+    }
 }
 
 #[cfg(test)]

@@ -20,7 +20,7 @@ use pod_logs::{Archive, Budget, Destination, Forwarder, Identity, Owner, Protoco
 use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
-use crate::agent::{Error, Options};
+use crate::{Error, Options};
 
 /// Default disk space for retained logs. They are compressed, so this holds about ten gigabytes of text.
 const SIZE_DEFAULT: &str = "1Gi";
@@ -118,7 +118,7 @@ fn directory(agent: &node_agent::Options) -> PathBuf {
 
 /// Parses and validates the log retention and forwarding options.
 pub(crate) fn settings(options: &Options) -> Result<(Budget, Vec<Destination>), Error> {
-    let is_disabled = options.disable.contains(&crate::Component::RetainedLogs);
+    let is_disabled = options.disable.contains(&operations::settings::Component::RetainedLogs);
     let size = if is_disabled { "0" } else { options.retained_logs_size.as_deref().unwrap_or(SIZE_DEFAULT) };
     let size = size.parse::<Quantity>().ok();
     let bytes = size.and_then(|size| u64::try_from(size.units()).ok());

@@ -6,6 +6,8 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
+use super::InvalidSetting;
+
 /// Equivalent of upstream's `--cloud-provider`, whose only remaining value is `external`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
@@ -15,13 +17,13 @@ pub enum CloudProvider {
 }
 
 impl FromStr for CloudProvider {
-    type Err = crate::Error;
+    type Err = InvalidSetting;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         if text == "external" {
             Ok(Self::External)
         } else {
-            Err(crate::Error::options("the only provider is \"external\""))
+            Err(InvalidSetting("the only provider is \"external\"".to_owned()))
         }
     }
 }

@@ -4,13 +4,12 @@ use std::sync::Arc;
 
 use client::{Client, grpc::Remote};
 use k8s_openapi::api::core::v1::Node;
+use kontiki::ControlPlane;
 use operations::join::{
     Invitation,
     revocation::{RevocationTarget, Revocations},
     tokens::Role,
 };
-
-use crate::{ControlPlane, agent};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_server_reaches_a_node_through_its_tunnel_until_its_certificate_is_revoked() {
@@ -18,12 +17,12 @@ async fn a_server_reaches_a_node_through_its_tunnel_until_its_certificate_is_rev
     let dir = tempfile::tempdir().unwrap();
     let data = dir.path().join("server");
     let server = ControlPlane::builder().data_dir(&data).create_cluster().start().await.unwrap();
-    let admin = crate::ClusterAdmin::new(&data, None);
+    let admin = operations::ClusterAdmin::new(&data, None);
     let token = admin.create_token(Role::Node, None, "").await.unwrap();
     // Give the node an unroutable address, so that the server can reach it only through the tunnel.
     let (address, data_dir) = ([192, 0, 2, 1].into(), dir.path().join("n1"));
-    let options = agent::Options { name: "n1".to_owned(), address, data_dir, ..Default::default() };
-    let options = agent::prepare(options, Some(Invitation { address: server.url(), token })).await.unwrap();
+    let options = crate::Options { name: "n1".to_owned(), address, data_dir, ..Default::default() };
+    let options = crate::prepare(options, Some(Invitation { address: server.url(), token })).await.unwrap();
     let agent = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let status = serde_json::json!({"status": {"addresses": [{"type": "InternalIP", "address": "192.0.2.1"}],
         "daemonEndpoints": {"kubeletEndpoint": {"Port": 10250}}}});

@@ -3,49 +3,43 @@
 use std::net::IpAddr;
 
 use api::{Cidrs, Family};
-use ipnet::IpNet;
+
+use super::InvalidSetting;
 
 /// Minimum number of host bits in a service CIDR. Cluster DNS uses the tenth address.
 const SERVICE_BITS_MIN: u8 = 4;
 
-/// Why the pod and Service CIDRs cannot be used.
-#[derive(Debug, thiserror::Error)]
-#[error("{0}")]
-pub struct Error(String);
+/// Returns the default cluster CIDR and service CIDR.
+pub fn defaults() -> [Cidrs; 2] {
+    ["10.244.0.0/16", "10.96.0.0/16"].map(|cidr| cidr.parse().expect("the CIDR is valid"))
+}
 
 /// Checks that the pod and service CIDRs have matching families, are large enough and do not overlap.
-pub fn check(pods: Cidrs, services: Cidrs) -> Result<(), Error> {
+pub fn check(pods: Cidrs, services: Cidrs) -> Result<(), InvalidSetting> {
     if pods.families() != services.families() {
-        return Err(Error(format!(
+        return Err(InvalidSetting(format!(
             "the cluster CIDR {pods} and the service CIDR {services} must have the same address families, in the same order"
         )));
     }
     for (pods, services) in pods.iter().zip(services.iter()) {
-        let of_node = node_prefix(pods);
+        let of_node = Family::of(pods.addr()).node_prefix();
         if pods.prefix_len() > of_node {
-            return Err(Error(format!(
+            return Err(InvalidSetting(format!(
                 "the cluster CIDR {pods} is too small: every node gets a /{of_node} of it"
             )));
         }
         if services.max_prefix_len() - services.prefix_len() < SERVICE_BITS_MIN {
-            return Err(Error(format!(
+            return Err(InvalidSetting(format!(
                 "the service CIDR {services} is too small: it needs 16 addresses at least"
             )));
         }
         if pods.contains(&services) || services.contains(&pods) {
-            return Err(Error(format!("the cluster CIDR {pods} and the service CIDR {services} overlap")));
+            return Err(InvalidSetting(format!(
+                "the cluster CIDR {pods} and the service CIDR {services} overlap"
+            )));
         }
     }
     Ok(())
-}
-
-/// Returns the prefix length of each node's pod CIDR.
-pub fn node_prefix(pods: IpNet) -> u8 {
-    let defaults = controllers::Options::default();
-    match Family::of(pods.addr()) {
-        Family::V4 => defaults.node_cidr_prefix,
-        Family::V6 => defaults.node_cidr_prefix_ipv6,
-    }
 }
 
 /// Returns the cluster DNS address: the tenth in the service CIDR, as with kubeadm.

@@ -15,7 +15,7 @@ use operations::files::write_private;
 use tokio::time::Instant;
 use tracing::warn;
 
-use crate::agent::{Error, Options};
+use crate::{Error, Options};
 
 /// Initial backoff after failing to set routes; doubles up to [`RESYNC`].
 const RETRY_MIN: Duration = Duration::from_millis(200);
@@ -66,7 +66,7 @@ pub(crate) async fn start_wireguard(
 }
 
 /// Writes a new private key for WireGuard.
-pub(crate) fn create_key(file: &Path) -> Result<(), crate::FileError> {
+pub(crate) fn create_key(file: &Path) -> Result<(), operations::files::FileError> {
     let mut key: [u8; 32] = rand::random();
     // Clamp the key as in RFC 7748, so that it matches the key that the WireGuard device reports.
     key[0] &= 0xf8;

@@ -14,7 +14,7 @@ use operations::{
     join::maintenance,
 };
 
-use crate::agent::Options;
+use crate::Options;
 
 pub(crate) fn engine(options: &Options, informers: &Informers) -> Arc<dyn Engine> {
     let servers = Endpoints { options: options.clone(), slices: informers.get() };

@@ -1,0 +1,27 @@
+//! Assembles a Linux node from the container runtime, the node agent, the pod network, cluster DNS and the
+//! ingress proxy.
+//!
+//! This crate is internal. Use it through `kontiki::agent`.
+
+mod agent;
+mod data_format;
+mod dns_process;
+mod ingress_proxy;
+mod join;
+#[cfg(feature = "pod-logs")]
+mod log_pipeline;
+mod metrics;
+mod options;
+mod peers;
+mod registration;
+mod remote_nodes;
+mod resolver;
+mod subprocess;
+mod tunnel;
+mod volumes;
+
+pub use agent::{Agent, Error, MOUNT_DIRS, clean_up};
+pub use data_format::check_data_format;
+pub use join::{last_options, leave, prepare};
+pub use options::Options;
+pub use subprocess::run_subprocess;
