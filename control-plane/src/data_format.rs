@@ -9,7 +9,7 @@ pub use store::UnsupportedFormat;
 /// Checks a server's data directory without writing to it. The store's format determines compatibility.
 pub fn check_server(data_dir: &Path) -> Result<(), UnsupportedFormat> {
     store::check_format(&data_dir.join("store"))
-        .map_err(|error| UnsupportedFormat { path: data_dir.to_owned(), ..error })
+        .map_err(|error| UnsupportedFormat::new(data_dir, error.found, error.supported))
 }
 
 #[cfg(test)]

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use crate::{engine, mvcc};
 
-/// A fatal error of a member. Individual requests fail with [`store_client::Error`].
+/// A fatal error of a member. Individual requests fail with [`client::Error`](crate::client::Error).
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
@@ -66,9 +66,11 @@ pub enum Error {
     Removed,
     /// The member's log, vote or transport failed.
     #[error(transparent)]
+    #[doc(hidden)]
     Raft(#[from] raft::Error),
     /// Reading or writing the member's state failed.
     #[error(transparent)]
+    #[doc(hidden)]
     State(#[from] mvcc::Error),
     /// A background task terminated unexpectedly.
     #[error("a task of the member failed: {detail}")]

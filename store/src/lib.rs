@@ -2,7 +2,7 @@
 //!
 //! A service that needs small, critical state, replicated across machines and watched by many clients,
 //! usually has to run a separate database. This crate provides that database as a library. Start a [`Server`]
-//! in each process, then read, write and watch through a [`Handle`], which implements [`store_client::Kv`].
+//! in each process, then read, write and watch through a [`Handle`], which implements [`Kv`].
 //! The same server exposes the etcd v3 gRPC API to external clients.
 //!
 //! ```
@@ -31,8 +31,8 @@
 //!                                                                             mvcc, engine (RocksDB)
 //! ```
 //!
-//! To read the code, start with [`member`], which assembles a running member. [`machine`] applies committed
-//! Raft entries, and [`mvcc`] defines how keys and revisions are stored.
+//! To read the code, start with `member`, which assembles a running member. `machine` applies committed
+//! Raft entries, and `mvcc` defines how keys and revisions are stored.
 //!
 //! Each member runs on its own machine. A cluster of three tolerates the loss of any one:
 //!
@@ -43,11 +43,9 @@
 //!
 //! let url = |name| (format!("{name}"), format!("http://{name}.example:2380"));
 //! let members = BTreeMap::from(["a", "b", "c"].map(url));
-//! let server = Server::start(Options {
-//!     listen_peer: vec!["0.0.0.0:2380".parse()?],
-//!     ..Options::member(name, "/var/lib/example", members)
-//! })
-//! .await?;
+//! let mut options = Options::member(name, "/var/lib/example", members);
+//! options.listen_peer = vec!["0.0.0.0:2380".parse()?];
+//! let server = Server::start(options).await?;
 //! let state = server.handle();
 //! state.put("greeting", "hello").await?;
 //! // Returns when the member stops, on request or after a disk failure. The process should then exit.
@@ -68,12 +66,12 @@
 //! | tag | guarantee | enforced by |
 //! |---|---|---|
 //! | S1 | a revision is assigned once, in log order, one for each mutating transaction | `mvcc::Draft` |
-//! | S2 | an acknowledged write survives the crash of every member at once | the Raft log; [`machine`] |
-//! | S3 | a watcher sees every change from its start revision exactly once and in order, or gets a compaction error | [`watch`] |
+//! | S2 | an acknowledged write survives the crash of every member at once | the Raft log; `machine` |
+//! | S3 | a watcher sees every change from its start revision exactly once and in order, or gets a compaction error | `watch` |
 //! | S4 | a linearizable read is never older than any write acknowledged before it began | [`Handle`] |
-//! | S5 | applying is deterministic; members at the same revision have the same hash, which is checked | [`mvcc`], [`mvcc::hash`], [`member`] |
-//! | S7 | an I/O error stops the member, nothing is retried; a damaged member does not start again | [`engine`], [`member`] |
-//! | S8 | all resource use is bounded | [`limits`], [`store_client::limits`] |
+//! | S5 | applying is deterministic; members at the same revision have the same hash, which is checked | `mvcc`, `mvcc::hash`, `member` |
+//! | S7 | an I/O error stops the member, nothing is retried; a damaged member does not start again | `engine`, `member` |
+//! | S8 | all resource use is bounded | `limits`, `store_client::limits` |
 //!
 //! The Raft log makes votes and entries durable, in order, before they are acknowledged (invariant S6).
 //!
@@ -86,23 +84,31 @@
 // change in any release.
 #[doc(hidden)]
 pub mod auth;
+#[doc(hidden)]
 pub mod backup;
+#[doc(hidden)]
 pub mod clock;
 mod codec;
 mod data_dir;
+#[doc(hidden)]
 pub mod engine;
 mod error;
 #[doc(hidden)]
 pub mod fuzzing;
+#[doc(hidden)]
 pub mod history;
 mod in_memory;
 #[doc(hidden)]
 pub mod lease;
+#[doc(hidden)]
 pub mod level;
+#[doc(hidden)]
 pub mod limits;
 #[doc(hidden)]
 pub mod machine;
+#[doc(hidden)]
 pub mod member;
+#[doc(hidden)]
 pub mod metrics;
 #[doc(hidden)]
 pub mod mvcc;
@@ -117,22 +123,53 @@ pub mod watch;
 mod x509;
 
 pub use auth::jwt::Settings as JwtSettings;
-pub use data_dir::{UnsupportedFormat, check_format};
+pub use backup::directory::Retention as BackupRetention;
+pub use data_dir::UnsupportedFormat;
 pub use error::Error;
-pub use in_memory::Memory;
-pub use member::{
-    ChangeStream, Dependencies, Handle, Lock, LockError, MemberStatus, MembershipError, Session, Sizes,
-};
+pub use member::{ChangeStream, Handle, Lock, LockError, MemberStatus, Members, MembershipError, Session};
 pub use options::{AllowedClients, ClusterState, Options, Tls, TlsFiles, TlsVersion, TlsVersions, TokenKind};
-pub use process::{run_to_completion, runtime, shutdown_token, stderr};
-pub use raft::LOG_FILTER as RAFT_LOG_FILTER;
+pub use raft::{LOG_FILTER as RAFT_LOG_FILTER, Leadership, Member, MemberId, Term};
 pub use server::{Listeners, Server};
 
-// Re-export the types used in public signatures, so that users need no other dependency.
-pub use bytes::Bytes;
-pub use raft;
-pub use store_client::{
-    self as client, Change, ChangeKind, KeyRange, KeyValue, Kv, Op, Revision, Txn, Watch, WatchMessage,
+#[doc(hidden)]
+pub use self::{
+    data_dir::check_format,
+    in_memory::Memory,
+    member::{Dependencies, Sizes},
+    process::{run_to_completion, runtime, shutdown_token, stderr},
 };
-pub use tokio_util::sync::CancellationToken;
-pub use tonic::service::Routes;
+#[doc(no_inline)]
+pub use {
+    bytes::Bytes,
+    client::{Change, ChangeKind, KeyRange, KeyValue, Kv, Op, Revision, Txn, Watch, WatchMessage},
+    tokio_util::sync::CancellationToken,
+    tonic::service::Routes,
+};
+
+/// The requests, responses and errors of a [`Handle`]. They follow the etcd v3 API.
+///
+/// This transaction creates a key unless it exists:
+///
+/// ```
+/// # #[tokio::main] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// # let server = kontiki_store::Server::start(kontiki_store::Options::in_memory()).await?;
+/// use kontiki_store::client::{Compare, Kv, Op, Revision, Txn};
+///
+/// let is_absent = Compare::mod_revision("owner", Revision(0));
+/// let create = Txn { compare: vec![is_absent], success: vec![Op::put("owner", "ann")], failure: vec![] };
+/// assert!(server.handle().txn(create.clone()).await?.succeeded);
+/// assert!(!server.handle().txn(create).await?.succeeded);
+/// # Ok(()) }
+/// ```
+pub mod client {
+    pub use store_client::{
+        Change, ChangeKind, Compare, Denial, Error, KeyRange, KeyValue, Kv, Lease, LeaseId, Op, OpResult,
+        Order, Outage, Range, RangeResult, Revision, Target, Txn, TxnResult, Watch, WatchMessage,
+        WatchStream,
+    };
+
+    /// Compacted revisions and their authors; see [`Kv::past`].
+    pub mod past {
+        pub use store_client::past::{Author, ChangePage, Changes, Oldest, Past, Record, Retention, Rule};
+    }
+}

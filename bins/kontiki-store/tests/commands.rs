@@ -20,8 +20,10 @@ async fn start() -> Member {
     let directory = tempfile::tempdir().unwrap();
     let client = TcpListener::bind("127.0.0.1:0").unwrap();
     let url = format!("http://{}", client.local_addr().unwrap());
-    let options =
-        Options { client_urls: vec![url.clone()], free_bytes_min: 0, ..Options::single(directory.path()) };
+    let options = Options::single(directory.path()).configure(|it| {
+        it.client_urls = vec![url.clone()];
+        it.free_bytes_min = 0;
+    });
     let listeners = Listeners { peer: Vec::new(), client: vec![client] };
     let server = Server::start_on(options, listeners).await.unwrap();
     server.handle().raft().read_index().await.unwrap();

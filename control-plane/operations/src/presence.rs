@@ -191,7 +191,7 @@ pub fn may_skip_renewal(
 }
 
 /// Returns the lag of each responsive member in log entries, or `None` if this member is not the leader.
-pub fn lags(status: &store::raft::Status) -> Option<BTreeMap<String, u64>> {
+pub fn lags(status: &raft::Status) -> Option<BTreeMap<String, u64>> {
     let responsive =
         status.members.iter().filter(|(id, _)| **id == status.id || status.responsive.contains(*id));
     let lags = responsive.map(|(id, (member, _))| {

@@ -18,7 +18,10 @@ pub(crate) async fn start_member(plan: &mut Plan) -> Result<store::Server, Error
     let options = member_options(plan)?;
     let started = match (&plan.host, plan.peer_listener.take()) {
         (Some(host), _) => {
-            let options = store::Options { peer_tls: None, client_tls: None, ..options };
+            let options = options.configure(|it| {
+                it.peer_tls = None;
+                it.client_tls = None;
+            });
             store::Server::start_with(options, store::Listeners::default(), host.store.clone())
         }
         (None, Some(listener)) => {
@@ -43,7 +46,7 @@ fn member_options(plan: &Plan) -> Result<store::Options, Error> {
     let Plan { options, pki, in_memory, .. } = plan;
     let data_dir = options.data_dir.join("store");
     let mut store = match options.peers.as_slice() {
-        [] => store::Options { name: options.name.clone(), ..store::Options::single(data_dir) },
+        [] => store::Options::single(data_dir).configure(|it| it.name = options.name.clone()),
         peers => {
             let members: BTreeMap<_, _> =
                 peers.iter().map(|peer| (peer.name.clone(), peer.url.clone())).collect();
@@ -69,11 +72,13 @@ fn member_options(plan: &Plan) -> Result<store::Options, Error> {
     let tls = if *in_memory {
         let Issued { certificate: cert_pem, key: key_pem } =
             CertificateRole::Members.create(&options.operations(), pki)?;
-        store::Tls { cert_pem, key_pem, ca_pem: Some(pki.store_ca().to_owned()), ..store::Tls::default() }
+        let mut tls = store::Tls::default();
+        (tls.cert_pem, tls.key_pem, tls.ca_pem) = (cert_pem, key_pem, Some(pki.store_ca().to_owned()));
+        tls
     } else {
         let Files { certificate: cert, key } = CertificateRole::Members.issue(&options.operations(), pki)?;
         let ca = Some(Pki::store_ca_path(&options.authorities()));
-        store::Tls::from_files(store::TlsFiles { cert, key, ca, crl: None })?
+        store::Tls::from_files(store::TlsFiles::new(cert, key, ca))?
     };
     store.in_memory = *in_memory;
     let history = options.history()?;

@@ -26,7 +26,7 @@ pub(super) type Partition = BTreeSet<IpAddr>;
 
 /// The function with which each server connects to its peers. Each server needs its own, because a function
 /// pointer cannot capture the source address.
-pub(super) const DIALERS: [store::raft::Dial; CLUSTER_SERVERS_MAX] =
+pub(super) const DIALERS: [raft::Dial; CLUSTER_SERVERS_MAX] =
     [dial::<0>, dial::<1>, dial::<2>, dial::<3>, dial::<4>, dial::<5>, dial::<6>, dial::<7>, dial::<8>];
 
 fn dial<const INDEX: usize>(endpoint: Endpoint) -> Channel {

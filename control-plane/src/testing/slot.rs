@@ -50,7 +50,7 @@ impl Slot {
     fn new(mut builder: crate::Builder, index: usize) -> io::Result<Self> {
         let api = Port::reserve(builder.options.listen)?;
         builder.options.listen = api.address;
-        let raft = store::raft::Environment { dial: network::DIALERS[index], ..Default::default() };
+        let raft = raft::Environment { dial: network::DIALERS[index], ..Default::default() };
         builder.sandbox =
             Some(store::Dependencies { raft, memory: Some(store::Memory::default()), ..Default::default() });
         let (link, member) = (Port::on_loopback()?, Port::on_loopback()?);

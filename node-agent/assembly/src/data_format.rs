@@ -27,7 +27,7 @@ pub fn check_data_format(data_dir: &Path) -> Result<(), UnsupportedFormat> {
     };
     match found {
         FORMAT => Ok(()),
-        _ => Err(UnsupportedFormat { path: data_dir.to_owned(), found, supported: FORMAT }),
+        _ => Err(UnsupportedFormat::new(data_dir, found, FORMAT)),
     }
 }
 

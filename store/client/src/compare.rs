@@ -7,6 +7,7 @@ use crate::{Compare, KeyValue, LeaseId, Order, Revision, Target};
 impl Compare {
     /// Whether the condition holds for all keys in `found`. An empty range compares as one key with all
     /// fields zero, except that value comparisons always fail.
+    #[doc(hidden)]
     pub fn holds<'a>(&self, found: impl IntoIterator<Item = &'a KeyValue>) -> bool {
         let mut found = found.into_iter().peekable();
         if found.peek().is_none() {

@@ -2,6 +2,7 @@
 
 /// An authentication or authorization error. The messages match etcd's, without the `etcdserver: ` prefix.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
 pub enum Denial {
     /// Authentication cannot be enabled without a `root` user.
     #[error("root user does not exist")]
@@ -58,6 +59,7 @@ pub enum Denial {
 
 impl Denial {
     /// All variants. Encoded responses refer to them by index, so add new ones only at the end.
+    #[doc(hidden)]
     pub const ALL: [Self; 17] = [
         Self::RootUserMissing,
         Self::RootRoleMissing,
@@ -79,11 +81,13 @@ impl Denial {
     ];
 
     /// Looks up a variant by its message.
+    #[doc(hidden)]
     pub fn of_text(text: &str) -> Option<Self> {
         Self::ALL.into_iter().find(|denial| denial.to_string() == text)
     }
 
     /// Parses a gRPC status message with the `etcdserver: ` prefix.
+    #[doc(hidden)]
     pub fn of_status(message: &str) -> Option<Self> {
         Self::of_text(message.strip_prefix("etcdserver: ")?)
     }

@@ -3,7 +3,15 @@
 use crate::{Denial, Revision};
 
 /// An error from a store request.
+///
+/// # Unknown outcomes
+///
+/// After [`Timeout`](Self::Timeout), [`Unavailable`](Self::Unavailable), [`Internal`](Self::Internal) or
+/// [`Outage::Stopped`], a write may have been applied, or may be applied later. A read that finds the old value
+/// therefore proves nothing. To retry safely, guard both attempts with the same
+/// [`Compare::mod_revision`](crate::Compare::mod_revision), so that at most one succeeds.
 #[derive(Clone, Debug, thiserror::Error)]
+#[non_exhaustive]
 pub enum Error {
     /// The requested revision has been compacted.
     #[error("required revision has been compacted (the oldest kept is {})", oldest.0)]
@@ -54,6 +62,7 @@ pub enum Error {
 
 /// Why a member cannot serve a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
 pub enum Outage {
     /// The member cannot reach a leader. The request had no effect.
     #[error("the group has no leader")]
@@ -70,7 +79,7 @@ pub enum Outage {
 }
 
 impl Error {
-    /// Whether the same request may succeed later without being changed.
+    /// Whether the same request may succeed later without being changed. Includes unknown outcomes.
     pub fn is_retryable(&self) -> bool {
         match self {
             Self::Outage(_) | Self::Unavailable(_) | Self::Timeout(_) | Self::Slow => true,

@@ -21,6 +21,7 @@ use serde::{Deserialize, Serialize};
 /// JWT signing configuration.
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
+#[non_exhaustive]
 pub struct Settings {
     /// The JWS algorithm name, such as `RS256`, `ES256`, `EdDSA` or `HS256`.
     pub method: String,
@@ -31,6 +32,13 @@ pub struct Settings {
     pub private_pem: Option<String>,
     /// Token lifetime in seconds. The default is 300, as in etcd.
     pub ttl_s: u64,
+}
+
+impl Settings {
+    /// Creates settings without a separate public key.
+    pub fn new(method: &str, private_pem: Option<String>, ttl_s: u64) -> Self {
+        Self { method: method.to_owned(), public_pem: None, private_pem, ttl_s }
+    }
 }
 
 impl std::fmt::Debug for Settings {

@@ -71,6 +71,7 @@ pub struct Part {
 /// The backup retention policy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
+#[non_exhaustive]
 pub enum Retention {
     /// Keep this many of the newest backups.
     Count(usize),

@@ -15,6 +15,7 @@ use crate::mvcc::meta::FORMAT;
     path.display(),
     if found < supported { "an older" } else { "a newer" }
 )]
+#[non_exhaustive]
 pub struct UnsupportedFormat {
     /// The data directory.
     pub path: PathBuf,
@@ -22,6 +23,13 @@ pub struct UnsupportedFormat {
     pub found: u8,
     /// The format that this version reads and writes.
     pub supported: u8,
+}
+
+impl UnsupportedFormat {
+    #[doc(hidden)]
+    pub fn new(path: &Path, found: u8, supported: u8) -> Self {
+        Self { path: path.to_owned(), found, supported }
+    }
 }
 
 /// Checks a data directory's format without modifying it. Succeeds for an unused or unreadable directory;
@@ -36,8 +44,6 @@ pub fn check_format(directory: &Path) -> Result<(), UnsupportedFormat> {
     let content = std::fs::read(directory.join(identity::FILE)).unwrap_or_default();
     match serde_json::from_slice(&content) {
         Ok(Marker { format: FORMAT }) | Err(_) => Ok(()),
-        Ok(Marker { format }) => {
-            Err(UnsupportedFormat { path: directory.to_owned(), found: format, supported: FORMAT })
-        }
+        Ok(Marker { format }) => Err(UnsupportedFormat::new(directory, format, FORMAT)),
     }
 }

@@ -49,6 +49,7 @@ pub struct History<'a> {
 
 impl Handle {
     /// Returns the API for historical reads and undelete.
+    #[doc(hidden)]
     pub fn history(&self) -> History<'_> {
         History { member: self }
     }

@@ -114,10 +114,8 @@ fn refusal_record(refusal: &Refusal) -> RefusalRecord<'_> {
         }
         Refusal::Outage(Outage::Busy) => RefusalRecord::Busy,
         // Applying a command never produces these errors.
-        Refusal::Outage(Outage::NoLeader | Outage::Learner | Outage::Stopped) => {
-            RefusalRecord::Internal("outage")
-        }
         Refusal::Slow => RefusalRecord::Internal("slow"),
+        _ => RefusalRecord::Internal("outage"),
     }
 }
 

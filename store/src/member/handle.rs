@@ -26,11 +26,28 @@ use crate::options::Options;
 ///
 /// Start with [`get`](Self::get), [`put`](Self::put), [`delete`](Self::delete) and
 /// [`watch_prefix`](Self::watch_prefix). [`Kv`](store_client::Kv) adds transactions and leases, and a
-/// [`session`](Self::session) adds locks and elections. For administration, see [`auth`](Self::auth),
-/// [`members`](Self::members) and [`maintenance`](Self::maintenance).
+/// [`session`](Self::session) adds locks and elections. [`members`](Self::members) changes the membership.
 ///
 /// A handle does not keep its server running. After the server has stopped, requests fail with
 /// [`Outage::Stopped`].
+///
+/// ```
+/// # #[tokio::main] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// # let server = kontiki_store::Server::start(kontiki_store::Options::in_memory()).await?;
+/// use futures::StreamExt as _;
+///
+/// let store = server.handle();
+/// let listed = store.get_prefix("fruit/").await?;
+/// let mut changes = store.watch_prefix("fruit/", Some(listed.revision)).await?;
+/// store.put("fruit/apple", "red").await?;
+/// assert_eq!(changes.next().await.unwrap()?.kv.value, "red");
+/// # Ok(()) }
+/// ```
+///
+/// # Errors
+///
+/// Writes and linearizable reads need a quorum. **A write that fails or is canceled may still take effect**;
+/// see [`client::Error`](crate::client::Error).
 #[derive(Clone)]
 pub struct Handle {
     pub(super) shared: Arc<Shared>,
@@ -157,21 +174,25 @@ impl Handle {
     }
 
     /// Returns the cluster [level](crate::level) as applied by this member.
+    #[doc(hidden)]
     pub fn level(&self) -> Level {
         self.shared.machine.level()
     }
 
     /// Returns the Raft handle, for the log and the membership.
+    #[doc(hidden)]
     pub fn raft(&self) -> &raft::Handle {
         &self.shared.raft
     }
 
     /// Returns the API for login, users, roles and permission checks.
+    #[doc(hidden)]
     pub fn auth(&self) -> Auth<'_> {
         Auth::of(self)
     }
 
     /// Returns the lease API.
+    #[doc(hidden)]
     pub fn leases(&self) -> Leases<'_> {
         Leases::of(self)
     }
@@ -182,6 +203,7 @@ impl Handle {
     }
 
     /// Returns the API for snapshots, hashes and alarms.
+    #[doc(hidden)]
     pub fn maintenance(&self) -> Maintenance<'_> {
         Maintenance::of(self)
     }

@@ -31,7 +31,7 @@ impl Handle {
         Ok(self.txn(txn).await?.revision)
     }
 
-    /// Deletes a key and returns whether it existed.
+    /// Deletes a key and returns whether it existed. As with [`put`](Self::put), the outcome may be unknown.
     pub async fn delete(&self, key: impl AsRef<[u8]>) -> Result<bool, Error> {
         let txn = Txn { success: vec![Op::delete(to_bytes(key))], ..Txn::default() };
         Ok(has_deleted(&self.txn(txn).await?.results))
@@ -39,7 +39,7 @@ impl Handle {
 
     /// Watches all keys with a prefix for changes after a revision, such as that of
     /// [`get_prefix`](Self::get_prefix). With `None`, the watch starts at the next change that this member
-    /// applies. [`Kv::watch`] has more options.
+    /// applies. [`Kv::watch`] has more options. After [`Error::Compacted`], list the keys again.
     pub async fn watch_prefix(
         &self,
         prefix: impl AsRef<[u8]>,

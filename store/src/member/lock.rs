@@ -16,6 +16,8 @@ use super::{Handle, LockError, Session};
 /// A lock can be lost at any time, for example while the process is paused. Write through [`put`](Self::put),
 /// [`delete`](Self::delete) and [`txn`](Self::txn), and pass the [fencing token](Self::fencing_token) to
 /// other systems.
+///
+/// A write that fails with [`LockError::Store`] may have an [unknown outcome](crate::client::Error).
 #[derive(Debug)]
 #[must_use = "dropping a lock releases it"]
 pub struct Lock {

@@ -16,12 +16,14 @@ use crate::mvcc::alarms::{Alarm, PROMOTION_REQUEST};
 
 /// An error from a membership change.
 #[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
 pub enum MembershipError {
     /// The store rejected the request or failed.
     #[error(transparent)]
     Store(#[from] Error),
     /// Raft rejected the change or failed.
     #[error(transparent)]
+    #[doc(hidden)]
     Raft(#[from] raft::Error),
     /// No member has this id.
     #[error("member not found")]
@@ -44,6 +46,14 @@ pub enum MembershipError {
     /// The damaged member was removed before it could be replaced.
     #[error("{0} at {1} is not a member")]
     NoMemberAt(MemberId, String),
+}
+
+impl MembershipError {
+    /// Whether the failure is temporary, for example because another change is in progress.
+    pub fn is_retryable(&self) -> bool {
+        matches!(self, Self::Store(error) if error.is_retryable())
+            || matches!(self, Self::Raft(error) if error.is_retryable())
+    }
 }
 
 /// An entry of the [member list](Members::list).
@@ -70,6 +80,19 @@ pub(super) struct State {
 }
 
 /// The membership API of a member.
+///
+/// ```
+/// # #[tokio::main] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// # let server = kontiki_store::Server::start(kontiki_store::Options::in_memory()).await?;
+/// let members = server.handle().members().list().await?;
+/// assert!(members[0].is_voter);
+/// # Ok(()) }
+/// ```
+///
+/// # Errors
+///
+/// Every method needs a quorum. A change that times out or is canceled may still take effect, so
+/// [`list`](Self::list) the members before you retry it.
 #[derive(Clone, Copy)]
 pub struct Members<'a> {
     member: &'a Handle,

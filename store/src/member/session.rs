@@ -27,13 +27,13 @@ use crate::limits::SESSION_RETRY_INTERVAL;
 /// The lease is revoked when all clones and all of their locks have been dropped.
 ///
 /// ```
-/// # async fn example(store: kontiki_store::Handle) -> Result<(), kontiki_store::LockError> {
-/// let session = store.session(std::time::Duration::from_secs(15)).await?;
+/// # #[tokio::main] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// # let server = kontiki_store::Server::start(kontiki_store::Options::in_memory()).await?;
+/// let session = server.handle().session(std::time::Duration::from_secs(15)).await?;
 /// let lock = session.lock("locks/report").await?;
 /// lock.put("report", "done").await?;
 /// lock.release().await?;
-/// # Ok(())
-/// # }
+/// # Ok(()) }
 /// ```
 #[derive(Clone)]
 pub struct Session {

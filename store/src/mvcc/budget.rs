@@ -100,8 +100,11 @@ mod tests {
     use super::*;
 
     fn check(written: &[(&str, u64)], expected: &[(&'static str, u64)]) {
-        let retention =
-            Retention { bytes_max: 100, group_depth: 1, has_tenants: true, ..Retention::default() };
+        let retention = Retention::default().configure(|it| {
+            it.bytes_max = 100;
+            it.group_depth = 1;
+            it.has_tenants = true;
+        });
         let mut usage = Usage::default();
         for (key, bytes) in written {
             usage.add(group_of(&retention, key.as_bytes()), *bytes);

@@ -33,6 +33,7 @@ pub enum ClusterState {
 /// The kind of token that a client gets when it logs in; etcd's `--auth-token`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
+#[non_exhaustive]
 pub enum TokenKind {
     /// A random string whose mapping to a user is replicated to all members.
     #[default]
@@ -53,8 +54,14 @@ impl TokenKind {
 
 /// Options for a [`Server`](crate::Server). [`Options::single`] and [`Options::member`] cover the common
 /// cases.
+///
+/// ```
+/// let options = kontiki_store::Options::single("/var/lib/example").configure(|it| it.history_window_s = 600);
+/// assert!(options.validate().is_ok());
+/// ```
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
+#[non_exhaustive]
 pub struct Options {
     /// The name of this member. Default: `default`.
     pub name: String,
@@ -100,7 +107,7 @@ pub struct Options {
     /// the same directory. The corrupt data is kept while space allows. Default: true.
     pub replace_damaged: bool,
     /// How long every revision stays readable, in seconds. Revisions that clients compact earlier remain
-    /// available through [`history`](crate::history). 0 keeps everything until a client compacts. Default:
+    /// available through the history API. 0 keeps everything until a client compacts. Default:
     /// 14,400.
     pub history_window_s: u64,
     /// The number of past revisions to keep when compacting by count, regardless of age. 0 disables this
@@ -241,6 +248,13 @@ impl Options {
     pub fn member(name: &str, data_dir: impl Into<PathBuf>, members: BTreeMap<String, String>) -> Self {
         let peer_url = members.get(name).cloned().unwrap_or_default();
         Self { name: name.to_owned(), data_dir: data_dir.into(), members, peer_url, ..Self::default() }
+    }
+
+    /// Applies `change` and returns the result, to set fields within an expression.
+    #[must_use]
+    pub fn configure(mut self, change: impl FnOnce(&mut Self)) -> Self {
+        change(&mut self);
+        self
     }
 
     /// Returns the effective client connection limit.

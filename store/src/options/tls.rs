@@ -12,6 +12,7 @@ use crate::Error;
 /// Certificates and keys of one side of a connection, all as PEM.
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
+#[non_exhaustive]
 pub struct Tls {
     /// The certificate chain that this member presents.
     pub cert_pem: String,
@@ -31,6 +32,7 @@ pub struct Tls {
 /// PEM files with certificates and keys.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
+#[non_exhaustive]
 pub struct TlsFiles {
     /// The file with the certificate chain that this member presents.
     pub cert: PathBuf,
@@ -42,9 +44,17 @@ pub struct TlsFiles {
     pub crl: Option<PathBuf>,
 }
 
+impl TlsFiles {
+    /// Names the files of a certificate, its key and the trusted CAs, without a revocation list.
+    pub fn new(cert: PathBuf, key: PathBuf, ca: Option<PathBuf>) -> Self {
+        Self { cert, key, ca, crl: None }
+    }
+}
+
 /// An allowlist of client certificate names. If both lists are empty, any valid certificate is accepted.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
+#[non_exhaustive]
 pub struct AllowedClients {
     /// Allows clients whose certificate has one of these common names.
     pub common_names: Vec<String>,

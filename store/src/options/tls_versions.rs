@@ -8,6 +8,7 @@ use crate::Error;
 
 /// A supported TLS version. Versions before 1.2 are never accepted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[non_exhaustive]
 pub enum TlsVersion {
     /// TLS 1.2.
     #[serde(rename = "TLS1.2")]
@@ -20,6 +21,7 @@ pub enum TlsVersion {
 /// The TLS versions and cipher suites that listeners accept.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
+#[non_exhaustive]
 pub struct TlsVersions {
     /// The minimum version. Default: 1.2.
     pub min: TlsVersion,

@@ -35,8 +35,20 @@ pub use listeners::Listeners;
 use listeners::certificates::Certificates;
 
 /// A running member. Dropping it stops it abruptly, like a crash; [`Server::run`] shuts it down gracefully.
+///
+/// ```
+/// # #[tokio::main] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// use kontiki_store::{Options, Server};
+///
+/// let directory = tempfile::tempdir()?;
+/// let server = Server::start(Options::single(directory.path())).await?;
+/// server.handle().put("greeting", "hello").await?;
+/// server.stop().await?;
+/// # Ok(()) }
+/// ```
 pub struct Server {
     handle: Handle,
+    #[doc(hidden)]
     has_bootstrapped: bool,
     peer_routes: Routes,
     client_routes: Routes,
@@ -50,6 +62,11 @@ pub struct Server {
 impl Server {
     /// Opens the data directory, joins its cluster, and listens on the configured addresses. Returns once the
     /// member is running. Early requests may wait for a leader to be elected.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the options are invalid, an address or the directory is in use, the data is damaged, or the
+    /// cluster rejects this member.
     #[boxed]
     pub async fn start(options: Options) -> Result<Self, Error> {
         if options.members.len() > 1 && options.listen_peer.is_empty() {
@@ -80,6 +97,7 @@ impl Server {
     /// Like [`start_on`](Self::start_on), but lets simulations substitute the database, disk, network or
     /// clock.
     #[boxed]
+    #[doc(hidden)]
     pub async fn start_with(
         mut options: Options,
         listeners: Listeners,
@@ -176,6 +194,7 @@ impl Server {
     }
 
     /// Whether this member took part in bootstrapping its cluster during this start.
+    #[doc(hidden)]
     pub fn has_bootstrapped(&self) -> bool {
         self.has_bootstrapped
     }

@@ -41,6 +41,7 @@ pub fn status(error: Error) -> Status {
         Error::Unavailable(text) => Status::unavailable(format!("etcdserver: {text}")),
         Error::Slow => Status::resource_exhausted("etcdserver: the watcher fell behind"),
         Error::Internal(text) => Status::internal(format!("etcdserver: {text}")),
+        other => Status::internal(format!("etcdserver: {other}")),
     }
 }
 
@@ -56,14 +57,9 @@ pub fn denied(denial: Denial) -> Status {
         | Denial::RoleNotGranted
         | Denial::PermissionNotGranted
         | Denial::NotEnabled => Code::FailedPrecondition,
-        Denial::UserEmpty
-        | Denial::RoleEmpty
-        | Denial::Failed
-        | Denial::PermissionNotGiven
-        | Denial::InvalidManagement
-        | Denial::OldRevision => Code::InvalidArgument,
         Denial::PermissionDenied => Code::PermissionDenied,
         Denial::InvalidToken => Code::Unauthenticated,
+        _ => Code::InvalidArgument,
     };
     Status::new(code, format!("etcdserver: {denial}"))
 }

@@ -68,7 +68,7 @@ async fn a_manual_alarm_rejects_writes_until_manually_disarmed() {
 async fn a_full_disk_alarm_is_cluster_wide_until_space_is_freed() {
     let scratch = tempfile::tempdir().unwrap();
     let needy = |options: Options| match options.name.as_str() {
-        "c" => Options { free_bytes_min: u64::MAX, ..options },
+        "c" => options.configure(|it| it.free_bytes_min = u64::MAX),
         _ => options,
     };
     let mut cluster = Cluster::start_with(scratch.path(), needy).await;
@@ -89,7 +89,7 @@ async fn a_full_disk_alarm_is_cluster_wide_until_space_is_freed() {
     assert!(cluster.handle("c").is_full() && !cluster.handle("a").is_full());
 
     cluster.servers.remove("c").unwrap().stop().await.unwrap();
-    let options = Options { free_bytes_min: 0, ..cluster.options["c"].clone() };
+    let options = cluster.options["c"].clone().configure(|it| it.free_bytes_min = 0);
     cluster.servers.insert("c".to_owned(), restart(options).await);
     let handle = cluster.handle("c");
     wait_for("space", || (!handle.maintenance().no_space()).then_some(())).await;

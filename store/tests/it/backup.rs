@@ -241,10 +241,8 @@ async fn three_members_restored_from_one_image_are_one_cluster_and_others_are_no
         "format": FORMAT, "id": id.0, "cluster_id": restored[0].cluster_id, "cluster_token": "kontiki"
     });
     std::fs::write(joining.join("member.json"), identity.to_string()).unwrap();
-    let options = Options {
-        cluster_state: store::ClusterState::Existing,
-        ..quick(Options::member("d", &joining, urls(&["a", "b", "c", "d"])))
-    };
+    let options = quick(Options::member("d", &joining, urls(&["a", "b", "c", "d"])))
+        .configure(|it| it.cluster_state = store::ClusterState::Existing);
     let listeners = Listeners { peer: vec![sockets["d"].0.try_clone().unwrap()], client: Vec::new() };
     servers.insert("d", Server::start_on(options, listeners).await.unwrap());
     assert_same_hash(&servers, kv.read_revision().await.unwrap()).await;
@@ -416,12 +414,11 @@ fn a_backup_from_another_version_is_not_mistaken_for_ours() {
 async fn a_member_backs_itself_up_on_a_schedule() {
     let scratch = tempfile::tempdir().unwrap();
     let root = scratch.path().join("backups");
-    let options = Options {
-        backup_dir: Some(root.clone()),
-        backup_interval_s: 1,
-        backup_retention: Retention::Count(1),
-        ..quick(Options::single(scratch.path().join("member")))
-    };
+    let options = quick(Options::single(scratch.path().join("member"))).configure(|it| {
+        it.backup_dir = Some(root.clone());
+        it.backup_interval_s = 1;
+        it.backup_retention = Retention::Count(1);
+    });
     let server = Server::start(options).await.unwrap();
     put(&server.handle(), "k", "v").await;
     let newest = || {

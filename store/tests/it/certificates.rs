@@ -77,7 +77,7 @@ impl Files {
 
     pub fn tls(&self) -> Tls {
         let [cert, key, ca] = ["cert.pem", "key.pem", "ca.pem"].map(|name| self.path(name));
-        Tls::from_files(TlsFiles { cert, key, ca: Some(ca), crl: None }).unwrap()
+        Tls::from_files(TlsFiles::new(cert, key, Some(ca))).unwrap()
     }
 }
 

@@ -44,7 +44,10 @@ pub fn bind() -> (TcpListener, String) {
 /// leader.
 fn clustered(options: Options) -> Options {
     let Options { heartbeat_interval_ms, election_timeout_ms, .. } = options;
-    Options { heartbeat_interval_ms, election_timeout_ms, ..quick(options) }
+    quick(options).configure(|it| {
+        it.heartbeat_interval_ms = heartbeat_interval_ms;
+        it.election_timeout_ms = election_timeout_ms;
+    })
 }
 
 impl Cluster {
@@ -71,12 +74,12 @@ impl Cluster {
         let mut cluster =
             Self { options: BTreeMap::new(), servers: BTreeMap::new(), client_urls: Vec::new() };
         for (name, peer, (client, client_url)) in sockets {
-            let options = Options {
-                listen_peer: vec![peer.local_addr().unwrap()],
-                listen_client: vec![client.local_addr().unwrap()],
-                client_urls: vec![client_url.clone()],
-                ..adjust(clustered(Options::member(name, directory.join(name), members.clone())))
-            };
+            let options = adjust(clustered(Options::member(name, directory.join(name), members.clone())))
+                .configure(|it| {
+                    it.listen_peer = vec![peer.local_addr().unwrap()];
+                    it.listen_client = vec![client.local_addr().unwrap()];
+                    it.client_urls = vec![client_url.clone()];
+                });
             let listeners = Listeners { peer: vec![peer], client: vec![client] };
             let server = Server::start_with(options.clone(), listeners, dependencies.clone()).await.unwrap();
             cluster.options.insert(name.to_owned(), options);
@@ -253,12 +256,11 @@ async fn a_member_that_moved_does_not_put_its_old_address_back() {
     .await;
     let a = cluster.handle("a");
     retry(|| a.raft().update(id, moved.clone())).await;
-    let options = Options {
-        listen_peer: vec![peer.local_addr().unwrap()],
-        listen_client: vec![client.local_addr().unwrap()],
-        client_urls: vec![client_url.clone()],
-        ..cluster.options["c"].clone()
-    };
+    let options = cluster.options["c"].clone().configure(|it| {
+        it.listen_peer = vec![peer.local_addr().unwrap()];
+        it.listen_client = vec![client.local_addr().unwrap()];
+        it.client_urls = vec![client_url.clone()];
+    });
     let listeners = Listeners { peer: vec![peer], client: vec![client] };
     let server = Server::start_with(options, listeners, dependencies).await.unwrap();
     cluster.servers.insert("c".to_owned(), server);
@@ -358,11 +360,10 @@ async fn promotion_survives_an_unstarted_member_and_loss_of_the_adding_member() 
     drop(cluster.servers.remove("a"));
     let mut names = cluster.options["b"].members.clone();
     names.insert("d".to_owned(), peer_url);
-    let options = Options {
-        cluster_state: store::ClusterState::Existing,
-        listen_peer: vec![peer.local_addr().unwrap()],
-        ..clustered(Options::member("d", directory, names))
-    };
+    let options = clustered(Options::member("d", directory, names)).configure(|it| {
+        it.cluster_state = store::ClusterState::Existing;
+        it.listen_peer = vec![peer.local_addr().unwrap()];
+    });
     let _server = Server::start_on(options, Listeners { peer: vec![peer], client: vec![] }).await.unwrap();
     wait_for("the new member to vote", || {
         let members = cluster.handle("b").raft().status().members;
@@ -382,11 +383,10 @@ async fn a_learner_sends_clients_elsewhere() {
     members.member_add(request).await.unwrap();
     let mut names = cluster.options["b"].members.clone();
     names.insert("d".to_owned(), peer_url);
-    let options = Options {
-        cluster_state: store::ClusterState::Existing,
-        client_urls: vec![client_url.clone()],
-        ..clustered(Options::member("d", scratch.path().join("d"), names))
-    };
+    let options = clustered(Options::member("d", scratch.path().join("d"), names)).configure(|it| {
+        it.cluster_state = store::ClusterState::Existing;
+        it.client_urls = vec![client_url.clone()];
+    });
     let listeners = Listeners { peer: vec![peer], client: vec![client] };
     let server = Server::start_on(options, listeners).await.unwrap();
     wait_for("it to know what it is", || server.handle().raft().is_learner().then_some(())).await;
@@ -420,12 +420,11 @@ async fn a_snapshot_needs_the_data_but_no_quorum() {
     let mut names = cluster.options["a"].members.clone();
     names.insert("d".to_owned(), peer_url);
     let backups = scratch.path().join("backups");
-    let options = Options {
-        cluster_state: store::ClusterState::Existing,
-        backup_dir: Some(backups.clone()),
-        backup_interval_s: 1,
-        ..clustered(Options::member("d", scratch.path().join("d"), names))
-    };
+    let options = clustered(Options::member("d", scratch.path().join("d"), names)).configure(|it| {
+        it.cluster_state = store::ClusterState::Existing;
+        it.backup_dir = Some(backups.clone());
+        it.backup_interval_s = 1;
+    });
     let listeners = Listeners { peer: vec![bind().0], client: vec![client] };
     let server = Server::start_on(options, listeners).await.unwrap();
     let joining = server.handle();

@@ -134,7 +134,7 @@ async fn a_directory_of_another_version_is_refused_and_stays_as_it_is() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_member_with_another_state_is_found_by_its_hash_and_stops() {
     let scratch = tempfile::tempdir().unwrap();
-    let check = |options| Options { hash_check_interval_s: 1, ..options };
+    let check = |options: Options| options.configure(|it| it.hash_check_interval_s = 1);
     let mut cluster = Cluster::start_with(scratch.path(), check).await;
     let leader = cluster.leader().await;
     put_with_retries(&cluster.handle(&leader), "k", "right").await;
@@ -232,14 +232,17 @@ async fn a_corrupt_member_rejoins_under_a_new_id_if_allowed() {
     // List only this member as an initial member, as if it had bootstrapped the cluster alone.
     let founders = options.members.clone();
     let alone = founders.clone().into_iter().filter(|(name, _)| *name == victim).collect();
-    let options = Options { replace_damaged: true, members: alone, ..options };
+    let options = options.configure(|it| {
+        it.replace_damaged = true;
+        it.members = alone;
+    });
     let new = begins_anew(&mut cluster, &victim, &options, old).await;
     assert!(options.data_dir.join("set-aside/raft/log").exists(), "what was damaged can be looked at");
 
     // Restart the member with a wiped disk and the flags of an initial member that has since been removed. In
     // the second iteration, it also starts with the removed member's ID, as it would if no peer responded
     // during its first start.
-    let options = Options { members: founders, ..options };
+    let options = options.configure(|it| it.members = founders);
     let mut last = new;
     for takes_itself_for_the_founder in [false, true] {
         cluster.servers.remove(&victim).unwrap().stop().await.unwrap();
@@ -326,11 +329,10 @@ async fn a_member_that_is_damaged_again_within_an_hour_is_not_replaced() {
         }
         let members =
             [("a", 1), ("b", 2)].map(|(name, port)| (name.into(), format!("http://127.0.0.1:{port}")));
-        let options = Options {
-            replace_damaged: true,
-            listen_peer: vec!["127.0.0.1:0".parse().unwrap()],
-            ..quick(Options::member("a", scratch.path(), members.into()))
-        };
+        let options = quick(Options::member("a", scratch.path(), members.into())).configure(|it| {
+            it.replace_damaged = true;
+            it.listen_peer = vec!["127.0.0.1:0".parse().unwrap()];
+        });
         let refused = refusal(&options).await.to_string();
         assert!(refused.contains(expected), "{replaced_minutes_ago}, {damaged_minutes_ago}: {refused}");
     }

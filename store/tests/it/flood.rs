@@ -61,7 +61,7 @@ async fn silent_connections_time_out() {
 async fn flood_with_silence() -> Duration {
     files_for(8192);
     let (_server, address, _scratch) =
-        start(|options| Options { first_request_timeout_ms: 3000, ..options }).await;
+        start(|options| options.configure(|it| it.first_request_timeout_ms = 3000)).await;
     let channel = Channel::from_shared(format!("http://{address}")).unwrap().connect().await.unwrap();
     slowest_put(&channel).await;
     let begun = Instant::now();
@@ -92,8 +92,13 @@ async fn silent_connections_are_evicted_first_at_the_limit() {
     files.trust(&[&authority]);
     files.issue(&authority.issue("server"));
     let tls = files.tls();
-    let (_server, address, _data) =
-        start(|options| Options { client_tls: Some(tls), connections_max: 10, ..options }).await;
+    let (_server, address, _data) = start(|options| {
+        options.configure(|it| {
+            it.client_tls = Some(tls);
+            it.connections_max = 10;
+        })
+    })
+    .await;
     let own = authority.issue("client");
     let connect = || {
         let endpoint = Channel::from_shared(format!("https://{address}")).unwrap();

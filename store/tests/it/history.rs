@@ -262,7 +262,7 @@ async fn noted(handle: &Handle, revision: Revision) -> u64 {
 #[tokio::test]
 async fn the_window_holds_after_a_restart() {
     let scratch = tempfile::tempdir().unwrap();
-    let options = Options { history_window_s: 3600, ..quick(Options::single(scratch.path())) };
+    let options = quick(Options::single(scratch.path())).configure(|it| it.history_window_s = 3600);
     let start_unix_ms = 1_700_000_000_000;
     let at = async |start_unix_ms| restart_with(options.clone(), clock_from(start_unix_ms)).await;
     let server = at(start_unix_ms).await;
@@ -308,7 +308,7 @@ async fn the_window_holds_after_a_restart() {
 async fn compacted_revisions_remain_until_expired_or_removed() {
     const MINUTE: u64 = 60_000;
     let scratch = tempfile::tempdir().unwrap();
-    let options = Options { history_window_s: 3600, ..quick(Options::single(scratch.path())) };
+    let options = quick(Options::single(scratch.path())).configure(|it| it.history_window_s = 3600);
     let start_unix_ms = 1_700_000_000_000;
     let at = async |minute| restart_with(options.clone(), clock_from(start_unix_ms + minute * MINUTE)).await;
     let one = || Range::new(KeyRange::Key("k".into()));
@@ -348,7 +348,7 @@ async fn compacted_revisions_remain_until_expired_or_removed() {
 async fn a_write_to_a_quiet_lone_member_records_its_own_time() {
     let scratch = tempfile::tempdir().unwrap();
     // With a history window this long, the periodic task records a revision's timestamp only once an hour.
-    let options = Options { history_window_s: 3600 * 86_400, ..quick(Options::single(scratch.path())) };
+    let options = quick(Options::single(scratch.path())).configure(|it| it.history_window_s = 3600 * 86_400);
     let started = tokio::time::Instant::now();
     let server = restart_with(options, clock_from(1_000_000)).await;
     let kv = server.handle();
@@ -434,7 +434,7 @@ async fn history_is_available_to_clients_in_other_languages() {
 async fn disk_use_is_bounded_by_live_data_and_the_window() {
     const VALUE_BYTES: usize = 1 << 20;
     let scratch = tempfile::tempdir().unwrap();
-    let options = Options { history_window_s: 1, ..quick(Options::single(scratch.path())) };
+    let options = quick(Options::single(scratch.path())).configure(|it| it.history_window_s = 1);
     let server = Server::start(options).await.unwrap();
     let kv = server.handle();
     let mut chance = StdRng::seed_from_u64(1);

@@ -65,7 +65,7 @@ async fn a_physical_compaction_is_over_when_versions_are_removed() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn etcds_dashboards_find_their_metrics() {
     let (server, address, _scratch) =
-        start(|options| Options { warning_apply_duration_ms: 0, ..options }).await;
+        start(|options| options.configure(|it| it.warning_apply_duration_ms = 0)).await;
     let channel = Channel::from_shared(format!("http://{address}")).unwrap().connect().await.unwrap();
     let mut kv = pb::kv_client::KvClient::new(channel.clone());
     let put = || pb::PutRequest { key: "k".into(), value: vec![7; 1000].into(), ..Default::default() };
@@ -265,7 +265,7 @@ async fn a_slow_request_is_logged_without_its_payload() {
     let subscriber = tracing_subscriber::fmt().with_ansi(false).with_writer(move || writer.clone()).finish();
     let _here = tracing::subscriber::set_default(subscriber);
     let (server, address, _scratch) =
-        start(|options| Options { warning_unary_request_duration_ms: 0, ..options }).await;
+        start(|options| options.configure(|it| it.warning_unary_request_duration_ms = 0)).await;
     let channel = Channel::from_shared(format!("http://{address}")).unwrap().connect().await.unwrap();
     let mut kv = pb::kv_client::KvClient::new(channel);
     for _ in 0..5 {

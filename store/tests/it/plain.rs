@@ -118,7 +118,7 @@ fn within<T>(time: &'static str, message: T) -> tonic::Request<T> {
 async fn metrics_have_a_listener_of_their_own() {
     let scratch = tempfile::tempdir().unwrap();
     let address = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
-    let options = quick(Options { listen_metrics: vec![address], ..Options::single(scratch.path()) });
+    let options = quick(Options::single(scratch.path()).configure(|it| it.listen_metrics = vec![address]));
     let server = Server::start(options).await.unwrap();
     server.handle().read_revision().await.unwrap();
     assert_eq!(http_request(address, "GET /health").await.0, "HTTP/1.1 200 OK");

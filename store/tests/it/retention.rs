@@ -29,7 +29,7 @@ const PREFIXES: [&str; 6] = ["", "a", "a/", "a/x/", "b/", "c"];
 
 fn retention(rules: &[(&str, u64)]) -> Retention {
     let rules = rules.iter().map(|&(prefix, seconds)| Rule { prefix: prefix.to_owned(), seconds });
-    Retention { rules: rules.collect(), ..Retention::default() }
+    Retention::default().configure(|it| it.rules = rules.collect())
 }
 
 /// Builds a garbage collection plan that assumes one revision per second and an expired history window.
@@ -95,12 +95,11 @@ fn random_retention(chance: &mut StdRng) -> Retention {
         .map(|_| (*PREFIXES.choose(chance).unwrap(), *[0, 5, 20, 1000].choose(chance).unwrap()))
         .collect();
     let bytes_max = *[300, 1500, u64::MAX, u64::MAX].choose(chance).unwrap();
-    Retention {
-        bytes_max,
-        group_depth: chance.random_range(0..3),
-        has_tenants: chance.random(),
-        ..retention(&rules)
-    }
+    retention(&rules).configure(|it| {
+        it.bytes_max = bytes_max;
+        it.group_depth = chance.random_range(0..3);
+        it.has_tenants = chance.random();
+    })
 }
 
 fn random_txn(chance: &mut StdRng) -> Txn {
@@ -225,7 +224,10 @@ async fn retention_agrees_with_the_model_across_crashes_images_and_rule_changes(
 fn a_flood_shortens_the_history_of_its_own_group() {
     let engine = Arc::new(MemoryEngine::new());
     let mut local = Local::new(engine.clone());
-    let retention = Retention { bytes_max: 200_000, group_depth: 2, ..retention(&[("r/", 1_000_000)]) };
+    let retention = retention(&[("r/", 1_000_000)]).configure(|it| {
+        it.bytes_max = 200_000;
+        it.group_depth = 2;
+    });
     for round in 0..4 {
         for _ in 0..10 {
             write(&local, "r/quiet/k", vec![7; 1000]);
@@ -243,7 +245,7 @@ fn a_flood_shortens_the_history_of_its_own_group() {
         }
     }
     assert_eq!(all_changes(&local, &KeyRange::prefix("r/quiet/"), 7).len(), 40);
-    collect(&local, &Retention { bytes_max: 20_000, ..retention });
+    collect(&local, &retention.configure(|it| it.bytes_max = 20_000));
     let changes =
         ["r/quiet/", "r/loud/"].map(|prefix| all_changes(&local, &KeyRange::prefix(prefix), 0).len());
     assert!(changes.iter().all(|count| (7..=11).contains(count)), "a small budget is shared: {changes:?}");
@@ -252,8 +254,11 @@ fn a_flood_shortens_the_history_of_its_own_group() {
 #[test]
 fn a_tenant_that_floods_many_groups_shortens_only_its_own_history() {
     let local = Local::in_memory();
-    let retention =
-        Retention { bytes_max: 600_000, group_depth: 1, has_tenants: true, ..retention(&[("", 1_000_000)]) };
+    let retention = retention(&[("", 1_000_000)]).configure(|it| {
+        it.bytes_max = 600_000;
+        it.group_depth = 1;
+        it.has_tenants = true;
+    });
     // Create more tenants than the limit on retention groups.
     for batch in 0..50 {
         let puts = (0..100).map(|tenant| Op::put(format!("0/t{batch}-{tenant}/k"), ""));
@@ -356,7 +361,7 @@ fn a_purge_erases_the_old_values_of_one_key_once_it_is_compacted() {
     let scratch = tempfile::tempdir().unwrap();
     let engine = Arc::new(RocksEngine::open(scratch.path()).unwrap());
     let local = Local::new(engine.clone());
-    let retention = Retention { purge_prefix: Some("purged:".to_owned()), ..retention(&[("", 1000)]) };
+    let retention = retention(&[("", 1000)]).configure(|it| it.purge_prefix = Some("purged:".to_owned()));
     let written = [("s", 5000), ("s2", 3), ("s", 4), ("s2", 5), ("s", 6), ("purged:s", 0), ("s", 7)];
     let revisions = written.map(|(key, bytes)| write(&local, key, vec![7; bytes]));
     let values = |local: &Local| {
@@ -385,8 +390,14 @@ fn a_purge_erases_the_old_values_of_one_key_once_it_is_compacted() {
 
 #[tokio::test]
 async fn a_fast_writer_loses_its_own_history_within_the_window() {
-    let history_retention = Retention { bytes_max: 4 << 20, has_tenants: true, ..retention(&[("", 86_400)]) };
-    let server = Server::start(Options { history_retention, ..quick(Options::in_memory()) }).await.unwrap();
+    let history_retention = retention(&[("", 86_400)]).configure(|it| {
+        it.bytes_max = 4 << 20;
+        it.has_tenants = true;
+    });
+    let server =
+        Server::start(quick(Options::in_memory()).configure(|it| it.history_retention = history_retention))
+            .await
+            .unwrap();
     let kv = server.handle();
     let old = put(&kv, "quiet/k", "old").await;
     put(&kv, "quiet/k", "new").await;
@@ -402,7 +413,10 @@ async fn a_fast_writer_loses_its_own_history_within_the_window() {
 #[tokio::test]
 async fn a_retention_of_zero_ends_at_the_compaction_even_if_the_member_still_has_the_versions() {
     let history_retention = retention(&[("", 86_400), ("brief/", 0), ("brief/kept/", 86_400)]);
-    let server = Server::start(Options { history_retention, ..quick(Options::in_memory()) }).await.unwrap();
+    let server =
+        Server::start(quick(Options::in_memory()).configure(|it| it.history_retention = history_retention))
+            .await
+            .unwrap();
     let kv = server.handle();
     let old = put(&kv, "brief/k", "old").await;
     let new = put(&kv, "brief/k", "new").await;
@@ -446,7 +460,12 @@ async fn a_member_keeps_a_prefix_beyond_its_window_and_a_restore_goes_to_the_hig
     let scratch = tempfile::tempdir().unwrap();
     let history_retention = retention(&[("kept/", 3600)]);
     let options = quick(Options::single(scratch.path().join("old")));
-    let server = Server::start(Options { history_window_s: 1, history_retention, ..options }).await.unwrap();
+    let server = Server::start(options.configure(|it| {
+        it.history_window_s = 1;
+        it.history_retention = history_retention;
+    }))
+    .await
+    .unwrap();
     let kv = server.handle();
     put(&kv, "brief", "1").await;
     let old = put_by_ann(&kv, "kept/k", "1").await;
@@ -475,7 +494,7 @@ async fn a_member_keeps_a_prefix_beyond_its_window_and_a_restore_goes_to_the_hig
     assert!(partial.is_err(), "the image has only some of the keys of then");
     restore::run(&restore::Plan { bump: 0, ..plan }).unwrap();
     let options =
-        Options { history_retention: retention(&[("kept/", 3600)]), ..quick(Options::single(&target)) };
+        quick(Options::single(&target)).configure(|it| it.history_retention = retention(&[("kept/", 3600)]));
     let server = Server::start(options).await.unwrap();
     let kv = server.handle();
     assert_eq!(kv.page_at(at(KeyRange::prefix("kept/"), old.0)).await.unwrap().kvs[0].value, "1");

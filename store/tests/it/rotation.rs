@@ -30,7 +30,8 @@ async fn a_new_certificate_affects_only_new_connections() {
     let files = Files::new(&scratch.path().join("tls"));
     files.trust(&[&authority]);
     files.issue(&first);
-    let options = Options { client_tls: Some(files.tls()), ..Options::single(scratch.path().join("data")) };
+    let options =
+        Options::single(scratch.path().join("data")).configure(|it| it.client_tls = Some(files.tls()));
     let (server, address) = listen(quick(options)).await;
     server.handle().read_revision().await.unwrap();
 
@@ -83,7 +84,11 @@ async fn members_rotate_to_a_new_ca() {
     let secure = |options: Options| {
         let https = |url: &String| url.replace("http://", "https://");
         let members = options.members.iter().map(|(name, url)| (name.clone(), https(url))).collect();
-        Options { members, peer_url: https(&options.peer_url), peer_tls: Some(files.tls()), ..options }
+        options.configure(|it| {
+            it.members = members;
+            it.peer_url = https(&it.peer_url);
+            it.peer_tls = Some(files.tls());
+        })
     };
     let mut cluster = Cluster::start_with(scratch.path(), secure).await;
     put_with_retries(&cluster.handle("a"), "k", "1").await;

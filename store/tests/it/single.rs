@@ -15,14 +15,13 @@ use crate::cluster::retry;
 
 /// Shortens timeouts and intervals for tests.
 pub fn quick(options: Options) -> Options {
-    Options {
-        heartbeat_interval_ms: 30,
-        election_timeout_ms: 150,
-        progress_notify_interval_ms: 100,
-        free_bytes_min: 0,
-        replace_damaged: false,
-        ..options
-    }
+    options.configure(|it| {
+        it.heartbeat_interval_ms = 30;
+        it.election_timeout_ms = 150;
+        it.progress_notify_interval_ms = 100;
+        it.free_bytes_min = 0;
+        it.replace_damaged = false;
+    })
 }
 
 /// Starts a member and returns it with its client URL.
@@ -38,8 +37,11 @@ pub async fn listen(options: Options) -> (Server, SocketAddr) {
 
 /// Like [`listen`], and advertises the port as the client URL.
 pub async fn advertise(options: Options, dependencies: Dependencies) -> (Server, SocketAddr) {
-    listen_with(|address| Options { client_urls: vec![format!("http://{address}")], ..options }, dependencies)
-        .await
+    listen_with(
+        |address| options.configure(|it| it.client_urls = vec![format!("http://{address}")]),
+        dependencies,
+    )
+    .await
 }
 
 /// Like [`listen`], with options that depend on the address.
@@ -100,7 +102,10 @@ async fn a_restart_preserves_unflushed_writes() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_configured_number_of_revisions_is_retained() {
     let scratch = tempfile::tempdir().unwrap();
-    let options = Options { history_revisions: 50, history_window_s: 0, ..Options::single(scratch.path()) };
+    let options = Options::single(scratch.path()).configure(|it| {
+        it.history_revisions = 50;
+        it.history_window_s = 0;
+    });
     let server = Server::start(quick(options)).await.unwrap();
     let kv = server.handle();
     for number in 0..200 {
@@ -146,7 +151,7 @@ async fn invalid_configurations_fail_at_startup() {
         "{second:?}"
     );
     server.stop().await.unwrap();
-    let other = Options { cluster_token: "another".into(), ..options.clone() };
+    let other = options.clone().configure(|it| it.cluster_token = "another".into());
     let foreign = Server::start(other).await;
     assert!(
         matches!(&foreign, Err(Error::Directory { detail, .. }) if detail.contains("another")),
@@ -154,7 +159,7 @@ async fn invalid_configurations_fail_at_startup() {
     );
 
     let taken = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-    let listening = Options { listen_client: vec![taken.local_addr().unwrap()], ..options };
+    let listening = options.configure(|it| it.listen_client = vec![taken.local_addr().unwrap()]);
     let refused = Server::start(listening).await;
     assert!(matches!(&refused, Err(Error::Listen { .. })), "{refused:?}");
 
@@ -182,7 +187,7 @@ async fn the_data_of_etcd_is_refused_and_stays_as_it_is() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_directory_in_another_format_is_refused_and_left_untouched() {
     let scratch = tempfile::tempdir().unwrap();
-    let options = Options { replace_damaged: true, ..quick(Options::single(scratch.path())) };
+    let options = quick(Options::single(scratch.path())).configure(|it| it.replace_damaged = true);
     Server::start(options.clone()).await.unwrap().stop().await.unwrap();
     for (member, found, age) in [
         (r#"{"id": 1, "cluster_id": 2, "cluster_token": ""}"#, 0, "an older version"),

@@ -32,7 +32,7 @@ impl Cluster {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_rolling_upgrade_can_be_rolled_back_before_the_last_member() {
     let scratch = tempfile::tempdir().unwrap();
-    let adjust = |options| Options { upgrade_delay_s: 0, ..options };
+    let adjust = |options: Options| options.configure(|it| it.upgrade_delay_s = 0);
     let mut cluster = Cluster::start_on(scratch.path(), adjust, knowing(BEFORE)).await;
     put_with_retries(&cluster.handle("a"), "first", "1").await;
     wait_for("the level before", || (cluster.levels() == [BEFORE; 3]).then_some(())).await;
@@ -69,7 +69,7 @@ async fn the_delay_applies_to_upgraded_clusters_but_not_new_ones() {
     let cluster = Cluster::start_on(&scratch.path().join("new"), |options| options, simulated_disk()).await;
     wait_for("the cluster to rise", || (cluster.levels() == [Level::KNOWN; 3]).then_some(())).await;
 
-    let adjust = |options| Options { upgrade_delay_s: 3, ..options };
+    let adjust = |options: Options| options.configure(|it| it.upgrade_delay_s = 3);
     let mut cluster = Cluster::start_on(&scratch.path().join("old"), adjust, knowing(BEFORE)).await;
     cluster.run("a", Level::KNOWN).await;
     cluster.run("b", Level::KNOWN).await;
@@ -84,7 +84,7 @@ async fn a_held_upgrade_skips_its_delay_when_released() {
     let scratch = tempfile::tempdir().unwrap();
     let hold = scratch.path().join("pending");
     std::fs::write(&hold, "").unwrap();
-    let adjust = |options| Options { upgrade_hold_file: Some(hold.clone()), ..options };
+    let adjust = |options: Options| options.configure(|it| it.upgrade_hold_file = Some(hold.clone()));
     let mut cluster = Cluster::start_on(scratch.path(), adjust, knowing(BEFORE)).await;
     let before = cluster.levels();
     for name in ["a", "b", "c"] {

@@ -55,7 +55,7 @@ pub fn client_request_seeds() -> Vec<Vec<u8>> {
 /// Signs and verifies JWTs for the auth token fuzz target.
 static SIGNER: LazyLock<Signer> = LazyLock::new(|| {
     let secret = Some("secret".to_owned());
-    let settings = Settings { method: "HS256".to_owned(), public_pem: None, private_pem: secret, ttl_s: 60 };
+    let settings = Settings::new("HS256", secret, 60);
     Signer::new(&settings).expect("a secret signs")
 });
 

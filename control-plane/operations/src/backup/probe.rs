@@ -34,7 +34,7 @@ pub enum Dialer {
         /// Opens a connection.
         connect: Connect,
         /// Opens a gRPC channel.
-        dial: store::raft::Dial,
+        dial: raft::Dial,
     },
 }
 

@@ -250,7 +250,7 @@ async fn a_restore_probes_the_servers_of_later_backups_too() {
     let raft = server.store().unwrap().raft().clone();
     let (mut member, _) = raft.status().members.into_values().next().unwrap();
     (member.name, member.peer_url) = ("later".to_owned(), "https://127.0.0.1:1".to_owned());
-    raft.add_learner(store::raft::MemberId(7), member.clone()).await.unwrap();
+    raft.add_learner(store::MemberId(7), member.clone()).await.unwrap();
     now(dir).await.unwrap();
     server.stop().await.unwrap();
 
@@ -278,7 +278,7 @@ async fn a_restore_ignores_servers_that_left_before_its_backup() {
     let dir = scratch.path();
     crate::lineage::create(dir).unwrap();
     let server = start(dir, "old").await.unwrap();
-    let (raft, id) = (server.store().unwrap().raft().clone(), store::raft::MemberId(7));
+    let (raft, id) = (server.store().unwrap().raft().clone(), store::MemberId(7));
     let (mut member, _) = raft.status().members.into_values().next().unwrap();
     (member.name, member.peer_url) = ("left".to_owned(), "https://127.0.0.1:1".to_owned());
     raft.add_learner(id, member.clone()).await.unwrap();

@@ -71,7 +71,10 @@ impl Options {
         if !self.enabled {
             // This rule retains no additional history, but is needed for the size limit to apply.
             let rules = vec![Rule { prefix: String::new(), seconds: 0 }];
-            return Retention { rules, bytes_max: self.bytes_max, ..Retention::default() };
+            return Retention::default().configure(|it| {
+                it.rules = rules;
+                it.bytes_max = self.bytes_max;
+            });
         }
         let mut times = BTreeMap::from([(String::new(), SHORT), (OBJECTS.to_owned(), self.retention)]);
         let named = self.resources.iter().map(|(name, time)| (name.as_str(), *time));
@@ -83,13 +86,13 @@ impl Options {
             times.into_iter().map(|(prefix, time)| Rule { prefix, seconds: time.as_secs() }).collect();
         // The key prefix up to the fourth slash identifies the resource. The namespace, if any, extends to
         // the fifth slash.
-        Retention {
-            rules,
-            bytes_max: self.bytes_max,
-            group_depth: 4,
-            has_tenants: true,
-            purge_prefix: Some(PURGED.to_owned()),
-        }
+        Retention::default().configure(|it| {
+            it.rules = rules;
+            it.bytes_max = self.bytes_max;
+            it.group_depth = 4;
+            it.has_tenants = true;
+            it.purge_prefix = Some(PURGED.to_owned());
+        })
     }
 
     /// Whether change log queries include this resource.

@@ -23,16 +23,12 @@ pub(crate) fn status(error: &Error) -> Status {
             let status = Status::unavailable(format!("the store is unavailable: {why}"));
             match why {
                 Outage::NoLeader | Outage::Busy | Outage::Learner => without_effect(status),
-                Outage::Stopped => status,
+                _ => status,
             }
         }
         Error::Unavailable(why) => Status::unavailable(format!("the store is unavailable: {why}")),
         Error::Timeout(why) => Status::timeout(format!("the store did not respond in time: {why}")),
-        Error::LeaseNotFound
-        | Error::LeaseExists
-        | Error::Denied(_)
-        | Error::Invalid(_)
-        | Error::Internal(_) => Status::internal(error),
+        _ => Status::internal(error),
     }
 }
 

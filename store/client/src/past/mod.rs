@@ -26,6 +26,7 @@ pub struct Author {
 /// The policy for retaining old versions of keys after compaction.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
+#[non_exhaustive]
 pub struct Retention {
     /// Per-prefix rules, of which the longest match applies. The store's history window is the minimum
     /// retention, and applies to keys without a rule. Default: none.
@@ -63,6 +64,13 @@ impl Default for Retention {
 }
 
 impl Retention {
+    /// Applies `change` and returns the result, to set fields within an expression.
+    #[must_use]
+    pub fn configure(mut self, change: impl FnOnce(&mut Self)) -> Self {
+        change(&mut self);
+        self
+    }
+
     /// The rule that applies to a key.
     pub fn rule_of(&self, key: &[u8]) -> Option<&Rule> {
         let applying = self.rules.iter().filter(|rule| key.starts_with(rule.prefix.as_bytes()));

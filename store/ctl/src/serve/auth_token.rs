@@ -34,15 +34,16 @@ pub fn parse(text: &str) -> Result<TokenKind, Error> {
     };
     let kind = match kind {
         "simple" | "" => TokenKind::Simple,
-        "jwt" => TokenKind::Jwt(Settings {
-            method: settings.remove("sign-method").unwrap_or_default().to_owned(),
-            public_pem: read("pub-key", settings.remove("pub-key"))?,
-            private_pem: read("priv-key", settings.remove("priv-key"))?,
-            ttl_s: match settings.remove("ttl") {
+        "jwt" => {
+            let ttl_s = match settings.remove("ttl") {
                 None | Some("") => TTL_S,
                 Some(ttl) => go_duration::parse(ttl).map_err(|error| wrong(error.to_string()))?.as_secs(),
-            },
-        }),
+            };
+            let method = settings.remove("sign-method").unwrap_or_default();
+            let mut jwt = Settings::new(method, read("priv-key", settings.remove("priv-key"))?, ttl_s);
+            jwt.public_pem = read("pub-key", settings.remove("pub-key"))?;
+            TokenKind::Jwt(jwt)
+        }
         other => return Err(wrong(format!("{other:?} is neither simple nor jwt"))),
     };
     for unknown in settings.keys() {
@@ -61,10 +62,7 @@ mod tests {
         let path = scratch.path().join("key");
         std::fs::write(&path, "secret").unwrap();
         assert_eq!(parse("simple").unwrap(), TokenKind::Simple);
-        let jwt = |ttl_s| {
-            let (method, private_pem) = ("HS256".to_owned(), Some("secret".to_owned()));
-            TokenKind::Jwt(Settings { method, public_pem: None, private_pem, ttl_s })
-        };
+        let jwt = |ttl_s| TokenKind::Jwt(Settings::new("HS256", Some("secret".to_owned()), ttl_s));
         let text = format!("jwt,sign-method=HS256,priv-key={}", path.display());
         assert_eq!(parse(&text).unwrap(), jwt(300));
         assert_eq!(parse(&format!("{text},ttl=10m")).unwrap(), jwt(600));

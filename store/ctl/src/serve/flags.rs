@@ -344,73 +344,72 @@ impl Flags {
             .iter()
             .cloned()
             .partition(|url| self.cert_file.is_none() || is_secure(url));
-        Ok(Options {
-            name: self.name.clone(),
-            data_dir: self.data_dir.clone().unwrap_or_else(|| format!("{}.kontiki", self.name).into()),
-            members: self.members(&peer_url)?,
-            cluster_state: match self.initial_cluster_state.as_str() {
-                "existing" => ClusterState::Existing,
-                _ => ClusterState::New,
-            },
-            cluster_token: self.initial_cluster_token.clone(),
-            peer_url,
-            client_urls,
-            listen_peer: addresses("listen-peer-urls", &self.listen_peer_urls)?,
-            listen_client: addresses("listen-client-urls", &secure)?,
-            listen_client_plain: addresses("listen-client-urls", &plain)?,
-            peer_tls: tls(
-                &self.peer_cert_file,
-                &self.peer_key_file,
-                self.peer_trusted_ca_file.as_deref(),
-                self.peer_crl_file.as_deref(),
-                allowed_clients(&self.peer_cert_allowed_cn, &self.peer_cert_allowed_hostname),
-            )?,
-            // As with etcd, clients must have a certificate as soon as --trusted-ca-file is given.
-            client_tls: tls(
-                &self.cert_file,
-                &self.key_file,
-                self.trusted_ca_file.as_deref(),
-                self.client_crl_file.as_deref(),
-                allowed_clients(&[], &self.client_cert_allowed_hostname),
-            )?,
-            tls_versions: self.tls_versions()?,
-            heartbeat_interval_ms: self.heartbeat_interval,
-            election_timeout_ms: self.election_timeout,
-            snapshot_entries: self.snapshot_count,
-            replace_damaged: self.replace_damaged,
-            backup_dir: self.backup_dir.clone(),
-            backup_interval_s: self.backup_interval.as_secs(),
-            backup_retention: self.backup_retention,
-            history_window_s,
-            history_revisions,
-            auth_token: auth_token::parse(&self.auth_token)?,
-            auth_token_ttl_s: self.auth_token_ttl,
-            bcrypt_cost: self.bcrypt_cost,
-            client_cert_names: self.client_cert_auth,
-            txn_ops_max: self.max_txn_ops,
-            request_bytes_max: self.max_request_bytes,
-            gateway: self.enable_grpc_gateway,
-            listen_metrics: addresses("listen-metrics-urls", &metrics)?,
-            listen_metrics_tls: addresses("listen-metrics-urls", &metrics_tls)?,
-            streams_max: self.max_concurrent_streams,
-            connections_max: self.max_concurrent_connections,
-            keepalive_interval_ms: milliseconds(self.grpc_keepalive_interval),
-            keepalive_timeout_ms: milliseconds(self.grpc_keepalive_timeout),
-            warning_apply_duration_ms: milliseconds(self.warning_apply_duration),
-            warning_unary_request_duration_ms: milliseconds(self.warning_unary_request_duration),
-            progress_notify_interval_ms: milliseconds(self.watch_progress_notify_interval),
-            hash_check_interval_s: self.corrupt_check_time.as_secs(),
-            upgrade_delay_s: self.upgrade_delay.as_secs(),
-            ..Options::default()
-        })
+        let mut options = Options::default();
+        options.name = self.name.clone();
+        options.data_dir = self.data_dir.clone().unwrap_or_else(|| format!("{}.kontiki", self.name).into());
+        options.members = self.members(&peer_url)?;
+        options.cluster_state = match self.initial_cluster_state.as_str() {
+            "existing" => ClusterState::Existing,
+            _ => ClusterState::New,
+        };
+        options.cluster_token = self.initial_cluster_token.clone();
+        options.peer_url = peer_url;
+        options.client_urls = client_urls;
+        options.listen_peer = addresses("listen-peer-urls", &self.listen_peer_urls)?;
+        options.listen_client = addresses("listen-client-urls", &secure)?;
+        options.listen_client_plain = addresses("listen-client-urls", &plain)?;
+        options.peer_tls = tls(
+            &self.peer_cert_file,
+            &self.peer_key_file,
+            self.peer_trusted_ca_file.as_deref(),
+            self.peer_crl_file.as_deref(),
+            allowed_clients(&self.peer_cert_allowed_cn, &self.peer_cert_allowed_hostname),
+        )?;
+        // As with etcd, clients must have a certificate as soon as --trusted-ca-file is given.
+        options.client_tls = tls(
+            &self.cert_file,
+            &self.key_file,
+            self.trusted_ca_file.as_deref(),
+            self.client_crl_file.as_deref(),
+            allowed_clients(&[], &self.client_cert_allowed_hostname),
+        )?;
+        options.tls_versions = self.tls_versions()?;
+        options.heartbeat_interval_ms = self.heartbeat_interval;
+        options.election_timeout_ms = self.election_timeout;
+        options.snapshot_entries = self.snapshot_count;
+        options.replace_damaged = self.replace_damaged;
+        options.backup_dir = self.backup_dir.clone();
+        options.backup_interval_s = self.backup_interval.as_secs();
+        options.backup_retention = self.backup_retention;
+        options.history_window_s = history_window_s;
+        options.history_revisions = history_revisions;
+        options.auth_token = auth_token::parse(&self.auth_token)?;
+        options.auth_token_ttl_s = self.auth_token_ttl;
+        options.bcrypt_cost = self.bcrypt_cost;
+        options.client_cert_names = self.client_cert_auth;
+        options.txn_ops_max = self.max_txn_ops;
+        options.request_bytes_max = self.max_request_bytes;
+        options.gateway = self.enable_grpc_gateway;
+        options.listen_metrics = addresses("listen-metrics-urls", &metrics)?;
+        options.listen_metrics_tls = addresses("listen-metrics-urls", &metrics_tls)?;
+        options.streams_max = self.max_concurrent_streams;
+        options.connections_max = self.max_concurrent_connections;
+        options.keepalive_interval_ms = milliseconds(self.grpc_keepalive_interval);
+        options.keepalive_timeout_ms = milliseconds(self.grpc_keepalive_timeout);
+        options.warning_apply_duration_ms = milliseconds(self.warning_apply_duration);
+        options.warning_unary_request_duration_ms = milliseconds(self.warning_unary_request_duration);
+        options.progress_notify_interval_ms = milliseconds(self.watch_progress_notify_interval);
+        options.hash_check_interval_s = self.corrupt_check_time.as_secs();
+        options.upgrade_delay_s = self.upgrade_delay.as_secs();
+        Ok(options)
     }
 
     fn tls_versions(&self) -> Result<TlsVersions, Error> {
-        Ok(TlsVersions {
-            min: tls_version("tls-min-version", &self.tls_min_version, TlsVersion::V12)?,
-            max: tls_version("tls-max-version", &self.tls_max_version, TlsVersion::V13)?,
-            cipher_suites: self.cipher_suites.iter().filter(|name| !name.is_empty()).cloned().collect(),
-        })
+        let mut versions = TlsVersions::default();
+        versions.min = tls_version("tls-min-version", &self.tls_min_version, TlsVersion::V12)?;
+        versions.max = tls_version("tls-max-version", &self.tls_max_version, TlsVersion::V13)?;
+        versions.cipher_suites = self.cipher_suites.iter().filter(|name| !name.is_empty()).cloned().collect();
+        Ok(versions)
     }
 
     fn members(&self, peer_url: &str) -> Result<BTreeMap<String, String>, Error> {
@@ -484,13 +483,19 @@ fn tls(
     allowed_clients: AllowedClients,
 ) -> Result<Option<Tls>, Error> {
     let (Some(cert), Some(key)) = (cert.clone(), key.clone()) else { return Ok(None) };
-    let files = TlsFiles { cert, key, ca: ca.map(Path::to_owned), crl: crl.map(Path::to_owned) };
-    Ok(Some(Tls { allowed_clients, ..Tls::from_files(files)? }))
+    let mut files = TlsFiles::new(cert, key, ca.map(Path::to_owned));
+    files.crl = crl.map(Path::to_owned);
+    let mut tls = Tls::from_files(files)?;
+    tls.allowed_clients = allowed_clients;
+    Ok(Some(tls))
 }
 
 fn allowed_clients(common_names: &[String], hosts: &[String]) -> AllowedClients {
     let named = |names: &[String]| names.iter().filter(|name| !name.is_empty()).cloned().collect();
-    AllowedClients { common_names: named(common_names), hosts: named(hosts) }
+    let mut allowed = AllowedClients::default();
+    allowed.common_names = named(common_names);
+    allowed.hosts = named(hosts);
+    allowed
 }
 
 /// Parses `--auto-compaction-retention` as a revision count.

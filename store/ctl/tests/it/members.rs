@@ -13,15 +13,14 @@ use tokio::time::Instant;
 
 /// Tunes options for fast elections and password hashing.
 fn quick(options: Options) -> Options {
-    Options {
-        heartbeat_interval_ms: 30,
-        election_timeout_ms: 150,
-        progress_notify_interval_ms: 100,
-        free_bytes_min: 0,
-        replace_damaged: false,
-        bcrypt_cost: 4,
-        ..options
-    }
+    options.configure(|it| {
+        it.heartbeat_interval_ms = 30;
+        it.election_timeout_ms = 150;
+        it.progress_notify_interval_ms = 100;
+        it.free_bytes_min = 0;
+        it.replace_damaged = false;
+        it.bcrypt_cost = 4;
+    })
 }
 
 fn bind() -> (TcpListener, String) {
@@ -38,12 +37,12 @@ pub async fn start_single(directory: &Path) -> (Server, String) {
 /// Starts a single member that requires mutual TLS from clients.
 pub async fn start_with_tls(directory: &Path, tls: Tls) -> (Server, String) {
     let (listener, url) = bind();
-    let options = Options { client_tls: Some(tls), ..Options::single(directory) };
+    let options = Options::single(directory).configure(|it| it.client_tls = Some(tls));
     start_on(options, (listener, url.replace("http://", "https://"))).await
 }
 
 async fn start_on(options: Options, (client, url): (TcpListener, String)) -> (Server, String) {
-    let options = quick(Options { client_urls: vec![url.clone()], ..options });
+    let options = quick(options.configure(|it| it.client_urls = vec![url.clone()]));
     let listeners = Listeners { peer: Vec::new(), client: vec![client] };
     let server = Server::start_on(options, listeners).await.unwrap();
     server.handle().raft().read_index().await.unwrap();
@@ -58,11 +57,10 @@ pub async fn start_three(directory: &Path) -> (BTreeMap<&'static str, Server>, V
     let (mut servers, mut urls) = (BTreeMap::new(), Vec::new());
     for (name, (peer, _)) in peers {
         let (client, url) = bind();
-        let options = Options {
-            listen_peer: vec![peer.local_addr().unwrap()],
-            client_urls: vec![url.clone()],
-            ..Options::member(name, directory.join(name), members.clone())
-        };
+        let options = Options::member(name, directory.join(name), members.clone()).configure(|it| {
+            it.listen_peer = vec![peer.local_addr().unwrap()];
+            it.client_urls = vec![url.clone()];
+        });
         let listeners = Listeners { peer: vec![peer], client: vec![client] };
         servers.insert(name, Server::start_on(quick(options), listeners).await.unwrap());
         urls.push(url);
@@ -122,6 +120,6 @@ pub struct Files {
 impl Files {
     pub fn tls(self) -> Tls {
         let Self { ca, cert, key } = self;
-        Tls::from_files(TlsFiles { cert, key, ca: Some(ca), crl: None }).unwrap()
+        Tls::from_files(TlsFiles::new(cert, key, Some(ca))).unwrap()
     }
 }

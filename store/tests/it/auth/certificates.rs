@@ -28,12 +28,11 @@ impl Secure {
         files.trust(&[&authority]);
         let client = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let url = format!("https://localhost:{}", client.local_addr().unwrap().port());
-        let options = Options {
-            client_urls: vec![url.clone()],
-            client_tls: Some(files.tls()),
-            client_cert_names: names,
-            ..cheap(Options::single(directory.join("data")))
-        };
+        let options = cheap(Options::single(directory.join("data"))).configure(|it| {
+            it.client_urls = vec![url.clone()];
+            it.client_tls = Some(files.tls());
+            it.client_cert_names = names;
+        });
         let listeners = Listeners { peer: vec![], client: vec![client] };
         Self { _server: Server::start_on(options, listeners).await.unwrap(), authority, url }
     }
@@ -101,12 +100,9 @@ async fn certificate_names_are_ignored_unless_enabled() {
 async fn a_signed_token_is_valid_until_users_change() {
     let scratch = tempfile::tempdir().unwrap();
     let pem = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap().serialize_pem();
-    let settings =
-        Settings { method: "ES256".to_owned(), private_pem: Some(pem), public_pem: None, ttl_s: 300 };
-    let options = Options {
-        auth_token: TokenKind::Jwt(settings.clone()),
-        ..cheap(Options::single(scratch.path().join("a")))
-    };
+    let settings = Settings::new("ES256", Some(pem), 300);
+    let options = cheap(Options::single(scratch.path().join("a")))
+        .configure(|it| it.auth_token = TokenKind::Jwt(settings.clone()));
     let store = Store::start_with(options).await;
     let root = store.with_users(&[("ann", &[(BOTH, "a", "")])]).await;
     let ann = store.user("ann").await;
@@ -139,8 +135,8 @@ async fn a_signed_token_is_valid_until_users_change() {
     let foreign = super::line(&other.url, Some(token)).await;
     assert_eq!(code_and_message(&get(&foreign, "a").await.unwrap_err()), super::BAD_TOKEN);
 
-    let wrong = TokenKind::Jwt(Settings { method: "none".to_owned(), ..settings });
-    let options = Options { auth_token: wrong, ..cheap(Options::single(scratch.path().join("c"))) };
+    let wrong = TokenKind::Jwt(Settings::new("none", settings.private_pem, 300));
+    let options = cheap(Options::single(scratch.path().join("c"))).configure(|it| it.auth_token = wrong);
     let refused = Server::start(options).await;
     assert!(matches!(&refused, Err(store::Error::Options { option: "auth_token", .. })), "{refused:?}");
 }

@@ -144,7 +144,7 @@ async fn users_and_tokens_outlive_a_restart() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_unused_token_expires() {
     let scratch = tempfile::tempdir().unwrap();
-    let options = Options { auth_token_ttl_s: 1, ..cheap(Options::single(scratch.path())) };
+    let options = cheap(Options::single(scratch.path())).configure(|it| it.auth_token_ttl_s = 1);
     let store = Store::start_on(options, simulated_disk()).await;
     store.with_users(&[]).await;
     let (idle, used) = (store.user("root").await, store.user("root").await);
@@ -168,7 +168,7 @@ async fn an_unused_token_expires() {
 async fn a_flood_of_logins_does_not_hold_up_others() {
     let scratch = tempfile::tempdir().unwrap();
     // At hashing cost 6, a login takes about 6 ms of CPU time.
-    let options = Options { bcrypt_cost: 6, ..cheap(Options::single(scratch.path())) };
+    let options = cheap(Options::single(scratch.path())).configure(|it| it.bcrypt_cost = 6);
     let store = Store::start_on(options, simulated_disk()).await;
     let root = store.with_users(&[]).await;
     let crowd: Vec<_> = (0..300)

@@ -12,7 +12,7 @@ use crate::cluster::{Cluster, put_with_retries, simulated_disk, wait_for};
 
 /// Starts a cluster with authentication enabled, in which user `ann` can read and write key `a`.
 async fn cluster(directory: &std::path::Path) -> Cluster {
-    let adjust = |options| Options { bcrypt_cost: 4, ..options };
+    let adjust = |options: Options| options.configure(|it| it.bcrypt_cost = 4);
     let cluster = Cluster::start_on(directory, adjust, simulated_disk()).await;
     let leader = cluster.leader().await;
     // Wait until the cluster accepts writes.
@@ -106,7 +106,12 @@ async fn a_restored_cluster_has_the_users_and_not_the_tokens() {
 async fn a_member_that_gets_an_image_gets_the_users() {
     let scratch = tempfile::tempdir().unwrap();
     // Snapshot frequently, so that a member that was offline needs a snapshot.
-    let adjust = |options| Options { bcrypt_cost: 4, snapshot_entries: 20, ..options };
+    let adjust = |options: Options| {
+        options.configure(|it| {
+            it.bcrypt_cost = 4;
+            it.snapshot_entries = 20;
+        })
+    };
     let mut cluster = Cluster::start_with(scratch.path(), adjust).await;
     let leader = cluster.leader().await;
     put_with_retries(&cluster.handle(&leader), "a", "0").await;

@@ -50,7 +50,7 @@ pub type AuthChannel = InterceptedService<Channel, Token>;
 
 /// Test options with the lowest password hashing cost.
 pub fn cheap(options: Options) -> Options {
-    Options { bcrypt_cost: 4, ..quick(options) }
+    quick(options).configure(|it| it.bcrypt_cost = 4)
 }
 
 pub struct Store {

@@ -49,14 +49,13 @@ impl TestServer {
     pub async fn ours_on(directory: TempDir) -> anyhow::Result<Self> {
         let socket = TcpListener::bind("127.0.0.1:0")?;
         let address = socket.local_addr()?.to_string();
-        let options = Options {
-            client_urls: vec![format!("http://{address}")],
-            free_bytes_min: 0,
+        let options = Options::single(directory.path()).configure(|it| {
+            it.client_urls = vec![format!("http://{address}")];
+            it.free_bytes_min = 0;
             // Use etcd's default limit on operations per transaction.
-            txn_ops_max: 128,
-            bcrypt_cost: COST,
-            ..Options::single(directory.path())
-        };
+            it.txn_ops_max = 128;
+            it.bcrypt_cost = COST;
+        });
         let server = Server::start_on(options, Listeners { peer: Vec::new(), client: vec![socket] }).await?;
         let running =
             Self { address, _guard: Guard::Ours { _server: Box::new(server), _directory: directory } };

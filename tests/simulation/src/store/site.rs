@@ -161,22 +161,21 @@ impl Site {
         let directory = self.machine.lock().directory.path().to_owned();
         let names = (1..=self.plan.members).chain([self.number]).map(|number| format!("m{number}"));
         let members = names.map(|name| (name.clone(), peer_url(&name))).collect();
-        Options {
-            cluster_state: if self.joins { ClusterState::Existing } else { ClusterState::New },
-            client_urls: vec![client_url(&self.name)],
-            heartbeat_interval_ms: self.timed(HEARTBEAT_MS),
-            election_timeout_ms: self.timed(ELECTION_MS),
-            upgrade_delay_s: match self.plan.programs {
+        Options::member(&self.name, directory, members).configure(|it| {
+            it.cluster_state = if self.joins { ClusterState::Existing } else { ClusterState::New };
+            it.client_urls = vec![client_url(&self.name)];
+            it.heartbeat_interval_ms = self.timed(HEARTBEAT_MS);
+            it.election_timeout_ms = self.timed(ELECTION_MS);
+            it.upgrade_delay_s = match self.plan.programs {
                 Versions::Newest => 0,
                 Versions::Upgraded(delay_s) => delay_s,
                 Versions::Mixed => 3600,
-            },
-            snapshot_entries: self.plan.snapshot_entries,
-            history_window_s: self.plan.history_window_s,
-            hash_check_interval_s: 2,
-            free_bytes_min: 0,
-            ..Options::member(&self.name, directory, members)
-        }
+            };
+            it.snapshot_entries = self.plan.snapshot_entries;
+            it.history_window_s = self.plan.history_window_s;
+            it.hash_check_interval_s = 2;
+            it.free_bytes_min = 0;
+        })
     }
 
     /// Makes the member run the newest version from its next start.

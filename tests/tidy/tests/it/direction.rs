@@ -34,6 +34,7 @@ const MAY_DEPEND_ON: &[(&str, &[&str])] = &[
             "client",
             "registry",
             "apiserver",
+            "raft",
             "store",
             "store-client",
             "multicluster",

@@ -35,12 +35,11 @@ impl Sockets {
     }
 
     async fn start(self, options: Options) -> Server {
-        let options = Options {
-            listen_peer: vec![self.peer.local_addr().expect("it is bound")],
-            client_urls: vec![format!("http://{}", self.address())],
-            free_bytes_min: 0,
-            ..options
-        };
+        let options = options.configure(|it| {
+            it.listen_peer = vec![self.peer.local_addr().expect("it is bound")];
+            it.client_urls = vec![format!("http://{}", self.address())];
+            it.free_bytes_min = 0;
+        });
         let listeners = Listeners { peer: vec![self.peer], client: vec![self.client] };
         Server::start_on(options, listeners).await.expect("it starts")
     }
@@ -108,7 +107,7 @@ async fn etcdctl_moves_the_leadership_and_changes_members() {
     let id = added.split_whitespace().nth(1).expect("it says which").to_owned();
     urls.insert("d".to_owned(), fourth.peer_url());
     let options = Options::member("d", scratch.path().join("d"), urls);
-    let _fourth = fourth.start(Options { cluster_state: ClusterState::Existing, ..options }).await;
+    let _fourth = fourth.start(options.configure(|it| it.cluster_state = ClusterState::Existing)).await;
     let promoted = run_with_retries(&etcdctl, &all, &format!("member promote {id}")).await;
     assert!(promoted.contains(&format!("{id} promoted in cluster")), "{promoted}");
     let members = heir.handle().raft().status().members;
