@@ -24,7 +24,7 @@ pub enum Goal {
 pub struct Row<F> {
     /// The metric.
     pub figure: F,
-    /// The ID of the performance target, such as `S1`.
+    /// The name of the performance target, such as `put-cpu`.
     pub target: &'static str,
     /// The row label.
     pub what: &'static str,
@@ -108,7 +108,7 @@ impl<F: Copy + Ord> Figures<F> {
             let (ratio, ends) = pairs(ours, theirs);
             let (met, printed) = goal.evaluate(median(ours), ratio);
             table.row([
-                format!("{target:<4} {what}"),
+                format!("{target}: {what}"),
                 with_unit(ours),
                 with_unit(theirs),
                 if floor.is_nan() { String::new() } else { number(floor) },

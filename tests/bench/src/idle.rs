@@ -32,9 +32,9 @@ const PODS: &str = "/api/v1/namespaces/default/pods";
 const SETTLE_S: u64 = 70;
 
 const ROWS: [Row<usize>; 3] = [
-    Row::new(0, "X8", "resident memory", "MB", Goal::OwnAtMost(100.0)),
-    Row::new(1, "X8", "CPU", "millicores", Goal::OwnAtMost(5.0)),
-    Row::new(2, "X8", "written per day", "MB", Goal::OwnAtMost(100.0)),
+    Row::new(0, "idle", "resident memory", "MB", Goal::OwnAtMost(100.0)),
+    Row::new(1, "idle", "CPU", "millicores", Goal::OwnAtMost(5.0)),
+    Row::new(2, "idle", "written per day", "MB", Goal::OwnAtMost(100.0)),
 ];
 
 /// Runs the benchmark.

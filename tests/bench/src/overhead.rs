@@ -59,10 +59,10 @@ const BURST_ALONE: u64 = 8;
 const PAIR_INTERVAL: Duration = Duration::from_millis(250);
 
 const ROWS: [Row<usize>; 4] = [
-    Row::new(0, "O1", "additional idle memory", "MB", Goal::OwnAtMost(30.0)),
-    Row::new(1, "O2", "additional idle CPU", "%", Goal::OwnAtMost(1.0)),
-    Row::new(2, "O3", "CPU per write", "us", Goal::AtMost(1.05)),
-    Row::new(3, "O4", "median write of one client", "us", Goal::AtMost(1.05)),
+    Row::new(0, "memory", "additional idle memory", "MB", Goal::OwnAtMost(30.0)),
+    Row::new(1, "cpu", "additional idle CPU", "%", Goal::OwnAtMost(1.0)),
+    Row::new(2, "writes", "CPU per write", "us", Goal::AtMost(1.05)),
+    Row::new(3, "writes", "median write of one client", "us", Goal::AtMost(1.05)),
 ];
 
 /// Runs the benchmark.

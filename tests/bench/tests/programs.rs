@@ -42,7 +42,7 @@ fn every_benchmark_has_help() {
 #[test]
 fn a_store_is_benchmarked_and_cleaned_up() {
     let dir = tempfile::tempdir().unwrap();
-    let only = "S1,S5,S6,S7,S8,S9,S15,S16";
+    let only = "put-cpu,syncs,reads,txn,events,watchers,full-range,replication";
     let text = measure(dir.path(), &["store", "--quick", "--seconds", "0.1", "--no-peer", "--only", only]);
     for row in ["fdatasync of", "a call, 1 client"].into_iter().chain(only.split(',')) {
         assert!(text.lines().any(|line| line.trim_start().starts_with(row)), "no {row:?} in: {text}");
@@ -53,12 +53,12 @@ fn a_store_is_benchmarked_and_cleaned_up() {
 #[test]
 fn an_api_server_is_benchmarked_and_cleaned_up() {
     let dir = tempfile::tempdir().unwrap();
-    let only = "A1,A3,A4,A5,A7,A8,A10,A11,A12";
+    let only = "write-cpu,get,list,list-memory,events,fresh-list,delete,restart,leases";
     let text =
         measure(dir.path(), &["api", "--quick", "--pods", "50", "--no-peer", "--no-pin", "--only", only]);
     for row in only.split(',') {
         assert!(
-            text.lines().any(|line| line.split_whitespace().next() == Some(row)),
+            text.lines().any(|line| line.trim_start().split(':').next() == Some(row)),
             "no {row:?} in: {text}"
         );
     }
@@ -71,7 +71,9 @@ fn a_small_cluster_is_measured_and_drawn() {
     let picture = dir.path().join("scale.svg");
     let text =
         measure(dir.path(), &["scale", "--quick", "--no-peer", "--picture", picture.to_str().unwrap()]);
-    let rows: Vec<_> = text.lines().filter(|line| line.trim_start().starts_with('X')).collect();
+    let targets = ["pods:", "updates:", "memory:", "idle:", "restart:", "latency:"];
+    let is_target = |line: &&str| targets.iter().any(|target| line.trim_start().starts_with(target));
+    let rows: Vec<_> = text.lines().filter(is_target).collect();
     assert!(
         rows.len() > 10 && rows.iter().all(|row| !row.split_whitespace().any(|cell| cell == "-")),
         "{text}"

@@ -1,5 +1,4 @@
-//! API server benchmark (performance targets A1 to A13). Compares Kontiki with kube-apiserver and etcd, if
-//! they are installed.
+//! API server benchmark. Compares Kontiki with kube-apiserver and etcd, if they are installed.
 //!
 //! ```text
 //!   figures: metrics and goals      work: the requests      servers: the processes
@@ -31,7 +30,7 @@ use crate::{
     store::members,
 };
 
-/// Benchmark the API server against kube-apiserver with etcd (targets A1 to A13)
+/// Benchmark the API server against kube-apiserver with etcd
 #[derive(Args)]
 pub struct Options {
     /// Number of rounds, alternating between Kontiki and the peer [default: 3; 1 with --quick]
@@ -43,7 +42,7 @@ pub struct Options {
     /// Number of pods to create, all of which a LIST returns [default: 10000; 500 with --quick]
     #[arg(long)]
     pods: Option<u64>,
-    /// Targets to measure, as in `A1,A6` [default: all]
+    /// Targets to measure, as in `write-cpu,pod-memory` [default: all]
     #[arg(long, value_delimiter = ',')]
     only: Vec<String>,
     /// Path of the API server to compare with [default: kube-apiserver on PATH]
@@ -81,7 +80,7 @@ impl Plan {
     }
 }
 
-/// Number of concurrent LIST requests when measuring peak memory (performance target A5).
+/// Number of concurrent LIST requests when measuring peak memory.
 const LISTS_AT_ONCE: usize = 16;
 const MB: f64 = 1e6;
 
@@ -126,7 +125,7 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
                 .await
                 .with_context(|| format!("measuring {name}"))?;
         }
-        if plan.wants(&["A6"]) {
+        if plan.wants(&["pod-memory"]) {
             let whole =
                 Server::start(&Program::Kontiki { path: kontiki.clone(), with_plugins: true }, pinned)
                     .await?;
@@ -157,16 +156,26 @@ fn millis(time: Duration) -> f64 {
 /// Runs every selected measurement once. Each group of related measurements gets a fresh server.
 async fn one_round(program: &Program, at: usize, plan: &Plan, figures: &mut Figures) -> anyhow::Result<()> {
     let mut note = |figure, value| figures.note(figure, at, value);
-    if plan.wants(&["A7", "A8", "A9", "A12"]) {
+    if plan.wants(&["events", "fresh-list", "startup", "leases"]) {
         let server = Server::start(program, plan.pinned).await?;
         small_objects(&server, plan, &mut note).await?;
         drop(server);
     }
-    if plan.wants(&["A1", "A2", "A3", "A4", "A5", "A6", "A10", "A11", "A13"]) {
+    if plan.wants(&[
+        "write-cpu",
+        "create-rate",
+        "get",
+        "list",
+        "list-memory",
+        "pod-memory",
+        "delete",
+        "restart",
+        "custom",
+    ]) {
         let mut server = Server::start(program, plan.pinned).await?;
         let of_pods = pods(&mut server, plan, &mut note).await?;
         drop(server);
-        if plan.wants(&["A13"]) {
+        if plan.wants(&["custom"]) {
             let custom = custom_resources(program, plan).await.context("custom resources")?;
             note(Figure::CustomMemory, custom.memory / of_pods.memory);
             note(Figure::CustomListCpu, custom.list_cpu / of_pods.list_cpu);
@@ -180,22 +189,22 @@ async fn small_objects(
     plan: &Plan,
     note: &mut impl FnMut(Figure, f64),
 ) -> anyhow::Result<()> {
-    if plan.wants(&["A9"]) {
+    if plan.wants(&["startup"]) {
         note(Figure::Start, millis(server.start));
         tokio::time::sleep(SETTLE).await;
         note(Figure::IdleMemory, server.memory(|memory| memory.resident)? / MB);
     }
     let clients = Clients::connect(server).await?;
-    if plan.wants(&["A8"]) {
+    if plan.wants(&["fresh-list"]) {
         note(Figure::ListWait, millis(clients.list_wait(plan.writes).await.context("lists after writes")?));
     }
-    if plan.wants(&["A7"]) {
+    if plan.wants(&["events"]) {
         let (cpu_us, delays) =
             clients.fan_out(server, plan.watchers, plan.writes).await.context("watches")?;
         note(Figure::EventCpu, cpu_us);
         note(Figure::EventDelay, millis(delays.quantile(0.99)));
     }
-    if plan.wants(&["A12"]) {
+    if plan.wants(&["leases"]) {
         let load = clients.renew(plan.limit).await.context("leases")?;
         note(Figure::LeaseRate, load.rate());
         note(Figure::LeaseCpu, load.server_us());
@@ -220,7 +229,7 @@ impl PerByte {
 /// per object in bytes.
 async fn fill(server: &Server, clients: &Clients, kind: Kind, plan: &Plan) -> anyhow::Result<(Load, f64)> {
     let settled = async || {
-        if plan.wants(&["A6", "A13"]) {
+        if plan.wants(&["pod-memory", "custom"]) {
             tokio::time::sleep(SETTLE).await;
         }
         server.memory(|memory| memory.resident)
@@ -241,21 +250,21 @@ async fn pods(
     let (created, memory) = fill(server, &clients, Kind::Pod, plan).await?;
     note(Figure::CreateCpu, created.server_us());
     note(Figure::CreateRate, created.rate());
-    if plan.wants(&["A6"]) {
+    if plan.wants(&["pod-memory"]) {
         note(Figure::PodMemory, memory / 1e3);
     }
-    if plan.wants(&["A1"]) {
+    if plan.wants(&["write-cpu"]) {
         note(Figure::StatusCpu, clients.patch_status(plan.pods).await.context("patching")?.server_us());
     }
     // Measure peak memory before any other LIST requests, because the server may retain the memory that they
     // allocate.
-    if plan.wants(&["A5"]) {
+    if plan.wants(&["list-memory"]) {
         server.pids().into_iter().try_for_each(process::reset_peak)?;
         let before = server.memory(|memory| memory.resident)?;
         clients.list_at_once(LISTS_AT_ONCE).await.context("concurrent lists")?;
         note(Figure::ListMemory, (server.memory(|memory| memory.peak)? - before).max(0.0) / MB);
     }
-    if plan.wants(&["A3"]) {
+    if plan.wants(&["get"]) {
         note(Figure::GetCpu, clients.get(plan.pods, false, plan.limit).await?.server_us());
         note(
             Figure::GetAlone,
@@ -263,7 +272,7 @@ async fn pods(
         );
     }
     let listed = clients.list(Kind::Pod, JSON, plan.limit).await?;
-    if plan.wants(&["A4"]) {
+    if plan.wants(&["list"]) {
         note(Figure::JsonListCpu, listed.0.server_us() / 1e3);
         for (figure, accept) in [
             (Figure::ProtobufListCpu, PROTOBUF),
@@ -273,7 +282,7 @@ async fn pods(
             note(figure, clients.list(Kind::Pod, accept, plan.limit).await?.0.server_us() / 1e3);
         }
     }
-    if plan.wants(&["A11"]) {
+    if plan.wants(&["restart"]) {
         let begin = Instant::now();
         server.restart()?;
         // Both Kontiki and kube-apiserver reject or delay this request until their pod watch cache is
@@ -283,7 +292,7 @@ async fn pods(
         note(Figure::Restart, millis(begin.elapsed()));
         clients = Clients::connect(server).await?;
     }
-    if plan.wants(&["A10"]) {
+    if plan.wants(&["delete"]) {
         let deleted = clients.delete_all().await.context("deleting")?;
         note(Figure::DeleteTime, millis(deleted.elapsed));
         note(Figure::DeleteCpu, millis(deleted.server_cpu));

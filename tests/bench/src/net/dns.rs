@@ -1,5 +1,4 @@
-//! Measures CPU time per UDP query for a Service's address, cycling through all Services (performance target
-//! D1).
+//! Measures CPU time per UDP query for a Service's address, cycling through all Services.
 
 use std::{net::SocketAddr, time::Duration};
 
@@ -28,7 +27,7 @@ pub async fn measure(node: &Node, run_config: RunConfig) -> anyhow::Result<Row> 
     sides.extend(coredns.as_ref().map(|peer| (peer.pid, SocketAddr::from((node.address, COREDNS_PORT)))));
     let queries: Vec<Vec<u8>> = (0..run_config.services).map(query).collect();
     let (queries, last) = (&queries, queries.last().context("there are no Services")?);
-    let mut row = Row::new("D1", "CPU us per query", "0.25");
+    let mut row = Row::new("dns", "CPU us per query", "0.25");
     for _ in 0..run_config.rounds {
         for (side, (pid, address)) in sides.iter().enumerate() {
             let answers = async || execute(&connect(*address).await?, last, Duration::from_secs(1)).await;

@@ -1,5 +1,5 @@
 //! Measures CPU time per HTTP/1.1 request with a 1 KiB response on keep-alive connections, in plaintext and
-//! over TLS 1.3 (performance target I1).
+//! over TLS 1.3.
 
 use std::{net::Ipv4Addr, sync::Arc};
 
@@ -54,8 +54,8 @@ pub async fn measure(node: &Node, run_config: RunConfig) -> anyhow::Result<[Row;
         .with_protocol_versions(&[&rustls::version::TLS13])?;
     let tls = TlsConnector::from(Arc::new(config.with_root_certificates(roots).with_no_client_auth()));
     let mut rows = [
-        Row::new("I1", "CPU us per request, plain", "1.0"),
-        Row::new("I1", "CPU us per request, TLS", "1.0"),
+        Row::new("ingress", "CPU us per request, plain", "1.0"),
+        Row::new("ingress", "CPU us per request, TLS", "1.0"),
     ];
     for _ in 0..run_config.rounds {
         for (kind, tls) in [None, Some(&tls)].into_iter().enumerate() {

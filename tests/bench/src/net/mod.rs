@@ -32,8 +32,8 @@ pub struct Options {
     /// Services in the cluster [default: 10000; 200 with --quick]
     #[arg(long)]
     services: Option<u16>,
-    /// Targets to measure, such as I1,D1
-    #[arg(long, value_delimiter = ',', default_value = "I1,D1,N3,N4", value_parser = ["I1", "D1", "N3", "N4"])]
+    /// Targets to measure, such as ingress,dns
+    #[arg(long, value_delimiter = ',', default_value = "ingress,dns,services,readiness", value_parser = ["ingress", "dns", "services", "readiness"])]
     only: Vec<String>,
     /// Run a short smoke test; the results are not meaningful
     #[arg(long)]
@@ -70,7 +70,7 @@ impl Row {
         let ratios: Vec<f64> = ours.iter().zip(theirs).map(|(ours, theirs)| ours / theirs).collect();
         let render = |values: &[f64]| if values.is_empty() { "-".into() } else { number(median(values)) };
         [
-            format!("{} {}", self.id, self.what),
+            format!("{}: {}", self.id, self.what),
             render(ours),
             render(theirs),
             render(&ratios),
@@ -100,17 +100,17 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
         process::pin_generator()?;
     }
     let mut rows = Vec::new();
-    if wants("I1") {
-        rows.extend(step("I1", ingress::measure(&node, run_config)).await?);
+    if wants("ingress") {
+        rows.extend(step("ingress", ingress::measure(&node, run_config)).await?);
     }
-    if wants("D1") || wants("N3") || wants("N4") {
+    if wants("dns") || wants("services") || wants("readiness") {
         step("creating Services", services::fill(&node, run_config.services)).await?;
     }
-    if wants("D1") {
-        rows.push(step("D1", dns::measure(&node, run_config)).await?);
+    if wants("dns") {
+        rows.push(step("dns", dns::measure(&node, run_config)).await?);
     }
-    if wants("N3") || wants("N4") {
-        rows.extend(step("N3 and N4", services::measure(&node, run_config)).await?);
+    if wants("services") || wants("readiness") {
+        rows.extend(step("services and readiness", services::measure(&node, run_config)).await?);
     }
     let mut table =
         Table::new([&format!("with {} Services", run_config.services), "ours", "peer", "ratio", "goal"]);

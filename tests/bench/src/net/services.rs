@@ -1,5 +1,4 @@
-//! Measures the time from proxy startup or an update until a connection through a Service succeeds
-//! (performance targets N3 and N4).
+//! Measures the time from proxy startup or an update until a connection through a Service succeeds.
 //!
 //! The probed Services use the node's address as their external IP. Kontiki and kube-proxy each write all
 //! nftables rules in one transaction, so once one Service works after startup, all do.
@@ -56,9 +55,9 @@ pub async fn measure(node: &Node, run_config: RunConfig) -> anyhow::Result<[Row;
     )
     .await?;
     let mut rows = [
-        Row::new("N3", "ms from the start until all is programmed", "0.05"),
-        Row::new("N3", "ms for a change of one endpoint, p99", "0.15"),
-        Row::new("N4", "ms from Pod Ready to traffic, p99", "100 ms"),
+        Row::new("services", "ms from the start until all is programmed", "0.05"),
+        Row::new("services", "ms for a change of one endpoint, p99", "0.15"),
+        Row::new("readiness", "ms from Pod Ready to traffic, p99", "100 ms"),
     ];
     let mut note = |side: usize, figures: [Duration; 3]| {
         rows.iter_mut()

@@ -1,4 +1,4 @@
-//! Control plane scalability benchmark (performance targets X1 to X6), compared with upstream Kubernetes.
+//! Control plane scalability benchmark, compared with upstream Kubernetes.
 //!
 //! Each cluster size gets a fresh control plane and simulated nodes that run the real agent. The benchmark
 //! creates ClusterLoader2's load, applies small updates and measures Kubernetes' latency SLOs. For Kontiki

@@ -1,5 +1,5 @@
 //! Checks that Kontiki's scheduler and kube-scheduler find the same feasible nodes for random pods in random
-//! clusters (target C4).
+//! clusters.
 //!
 //! Both schedulers pass each pod's feasible nodes to a scheduler extender. The benchmark's extender records
 //! the nodes and rejects them all, so the cluster never changes and each pod is an independent case. Scores
@@ -62,7 +62,7 @@ pub(super) async fn compare(
         }
     }
     println!(
-        "  C4 the same feasible nodes for {same} of {all} random pods; {some} of them fit some nodes but not all"
+        "  Agreement: the same feasible nodes for {same} of {all} random pods; {some} of them fit some nodes but not all"
     );
     Ok(())
 }

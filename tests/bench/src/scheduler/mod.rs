@@ -1,4 +1,4 @@
-//! Scheduler benchmark (performance targets C1 to C6), compared with kube-scheduler.
+//! Scheduler benchmark, compared with kube-scheduler.
 //!
 //! Each scheduler runs as a separate process against a fresh Kontiki server whose scheduler and controllers
 //! are disabled. Nodes exist only as objects. The scheduler is thus the only difference, and the results
@@ -36,10 +36,10 @@ pub struct Options {
     /// Runs of each workload; medians are printed [default: 3; 1 with --quick]
     #[arg(long)]
     rounds: Option<usize>,
-    /// Run only these targets or workloads, such as C1,C4,PodAffinity
+    /// Run only these workloads, such as Basic,Agreement,PodAffinity
     #[arg(long, value_delimiter = ',')]
     only: Vec<String>,
-    /// Random pods whose feasible nodes are compared for C4 [default: 10000; 200 with --quick]
+    /// Random pods whose feasible nodes are compared for Agreement [default: 10000; 200 with --quick]
     #[arg(long)]
     cases: Option<usize>,
     /// Path of the scheduler to compare with [default: kube-scheduler on PATH]
@@ -83,9 +83,7 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
     let (ours, peer) = (Program::Ours(ours), peer.map(Program::Peer));
     let nodes = options.nodes.unwrap_or(if options.quick { 100 } else { 5_000 }).max(10);
     let rounds = options.rounds.unwrap_or(if options.quick { 1 } else { 3 }).max(1);
-    let is_wanted = |name: &str| {
-        options.only.is_empty() || name.split(' ').any(|word| options.only.iter().any(|one| one == word))
-    };
+    let is_wanted = |name: &str| options.only.is_empty() || options.only.iter().any(|one| one == name);
     let heading = format!("{nodes} nodes");
     let mut table = Table::new([&heading[..]].into_iter().chain(HEADINGS.into_iter().skip(1)));
     for workload in WORKLOADS.iter().filter(|workload| is_wanted(workload.name)) {
@@ -103,8 +101,8 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
     println!(
         "CPU: user and system time of the scheduler's process. pods/s: from the first create until a watcher has seen all bound."
     );
-    println!("kube-scheduler has no gangs by default: it schedules the pods of C6 one by one.\n");
-    if let Some(peer) = peer.filter(|_| is_wanted("C4")) {
+    println!("kube-scheduler has no gangs by default: it schedules the pods of Gang one by one.\n");
+    if let Some(peer) = peer.filter(|_| is_wanted("Agreement")) {
         let cases = options.cases.unwrap_or(if options.quick { 200 } else { 10_000 });
         agreement::compare(&kontiki, &ours, &peer, cases).await?;
     }

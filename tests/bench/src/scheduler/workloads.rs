@@ -32,7 +32,7 @@ enum Shape {
 }
 
 pub(super) struct Workload {
-    /// The IDs of the performance targets, followed by the workload's name.
+    /// The name that `--only` selects.
     pub(super) name: &'static str,
     shape: Shape,
     /// The numbers of existing and measured pods per 100 nodes.
@@ -44,17 +44,17 @@ const fn workload(name: &'static str, shape: Shape, existing: usize, measured: u
 }
 
 pub(super) const WORKLOADS: [Workload; 11] = [
-    workload("C1 C3 Basic", Shape::Plain, 20, 200),
-    workload("C2 NodeAffinity", Shape::NodeAffinity, 100, 200),
-    workload("C2 PodAffinity", Shape::PodAffinity(REQUIRED, "podAffinity", ZONE), 100, 100),
-    workload("C2 PodAntiAffinity", Shape::PodAffinity(REQUIRED, "podAntiAffinity", HOST), 20, 40),
-    workload("C2 PreferredPodAffinity", Shape::PodAffinity(PREFERRED, "podAffinity", HOST), 100, 100),
-    workload("C2 PreferredPodAntiAffinity", Shape::PodAffinity(PREFERRED, "podAntiAffinity", HOST), 100, 100),
-    workload("C2 TopologySpreading", Shape::Spread("DoNotSchedule"), 100, 100),
-    workload("C2 PreferredTopologySpreading", Shape::Spread("ScheduleAnyway"), 100, 100),
-    workload("C2 ResourceClaims", Shape::Devices, 0, 50),
-    workload("C5 Preemption", Shape::Preemptor, 400, 20),
-    workload("C6 Gang", Shape::Gang, 0, 20),
+    workload("Basic", Shape::Plain, 20, 200),
+    workload("NodeAffinity", Shape::NodeAffinity, 100, 200),
+    workload("PodAffinity", Shape::PodAffinity(REQUIRED, "podAffinity", ZONE), 100, 100),
+    workload("PodAntiAffinity", Shape::PodAffinity(REQUIRED, "podAntiAffinity", HOST), 20, 40),
+    workload("PreferredPodAffinity", Shape::PodAffinity(PREFERRED, "podAffinity", HOST), 100, 100),
+    workload("PreferredPodAntiAffinity", Shape::PodAffinity(PREFERRED, "podAntiAffinity", HOST), 100, 100),
+    workload("TopologySpreading", Shape::Spread("DoNotSchedule"), 100, 100),
+    workload("PreferredTopologySpreading", Shape::Spread("ScheduleAnyway"), 100, 100),
+    workload("ResourceClaims", Shape::Devices, 0, 50),
+    workload("Preemption", Shape::Preemptor, 400, 20),
+    workload("Gang", Shape::Gang, 0, 20),
 ];
 
 impl Workload {

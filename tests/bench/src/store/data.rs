@@ -1,5 +1,4 @@
-//! Measures memory, startup time, disk usage and full range reads on a populated store (performance targets
-//! S10, S11 and S13 to S15).
+//! Measures memory, startup time, disk usage and full range reads on a populated store.
 
 use std::time::{Duration, Instant};
 
@@ -31,7 +30,7 @@ const LARGE_VALUE_BYTES: usize = work::VALUE_BYTES_MAX;
 const CLIENTS: usize = 1000;
 /// Number of clients that overwrite the large data set: too few to fill the store's queues.
 const OVERWRITE_CLIENTS: usize = 32;
-/// Key limit of the full range read, as specified by performance target S15.
+/// Key limit of the full range read.
 const RANGE_KEYS: i64 = 100_000;
 /// Time between two compactions while a large data set is overwritten.
 const COMPACT_EVERY: Duration = Duration::from_secs(60);
@@ -119,7 +118,7 @@ async fn range_everything(target: &Target, pid: u32) -> anyhow::Result<u64> {
 }
 
 /// Measures p99 overwrite latency, with periodic compactions, on a large data set, relative to a data set one
-/// sixteenth of its size (performance target S13).
+/// sixteenth of its size.
 pub async fn large(
     program: &Program,
     at: usize,

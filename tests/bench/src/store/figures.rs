@@ -8,59 +8,59 @@ use crate::{
 /// A metric in the store benchmark's result table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Figure {
-    /// Server CPU per put with 1,000 clients (performance target S1).
+    /// Server CPU per put with 1,000 clients.
     PutCpu,
-    /// Puts per second, with the server and the load generator on one core each (performance target S2).
+    /// Puts per second, with the server and the load generator on one core each.
     PutRate,
-    /// Puts per second, measured with etcd's benchmark tool (performance target S3).
+    /// Puts per second, measured with etcd's benchmark tool.
     ForeignPutRate,
-    /// Median put latency with a single client (performance target S4).
+    /// Median put latency with a single client.
     PutAlone,
-    /// Fsyncs per 1,000 puts (performance target S5).
+    /// Fsyncs per 1,000 puts.
     Syncs,
-    /// The ratio of put throughput on disk to that on tmpfs, where fsync is free (performance target S5).
+    /// The ratio of put throughput on disk to that on tmpfs, where fsync is free.
     Durability,
-    /// CPU per linearizable read (performance target S6).
+    /// CPU per linearizable read.
     LinearizableCpu,
-    /// CPU per serializable read (performance target S6).
+    /// CPU per serializable read.
     SerializableCpu,
-    /// The ratio of linearizable to serializable read throughput (performance target S6).
+    /// The ratio of linearizable to serializable read throughput.
     ReadParity,
-    /// CPU per Kubernetes-style transaction (performance target S7).
+    /// CPU per Kubernetes-style transaction.
     TxnCpu,
-    /// CPU per transaction on an embedded store, compared with etcd over gRPC (performance target S7).
+    /// CPU per transaction on an embedded store, compared with etcd over gRPC.
     InProcessTxnCpu,
-    /// CPU per delivered event (performance target S8).
+    /// CPU per delivered event.
     WatchCpu,
-    /// P99 latency from put to event delivery (performance target S8).
+    /// P99 latency from put to event delivery.
     WatchDelay,
-    /// Bytes per watcher (performance target S9).
+    /// Bytes per watcher.
     WatcherBytes,
-    /// Memory usage with the data set loaded (performance target S10).
+    /// Memory usage with the data set loaded.
     DataMemory,
-    /// Memory of a freshly started member (performance target S11).
+    /// Memory of a freshly started member.
     IdleMemory,
-    /// Time from startup to the first successful read (performance target S11).
+    /// Time from startup to the first successful read.
     FirstRead,
-    /// Time from kill -9 to the first successful read, with a data set (performance target S11).
+    /// Time from kill -9 to the first successful read, with a data set.
     Restart,
-    /// CPU per keep-alive (performance target S12).
+    /// CPU per keep-alive.
     KeepAliveCpu,
-    /// The ratio of p99 put latency during mass lease expiry to that before it (performance target S12).
+    /// The ratio of p99 put latency during mass lease expiry to that before it.
     Expiry,
-    /// The ratio of p99 put latency with a large data set to that with a small one (performance target S13).
+    /// The ratio of p99 put latency with a large data set to that with a small one.
     LargeData,
-    /// Process memory with the large data set (performance target S13).
+    /// Process memory with the large data set.
     LargeMemory,
-    /// Bytes written by the process per byte of keys and values (performance target S14).
+    /// Bytes written by the process per byte of keys and values.
     WriteAmplification,
-    /// Memory growth during a full range read (performance target S15).
+    /// Memory growth during a full range read.
     RangeMemory,
-    /// Puts per second on three members (performance target S16).
+    /// Puts per second on three members.
     ThreePutRate,
-    /// CPU per put, summed over three members (performance target S16).
+    /// CPU per put, summed over three members.
     ThreePutCpu,
-    /// The ratio of put throughput with 16,000 clients to that with 1,000 (performance target S17).
+    /// The ratio of put throughput with 16,000 clients to that with 1,000.
     Overload,
 }
 
@@ -84,33 +84,33 @@ fn rows(floors: Floors) -> [Row<Figure>; 27] {
     use Goal::{AtLeast, AtMost, OwnAtLeast, OwnAtMost};
     let Floors { call_us, read_us, keep_alive_us, event_us, alone_ms } = floors;
     [
-        (Figure::PutCpu, "S1", "CPU per put, 1000 clients", "us", AtMost(0.45), Some(call_us)),
-        (Figure::PutRate, "S2", "puts, 1000 clients", "/s", AtLeast(2.2), None),
-        (Figure::ForeignPutRate, "S3", "puts by etcd's own tool", "/s", AtLeast(1.7), None),
-        (Figure::PutAlone, "S4", "put p50, 1 client", "ms", AtMost(0.5), Some(alone_ms)),
-        (Figure::Syncs, "S5", "syncs per 1000 puts, 1000 clients", "", OwnAtMost(20.0), None),
-        (Figure::Durability, "S5", "puts on disk / puts in memory", "", OwnAtLeast(0.8), None),
-        (Figure::LinearizableCpu, "S6", "CPU per linearizable read", "us", AtMost(0.6), Some(read_us)),
-        (Figure::SerializableCpu, "S6", "CPU per serializable read", "us", AtMost(0.6), Some(read_us)),
-        (Figure::ReadParity, "S6", "linearizable / serializable", "", OwnAtLeast(0.85), None),
-        (Figure::TxnCpu, "S7", "CPU per Kubernetes-shaped txn", "us", AtMost(0.4), Some(call_us)),
-        (Figure::InProcessTxnCpu, "S7", "CPU per in-process txn", "us", AtMost(0.15), None),
-        (Figure::WatchCpu, "S8", "CPU per delivered event", "us", AtMost(0.3), Some(event_us)),
-        (Figure::WatchDelay, "S8", "p99 from put to delivery", "ms", AtMost(0.5), None),
-        (Figure::WatcherBytes, "S9", "memory per watcher", "B", AtMost(0.25), None),
-        (Figure::DataMemory, "S10", "memory with the data set", "MB", AtMost(0.6), None),
-        (Figure::IdleMemory, "S11", "memory when idle", "MB", AtMost(0.5), None),
-        (Figure::FirstRead, "S11", "start to first read", "ms", AtMost(0.1), None),
-        (Figure::Restart, "S11", "kill -9 to first read, data set", "ms", AtMost(0.3), None),
-        (Figure::KeepAliveCpu, "S12", "CPU per keep-alive", "us", AtMost(0.4), Some(keep_alive_us)),
-        (Figure::Expiry, "S12", "put p99 while leases expire/before", "", OwnAtMost(2.0), None),
-        (Figure::LargeData, "S13", "put p99 large/small data set", "", OwnAtMost(1.5), None),
-        (Figure::LargeMemory, "S13", "memory with the large data set", "MB", OwnAtMost(1000.0), None),
-        (Figure::WriteAmplification, "S14", "bytes written per user byte", "", AtMost(0.6), None),
-        (Figure::RangeMemory, "S15", "memory for a full range read", "MB", AtMost(0.1), None),
-        (Figure::ThreePutRate, "S16", "puts on 3 members", "/s", AtLeast(2.0), None),
-        (Figure::ThreePutCpu, "S16", "CPU per put, 3 members summed", "us", AtMost(0.45), Some(call_us)),
-        (Figure::Overload, "S17", "puts, 16000 / 1000 clients", "", OwnAtLeast(0.8), None),
+        (Figure::PutCpu, "put-cpu", "CPU per put, 1000 clients", "us", AtMost(0.45), Some(call_us)),
+        (Figure::PutRate, "put-rate", "puts, 1000 clients", "/s", AtLeast(2.2), None),
+        (Figure::ForeignPutRate, "etcd-tool", "puts by etcd's own tool", "/s", AtLeast(1.7), None),
+        (Figure::PutAlone, "put-latency", "put p50, 1 client", "ms", AtMost(0.5), Some(alone_ms)),
+        (Figure::Syncs, "syncs", "syncs per 1000 puts, 1000 clients", "", OwnAtMost(20.0), None),
+        (Figure::Durability, "syncs", "puts on disk / puts in memory", "", OwnAtLeast(0.8), None),
+        (Figure::LinearizableCpu, "reads", "CPU per linearizable read", "us", AtMost(0.6), Some(read_us)),
+        (Figure::SerializableCpu, "reads", "CPU per serializable read", "us", AtMost(0.6), Some(read_us)),
+        (Figure::ReadParity, "reads", "linearizable / serializable", "", OwnAtLeast(0.85), None),
+        (Figure::TxnCpu, "txn", "CPU per Kubernetes-shaped txn", "us", AtMost(0.4), Some(call_us)),
+        (Figure::InProcessTxnCpu, "txn", "CPU per in-process txn", "us", AtMost(0.15), None),
+        (Figure::WatchCpu, "events", "CPU per delivered event", "us", AtMost(0.3), Some(event_us)),
+        (Figure::WatchDelay, "events", "p99 from put to delivery", "ms", AtMost(0.5), None),
+        (Figure::WatcherBytes, "watchers", "memory per watcher", "B", AtMost(0.25), None),
+        (Figure::DataMemory, "data-memory", "memory with the data set", "MB", AtMost(0.6), None),
+        (Figure::IdleMemory, "startup", "memory when idle", "MB", AtMost(0.5), None),
+        (Figure::FirstRead, "startup", "start to first read", "ms", AtMost(0.1), None),
+        (Figure::Restart, "startup", "kill -9 to first read, data set", "ms", AtMost(0.3), None),
+        (Figure::KeepAliveCpu, "leases", "CPU per keep-alive", "us", AtMost(0.4), Some(keep_alive_us)),
+        (Figure::Expiry, "leases", "put p99 while leases expire/before", "", OwnAtMost(2.0), None),
+        (Figure::LargeData, "large-data", "put p99 large/small data set", "", OwnAtMost(1.5), None),
+        (Figure::LargeMemory, "large-data", "memory with the large data set", "MB", OwnAtMost(1000.0), None),
+        (Figure::WriteAmplification, "amplification", "bytes written per user byte", "", AtMost(0.6), None),
+        (Figure::RangeMemory, "full-range", "memory for a full range read", "MB", AtMost(0.1), None),
+        (Figure::ThreePutRate, "replication", "puts on 3 members", "/s", AtLeast(2.0), None),
+        (Figure::ThreePutCpu, "replication", "CPU per put, sum of 3", "us", AtMost(0.45), Some(call_us)),
+        (Figure::Overload, "overload", "puts, 16000 / 1000 clients", "", OwnAtLeast(0.8), None),
     ]
     .map(|(figure, target, what, unit, goal, floor)| Row { figure, target, what, unit, goal, floor })
 }
@@ -141,7 +141,7 @@ mod tests {
         }
         let text = figures.table(Some("etcd"), FLOORS).to_string();
         let row = text.lines().nth(1).unwrap();
-        for part in ["S1", "30.0 us", "100 us", "3.00", "0.40 (0.30-0.50)", "<= 0.45", "yes"] {
+        for part in ["put-cpu", "30.0 us", "100 us", "3.00", "0.40 (0.30-0.50)", "<= 0.45", "yes"] {
             assert!(row.contains(part), "no {part:?} in {row}");
         }
     }

@@ -1,4 +1,4 @@
-//! Measures transactions on an embedded store, without gRPC (performance target S7).
+//! Measures transactions on an embedded store, without gRPC.
 
 use std::{
     process::Stdio,

@@ -1,5 +1,4 @@
-//! Measures the cost of a keep-alive, and the effect of mass lease expiry on other requests (performance
-//! target S12).
+//! Measures the cost of a keep-alive, and the effect of mass lease expiry on other requests.
 
 use std::time::{Duration, Instant};
 

@@ -1,5 +1,5 @@
-//! Store benchmark (performance targets S1 to S17). Compares the store with etcd, if installed, and with the
-//! machine's baseline costs (floors).
+//! Store benchmark. Compares the store with etcd, if installed, and with the machine's baseline costs
+//! (floors).
 //!
 //! ```text
 //!   figures: metrics, goals and the result table
@@ -37,7 +37,7 @@ pub use in_process::serve as serve_in_process;
 use members::{Members, Program};
 pub use no_op::serve as serve_no_op;
 
-/// Benchmark the store against etcd and the machine's baselines (targets S1 to S17)
+/// Benchmark the store against etcd and the machine's baselines
 #[derive(Args)]
 pub struct Options {
     /// Number of rounds, alternating between Kontiki and etcd [default: 3; 7 with --full; 1 with --quick]
@@ -46,19 +46,19 @@ pub struct Options {
     /// Duration of each measurement, in seconds [default: 3; 10; 0.2]
     #[arg(long)]
     seconds: Option<f64>,
-    /// Targets to measure, as in `S1,S8` [default: all; without S13 unless --full]
+    /// Targets to measure, as in `put-cpu,events` [default: all; without large-data unless --full]
     #[arg(long, value_delimiter = ',')]
     only: Vec<String>,
     /// Number of 1 KiB values in the data set [default: 100000; 1000000; 2000]
     #[arg(long)]
     keys: Option<u64>,
-    /// Size of the large data set for S13, in GiB
+    /// Size of the large data set, in GiB
     #[arg(long, default_value_t = 16.0)]
     data_gib: f64,
     /// Path of the etcd binary to compare with [default: etcd on PATH]
     #[arg(long, env = "ETCD")]
     peer: Option<PathBuf>,
-    /// etcd's own load tool, for S3 [default: etcd-benchmark on PATH]
+    /// etcd's own load tool [default: etcd-benchmark on PATH]
     #[arg(long, env = "ETCD_BENCHMARK")]
     peer_tool: Option<PathBuf>,
     /// Measure only Kontiki
@@ -84,7 +84,7 @@ struct Plan {
     keys: u64,
     watchers: [usize; 2],
     leases: u64,
-    /// Number of clients in the overload measurement (performance target S17).
+    /// Number of clients in the overload measurement.
     crowd: usize,
     data_gib: Option<f64>,
     only: Vec<String>,
@@ -111,7 +111,7 @@ impl Plan {
             watchers: if options.quick { [100, 300] } else { [1000, pick(100, 10, 1) * 1000] },
             leases: pick(100_000, 4000, 200) as u64,
             crowd: pick(16_000, 16_000, 2000),
-            data_gib: (options.full || named("S13")).then_some(options.data_gib),
+            data_gib: (options.full || named("large-data")).then_some(options.data_gib),
             only: options.only.clone(),
             pinned,
             tool: options.peer_tool.clone().or_else(|| harness::program("etcd-benchmark")),
@@ -183,7 +183,7 @@ fn evaluate(busy: bool, before: &floor::Floor, after: &floor::Floor) {
     let [call, read, message, alone, sync] = moved;
     println!("\n  medians of the rounds; the ratio is the median of the rounds' ratios, with their range");
     println!(
-        "  CPU: user and system time of the server per operation; /floor: ratio to a no-op server (plus an fsync for S4)"
+        "  CPU: user and system time of the server per operation; /floor: ratio to a no-op server (plus an fsync for put-latency)"
     );
     println!(
         "  during the run, the floors moved by {:+.0} % (call), {:+.0} % (read), {:+.0} % (stream message), {:+.0} % (single-client call) and {:+.0} % (sync)",
@@ -204,36 +204,46 @@ fn evaluate(busy: bool, before: &floor::Floor, after: &floor::Floor) {
 
 /// Runs every selected measurement once. Each group of related measurements gets a fresh store.
 async fn one_round(program: &Program, at: usize, plan: &Plan, figures: &mut Figures) -> anyhow::Result<()> {
-    if plan.wants(&["S1", "S2", "S3", "S4", "S5", "S6", "S7", "S12", "S17"]) {
+    if plan.wants(&[
+        "put-cpu",
+        "put-rate",
+        "etcd-tool",
+        "put-latency",
+        "syncs",
+        "reads",
+        "txn",
+        "leases",
+        "overload",
+    ]) {
         calls(program, at, plan, figures).await.context("calls")?;
     }
-    if at == 0 && plan.wants(&["S7"]) {
+    if at == 0 && plan.wants(&["txn"]) {
         let us = in_process::measure(plan.limit, plan.pinned).await.context("in-process transactions")?;
         figures.note(Figure::InProcessTxnCpu, at, us);
     } else if let Some(over_grpc) = figures.last(Figure::TxnCpu, at) {
         // etcd has no in-process measurement, so use its gRPC result.
         figures.note(Figure::InProcessTxnCpu, at, over_grpc);
     }
-    if plan.wants(&["S5"]) {
+    if plan.wants(&["syncs"]) {
         durability(program, at, plan, figures).await.context("durability")?;
     }
-    if plan.wants(&["S8", "S9"]) {
+    if plan.wants(&["events", "watchers"]) {
         watches::measure(program, at, plan.pinned, plan.limit, plan.watchers, figures)
             .await
             .context("watches")?;
     }
-    if plan.wants(&["S10", "S11", "S14", "S15"]) {
+    if plan.wants(&["data-memory", "startup", "amplification", "full-range"]) {
         data::measure(program, at, plan.pinned, plan.keys, plan.overwrite, figures)
             .await
             .context("data set")?;
     }
-    if plan.wants(&["S13"]) {
+    if plan.wants(&["large-data"]) {
         match plan.data_gib {
             Some(gib) => data::large(program, at, plan.pinned, gib, plan.limit * 30, figures).await?,
-            None => figures.skip("S13", "slow; enable it with --full or --only S13"),
+            None => figures.skip("large-data", "slow; enable it with --full or --only large-data"),
         }
     }
-    if plan.wants(&["S16"]) {
+    if plan.wants(&["replication"]) {
         let cluster = Members::start(program, 3, plan.pinned).await?;
         let load =
             work::put(&cluster.targets, &cluster.pids(), CLIENTS, plan.limit).await.context("3 members")?;
@@ -253,28 +263,28 @@ async fn calls(program: &Program, at: usize, plan: &Plan, figures: &mut Figures)
     figures.note(Figure::PutRate, at, thousand.rate());
     let alone = work::put(targets, &pids, 1, limit).await?;
     figures.note(Figure::PutAlone, at, alone.latencies.quantile(0.5).as_secs_f64() * 1e3);
-    if plan.wants(&["S3"]) {
+    if plan.wants(&["etcd-tool"]) {
         foreign_tool(&cluster, at, plan, figures).await.context("etcd's own tool")?;
     }
-    if plan.wants(&["S5"]) {
+    if plan.wants(&["syncs"]) {
         syncs(&cluster, at, limit, figures).await.context("counting syncs")?;
     }
-    if plan.wants(&["S6"]) {
+    if plan.wants(&["reads"]) {
         let linearizable = work::range(targets, &pids, READ_CLIENTS, false, limit).await?;
         let serializable = work::range(targets, &pids, READ_CLIENTS, true, limit).await?;
         figures.note(Figure::LinearizableCpu, at, linearizable.server_us());
         figures.note(Figure::SerializableCpu, at, serializable.server_us());
         figures.note(Figure::ReadParity, at, linearizable.rate() / serializable.rate());
     }
-    if plan.wants(&["S7"]) {
+    if plan.wants(&["txn"]) {
         figures.note(Figure::TxnCpu, at, work::txn(targets, &pids, CLIENTS, limit).await?.server_us());
     }
-    if plan.wants(&["S12"]) {
+    if plan.wants(&["leases"]) {
         let kept = leases::keep_alive(&targets[0], &pids, limit).await.context("keep-alives")?;
         figures.note(Figure::KeepAliveCpu, at, kept.server_us());
         leases::expiry(&cluster, at, plan.leases, limit, figures).await.context("expiry")?;
     }
-    if plan.wants(&["S17"]) {
+    if plan.wants(&["overload"]) {
         // Measure throughput at the normal client count again, because the store was empty the first time and
         // now holds data.
         let thousand = work::put(targets, &pids, CLIENTS, limit * 2).await?;
@@ -285,19 +295,18 @@ async fn calls(program: &Program, at: usize, plan: &Plan, figures: &mut Figures)
             Err(error) => {
                 let refused = format!("{} refused {} clients: {error:#}", program.name, plan.crowd);
                 figures.note(Figure::Overload, at, f64::NAN);
-                figures.skip("S17", refused);
+                figures.skip("overload", refused);
             }
         }
     }
     Ok(())
 }
 
-/// Compares put throughput on disk and on tmpfs (performance target S5). Both stores still call fsync on
-/// tmpfs.
+/// Compares put throughput on disk and on tmpfs. Both stores still call fsync on tmpfs.
 async fn durability(program: &Program, at: usize, plan: &Plan, figures: &mut Figures) -> anyhow::Result<()> {
     let parent = Path::new(IN_MEMORY);
     if !parent.is_dir() {
-        figures.skip("S5", format!("durability needs a file system in memory at {IN_MEMORY}"));
+        figures.skip("syncs", format!("durability needs a file system in memory at {IN_MEMORY}"));
         return Ok(());
     }
     let mut rates = [0.0; 2];
@@ -310,10 +319,10 @@ async fn durability(program: &Program, at: usize, plan: &Plan, figures: &mut Fig
     Ok(())
 }
 
-/// Counts fsyncs (performance target S5). This is a separate pass, because tracing slows down the server.
+/// Counts fsyncs. This is a separate pass, because tracing slows down the server.
 async fn syncs(cluster: &Members, at: usize, limit: Duration, figures: &mut Figures) -> anyhow::Result<()> {
     let Some(strace) = harness::program("strace") else {
-        figures.skip("S5", "syncs are counted by strace, which is not installed");
+        figures.skip("syncs", "syncs are counted by strace, which is not installed");
         return Ok(());
     };
     let pid = cluster.pids()[0];
@@ -329,7 +338,7 @@ async fn syncs(cluster: &Members, at: usize, limit: Duration, figures: &mut Figu
     tokio::time::timeout(REQUEST_TIMEOUT, tracer.wait()).await.context("strace did not exit")??;
     let calls = sync_calls(&std::fs::read_to_string(summary.path())?);
     if calls == 0 {
-        figures.skip("S5", "strace saw no sync; it may not be allowed to trace");
+        figures.skip("syncs", "strace saw no sync; it may not be allowed to trace");
         return Ok(());
     }
     figures.note(Figure::Syncs, at, calls as f64 * 1000.0 / load.latencies.len() as f64);
@@ -343,7 +352,7 @@ fn sync_calls(summary: &str) -> u64 {
     summary.lines().map(str::trim_end).filter(durable).filter_map(calls).sum()
 }
 
-/// Measures put throughput with etcd's benchmark tool (performance target S3).
+/// Measures put throughput with etcd's benchmark tool.
 async fn foreign_tool(
     cluster: &Members,
     at: usize,
@@ -351,7 +360,8 @@ async fn foreign_tool(
     figures: &mut Figures,
 ) -> anyhow::Result<()> {
     let Some(tool) = &plan.tool else {
-        figures.skip("S3", "etcd's own tool is absent (no etcd-benchmark on PATH nor in ETCD_BENCHMARK)");
+        figures
+            .skip("etcd-tool", "etcd's own tool is absent (no etcd-benchmark on PATH nor in ETCD_BENCHMARK)");
         return Ok(());
     };
     let mut command = tokio::process::Command::new(tool);

@@ -1,4 +1,4 @@
-//! Measures CPU and latency per delivered event, and memory per idle watcher (performance targets S8 and S9).
+//! Measures CPU and latency per delivered event, and memory per idle watcher.
 
 use std::{
     cell::RefCell,
@@ -30,7 +30,7 @@ use crate::{
     wire::Target,
 };
 
-/// Number of watchers on the written key, as specified by performance target S8.
+/// Number of watchers on the written key.
 const WATCHERS: usize = 100;
 /// Interval between puts (200 per second).
 const PUT_EVERY: Duration = Duration::from_millis(5);
