@@ -14,10 +14,10 @@ use std::{env, path::Path, sync::Arc};
 use anyhow::{Context as _, bail};
 use kontiki::{
     Builder, CancellationToken, ClusterAdmin, Context, ControlPlane, Crd, Peer, Permissions, Plugin,
-    PluginError, Replicas, async_trait,
+    PluginError, Replicas, async_trait, backup,
     client::{self, driver::After},
-    operations::{backup, files::write_private},
     serde_json::{Value, json},
+    write_private,
 };
 use kube::{CustomResource, CustomResourceExt as _};
 use schemars::JsonSchema;

@@ -36,16 +36,17 @@ use crate::{
 /// Configures a server. Either [`in_memory`](Self::in_memory) or [`data_dir`](Self::data_dir) is required;
 /// everything else is optional. Configuration errors are reported at startup.
 ///
-/// ```no_run
-/// # async fn example() -> Result<(), kontiki::Error> {
+/// ```
+/// # #[tokio::main] async fn main() -> Result<(), kontiki::Error> {
+/// # let directory = tempfile::tempdir().unwrap();
 /// let server = kontiki::ControlPlane::builder()
-///     .data_dir("/var/lib/example")
+///     .data_dir(directory.path())
 ///     .create_cluster() // On the first start only.
-///     .configure(|options| options.listen.set_port(6443))
+///     .configure(|options| options.domain = "example.internal".into())
 ///     .without_controller("cronjob")
 ///     .start()
 ///     .await?;
-/// server.run(kontiki::CancellationToken::new()).await
+/// server.stop().await
 /// # }
 /// ```
 #[derive(Clone, Default)]
@@ -70,6 +71,7 @@ pub struct Builder {
     replicas: Option<crate::Replicas>,
     backups: Option<backup::Options>,
     keys: Option<Pki>,
+    #[doc(hidden)]
     host: Option<Host>,
     start_timeout: Timeout,
     serving_certificate: Option<(Pem, Pem)>,
@@ -116,7 +118,7 @@ impl Builder {
         Self { invitation: Some((address.into(), token.into())), ..self }
     }
 
-    /// Enables [backups](operations::backup), as in `kontiki server`. Has no effect with an in-memory or
+    /// Enables [backups](crate::backup), as in `kontiki server`. Has no effect with an in-memory or
     /// external store.
     pub fn backups(self, options: backup::Options) -> Self {
         Self { backups: Some(options), ..self }
@@ -204,6 +206,7 @@ impl Builder {
     /// Runs all components on the caller's runtime without opening listeners, for simulations. The caller
     /// connects clients to [`ControlPlane::api`] and serves [`ControlPlane::peer_routes`] to the other
     /// servers.
+    #[doc(hidden)]
     pub fn host(self, host: Host) -> Self {
         Self { host: Some(host), ..self }
     }
@@ -239,6 +242,12 @@ impl Builder {
 
     /// Starts the server and waits until it is [ready](ControlPlane::ready).
     ///
+    /// # Errors
+    ///
+    /// [`Error::Options`] for an invalid configuration, [`Error::Lineage`] if the data directory unexpectedly
+    /// holds a cluster or none, and [`Error::StartTimeout`] without a quorum. A failed start may already have
+    /// created or joined the cluster.
+    ///
     /// If startup fails, the server is stopped before this returns. Canceling the future has the same effect
     /// as dropping the server.
     #[boxed]
@@ -259,8 +268,8 @@ impl Builder {
     /// are named `server-1`, `server-2` and so on, share their keys and plugins, and communicate over
     /// loopback. Drop one to kill it.
     ///
-    /// ```no_run
-    /// # async fn example() -> Result<(), kontiki::Error> {
+    /// ```
+    /// # #[tokio::main] async fn main() -> Result<(), kontiki::Error> {
     /// let mut servers = kontiki::ControlPlane::builder().in_memory().start_cluster(3).await?;
     /// drop(servers.pop());
     /// servers[0].ready().await

@@ -85,6 +85,8 @@ impl ControlPlane {
     }
 
     /// Returns an in-process typed client with full permissions.
+    ///
+    /// A write that times out, is canceled or loses its server may still take effect; see [`client::Error`].
     pub fn client(&self) -> Client {
         Client::new(Arc::new(self.objects()))
     }
@@ -112,12 +114,14 @@ impl ControlPlane {
     }
 
     /// Returns the Raft peer services of the embedded store, if any.
+    #[doc(hidden)]
     pub fn peer_routes(&self) -> Option<Routes> {
         self.peer_routes.clone()
     }
 
     /// Returns the backup service enabled by [`Builder::backups`]. With [`Builder::host`], it has no schedule
     /// and the caller triggers backups.
+    #[doc(hidden)]
     pub fn backups(&self) -> Option<Arc<backup::service::Service>> {
         self.backups.clone()
     }

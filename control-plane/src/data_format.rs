@@ -23,7 +23,6 @@ mod tests {
     use store::level::Level;
     use test_support::directory_state;
 
-    use super::*;
     use crate::{ControlPlane, Error, tests::until};
 
     #[tokio::test(flavor = "multi_thread")]

@@ -63,6 +63,7 @@ pub enum Error {
     NoStore(#[source] store::Error),
     /// The cluster was restored without this server.
     #[error(transparent)]
+    #[doc(hidden)]
     Superseded(#[from] operations::backup::fence::Superseded),
     /// A backup could not be restored.
     #[error("cannot restore the backup")]
@@ -78,6 +79,7 @@ pub enum Error {
     Store(#[from] store::Error),
     /// The encryption-at-rest configuration cannot be used.
     #[error("cannot configure encryption at rest")]
+    #[doc(hidden)]
     Encryption(#[from] registry::encryption::Error),
     /// The registry failed.
     #[error("the registry failed: {0}")]

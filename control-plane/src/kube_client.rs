@@ -18,14 +18,17 @@ impl ControlPlane {
     /// Returns an in-process kube-rs client with full permissions. It cannot `exec`, `attach` or
     /// `portforward`.
     ///
-    /// ```no_run
-    /// # async fn example() -> Result<(), Box<dyn std::error::Error>> {
+    /// ```
+    /// # #[tokio::main] async fn main() -> Result<(), Box<dyn std::error::Error>> {
     /// use kontiki::k8s_openapi::api::core::v1::Namespace;
     ///
     /// let server = kontiki::ControlPlane::builder().in_memory().start().await?;
     /// let namespace = kube::Api::<Namespace>::all(server.kube_client()).get("default").await?;
     /// # Ok(()) }
     /// ```
+    ///
+    /// After a transport error or a 5xx status, the outcome of a write is unknown. Retry with the same name or
+    /// resource version, so that the write applies at most once.
     pub fn kube_client(&self) -> kube::Client {
         self.kube_client_as("kubernetes-admin", &["system:masters"])
     }
@@ -40,7 +43,7 @@ impl ControlPlane {
 
 /// Gives a plugin a kube-rs client, so that a controller written with kube-rs runs as a plugin unchanged.
 ///
-/// ```no_run
+/// ```
 /// use kontiki::{Context, KubeContext as _, Plugin, PluginError, Permissions};
 /// use kontiki::k8s_openapi::api::core::v1::ConfigMap;
 ///

@@ -53,6 +53,7 @@ pub struct Options {
     /// The console's static files. Without them, the console opens no port.
     #[cfg(feature = "console")]
     #[serde(skip)]
+    #[doc(hidden)]
     pub console_files: Option<console::Files>,
     /// Virtual IP of the API: an unused address in the servers' network, held by the store leader. None by
     /// default.
@@ -73,6 +74,7 @@ pub struct Options {
     /// The `--join` address. When this server's own address changes, it first notifies the server at the join
     /// address, and then its known peers.
     #[serde(skip)]
+    #[doc(hidden)]
     pub join_address: Option<String>,
     /// Listen address for Raft peers; needed with several servers.
     pub listen_peer: Option<SocketAddr>,
@@ -105,9 +107,10 @@ pub struct Options {
     pub authorization_config: Option<PathBuf>,
     /// Concurrency limit of API Priority and Fairness on this server, in seats. 600 by default.
     pub concurrency_limit: usize,
-    /// Whether this server takes part in [upgrades](operations::upgrade). Off by default; `kontiki run` turns
+    /// Whether this server takes part in upgrades. Off by default; `kontiki run` turns
     /// it on for its server.
     #[serde(skip)]
+    #[doc(hidden)]
     pub upgrades: bool,
     /// Audit policy and backends. By default the log is `audit/audit.log` in the data directory.
     pub audit: apiserver::AuditOptions,

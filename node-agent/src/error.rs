@@ -4,6 +4,7 @@ use std::{io, path::PathBuf};
 
 /// A fatal agent error. Pod failures are reported through statuses and events instead.
 #[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
 pub enum Error {
     /// The options are invalid.
     #[error("options: {0}")]

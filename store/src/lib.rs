@@ -80,6 +80,8 @@
 //! Memory use does not grow with the data. There is no defragmentation, because compaction reclaims space
 //! automatically. The embedding process is trusted: users and roles apply only to API clients.
 
+#![doc(html_root_url = "https://docs.rs/kontiki-store/latest")]
+
 // The hidden modules are public for the simulations, the fuzzers and the commands of this project. They may
 // change in any release.
 #[doc(hidden)]

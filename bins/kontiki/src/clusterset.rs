@@ -4,7 +4,7 @@ use anyhow::Context as _;
 use clap::{Args, Subcommand};
 use host::program;
 use jiff::SignedDuration;
-use kontiki::multicluster::admin;
+use multicluster::admin;
 use operations::join::{Invitation, clusterset::Administrator};
 use store_ctl::Table;
 
@@ -137,7 +137,7 @@ fn show(status: &admin::Status) {
         println!("The hub cannot be used: {why}. Showing the last known state.");
     }
     if *is_suspended {
-        println!("Warning: {}.", kontiki::multicluster::restore::ADVICE);
+        println!("Warning: {}.", multicluster::restore::ADVICE);
     }
     let mut table = Table::new(&["NAME", "HEALTHY", "SINCE", "POD CIDRS"]);
     for member in members {

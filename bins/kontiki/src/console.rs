@@ -4,9 +4,9 @@ use std::process::{Command, Stdio};
 
 use anyhow::Context as _;
 use clap::Args;
+use console::Files;
 use host::program;
 use http::{Method, Uri, uri::Authority};
-use kontiki::console::Files;
 use serde::Deserialize;
 use serde_json::Value;
 

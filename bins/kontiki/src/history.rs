@@ -337,7 +337,7 @@ fn restore(
 
 fn describe(report: &Report) -> Vec<String> {
     let time = jiff::Timestamp::from_second(report.time.as_second()).unwrap_or(report.time);
-    let mut lines = vec![format!("As of {}:", kontiki::past::Point { revision: report.revision, time })];
+    let mut lines = vec![format!("As of {}:", registry::past::Point { revision: report.revision, time })];
     for step in &report.steps {
         let verb = match (step.action, report.dry_run) {
             _ if step.error.is_some() && !step.partial => "FAILED",

@@ -5,12 +5,12 @@ use std::path::PathBuf;
 use anyhow::Context;
 use clap::Args;
 use host::{config, kubeconfig, local::state::Layout, program};
-use kontiki::past::PointInTime;
 use operations::{
     ClusterAdmin,
     join::LocalServer,
     pki::{self, Pki},
 };
+use registry::past::PointInTime;
 
 use crate::cluster::Cluster;
 

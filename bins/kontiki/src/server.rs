@@ -164,7 +164,7 @@ impl ConsoleFlags {
         // console must use the wildcard address too.
         let is_open = joins && options.listen == Options::default().listen;
         let address = if is_open { IpAddr::from([0u8; 4]) } else { options.listen.ip() };
-        let usual = SocketAddr::new(address, kontiki::console::PORT);
+        let usual = SocketAddr::new(address, console::PORT);
         options.console_listen = self.console_listen.or(options.console_listen).or(Some(usual));
         options.console_address = self.console_address.or(options.console_address.take());
         options.console_oidc_client_id =

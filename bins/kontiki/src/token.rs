@@ -102,7 +102,7 @@ impl Token {
 
 fn table(tokens: &[TokenSummary]) {
     let mut table = Table::new(&["ID", "FOR", "EXPIRES", "DESCRIPTION"]);
-    for TokenSummary { id, role, expires, description } in tokens {
+    for TokenSummary { id, role, expires, description, .. } in tokens {
         let role = match role {
             Some(Role::Node) => "nodes",
             Some(Role::Server) => "servers",

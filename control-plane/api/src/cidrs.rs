@@ -85,16 +85,19 @@ impl Cidrs {
     }
 
     /// The IP families, primary first.
+    #[doc(hidden)]
     pub fn families(self) -> Vec<Family> {
         self.iter().map(|range| Family::of(range.addr())).collect()
     }
 
     /// The CIDR of `family`, if configured.
+    #[doc(hidden)]
     pub fn of(self, family: Family) -> Option<IpNet> {
         self.iter().find(|range| Family::of(range.addr()) == family)
     }
 
     /// The `n`th address of the primary CIDR.
+    #[doc(hidden)]
     pub fn host(self, n: u32) -> IpAddr {
         match self.primary.network() {
             IpAddr::V4(network) => Ipv4Addr::from(u32::from(network).saturating_add(n)).into(),

@@ -11,6 +11,7 @@ use crate::resource::GroupResource;
 /// The machine-readable reason for a failure. Variant names match upstream's `StatusReason`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[allow(missing_docs, reason = "the variants are upstream's self-explanatory names")]
+#[non_exhaustive]
 pub enum Reason {
     Unknown,
     Unauthorized,
@@ -61,6 +62,7 @@ impl Reason {
 /// Machine-readable type of a cause. The names match upstream's `CauseType`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[allow(missing_docs, reason = "the variants are upstream's self-explanatory names")]
+#[non_exhaustive]
 pub enum CauseType {
     FieldValueNotFound,
     FieldValueRequired,
@@ -246,6 +248,7 @@ impl Status {
     }
 
     /// A success response without an object, such as for a completed deletion.
+    #[doc(hidden)]
     pub fn success(resource: &GroupResource, name: &str, uid: &str) -> Self {
         let details = Details {
             name: name.into(),
@@ -274,28 +277,33 @@ impl Status {
     }
 
     /// 404: no such object.
+    #[doc(hidden)]
     pub fn not_found(resource: &GroupResource, name: &str) -> Self {
         Self::failure(Reason::NotFound, format!("{resource} {name:?} not found")).about(resource, name)
     }
 
     /// 404: no such path.
+    #[doc(hidden)]
     pub fn no_such_resource() -> Self {
         Self::failure(Reason::NotFound, "the server could not find the requested resource")
     }
 
     /// 409: the name is taken.
+    #[doc(hidden)]
     pub fn already_exists(resource: &GroupResource, name: &str) -> Self {
         Self::failure(Reason::AlreadyExists, format!("{resource} {name:?} already exists"))
             .about(resource, name)
     }
 
     /// 409: a concurrent write won, or a precondition failed.
+    #[doc(hidden)]
     pub fn conflict(resource: &GroupResource, name: &str, why: &str) -> Self {
         let message = format!("Operation cannot be fulfilled on {resource} {name:?}: {why}");
         Self::failure(Reason::Conflict, message).about(resource, name)
     }
 
     /// 409 with upstream's wording for a stale resource version.
+    #[doc(hidden)]
     pub fn modified(resource: &GroupResource, name: &str) -> Self {
         Self::conflict(
             resource,
@@ -305,6 +313,7 @@ impl Status {
     }
 
     /// 403: the request is not allowed.
+    #[doc(hidden)]
     pub fn forbidden(resource: &GroupResource, name: &str, why: &str) -> Self {
         let message = if name.is_empty() {
             format!("{resource} is forbidden: {why}")
@@ -346,6 +355,7 @@ impl Status {
     }
 
     /// 405: the resource does not support the verb.
+    #[doc(hidden)]
     pub fn method_not_allowed(resource: &GroupResource, verb: &str) -> Self {
         let message = format!("{verb} is not supported on resources of kind {:?}", resource.to_string());
         Self::failure(Reason::MethodNotAllowed, message).about(resource, "")
@@ -357,6 +367,7 @@ impl Status {
     }
 
     /// Adds a continue token with which an expired list can resume from the current state.
+    #[doc(hidden)]
     pub fn with_continue(mut self, token: &str) -> Self {
         self.metadata.insert("continue".into(), token.into());
         self
@@ -387,6 +398,7 @@ impl Status {
 
     /// Returns the error for creating an object in a terminating namespace. `forbid` builds the status from
     /// the message.
+    #[doc(hidden)]
     pub fn namespace_terminating(namespace: &str, forbid: impl FnOnce(&str) -> Self) -> Self {
         let mut status = forbid(&format!(
             "unable to create new content in namespace {namespace} because it is being terminated"
@@ -412,6 +424,7 @@ impl Status {
     /// Whether a webhook denied the request or could not be called. Such errors can be recognized only by
     /// their message: Kubernetes defines no reason or cause for them, and a webhook chooses its own status
     /// code.
+    #[doc(hidden)]
     pub fn is_from_webhook(&self) -> bool {
         self.message.contains("webhook")
     }

@@ -13,6 +13,7 @@ use crate::{
 /// PEM data, inline or in a file. Files are reread when certificates are reloaded.
 #[derive(Clone, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
+#[non_exhaustive]
 pub enum Pem {
     /// Inline PEM text.
     Inline(String),
@@ -31,6 +32,7 @@ impl fmt::Debug for Pem {
 
 impl Pem {
     /// Returns the PEM text. Fails if the file cannot be read.
+    #[doc(hidden)]
     pub fn read(&self) -> Result<String, PemError> {
         match self {
             Self::Inline(text) => Ok(text.clone()),

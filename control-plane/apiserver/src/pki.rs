@@ -180,6 +180,7 @@ impl Authority {
 
 impl Issued {
     /// Writes certificate and key to two files; the key is readable by its owner only.
+    #[doc(hidden)]
     pub fn save(&self, certificate: &Path, key: &Path) -> Result<(), Error> {
         write(certificate, &self.certificate, 0o644)?;
         write(key, &self.key, 0o600)

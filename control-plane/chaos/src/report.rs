@@ -79,6 +79,7 @@ impl fmt::Display for Failure {
 
 impl Report {
     /// Selects the events that explain a failure.
+    #[doc(hidden)]
     pub fn new(failure: Failure, events: &[Event]) -> Self {
         let is_fault = |event: &Event| event.topic == Topic::Fault;
         let line = |(index, event): (usize, &Event)| {

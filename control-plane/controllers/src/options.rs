@@ -40,6 +40,7 @@ impl ClusterCa {
 /// kube-controller-manager's flags.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase", deny_unknown_fields)]
+#[non_exhaustive]
 pub struct NodeEviction {
     /// Eviction rate per zone, in nodes per second. Default 0.1.
     pub rate: f64,

@@ -21,14 +21,12 @@ const USER: &str = "kontiki-admin";
 ///
 /// Each call reads the cluster's keys and opens a connection, so a handle stays valid across key rotations.
 ///
-/// ```no_run
-/// # async fn example(server: kontiki::ControlPlane) -> Result<(), kontiki::Error> {
-/// for member in server.admin()?.members().await?.servers {
-///     println!("{} at {}", member.name, member.peer_url);
-/// }
-/// # Ok(())
-/// # }
-/// ```
+/// `kontiki::admin` has an example.
+///
+/// # Errors
+///
+/// Calls fail if the keys are unreadable, the server is down, or the cluster has no quorum. After a timeout or
+/// a lost connection, a change may still take effect: list the members or tokens before you retry it.
 #[derive(Clone, Debug)]
 pub struct ClusterAdmin {
     data_dir: PathBuf,

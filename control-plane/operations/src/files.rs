@@ -9,6 +9,7 @@ use std::{
 /// A file could not be read or written.
 #[derive(Debug, thiserror::Error)]
 #[error("cannot {action} {path}", path = path.display())]
+#[non_exhaustive]
 pub struct FileError {
     /// The failed operation, such as `read`.
     pub action: &'static str,

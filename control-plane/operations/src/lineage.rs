@@ -278,7 +278,7 @@ fn read(data_dir: &Path) -> Result<Option<Record>, FileError> {
 
 #[cfg(test)]
 mod tests {
-    use kontiki::{ControlPlane, Error::Lineage as Refused, operations::lineage::Error};
+    use kontiki::{ControlPlane, Error::Lineage as Refused, LineageError as Error};
 
     use super::*;
 

@@ -40,6 +40,7 @@ use crate::{
 pub enum Error {
     /// A key or certificate operation failed.
     #[error(transparent)]
+    #[doc(hidden)]
     Pki(#[from] pki::Error),
     /// A file operation failed.
     #[error(transparent)]
@@ -61,6 +62,7 @@ pub struct Pki {
 impl Pki {
     /// The key files that all servers share. The CA certificate is last, because its presence indicates that
     /// all the other files were written.
+    #[doc(hidden)]
     pub const FILES: [&str; 10] = [
         "generation",
         "ca-cross.crt",
@@ -89,6 +91,7 @@ impl Pki {
     }
 
     /// Loads the keys from `dir`, or generates and writes them if it has none.
+    #[doc(hidden)]
     pub fn open(dir: &Path) -> Result<Self, Error> {
         let (certificate, key, signing) = (dir.join("ca.crt"), dir.join("ca.key"), dir.join("sa.key"));
         if certificate.exists() {
@@ -127,11 +130,13 @@ impl Pki {
 
     /// Adds PEM certificates to the bundle of trusted CAs, in memory only. Those CAs can then issue
     /// certificates for any user.
+    #[doc(hidden)]
     pub fn trusting(self, certificates: &str) -> Self {
         Self { trusted: format!("{}\n{certificates}", self.trusted.trim_end()), ..self }
     }
 
     /// Returns the PEM certificate of the current signing CA.
+    #[doc(hidden)]
     pub fn signer(&self) -> &str {
         self.authority.certificate()
     }
@@ -141,6 +146,7 @@ impl Pki {
     }
 
     /// Returns the PEM keys that verify service account tokens. The first is the signing key.
+    #[doc(hidden)]
     pub fn service_account_keys(&self) -> Vec<String> {
         let signing = api::pem::key_blocks(&self.signing_key).next();
         let others = api::pem::key_blocks(&self.accepted_keys).filter(|key| Some(key) != signing.as_ref());
@@ -148,6 +154,7 @@ impl Pki {
     }
 
     /// The CA's private key, as PEM, for signing certificate requests.
+    #[doc(hidden)]
     pub fn ca_key(&self) -> &str {
         self.authority.key()
     }
@@ -158,16 +165,19 @@ impl Pki {
     }
 
     /// Returns the path of the store CA certificate in `dir`.
+    #[doc(hidden)]
     pub fn store_ca_path(dir: &Path) -> PathBuf {
         dir.join("store-ca.crt")
     }
 
     /// Returns the path of the encryption configuration in `dir`.
+    #[doc(hidden)]
     pub fn encryption_path(dir: &Path) -> PathBuf {
         dir.join("encryption.yaml")
     }
 
     /// Issues a store member certificate, valid for server and client authentication.
+    #[doc(hidden)]
     pub fn store_member(&self, name: &str, addresses: &[IpAddr]) -> Result<Issued, Error> {
         self.store_member_at(name, addresses, None)
     }
@@ -189,6 +199,7 @@ impl Pki {
     }
 
     /// Issues an API server's serving certificate.
+    #[doc(hidden)]
     pub fn server(&self, name: &str, addresses: &[IpAddr], domain: &str) -> Result<Issued, Error> {
         self.server_with_names(name, addresses, domain, &[])
     }
@@ -212,6 +223,7 @@ impl Pki {
     }
 
     /// Issues a node agent's serving certificate.
+    #[doc(hidden)]
     pub fn node_server(&self, node: &str, address: IpAddr) -> Result<Issued, Error> {
         let user = api::identity::node_user(node);
         Ok(self.authority.issue_server(&user, &["system:nodes"], &[node.to_owned()], &[address])?)
@@ -223,6 +235,7 @@ impl Pki {
     }
 
     /// A new client certificate, with the CA that the client trusts.
+    #[doc(hidden)]
     pub fn client_tls(&self, user: &str, groups: &[&str]) -> Result<ClientTls, Error> {
         let Issued { certificate, key } = self.client(user, groups)?;
         Ok(ClientTls { ca: self.ca().into(), cert: certificate.into(), key: key.into() })
@@ -230,6 +243,7 @@ impl Pki {
 
     /// Returns the credential files, as (name, contents), for a node that joins without a token. Each key
     /// precedes its certificate.
+    #[doc(hidden)]
     pub fn node_files(&self, node: &str, address: IpAddr) -> Result<[(&'static str, String); 5], Error> {
         let client = self.client(&api::identity::node_user(node), &["system:nodes"])?;
         let server = self.node_server(node, address)?;

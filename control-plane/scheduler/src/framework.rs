@@ -3,32 +3,6 @@
 //! Most plugins need only [`SchedulerPlugin::filter`] or [`SchedulerPlugin::score`], which get the whole Pod
 //! and the whole Node:
 //!
-//! ```
-//! # extern crate kontiki_scheduler as scheduler;
-//! use k8s_openapi::api::core::v1::{Node, Pod};
-//! use scheduler::{Reason, Registry, SchedulerPlugin, View};
-//!
-//! /// A pod that names a data set runs on a node that has it.
-//! struct NearData;
-//!
-//! impl SchedulerPlugin for NearData {
-//!     fn name(&self) -> &str {
-//!         "NearData"
-//!     }
-//!
-//!     fn filter(&self, pod: &Pod, node: &Node, _view: &View<'_>) -> Result<(), Reason> {
-//!         let wanted = pod.metadata.annotations.as_ref().and_then(|all| all.get("example.com/data"));
-//!         let present = node.metadata.labels.as_ref().and_then(|all| all.get("example.com/data"));
-//!         if wanted.is_none() || wanted == present {
-//!             return Ok(());
-//!         }
-//!         Err(Reason::unresolvable("node(s) didn't have the data set"))
-//!     }
-//! }
-//!
-//! Registry::default().register(std::sync::Arc::new(NearData)).unwrap();
-//! ```
-//!
 //! These two hooks are called for every pod and every node that passes the built-in filters, without caching.
 //! The built-in plugins use faster hooks of the same trait, which work on the scheduler's parsed state
 //! ([`Cluster`], [`NodeInfo`], [`PodInfo`]):
@@ -96,7 +70,7 @@ pub use crate::{
 /// Highest score a plugin gives.
 pub const SCORE_MAX: i64 = 100;
 
-/// Filters and scores nodes for a pod. See the [module](self) for an example.
+/// Filters and scores nodes for a pod. See `kontiki::scheduler` for an example.
 ///
 /// A plugin runs on the scheduler's task and must not block. If it panics, that pod is retried later and
 /// other pods are unaffected. A rejected pod is retried when the pod, a node, the pods on a node or a
@@ -134,6 +108,7 @@ pub trait SchedulerPlugin: Send + Sync + 'static {
 
     /// Applies the plugin's `args` from a profile's `pluginConfig`. By default, stores them for
     /// [`View::args`]. An error rejects the configuration.
+    #[doc(hidden)]
     fn configure(&self, args: Value, profile: &mut Profile) -> Result<(), PluginError> {
         profile.args.insert(self.name().to_owned(), args);
         Ok(())
@@ -153,21 +128,25 @@ pub trait SchedulerPlugin: Send + Sync + 'static {
 
     /// Whether [`filter`](Self::filter) and [`score`](Self::score) are called. If no plugin needs them, the
     /// scheduler does not cache full Pod objects.
+    #[doc(hidden)]
     fn reads_objects(&self) -> bool {
         true
     }
 
     /// Returns the plugin's cacheable per-node filter and score for a profile, if any.
+    #[doc(hidden)]
     fn local(&self, _profile: &Profile) -> Option<Box<dyn Local>> {
         None
     }
 
     /// Precomputes cluster-wide state for one pod, or returns `None` to skip the pod.
+    #[doc(hidden)]
     fn prepare(&self, _pod: &PodInfo, _cluster: &Cluster, _profile: &Profile) -> Option<Box<dyn Prepared>> {
         None
     }
 
     /// Scores all feasible nodes at once. Returns one score from 0 to [`SCORE_MAX`] per node, in input order.
+    #[doc(hidden)]
     fn score_nodes(
         &self,
         _pod: &PodInfo,
@@ -186,17 +165,20 @@ pub trait SchedulerPlugin: Send + Sync + 'static {
 
     /// Returns `false` to delay the pod. Unlike [`pre_enqueue`](Self::pre_enqueue), the delay is not
     /// reported, so use this for brief waits.
+    #[doc(hidden)]
     fn is_ready(&self, _pod: &PodInfo, _cluster: &Cluster) -> bool {
         true
     }
 
     /// Returns an error if no node can fit the pod.
+    #[doc(hidden)]
     fn pre_filter(&self, _pod: &PodInfo, _cluster: &Cluster) -> Result<(), Reason> {
         Ok(())
     }
 
     /// Like [`prepare`](Self::prepare), for an expensive filter that should only see nodes that passed all
     /// others.
+    #[doc(hidden)]
     fn prepare_last<'a>(
         &self,
         _pod: &'a PodInfo,
@@ -208,12 +190,14 @@ pub trait SchedulerPlugin: Send + Sync + 'static {
     /// Called when no node fits. Returns a node and its victims, or the reason why preemption cannot help.
     /// The first [`Candidate`] from any plugin wins. Not called for members of a gang that is being
     /// scheduled.
+    #[doc(hidden)]
     fn post_filter(&self, _cycle: &mut FailedCycle<'_>) -> Option<Result<Candidate, NoVictims>> {
         None
     }
 
     /// Adds the volumes and devices for the pod's claims on [`View::node`]. Returns `false` if they are
     /// unavailable, in which case the pod is retried with backoff.
+    #[doc(hidden)]
     fn reserve_claims(&self, _pod: &PodInfo, _view: &View<'_>, _claims: &mut ClaimReservations) -> bool {
         true
     }
@@ -221,18 +205,21 @@ pub trait SchedulerPlugin: Send + Sync + 'static {
     /// Returns the pod's gang. No member is bound until enough members have been assigned nodes. This hook is
     /// called for every pod in the cluster, and [`PodInfo::object()`] is not available in it. The returned
     /// group must depend only on the pod. To delay a single pod, use [`Reserved::pre_bind`].
+    #[doc(hidden)]
     fn permit(&self, _pod: &PodInfo, _cluster: &Cluster) -> Option<Membership> {
         None
     }
 
     /// Returns the binder for the pod, which is used unless an extender binds the pod. Pods for which the
     /// same `Arc` is returned are bound together in batches.
+    #[doc(hidden)]
     fn binder(&self, _pod: &PodInfo) -> Option<Arc<dyn Binder>> {
         None
     }
 
     /// Returns an error if the pod must not be scheduled yet, which skips filtering and preemption. The pod
     /// is retried like a rejected pod, so [watch](Self::watches) the objects that it waits for.
+    #[doc(hidden)]
     fn pre_enqueue(&self, _pod: &PodInfo, _cluster: &Cluster) -> Result<(), Reason> {
         Ok(())
     }
@@ -335,11 +322,13 @@ impl View<'_> {
 
     /// The node with its pods and their requests. Includes assumed pods, and excludes potential victims
     /// during a preemption dry run.
+    #[doc(hidden)]
     pub fn node(&self) -> &NodeInfo {
         self.node
     }
 
     /// All nodes, pods, volumes and images.
+    #[doc(hidden)]
     pub fn cluster(&self) -> &Cluster {
         self.cluster
     }

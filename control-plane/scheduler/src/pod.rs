@@ -170,12 +170,14 @@ pub struct Pod {
     /// `spec.schedulerName`, which selects the profile.
     pub scheduler: String,
     /// The pod's ResourceClaims. Not part of the equivalence class.
+    #[doc(hidden)]
     pub device_claims: Vec<DeviceClaim>,
     /// The containers' extended resource requests. Only set for unscheduled pods.
     pub(crate) shares: Vec<Share>,
     /// Whether the status names an extended resource claim, which the node will wait for.
     pub(crate) has_extended_claim: bool,
     /// The pod's scheduling constraints.
+    #[doc(hidden)]
     pub requirements: Arc<Requirements>,
     /// The QueueSort rank of a pending pod.
     pub(crate) rank: i64,
@@ -192,6 +194,7 @@ impl Pod {
 
     /// Parses a pod. Returns `None` if the name or spec is missing, which never happens for pods from the
     /// API. The informer decodes only the fields listed in `projection.rs`.
+    #[doc(hidden)]
     pub fn read(pod: &KubePod) -> Option<Self> {
         let meta = &pod.metadata;
         let spec = pod.spec.as_ref()?;

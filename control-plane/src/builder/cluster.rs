@@ -19,6 +19,14 @@ impl Builder {
     /// Requires a data directory, and replaces [`create_cluster`](Self::create_cluster) and
     /// [`join`](Self::join). The server finds itself among the peers by its [`name`](Self::name), which
     /// defaults to the host name.
+    ///
+    /// ```
+    /// use kontiki::{ControlPlane, Peer, Replicas};
+    ///
+    /// # let secret = "0123456789abcdef".repeat(4);
+    /// let peers = ["a", "b", "c"].map(|name| Peer { name: name.into(), url: format!("https://{name}:2380") });
+    /// let builder = ControlPlane::builder().data_dir("/var/lib/example").replicas(Replicas::new(peers, secret));
+    /// ```
     pub fn replicas(self, replicas: Replicas) -> Self {
         Self { replicas: Some(replicas), ..self }
     }

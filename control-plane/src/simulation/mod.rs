@@ -1,11 +1,14 @@
 //! Tests a controller against a whole cluster under faults, in virtual time and reproducibly from a seed.
 //!
-//! ```no_run
+//! ```standalone_crate
 //! use kontiki::{k8s_openapi::api::batch::v1::Job, simulation::{Faults, Simulation, State}};
 //!
 //! kontiki::simulation::install!();
 //!
-//! # async fn my_controller(_: kube::Client) {}
+//! # async fn my_controller(client: kube::Client) {
+//! #     let _ = kube::Api::<Job>::all(client).list(&Default::default()).await;
+//! #     std::future::pending().await
+//! # }
 //! # async fn create_backup(_: kube::Client) -> kube::Result<()> { Ok(()) }
 //! fn at_most_one_job(state: &State) -> anyhow::Result<()> {
 //!     anyhow::ensure!(state.list::<Job>().len() <= 1);
@@ -16,9 +19,9 @@
 //! // In a `#[test]`:
 //! Simulation::new()
 //!     .controller("backups", my_controller)
-//!     .faults(Faults::all())
+//!     .faults(Faults::none().rejections())
 //!     .always("at most one job", at_most_one_job)
-//!     .seeds(0..20)
+//!     .seeds(0..2)
 //!     .run(create_backup);
 //! # }
 //! ```
@@ -34,6 +37,7 @@
 //! controller is active.
 
 mod builder;
+#[doc(hidden)]
 pub mod engine;
 mod injector;
 mod limits;

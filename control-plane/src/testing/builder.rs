@@ -17,8 +17,8 @@ use crate::{ControlPlane, limits::CLUSTER_SERVERS_MAX};
 
 /// Configures a [`Cluster`].
 ///
-/// ```no_run
-/// # async fn example() -> Result<(), kontiki::testing::Error> {
+/// ```
+/// # #[tokio::main] async fn main() -> Result<(), kontiki::testing::Error> {
 /// use kontiki::{ControlPlane, testing::Cluster};
 ///
 /// let control_plane = ControlPlane::builder().without_controller("cronjob");

@@ -26,8 +26,8 @@ impl Cluster {
 
     /// Kills the server that leads the store, as [`Cluster::kill`] does, and returns its name.
     ///
-    /// ```no_run
-    /// # async fn example() -> Result<(), kontiki::testing::Error> {
+    /// ```
+    /// # #[tokio::main] async fn main() -> Result<(), kontiki::testing::Error> {
     /// let mut cluster = kontiki::testing::Cluster::builder().servers(3).start().await?;
     /// let killed = cluster.kill_leader().await?;
     /// assert_ne!(cluster.leader().await?.name(), killed);
@@ -78,8 +78,9 @@ impl Cluster {
     /// earlier partition. Clients keep their connections to both sides. Returns when the majority serves
     /// again, if there is one.
     ///
-    /// ```no_run
-    /// # async fn example(mut cluster: kontiki::testing::Cluster) -> Result<(), kontiki::testing::Error> {
+    /// ```
+    /// # #[tokio::main] async fn main() -> Result<(), kontiki::testing::Error> {
+    /// # let mut cluster = kontiki::testing::Cluster::builder().servers(3).start().await?;
     /// let leader = cluster.leader().await?.name().to_owned();
     /// cluster.partition(&[&leader]).await?;
     /// assert_ne!(cluster.leader().await?.name(), leader);

@@ -1,10 +1,10 @@
 //! An in-process Kubernetes cluster for tests, similar to Go's envtest.
 //!
-//! ```no_run
-//! # async fn example() -> Result<(), Box<dyn std::error::Error>> {
+//! ```
+//! # #[tokio::main] async fn main() -> Result<(), Box<dyn std::error::Error>> {
 //! use kontiki::{k8s_openapi::api::apps::v1::Deployment, testing::Cluster};
 //!
-//! let cluster = Cluster::builder().nodes(2).crd_directory("config/crd").start().await?;
+//! let cluster = Cluster::builder().nodes(2).start().await?;
 //! let deployments = kube::Api::<Deployment>::default_namespaced(cluster.client()?);
 //! # Ok(()) }
 //! ```
@@ -47,7 +47,7 @@ use std::{net::SocketAddr, path::PathBuf};
 use apiserver::Pem;
 use async_recursion::async_recursion as boxed;
 use futures::future::select_all;
-pub use node_sim::{self as simulated, annotations};
+pub use node_sim::annotations;
 use operations::pki::{self, Pki};
 use tokio::{net::TcpListener, sync::watch, task::JoinSet};
 use tokio_util::sync::CancellationToken;
@@ -57,6 +57,11 @@ pub use self::manifests::files as manifest_files;
 pub use self::{builder::Builder, user::User, webhooks::Webhooks};
 use self::{nodes::Nodes, slot::Slot};
 use crate::ControlPlane;
+
+/// Simulated nodes that a test runs itself.
+pub mod simulated {
+    pub use node_sim::{Error, Event, EventKind, Machine, Options, PodRef, Watches};
+}
 
 /// An error from a test cluster operation.
 #[derive(Debug, thiserror::Error)]
@@ -151,8 +156,9 @@ impl Cluster {
 
     /// Creates an additional user in at most two groups. Grant it permissions through RBAC bindings.
     ///
-    /// ```no_run
-    /// # fn example(cluster: kontiki::testing::Cluster) -> Result<(), kontiki::testing::Error> {
+    /// ```
+    /// # #[tokio::main] async fn main() -> Result<(), kontiki::testing::Error> {
+    /// # let cluster = kontiki::testing::Cluster::builder().start().await?;
     /// let client = cluster.user("ann", &["developers"])?.client()?;
     /// # Ok(()) }
     /// ```

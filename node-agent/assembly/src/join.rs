@@ -13,6 +13,12 @@ use operations::{
 
 use crate::{Options, agent};
 
+/// Joins the cluster of the server at `address` with a node token, unless the data directory has already
+/// joined. Returns the options for [`Agent::start`](crate::Agent::start). Fails if the token is rejected.
+pub async fn join(options: Options, address: &str, token: &str) -> Result<Options, Error> {
+    prepare(options, Some(Invitation { address: address.to_owned(), token: token.parse()? })).await
+}
+
 /// Joins if necessary and returns the agent's startup options; see [`node::prepare`]. The options of a
 /// manually configured node are returned unchanged.
 pub async fn prepare(options: Options, invitation: Option<Invitation>) -> Result<Options, Error> {

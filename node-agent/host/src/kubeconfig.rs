@@ -8,7 +8,6 @@ use bytes::Bytes;
 use futures::{StreamExt as _, stream::BoxStream};
 use http::{Method, Request, header};
 use http_body_util::{BodyExt as _, Limited};
-use kontiki::past::{self, PointInTime};
 pub use kube::config::Kubeconfig;
 use kube::{
     client::Body,
@@ -21,6 +20,7 @@ use operations::{
         resources::VolumeOperation,
     },
 };
+use registry::past::{self, PointInTime};
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 

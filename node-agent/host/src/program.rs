@@ -6,9 +6,9 @@ use std::{
     path::{Path, PathBuf},
 };
 
-#[cfg(feature = "cluster")]
-use kontiki::monitoring::traces;
 use kontiki::store::{self, stderr};
+#[cfg(feature = "cluster")]
+use kontiki::traces;
 use operations::files;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use serde::de::DeserializeOwned;

@@ -128,7 +128,8 @@ impl Options {
             ..Taint::default()
         }));
         let memory_bytes = u64::from(self.memory_gib) << 30;
-        Machine::new(node_sim::Options { cpus: self.cpus, memory_bytes, pods_max: self.pods_max, ..options })
+        (options.cpus, options.memory_bytes, options.pods_max) = (self.cpus, memory_bytes, self.pods_max);
+        Machine::new(options)
     }
 }
 

@@ -49,6 +49,7 @@ impl Machine {
 
     /// Like [`Self::run_agent`], but lets `prepare` configure the agent first.
     #[boxed]
+    #[doc(hidden)]
     pub async fn run_agent_with(
         &self,
         objects: Arc<dyn Objects>,

@@ -12,6 +12,7 @@ use crate::state::{Event, PodRef, State};
 
 /// Configuration of a simulated node.
 #[derive(Clone, Debug)]
+#[non_exhaustive]
 pub struct Options {
     /// Name of the Node.
     pub name: String,
@@ -28,8 +29,10 @@ pub struct Options {
     /// Maximum number of pods. Default: 110.
     pub pods_max: u32,
     /// The wall clock. Defaults to the system clock. Use [`Clock::tokio`] with paused time.
+    #[doc(hidden)]
     pub clock: Clock,
     /// Backing storage for volumes. By default, volumes have no files.
+    #[doc(hidden)]
     pub disk: Option<Disk>,
 }
 

@@ -8,12 +8,13 @@ use std::{
 use anyhow::{Context as _, bail, ensure};
 use apiserver::endpoint::Query;
 use bytes::Bytes;
+use console::Files;
 use http::{HeaderMap, Request};
 use http_body_util::{BodyExt as _, Full};
 use http_client::{Client, tls::Trust};
 use hyper_util::rt::TokioIo;
 use jsonwebtoken::{Algorithm, EncodingKey, Header, jwk::Jwk};
-use kontiki::{ControlPlane, console::Files};
+use kontiki::ControlPlane;
 use operations::pki::Pki;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject as _};
 use serde_json::{Value, json};

@@ -35,7 +35,7 @@ pub fn failure(status: &Status) -> tonic::Status {
         Some(Reason::Invalid | Reason::BadRequest | Reason::NotAcceptable | Reason::UnsupportedMediaType) => {
             Code::InvalidArgument
         }
-        Some(Reason::InternalError | Reason::StoreReadError | Reason::Unknown) | None => Code::Internal,
+        _ => Code::Internal,
     };
     let mut metadata = MetadataMap::new();
     metadata.insert_bin(STATUS, MetadataValue::from_bytes(&encode(status)));

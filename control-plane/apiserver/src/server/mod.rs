@@ -55,15 +55,19 @@ pub enum Error {
     Options(String),
     /// A certificate, key or CA cannot be read.
     #[error(transparent)]
+    #[doc(hidden)]
     Pem(#[from] PemError),
     /// A certificate, key or CA cannot be used.
     #[error("TLS: {0}")]
+    #[doc(hidden)]
     Tls(#[from] tls::Error),
     /// A service account key cannot be used.
     #[error(transparent)]
+    #[doc(hidden)]
     Key(#[from] token::KeyError),
     /// The token file is unreadable or invalid.
     #[error(transparent)]
+    #[doc(hidden)]
     Tokens(#[from] token_file::Error),
     /// Binding failed, for example because the address is in use or not local.
     #[error("listening on {address}")]
@@ -76,6 +80,7 @@ pub enum Error {
     },
     /// The authentication configuration is unreadable or invalid.
     #[error("authentication configuration {path}", path = .path.display())]
+    #[doc(hidden)]
     Authentication {
         /// The file.
         path: PathBuf,
@@ -93,6 +98,7 @@ pub enum Error {
     },
     /// Audit logging failed to initialize.
     #[error("audit: {0}")]
+    #[doc(hidden)]
     Audit(#[from] crate::audit::Error),
     /// The registry did not become ready.
     #[error("waiting for the registry: {0}")]
@@ -264,6 +270,7 @@ impl Handle {
 
     /// Serves HTTP on a connection from `remote` that the embedding application has accepted, and has
     /// authenticated as `caller`.
+    #[doc(hidden)]
     pub fn serve_connection(&self, stream: Box<dyn Transport>, remote: SocketAddr, caller: Caller) {
         let mut from = Connection::local(Identity { caller }.authenticated());
         from.remote = Some(remote);
@@ -283,22 +290,26 @@ impl Handle {
     }
 
     /// Returns the handle used to register and implement custom services. See [`endpoint`](crate::endpoint).
+    #[doc(hidden)]
     pub fn access(&self) -> access::Access {
         access::Access::new(&self.chain)
     }
 
     /// The paths of all endpoints and services, which discovery does not list.
+    #[doc(hidden)]
     pub fn endpoint_paths(&self) -> Vec<String> {
         [self.chain.discovery.endpoint_paths(), self.chain.services.paths()].concat()
     }
 
     /// Adds metrics to `/metrics` and health checks to `/healthz/plugins`, for as long as the server lives.
+    #[doc(hidden)]
     pub fn add_report(&self, report: Arc<dyn Report>) {
         self.chain.discovery.reports.write().push(report);
     }
 
     /// Reloads certificates, keys and CAs for new connections. Closes existing connections whose client
     /// certificate is no longer trusted.
+    #[doc(hidden)]
     pub fn reload_certificates(&self) -> Result<(), Error> {
         if let Some(nodes) = tls::node_client(&self.options)? {
             self.chain.rest.nodes.renew(nodes);
@@ -308,12 +319,14 @@ impl Handle {
 
     /// Replaces the service account keys (PEM). The first key signs new tokens, and all keys are used for
     /// verification.
+    #[doc(hidden)]
     pub fn replace_service_account_keys(&self, keys: &[String]) -> Result<(), Error> {
         Ok(self.chain.authenticator.issuer().ok_or(token::KeyError::None)?.replace_keys(keys)?)
     }
 
     /// Whether a service account token's key ID matches the current signing key. Does not verify the
     /// signature.
+    #[doc(hidden)]
     pub fn names_signing_key(&self, token: &str) -> bool {
         self.chain.authenticator.issuer().is_some_and(|issuer| issuer.names_signing_key(token))
     }

@@ -45,6 +45,7 @@ pub enum Error {
     Task(#[from] tokio::task::JoinError),
     /// The store did not deliver a snapshot.
     #[error("cannot take a snapshot: {0}")]
+    #[doc(hidden)]
     Store(store_client::Error),
     /// The snapshot timed out.
     #[error("the store aborted the snapshot: the backup location is too slow")]
@@ -88,12 +89,15 @@ pub enum Error {
     #[error(
         "the backup is not usable: {0}. To restore the other objects, specify this backup and add --force"
     )]
+    #[doc(hidden)]
     Undecryptable(registry::encryption::Undecryptable),
     /// The newly created backup with this name contains an object that cannot be decrypted.
     #[error("{0} was kept, but is NOT verified: {1}")]
+    #[doc(hidden)]
     Unverified(String, registry::encryption::Undecryptable),
     /// The encryption configuration in the archive is invalid.
     #[error(transparent)]
+    #[doc(hidden)]
     Encryption(#[from] registry::encryption::Error),
     /// Not enough disk space. Contains the directory, and the free and required space in MiB.
     #[error(
@@ -126,6 +130,7 @@ pub enum Error {
         "cannot determine whether the server at {0} is still running ({1}). If it is, a restore \
          creates a second cluster: stop it, or add --force if you are sure that it is stopped"
     )]
+    #[doc(hidden)]
     MayBeRunning(String, ProbeError),
     /// The known servers of the old cluster are stopped, but it may have other servers that are still
     /// running.
@@ -133,6 +138,7 @@ pub enum Error {
         "{0}. If such a server is still running, a restore creates a second cluster: add --force if \
          you are sure that all old servers are stopped"
     )]
+    #[doc(hidden)]
     UnknownServers(Unreadable),
     /// The member at this peer URL has a quorum.
     #[error(
@@ -155,6 +161,7 @@ pub enum Error {
     NoPeers,
     /// The cluster was restored elsewhere.
     #[error(transparent)]
+    #[doc(hidden)]
     Superseded(#[from] Superseded),
     /// The async runtime cannot start.
     #[error("cannot start threads: {0}")]
@@ -164,6 +171,7 @@ pub enum Error {
     Damaged(String),
     /// The S3 server was unreachable or rejected the request.
     #[error("S3: {0}")]
+    #[doc(hidden)]
     S3(S3Error),
     /// This key file does not exist.
     #[error(
@@ -195,6 +203,7 @@ pub enum Error {
     File(#[from] FileError),
     /// Reading or writing the store snapshot failed.
     #[error(transparent)]
+    #[doc(hidden)]
     Snapshot(#[from] store::backup::Error),
     /// The cluster keys cannot be loaded or used.
     #[error(transparent)]

@@ -45,6 +45,7 @@ impl Key {
 
     /// Derives a volume's restic repository password: the hex-encoded HMAC-SHA256 of `volume/NAME`, keyed
     /// with this key's text form.
+    #[doc(hidden)]
     pub fn volume_password(&self, volume: &str) -> String {
         hex(self.derive(&format!("volume/{volume}")).as_ref())
     }

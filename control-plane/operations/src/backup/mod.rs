@@ -84,6 +84,7 @@ pub struct Options {
     /// instance role.
     pub s3_credentials_file: Option<PathBuf>,
     /// Proxy for HTTPS requests to S3. A server sets this from its own options.
+    #[doc(hidden)]
     pub http_proxy: apiserver::HttpProxy,
     /// Additional files and directories to include in each backup.
     pub configuration: Vec<PathBuf>,
@@ -126,6 +127,7 @@ pub struct Source {
 /// A backup that was written, read back and decrypted.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
+#[non_exhaustive]
 pub struct CompletedBackup {
     /// Path or URL of the archive.
     pub location: String,

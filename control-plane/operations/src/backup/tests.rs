@@ -14,7 +14,7 @@ use super::{
 };
 
 async fn start(dir: &Path, name: &str) -> Result<ControlPlane, kontiki::Error> {
-    let mut options = kontiki::operations::backup::Options::default();
+    let mut options = kontiki::backup::Options::default();
     (options.interval, options.retention) = (Duration::ZERO, 2);
     ControlPlane::builder()
         .data_dir(dir)

@@ -35,6 +35,7 @@ pub enum Error {
     EmptyName,
     /// The expiry of a token is out of range.
     #[error("the token lifetime is too long: {0}")]
+    #[doc(hidden)]
     Lifetime(jiff::Error),
     /// This is not the data directory of a server.
     #[error("{0} contains no cluster keys: specify a server's directory with --data-dir")]
@@ -54,6 +55,7 @@ pub enum Error {
     OtherNode(PathBuf, String, String),
     /// The data directory belongs to another machine or cluster.
     #[error(transparent)]
+    #[doc(hidden)]
     Identity(#[from] crate::identity::Mismatch),
     /// The list of peers or the shared secret is invalid.
     #[error(transparent)]
@@ -76,6 +78,7 @@ pub enum Error {
     NoEncryptionConfig,
     /// The settings of the cluster are malformed.
     #[error("cannot parse the ConfigMap kube-public/cluster-info: {0}")]
+    #[doc(hidden)]
     ClusterInfo(serde_json::Error),
     /// There is no route to the cluster, and no address is configured. Contains the flag that sets the
     /// address.
@@ -89,6 +92,7 @@ pub enum Error {
     NotLocal(IpAddr),
     /// The machine's address is no longer assigned to any interface.
     #[error(transparent)]
+    #[doc(hidden)]
     AddressLost(#[from] AddressLost),
     /// The CertificateSigningRequest with this name timed out.
     #[error("the certificate signing request timed out: see `kubectl describe csr {0}`")]
@@ -119,6 +123,7 @@ pub enum Error {
     DeletionTimeout,
     /// The server addresses or the node's certificate are unusable.
     #[error(transparent)]
+    #[doc(hidden)]
     Connect(#[from] client::grpc::ConnectError),
     /// The clock was set to a time at which the node has no valid certificate.
     #[error(
@@ -136,12 +141,14 @@ pub enum Error {
     },
     /// A server was unreachable or rejected the request.
     #[error(transparent)]
+    #[doc(hidden)]
     Server(#[from] crate::http::Error),
     /// A local file operation failed.
     #[error(transparent)]
     File(#[from] FileError),
     /// A key or certificate operation failed.
     #[error(transparent)]
+    #[doc(hidden)]
     Pki(#[from] apiserver::pki::Error),
     /// The cluster CA cannot be read, or cannot issue a certificate.
     #[error(transparent)]

@@ -62,6 +62,7 @@ impl JoinState {
 /// The servers of a cluster.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
+#[non_exhaustive]
 pub struct Servers {
     /// All servers, including stopped ones.
     pub servers: Vec<ServerSummary>,
@@ -72,6 +73,7 @@ pub struct Servers {
 /// A server in the member list.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
+#[non_exhaustive]
 pub struct ServerSummary {
     /// Server name; empty until its first start.
     pub name: String,

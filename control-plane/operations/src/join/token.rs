@@ -43,11 +43,13 @@ impl Token {
     }
 
     /// Whether the token pins one of these PEM-encoded CAs.
+    #[doc(hidden)]
     pub fn is_of(&self, authorities: &str) -> bool {
         CertificateDer::pem_slice_iter(authorities.as_bytes()).flatten().any(|ca| hash(&ca) == self.authority)
     }
 
     /// Returns the bearer token for API requests, `ID.SECRET`.
+    #[doc(hidden)]
     pub fn bearer(&self) -> String {
         format!("{}.{}", self.id, self.secret)
     }

@@ -24,6 +24,7 @@ pub enum Role {
 
 /// A token's metadata, without its secret.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct TokenSummary {
     /// Public token ID.
     pub id: String,

@@ -11,6 +11,7 @@ use super::InvalidSetting;
 /// Equivalent of upstream's `--cloud-provider`, whose only remaining value is `external`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
+#[non_exhaustive]
 pub enum CloudProvider {
     /// A cloud-controller-manager runs in the cluster.
     External,

@@ -9,35 +9,6 @@
 //! webhooks. A registered plugin's changes are therefore defaulted and validated like client input, and are
 //! visible to PodSecurity, policies, webhooks and quota.
 //!
-//! ```
-//! # extern crate kontiki_registry as registry;
-//! use api::Status;
-//! use registry::admission::{AdmissionPlugin, Operation, Registry, Request};
-//! use serde_json::Value;
-//!
-//! struct RequireOwner;
-//!
-//! #[async_trait::async_trait]
-//! impl AdmissionPlugin for RequireOwner {
-//!     fn name(&self) -> &str {
-//!         "RequireOwner"
-//!     }
-//!
-//!     fn handles(&self, request: &Request<'_>) -> bool {
-//!         request.operation() == Operation::Create && request.is_for("apps", "deployments")
-//!     }
-//!
-//!     async fn validate(&self, request: &Request<'_>, object: &Value) -> Result<(), Status> {
-//!         match object.pointer("/metadata/labels/owner") {
-//!             Some(_) => Ok(()),
-//!             None => Err(request.forbid("the label `owner` is required")),
-//!         }
-//!     }
-//! }
-//!
-//! Registry::default().register(std::sync::Arc::new(RequireOwner)).unwrap();
-//! ```
-//!
 //! All built-in plugins, including those for admission policies and webhooks, access the request and the
 //! cluster only through the public methods of [`Request`]. tests/tidy enforces this.
 //!

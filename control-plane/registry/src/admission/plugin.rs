@@ -20,7 +20,7 @@ use crate::{
     tree::copy,
 };
 
-/// Mutates or rejects requests. See the [module](super) for an example.
+/// Mutates or rejects requests. See `kontiki::admission` for an example.
 ///
 /// A plugin receives the whole object as it will be stored, even for the `status` and `scale` subresources,
 /// but possibly without its [`managedFields`](Self::reads_managed_fields). For a binding, eviction or connect

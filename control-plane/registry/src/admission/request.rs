@@ -177,6 +177,7 @@ impl<'a> Request<'a> {
     }
 
     /// The write options, including the field manager and the audit annotations.
+    #[doc(hidden)]
     pub fn write_options(&self) -> &'a WriteOptions {
         self.write
     }
@@ -201,11 +202,13 @@ impl<'a> Request<'a> {
 
     /// Marks the error that the plugin is about to return as final, so admission is not retried on the same
     /// version of the object. Errors from registered plugins are always final.
+    #[doc(hidden)]
     pub fn mark_refused(&self) {
         self.warnings.refuse();
     }
 
     /// The options of the server.
+    #[doc(hidden)]
     pub fn server_options(&self) -> &'a Options {
         self.options
     }
@@ -233,6 +236,7 @@ impl<'a> Request<'a> {
 
     /// Like [`get`](Self::get), for a built-in resource of version `v1`, but it neither copies nor parses the
     /// object.
+    #[doc(hidden)]
     pub async fn find(
         &self,
         group: &str,
@@ -245,6 +249,7 @@ impl<'a> Request<'a> {
 
     /// Like [`find`](Self::find), but reads only this server's cache and may therefore miss an existing
     /// object.
+    #[doc(hidden)]
     pub fn find_cached(
         &self,
         group: &str,
@@ -257,12 +262,14 @@ impl<'a> Request<'a> {
 
     /// Like [`list`](Self::list), for a built-in resource of version `v1`, but it neither parses the objects
     /// nor waits for this server's cache to be filled.
+    #[doc(hidden)]
     pub fn list_cached(&self, group: &str, resource: &str, namespace: &str) -> Vec<Arc<Encoded>> {
         self.cluster.list(group, resource, namespace)
     }
 
     /// Returns a zero-copy snapshot of a built-in `v1` resource, with the revision of its last change.
     /// Returns `None` if the resource is not served, or if its cache is still loading and `wait` is false.
+    #[doc(hidden)]
     pub async fn snapshot(
         &self,
         group: &str,
@@ -273,6 +280,7 @@ impl<'a> Request<'a> {
     }
 
     /// The resource that serves a kind.
+    #[doc(hidden)]
     pub fn resource_of(&self, kind: &GroupVersionKind) -> Option<Arc<Resource>> {
         self.cluster.row_of(kind)
     }
@@ -301,12 +309,14 @@ impl<'a> Request<'a> {
     }
 
     /// Whether the server is ready to [call webhooks](Self::call_webhook).
+    #[doc(hidden)]
     pub fn can_call_webhooks(&self) -> bool {
         self.webhooks.is_some()
     }
 
     /// Posts JSON to the URL or Service of a `WebhookClientConfig`, over the server's connections, and
     /// returns the response's body.
+    #[doc(hidden)]
     pub async fn call_webhook(
         &self,
         config: &Value,
@@ -346,6 +356,7 @@ impl<'a> Request<'a> {
     }
 
     /// Returns the CEL `authorizer`, which checks the requesting user's permissions.
+    #[doc(hidden)]
     pub fn authorizer(&self) -> impl expressions::Authorizer + Send {
         CelAuthorizer { caller: self.caller, by: self.authorizer }
     }

@@ -110,24 +110,32 @@ pub struct Resource {
     /// The verbs listed in discovery.
     pub verbs: Vec<String>,
     /// The subresources, such as `status`.
+    #[doc(hidden)]
     pub subresources: Vec<Subresource>,
     /// The storage location. `None` for unstored resources such as reviews, which the transport layer
     /// handles.
+    #[doc(hidden)]
     pub location: Option<StorageLocation>,
     /// Fields by which objects can be selected in this version, besides name and namespace.
+    #[doc(hidden)]
     pub selectable: Arc<[Selectable]>,
     /// How objects are converted from the storage version to this version.
+    #[doc(hidden)]
     pub conversion: Conversion,
     /// The field paths behind a custom resource's `scale` subresource. `None` for built-in resources, which
     /// all use the same paths.
+    #[doc(hidden)]
     pub scale: Option<ScalePaths>,
     /// The CRD's `additionalPrinterColumns`, shown by `kubectl get`.
+    #[doc(hidden)]
     pub columns: Vec<Value>,
     /// The warning returned to clients if the CRD marks this version as deprecated.
     pub deprecation: Option<String>,
     /// Kind-specific defaulting, validation and update behavior.
+    #[doc(hidden)]
     pub strategy: StrategyRef,
     /// The object schema, or `None` if the kind is not in the schema table.
+    #[doc(hidden)]
     pub schema: Option<Schema>,
 }
 
@@ -178,6 +186,7 @@ impl std::fmt::Debug for Resource {
 
 impl Resource {
     /// Group, version and kind of an object.
+    #[doc(hidden)]
     pub fn gvk(&self) -> GroupVersionKind {
         GroupVersionKind::new(&self.group, &self.version, &self.kind)
     }
@@ -188,6 +197,7 @@ impl Resource {
     }
 
     /// The group and resource, as used in error messages.
+    #[doc(hidden)]
     pub fn group_resource(&self) -> GroupResource {
         GroupResource { group: self.group.clone(), resource: self.plural.clone() }
     }
@@ -198,6 +208,7 @@ impl Resource {
     }
 
     /// Looks up a subresource by name.
+    #[doc(hidden)]
     pub fn subresource(&self, name: &str) -> Option<&Subresource> {
         self.subresources.iter().find(|sub| sub.name == name)
     }

@@ -58,8 +58,9 @@ impl Node {
     pub fn new(world: &mut World, index: usize, servers: usize, disk: Option<Disk>) -> Self {
         let (host, updates) = (world.add(address(index)), Arc::<Mutex<NodeUpdates>>::default());
         let data_dir = disk.as_ref().map(|disk| disk.root_dir.clone());
-        let machine =
-            Machine::new(node_sim::Options { disk, ..node_sim::Options::new(name(index), address(index)) });
+        let mut options = node_sim::Options::new(name(index), address(index));
+        options.disk = disk;
+        let machine = Machine::new(options);
         let ours = updates.clone();
         machine.observe(move |event: &node_sim::Event| {
             let pod = &event.pod;

@@ -84,7 +84,7 @@ impl Layout {
             Err(why) if why.kind() == io::ErrorKind::NotFound => {
                 return Err(Error::NoCluster { dir: self.root.clone() });
             }
-            Err(source) => return Err(kontiki::FileError { action: "read", path, source }.into()),
+            Err(source) => return Err(operations::files::failed("read", path)(source).into()),
         };
         let cluster: Cluster = match api::json::from_slice(&text) {
             Ok(cluster) => cluster,

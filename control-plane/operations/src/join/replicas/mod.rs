@@ -93,6 +93,7 @@ impl Replicas {
 
     /// Validates the configuration, and returns the peer with this name. An empty name stands for the host
     /// name.
+    #[doc(hidden)]
     pub fn peer(&self, name: &str) -> Result<&Peer, InvalidReplicas> {
         if self.peers.len() < 2 {
             return Err(InvalidReplicas::TooFewPeers);
@@ -115,6 +116,7 @@ impl Replicas {
     /// Fills in a replica's startup options. A replica without data waits until it is admitted or may create
     /// the cluster; the caller must apply a timeout. Cancel-safe.
     #[boxed]
+    #[doc(hidden)]
     pub async fn prepare(&self, options: ServerOptions) -> Result<ServerOptions, Error> {
         let own = self.peer(&options.name)?;
         let mut options = ServerOptions { name: own.name.clone(), peers: self.peers.clone(), ..options };
@@ -138,6 +140,7 @@ impl Replicas {
     /// While this server is the leader, adds the replicas that are waiting to join the cluster. Runs until
     /// the future is dropped.
     #[boxed]
+    #[doc(hidden)]
     pub async fn admit(self, members: Members) -> Result<(), Error> {
         Formation::new(&self)?.admit_all(&members).await;
         Ok(())
@@ -150,6 +153,7 @@ impl Replicas {
     /// be created again. A rolling update might also stop the next replica while the quorum still depends on
     /// that replica.
     #[boxed]
+    #[doc(hidden)]
     pub async fn majority(self, member: store::Handle) {
         let voters = || member.raft().status().members.values().filter(|(_, votes)| *votes).count();
         let is_voter = || matches!(member.raft().status().members.get(&member.member_id()), Some((_, true)));

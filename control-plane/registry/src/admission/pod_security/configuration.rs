@@ -15,6 +15,7 @@ use crate::strategy::{NameRule, rules::name_faults};
 /// Cluster-wide PodSecurity defaults and exemptions, in upstream's format.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields, rename_all = "camelCase")]
+#[non_exhaustive]
 pub struct PodSecurityConfiguration {
     /// `pod-security.admission.config.k8s.io/v1`. Optional.
     #[serde(skip_serializing_if = "String::is_empty")]
@@ -32,6 +33,7 @@ pub struct PodSecurityConfiguration {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields, rename_all = "kebab-case")]
 #[allow(missing_docs, reason = "the names are the documentation, and upstream's")]
+#[non_exhaustive]
 pub struct PodSecurityDefaults {
     pub enforce: Level,
     pub enforce_version: Version,
@@ -44,6 +46,7 @@ pub struct PodSecurityDefaults {
 /// Criteria that exempt a request from Pod Security checks.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields, rename_all = "camelCase")]
+#[non_exhaustive]
 pub struct PodSecurityExemptions {
     /// Exempt usernames.
     pub usernames: Vec<String>,

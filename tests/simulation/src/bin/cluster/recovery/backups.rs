@@ -4,11 +4,11 @@ use std::path::Path;
 
 use anyhow::{Context, Result};
 use kontiki::Peer;
-use kontiki::operations::backup::probe::Dialer;
-use kontiki::operations::backup::restore::{Archive, Member};
-use kontiki::operations::backup::{self, CompletedBackup, Key, Location};
 use kontiki::simulation::engine::server::{connect, peer};
 use kontiki::simulation::engine::{Direction, Fault, FaultTarget, Reach, Tree, grpc, system};
+use operations::backup::probe::Dialer;
+use operations::backup::restore::{Archive, Member};
+use operations::backup::{self, CompletedBackup, Key, Location};
 use rand::Rng;
 use store::engine::rocks::RocksEngine;
 

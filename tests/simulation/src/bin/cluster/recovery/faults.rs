@@ -2,8 +2,8 @@
 
 use anyhow::Result;
 use kontiki::client::refs;
-use kontiki::operations::volumes::resources::{OperationSpec, OperationType, Phase, VolumeOperation};
 use kontiki::simulation::engine::{Direction, Fault, FaultTarget, Reach, Tree};
+use operations::volumes::resources::{OperationSpec, OperationType, Phase, VolumeOperation};
 use rand::Rng;
 use serde_json::{Value, json};
 

@@ -4,7 +4,7 @@
 use std::ops::Range;
 use std::time::Duration;
 
-use kontiki::operations::volumes::{CHECK_PERIOD, SAMPLE_PERIOD_S};
+use operations::volumes::{CHECK_PERIOD, SAMPLE_PERIOD_S};
 
 /// Number of machines that can run a server.
 pub const SERVERS: usize = 3;

@@ -23,10 +23,10 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, ensure};
 use clap::ValueEnum;
-use kontiki::operations::volumes::{Summary, resources::OperationType};
 use kontiki::simulation::engine::{
     Cluster, Failure, Fault, FaultTarget, Node, Tree, World, generate_cluster_keys,
 };
+use operations::volumes::{Summary, resources::OperationType};
 use rand::Rng;
 use rand::seq::IteratorRandom;
 

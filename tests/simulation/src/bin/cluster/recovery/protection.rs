@@ -5,9 +5,9 @@ use anyhow::Result;
 use api::meta;
 use kontiki::Client;
 use kontiki::client::volume_tasks::HOLD;
-use kontiki::operations::volumes::resources::{OperationSpec, OperationType};
-use kontiki::operations::volumes::{self, Summary};
 use kontiki::simulation::engine::{Failure, server};
+use operations::volumes::resources::{OperationSpec, OperationType};
+use operations::volumes::{self, Summary};
 use serde_json::Value;
 
 use super::Recovery;

@@ -9,10 +9,10 @@ use std::sync::Arc;
 
 use anyhow::{Context, Result};
 use apiserver::membership;
-use kontiki::operations::{files::write_private, lineage, rotation, volumes::Controller};
 use kontiki::simulation::engine::server::{PEER_PORT, Server, address, peer};
 use kontiki::simulation::engine::{self, Failure, Fault, FaultTarget, Tree, VolumePlacement, World};
 use kontiki::{Builder, Component};
+use operations::{files::write_private, lineage, rotation, volumes::Controller};
 use raft::disk::SimDisk;
 use rand::Rng;
 use serde_json::{Value, json};

@@ -2,7 +2,7 @@
 
 use anyhow::Result;
 use api::meta;
-use kontiki::operations::volumes::resources::{OperationSpec, OperationType, Phase, VolumeOperation};
+use operations::volumes::resources::{OperationSpec, OperationType, Phase, VolumeOperation};
 use rand::Rng;
 use serde_json::{Value, json};
 

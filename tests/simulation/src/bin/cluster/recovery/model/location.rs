@@ -6,7 +6,7 @@ use std::ops::Range;
 use std::time::Duration;
 
 use kontiki::async_trait;
-use kontiki::operations::volumes::{Catalog, Error, Files, Probe, Repositories, SAMPLE_PERIOD_S};
+use operations::volumes::{Catalog, Error, Files, Probe, Repositories, SAMPLE_PERIOD_S};
 use tokio::time::sleep;
 
 use super::history::Write;

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use kontiki::operations::volumes::{Catalog, Files};
+use operations::volumes::{Catalog, Files};
 
 use super::history::Write;
 
