@@ -1,5 +1,7 @@
 //! The node agent: runs the pods bound to its node, as a kubelet does.
 //!
+//! **Internal to Kontiki:** this crate may change in any release.
+//!
 //! # Overview
 //!
 //! The API server specifies which pods a node should run, and the container runtime reports which containers

@@ -1,5 +1,7 @@
 //! Generated protobuf and gRPC definitions.
 //!
+//! **Internal to Kontiki:** this crate may change in any release.
+//!
 //! | module | protocol | spoken between |
 //! |---|---|---|
 //! | [`etcd`] | etcd v3 | any etcd client and the store |

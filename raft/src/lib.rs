@@ -1,5 +1,7 @@
 //! Replicates opaque commands with Raft.
 //!
+//! **Internal to Kontiki:** this crate may change in any release.
+//!
 //! # Overview
 //!
 //! A stateful service must survive machine failures without losing data or serving divergent state. This

@@ -1,5 +1,7 @@
 //! Shared types and interfaces of the Kubernetes API. Performs no I/O.
 //!
+//! **Internal to Kontiki:** this crate may change in any release.
+//!
 //! All layers above the store use this crate for resource identifiers, object metadata ([`meta`]), errors
 //! ([`status`]) and the interface through which plugins access objects ([`objects`]). It also contains the
 //! schema table and the patch algorithms, which are pure functions.

@@ -2,6 +2,8 @@
 //! discovery, tables, and tunnels to node agents. The registry processes each request once it is parsed and
 //! authorized; this crate stores nothing.
 //!
+//! **Internal to Kontiki:** this crate may change in any release.
+//!
 //! ```text
 //! TCP ─ TLS ─ h1/h2 ─┐                       ┌─ rest ──────┐
 //!                    ├─ handler chain ───────┼─ discovery  ├─ registry::Registry

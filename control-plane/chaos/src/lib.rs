@@ -1,5 +1,7 @@
 //! Finds bugs in Kubernetes controllers by injecting faults and comparing the result with fault-free runs.
 //!
+//! **Internal to Kontiki:** this crate may change in any release.
+//!
 //! This crate is internal to Kontiki. It starts no cluster and no controller. A driver does that, sends the
 //! clients' requests through [`proxy::forward`], and reports each store change to a [`Run`].
 //!

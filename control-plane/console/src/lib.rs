@@ -1,6 +1,8 @@
 //! The Kontiki web console: its listener, its sessions, and the endpoints that the UI needs in addition to
 //! the Kubernetes API.
 //!
+//! **Internal to Kontiki:** this crate may change in any release.
+//!
 //! ```text
 //! kontiki console ── API port ── POST /kontiki/v1/console ──> code ─┐
 //!                                                                   │ in the URL fragment

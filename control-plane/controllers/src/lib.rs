@@ -1,5 +1,7 @@
 //! The control plane's controllers, implemented as plugins. See [`all`] and [`generic`].
 //!
+//! **Internal to Kontiki:** this crate may change in any release.
+//!
 //! Each controller dequeues keys, reads from shared informers, decides in a pure `plan` function, and writes
 //! through a client that adds the elected leader's fencing token to every write. User-visible behavior
 //! matches kube-controller-manager. Each controller declares its permissions next to its `start` function.

@@ -1,6 +1,8 @@
 //! CEL as used in Kubernetes v1.36: custom resource validation rules (`x-kubernetes-validations`), admission
 //! policies and webhook match conditions.
 //!
+//! **Internal to Kontiki:** this crate may change in any release.
+//!
 //! Expressions are user input and run on every write. They are therefore type-checked up front, and always
 //! evaluate in bounded time and memory. Type errors have the same messages as in Kubernetes.
 //!

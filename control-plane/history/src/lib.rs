@@ -1,5 +1,7 @@
 //! Object history for a Kontiki cluster: change attribution, diffs, undelete and rollback.
 //!
+//! **Internal to Kontiki:** this crate may change in any release.
+//!
 //! The registry retains earlier object states ([`registry::past`]). This crate turns them into human-readable
 //! reports, and into writes that restore them.
 //!

@@ -1,5 +1,7 @@
 //! Cluster sets: groups of clusters with shared membership, multi-cluster Services and workload placement.
 //!
+//! **Internal to Kontiki:** this crate may change in any release.
+//!
 //! ```text
 //!   member                                      hub (a member too)
 //!   Secret with the membership --> runtime      ClusterProfiles: names, CIDRs, health     written by `hub`

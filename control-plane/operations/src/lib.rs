@@ -1,5 +1,7 @@
 //! Cluster operations API, shared by the `kontiki` command and embedders.
 //!
+//! **Internal to Kontiki:** this crate may change in any release.
+//!
 //! | module | purpose |
 //! |---|---|
 //! | [`ClusterAdmin`] | join tokens, members and backups of a running cluster |

@@ -1,5 +1,7 @@
 //! The API server's single write path, independent of HTTP.
 //!
+//! **Internal to Kontiki:** this crate may change in any release.
+//!
 //! Transports (REST, gRPC) parse, authenticate and authorize a request, and then call a verb of [`Registry`].
 //! All object processing is implemented here, once for all kinds and callers. Each kind adds a row to the
 //! [`Catalog`] and, for kind-specific behavior, a strategy.

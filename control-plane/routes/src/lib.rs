@@ -1,5 +1,7 @@
 //! Translates Ingresses and Gateway API objects into a routing plan and statuses. Performs no I/O.
 //!
+//! **Internal to Kontiki:** this crate may change in any release.
+//!
 //! ```text
 //!   Gateway, routes --gateway--\            /--> port > listener > rule > backend: node agents serve it
 //!                               >--> Plan -<

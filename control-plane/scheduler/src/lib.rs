@@ -1,5 +1,7 @@
 //! The scheduler plugin, which assigns pods to nodes.
 //!
+//! **Internal to Kontiki:** this crate may change in any release.
+//!
 //! ```text
 //!   informers --> cluster (nodes in columns, pods placed or assumed)
 //!        |            |

@@ -1,6 +1,8 @@
 //! Assembles a Linux node from the container runtime, the node agent, the pod network, cluster DNS and the
 //! ingress proxy.
 //!
+//! **Internal to Kontiki:** this crate may change in any release.
+//!
 //! This crate is internal. Use it through `kontiki::agent`.
 
 mod agent;

@@ -1,6 +1,8 @@
 //! The CRI v1 trait, its Unix socket client, and image reference parsing. Independent of pods and the
 //! Kubernetes API.
 //!
+//! **Internal to Kontiki:** this crate may change in any release.
+//!
 //! This is a separate crate so that changes to the node agent do not recompile the gRPC calls.
 
 mod limits;

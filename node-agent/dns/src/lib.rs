@@ -1,5 +1,7 @@
 //! Cluster DNS: part of the node agent, so that names resolve before any pod runs.
 //!
+//! **Internal to Kontiki:** this crate may change in any release.
+//!
 //! ```text
 //!   pod --UDP/TCP 53--> cluster DNS address (on this node) --> zone (pure) over the table <-- Feed <-- informers
 //!                                                       \--> forward: everything outside the cluster's domain

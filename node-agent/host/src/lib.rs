@@ -1,5 +1,7 @@
 //! Machine installation and administration, and the process setup that all binaries share.
 //!
+//! **Internal to Kontiki:** this crate may change in any release.
+//!
 //! ```text
 //!   program       configuration files, the log, the runtime and signals    (every binary)
 //!   config        /etc/kontiki/config.yaml, whose keys are flags           (`kontiki config`)

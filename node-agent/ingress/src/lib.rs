@@ -1,5 +1,7 @@
 //! Routes external traffic to the pods of a Service. Implements Ingress and the Gateway API on every node.
 //!
+//! **Internal to Kontiki:** this crate may change in any release.
+//!
 //! ```text
 //!   agent:   informers, Secrets --routes::Plan (pure)--> events, and a snapshot of the objects that the plan read
 //!                                                                    | Unix socket

@@ -1,5 +1,7 @@
 //! Pod log retention, search and forwarding on a Kontiki node.
 //!
+//! **Internal to Kontiki:** this crate may change in any release.
+//!
 //! # Motivation
 //!
 //! The node agent removes a log after a few rotations, when its container is garbage collected, and when its

@@ -1,5 +1,7 @@
 //! Pod network, the service proxy and network policies.
 //!
+//! **Internal to Kontiki:** this crate may change in any release.
+//!
 //! [`pod`] assigns pod IPs and connects nodes. The `proxy` feature adds Service proxying, network policy
 //! enforcement, and `clusterset`, which connects to pods in other clusters. All support IPv4, IPv6 and
 //! dual-stack.

@@ -1,5 +1,7 @@
 //! A CRI v1 container runtime on libcontainer with a shim process per pod.
 //!
+//! **Internal to Kontiki:** this crate may change in any release.
+//!
 //! # Purpose
 //!
 //! The node agent runs containers through CRI. This crate is the built-in implementation, and needs no

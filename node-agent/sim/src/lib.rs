@@ -1,5 +1,7 @@
 //! Simulated nodes that run the real node agent on an in-memory machine. One process can host thousands.
 //!
+//! **Internal to Kontiki:** this crate may change in any release.
+//!
 //! ```no_run
 //! # async fn example(objects: std::sync::Arc<dyn api::objects::Objects>) -> Result<(), kontiki_node_sim::Error> {
 //! use kontiki_node_sim::{Machine, Options, Watches};

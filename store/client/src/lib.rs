@@ -1,5 +1,7 @@
 //! The client interface of the revisioned key-value store.
 //!
+//! **Internal to Kontiki:** this crate may change in any release.
+//!
 //! The API server's registry layer accesses storage through [`Kv`]. `store::Handle` implements it in process
 //! without serialization, [`remote`] implements it over the etcd v3 gRPC API, and [`memory`] implements it
 //! for tests.

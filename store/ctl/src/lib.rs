@@ -1,5 +1,7 @@
 //! The store's command-line interface: etcd's server flags, and the etcdctl and etcdutl commands.
 //!
+//! **Internal to Kontiki:** this crate may change in any release.
+//!
 //! This crate is for the `kontiki` and `kontiki-store` binaries. Embedding a store member in another program
 //! requires only [`store`], and a client requires only [`store_client`]. Neither depends on this crate.
 //!

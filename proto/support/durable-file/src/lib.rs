@@ -1,5 +1,7 @@
 //! Replaces files atomically and durably.
 //!
+//! **Internal to Kontiki:** this crate may change in any release.
+//!
 //! The contents are written to a temporary file in the target's directory. After its mode and owner are set,
 //! the file is fsynced and renamed to the target, and the directory is fsynced. All functions block.
 //!

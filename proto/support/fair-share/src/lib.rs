@@ -1,5 +1,7 @@
 //! Divides a limited resource among tenants, so that no tenant can exhaust it.
 //!
+//! **Internal to Kontiki:** this crate may change in any release.
+//!
 //! A [`Budget`] is a semaphore that tracks which [`Tenant`] holds each [`Permit`]. The caller chooses the
 //! unit: requests, connections or bytes. A [`RateLimit`] limits each tenant's operation rate.
 //!

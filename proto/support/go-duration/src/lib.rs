@@ -1,4 +1,6 @@
 //! Parses and formats durations in Go syntax, such as `1h2m3.5s`.
+//!
+//! **Internal to Kontiki:** this crate may change in any release.
 
 use std::time::Duration;
 

@@ -1,5 +1,7 @@
 //! Shared HTTP and TLS code, for the store, the control plane and the node agent.
 //!
+//! **Internal to Kontiki:** this crate may change in any release.
+//!
 //! | use case | API |
 //! |---|---|
 //! | server certificate verification | [`tls::Trust`] |

@@ -1,5 +1,7 @@
 //! Generates and reads private keys.
 //!
+//! **Internal to Kontiki:** this crate may change in any release.
+//!
 //! Generated keys are ECDSA P-256. The algorithm is named here because rcgen's default differs between its
 //! patch releases. Keys that users supply may be ECDSA, RSA or Ed25519, in PKCS #8, SEC1 or PKCS #1.
 

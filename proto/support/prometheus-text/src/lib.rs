@@ -1,6 +1,8 @@
 //! Encodes metrics in the Prometheus text format, like etcd, or in OpenMetrics if the client prefers it.
 //! Series names are the same in both formats.
 //!
+//! **Internal to Kontiki:** this crate may change in any release.
+//!
 //! This crate is for values collected at scrape time that must have the same names, types and timestamps as
 //! in etcd and the kubelet. The prometheus-client crate writes only OpenMetrics and does not support sample
 //! timestamps.
