@@ -1,5 +1,6 @@
 //! Development tasks: verify, nightly, coverage, soak, schema, bench, chaos, etcd, faults, fuzz, simulate.
 
+mod api;
 mod bench;
 mod cargo;
 mod console;
@@ -29,6 +30,8 @@ struct Arguments {
 
 #[derive(Subcommand)]
 enum Task {
+    /// Update docs/api.txt, the snapshot of the public API.
+    Api,
     /// Run a benchmark and print a table: start, pod, failover, api, store, console.
     Bench(bench::Options),
     /// Run the tests and report which lines they execute. `make coverage` sets up the instrumented build.
@@ -61,6 +64,7 @@ enum Task {
 
 fn main() -> anyhow::Result<ExitCode> {
     match Arguments::parse().task {
+        Task::Api => api::run(true),
         Task::Bench(options) => bench::run(&options),
         Task::Coverage(options) => return coverage::run(&options),
         Task::Docs => docs::run(),

@@ -85,9 +85,9 @@ pub fn quick(command: &str, arguments: &str) -> anyhow::Result<bool> {
     passes_with(variables, &line.split(' ').collect::<Vec<_>>())
 }
 
-/// Checks that the API documentation builds without warnings.
+/// Checks that the API documentation builds without warnings, and matches the API snapshot.
 pub fn rustdoc(_: &mut Summary) -> anyhow::Result<bool> {
-    quick("doc", "--lib --no-deps")
+    crate::api::run(false).map(|()| true)
 }
 
 /// Checks that all published crates can be packaged, without compiling them.

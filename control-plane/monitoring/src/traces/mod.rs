@@ -42,7 +42,8 @@ impl Options {
     /// configured.
     ///
     /// ```
-    /// let options = kontiki_monitoring::traces::Options::from_variables(&|name| std::env::var(name).ok());
+    /// # use kontiki_monitoring::traces;
+    /// let options = traces::Options::from_variables(&|name| std::env::var(name).ok());
     /// ```
     pub fn from_variables(variable: &dyn Fn(&str) -> Option<String>) -> Result<Option<Self>, api::Invalid> {
         let variable = |name: &str| variable(name).filter(|value| !value.is_empty());

@@ -124,3 +124,48 @@ fn every_row_of_protected_data_is_documented() {
         assert!(page.contains(&format!("`{id}`")), "docs/security.md lacks the row {id}");
     }
 }
+
+/// Returns the paths in `text` that start at one of our crates and leave the API snapshot.
+fn internal_paths(text: &str, snapshot: &str) -> Vec<String> {
+    let (mut found, mut groups, mut path) = (Vec::new(), Vec::new(), String::new());
+    for piece in text.split_inclusive(|c: char| !c.is_alphanumeric() && !"_:".contains(c)) {
+        path += piece.trim_end_matches(|c: char| !c.is_alphanumeric() && !"_:".contains(c));
+        if piece.ends_with("::{") {
+            groups.push(path.clone());
+            continue;
+        }
+        let full = path
+            .replace("kontiki::client::", "kontiki_client::")
+            .replace("kontiki::store::", "kontiki_store::");
+        let mut segments = full.split("::").filter(|it| !["", "self", "as", "_"].contains(it));
+        let mut item = segments.next().unwrap_or_default().to_owned();
+        let mut is_module = item.starts_with("kontiki");
+        while is_module && let Some(segment) = segments.next() {
+            item = format!("{item}::{segment}");
+            is_module = snapshot.contains(&format!("{item}\n    pub mod "));
+            if !snapshot.lines().any(|line| line == item) {
+                found.push(item.clone());
+            }
+        }
+        if piece.ends_with('}') {
+            groups.pop();
+        }
+        path = groups.last().cloned().unwrap_or_default();
+    }
+    found
+}
+
+#[test]
+fn the_book_and_the_examples_name_only_the_public_api() {
+    let snapshot = fs::read_to_string(root().join("docs/api.txt")).expect("the snapshot is readable");
+    let wrong = "use kontiki::{store::{self, Handle, mvcc}, Host, Crd as _}; kontiki_raft::Term(1);";
+    assert_eq!(
+        internal_paths(wrong, &snapshot),
+        ["kontiki_store::mvcc", "kontiki::Host", "kontiki_raft::Term"]
+    );
+    let places = [(".", "md"), ("docs", "md"), ("examples", "rs"), ("tests/embedder/src", "rs")];
+    for (path, text) in places.into_iter().flat_map(|(directory, extension)| files(directory, extension)) {
+        let found = internal_paths(&text, &snapshot);
+        assert!(found.is_empty(), "{} names {found:?}", path.display());
+    }
+}
