@@ -1,5 +1,6 @@
 //! Pod spec accessors that apply the API's defaults.
 
+use std::hash::Hasher as _;
 use std::{
     borrow::Cow,
     collections::{BTreeMap, BTreeSet},
@@ -240,9 +241,9 @@ pub fn annotations(meta: &ObjectMeta) -> &BTreeMap<String, String> {
 /// Returns the FNV-1a hash of the fields that require a restart to change: the container's name and image.
 pub fn hash(container: &Container) -> String {
     let image = container.image.as_deref().unwrap_or("");
-    let mut hash: u64 = 0xcbf2_9ce4_8422_2325;
-    for byte in container.name.bytes().chain([0]).chain(image.bytes()) {
-        hash = (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3);
-    }
-    format!("{hash:x}")
+    let mut hasher = fnv::FnvHasher::default();
+    hasher.write(container.name.as_bytes());
+    hasher.write_u8(0);
+    hasher.write(image.as_bytes());
+    format!("{:x}", hasher.finish())
 }

@@ -8,7 +8,8 @@ pub(crate) const HASH_LABEL: &str = "pod-template-hash";
 /// The hash alphabet, as upstream. It has no vowels, to avoid forming words.
 const LETTERS: &[u8; 27] = b"bcdfghjklmnpqrstvwxz2456789";
 
-/// A short stable hash of the template and the number of collisions so far (FNV-1a, 32 bits).
+/// A short stable hash of the template and the number of collisions so far. As upstream, it is the 32-bit
+/// FNV-1a, which the `fnv` crate does not provide.
 pub(crate) fn template_hash(template: &PodTemplateSpec, collisions: Option<i32>) -> String {
     let text = format!("{}{}", api::json::canonical(&comparable(template)), collisions.unwrap_or(0));
     let hash =

@@ -1,6 +1,7 @@
 //! Cookie-based session affinity. The cookie value is a hash of the pod's address, so it is valid on every
 //! node.
 
+use std::hash::Hasher as _;
 use std::net::{IpAddr, SocketAddr};
 
 use http::{HeaderMap, HeaderValue, header};
@@ -46,6 +47,8 @@ fn hash(pod: SocketAddr) -> u64 {
         IpAddr::V4(address) => address.to_ipv6_mapped(),
         IpAddr::V6(address) => address,
     };
-    let bytes = address.octets().into_iter().chain(pod.port().to_be_bytes());
-    bytes.fold(0xcbf2_9ce4_8422_2325, |hash, byte| (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3))
+    let mut hasher = fnv::FnvHasher::default();
+    hasher.write(&address.octets());
+    hasher.write(&pod.port().to_be_bytes());
+    hasher.finish()
 }

@@ -6,6 +6,7 @@
 //! covers both the change and the digests it is based on.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::hash::Hasher as _;
 
 use client::crd::{Incompatible, widen};
 use registry::Converter;
@@ -136,6 +137,7 @@ fn stored_versions(crd: &Value) -> impl Iterator<Item = &str> {
 fn digest(own: &Definition) -> String {
     let mut content = json!([own.manifest["spec"], own.removed, own.converter.function.is_some()]);
     content.sort_all_objects();
-    let step = |hash: u64, byte: u8| (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3);
-    format!("{:016x}", content.to_string().bytes().fold(0xcbf2_9ce4_8422_2325, step))
+    let mut hasher = fnv::FnvHasher::default();
+    hasher.write(content.to_string().as_bytes());
+    format!("{:016x}", hasher.finish())
 }

@@ -147,7 +147,7 @@ fn pod(manifest: &[u8], source: &str, node: &str) -> Result<Pod, Error> {
     Ok(pod)
 }
 
-/// Computes the 128-bit FNV-1a hash of all parts.
+/// Computes the 128-bit FNV-1a hash of all parts. The `fnv` crate has only the 64-bit variant.
 fn hash(parts: &[&[u8]]) -> u128 {
     const OFFSET: u128 = 0x6c62_272e_07bb_0142_62b8_2175_6295_c58d;
     const PRIME: u128 = 0x0000_0000_0100_0000_0000_0000_0000_013b;

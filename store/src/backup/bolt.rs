@@ -31,6 +31,7 @@
 
 pub mod write;
 
+use std::hash::Hasher as _;
 use std::io::{self, ErrorKind, Read, Seek, SeekFrom};
 
 use bytes::{Buf, Bytes};
@@ -213,7 +214,7 @@ fn meta_at(input: &mut (impl Read + Seek), offset: u64) -> Result<Option<Meta>, 
         read => read.map_err(failed(offset))?,
     }
     let mut fields = &bytes[HEADER_BYTES..];
-    let sum = fnv(&fields[..META_BYTES - 8]);
+    let sum = meta_checksum(&fields[..META_BYTES - 8]);
     let (magic, version, page_bytes, _flags) =
         (fields.get_u32_le(), fields.get_u32_le(), fields.get_u32_le(), fields.get_u32_le());
     let (root, _counter, _free, pages, transaction) = (
@@ -230,10 +231,10 @@ fn meta_at(input: &mut (impl Read + Seek), offset: u64) -> Result<Option<Meta>, 
 }
 
 /// The checksum of a meta page: FNV-1a.
-fn fnv(bytes: &[u8]) -> u64 {
-    bytes
-        .iter()
-        .fold(0xcbf2_9ce4_8422_2325, |hash, byte| (hash ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3))
+fn meta_checksum(bytes: &[u8]) -> u64 {
+    let mut hasher = fnv::FnvHasher::default();
+    hasher.write(bytes);
+    hasher.finish()
 }
 
 /// A page with a read position.

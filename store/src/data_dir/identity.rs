@@ -5,6 +5,7 @@
 //! cases the IDs are stored in the data directory and never change.
 
 use std::collections::BTreeMap;
+use std::hash::Hasher as _;
 use std::io;
 use std::path::Path;
 
@@ -113,11 +114,10 @@ impl RestoredCluster {
 /// FNV-1a over length-prefixed strings; never zero. It need not be cryptographic, but must never change,
 /// because the initial member IDs are derived from it.
 fn hash(texts: &[&str]) -> u64 {
-    let mut hash = 0xcbf2_9ce4_8422_2325_u64;
+    let mut hasher = fnv::FnvHasher::default();
     for text in texts {
-        for byte in (text.len() as u64).to_le_bytes().iter().chain(text.as_bytes()) {
-            hash = (hash ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3);
-        }
+        hasher.write(&(text.len() as u64).to_le_bytes());
+        hasher.write(text.as_bytes());
     }
-    hash.max(1)
+    hasher.finish().max(1)
 }

@@ -2,12 +2,13 @@
 
 use std::collections::VecDeque;
 use std::fmt::Write;
+use std::hash::Hasher as _;
 
 use super::limits::TRACE_TAIL;
 
 /// An FNV-1a hash of all trace lines, plus the most recent lines.
 pub struct Trace {
-    hash: u64,
+    hasher: fnv::FnvHasher,
     lines: u64,
     tail: VecDeque<String>,
     /// Whether each line is printed when it is recorded.
@@ -17,16 +18,14 @@ pub struct Trace {
 impl Trace {
     /// An empty trace.
     pub fn new(verbose: bool) -> Self {
-        Self { hash: 0xcbf2_9ce4_8422_2325, lines: 0, tail: VecDeque::new(), verbose }
+        Self { hasher: fnv::FnvHasher::default(), lines: 0, tail: VecDeque::new(), verbose }
     }
 
     /// Records an event. It must not contain machine-dependent text, such as a path.
     pub fn note(&mut self, at_ms: u64, event: std::fmt::Arguments<'_>) {
         let mut line = format!("{at_ms:>6} ");
         write!(line, "{event}").expect("writing to a string");
-        for byte in line.as_bytes() {
-            self.hash = (self.hash ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3);
-        }
+        self.hasher.write(line.as_bytes());
         self.lines += 1;
         if self.verbose {
             println!("{line}");
@@ -39,7 +38,7 @@ impl Trace {
 
     /// Returns the hash and the number of recorded lines.
     pub fn digest(&self) -> (u64, u64) {
-        (self.hash, self.lines)
+        (self.hasher.finish(), self.lines)
     }
 
     /// The last lines.

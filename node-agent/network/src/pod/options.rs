@@ -1,5 +1,6 @@
 //! Pod network configuration.
 
+use std::hash::Hasher as _;
 use std::net::IpAddr;
 use std::path::PathBuf;
 
@@ -148,9 +149,9 @@ fn interface_name(prefix: &str, name: &str) -> String {
 
 /// The FNV-1a hash. Unlike the standard library's hasher, it is stable across versions.
 pub(super) fn fnv1a(bytes: &[u8]) -> u64 {
-    bytes
-        .iter()
-        .fold(0xcbf2_9ce4_8422_2325, |hash, byte| (hash ^ u64::from(*byte)).wrapping_mul(0x100_0000_01b3))
+    let mut hasher = fnv::FnvHasher::default();
+    hasher.write(bytes);
+    hasher.finish()
 }
 
 #[cfg(test)]

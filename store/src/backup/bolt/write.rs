@@ -7,7 +7,9 @@
 use bytes::BufMut;
 
 use super::super::Error;
-use super::{BRANCH, ELEMENT_BYTES, FREE, HEADER_BYTES, IS_BUCKET, LEAF, MAGIC, META, VERSION, fnv};
+use super::{
+    BRANCH, ELEMENT_BYTES, FREE, HEADER_BYTES, IS_BUCKET, LEAF, MAGIC, META, VERSION, meta_checksum,
+};
 
 /// Page size in bytes, matching most machines.
 pub const PAGE_BYTES: usize = 4096;
@@ -116,7 +118,7 @@ pub fn meta_page(number: u64, layout: Layout, free: u64, page_bytes: usize) -> V
     for field in [layout.root, 0, free, layout.pages, number] {
         page.put_u64_le(field);
     }
-    let sum = fnv(&page[HEADER_BYTES..]);
+    let sum = meta_checksum(&page[HEADER_BYTES..]);
     page.put_u64_le(sum);
     page
 }
