@@ -1,14 +1,31 @@
-//! Node selectors.
+//! Node readiness and node selectors.
 //!
 //! Evaluates the node selectors that pods and PersistentVolumes use for node affinity.
 
 use api::selector::Operator;
-use k8s_openapi::api::core::v1::{NodeSelector, NodeSelectorRequirement, NodeSelectorTerm};
+use k8s_openapi::api::core::v1::{Node, NodeSelector, NodeSelectorRequirement, NodeSelectorTerm};
 
 use crate::labels::Labels;
 
 /// Label on simulated nodes. They run no containers, so no traffic is routed to them.
 pub const SIMULATED: &str = "kontiki.io/simulated";
+
+/// Whether a node's `Ready` condition is true.
+pub fn is_ready(node: &Node) -> bool {
+    has_condition(node, "Ready")
+}
+
+/// Whether a node has a condition of this type with the status `True`.
+pub fn has_condition(node: &Node, kind: &str) -> bool {
+    let mut conditions = node.status.iter().flat_map(|status| status.conditions.iter().flatten());
+    conditions.any(|condition| condition.type_ == kind && condition.status == "True")
+}
+
+/// Whether an administrator has declared a node to be shut down.
+pub fn has_out_of_service_taint(node: &Node) -> bool {
+    let mut taints = node.spec.iter().flat_map(|spec| spec.taints.iter().flatten());
+    taints.any(|taint| taint.key == "node.kubernetes.io/out-of-service")
+}
 
 /// Whether a node matches any of the selector's terms.
 pub fn selects(selector: &NodeSelector, name: &str, labels: &Labels) -> bool {

@@ -79,7 +79,6 @@ mod namespace;
 mod nodedeparture;
 mod nodeipam;
 mod nodelifecycle;
-mod nodes;
 mod nodettl;
 mod options;
 mod pacing;

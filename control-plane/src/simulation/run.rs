@@ -80,16 +80,12 @@ impl<'a> Runner<'a> {
     }
 
     fn await_ready(&mut self) -> Result<(), Failure> {
-        let is_ready = |node: &&Node| {
-            let mut conditions = node.status.iter().flat_map(|status| status.conditions.iter().flatten());
-            conditions.any(|condition| condition.type_ == "Ready" && condition.status == "True")
-        };
         let mut ready_ms = 0;
         let has_booted = self.cluster.until(BOOT_MS, |cluster| {
             for change in self.journal.take() {
                 self.state.objects.apply(&change.key, &change.value, change.mod_revision.0)?;
             }
-            let nodes = self.state.list::<Node>().iter().filter(is_ready).count();
+            let nodes = self.state.list::<Node>().iter().filter(|node| client::nodes::is_ready(node)).count();
             if nodes == cluster.nodes.len() && cluster.servers.iter().all(Server::is_recording) {
                 ready_ms += SAMPLE_MS;
             }

@@ -78,7 +78,6 @@ pub(super) fn connect_in_memory(servers: &[ControlPlane], node: &str) -> Result<
 /// Returns whether a node is ready and has no taints. A new node keeps the `not-ready` taint until the node
 /// lifecycle controller has observed that it is ready.
 fn takes_pods(node: &Node) -> bool {
-    let conditions = node.status.as_ref().and_then(|status| status.conditions.as_deref()).unwrap_or_default();
     let taints = node.spec.as_ref().and_then(|spec| spec.taints.as_deref()).unwrap_or_default();
-    taints.is_empty() && conditions.iter().any(|is| is.type_ == "Ready" && is.status == "True")
+    taints.is_empty() && client::nodes::is_ready(node)
 }

@@ -12,10 +12,7 @@ use k8s_openapi::api::{
     storage::v1::VolumeAttachment,
 };
 
-use crate::{
-    nodes,
-    pods::{self, Pod},
-};
+use crate::pods::{self, Pod};
 
 /// A node's state with respect to one volume.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
@@ -37,8 +34,8 @@ impl Host {
             is_managed: annotation(&node.metadata, attachments::MANAGED).is_some(),
             is_using: attachments::is_in_use(node, volume),
             is_reported_attached: attachments::is_announced(node, volume),
-            is_ready: nodes::has_condition(node, "Ready"),
-            is_out_of_service: nodes::has_out_of_service_taint(node),
+            is_ready: client::nodes::is_ready(node),
+            is_out_of_service: client::nodes::has_out_of_service_taint(node),
         }
     }
 

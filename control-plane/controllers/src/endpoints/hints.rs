@@ -16,8 +16,6 @@ use k8s_openapi::api::{
     discovery::v1::{Endpoint, EndpointHints, ForNode, ForZone},
 };
 
-use crate::nodes::has_condition;
-
 /// Node label that names the zone.
 const ZONE: &str = "topology.kubernetes.io/zone";
 /// The annotations that enable topology-aware routing, in order of precedence.
@@ -41,7 +39,7 @@ pub(super) struct Topology {
 /// Returns a node's zone and, if it is expected to send traffic, its allocatable millicores.
 pub(super) fn facts(node: &Node) -> (Option<&String>, Option<u128>) {
     let label = |name: &str| node.metadata.labels.as_ref()?.get(name);
-    let is_ready = has_condition(node, "Ready");
+    let is_ready = client::nodes::is_ready(node);
     let cpu = || {
         let cpu: Quantity = node.status.as_ref()?.allocatable.as_ref()?.get("cpu")?.0.parse().ok()?;
         u128::try_from(cpu.millis()).ok()

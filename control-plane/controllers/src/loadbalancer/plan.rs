@@ -11,8 +11,6 @@ use k8s_openapi::api::{
 };
 use routes::gateway::belongs_to_gateway;
 
-use crate::nodes::has_condition;
-
 /// This controller's `loadBalancerClass`. Without a cloud provider, it also handles Services with no class.
 const CLASS: &str = "kontiki.io/load-balancer";
 
@@ -63,7 +61,7 @@ pub(super) fn is_simulated(node: &Node) -> bool {
 pub(super) fn offered(node: &Node) -> Option<(String, BTreeSet<String>)> {
     let is_excluded = node.metadata.labels.as_ref().is_some_and(|labels| labels.contains_key(EXCLUDED));
     let status = node.status.as_ref()?;
-    if is_excluded || is_simulated(node) || !has_condition(node, "Ready") || refs::is_terminating(node) {
+    if is_excluded || is_simulated(node) || !client::nodes::is_ready(node) || refs::is_terminating(node) {
         return None;
     }
     let of = |kind: &str| -> BTreeSet<String> {

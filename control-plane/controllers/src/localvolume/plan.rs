@@ -14,10 +14,7 @@ use k8s_openapi::api::{
 };
 use serde_json::json;
 
-use crate::{
-    nodes::has_condition,
-    storage::{HOSTNAME, volume_of},
-};
+use crate::storage::{HOSTNAME, volume_of};
 
 /// Blocks a volume's deletion until the data removal request is recorded on its Node.
 pub(super) const FINALIZER: &str = "kontiki.io/local-volume";
@@ -222,7 +219,7 @@ pub(super) fn reprieve(
 
 /// Whether the node has the condition `DiskPressure`.
 pub(super) fn has_disk_pressure(node: &Node) -> bool {
-    has_condition(node, "DiskPressure")
+    client::nodes::has_condition(node, "DiskPressure")
 }
 
 #[cfg(test)]

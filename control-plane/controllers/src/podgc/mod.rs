@@ -18,7 +18,7 @@ use tracing::warn;
 use crate::{
     Options,
     catalog::READ,
-    limits, nodes,
+    limits,
     pods::{self, Pod},
     writes::if_found,
 };
@@ -69,7 +69,7 @@ impl Controller {
         let state = |node: &str| match self.nodes.find("", node) {
             _ if gone.iter().any(|name| name == node) => plan::Host::Gone,
             Some(found) if plan::is_out_of_service(&found) => plan::Host::OutOfService,
-            Some(found) if nodes::has_condition(&found, "Ready") => plan::Host::Ready,
+            Some(found) if client::nodes::is_ready(&found) => plan::Host::Ready,
             _ => plan::Host::Present,
         };
         let mut candidates = self.pods.by_index(INACTIVE, "");

@@ -5,10 +5,7 @@ use std::sync::Arc;
 use client::refs;
 use k8s_openapi::api::core::v1::Node;
 
-use crate::{
-    nodes,
-    pods::{self, Pod},
-};
+use crate::pods::{self, Pod};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum DeletionReason {
@@ -36,7 +33,7 @@ pub(super) enum Host {
 /// Returns whether the node is unready and has the out-of-service taint, which asserts that nothing runs on
 /// it.
 pub(super) fn is_out_of_service(node: &Node) -> bool {
-    !nodes::has_condition(node, "Ready") && nodes::has_out_of_service_taint(node)
+    !client::nodes::is_ready(node) && client::nodes::has_out_of_service_taint(node)
 }
 
 fn is_evicted(pod: &Pod) -> bool {

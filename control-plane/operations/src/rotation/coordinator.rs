@@ -26,7 +26,6 @@ use super::{
 use crate::{
     join::cluster_ca::{Announcement, CONFIRMED, NAMESPACE},
     pki::Pki,
-    upgrade::cluster::is_ready,
 };
 
 /// Connect timeout after which a server is reported as unreachable.
@@ -53,7 +52,7 @@ impl Rotator {
     async fn overview(&self, key: Key) -> Result<Overview, Status> {
         let (state, is_in_progress) = self.state_for(key, State::read(&self.member).await?)?;
         let nodes = if key == Key::Ca { self.nodes().await? } else { Vec::new() };
-        let not_ready = nodes.iter().filter(|node| !is_ready(node));
+        let not_ready = nodes.iter().filter(|node| !client::nodes::is_ready(node));
         let nodes_not_ready = not_ready.map(|node| refs::name(node).to_owned()).collect();
         let mut members = self.members().await?;
         members.sort_by_key(name);

@@ -61,7 +61,7 @@ impl Cluster {
         let nodes = nodes.iter().map(|node| {
             let system = node.status.as_ref().and_then(|status| status.node_info.as_ref());
             let architecture = system.map(|system| system.architecture.clone()).unwrap_or_default();
-            (Machine::node(refs::name(node)), Node { is_ready: is_ready(node), architecture })
+            (Machine::node(refs::name(node)), Node { is_ready: client::nodes::is_ready(node), architecture })
         });
         Ok(Self { servers: servers.collect(), nodes: nodes.collect() })
     }
@@ -104,9 +104,4 @@ pub(super) fn live_addresses(cluster_info: &Protected<ConfigMap>) -> Vec<String>
     let settings = cluster_info.data.as_ref().and_then(|data| data.get("settings"));
     let published = settings.and_then(|text| api::json::from_str::<Published>(text).ok());
     published.map(|published| published.servers).unwrap_or_default()
-}
-
-pub(crate) fn is_ready(node: &v1::Node) -> bool {
-    let mut conditions = node.status.iter().flat_map(|status| status.conditions.iter().flatten());
-    conditions.any(|condition| condition.type_ == "Ready" && condition.status == "True")
 }

@@ -84,11 +84,6 @@ pub(super) fn node_of(pod: &Pod) -> Option<&str> {
     pod.spec.as_ref()?.node_name.as_deref().filter(|name| !name.is_empty())
 }
 
-pub(super) fn is_ready(node: &Node) -> bool {
-    let mut conditions = node.status.iter().flat_map(|status| status.conditions.iter().flatten());
-    conditions.any(|condition| condition.type_ == "Ready" && condition.status == "True")
-}
-
 pub(super) fn is_out_of_service(node: &Node) -> bool {
     taints_of(node).any(|taint| taint.key == OUT_OF_SERVICE)
 }
@@ -96,7 +91,7 @@ pub(super) fn is_out_of_service(node: &Node) -> bool {
 /// Whether the node can run VolumeTasks now.
 pub(super) fn is_available(node: &Node) -> bool {
     let hostname = node.metadata.labels.as_ref().and_then(|labels| labels.get(HOSTNAME));
-    is_ready(node)
+    client::nodes::is_ready(node)
         && hostname == node.metadata.name.as_ref()
         && annotation(&node.metadata, SUPPORTED) == Some(VERSION)
         && local_volumes::directory(node).is_some()

@@ -74,7 +74,7 @@ impl Probe {
 
     /// Returns the ready nodes and their pod CIDRs. The map is empty if no server responds.
     pub async fn ready_nodes(&self, cluster: &Cluster) -> BTreeMap<String, Vec<String>> {
-        self.nodes(cluster, is_ready).await
+        self.nodes(cluster, client::nodes::is_ready).await
     }
 
     /// Like [`Self::ready_nodes`], but includes nodes that lack only a CNI plugin.
@@ -89,7 +89,10 @@ impl Probe {
                 awaiting_cni.push(Some(agent.name.clone()));
             }
         }
-        self.nodes(cluster, |node| is_ready(node) || awaiting_cni.contains(&node.metadata.name)).await
+        self.nodes(cluster, |node| {
+            client::nodes::is_ready(node) || awaiting_cni.contains(&node.metadata.name)
+        })
+        .await
     }
 
     async fn nodes(
@@ -117,9 +120,4 @@ pub fn count_simulated(cluster: &Cluster, ready: &BTreeMap<String, Vec<String>>)
     (1..=cluster.simulated_nodes)
         .map(|number| u32::from(ready.contains_key(&crate::simulated::name(number))))
         .sum()
-}
-
-fn is_ready(node: &Node) -> bool {
-    let conditions = node.status.iter().flat_map(|status| status.conditions.iter().flatten());
-    conditions.into_iter().any(|condition| condition.type_ == "Ready" && condition.status == "True")
 }

@@ -97,11 +97,7 @@ impl<'a> Candidate<'a> {
         let port = status.daemon_endpoints.as_ref()?.kubelet_endpoint.as_ref()?.port;
         Some(Self {
             name: refs::name(node),
-            is_ready: status
-                .conditions
-                .iter()
-                .flatten()
-                .any(|one| one.type_ == "Ready" && one.status == "True"),
+            is_ready: client::nodes::is_ready(node),
             agent: SocketAddr::new(address.address.parse().ok()?, port.try_into().ok()?),
         })
     }

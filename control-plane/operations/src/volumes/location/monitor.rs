@@ -172,7 +172,7 @@ impl Repository {
                 let node = objects::affinity(&volume).and_then(|name| shared.nodes.find("", name));
                 operation::is_unconfirmed(&volume)
                     || epoch > volume_tasks::epoch(&volume)
-                    || !node.is_some_and(|node| objects::is_ready(&node))
+                    || !node.is_some_and(|node| client::nodes::is_ready(&node))
             }),
         }
     }

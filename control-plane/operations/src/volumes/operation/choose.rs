@@ -154,7 +154,7 @@ fn sources(seen: &Observed, member: &VolumeProgress, catalog: &Catalog) -> Step<
 
 fn seems_intact(seen: &Observed, member: &VolumeProgress) -> bool {
     seen.node(&member.node)
-        .is_some_and(|node| objects::is_ready(node) && !objects::is_missing(node, &member.name))
+        .is_some_and(|node| client::nodes::is_ready(node) && !objects::is_missing(node, &member.name))
 }
 
 /// Returns the size of the volume's current copy, unless it is lost. A ready node that cannot tell may

@@ -48,7 +48,7 @@ pub(super) async fn evict(shared: &Shared, pod: &Pod, dry_run: bool) -> Result<b
 /// Deletes a pod. The grace period is skipped if `force` is set, or if the pod's node cannot respond.
 pub(super) async fn delete(shared: &Shared, pod: &Pod, force: bool) -> Result<(), Error> {
     let node = objects::node_of(pod).and_then(|name| shared.nodes.find("", name));
-    let force = force || node.is_none_or(|node| !objects::is_ready(&node));
+    let force = force || node.is_none_or(|node| !client::nodes::is_ready(&node));
     if refs::is_terminating(pod) && !force {
         return Ok(());
     }

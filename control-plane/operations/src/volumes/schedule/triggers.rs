@@ -82,7 +82,7 @@ pub(super) fn needs_recovery(view: &View, volume: &Volume) -> bool {
     let is_restored = restored_at.is_some_and(|time| view.now.abs_diff(time) < DAY.unsigned_abs());
     volume.is_durable()
         && match &volume.node {
-            Some(node) if objects::is_ready(node) => is_restored && !volume.is_live(),
+            Some(node) if client::nodes::is_ready(node) => is_restored && !volume.is_live(),
             Some(node) => objects::is_out_of_service(node) && (is_restored || volume.policy.recovers),
             // A machine without a Node object may be running, and have the newest data.
             None => false,

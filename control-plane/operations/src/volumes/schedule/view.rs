@@ -124,7 +124,7 @@ impl Volume {
     pub(super) fn is_live(&self) -> bool {
         self.node
             .as_ref()
-            .is_some_and(|node| objects::is_ready(node) && !objects::is_missing(node, self.name()))
+            .is_some_and(|node| client::nodes::is_ready(node) && !objects::is_missing(node, self.name()))
     }
 
     pub(super) fn is_unconfirmed(&self) -> bool {

@@ -235,7 +235,7 @@ impl Cluster {
 
     async fn execute(&self, mut task: VolumeTask) {
         let node = self.client.find::<Node>("", &task.spec.node_name).await.unwrap();
-        if !node.is_some_and(|node| objects::is_ready(&node)) {
+        if !node.is_some_and(|node| client::nodes::is_ready(&node)) {
             return;
         }
         self.world().log.extend((task.spec.action != Action::Inspect).then(|| task.spec.clone()));
