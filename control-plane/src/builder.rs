@@ -465,10 +465,10 @@ impl Builder {
             Some(_) => Err(Error::options("a server with a data directory takes its keys from pkiDir")),
             None if in_memory && options.pki_dir.is_none() => Ok(Pki::create()?),
             None => {
-                let (store, keys) = (options.data_dir.join("store"), options.authorities());
-                let has_cluster = *start != Start::Found || store.join("member.json").exists();
+                let (store, keys) = (lineage::store_layout(&options.data_dir), options.authorities());
+                let has_cluster = *start != Start::Found || store.identity().exists();
                 if !in_memory && has_cluster && !keys.join("ca.crt").exists() {
-                    return Err(Error::NoKeys { store, keys });
+                    return Err(Error::NoKeys { store: store.0, keys });
                 }
                 Ok(Pki::open(&keys)?)
             }

@@ -135,7 +135,7 @@ pub use server::{Listeners, Server};
 
 #[doc(hidden)]
 pub use self::{
-    data_dir::check_format,
+    data_dir::{Layout, check_format},
     in_memory::Memory,
     member::{Dependencies, Sizes},
     process::{run_to_completion, runtime, shutdown_token, stderr},

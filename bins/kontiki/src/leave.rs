@@ -83,5 +83,5 @@ impl Leave {
 }
 
 fn is_of_server(dir: &Path) -> bool {
-    dir.join("pki/ca.key").exists() || dir.join("store/member.json").exists()
+    dir.join("pki/ca.key").exists() || operations::lineage::store_layout(dir).identity().exists()
 }

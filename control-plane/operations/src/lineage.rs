@@ -39,9 +39,8 @@ pub const FILE: &str = "lineage.json";
 pub const GENERATION: &str = "kontiki.io/restore-generation";
 /// Store key of the `kube-system` namespace.
 const NAMESPACE_KEY: &str = "/registry/core/namespaces/kube-system";
-/// Paths whose existence shows that a server has used a directory.
-const TRACES: [&str; 6] =
-    [FILE, "store/member.json", "store/raft", "joined.json", "backup-state", "restoring"];
+/// Paths outside the store whose existence shows that a server has used a directory.
+const TRACES: [&str; 4] = [FILE, "joined.json", "backup-state", "restoring"];
 /// Interval for comparing the lineage record with the in-memory store membership.
 const UPDATE_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -109,6 +108,11 @@ enum Record {
     Member { lineage: Lineage, peers: BTreeSet<String> },
 }
 
+/// Returns the paths of the store in a server's data directory.
+pub fn store_layout(data_dir: &Path) -> store::Layout {
+    store::Layout(data_dir.join("store"))
+}
+
 /// Permits the next server in this directory to create a cluster. Idempotent until the cluster is created.
 pub fn create(data_dir: &Path) -> Result<(), Error> {
     match read(data_dir)? {
@@ -125,8 +129,8 @@ pub fn is_unused(data_dir: &Path, pki_dir: Option<&Path>) -> bool {
 
 /// Decides how a server starts. `has_peers` is whether other members are configured. Writes nothing.
 pub fn decide(data_dir: &Path, has_peers: bool) -> Result<Start, Error> {
-    let has = |name: &str| data_dir.join("store").join(name).exists();
-    let has_store = has("member.json") && (has("raft") || has("state"));
+    let store = store_layout(data_dir);
+    let has_store = store.identity().exists() && (store.raft().exists() || store.database().exists());
     plan(read(data_dir)?, has_store, has_peers).ok_or_else(|| match has_traces(data_dir) {
         true => Error::StoreLost(data_dir.to_owned()),
         false => Error::NoCluster(data_dir.to_owned()),
@@ -262,7 +266,10 @@ fn save(data_dir: &Path, record: &Record) -> Result<(), FileError> {
 }
 
 fn has_traces(data_dir: &Path) -> bool {
-    TRACES.iter().any(|name| data_dir.join(name).exists())
+    let store = store_layout(data_dir);
+    store.identity().exists()
+        || store.raft().exists()
+        || TRACES.iter().any(|name| data_dir.join(name).exists())
 }
 
 /// Reads `lineage.json`. A corrupt file is treated as missing, so that a server with an intact store can

@@ -116,7 +116,7 @@ pub(crate) fn is_claimed(dir: &Path, role: Role) -> bool {
         Role::Server => {
             fs::metadata(dir).is_ok_and(|dir| dir.uid() == SERVER_USER)
                 || has(&["pki/ca.key", "pki/store-ca.key"])
-                || has(&["store/raft"])
+                || operations::lineage::store_layout(dir).raft().exists()
         }
         // A manually started agent does not write the `.kontiki-agent` marker file, so also look for the
         // other files that it creates.

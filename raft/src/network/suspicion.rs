@@ -11,7 +11,7 @@ use tonic::metadata::{MetadataMap, MetadataValue};
 
 use crate::member::MemberId;
 
-/// Response metadata that names the suspected leader. Earlier versions do not send it, and so never agree.
+/// Response metadata that names the suspected leader.
 const SUSPECT: &str = "kontiki-suspect";
 
 /// A leader that fails this member's probes.

@@ -12,7 +12,7 @@ use raft::StateMachineError;
 
 use crate::{Error, engine, mvcc, private_files};
 
-const FILE: &str = "damaged";
+pub(super) const FILE: &str = "damaged";
 
 /// Fails if the directory is marked as damaged.
 pub fn check(directory: &Path) -> Result<(), Error> {

@@ -8,7 +8,7 @@ use std::fs;
 use std::io;
 use std::path::Path;
 
-const FILE: &str = "others.json";
+pub(super) const FILE: &str = "others.json";
 
 /// Returns the saved URLs. Best effort: the set is empty if the file cannot be read.
 pub fn read(directory: &Path) -> BTreeSet<String> {

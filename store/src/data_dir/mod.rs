@@ -20,7 +20,7 @@ pub mod set_aside;
 
 use std::fs::{File, TryLockError};
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use crate::{Error, private_files};
 pub use format::{UnsupportedFormat, check_format};
@@ -37,6 +37,36 @@ const SUBDIRECTORIES: [&str; 2] = [RAFT, STATE];
 /// etcd's subdirectories under `--data-dir`. etcd's WAL may be stored elsewhere, so either subdirectory is
 /// enough to identify an etcd data directory.
 const ETCD_SUBDIRECTORIES: [&str; 2] = ["member/snap", "member/wal"];
+
+/// The paths in a member's data directory, for programs that inspect it while the member is stopped.
+pub struct Layout(pub PathBuf);
+
+impl Layout {
+    /// The file with the IDs of the member and its cluster.
+    pub fn identity(&self) -> PathBuf {
+        self.0.join(identity::FILE)
+    }
+
+    /// The directory of the Raft log. It exists once a member has run.
+    pub fn raft(&self) -> PathBuf {
+        self.0.join(RAFT)
+    }
+
+    /// The directory of the database.
+    pub fn database(&self) -> PathBuf {
+        self.0.join(STATE)
+    }
+
+    /// The file with the other members' peer URLs, as a JSON array.
+    pub fn known_peers(&self) -> PathBuf {
+        self.0.join(known_peers::FILE)
+    }
+
+    /// The file that says why the member must not restart.
+    pub fn damage_marker(&self) -> PathBuf {
+        self.0.join(damage::FILE)
+    }
+}
 
 /// Opens or creates a member's data directory. It stays locked while the returned file is open.
 pub fn open(directory: &Path) -> Result<File, Error> {

@@ -223,7 +223,8 @@ pub fn check_empty(data_dir: &Path) -> Result<(), Error> {
 /// Returns whether the directory contains an unfinished restore. If the store has a Raft log, a server has
 /// already run on it, so the restore counts as finished.
 pub fn is_unfinished(data_dir: &Path) -> bool {
-    data_dir.join(STAGING).exists() && matches!(data_dir.join("store/raft").try_exists(), Ok(false))
+    data_dir.join(STAGING).exists()
+        && matches!(crate::lineage::store_layout(data_dir).raft().try_exists(), Ok(false))
 }
 
 fn undo(data_dir: &Path) -> Result<(), Error> {
@@ -238,7 +239,8 @@ fn undo(data_dir: &Path) -> Result<(), Error> {
 pub fn check_quorum_is_lost(data_dir: &Path, force: bool) -> Result<(), Error> {
     fence::check_marker(data_dir)?;
     let source = super::source(data_dir)?;
-    let mut urls: Vec<String> = super::read_json(&data_dir.join("store/others.json"))?.unwrap_or_default();
+    let mut urls: Vec<String> =
+        super::read_json(&crate::lineage::store_layout(data_dir).known_peers())?.unwrap_or_default();
     if urls.is_empty() {
         return Err(Error::OnlyServer);
     }
@@ -351,7 +353,7 @@ fn remove_unused_stores(data_dir: &Path) -> Result<(), Error> {
     for entry in fs::read_dir(data_dir).map_err(failed("list", data_dir))?.flatten() {
         if entry.file_name().to_string_lossy().starts_with(KEPT_PREFIX)
             && fs::read_to_string(entry.path().join(MARKER)).is_ok_and(|from| from == FROM_SURVIVOR)
-            && matches!(entry.path().join("raft").try_exists(), Ok(false))
+            && matches!(store::Layout(entry.path()).raft().try_exists(), Ok(false))
         {
             remove(&entry.path())?;
         }

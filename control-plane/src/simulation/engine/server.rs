@@ -136,7 +136,8 @@ impl Server {
         // database is in memory.
         let directory = self.options.data_dir.join("store");
         if directory.exists() {
-            std::fs::create_dir_all(directory.join("state")).expect("the simulation's directory is writable");
+            std::fs::create_dir_all(store::Layout(directory).database())
+                .expect("the simulation's directory is writable");
         }
         let builder = ControlPlane::builder().options(self.options.clone()).host(Host { store, connect });
         let builder = self.backup_options.clone().into_iter().fold(builder, Builder::backups);

@@ -52,7 +52,7 @@ fn examine(dir: &Path, keys: &Path, has_peers: bool) -> Result<Option<Finding>, 
     if let Err(why) = fence::check_marker(dir) {
         return Ok(Some(Finding::new(chain(&why), RESET)));
     }
-    if let Ok(detail) = std::fs::read_to_string(dir.join("store/damaged")) {
+    if let Ok(detail) = std::fs::read_to_string(lineage::store_layout(dir).damage_marker()) {
         let remedy = format!("{RESET}   # if no other server is left: kontiki restore");
         return Ok(Some(Finding::new(format!("This server's store is unusable: {}", detail.trim()), remedy)));
     }

@@ -1,7 +1,9 @@
 //! Signs and verifies JSON Web Tokens (JWTs) with aws-lc-rs.
 //!
-//! `jsonwebtoken` has one crypto provider per process, and panics if a binary enables two. Kontiki therefore
-//! enables none, and uses that crate only to parse headers and keys.
+//! `jsonwebtoken` parses the headers, claims and keys, and aws-lc-rs computes the signatures. This module only
+//! connects the two, which is normally the job of a `jsonwebtoken` crypto provider. A library cannot enable
+//! one: there is one provider per process, and `jsonwebtoken` panics if the embedding application enables the
+//! other. `josekit` and `jwt-simple` would each add a second cryptography library.
 
 use aws_lc_rs::{
     digest, hmac,
@@ -168,8 +170,6 @@ mod tests {
         }
     }
 
-    /// Earlier Kontiki versions issued tokens and key IDs with `jsonwebtoken`. The results must match,
-    /// because old and new versions run side by side during an upgrade.
     #[test]
     fn tokens_and_key_ids_match_those_of_jsonwebtoken() {
         check(

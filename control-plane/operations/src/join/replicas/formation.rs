@@ -222,7 +222,7 @@ fn install(admitted: &JoinResponse, options: &ServerOptions) -> Result<(), Error
     }
     admitted.install_keys(options)?;
     // Partial data loss may have left the previous member ID behind.
-    files::remove(&options.data_dir.join("store/member.json"))?;
+    files::remove(&lineage::store_layout(&options.data_dir).identity())?;
     info!(server = options.name, "joined the cluster");
     Ok(())
 }

@@ -121,13 +121,13 @@ impl Replicas {
         let own = self.peer(&options.name)?;
         let mut options = ServerOptions { name: own.name.clone(), peers: self.peers.clone(), ..options };
         let listen_peer = default_addresses(&mut options, own).await?;
-        let has_member = options.data_dir.join("store/member.json").exists();
+        let has_member = lineage::store_layout(&options.data_dir).identity().exists();
         if !has_member && lineage::decide(&options.data_dir, true)? == Start::Found {
             // Discard the permission to create a cluster from an earlier start: other replicas may have data
             // by now.
             lineage::forget(&options.data_dir)?;
         }
-        let has_log = options.data_dir.join("store/raft").exists();
+        let has_log = lineage::store_layout(&options.data_dir).raft().exists();
         if !has_log && matches!(lineage::decide(&options.data_dir, true)?, Start::Join(_)) {
             Formation::new(self)?.wait(&options, listen_peer).await?;
         }
