@@ -22,7 +22,7 @@ use crate::{
     cpu::{self, Cpus, topology::Topology},
     credential_provider::Providers,
     cri, csi, device, dra,
-    eviction::{Watchdog, signal::Threshold, soft::Soft},
+    eviction::{Watchdog, signal::Threshold, soft::SoftThresholds},
     gc,
     host::{self, Host},
     host_paths,
@@ -34,7 +34,7 @@ use crate::{
     pod::{
         allocation::Allocations,
         qos_cgroups, report, status,
-        supervisor::{Order, Supervisor},
+        supervisor::{StopRequest, Supervisor},
     },
     pod_resources,
     pull_records::PullRecords,
@@ -133,7 +133,8 @@ impl Agent {
             None => None,
         };
         let measurements = Measurements::enabled();
-        let runtime = Arc::new(cri::measured::Measured { runtime, measurements: measurements.clone() });
+        let runtime =
+            Arc::new(cri::instrumented::InstrumentedRuntime { runtime, measurements: measurements.clone() });
         Ok(Self { credential_providers, server, measurements, ..Self::with(options, objects, runtime, cpus) })
     }
 
@@ -351,12 +352,12 @@ fn spawn_upkeep(
     parts: &mut JoinSet<&'static str>,
     shared: &Arc<Shared>,
     pods: &Informer<Pod>,
-    orders: mpsc::Sender<Order>,
+    orders: mpsc::Sender<StopRequest>,
     shutdown: &CancellationToken,
 ) -> Result<(), Error> {
     let options = &shared.options;
     let hard = Threshold::parse(&options.eviction_hard)?;
-    let soft = Soft::parse(&options.eviction_soft, &options.eviction_soft_grace_period)?;
+    let soft = SoftThresholds::parse(&options.eviction_soft, &options.eviction_soft_grace_period)?;
     let (shared, shutdown) = (|| Arc::clone(shared), || shutdown.clone());
     spawn(parts, "machine shutdown", node::shutdown::run(shared(), pods.clone(), orders.clone(), shutdown()));
     spawn(parts, "eviction", Watchdog::new(shared(), pods.clone(), orders, hard, soft).run(shutdown()));

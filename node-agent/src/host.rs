@@ -142,7 +142,7 @@ impl Host for Local {
     }
 
     async fn claims(&self, shared: &Shared, pod: &Arc<Pod>, cancel: &CancellationToken) -> Claims {
-        persistent::works(shared, pod, &shared.options.pod_dir(spec::uid(pod)), cancel).await
+        persistent::resolve_claims(shared, pod, &shared.options.pod_dir(spec::uid(pod)), cancel).await
     }
 
     async fn set_up_volumes(
@@ -215,7 +215,7 @@ impl Host for Local {
     }
 
     async fn remove_container_files(&self, file: PathBuf, log: PathBuf) {
-        let older = gc::logs::rotated(&log).unwrap_or_default();
+        let older = gc::logs::rotated_files(&log).unwrap_or_default();
         for path in older.into_iter().chain([log, file]) {
             if let Err(e) = volume::ignore_missing(tokio::fs::remove_file(&path).await) {
                 warn!(path = %path.display(), error = %e, "a file of a removed container could not be deleted");

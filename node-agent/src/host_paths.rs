@@ -193,7 +193,7 @@ fn is_same(one: &Path, other: &Path) -> bool {
 }
 
 /// Replaces the prefix `old` of `path` with `new`. Returns `None` if the prefix does not match.
-pub fn rebased(path: &Path, old: &str, new: &Path) -> Option<PathBuf> {
+pub fn replace_prefix(path: &Path, old: &str, new: &Path) -> Option<PathBuf> {
     // `join` with an empty path would add a trailing slash.
     Some(new.components().chain(path.strip_prefix(old).ok()?.components()).collect())
 }
@@ -202,8 +202,8 @@ pub fn rebased(path: &Path, old: &str, new: &Path) -> Option<PathBuf> {
 pub fn localize(options: &Options, pod: Arc<Pod>) -> Arc<Pod> {
     let here = |text: &str| {
         let path = Path::new(text);
-        let here = rebased(path, KUBELET, options.kubelet_dir());
-        here.or_else(|| rebased(path, LOGS, &node_logs(options))).filter(|here| here != path)
+        let here = replace_prefix(path, KUBELET, options.kubelet_dir());
+        here.or_else(|| replace_prefix(path, LOGS, &node_logs(options))).filter(|here| here != path)
     };
     let mut hosts = spec::of(&pod).volumes.iter().flatten().filter_map(|volume| volume.host_path.as_ref());
     if !hosts.any(|host| here(&host.path).is_some()) {

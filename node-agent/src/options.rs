@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     Error, cpu,
-    eviction::{self, signal::Threshold, soft::Soft},
+    eviction::{self, signal::Threshold, soft::SoftThresholds},
     limits, spec,
     sys::Facts,
 };
@@ -251,7 +251,7 @@ impl Options {
                 }
             }
         }
-        Soft::parse(&self.eviction_soft, &self.eviction_soft_grace_period)?;
+        SoftThresholds::parse(&self.eviction_soft, &self.eviction_soft_grace_period)?;
         Threshold::parse(&self.eviction_hard).map(|_| ())
     }
 

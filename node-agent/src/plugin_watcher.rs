@@ -81,7 +81,7 @@ struct Plan {
 
 /// Watches the registration directory until shutdown.
 pub async fn run(shared: Arc<Shared>, shutdown: CancellationToken) {
-    shutdown.run_until_cancelled(Registry::new(shared).work()).await;
+    shutdown.run_until_cancelled(Registry::new(shared).run_loop()).await;
 }
 
 struct Registry {
@@ -96,7 +96,7 @@ impl Registry {
         Self { shared, known: BTreeMap::new(), tasks: JoinSet::new(), subjects: HashMap::new() }
     }
 
-    async fn work(mut self) {
+    async fn run_loop(mut self) {
         let layout = self.shared.csi.layout().clone();
         for dir in [layout.registry(), layout.plugins()] {
             if let Err(error) = fs::create_dir_all(&dir) {

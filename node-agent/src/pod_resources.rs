@@ -16,7 +16,7 @@ use tracing::warn;
 
 use crate::{
     device::plan::Ids,
-    dra::claim::{self, Used},
+    dra::claim::{self, UsedDevice},
     shared::Shared,
     spec::{self, Role},
     sys::socket,
@@ -126,8 +126,8 @@ fn devices(by_resource: BTreeMap<String, Ids>) -> Vec<v1::ContainerDevices> {
 }
 
 /// Converts the devices of one claim. `devices` must not be empty.
-fn of_claim(devices: &[Used<'_>]) -> v1::DynamicResource {
-    let row = |used: &Used<'_>| v1::ClaimResource {
+fn of_claim(devices: &[UsedDevice<'_>]) -> v1::DynamicResource {
+    let row = |used: &UsedDevice<'_>| v1::ClaimResource {
         cdi_devices: used.device.cdi.iter().map(|name| v1::CdiDevice { name: name.clone() }).collect(),
         driver_name: used.driver.to_owned(),
         pool_name: used.device.pool.clone(),

@@ -146,7 +146,7 @@ pub fn requested(pod: &Pod) -> Amount {
 /// Returns a pod's effective request for a resource: the pod-level or aggregated container request, plus
 /// RuntimeClass overhead.
 pub fn pod_request(pod: &Pod, resource: &str) -> Quantity {
-    let of_containers = || together(pod, |c| Some(request(c, resource).unwrap_or_default()));
+    let of_containers = || peak_total(pod, |c| Some(request(c, resource).unwrap_or_default()));
     pod_level_request(pod, resource).or_else(of_containers).unwrap_or_default().plus(overhead(pod, resource))
 }
 
@@ -166,7 +166,7 @@ pub fn of_container(pod: &Pod, container: &Container, node_memory_bytes: u64) ->
 /// applies only if every container has one.
 pub fn of_pod(pod: &Pod) -> LinuxContainerResources {
     let max = |resource: &str| {
-        let max = pod_level_limit(pod, resource).or_else(|| together(pod, |c| limit(pod, c, resource)))?;
+        let max = pod_level_limit(pod, resource).or_else(|| peak_total(pod, |c| limit(pod, c, resource)))?;
         Some(max.plus(overhead(pod, resource)))
     };
     let mut limits = limits(Some(pod_request(pod, "cpu")), max("cpu"), max("memory"));
@@ -176,7 +176,7 @@ pub fn of_pod(pod: &Pod) -> LinuxContainerResources {
 
 /// Returns the peak concurrent total of a per-container quantity. Each init container runs alongside earlier
 /// sidecars, and regular containers run alongside all sidecars.
-pub fn together(pod: &Pod, of: impl Fn(&Container) -> Option<Quantity>) -> Option<Quantity> {
+pub fn peak_total(pod: &Pod, of: impl Fn(&Container) -> Option<Quantity>) -> Option<Quantity> {
     let (mut sidecars, mut peak) = (Quantity::default(), Quantity::default());
     for container in spec::init(pod) {
         let with = sidecars.plus(of(container)?);

@@ -45,7 +45,7 @@ pub struct Pacer {
 impl Pacer {
     /// Waits until the next watch may be resumed. The caller holds the guard until the API server responds,
     /// so a slow server reduces the rate.
-    async fn turn(self: &Arc<Self>) -> MutexGuard<'_, ()> {
+    async fn wait_for_slot(self: &Arc<Self>) -> MutexGuard<'_, ()> {
         let turn = self.turn.lock().await;
         let watches = u32::try_from(Arc::strong_count(self)).unwrap_or(u32::MAX);
         let pause = (limits::REFERENCE_RESUME_SPREAD / watches).min(limits::REFERENCE_RESUME_PAUSE_MAX);
@@ -89,7 +89,7 @@ impl Objects for Throttled {
         let _paced = match &self.pacer {
             Some(pacer) if self.has_watched.swap(true, Ordering::Relaxed) => {
                 self.is_resuming.store(true, Ordering::Relaxed);
-                Some(pacer.turn().await)
+                Some(pacer.wait_for_slot().await)
             }
             _ => None,
         };

@@ -57,13 +57,13 @@ pub(crate) fn encode_into<T: Encode>(record: &T, bytes: &mut Vec<u8>) {
 /// Decodes a record that borrows from `bytes`.
 pub(crate) fn decode<'a, T: BorrowDecode<'a, ()>>(bytes: &'a [u8]) -> Result<T, DecodeError> {
     let body = body(bytes)?;
-    whole(body, bincode::borrow_decode_from_slice(body, layout()))
+    reject_trailing_bytes(body, bincode::borrow_decode_from_slice(body, layout()))
 }
 
 /// Decodes an owned record.
 pub(crate) fn decode_owned<T: Decode<()>>(bytes: &[u8]) -> Result<T, DecodeError> {
     let body = body(bytes)?;
-    whole(body, bincode::decode_from_slice(body, layout()))
+    reject_trailing_bytes(body, bincode::decode_from_slice(body, layout()))
 }
 
 /// Checks the format version and returns the bytes after it.
@@ -76,7 +76,10 @@ fn body(bytes: &[u8]) -> Result<&[u8], DecodeError> {
 }
 
 /// Returns the decoded record, or an error if bytes remain after it.
-fn whole<T>(body: &[u8], read: Result<(T, usize), bincode::error::DecodeError>) -> Result<T, DecodeError> {
+fn reject_trailing_bytes<T>(
+    body: &[u8],
+    read: Result<(T, usize), bincode::error::DecodeError>,
+) -> Result<T, DecodeError> {
     let (record, used) = read.map_err(|error| DecodeError::Malformed(error.to_string()))?;
     match body.len() - used {
         0 => Ok(record),

@@ -203,7 +203,7 @@ impl S3 {
 impl KeyFlag {
     /// Like [`Self::key_or_prompt`], but tries the key of this machine's server before prompting.
     pub fn key_or_server_key(&self, server: &crate::location::Location) -> anyhow::Result<Key> {
-        match (self.given()?, server_dir(server).and_then(|dir| key_of(&dir))) {
+        match (self.explicit_key()?, server_dir(server).and_then(|dir| key_of(&dir))) {
             (Some(key), _) | (None, Ok(key)) => Ok(key),
             (None, Err(_)) => self.key_or_prompt(),
         }
@@ -211,7 +211,7 @@ impl KeyFlag {
 
     /// Returns the key from the flag or the environment, or prompts for it on the terminal.
     pub fn key_or_prompt(&self) -> anyhow::Result<Key> {
-        if let Some(key) = self.given()? {
+        if let Some(key) = self.explicit_key()? {
             return Ok(key);
         }
         ensure!(io::stdin().is_terminal(), "the backup key is required: specify --key-file");
@@ -221,7 +221,7 @@ impl KeyFlag {
         Ok(line.parse()?)
     }
 
-    fn given(&self) -> anyhow::Result<Option<Key>> {
+    fn explicit_key(&self) -> anyhow::Result<Option<Key>> {
         let text = match &self.key_file {
             Some(path) => Some(
                 std::fs::read_to_string(path).with_context(|| format!("cannot read {}", path.display()))?,

@@ -18,7 +18,7 @@ pub struct Cluster {
 
 impl Cluster {
     pub async fn connect(&self) -> Result<Api, Error> {
-        Api::connect(self.chosen()?).await
+        Api::connect(self.load_selected_context()?).await
     }
 
     /// Whether `--kubeconfig` or `--context` was specified.
@@ -27,7 +27,7 @@ impl Cluster {
     }
 
     /// Loads the kubeconfig and makes the selected context current.
-    pub fn chosen(&self) -> Result<Kubeconfig, Error> {
+    pub fn load_selected_context(&self) -> Result<Kubeconfig, Error> {
         let mut kubeconfig = kubeconfig::find(self.kubeconfig.as_deref())?;
         kubeconfig.current_context = self.context.clone().or(kubeconfig.current_context);
         Ok(kubeconfig)

@@ -59,7 +59,7 @@ impl Kubeconfig {
         if let Some(at) = self.at
             && (self.cluster.is_named() || !(needs_keys || self.data_dir.is_some()))
         {
-            println!("{:#}", kubeconfig::at_moment(&self.cluster.chosen()?, at)?);
+            println!("{:#}", kubeconfig::at_point_in_time(&self.cluster.load_selected_context()?, at)?);
             return Ok(());
         }
         let (dir, port) = config::find_server(self.data_dir, None)?;

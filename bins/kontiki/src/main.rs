@@ -121,7 +121,7 @@ fn main() -> ExitCode {
         return code;
     }
     let outcome = match run::supervised_role() {
-        Some(role) => run::supervised(role),
+        Some(role) => run::run_supervised(role),
         None => run(store_ctl::parse::<Cli>().command),
     };
     match outcome {

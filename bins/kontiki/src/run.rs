@@ -38,7 +38,7 @@ pub fn supervised_role() -> Option<Role> {
 }
 
 /// Runs the server or the agent with flags derived from the configuration file.
-pub fn supervised(role: Role) -> anyhow::Result<()> {
+pub fn run_supervised(role: Role) -> anyhow::Result<()> {
     let lock = Lock::take(role.as_str())?;
     let run = || -> anyhow::Result<()> {
         let (flags, values) = service::prepare_child(role, &config::flags())?;

@@ -114,22 +114,22 @@ impl Context {
     }
 }
 
-fn named(list: Vec<Named>, name: &str) -> Option<Named> {
+fn named(list: Vec<NamedEntry>, name: &str) -> Option<NamedEntry> {
     list.into_iter().find(|one| one.name == name)
 }
 
 #[derive(Default, Deserialize)]
 #[serde(default, rename_all = "kebab-case")]
 struct File {
-    clusters: Vec<Named>,
-    users: Vec<Named>,
-    contexts: Vec<Named>,
+    clusters: Vec<NamedEntry>,
+    users: Vec<NamedEntry>,
+    contexts: Vec<NamedEntry>,
     current_context: String,
 }
 
 #[derive(Default, Deserialize)]
 #[serde(default)]
-struct Named {
+struct NamedEntry {
     name: String,
     cluster: Cluster,
     user: User,

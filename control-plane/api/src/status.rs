@@ -111,7 +111,7 @@ impl Cause {
 
     /// `Invalid value: <value>: detail`; the value is shown as upstream shows it (strings quoted).
     pub fn invalid(field: impl Into<String>, value: &serde_json::Value, detail: &str) -> Self {
-        let message = with_detail(&format!("Invalid value: {}", shown(value)), detail);
+        let message = with_detail(&format!("Invalid value: {}", display_value(value)), detail);
         Self { kind: CauseType::FieldValueInvalid, message, field: field.into() }
     }
 
@@ -126,20 +126,20 @@ impl Cause {
 
     /// `Duplicate value: <value>`.
     pub fn duplicate(field: impl Into<String>, value: &serde_json::Value) -> Self {
-        let message = format!("Duplicate value: {}", shown(value));
+        let message = format!("Duplicate value: {}", display_value(value));
         Self { kind: CauseType::FieldValueDuplicate, message, field: field.into() }
     }
 
     /// `Not found: <value>`.
     pub fn not_found(field: impl Into<String>, value: &serde_json::Value) -> Self {
-        let message = format!("Not found: {}", shown(value));
+        let message = format!("Not found: {}", display_value(value));
         Self { kind: CauseType::FieldValueNotFound, message, field: field.into() }
     }
 
     /// `Unsupported value: <value>: supported values: "A", "B"`.
     pub fn not_supported(field: impl Into<String>, value: &serde_json::Value, supported: &[&str]) -> Self {
         let list = supported.iter().map(|s| format!("{s:?}")).collect::<Vec<_>>().join(", ");
-        let message = format!("Unsupported value: {}: supported values: {list}", shown(value));
+        let message = format!("Unsupported value: {}: supported values: {list}", display_value(value));
         Self { kind: CauseType::FieldValueNotSupported, message, field: field.into() }
     }
 
@@ -169,7 +169,7 @@ fn with_detail(what: &str, detail: &str) -> String {
 const SHOWN_BYTES_MAX: usize = 1024;
 
 /// Formats and truncates a value for a message. The cost does not depend on the size of the omitted part.
-fn shown(value: &serde_json::Value) -> String {
+fn display_value(value: &serde_json::Value) -> String {
     if let serde_json::Value::String(text) = value {
         let start = &text[..text.floor_char_boundary(SHOWN_BYTES_MAX)];
         return format!("{start:?}{}", if start.len() < text.len() { "..." } else { "" });

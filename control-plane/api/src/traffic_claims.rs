@@ -33,7 +33,7 @@ pub const NODE_PORTS: RangeInclusive<i32> = 30_000..=32_767;
 pub const EXTERNAL_PORTS_MAX: usize = 4096;
 
 /// Returns the purpose for which a port is reserved on nodes, if any.
-pub fn reserved(protocol: &str, port: i32) -> Option<&'static str> {
+pub fn reserved_purpose(protocol: &str, port: i32) -> Option<&'static str> {
     let purpose = crate::listeners::find(protocol, port).map(|listener| listener.purpose);
     purpose.or(NODE_PORTS.contains(&port).then_some("node ports"))
 }

@@ -41,7 +41,7 @@ impl Credentials {
     }
 
     /// Rechecks the credentials periodically, and resolves once they have expired or been revoked.
-    pub async fn lapsed(
+    pub async fn until_invalid(
         self: Arc<Self>,
         authenticator: Arc<Authenticator>,
         authorizer: Authorizer,

@@ -16,7 +16,7 @@ use crate::{context, limits, reply::BoxError};
 
 /// Returns the request timeout for a `timeout` query parameter. A client can shorten the server's limit but
 /// not extend it.
-pub fn allotted(timeout: Option<&str>) -> Result<Duration, Status> {
+pub fn request_timeout(timeout: Option<&str>) -> Result<Duration, Status> {
     let Some(text) = timeout.filter(|text| !text.is_empty()) else { return Ok(limits::REQUEST_TIMEOUT) };
     let nanoseconds = go_duration::parse_nanos(text).ok_or_else(|| {
         Status::bad_request(format!(
@@ -139,11 +139,11 @@ mod tests {
 
     #[test]
     fn a_client_can_only_shorten_the_timeout() {
-        assert_eq!(allotted(Some("1.5s")).unwrap(), Duration::from_millis(1500));
+        assert_eq!(request_timeout(Some("1.5s")).unwrap(), Duration::from_millis(1500));
         for timeout in [None, Some(""), Some("0s"), Some("-1s"), Some("24h")] {
-            assert_eq!(allotted(timeout).unwrap(), limits::REQUEST_TIMEOUT, "{timeout:?}");
+            assert_eq!(request_timeout(timeout).unwrap(), limits::REQUEST_TIMEOUT, "{timeout:?}");
         }
-        assert_eq!(allotted(Some("5")).unwrap_err().code, 400);
+        assert_eq!(request_timeout(Some("5")).unwrap_err().code, 400);
     }
 
     #[tokio::test]

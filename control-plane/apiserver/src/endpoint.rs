@@ -206,8 +206,9 @@ impl Services {
         let mut response = match content {
             Content::Whole(body) => reply::bytes(200, content_type, body),
             Content::Stream(pieces) => {
-                let slot =
-                    streams.try_acquire(&tenant(&context.requester.caller)).ok_or_else(inflight::refused)?;
+                let slot = streams
+                    .try_acquire(&tenant(&context.requester.caller))
+                    .ok_or_else(inflight::too_many_requests_error)?;
                 let pieces = pieces.take_until(context.lifecycle.closing.clone().cancelled_owned());
                 let pieces = pieces.map(move |piece| {
                     let _held = &slot;

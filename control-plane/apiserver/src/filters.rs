@@ -78,7 +78,7 @@ impl Filters {
 
     /// Authorizes the user and attributes of an audit entry, and records the decision in it.
     pub async fn with_authorization(&self, entry: &Entry<'_>) -> Result<(), Status> {
-        entry.authorized(
+        entry.record_decision(
             self.authorizer
                 .authorize(entry.user(), entry.attributes())
                 .instrument(traces::stage("authorization"))
@@ -137,7 +137,7 @@ mod tests {
             catch_unwind(AssertUnwindSafe(|| assert_authorized(&entry, requester, what))).is_ok()
         };
         assert!(!passes(&ann, &what));
-        entry.authorized(Decision::Allow(String::new())).unwrap();
+        entry.record_decision(Decision::Allow(String::new())).unwrap();
         assert!(passes(&ann, &what));
         assert!(!passes(&ann, &Attributes::default()) && !passes(&Identity::new("bob", &[]), &what));
     }

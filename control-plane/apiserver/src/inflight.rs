@@ -54,7 +54,7 @@ impl Inflight {
         if is_trusted(requester) {
             return Ok(None);
         }
-        self.messages.try_acquire(&tenant(&requester.caller)).map(Some).ok_or_else(refused)
+        self.messages.try_acquire(&tenant(&requester.caller)).map(Some).ok_or_else(too_many_requests_error)
     }
 
     /// Waits for a permit for a historical read, which may scan a whole resource.
@@ -86,11 +86,13 @@ pub fn tenant(caller: &Caller) -> Tenant {
 /// Acquires a permit from a budget. Fails with 429 on timeout.
 pub async fn wait(budget: &Budget, caller: &Caller) -> Result<Permit, Status> {
     let tenant = tenant(caller);
-    tokio::time::timeout(limits::BUDGET_WAIT_MAX, budget.acquire(&tenant)).await.map_err(|_| refused())
+    tokio::time::timeout(limits::BUDGET_WAIT_MAX, budget.acquire(&tenant))
+        .await
+        .map_err(|_| too_many_requests_error())
 }
 
 /// Returns a 429 status with a retry delay.
-pub fn refused() -> Status {
+pub fn too_many_requests_error() -> Status {
     Status::too_many_requests("too many requests, please try again later", limits::RETRY_AFTER_S)
 }
 

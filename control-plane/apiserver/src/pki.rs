@@ -62,7 +62,7 @@ pub enum Error {
     },
 }
 
-fn make(what: &'static str) -> impl FnOnce(rcgen::Error) -> Error {
+fn generation_error(what: &'static str) -> impl FnOnce(rcgen::Error) -> Error {
     move |source| Error::Make { what, source }
 }
 
@@ -85,9 +85,9 @@ pub struct Authority {
 impl Authority {
     /// Creates a self-signed CA with this common name.
     pub fn create(name: &str) -> Result<Self, Error> {
-        let key = key_pair::generate().map_err(make("the CA key"))?;
+        let key = key_pair::generate().map_err(generation_error("the CA key"))?;
         let params = authority_params(name)?;
-        let certificate = params.self_signed(&key).map_err(make("the CA"))?;
+        let certificate = params.self_signed(&key).map_err(generation_error("the CA"))?;
         let (certificate, key_pem) = (certificate.pem(), key.serialize_pem());
         Ok(Self { issuer: Issuer::new(params, key), certificate, key: key_pem })
     }
@@ -99,18 +99,21 @@ impl Authority {
         let next = Self::create(name)?;
         let mut params = authority_params(name)?;
         params.use_authority_key_identifier_extension = true;
-        let cross = params.signed_by(next.issuer.key(), &self.issuer).map_err(make("a cross certificate"))?;
+        let cross = params
+            .signed_by(next.issuer.key(), &self.issuer)
+            .map_err(generation_error("a cross certificate"))?;
         Ok((next, cross.pem()))
     }
 
     /// Loads a CA from PEM. If there are several certificates, uses the one that matches the key.
     pub fn from_pem(certificates: &str, key: &str) -> Result<Self, Error> {
-        let pair = key_pair::from_pem(key).map_err(make("the CA from its key"))?;
+        let pair = key_pair::from_pem(key).map_err(generation_error("the CA from its key"))?;
         let public = pair.subject_public_key_info();
         let own = pem::certificates(certificates)
             .find(|der| parse(der).is_some_and(|one| one.public_key().raw == public));
         let der = own.or_else(|| pem::certificates(certificates).next()).ok_or(Error::Malformed)?;
-        let issuer = Issuer::from_ca_cert_der(&der, pair).map_err(make("the CA from its certificate"))?;
+        let issuer =
+            Issuer::from_ca_cert_der(&der, pair).map_err(generation_error("the CA from its certificate"))?;
         Ok(Self { issuer, certificate: pem::encode("CERTIFICATE", &der), key: key.to_owned() })
     }
 
@@ -153,7 +156,7 @@ impl Authority {
     ) -> Result<Issued, Error> {
         let mut params = params(name, groups, LEAF_LIFETIME)?;
         for name in names {
-            let name = name.as_str().try_into().map_err(make("a subject alternative name"))?;
+            let name = name.as_str().try_into().map_err(generation_error("a subject alternative name"))?;
             params.subject_alt_names.push(SanType::DnsName(name));
         }
         params.subject_alt_names.extend(addresses.iter().copied().map(SanType::IpAddress));
@@ -170,10 +173,11 @@ impl Authority {
     }
 
     fn issue(&self, mut params: CertificateParams) -> Result<Issued, Error> {
-        let key = key_pair::generate().map_err(make("a key"))?;
+        let key = key_pair::generate().map_err(generation_error("a key"))?;
         params.use_authority_key_identifier_extension = true;
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature, KeyUsagePurpose::KeyEncipherment];
-        let certificate: Certificate = params.signed_by(&key, &self.issuer).map_err(make("a certificate"))?;
+        let certificate: Certificate =
+            params.signed_by(&key, &self.issuer).map_err(generation_error("a certificate"))?;
         Ok(Issued { certificate: certificate.pem(), key: key.serialize_pem() })
     }
 }
@@ -197,7 +201,7 @@ fn authority_params(name: &str) -> Result<CertificateParams, Error> {
 }
 
 fn params(name: &str, groups: &[&str], lifetime: Duration) -> Result<CertificateParams, Error> {
-    let mut params = CertificateParams::new(Vec::new()).map_err(make("a certificate"))?;
+    let mut params = CertificateParams::new(Vec::new()).map_err(generation_error("a certificate"))?;
     let mut subject = DistinguishedName::new();
     subject.push(DnType::CommonName, name);
     // rcgen stores only one value per `DnType`. To encode a second group, specify the organization attribute
@@ -232,19 +236,19 @@ fn write(path: &Path, text: &str, mode: u32) -> Result<(), Error> {
 
 /// Generates a PEM private key for service account tokens or a [`signing_request`].
 pub fn signing_key() -> Result<String, Error> {
-    Ok(key_pair::generate().map_err(make("a signing key"))?.serialize_pem())
+    Ok(key_pair::generate().map_err(generation_error("a signing key"))?.serialize_pem())
 }
 
 /// Creates a PEM certificate signing request for `user` in `group`, signed with the PEM `key`. For a serving
 /// certificate, `addresses` become IP SANs.
 pub fn signing_request(key: &str, user: &str, group: &str, addresses: &[IpAddr]) -> Result<String, Error> {
-    let key = key_pair::from_pem(key).map_err(make("a CSR from the private key"))?;
+    let key = key_pair::from_pem(key).map_err(generation_error("a CSR from the private key"))?;
     let mut params = CertificateParams::default();
     params.distinguished_name = DistinguishedName::new();
     params.distinguished_name.push(DnType::CommonName, user);
     params.distinguished_name.push(DnType::OrganizationName, group);
     params.subject_alt_names = addresses.iter().copied().map(SanType::IpAddress).collect();
-    params.serialize_request(&key).and_then(|request| request.pem()).map_err(make("a request"))
+    params.serialize_request(&key).and_then(|request| request.pem()).map_err(generation_error("a request"))
 }
 
 /// Whether the certificate is invalid at `now` or has less than a third of its lifetime left.

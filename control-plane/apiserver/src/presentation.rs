@@ -25,7 +25,7 @@ const PRETTY_USER_AGENTS: [&str; 3] = ["curl", "Wget", "Mozilla/5.0"];
 const VERBATIM_PATHS: [&str; 3] = ["/openapi", "/openid", "/.well-known"];
 
 /// Pretty-prints and compresses a response where appropriate.
-pub fn present(context: &Context, response: Response) -> Response {
+pub fn format_response(context: &Context, response: Response) -> Response {
     let path = &context.what.path;
     let is_plain = !response.headers().contains_key(header::CONTENT_ENCODING);
     let is_json = has(response.headers(), &header::CONTENT_TYPE, |media| media.starts_with(reply::JSON));
@@ -33,13 +33,13 @@ pub fn present(context: &Context, response: Response) -> Response {
         && is_plain
         && !VERBATIM_PATHS.iter().any(|raw| path.starts_with(raw))
         && wants_pretty(&context.headers, &context.query);
-    let response = if indent { indented(response) } else { response };
+    let response = if indent { indent_json(response) } else { response };
     let reads_gzip = has(&context.headers, &header::ACCEPT_ENCODING, |all| {
         all.split(',').any(|encoding| encoding.trim() == "gzip")
     });
     let is_large =
         response.body().size_hint().exact().is_none_or(|bytes| bytes > limits::COMPRESSED_BYTES_MIN);
-    if reads_gzip && is_large && is_plain { compressed(response) } else { response }
+    if reads_gzip && is_large && is_plain { compress_body(response) } else { response }
 }
 
 fn has(headers: &HeaderMap, name: &header::HeaderName, test: impl Fn(&str) -> bool) -> bool {
@@ -49,7 +49,7 @@ fn has(headers: &HeaderMap, name: &header::HeaderName, test: impl Fn(&str) -> bo
 /// Whether to pretty-print the response. As in kube-apiserver, this happens if the client requests it, and by
 /// default for curl, Wget and browsers.
 fn wants_pretty(headers: &HeaderMap, query: &Query) -> bool {
-    if negotiate::accepted(headers).first().is_some_and(|range| range.parameter("pretty") == "1") {
+    if negotiate::parse_accept(headers).first().is_some_and(|range| range.parameter("pretty") == "1") {
         return true;
     }
     match query.get("pretty").unwrap_or_default() {
@@ -62,7 +62,7 @@ fn wants_pretty(headers: &HeaderMap, query: &Query) -> bool {
 
 /// Indents a JSON response. A buffered body is processed at once, so its length stays known; a streamed body
 /// is processed per chunk.
-fn indented(response: Response) -> Response {
+fn indent_json(response: Response) -> Response {
     let (mut parts, body) = response.into_parts();
     parts.headers.remove(header::CONTENT_LENGTH);
     let (is_whole, mut indenter) = (body.size_hint().exact().is_some(), Indenter::default());
@@ -94,13 +94,13 @@ impl Indenter {
                 self.in_text = self.escaped || *byte != b'"';
                 self.escaped = !self.escaped && *byte == b'\\';
             } else if !byte.is_ascii_whitespace() {
-                self.outside(*byte, &mut out);
+                self.put_outside_string(*byte, &mut out);
             }
         }
         out
     }
 
-    fn outside(&mut self, byte: u8, out: &mut Vec<u8>) {
+    fn put_outside_string(&mut self, byte: u8, out: &mut Vec<u8>) {
         let closes = matches!(byte, b'}' | b']');
         if closes && !self.opened {
             self.depth = self.depth.saturating_sub(1);
@@ -126,7 +126,7 @@ impl Indenter {
 }
 
 /// Compresses a body while streaming it. The fastest gzip level achieves most of the possible savings.
-fn compressed(response: Response) -> Response {
+fn compress_body(response: Response) -> Response {
     let (mut parts, body) = response.into_parts();
     parts.headers.remove(header::CONTENT_LENGTH);
     parts.headers.insert(header::CONTENT_ENCODING, HeaderValue::from_static("gzip"));
@@ -175,10 +175,10 @@ mod tests {
 
     #[tokio::test]
     async fn indenting_keeps_buffered_bodies_sized_and_streams_unbuffered() {
-        let whole = indented(reply::bytes(200, reply::JSON, r#"{"a":1}"#));
+        let whole = indent_json(reply::bytes(200, reply::JSON, r#"{"a":1}"#));
         assert_eq!(whole.body().size_hint().exact(), Some(12));
         let endless = stream::repeat_with(|| Ok(Bytes::from_static(b"[1,")));
-        let mut body = indented(reply::stream(reply::JSON, endless)).into_body().into_data_stream();
+        let mut body = indent_json(reply::stream(reply::JSON, endless)).into_body().into_data_stream();
         assert_eq!(body.next().await.unwrap().unwrap(), "[\n  1,\n  ");
     }
 
@@ -202,7 +202,7 @@ mod tests {
     #[tokio::test]
     async fn compression_round_trips() {
         let text = "abc".repeat(100_000);
-        let response = compressed(reply::text(200, text.clone()));
+        let response = compress_body(reply::text(200, text.clone()));
         assert_eq!(response.headers()[header::CONTENT_ENCODING], "gzip");
         let body = response.into_body().collect().await.unwrap().to_bytes();
         assert!(body.len() < 10_000);

@@ -35,14 +35,14 @@ pub async fn write_status(
 
 /// Calls `act` with all objects of each resource: initially, after every change, and with backoff after a
 /// failure. Never returns.
-pub async fn forever<const N: usize, F: Future<Output = Result<(), Status>>>(
+pub async fn run_loop<const N: usize, F: Future<Output = Result<(), Status>>>(
     registry: &Registry,
     resources: &[GroupVersionResource; N],
     act: impl Fn([Vec<Value>; N]) -> F,
 ) {
     let mut pause = limits::RECONCILE_PAUSE;
     loop {
-        pause = match once(registry, resources, pause, &act).await {
+        pause = match reconcile_and_wait(registry, resources, pause, &act).await {
             Ok(()) => limits::RECONCILE_PAUSE,
             Err(why) => {
                 tracing::debug!(resource = resources.first().map(|first| &first.resource), %why, "failed to reconcile objects");
@@ -56,7 +56,7 @@ pub async fn forever<const N: usize, F: Future<Output = Result<(), Status>>>(
 }
 
 /// Reconciles once and waits for the next change. If `act` fails, waits at most `pause`.
-async fn once<const N: usize, F: Future<Output = Result<(), Status>>>(
+async fn reconcile_and_wait<const N: usize, F: Future<Output = Result<(), Status>>>(
     registry: &Registry,
     resources: &[GroupVersionResource; N],
     pause: Duration,

@@ -260,7 +260,7 @@ fn uses_audience(registry: &Registry, pod: &Value, audience: &str) -> bool {
         items(volume, "/projected/sources").iter().any(|source| {
             source.get("serviceAccountToken").is_some_and(|token| !token.is_null() && is_for(token))
         }) || driver_of(registry, pod, volume)
-            .and_then(|driver| stored(registry, "storage.k8s.io", "csidrivers", "", &driver))
+            .and_then(|driver| cached_object(registry, "storage.k8s.io", "csidrivers", "", &driver))
             .is_some_and(|driver| items(&driver, "/spec/tokenRequests").iter().any(is_for))
     })
 }
@@ -273,13 +273,19 @@ fn driver_of(registry: &Registry, pod: &Value, volume: &Value) -> Option<String>
     }
     let claim = text(volume, "/persistentVolumeClaim/claimName")
         .or_else(|| references::ephemeral_claim(pod, volume))?;
-    let claim = stored(registry, "", "persistentvolumeclaims", meta::namespace(pod), &claim)?;
-    let volume = stored(registry, "", "persistentvolumes", "", &text(&claim, "/spec/volumeName")?)?;
+    let claim = cached_object(registry, "", "persistentvolumeclaims", meta::namespace(pod), &claim)?;
+    let volume = cached_object(registry, "", "persistentvolumes", "", &text(&claim, "/spec/volumeName")?)?;
     text(&volume, "/spec/csi/driver")
 }
 
 /// Reads an object from the watch cache.
-fn stored(registry: &Registry, group: &str, resource: &str, namespace: &str, name: &str) -> Option<Value> {
+fn cached_object(
+    registry: &Registry,
+    group: &str,
+    resource: &str,
+    namespace: &str,
+    name: &str,
+) -> Option<Value> {
     let cached = registry.cached(&GroupVersionResource::new(group, "v1", resource))?;
     api::json::trusted::from_slice(&cached.get(namespace, name)?.json.bytes()).ok()
 }

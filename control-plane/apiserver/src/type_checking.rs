@@ -36,7 +36,7 @@ pub async fn follow(registry: Registry, shutdown: CancellationToken) {
         }
         outcome
     };
-    shutdown.run_until_cancelled(Box::pin(reconcile::forever(registry, &resources, act))).await;
+    shutdown.run_until_cancelled(Box::pin(reconcile::run_loop(registry, &resources, act))).await;
 }
 
 /// Returns the type warnings for a policy spec. Rules with wildcards are skipped.

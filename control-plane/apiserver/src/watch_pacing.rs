@@ -35,7 +35,7 @@ impl Default for WatchPacing {
 impl WatchPacing {
     /// Waits for a permit to hold until the watch is established. Returns `None` on timeout, after which the
     /// watch is subject only to priority and fairness.
-    pub(crate) async fn turn(&self, resource: &str) -> Option<SemaphorePermit<'_>> {
+    pub(crate) async fn acquire_permit(&self, resource: &str) -> Option<SemaphorePermit<'_>> {
         let queue = match resource {
             "pods" => &self.pods,
             "configmaps" => &self.config_maps,
@@ -59,7 +59,7 @@ mod tests {
     async fn a_burst_is_paced_without_delaying_pod_watches() {
         let (pacing, begin) = (&WatchPacing::default(), Instant::now());
         let wait = |resource: &'static str| async move {
-            assert!(pacing.turn(resource).await.is_some());
+            assert!(pacing.acquire_permit(resource).await.is_some());
             begin.elapsed()
         };
         let crowd = (0..20 * limits::RESUMING_CONFIG_WATCHES_MAX).map(|_| wait("configmaps"));
@@ -72,7 +72,8 @@ mod tests {
     async fn stalled_watches_delay_others_for_a_limited_time() {
         let pacing = WatchPacing::default();
         let _hanging =
-            join_all((0..limits::RESUMING_CONFIG_WATCHES_MAX).map(|_| pacing.turn("secrets"))).await;
-        assert!(pacing.turn("secrets").await.is_none());
+            join_all((0..limits::RESUMING_CONFIG_WATCHES_MAX).map(|_| pacing.acquire_permit("secrets")))
+                .await;
+        assert!(pacing.acquire_permit("secrets").await.is_none());
     }
 }

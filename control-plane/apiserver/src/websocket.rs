@@ -43,7 +43,7 @@ pub fn is_wanted(headers: &HeaderMap) -> bool {
 }
 
 /// Returns the client's offered subprotocols in order, excluding the bearer token.
-pub fn offered(headers: &HeaderMap) -> Vec<String> {
+pub fn offered_subprotocols(headers: &HeaderMap) -> Vec<String> {
     let values = headers.get_all(header::SEC_WEBSOCKET_PROTOCOL).iter().filter_map(|v| v.to_str().ok());
     let all = values.flat_map(|value| value.split(',')).map(str::trim);
     all.filter(|protocol| !protocol.is_empty() && !protocol.starts_with(BEARER)).map(str::to_owned).collect()
@@ -51,7 +51,7 @@ pub fn offered(headers: &HeaderMap) -> Vec<String> {
 
 /// Negotiates the subprotocol for a byte stream, and returns whether its messages are binary.
 fn of_stream(headers: &HeaderMap) -> Result<(&'static str, bool), Status> {
-    let mut offered = offered(headers);
+    let mut offered = offered_subprotocols(headers);
     if offered.is_empty() {
         offered.push(String::new());
     }

@@ -24,8 +24,8 @@ pub struct Incompatible {
 /// May panic if `crd` does not have the structure of a CustomResourceDefinition.
 pub fn widen(crd: &mut Value, other: &Value) -> Result<(), Incompatible> {
     let (spec, other) = (&mut crd["spec"], &other["spec"]);
-    same("spec.scope", text(&spec["scope"]), text(&other["scope"]))?;
-    same("spec.names.kind", text(&spec["names"]["kind"]), text(&other["names"]["kind"]))?;
+    require_equal("spec.scope", text(&spec["scope"]), text(&other["scope"]))?;
+    require_equal("spec.names.kind", text(&spec["names"]["kind"]), text(&other["names"]["kind"]))?;
     let Some(versions) = spec["versions"].as_array_mut() else { return Ok(()) };
     let count = versions.len();
     for theirs in other["versions"].as_array().into_iter().flatten() {
@@ -62,7 +62,7 @@ fn widen_schema(schema: &mut Value, other: &Value, path: &str) -> Result<(), Inc
     if !schema.is_object() || !other.is_object() {
         return Ok(());
     }
-    same(&format!("the type of {path}"), type_of(schema), type_of(other))?;
+    require_equal(&format!("the type of {path}"), type_of(schema), type_of(other))?;
     let preserves_unknown = schema["x-kubernetes-preserve-unknown-fields"] == true;
     for flag in ["nullable", "x-kubernetes-preserve-unknown-fields"] {
         if other[flag] == true {
@@ -100,7 +100,7 @@ fn text(value: &Value) -> &str {
     value.as_str().unwrap_or("unspecified")
 }
 
-fn same(what: &str, one: &str, other: &str) -> Result<(), Incompatible> {
+fn require_equal(what: &str, one: &str, other: &str) -> Result<(), Incompatible> {
     if one == other {
         return Ok(());
     }

@@ -77,7 +77,7 @@ pub(crate) async fn run<K: Key>(
     queue.defer_waiting(|key| controller.last_change(key));
     let mut tasks = JoinSet::new();
     for _ in 0..workers.max(1) {
-        tasks.spawn(work(name, controller.clone(), queue.clone()));
+        tasks.spawn(run_worker(name, controller.clone(), queue.clone()));
     }
     // Detect jumps of the wall clock. Most requeue delays are computed from timestamps in objects, so a jump
     // makes them wrong.
@@ -94,7 +94,7 @@ pub(crate) async fn run<K: Key>(
     }
 }
 
-async fn work<K: Key>(name: &'static str, controller: Arc<dyn Reconcile<Key = K>>, queue: Queue<K>) {
+async fn run_worker<K: Key>(name: &'static str, controller: Arc<dyn Reconcile<Key = K>>, queue: Queue<K>) {
     while let Some(key) = queue.next().await {
         // Run in a separate task, so that a panic on one key does not kill the worker.
         let pass = tokio::spawn(pass(controller.clone(), key.clone()));

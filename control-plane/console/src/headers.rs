@@ -90,8 +90,9 @@ pub(crate) fn secrets(headers: &HeaderMap) -> Option<Secrets> {
 pub(crate) fn to_server(headers: &HeaderMap) -> HeaderMap {
     let is_websocket =
         headers.get(header::UPGRADE).is_some_and(|to| to.as_bytes().eq_ignore_ascii_case(b"websocket"));
-    let mut passed =
-        only(headers, |name| TO_SERVER.contains(name) || is_websocket && WEBSOCKET_HEADERS.contains(name));
+    let mut passed = filter_headers(headers, |name| {
+        TO_SERVER.contains(name) || is_websocket && WEBSOCKET_HEADERS.contains(name)
+    });
     let offered: Vec<&str> = protocols(headers).filter(|name| !name.starts_with(SESSION_PROTOCOL)).collect();
     if let (true, false, Ok(offered)) =
         (is_websocket, offered.is_empty(), HeaderValue::try_from(offered.join(", ")))
@@ -108,7 +109,7 @@ pub(crate) fn to_browser(headers: &HeaderMap, is_upgrade: bool) -> HeaderMap {
     let of_upgrade =
         |name: &HeaderName| WEBSOCKET_HEADERS.contains(name) || name == header::SEC_WEBSOCKET_PROTOCOL;
     let mut passed =
-        only(headers, |name| TO_BROWSER.contains(&name.as_str()) || is_upgrade && of_upgrade(name));
+        filter_headers(headers, |name| TO_BROWSER.contains(&name.as_str()) || is_upgrade && of_upgrade(name));
     let media = items(headers, header::CONTENT_TYPE, b';').next();
     let media = INERT.into_iter().find(|inert| media == Some(*inert)).unwrap_or("application/octet-stream");
     passed.insert(header::CONTENT_TYPE, HeaderValue::from_static(media));
@@ -145,7 +146,7 @@ fn protocols(headers: &HeaderMap) -> impl Iterator<Item = &str> {
     items(headers, header::SEC_WEBSOCKET_PROTOCOL, b',')
 }
 
-fn only(headers: &HeaderMap, passes: impl Fn(&HeaderName) -> bool) -> HeaderMap {
+fn filter_headers(headers: &HeaderMap, passes: impl Fn(&HeaderName) -> bool) -> HeaderMap {
     headers
         .iter()
         .filter(|(name, _)| passes(name))

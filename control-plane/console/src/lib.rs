@@ -44,12 +44,12 @@ mod listener;
 mod oidc;
 pub mod overview;
 mod search;
+mod search_terms;
 mod sessions;
 mod site;
 mod table;
 mod threads;
 mod view;
-mod words;
 
 use std::{net::SocketAddr, sync::Arc};
 

@@ -17,9 +17,9 @@ use tokio::time::Instant;
 
 use crate::{
     limits,
+    search_terms::{Subject, Words},
     threads::Threads,
     view::{self, View},
-    words::{Subject, Words},
 };
 
 /// Serves search requests.

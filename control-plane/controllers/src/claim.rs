@@ -67,7 +67,7 @@ pub(crate) fn selects(selector: Option<&LabelSelector>, labels: Option<&Labels>)
 
 /// Returns the workloads affected by a child's change: the old and new owner, and every potential adopter of
 /// a new or relabeled orphan.
-pub(crate) fn concerned<O: Object, W: Cached, K: Child>(
+pub(crate) fn affected_owners<O: Object, W: Cached, K: Child>(
     workloads: &Informer<W>,
     change: &Change<K>,
     selects: impl Fn(&W, Option<&Labels>) -> bool,

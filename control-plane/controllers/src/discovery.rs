@@ -121,7 +121,7 @@ pub(crate) async fn follow(
         let changed = changed.clone();
         bare::follow(&informers.separate(), &resource).subscribe(Box::new(move |_, _| changed.notify_one()));
     }
-    let mut served = Served { informers, known: BTreeMap::new() };
+    let mut served = ServedResources { informers, known: BTreeMap::new() };
     loop {
         let pause = match discover(&client).await {
             Ok(discovery) => {
@@ -138,7 +138,7 @@ pub(crate) async fn follow(
 }
 
 /// The resources from the last discovery, plus those of failing groups and those that disappeared recently.
-struct Served {
+struct ServedResources {
     informers: Informers,
     known: BTreeMap<GroupResource, DiscoveredResource>,
 }
@@ -148,7 +148,7 @@ struct DiscoveredResource {
     missing_since: Option<Instant>,
 }
 
-impl Served {
+impl ServedResources {
     fn update(&mut self, discovery: &Discovery) -> Vec<Arc<ApiResource>> {
         let mut before = std::mem::take(&mut self.known);
         for resource in discovery.preferred() {
@@ -184,7 +184,7 @@ impl Served {
 
 /// Stops the informers when leadership ends. A standby server would not notice when their resources are
 /// removed.
-impl Drop for Served {
+impl Drop for ServedResources {
     fn drop(&mut self) {
         self.known.values().for_each(|known| self.stop(known));
     }

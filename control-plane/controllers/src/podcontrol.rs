@@ -69,7 +69,11 @@ impl PodControl {
             }
             if let Some(error) = failed.into_iter().find_map(Result::err) {
                 if !error.is_namespace_terminating() {
-                    self.recorder.warning(owner, "FailedCreate", format!("Error creating: {}", why(&error)));
+                    self.recorder.warning(
+                        owner,
+                        "FailedCreate",
+                        format!("Error creating: {}", error_message(&error)),
+                    );
                 }
                 return Err(error);
             }
@@ -100,7 +104,7 @@ impl PodControl {
                         self.recorder.warning(
                             owner,
                             "FailedDelete",
-                            format!("Error deleting: {}", why(&error)),
+                            format!("Error deleting: {}", error_message(&error)),
                         );
                         failure = Some(error);
                     }
@@ -115,6 +119,6 @@ impl PodControl {
 }
 
 /// Returns the API's error message without the operation context.
-pub(crate) fn why(error: &Error) -> String {
+pub(crate) fn error_message(error: &Error) -> String {
     error.status().map_or_else(|| chain(error), |status| status.message.clone())
 }

@@ -87,8 +87,8 @@ impl Walk {
             return;
         }
         let hidden = self.view.hides_values;
-        let (old, new) = if hidden { (None, None) } else { shortened(old, new) };
-        let path = cut(path);
+        let (old, new) = if hidden { (None, None) } else { truncate_pair(old, new) };
+        let path = truncate(path);
         self.bytes += path.len() + old.iter().chain(&new).map(|value| value.to_string().len()).sum::<usize>();
         self.found.changes.push(Field { path, old, new, hidden });
     }
@@ -123,24 +123,24 @@ fn by_name<'a>(old: &'a [Value], new: &'a [Value]) -> Option<Vec<Pair<'a>>> {
 }
 
 /// Truncates both values to the size limit. Long strings start at the first line that differs.
-fn shortened(old: Option<&Value>, new: Option<&Value>) -> (Option<Value>, Option<Value>) {
+fn truncate_pair(old: Option<&Value>, new: Option<&Value>) -> (Option<Value>, Option<Value>) {
     if let (Some(Value::String(old)), Some(Value::String(new))) = (old, new)
         && old.len().max(new.len()) > limits::VALUE_BYTES_MAX
     {
         let lines = old.split_inclusive('\n').zip(new.split_inclusive('\n'));
         let same: usize = lines.take_while(|(old, new)| old == new).map(|(line, _)| line.len()).sum();
         let mark = if same > 0 { "…" } else { "" };
-        let rest = |text: &str| Some(Value::from(format!("{mark}{}", cut(&text[same..]))));
+        let rest = |text: &str| Some(Value::from(format!("{mark}{}", truncate(&text[same..]))));
         return (rest(old), rest(new));
     }
     let short = |value: &Value| {
         let text = value.as_str().map_or_else(|| value.to_string(), str::to_owned);
-        if text.len() > limits::VALUE_BYTES_MAX { Value::from(cut(&text)) } else { value.clone() }
+        if text.len() > limits::VALUE_BYTES_MAX { Value::from(truncate(&text)) } else { value.clone() }
     };
     (old.map(short), new.map(short))
 }
 
-fn cut(text: &str) -> String {
+fn truncate(text: &str) -> String {
     if text.len() <= limits::VALUE_BYTES_MAX {
         return text.to_owned();
     }
@@ -205,6 +205,6 @@ mod tests {
         item["name"] = json!(name);
         let found = compare(&json!([{"name": name}]), &Value::Array(vec![item]), View::default());
         assert_eq!(found.changes.len() + found.omitted, 100_000);
-        assert_eq!(found.changes[0].path, cut(&format!("[{name}]")));
+        assert_eq!(found.changes[0].path, truncate(&format!("[{name}]")));
     }
 }

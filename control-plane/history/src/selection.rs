@@ -81,7 +81,7 @@ pub fn is_namespaces(resource: &GroupResource) -> bool {
     is_core(resource, "namespaces")
 }
 
-pub fn moment(query: &Query, key: &str) -> Result<Option<PointInTime>, Status> {
+pub fn parse_point_in_time(query: &Query, key: &str) -> Result<Option<PointInTime>, Status> {
     query.get(key).filter(|text| !text.is_empty()).map(PointInTime::parse_now).transpose()
 }
 

@@ -223,11 +223,11 @@ pub async fn history(access: &Access, call: &Call) -> Result<History, Status> {
         Some(text) => text.parse::<usize>().map_err(|_| Status::bad_request("limit must be a number"))?,
     };
     let limit = limit.clamp(1, limits::ENTRIES_MAX);
-    let (after, is_from_start) = match selection::moment(query, "from")? {
+    let (after, is_from_start) = match selection::parse_point_in_time(query, "from")? {
         Some(from) => start(registry, from).await.map(|(point, clamped)| (point.revision, clamped))?,
         None => (0, true),
     };
-    let to = match selection::moment(query, "to")? {
+    let to = match selection::parse_point_in_time(query, "to")? {
         Some(to) => Some(registry.resolve(to).await?.revision),
         None => None,
     };
@@ -298,9 +298,10 @@ struct Span {
 
 pub async fn diff(access: &Access, call: &Call) -> Result<Diff, Status> {
     let (registry, query) = (access.registry(), &call.query);
-    let from = selection::moment(query, "from")?.ok_or_else(|| Status::bad_request("from is required"))?;
+    let from = selection::parse_point_in_time(query, "from")?
+        .ok_or_else(|| Status::bad_request("from is required"))?;
     let (from, clamped) = start(registry, from).await?;
-    let to = match selection::moment(query, "to")? {
+    let to = match selection::parse_point_in_time(query, "to")? {
         Some(to) => Some(registry.resolve(to).await?),
         None => None,
     };

@@ -109,7 +109,7 @@ pub async fn add_token(
         if name == hub || members(client).await?.iter().all(|one| one.name != name) {
             return Err(refused(format!("no cluster has joined as {name}; see `kontiki clusterset status`")));
         }
-        if !restore::suspended(client).await?.is_empty() {
+        if !restore::suspended_credentials(client).await?.is_empty() {
             return Err(refused(restore::ADVICE));
         }
         token["stringData"][request::FOR_MEMBER] = name.into();
@@ -238,7 +238,7 @@ pub async fn status(client: &Client) -> Result<Status, Error> {
     if let Some(access) = hub {
         hub_failure = failure_of(connect(&access)?.get::<ClusterProfile>(NAMESPACE, &name)).await;
     }
-    let is_suspended = !restore::suspended(client).await?.is_empty();
+    let is_suspended = !restore::suspended_credentials(client).await?.is_empty();
     Ok(Status { name, hub: set, is_leaving, is_suspended, hub_failure, members: members(client).await? })
 }
 

@@ -52,7 +52,7 @@ async fn apply_one(client: &Client, object: &Value) -> Result<Value, Status> {
     let is_crd = text("kind") == "CustomResourceDefinition";
     let deadline = tokio::time::Instant::now() + limits::STEP_TIMEOUT;
     let mut body = loop {
-        let desired = if is_crd { widened(client, &target, object).await? } else { object.clone() };
+        let desired = if is_crd { merge_with_stored(client, &target, object).await? } else { object.clone() };
         match client.objects().patch(&target, patch, desired.to_string().into(), client.write_options()).await
         {
             Err(status)
@@ -77,7 +77,7 @@ async fn apply_one(client: &Client, object: &Value) -> Result<Value, Status> {
 
 /// Returns the CRD extended with any fields and versions that a newer server has stored. Sets the stored
 /// resource version as a precondition.
-async fn widened(client: &Client, target: &Target, crd: &Value) -> Result<Value, Status> {
+async fn merge_with_stored(client: &Client, target: &Target, crd: &Value) -> Result<Value, Status> {
     let mut crd = crd.clone();
     let stored: Value = match client.objects().get(target).await {
         Err(status) if status.is(Reason::NotFound) => return Ok(crd),

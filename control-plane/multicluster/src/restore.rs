@@ -37,14 +37,14 @@ pub fn suspend(secret: &mut Value) {
 }
 
 /// The suspended credentials of members. Join tokens are never resumed.
-pub(crate) async fn suspended(client: &Client) -> Result<Vec<Secret>, Error> {
+pub(crate) async fn suspended_credentials(client: &Client) -> Result<Vec<Secret>, Error> {
     client.list(NAMESPACE, &format!("{SUSPENDED},{MEMBER_LABEL}")).await
 }
 
 /// Enables the credentials again, and returns the names of their members.
 pub(crate) async fn resume(client: &Client) -> Result<Vec<String>, Error> {
     let mut members = Vec::new();
-    for credential in suspended(client).await? {
+    for credential in suspended_credentials(client).await? {
         let labels = credential.metadata.labels.as_ref();
         let member = labels.and_then(|labels| labels.get(MEMBER_LABEL)).cloned().unwrap_or_default();
         // The revision at which the credential was suspended uniquely identifies the restore.

@@ -88,7 +88,7 @@ impl From<client::Error> for Error {
 impl Error {
     /// Creates a timeout error for the server at `address`.
     pub fn timeout(address: &str) -> Self {
-        broken(address, "request timed out")
+        connection_error(address, "request timed out")
     }
 
     pub(crate) fn has_cause(&self, cause: CauseType) -> bool {
@@ -185,7 +185,7 @@ impl Client {
         path: &str,
     ) -> Result<Bytes, Error> {
         let response = timeout(RESPONSE_TIMEOUT, Box::pin(self.send(method, address, path))).await;
-        let (code, body) = response.map_err(|why| broken(address, why))??;
+        let (code, body) = response.map_err(|why| connection_error(address, why))??;
         if !(200..300).contains(&code) {
             let text = |_| Error::Refused {
                 code,
@@ -207,30 +207,30 @@ impl Client {
         if let Some(token) = &self.token {
             request = request.header("authorization", format!("Bearer {token}"));
         }
-        let request = request.body(Bytes::new()).map_err(|why| broken(address, why))?;
+        let request = request.body(Bytes::new()).map_err(|why| connection_error(address, why))?;
         let response = http_client::exchange(Box::new(tls), request, RESPONSE_BYTES_MAX).await;
-        let response = response.map_err(|why| broken(address, why))?;
-        Ok((response.status.as_u16(), response.body.map_err(|why| broken(address, why))?))
+        let response = response.map_err(|why| connection_error(address, why))?;
+        Ok((response.status.as_u16(), response.body.map_err(|why| connection_error(address, why))?))
     }
 
     /// Opens a TLS connection to the server at `address`.
     pub async fn connect(&self, address: &str) -> Result<TlsStream<TcpStream>, Error> {
         timeout(CONNECT_TIMEOUT, Box::pin(self.handshake(address)))
             .await
-            .map_err(|why| broken(address, why))?
+            .map_err(|why| connection_error(address, why))?
     }
 
     async fn handshake(&self, address: &str) -> Result<TlsStream<TcpStream>, Error> {
-        let tcp = TcpStream::connect(address).await.map_err(|why| broken(address, why))?;
+        let tcp = TcpStream::connect(address).await.map_err(|why| connection_error(address, why))?;
         // Disable Nagle's algorithm, which would delay small frames.
-        tcp.set_nodelay(true).map_err(|why| broken(address, why))?;
+        tcp.set_nodelay(true).map_err(|why| connection_error(address, why))?;
         let name = ServerName::try_from("localhost").expect("localhost is a valid server name");
         tokio_rustls::TlsConnector::from(self.tls.clone()).connect(name, tcp).await.map_err(|why| {
             match why.kind() {
                 io::ErrorKind::InvalidData => {
                     Error::Untrusted { address: address.to_owned(), why: why.into() }
                 }
-                _ => broken(address, why),
+                _ => connection_error(address, why),
             }
         })
     }
@@ -266,6 +266,6 @@ fn unusable(why: impl Into<Cause>) -> Error {
     Error::Tls(why.into())
 }
 
-fn broken(address: &str, why: impl Into<Cause>) -> Error {
+fn connection_error(address: &str, why: impl Into<Cause>) -> Error {
     Error::Connection { address: address.to_owned(), why: why.into() }
 }

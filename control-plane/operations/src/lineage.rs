@@ -124,7 +124,7 @@ pub fn create(data_dir: &Path) -> Result<(), Error> {
 
 /// Whether no server appears to have used this directory. Pass `pki_dir` if the keys are stored elsewhere.
 pub fn is_unused(data_dir: &Path, pki_dir: Option<&Path>) -> bool {
-    !has_traces(data_dir) && !pki_dir.is_some_and(|keys| witness(data_dir, keys).exists())
+    !has_traces(data_dir) && !pki_dir.is_some_and(|keys| usage_marker_path(data_dir, keys).exists())
 }
 
 /// Decides how a server starts. `has_peers` is whether other members are configured. Writes nothing.
@@ -208,7 +208,7 @@ impl Recorder {
         }
         self.written = Some(record);
         if !pki_dir.starts_with(data_dir)
-            && let Err(why) = write_private(&witness(data_dir, pki_dir), b"")
+            && let Err(why) = write_private(&usage_marker_path(data_dir, pki_dir), b"")
         {
             debug!(error = chain(&why), "cannot mark the keys as used");
         }
@@ -225,7 +225,7 @@ impl Recorder {
     }
 
     async fn check(&self) -> Result<Option<Lineage>, Error> {
-        match (&self.written, self.stored().await) {
+        match (&self.written, self.stored_lineage().await) {
             (Some(Record::Member { lineage, .. }), Some(found)) if lineage.cluster != found.cluster => {
                 let (dir, expected) = (self.options.data_dir.clone(), lineage.cluster.clone());
                 Err(Error::ForeignStore { dir, found: found.cluster, expected })
@@ -234,7 +234,7 @@ impl Recorder {
         }
     }
 
-    async fn stored(&self) -> Option<Lineage> {
+    async fn stored_lineage(&self) -> Option<Lineage> {
         let range = Range { serializable: true, ..Range::new(KeyRange::Key(NAMESPACE_KEY.into())) };
         let found = self.store.range(range).await.ok()?.kvs.pop()?;
         let json = self.encryption.decode(&found.key, &found.value).await.ok()??;
@@ -248,7 +248,7 @@ impl Recorder {
 /// Returns the path of a marker file in an external PKI directory, which records that `data_dir` was used. If
 /// `data_dir` is lost, the marker prevents creating an empty cluster with the same keys, which existing nodes
 /// would trust.
-pub fn witness(data_dir: &Path, pki_dir: &Path) -> PathBuf {
+pub fn usage_marker_path(data_dir: &Path, pki_dir: &Path) -> PathBuf {
     let path = std::path::absolute(data_dir).unwrap_or_else(|_| data_dir.to_owned());
     let hash = Sha256::digest(path.as_os_str().as_encoded_bytes());
     pki_dir.join(format!(".used-by-{}", crate::backup::hex(&hash[..8])))

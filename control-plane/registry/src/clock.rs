@@ -30,7 +30,7 @@ pub(crate) fn uid() -> String {
 }
 
 /// Returns the current time as sortable digits with microsecond precision, for use in names.
-pub(crate) fn stamp() -> String {
+pub(crate) fn sortable_timestamp() -> String {
     Timestamp::now().strftime("%Y%m%d%H%M%S%6f").to_string()
 }
 

@@ -57,7 +57,7 @@ pub fn flow_schemas() -> Vec<Value> {
     let node_objects = json!({"verbs": ["*"], "apiGroups": [""], "resources": ["nodes", "nodes/status"],
         "namespaces": ["*"], "clusterScope": true});
     let heartbeats = json!({"subjects": [nodes], "resourceRules": [node_objects, leases(&["*"])]});
-    let of = |subject: Value| everything(&json!([subject]));
+    let of = |subject: Value| match_all_rule(&json!([subject]));
     vec![
         schema(EXEMPT, EXEMPT, 1, None, of(group("system:masters"))),
         schema("probes", EXEMPT, 2, None, probes),
@@ -68,8 +68,8 @@ pub fn flow_schemas() -> Vec<Value> {
         schema("kube-scheduler", "workload-high", 800, by_namespace, of(scheduler)),
         schema("kube-system-service-accounts", "workload-high", 900, by_namespace, of(accounts)),
         schema("service-accounts", "workload-low", 9000, by_user, of(group("system:serviceaccounts"))),
-        schema("global-default", "global-default", 9900, by_user, everything(&everybody)),
-        schema(CATCH_ALL, CATCH_ALL, 10_000, by_user, everything(&everybody)),
+        schema("global-default", "global-default", 9900, by_user, match_all_rule(&everybody)),
+        schema(CATCH_ALL, CATCH_ALL, 10_000, by_user, match_all_rule(&everybody)),
     ]
 }
 
@@ -87,7 +87,7 @@ fn schema(name: &str, level: &str, precedence: u32, distinguisher: Option<&str>,
 }
 
 /// The rule that matches all requests of these subjects.
-fn everything(subjects: &Value) -> Value {
+fn match_all_rule(subjects: &Value) -> Value {
     json!({"subjects": subjects,
         "resourceRules": [{"verbs": ["*"], "apiGroups": ["*"], "resources": ["*"], "namespaces": ["*"], "clusterScope": true}],
         "nonResourceRules": [{"verbs": ["*"], "nonResourceURLs": ["*"]}]})

@@ -1,6 +1,6 @@
 //! Keeps heavy requests from blocking the async worker threads (invariant C5).
 //!
-//! A request starts as a normal task and calls [`weigh`] when it encounters a large body or stored object. It
+//! A request starts as a normal task and calls [`report_size`] when it encounters a large body or stored object. It
 //! then waits for a permit from its namespace's queue, and is polled with `block_in_place`, which moves the
 //! thread's other tasks elsewhere. It remains the same future, so a disconnect or timeout cancels it at the
 //! next [`checkpoint`].
@@ -84,7 +84,7 @@ impl Queues {
 }
 
 /// Reports that the current request is about to process `bytes` bytes. Does nothing outside [`Queues::run`].
-pub async fn weigh(bytes: usize) {
+pub async fn report_size(bytes: usize) {
     _ = LOAD.try_with(|load| load.bytes.set(load.bytes.get().max(bytes)));
     checkpoint().await;
 }
@@ -122,7 +122,7 @@ mod tests {
     async fn a_heavy_request_does_not_hold_the_only_thread() {
         let (send, receive) = mpsc::channel();
         let request = async move {
-            weigh(limits::HEAVY_BYTES).await;
+            report_size(limits::HEAVY_BYTES).await;
             tokio::spawn(async move { send.send(()) });
             receive.recv_timeout(Duration::from_secs(60))
         };
@@ -135,7 +135,7 @@ mod tests {
         let request = |bytes: usize| {
             let begun = &begun;
             let work = async move {
-                weigh(bytes).await;
+                report_size(bytes).await;
                 begun.set(begun.get() + 1);
                 std::future::pending::<()>().await;
             };
@@ -156,7 +156,7 @@ mod tests {
     async fn requests_waiting_for_a_webhook_yield_their_turn_up_to_a_limit() {
         let (queues, begun) = (Queues::default(), Cell::new(0));
         let request = || async {
-            weigh(4 * limits::HEAVY_WEBHOOK_PLACE_BYTES).await;
+            report_size(4 * limits::HEAVY_WEBHOOK_PLACE_BYTES).await;
             begun.set(begun.get() + 1);
             before_webhook();
             std::future::pending::<()>().await;

@@ -313,7 +313,8 @@ impl Registry {
     ) -> Result<(), Status> {
         self.check_present()?;
         let write = WriteOptions { audit, ..WriteOptions::default() };
-        verbs::posted::connect(Call { core: &self.core, caller, target, options: &write }, options).await
+        verbs::unstored_requests::connect(Call { core: &self.core, caller, target, options: &write }, options)
+            .await
     }
 
     /// Returns a snapshot of a resource's watch cache without waiting. Returns `None` if the cache is not
@@ -323,7 +324,7 @@ impl Registry {
         self.check_present().ok()?;
         let row = self.core.catalog.load().get(resource).cloned()?;
         let cache = self.core.cache(&row).ok().filter(|cache| cache.is_filled())?;
-        Some(cache.snapshot(self.core.storage.reached()))
+        Some(cache.snapshot(self.core.storage.applied_revision()))
     }
 
     /// Repairs Service allocations, for example after manual edits: allocates the IPs and ports that Services

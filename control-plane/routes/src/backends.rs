@@ -115,7 +115,7 @@ impl Shares {
     /// Selects a backend by weight, given a random number. Never selects a backend with weight 0.
     pub fn pick(&self, random: u32) -> Option<&Target> {
         let total = self.0.iter().fold(0u32, |sum, (weight, _)| sum.saturating_add(*weight));
-        let mut at = scaled(random, total);
+        let mut at = scale_to_range(random, total);
         self.0.iter().find_map(|(weight, target)| match at.checked_sub(*weight) {
             Some(left) => {
                 at = left;
@@ -138,12 +138,12 @@ pub struct Fraction {
 impl Fraction {
     /// Returns whether a request with this random number is selected.
     pub fn includes(self, random: u32) -> bool {
-        scaled(random, self.denominator) < self.numerator
+        scale_to_range(random, self.denominator) < self.numerator
     }
 }
 
 /// Maps a random `u32` to the range `0..end`.
-fn scaled(random: u32, end: u32) -> u32 {
+fn scale_to_range(random: u32, end: u32) -> u32 {
     ((u64::from(random) * u64::from(end)) >> 32) as u32
 }
 

@@ -180,7 +180,7 @@ impl Claims {
     }
 
     /// Records a claim. The caller must have checked that it is free or already held by `holder`.
-    pub(crate) fn make(&mut self, claim: String, holder: Holder) {
+    pub(crate) fn record_claim(&mut self, claim: String, holder: Holder) {
         self.made.entry(claim.clone()).or_insert_with(|| holder.clone());
         self.known.entry(claim).or_insert(holder);
     }
@@ -235,7 +235,7 @@ impl Claims {
         let holder = Holder::new(by.namespace, by.kind, "");
         scope.enter(host, &holder);
         let at = if by.scope == AT_NODES { "" } else { " at " };
-        self.make(format!("host {host}{at}{}", by.scope), holder);
+        self.record_claim(format!("host {host}{at}{}", by.scope), holder);
         Ok(())
     }
 
@@ -259,7 +259,7 @@ impl Claims {
             }
             let claim = share(host, by.namespace, guest);
             *count += usize::from(!self.made.contains_key(&claim));
-            self.make(claim, Holder::new(by.namespace, "", ""));
+            self.record_claim(claim, Holder::new(by.namespace, "", ""));
         }
     }
 }

@@ -43,13 +43,13 @@ impl Cors {
             header::ACCESS_CONTROL_ALLOW_CREDENTIALS,
             self.allows_credentials.then(|| HeaderValue::from_static("true")),
         );
-        put(header::ACCESS_CONTROL_EXPOSE_HEADERS, joined(&self.exposed));
+        put(header::ACCESS_CONTROL_EXPOSE_HEADERS, join_header_values(&self.exposed));
         if is_preflight(method, request_headers) {
             // With credentials, browsers treat `*` literally, so echo the requested values.
             let list =
                 |allowed: &[String], request_header: HeaderName| match allowed.iter().any(|one| one == "*") {
                     true => request_headers.get(request_header).cloned(),
-                    false => joined(allowed),
+                    false => join_header_values(allowed),
                 };
             put(
                 header::ACCESS_CONTROL_ALLOW_METHODS,
@@ -73,7 +73,7 @@ pub fn apply(granted: HeaderMap, response: &mut HeaderMap) {
     response.append(header::VARY, HeaderValue::from_static("Origin"));
 }
 
-fn joined(list: &[String]) -> Option<HeaderValue> {
+fn join_header_values(list: &[String]) -> Option<HeaderValue> {
     HeaderValue::try_from(list.join(", ")).ok().filter(|value| !value.is_empty())
 }
 

@@ -55,7 +55,7 @@ pub fn key(metadata: &ObjectMeta) -> Key {
 
 /// Returns the sort key for conflict resolution: the oldest object wins, and ties are broken by namespace and
 /// name.
-fn seniority(metadata: &ObjectMeta) -> impl Ord + use<> {
+fn precedence_key(metadata: &ObjectMeta) -> impl Ord + use<> {
     (metadata.creation_timestamp.as_ref().map(|at| at.0), key(metadata))
 }
 

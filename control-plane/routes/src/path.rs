@@ -24,7 +24,7 @@ pub fn normalize(path: &str) -> Option<Cow<'_, str>> {
 /// Normalizes a path but keeps repeated slashes, which object store keys and embedded URLs need. Returns
 /// `None` if the path has no repeated slashes or if they are ambiguous. They are ambiguous in a path with `.`
 /// or `..` segments, and at the start of a path, where URL parsers expect a host.
-pub fn unmerged(path: &str) -> Option<String> {
+pub fn normalize_keeping_slashes(path: &str) -> Option<String> {
     if !path.contains("//") || path.starts_with("//") {
         return None;
     }
@@ -119,9 +119,9 @@ mod tests {
 
     #[test]
     fn repeated_slashes_are_preserved_when_unambiguous() {
-        assert_eq!(unmerged("/%61/https://b.io//").as_deref(), Some("/a/https://b.io//"));
+        assert_eq!(normalize_keeping_slashes("/%61/https://b.io//").as_deref(), Some("/a/https://b.io//"));
         for path in ["/a/b", "//b.io/admin", "/a//../b", "/a//%2e/b", "/a//..%2fb", "/a//%"] {
-            assert_eq!(unmerged(path), None, "{path}");
+            assert_eq!(normalize_keeping_slashes(path), None, "{path}");
         }
     }
 

@@ -108,7 +108,7 @@ pub struct Conditions {
 }
 
 impl Conditions {
-    fn hold(&self, request: &RequestHead<'_>, work: &Work) -> bool {
+    fn match_request(&self, request: &RequestHead<'_>, work: &Work) -> bool {
         let header = |(name, text): &(HeaderName, Text)| {
             request
                 .headers
@@ -244,7 +244,9 @@ impl Table {
     pub fn find(&self, request: &RequestHead<'_>) -> Option<&Rule> {
         let work = Work::default();
         let mut rules = self.candidates(request.host).take_while(|_| !work.is_exhausted());
-        rules.find(|rule| rule.path.matches(request.path, &work) && rule.conditions.hold(request, &work))
+        rules.find(|rule| {
+            rule.path.matches(request.path, &work) && rule.conditions.match_request(request, &work)
+        })
     }
 
     /// Finds the rule for a connection that is forwarded without inspection.

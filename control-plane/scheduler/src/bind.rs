@@ -41,7 +41,7 @@ pub(crate) enum BoundBy {
 }
 
 /// A pod that has been assigned a node and awaits binding.
-pub(crate) struct Placed {
+pub(crate) struct AssumedPod {
     pub(crate) pod: Pod,
     pub(crate) node: String,
     /// Volume binding decisions to apply before binding the pod.
@@ -57,7 +57,7 @@ pub(crate) struct Placed {
     pub(crate) first_tried: tokio::time::Instant,
 }
 
-impl Placed {
+impl AssumedPod {
     /// Whether the pod has volume or device claims that must be updated before binding.
     pub(crate) fn has_claims(&self) -> bool {
         !self.claims.is_empty() || !self.devices.is_empty()
@@ -65,8 +65,8 @@ impl Placed {
 }
 
 /// Binds each pod through its plugin or extender and returns the results.
-pub(crate) async fn bind(client: Client, all: Vec<Placed>) -> Vec<(Placed, Result<(), Status>)> {
-    let mut batches: Vec<(Arc<dyn Binder>, Vec<Placed>)> = Vec::new();
+pub(crate) async fn bind(client: Client, all: Vec<AssumedPod>) -> Vec<(AssumedPod, Result<(), Status>)> {
+    let mut batches: Vec<(Arc<dyn Binder>, Vec<AssumedPod>)> = Vec::new();
     let mut others = Vec::new();
     for placed in all {
         match &placed.binder {
@@ -86,7 +86,7 @@ pub(crate) async fn bind(client: Client, all: Vec<Placed>) -> Vec<(Placed, Resul
     ours.into_iter().flatten().chain(others).collect()
 }
 
-async fn by_extender(extender: Arc<Extender>, placed: Placed) -> (Placed, Result<(), Status>) {
+async fn by_extender(extender: Arc<Extender>, placed: AssumedPod) -> (AssumedPod, Result<(), Status>) {
     let outcome = extender.bind(&placed.pod, &placed.node).await.map_err(Status::unavailable);
     (placed, outcome)
 }
@@ -94,8 +94,8 @@ async fn by_extender(extender: Arc<Extender>, placed: Placed) -> (Placed, Result
 async fn by_plugin(
     client: Client,
     binder: Arc<dyn Binder>,
-    batch: Vec<Placed>,
-) -> Vec<(Placed, Result<(), Status>)> {
+    batch: Vec<AssumedPod>,
+) -> Vec<(AssumedPod, Result<(), Status>)> {
     let bindings: Vec<Binding<'_>> =
         batch.iter().map(|placed| Binding { pod: &placed.pod, node: &placed.node }).collect();
     // Call the binder inside the future, so that a panic before its first await is caught too.

@@ -17,7 +17,7 @@ use k8s_openapi::api::{
 };
 
 use crate::{
-    known::CachedPod,
+    cached_pod::CachedPod,
     workloads::{Kind, Workload},
 };
 
@@ -60,7 +60,7 @@ impl Caches {
 
     pub(crate) fn new(informers: &Informers) -> Self {
         let pods = informers.custom::<CachedPod>(&resource_of::<Pod>(), Selection::default());
-        pods.decode_with(crate::known::decoder());
+        pods.decode_with(crate::cached_pod::decoder());
         let recent = Interner::default();
         pods.share_with(move |pod, other| pod.share(other, &recent));
         Self {

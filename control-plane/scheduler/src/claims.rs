@@ -22,8 +22,8 @@ use k8s_openapi::api::{
 use serde_json::json;
 
 use crate::{
-    bind::Placed,
-    known::CachedPod,
+    bind::AssumedPod,
+    cached_pod::CachedPod,
     pod::Pod,
     storage::{Decision, volume_name},
 };
@@ -45,7 +45,7 @@ pub(crate) struct Claims {
 
 impl Claims {
     /// Binds all of the pod's PVCs and waits until binding completes, fails or times out.
-    pub(crate) async fn bind(&self, placed: &Placed) -> Result<(), String> {
+    pub(crate) async fn bind(&self, placed: &AssumedPod) -> Result<(), String> {
         let outcome = tokio::time::timeout(self.timeout, self.bind_all(placed)).await;
         let outcome = outcome.unwrap_or_else(|_| Err("context deadline exceeded".to_owned()));
         outcome.map_err(|why| format!("running PreBind plugin \"VolumeBinding\": binding volumes: {why}"))
@@ -56,7 +56,7 @@ impl Claims {
         known.filter(|known| known.is_alive(&pod.uid)).map(drop).ok_or("pod does not exist any more")
     }
 
-    async fn bind_all(&self, placed: &Placed) -> Result<(), String> {
+    async fn bind_all(&self, placed: &AssumedPod) -> Result<(), String> {
         let mut written = Vec::with_capacity(placed.claims.len());
         for (key, decision) in &placed.claims {
             written.push(self.write(key, decision).await.map_err(|error| chain(&error))?);

@@ -374,7 +374,7 @@ impl Cluster {
     }
 
     /// Returns the other pods of equal or higher priority that are nominated to `slots`, by node.
-    pub fn ahead_of(&self, pod: &Pod, slots: Range<Slot>) -> HashMap<Slot, Vec<Arc<Pod>>> {
+    pub fn nominated_ahead_of(&self, pod: &Pod, slots: Range<Slot>) -> HashMap<Slot, Vec<Arc<Pod>>> {
         let mut ahead: HashMap<Slot, Vec<Arc<Pod>>> = HashMap::new();
         let goes_first = |other: &Pod| other.priority >= pod.priority && other.uid != pod.uid;
         for (slot, other) in

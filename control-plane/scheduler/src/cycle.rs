@@ -254,7 +254,7 @@ impl Scheduler {
             return Ok(slot);
         }
         let feasible = self.filter(pod, cluster, 0..cluster.nodes.len(), None)?;
-        Ok(self.best(pod, feasible, cluster, None))
+        Ok(self.select_node(pod, feasible, cluster, None))
     }
 
     /// Fast path for a pod pinned to one node by name. Each DaemonSet pod is its own equivalence class, so
@@ -264,7 +264,7 @@ impl Scheduler {
         let is_plain = self.profile.filters(node_affinity::NAME)
             && pod.device_claims.is_empty()
             && pod.requirements.claims.is_empty()
-            && cluster.ahead_of(pod, slot..slot + 1).is_empty()
+            && cluster.nominated_ahead_of(pod, slot..slot + 1).is_empty()
             && self.pre_filter(pod, cluster).is_none()
             && self.filters().all(|one| matches!(one.plugin.prepare_last(pod, cluster), Ok(None)));
         if !is_plain {
@@ -286,7 +286,7 @@ impl Scheduler {
     ) -> Result<Slot, Unschedulable> {
         let feasible = self.filter(pod, cluster, 0..cluster.nodes.len(), Some(verdict))?;
         let nominated = cluster.nomination(&pod.uid).filter(|slot| feasible.slots.contains(slot));
-        Ok(nominated.unwrap_or_else(|| self.best(pod, feasible, cluster, Some(verdict))))
+        Ok(nominated.unwrap_or_else(|| self.select_node(pod, feasible, cluster, Some(verdict))))
     }
 
     /// Returns all feasible nodes for the pod.
@@ -319,21 +319,21 @@ impl Scheduler {
         // Rejection reasons are aggregated only if no feasible node remains.
         let mut refusals: Vec<(Slot, Reason)> = Vec::new();
         if !global.is_empty() {
-            narrow(&mut slots, &mut refusals, |slot| {
+            remove_rejected(&mut slots, &mut refusals, |slot| {
                 global.iter().find_map(|plugin| plugin.filter(&cluster.nodes[slot], cluster))
             });
         }
-        let ahead = cluster.ahead_of(pod, candidates.clone());
+        let ahead = cluster.nominated_ahead_of(pod, candidates.clone());
         if !ahead.is_empty() {
-            narrow(&mut slots, &mut refusals, |slot| match ahead.get(&slot) {
+            remove_rejected(&mut slots, &mut refusals, |slot| match ahead.get(&slot) {
                 Some(others) => {
-                    self.refusals_beside(&mut Trial::new(pod, slot, cluster, &mut global), others)
+                    self.filter_with_nominated(&mut Trial::new(pod, slot, cluster, &mut global), others)
                 }
                 None => Vec::new(),
             });
         }
         if let Some(verdict) = verdict {
-            narrow(&mut slots, &mut refusals, |slot| {
+            remove_rejected(&mut slots, &mut refusals, |slot| {
                 verdict.refusal(&cluster.nodes[slot].name).map(Reason::unresolvable)
             });
         }
@@ -387,14 +387,14 @@ impl Scheduler {
     }
 
     /// Filters a simulated node with the nominated pods `others` temporarily added.
-    pub(crate) fn refusals_beside(&self, trial: &mut Trial<'_>, others: &[Arc<Pod>]) -> Vec<Reason> {
+    pub(crate) fn filter_with_nominated(&self, trial: &mut Trial<'_>, others: &[Arc<Pod>]) -> Vec<Reason> {
         others.iter().for_each(|other| trial.place(other));
         let reasons = self.refusals(trial);
         others.iter().for_each(|other| trial.displace(other));
         reasons
     }
 
-    pub(crate) fn best(
+    pub(crate) fn select_node(
         &self,
         pod: &Pod,
         feasible: Feasible,
@@ -503,7 +503,7 @@ fn filter_locally(
 }
 
 /// Moves rejected nodes from `slots` to `refusals`.
-fn narrow<R: IntoIterator<Item = Reason>>(
+fn remove_rejected<R: IntoIterator<Item = Reason>>(
     slots: &mut Vec<Slot>,
     refusals: &mut Vec<(Slot, Reason)>,
     mut reasons: impl FnMut(Slot) -> R,

@@ -97,7 +97,7 @@ impl ExtenderCall {
             let Some(verb) = extender.filter_verb.as_ref().filter(|_| !nodes.is_empty()) else { continue };
             match extender.call(verb, extender.arguments(&pod, &nodes)).await {
                 Ok(response) => {
-                    let passed = passed(&response);
+                    let passed = feasible_nodes(&response);
                     nodes.retain(|node| passed.contains(refs::name(&**node)));
                     for failed in ["FailedNodes", "FailedAndUnresolvableNodes"] {
                         let reported = field(&response, failed).as_object().into_iter().flatten();
@@ -182,7 +182,7 @@ fn field<'a>(object: &'a Value, name: &str) -> &'a Value {
 }
 
 /// Returns the nodes that passed a filter call, from either `NodeNames` or `Nodes`.
-fn passed(response: &Value) -> HashSet<&str> {
+fn feasible_nodes(response: &Value) -> HashSet<&str> {
     let named = field(response, "NodeNames").as_array().into_iter().flatten();
     let whole = field(response, "Nodes")["items"]
         .as_array()

@@ -33,6 +33,7 @@
 //! Not yet implemented: preemption for gangs.
 
 mod bind;
+mod cached_pod;
 mod caches;
 mod claims;
 mod cluster;
@@ -44,7 +45,6 @@ pub mod extender;
 pub mod framework;
 mod gang;
 mod images;
-mod known;
 mod label_index;
 pub mod limits;
 mod metrics;

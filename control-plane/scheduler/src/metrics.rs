@@ -36,20 +36,20 @@ pub(crate) struct Metrics {
 }
 
 /// Creates a histogram with buckets from 1 ms to 16 s.
-fn short() -> Histogram {
+fn latency_histogram() -> Histogram {
     Histogram::new(exponential_buckets(0.001, 2.0, 15))
 }
 
 impl Metrics {
     pub(crate) fn new(context: &Context) -> Self {
         let counts = Family::<Labels, Counter>::default();
-        let times = Family::<Labels, Histogram, fn() -> Histogram>::new_with_constructor(short);
+        let times = Family::<Labels, Histogram, fn() -> Histogram>::new_with_constructor(latency_histogram);
         let attempts = ["scheduled", "unschedulable", "error"].map(|result| {
             let labels = [("result", result)];
             (counts.get_or_create_owned(&labels), times.get_or_create_owned(&labels))
         });
         let pod = Histogram::new(exponential_buckets(0.01, 2.0, 20));
-        let (algorithm, pending, victims) = (short(), Gauge::default(), Counter::default());
+        let (algorithm, pending, victims) = (latency_histogram(), Gauge::default(), Counter::default());
         context.register_standard_metric("scheduler_schedule_attempts", "Attempts to schedule a pod", counts);
         let help = "Scheduling attempt latency, including binding";
         context.register_standard_metric("scheduler_scheduling_attempt_duration_seconds", help, times);
@@ -63,7 +63,7 @@ impl Metrics {
         Self { attempts, algorithm, pod, pending, victims }
     }
 
-    pub(crate) fn attempted(&self, outcome: Outcome, took: Duration) {
+    pub(crate) fn record_attempt(&self, outcome: Outcome, took: Duration) {
         let (count, time) = &self.attempts[outcome as usize];
         count.inc();
         time.observe(took.as_secs_f64());

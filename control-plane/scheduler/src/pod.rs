@@ -291,7 +291,7 @@ fn requirements(pod: &KubePod, spec: &PodSpec, namespace: &str) -> Requirements 
         namespace: namespace.to_owned(),
         labels: pod.metadata.labels.clone().unwrap_or_default(),
         requests: Resources::of_pod(pod),
-        scored: Resources::scored(pod),
+        scored: Resources::for_scoring(pod),
         host_ports: host_ports(spec),
         node_selector: spec.node_selector.clone().unwrap_or_default(),
         affinity: spec.affinity.clone().unwrap_or_default(),

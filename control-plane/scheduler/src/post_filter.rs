@@ -77,7 +77,7 @@ impl<'a> FailedCycle<'a> {
     pub fn dry_run(&mut self, slot: Slot) -> DryRun<'_> {
         let (scheduler, pod, cluster) = (self.scheduler, self.pod, &mut *self.cluster);
         let (global, ahead) = self.prepared.get_or_insert_with(|| {
-            (scheduler.prepare(pod, cluster), cluster.ahead_of(pod, 0..cluster.nodes.len()))
+            (scheduler.prepare(pod, cluster), cluster.nominated_ahead_of(pod, 0..cluster.nodes.len()))
         });
         let ahead = ahead.get(&slot).map_or(&[][..], Vec::as_slice);
         DryRun { scheduler, trial: Trial::new(pod, slot, cluster, global), ahead }
@@ -112,7 +112,7 @@ impl DryRun<'_> {
     pub fn filter(&mut self) -> Vec<Reason> {
         let reasons = self.scheduler.refusals(&self.trial);
         if reasons.is_empty() && !self.ahead.is_empty() {
-            return self.scheduler.refusals_beside(&mut self.trial, self.ahead);
+            return self.scheduler.filter_with_nominated(&mut self.trial, self.ahead);
         }
         reasons
     }

@@ -1,5 +1,5 @@
 //! Decodes only the pod fields that [`Pod::read`](crate::pod::Pod::read) uses. To use another field, add it
-//! here and check that [`decoder`](crate::known::decoder) does not skip it.
+//! here and check that [`decoder`](crate::cached_pod::decoder) does not skip it.
 //!
 //! The scheduler decodes every pod at startup and on each change. Full decoding would spend most of its time
 //! on probes, mounts, environment variables and container states.
@@ -102,8 +102,8 @@ impl From<Spec> for v1::PodSpec {
         };
         Self {
             affinity: spec.affinity.map(|affinity| *affinity),
-            containers: converted(spec.containers).unwrap_or_default(),
-            init_containers: converted(spec.init_containers),
+            containers: convert_list(spec.containers).unwrap_or_default(),
+            init_containers: convert_list(spec.init_containers),
             node_name: spec.node_name,
             node_selector: spec.node_selector,
             overhead: spec.overhead,
@@ -148,9 +148,9 @@ impl From<Status> for v1::PodStatus {
     fn from(status: Status) -> Self {
         Self {
             conditions: status.conditions,
-            container_statuses: converted(status.container_statuses),
+            container_statuses: convert_list(status.container_statuses),
             extended_resource_claim_status: status.extended_resource_claim_status,
-            init_container_statuses: converted(status.init_container_statuses),
+            init_container_statuses: convert_list(status.init_container_statuses),
             nominated_node_name: status.nominated_node_name,
             phase: status.phase,
             resource_claim_statuses: status.resource_claim_statuses,
@@ -166,6 +166,6 @@ impl From<ContainerStatus> for v1::ContainerStatus {
     }
 }
 
-fn converted<T: Into<U>, U>(list: Option<Vec<T>>) -> Option<Vec<U>> {
+fn convert_list<T: Into<U>, U>(list: Option<Vec<T>>) -> Option<Vec<U>> {
     list.map(|all| all.into_iter().map(Into::into).collect())
 }

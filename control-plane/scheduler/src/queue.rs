@@ -55,7 +55,7 @@ impl SubQueue {
 }
 
 #[derive(Debug)]
-struct Waiting {
+struct QueuedPod {
     place: SubQueue,
     priority: i64,
     failures: u32,
@@ -69,7 +69,7 @@ struct Waiting {
 /// The queue of pending pods.
 #[derive(Debug)]
 pub struct Queue {
-    waiting: HashMap<Uid, Waiting>,
+    waiting: HashMap<Uid, QueuedPod>,
     /// Highest priority first, then oldest.
     active: BTreeMap<(i64, u64), Uid>,
     next: u64,
@@ -99,7 +99,7 @@ impl Queue {
                 let place = SubQueue::Taken;
                 self.waiting.insert(
                     uid.to_owned(),
-                    Waiting { place, priority, failures: 0, needs_requeue: false, since: None },
+                    QueuedPod { place, priority, failures: 0, needs_requeue: false, since: None },
                 );
                 self.activate(uid);
             }
@@ -108,7 +108,7 @@ impl Queue {
 
     /// Removes a pod that no longer needs scheduling.
     pub fn remove(&mut self, uid: &str) {
-        if let Some(Waiting { place: SubQueue::Active { rank }, .. }) = self.waiting.remove(uid) {
+        if let Some(QueuedPod { place: SubQueue::Active { rank }, .. }) = self.waiting.remove(uid) {
             self.active.remove(&rank);
         }
     }
@@ -196,7 +196,7 @@ impl Queue {
     /// Like [`Self::requeue`], but only for the pods whose UID matches the predicate.
     pub fn requeue_matching(&mut self, now: Instant, should_requeue: impl Fn(&str) -> bool) {
         let can_requeue =
-            |waiting: &Waiting| matches!(waiting.place, SubQueue::Parked { .. } | SubQueue::Taken);
+            |waiting: &QueuedPod| matches!(waiting.place, SubQueue::Parked { .. } | SubQueue::Taken);
         for (_, waiting) in
             self.waiting.iter_mut().filter(|(uid, waiting)| can_requeue(waiting) && should_requeue(uid))
         {

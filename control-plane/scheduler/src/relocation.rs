@@ -120,7 +120,7 @@ impl Relocation {
         let (mut scheduler, all) = (self.scheduler(pod), 0..self.cluster.nodes.len());
         let mut feasible = scheduler.filter(pod, &mut self.cluster, all, None).ok()?;
         feasible.slots.retain(|slot| slots.contains(slot));
-        (!feasible.slots.is_empty()).then(|| scheduler.best(pod, feasible, &self.cluster, None))
+        (!feasible.slots.is_empty()).then(|| scheduler.select_node(pod, feasible, &self.cluster, None))
     }
 
     /// Places the pod on the node, or returns why it does not fit.

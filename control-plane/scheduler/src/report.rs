@@ -17,7 +17,7 @@ use serde_json::{Value, json};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use tracing::warn;
 
-use crate::{known::CachedPod, pod::Pod, profile::Profile};
+use crate::{cached_pod::CachedPod, pod::Pod, profile::Profile};
 
 /// Maximum concurrent status updates. Further ones are queued.
 const REPORTS_MAX: usize = 64;
@@ -93,7 +93,7 @@ impl Reporter {
     }
 
     /// Clears the pod's `nominatedNodeName`.
-    pub(crate) fn withdrawn(&self, pod: &Pod) {
+    pub(crate) fn clear_nomination(&self, pod: &Pod) {
         self.send(pod, None, "");
     }
 

@@ -16,7 +16,7 @@ use serde_json::{Value, json};
 use tracing::debug;
 
 use crate::{
-    bind::Placed,
+    bind::AssumedPod,
     claims::Claims,
     devices::{Reservation, allocation},
     limits::{CLAIM_RETRY, CREATED_POLL, DEVICES_RECHECK, RELEASE_TIMEOUT},
@@ -26,8 +26,8 @@ use crate::{
 impl Claims {
     /// Reserves the pod's claims and waits until its devices are ready. On failure, tries to release the
     /// claims.
-    pub(crate) async fn reserve(&self, placed: &mut Placed) -> Result<(), String> {
-        let Placed { pod, devices, .. } = placed;
+    pub(crate) async fn reserve(&self, placed: &mut AssumedPod) -> Result<(), String> {
+        let AssumedPod { pod, devices, .. } = placed;
         let outcome = tokio::time::timeout(self.timeout, self.reserve_all(pod, devices)).await;
         let Err(why) = outcome.unwrap_or_else(|_| Err("device binding timeout".to_owned())) else {
             return Ok(());

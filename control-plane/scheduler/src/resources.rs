@@ -69,7 +69,7 @@ impl Resources {
 
     /// Like [`Resources::of_pod`], but with defaults for unset requests, so that pods without requests do not
     /// pile up on one node.
-    pub fn scored(pod: &Pod) -> Self {
+    pub fn for_scoring(pod: &Pod) -> Self {
         Self::aggregate(pod, |container| {
             let mut requested = Self::of_container(pod, container);
             if requested.cpu_m == 0 {

@@ -9,7 +9,7 @@ use tokio::time::Instant;
 use tracing::info;
 
 use crate::{
-    bind::{self, Placed},
+    bind::{self, AssumedPod},
     caches::Caches,
     claims::Claims,
     evict,
@@ -133,11 +133,11 @@ impl Plugin for Scheduling {
         let mut extender_calls = FuturesUnordered::new();
         // Pods that are ready to bind but wait because too many binding batches are in flight: gang members,
         // and pods whose claims have become ready.
-        let mut unbound: Vec<Placed> = Vec::new();
+        let mut unbound: Vec<AssumedPod> = Vec::new();
         loop {
             work.queue.tick(Instant::now());
             while bindings.len() < work.options.batches_max {
-                let round = work.place_some(work.options.batch_pods_max.saturating_sub(unbound.len()));
+                let round = work.schedule_batch(work.options.batch_pods_max.saturating_sub(unbound.len()));
                 claiming.extend(round.claiming.into_iter().map(|placed| prepare(work.claims(), placed)));
                 extender_calls.extend(round.extender_call.map(ExtenderCall::run));
                 for (pod, key) in round.releases {
@@ -163,10 +163,10 @@ impl Plugin for Scheduling {
                 biased;
                 () = context.shutdown.cancelled() => return Ok(()),
                 Some(outcomes) = bindings.next() => work.bound(outcomes),
-                Some((placed, outcome)) = claiming.next() => unbound.extend(work.claimed(placed, outcome)),
-                Some((latest, key)) = releases.next() => work.released(&key, latest.as_ref()),
+                Some((placed, outcome)) = claiming.next() => unbound.extend(work.on_claims_bound(placed, outcome)),
+                Some((latest, key)) = releases.next() => work.on_claim_released(&key, latest.as_ref()),
                 Some(verdict) = extender_calls.next() => work.extenders_finished(verdict),
-                Some(outcome) = evictions.next() => work.evicted(outcome),
+                Some(outcome) = evictions.next() => work.on_evicted(outcome),
                 changed = nodes.next_batch() => changed.iter().for_each(|key| work.node_changed(key)),
                 changed = claims.next_batch() => work.claims_changed(&changed),
                 changed = volumes.next_batch() => work.volumes_changed(&changed),
@@ -196,7 +196,7 @@ impl Plugin for Scheduling {
 /// Runs the PreBind plugins, then binds volumes, then reserves devices. Plugins run first, so that nothing
 /// has been written if one rejects the pod. Devices come last, because volume binding may take minutes and a
 /// written device allocation persists across a scheduler failover.
-async fn prepare(claims: Claims, mut placed: Placed) -> (Placed, Result<(), String>) {
+async fn prepare(claims: Claims, mut placed: AssumedPod) -> (AssumedPod, Result<(), String>) {
     let mut outcome = placed.reserved.pre_bind(&claims.client).await;
     if outcome.is_ok() && !placed.claims.is_empty() {
         outcome = claims.bind(&placed).await;

@@ -39,7 +39,7 @@ fn pod(name: &str, extra: Value) -> Pod {
     let whole = Pod::read(&serde_json::from_value(pod.clone()).unwrap()).unwrap();
     // Also decode the pod as the informer does, so that every test verifies that the informer keeps the
     // fields that the test relies on.
-    let known: crate::known::CachedPod = serde_json::from_value(pod).unwrap();
+    let known: crate::cached_pod::CachedPod = serde_json::from_value(pod).unwrap();
     assert_eq!(format!("{:?}", known.pod), format!("{whole:?}"));
     whole
 }

@@ -1,9 +1,9 @@
 //! The scheduler's state machine, which consumes API changes and produces decisions.
 
 mod devices;
-mod follow;
+mod event_handlers;
 mod gangs;
-mod place;
+mod schedule;
 
 use std::collections::HashMap;
 
@@ -17,10 +17,10 @@ use k8s_openapi::api::core::v1::Pod as KubePod;
 use tokio::time::Instant;
 use tracing::warn;
 
-use self::{gangs::Attempt, place::ExtenderState};
+use self::{gangs::Attempt, schedule::ExtenderState};
 use crate::{
     Options,
-    bind::Placed,
+    bind::AssumedPod,
     caches::Caches,
     claims::Claims,
     cluster::Cluster,
@@ -69,9 +69,9 @@ pub(crate) struct Work {
 #[derive(Default)]
 pub(crate) struct Round {
     /// Pods to bind.
-    pub(crate) placed: Vec<Placed>,
+    pub(crate) placed: Vec<AssumedPod>,
     /// Pods that need claim binding or PreBind plugins before they are bound.
-    pub(crate) claiming: Vec<Placed>,
+    pub(crate) claiming: Vec<AssumedPod>,
     /// Pods to delete.
     pub(crate) evictions: Vec<Eviction>,
     /// ResourceClaims to release.
@@ -136,7 +136,7 @@ impl Work {
     }
 
     /// Handles the results of deleting preemption victims.
-    pub(crate) fn evicted(&mut self, evicted: Evicted) {
+    pub(crate) fn on_evicted(&mut self, evicted: Evicted) {
         self.evicting -= 1;
         let Evicted { preemptor, node, victims } = evicted;
         for (victim, outcome) in victims {
@@ -164,7 +164,11 @@ impl Work {
 
     /// Handles the result of PreBind and claim binding. Returns the pod if it can be bound, and otherwise
     /// requeues it.
-    pub(crate) fn claimed(&mut self, placed: Placed, outcome: Result<(), String>) -> Option<Placed> {
+    pub(crate) fn on_claims_bound(
+        &mut self,
+        placed: AssumedPod,
+        outcome: Result<(), String>,
+    ) -> Option<AssumedPod> {
         self.claiming -= usize::from(placed.has_claims());
         self.pre_binding -= usize::from(!placed.reserved.is_empty());
         // Refresh the cached PVCs and volumes before forgetting the bindings that the scheduler chose for
@@ -181,7 +185,7 @@ impl Work {
             self.devices_changed();
         }
         let Err(why) = outcome else { return Some(placed) };
-        self.metrics.attempted(Outcome::Error, placed.begun.elapsed());
+        self.metrics.record_attempt(Outcome::Error, placed.begun.elapsed());
         let pod = &placed.pod;
         warn!(pod = %pod.key(), node = placed.node, why, "failed to prepare pod for binding");
         if !self.is_confirmed(pod) {
@@ -195,15 +199,15 @@ impl Work {
     }
 
     /// Handles the results of a batch of bindings.
-    pub(crate) fn bound(&mut self, outcomes: Vec<(Placed, Result<(), Status>)>) {
+    pub(crate) fn bound(&mut self, outcomes: Vec<(AssumedPod, Result<(), Status>)>) {
         if outcomes.iter().any(|(_, outcome)| outcome.is_ok()) {
             // Pending pods with pod affinity may have been waiting for one of the newly bound pods.
             self.requeue_dependent_pods();
         }
         for (placed, outcome) in outcomes {
-            let Placed { pod, node, reserved, begun, first_tried, .. } = placed;
+            let AssumedPod { pod, node, reserved, begun, first_tried, .. } = placed;
             let result = if outcome.is_ok() { Outcome::Scheduled } else { Outcome::Error };
-            self.metrics.attempted(result, begun.elapsed());
+            self.metrics.record_attempt(result, begun.elapsed());
             match outcome {
                 Ok(()) => {
                     reserved.post_bind();

@@ -69,7 +69,7 @@ async fn bounded<T>(
 
 /// Awaits a call with the default timeout. Boxed because futures hold their requests, some of which are
 /// large.
-async fn quick<T>(
+async fn with_default_timeout<T>(
     call: impl Future<Output = std::result::Result<tonic::Response<T>, tonic::Status>>,
 ) -> Result<T> {
     Box::pin(bounded(limits::CRI_TIMEOUT, call)).await
@@ -80,7 +80,7 @@ fn missing(what: &str) -> Error {
 }
 
 /// Treats `NotFound` as success, which makes stop and remove calls idempotent.
-fn gone_is_done<T: Default>(outcome: Result<T>) -> Result<T> {
+fn ignore_not_found<T: Default>(outcome: Result<T>) -> Result<T> {
     match outcome {
         Err(e) if e.kind == Kind::NotFound => Ok(T::default()),
         other => other,
@@ -95,16 +95,18 @@ fn image_spec(name: &str) -> Option<v1::ImageSpec> {
 #[async_trait]
 impl Runtime for Remote {
     async fn version(&self) -> Result<v1::VersionResponse> {
-        quick(self.runtime.clone().version(v1::VersionRequest { version: "v1".into() })).await
+        with_default_timeout(self.runtime.clone().version(v1::VersionRequest { version: "v1".into() })).await
     }
 
     async fn status(&self) -> Result<v1::RuntimeStatus> {
-        let response = quick(self.runtime.clone().status(v1::StatusRequest { verbose: false })).await?;
+        let response =
+            with_default_timeout(self.runtime.clone().status(v1::StatusRequest { verbose: false })).await?;
         response.status.ok_or_else(|| missing("a status"))
     }
 
     async fn handlers(&self) -> Result<Vec<v1::RuntimeHandler>> {
-        let response = quick(self.runtime.clone().status(v1::StatusRequest { verbose: false })).await?;
+        let response =
+            with_default_timeout(self.runtime.clone().status(v1::StatusRequest { verbose: false })).await?;
         Ok(response.runtime_handlers)
     }
 
@@ -112,7 +114,7 @@ impl Runtime for Remote {
         let network_config = Some(v1::NetworkConfig { pod_cidr: cidr.into() });
         let runtime_config = Some(v1::RuntimeConfig { network_config });
         let request = v1::UpdateRuntimeConfigRequest { runtime_config };
-        quick(self.runtime.clone().update_runtime_config(request)).await.map(|_| ())
+        with_default_timeout(self.runtime.clone().update_runtime_config(request)).await.map(|_| ())
     }
 
     async fn run_sandbox(&self, config: v1::PodSandboxConfig, handler: &str) -> Result<String> {
@@ -124,24 +126,26 @@ impl Runtime for Remote {
 
     async fn stop_sandbox(&self, id: &str) -> Result<()> {
         let request = v1::StopPodSandboxRequest { pod_sandbox_id: id.into() };
-        gone_is_done(quick(self.runtime.clone().stop_pod_sandbox(request)).await).map(|_| ())
+        ignore_not_found(with_default_timeout(self.runtime.clone().stop_pod_sandbox(request)).await)
+            .map(|_| ())
     }
 
     async fn remove_sandbox(&self, id: &str) -> Result<()> {
         let request = v1::RemovePodSandboxRequest { pod_sandbox_id: id.into() };
-        gone_is_done(quick(self.runtime.clone().remove_pod_sandbox(request)).await).map(|_| ())
+        ignore_not_found(with_default_timeout(self.runtime.clone().remove_pod_sandbox(request)).await)
+            .map(|_| ())
     }
 
     async fn sandbox_status(&self, id: &str) -> Result<v1::PodSandboxStatus> {
         let request = v1::PodSandboxStatusRequest { pod_sandbox_id: id.into(), verbose: false };
-        let response = quick(self.runtime.clone().pod_sandbox_status(request)).await?;
+        let response = with_default_timeout(self.runtime.clone().pod_sandbox_status(request)).await?;
         response.status.ok_or_else(|| missing("a sandbox status"))
     }
 
     async fn list_sandboxes(&self, labels: Selector) -> Result<Vec<v1::PodSandbox>> {
         let filter = Some(v1::PodSandboxFilter { label_selector: labels, ..v1::PodSandboxFilter::default() });
         let request = v1::ListPodSandboxRequest { filter };
-        Ok(quick(self.runtime.clone().list_pod_sandbox(request)).await?.items)
+        Ok(with_default_timeout(self.runtime.clone().list_pod_sandbox(request)).await?.items)
     }
 
     async fn create_container(
@@ -156,35 +160,36 @@ impl Runtime for Remote {
             sandbox_config: Some(sandbox),
         };
         let call = async { self.runtime.clone().create_container(request).await };
-        Ok(Box::pin(quick(call)).await?.container_id)
+        Ok(Box::pin(with_default_timeout(call)).await?.container_id)
     }
 
     async fn start_container(&self, id: &str) -> Result<()> {
         let request = v1::StartContainerRequest { container_id: id.into() };
-        quick(self.runtime.clone().start_container(request)).await.map(|_| ())
+        with_default_timeout(self.runtime.clone().start_container(request)).await.map(|_| ())
     }
 
     async fn stop_container(&self, id: &str, grace_s: i64) -> Result<()> {
         let request = v1::StopContainerRequest { container_id: id.into(), timeout: grace_s };
         let grace = Duration::from_secs(u64::try_from(grace_s).unwrap_or(0));
         let call = async { self.runtime.clone().stop_container(request).await };
-        gone_is_done(bounded(grace + limits::STOP_MARGIN, call).await).map(|_| ())
+        ignore_not_found(bounded(grace + limits::STOP_MARGIN, call).await).map(|_| ())
     }
 
     async fn remove_container(&self, id: &str) -> Result<()> {
         let request = v1::RemoveContainerRequest { container_id: id.into() };
-        gone_is_done(quick(self.runtime.clone().remove_container(request)).await).map(|_| ())
+        ignore_not_found(with_default_timeout(self.runtime.clone().remove_container(request)).await)
+            .map(|_| ())
     }
 
     async fn list_containers(&self, labels: Selector) -> Result<Vec<v1::Container>> {
         let filter = Some(v1::ContainerFilter { label_selector: labels, ..v1::ContainerFilter::default() });
         let request = v1::ListContainersRequest { filter };
-        Ok(quick(self.runtime.clone().list_containers(request)).await?.containers)
+        Ok(with_default_timeout(self.runtime.clone().list_containers(request)).await?.containers)
     }
 
     async fn container_status(&self, id: &str) -> Result<v1::ContainerStatus> {
         let request = v1::ContainerStatusRequest { container_id: id.into(), verbose: false };
-        let response = quick(self.runtime.clone().container_status(request)).await?;
+        let response = with_default_timeout(self.runtime.clone().container_status(request)).await?;
         response.status.ok_or_else(|| missing("a container status"))
     }
 
@@ -194,7 +199,7 @@ impl Runtime for Remote {
             linux: Some(limits),
             ..v1::UpdateContainerResourcesRequest::default()
         };
-        quick(self.runtime.clone().update_container_resources(request)).await.map(|_| ())
+        with_default_timeout(self.runtime.clone().update_container_resources(request)).await.map(|_| ())
     }
 
     async fn update_sandbox(&self, id: &str, limits: v1::LinuxContainerResources) -> Result<()> {
@@ -203,12 +208,12 @@ impl Runtime for Remote {
             resources: Some(limits),
             overhead: None,
         };
-        quick(self.runtime.clone().update_pod_sandbox_resources(request)).await.map(|_| ())
+        with_default_timeout(self.runtime.clone().update_pod_sandbox_resources(request)).await.map(|_| ())
     }
 
     async fn reopen_log(&self, id: &str) -> Result<()> {
         let request = v1::ReopenContainerLogRequest { container_id: id.into() };
-        quick(self.runtime.clone().reopen_container_log(request)).await.map(|_| ())
+        with_default_timeout(self.runtime.clone().reopen_container_log(request)).await.map(|_| ())
     }
 
     async fn exec_sync(
@@ -227,25 +232,25 @@ impl Runtime for Remote {
     }
 
     async fn exec(&self, request: v1::ExecRequest) -> Result<String> {
-        Ok(quick(self.runtime.clone().exec(request)).await?.url)
+        Ok(with_default_timeout(self.runtime.clone().exec(request)).await?.url)
     }
 
     async fn attach(&self, request: v1::AttachRequest) -> Result<String> {
-        Ok(quick(self.runtime.clone().attach(request)).await?.url)
+        Ok(with_default_timeout(self.runtime.clone().attach(request)).await?.url)
     }
 
     async fn port_forward(&self, request: v1::PortForwardRequest) -> Result<String> {
-        Ok(quick(self.runtime.clone().port_forward(request)).await?.url)
+        Ok(with_default_timeout(self.runtime.clone().port_forward(request)).await?.url)
     }
 
     async fn container_stats(&self) -> Result<Vec<v1::ContainerStats>> {
         let request = v1::ListContainerStatsRequest { filter: None };
-        Ok(quick(self.runtime.clone().list_container_stats(request)).await?.stats)
+        Ok(with_default_timeout(self.runtime.clone().list_container_stats(request)).await?.stats)
     }
 
     async fn sandbox_stats(&self) -> Result<Vec<v1::PodSandboxStats>> {
         let request = v1::ListPodSandboxStatsRequest { filter: None };
-        Ok(quick(self.runtime.clone().list_pod_sandbox_stats(request)).await?.stats)
+        Ok(with_default_timeout(self.runtime.clone().list_pod_sandbox_stats(request)).await?.stats)
     }
 
     async fn events(&self) -> Result<Events> {
@@ -262,12 +267,14 @@ impl Runtime for Remote {
     }
 
     async fn list_images(&self) -> Result<Vec<v1::Image>> {
-        Ok(quick(self.images.clone().list_images(v1::ListImagesRequest { filter: None })).await?.images)
+        Ok(with_default_timeout(self.images.clone().list_images(v1::ListImagesRequest { filter: None }))
+            .await?
+            .images)
     }
 
     async fn image(&self, name: &str) -> Result<Option<v1::Image>> {
         let request = v1::ImageStatusRequest { image: image_spec(name), verbose: false };
-        Ok(quick(self.images.clone().image_status(request)).await?.image)
+        Ok(with_default_timeout(self.images.clone().image_status(request)).await?.image)
     }
 
     async fn pull_image(
@@ -283,16 +290,16 @@ impl Runtime for Remote {
 
     async fn pull_progress(&self, name: &str) -> Result<Option<PullProgress>> {
         let request = v1::ImageStatusRequest { image: image_spec(name), verbose: true };
-        let info = quick(self.images.clone().image_status(request)).await?.info;
+        let info = with_default_timeout(self.images.clone().image_status(request)).await?.info;
         Ok(info.get(PULL_PROGRESS_KEY).and_then(|text| serde_json::from_str(text).ok()))
     }
 
     async fn remove_image(&self, id: &str) -> Result<()> {
         let request = v1::RemoveImageRequest { image: image_spec(id) };
-        gone_is_done(quick(self.images.clone().remove_image(request)).await).map(|_| ())
+        ignore_not_found(with_default_timeout(self.images.clone().remove_image(request)).await).map(|_| ())
     }
 
     async fn image_fs(&self) -> Result<v1::ImageFsInfoResponse> {
-        quick(self.images.clone().image_fs_info(v1::ImageFsInfoRequest {})).await
+        with_default_timeout(self.images.clone().image_fs_info(v1::ImageFsInfoRequest {})).await
     }
 }

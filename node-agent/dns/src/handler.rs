@@ -91,7 +91,7 @@ impl Handler {
         };
         let encode = |reply: Reply| reply.encode(&request, bytes_max);
         let answer = encode(reply).or_else(|| encode(Reply::empty(ResponseCode::ServFail)))?;
-        self.metrics.exchanged(protocol, message.len(), answer.len());
+        self.metrics.record_sizes(protocol, message.len(), answer.len());
         Some(answer)
     }
 
@@ -142,7 +142,7 @@ impl Handler {
         }
         let zone = if is_imported { &*cluster_set::ZONE } else { &self.zone };
         match self.look_up(forwarder, name, kind) {
-            Some(answer) => self.inside(forwarder, zone, answer, kind, request).await,
+            Some(answer) => self.reply_from_zone(forwarder, zone, answer, kind, request).await,
             None => forwarder.lookup(name, request).await,
         }
     }
@@ -166,7 +166,7 @@ impl Handler {
         })
     }
 
-    async fn inside(
+    async fn reply_from_zone(
         &self,
         forwarder: &Forwarder,
         zone: &Zone,

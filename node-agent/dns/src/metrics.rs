@@ -72,7 +72,7 @@ impl Metrics {
         self.requests.get_or_create(&[("family", family), ("proto", protocol), ("type", kind.into())]).inc();
     }
 
-    pub(crate) fn exchanged(&self, protocol: &'static str, request_bytes: usize, response_bytes: usize) {
+    pub(crate) fn record_sizes(&self, protocol: &'static str, request_bytes: usize, response_bytes: usize) {
         self.request_bytes.get_or_create(&[("proto", protocol)]).observe(request_bytes as f64);
         self.response_bytes.get_or_create(&[("proto", protocol)]).observe(response_bytes as f64);
     }

@@ -25,7 +25,7 @@ use serde_json::Value;
 
 use crate::{
     cluster_set, config,
-    zone::{Endpoint, Port, Service, Source, dashed},
+    zone::{Endpoint, Port, Service, Source, address_label},
 };
 
 pub const SERVICE: &str = "service";
@@ -113,13 +113,13 @@ impl Table {
 
     /// Returns the name of the Service that is derived from a ServiceImport.
     pub fn derived_service(&self, namespace: &str, import: &str) -> Option<&str> {
-        self.below(key(IMPORT, namespace, import)).next()?.rsplit('/').next()
+        self.names_under(key(IMPORT, namespace, import)).next()?.rsplit('/').next()
     }
 
     /// Returns a Service's ready endpoints sorted by address, each with its source cluster if imported.
     pub fn ready_endpoints(&self, namespace: &str, service: &str) -> Vec<(Endpoint, Option<&str>)> {
         let mut found = Vec::new();
-        for slice in self.below(key(SERVICE, namespace, service)) {
+        for slice in self.names_under(key(SERVICE, namespace, service)) {
             let Some(Entry::Slice { ports, endpoints, cluster, .. }) = self.entries.get(slice) else {
                 continue;
             };
@@ -132,7 +132,7 @@ impl Table {
         found
     }
 
-    fn below(&self, parent: String) -> impl Iterator<Item = &str> {
+    fn names_under(&self, parent: String) -> impl Iterator<Item = &str> {
         let from = self.by_service.range((parent.clone(), Arc::<str>::from(""))..);
         from.take_while(move |(of, _)| *of == parent).map(|(_, key)| &**key)
     }
@@ -230,7 +230,7 @@ impl Source for Table {
                 Entry::Service { import: None, .. } => return vec![relative_name(key)],
                 Entry::Slice { service, endpoints, cluster, .. } => {
                     for (_, hostname, _) in endpoints.iter().filter(|(of, ..)| *of == ip) {
-                        let label = hostname.clone().unwrap_or_else(|| dashed(ip));
+                        let label = hostname.clone().unwrap_or_else(|| address_label(ip));
                         match (self.entries.get(service.as_str()), cluster) {
                             (
                                 Some(Entry::Service { service: derived, import: Some(import) }),

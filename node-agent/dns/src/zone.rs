@@ -55,12 +55,12 @@ pub struct Endpoint {
 impl Endpoint {
     /// Returns the endpoint's DNS label: its hostname, or else its address with dashes.
     pub(crate) fn label(&self) -> String {
-        self.hostname.clone().unwrap_or_else(|| dashed(self.ip))
+        self.hostname.clone().unwrap_or_else(|| address_label(self.ip))
     }
 }
 
 /// Converts an address to a DNS label. A label cannot end with a dash, so `fd00::` becomes `fd00--0`.
-pub(crate) fn dashed(ip: IpAddr) -> String {
+pub(crate) fn address_label(ip: IpAddr) -> String {
     let label = ip.to_string().replace(['.', ':'], "-");
     if label.ends_with('-') { label + "0" } else { label }
 }
@@ -114,7 +114,7 @@ impl Zone {
     pub fn answer(&self, source: &dyn Source, name: &Name, kind: RecordType) -> Option<Answer> {
         if self.domain.zone_of(name) {
             let labels = labels(name, usize::from(self.domain.num_labels()))?;
-            return Some(self.inside(source, name, kind, &labels));
+            return Some(self.resolve_in_domain(source, name, kind, &labels));
         }
         self.reverse(source, name, kind)
     }
@@ -130,7 +130,13 @@ impl Zone {
     }
 
     /// Resolves a name in the domain. `labels` excludes the domain itself: `["web", "default", "svc"]`.
-    fn inside(&self, source: &dyn Source, name: &Name, kind: RecordType, labels: &[String]) -> Answer {
+    fn resolve_in_domain(
+        &self,
+        source: &dyn Source,
+        name: &Name,
+        kind: RecordType,
+        labels: &[String],
+    ) -> Answer {
         let labels: Vec<&str> = labels.iter().map(String::as_str).collect();
         match labels.as_slice() {
             [] if kind == RecordType::SOA => {

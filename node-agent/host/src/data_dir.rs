@@ -133,7 +133,7 @@ pub(crate) fn claim_for_agent(config: &Config) -> Result<(), Error> {
         return Ok(());
     }
     let is_taken = |path: &PathBuf| path.extension() != Some("tmp".as_ref()) && holds_files(path);
-    if let Some(taken) = reserved(config, Role::Agent)?.into_iter().find(is_taken) {
+    if let Some(taken) = reserved_paths(config, Role::Agent)?.into_iter().find(is_taken) {
         return Err(Error::NameTaken(taken));
     }
     // The server's data directory may share these parents, so the server's user must be able to traverse
@@ -274,7 +274,7 @@ fn clear_claimed(config: &Config, role: Role) -> Result<(), Error> {
         clear_imports(&dir)?;
     }
     let keys: &[&str] = if role == Role::Agent { &AGENT_KEYS } else { &Pki::FILES };
-    for path in reserved(config, role)? {
+    for path in reserved_paths(config, role)? {
         match path.file_name().and_then(|name| name.to_str()) {
             _ if path.is_symlink() || !path.is_dir() => remove(&path)?,
             Some("agent") => clear_agent_state(&path)?,
@@ -351,7 +351,7 @@ pub(crate) fn remove(path: &Path) -> Result<(), Error> {
 /// Returns the existing files and directories whose names belong to the server or the agent, in the order of
 /// `SERVER_NAMES` or `AGENT_NAMES`. The file that marks the directory as Kontiki's comes last, so that an
 /// interrupted [`clear`] can be retried.
-fn reserved(config: &Config, role: Role) -> Result<Vec<PathBuf>, FileError> {
+fn reserved_paths(config: &Config, role: Role) -> Result<Vec<PathBuf>, FileError> {
     let (dir, names) = (config.data_dir(role), if role == Role::Agent { AGENT_NAMES } else { SERVER_NAMES });
     let entries: Vec<fs::DirEntry> = match fs::read_dir(&dir).and_then(Iterator::collect) {
         Err(why) if why.kind() == io::ErrorKind::NotFound => Vec::new(),

@@ -87,11 +87,11 @@ pub fn release_if_full(data_dir: &Path) {
 pub async fn hold_during<T>(data_dir: &Path, role: Role, work: impl Future<Output = T>) -> T {
     tokio::select! {
         done = work => done,
-        never = keep(data_dir, role) => match never {},
+        never = maintain(data_dir, role) => match never {},
     }
 }
 
-async fn keep(data_dir: &Path, role: Role) -> Infallible {
+async fn maintain(data_dir: &Path, role: Role) -> Infallible {
     let mut before = u64::MAX;
     loop {
         let data_dir = data_dir.to_owned();

@@ -213,7 +213,7 @@ async fn read(body: Body) -> Result<Bytes, Error> {
 }
 
 /// Derives a kubeconfig that contains only the current context and views the cluster at a past point in time.
-pub fn at_moment(kubeconfig: &Kubeconfig, at: PointInTime) -> Result<Value, Error> {
+pub fn at_point_in_time(kubeconfig: &Kubeconfig, at: PointInTime) -> Result<Value, Error> {
     let kubeconfig = json!(kubeconfig);
     let find = |list: &str, name: &Value| {
         kubeconfig[list].as_array().into_iter().flatten().find(|entry| entry["name"] == *name).cloned()

@@ -65,7 +65,7 @@ pub fn start_log() {
 pub fn start_log_at(filter: &str, json: bool) {
     let chosen = std::env::var(EnvFilter::DEFAULT_ENV).ok().filter(|text| EnvFilter::try_new(text).is_ok());
     let chosen = chosen.as_deref().unwrap_or(filter);
-    let filter = EnvFilter::new(without_noise(chosen));
+    let filter = EnvFilter::new(silence_verbose_targets(chosen));
     if let Err(error) = stderr::start() {
         eprintln!("logging is disabled: {error}");
         return;
@@ -98,7 +98,7 @@ fn start_log_with_traces(filter: EnvFilter, options: traces::Options) {
 
 /// Silences the targets that log every request, unless the filter names them. Audit records have their own
 /// file, and the DNS library logs every query, which would let any pod fill the disk.
-fn without_noise(filter: &str) -> String {
+fn silence_verbose_targets(filter: &str) -> String {
     let is_named = |target: &str| filter.split(',').any(|directive| directive.starts_with(target));
     let quiet = [("audit", "off"), ("hickory", "error")].into_iter().filter(|(target, _)| !is_named(target));
     quiet.fold(filter.to_owned(), |filter, (target, level)| format!("{filter},{target}={level}"))
@@ -170,8 +170,9 @@ mod tests {
     #[test]
     fn dns_queries_are_logged_only_on_request() {
         let logs_queries = |filter: &str| {
-            let log =
-                tracing_subscriber::fmt().with_env_filter(EnvFilter::new(without_noise(filter))).finish();
+            let log = tracing_subscriber::fmt()
+                .with_env_filter(EnvFilter::new(silence_verbose_targets(filter)))
+                .finish();
             tracing::subscriber::with_default(
                 log,
                 || tracing::enabled!(target: "hickory_server::server", Level::INFO),

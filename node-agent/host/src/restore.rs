@@ -180,7 +180,7 @@ pub fn from_backup(
         pending.replace_node(&config.name())?;
     }
     for (path, content) in &files {
-        put_back(path, content, progress)?;
+        restore_file(path, content, progress)?;
     }
     // The backup's configuration replaces any settings that this machine inherited earlier.
     for role in Role::ALL {
@@ -348,7 +348,7 @@ fn member(config: &Config) -> Result<Member, Error> {
 }
 
 /// Restores a configuration file, readable by the server's user, unless it already exists.
-fn put_back(path: &Path, content: &[u8], progress: &dyn Fn(&str)) -> Result<(), Error> {
+fn restore_file(path: &Path, content: &[u8], progress: &dyn Fn(&str)) -> Result<(), Error> {
     let found = fs::read(path);
     if !found.as_ref().is_err_and(|why| why.kind() == io::ErrorKind::NotFound) {
         if found.map_err(failed("read", path))? != content {
@@ -432,6 +432,8 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("loop");
         std::os::unix::fs::symlink(&path, &path).unwrap();
-        assert!(matches!(put_back(&path, b"new", &|_| {}), Err(Error::File(why)) if why.action == "read"));
+        assert!(
+            matches!(restore_file(&path, b"new", &|_| {}), Err(Error::File(why)) if why.action == "read")
+        );
     }
 }

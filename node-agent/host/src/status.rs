@@ -167,7 +167,7 @@ pub async fn of_machine(config: &Config) -> Status {
     });
     let server_dir = config.has(Role::Server).then(|| config.data_dir(Role::Server));
     let (roles, mut status) =
-        tokio::join!(join_all(processes), survey(Access::of(config), server_dir.as_deref()));
+        tokio::join!(join_all(processes), collect_status(Access::of(config), server_dir.as_deref()));
     if let Some(api) = &status.api {
         match settings::differences(config, api).await {
             Ok(differences) => status.settings = differences,
@@ -186,7 +186,7 @@ pub async fn of_machine(config: &Config) -> Status {
 /// Returns the cluster status through a manually started server.
 #[boxed]
 pub async fn of_server(data_dir: &Path, port: Option<u16>) -> Status {
-    survey(Access::of_server(data_dir, port), Some(data_dir)).await
+    collect_status(Access::of_server(data_dir, port), Some(data_dir)).await
 }
 
 /// Returns the status of a `kontiki up` cluster.
@@ -199,7 +199,10 @@ pub async fn of_local(data_dir: &Path) -> Result<Status, local::Error> {
     let roles = servers.chain(agents).map(|(role, dir)| local_process(role, &dir)).collect();
     let data_dirs = cluster.servers.iter().map(|server| layout.server(&server.name).join("data"));
     let newest_backup = data_dirs.max_by_key(|dir| Some(backup::status(dir).ok()??.last?.unix_ms));
-    Ok(Status { roles, ..survey(Access::of_local(&layout, &cluster), newest_backup.as_deref()).await })
+    Ok(Status {
+        roles,
+        ..collect_status(Access::of_local(&layout, &cluster), newest_backup.as_deref()).await
+    })
 }
 
 fn local_process(role: Role, dir: &Path) -> Process {
@@ -224,7 +227,7 @@ pub fn age(backup: &backup::CompletedBackup) -> String {
 }
 
 #[boxed]
-async fn survey(access: Result<Access, ProbeError>, server_dir: Option<&Path>) -> Status {
+async fn collect_status(access: Result<Access, ProbeError>, server_dir: Option<&Path>) -> Status {
     let mut status = Status::default();
     match server_dir.map(backup::status) {
         Some(Ok(backup)) => status.backup = backup,
@@ -258,18 +261,18 @@ async fn survey(access: Result<Access, ProbeError>, server_dir: Option<&Path>) -
     }
     status.api = status.api.take().or_else(|| first_ready(&status.servers));
     let Some(api) = status.api.clone() else { return status };
-    match in_time(&api, access.nodes(&api)).await {
+    match with_timeout(&api, access.nodes(&api)).await {
         Ok(nodes) => status.nodes = Some(nodes),
         Err(why) => status.errors.push(format!("cannot list the Nodes: {why}")),
     }
     if access.own_port.is_some() {
         let read = async { Ok(Upgrade::find(&access.client.objects(&api).await?).await?) };
-        match in_time(&api, read).await {
+        match with_timeout(&api, read).await {
             Ok(found) => status.upgrade = found.map(|found| (found.status.phase, found.status.message)),
             Err(why) => status.errors.push(format!("cannot read the upgrade: {why}")),
         }
         let read = async { Ok(volumes::Report::read(&access.client.objects(&api).await?).await?) };
-        match in_time(&api, read).await {
+        match with_timeout(&api, read).await {
             Ok(report) => {
                 status.has_remote_backups = report.is_remote.or(status.has_remote_backups);
                 (status.volumes, status.backup_location_faults) = (report.volumes, report.location_faults);
@@ -289,7 +292,7 @@ fn loopback(port: u16) -> String {
     format!("127.0.0.1:{port}")
 }
 
-async fn in_time<T>(address: &str, request: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
+async fn with_timeout<T>(address: &str, request: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
     timeout(RESPONSE_TIMEOUT, Box::pin(request)).await.unwrap_or_else(|_| Err(Error::timeout(address)))
 }
 
@@ -369,7 +372,7 @@ impl Access {
     }
 
     pub(crate) async fn get<T: DeserializeOwned>(&self, address: &str, path: &str) -> Result<T, Error> {
-        in_time(address, self.client.request_json(Method::GET, address, path)).await
+        with_timeout(address, self.client.request_json(Method::GET, address, path)).await
     }
 
     /// Sends an idempotent request to the known servers in turn, until one of them accepts or refuses it.
@@ -380,7 +383,7 @@ impl Access {
     ) -> Result<T, Error> {
         let mut outcome = Err(Error::NoServer);
         for address in &self.known {
-            outcome = in_time(address, self.client.request_json(method.clone(), address, path)).await;
+            outcome = with_timeout(address, self.client.request_json(method.clone(), address, path)).await;
             if matches!(outcome, Ok(_) | Err(Error::Refused { code: 409, .. })) {
                 break;
             }
@@ -397,7 +400,7 @@ impl Access {
 
     async fn state(&self, address: &str) -> State {
         let check =
-            |path: &'static str| in_time(address, self.client.request_bytes(Method::GET, address, path));
+            |path: &'static str| with_timeout(address, self.client.request_bytes(Method::GET, address, path));
         match check("/readyz").await {
             Ok(_) => State::Ready,
             Err(Error::Refused { code: 500, .. }) => match check(SPACE_PATH).await {

@@ -24,7 +24,6 @@
 mod budget;
 mod capacity;
 mod channel;
-mod followed;
 mod guards;
 pub mod limits;
 mod listen;
@@ -40,6 +39,7 @@ mod snapshot;
 mod tests;
 mod unreachable;
 mod upstream;
+mod watched_objects;
 mod worker;
 
 pub use metrics::Metrics;

@@ -23,14 +23,13 @@ use tokio::sync::{Notify, watch};
 use tokio_util::sync::CancellationToken;
 
 use crate::{
-    Metrics, budget,
-    followed::WatchedObjects,
-    limits,
+    Metrics, budget, limits,
     materials::Materials,
     process,
     proxy::TrustedProxies,
     snapshot::Snapshot,
     upstream::{Destinations, Topology},
+    watched_objects::WatchedObjects,
     worker::Settings,
 };
 

@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, sync::Arc};
 use client::remote_nodes::{Reachability, SOURCE_CLUSTER};
 use k8s_openapi::api::discovery::v1::{Endpoint, EndpointSlice};
 
-use crate::followed::service_of;
+use crate::watched_objects::service_of;
 
 /// Removes unreachable endpoints, unless their Service has no other ready endpoint. Endpoints of refused
 /// clusters are always removed.

@@ -286,7 +286,7 @@ impl Runner {
             }
             Action::SendDelta { base } => {
                 transfer.repository.clone_from(&task.volume);
-                self.when_unused(task, |directory, name, _| directory.check_unused(name)).await?;
+                self.retry_while_in_use(task, |directory, name, _| directory.check_unused(name)).await?;
                 transfer.path = self.on_disk(task, Directory::live_copy).await?;
                 transfer.reserve = self.reserve(&transfer.path).await;
                 return self.engine.send_delta(transfer, base).await;
@@ -308,8 +308,10 @@ impl Runner {
             Action::Activate => self.activate(task, None).await?,
             &Action::Reactivate { from } => self.activate(task, Some(from)).await?,
             &Action::Retire { keep } => {
-                self.when_unused(task, move |directory, name, epoch| directory.retire(name, epoch, keep))
-                    .await?;
+                self.retry_while_in_use(task, move |directory, name, epoch| {
+                    directory.retire(name, epoch, keep)
+                })
+                .await?;
             }
             Action::Abandon => self.on_disk(task, Directory::abandon).await?,
         }
@@ -329,7 +331,7 @@ impl Runner {
             // The application is down during the final pass of a volume move, so do not queue behind other
             // transfers.
             Mode::Final => {
-                self.when_unused(task, |directory, name, _| directory.check_unused(name)).await?;
+                self.retry_while_in_use(task, |directory, name, _| directory.check_unused(name)).await?;
                 None
             }
         };
@@ -348,7 +350,7 @@ impl Runner {
         let client = &self.shared.client;
         let volume = Arc::new(client.get::<PersistentVolume>("", &task.volume).await?);
         let (cluster, node) = (local::cluster_id(client).await?, task.node_name.clone());
-        self.when_unused(task, move |directory, _, epoch| {
+        self.retry_while_in_use(task, move |directory, _, epoch| {
             directory.activate(&volume, epoch, from, cluster, node)
         })
         .await
@@ -380,7 +382,7 @@ impl Runner {
     }
 
     /// Retries `work` while a pod still uses the volume.
-    async fn when_unused(
+    async fn retry_while_in_use(
         &self,
         task: &Spec,
         work: impl FnOnce(&Directory, &str, u64) -> Result<(), local::Error> + Clone + Send + Sync + 'static,

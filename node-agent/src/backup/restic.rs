@@ -322,7 +322,7 @@ impl Session<'_> {
     /// Copies the volume to a sibling directory. Older kernels allow reflinks only within one mount.
     pub(super) async fn clone_volume(&self) -> Result<(), Error> {
         let clone = &snapshot::clone_path(&self.transfer.path);
-        let mut command = self.confined(Path::new("cp"), clone.parent().unwrap_or(clone), true)?;
+        let mut command = self.confined_command(Path::new("cp"), clone.parent().unwrap_or(clone), true)?;
         command.args(["--archive", "--reflink=auto", "--preserve=xattr", "--no-target-directory"]);
         for path in [self.transfer.path.as_path(), clone] {
             command.arg(Path::new(DATA).join(path.file_name().unwrap_or_default()));
@@ -411,7 +411,7 @@ impl Session<'_> {
     }
 
     fn command(&self, verb: &str, path: &Path) -> Result<Command, Error> {
-        let mut command = self.confined(&self.restic.binary, path, verb == "restore")?;
+        let mut command = self.confined_command(&self.restic.binary, path, verb == "restore")?;
         command.env("TZ", "UTC").env("RESTIC_PROGRESS_FPS", "1").env("RESTIC_REPOSITORY", &self.url);
         command.env("RESTIC_CACHE_DIR", self.restic.dir.join("cache"));
         if self.transfer.cores > 0 {
@@ -426,7 +426,7 @@ impl Session<'_> {
         Ok(command)
     }
 
-    fn confined(&self, binary: &Path, path: &Path, is_writable: bool) -> Result<Command, Error> {
+    fn confined_command(&self, binary: &Path, path: &Path, is_writable: bool) -> Result<Command, Error> {
         let mut command = confine::command(binary, &self.restic.dir.join("mount"), path, is_writable)
             .map_err(Error::io("create restic's directory"))?;
         command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());

@@ -2,8 +2,8 @@
 //! in-memory fake.
 
 pub mod fake;
+pub mod instrumented;
 pub mod labels;
-pub mod measured;
 
 pub use cri_client::{
     Error, Events, Kind, PullProgress, Reference, Remote, Result, Runtime, Selector, exec_output, image_name,

@@ -8,7 +8,7 @@ use prost::Message;
 use proto::device_plugin::ContainerAllocateResponse;
 
 use super::{
-    Assignment, Error, Granted, Plugins,
+    AssignedDevices, Assignment, Error, Plugins,
     plan::{self, Ids, Pool},
     plugin::Plugin,
 };
@@ -65,7 +65,7 @@ async fn assign(
     earlier: Assignment,
 ) -> Result<Assignment, Error> {
     let (plugin, healthy) = wait_for(&shared.devices, resource).await?;
-    let mut pool = Pool::new(&healthy - &shared.devices.taken(resource, spec::uid(pod)));
+    let mut pool = Pool::new(&healthy - &shared.devices.assigned_to_others(resource, spec::uid(pod)));
     let mut assignment = Assignment {
         boot_id: shared.facts.boot_id.clone(),
         pre_start: plugin.options.pre_start_required,
@@ -83,7 +83,7 @@ async fn assign(
         let too_few = Error::Unavailable(resource.to_owned(), count, pool.available().len());
         let ids = pool.take(role, count, &preferred).ok_or(too_few)?;
         let response = STANDARD.encode(plugin.allocate(&ids).await?.encode_to_vec());
-        assignment.containers.insert(container.name.clone(), Granted { ids, response });
+        assignment.containers.insert(container.name.clone(), AssignedDevices { ids, response });
     }
     Ok(assignment)
 }

@@ -93,12 +93,12 @@ struct Assignment {
     boot_id: String,
     /// Whether the plugin requires `PreStartContainer` before each container start.
     pre_start: bool,
-    containers: BTreeMap<String, Granted>,
+    containers: BTreeMap<String, AssignedDevices>,
 }
 
 /// The devices of one extended resource that are assigned to a container.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-struct Granted {
+struct AssignedDevices {
     ids: Ids,
     /// The plugin's `Allocate` response, as base64-encoded protobuf.
     response: String,
@@ -160,7 +160,8 @@ impl Plugins {
             let has_them = |uid: &str| self.assigned.get(uid).is_some_and(|has| has.contains_key(name));
             let waiting = promised.iter().filter(|(other, _)| *other != uid && !has_them(other));
             let awaited: usize = waiting.filter_map(|(_, demands)| demands.get(name)).sum();
-            let available = usable.difference(&self.taken(name, uid)).count().saturating_sub(awaited);
+            let available =
+                usable.difference(&self.assigned_to_others(name, uid)).count().saturating_sub(awaited);
             if available < *requested {
                 return Err(Error::Unavailable(name.clone(), *requested, available));
             }
@@ -209,7 +210,7 @@ impl Plugins {
     }
 
     /// Returns the devices of a resource that are assigned to pods other than `uid`.
-    fn taken(&self, resource: &str, uid: &str) -> Ids {
+    fn assigned_to_others(&self, resource: &str, uid: &str) -> Ids {
         self.assigned.with_all(|pods| {
             let others =
                 pods.iter().filter(|(other, _)| *other != uid).filter_map(|(_, has)| has.get(resource));

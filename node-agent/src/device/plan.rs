@@ -30,7 +30,7 @@ pub fn demands(pod: &Pod) -> BTreeMap<String, usize> {
     let names = limits.flat_map(BTreeMap::keys).filter(|name| resources::is_extended(name));
     let demand = |name: &String| {
         let of = |c: &Container| i64::try_from(need(pod, c, name)).ok().map(Quantity::from_units);
-        let peak = usize::try_from(resources::together(pod, of)?.units()).ok()?;
+        let peak = usize::try_from(resources::peak_total(pod, of)?.units()).ok()?;
         (peak > 0).then(|| (name.clone(), peak))
     };
     names.filter_map(demand).collect()

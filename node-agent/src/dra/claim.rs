@@ -39,7 +39,7 @@ pub struct Device {
 
 /// A device used by a container.
 #[derive(Clone, Copy, Debug)]
-pub struct Used<'a> {
+pub struct UsedDevice<'a> {
     /// The claim that provides the device.
     pub claim: &'a Claim,
     /// The driver that prepared the device.
@@ -92,8 +92,12 @@ fn name<'a>(pod: &'a Pod, entry: &'a PodResourceClaim) -> Result<Option<&'a str>
 }
 
 /// Selects a container's devices from its pod's prepared claims.
-pub fn devices<'a>(pod: &Pod, container: &Container, claims: &'a [Claim]) -> Result<Vec<Used<'a>>, Error> {
-    let mut used: Vec<Used<'a>> = Vec::new();
+pub fn devices<'a>(
+    pod: &Pod,
+    container: &Container,
+    claims: &'a [Claim],
+) -> Result<Vec<UsedDevice<'a>>, Error> {
+    let mut used: Vec<UsedDevice<'a>> = Vec::new();
     for (name, request) in requests(pod, container)? {
         let unprepared = || Error::NotPrepared(name.to_owned());
         let claim = claims.iter().rfind(|claim| claim.name == name).ok_or_else(unprepared)?;
@@ -105,7 +109,7 @@ pub fn devices<'a>(pod: &Pod, container: &Container, claims: &'a [Claim]) -> Res
                 };
                 let is_wanted = device.requests.is_empty() || request.is_none_or(serves);
                 if is_wanted && !used.iter().any(|known| std::ptr::eq(known.device, device)) {
-                    used.push(Used { claim, driver, device });
+                    used.push(UsedDevice { claim, driver, device });
                 }
             }
         }

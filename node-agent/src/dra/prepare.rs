@@ -24,10 +24,10 @@ pub async fn prepare(shared: &Shared, pod: &Pod) -> Result<(), Error> {
             clients.push((driver.clone(), drivers.wait_for(driver).await?));
         }
         let _turn = drivers.calling.lock(claim.uid.clone()).await;
-        note(drivers, uid, &claim)?;
+        checkpoint_claim(drivers, uid, &claim)?;
         for (driver, mut client) in clients {
-            let call =
-                client.node_prepare_resources(v1::NodePrepareResourcesRequest { claims: named(&claim) });
+            let call = client
+                .node_prepare_resources(v1::NodePrepareResourcesRequest { claims: claim_messages(&claim) });
             let response =
                 call_plugin("NodePrepareResources", DRA_TIMEOUT, call).await?.claims.remove(&claim.uid);
             let response = response.ok_or_else(|| Error::Skipped("NodePrepareResources", name.to_owned()))?;
@@ -36,7 +36,7 @@ pub async fn prepare(shared: &Shared, pod: &Pod) -> Result<(), Error> {
             }
             claim.drivers.insert(driver, Some(response.devices.into_iter().map(device).collect()));
         }
-        note(drivers, uid, &claim)?;
+        checkpoint_claim(drivers, uid, &claim)?;
     }
     Ok(())
 }
@@ -62,7 +62,8 @@ pub async fn unprepare(drivers: &Drivers, uid: &str) -> Result<(), Error> {
 
 async fn unprepare_at(drivers: &Drivers, driver: &str, claim: &Claim) -> Result<(), Error> {
     let mut client = drivers.wait_for(driver).await?;
-    let call = client.node_unprepare_resources(v1::NodeUnprepareResourcesRequest { claims: named(claim) });
+    let call =
+        client.node_unprepare_resources(v1::NodeUnprepareResourcesRequest { claims: claim_messages(claim) });
     let name = claim.name.clone();
     match call_plugin("NodeUnprepareResources", DRA_TIMEOUT, call).await?.claims.remove(&claim.uid) {
         Some(response) if response.error.is_empty() => Ok(()),
@@ -71,14 +72,14 @@ async fn unprepare_at(drivers: &Drivers, driver: &str, claim: &Claim) -> Result<
     }
 }
 
-fn note(drivers: &Drivers, uid: &str, claim: &Claim) -> Result<(), checkpoint::Error> {
+fn checkpoint_claim(drivers: &Drivers, uid: &str, claim: &Claim) -> Result<(), checkpoint::Error> {
     drivers.claims.update(uid, |claims| {
         claims.retain(|known| known.uid != claim.uid);
         claims.push(claim.clone());
     })
 }
 
-fn named(claim: &Claim) -> Vec<v1::Claim> {
+fn claim_messages(claim: &Claim) -> Vec<v1::Claim> {
     vec![v1::Claim { namespace: claim.namespace.clone(), uid: claim.uid.clone(), name: claim.name.clone() }]
 }
 

@@ -35,8 +35,8 @@ pub fn of_pod(facts: &Facts<'_>, path: &str) -> Result<String, Error> {
         "metadata.name" => Ok(spec::name(pod).to_owned()),
         "metadata.namespace" => Ok(spec::namespace(pod).to_owned()),
         "metadata.uid" => Ok(spec::uid(pod).to_owned()),
-        "metadata.labels" => Ok(listed(spec::labels(&pod.metadata))),
-        "metadata.annotations" => Ok(listed(spec::annotations(&pod.metadata))),
+        "metadata.labels" => Ok(format_map(spec::labels(&pod.metadata))),
+        "metadata.annotations" => Ok(format_map(spec::annotations(&pod.metadata))),
         "spec.nodeName" | "spec.host" => Ok(spec::of(pod).node_name.clone().unwrap_or_default()),
         "spec.serviceAccountName" => Ok(spec::of(pod).service_account_name.clone().unwrap_or_default()),
         "status.hostIP" => Ok(first(facts.host_ips)),
@@ -54,7 +54,7 @@ fn subscript(path: &str) -> Option<(&str, &str)> {
 }
 
 /// Formats a map as sorted `key="value"` lines with Go-style quoting.
-fn listed(map: &BTreeMap<String, String>) -> String {
+fn format_map(map: &BTreeMap<String, String>) -> String {
     map.iter().map(|(key, value)| format!("{key}={value:?}")).collect::<Vec<_>>().join("\n")
 }
 

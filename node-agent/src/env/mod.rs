@@ -148,13 +148,13 @@ fn from_whole_objects(
         };
         if let Some(r#ref) = &source.config_map_ref {
             let map = sources.config_map(&r#ref.name)?;
-            let map = present(map, r#ref.optional, "configmap", &r#ref.name)?;
+            let map = require_unless_optional(map, r#ref.optional, "configmap", &r#ref.name)?;
             let mut data = map.iter().filter_map(|m| m.data.as_ref()).flatten();
             data.try_for_each(|(key, value)| add(key, value.clone()))?;
         }
         if let Some(r#ref) = &source.secret_ref {
             let secret = sources.secret(&r#ref.name)?;
-            let secret = present(secret, r#ref.optional, "secret", &r#ref.name)?;
+            let secret = require_unless_optional(secret, r#ref.optional, "secret", &r#ref.name)?;
             let mut data = secret.iter().filter_map(|s| s.data.as_ref()).flatten();
             data.try_for_each(|(key, value)| add(key, text(&value.0)))?;
         }
@@ -175,14 +175,23 @@ fn from_source(
         return field::of_resources(facts, container, resource).map(Some);
     }
     if let Some(selector) = &source.config_map_key_ref {
-        let map =
-            present(sources.config_map(&selector.name)?, selector.optional, "configmap", &selector.name)?;
+        let map = require_unless_optional(
+            sources.config_map(&selector.name)?,
+            selector.optional,
+            "configmap",
+            &selector.name,
+        )?;
         let Some(map) = map else { return Ok(None) };
         let value = map.data.as_ref().and_then(|d| d.get(&selector.key)).cloned();
         return key(value, selector.optional, &selector.key, "ConfigMap", facts, &selector.name);
     }
     if let Some(selector) = &source.secret_key_ref {
-        let secret = present(sources.secret(&selector.name)?, selector.optional, "secret", &selector.name)?;
+        let secret = require_unless_optional(
+            sources.secret(&selector.name)?,
+            selector.optional,
+            "secret",
+            &selector.name,
+        )?;
         let Some(secret) = secret else { return Ok(None) };
         let value = secret.data.as_ref().and_then(|d| d.get(&selector.key)).map(|v| text(&v.0));
         return key(value, selector.optional, &selector.key, "Secret", facts, &selector.name);
@@ -190,7 +199,7 @@ fn from_source(
     Ok(Some(String::new()))
 }
 
-pub(crate) fn present<T>(
+pub(crate) fn require_unless_optional<T>(
     found: Option<T>,
     optional: Option<bool>,
     what: &'static str,

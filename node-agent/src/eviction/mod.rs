@@ -40,13 +40,13 @@ pub use self::signal::Signal;
 use self::{
     rank::{Candidate, Usage},
     signal::{Observations, Threshold},
-    soft::Soft,
+    soft::SoftThresholds,
 };
 use crate::{
     cri::{Selector, labels, v1},
     gc, limits, log_archive,
     measurements::EVICTIONS,
-    pod::{orphan, plan::Stop, supervisor::Order},
+    pod::{orphan, plan::Stop, supervisor::StopRequest},
     resources::{self, Qos},
     server::stats::value,
     shared::Shared,
@@ -61,9 +61,9 @@ const OWN_LIMIT: &str = "ephemeralpodfs.limit";
 pub struct Watchdog {
     shared: Arc<Shared>,
     pods: Informer<Pod>,
-    orders: mpsc::Sender<Order>,
+    orders: mpsc::Sender<StopRequest>,
     thresholds: Vec<Threshold>,
-    soft: Soft,
+    soft: SoftThresholds,
     last_seen: BTreeMap<Pressure, Timestamp>,
     storage_due: Timestamp,
     clock: Clock,
@@ -84,9 +84,9 @@ impl Watchdog {
     pub fn new(
         shared: Arc<Shared>,
         pods: Informer<Pod>,
-        orders: mpsc::Sender<Order>,
+        orders: mpsc::Sender<StopRequest>,
         thresholds: Vec<Threshold>,
-        soft: Soft,
+        soft: SoftThresholds,
     ) -> Self {
         let clock = shared.clock.monotonic();
         let storage_due = clock.now();
@@ -132,7 +132,8 @@ impl Watchdog {
         let now = self.clock.now();
         let (mut observed, image_fs) = self.observe().await;
         let mut crossed =
-            [signal::crossed(&self.thresholds, &observed), self.soft.observe(&observed, now)].concat();
+            [signal::crossed_thresholds(&self.thresholds, &observed), self.soft.observe(&observed, now)]
+                .concat();
         // Remove retained logs before evicting pods, but only from namespaces whose logs use more space than
         // the largest pod. A pod that fills the disk must not cause other tenants' logs to be deleted.
         let mut disk_candidates = None;
@@ -146,7 +147,8 @@ impl Watchdog {
         {
             observed = self.measure(image_fs.as_deref());
             crossed =
-                [signal::crossed(&self.thresholds, &observed), self.soft.observe(&observed, now)].concat();
+                [signal::crossed_thresholds(&self.thresholds, &observed), self.soft.observe(&observed, now)]
+                    .concat();
         }
         self.report(&crossed, now);
         if let Some(evicted) = self.check_storage(now).await {
@@ -183,8 +185,9 @@ impl Watchdog {
 
     /// Returns the most urgent threshold that requires an eviction, and the pod's grace period in seconds.
     fn most_urgent(&self, observed: &Observations, now: Timestamp) -> Option<(Threshold, i64)> {
-        let hard =
-            signal::crossed(&self.thresholds, observed).first().map(|hard| (*hard, limits::EVICTION_GRACE_S));
+        let hard = signal::crossed_thresholds(&self.thresholds, observed)
+            .first()
+            .map(|hard| (*hard, limits::EVICTION_GRACE_S));
         let grace_s =
             i64::from(self.shared.options.eviction_max_pod_grace_period).max(limits::EVICTION_GRACE_S);
         hard.or_else(|| self.soft.due(now).first().map(|soft| (*soft, grace_s)))
@@ -246,7 +249,7 @@ impl Watchdog {
         self.pods.wait_synced().now_or_never().is_some()
     }
 
-    fn runs(&self, pod: &Pod) -> bool {
+    fn is_running(&self, pod: &Pod) -> bool {
         !spec::is_terminal(pod) && self.shared.allocations.holds(spec::uid(pod))
     }
 
@@ -258,15 +261,15 @@ impl Watchdog {
     /// The pods that may be evicted, with their usage.
     async fn candidates(&self, is_disk: bool) -> Vec<Candidate> {
         let (mut pods, mut usage) = (self.pods().await, self.usage().await);
-        pods.retain(
-            |pod| if self.runs(pod) { !spec::is_critical(pod) } else { is_disk && self.has_files(pod) },
-        );
+        pods.retain(|pod| {
+            if self.is_running(pod) { !spec::is_critical(pod) } else { is_disk && self.has_files(pod) }
+        });
         if is_disk {
             storage::add(&self.shared.options, &pods, &mut usage).await;
         }
         let candidate = |pod: Arc<Pod>| Candidate {
             usage: usage.remove(spec::uid(&pod)).unwrap_or_default(),
-            has_ended: !self.runs(&pod),
+            has_ended: !self.is_running(&pod),
             pod,
         };
         pods.into_iter().map(candidate).collect()
@@ -334,7 +337,7 @@ impl Watchdog {
             ..Stop::new("Evicted", message)
         };
         // Sending fails only if the supervisor has exited, which stops the agent.
-        self.orders.send(Order { uid: spec::uid(pod).to_owned(), stop }).await.ok()
+        self.orders.send(StopRequest { uid: spec::uid(pod).to_owned(), stop }).await.ok()
     }
 
     /// Evicts a pod that exceeds its ephemeral storage limit, regardless of free space.
@@ -344,7 +347,7 @@ impl Watchdog {
         }
         self.storage_due = after(now, limits::STORAGE_CHECK);
         let mut pods = self.pods.list();
-        pods.retain(|pod| self.runs(pod) && storage::is_limited(pod));
+        pods.retain(|pod| self.is_running(pod) && storage::is_limited(pod));
         if pods.is_empty() {
             return None;
         }
@@ -406,7 +409,7 @@ impl Watchdog {
         while evicted.pods.iter().any(is_left) && Instant::now() < latest {
             // Stop waiting for a soft eviction's grace period if a hard threshold is crossed.
             if Instant::now() >= earliest
-                && !signal::crossed(&self.thresholds, &self.observe().await.0).is_empty()
+                && !signal::crossed_thresholds(&self.thresholds, &self.observe().await.0).is_empty()
             {
                 return;
             }

@@ -169,7 +169,7 @@ pub fn observe(root: &Path, images: Option<&Path>) -> Observations {
 }
 
 /// The thresholds that are crossed, the most urgent first.
-pub fn crossed(thresholds: &[Threshold], observed: &Observations) -> Vec<Threshold> {
+pub fn crossed_thresholds(thresholds: &[Threshold], observed: &Observations) -> Vec<Threshold> {
     let is_crossed = |threshold: &&Threshold| {
         let seen = observed.get(&threshold.signal);
         seen.is_some_and(|seen| seen.available < threshold.amount(seen.capacity))
@@ -189,7 +189,7 @@ mod tests {
         let thresholds = parse(&DEFAULTS).unwrap();
         let left = |signal, available| {
             let observed = [(signal, Observation { available, capacity: 1_000 << 20 })].into();
-            crossed(&thresholds, &observed).first().map(|threshold| threshold.signal.pressure())
+            crossed_thresholds(&thresholds, &observed).first().map(|threshold| threshold.signal.pressure())
         };
         assert_eq!(left(Signal::Memory, 99 << 20), Some(Pressure::Memory));
         assert_eq!(left(Signal::Memory, 100 << 20), None);

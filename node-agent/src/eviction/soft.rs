@@ -10,13 +10,13 @@ use crate::{Error, sys::clock::after};
 
 /// A node's soft thresholds and the time at which each was crossed.
 #[derive(Clone, Debug, Default)]
-pub struct Soft {
+pub struct SoftThresholds {
     thresholds: Vec<Threshold>,
     grace: BTreeMap<Signal, Duration>,
     since: BTreeMap<Signal, Timestamp>,
 }
 
-impl Soft {
+impl SoftThresholds {
     /// Reads the options. Each threshold needs a grace period, such as `1m30s`.
     pub fn parse(
         thresholds: &BTreeMap<String, String>,
@@ -42,7 +42,7 @@ impl Soft {
 
     /// Records an observation and returns the crossed thresholds. Resets the grace period of the others.
     pub fn observe(&mut self, observed: &Observations, now: Timestamp) -> Vec<Threshold> {
-        let crossed = signal::crossed(&self.thresholds, observed);
+        let crossed = signal::crossed_thresholds(&self.thresholds, observed);
         let since = |signal: Signal| (signal, self.since.get(&signal).copied().unwrap_or(now));
         self.since = crossed.iter().map(|threshold| since(threshold.signal)).collect();
         crossed
@@ -60,9 +60,9 @@ impl Soft {
 mod tests {
     use super::{signal::Observation, *};
 
-    fn parse(grace: &[(&str, &str)]) -> Result<Soft, Error> {
+    fn parse(grace: &[(&str, &str)]) -> Result<SoftThresholds, Error> {
         let grace = grace.iter().map(|(name, text)| ((*name).into(), (*text).into())).collect();
-        Soft::parse(&[("memory.available".into(), "100".into())].into(), &grace)
+        SoftThresholds::parse(&[("memory.available".into(), "100".into())].into(), &grace)
     }
 
     #[test]

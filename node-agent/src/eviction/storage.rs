@@ -19,7 +19,7 @@ use crate::{
 const STORAGE: &str = "ephemeral-storage";
 
 /// Measures the bytes and inodes of each path on a blocking thread.
-async fn measured(paths: Vec<PathBuf>) -> Vec<(u64, u64)> {
+async fn measure_paths(paths: Vec<PathBuf>) -> Vec<(u64, u64)> {
     let measure = move || paths.iter().map(|path| tree::measure(path)).collect();
     tokio::task::spawn_blocking(measure).await.unwrap_or_default()
 }
@@ -28,7 +28,8 @@ async fn measured(paths: Vec<PathBuf>) -> Vec<(u64, u64)> {
 /// that are mounted or linked inside those directories are not counted.
 pub async fn add(options: &Options, pods: &[Arc<Pod>], usage: &mut BTreeMap<String, Usage>) {
     for pod in pods {
-        for (bytes, inodes) in measured(vec![options.pod_dir(spec::uid(pod)), options.log_dir_of(pod)]).await
+        for (bytes, inodes) in
+            measure_paths(vec![options.pod_dir(spec::uid(pod)), options.log_dir_of(pod)]).await
         {
             let usage = usage.entry(spec::uid(pod).to_owned()).or_default();
             usage.disk_bytes += bytes;
@@ -56,7 +57,7 @@ pub async fn excess(options: &Options, pod: &Pod, layers: Usage) -> Option<Strin
     let containers: Vec<_> = spec::containers(pod).map(|(_, container)| container).collect();
     let paths = volumes.iter().map(|volume| volume::path(&pod_dir, volume));
     let paths = paths.chain(containers.iter().map(|c| options.log_dir_of(pod).join(&c.name)));
-    let sizes = measured(paths.collect()).await;
+    let sizes = measure_paths(paths.collect()).await;
     let size = |at: usize| rank::bytes(sizes.get(at).map_or(0, |(bytes, _)| *bytes));
     let mut total = Quantity::default();
     for (at, volume) in volumes.iter().enumerate() {

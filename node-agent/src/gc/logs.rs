@@ -65,7 +65,7 @@ async fn check(shared: &Shared) -> cri::Result<()> {
                 }
                 if let Err(e) = shared.runtime.reopen_log(&container.id).await {
                     warn!(path = %path.display(), error = %e, "a rotated log was not reopened");
-                    put_back(&path);
+                    undo_rotation(&path);
                 }
             }
             Ok(Err(e)) => warn!(path = %path.display(), error = %e, "a log could not be rotated"),
@@ -85,7 +85,7 @@ fn rotate(path: &Path, now: Timestamp, bytes_max: u64) -> io::Result<bool> {
     if length < bytes_max {
         return Ok(false);
     }
-    let mut old = rotated(path)?;
+    let mut old = rotated_files(path)?;
     old.sort();
     // Keep file names in rotation order even if the clock was set back.
     let newest = old.last().and_then(|file| DateTime::strptime(ROTATED, file.extension()?.to_str()?).ok());
@@ -102,8 +102,8 @@ fn rotate(path: &Path, now: Timestamp, bytes_max: u64) -> io::Result<bool> {
 }
 
 /// Undoes a rotation after a failed reopen, because the runtime still writes to the renamed file.
-fn put_back(path: &Path) {
-    let newest = rotated(path).ok().and_then(|mut files| {
+fn undo_rotation(path: &Path) {
+    let newest = rotated_files(path).ok().and_then(|mut files| {
         files.sort();
         files.pop()
     });
@@ -115,7 +115,7 @@ fn put_back(path: &Path) {
 }
 
 /// Lists a log's rotated files.
-pub(crate) fn rotated(path: &Path) -> io::Result<Vec<PathBuf>> {
+pub(crate) fn rotated_files(path: &Path) -> io::Result<Vec<PathBuf>> {
     let Some((dir, name)) = path.parent().zip(path.file_name()) else { return Ok(Vec::new()) };
     let prefix = format!("{}.", name.to_string_lossy());
     let mut found = Vec::new();
@@ -132,7 +132,7 @@ pub(crate) fn rotated(path: &Path) -> io::Result<Vec<PathBuf>> {
 mod tests {
     use std::{fs, time::Duration};
 
-    use super::{Timestamp, limits, rotate, rotated};
+    use super::{Timestamp, limits, rotate, rotated_files};
     use crate::sys::clock::after;
 
     #[test]
@@ -144,7 +144,7 @@ mod tests {
             fs::write(&path, "long enough").unwrap();
             assert!(rotate(&path, after(Timestamp::UNIX_EPOCH, Duration::from_secs(second)), 4).unwrap());
         }
-        let left = rotated(&path).unwrap();
+        let left = rotated_files(&path).unwrap();
         assert_eq!(left.len() + 1, limits::LOG_FILES_MAX);
         assert!(left.iter().any(|p| p.to_string_lossy().ends_with("000009")));
         fs::write(&path, "after the clock was set back").unwrap();

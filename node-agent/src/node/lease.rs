@@ -61,7 +61,7 @@ pub async fn run(shared: Arc<Shared>, prober: Option<Arc<dyn Prober>>, shutdown:
                     assigned.send_replace(client::neighbors::assigned(&lease.metadata));
                     is_owned = lease.metadata.owner_references.is_some_and(|all| !all.is_empty());
                     failures = 0;
-                    aligned(until_next_beat(interval, started.elapsed()), shared.clock.now())
+                    align_to_slot(until_next_beat(interval, started.elapsed()), shared.clock.now())
                 }
                 // Retry well before the Lease expires.
                 Err(error) => {
@@ -88,7 +88,7 @@ fn until_next_beat(interval: Duration, took: Duration) -> Duration {
 }
 
 /// Shortens `pause` so that it ends at a wall-clock multiple of [`limits::LEASE_SLOT`].
-fn aligned(pause: Duration, now: jiff::Timestamp) -> Duration {
+fn align_to_slot(pause: Duration, now: jiff::Timestamp) -> Duration {
     if pause <= limits::LEASE_SLOT {
         return pause;
     }
@@ -159,7 +159,7 @@ mod tests {
     #[test]
     fn a_renewal_is_moved_to_the_start_of_its_slot() {
         let now = jiff::Timestamp::from_millisecond(1_700_000_000_030).unwrap();
-        let pause = |ms| aligned(Duration::from_millis(ms), now).as_millis();
+        let pause = |ms| align_to_slot(Duration::from_millis(ms), now).as_millis();
         assert_eq!([10_000, 9_970, 20].map(pause), [9_970, 9_970, 20]);
     }
 }

@@ -54,7 +54,7 @@ impl Prober for TcpProber {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Reach {
+enum Reachability {
     /// The neighbor has never responded. It is not reported as unreachable, because a firewall may separate
     /// the nodes.
     Never,
@@ -69,16 +69,16 @@ pub(super) async fn run(
     assigned: &watch::Sender<Vec<Neighbor>>,
     report: &watch::Sender<String>,
 ) {
-    let mut known: BTreeMap<Neighbor, Reach> = BTreeMap::new();
+    let mut known: BTreeMap<Neighbor, Reachability> = BTreeMap::new();
     loop {
         let neighbors = assigned.borrow().clone();
         let mut checks = Vec::new();
         for neighbor in neighbors {
-            let before = known.get(&neighbor).copied().unwrap_or(Reach::Never);
+            let before = known.get(&neighbor).copied().unwrap_or(Reachability::Never);
             checks.push(check(prober, neighbor, before));
         }
         known = join_all(checks).await.into_iter().collect();
-        let lost = known.iter().filter(|(_, reach)| **reach == Reach::Lost);
+        let lost = known.iter().filter(|(_, reach)| **reach == Reachability::Lost);
         let lost = lost.map(|(neighbor, _)| neighbor.name.as_str()).collect::<Vec<_>>().join(",");
         if *report.borrow() != lost {
             info!(unreachable = lost, "the set of unreachable neighbors has changed");
@@ -88,17 +88,17 @@ pub(super) async fn run(
     }
 }
 
-async fn check(prober: &dyn Prober, neighbor: Neighbor, before: Reach) -> (Neighbor, Reach) {
+async fn check(prober: &dyn Prober, neighbor: Neighbor, before: Reachability) -> (Neighbor, Reachability) {
     let is_reached = attempt(prober, &neighbor, Duration::ZERO).await
-        || before == Reach::Reached && retry(prober, &neighbor).await;
+        || before == Reachability::Reached && retry(prober, &neighbor).await;
     let reach = match before {
-        _ if is_reached => Reach::Reached,
-        Reach::Never => Reach::Never,
-        Reach::Reached => {
+        _ if is_reached => Reachability::Reached,
+        Reachability::Never => Reachability::Never,
+        Reachability::Reached => {
             prober.lost(&neighbor);
-            Reach::Lost
+            Reachability::Lost
         }
-        Reach::Lost => Reach::Lost,
+        Reachability::Lost => Reachability::Lost,
     };
     (neighbor, reach)
 }

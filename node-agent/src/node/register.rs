@@ -41,10 +41,10 @@ impl Registrar {
 
     /// Registers, then writes the status whenever it changes, and at least every few minutes.
     pub async fn run(mut self, shutdown: CancellationToken) {
-        shutdown.run_until_cancelled(self.work()).await;
+        shutdown.run_until_cancelled(self.run_loop()).await;
     }
 
-    async fn work(&mut self) {
+    async fn run_loop(&mut self) {
         let shared = Arc::clone(&self.shared);
         let name = &shared.options.node_name;
         let mut wait = limits::STATUS_RETRY_MIN;
@@ -144,7 +144,7 @@ impl Registrar {
         let shared = Arc::clone(&self.shared);
         let options = &shared.options;
         let name = options.node_name.clone();
-        let present = Box::pin(self.present(&name)).await?;
+        let present = Box::pin(self.fetch_status(&name)).await?;
         // If the control plane changed the conditions while the node was unreachable, diff against the status
         // stored in the API instead of the status last written by the agent.
         let before = match last.as_ref() {
@@ -173,14 +173,14 @@ impl Registrar {
     }
 
     /// Reads the Node's current status from the API.
-    async fn present(&mut self, name: &str) -> Result<NodeStatus, client::Error> {
+    async fn fetch_status(&mut self, name: &str) -> Result<NodeStatus, client::Error> {
         let node = match self.shared.own_node.find("", name) {
             Some(node) if refs::revision(&node.metadata) >= self.written_revision => node,
             _ => Arc::new(self.shared.client.get::<Node>("", name).await?),
         };
         self.sync_pod_cidr(&node).await;
         let mut status = node.status.clone().unwrap_or_default();
-        let advertised = status::advertised(&status, &self.shared.devices.counts());
+        let advertised = status::extended_resource_changes(&status, &self.shared.devices.counts());
         if !advertised.is_empty() {
             // Use a resource version precondition, because an administrator may have changed the Node's
             // capacity since it was read.

@@ -22,7 +22,7 @@ use tracing::{info, warn};
 
 use crate::{
     limits,
-    pod::{plan::Stop, supervisor::Order},
+    pod::{plan::Stop, supervisor::StopRequest},
     shared::Shared,
     spec,
     sys::clock::after,
@@ -39,7 +39,7 @@ pub const SETTINGS: &str = "/etc/systemd/logind.conf.d/zz-kontiki.conf";
 pub async fn run(
     shared: Arc<Shared>,
     pods: Informer<Pod>,
-    orders: mpsc::Sender<Order>,
+    orders: mpsc::Sender<StopRequest>,
     shutdown: CancellationToken,
 ) {
     let period = shared.options.shutdown_grace_period;
@@ -97,7 +97,7 @@ async fn wait_for_shutdown(period: Duration) -> io::Result<(Child, Duration)> {
     let output = child.stdout.take().ok_or_else(|| io::Error::other("systemd-inhibit has no output"))?;
     let mut lines = BufReader::new(output).lines();
     while let Some(line) = lines.next_line().await? {
-        if begins(&line) {
+        if announces_shutdown(&line) {
             return Ok((child, period));
         }
     }
@@ -105,7 +105,7 @@ async fn wait_for_shutdown(period: Duration) -> io::Result<(Child, Duration)> {
 }
 
 /// Whether a D-Bus message announces a shutdown, as opposed to its cancellation.
-fn begins(line: &str) -> bool {
+fn announces_shutdown(line: &str) -> bool {
     let message: serde_json::Value = api::json::from_str(line).unwrap_or_default();
     message["member"] == "PrepareForShutdown" && message["payload"]["data"][0] == true
 }
@@ -157,7 +157,12 @@ async fn delay_max() -> io::Result<Duration> {
 }
 
 /// Stops regular pods, then critical pods, each group within its share of the grace period.
-async fn stop_all(shared: &Shared, pods: &Informer<Pod>, orders: &mpsc::Sender<Order>, period: Duration) {
+async fn stop_all(
+    shared: &Shared,
+    pods: &Informer<Pod>,
+    orders: &mpsc::Sender<StopRequest>,
+    period: Duration,
+) {
     let last = shared.options.shutdown_grace_period_critical_pods.min(period);
     // If the share for critical pods equals the entire shutdown grace period, reduce it to a quarter so that
     // regular pods also have time to stop.
@@ -177,7 +182,7 @@ async fn stop_all(shared: &Shared, pods: &Informer<Pod>, orders: &mpsc::Sender<O
         };
         let deadline = Instant::now() + time;
         for pod in group {
-            let order = Order { uid: spec::uid(pod).to_owned(), stop: stop.clone() };
+            let order = StopRequest { uid: spec::uid(pod).to_owned(), stop: stop.clone() };
             if orders.send(order).await.is_err() {
                 return;
             }
@@ -206,7 +211,7 @@ async fn terminated(shared: &Shared, pods: &[Arc<Pod>]) {
 
 #[cfg(test)]
 mod tests {
-    use super::begins;
+    use super::announces_shutdown;
 
     #[test]
     fn a_canceled_shutdown_is_ignored() {
@@ -216,9 +221,9 @@ mod tests {
             )
         };
         assert!(
-            begins(&message("true"))
-                && !begins(&message("false"))
-                && !begins("Monitoring bus message stream.")
+            announces_shutdown(&message("true"))
+                && !announces_shutdown(&message("false"))
+                && !announces_shutdown("Monitoring bus message stream.")
         );
     }
 }

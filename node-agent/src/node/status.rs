@@ -152,7 +152,7 @@ pub fn of(options: &Options, inputs: &Inputs, last: &NodeStatus) -> NodeStatus {
 
 /// Returns the changes that sync `allocatable` with the extended resources that an administrator manages in
 /// `capacity`. `None` removes a resource.
-pub fn advertised(
+pub fn extended_resource_changes(
     status: &NodeStatus,
     devices: &BTreeMap<String, device::Count>,
 ) -> BTreeMap<String, Option<Quantity>> {
@@ -427,7 +427,7 @@ mod tests {
             "allocatable": {"cpu": "1", "a.com/removed": "1", "a.com/same": "1", "a.com/gpu": "1"},
         });
         let devices = [("a.com/gpu".to_owned(), crate::device::Count { capacity: 2, allocatable: 1 })].into();
-        let changes = super::advertised(&serde_json::from_value(status).unwrap(), &devices);
+        let changes = super::extended_resource_changes(&serde_json::from_value(status).unwrap(), &devices);
         assert_eq!(serde_json::json!(changes), serde_json::json!({"a.com/new": "4", "a.com/removed": null}));
     }
 

@@ -181,7 +181,7 @@ impl HostPort {
         ports.filter_map(host_port).collect()
     }
 
-    fn meets(&self, other: &Self) -> bool {
+    fn conflicts_with(&self, other: &Self) -> bool {
         let somewhere = self.address.is_none() || other.address.is_none() || self.address == other.address;
         somewhere && self.number == other.number && self.protocol == other.protocol
     }
@@ -256,7 +256,7 @@ impl Allocations {
         let others =
             pods.iter().filter(|(other, _)| *other != uid).flat_map(|(_, allocated)| &allocated.ports);
         let mut taken = others.chain(&self.own_port);
-        if taken.any(|port| wanted.iter().any(|wanted| wanted.meets(port))) {
+        if taken.any(|port| wanted.iter().any(|wanted| wanted.conflicts_with(port))) {
             return Err(Refusal::Ports);
         }
         for (resource, requested) in resources::huge_pages(pod) {

@@ -84,7 +84,7 @@ async fn set_up(
             budget,
         };
         for volume in volumes.into_iter().filter(|volume| !settled.contains(&volume.name)) {
-            match claims.remove(&volume.name).unwrap_or_else(|| volume::work(&inputs, &volume)) {
+            match claims.remove(&volume.name).unwrap_or_else(|| volume::plan_setup(&inputs, &volume)) {
                 Ok(work) => works.push((volume, work)),
                 Err(failure) => drop(failed.get_or_insert(failure)),
             }

@@ -136,12 +136,12 @@ impl Observed {
         let selector = || cri::Selector::from([(labels::POD_UID.to_owned(), uid.to_owned())]);
         let mut observed = Self::default();
         for listed in runtime.list_sandboxes(selector()).await? {
-            if let Some(status) = found(runtime.sandbox_status(&listed.id).await)? {
+            if let Some(status) = if_found(runtime.sandbox_status(&listed.id).await)? {
                 observed.sandboxes.push(sandbox(status));
             }
         }
         for listed in runtime.list_containers(selector()).await? {
-            if let Some(status) = found(runtime.container_status(&listed.id).await)? {
+            if let Some(status) = if_found(runtime.container_status(&listed.id).await)? {
                 observed.containers.push(container(&listed, status));
             }
         }
@@ -153,7 +153,7 @@ impl Observed {
 }
 
 /// Maps `NotFound` to `None`, for objects removed after they were listed.
-fn found<T>(outcome: cri::Result<T>) -> cri::Result<Option<T>> {
+fn if_found<T>(outcome: cri::Result<T>) -> cri::Result<Option<T>> {
     match outcome {
         Ok(value) => Ok(Some(value)),
         Err(e) if e.kind == cri::Kind::NotFound => Ok(None),

@@ -48,7 +48,7 @@ pub fn of(
     match last {
         Some("Succeeded") => return Phase::Succeeded,
         Some("Failed") => return Phase::Failed,
-        _ if stopped && !init.iter().chain(regular).any(runs) => return Phase::Failed,
+        _ if stopped && !init.iter().chain(regular).any(is_running) => return Phase::Failed,
         _ => {}
     }
     let counts = Counts::of(pod, regular);
@@ -62,12 +62,12 @@ pub fn of(
 
 /// Returns the phase of a pod whose containers are not running but may start regardless of their restart
 /// policies.
-pub fn interrupted(last: Option<&str>) -> Phase {
+pub fn interrupted_phase(last: Option<&str>) -> Phase {
     let later = [Phase::Running, Phase::Succeeded, Phase::Failed];
     later.into_iter().find(|phase| last == Some(phase.as_str())).unwrap_or(Phase::Pending)
 }
 
-fn runs(status: &ContainerStatus) -> bool {
+fn is_running(status: &ContainerStatus) -> bool {
     status.state.as_ref().is_some_and(|state| state.running.is_some())
 }
 

@@ -318,7 +318,7 @@ fn diff(written: &Value, desired: &Value) -> Option<Value> {
     for field in ADDRESSES {
         let (before, after) = (value(written, field), value(desired, field));
         if before != after {
-            patch.insert(field.to_owned(), replaced(before, after));
+            patch.insert(field.to_owned(), replace_list_patch(before, after));
         }
     }
     let conditions = changed_conditions(written, desired);
@@ -336,7 +336,7 @@ fn value(status: &Value, field: &str) -> Value {
 }
 
 /// Builds a patch that replaces a list instead of merging it by key.
-fn replaced(before: Value, after: Value) -> Value {
+fn replace_list_patch(before: Value, after: Value) -> Value {
     match (before, after) {
         (Value::Array(_), Value::Array(items)) => {
             Value::Array(std::iter::once(json!({"$patch": "replace"})).chain(items).collect())

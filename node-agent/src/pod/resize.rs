@@ -140,7 +140,7 @@ impl Resize {
         self.check_memory().await?;
         let (before, after) =
             (cgroup::of_pod(&self.shared, &self.before()), cgroup::of_pod(&self.shared, &self.pod));
-        self.limit_pod(widest(&before, &after)).await?;
+        self.limit_pod(max_limits(&before, &after)).await?;
         let mut applied = Applied::new();
         let mut containers: Vec<_> = self
             .containers
@@ -232,7 +232,7 @@ impl Resize {
 }
 
 /// Returns the larger value of each limit, where 0 means unlimited.
-fn widest(one: &LinuxContainerResources, two: &LinuxContainerResources) -> LinuxContainerResources {
+fn max_limits(one: &LinuxContainerResources, two: &LinuxContainerResources) -> LinuxContainerResources {
     let wider = |a: i64, b: i64| if a == 0 || b == 0 { 0 } else { a.max(b) };
     LinuxContainerResources {
         cpu_shares: one.cpu_shares.max(two.cpu_shares),
@@ -297,7 +297,7 @@ mod tests {
             memory_limit_in_bytes: memory,
             ..LinuxContainerResources::default()
         };
-        assert_eq!(widest(&limits(5, 0), &limits(3, 9)), limits(5, 0));
-        assert_eq!(widest(&limits(5, 7), &limits(6, 9)), limits(6, 9));
+        assert_eq!(max_limits(&limits(5, 0), &limits(3, 9)), limits(5, 0));
+        assert_eq!(max_limits(&limits(5, 7), &limits(6, 9)), limits(6, 9));
     }
 }

@@ -65,7 +65,7 @@ pub fn generate(context: Context<'_>, plan: &Plan, node: &Node, last: &PodStatus
         // terminal phase, because the Job controller waits for one.
         phase if plan.finished && spec::is_deleting(pod) && !phase.is_terminal() => Phase::Failed,
         phase if phase.is_terminal() && (plan.interrupted || may_still_start(context)) => {
-            phase::interrupted(last.phase.as_deref())
+            phase::interrupted_phase(last.phase.as_deref())
         }
         phase => phase,
     };
@@ -147,7 +147,7 @@ fn container(
     before: Option<&ContainerStatus>,
 ) -> ContainerStatus {
     let seen = context.observed.newest(&container.name);
-    let Some(seen) = seen else { return unseen(context, plan, container, before) };
+    let Some(seen) = seen else { return absent_status(context, plan, container, before) };
     let given = || container.resources.clone().unwrap_or_default();
     let mut status = ContainerStatus {
         name: container.name.clone(),
@@ -183,9 +183,9 @@ fn container(
             status.state = Some(terminated(node, seen));
             status.ready = role == Role::Init && seen.exit_code == 0;
         }
-        State::Created => status.state = Some(beginning(context.pod)),
+        State::Created => status.state = Some(initial_state(context.pod)),
         State::Unknown => {
-            let gone = || Some(lost(Some(id_of(node, seen)), "The container could not be located"));
+            let gone = || Some(lost_state(Some(id_of(node, seen)), "The container could not be located"));
             status.state = before.and_then(|b| b.state.clone()).or_else(gone);
         }
     }
@@ -193,7 +193,7 @@ fn container(
         if seen.state == State::Exited {
             status.last_state = status.state.take();
         }
-        status.state = Some(waiting(&why.reason, &why.message));
+        status.state = Some(waiting_state(&why.reason, &why.message));
         status.ready = false;
     }
     status
@@ -215,7 +215,7 @@ fn mounts(container: &ContainerSpec) -> Option<Vec<VolumeMountStatus>> {
 }
 
 /// Returns the status of a container that is not in the runtime, because it has not started or was removed.
-fn unseen(
+fn absent_status(
     context: Context<'_>,
     plan: &Plan,
     container: &ContainerSpec,
@@ -224,17 +224,17 @@ fn unseen(
     let fresh = || ContainerStatus {
         name: container.name.clone(),
         image: container.image.clone().unwrap_or_default(),
-        state: Some(beginning(context.pod)),
+        state: Some(initial_state(context.pod)),
         started: Some(false),
         volume_mounts: mounts(container),
         ..ContainerStatus::default()
     };
     let mut status = match before {
-        Some(before) if before.container_id.is_some() => known(context, before, fresh()),
+        Some(before) if before.container_id.is_some() => last_known_status(context, before, fresh()),
         _ => fresh(),
     };
     if let Some(why) = plan.waiting.get(&container.name) {
-        status.state = Some(waiting(&why.reason, &why.message));
+        status.state = Some(waiting_state(&why.reason, &why.message));
         status.ready = false;
     }
     status
@@ -242,13 +242,17 @@ fn unseen(
 
 /// Returns the status of a previously reported container that is missing from the runtime. A terminated state
 /// is preserved; a running container is reported as lost.
-fn known(context: Context<'_>, before: &ContainerStatus, fresh: ContainerStatus) -> ContainerStatus {
+fn last_known_status(
+    context: Context<'_>,
+    before: &ContainerStatus,
+    fresh: ContainerStatus,
+) -> ContainerStatus {
     let state = before.state.clone().unwrap_or_default();
     if state.terminated.is_some() {
         return ContainerStatus { started: Some(false), ..before.clone() };
     }
     let message = "The container could not be located when the pod was terminated";
-    let gone = lost(before.container_id.clone(), message);
+    let gone = lost_state(before.container_id.clone(), message);
     let base = ContainerStatus { ready: false, started: Some(false), ..before.clone() };
     if spec::is_deleting(context.pod) || context.memory.removed {
         return ContainerStatus { state: Some(gone), ..base };
@@ -259,7 +263,7 @@ fn known(context: Context<'_>, before: &ContainerStatus, fresh: ContainerStatus)
     ContainerStatus { state: fresh.state, last_state: Some(gone), ..base }
 }
 
-fn lost(container_id: Option<String>, message: &str) -> ContainerState {
+fn lost_state(container_id: Option<String>, message: &str) -> ContainerState {
     let end = ContainerStateTerminated {
         reason: Some("ContainerStatusUnknown".into()),
         message: Some(message.into()),
@@ -280,11 +284,11 @@ fn running(container: &Container) -> ContainerState {
 }
 
 /// Returns the default waiting state of a container that has not started.
-fn beginning(pod: &Pod) -> ContainerState {
-    waiting(if spec::init(pod).is_empty() { "ContainerCreating" } else { "PodInitializing" }, "")
+fn initial_state(pod: &Pod) -> ContainerState {
+    waiting_state(if spec::init(pod).is_empty() { "ContainerCreating" } else { "PodInitializing" }, "")
 }
 
-fn waiting(reason: &str, message: &str) -> ContainerState {
+fn waiting_state(reason: &str, message: &str) -> ContainerState {
     let waiting = ContainerStateWaiting {
         reason: Some(reason.to_owned()),
         message: (!message.is_empty()).then(|| message.to_owned()),
@@ -322,7 +326,7 @@ mod tests {
             [(json!([]), "ContainerCreating"), (json!([{"name": "first"}]), "PodInitializing")]
         {
             let pod = json!({"spec": {"initContainers": init, "containers": [{"name": "web"}]}});
-            let state = beginning(&serde_json::from_value(pod).unwrap());
+            let state = initial_state(&serde_json::from_value(pod).unwrap());
             assert_eq!(state.waiting.unwrap().reason.as_deref(), Some(reason));
         }
     }

@@ -32,7 +32,7 @@ use crate::{
 
 /// An internal request to stop a pod.
 #[derive(Clone, Debug)]
-pub struct Order {
+pub struct StopRequest {
     /// The pod's UID.
     pub uid: String,
     /// Why and how to stop the pod.
@@ -54,7 +54,7 @@ pub struct Supervisor {
     /// When the last runtime relist started.
     relisted_at: Option<Instant>,
     events: Option<cri::Events>,
-    orders: mpsc::Receiver<Order>,
+    orders: mpsc::Receiver<StopRequest>,
     manifests: Option<ManifestDirectory>,
     /// Whether the manifests have been read, so that all static pods are known.
     manifests_known: bool,
@@ -65,7 +65,7 @@ pub struct Supervisor {
 
 impl Supervisor {
     /// Creates a supervisor for the informer's pods and the node's static pods.
-    pub fn new(shared: Arc<Shared>, pods: Informer<Pod>, orders: mpsc::Receiver<Order>) -> Self {
+    pub fn new(shared: Arc<Shared>, pods: Informer<Pod>, orders: mpsc::Receiver<StopRequest>) -> Self {
         let manifests = shared.host.manifests(&shared.options);
         Self {
             manifests_known: manifests.is_none(),

@@ -26,8 +26,8 @@ impl Terminations {
                 &after.ephemeral_container_statuses,
             ),
         ] {
-            let known: BTreeSet<_> = ends(before).map(|end| &end.container_id).collect();
-            for end in ends(after).filter(|end| !known.contains(&end.container_id)) {
+            let known: BTreeSet<_> = latest_terminations(before).map(|end| &end.container_id).collect();
+            for end in latest_terminations(after).filter(|end| !known.contains(&end.container_id)) {
                 let series = (kind, end.exit_code, end.reason.clone().unwrap_or_default());
                 let mut counters = self.0.lock();
                 if counters.len() < limits::TERMINATION_SERIES_MAX || counters.contains_key(&series) {
@@ -45,7 +45,9 @@ impl Terminations {
 
 /// Returns each container's latest termination, from `state` or else from `lastState`. After an immediate
 /// restart, the termination appears only in `lastState`. An older termination can also reappear there.
-fn ends(rows: &Option<Vec<ContainerStatus>>) -> impl Iterator<Item = &ContainerStateTerminated> {
+fn latest_terminations(
+    rows: &Option<Vec<ContainerStatus>>,
+) -> impl Iterator<Item = &ContainerStateTerminated> {
     let rows = rows.iter().flatten();
     rows.filter_map(|row| row.state.iter().chain(&row.last_state).find_map(|state| state.terminated.as_ref()))
 }

@@ -65,7 +65,7 @@ pub fn limit(probe: &Probe) -> Duration {
 pub async fn run(subject: &Subject, probe: &Probe) -> ProbeResult {
     let limit = limit(probe);
     if let Some(action) = &probe.exec {
-        return match expanded(action.command.as_deref().unwrap_or_default(), &subject.container) {
+        return match expand_variables(action.command.as_deref().unwrap_or_default(), &subject.container) {
             Ok(command) => exec(subject, command, limit).await,
             Err(why) => ProbeResult::Error(why.to_string()),
         };
@@ -95,7 +95,7 @@ pub async fn run(subject: &Subject, probe: &Probe) -> ProbeResult {
 
 /// Expands `$(NAME)` as the kubelet does for probes: only literal values are used, and `valueFrom` variables
 /// expand to an empty string.
-fn expanded(command: &[String], container: &Container) -> Result<Vec<String>, Exceeded> {
+fn expand_variables(command: &[String], container: &Container) -> Result<Vec<String>, Exceeded> {
     let variables = container.env.iter().flatten();
     let values: BTreeMap<&str, &str> = variables
         .map(|variable| (variable.name.as_str(), variable.value.as_deref().unwrap_or_default()))
@@ -185,6 +185,9 @@ mod tests {
     fn commands_can_refer_to_variables() {
         let container: Container =
             from_value(json!({"name": "main", "env": [{"name": "PORT", "value": "80"}]})).unwrap();
-        assert_eq!(expanded(&["$(hostname):$(PORT)".into()], &container).unwrap(), ["$(hostname):80"]);
+        assert_eq!(
+            expand_variables(&["$(hostname):$(PORT)".into()], &container).unwrap(),
+            ["$(hostname):80"]
+        );
     }
 }

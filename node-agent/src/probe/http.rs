@@ -84,7 +84,7 @@ impl Get {
     async fn follow(&self, agent: &str) -> Result<HttpResponse, Error> {
         let mut get = self.clone();
         for _ in 0..=limits::HTTP_REDIRECTS_MAX {
-            let (response, location) = once(&get, agent).await?;
+            let (response, location) = send_once(&get, agent).await?;
             let next =
                 location.filter(|_| (300..400).contains(&response.code)).and_then(|l| redirected(&get, &l));
             match next {
@@ -139,7 +139,7 @@ fn redirected(get: &Get, location: &str) -> Option<Get> {
     Some(Get { scheme, port, path, ..get.clone() })
 }
 
-async fn once(get: &Get, agent: &str) -> Result<(HttpResponse, Option<String>), Error> {
+async fn send_once(get: &Get, agent: &str) -> Result<(HttpResponse, Option<String>), Error> {
     let failed = |e| Error::Request(get.url(), e);
     let address = authority(&get.host, get.port);
     let stream = TcpStream::connect(&address).await.map_err(|e| Error::Dial(get.url(), address, e))?;

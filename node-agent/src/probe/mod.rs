@@ -108,7 +108,7 @@ pub struct Health {
 }
 
 /// A running container that is to be probed.
-pub struct Probed {
+pub struct ProbeTarget {
     /// The probe target.
     pub subject: Subject,
     /// When the container started.
@@ -134,7 +134,7 @@ impl Set {
     }
 
     /// Starts the probes of these containers and stops all others.
-    pub fn reconcile(&mut self, containers: Vec<Probed>) {
+    pub fn reconcile(&mut self, containers: Vec<ProbeTarget>) {
         while self.tasks.try_join_next().is_some() {}
         let ids: BTreeSet<&str> = containers.iter().map(|c| c.subject.container_id.as_str()).collect();
         self.running.retain(|(id, _), task| {
@@ -171,7 +171,12 @@ impl Set {
         }
     }
 
-    fn spawn(&mut self, container: &Probed, probe_kind: ProbeKind, probe: Probe) -> tokio::task::AbortHandle {
+    fn spawn(
+        &mut self,
+        container: &ProbeTarget,
+        probe_kind: ProbeKind,
+        probe: Probe,
+    ) -> tokio::task::AbortHandle {
         let key = (container.subject.container_id.clone(), probe_kind);
         let before = container.before.and_then(|(started, ready)| match probe_kind {
             ProbeKind::Startup => started.then_some(true),

@@ -17,7 +17,7 @@ use parking_lot::Mutex;
 use tokio::{sync::Semaphore, time::Instant};
 use tracing::debug;
 
-use super::find::Fault;
+use super::lookup::Fault;
 use crate::{limits, shared::Shared};
 
 /// The Node subresources that correspond to a request path. `get` permission on any one of them grants access

@@ -14,7 +14,7 @@ use tokio::{
 };
 
 use super::{
-    find::{Fault, Log},
+    lookup::{Fault, Log},
     route::Query,
 };
 use crate::{
@@ -117,7 +117,7 @@ pub async fn copy(
         if !options.follow || is_last_read {
             return Ok(());
         }
-        if let Some(next) = rotated(file.get_ref(), &log.path).await {
+        if let Some(next) = reopen_if_rotated(file.get_ref(), &log.path).await {
             *file.get_mut() = next;
             continue;
         }
@@ -145,7 +145,7 @@ async fn read_block(file: &mut tokio::io::Take<File>, pending: &mut Vec<u8>) -> 
 }
 
 /// Opens the new file at `path` if `file` has been rotated.
-async fn rotated(file: &File, path: &Path) -> Option<File> {
+async fn reopen_if_rotated(file: &File, path: &Path) -> Option<File> {
     let (open, present) = (file.metadata().await.ok()?, tokio::fs::metadata(path).await.ok()?);
     if open.ino() == present.ino() { None } else { File::open(path).await.ok() }
 }

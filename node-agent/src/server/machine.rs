@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, path::Path};
 use jiff::Timestamp;
 use prometheus_text::{Format, Kind, Page};
 
-use crate::sys::counters::{self, INTERFACE_COLUMNS, keyed, numbers, text};
+use crate::sys::counters::{self, INTERFACE_COLUMNS, numbers, text, value_for_key};
 
 /// The CPU modes, in `/proc/stat` column order.
 const MODES: [&str; 8] = ["user", "nice", "system", "idle", "iowait", "irq", "softirq", "steal"];
@@ -92,7 +92,7 @@ fn processors(page: &mut Page, proc: &Path) {
         ("node_procs_running", Kind::Gauge, "procs_running"),
         ("node_procs_blocked", Kind::Gauge, "procs_blocked"),
     ] {
-        if let Some(number) = keyed(&stat, key) {
+        if let Some(number) = value_for_key(&stat, key) {
             page.family(name, kind, "From /proc/stat.").value(&[], number);
         }
     }
@@ -106,7 +106,7 @@ fn memory(page: &mut Page, proc: &Path) {
     }
     let vmstat = text(proc.join("vmstat"));
     for key in ["pgfault", "pgmajfault", "pswpin", "pswpout", "oom_kill"] {
-        if let Some(number) = keyed(&vmstat, key) {
+        if let Some(number) = value_for_key(&vmstat, key) {
             page.family(&format!("node_vmstat_{key}"), Kind::Counter, "From /proc/vmstat.")
                 .value(&[], number);
         }

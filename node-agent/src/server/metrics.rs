@@ -169,7 +169,7 @@ fn resources(
     let mut page = Page::new(Format::Plain);
     let mut write = |name: &'static str, kind: Kind, help: &'static str, rows: Vec<Row>| {
         let mut family = page.family(name, kind, help);
-        rows.iter().for_each(|row| timed(&mut family, row));
+        rows.iter().for_each(|row| timestamped_sample(&mut family, row));
     };
     let help = "Cumulative cpu time consumed by the node in core-seconds";
     write("node_cpu_usage_seconds_total", Kind::Counter, help, of_node(seconds(node.cpu_nanos)));
@@ -200,7 +200,7 @@ fn by_pod(rows: &[Row]) -> Vec<Row> {
     pods.into_iter().map(|(place, (sum, at))| (place, sum, at)).collect()
 }
 
-fn timed(family: &mut Family<'_>, ((namespace, pod, container), number, at): &Row) {
+fn timestamped_sample(family: &mut Family<'_>, ((namespace, pod, container), number, at): &Row) {
     let labels = [
         ("container", container.as_deref()),
         ("namespace", Some(namespace.as_str())),

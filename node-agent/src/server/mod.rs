@@ -14,8 +14,8 @@
 
 mod bearer;
 mod cadvisor;
-mod find;
 pub mod logs;
+mod lookup;
 mod machine;
 mod metrics;
 mod node_logs;

@@ -21,7 +21,7 @@ use rustix::{
 use tokio::io::AsyncReadExt;
 
 use super::{
-    find::Fault,
+    lookup::Fault,
     route::{Body, full, response},
 };
 use crate::{host_paths, limits};

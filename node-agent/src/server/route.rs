@@ -18,8 +18,8 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use super::{
     bearer::Reviews,
     cadvisor,
-    find::{self, Fault},
     logs::{self, LogOptions},
+    lookup::{self, Fault},
     machine, metrics, node_logs,
     stats::{self, Sampler},
     stream,
@@ -160,7 +160,7 @@ impl Routes {
             ["logs", path @ ..] if get => {
                 node_logs::serve(host_paths::node_logs(&self.shared.options), path).await
             }
-            ["keptLogs"] if get => self.kept_logs(&Query::of(request.uri().query())).await,
+            ["keptLogs"] if get => self.retained_logs(&Query::of(request.uri().query())).await,
             ["containerLogs", namespace, pod, container] if get => {
                 let query = Query::of(request.uri().query());
                 self.logs(namespace, pod, container, &query).await
@@ -208,8 +208,8 @@ impl Routes {
         query: &Query,
     ) -> Result<Response<Body>, Fault> {
         let options = LogOptions::parse(query, self.shared.clock.now())?;
-        let pod = find::pod(&self.shared, &self.pods, namespace, pod, "")?;
-        let log = find::log(&self.shared, &pod, container, options.previous).await?;
+        let pod = lookup::pod(&self.shared, &self.pods, namespace, pod, "")?;
+        let log = lookup::log(&self.shared, &pod, container, options.previous).await?;
         let (sender, receiver) = mpsc::channel::<std::io::Result<Bytes>>(limits::LOG_CHUNKS_MAX);
         let (runtime, shutdown) = (Arc::clone(&self.shared.runtime), self.shutdown.clone());
         self.tasks.spawn(async move {
@@ -225,7 +225,7 @@ impl Routes {
         Ok(response("text/plain", BodyExt::boxed_unsync(StreamBody::new(frames))))
     }
 
-    async fn kept_logs(&self, query: &Query) -> Result<Response<Body>, Fault> {
+    async fn retained_logs(&self, query: &Query) -> Result<Response<Body>, Fault> {
         let Some(archive) = &self.shared.log_archive else {
             return Err(Fault::new(StatusCode::NOT_FOUND, "log retention is disabled on this node"));
         };
@@ -247,8 +247,8 @@ impl Routes {
         container: &str,
     ) -> Result<Response<Body>, Fault> {
         let query = Query::of(request.uri().query());
-        let pod = find::pod(&self.shared, &self.pods, namespace, pod, uid)?;
-        let container_id = find::running(&self.shared, &pod, container).await?;
+        let pod = lookup::pod(&self.shared, &self.pods, namespace, pod, uid)?;
+        let container_id = lookup::running(&self.shared, &pod, container).await?;
         let tty = query.is_set(&["tty"]);
         let stdin = query.is_set(&["input", "stdin"]);
         let stdout = query.is_set(&["output", "stdout"]);
@@ -273,8 +273,8 @@ impl Routes {
         uid: &str,
     ) -> Result<Response<Body>, Fault> {
         let query = Query::of(request.uri().query());
-        let pod = find::pod(&self.shared, &self.pods, namespace, pod, uid)?;
-        let pod_sandbox_id = find::sandbox(&self.shared, &pod).await?;
+        let pod = lookup::pod(&self.shared, &self.pods, namespace, pod, uid)?;
+        let pod_sandbox_id = lookup::sandbox(&self.shared, &pod).await?;
         let named = query.all("port").into_iter().chain(query.all("ports"));
         let port: Vec<i32> = named
             .flat_map(|p| p.split(',').map(str::to_owned).collect::<Vec<_>>())

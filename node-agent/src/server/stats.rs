@@ -121,7 +121,7 @@ fn node(shared: &Shared, sampler: &Sampler, now: Timestamp) -> Value {
     let (processes, ids) = facts::processes();
     json!({
         "nodeName": shared.options.node_name,
-        "startTime": facts::booted().to_string(),
+        "startTime": facts::boot_time().to_string(),
         "rlimit": {"time": time, "maxpid": ids, "curproc": processes},
         "swap": {"time": time, "swapUsageBytes": used.swap_bytes},
         "cpu": {

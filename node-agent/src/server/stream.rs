@@ -11,7 +11,7 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use tracing::debug;
 
 use super::{
-    find::Fault,
+    lookup::Fault,
     route::{Body, full},
 };
 use crate::limits;
@@ -40,7 +40,7 @@ pub async fn proxy(
             debug!(error = %e, "the streaming connection to the runtime failed");
         }
     });
-    let onward = onward(&request, &uri).map_err(|e| gateway(&e))?.map(http_client::full);
+    let onward = upstream_request(&request, &uri).map_err(|e| gateway(&e))?.map(http_client::full);
     let mut response = sender.send_request(onward).await.map_err(|e| gateway(&e))?;
     if response.status() != StatusCode::SWITCHING_PROTOCOLS {
         let (parts, body) = response.into_parts();
@@ -67,7 +67,7 @@ async fn splice(near: hyper::upgrade::OnUpgrade, far: hyper::upgrade::OnUpgrade)
 }
 
 /// Builds the request to the runtime, copying all headers except `Host` and body framing.
-fn onward(request: &Request<Incoming>, uri: &Uri) -> Result<Request<bytes::Bytes>, http::Error> {
+fn upstream_request(request: &Request<Incoming>, uri: &Uri) -> Result<Request<bytes::Bytes>, http::Error> {
     let path = uri.path_and_query().map_or("/", |p| p.as_str());
     let mut builder = Request::builder().method(request.method()).uri(path);
     let dropped: [HeaderName; 3] = [header::HOST, header::CONTENT_LENGTH, header::TRANSFER_ENCODING];

@@ -75,12 +75,12 @@ impl Decoder for Frames {
             return Ok(None);
         }
         let frame = bytes.split_to(HEAD_BYTES + length).freeze();
-        Ok(Some(replaced(&frame).map_or(frame, Bytes::from)))
+        Ok(Some(replace_authority(&frame).map_or(frame, Bytes::from)))
     }
 }
 
 /// Returns the frame with its authority replaced, or `None` if it has no literal authority.
-fn replaced(frame: &[u8]) -> Option<Vec<u8>> {
+fn replace_authority(frame: &[u8]) -> Option<Vec<u8>> {
     let (kind, flags) = (frame[3], frame[4]);
     if kind != HEADERS {
         return None;
@@ -219,9 +219,9 @@ mod tests {
             (0, b"\x41\x09/cut", None),
         ] {
             let expected = after.map(|after| frame(HEADERS, flags, 1, after));
-            assert_eq!(replaced(&frame(HEADERS, flags, 1, before)), expected, "{before:?}");
+            assert_eq!(replace_authority(&frame(HEADERS, flags, 1, before)), expected, "{before:?}");
         }
-        assert_eq!(replaced(&frame(0, 0, 1, b"\x41\x03/ab")), None, "that is data");
+        assert_eq!(replace_authority(&frame(0, 0, 1, b"\x41\x03/ab")), None, "that is data");
     }
 
     #[tokio::test]

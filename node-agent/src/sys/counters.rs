@@ -52,9 +52,9 @@ impl Group {
     fn read(mount: &Path, group: &str) -> Self {
         let file = |controller: &str, name: &str| text(directory(mount, controller, group).0.join(name));
         let (cpu, memory) = (file("cpu", "cpu.stat"), file("memory", "memory.stat"));
-        let waited = keyed(&cpu, "throttled_usec").map(|micros| micros / 1e6);
-        let waited = waited.or(keyed(&cpu, "throttled_time").map(|nanos| nanos / 1e9));
-        let periods = keyed(&cpu, "nr_periods").filter(|periods| *periods > 0.0);
+        let waited = value_for_key(&cpu, "throttled_usec").map(|micros| micros / 1e6);
+        let waited = waited.or(value_for_key(&cpu, "throttled_time").map(|nanos| nanos / 1e9));
+        let periods = value_for_key(&cpu, "nr_periods").filter(|periods| *periods > 0.0);
         let mut disks = BTreeMap::<String, [f64; 4]>::new();
         for row in file("io", "io.stat").lines() {
             let Some((disk, pairs)) = row.split_once(' ') else { continue };
@@ -82,17 +82,18 @@ impl Group {
         let bandwidth = numbers(&bandwidth);
         let processes = process_list(directory(mount, "memory", group).0);
         Self {
-            throttling: periods
-                .map(|periods| [periods, keyed(&cpu, "nr_throttled").unwrap_or(0.0), waited.unwrap_or(0.0)]),
-            cache_bytes: keyed(&memory, "total_cache").or(keyed(&memory, "file")),
+            throttling: periods.map(|periods| {
+                [periods, value_for_key(&cpu, "nr_throttled").unwrap_or(0.0), waited.unwrap_or(0.0)]
+            }),
+            cache_bytes: value_for_key(&memory, "total_cache").or(value_for_key(&memory, "file")),
             // Kernels without swap accounting report no swap usage at all. Use 0 in that case, provided that
             // the memory statistics were readable.
-            swap_bytes: swap.or(keyed(&memory, "total_swap")).or((!memory.is_empty()).then_some(0.0)),
+            swap_bytes: swap.or(value_for_key(&memory, "total_swap")).or((!memory.is_empty()).then_some(0.0)),
             disks,
             // cgroup v1 reports no limit as a value close to `i64::MAX`.
             memory_limit_bytes: number(&limit).map(|bytes| if bytes > 2_f64.powi(62) { 0.0 } else { bytes }),
             memory_peak_bytes: number(&either("memory.max_usage_in_bytes", "memory.peak")),
-            oom_kills: keyed(&either("memory.oom_control", "memory.events"), "oom_kill"),
+            oom_kills: value_for_key(&either("memory.oom_control", "memory.events"), "oom_kill"),
             cpu_quota_us: bandwidth.first().copied().filter(|quota| *quota > 0.0),
             cpu_period_us: bandwidth.get(1).copied(),
             processes: Some(processes.lines().count() as f64),
@@ -171,7 +172,7 @@ pub fn numbers(text: &str) -> Vec<f64> {
 }
 
 /// Returns the value for `key` from text that consists of `key value` lines.
-pub fn keyed(table: &str, key: &str) -> Option<f64> {
+pub fn value_for_key(table: &str, key: &str) -> Option<f64> {
     table.lines().find_map(|line| line.strip_prefix(key)?.strip_prefix(' ')?.trim().parse().ok())
 }
 

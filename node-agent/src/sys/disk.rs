@@ -29,7 +29,7 @@ pub(super) fn mount(device: &Path, fs_type: Option<&str>, options: &[String], at
     if !options.is_empty() {
         mount.args(["-o", &options.join(",")]);
     }
-    succeed(mount.arg("--").arg(device).arg(at))
+    run_command(mount.arg("--").arg(device).arg(at))
 }
 
 fn is_blank(device: &Path) -> io::Result<bool> {
@@ -48,7 +48,7 @@ fn format(device: &Path, fs_type: &str) -> io::Result<()> {
         // Do not prompt, and reserve no blocks for root.
         mkfs.args(["-F", "-m0"]);
     }
-    succeed(mkfs.arg(device))
+    run_command(mkfs.arg(device))
 }
 
 fn run(command: &mut Command) -> io::Result<Output> {
@@ -57,7 +57,7 @@ fn run(command: &mut Command) -> io::Result<Output> {
 }
 
 /// Runs a command. On failure, returns its stderr as the error.
-pub(super) fn succeed(command: &mut Command) -> io::Result<()> {
+pub(super) fn run_command(command: &mut Command) -> io::Result<()> {
     let done = run(command)?;
     let why = || String::from_utf8_lossy(&done.stderr).trim().to_owned();
     if done.status.success() { Ok(()) } else { Err(io::Error::other(why())) }

@@ -100,7 +100,7 @@ impl Consumption {
 }
 
 /// Returns the machine's boot time.
-pub fn booted() -> jiff::Timestamp {
+pub fn boot_time() -> jiff::Timestamp {
     let stat = fs::read_to_string("/proc/stat").unwrap_or_default();
     let seconds = stat.lines().find_map(|line| line.strip_prefix("btime ")?.trim().parse().ok());
     jiff::Timestamp::from_second(seconds.unwrap_or(0)).unwrap_or_default()

@@ -31,7 +31,7 @@ const NO_OPTIONS: [&str; 5] = ["rw", "defaults", "_netdev", "auto", "noauto"];
 /// Mounts `server:/path`, blocking while it waits for the server.
 pub(super) fn mount(share: &str, options: &[String], at: &Path) -> io::Result<()> {
     if TOOLS.iter().any(|tool| Path::new(tool).exists()) {
-        return by_tools(share, options, at);
+        return mount_with_helper(share, options, at);
     }
     let (server, _) =
         split(share).ok_or_else(|| io::Error::other("expected an NFS share as server:/path"))?;
@@ -42,13 +42,13 @@ pub(super) fn mount(share: &str, options: &[String], at: &Path) -> io::Result<()
     Ok(rustix::mount::mount(share, at, "nfs4", flags, Some(&*text))?)
 }
 
-fn by_tools(share: &str, options: &[String], at: &Path) -> io::Result<()> {
+fn mount_with_helper(share: &str, options: &[String], at: &Path) -> io::Result<()> {
     let mut command = Command::new("mount");
     command.args(["-t", "nfs"]);
     if !options.is_empty() {
         command.args(["-o", &options.join(",")]);
     }
-    super::disk::succeed(command.arg(share).arg(at))
+    super::disk::run_command(command.arg(share).arg(at))
 }
 
 /// Splits a share into server and path. The server may be a bracketed IPv6 address.

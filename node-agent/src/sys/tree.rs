@@ -182,7 +182,7 @@ pub fn remove(path: &Path) -> io::Result<()> {
         left.push(name);
         for below in names(directory.as_fd())? {
             if !remove_entry(directory.as_fd(), &below)? {
-                left.push(lift(directory.as_fd(), &below, top.as_fd(), &mut moved)?);
+                left.push(move_to_unused_name(directory.as_fd(), &below, top.as_fd(), &mut moved)?);
             }
         }
     }
@@ -207,7 +207,7 @@ fn remove_entry(at: BorrowedFd<'_>, name: &CStr) -> rustix::io::Result<bool> {
 }
 
 /// Moves a directory into `to` under an unused name, and returns that name.
-fn lift(
+fn move_to_unused_name(
     from: BorrowedFd<'_>,
     name: &CStr,
     to: BorrowedFd<'_>,

@@ -33,7 +33,7 @@ pub fn write(
     prepare: impl FnOnce() -> io::Result<()>,
 ) -> io::Result<bool> {
     let current = fs::read_link(volume.join(DATA)).ok();
-    if current.as_ref().is_some_and(|dir| same(&volume.join(dir), payload)) {
+    if current.as_ref().is_some_and(|dir| is_up_to_date(&volume.join(dir), payload)) {
         return link_names(volume, payload).map(|()| false);
     }
     let fresh = fresh_dir(volume, now)?;
@@ -86,7 +86,7 @@ fn put(dir: &Path, path: &str, file: &File) -> io::Result<()> {
 }
 
 /// Whether a directory already has exactly these files, with these contents and modes.
-fn same(dir: &Path, payload: &Payload) -> bool {
+fn is_up_to_date(dir: &Path, payload: &Payload) -> bool {
     let mut present = BTreeSet::new();
     if list(dir, Path::new(""), &mut present).is_err() || present.len() != payload.len() {
         return false;
@@ -204,8 +204,8 @@ mod tests {
     fn a_mount_point_is_not_a_change() {
         let dir = tempfile::tempdir().unwrap();
         super::create_mount_point(&dir.path().join("mounted")).unwrap();
-        assert!(super::same(dir.path(), &Payload::new()));
+        assert!(super::is_up_to_date(dir.path(), &Payload::new()));
         fs::write(dir.path().join("removed-key"), "").unwrap();
-        assert!(!super::same(dir.path(), &Payload::new()));
+        assert!(!super::is_up_to_date(dir.path(), &Payload::new()));
     }
 }

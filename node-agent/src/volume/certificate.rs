@@ -122,7 +122,7 @@ impl Certificates {
                     return Err(Error::TooMany);
                 }
                 let dir = super::path(&shared.options.pod_dir(spec::uid(pod)), volume);
-                let issued = mounted(&dir, source, shared.clock.now()).await.map(Arc::new);
+                let issued = load_from_volume(&dir, source, shared.clock.now()).await.map(Arc::new);
                 self.0.insert(place.clone(), Slot { issued, ..Slot::default() });
             }
             outcome =
@@ -227,11 +227,15 @@ fn next_poll(refresh_at: Timestamp, now: Timestamp) -> Timestamp {
 /// Loads the existing certificate from the volume after an agent restart. The certificate is due for renewal
 /// immediately. Until it is renewed, it allows containers to restart and the volume's other files to be
 /// updated, even if the signer is down.
-async fn mounted(volume: &Path, source: &PodCertificateProjection, now: Timestamp) -> Option<Issued> {
+async fn load_from_volume(
+    volume: &Path,
+    source: &PodCertificateProjection,
+    now: Timestamp,
+) -> Option<Issued> {
     let paths = [&source.credential_bundle_path, &source.key_path, &source.certificate_chain_path];
     let (mut key, mut chain) = (String::new(), String::new());
     for path in paths.into_iter().flatten().filter(|path| !path.is_empty()) {
-        let text = tokio::fs::read_to_string(volume.join(payload::inside(path)?)).await.ok()?;
+        let text = tokio::fs::read_to_string(volume.join(payload::normalize_relative(path)?)).await.ok()?;
         let parts = text.split_at(text.find("-----BEGIN CERTIFICATE-----").unwrap_or(text.len()));
         for (known, part) in [(&mut key, parts.0), (&mut chain, parts.1)] {
             if known.is_empty() {

@@ -9,7 +9,6 @@ pub mod atomic;
 pub mod certificate;
 pub mod csi;
 mod error;
-mod fill;
 pub mod host;
 mod kubelet_layout;
 pub mod local;
@@ -18,6 +17,7 @@ pub mod payload;
 pub mod persistent;
 pub mod token;
 mod trust_bundle;
+mod usage_stats;
 
 use std::{
     fs, io,
@@ -87,7 +87,7 @@ pub enum Work {
 }
 
 /// Determines how to set up a volume.
-pub fn work(inputs: &payload::Inputs<'_>, volume: &Volume) -> Result<Work, Failure> {
+pub fn plan_setup(inputs: &payload::Inputs<'_>, volume: &Volume) -> Result<Work, Failure> {
     let failed = |error: Error| Failure::new(&volume.name, error);
     if let Some(files) = payload::of(inputs, volume) {
         let secret = volume.secret.is_some() || volume.projected.is_some();

@@ -17,7 +17,7 @@ use rustix::{
     io::Errno,
 };
 
-use super::payload::inside;
+use super::payload::normalize_relative;
 use crate::{
     budget::{Budget, Exceeded},
     cri::v1,
@@ -84,7 +84,8 @@ pub fn of(
 fn create_nested_mount_points(outer: &v1::Mount, all: &[v1::Mount]) -> Result<(), Error> {
     for inner in all {
         let relative = Path::new(&inner.container_path).strip_prefix(&outer.container_path).ok();
-        let relative = relative.and_then(|path| inside(path.to_str()?)).filter(|path| path != Path::new(""));
+        let relative =
+            relative.and_then(|path| normalize_relative(path.to_str()?)).filter(|path| path != Path::new(""));
         let Some(path) =
             relative.map(|path| Path::new(&outer.host_path).join(path)).filter(|path| !path.exists())
         else {
@@ -143,7 +144,7 @@ fn one(
     }
     let sub = sub_path(variables, mount)?;
     let host = match sub.as_deref() {
-        Some(sub) => pinned(kernel, &root, sub, place)?,
+        Some(sub) => bind_sub_path(kernel, &root, sub, place)?,
         None => root,
     };
     let readonly = mount.read_only.unwrap_or(false) || super::is_read_only(volume);
@@ -216,7 +217,7 @@ fn open_inside(root: &Path, sub: &str) -> Result<OwnedFd, Error> {
         Some(Errno::XDEV | Errno::LOOP) => Error::SubPathEscapes(sub.to_owned()),
         _ => Error::PrepareSubPath(sub.to_owned(), e),
     };
-    let parts = inside(sub).ok_or_else(|| Error::InvalidSubPath(sub.to_owned()))?;
+    let parts = normalize_relative(sub).ok_or_else(|| Error::InvalidSubPath(sub.to_owned()))?;
     let flags = OFlags::PATH | OFlags::CLOEXEC;
     let root =
         rustix::fs::open(root, flags | OFlags::DIRECTORY, Mode::empty()).map_err(|e| failed(e.into()))?;
@@ -244,7 +245,7 @@ fn open_inside(root: &Path, sub: &str) -> Result<OwnedFd, Error> {
 /// Bind-mounts a `subPath` at a location that containers cannot modify, and returns that location. Passing
 /// the original path to the runtime would be unsafe, because a container could replace it with a symlink
 /// before it is mounted.
-fn pinned(kernel: &dyn Kernel, root: &Path, sub: &str, place: &Path) -> Result<PathBuf, Error> {
+fn bind_sub_path(kernel: &dyn Kernel, root: &Path, sub: &str, place: &Path) -> Result<PathBuf, Error> {
     let failed = |e: io::Error| Error::PrepareSubPath(sub.to_owned(), e);
     let open = open_inside(root, sub)?;
     let is_directory = FileType::from_raw_mode(fstat(&open).map_err(|e| failed(e.into()))?.st_mode).is_dir();
@@ -301,7 +302,7 @@ mod tests {
         symlink("a", root.join("within")).unwrap();
         std::fs::write(root.join("file"), "").unwrap();
         let place = dir.path().join("places/web/0");
-        let pin = |sub: &str| pinned(&Fake::default(), &root, sub, &place);
+        let pin = |sub: &str| bind_sub_path(&Fake::default(), &root, sub, &place);
         assert_eq!(pin("a/b").unwrap(), place);
         assert!(root.join("a/b").is_dir());
         assert!(pin("within/b").is_ok() && place.is_dir());
@@ -359,7 +360,7 @@ mod tests {
         let (root, place) = (dir.path().join("volume"), dir.path().join("place"));
         std::fs::create_dir_all(root.join("x")).unwrap();
         std::fs::write(root.join("x/mine"), "").unwrap();
-        if let Err(why) = pinned(&Linux, &root, "x", &place) {
+        if let Err(why) = bind_sub_path(&Linux, &root, "x", &place) {
             test_support::skip(&format!("the right to mount ({})", client::error::chain(&why)));
             return;
         }
@@ -370,7 +371,7 @@ mod tests {
         // Later container instances repeatedly mount a file at the same location.
         std::fs::write(root.join("file"), "text").unwrap();
         let read = [0; 3].map(|_| {
-            pinned(&Linux, &root, "file", &place).unwrap();
+            bind_sub_path(&Linux, &root, "file", &place).unwrap();
             std::fs::read_to_string(&place).unwrap()
         });
         let mounts = Linux.mounts_below(&place).unwrap().len();

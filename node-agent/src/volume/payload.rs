@@ -166,7 +166,7 @@ fn config_map(
     mode: Option<i32>,
     optional: Option<bool>,
 ) -> Result<Payload, Error> {
-    let map = env::present(inputs.sources.config_map(name)?, optional, "configmap", name)?;
+    let map = env::require_unless_optional(inputs.sources.config_map(name)?, optional, "configmap", name)?;
     let Some(map) = map else { return Ok(Payload::new()) };
     select(inputs, &entries_of_map(&map), items, mode, optional == Some(true), Error::ConfigMapKey)
 }
@@ -184,7 +184,7 @@ fn secret(
     mode: Option<i32>,
     optional: Option<bool>,
 ) -> Result<Payload, Error> {
-    let secret = env::present(inputs.sources.secret(name)?, optional, "secret", name)?;
+    let secret = env::require_unless_optional(inputs.sources.secret(name)?, optional, "secret", name)?;
     let Some(secret) = secret else { return Ok(Payload::new()) };
     select(inputs, &entries_of_secret(&secret), items, mode, optional == Some(true), Error::SecretKey)
 }
@@ -249,7 +249,7 @@ fn put(
     data: Vec<u8>,
     mode: Option<i32>,
 ) -> Result<(), Error> {
-    let inside = inside(path).and_then(|path| path.into_os_string().into_string().ok());
+    let inside = normalize_relative(path).and_then(|path| path.into_os_string().into_string().ok());
     let Some(inside) = inside.filter(|path| !path.is_empty()) else {
         return Err(Error::InvalidPath(path.to_owned()));
     };
@@ -260,7 +260,7 @@ fn put(
 }
 
 /// Normalizes a relative path. Returns `None` if it is absolute or contains `..`.
-pub fn inside(path: &str) -> Option<PathBuf> {
+pub fn normalize_relative(path: &str) -> Option<PathBuf> {
     let mut inside = PathBuf::new();
     for part in Path::new(path).components() {
         match part {
@@ -302,7 +302,7 @@ mod tests {
             ("/a", None),
             ("a/../b", None),
         ] {
-            assert_eq!(inside(path).as_deref(), expect.map(Path::new), "{path}");
+            assert_eq!(normalize_relative(path).as_deref(), expect.map(Path::new), "{path}");
         }
     }
 

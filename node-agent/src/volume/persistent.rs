@@ -88,7 +88,7 @@ pub fn nfs(source: &NFSVolumeSource, more: &[String]) -> Source {
 
 /// Resolves a pod's claims. Returns the work for volumes that need setup, and the names of those already set
 /// up.
-pub async fn works(
+pub async fn resolve_claims(
     shared: &Shared,
     pod: &Arc<Pod>,
     pod_dir: &Path,

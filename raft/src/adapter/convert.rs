@@ -93,7 +93,7 @@ pub(super) fn entry(entry: Entry) -> Result<EntryOf<Types>, String> {
     Ok(EntryOf::<Types> { log_id: log_id(entry.id), payload })
 }
 
-pub(super) fn entry_back(entry: EntryOf<Types>) -> Entry {
+pub(super) fn to_log_entry(entry: EntryOf<Types>) -> Entry {
     let id = log_id_record(&entry.log_id());
     let payload = match entry.payload {
         EntryPayload::Blank => Payload::Blank,
@@ -155,7 +155,7 @@ pub(super) fn appended_record(result: &AppendResult<Types>) -> record::Appended 
     }
 }
 
-pub(super) fn appended(record: record::Appended) -> AppendResult<Types> {
+pub(super) fn append_result(record: record::Appended) -> AppendResult<Types> {
     match record {
         record::Appended::Matched(matched) => Ok(log_id_option(matched)),
         // Without a hint, the leader finds the last common entry by binary search.

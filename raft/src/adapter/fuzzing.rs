@@ -27,7 +27,7 @@ pub(crate) fn frame(bytes: &[u8]) {
         convert::ballot_response(reply);
     }
     if let Ok(appended) = codec::decode_owned::<Appended>(&frame) {
-        let _result = convert::appended(appended);
+        let _result = convert::append_result(appended);
     }
     if let Ok(transfer) = codec::decode_owned::<Transfer>(&frame) {
         convert::transfer(transfer);

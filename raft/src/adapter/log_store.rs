@@ -110,7 +110,7 @@ impl RaftLogStorage<Types> for LogStore {
         I: IntoIterator<Item = <Types as RaftTypeConfig>::Entry> + OptionalSend,
         I::IntoIter: OptionalSend,
     {
-        let entries = entries.into_iter().map(convert::entry_back).collect();
+        let entries = entries.into_iter().map(convert::to_log_entry).collect();
         let done = Box::new(move |result: Result<(), Error>| {
             callback.io_completed(result.map_err(io::Error::other))
         });

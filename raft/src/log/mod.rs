@@ -116,7 +116,7 @@ enum Running {
 
 /// The last purged entry and the last entry of the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Ends {
+pub(crate) struct LogBounds {
     pub(crate) purged: Option<LogId>,
     pub(crate) last: Option<LogId>,
 }
@@ -195,9 +195,9 @@ impl Log {
     }
 
     /// Returns the IDs of the last purged entry and the last entry.
-    pub(crate) fn ends(&self) -> Ends {
+    pub(crate) fn ends(&self) -> LogBounds {
         let memory = self.shared.memory.lock();
-        Ends { purged: memory.purged, last: memory.last }
+        LogBounds { purged: memory.purged, last: memory.last }
     }
 
     /// The most recent vote, which may not be durable yet.

@@ -127,7 +127,7 @@ impl Queue {
     }
 
     /// Waits until a job is queued. Cancel-safe.
-    pub(super) async fn filled(&self) {
+    pub(super) async fn wait_for_job(&self) {
         self.filled_task.notified().await;
     }
 

@@ -36,7 +36,7 @@ fn damaged(detail: impl std::fmt::Display) -> Error {
     Error::damaged("verifying the log", detail)
 }
 
-fn reading(error: io::Error) -> Error {
+fn read_error(error: io::Error) -> Error {
     Error::storage("reading the log", error)
 }
 
@@ -69,7 +69,7 @@ pub(super) fn open(directory: &LogDirectory, owner: Owner, cache_bytes: usize) -
     let next_record = NextRecord { sequence, epoch };
     let directory = directory.clone();
     let journal = Journal::new(directory, Arc::clone(&index), superblock, active, next_record, head, spares);
-    Ok(Opened { journal: journal.map_err(reading)?, index, memory, incarnation, lock })
+    Ok(Opened { journal: journal.map_err(read_error)?, index, memory, incarnation, lock })
 }
 
 fn open_superblock(directory: &LogDirectory, owner: Owner, names: &[String]) -> Result<Superblock, Error> {
@@ -109,7 +109,7 @@ fn segments(directory: &LogDirectory, names: &[String]) -> Result<Vec<Segment>, 
         let file: Arc<dyn File> = directory.disk.open(&directory.join(&layout::segment_name(number)))?;
         Ok(Segment { number, file })
     };
-    numbers.into_iter().map(open).collect::<io::Result<_>>().map_err(reading)
+    numbers.into_iter().map(open).collect::<io::Result<_>>().map_err(read_error)
 }
 
 /// The log state rebuilt from the records read so far.
@@ -167,7 +167,10 @@ impl Replay {
             self.check_rest(segment, 0)?;
         }
         for segment in discarded {
-            directory.disk.remove(&directory.join(&layout::segment_name(segment.number))).map_err(reading)?;
+            directory
+                .disk
+                .remove(&directory.join(&layout::segment_name(segment.number)))
+                .map_err(read_error)?;
         }
         Ok(active)
     }
@@ -177,7 +180,7 @@ impl Replay {
     /// record had already been durable.
     fn check_rest(&self, segment: &Segment, offset: u64) -> Result<(), Error> {
         let reader = Reader::new(Arc::clone(&segment.file), segment.number, offset);
-        match reader.proves_durable_beyond(self.sequence, self.epoch..=self.epoch_last).map_err(reading)? {
+        match reader.proves_durable_beyond(self.sequence, self.epoch..=self.epoch_last).map_err(read_error)? {
             false => Ok(()),
             true => Err(damaged(format!("record {} of the log is damaged or missing", self.sequence))),
         }
@@ -188,7 +191,7 @@ impl Replay {
         let mut reader = Reader::new(Arc::clone(&segment.file), segment.number, 0);
         loop {
             let offset = reader.offset();
-            let Some(record) = reader.next().map_err(reading)? else { return Ok(offset) };
+            let Some(record) = reader.next().map_err(read_error)? else { return Ok(offset) };
             let begins = offset == 0;
             if begins != (record.kind == Kind::Head) {
                 return Err(damaged(format!("segment {} does not start with a head record", segment.number)));

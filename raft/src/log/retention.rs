@@ -50,7 +50,7 @@ impl Retention {
     /// Returns the first index to retain, or `None` if a purge would remove too few entries. It never exceeds
     /// [`LogPositions::durable`], because crash recovery needs the unflushed entries to restore acknowledged
     /// writes (invariant S2).
-    pub(crate) fn first_kept(&self, positions: &LogPositions) -> Option<u64> {
+    pub(crate) fn first_retained(&self, positions: &LogPositions) -> Option<u64> {
         let LogPositions { durable, purged, within_bytes, needed, claimable } = *positions;
         let within_bytes = within_bytes.unwrap_or(0).min(durable);
         let wanted = within_bytes.max(durable.saturating_sub(self.entries));
@@ -78,7 +78,7 @@ mod tests {
         const LOG: LogPositions =
             LogPositions { durable: 5000, purged: 0, within_bytes: None, needed: None, claimable: None };
         let check = |retention: Retention, positions: LogPositions, expected| {
-            assert_eq!(retention.first_kept(&positions), expected, "{retention:?} {positions:?}");
+            assert_eq!(retention.first_retained(&positions), expected, "{retention:?} {positions:?}");
         };
         check(KEEP, LOG, Some(4900));
         check(KEEP, LogPositions { durable: 50, ..LOG }, None);

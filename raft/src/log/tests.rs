@@ -189,13 +189,13 @@ async fn a_purged_log_starts_behind_the_purge() {
     scene.log.purge(LogId { term: 5, index: 59 });
     scene.append_durably(5, 100..101).await;
     let log = open_at(&scene.crash("crash"), CACHE_BYTES).unwrap();
-    assert_eq!(log.ends(), Ends { purged: id(5, 59), last: id(5, 100) });
+    assert_eq!(log.ends(), LogBounds { purged: id(5, 59), last: id(5, 100) });
     assert_eq!(ids(&log, 0, 1000).await.first(), id(5, 60).as_ref());
     // Purge past the end, as when a snapshot newer than the whole log is installed.
     scene.log.purge(LogId { term: 5, index: 500 });
     scene.append_durably(5, 501..502).await;
     let log = open_at(&scene.crash("jumped"), CACHE_BYTES).unwrap();
-    assert_eq!(log.ends(), Ends { purged: id(5, 500), last: id(5, 501) });
+    assert_eq!(log.ends(), LogBounds { purged: id(5, 500), last: id(5, 501) });
 }
 
 #[tokio::test]

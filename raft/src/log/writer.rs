@@ -65,7 +65,7 @@ impl Writer {
     /// Runs on the current thread until the log is closed or an error occurs.
     pub(super) fn run(mut self) {
         loop {
-            match self.turn() {
+            match self.write_batch() {
                 Next::Continue => {}
                 Next::WaitForJobs => self.queue.wait(),
                 Next::WaitForSpace => self.queue.wait_for(limits::SPACE_RETRY),
@@ -80,10 +80,12 @@ impl Writer {
         let queue = Arc::clone(&self.queue);
         loop {
             disk.ready().await;
-            match self.turn() {
+            match self.write_batch() {
                 Next::Continue => {}
-                Next::WaitForJobs => queue.filled().await,
-                Next::WaitForSpace => drop(tokio::time::timeout(limits::SPACE_RETRY, queue.filled()).await),
+                Next::WaitForJobs => queue.wait_for_job().await,
+                Next::WaitForSpace => {
+                    drop(tokio::time::timeout(limits::SPACE_RETRY, queue.wait_for_job()).await)
+                }
                 Next::End => break,
             }
         }
@@ -101,7 +103,7 @@ impl Writer {
     }
 
     /// Writes one batch of jobs, if any are pending.
-    fn turn(&mut self) -> Next {
+    fn write_batch(&mut self) -> Next {
         self.queue.take(&mut self.jobs);
         match self.try_turn() {
             Ok(next) => next,
@@ -140,7 +142,7 @@ impl Writer {
     /// neither fits, tries a purge job, because purging frees space.
     fn next_round(&mut self) -> Result<Option<Vec<Queued>>, Error> {
         for bytes_max in [limits::WRITE_BYTES_MAX as u64, 0] {
-            let (count, room) = self.together(bytes_max);
+            let (count, room) = self.batch_size(bytes_max);
             let mut jobs = self.jobs.iter().take(count);
             let has_room = match jobs.any(|queued| matches!(queued.job, Job::Append { .. })) {
                 true => self.journal.make_room_for_entries(room)?,
@@ -150,7 +152,7 @@ impl Writer {
                 return Ok(Some(self.jobs.drain(..count).collect()));
             }
         }
-        self.purges_first();
+        self.prioritize_purges();
         let first = self.jobs.front().map(|queued| &queued.job);
         let room = first.filter(|job| self.may_overtake(job)).map(Job::room);
         Ok(match room {
@@ -163,7 +165,7 @@ impl Writer {
 
     /// Returns the count and disk size of the leading jobs that fit in `bytes_max`, including at least one
     /// job.
-    fn together(&self, bytes_max: u64) -> (usize, u64) {
+    fn batch_size(&self, bytes_max: u64) -> (usize, u64) {
         let (mut count, mut room) = (0, journal::SMALL_BYTES);
         for queued in &self.jobs {
             let more = queued.job.room();
@@ -177,7 +179,7 @@ impl Writer {
     }
 
     /// Moves purges ahead of jobs that are waiting for space, because purges may free some.
-    fn purges_first(&mut self) {
+    fn prioritize_purges(&mut self) {
         let jobs = std::mem::take(&mut self.jobs);
         let (mut first, others): (VecDeque<_>, VecDeque<_>) =
             jobs.into_iter().partition(|queued| self.may_overtake(&queued.job));
@@ -222,7 +224,7 @@ impl Writer {
         self.journal.committed(round.committed);
         let begin = Instant::now();
         let written_bytes = self.journal.write()?;
-        self.metrics.wrote(begin.elapsed(), written_bytes);
+        self.metrics.record_write(begin.elapsed(), written_bytes);
         self.journal.sync()?;
         self.metrics.syncs().ends(begin);
         self.complete(round)

@@ -113,7 +113,7 @@ impl Metrics {
     }
 
     /// Records a log write. `written_bytes` is the total since startup.
-    pub(crate) fn wrote(&self, duration: Duration, written_bytes: u64) {
+    pub(crate) fn record_write(&self, duration: Duration, written_bytes: u64) {
         self.shared.writes.observe(duration);
         self.shared.written_bytes.store(written_bytes, Ordering::Relaxed);
     }

@@ -126,7 +126,7 @@ impl Peers {
     }
 
     /// Records a member's URL, dropping its connections if the URL has changed.
-    pub(crate) fn learn(&self, id: MemberId, url: &str) {
+    pub(crate) fn set_url(&self, id: MemberId, url: &str) {
         let mut known = self.shared.known.lock();
         let peer = known
             .peers
@@ -178,7 +178,7 @@ impl Peers {
         let mut response = self.client(id, Lane::Forward)?.forward(self.request(id, empty)).await?;
         // Read the end of the stream, because dropping it earlier would reset it.
         response.get_mut().message().await?;
-        Ok(suspicion::reported(response.metadata()))
+        Ok(suspicion::reported_suspect(response.metadata()))
     }
 
     /// Checks that the responding member has not lost its data: its incarnation (the random ID of its log)

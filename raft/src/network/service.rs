@@ -234,14 +234,14 @@ impl Peer for Service {
             return Err(Status::invalid_argument(format!("{count} requests in one message exceed {limit}")));
         }
         let replies = self.handler.forward(payloads)?.inspect(move |reply| from.sent(reply.len()));
-        let mut response = Response::new(batched(replies.boxed()));
+        let mut response = Response::new(batch_responses(replies.boxed()));
         self.suspicion.attach(response.metadata_mut());
         Ok(response)
     }
 }
 
 /// Batches ready responses into as few messages as the size limit allows.
-fn batched(replies: Replies) -> ReplyMessages {
+fn batch_responses(replies: Replies) -> ReplyMessages {
     let mut replies = replies.peekable();
     let messages = futures::stream::poll_fn(move |context| {
         let Some(first) = ready!(replies.poll_next_unpin(context)) else { return Poll::Ready(None) };
@@ -272,7 +272,7 @@ mod tests {
             tokio::task::yield_now().await;
             small("d")
         });
-        let messages = batched(replies.chain(late).boxed());
+        let messages = batch_responses(replies.chain(late).boxed());
         let messages: Vec<_> = messages.map(|message| message.unwrap().payloads).collect().await;
         assert_eq!(messages, [vec![small("a"), small("b")], vec![large], vec![small("c")], vec![small("d")]]);
     }

@@ -75,6 +75,6 @@ impl Suspicion {
 }
 
 /// Returns the suspect that a peer's response names.
-pub(super) fn reported(response: &MetadataMap) -> Option<MemberId> {
+pub(super) fn reported_suspect(response: &MetadataMap) -> Option<MemberId> {
     super::identity::number(response, SUSPECT).ok().map(MemberId)
 }

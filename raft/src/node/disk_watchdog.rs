@@ -57,11 +57,11 @@ pub(super) async fn watch(group: Arc<Group>, log: Log, stall_max: Duration, inte
                     ?stall_max,
                     "the log disk is stalled; this member will not lead until it recovers"
                 );
-                group.leadership.step_aside().await;
+                group.leadership.step_down().await;
             }
             (true, false) => {
                 tracing::info!("the log disk has recovered");
-                group.leadership.step_back_in();
+                group.leadership.resume_elections();
             }
             (true, true) => group.core_stall.probe(),
             // A single-member group tolerates a much longer stall, so check less often.

@@ -32,7 +32,7 @@ pub(super) async fn follow(
     loop {
         let members = group.consensus.members();
         for (id, (member, _)) in &members {
-            peers.learn(*id, &member.peer_url);
+            peers.set_url(*id, &member.peer_url);
         }
         if !members.is_empty() {
             peers.retain(|id| members.contains_key(&id));

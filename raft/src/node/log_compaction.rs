@@ -26,7 +26,7 @@ pub(super) async fn run(
     loop {
         let flushed = tokio::select! {
             () = machine.flush_due() => compaction.snapshot(limits::SNAPSHOT_BY_BYTES_MAX).await,
-            () = becomes_true(&mut short_of_space) => {
+            () = wait_until_true(&mut short_of_space) => {
                 // Purge already flushed entries first. There may be no space to flush, and openraft's core
                 // may be waiting for log space.
                 retention.short_of_space = true;
@@ -49,7 +49,7 @@ pub(super) async fn run(
 }
 
 /// Returns when the value has changed to `true`. Cancel-safe.
-async fn becomes_true(value: &mut watch::Receiver<bool>) {
+async fn wait_until_true(value: &mut watch::Receiver<bool>) {
     loop {
         if value.changed().await.is_err() {
             // The sender was dropped, so the value can never change.

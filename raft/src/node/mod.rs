@@ -251,7 +251,7 @@ impl Node {
         let ended = tokio::select! {
             () = shutdown.cancelled() => Ok(()),
             error = self.failure.reported() => Err(error),
-            error = self.group.consensus.ended() => Err(error),
+            error = self.group.consensus.wait_until_stopped() => Err(error),
         };
         if ended.is_ok() {
             self.group.leadership.hand_over().await;

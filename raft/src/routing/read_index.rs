@@ -19,16 +19,16 @@ use crate::metrics::Metrics;
 use crate::request::{Outcome, Request};
 
 /// A linearizable read that is waiting for a read index.
-struct Read {
+struct PendingRead {
     reply: oneshot::Sender<Result<u64, Error>>,
     until: Instant,
 }
 
-fn too_late() -> Error {
+fn timeout_error() -> Error {
     Error::ReadNotConfirmed { detail: "timed out".into() }
 }
 
-fn respond(reads: impl Iterator<Item = Read>, result: &Result<u64, Error>) {
+fn respond(reads: impl Iterator<Item = PendingRead>, result: &Result<u64, Error>) {
     for read in reads {
         // The caller may have been canceled.
         drop(read.reply.send(result.clone()));
@@ -38,12 +38,12 @@ fn respond(reads: impl Iterator<Item = Read>, result: &Result<u64, Error>) {
 /// A cheaply cloneable sender that queues reads for the [`ReadLoop`].
 #[derive(Clone)]
 pub(crate) struct ReadQueue {
-    waiting: mpsc::Sender<Read>,
+    waiting: mpsc::Sender<PendingRead>,
 }
 
 /// Runs consecutive ReadIndex rounds while reads are waiting.
 pub(crate) struct ReadLoop {
-    waiting: mpsc::Receiver<Read>,
+    waiting: mpsc::Receiver<PendingRead>,
     router: Router,
     leader_wait: Duration,
     timeout: Duration,
@@ -65,11 +65,11 @@ impl ReadQueue {
     /// Returns an index that covers every write acknowledged before this call.
     pub(crate) async fn index(&self, until: Instant) -> Result<u64, Error> {
         let (reply, replied) = oneshot::channel();
-        match self.waiting.try_send(Read { reply, until }) {
+        match self.waiting.try_send(PendingRead { reply, until }) {
             Ok(()) => {}
             Err(TrySendError::Full(read)) => {
                 let sent = timeout_at(until, self.waiting.send(read)).await;
-                sent.map_err(|_| too_late())?.map_err(|_| Error::Stopped)?;
+                sent.map_err(|_| timeout_error())?.map_err(|_| Error::Stopped)?;
             }
             Err(TrySendError::Closed(_)) => return Err(Error::Stopped),
         }
@@ -105,7 +105,7 @@ impl ReadLoop {
 /// read's deadline passes first.
 async fn finish(
     round: impl Future<Output = Result<u64, Error>>,
-    reads: &mut Vec<Read>,
+    reads: &mut Vec<PendingRead>,
 ) -> Result<u64, Error> {
     let mut round = pin!(round);
     while let Some(first) = reads.iter().map(|read| read.until).min() {
@@ -116,21 +116,21 @@ async fn finish(
                 return result;
             }
             () = sleep_until(first) => {
-                respond(reads.extract_if(.., |read| read.until <= first), &Err(too_late()));
+                respond(reads.extract_if(.., |read| read.until <= first), &Err(timeout_error()));
             }
         }
     }
-    Err(too_late())
+    Err(timeout_error())
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn reads(limits_s: &[u64]) -> (Vec<Read>, Vec<oneshot::Receiver<Result<u64, Error>>>) {
+    fn reads(limits_s: &[u64]) -> (Vec<PendingRead>, Vec<oneshot::Receiver<Result<u64, Error>>>) {
         let read = |limit_s: &u64| {
             let (reply, replied) = oneshot::channel();
-            (Read { reply, until: Instant::now() + Duration::from_secs(*limit_s) }, replied)
+            (PendingRead { reply, until: Instant::now() + Duration::from_secs(*limit_s) }, replied)
         };
         limits_s.iter().map(read).unzip()
     }

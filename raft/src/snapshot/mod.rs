@@ -43,19 +43,19 @@ impl Images {
         Ok(Self { root: root.into(), next: Arc::default() })
     }
 
-    fn fresh(&self, kind: &str) -> PathBuf {
+    fn unique_path(&self, kind: &str) -> PathBuf {
         let number = self.next.fetch_add(1, Ordering::Relaxed);
         self.root.join(format!("{kind}-{number}"))
     }
 
     /// Returns an unused directory path for an outgoing snapshot.
     pub(crate) fn outgoing(&self) -> PathBuf {
-        self.fresh("outgoing")
+        self.unique_path("outgoing")
     }
 
     /// Returns an unused directory path for an incoming snapshot.
     pub(crate) fn incoming(&self) -> PathBuf {
-        self.fresh("incoming")
+        self.unique_path("incoming")
     }
 
     /// Returns the free disk space in bytes.

@@ -12,12 +12,12 @@ use crate::limits;
 /// Writes a received snapshot to disk. All methods block.
 pub(crate) struct Receiver {
     root: PathBuf,
-    open: Option<Open>,
+    open: Option<OpenFile>,
     files: u64,
     finished: bool,
 }
 
-struct Open {
+struct OpenFile {
     name: String,
     file: File,
     offset: u64,
@@ -71,7 +71,7 @@ impl Receiver {
         self.finished
     }
 
-    fn create(&self, name: &str) -> io::Result<Open> {
+    fn create(&self, name: &str) -> io::Result<OpenFile> {
         if self.files >= limits::SNAPSHOT_FILES_MAX {
             return Err(refuse(format!("more than {} files", limits::SNAPSHOT_FILES_MAX)));
         }
@@ -85,7 +85,7 @@ impl Receiver {
             std::fs::create_dir_all(parent)?;
         }
         let file = File::create_new(path)?;
-        Ok(Open { name: name.to_owned(), file, offset: 0, crc: 0 })
+        Ok(OpenFile { name: name.to_owned(), file, offset: 0, crc: 0 })
     }
 
     fn finish(&mut self, chunk: &SnapshotChunk) -> io::Result<()> {

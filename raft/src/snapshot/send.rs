@@ -20,11 +20,11 @@ struct Cursor {
     /// The remaining file names relative to `root`, in reverse order.
     names: Vec<String>,
     count: u64,
-    open: Option<Open>,
+    open: Option<OpenFile>,
     finished: bool,
 }
 
-struct Open {
+struct OpenFile {
     name: String,
     file: File,
     offset: u64,
@@ -86,7 +86,7 @@ impl Cursor {
         let mut open = match self.open.take() {
             Some(open) => open,
             None => match self.names.pop() {
-                Some(name) => Open::new(&self.root, name)?,
+                Some(name) => OpenFile::new(&self.root, name)?,
                 None => {
                     self.finished = true;
                     return Ok(Some(SnapshotChunk {
@@ -105,7 +105,7 @@ impl Cursor {
     }
 }
 
-impl Open {
+impl OpenFile {
     fn new(root: &Path, name: String) -> io::Result<Self> {
         let file = File::open(root.join(&name))?;
         let size = file.metadata()?.len();

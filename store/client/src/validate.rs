@@ -65,8 +65,8 @@ pub fn lease_grant(ttl_s: i64) -> Result<(), Error> {
 pub fn keys(keys: &KeyRange) -> Result<(), Error> {
     match keys {
         KeyRange::Key(only) => key(only),
-        KeyRange::Interval { start, end } => short(start).and_then(|()| short(end)),
-        KeyRange::From(start) => short(start),
+        KeyRange::Interval { start, end } => check_key_length(start).and_then(|()| check_key_length(end)),
+        KeyRange::From(start) => check_key_length(start),
     }
 }
 
@@ -74,10 +74,10 @@ fn key(key: &Bytes) -> Result<(), Error> {
     if key.is_empty() {
         return Err(invalid(EMPTY_KEY));
     }
-    short(key)
+    check_key_length(key)
 }
 
-fn short(key: &Bytes) -> Result<(), Error> {
+fn check_key_length(key: &Bytes) -> Result<(), Error> {
     if key.len() > KEY_BYTES_MAX {
         return Err(Error::TooLarge(format!(
             "key of {} bytes exceeds the limit of {KEY_BYTES_MAX}",
@@ -167,12 +167,12 @@ fn range_bytes(keys: &KeyRange) -> usize {
 }
 
 /// Keys written and ranges deleted by a list of operations.
-struct Touched<'a> {
+struct WriteSet<'a> {
     puts: HashSet<&'a [u8]>,
     deletes: Vec<&'a KeyRange>,
 }
 
-impl<'a> Touched<'a> {
+impl<'a> WriteSet<'a> {
     fn put(&mut self, key: &'a [u8]) -> Result<(), Error> {
         if self.deletes.iter().any(|range| range.contains(key)) || !self.puts.insert(key) {
             return Err(invalid(DUPLICATE_KEY));
@@ -184,12 +184,12 @@ impl<'a> Touched<'a> {
 /// Rejects a key that is written twice, or both written and deleted, because all changes in a transaction
 /// share one revision. The branches of a nested transaction are mutually exclusive, so both may write the
 /// same key.
-fn changed_once(ops: &[Op]) -> Result<Touched<'_>, Error> {
+fn changed_once(ops: &[Op]) -> Result<WriteSet<'_>, Error> {
     let deletes = ops.iter().filter_map(|op| match op {
         Op::Delete { keys, .. } => Some(keys),
         Op::Range(_) | Op::Put { .. } | Op::Txn(_) => None,
     });
-    let mut touched = Touched { puts: HashSet::new(), deletes: deletes.collect() };
+    let mut touched = WriteSet { puts: HashSet::new(), deletes: deletes.collect() };
     for op in ops {
         let Op::Txn(nested) = op else { continue };
         let then = changed_once(&nested.success)?;

@@ -47,7 +47,7 @@ fn escape(character: char, text: &mut String) {
 
 /// Parses a leading quoted string and returns it with the remaining text. `None` if it is missing or
 /// malformed.
-pub fn unquoted(text: &str) -> Option<(Vec<u8>, &str)> {
+pub fn parse_quoted(text: &str) -> Option<(Vec<u8>, &str)> {
     let mut rest = text.strip_prefix('"')?;
     let mut bytes = Vec::new();
     loop {
@@ -55,14 +55,14 @@ pub fn unquoted(text: &str) -> Option<(Vec<u8>, &str)> {
         rest = &rest[character.len_utf8()..];
         match character {
             '"' => return Some((bytes, rest)),
-            '\\' => rest = unescaped(rest, &mut bytes)?,
+            '\\' => rest = parse_escape(rest, &mut bytes)?,
             other => bytes.extend(other.encode_utf8(&mut [0; 4]).bytes()),
         }
     }
 }
 
 /// Parses the escape sequence after a backslash and returns the remaining text.
-fn unescaped<'t>(text: &'t str, bytes: &mut Vec<u8>) -> Option<&'t str> {
+fn parse_escape<'t>(text: &'t str, bytes: &mut Vec<u8>) -> Option<&'t str> {
     let (first, rest) = text.split_at_checked(1)?;
     let plain = match first {
         "a" => 7,
@@ -97,12 +97,12 @@ fn unescaped<'t>(text: &'t str, bytes: &mut Vec<u8>) -> Option<&'t str> {
 
 /// Splits a line into words, honoring single and double quotes. `None` if a quote is unclosed or contains
 /// invalid UTF-8.
-pub fn words(line: &str) -> Option<Vec<String>> {
+pub fn split_words(line: &str) -> Option<Vec<String>> {
     let mut words = Vec::new();
     let mut rest = line.trim();
     while !rest.is_empty() {
         let (word, after) = if rest.starts_with('"') {
-            let (bytes, after) = unquoted(rest)?;
+            let (bytes, after) = parse_quoted(rest)?;
             (String::from_utf8(bytes).ok()?, after)
         } else if let Some(quoted) = rest.strip_prefix('\'') {
             let (word, after) = quoted.split_once('\'')?;
@@ -133,12 +133,12 @@ mod tests {
         ];
         for (bytes, text) in cases {
             assert_eq!(quoted(bytes), text);
-            assert_eq!(unquoted(text), Some((bytes.to_vec(), "")));
+            assert_eq!(parse_quoted(text), Some((bytes.to_vec(), "")));
         }
-        assert_eq!(unquoted("\"\\101\\U0001f600\" rest"), Some(("A\u{1f600}".into(), " rest")));
+        assert_eq!(parse_quoted("\"\\101\\U0001f600\" rest"), Some(("A\u{1f600}".into(), " rest")));
         for broken in ["", "a", "\"a", "\"\\x1\"", "\"\\xg0\"", "\"\\q\"", "\"\\", "\"\\477\"", "\"\\ud800\""]
         {
-            assert_eq!(unquoted(broken), None, "{broken}");
+            assert_eq!(parse_quoted(broken), None, "{broken}");
         }
         assert_eq!(hex_escaped(b"a\0"), "\\x61\\x00");
     }
@@ -152,10 +152,10 @@ mod tests {
             ("", &[]),
         ];
         for (line, expected) in cases {
-            assert_eq!(words(line).unwrap(), expected, "{line}");
+            assert_eq!(split_words(line).unwrap(), expected, "{line}");
         }
         for broken in ["put 'a", "put \"a", "put \"\\xff\""] {
-            assert_eq!(words(broken), None, "{broken}");
+            assert_eq!(split_words(broken), None, "{broken}");
         }
     }
 }

@@ -108,7 +108,7 @@ impl Draft {
                 for (id, renewed) in tokens {
                     let known = self.state.tokens.get(id).map(|token| token.renewed);
                     if *term == at.term && known == Some(*renewed) {
-                        self.end_token(*id);
+                        self.revoke_token(*id);
                     }
                 }
                 Ok(())
@@ -130,8 +130,8 @@ impl Draft {
         if self.state.enabled {
             self.next().enabled = false;
             let tokens: Vec<TokenId> = self.state.tokens.keys().copied().collect();
-            tokens.into_iter().for_each(|id| self.end_token(id));
-            self.revise();
+            tokens.into_iter().for_each(|id| self.revoke_token(id));
+            self.bump_revision();
         }
         Ok(())
     }
@@ -142,7 +142,7 @@ impl Draft {
             return Err(Denial::UserExists.into());
         }
         bounded(self.state.users.len(), USERS_MAX, "users")?;
-        self.revise();
+        self.bump_revision();
         self.put_user(name, User { password, roles: Vec::new(), since: self.state.revision });
         Ok(())
     }
@@ -154,17 +154,17 @@ impl Draft {
         self.user(name)?;
         self.next().users.remove(name);
         self.users.insert(name.to_owned());
-        self.end_tokens_of(name);
-        self.revise();
+        self.revoke_tokens_of(name);
+        self.bump_revision();
         Ok(())
     }
 
     fn user_password(&mut self, name: &str, password: &password::PasswordHash) -> Result<(), Refusal> {
         let user = self.user(name)?;
-        self.revise();
+        self.bump_revision();
         let password = user.password.as_ref().map(|_| password.clone());
         self.put_user(name, User { password, roles: user.roles.clone(), since: self.state.revision });
-        self.end_tokens_of(name);
+        self.revoke_tokens_of(name);
         Ok(())
     }
 
@@ -178,7 +178,7 @@ impl Draft {
         let mut roles = user.roles.clone();
         roles.insert(at, role.to_owned());
         self.put_user(name, User { roles, ..User::clone(&user) });
-        self.revise();
+        self.bump_revision();
         Ok(())
     }
 
@@ -191,7 +191,7 @@ impl Draft {
             return Err(Denial::RoleNotGranted.into());
         }
         self.take_role(name, &user, role);
-        self.revise();
+        self.bump_revision();
         Ok(())
     }
 
@@ -202,7 +202,7 @@ impl Draft {
         }
         bounded(self.state.roles.len(), ROLES_MAX, "roles")?;
         self.put_role(name, Role::default());
-        self.revise();
+        self.bump_revision();
         Ok(())
     }
 
@@ -218,7 +218,7 @@ impl Draft {
         for (user_name, user) in having {
             self.take_role(&user_name, &user, name);
         }
-        self.revise();
+        self.bump_revision();
         Ok(())
     }
 
@@ -239,7 +239,7 @@ impl Draft {
             }
         }
         self.put_role(name, Role::new(permissions));
-        self.revise();
+        self.bump_revision();
         Ok(())
     }
 
@@ -251,7 +251,7 @@ impl Draft {
             return Err(Denial::PermissionNotGranted.into());
         }
         self.put_role(name, Role::new(permissions));
-        self.revise();
+        self.bump_revision();
         Ok(())
     }
 
@@ -285,17 +285,17 @@ impl Draft {
         self.tokens.insert(id);
     }
 
-    fn end_token(&mut self, id: TokenId) {
+    fn revoke_token(&mut self, id: TokenId) {
         if self.next().tokens.remove(&id).is_some() {
             self.tokens.insert(id);
             self.events.push(Event::Ended(id));
         }
     }
 
-    fn end_tokens_of(&mut self, user: &str) {
+    fn revoke_tokens_of(&mut self, user: &str) {
         let own = self.state.tokens.iter().filter(|(_, token)| token.user == user);
         let own: Vec<TokenId> = own.map(|(id, _)| *id).collect();
-        own.into_iter().for_each(|id| self.end_token(id));
+        own.into_iter().for_each(|id| self.revoke_token(id));
     }
 
     fn user(&self, name: &str) -> Result<Arc<User>, Denial> {
@@ -326,7 +326,7 @@ impl Draft {
         Arc::make_mut(&mut self.state)
     }
 
-    fn revise(&mut self) {
+    fn bump_revision(&mut self) {
         self.next().revision += 1;
         self.facts = true;
     }

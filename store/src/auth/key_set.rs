@@ -71,12 +71,12 @@ impl Set {
     }
 
     /// Returns the end of the span that contains `key`, or `None` if the key is not in the set.
-    fn reach(&self, key: &[u8]) -> Option<Reach<'_>> {
+    fn span_end(&self, key: &[u8]) -> Option<UpperBound<'_>> {
         let after = self.spans.partition_point(|span| span.start.as_ref() <= key);
         let span = self.spans.get(after.checked_sub(1)?)?;
         match &span.end {
-            None => Some(Reach::End),
-            Some(end) if key < end.as_ref() => Some(Reach::Until(end)),
+            None => Some(UpperBound::End),
+            Some(end) if key < end.as_ref() => Some(UpperBound::Until(end)),
             Some(_) => None,
         }
     }
@@ -84,7 +84,7 @@ impl Set {
 
 /// The upper bound of a span.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Reach<'a> {
+enum UpperBound<'a> {
     /// The span ends before this key.
     Until(&'a [u8]),
     /// The span is unbounded.
@@ -94,18 +94,18 @@ enum Reach<'a> {
 /// Whether every key of a range is in one of the sets.
 pub fn cover<'a>(sets: impl Iterator<Item = &'a Set> + Clone, keys: &KeyRange) -> bool {
     if let KeyRange::Key(key) = keys {
-        return sets.into_iter().any(|set| set.reach(key).is_some());
+        return sets.into_iter().any(|set| set.span_end(key).is_some());
     }
     let span = Span::of(keys);
     let mut at = span.start.as_ref();
     loop {
-        let farthest = sets.clone().filter_map(|set| set.reach(at)).max();
+        let farthest = sets.clone().filter_map(|set| set.span_end(at)).max();
         match (farthest, &span.end) {
             (None, _) => return false,
-            (Some(Reach::End), _) => return true,
-            (Some(Reach::Until(reached)), Some(end)) if reached >= end.as_ref() => return true,
+            (Some(UpperBound::End), _) => return true,
+            (Some(UpperBound::Until(reached)), Some(end)) if reached >= end.as_ref() => return true,
             // `reached` is greater than `at`, so the loop visits each span at most once.
-            (Some(Reach::Until(reached)), _) => at = reached,
+            (Some(UpperBound::Until(reached)), _) => at = reached,
         }
     }
 }

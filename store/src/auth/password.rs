@@ -157,9 +157,9 @@ pub struct Hasher {
 }
 
 /// A guard that counts one queued or running hash operation.
-struct Waiting(Arc<AtomicUsize>);
+struct PendingGuard(Arc<AtomicUsize>);
 
-impl Drop for Waiting {
+impl Drop for PendingGuard {
     fn drop(&mut self) {
         self.0.fetch_sub(1, Ordering::Relaxed);
     }
@@ -213,7 +213,7 @@ impl Hasher {
 
     async fn run<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> Result<T, Error> {
         let before = self.waiting.fetch_add(1, Ordering::Relaxed);
-        let _waiting = Waiting(self.waiting.clone());
+        let _waiting = PendingGuard(self.waiting.clone());
         if before >= PASSWORDS_WAITING_MAX {
             return Err(Error::Outage(Outage::Busy));
         }

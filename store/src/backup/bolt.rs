@@ -281,7 +281,7 @@ impl Page {
     }
 
     /// Reads an element's key or value: `length` bytes at offset `distance` from the element.
-    fn named(&mut self, element: usize, distance: u32, length: u64) -> Result<(u64, Bytes), Error> {
+    fn element_bytes(&mut self, element: usize, distance: u32, length: u64) -> Result<(u64, Bytes), Error> {
         let start = element + distance as usize;
         let end = usize::try_from(length).ok().and_then(|length| start.checked_add(length));
         match end.filter(|end| start >= self.free && *end <= self.bytes.len()) {
@@ -294,10 +294,10 @@ impl Page {
     }
 
     /// The next child page of a branch.
-    fn below(&mut self) -> Result<Option<u64>, Error> {
+    fn next_child(&mut self) -> Result<Option<u64>, Error> {
         let Some((at, mut fields)) = self.element() else { return Ok(None) };
         let (distance, length) = (fields.get_u32_le(), fields.get_u32_le());
-        self.named(at, distance, length.into())?;
+        self.element_bytes(at, distance, length.into())?;
         Ok(Some(fields.get_u64_le()))
     }
 
@@ -306,7 +306,7 @@ impl Page {
         let Some((at, mut fields)) = self.element() else { return Ok(None) };
         let (flags, distance) = (fields.get_u32_le(), fields.get_u32_le());
         let (key, value) = (fields.get_u32_le() as usize, u64::from(fields.get_u32_le()));
-        let (offset, mut value) = self.named(at, distance, key as u64 + value)?;
+        let (offset, mut value) = self.element_bytes(at, distance, key as u64 + value)?;
         let key = value.split_to(key);
         if flags & IS_BUCKET == 0 {
             return Ok(Some((key, Item::Value(value))));
@@ -346,7 +346,7 @@ impl<R: Read + Seek> Entries<'_, R> {
                 self.last = Some(key.clone());
                 return Ok(Some((key, item)));
             }
-            match page.below()? {
+            match page.next_child()? {
                 None => drop(self.path.pop()),
                 Some(_) if self.path.len() >= BOLT_DEPTH_MAX => {
                     return Err(damaged(offset, "page tree is too deep"));

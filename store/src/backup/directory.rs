@@ -192,7 +192,7 @@ impl Directory {
         ends: &dyn Fn() -> bool,
     ) -> Result<BackupSummary, Error> {
         let revisions = now.map(meta::decode_revisions).transpose()?.unwrap_or_default();
-        let known = self.known(origin.member_id)?;
+        let known = self.previous_hashes(origin.member_id)?;
         let found = list(image)?;
         let is_new =
             |(name, place, size): &&FileIdentity| !known.contains_key(&(name.clone(), *place, *size));
@@ -214,7 +214,7 @@ impl Directory {
         let manifest =
             Manifest { format: FORMAT, cluster_id, member_id, made_unix_ms, revision, compacted, files };
         // The name must sort after all existing backups, even if the clock went backward.
-        let newest = self.names()?.last().and_then(|name| stamp(name));
+        let newest = self.names()?.last().and_then(|name| parse_timestamp(name));
         let after = newest.map_or(0, |newest| newest.saturating_add(1));
         let name = format!("{:014}-{revision}", made_unix_ms.max(after));
         let content = serde_json::to_vec_pretty(&manifest)
@@ -226,7 +226,7 @@ impl Directory {
     }
 
     /// Returns the hashes of the files in this member's last backup, keyed by file identity.
-    fn known(&self, member_id: u64) -> Result<HashMap<FileIdentity, String>, Error> {
+    fn previous_hashes(&self, member_id: u64) -> Result<HashMap<FileIdentity, String>, Error> {
         let Some(newest) = self.names()?.pop() else { return Ok(HashMap::new()) };
         // If the last backup is unreadable, copy all files again.
         let Ok(manifest) = self.manifest(&newest) else { return Ok(HashMap::new()) };
@@ -274,7 +274,7 @@ impl Directory {
                 let oldest = now_unix_ms.saturating_sub(seconds.saturating_mul(1000));
                 // Remove at most one backup per call, because a brief forward clock jump would make all
                 // backups look expired.
-                self.younger(&names, oldest).max(names.len().saturating_sub(1)).max(1)
+                self.count_since(&names, oldest).max(names.len().saturating_sub(1)).max(1)
             }
         };
         let gone = &names[..names.len().saturating_sub(keep)];
@@ -289,7 +289,7 @@ impl Directory {
     }
 
     /// Counts the newest backups created at or after `oldest_unix_ms`.
-    fn younger(&self, names: &[String], oldest_unix_ms: u64) -> usize {
+    fn count_since(&self, names: &[String], oldest_unix_ms: u64) -> usize {
         for (younger, name) in names.iter().rev().enumerate() {
             // Stop at the first expired backup. If an earlier backup has a later timestamp, it was created
             // while the clock was ahead, so it is expired too.
@@ -414,7 +414,7 @@ impl Directory {
 }
 
 /// Parses the timestamp in a backup name.
-fn stamp(name: &str) -> Option<u64> {
+fn parse_timestamp(name: &str) -> Option<u64> {
     name.split('-').next()?.parse().ok()
 }
 

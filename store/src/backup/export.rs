@@ -34,7 +34,7 @@ pub(super) const END: [u8; 1] = [0xff];
 pub fn export(reader: &dyn Reader, origin: Origin, sink: &mut Sink<'_>) -> Result<Option<Header>, Error> {
     meta::check_format(reader)?;
     let mut cursor = reader.scan_cursor(b"", &END);
-    let header = survey(cursor.as_mut(), origin)?;
+    let header = compute_header(cursor.as_mut(), origin)?;
     let mut left = header.bytes;
     let mut emit = |bytes: Bytes| {
         left -= bytes.len() as u64;
@@ -58,7 +58,7 @@ pub fn export(reader: &dyn Reader, origin: Origin, sink: &mut Sink<'_>) -> Resul
 }
 
 /// Computes the snapshot file's header in a first pass over the database.
-fn survey(cursor: &mut dyn Cursor, origin: Origin) -> Result<Header, Error> {
+fn compute_header(cursor: &mut dyn Cursor, origin: Origin) -> Result<Header, Error> {
     let Revisions { current: revision, compacted } = current_revisions(cursor)?;
     let mut content = Content::new(compacted, revision);
     let mut measure = SizeCounter::default();

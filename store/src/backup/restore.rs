@@ -104,7 +104,7 @@ pub fn run(plan: &Plan) -> Result<Restored, Error> {
         let detail = format!("{} is a mount point: specify a directory inside it", data_dir.display());
         return Err(Error::Refused(detail));
     }
-    let summary = survey(&plan.image)?;
+    let summary = verify_image(&plan.image)?;
     let at = revision(plan.moment, &summary)?;
     let draft = draft_of(&data_dir)?;
     let lock = lock(&draft)?;
@@ -143,7 +143,7 @@ struct ImageSummary {
 }
 
 /// Verifies and summarizes the entire snapshot before the restore writes anything.
-fn survey(image: &Path) -> Result<ImageSummary, Error> {
+fn verify_image(image: &Path) -> Result<ImageSummary, Error> {
     let (mut leases, mut times, mut oldest) = (HashSet::new(), BTreeMap::new(), 0);
     let header = file::verify(image, |key, value| {
         match key.first() {

@@ -27,12 +27,12 @@ pub async fn image(data_dir: &Path, image: &Path, scratch: &Path) -> Result<Head
     let _lock = data_dir::lock(data_dir).map_err(|error| refuse(&error))?;
     damage::check(data_dir).map_err(|error| refuse(&error))?;
     directory::remove(scratch)?;
-    let result = replayed(data_dir, record.identity(), image, scratch).await;
+    let result = replay_and_export(data_dir, record.identity(), image, scratch).await;
     directory::remove(scratch)?;
     result
 }
 
-async fn replayed(
+async fn replay_and_export(
     data_dir: &Path,
     identity: Identity,
     image: &Path,

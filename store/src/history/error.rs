@@ -9,7 +9,7 @@ use crate::mvcc::times::RevisionTime;
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum Error {
     /// The requested time precedes the retained history.
-    #[error("no history is retained for {}: {}", show(*requested_unix_ms), oldest_in_words(*oldest))]
+    #[error("no history is retained for {}: {}", show(*requested_unix_ms), describe_oldest(*oldest))]
     Before {
         /// The requested time.
         requested_unix_ms: u64,
@@ -44,7 +44,7 @@ pub enum Error {
     Store(#[from] Refusal),
 }
 
-fn oldest_in_words(oldest: Option<RevisionTime>) -> String {
+fn describe_oldest(oldest: Option<RevisionTime>) -> String {
     match oldest {
         Some(RevisionTime { unix_ms, revision }) => {
             format!("the oldest readable time is {} (revision {revision})", show(unix_ms))

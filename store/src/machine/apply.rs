@@ -106,7 +106,7 @@ impl Machine {
             self.auth.put(state);
         }
         self.metrics.commands(&effects.counts, ran);
-        self.metrics.revised(&change_sets);
+        self.metrics.count_changes(&change_sets);
         self.hub.publish(change_sets);
         if after.compacted > before.compacted {
             self.gc.notify();

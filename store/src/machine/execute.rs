@@ -137,7 +137,7 @@ fn end(
     index: u64,
     lease_events: &mut Vec<lease::Event>,
 ) -> Result<(), Failure> {
-    match write_txn.end_lease(id)? {
+    match write_txn.revoke_lease(id)? {
         true => lease_events.push(lease::Event::Ended(id)),
         false => renew(write_txn, id, 0, index, lease_events),
     }

@@ -98,7 +98,7 @@ impl GarbageCollector {
         };
         let step = collector.step(storage.engine().as_ref(), plan, storage.revisions().compacted, storage)?;
         let until = kept.insert(collector).collected();
-        self.metrics.scrubbed(&step, begin.elapsed());
+        self.metrics.record_gc_step(&step, begin.elapsed());
         unflushed.deleted_bytes += step.bytes;
         unflushed.written_bytes += step.written;
         if step.more {

@@ -43,7 +43,7 @@ impl Machine {
                 bytes_since_pause = 0;
                 self.pause()
             };
-            let Some(hash) = hash::paced(scan.cursor.as_mut(), requested, &mut pace)? else {
+            let Some(hash) = hash::throttled_content(scan.cursor.as_mut(), requested, &mut pace)? else {
                 return Ok(None);
             };
             drop(scan.cursor);

@@ -138,7 +138,7 @@ impl Metrics {
     }
 
     /// Records a garbage collection step.
-    pub fn scrubbed(&self, step: &Step, took: Duration) {
+    pub fn record_gc_step(&self, step: &Step, took: Duration) {
         self.scrubbed_versions.more(step.versions);
         if step.written > 0 {
             let took_ns = u64::try_from(took.as_nanos()).unwrap_or(u64::MAX);
@@ -160,7 +160,7 @@ impl Metrics {
     }
 
     /// Counts the puts and deletes of new revisions.
-    pub fn revised(&self, revised: &[std::sync::Arc<ChangeSet>]) {
+    pub fn count_changes(&self, revised: &[std::sync::Arc<ChangeSet>]) {
         let (mut puts, mut put_bytes, mut deletes) = (0, 0, 0);
         for change in revised.iter().flat_map(|revised| &revised.changes) {
             match change.kind {

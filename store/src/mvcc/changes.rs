@@ -5,7 +5,7 @@ use store_client::past::{Author, ChangePage, Record};
 use store_client::{ChangeKind, KeyRange, Revision};
 
 use super::entry::Entry;
-use super::layout::{self, ChangeLogRecord, Done};
+use super::layout::{self, ChangeLogRecord, LoggedOperation};
 use super::{Error, times};
 use crate::engine::Reader;
 use crate::limits::{
@@ -77,7 +77,7 @@ fn chunk(
             records.push(Record {
                 key: Bytes::copy_from_slice(key),
                 revision: Revision(layout::log_revision(entry)?),
-                kind: if done == Done::Deleted { ChangeKind::Delete } else { ChangeKind::Put },
+                kind: if done == LoggedOperation::Deleted { ChangeKind::Delete } else { ChangeKind::Put },
                 existed: before.is_some(),
                 author: layout::author_of(record)?
                     .map(|(unix_us, name)| Author { unix_us, name: Bytes::copy_from_slice(name) }),

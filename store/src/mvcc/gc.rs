@@ -19,7 +19,7 @@ use store_client::past::{Floors, Retention};
 
 use super::Error;
 use super::budget::{self, Usage};
-use super::layout::{self, ChangeLogRecord, Done};
+use super::layout::{self, ChangeLogRecord, LoggedOperation};
 use super::retention::{Collector, Plan};
 use crate::engine::{Batch, Engine, Reader};
 use crate::limits::{GC_REVISIONS_PER_BATCH, GC_WRITES_PER_BATCH, RETENTION_CHANGE_BYTES};
@@ -106,7 +106,7 @@ pub(super) fn sweep(
             // retained revision.
             if revision > floor {
                 swept.remove_replaced(&logged, revision)?;
-                let bytes = kept_bytes(record, &logged);
+                let bytes = retained_bytes(record, &logged);
                 swept.freed.add(budget::group_of(retention, logged.key), bytes);
                 target.bytes = target.bytes.saturating_sub(bytes);
                 if target.bytes == 0 {
@@ -138,7 +138,7 @@ impl SweepBatch {
     /// Removes a change from the change log. For a deletion, also removes the tombstone.
     fn remove_change(&mut self, entry: &[u8], logged: &ChangeLogRecord<'_>, revision: i64) {
         self.batch.delete(Bytes::copy_from_slice(entry));
-        if logged.done == Done::Deleted {
+        if logged.done == LoggedOperation::Deleted {
             self.versions += 1;
             self.batch.delete_small(
                 layout::version_key(logged.key, revision).freeze(),
@@ -149,7 +149,7 @@ impl SweepBatch {
 }
 
 /// Returns the storage cost in bytes of retaining a change and the version that it replaced.
-pub(super) fn kept_bytes(record: &[u8], logged: &ChangeLogRecord<'_>) -> u64 {
+pub(super) fn retained_bytes(record: &[u8], logged: &ChangeLogRecord<'_>) -> u64 {
     let replaced = logged.before.map_or(0, |before| before.value_bytes);
     replaced.saturating_add((record.len() + logged.key.len()) as u64 + RETENTION_CHANGE_BYTES)
 }
@@ -162,7 +162,7 @@ pub(super) fn bytes_of(batch: &Batch) -> u64 {
 mod tests {
     use super::*;
     use crate::engine::memory::MemoryEngine;
-    use crate::mvcc::layout::{Before, Version};
+    use crate::mvcc::layout::{PreviousVersion, Version};
 
     const VALUE: [u8; 100] = [7; 100];
 
@@ -174,11 +174,11 @@ mod tests {
             let key: &[u8] = if revision == 1 { b"cold" } else { b"hot" };
             let version = Version::Written { age: 0, version: 1, lease: 0, value: &VALUE };
             batch.put(layout::version_key(key, revision).freeze(), version.encode());
-            let before = Before { ago: 1, value_bytes: VALUE.len() as u64 };
+            let before = PreviousVersion { ago: 1, value_bytes: VALUE.len() as u64 };
             let before = Some(before).filter(|_| revision > 2);
             batch.put(
                 layout::log_key(revision, 0).freeze(),
-                ChangeLogRecord { done: Done::Written, before, key }.encode(),
+                ChangeLogRecord { done: LoggedOperation::Written, before, key }.encode(),
             );
         }
         engine.write(&batch).unwrap();

@@ -25,7 +25,7 @@ pub fn content(reader: &dyn Reader, compacted: i64, revision: i64) -> Result<u32
 /// A throttled [`content`] that starts from a cursor at the beginning of the versions table. `pace` receives
 /// the number of bytes hashed since its last call and may sleep or abort. Large values are not read. Their
 /// stored CRC is hashed instead, so corruption of those values is not detected.
-pub fn paced(
+pub fn throttled_content(
     cursor: &mut dyn Cursor,
     revisions: Revisions,
     pace: &mut dyn FnMut(usize) -> ControlFlow<()>,

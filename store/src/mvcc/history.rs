@@ -7,7 +7,7 @@ use bytes::Bytes;
 use store_client::{Change, ChangeKind, KeyRange, KeyValue, Revision};
 
 use super::entry::Entry;
-use super::layout::{self, ChangeLogRecord, Done, Head, Version};
+use super::layout::{self, ChangeLogRecord, Head, LoggedOperation, Version};
 use super::{ChangeSet, Error, overlay::Overlay, scan};
 use crate::engine::{Cursor, Reader};
 use crate::limits::{WATCH_HISTORY_BYTES, WATCH_HISTORY_REVISIONS};
@@ -49,15 +49,15 @@ pub fn read(reader: &dyn Reader, keys: &KeyRange, start: i64, end: i64) -> Resul
         if keys.contains(logged.key) {
             let key = Bytes::copy_from_slice(logged.key);
             let change = match logged.done {
-                Done::Deleted => Some(deletion(key, revision)),
-                Done::PutThenDeleted(Version::Deleted) => None,
-                Done::PutThenDeleted(Version::Written { age, version, lease, value }) => {
+                LoggedOperation::Deleted => Some(deletion(key, revision)),
+                LoggedOperation::PutThenDeleted(Version::Deleted) => None,
+                LoggedOperation::PutThenDeleted(Version::Written { age, version, lease, value }) => {
                     let head = Head { age, version, lease, bytes: 0 };
                     Some(written(head.key_value(key, revision, Bytes::copy_from_slice(value))))
                 }
-                Done::Written => {
+                LoggedOperation::Written => {
                     versions.seek(&layout::version_key(&key, revision))?;
-                    found(versions.as_ref(), key, revision)?.map(written)
+                    version_at_cursor(versions.as_ref(), key, revision)?.map(written)
                 }
             };
             if let Some(change) = change {
@@ -89,7 +89,7 @@ fn written(kv: KeyValue) -> Change {
 
 /// Returns the version at the cursor if it matches `key` and `revision`. Returns `None` otherwise, for
 /// example if the requested version was garbage collected.
-fn found(versions: &dyn Cursor, key: Bytes, revision: i64) -> Result<Option<KeyValue>, Error> {
+fn version_at_cursor(versions: &dyn Cursor, key: Bytes, revision: i64) -> Result<Option<KeyValue>, Error> {
     let Some(entry) = Entry::at(versions)? else { return Ok(None) };
     if entry.revision != revision || entry.group != layout::key_start(&key) {
         return Ok(None);

@@ -266,16 +266,16 @@ pub fn log_revision(entry: &[u8]) -> Result<i64, Error> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ChangeLogRecord<'a> {
     /// The operation.
-    pub done: Done<'a>,
+    pub done: LoggedOperation<'a>,
     /// The version that this change replaced, if the key existed.
-    pub before: Option<Before>,
+    pub before: Option<PreviousVersion>,
     /// The key.
     pub key: &'a [u8],
 }
 
 /// The operation recorded in a change log entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Done<'a> {
+pub enum LoggedOperation<'a> {
     /// A put. The value is in the versions table.
     Written,
     /// A deletion.
@@ -286,7 +286,7 @@ pub enum Done<'a> {
 
 /// A reference to the version that a change replaced, so that garbage collection need not search for it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Before {
+pub struct PreviousVersion {
     /// The distance in revisions to the replaced version. At least 1.
     pub ago: i64,
     /// The size of the replaced value in bytes.
@@ -310,18 +310,18 @@ impl<'a> ChangeLogRecord<'a> {
             out.put_slice(&author.name);
         }
         out.put_u8(match self.done {
-            Done::Written => LOGGED_WRITTEN,
-            Done::Deleted => LOGGED_DELETED,
-            Done::PutThenDeleted(_) => LOGGED_PUT_THEN_DELETED,
+            LoggedOperation::Written => LOGGED_WRITTEN,
+            LoggedOperation::Deleted => LOGGED_DELETED,
+            LoggedOperation::PutThenDeleted(_) => LOGGED_PUT_THEN_DELETED,
         });
         match self.before {
             None => out.put_u8(0),
-            Some(Before { ago, value_bytes }) => {
+            Some(PreviousVersion { ago, value_bytes }) => {
                 put_varint(unsigned(ago), &mut out);
                 put_varint(value_bytes, &mut out);
             }
         }
-        if let Done::PutThenDeleted(version) = self.done {
+        if let LoggedOperation::PutThenDeleted(version) = self.done {
             put_varint(self.key.len() as u64, &mut out);
             out.put_slice(self.key);
             out.put_slice(&version.encode());
@@ -341,15 +341,18 @@ impl<'a> ChangeLogRecord<'a> {
         let mut field = || take_varint(&mut rest).ok_or_else(corrupt);
         let before = match field()? {
             0 => None,
-            ago => Some(Before { ago: i64::try_from(ago).map_err(|_| corrupt())?, value_bytes: field()? }),
+            ago => Some(PreviousVersion {
+                ago: i64::try_from(ago).map_err(|_| corrupt())?,
+                value_bytes: field()?,
+            }),
         };
         let (done, key) = match *kind {
-            LOGGED_WRITTEN => (Done::Written, rest),
-            LOGGED_DELETED => (Done::Deleted, rest),
+            LOGGED_WRITTEN => (LoggedOperation::Written, rest),
+            LOGGED_DELETED => (LoggedOperation::Deleted, rest),
             _ => {
                 let length = usize::try_from(field()?).map_err(|_| corrupt())?;
                 let (key, version) = rest.split_at_checked(length).ok_or_else(corrupt)?;
-                (Done::PutThenDeleted(Version::decode(version)?), key)
+                (LoggedOperation::PutThenDeleted(Version::decode(version)?), key)
             }
         };
         Ok(Self { done, before, key })
@@ -499,18 +502,19 @@ mod tests {
         for broken in [&b""[..], b"\x02", b"\x01", b"\x01\xff"] {
             assert!(Version::decode(broken).is_err());
         }
-        let before = Some(Before { ago: 300, value_bytes: 5 });
-        let passed = ChangeLogRecord { done: Done::PutThenDeleted(version), before, key: b"key" };
+        let before = Some(PreviousVersion { ago: 300, value_bytes: 5 });
+        let passed = ChangeLogRecord { done: LoggedOperation::PutThenDeleted(version), before, key: b"key" };
         let written = b"\x05\xac\x02\x05\x03key\x01\xac\x02\x02\xff\xff\xff\xff\xff\xff\xff\xff\xff\x01v";
         assert_eq!(passed.encode().as_ref(), written);
-        let written = ChangeLogRecord { done: Done::Written, before: None, key: b"key" };
+        let written = ChangeLogRecord { done: LoggedOperation::Written, before: None, key: b"key" };
         assert_eq!(written.encode().as_ref(), b"\x03\x00key");
         let by_ann = written.encode_by(Some(&Author { unix_us: 300, name: "ann".into() }));
         assert_eq!(by_ann.as_ref(), b"\x06\xac\x02\x03ann\x03\x00key");
         assert_eq!(ChangeLogRecord::decode(&by_ann).unwrap(), written);
         assert_eq!(author_of(&by_ann).unwrap(), Some((300, &b"ann"[..])));
         assert!((1..9).all(|length| ChangeLogRecord::decode(&by_ann[..length]).is_err()));
-        for logged in [passed, written, ChangeLogRecord { done: Done::Deleted, before, key: b"" }] {
+        for logged in [passed, written, ChangeLogRecord { done: LoggedOperation::Deleted, before, key: b"" }]
+        {
             assert_eq!(ChangeLogRecord::decode(&logged.encode()).unwrap(), logged);
         }
         for broken in

@@ -199,7 +199,7 @@ impl Collector {
             (self.counted, records) = (revision, records + 1);
             let logged = ChangeLogRecord::decode(record)?;
             if revision > self.floors.group_of(logged.key).1 {
-                self.usage.add(budget::group_of(retention, logged.key), gc::kept_bytes(record, &logged));
+                self.usage.add(budget::group_of(retention, logged.key), gc::retained_bytes(record, &logged));
             }
             let purges = retention.purge_prefix.as_ref();
             if let Some(key) = purges.and_then(|prefix| logged.key.strip_prefix(prefix.as_bytes())) {

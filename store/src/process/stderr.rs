@@ -64,7 +64,7 @@ pub fn write_message(text: &str) {
 }
 
 /// Returns the number of lines dropped since startup.
-pub fn left_out() -> u64 {
+pub fn dropped_lines() -> u64 {
     QUEUE.state.lock().left_out_ever
 }
 

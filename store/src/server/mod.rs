@@ -220,7 +220,7 @@ impl Server {
         self.handle.machine().end();
         self.stop.cancel();
         let directory = self.handle.options().data_dir.clone();
-        let ended = |ended| joined(ended).inspect_err(|error| damage::record(&directory, error));
+        let ended = |ended| flatten_join_result(ended).inspect_err(|error| damage::record(&directory, error));
         let mut result = first.map_or(Ok(()), ended);
         while let Some(next) = self.tasks.join_next().await {
             result = result.and(ended(next));
@@ -249,7 +249,7 @@ impl Drop for Server {
     }
 }
 
-fn joined(ended: Result<Result<(), Error>, tokio::task::JoinError>) -> Result<(), Error> {
+fn flatten_join_result(ended: Result<Result<(), Error>, tokio::task::JoinError>) -> Result<(), Error> {
     ended.unwrap_or_else(|error| Err(Error::Task { detail: error.to_string() }))
 }
 

@@ -22,7 +22,7 @@ pub fn keys(key: Bytes, range_end: Bytes) -> KeyRange {
     }
 }
 
-fn some_keys(key: Bytes, range_end: Bytes) -> Result<KeyRange, Status> {
+fn non_empty_keys(key: Bytes, range_end: Bytes) -> Result<KeyRange, Status> {
     if key.is_empty() {
         return Err(error::invalid(validate::EMPTY_KEY));
     }
@@ -56,7 +56,7 @@ pub fn range(request: pb::RangeRequest) -> Result<(Range, Option<Shaping>), Stat
     };
     let limit = usize::try_from(request.limit).unwrap_or(0);
     let mut range = Range {
-        keys: some_keys(request.key, request.range_end)?,
+        keys: non_empty_keys(request.key, request.range_end)?,
         revision: Revision(request.revision.max(0)),
         limit,
         keys_only: request.keys_only,
@@ -142,7 +142,7 @@ pub fn put(request: pb::PutRequest) -> Result<Op, Status> {
 
 /// Converts a delete request.
 pub fn delete(request: pb::DeleteRangeRequest) -> Result<Op, Status> {
-    Ok(Op::Delete { keys: some_keys(request.key, request.range_end)?, prev_kv: request.prev_kv })
+    Ok(Op::Delete { keys: non_empty_keys(request.key, request.range_end)?, prev_kv: request.prev_kv })
 }
 
 /// The sorting and filtering to apply to the result of each operation in a transaction's branches.
@@ -230,7 +230,7 @@ fn compare(request: pb::Compare) -> Result<Compare, Status> {
         (CompareTarget::Lease, Some(TargetUnion::Lease(lease))) => Target::Lease(LeaseId(lease)),
         (CompareTarget::Lease, _) => Target::Lease(LeaseId(0)),
     };
-    Ok(Compare { keys: some_keys(request.key, request.range_end)?, target, order })
+    Ok(Compare { keys: non_empty_keys(request.key, request.range_end)?, target, order })
 }
 
 /// Builds a range response.

@@ -25,7 +25,7 @@ impl pb::election_server::Election for Api {
         let pb::CampaignRequest { name, lease, value } = request.into_inner();
         let (key, guard) =
             QueueKey::put(&api.handle, &name, LeaseId(lease), value).await.map_err(error::status)?;
-        let revision = key.wait(&api.handle, &name, guard).await.map_err(error::waiting)?;
+        let revision = key.wait(&api.handle, &name, guard).await.map_err(error::lock_status)?;
         let leader = pb::LeaderKey { name, rev: key.created.0, lease: key.lease.0, key: key.key };
         Ok(Response::new(pb::CampaignResponse { header: self.header(revision), leader: Some(leader) }))
     }
@@ -34,7 +34,7 @@ impl pb::election_server::Election for Api {
         let api = self.authorize(&request, Allow::ByKeys).await?;
         let request = request.into_inner();
         let key = queue_key(request.leader)?;
-        let revision = key.proclaim(&api.handle, request.value).await.map_err(error::proclaiming)?;
+        let revision = key.proclaim(&api.handle, request.value).await.map_err(error::proclaim_status)?;
         Ok(Response::new(pb::ProclaimResponse { header: self.header(revision) }))
     }
 

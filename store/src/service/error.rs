@@ -123,7 +123,7 @@ pub fn invalid(text: &str) -> Status {
 
 /// Converts a `Lock` or `Campaign` error to a gRPC status. As in etcd, errors specific to locks and elections
 /// have the code `Unknown`.
-pub fn waiting(error: LockError) -> Status {
+pub fn lock_status(error: LockError) -> Status {
     match error {
         LockError::Lost => Status::unknown("mutex: session is expired"),
         LockError::Store(error) => status(error),
@@ -131,7 +131,7 @@ pub fn waiting(error: LockError) -> Status {
 }
 
 /// Converts a `Proclaim` error to a gRPC status.
-pub fn proclaiming(error: LockError) -> Status {
+pub fn proclaim_status(error: LockError) -> Status {
     match error {
         LockError::Lost => Status::unknown("election: not leader"),
         LockError::Store(error) => status(error),

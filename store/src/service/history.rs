@@ -14,7 +14,7 @@ use super::{Api, convert, error};
 use crate::history::{Diff, PointInTime, Undelete};
 use crate::mvcc::diff::Difference;
 
-fn moment(moment: Option<pb::Moment>) -> PointInTime {
+fn point_in_time(moment: Option<pb::Moment>) -> PointInTime {
     use pb::moment::Moment as ProtoMoment;
     match moment.and_then(|moment| moment.moment) {
         None => PointInTime::Revision(0),
@@ -55,7 +55,8 @@ impl pb::history_server::History for Api {
         let api = self.authorize(&request, Allow::ByKeys).await?;
         let pb::RangeAtRequest { at, range } = request.into_inner();
         let (range, shaping) = convert::range(range.unwrap_or_default())?;
-        let mut result = api.handle.history().range(range, moment(at)).await.map_err(error::history)?;
+        let mut result =
+            api.handle.history().range(range, point_in_time(at)).await.map_err(error::history)?;
         if let Some(shaping) = shaping {
             result = shaping.apply(result);
         }
@@ -68,7 +69,8 @@ impl pb::history_server::History for Api {
         let api = self.authorize(&request, Allow::ByKeys).await?;
         let requested = request.into_inner();
         let keys = keys(requested.key, requested.range_end)?;
-        let diff = api.handle.history().diff(keys, moment(requested.from), moment(requested.to)).await;
+        let diff =
+            api.handle.history().diff(keys, point_in_time(requested.from), point_in_time(requested.to)).await;
         let Diff { from, to, pieces } = diff.map_err(error::history)?;
         let first = pb::DiffResponse { from_revision: from.0, to_revision: to.0, differences: Vec::new() };
         let pieces = ReceiverStream::new(pieces).map(move |piece| {
@@ -86,7 +88,7 @@ impl pb::history_server::History for Api {
         let requested = request.into_inner();
         let command = Undelete {
             keys: keys(requested.key, requested.range_end)?,
-            at: requested.at.map(|at| moment(Some(at))),
+            at: requested.at.map(|at| point_in_time(Some(at))),
             force: requested.force,
         };
         let done = api.handle.history().undelete(command).await.map_err(error::history)?;

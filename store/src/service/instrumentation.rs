@@ -230,7 +230,7 @@ impl<B> CountedBody<B> {
     }
 
     /// Takes the next chunk of a large frame.
-    fn piece(&mut self) -> Frame<Bytes> {
+    fn next_chunk(&mut self) -> Frame<Bytes> {
         Frame::data(self.rest.split_to(self.rest.len().min(RESPONSE_CHUNK_BYTES)))
     }
 
@@ -293,7 +293,7 @@ where
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
         if !self.rest.is_empty() {
-            return Poll::Ready(Some(Ok(self.piece())));
+            return Poll::Ready(Some(Ok(self.next_chunk())));
         }
         match Pin::new(&mut self.inner).poll_frame(context) {
             Poll::Pending => match self.check_timeout(context) {
@@ -313,7 +313,7 @@ where
                         if data.len() > RESPONSE_STEP_BYTES =>
                     {
                         self.rest = Bytes::from_owner(ReservedBytes(data, call.context.clone()));
-                        Poll::Ready(Some(Ok(self.piece())))
+                        Poll::Ready(Some(Ok(self.next_chunk())))
                     }
                     (Ok(data), _) => Poll::Ready(Some(Ok(Frame::data(data)))),
                     (Err(other), _) => Poll::Ready(Some(Ok(other))),

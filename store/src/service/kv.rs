@@ -27,7 +27,7 @@ impl Api {
 }
 
 /// The result of a transaction with a single operation.
-fn only(result: TxnResult) -> (Revision, Option<OpResult>) {
+fn single_result(result: TxnResult) -> (Revision, Option<OpResult>) {
     (result.revision, result.results.into_iter().next())
 }
 
@@ -68,7 +68,7 @@ impl pb::kv_server::Kv for Api {
         let api = self.authorize(&request, Allow::ByKeys).await?;
         let request = request.into_inner();
         api.check_size(&request)?;
-        match only(api.run_one(convert::put(request)?).await?) {
+        match single_result(api.run_one(convert::put(request)?).await?) {
             (revision, Some(OpResult::Put { prev_kv })) => Ok(Response::new(pb::PutResponse {
                 header: self.header(revision),
                 prev_kv: prev_kv.map(Into::into),
@@ -82,7 +82,7 @@ impl pb::kv_server::Kv for Api {
         request: Request<pb::DeleteRangeRequest>,
     ) -> GrpcResult<pb::DeleteRangeResponse> {
         let api = self.authorize(&request, Allow::ByKeys).await?;
-        match only(api.run_one(convert::delete(request.into_inner())?).await?) {
+        match single_result(api.run_one(convert::delete(request.into_inner())?).await?) {
             (revision, Some(OpResult::Delete { deleted, prev_kvs })) => {
                 Ok(Response::new(pb::DeleteRangeResponse {
                     header: self.header(revision),
@@ -139,7 +139,10 @@ impl StreamedRange {
         if self.range.count_only {
             let result =
                 self.api.handle.range(Range { limit: 0, ..requested }).await.map_err(error::status)?;
-            return Ok((streamed(convert::range_response(self.api.header(result.revision), result)), None));
+            return Ok((
+                stream_response(convert::range_response(self.api.header(result.revision), result)),
+                None,
+            ));
         }
         let mut result = self.api.handle.range_page(requested.clone()).await.map_err(error::status)?;
         let named = Some(self.range.revision).filter(|named| named.0 > 0);
@@ -154,7 +157,7 @@ impl StreamedRange {
             }
             let kvs = result.kvs.into_iter().map(Into::into).collect();
             let page = pb::RangeResponse { kvs, ..Default::default() };
-            return Ok((streamed(page), Some(self)));
+            return Ok((stream_response(page), Some(self)));
         }
         if result.more {
             let uncounted = Range {
@@ -168,11 +171,11 @@ impl StreamedRange {
             self.count += self.api.handle.range(uncounted).await.map_err(error::status)?.count;
         }
         result.count = self.count;
-        Ok((streamed(convert::range_response(self.api.header(now), result)), None))
+        Ok((stream_response(convert::range_response(self.api.header(now), result)), None))
     }
 }
 
-fn streamed(page: pb::RangeResponse) -> pb::RangeStreamResponse {
+fn stream_response(page: pb::RangeResponse) -> pb::RangeStreamResponse {
     pb::RangeStreamResponse { range_response: Some(page) }
 }
 

@@ -19,7 +19,7 @@ impl pb::lock_server::Lock for Api {
         let lease = LeaseId(request.lease);
         let (key, guard) =
             QueueKey::put(&api.handle, &request.name, lease, Bytes::new()).await.map_err(error::status)?;
-        let revision = key.wait(&api.handle, &request.name, guard).await.map_err(error::waiting)?;
+        let revision = key.wait(&api.handle, &request.name, guard).await.map_err(error::lock_status)?;
         Ok(Response::new(pb::LockResponse { header: self.header(revision), key: key.key }))
     }
 

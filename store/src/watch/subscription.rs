@@ -22,7 +22,7 @@ pub struct Subscription {
 }
 
 /// The result of polling the queue.
-enum Live {
+enum QueuePoll {
     Deliver(Delivery),
     /// This poll produced no delivery; poll again.
     Again,
@@ -209,9 +209,9 @@ impl Subscription {
                     self.phase = Phase::Live;
                 }
                 Phase::Live => match self.live() {
-                    Live::Deliver(delivery) => return Step::Deliver(delivery),
-                    Live::Again => {}
-                    Live::Nothing => return Step::Wait,
+                    QueuePoll::Deliver(delivery) => return Step::Deliver(delivery),
+                    QueuePoll::Again => {}
+                    QueuePoll::Nothing => return Step::Wait,
                 },
             }
         }
@@ -220,7 +220,7 @@ impl Subscription {
     /// Reads the next batch of history if the subscription is catching up. An error ends the subscription.
     pub async fn read_history(&mut self) -> Result<(), Refusal> {
         let Phase::History(reading) = &self.phase else { return Ok(()) };
-        match self.piece(reading.next, reading.end).await {
+        match self.read_chunk(reading.next, reading.end).await {
             Ok(piece) => {
                 if let Phase::History(reading) = &mut self.phase {
                     reading.ready.extend(piece.change_sets);
@@ -235,7 +235,7 @@ impl Subscription {
         }
     }
 
-    async fn piece(&self, next: i64, end: i64) -> Result<HistoryChunk, Refusal> {
+    async fn read_chunk(&self, next: i64, end: i64) -> Result<HistoryChunk, Refusal> {
         let (history, keys) = (self.history.clone(), self.keys());
         let piece = self.outcome(self.history.work().run(move || history.changes(&keys, next, end)).await)?;
         // Revisions that were compacted during the read may be missing from the result, and a watch must
@@ -248,23 +248,23 @@ impl Subscription {
     }
 
     /// Takes the next revision from the queue.
-    fn live(&mut self) -> Live {
+    fn live(&mut self) -> QueuePoll {
         // Rearm the wakeup before reading the published revision, so that every change either wakes the task
         // or is already in the queue.
         self.watcher.begin_poll();
         let published = self.history.hub().published();
         match self.watcher.pop() {
             Popped::Changes(change_set) if change_set.revision.0 >= self.watcher.start => {
-                Live::Deliver(self.deliver(change_set))
+                QueuePoll::Deliver(self.deliver(change_set))
             }
-            Popped::Changes(_) => Live::Again,
+            Popped::Changes(_) => QueuePoll::Again,
             Popped::Missed(from) => {
                 let end = self.history.hub().resume(&self.watcher);
                 let next = from.max(self.watcher.start);
                 if next <= end {
                     self.phase = Phase::history(next, end);
                 }
-                Live::Again
+                QueuePoll::Again
             }
             Popped::Nothing => {
                 // A watch with a future start revision reports no progress until that revision is next.
@@ -273,9 +273,9 @@ impl Subscription {
                 if started && (due || self.watcher.take_progress_request()) {
                     // A revision can be queued and delivered before the hub marks it as published.
                     self.delivered = self.delivered.max(published);
-                    return Live::Deliver(Delivery::Progress(Revision(self.delivered)));
+                    return QueuePoll::Deliver(Delivery::Progress(Revision(self.delivered)));
                 }
-                Live::Nothing
+                QueuePoll::Nothing
             }
         }
     }

@@ -1,6 +1,6 @@
 //! Fuzzes Ingress and Gateway request paths.
 
-use routes::path::{alternative_interpretations, normalize, unmerged};
+use routes::path::{alternative_interpretations, normalize, normalize_keeping_slashes};
 
 /// Checks that path normalization is idempotent and complete, and that the path sent to the backend
 /// normalizes to the same result.
@@ -13,7 +13,7 @@ pub fn run(input: &[u8]) {
         assert!(reading.starts_with('/') && !reading.contains("//"), "{reading}");
         assert!(reading.split('/').all(|segment| !matches!(segment, "." | "..")), "{reading}");
     }
-    if let Some(sent) = unmerged(&path) {
+    if let Some(sent) = normalize_keeping_slashes(&path) {
         assert_eq!(normalize(&sent).as_deref(), Some(&*normal));
     }
 }

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use store::auth::password::{self, PasswordHash};
 use store::auth::{Caller, Change, Permission, PermissionKind, token};
 use store::machine::{command::Command, response::Response};
-use store::mvcc::layout::{self, Before, ChangeLogRecord, Done, LeaseRecord, Version};
+use store::mvcc::layout::{self, ChangeLogRecord, LeaseRecord, LoggedOperation, PreviousVersion, Version};
 use store_client::past::Author;
 use store_client::{
     Compare, KeyRange, KeyValue, LeaseId, Op, OpResult, Order, Range, RangeResult, Revision, Target, Txn,
@@ -166,16 +166,18 @@ pub fn state_record(bytes: &[u8]) {
 /// Seeds that cover each kind of state record.
 pub fn state_record_seeds() -> Vec<Vec<u8>> {
     let version = Version::Written { age: 0, version: 1, lease: 7, value: b"value" };
-    let before = Before { ago: 300, value_bytes: 5 };
+    let before = PreviousVersion { ago: 300, value_bytes: 5 };
     vec![
         Version::Written { age: 300, version: 2, lease: -1, value: b"value" }.encode().to_vec(),
         Version::Deleted.encode().to_vec(),
         LeaseRecord { granted_ttl_s: 60, renewed: 1000 }.encode().to_vec(),
         layout::version_key(b"a\0b", 77).to_vec(),
         layout::log_key(5, 1).to_vec(),
-        ChangeLogRecord { done: Done::Written, before: None, key: b"key" }.encode().to_vec(),
-        ChangeLogRecord { done: Done::Deleted, before: Some(before), key: b"key" }.encode().to_vec(),
-        ChangeLogRecord { done: Done::PutThenDeleted(version), before: Some(before), key: b"key" }
+        ChangeLogRecord { done: LoggedOperation::Written, before: None, key: b"key" }.encode().to_vec(),
+        ChangeLogRecord { done: LoggedOperation::Deleted, before: Some(before), key: b"key" }
+            .encode()
+            .to_vec(),
+        ChangeLogRecord { done: LoggedOperation::PutThenDeleted(version), before: Some(before), key: b"key" }
             .encode()
             .to_vec(),
         layout::lease_key(-7).to_vec(),

@@ -7,7 +7,7 @@ use serde_json::{Map, Value};
 
 use super::{
     set::{Element, Set},
-    walk::{Walk, field_type, identity, is_empty_container, named, one_sided, walk},
+    walk::{Walk, field_type, identity, is_empty_container, named, subtree_fields, walk},
 };
 use crate::{
     json::{push_escaped, sorted},
@@ -46,7 +46,7 @@ struct Writer<'a> {
 impl Writer<'_> {
     fn metadata(&mut self, ty: Option<TypeId>, value: &Value) {
         let mut root = Set::default();
-        root.insert(Element::Field("metadata".to_owned()), one_sided(self.table, ty, value));
+        root.insert(Element::Field("metadata".to_owned()), subtree_fields(self.table, ty, value));
         root.strip_identity();
         for set in root.below.values() {
             self.member("f:", "metadata", |writer| writer.serialize(set));

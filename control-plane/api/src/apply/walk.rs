@@ -166,8 +166,8 @@ fn differ(
 ) {
     match (old, new) {
         (None, None) => {}
-        (None, Some(new)) => into.added.add(one_sided(table, ty, new)),
-        (Some(old), None) => into.removed.add(one_sided(table, ty, old)),
+        (None, Some(new)) => into.added.add(subtree_fields(table, ty, new)),
+        (Some(old), None) => into.removed.add(subtree_fields(table, ty, old)),
         (Some(old), Some(new)) => match (walk(table, ty), old, new) {
             (Walk::Fields(id), Value::Object(old), Value::Object(new)) => {
                 let names = old.keys().chain(new.keys().filter(|name| !old.contains_key(*name)));
@@ -244,7 +244,7 @@ fn items(
 /// Returns the field set of an added or removed subtree. The set includes the paths of maps and list items,
 /// in addition to their contents. It omits the paths of non-empty structs, because a struct always exists and
 /// is not added by a client.
-pub(super) fn one_sided(table: &Table, ty: Option<TypeId>, value: &Value) -> Set {
+pub(super) fn subtree_fields(table: &Table, ty: Option<TypeId>, value: &Value) -> Set {
     let mut set = named(table, ty, value);
     set.here |= match ty.map(|id| &table.get(id).shape) {
         Some(Shape::Object { .. }) => is_empty_container(value),
@@ -268,10 +268,10 @@ fn mark_maps(table: &Table, ty: Option<TypeId>, value: &Value, set: &mut Set) {
 
 /// Merges `applied` into `live`. Applied fields take precedence, and other fields are preserved.
 pub fn merge(table: &Table, ty: TypeId, live: &Value, applied: &Value) -> Value {
-    merged(table, Some(ty), Some(live), applied)
+    merge_value(table, Some(ty), Some(live), applied)
 }
 
-fn merged(table: &Table, ty: Option<TypeId>, live: Option<&Value>, applied: &Value) -> Value {
+fn merge_value(table: &Table, ty: Option<TypeId>, live: Option<&Value>, applied: &Value) -> Value {
     match (walk(table, ty), live, applied) {
         (Walk::Fields(id), Some(Value::Object(live)), Value::Object(applied)) => {
             let mut result = live.clone();
@@ -283,7 +283,7 @@ fn merged(table: &Table, ty: Option<TypeId>, live: Option<&Value>, applied: &Val
                     result.remove(name);
                     continue;
                 }
-                let value = merged(table, ty, live.get(name), value);
+                let value = merge_value(table, ty, live.get(name), value);
                 result.insert(name.clone(), value);
             }
             Value::Object(result)
@@ -323,7 +323,7 @@ fn merged_items(
                 next_live += 1;
             }
         }
-        result.push(merged(table, Some(item), at.map(|at| &live[at]), value));
+        result.push(merge_value(table, Some(item), at.map(|at| &live[at]), value));
     }
     for at in next_live..live.len() {
         if !is_applied.contains(&live_ids[at]) {
@@ -336,10 +336,10 @@ fn merged_items(
 /// Removes the `stale` fields from `value`, except for containers that still have fields in `kept`. A struct
 /// with no fields in `kept` is removed entirely, including unowned defaults.
 pub fn remove(table: &Table, ty: TypeId, value: &mut Value, stale: &Set, kept: &Set) {
-    removed(table, Some(ty), value, stale, Some(kept));
+    remove_stale(table, Some(ty), value, stale, Some(kept));
 }
 
-fn removed(table: &Table, ty: Option<TypeId>, value: &mut Value, stale: &Set, kept: Option<&Set>) {
+fn remove_stale(table: &Table, ty: Option<TypeId>, value: &mut Value, stale: &Set, kept: Option<&Set>) {
     match (walk(table, ty), value) {
         (Walk::Fields(id), Value::Object(map)) => {
             for (element, below) in &stale.below {
@@ -352,7 +352,7 @@ fn removed(table: &Table, ty: Option<TypeId>, value: &mut Value, stale: &Set, ke
                     map.remove(name);
                 } else if let Some(child) = map.get_mut(name) {
                     let was_empty = is_empty_container(child);
-                    removed(table, field_type(table, id, name).0, child, below, kept);
+                    remove_stale(table, field_type(table, id, name).0, child, below, kept);
                     if !was_empty && is_empty_container(child) {
                         map.remove(name);
                     }
@@ -366,7 +366,7 @@ fn removed(table: &Table, ty: Option<TypeId>, value: &mut Value, stale: &Set, ke
                 return false;
             }
             let kept = kept.and_then(|kept| kept.below.get(&id)).filter(|kept| !kept.is_empty());
-            removed(table, Some(item), value, below, kept);
+            remove_stale(table, Some(item), value, below, kept);
             true
         }),
         _ => {}

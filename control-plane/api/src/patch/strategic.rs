@@ -96,7 +96,7 @@ impl Merger<'_> {
         match patch.remove(DIRECTIVE) {
             None => {}
             Some(Value::String(directive)) => match directive.as_str() {
-                "replace" => return Ok(cleaned(patch)),
+                "replace" => return Ok(strip_directives(patch)),
                 "delete" => return Ok(Map::new()),
                 "merge" => {}
                 other => return Err(bad(format!("unknown patch type: {other:?}"))),
@@ -111,14 +111,14 @@ impl Merger<'_> {
         let mut before = Vec::new();
         for (name, _) in &orders {
             let list = original.get(name).and_then(Value::as_array).into_iter().flatten();
-            before.push(self.places(self.rule(ty, name).strategy.merge_key.as_deref(), list)?);
+            before.push(self.positions_by_key(self.rule(ty, name).strategy.merge_key.as_deref(), list)?);
         }
         for (name, value) in fields {
             self.field(ty, &mut original, name, value)?;
         }
         for (name, values) in deletions {
             if let Some(Value::Array(list)) = original.get_mut(&name) {
-                let (deleted, mut bytes) = (self.places(None, &values)?, 0);
+                let (deleted, mut bytes) = (self.positions_by_key(None, &values)?, 0);
                 list.retain(|item| {
                     let id = identity(None, item);
                     bytes += STEP_BYTES + id.len();
@@ -160,7 +160,7 @@ impl Merger<'_> {
                 };
                 Value::Array(self.list(&rule, current, value)?)
             }
-            (_, Value::Object(value)) => Value::Object(cleaned(value)),
+            (_, Value::Object(value)) => Value::Object(strip_directives(value)),
             (_, value) => value,
         };
         original.insert(name, merged);
@@ -169,20 +169,21 @@ impl Merger<'_> {
 
     fn list(&self, rule: &Rule, current: Vec<Value>, patch: Vec<Value>) -> Result<Vec<Value>, Status> {
         let key = rule.strategy.merge_key.as_deref();
-        let server = self.places(key, &current)?;
-        let named = self.places(key, patch.iter().filter(|item| item.get(DIRECTIVE).is_none()))?;
+        let server = self.positions_by_key(key, &current)?;
+        let named = self.positions_by_key(key, patch.iter().filter(|item| item.get(DIRECTIVE).is_none()))?;
         let merged = match key {
             Some(key) if current.iter().chain(&patch).all(Value::is_object) => {
                 self.objects(self.item_type(rule.ty), key, current, patch)?
             }
             _ => {
-                let mut present: HashSet<String> = self.places(None, &current)?.into_keys().collect();
+                let mut present: HashSet<String> =
+                    self.positions_by_key(None, &current)?.into_keys().collect();
                 let mut merged = current;
                 merged.extend(patch.into_iter().filter(|item| present.insert(identity(None, item))));
                 merged
             }
         };
-        Ok(ordered(key, merged, &named, &server))
+        Ok(sort_by_order(key, merged, &named, &server))
     }
 
     fn objects(
@@ -195,7 +196,9 @@ impl Merger<'_> {
         if patch.iter().any(|item| item.get(DIRECTIVE).is_some_and(|d| d == "replace")) {
             let items = patch.into_iter().filter(|item| item.get(DIRECTIVE).is_none());
             return Ok(items
-                .map(|item| if let Value::Object(item) = item { Value::Object(cleaned(item)) } else { item })
+                .map(|item| {
+                    if let Value::Object(item) = item { Value::Object(strip_directives(item)) } else { item }
+                })
                 .collect());
         }
         let mut positions: HashMap<String, Vec<usize>> = HashMap::new();
@@ -240,12 +243,12 @@ impl Merger<'_> {
         let rule = self.rule(ty, name);
         let key = rule.strategy.merge_key.as_deref();
         if let Some(Value::Array(list)) = object.get_mut(name) {
-            *list = ordered(key, std::mem::take(list), &self.places(key, order)?, before);
+            *list = sort_by_order(key, std::mem::take(list), &self.positions_by_key(key, order)?, before);
         }
         Ok(())
     }
 
-    fn places<'v>(
+    fn positions_by_key<'v>(
         &self,
         key: Option<&str>,
         items: impl IntoIterator<Item = &'v Value>,
@@ -280,7 +283,12 @@ fn identity(key: Option<&str>, item: &Value) -> String {
 /// Sorts a merged list into the order given by `wanted`. An item that is absent from `wanted` stays after the
 /// items that preceded it in the server's list. Newly added items are placed before such items, so a
 /// container added by a patch comes first, as in Kubernetes.
-fn ordered(key: Option<&str>, merged: Vec<Value>, wanted: &Positions, server: &Positions) -> Vec<Value> {
+fn sort_by_order(
+    key: Option<&str>,
+    merged: Vec<Value>,
+    wanted: &Positions,
+    server: &Positions,
+) -> Vec<Value> {
     // Pair each item with its position in the list before the patch, if it had one.
     let (mut named, mut kept) = (Vec::new(), Vec::new());
     for item in merged {
@@ -342,7 +350,7 @@ fn retain(original: &mut Map<String, Value>, patch: &Map<String, Value>, keys: &
 }
 
 /// Strips directives and nulls from a subtree that is copied without merging.
-fn cleaned(map: Map<String, Value>) -> Map<String, Value> {
+fn strip_directives(map: Map<String, Value>) -> Map<String, Value> {
     map.into_iter()
         .filter(|(name, value)| !name.starts_with('$') && !value.is_null())
         .map(|(name, value)| (name, clean(value)))
@@ -351,7 +359,7 @@ fn cleaned(map: Map<String, Value>) -> Map<String, Value> {
 
 fn clean(value: Value) -> Value {
     match value {
-        Value::Object(map) => Value::Object(cleaned(map)),
+        Value::Object(map) => Value::Object(strip_directives(map)),
         Value::Array(items) => Value::Array(items.into_iter().map(clean).collect()),
         other => other,
     }

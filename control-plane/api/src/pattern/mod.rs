@@ -139,7 +139,7 @@ fn escape<'p>(after: &'p str, in_class: bool, translated: &mut String) -> &'p st
         translated.push_str(if in_class { inside } else { outside });
         return rest;
     }
-    if let Some((name, rest)) = braced(after) {
+    if let Some((name, rest)) = parse_braced_escape(after) {
         // Go also accepts `\p{^Greek}` as a negation.
         let (c, name) = match (c, name.strip_prefix('^')) {
             ('p', Some(name)) => ('P', name),
@@ -176,7 +176,7 @@ fn escape<'p>(after: &'p str, in_class: bool, translated: &mut String) -> &'p st
 
 /// Parses `p{Greek}`, `P{L}` or `x{1F600}` after a backslash. Returns the text in braces and the remaining
 /// input.
-fn braced(after: &str) -> Option<(&str, &str)> {
+fn parse_braced_escape(after: &str) -> Option<(&str, &str)> {
     after.strip_prefix(['p', 'P', 'x'])?.strip_prefix('{')?.split_once('}')
 }
 
@@ -218,7 +218,7 @@ fn repetition_fault(pattern: &str) -> Option<String> {
             }
             '\\' => {
                 let escaped = rest.chars().next().map_or("", |next| &rest[next.len_utf8()..]);
-                rest = braced(rest).map_or(escaped, |(_, rest)| rest);
+                rest = parse_braced_escape(rest).map_or(escaped, |(_, rest)| rest);
             }
             '(' if !in_class => {
                 if let Some(group) = rest.strip_prefix('?') {

@@ -140,10 +140,10 @@ impl Decoder<'_> {
                         let mut reader = Reader::new(packed);
                         while !reader.is_empty() {
                             let value = Wire::Varint(reader.varint()?);
-                            list.extend(self.one(*item, value)?);
+                            list.extend(self.decode_value(*item, value)?);
                         }
                     }
-                    (_, wire) => list.push(self.one(*item, wire)?.unwrap_or_default()),
+                    (_, wire) => list.push(self.decode_value(*item, wire)?.unwrap_or_default()),
                 }
             }
             Shape::Map { value: of, .. } => {
@@ -154,7 +154,7 @@ impl Decoder<'_> {
                 all[key] = value;
             }
             _ => {
-                if let Some(value) = self.one(field.ty, wire)? {
+                if let Some(value) = self.decode_value(field.ty, wire)? {
                     map.insert(field.name.clone(), value);
                 }
             }
@@ -168,7 +168,7 @@ impl Decoder<'_> {
         while let Some((number, wire)) = reader.next_field()? {
             match (number, wire) {
                 (1, Wire::Bytes(bytes)) => key = text(bytes)?,
-                (2, wire) => value = self.one(of, wire)?.unwrap_or_default(),
+                (2, wire) => value = self.decode_value(of, wire)?.unwrap_or_default(),
                 _ => {}
             }
         }
@@ -176,7 +176,7 @@ impl Decoder<'_> {
     }
 
     /// Decodes one value. Returns `None` for the zero time and for empty raw JSON.
-    fn one(&mut self, ty: TypeId, wire: Wire<'_>) -> Result<Option<Value>, DecodeError> {
+    fn decode_value(&mut self, ty: TypeId, wire: Wire<'_>) -> Result<Option<Value>, DecodeError> {
         let definition = self.table.get(ty);
         Ok(Some(match (&definition.shape, wire) {
             (Shape::String { format: Some(Format::Time), .. }, Wire::Bytes(bytes)) => {
@@ -211,7 +211,7 @@ impl Decoder<'_> {
         let mut reader = Reader::new(message);
         while let Some((number, wire)) = reader.next_field()? {
             if number == 1 {
-                list.push(self.one(item, wire)?.unwrap_or_default());
+                list.push(self.decode_value(item, wire)?.unwrap_or_default());
             }
         }
         Ok(Value::Array(list))
@@ -239,9 +239,9 @@ impl Decoder<'_> {
             match (union, number, wire) {
                 (Union::Bool, 1, Wire::Varint(value)) => allows = value != 0,
                 (Union::Bool, 2, wire) | (Union::Array | Union::StringArray, 1, wire) => {
-                    single = self.one(schema, wire)?;
+                    single = self.decode_value(schema, wire)?;
                 }
-                (Union::Array, 2, wire) => many.extend(self.one(schema, wire)?),
+                (Union::Array, 2, wire) => many.extend(self.decode_value(schema, wire)?),
                 (Union::StringArray, 2, Wire::Bytes(bytes)) => many.push(text(bytes)?.into()),
                 _ => {}
             }

@@ -118,7 +118,7 @@ impl Previous {
         let mut at = 0;
         loop {
             rest = rest.strip_prefix('"')?;
-            at = self.place_of(rest, ty, at)?;
+            at = self.field_index(rest, ty, at)?;
             let (field, previous) = &mut self.fields[at];
             rest = rest.get(field.name.len()..)?.strip_prefix("\":")?;
             rest = match field.proto.is_empty() {
@@ -133,7 +133,7 @@ impl Previous {
     }
 
     /// Returns the index in `fields` of the key at the start of `text`, trying `expected` first.
-    fn place_of(&mut self, text: &str, ty: TypeId, expected: usize) -> Option<usize> {
+    fn field_index(&mut self, text: &str, ty: TypeId, expected: usize) -> Option<usize> {
         let is_named = |(field, _): &(&Field, Self)| {
             text.as_bytes().get(field.name.len()) == Some(&b'"') && text.starts_with(field.name.as_str())
         };

@@ -10,7 +10,7 @@ pub struct Writer {
 /// A nested message started by [`Writer::begin`] and not yet ended.
 #[derive(Debug)]
 #[must_use]
-pub struct Open {
+pub struct OpenMessage {
     before: usize,
     start: usize,
 }
@@ -76,16 +76,16 @@ impl Writer {
     }
 
     /// Starts a nested message that contains all fields written until [`Writer::end`].
-    pub fn begin(&mut self, number: u32) -> Open {
+    pub fn begin(&mut self, number: u32) -> OpenMessage {
         let before = self.out.len();
         self.key(number, LENGTH);
         // Reserve one byte for the length, which is enough for most messages.
         self.out.push(0);
-        Open { before, start: self.out.len() }
+        OpenMessage { before, start: self.out.len() }
     }
 
     /// Ends a message.
-    pub fn end(&mut self, open: Open) {
+    pub fn end(&mut self, open: OpenMessage) {
         let length = self.out.len() - open.start;
         if length < 0x80 {
             self.out[open.start - 1] = length as u8;
@@ -101,7 +101,7 @@ impl Writer {
     }
 
     /// Ends a nested message, or discards it if it is empty.
-    pub fn end_unless_empty(&mut self, open: Open) {
+    pub fn end_unless_empty(&mut self, open: OpenMessage) {
         if self.out.len() == open.start { self.out.truncate(open.before) } else { self.end(open) }
     }
 

@@ -72,7 +72,7 @@ impl Cost {
 
     /// Returns the time at which the quota usage drops without a write to the object, such as a terminating
     /// pod's deletion deadline.
-    pub fn ends(&self) -> Option<Timestamp> {
+    pub fn expires_at(&self) -> Option<Timestamp> {
         self.until.filter(|_| !self.running.is_empty())
     }
 }

@@ -54,7 +54,7 @@ impl Builder {
     }
 
     /// Looks up a declared type by name.
-    pub(super) fn named(&self, name: &str) -> Option<TypeId> {
+    pub(super) fn type_by_name(&self, name: &str) -> Option<TypeId> {
         self.names.get(name).copied()
     }
 
@@ -65,7 +65,7 @@ impl Builder {
     /// Copies a type and all types it references from another table, omitting documentation.
     pub(super) fn import(&mut self, from: &Table, id: TypeId) -> TypeId {
         let source = from.get(id);
-        if let Some(done) = self.named(&source.name).filter(|_| !source.name.is_empty()) {
+        if let Some(done) = self.type_by_name(&source.name).filter(|_| !source.name.is_empty()) {
             return done;
         }
         let mut shape = source.shape.clone();

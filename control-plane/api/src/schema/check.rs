@@ -79,7 +79,7 @@ pub fn check_custom_bounds(value: &Value) -> Result<(), TypeError> {
 fn walk(mut walk: Walk<'_>, ty: TypeId, value: &mut Value) -> Result<Vec<Unknown>, TypeError> {
     let table = walk.table;
     super::bounds::check(value, table.is_custom()).map_err(message)?;
-    let place = Place { path: Path::Root, object: "", field: None, native: !table.is_custom() };
+    let place = FieldLocation { path: Path::Root, object: "", field: None, native: !table.is_custom() };
     walk.value(ty, value, &place)?;
     Ok(walk.unknown)
 }
@@ -93,7 +93,7 @@ struct Walk<'t> {
 
 /// A value's path, and the Go struct and field to name in error messages.
 #[derive(Clone, Copy)]
-struct Place<'a> {
+struct FieldLocation<'a> {
     path: Path<'a>,
     object: &'a str,
     field: Option<&'a Field>,
@@ -102,7 +102,7 @@ struct Place<'a> {
 }
 
 impl Walk<'_> {
-    fn value(&mut self, ty: TypeId, value: &mut Value, place: &Place<'_>) -> Result<(), TypeError> {
+    fn value(&mut self, ty: TypeId, value: &mut Value, place: &FieldLocation<'_>) -> Result<(), TypeError> {
         let table = self.table;
         let definition = table.get(ty);
         let found = match (&definition.shape, &mut *value) {
@@ -128,7 +128,7 @@ impl Walk<'_> {
     }
 
     /// Checks the value if `ty` is a [`Union`]. Other types of the same shape hold arbitrary JSON.
-    fn union(&self, ty: TypeId, value: &mut Value, place: &Place<'_>) -> Result<(), TypeError> {
+    fn union(&self, ty: TypeId, value: &mut Value, place: &FieldLocation<'_>) -> Result<(), TypeError> {
         let Some(union) = Union::of(&self.table.get(ty).name).filter(|_| place.native) else { return Ok(()) };
         let Some(schema) = self.table.by_name(JSON_SCHEMA) else { return Ok(()) };
         // Upstream's decoders for these types drop unknown fields without reporting them.
@@ -148,7 +148,7 @@ impl Walk<'_> {
         ty: TypeId,
         map: &mut Map<String, Value>,
         preserve_unknown: bool,
-        place: &Place<'_>,
+        place: &FieldLocation<'_>,
     ) -> Result<(), TypeError> {
         let table = self.table;
         let object = table.get(ty).short_name();
@@ -166,8 +166,12 @@ impl Walk<'_> {
                 }
                 continue;
             }
-            let inner =
-                Place { path, object, field: Some(field), native: native || table.get(field.ty).is_native() };
+            let inner = FieldLocation {
+                path,
+                object,
+                field: Some(field),
+                native: native || table.get(field.ty).is_native(),
+            };
             self.value(field.ty, value, &inner)?;
             if native && !self.keep_zeros && is_omitted(table, field, value) {
                 drop.push(name.clone());
@@ -191,27 +195,32 @@ impl Walk<'_> {
         }
     }
 
-    fn map(&mut self, of: TypeId, map: &mut Map<String, Value>, place: &Place<'_>) -> Result<(), TypeError> {
+    fn map(
+        &mut self,
+        of: TypeId,
+        map: &mut Map<String, Value>,
+        place: &FieldLocation<'_>,
+    ) -> Result<(), TypeError> {
         if self.table.get(of).null_element == NullElement::Pruned {
             map.retain(|_, value| !value.is_null());
         }
         for (key, value) in map.iter_mut() {
-            let inner = Place { path: place.path.entry(key), ..*place };
+            let inner = FieldLocation { path: place.path.entry(key), ..*place };
             self.element(of, value, &inner)?;
         }
         Ok(())
     }
 
-    fn list(&mut self, of: TypeId, list: &mut [Value], place: &Place<'_>) -> Result<(), TypeError> {
+    fn list(&mut self, of: TypeId, list: &mut [Value], place: &FieldLocation<'_>) -> Result<(), TypeError> {
         for (at, value) in list.iter_mut().enumerate() {
-            let inner = Place { path: place.path.index(at), ..*place };
+            let inner = FieldLocation { path: place.path.index(at), ..*place };
             self.element(of, value, &inner)?;
         }
         Ok(())
     }
 
     /// Checks a list item or map value. In built-in types, null is replaced with the type's zero value.
-    fn element(&mut self, of: TypeId, value: &mut Value, place: &Place<'_>) -> Result<(), TypeError> {
+    fn element(&mut self, of: TypeId, value: &mut Value, place: &FieldLocation<'_>) -> Result<(), TypeError> {
         if value.is_null() && place.native {
             *value = zero(&self.table.get(of).shape);
             return Ok(());
@@ -219,9 +228,9 @@ impl Walk<'_> {
         self.value(of, value, place)
     }
 
-    fn mismatch(&self, found: &str, value: &Value, ty: TypeId, place: &Place<'_>) -> TypeError {
+    fn mismatch(&self, found: &str, value: &Value, ty: TypeId, place: &FieldLocation<'_>) -> TypeError {
         let kind = go_type(self.table, ty, place);
-        let restoring = restoring(&self.table.get(ty).shape, value, &kind);
+        let restoring = conversion_error(&self.table.get(ty).shape, value, &kind);
         let message = match place.field {
             Some(_) => {
                 let path = place.path.fields();
@@ -241,7 +250,7 @@ fn message(message: String) -> TypeError {
 }
 
 /// Returns upstream's error for a patched `value` that cannot be converted to the Go type `kind`.
-fn restoring(shape: &Shape, value: &Value, kind: &str) -> String {
+fn conversion_error(shape: &Shape, value: &Value, kind: &str) -> String {
     let found = match value {
         Value::Null => "invalid",
         Value::Bool(_) => "bool",
@@ -295,7 +304,7 @@ fn zero(shape: &Shape) -> Value {
 
 /// Returns a value's Go type name. Named scalar types are recorded on the field, and list and map element
 /// types are derived from it.
-fn go_type(table: &Table, ty: TypeId, place: &Place<'_>) -> String {
+fn go_type(table: &Table, ty: TypeId, place: &FieldLocation<'_>) -> String {
     let named = match place.field {
         Some(field) if field.ty == ty => field.go.named.as_str(),
         Some(field) => {

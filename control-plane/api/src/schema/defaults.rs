@@ -59,7 +59,9 @@ fn fill_object(
     // sibling fields.
     let missing: Vec<(&Field, Value)> = fields
         .iter()
-        .filter(|field| !field.rules.is_empty() || field.default.is_some() || embedded(table, field))
+        .filter(|field| {
+            !field.rules.is_empty() || field.default.is_some() || is_always_serialized(table, field)
+        })
         .filter(|field| is_missing(table, field, map.get(&field.name)))
         .filter_map(|field| Some((field, decide(table, ty, field, within, map)?)))
         .collect();
@@ -98,7 +100,10 @@ fn decide(
     });
     match rule {
         Some(rule) => Some(rule.value.clone()),
-        None => field.default.clone().or_else(|| embedded(table, field).then(|| Value::Object(Map::new()))),
+        None => field
+            .default
+            .clone()
+            .or_else(|| is_always_serialized(table, field).then(|| Value::Object(Map::new()))),
     }
 }
 
@@ -123,7 +128,7 @@ fn text(value: Option<&Value>) -> String {
 }
 
 /// Whether the field is a non-pointer struct that Go always serializes.
-fn embedded(table: &Table, field: &Field) -> bool {
+fn is_always_serialized(table: &Table, field: &Field) -> bool {
     let named = !table.get(field.ty).name.is_empty();
     let object = matches!(table.get(field.ty).shape, Shape::Object { .. });
     !table.is_custom() && named && object && !field.go.pointer && !field.go.omit_zero

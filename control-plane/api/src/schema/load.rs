@@ -56,7 +56,8 @@ pub(super) fn builtin(version: KubernetesVersion) -> Table {
             }
             _ => {
                 let name = line.split('\t').next().unwrap_or("");
-                let id = loader.builder.named(name).expect("all types were declared in the first pass");
+                let id =
+                    loader.builder.type_by_name(name).expect("all types were declared in the first pass");
                 if let Some((done, fields)) = current.replace((id, Vec::new())) {
                     loader.builder.set_fields(done, fields);
                 }
@@ -143,7 +144,7 @@ impl Loader {
 
     fn expression(&mut self, text: &'static str) -> TypeId {
         if let Some(name) = text.strip_prefix('@') {
-            return self.builder.named(name).expect("the committed table refers to types it has");
+            return self.builder.type_by_name(name).expect("the committed table refers to types it has");
         }
         if let Some(id) = self.expressions.get(text) {
             return *id;
@@ -187,7 +188,7 @@ impl Loader {
         let mut conditional = Vec::new();
         let mut default = None;
         for rule in rules {
-            let within = rule["within"].as_str().and_then(|name| self.builder.named(name));
+            let within = rule["within"].as_str().and_then(|name| self.builder.type_by_name(name));
             let when = rule["when"].as_object().and_then(|when| {
                 let (field, values) = when.iter().next()?;
                 let values =

@@ -13,8 +13,8 @@ use serde_json::{Value, json};
 use tokio_util::sync::CancellationToken;
 
 use super::{
-    Aggregator, Backend, DiscoveryResult, OVERRIDABLE_GROUP, Served, api_services, identity, is_available,
-    openapi, proxy, read,
+    Aggregator, Backend, DiscoveryResult, OVERRIDABLE_GROUP, ServedDiscovery, api_services, identity,
+    is_available, openapi, proxy, read,
 };
 use crate::{
     authn::Identity,
@@ -103,7 +103,7 @@ pub(super) struct Outages {
 }
 
 impl Outages {
-    fn note(&mut self, reason: Option<&'static str>) {
+    fn record_outage(&mut self, reason: Option<&'static str>) {
         if let Some(reason) = reason.filter(|_| !self.is_unavailable) {
             *self.by_reason.entry(reason).or_default() += 1;
         }
@@ -142,7 +142,7 @@ struct Registered {
     backend: Backend,
 }
 
-fn registered(aggregator: &Aggregator) -> Option<Vec<Registered>> {
+fn registered_services(aggregator: &Aggregator) -> Option<Vec<Registered>> {
     let all = aggregator.registry.cached(&api_services())?;
     let registered = all.iter().filter_map(|found| {
         let api_service = api::json::trusted::from_slice::<Value>(&found.json.bytes()).ok()?;
@@ -156,7 +156,7 @@ fn registered(aggregator: &Aggregator) -> Option<Vec<Registered>> {
 /// Probes all extension servers, updates their APIServices, and adds the written revisions to `seen`. Returns
 /// whether all are available.
 async fn probe_all(aggregator: &Aggregator, seen: &mut Revisions) -> bool {
-    let Some(all) = registered(aggregator) else { return false };
+    let Some(all) = registered_services(aggregator) else { return false };
     aggregator.discovered.lock().retain(|key, _| all.iter().any(|one| one.key == *key));
     let name = |one: &Registered| api::meta::name(&one.api_service).to_owned();
     aggregator.outages.lock().retain(|known, _| all.iter().any(|one| name(one) == *known));
@@ -165,7 +165,7 @@ async fn probe_all(aggregator: &Aggregator, seen: &mut Revisions) -> bool {
         // also see the updated discovery data.
         let learned = refresh_discovery(aggregator, &one).await;
         let reason = learned.as_ref().err().map(|(reason, _)| *reason);
-        aggregator.outages.lock().entry(name(&one)).or_default().note(reason);
+        aggregator.outages.lock().entry(name(&one)).or_default().record_outage(reason);
         let written = match &learned {
             Ok(()) => set_condition(aggregator, one.api_service, "True", "Passed", "all checks passed").await,
             Err((reason, why)) => set_condition(aggregator, one.api_service, "False", reason, why).await,
@@ -183,7 +183,7 @@ async fn probe_all(aggregator: &Aggregator, seen: &mut Revisions) -> bool {
 /// them. A client that has seen the `Available` condition expects every API server to list the group in
 /// discovery.
 pub async fn catch_up(aggregator: &Aggregator) {
-    let mut unknown = registered(aggregator).unwrap_or_default();
+    let mut unknown = registered_services(aggregator).unwrap_or_default();
     unknown.retain(|one| {
         let is_known =
             |discovered: &DiscoveryResult| discovered.served.is_some() || discovered.revision >= one.revision;
@@ -200,7 +200,7 @@ async fn refresh_discovery(aggregator: &Aggregator, one: &Registered) -> Result<
         match fetch_discovery(aggregator, &one.backend, &format!("/apis/{group}/{version}")).await {
             Ok(resources) => {
                 let openapi_v3 = openapi::v3_hash(aggregator, &one.backend, group, version).await;
-                (Some(Served { resources: Arc::new(resources), openapi_v3 }), Ok(()))
+                (Some(ServedDiscovery { resources: Arc::new(resources), openapi_v3 }), Ok(()))
             }
             Err(why) => (None, Err(why)),
         };

@@ -9,7 +9,7 @@ use super::{Backend, identity::FrontProxy};
 use crate::{
     dialer::Dialer,
     limits,
-    webhook::{ServiceResolver, connect::dial, recent::LruCache},
+    webhook::{ServiceResolver, connect::dial, lru::LruCache},
 };
 
 /// Cached HTTP clients for extension servers.

@@ -53,11 +53,11 @@ struct DiscoveryResult {
     /// The revision of the APIService at the time of the probe.
     revision: i64,
     /// The extension server's discovery data, or `None` if the probe failed.
-    served: Option<Served>,
+    served: Option<ServedDiscovery>,
 }
 
 /// The discovery data reported by an extension server.
-struct Served {
+struct ServedDiscovery {
     /// The `APIResourceList` of the group version.
     resources: Arc<Value>,
     /// The hash of the server's OpenAPI v3 document, if any.

@@ -43,7 +43,7 @@ pub async fn serve(
     if tunnel::is_upgrade(request.headers()) {
         let client = tunnel::forward_upgrade(&mut request, &mut outgoing)?;
         return match send(aggregator, &to.backend, outgoing).await {
-            Ok(response) => tunnel::joined(context, client, response).await,
+            Ok(response) => tunnel::join_if_upgraded(context, client, response).await,
             Err(why) => Ok(plain(503, &why)),
         };
     }
@@ -171,7 +171,8 @@ fn identity(requester: &Identity) -> Result<HeaderMap, String> {
     fields.extend((!caller.uid.is_empty()).then(|| ("x-remote-uid".to_owned(), &caller.uid)));
     fields.extend(caller.groups.iter().map(|group| ("x-remote-group".to_owned(), group)));
     for (key, values) in &caller.extra {
-        fields.extend(values.iter().map(|value| (format!("x-remote-extra-{}", escaped(key)), value)));
+        fields
+            .extend(values.iter().map(|value| (format!("x-remote-extra-{}", escape_extra_key(key)), value)));
     }
     let mut headers = HeaderMap::new();
     for (name, value) in fields {
@@ -184,7 +185,7 @@ fn identity(requester: &Identity) -> Result<HeaderMap, String> {
 }
 
 /// Percent-encodes the characters of a user's `extra` key that are invalid in header names.
-fn escaped(key: &str) -> String {
+fn escape_extra_key(key: &str) -> String {
     api::percent::encode_except(key, |byte| byte.is_ascii_alphanumeric() || b"!#$&'*+-.^_`|~".contains(&byte))
 }
 

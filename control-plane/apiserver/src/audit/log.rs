@@ -326,7 +326,7 @@ impl Rotating {
         let dir = if dir.as_os_str().is_empty() { Path::new(".") } else { dir };
         let names = fs::read_dir(dir).into_iter().flatten().flatten();
         let names = names.filter_map(|entry| entry.file_name().into_string().ok()).collect();
-        for name in outdated(&self.path, names, now, self.backups_max, self.age_max) {
+        for name in expired_files(&self.path, names, now, self.backups_max, self.age_max) {
             _ = fs::remove_file(dir.join(name));
         }
     }
@@ -341,7 +341,7 @@ fn names(path: &Path) -> (String, String) {
 
 /// Returns the rotated log files that exceed the count or age limit. Zero means unlimited, as in upstream's
 /// flags.
-fn outdated(
+fn expired_files(
     path: &Path,
     names_there: Vec<String>,
     now: Timestamp,
@@ -376,10 +376,10 @@ mod tests {
         };
         let days = |days: u64| Duration::from_secs(days * 24 * 3600);
         let path = Path::new("/x/audit.log");
-        assert_eq!(outdated(path, there(), now, 2, days(0)), [old(18), old(1)]);
-        assert_eq!(outdated(path, there(), now, 0, days(2)), [old(18), old(1)]);
-        assert_eq!(outdated(path, there(), now, 3, days(30)), [old(1)]);
-        assert!(outdated(path, there(), now, 0, days(0)).is_empty());
+        assert_eq!(expired_files(path, there(), now, 2, days(0)), [old(18), old(1)]);
+        assert_eq!(expired_files(path, there(), now, 0, days(2)), [old(18), old(1)]);
+        assert_eq!(expired_files(path, there(), now, 3, days(30)), [old(1)]);
+        assert!(expired_files(path, there(), now, 0, days(0)).is_empty());
     }
 
     #[tokio::test]

@@ -359,7 +359,7 @@ impl Entry<'_> {
     }
 
     /// Records the authorization decision, and returns an error unless it allows the request.
-    pub fn authorized(&self, decision: authz::Decision) -> Result<(), Status> {
+    pub fn record_decision(&self, decision: authz::Decision) -> Result<(), Status> {
         assert!(self.authorization.get().is_none(), "C1: a request is authorized once");
         self.authorization.get_or_init(|| decision).require(self.user(), self.what)
     }
@@ -408,7 +408,7 @@ impl Entry<'_> {
 
     /// Records the start of a long-running response with this code. The entry completes when the returned
     /// guard is dropped.
-    pub fn response_started(mut self, code: u16) -> (Option<Open>, Duration) {
+    pub fn response_started(mut self, code: u16) -> (Option<LongRunningGuard>, Duration) {
         let took = self.started.elapsed();
         self.outcome = Some(ResponseStatus::code(code));
         if self.decision.level == Level::None {
@@ -424,7 +424,10 @@ impl Entry<'_> {
             self.auditor.emit(event.clone());
         }
         let is_recorded = self.decision.records(Stage::ResponseComplete);
-        (is_recorded.then(|| Open { auditor: Arc::clone(self.auditor), event: Some(event) }), took)
+        (
+            is_recorded.then(|| LongRunningGuard { auditor: Arc::clone(self.auditor), event: Some(event) }),
+            took,
+        )
     }
 
     fn finish(&mut self, code: u16) {
@@ -482,15 +485,15 @@ impl Drop for Entry<'_> {
 /// Keeps the audit entry of an upgraded connection, such as an exec session, open. The response extensions
 /// and the task serving the connection each hold a clone; the entry completes when both are dropped.
 #[derive(Clone, Default)]
-pub struct UpgradeGuard(Arc<Mutex<Option<Open>>>);
+pub struct UpgradeGuard(Arc<Mutex<Option<LongRunningGuard>>>);
 
 /// A guard for a long-running request. Dropping it records the `ResponseComplete` stage.
-pub struct Open {
+pub struct LongRunningGuard {
     auditor: Arc<Auditor>,
     event: Option<Event>,
 }
 
-impl Drop for Open {
+impl Drop for LongRunningGuard {
     fn drop(&mut self) {
         if let Some(mut event) = self.event.take() {
             event.stage = Stage::ResponseComplete;

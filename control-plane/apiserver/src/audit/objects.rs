@@ -37,7 +37,7 @@ struct Pair {
 /// An object decoded only for its identifying metadata.
 #[derive(Default, Deserialize)]
 #[serde(default)]
-struct Named {
+struct ObjectIdentity {
     metadata: Names,
 }
 
@@ -65,7 +65,7 @@ impl Objects {
     }
 
     /// Records the request object or options. At [`Level::Metadata`], only the identifying metadata is kept.
-    pub fn sent(&self, object: &Value) {
+    pub fn record_request(&self, object: &Value) {
         let Some(state) = &self.0 else { return };
         let text = |path: &str| object.pointer(path).and_then(Value::as_str).unwrap_or_default().to_owned();
         let mut objects = state.objects.lock();
@@ -85,17 +85,17 @@ impl Objects {
         let Some(state) = self.0.as_ref().filter(|_| !object.is_empty()) else { return };
         // Parse errors are ignored here: the request will be rejected, and the rejection is recorded.
         if state.level >= Level::Request {
-            return self.sent(&parse_json(object).map(|decoded| decoded.value).unwrap_or_default());
+            return self.record_request(&parse_json(object).map(|decoded| decoded.value).unwrap_or_default());
         }
         // `Named` holds only strings, so reserved keys have no effect.
-        let Named { metadata } = api::json::trusted::from_slice(object).unwrap_or_default();
+        let ObjectIdentity { metadata } = api::json::trusted::from_slice(object).unwrap_or_default();
         let Names { namespace, name, uid, resource_version } = metadata;
         state.objects.lock().named =
             [namespace, name, uid, resource_version].map(|name: Option<String>| name.unwrap_or_default());
     }
 
     /// Records the body of a patch request.
-    pub fn patched(&self, patch: &[u8]) {
+    pub fn record_patch(&self, patch: &[u8]) {
         let Some(state) = self.0.as_ref().filter(|state| state.level >= Level::Request) else { return };
         // An apply patch may be YAML.
         let read = parse_json(patch)

@@ -19,7 +19,7 @@ pub async fn collect<T>(service: impl Future<Output = T>) -> (T, Vec<Attributes>
 }
 
 /// Records an authorized action if it reads secret data.
-pub fn note(what: Attributes) {
+pub fn record_read(what: Attributes) {
     if what.is_secret() && what.is_read_only() {
         _ = READS.try_with(|reads| add(&mut reads.borrow_mut(), what));
     }

@@ -71,7 +71,7 @@ async fn objects_are_recorded_only_when_the_policy_wants_them() {
         let options = Options { policy_file: Some(policy), ..Options::default() };
         let events = recorded(options, Method::POST, &format!("/api/v1/namespaces/a/{resource}"), |entry| {
             let objects = entry.objects();
-            objects.sent(&secret);
+            objects.record_request(&secret);
             objects.record_response(&Bytes::from(secret.to_string()));
             entry.complete(201, None);
         })

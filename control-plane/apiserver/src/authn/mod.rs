@@ -29,7 +29,7 @@ use http::{HeaderMap, header};
 use registry::{Caller, Registry};
 use sha2::{Digest, Sha256};
 
-use self::{revocation::Revocations, token::checked::Checked};
+use self::{revocation::Revocations, token::cache::ValidatedToken};
 use crate::{deadline::retry_later, limits};
 
 /// The group of all authenticated users.
@@ -130,7 +130,7 @@ impl StaticTokens {
         )
     }
 
-    fn find(&self, digest: &token::checked::Digest) -> Option<Identity> {
+    fn find(&self, digest: &token::cache::Digest) -> Option<Identity> {
         self.0.get(digest).cloned()
     }
 }
@@ -148,7 +148,7 @@ pub struct Authenticator {
     registry: Registry,
     tokens: StaticTokens,
     issuer: Option<token::Issuer>,
-    checked: token::checked::Tokens,
+    checked: token::cache::Tokens,
     others: ArcSwap<jwt::Issuers>,
     headers: request_header::Names,
     webhook: Option<token_webhook::TokenWebhook>,
@@ -167,7 +167,7 @@ impl Authenticator {
             registry,
             tokens,
             issuer,
-            checked: token::checked::Tokens::default(),
+            checked: token::cache::Tokens::default(),
             others: ArcSwap::default(),
             headers: request_header::Names::default(),
             webhook: None,
@@ -324,8 +324,8 @@ impl Authenticator {
         &self,
         issuer: &token::Issuer,
         token: &str,
-        digest: token::checked::Digest,
-    ) -> Result<(Arc<Checked>, bool), token::TokenError> {
+        digest: token::cache::Digest,
+    ) -> Result<(Arc<ValidatedToken>, bool), token::TokenError> {
         let now = jiff::Timestamp::now();
         let generation = issuer.generation();
         let known = self.checked.get(&digest, now).filter(|known| known.generation == generation);
@@ -342,7 +342,7 @@ impl Authenticator {
         let seen = token::bound::check(&self.registry, &claims, token)
             .inspect_err(|_| self.checked.remove(&digest))?;
         let (requester, audiences) = (token::bound::identity(&claims), issuer.audiences_of(&claims, &[]));
-        let checked = Arc::new(Checked { claims, requester, audiences, seen, generation });
+        let checked = Arc::new(ValidatedToken { claims, requester, audiences, seen, generation });
         self.checked.insert(digest, Arc::clone(&checked));
         Ok((checked, is_new))
     }

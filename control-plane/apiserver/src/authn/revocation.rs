@@ -80,7 +80,7 @@ impl Revocations {
 
     /// Returns a future that resolves when an update shows that the certificate is revoked or that its node
     /// has left the cluster. Only updates received after this call are checked.
-    pub fn withdrawn(&self, certificate: Certificate) -> impl Future<Output = ()> + Send + use<> {
+    pub fn until_revoked(&self, certificate: Certificate) -> impl Future<Output = ()> + Send + use<> {
         let (all, mut changes) = (self.clone(), self.0.subscribe());
         async move {
             let node =

@@ -25,7 +25,7 @@ const GROUP: &str = "rbac.authorization.k8s.io";
 const PATCH_ATTEMPTS: usize = 5;
 
 /// Whether writes to this target can grant permissions.
-pub fn concerns(target: &Target) -> bool {
+pub fn can_grant_permissions(target: &Target) -> bool {
     let resource = &target.scope.resource;
     resource.group == GROUP && target.subresource.is_empty() && is_rbac(&resource.resource)
 }
@@ -49,13 +49,13 @@ impl<'a> Guard<'a> {
 
     /// Checks an object before it is created.
     pub async fn check_create(&self, body: &Value) -> Result<(), Status> {
-        if concerns(self.target) { self.check(None, body).await } else { Ok(()) }
+        if can_grant_permissions(self.target) { self.check(None, body).await } else { Ok(()) }
     }
 
     /// Checks an update for privilege escalation and returns the body to write. A body without a resource
     /// version is pinned to the version of the stored object that the check used.
     pub async fn check_update(&self, mut body: Value) -> Result<Value, Status> {
-        if !concerns(self.target) || self.requester.is_in(MASTERS) {
+        if !can_grant_permissions(self.target) || self.requester.is_in(MASTERS) {
             return Ok(body);
         }
         let current = self.current().await?;
@@ -133,9 +133,11 @@ impl<'a> Guard<'a> {
         let aggregates = after.get("aggregationRule").is_some_and(|a| !a.is_null());
         if aggregates
             && !same("aggregationRule")
-            && self.missing("", &everything()).is_none_or(|rules| !rules.is_empty())
+            && self.missing("", &wildcard_rules()).is_none_or(|rules| !rules.is_empty())
         {
-            return Err(self.refused(name, "must have cluster-admin privileges to use an aggregationRule"));
+            return Err(
+                self.escalation_error(name, "must have cluster-admin privileges to use an aggregationRule")
+            );
         }
         // Include the rules that the role would gain through aggregation.
         let rules = self.authorizer.read(|policy| policy.rules_with(&role));
@@ -164,7 +166,7 @@ impl<'a> Guard<'a> {
             return Ok(());
         }
         let name = if self.target.name.is_empty() { meta::name(after) } else { &self.target.name };
-        match self.authorizer.read(|policy| policy.rules_behind(&reference, namespace)) {
+        match self.authorizer.read(|policy| policy.resolve_role_rules(&reference, namespace)) {
             Some(rules) => self.require_held(name, &rules),
             None => {
                 let resource =
@@ -176,7 +178,9 @@ impl<'a> Guard<'a> {
 
     fn require_held(&self, name: &str, rules: &[Rule]) -> Result<(), Status> {
         let Some(missing) = self.missing(&self.target.scope.namespace, rules) else {
-            return Err(self.refused(name, "is attempting to grant too many RBAC permissions to check"));
+            return Err(
+                self.escalation_error(name, "is attempting to grant too many RBAC permissions to check")
+            );
         };
         if missing.is_empty() {
             return Ok(());
@@ -184,10 +188,10 @@ impl<'a> Guard<'a> {
         let lines: Vec<String> = missing.iter().map(|rule| format_rule(rule)).collect();
         let why =
             format!("is attempting to grant RBAC permissions not currently held:\n{}", lines.join("\n"));
-        Err(self.refused(name, &why))
+        Err(self.escalation_error(name, &why))
     }
 
-    fn refused(&self, name: &str, why: &str) -> Status {
+    fn escalation_error(&self, name: &str, why: &str) -> Status {
         let message = format!(
             "user {:?} (groups={:?}) {why}",
             self.requester.caller.user, self.requester.caller.groups
@@ -241,7 +245,7 @@ fn pin(mut patch: PatchBody, current: Option<&Value>) -> PatchBody {
     patch
 }
 
-fn everything() -> Vec<Rule> {
+fn wildcard_rules() -> Vec<Rule> {
     let all = || vec!["*".to_owned()];
     vec![Rule { verbs: all(), api_groups: all(), resources: all(), ..Rule::default() }]
 }
@@ -361,7 +365,7 @@ mod tests {
         let many: Vec<String> = (0..1000).map(|n| n.to_string()).collect();
         let wanted =
             rule(json!({"verbs": many, "apiGroups": many, "resources": many, "resourceNames": many}));
-        let (mut owned, mut steps) = (everything(), 10_000);
+        let (mut owned, mut steps) = (wildcard_rules(), 10_000);
         assert_eq!(covers(&owned, &wanted, &mut steps), Some(true));
         assert_eq!(covers(&owned, &wanted, &mut steps), None);
         owned[0].resource_names = vec!["0".into(), "*".into()];

@@ -31,7 +31,7 @@ pub async fn apply(
     sender: Identity,
     headers: &HeaderMap,
 ) -> Result<Identity, Status> {
-    let Some(mut wanted) = wanted(headers)? else { return Ok(sender) };
+    let Some(mut wanted) = parse_headers(headers)? else { return Ok(sender) };
     for what in permissions(&wanted) {
         authorizer.require(&sender, &what).await?;
     }
@@ -41,7 +41,7 @@ pub async fn apply(
 
 /// Parses the impersonation headers. An invalid header is an error: ignoring it would run the request with
 /// permissions that the sender intended to drop.
-fn wanted(headers: &HeaderMap) -> Result<Option<Identity>, Status> {
+fn parse_headers(headers: &HeaderMap) -> Result<Option<Identity>, Status> {
     let groups =
         headers.get_all(GROUP).iter().map(|value| text(GROUP, value)).collect::<Result<Vec<_>, _>>()?;
     let mut extra: BTreeMap<String, Vec<String>> = BTreeMap::new();
@@ -50,7 +50,7 @@ fn wanted(headers: &HeaderMap) -> Result<Option<Identity>, Status> {
             extra.entry(query::decode(key, false)).or_default().push(text(name.as_str(), value)?);
         }
     }
-    let (user, uid) = (only(headers, USER)?, only(headers, UID)?);
+    let (user, uid) = (single_header(headers, USER)?, single_header(headers, UID)?);
     let Some(user) = user else {
         if groups.is_empty() && uid.is_none() && extra.is_empty() {
             return Ok(None);
@@ -67,7 +67,7 @@ fn wanted(headers: &HeaderMap) -> Result<Option<Identity>, Status> {
 }
 
 /// Returns the value of a header that must not be repeated.
-fn only(headers: &HeaderMap, name: &'static str) -> Result<Option<String>, Status> {
+fn single_header(headers: &HeaderMap, name: &'static str) -> Result<Option<String>, Status> {
     let mut values = headers.get_all(name).iter();
     let Some(value) = values.next() else { return Ok(None) };
     if values.next().is_some() {
@@ -146,7 +146,7 @@ mod tests {
         headers.insert(GROUP, HeaderValue::from_static("x"));
         headers.insert(UID, HeaderValue::from_static("1"));
         let expect = "requested impersonate-group, impersonate-uid without impersonating a user";
-        assert_eq!(wanted(&headers).unwrap_err().message, expect);
+        assert_eq!(parse_headers(&headers).unwrap_err().message, expect);
     }
 
     #[test]
@@ -156,7 +156,7 @@ mod tests {
             for (name, value) in lines {
                 headers.append(*name, HeaderValue::from_bytes(value).unwrap());
             }
-            wanted(&headers)
+            parse_headers(&headers)
                 .map(|found| found.map(|identity| identity.caller.user))
                 .map_err(|status| status.code)
         };

@@ -52,7 +52,7 @@ impl RequestedObject<'_> {
         let classes = (self.list)(GATEWAY_API, "gatewayclasses", None);
         let mut gateways = (self.list)(GATEWAY_API, "gateways", None);
         gateways.retain(|gateway| {
-            let class = named(&classes, text(gateway, "/spec/gatewayClassName"));
+            let class = find_by_name(&classes, text(gateway, "/spec/gatewayClassName"));
             class.is_some_and(|class| text(class, "/spec/controllerName") == api::GATEWAY_CONTROLLER)
         });
         match self.kind {
@@ -69,7 +69,7 @@ impl RequestedObject<'_> {
                 "" => annotation(ingress, "kubernetes.io/ingress.class").unwrap_or_default(),
                 name => name,
             };
-            named(&classes, class)
+            find_by_name(&classes, class)
                 .is_some_and(|class| text(class, "/spec/controller") == api::INGRESS_CONTROLLER)
         };
         let names_it = |ingress: &Value| {
@@ -101,7 +101,8 @@ impl RequestedObject<'_> {
                 || as_client.is_some_and(|one| self.is_meant("Gateway", gateway, one))
         };
         let of_set = |set: &Value| {
-            of_listeners("ListenerSet", set) && gateways.iter().any(|gateway| self.takes(gateway, set))
+            of_listeners("ListenerSet", set)
+                && gateways.iter().any(|gateway| self.accepts_listener_set(gateway, set))
         };
         gateways.iter().any(of_gateway) || (self.list)(GATEWAY_API, "listenersets", None).iter().any(of_set)
     }
@@ -144,7 +145,7 @@ impl RequestedObject<'_> {
     }
 
     /// Whether `gateway` is the parent of the ListenerSet and allows it to attach.
-    fn takes(&self, gateway: &Value, set: &Value) -> bool {
+    fn accepts_listener_set(&self, gateway: &Value, set: &Value) -> bool {
         let (parent, from) = (&set["spec"]["parentRef"], text(set, "/metadata/namespace"));
         let own = text(gateway, "/metadata/namespace");
         let is_parent = (or(parent, "group", GATEWAY_API), or(parent, "kind", "Gateway"))
@@ -157,7 +158,7 @@ impl RequestedObject<'_> {
                 allowed.get("selector").and_then(|selector| LabelSelector::from_object(selector).ok());
             let namespaces = (self.list)("", "namespaces", None);
             selector
-                .zip(named(&namespaces, from))
+                .zip(find_by_name(&namespaces, from))
                 .is_some_and(|(selector, of)| selector.matches_value(&of["metadata"]["labels"]))
         };
         is_parent
@@ -170,7 +171,7 @@ impl RequestedObject<'_> {
     }
 }
 
-fn named<'a>(all: &'a [Value], name: &str) -> Option<&'a Value> {
+fn find_by_name<'a>(all: &'a [Value], name: &str) -> Option<&'a Value> {
     all.iter().find(|one| text(one, "/metadata/name") == name)
 }
 

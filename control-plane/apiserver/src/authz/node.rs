@@ -4,7 +4,7 @@
 //! cache, so they are as fresh as the watch that delivered the pod to the node. There are two differences
 //! from upstream. A node may read all Nodes and EndpointSlices, because its agent is also the service proxy
 //! and routes traffic between nodes. And RBAC cannot grant a node more access to the resources that this
-//! authorizer [`governs`].
+//! authorizer [`bypasses_rbac`].
 
 use api::{GroupVersionResource, pointer::text, selector::FieldSelector};
 use registry::{Encoded, Registry};
@@ -16,7 +16,7 @@ use crate::{authn::token::bound, request::Attributes};
 const LEASE_NAMESPACE: &str = "kube-node-lease";
 
 /// Whether RBAC is skipped for a node's access to this resource, so that no role can widen that access.
-pub fn governs(what: &Attributes) -> bool {
+pub fn bypasses_rbac(what: &Attributes) -> bool {
     matches!(
         (what.group.as_str(), what.resource.as_str()),
         ("", "nodes" | "pods" | "secrets" | "configmaps" | "serviceaccounts")
@@ -39,7 +39,7 @@ pub(super) fn authorize(registry: &Registry, graph: &Graph, name: &str, what: &A
         ("", "nodes") => own_node(name, what),
         ("", "pods") => own_pods(registry, name, what),
         ("", "configmaps") if reads_node_settings(what) => allow(),
-        ("", "secrets" | "configmaps") => referenced(registry, graph, name, what),
+        ("", "secrets" | "configmaps") => authorize_referenced(registry, graph, name, what),
         ("", "persistentvolumeclaims") => claim(registry, graph, name, what),
         ("", "persistentvolumes") => volume(registry, graph, name, what),
         ("", "serviceaccounts") => token(registry, name, what),
@@ -231,7 +231,7 @@ fn no_relationship(name: &str) -> String {
     format!("no relationship found between node {name:?} and this object").replace('"', "'")
 }
 
-fn referenced(registry: &Registry, graph: &Graph, name: &str, what: &Attributes) -> Decision {
+fn authorize_referenced(registry: &Registry, graph: &Graph, name: &str, what: &Attributes) -> Decision {
     if !what.is_read_only() || !what.subresource.is_empty() {
         return refuse("can only read resources of this type");
     }

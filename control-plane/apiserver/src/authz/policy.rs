@@ -50,7 +50,8 @@ pub async fn follow(
                         filled.send_modify(|n| *n += 1);
                     }
                 };
-                if let Err(error) = once(&registry, &authorizer, resource, source, &mut complete, done).await
+                if let Err(error) =
+                    list_and_watch(&registry, &authorizer, resource, source, &mut complete, done).await
                 {
                     tracing::debug!(resource, %error, "RBAC watch ended");
                 }
@@ -71,7 +72,7 @@ pub async fn follow(
 /// The number of watched RBAC resources. [`follow`] reports this count once all of them have synced.
 pub const FILLED: usize = SOURCES.len();
 
-async fn once(
+async fn list_and_watch(
     registry: &Registry,
     authorizer: &Authorizer,
     resource: &str,

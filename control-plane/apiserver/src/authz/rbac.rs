@@ -264,7 +264,7 @@ impl Policy {
     }
 
     /// Returns the rules of the role that `reference` resolves to in `namespace`, if it exists.
-    pub fn rules_behind(&self, reference: &RoleRef, namespace: &str) -> Option<Vec<Rule>> {
+    pub fn resolve_role_rules(&self, reference: &RoleRef, namespace: &str) -> Option<Vec<Rule>> {
         Some(self.rules_of(self.resolve(reference, namespace)?).cloned().collect())
     }
 

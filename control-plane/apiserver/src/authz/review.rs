@@ -60,7 +60,7 @@ pub async fn for_subject(authorizer: &Authorizer, body: Value, local: Option<&st
 
 async fn decide(authorizer: &Authorizer, subject: &Identity, mut body: Value) -> Result<Value, Status> {
     let what = attributes(&body)?;
-    if let Some(cause) = malformation(&body) {
+    if let Some(cause) = validate_review(&body) {
         return Err(invalid(&body, cause));
     }
     body["status"] = match authorizer.authorize(subject, &what).await {
@@ -77,7 +77,7 @@ async fn decide(authorizer: &Authorizer, subject: &Identity, mut body: Value) ->
 }
 
 /// Checks the metadata and the selectors.
-fn malformation(body: &Value) -> Option<Cause> {
+fn validate_review(body: &Value) -> Option<Cause> {
     let is_set = |value: &Value| ![Value::Null, json!(0), json!(""), json!([]), json!({})].contains(value);
     if FORBIDDEN_METADATA.iter().any(|field| is_set(&body["metadata"][field])) {
         return Some(Cause::invalid("metadata", &body["metadata"], "must be empty"));
@@ -137,7 +137,7 @@ pub fn rules(authorizer: &Authorizer, requester: &Identity, mut body: Value) -> 
     }
     let mut rules = authorizer.read(|policy| policy.rules_for(&requester.caller, &namespace));
     if requester.is_in(MASTERS) {
-        rules.extend(everything());
+        rules.extend(wildcard_rules());
     }
     rules.dedup();
     let (paths, resources): (Vec<Rule>, Vec<Rule>) =
@@ -150,7 +150,7 @@ pub fn rules(authorizer: &Authorizer, requester: &Identity, mut body: Value) -> 
     Ok(body)
 }
 
-fn everything() -> [Rule; 2] {
+fn wildcard_rules() -> [Rule; 2] {
     let all = || vec!["*".to_owned()];
     [
         Rule { verbs: all(), api_groups: all(), resources: all(), ..Rule::default() },

@@ -47,7 +47,7 @@ fn without_connection(headers: &HeaderMap) -> HeaderMap {
 
 /// Returns the request headers to forward, plus `X-Forwarded-For` and `X-Forwarded-Uri`.
 pub(crate) fn request_headers<B>(context: &Context, request: &Request<B>) -> HeaderMap {
-    let mut headers = passed_on(request.headers());
+    let mut headers = forwarded_headers(request.headers());
     if let Some(remote) = context.remote {
         let before = headers.get_all(FORWARDED_FOR).iter().filter_map(|value| value.to_str().ok());
         let all: Vec<String> = before.map(str::to_owned).chain([remote.to_string()]).collect();
@@ -61,7 +61,7 @@ pub(crate) fn request_headers<B>(context: &Context, request: &Request<B>) -> Hea
     headers
 }
 
-fn passed_on(headers: &HeaderMap) -> HeaderMap {
+fn forwarded_headers(headers: &HeaderMap) -> HeaderMap {
     let mut headers = without_connection(headers);
     NOT_FORWARDED.iter().for_each(|name| _ = headers.remove(name));
     let identities: Vec<HeaderName> = headers.keys().filter(|name| is_identity(name)).cloned().collect();
@@ -129,7 +129,7 @@ mod tests {
             ("accept", "text/html"),
             ("sec-websocket-protocol", "v5.channel.k8s.io"),
         ]);
-        assert_eq!(passed_on(&sent), expected);
+        assert_eq!(forwarded_headers(&sent), expected);
     }
 
     #[test]

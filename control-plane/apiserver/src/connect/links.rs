@@ -68,24 +68,24 @@ pub(super) async fn rewritten(response: Response, prefix: &str) -> Reply {
     }
     let page = match parts.headers.contains_key(header::CONTENT_ENCODING) {
         false => page.freeze(),
-        true => match unpacked(&page) {
+        true => match decompress(&page) {
             Some(plain) => {
                 parts.headers.remove(header::CONTENT_ENCODING);
                 plain
             }
-            None => return Ok(whole(parts, page.freeze())),
+            None => return Ok(buffered_response(parts, page.freeze())),
         },
     };
     parts.headers.remove(header::CONTENT_LENGTH);
-    Ok(whole(parts, rewrite(&page, prefix).into()))
+    Ok(buffered_response(parts, rewrite(&page, prefix).into()))
 }
 
-fn whole(parts: http::response::Parts, page: Bytes) -> Response {
+fn buffered_response(parts: http::response::Parts, page: Bytes) -> Response {
     Response::from_parts(parts, Full::new(page).map_err(|never| match never {}).boxed_unsync())
 }
 
 /// Decompresses a gzip body. Returns `None` if it is corrupt or too large.
-fn unpacked(page: &[u8]) -> Option<Bytes> {
+fn decompress(page: &[u8]) -> Option<Bytes> {
     let mut plain = Vec::new();
     let bound = limits::PAGE_BYTES_MAX as u64;
     GzDecoder::new(page).take(bound + 1).read_to_end(&mut plain).ok()?;

@@ -92,7 +92,7 @@ impl NodeClient {
         };
         let stream = within(open).await.map_err(failed)?;
         let presented = stream.get_ref().1.peer_certificates().and_then(|chain| chain.first());
-        if !presented.is_some_and(|presented| may_be_of(presented, &address.node)) {
+        if !presented.is_some_and(|presented| certificate_matches_node(presented, &address.node)) {
             return Err(failed(format!("the serving certificate does not belong to node {}", address.node)));
         }
         self.handshake(Box::new(stream), permit).await
@@ -148,7 +148,7 @@ pub fn trust(roots: Arc<RootCertStore>) -> Trust {
 /// Whether a serving certificate can belong to `node`. Nodes report their own addresses, so without this
 /// check a malicious node could redirect requests to another node or to an API server. This server's client
 /// certificate has full access to both.
-fn may_be_of(certificate: &CertificateDer<'_>, node: &str) -> bool {
+fn certificate_matches_node(certificate: &CertificateDer<'_>, node: &str) -> bool {
     let Ok(read) = Certificate::read(certificate) else { return false };
     if let Some(named) = api::identity::node_in(&read.subject.common_name) {
         return named == node;
@@ -211,7 +211,10 @@ mod tests {
         let authority = crate::pki::Authority::create("test").unwrap();
         let passes = |user: &str, name: &str| {
             let issued = authority.issue_server(user, &[], &[name.to_owned()], &[]).unwrap();
-            may_be_of(&CertificateDer::from_pem_slice(issued.certificate.as_bytes()).unwrap(), "n1")
+            certificate_matches_node(
+                &CertificateDer::from_pem_slice(issued.certificate.as_bytes()).unwrap(),
+                "n1",
+            )
         };
         assert!(passes("system:node:n1", "n1") && passes("by hand", "n1"));
         assert!(!passes("system:node:n2", "n1") && !passes("server", "kubernetes"));

@@ -24,18 +24,18 @@ use crate::{
 };
 
 /// A proxy target of the form `[scheme:]name[:port]`.
-struct Named<'a> {
+struct ProxyTarget<'a> {
     scheme: &'a str,
     name: &'a str,
     port: &'a str,
 }
 
-fn parse(text: &str) -> Result<Named<'_>, Status> {
+fn parse(text: &str) -> Result<ProxyTarget<'_>, Status> {
     let parts: Vec<&str> = text.split(':').collect();
     match parts.as_slice() {
-        [name] => Ok(Named { scheme: "", name, port: "" }),
-        [name, port] => Ok(Named { scheme: "", name, port }),
-        [scheme @ ("" | "http" | "https"), name, port] => Ok(Named { scheme, name, port }),
+        [name] => Ok(ProxyTarget { scheme: "", name, port: "" }),
+        [name, port] => Ok(ProxyTarget { scheme: "", name, port }),
+        [scheme @ ("" | "http" | "https"), name, port] => Ok(ProxyTarget { scheme, name, port }),
         _ => Err(Status::bad_request(format!("invalid proxy request {text:?}"))),
     }
 }
@@ -128,7 +128,7 @@ pub async fn node(nodes: &NodeClient, context: &Context, request: Request<Reques
         return Ok(redirect);
     }
     let permit = nodes.admit(&address.node, &context.requester.caller).await?;
-    let sender = nodes.connect(&address, Some(permit)).await.map_err(unreached)?;
+    let sender = nodes.connect(&address, Some(permit)).await.map_err(dial_error)?;
     forward(context, request, sender, &address.ip.to_string()).await
 }
 
@@ -136,7 +136,7 @@ async fn to_pod(
     nodes: &NodeClient,
     context: &Context,
     request: Request<RequestBody>,
-    named: &Named<'_>,
+    named: &ProxyTarget<'_>,
     to: dialer::Target,
 ) -> Reply {
     if to.host.parse().ok().is_none_or(is_local) {
@@ -151,12 +151,12 @@ async fn to_pod(
         "https" => nodes.connect_unverified(&to, permit).await,
         _ => nodes.connect_plain(&to, permit).await,
     };
-    let sender = sender.map_err(unreached)?;
+    let sender = sender.map_err(dial_error)?;
     forward(context, request, sender, &to.authority()).await
 }
 
 /// Converts a dial error to upstream's proxy error message.
-fn unreached(why: Status) -> Status {
+fn dial_error(why: Status) -> Status {
     let why = why.message.trim_start_matches("error dialing backend: ");
     Status::unavailable(format!("error trying to reach service: {why}"))
 }
@@ -206,11 +206,11 @@ async fn forward(
     let mut outgoing = tunnel::request(request.method().clone(), &uri, host)?;
     outgoing.headers_mut().extend(forwarding::request_headers(context, &request));
     *outgoing.body_mut() = request.into_body().map_err(BoxError::from).boxed_unsync();
-    let backend_response = node::send(&mut sender, outgoing).await.map_err(unreached)?;
+    let backend_response = node::send(&mut sender, outgoing).await.map_err(dial_error)?;
     let (mut parts, body) = backend_response.into_parts();
     parts.headers = forwarding::response_headers(&parts.headers);
     if let Some(to) = parts.headers.get(header::LOCATION) {
-        if let Some(within) = redirected(context, to) {
+        if let Some(within) = rewrite_location(context, to) {
             parts.headers.insert(header::LOCATION, within);
         }
         return Ok(Response::from_parts(parts, body.map_err(BoxError::from).boxed_unsync()));
@@ -229,7 +229,7 @@ fn prefix(context: &Context) -> Option<&str> {
 }
 
 /// Adds the proxy prefix to a root-relative `Location` header from the backend.
-fn redirected(context: &Context, to: &HeaderValue) -> Option<HeaderValue> {
+fn rewrite_location(context: &Context, to: &HeaderValue) -> Option<HeaderValue> {
     let path = to.to_str().ok().filter(|to| to.starts_with('/') && !to.starts_with("//"))?;
     HeaderValue::from_str(&format!("{}{path}", prefix(context)?)).ok()
 }

@@ -44,7 +44,7 @@ pub async fn upgrade(
     let mut outgoing = self::request(request.method().clone(), uri, host)?;
     outgoing.headers_mut().extend(forwarding::request_headers(context, &request));
     let client = forward_upgrade(&mut request, &mut outgoing)?;
-    joined(context, client, node::send(&mut sender, outgoing).await?).await
+    join_if_upgraded(context, client, node::send(&mut sender, outgoing).await?).await
 }
 
 /// Copies the upgrade headers to the outgoing request. Returns a future that yields the client's connection
@@ -62,13 +62,13 @@ pub fn forward_upgrade(
 
 /// Joins the client and backend connections if the backend accepted the upgrade. Otherwise returns the
 /// backend's error.
-pub async fn joined(
+pub async fn join_if_upgraded(
     context: &Context,
     client: OnUpgrade,
     mut backend_response: http::Response<Incoming>,
 ) -> Reply {
     if backend_response.status() != StatusCode::SWITCHING_PROTOCOLS {
-        return refused(backend_response).await;
+        return upgrade_error(backend_response).await;
     }
     let backend = hyper::upgrade::on(&mut backend_response);
     let mut response = reply::empty(101);
@@ -96,7 +96,7 @@ async fn join(client: OnUpgrade, backend: OnUpgrade) {
 
 /// Converts a rejected upgrade to an error. The backend connection is never exposed to the client, and
 /// redirects are not followed.
-async fn refused(response: http::Response<Incoming>) -> Reply {
+async fn upgrade_error(response: http::Response<Incoming>) -> Reply {
     let code = response.status().as_u16();
     if (300..400).contains(&code) {
         return Err(Status::failure(Reason::InternalError, "the node returned a redirect"));

@@ -128,7 +128,7 @@ impl Tunnels {
             close: context.lifecycle.closed.child_token(),
             expires: Instant::now() + left.min(limits::TUNNEL_AGE_MAX),
         };
-        tokio::spawn(self.clone().keep(node, hyper::upgrade::on(&mut request), lifetime));
+        tokio::spawn(self.clone().run_registered(node, hyper::upgrade::on(&mut request), lifetime));
         let mut response = reply::empty(101);
         response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("Upgrade"));
         response.headers_mut().insert(header::UPGRADE, HeaderValue::from_static(PROTOCOL));
@@ -136,7 +136,7 @@ impl Tunnels {
     }
 
     /// Runs a tunnel and keeps it registered while it accepts new streams.
-    async fn keep(self, node: String, upgrade: OnUpgrade, lifetime: Lifetime) {
+    async fn run_registered(self, node: String, upgrade: OnUpgrade, lifetime: Lifetime) {
         let (id, close) = (self.0.next_id.fetch_add(1, Ordering::Relaxed), lifetime.close.clone());
         let (ending, expires) = (close.clone(), lifetime.expires);
         let work = async {

@@ -8,7 +8,7 @@ use registry::{Catalog, Resource};
 use serde::Serialize;
 use serde_json::{Value, json};
 
-use super::{digest, tagged};
+use super::{digest, respond_with_etag};
 use crate::{
     aggregation::{self, Aggregator},
     context::Context,
@@ -18,7 +18,7 @@ use crate::{
 
 /// Serves aggregated discovery if the client prefers it, and otherwise calls `plain`.
 pub fn or(aggregator: &Aggregator, context: &Context, plain: fn(&Context) -> Response, core: bool) -> Reply {
-    for range in negotiate::accepted(&context.headers) {
+    for range in negotiate::parse_accept(&context.headers) {
         let aggregated = range.parameter("as") == "APIGroupDiscoveryList"
             && range.parameter("g") == "apidiscovery.k8s.io"
             && matches!(range.media.as_str(), "application/json" | "*/*");
@@ -60,7 +60,7 @@ fn document(aggregator: &Aggregator, context: &Context, core: bool, version: &'s
         "v2" => "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList",
         _ => "application/json;g=apidiscovery.k8s.io;v=v2beta1;as=APIGroupDiscoveryList",
     };
-    tagged(context, content_type, body.into(), &tag)
+    respond_with_etag(context, content_type, body.into(), &tag)
 }
 
 #[derive(Serialize)]
@@ -95,7 +95,7 @@ struct Version<'a> {
 #[derive(Serialize)]
 #[serde(untagged)]
 enum Resources<'a> {
-    Own(Vec<Described<'a>>),
+    Own(Vec<ResourceDiscovery<'a>>),
     Aggregated(Vec<Value>),
 }
 
@@ -108,7 +108,7 @@ struct Kind<'a> {
 
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
-struct Described<'a> {
+struct ResourceDiscovery<'a> {
     resource: &'a str,
     response_kind: Kind<'a>,
     scope: &'a str,
@@ -139,17 +139,17 @@ fn of_version<'a>(
     if !catalog.has_version(group, version) {
         let listed = aggregation::resources(aggregator, group, version);
         let freshness = if listed.is_some() { "Current" } else { "Stale" };
-        let resources = listed.map(|listed| described(&listed, group, version)).unwrap_or_default();
+        let resources = listed.map(|listed| from_resource_list(&listed, group, version)).unwrap_or_default();
         return Version { version, resources: Resources::Aggregated(resources), freshness };
     }
     let rows = catalog.rows().iter().filter(|r| r.group == group && r.version == version);
-    let mut resources: Vec<Described<'a>> = rows.map(|row| of_resource(row)).collect();
+    let mut resources: Vec<ResourceDiscovery<'a>> = rows.map(|row| of_resource(row)).collect();
     resources.sort_by_key(|row| row.resource);
     Version { version, resources: Resources::Own(resources), freshness: "Current" }
 }
 
 /// Converts an `APIResourceList` to aggregated discovery entries.
-fn described(list: &Value, group: &str, version: &str) -> Vec<Value> {
+fn from_resource_list(list: &Value, group: &str, version: &str) -> Vec<Value> {
     let mut entries = BTreeMap::new();
     for resource in list["resources"].as_array().into_iter().flatten() {
         let own = |field: &str, default: &str| resource[field].as_str().unwrap_or(default).to_owned();
@@ -186,8 +186,8 @@ fn kind(kind: &GroupVersionKind) -> Kind<'_> {
     Kind { group: &kind.group, version: &kind.version, kind: &kind.kind }
 }
 
-fn of_resource(row: &Resource) -> Described<'_> {
-    Described {
+fn of_resource(row: &Resource) -> ResourceDiscovery<'_> {
+    ResourceDiscovery {
         resource: &row.plural,
         response_kind: Kind { group: &row.group, version: &row.version, kind: &row.kind },
         scope: if row.namespaced { "Namespaced" } else { "Cluster" },

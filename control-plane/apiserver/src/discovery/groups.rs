@@ -119,7 +119,7 @@ pub fn groups(catalog: &Catalog) -> Vec<(String, Vec<String>)> {
     found
 }
 
-fn described<'a>(group: &'a str, versions: &'a [String]) -> ApiGroup<'a> {
+fn api_group<'a>(group: &'a str, versions: &'a [String]) -> ApiGroup<'a> {
     let all: Vec<GroupVersion<'a>> = versions
         .iter()
         .map(|version| GroupVersion { group_version: format!("{group}/{version}"), version })
@@ -138,7 +138,7 @@ pub fn core_versions(context: &Context) -> Response {
 /// Serves `/apis`.
 pub fn group_list(context: &Context) -> Response {
     let all = all_groups(&context.registry);
-    let groups = all.iter().map(|(group, versions)| described(group, versions)).collect();
+    let groups = all.iter().map(|(group, versions)| api_group(group, versions)).collect();
     reply::json(200, &ApiGroupList { kind: "APIGroupList", api_version: "v1", groups })
 }
 
@@ -147,7 +147,7 @@ pub fn group(context: &Context, wanted: &str) -> Result<Response, Status> {
     let all = all_groups(&context.registry);
     let (group, versions) =
         all.iter().find(|(group, _)| group == wanted).ok_or_else(Status::no_such_resource)?;
-    Ok(reply::json(200, &ApiGroup { kind: "APIGroup", api_version: "v1", ..described(group, versions) }))
+    Ok(reply::json(200, &ApiGroup { kind: "APIGroup", api_version: "v1", ..api_group(group, versions) }))
 }
 
 /// Serves `/api/v1` and `/apis/<group>/<version>`.
@@ -218,7 +218,7 @@ mod tests {
     #[test]
     fn field_order_matches_upstream() {
         let versions = ["v1".to_owned()];
-        let group = ApiGroup { kind: "APIGroup", api_version: "v1", ..described("apps", &versions) };
+        let group = ApiGroup { kind: "APIGroup", api_version: "v1", ..api_group("apps", &versions) };
         let expect = r#"{"kind":"APIGroup","apiVersion":"v1","name":"apps","versions":[{"groupVersion":"apps/v1","version":"v1"}],"preferredVersion":{"groupVersion":"apps/v1","version":"v1"}}"#;
         assert_eq!(serde_json::to_string(&group).unwrap(), expect);
         let catalog = Catalog::builtin();

@@ -51,7 +51,7 @@ pub async fn serve(server: &Readiness, context: &Context) -> Response {
     let verbose = context.query.get("verbose").is_some();
     // Liveness probes time out after one second, so they must not wait for the store.
     if endpoint == "livez" && matches!(single, "" | "ping") && !verbose {
-        return alive(jiff::Timestamp::now());
+        return ok_response(jiff::Timestamp::now());
     }
     let mut checks = checks(server, endpoint).await;
     if !single.is_empty() {
@@ -74,7 +74,7 @@ pub async fn serve(server: &Readiness, context: &Context) -> Response {
 
 /// Returns `ok` with a `Date` header, which `kontiki doctor` uses to compare clocks. The header is set
 /// explicitly because hyper's cached date stops updating after the system clock is set back.
-fn alive(now: jiff::Timestamp) -> Response {
+fn ok_response(now: jiff::Timestamp) -> Response {
     let mut response = reply::text(200, "ok");
     if let Ok(date) = http::HeaderValue::try_from(now.strftime("%a, %d %b %Y %H:%M:%S GMT").to_string()) {
         response.headers_mut().insert(http::header::DATE, date);
@@ -162,7 +162,7 @@ mod tests {
     #[test]
     fn liveness_has_its_own_date_header() {
         assert_eq!(
-            super::alive(jiff::Timestamp::UNIX_EPOCH).headers()["date"],
+            super::ok_response(jiff::Timestamp::UNIX_EPOCH).headers()["date"],
             "Thu, 01 Jan 1970 00:00:00 GMT"
         );
     }

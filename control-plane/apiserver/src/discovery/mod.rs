@@ -218,7 +218,12 @@ pub fn digest(document: &[u8]) -> String {
 }
 
 /// Returns a document with its ETag, or 304 if `If-None-Match` matches.
-pub fn tagged(context: &Context, content_type: &'static str, document: bytes::Bytes, tag: &str) -> Response {
+pub fn respond_with_etag(
+    context: &Context,
+    content_type: &'static str,
+    document: bytes::Bytes,
+    tag: &str,
+) -> Response {
     let quoted = format!("\"{tag}\"");
     let sent = context.headers.get(header::IF_NONE_MATCH).and_then(|v| v.to_str().ok()).unwrap_or_default();
     let known = sent.split(',').any(|t| t.trim() == quoted || t.trim() == tag);

@@ -16,7 +16,7 @@ use http::{HeaderValue, header};
 use parking_lot::Mutex;
 use registry::{Catalog, Resource};
 
-use super::{Handler, tagged};
+use super::{Handler, respond_with_etag};
 use crate::{
     aggregation,
     context::Context,
@@ -40,12 +40,12 @@ impl Documents {
         known.as_ref().filter(|known| Arc::ptr_eq(&known.catalog, catalog)).map(|known| known.hashes.clone())
     }
 
-    fn keep(&self, catalog: &Arc<Catalog>, hashes: &Arc<Vec<(String, String)>>) {
+    fn cache_hashes(&self, catalog: &Arc<Catalog>, hashes: &Arc<Vec<(String, String)>>) {
         *self.0.lock() = Some(CachedHashes { catalog: catalog.clone(), hashes: hashes.clone() });
     }
 }
 
-fn words(list: &[String]) -> Vec<&str> {
+fn as_strs(list: &[String]) -> Vec<&str> {
     list.iter().map(String::as_str).collect()
 }
 
@@ -55,7 +55,7 @@ fn describe(row: &Resource) -> ResourceDoc<'_> {
         name: &sub.name,
         api_version: if sub.kind == own { "" } else { api_version(&sub.kind.group, &sub.kind.version) },
         kind: if sub.kind == own { "" } else { &sub.kind.kind },
-        verbs: words(&sub.verbs),
+        verbs: as_strs(&sub.verbs),
     });
     ResourceDoc {
         table: match &row.schema {
@@ -67,7 +67,7 @@ fn describe(row: &Resource) -> ResourceDoc<'_> {
         kind: &row.kind,
         plural: &row.plural,
         namespaced: row.namespaced,
-        verbs: words(&row.verbs),
+        verbs: as_strs(&row.verbs),
         subresources: subresources.collect(),
     }
 }
@@ -124,7 +124,7 @@ async fn hashes(handler: &Handler, context: &Context) -> Result<Arc<Vec<(String,
         Arc::new(versions(&of).into_iter().map(hash).collect::<Vec<_>>())
     })
     .await?;
-    documents.keep(&catalog, &created);
+    documents.cache_hashes(&catalog, &created);
     Ok(created)
 }
 
@@ -150,7 +150,7 @@ pub async fn v3(handler: &Handler, context: &Context, group: &str, version: &str
         aggregation::catch_up(&handler.aggregator).await;
         let document = aggregation::openapi::v3_document(&handler.aggregator, group, version).await?;
         let tag = openapi::v3::hash(&document);
-        return Ok(tagged(context, reply::JSON, document, &tag));
+        return Ok(respond_with_etag(context, reply::JSON, document, &tag));
     };
     let requested = context.query.get("hash");
     if let Some(stale) = requested.filter(|h| h != hash && !h.is_empty()) {
@@ -164,7 +164,7 @@ pub async fn v3(handler: &Handler, context: &Context, group: &str, version: &str
     let catalog = context.registry.catalog();
     let (group, version) = (group.to_owned(), version.to_owned());
     let document = blocking(move || group_document(&catalog, &group, &version)).await?;
-    let mut response = tagged(context, reply::JSON, document, hash);
+    let mut response = respond_with_etag(context, reply::JSON, document, hash);
     if requested.is_some() {
         let forever = HeaderValue::from_static("public, immutable");
         response.headers_mut().insert(header::CACHE_CONTROL, forever);
@@ -174,7 +174,7 @@ pub async fn v3(handler: &Handler, context: &Context, group: &str, version: &str
 
 /// Serves `/openapi/v2`, as JSON or in the protobuf encoding that client-go prefers.
 pub async fn v2(handler: &Handler, context: &Context) -> Reply {
-    let protobuf = negotiate::accepted(&context.headers)
+    let protobuf = negotiate::parse_accept(&context.headers)
         .iter()
         .find_map(|range| match range.media.as_str() {
             media if media.starts_with("application/com.github.proto-openapi.spec.v2") => Some(true),
@@ -199,5 +199,5 @@ pub async fn v2(handler: &Handler, context: &Context) -> Reply {
     })
     .await?;
     let content_type = if protobuf { openapi::gnostic::MEDIA_TYPE } else { reply::JSON };
-    Ok(tagged(context, content_type, document.into(), &tag))
+    Ok(respond_with_etag(context, content_type, document.into(), &tag))
 }

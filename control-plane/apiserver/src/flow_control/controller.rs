@@ -41,7 +41,7 @@ pub async fn follow(flow_control: Arc<FlowControl>, registry: Registry, shutdown
         }
         outcome
     };
-    shutdown.run_until_cancelled(Box::pin(reconcile::forever(registry, &resources, act))).await;
+    shutdown.run_until_cancelled(Box::pin(reconcile::run_loop(registry, &resources, act))).await;
 }
 
 async fn write(registry: &Registry, resource: &GroupVersionResource, object: Value) -> Result<(), Status> {

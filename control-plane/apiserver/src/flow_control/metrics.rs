@@ -172,7 +172,7 @@ impl Series {
     }
 
     /// Records that a request finished executing.
-    pub(super) fn ended(&self, seats: usize, is_read_only: bool, took: Duration) {
+    pub(super) fn record_finished(&self, seats: usize, is_read_only: bool, took: Duration) {
         self.executing.dec();
         self.executing_seats.dec_by(seats as i64);
         self.inflight[usize::from(is_read_only)].dec();

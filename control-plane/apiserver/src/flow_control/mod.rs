@@ -160,7 +160,7 @@ impl FlowControl {
 
 fn rejected(route: &Route, why: Rejection) -> Status {
     route.series.rejected(why);
-    inflight::refused()
+    inflight::too_many_requests_error()
 }
 
 /// Wakes dispatched requests. A request that was canceled meanwhile releases its seats on drop.
@@ -203,7 +203,7 @@ impl Drop for Seats {
             wake(dispatched);
         }
         match took {
-            Some(took) => self.route.series.ended(self.count, self.is_read_only, took),
+            Some(took) => self.route.series.record_finished(self.count, self.is_read_only, took),
             None if self.is_queued => _ = self.route.series.queued.dec(),
             None => {}
         }

@@ -25,7 +25,7 @@ pub(super) struct Queuing {
 }
 
 /// A queued request. `W` is the waker that notifies it of its dispatch.
-pub(super) struct Waiting<W> {
+pub(super) struct QueuedRequest<W> {
     pub(super) id: u64,
     pub(super) flow: u64,
     pub(super) seats: usize,
@@ -33,7 +33,7 @@ pub(super) struct Waiting<W> {
 }
 
 struct Queue<W> {
-    waiting: VecDeque<Waiting<W>>,
+    waiting: VecDeque<QueuedRequest<W>>,
     /// The number of requests dispatched from this queue that are still executing.
     executing: usize,
     /// The virtual start time of the next request, in seat-nanoseconds.
@@ -63,11 +63,11 @@ impl<W> Queues<W> {
     /// Returns the index and length of the shortest of the queues that shuffle sharding assigns to `flow`.
     pub(super) fn shortest(&self, flow: u64, queuing: Queuing) -> Option<(u32, usize)> {
         let length = |at: u32| self.queues.get(&at).map_or(0, |queue| queue.waiting.len());
-        hand(flow, queuing).into_iter().map(|at| (at, length(at))).min_by_key(|(_, length)| *length)
+        shuffle_shard(flow, queuing).into_iter().map(|at| (at, length(at))).min_by_key(|(_, length)| *length)
     }
 
     /// Adds a request at the end of a queue.
-    pub(super) fn push(&mut self, at: u32, request: Waiting<W>) {
+    pub(super) fn push(&mut self, at: u32, request: QueuedRequest<W>) {
         let queue = self.queues.entry(at).or_insert_with(|| Queue {
             waiting: VecDeque::new(),
             executing: 0,
@@ -84,7 +84,10 @@ impl<W> Queues<W> {
 
     /// Returns the next queue to serve and its first request, considering only queues whose first request is
     /// `eligible`.
-    pub(super) fn next(&self, eligible: impl Fn(&Waiting<W>) -> bool) -> Option<(u32, &Waiting<W>)> {
+    pub(super) fn next(
+        &self,
+        eligible: impl Fn(&QueuedRequest<W>) -> bool,
+    ) -> Option<(u32, &QueuedRequest<W>)> {
         let heads =
             self.queues.iter().filter_map(|(at, queue)| Some((queue.start, *at, queue.waiting.front()?)));
         let first =
@@ -93,12 +96,12 @@ impl<W> Queues<W> {
     }
 
     /// Dequeues the first request of a queue and counts it as executing.
-    pub(super) fn pop(&mut self, at: u32) -> Option<Waiting<W>> {
+    pub(super) fn pop(&mut self, at: u32) -> Option<QueuedRequest<W>> {
         let queue = self.queues.get_mut(&at)?;
         let request = queue.waiting.pop_front()?;
         self.waiting -= 1;
         self.now = self.now.max(queue.start);
-        queue.start += work(request.seats, GUESS);
+        queue.start += seat_time(request.seats, GUESS);
         queue.executing += 1;
         Some(request)
     }
@@ -115,7 +118,7 @@ impl<W> Queues<W> {
             }
             None => {
                 queue.executing -= 1;
-                queue.start = (queue.start + work(seats, took)).saturating_sub(work(seats, GUESS));
+                queue.start = (queue.start + seat_time(seats, took)).saturating_sub(seat_time(seats, GUESS));
             }
         }
         if queue.waiting.is_empty() && queue.executing == 0 {
@@ -125,13 +128,13 @@ impl<W> Queues<W> {
     }
 }
 
-fn work(seats: usize, time: Duration) -> u128 {
+fn seat_time(seats: usize, time: Duration) -> u128 {
     seats as u128 * time.as_nanos()
 }
 
 /// Selects a flow's queues from its hash (shuffle sharding). The hash is read as a mixed-radix number, and
 /// each digit picks one of the queues not yet selected.
-fn hand(mut hash: u64, Queuing { queues, hand_size, .. }: Queuing) -> Vec<u32> {
+fn shuffle_shard(mut hash: u64, Queuing { queues, hand_size, .. }: Queuing) -> Vec<u32> {
     let mut dealt: Vec<u32> = Vec::new();
     for left in (1..=u64::from(queues)).rev().take(hand_size as usize) {
         let mut card = (hash % left) as u32;
@@ -153,7 +156,7 @@ mod tests {
     fn every_hand_has_different_queues_and_all_hands_are_equally_likely() {
         let queuing = Queuing { queues: 6, hand_size: 3, queue_length_limit: 1 };
         let mut hands: BTreeMap<Vec<u32>, usize> = BTreeMap::new();
-        (0..6 * 5 * 4).for_each(|hash| *hands.entry(hand(hash, queuing)).or_default() += 1);
+        (0..6 * 5 * 4).for_each(|hash| *hands.entry(shuffle_shard(hash, queuing)).or_default() += 1);
         assert_eq!(hands.len(), 20);
         assert!(
             hands
@@ -165,8 +168,9 @@ mod tests {
     #[test]
     fn queues_get_equal_time_and_not_equal_numbers_of_requests() {
         let mut queues = Queues::default();
-        (0..400)
-            .for_each(|id| queues.push((id % 2) as u32, Waiting { id, flow: id % 2, seats: 1, waker: () }));
+        (0..400).for_each(|id| {
+            queues.push((id % 2) as u32, QueuedRequest { id, flow: id % 2, seats: 1, waker: () })
+        });
         let mut served = [0; 2];
         for _ in 0..110 {
             let (at, _) = queues.next(|_| true).unwrap();

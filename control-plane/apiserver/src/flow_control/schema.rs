@@ -9,7 +9,7 @@ use crate::request::Attributes;
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(super) struct Schema {
-    pub(super) priority_level_configuration: Named,
+    pub(super) priority_level_configuration: NameReference,
     pub(super) matching_precedence: i64,
     distinguisher_method: Option<Distinguisher>,
     #[serde(default)]
@@ -18,7 +18,7 @@ pub(super) struct Schema {
 
 /// A reference by name.
 #[derive(Debug, Deserialize)]
-pub(super) struct Named {
+pub(super) struct NameReference {
     pub(super) name: String,
 }
 
@@ -40,8 +40,8 @@ struct Rule {
 #[derive(Debug, Deserialize)]
 #[serde(tag = "kind", rename_all_fields = "camelCase")]
 enum Subject {
-    User { user: Named },
-    Group { group: Named },
+    User { user: NameReference },
+    Group { group: NameReference },
     ServiceAccount { service_account: Account },
 }
 

@@ -68,7 +68,7 @@ pub async fn list(
 ) -> Result<(wire::ListChunk, Vec<Bytes>), Status> {
     let limit = options.limit.to_string();
     let mut outgoing = OutgoingRequest::new(&[
-        ("limit", when(options.limit > 0, &limit)),
+        ("limit", value_if(options.limit > 0, &limit)),
         ("continue", &options.continue_token),
         ("resourceVersion", &options.resource_version),
         ("resourceVersionMatch", &options.resource_version_match),
@@ -93,9 +93,9 @@ pub async fn write(
     options: &WriteOptions,
 ) -> Result<Bytes, Status> {
     let mut outgoing = OutgoingRequest::new(&[
-        ("dryRun", when(options.dry_run, "All")),
-        ("fieldManager", when(!what.verb.starts_with("delete"), &options.field_manager)),
-        ("force", when(patch == Some((Patch::Apply, true)), "true")),
+        ("dryRun", value_if(options.dry_run, "All")),
+        ("fieldManager", value_if(!what.verb.starts_with("delete"), &options.field_manager)),
+        ("force", value_if(patch == Some((Patch::Apply, true)), "true")),
     ]);
     outgoing.body = body.clone();
     outgoing.content_type = match patch.map(|(kind, _)| kind) {
@@ -132,16 +132,16 @@ pub async fn watch(
     let mut outgoing = OutgoingRequest::new(&[
         ("watch", "true"),
         ("resourceVersion", &options.resource_version),
-        ("allowWatchBookmarks", when(options.bookmarks || initial, "true")),
-        ("sendInitialEvents", when(initial, "true")),
-        ("resourceVersionMatch", when(initial, "NotOlderThan")),
+        ("allowWatchBookmarks", value_if(options.bookmarks || initial, "true")),
+        ("sendInitialEvents", value_if(initial, "true")),
+        ("resourceVersionMatch", value_if(initial, "NotOlderThan")),
     ]);
     outgoing.accept = if metadata_only { METADATA } else { JSON };
     let body = send(call, &server, what, outgoing).await?;
     Ok(Events::new(body, options).into_stream())
 }
 
-fn when(condition: bool, value: &str) -> &str {
+fn value_if(condition: bool, value: &str) -> &str {
     if condition { value } else { "" }
 }
 
@@ -225,10 +225,10 @@ fn request_line(what: &Attributes, mut query: Query) -> Result<(Method, String),
     let segments: [&str; 7] = [
         &what.group,
         &what.version,
-        when(!what.namespace.is_empty(), "namespaces"),
+        value_if(!what.namespace.is_empty(), "namespaces"),
         &what.namespace,
         &what.resource,
-        when(!is_collection, &what.name),
+        value_if(!is_collection, &what.name),
         &what.subresource,
     ];
     let segments: Vec<String> =
@@ -290,7 +290,7 @@ impl Events {
             ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
             ticks
         });
-        let position = when(resumes, &options.resource_version).to_owned();
+        let position = value_if(resumes, &options.resource_version).to_owned();
         Self { body, buffer: BytesMut::new(), searched: 0, position, bookmarks }
     }
 

@@ -46,7 +46,10 @@ fn collect(call: &Call) -> Discovery {
                 continue;
             };
             let list = aggregation::resources(&call.handler.aggregator, &group, version);
-            match list.filter(|_| server.is_available).and_then(|list| aggregated(&list, &group, version)) {
+            match list
+                .filter(|_| server.is_available)
+                .and_then(|list| from_resource_list(&list, &group, version))
+            {
                 Some(listed) => resources.extend(listed),
                 None => failed.push(FailedGroup::new(
                     &group,
@@ -72,7 +75,7 @@ fn own(row: &Resource) -> ApiResource {
 
 /// Converts an `APIResourceList`. Returns `None` for any other document, so that it is not mistaken for an
 /// empty group.
-fn aggregated(list: &Value, group: &str, version: &str) -> Option<Vec<ApiResource>> {
+fn from_resource_list(list: &Value, group: &str, version: &str) -> Option<Vec<ApiResource>> {
     let entries = match &list["resources"] {
         Value::Array(entries) => entries.as_slice(),
         Value::Null if list["kind"] == "APIResourceList" => return Some(Vec::new()),

@@ -178,8 +178,8 @@ impl Call {
         action: impl FnOnce(Option<ExtensionServer>) -> F,
     ) -> Result<T, Status> {
         let entry = self.begin(what).await;
-        let outcome = self.filtered(&entry, what, action).await;
-        self.ended(entry, what, outcome)
+        let outcome = self.run_with_filters(&entry, what, action).await;
+        self.record_outcome(entry, what, outcome)
     }
 
     /// Starts a long-running action, such as a watch. Its audit entry completes when the returned guard is
@@ -188,17 +188,17 @@ impl Call {
         &self,
         what: &Attributes,
         action: impl FnOnce(Option<ExtensionServer>) -> F,
-    ) -> Result<(T, Option<audit::Open>), Status> {
+    ) -> Result<(T, Option<audit::LongRunningGuard>), Status> {
         let entry = self.begin(what).await;
         if let Some(credentials) = &self.sent.credentials
             && let Err(status) =
                 Box::pin(credentials.check(&self.handler.authenticator, &self.handler.authorizer)).await
         {
-            return self.ended(entry, what, Err(status));
+            return self.record_outcome(entry, what, Err(status));
         }
-        let outcome = self.filtered(&entry, what, action).await;
+        let outcome = self.run_with_filters(&entry, what, action).await;
         match outcome {
-            Err(status) => self.ended(entry, what, Err(status)),
+            Err(status) => self.record_outcome(entry, what, Err(status)),
             Ok(begun) => {
                 let (record, took) = entry.response_started(200);
                 self.handler.filters.count(what, 200, took);
@@ -218,13 +218,13 @@ impl Call {
         let objects = &entry.objects();
         objects.sent_bytes(sent);
         let action = move |server: Option<ExtensionServer>| async move {
-            registry::offload::weigh(sent.len()).await;
+            registry::offload::report_size(sent.len()).await;
             let response = action(objects.annotations(), server).await?;
             objects.record_response(&response);
             Ok::<_, Status>(response)
         };
-        let outcome = self.filtered(&entry, what, action).await;
-        self.ended(entry, what, outcome)
+        let outcome = self.run_with_filters(&entry, what, action).await;
+        self.record_outcome(entry, what, outcome)
     }
 
     async fn begin<'a>(&'a self, what: &'a Attributes) -> audit::Entry<'a> {
@@ -236,7 +236,7 @@ impl Call {
         self.handler.filters.with_audit(sender, acting, what, origin).await
     }
 
-    async fn filtered<T, F: Future<Output = Result<T, Status>>>(
+    async fn run_with_filters<T, F: Future<Output = Result<T, Status>>>(
         &self,
         entry: &audit::Entry<'_>,
         what: &Attributes,
@@ -264,7 +264,7 @@ impl Call {
         outcome
     }
 
-    fn ended<T>(
+    fn record_outcome<T>(
         &self,
         entry: audit::Entry<'_>,
         what: &Attributes,

@@ -49,7 +49,7 @@ impl View {
     }
 
     /// Applies the projection to a stored object.
-    pub fn show(self, json: &Bytes) -> Bytes {
+    pub fn project(self, json: &Bytes) -> Bytes {
         match self {
             Self::Whole => json.clone(),
             Self::Metadata => {

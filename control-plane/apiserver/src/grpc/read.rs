@@ -86,7 +86,7 @@ pub async fn list(call: &Call, request: wire::ListRequest) -> Result<Chunks, Sta
                 return Ok(chunks(head, items.into_iter()));
             }
             None if what.group == resource_metrics::GROUP => {
-                let items = Box::pin(resource_metrics::many(&handler.resource_metrics, what)).await?;
+                let items = Box::pin(resource_metrics::list_metrics(&handler.resource_metrics, what)).await?;
                 Listed { revision: 0, continue_token: String::new(), remaining: None, items }
             }
             None => handler.registry.list(scope, options).await?,
@@ -104,7 +104,7 @@ fn stored_chunks(listed: Listed, view: View) -> Chunks {
         remaining: remaining.and_then(|n| i64::try_from(n).ok()).unwrap_or(0),
         items: Vec::new(),
     };
-    chunks(head, items.into_iter().map(move |item| view.show(&item.json.bytes())))
+    chunks(head, items.into_iter().map(move |item| view.project(&item.json.bytes())))
 }
 
 fn chunks(head: wire::ListChunk, items: impl Iterator<Item = Bytes> + Send + 'static) -> Chunks {

@@ -60,7 +60,7 @@ impl Multiplexer {
             wire::watch_request::Action::Start(start) => {
                 if self.stops.contains_key(&id) || self.stops.len() >= limits::GRPC_WATCHES_MAX {
                     let why = format!("watch {id} is already open, or the watch limit is reached");
-                    return Some(ended(id, Some(&Status::bad_request(why))));
+                    return Some(end_response(id, Some(&Status::bad_request(why))));
                 }
                 let stop = self.call.handler.lifecycle.closing.child_token();
                 self.stops.insert(id, stop.clone());
@@ -111,8 +111,8 @@ struct Watch {
 }
 
 enum State {
-    Opening(AbortOnDropHandle<Result<Open, Status>>),
-    Open(Open),
+    Opening(AbortOnDropHandle<Result<OpenWatch, Status>>),
+    Open(OpenWatch),
     Ending(Option<Box<Status>>),
     Ended,
 }
@@ -122,7 +122,7 @@ enum Source {
     Aggregated(BoxStream<'static, Result<wire::WatchEvent, Status>>),
 }
 
-struct Open {
+struct OpenWatch {
     source: Source,
     /// Resolves when the watch is stopped or no longer authorized. Dropping it completes the watch's audit
     /// entry.
@@ -157,7 +157,7 @@ impl Stream for Watch {
                     }
                 }
                 State::Ending(status) => {
-                    let message = ended(*id, status.as_deref());
+                    let message = end_response(*id, status.as_deref());
                     *state = State::Ended;
                     return Poll::Ready(Some(message));
                 }
@@ -167,7 +167,7 @@ impl Stream for Watch {
     }
 }
 
-impl Open {
+impl OpenWatch {
     /// Collects the ready events that fit in one message. Returns `Ready` if the watch ends after them.
     fn take_ready(
         &mut self,
@@ -196,12 +196,16 @@ impl Open {
     }
 }
 
-fn ended(id: u64, status: Option<&Status>) -> wire::WatchResponse {
+fn end_response(id: u64, status: Option<&Status>) -> wire::WatchResponse {
     let status = status.map(|s| convert::json(s).into()).unwrap_or_default();
     wire::WatchResponse { watch_id: id, events: Vec::new(), ended: true, status }
 }
 
-async fn open(call: Arc<Call>, start: wire::WatchStart, stop: CancellationToken) -> Result<Open, Status> {
+async fn open(
+    call: Arc<Call>,
+    start: wire::WatchStart,
+    stop: CancellationToken,
+) -> Result<OpenWatch, Status> {
     let requested = convert::scope(start.resource, start.namespace)?;
     let what = Attributes::of_many("watch", &requested, &start.field_selector, &start.label_selector);
     let options = WatchOptions {
@@ -245,9 +249,9 @@ async fn open(call: Arc<Call>, start: wire::WatchStart, stop: CancellationToken)
     drop(turn);
     let held = (record.map(Box::new), GaugeGuard::new(call.handler.watches.clone()), slot);
     let lapsed = match call.sent.credentials.clone() {
-        Some(credentials) => {
-            credentials.lapsed(call.handler.authenticator.clone(), call.handler.authorizer.clone()).boxed()
-        }
+        Some(credentials) => credentials
+            .until_invalid(call.handler.authenticator.clone(), call.handler.authorizer.clone())
+            .boxed(),
         None => std::future::pending().boxed(),
     };
     let end = async move {
@@ -259,7 +263,7 @@ async fn open(call: Arc<Call>, start: wire::WatchStart, stop: CancellationToken)
         drop(held);
         status
     };
-    Ok(Open { source, end: end.boxed() })
+    Ok(OpenWatch { source, end: end.boxed() })
 }
 
 /// Throttles a node's watch if it resumes from a resource version that predates this server's startup. Other
@@ -271,7 +275,7 @@ async fn wait_for_turn<'a>(call: &'a Call, resource: &str, version: &str) -> Opt
     // Count a throttled watch toward the node's limit on open watches, so that one node cannot fill the
     // throttling queue.
     let _slot = call.handler.inflight.enter_watch(&call.requester).ok()?;
-    call.handler.watch_pacing.turn(resource).await
+    call.handler.watch_pacing.acquire_permit(resource).await
 }
 
 fn encode(event: &Event, view: View) -> wire::WatchEvent {
@@ -284,7 +288,7 @@ fn encode(event: &Event, view: View) -> wire::WatchEvent {
     };
     wire::WatchEvent {
         r#type: kind.into(),
-        object: event.object.as_ref().map(|o| view.show(&o.json.bytes())).unwrap_or_default(),
+        object: event.object.as_ref().map(|o| view.project(&o.json.bytes())).unwrap_or_default(),
         resource_version: if event.object.is_none() { event.revision.to_string() } else { String::new() },
         initial_events_end: event.kind == EventKind::InitialEventsEnd,
     }
@@ -321,7 +325,7 @@ mod tests {
         };
         let mut opening = Box::pin(open(Arc::new(call), start, CancellationToken::new()));
         assert!(poll_immediate(&mut opening).await.is_none());
-        authorizer.fall_behind();
+        authorizer.simulate_lost_watch();
         assert_eq!(opening.await.err().map(|status| status.code), Some(503));
         shutdown.cancel();
     }

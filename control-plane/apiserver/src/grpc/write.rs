@@ -125,7 +125,7 @@ pub async fn patch(call: &Call, request: wire::PatchRequest) -> Result<Bytes, St
         if matches!(patch, PatchBody::Apply { .. }) {
             upsert::check(&handler.authorizer, &call.requester, &target).await?;
         }
-        let written = match escalation::concerns(&target) {
+        let written = match escalation::can_grant_permissions(&target) {
             true => Guard::new(&handler.authorizer, &call.requester, &target).patch(patch, &options).await?,
             false => handler.registry.patch(&call.requester.caller, &target, patch, &options).await?,
         };
@@ -205,12 +205,13 @@ pub async fn batch(call: &Call, request: wire::BatchRequest) -> Result<wire::Bat
             limits::GRPC_BATCH_WRITES_MAX
         )));
     }
-    let outcomes =
-        stream::iter(request.writes).map(|write| one(call, write)).buffered(limits::GRPC_BATCH_PARALLEL);
+    let outcomes = stream::iter(request.writes)
+        .map(|write| execute_write(call, write))
+        .buffered(limits::GRPC_BATCH_PARALLEL);
     Ok(wire::BatchResponse { outcomes: outcomes.collect().await })
 }
 
-async fn one(call: &Call, write: wire::Write) -> wire::Outcome {
+async fn execute_write(call: &Call, write: wire::Write) -> wire::Outcome {
     use wire::{outcome::Result as Outcome, write::Request};
     let outcome = match write.request {
         Some(Request::Create(request)) => create(call, request).await,

@@ -49,20 +49,20 @@ impl ResourceMetrics {
 }
 
 /// Returns the metrics of one node or pod, or 404 if there are none.
-pub async fn one(metrics: &ResourceMetrics, what: &Attributes) -> Result<Arc<Encoded>, Status> {
+pub async fn get_metrics(metrics: &ResourceMetrics, what: &Attributes) -> Result<Arc<Encoded>, Status> {
     let not_found = |group: &str, resource: &str, name: &str| {
         Status::not_found(&GroupResource { group: group.into(), resource: resource.into() }, name)
     };
     let name = what.name.as_str();
     let selector = format!("metadata.name={name}");
     let found = match is_dns_subdomain(name) {
-        true => selected(metrics, what, &selector, "").await?,
+        true => selected_objects(metrics, what, &selector, "").await?,
         false => Vec::new(),
     };
     if found.is_empty() {
         return Err(not_found("", &what.resource, name));
     }
-    let measured = measured(metrics, what, &found).await;
+    let measured = metrics_of(metrics, what, &found).await;
     measured.into_iter().next().ok_or_else(|| match what.resource.as_str() {
         "nodes" => not_found(GROUP, "nodemetrics", name),
         _ => not_found(GROUP, "podmetrics", &format!("{}/{name}", what.namespace)),
@@ -70,17 +70,17 @@ pub async fn one(metrics: &ResourceMetrics, what: &Attributes) -> Result<Arc<Enc
 }
 
 /// Returns the metrics of the selected nodes or pods, omitting those without data.
-pub async fn many(metrics: &ResourceMetrics, what: &Attributes) -> Result<Vec<Arc<Encoded>>, Status> {
-    let found = selected(metrics, what, &what.field_selector, &what.label_selector).await?;
-    Ok(measured(metrics, what, &found).await)
+pub async fn list_metrics(metrics: &ResourceMetrics, what: &Attributes) -> Result<Vec<Arc<Encoded>>, Status> {
+    let found = selected_objects(metrics, what, &what.field_selector, &what.label_selector).await?;
+    Ok(metrics_of(metrics, what, &found).await)
 }
 
 /// Serves a get or list as JSON, for non-REST callers.
 pub async fn read(metrics: &ResourceMetrics, what: &Attributes) -> Result<Bytes, Status> {
     if what.verb == "get" {
-        return Ok(one(metrics, what).await?.json.bytes());
+        return Ok(get_metrics(metrics, what).await?.json.bytes());
     }
-    let items = many(metrics, what).await?;
+    let items = list_metrics(metrics, what).await?;
     let texts: Result<Vec<Box<RawValue>>, _> =
         items.iter().map(|item| api::json::trusted::from_slice(&item.json.bytes())).collect();
     let kind = if what.resource == "nodes" { "NodeMetricsList" } else { "PodMetricsList" };
@@ -91,7 +91,7 @@ pub async fn read(metrics: &ResourceMetrics, what: &Attributes) -> Result<Bytes,
 }
 
 /// Lists the nodes or pods that a request selects.
-async fn selected(
+async fn selected_objects(
     metrics: &ResourceMetrics,
     what: &Attributes,
     field_selector: &str,
@@ -118,7 +118,7 @@ fn api_version(what: &Attributes) -> String {
     format!("{GROUP}/{}", what.version)
 }
 
-async fn measured(
+async fn metrics_of(
     metrics: &ResourceMetrics,
     what: &Attributes,
     selected: &[Arc<Encoded>],

@@ -20,7 +20,7 @@ pub async fn read(body: RequestBody) -> Result<Bytes, Status> {
     match Limited::new(body, limits::BODY_BYTES_MAX).collect().await {
         Ok(collected) => {
             let bytes = collected.to_bytes();
-            registry::offload::weigh(bytes.len()).await;
+            registry::offload::report_size(bytes.len()).await;
             Ok(bytes)
         }
         Err(error) if error.is::<LengthLimitError>() => Err(too_large()),
@@ -67,16 +67,16 @@ pub fn decode(
     match media(headers).as_str() {
         "" | "application/json" => object(expected, body, validation),
         "application/yaml" | "application/x-yaml" | "text/yaml" => {
-            let invalid = |why: &str| unrecognized(expected, &format!("yaml: {why}"), body);
+            let invalid = |why: &str| decode_error(expected, &format!("yaml: {why}"), body);
             yaml(body, validation, "strict decoding error: ", invalid)
         }
         protobuf::MEDIA_TYPE => {
             let value = protobuf::decode(schema::Table::builtin(), expected, body)
-                .map_err(|why| unrecognized(expected, &why.to_string(), body))?;
+                .map_err(|why| decode_error(expected, &why.to_string(), body))?;
             Ok(value.into())
         }
         cbor::MEDIA_TYPE => {
-            object(expected, &from_cbor(body, |why| unrecognized(expected, why, body))?, validation)
+            object(expected, &from_cbor(body, |why| decode_error(expected, why, body))?, validation)
         }
         _ => Err(unsupported()),
     }
@@ -128,7 +128,7 @@ pub fn is_kind(expected: &GroupVersionKind, object: &Value) -> Result<(), Status
 /// unknown fields.
 fn object(expected: &GroupVersionKind, body: &[u8], validation: FieldValidation) -> Result<Decoded, Status> {
     let decoded = schema::parse_json(body).map_err(|why| {
-        unrecognized(expected, &format!("couldn't get version/kind; json parse error: {why}"), body)
+        decode_error(expected, &format!("couldn't get version/kind; json parse error: {why}"), body)
     })?;
     let table = schema::Table::builtin();
     let ty = table.kind(expected);
@@ -235,7 +235,7 @@ fn first_line(text: &str) -> &str {
 
 /// Returns a 400 status for an undecodable body. Quotes its first bytes, as text if it looks like JSON and in
 /// hexadecimal otherwise.
-pub fn unrecognized(expected: &GroupVersionKind, why: &str, body: &[u8]) -> Status {
+pub fn decode_error(expected: &GroupVersionKind, why: &str, body: &[u8]) -> Status {
     let begin = &body[..body.len().min(SUMMARY_BYTES)];
     let mut summary = match begin.first() {
         None => "<empty>".to_owned(),

@@ -154,7 +154,7 @@ impl JsonFrames {
 
 /// Parses `head`, the JSON before the first item. Returns the list's other fields and the name of its items
 /// field.
-fn around_items(head: &[u8], form: &Form) -> Result<(Map<String, Value>, &'static str), Status> {
+fn parse_list_head(head: &[u8], form: &Form) -> Result<(Map<String, Value>, &'static str), Status> {
     let mut around: Map<String, Value> =
         api::json::trusted::from_slice(&[head, b"]}"].concat()).map_err(Status::internal)?;
     let list = if matches!(form, Form::Table(_)) { "rows" } else { "items" };
@@ -163,24 +163,24 @@ fn around_items(head: &[u8], form: &Form) -> Result<(Map<String, Value>, &'stati
 }
 
 fn in_cbor(head: &[u8], form: Form, items: Vec<Arc<Encoded>>) -> Reply {
-    let (around, list) = around_items(head, &form)?;
+    let (around, list) = parse_list_head(head, &form)?;
     let begin = cbor::list_head(&around, list, items.len());
-    Ok(transcoded(cbor::MEDIA_TYPE, begin, form, items, |out, json| Ok(cbor::put_json(out, json)?)))
+    Ok(stream_transcoded(cbor::MEDIA_TYPE, begin, form, items, |out, json| Ok(cbor::put_json(out, json)?)))
 }
 
 fn in_yaml(head: &[u8], form: Form, items: Vec<Arc<Encoded>>) -> Reply {
     if items.is_empty() {
         return object::write(200, Encoding::Yaml, &[head, b"]}"].concat());
     }
-    let (around, list) = around_items(head, &form)?;
+    let (around, list) = parse_list_head(head, &form)?;
     let mut text =
         serde_saphyr::to_string(&api::json::Canonical(&Value::Object(around))).map_err(Status::internal)?;
     text.push_str(&format!("{list}:\n"));
-    Ok(transcoded(reply::YAML, text.into_bytes(), form, items, put_yaml))
+    Ok(stream_transcoded(reply::YAML, text.into_bytes(), form, items, put_yaml))
 }
 
 /// Streams a list in frames of bounded size, using `put` to transcode each item from JSON.
-fn transcoded(
+fn stream_transcoded(
     media: &'static str,
     mut begin: Vec<u8>,
     form: Form,

@@ -16,7 +16,7 @@ pub(super) async fn get(
     row: &Resource,
     wanted: Representation,
 ) -> Reply {
-    let found = resource_metrics::one(metrics, &context.what).await?;
+    let found = resource_metrics::get_metrics(metrics, &context.what).await?;
     object::respond(context, row, wanted, 200, found.json.bytes())
 }
 
@@ -27,7 +27,7 @@ pub(super) async fn list(
     row: &Resource,
     wanted: Representation,
 ) -> Reply {
-    let items = resource_metrics::many(metrics, &context.what).await?;
+    let items = resource_metrics::list_metrics(metrics, &context.what).await?;
     let listed = Listed { revision: 0, continue_token: String::new(), remaining: None, items };
     list::respond(context, row, wanted, listed).await
 }

@@ -73,7 +73,7 @@ impl Range {
 }
 
 /// Parses the `Accept` headers into media ranges, sorted by quality and then specificity. Defaults to `*/*`.
-pub fn accepted(headers: &HeaderMap) -> Vec<Range> {
+pub fn parse_accept(headers: &HeaderMap) -> Vec<Range> {
     let mut ranges: Vec<Range> = headers
         .get_all(header::ACCEPT)
         .iter()
@@ -108,7 +108,7 @@ fn range(text: &str) -> Range {
 
 /// Selects the first acceptable media range in the `Accept` header that the endpoint supports.
 pub fn negotiate(headers: &HeaderMap, offer: Offer) -> Result<Representation, Status> {
-    let ranges = accepted(headers);
+    let ranges = parse_accept(headers);
     ranges
         .iter()
         .filter(|r| r.quality > 0)

@@ -30,19 +30,19 @@ pub(super) fn offer(context: &Context, row: &Resource) -> Offer {
 }
 
 /// Negotiates the response representation. Fails with 406 if none is acceptable.
-pub(super) fn wanted(context: &Context, row: &Resource) -> Result<Representation, Status> {
+pub(super) fn negotiate_representation(context: &Context, row: &Resource) -> Result<Representation, Status> {
     negotiate::negotiate(&context.headers, offer(context, row))
 }
 
 /// The `apiVersion` and `kind` of an object.
 #[derive(Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
-struct Named {
+struct TypeMeta {
     api_version: String,
     kind: String,
 }
 
-impl Named {
+impl TypeMeta {
     fn of(json: &[u8]) -> Result<Self, Status> {
         Self::leading(json).map_or_else(|| api::json::trusted::from_slice(json).map_err(Status::internal), Ok)
     }
@@ -71,7 +71,7 @@ pub(super) fn respond(
     if wanted.shape == Shape::Object {
         return write(code, wanted.encoding, &object);
     }
-    let named = Named::of(&object)?;
+    let named = TypeMeta::of(&object)?;
     if named.kind == "Status" {
         return write(code, wanted.encoding, &object);
     }
@@ -105,7 +105,7 @@ pub(super) fn write(code: u16, encoding: Encoding, json: &[u8]) -> Reply {
             reply::bytes(code, cbor::MEDIA_TYPE, cbor::from_json(json).map_err(Status::internal)?)
         }
         Encoding::Protobuf => {
-            let named = Named::of(json)?;
+            let named = TypeMeta::of(json)?;
             let kind = GroupVersionKind::from_api_version(&named.api_version, &named.kind);
             let encoder = protobuf::Encoder::new(&kind).map_err(Status::internal)?;
             reply::bytes(code, protobuf::MEDIA_TYPE, encoder.body(json).map_err(Status::internal)?)

@@ -12,7 +12,7 @@ use crate::{
 
 /// Reads one object or subresource.
 pub async fn get(handler: &Handler, context: &Context, row: &Resource) -> Reply {
-    let wanted = object::wanted(context, row)?;
+    let wanted = object::negotiate_representation(context, row)?;
     if row.location.is_none() {
         return match row.group.as_str() {
             resource_metrics::GROUP => metrics::get(&handler.resource_metrics, context, row, wanted).await,
@@ -27,7 +27,7 @@ pub async fn get(handler: &Handler, context: &Context, row: &Resource) -> Reply 
 
 /// Lists a collection. Unreadable objects are skipped with a warning.
 pub async fn list(handler: &Handler, context: &Context, row: &Resource) -> Reply {
-    let wanted = object::wanted(context, row)?;
+    let wanted = object::negotiate_representation(context, row)?;
     let options = options::list(&context.query)?;
     if row.location.is_none() {
         return match row.group.as_str() {

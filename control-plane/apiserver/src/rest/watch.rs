@@ -38,7 +38,7 @@ pub async fn watch(
     row: &Resource,
     request: Request<RequestBody>,
 ) -> Reply {
-    let wanted = object::wanted(context, row)?;
+    let wanted = object::negotiate_representation(context, row)?;
     if wanted.encoding == Encoding::Yaml {
         return Err(negotiate::not_acceptable(object::offer(context, row), ";stream=watch"));
     }
@@ -61,7 +61,7 @@ pub async fn watch(
         // Recheck the credentials in a separate task, because the stream is polled only while the client
         // reads. Otherwise, a client could pause until its token has expired, then read all queued events
         // before the check completes.
-        let lapsed = credentials.lapsed(handler.authenticator.clone(), handler.authorizer.clone());
+        let lapsed = credentials.until_invalid(handler.authenticator.clone(), handler.authorizer.clone());
         AbortOnDropHandle::new(tokio::spawn(lapsed))
     });
     // Always end the watch without an error event, so that client-go resumes it, using its latest bearer
@@ -76,7 +76,8 @@ pub async fn watch(
         drop((gauge, slot));
     });
     if websocket::is_wanted(&context.headers) {
-        let protocol = websocket::offered(&context.headers).into_iter().next().unwrap_or_default();
+        let protocol =
+            websocket::offered_subprotocols(&context.headers).into_iter().next().unwrap_or_default();
         let is_text = wanted.encoding == Encoding::Json;
         let messages = events.take_until(end).map(move |event| {
             let mut frame = BytesMut::new();
@@ -263,15 +264,15 @@ impl Writer {
             }
             form => form.put(&mut rendered, object, jiff::Timestamp::now()).expect(JSON),
         }
-        self.around(kind, &rendered)
+        self.wrap_in_event(kind, &rendered)
     }
 
     /// Wraps a JSON object in a JSON or CBOR watch event.
-    fn around(&self, kind: &str, rendered: &[u8]) -> Bytes {
+    fn wrap_in_event(&self, kind: &str, rendered: &[u8]) -> Bytes {
         if self.wanted.encoding == Encoding::Cbor {
             // Transcoding to CBOR can fail, because an object nested in a Table may exceed the JSON parser's
             // depth limit.
-            let failed = |why| self.around("ERROR", &json_of(&Status::internal(why)));
+            let failed = |why| self.wrap_in_event("ERROR", &json_of(&Status::internal(why)));
             return cbor::watch_event(kind, rendered).map_or_else(failed, Bytes::from);
         }
         let mut line = BytesMut::with_capacity(rendered.len() + 40);
@@ -290,7 +291,7 @@ impl Writer {
     fn error(&self, out: &mut BytesMut, status: &Status) {
         let text = json_of(status);
         if self.encoder.is_none() {
-            return out.put_slice(&self.around("ERROR", &text));
+            return out.put_slice(&self.wrap_in_event("ERROR", &text));
         }
         let encoder = protobuf::Encoder::new(&GroupVersionKind::new("", "v1", "Status"));
         let body = encoder.and_then(|encoder| encoder.body(&text));

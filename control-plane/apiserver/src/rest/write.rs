@@ -17,7 +17,7 @@ use crate::{
 
 /// Creates an object, posts to a subresource, or evaluates a review.
 pub async fn create(handler: &Handler, context: &Context, row: &Resource, incoming: RequestBody) -> Reply {
-    let wanted = object::wanted(context, row)?;
+    let wanted = object::negotiate_representation(context, row)?;
     let mut options = write_options(context, "CreateOptions")?;
     let decoded = decode(context, row, incoming, &mut options).await?;
     if review::is_review(row) {
@@ -48,7 +48,7 @@ pub async fn create(handler: &Handler, context: &Context, row: &Resource, incomi
 
 /// Replaces an object or a subresource.
 pub async fn update(handler: &Handler, context: &Context, row: &Resource, incoming: RequestBody) -> Reply {
-    let wanted = object::wanted(context, row)?;
+    let wanted = object::negotiate_representation(context, row)?;
     let mut options = write_options(context, "UpdateOptions")?;
     let decoded = decode(context, row, incoming, &mut options).await?;
     let target = context.what.target();
@@ -70,18 +70,18 @@ pub async fn update(handler: &Handler, context: &Context, row: &Resource, incomi
 
 /// Patches an object or a subresource.
 pub async fn patch(handler: &Handler, context: &Context, row: &Resource, incoming: RequestBody) -> Reply {
-    let wanted = object::wanted(context, row)?;
+    let wanted = object::negotiate_representation(context, row)?;
     let options = write_options(context, "PatchOptions")?;
     let media = body::media(&context.headers);
     let (media, bytes) = body::without_cbor(&media, body::read(incoming).await?)?;
-    context.audit.patched(&bytes);
+    context.audit.record_patch(&bytes);
     let (patch, warnings) = read_patch(context, row, media, &bytes, &options)?;
     let target = context.what.target();
     let authorizer = &handler.authorizer;
     if matches!(patch, PatchBody::Apply { .. }) {
         upsert::check(authorizer, &context.requester, &target).await?;
     }
-    let written = match escalation::concerns(&target) {
+    let written = match escalation::can_grant_permissions(&target) {
         true => Guard::new(authorizer, &context.requester, &target).patch(patch, &options).await?,
         false => context.registry.patch(&context.requester.caller, &target, patch, &options).await?,
     };
@@ -142,7 +142,7 @@ fn invalid_options(cause: Cause) -> Status {
 
 /// Deletes one object.
 pub async fn delete(context: &Context, row: &Resource, incoming: RequestBody) -> Reply {
-    let wanted = object::wanted(context, row)?;
+    let wanted = object::negotiate_representation(context, row)?;
     let (delete_options, options) = delete_options(context, incoming).await?;
     // For compatibility with old clients, upstream returns 202 only if the deletion waits for dependents.
     let waits = delete_options.get("propagationPolicy").is_some_and(|policy| policy == "Foreground")
@@ -165,7 +165,7 @@ pub async fn delete(context: &Context, row: &Resource, incoming: RequestBody) ->
 
 /// Deletes all objects that match the selectors.
 pub async fn delete_collection(context: &Context, row: &Resource, incoming: RequestBody) -> Reply {
-    let wanted = object::wanted(context, row)?;
+    let wanted = object::negotiate_representation(context, row)?;
     let (delete_options, options) = delete_options(context, incoming).await?;
     let selection = options::list(&context.query)?;
     let (registry, scope) = (&context.registry, context.what.scope());
@@ -185,7 +185,7 @@ async fn delete_options(context: &Context, incoming: RequestBody) -> Result<(Val
         }
     };
     if let Some(body) = &body {
-        context.audit.sent(body);
+        context.audit.record_request(body);
         let kind = body.get("kind").and_then(Value::as_str).unwrap_or("DeleteOptions");
         if !body.is_object() || kind != "DeleteOptions" {
             return Err(Status::bad_request(format!(
@@ -217,9 +217,9 @@ async fn decode(
         options.field_validation = FieldValidation::Ignore;
     }
     if !decoded.value.is_object() {
-        return Err(body::unrecognized(&kind, "a JSON object is expected", &bytes));
+        return Err(body::decode_error(&kind, "a JSON object is expected", &bytes));
     }
-    context.audit.sent(&decoded.value);
+    context.audit.record_request(&decoded.value);
     Ok(decoded)
 }
 

@@ -100,7 +100,7 @@ impl Access {
         async move {
             let chain = chain?;
             chain.readiness.authorizer.require(&requester, &what).await?;
-            secret_reads::note(what);
+            secret_reads::record_read(what);
             Ok(())
         }
         .boxed()

@@ -18,8 +18,8 @@ use tokio::{
 use tokio_util::task::TaskTracker;
 
 use super::{
-    HandlerChain, connection_limits::ConnectionPermit, drain::Drain, gathered_writes::gather,
-    revocable::Revocable, tls::Settings,
+    HandlerChain, connection_limits::ConnectionPermit, drain::Drain, revocable::Revocable, tls::Settings,
+    write_coalescing::buffer_writes,
 };
 use crate::{
     authn::{Identity, Peer},
@@ -118,9 +118,9 @@ pub async fn serve_tls(
     let (peer, certificate) = tls.peer(stream.get_ref().1.peer_certificates().unwrap_or_default());
     let revoked = match &certificate {
         Some(certificate) => {
-            let withdrawn = chain.authenticator.revocations.withdrawn(certificate.clone()).boxed();
+            let withdrawn = chain.authenticator.revocations.until_revoked(certificate.clone()).boxed();
             let presented = stream.get_ref().1.peer_certificates().unwrap_or_default().to_vec();
-            futures::future::select(withdrawn, tls.distrusted(presented).boxed()).map(drop).boxed()
+            futures::future::select(withdrawn, tls.until_distrusted(presented).boxed()).map(drop).boxed()
         }
         None => std::future::pending().boxed(),
     };
@@ -148,7 +148,7 @@ pub async fn serve_tls(
         // flush the buffer.
         return Box::pin(serve(chain, stream, connection)).await;
     }
-    let (stream, flusher) = gather(stream);
+    let (stream, flusher) = buffer_writes(stream);
     let mut serving = Box::pin(serve(chain, stream, connection));
     flusher.drive(serving.as_mut()).await;
 }

@@ -66,7 +66,7 @@ impl Credential {
                 let (_, leaf) = x509_parser::parse_x509_certificate(&der).ok()?;
                 leaf.validity().not_after.timestamp()
             }
-            Form::Token(token) => jwt::unverified(token)?.get("exp")?.as_f64()? as i64,
+            Form::Token(token) => jwt::unverified_claims(token)?.get("exp")?.as_f64()? as i64,
         };
         Timestamp::from_second(second).ok()
     }
@@ -103,7 +103,7 @@ impl Frontend {
     #[boxed]
     pub async fn authenticate(&self, credential: &Credential) -> Result<Caller, Status> {
         let (chain, mut headers) = (&self.0.chain, HeaderMap::new());
-        let from = self.present(credential, &mut headers)?;
+        let from = self.reconstruct_request(credential, &mut headers)?;
         chain
             .readiness
             .admit_request(true, false, &Attributes::default())
@@ -123,9 +123,9 @@ impl Frontend {
         mut request: Request<Incoming>,
     ) -> http::Response<Body> {
         if is_grpc(request.headers()) {
-            return reply::status(&not_for_browsers());
+            return reply::status(&browser_forbidden());
         }
-        let mut from = match self.present(credential, request.headers_mut()) {
+        let mut from = match self.reconstruct_request(credential, request.headers_mut()) {
             Ok(from) => from,
             Err(status) => return reply::status(&status),
         };
@@ -134,7 +134,11 @@ impl Frontend {
     }
 
     /// Reconstructs the connection state and headers that originally carried the credential.
-    fn present(&self, credential: &Credential, headers: &mut HeaderMap) -> Result<Connection, Status> {
+    fn reconstruct_request(
+        &self,
+        credential: &Credential,
+        headers: &mut HeaderMap,
+    ) -> Result<Connection, Status> {
         let mut from = Connection::local(Identity::anonymous());
         headers.remove(header::AUTHORIZATION);
         match &credential.0 {
@@ -184,10 +188,10 @@ pub(super) fn confine(what: &Attributes) -> Result<(), Status> {
             what.path.starts_with("/kontiki/v1/") || DISCOVERY.contains(&first)
         }
     };
-    if is_allowed { Ok(()) } else { Err(not_for_browsers()) }
+    if is_allowed { Ok(()) } else { Err(browser_forbidden()) }
 }
 
-fn not_for_browsers() -> Status {
+fn browser_forbidden() -> Status {
     Status::failure(Reason::Forbidden, "this endpoint is only available on the API server port")
 }
 

@@ -46,7 +46,7 @@ use crate::{
     metrics::Metrics,
     options::{Options, PemError},
     past,
-    presentation::present,
+    presentation::format_response,
     query::Query,
     readiness::Readiness,
     reply::{self, Response},
@@ -289,7 +289,7 @@ impl HandlerChain {
                 (response, code, entry.complete(code, None))
             }
             Err(status) => {
-                let response = present(&context, rest::refusal(&context.headers, &status));
+                let response = format_response(&context, rest::refusal(&context.headers, &status));
                 let code = response.status().as_u16();
                 (response, code, entry.complete(code, Some(&status)))
             }
@@ -314,14 +314,14 @@ impl HandlerChain {
             return Err(unauthorized());
         }
         let long = what.is_long_running();
-        let allotted = crate::deadline::allotted(context.query.get("timeout").filter(|_| !long))?;
+        let allotted = crate::deadline::request_timeout(context.query.get("timeout").filter(|_| !long))?;
         let is_nested = request.extensions().get::<Nested>().is_some();
         let seats = match is_nested {
             true => None,
             false => self.filters.with_priority_and_fairness(class, &context.requester, what).await?,
         };
         if is_open {
-            return Ok(present(context, Box::pin(discovery::serve(&self.discovery, context)).await?));
+            return Ok(format_response(context, Box::pin(discovery::serve(&self.discovery, context)).await?));
         }
         self.filters.with_authorization(entry).await?;
         let is_present = what.moment.is_none();
@@ -365,7 +365,7 @@ impl HandlerChain {
                     response => response?,
                 },
             };
-            Ok(if long || is_streaming(&response) { response } else { present(context, response) })
+            Ok(if long || is_streaming(&response) { response } else { format_response(context, response) })
         };
         if long {
             return work.await;

@@ -5,7 +5,6 @@ mod connection;
 mod connection_limits;
 mod drain;
 pub mod frontend;
-mod gathered_writes;
 mod handler_chain;
 mod local;
 mod reload;
@@ -16,6 +15,7 @@ mod sni;
 #[cfg(test)]
 mod tests;
 mod tls;
+mod write_coalescing;
 
 use std::{net::SocketAddr, path::PathBuf, sync::Arc};
 

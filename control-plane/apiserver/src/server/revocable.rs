@@ -25,7 +25,7 @@ impl<S: Unpin> Revocable<S> {
 
     /// Returns the stream, or an error if the client certificate has been revoked. This is called for writes
     /// as well as reads, because an HTTP/1.1 server does not always read while it sends a response.
-    fn checked(&mut self, context: &mut Context<'_>) -> io::Result<Pin<&mut S>> {
+    fn stream_unless_revoked(&mut self, context: &mut Context<'_>) -> io::Result<Pin<&mut S>> {
         if self.revoked.as_mut().is_some_and(|revoked| revoked.as_mut().poll(context).is_pending()) {
             return Ok(Pin::new(&mut self.stream));
         }
@@ -40,13 +40,13 @@ impl<S: AsyncRead + Unpin> AsyncRead for Revocable<S> {
         context: &mut Context<'_>,
         into: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        self.get_mut().checked(context)?.poll_read(context, into)
+        self.get_mut().stream_unless_revoked(context)?.poll_read(context, into)
     }
 }
 
 impl<S: AsyncWrite + Unpin> AsyncWrite for Revocable<S> {
     fn poll_write(self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        self.get_mut().checked(context)?.poll_write(context, bytes)
+        self.get_mut().stream_unless_revoked(context)?.poll_write(context, bytes)
     }
 
     fn poll_write_vectored(
@@ -54,7 +54,7 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Revocable<S> {
         context: &mut Context<'_>,
         pieces: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        self.get_mut().checked(context)?.poll_write_vectored(context, pieces)
+        self.get_mut().stream_unless_revoked(context)?.poll_write_vectored(context, pieces)
     }
 
     fn is_write_vectored(&self) -> bool {

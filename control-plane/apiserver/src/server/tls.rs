@@ -113,7 +113,7 @@ impl Settings {
     pub fn peer(&self, chain: &[CertificateDer<'_>]) -> (Peer, Option<Certificate>) {
         let Some((leaf, intermediates)) = chain.split_first() else { return (Peer::Unknown, None) };
         match Certificate::read(leaf) {
-            Ok(read) => (self.holder(x509::identity(&read.subject), leaf, intermediates), Some(read)),
+            Ok(read) => (self.identify_peer(x509::identity(&read.subject), leaf, intermediates), Some(read)),
             Err(_) => (Peer::Ambiguous, None),
         }
     }
@@ -131,7 +131,7 @@ impl Settings {
     }
 
     /// Resolves when a reload removes the CA that issued this certificate chain.
-    pub async fn distrusted(self: Arc<Self>, chain: Vec<CertificateDer<'static>>) {
+    pub async fn until_distrusted(self: Arc<Self>, chain: Vec<CertificateDer<'static>>) {
         let (mut settings, presented_at) = (self, UnixTime::now());
         while let Some((leaf, intermediates)) = chain.split_first() {
             settings.is_replaced.cancelled().await;
@@ -144,7 +144,7 @@ impl Settings {
         std::future::pending().await
     }
 
-    fn holder(
+    fn identify_peer(
         &self,
         named: Option<Identity>,
         leaf: &CertificateDer<'_>,

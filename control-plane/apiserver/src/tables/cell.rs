@@ -88,7 +88,7 @@ pub fn plain(value: Option<&Value>) -> String {
 }
 
 /// Joins and truncates a list, as in `a,b,c + 2 more...`.
-pub fn shortened(list: &[String]) -> String {
+pub fn join_truncated(list: &[String]) -> String {
     match list.len() {
         0 => NONE.into(),
         n if n <= SHOWN_MAX => list.join(","),

@@ -55,13 +55,13 @@ const MIGRATIONS: &[Column] = &[
 /// Resource usage columns, matching metrics-server.
 const USAGE: &[Column] = &[
     NAME,
-    column("cpu", "CPUs in use.", |row| used(row.object, "/usage/cpu").into()),
-    column("memory", "Memory in use.", |row| used(row.object, "/usage/memory").into()),
+    column("cpu", "CPUs in use.", |row| resource_usage(row.object, "/usage/cpu").into()),
+    column("memory", "Memory in use.", |row| resource_usage(row.object, "/usage/memory").into()),
     column("Window", "The measurement window.", |row| text(row.object, "/window").into()),
 ];
 
 /// Returns the usage of a node, or the sum over a pod's containers.
-fn used(object: &Value, pointer: &str) -> String {
+fn resource_usage(object: &Value, pointer: &str) -> String {
     let parts = std::iter::once(object).chain(items(object, "/containers"));
     let amounts = parts.filter_map(|part| text(part, pointer).parse::<Quantity>().ok());
     amounts.fold(Quantity::default(), Quantity::plus).to_string()
@@ -77,10 +77,12 @@ const NODES: &[Column] = &[
     }),
     wide("Internal-IP", "The internal IP address of the node.", |row| address(row, "InternalIP").into()),
     wide("External-IP", "The external IP address of the node.", |row| address(row, "ExternalIP").into()),
-    wide("OS-Image", "The operating system image of the node.", |row| node_fact(row, "osImage").into()),
-    wide("Kernel-Version", "The kernel version of the node.", |row| node_fact(row, "kernelVersion").into()),
+    wide("OS-Image", "The operating system image of the node.", |row| node_info_field(row, "osImage").into()),
+    wide("Kernel-Version", "The kernel version of the node.", |row| {
+        node_info_field(row, "kernelVersion").into()
+    }),
     wide("Container-Runtime", "The container runtime version of the node.", |row| {
-        node_fact(row, "containerRuntimeVersion").into()
+        node_info_field(row, "containerRuntimeVersion").into()
     }),
 ];
 
@@ -116,7 +118,7 @@ fn address(row: Row<'_>, kind: &str) -> String {
     cell::or_none(found.map_or("", |a| text(a, "/address")))
 }
 
-fn node_fact(row: Row<'_>, field: &str) -> String {
+fn node_info_field(row: Row<'_>, field: &str) -> String {
     match text(row.object, &format!("/status/nodeInfo/{field}")) {
         "" => cell::UNKNOWN.into(),
         fact => fact.into(),

@@ -33,7 +33,7 @@ enum Step {
 
 /// Returns a custom resource's printer columns, or `None` if its CRD declares none.
 pub fn columns(row: &Resource) -> Option<Vec<Column>> {
-    let declared: Vec<Column> = row.columns.iter().filter_map(declared).collect();
+    let declared: Vec<Column> = row.columns.iter().filter_map(parse_column).collect();
     if declared.is_empty() {
         return None;
     }
@@ -48,7 +48,7 @@ pub fn columns(row: &Resource) -> Option<Vec<Column>> {
     Some(std::iter::once(name).chain(declared).collect())
 }
 
-fn declared(column: &Value) -> Option<Column> {
+fn parse_column(column: &Value) -> Option<Column> {
     let text = |field: &str| column.get(field).and_then(Value::as_str).unwrap_or_default().to_owned();
     Some(Column {
         name: text("name"),
@@ -176,7 +176,7 @@ mod tests {
         ];
         for first in paths {
             for second in paths {
-                let columns = [first, second].map(|path| declared(&json!({"jsonPath": path})).unwrap());
+                let columns = [first, second].map(|path| parse_column(&json!({"jsonPath": path})).unwrap());
                 assert_same_row(&Printer::custom(columns.into()), &object);
             }
         }
@@ -184,7 +184,7 @@ mod tests {
 
     #[test]
     fn a_long_cell_is_truncated() {
-        let column = declared(&json!({"jsonPath": ".spec", "type": "string"})).unwrap();
+        let column = parse_column(&json!({"jsonPath": ".spec", "type": "string"})).unwrap();
         let object = json!({"spec": "é".repeat(CELL_BYTES_MAX)});
         let cell = column.cell(Row { object: &object, now: jiff::Timestamp::UNIX_EPOCH });
         assert_eq!(cell.as_str().unwrap().len(), CELL_BYTES_MAX);

@@ -74,13 +74,13 @@ fn endpoints(object: &Value) -> String {
             all.extend(addresses().map(str::to_owned));
         }
         for port in items(subset, "/ports") {
-            all.extend(addresses().map(|ip| joined(ip, number(port, "/port"))));
+            all.extend(addresses().map(|ip| join_host_port(ip, number(port, "/port"))));
         }
     }
-    cell::shortened(&all)
+    cell::join_truncated(&all)
 }
 
-fn joined(ip: &str, port: i64) -> String {
+fn join_host_port(ip: &str, port: i64) -> String {
     if ip.contains(':') { format!("[{ip}]:{port}") } else { format!("{ip}:{port}") }
 }
 
@@ -93,12 +93,12 @@ const ENDPOINT_SLICES: &[Column] = &[
             None => text(p, "/name").to_owned(),
         };
         let all: Vec<String> = items(row.object, "/ports").map(port).collect();
-        if all.is_empty() { "<unset>".into() } else { cell::shortened(&all).into() }
+        if all.is_empty() { "<unset>".into() } else { cell::join_truncated(&all).into() }
     }),
     column("Endpoints", "Addresses.", |row| {
         let all = items(row.object, "/endpoints").flat_map(|e| items(e, "/addresses"));
         let all: Vec<String> = all.filter_map(Value::as_str).map(str::to_owned).collect();
-        if all.is_empty() { "<unset>".into() } else { cell::shortened(&all).into() }
+        if all.is_empty() { "<unset>".into() } else { cell::join_truncated(&all).into() }
     }),
     AGE,
 ];
@@ -115,7 +115,7 @@ const INGRESSES: &[Column] = &[
     column("Hosts", "Hosts the rules are for.", |row| {
         let hosts = items(row.object, "/spec/rules").map(|r| text(r, "/host")).filter(|h| !h.is_empty());
         let hosts: Vec<String> = hosts.map(str::to_owned).collect();
-        if hosts.is_empty() { "*".into() } else { cell::shortened(&hosts).into() }
+        if hosts.is_empty() { "*".into() } else { cell::join_truncated(&hosts).into() }
     }),
     column("Address", "The load balancer addresses.", |row| {
         let address = |entry: &Value| match text(entry, "/ip") {

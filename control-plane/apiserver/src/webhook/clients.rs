@@ -9,7 +9,7 @@ use tokio::sync::Semaphore;
 use super::{
     connect::dial,
     destination::{Destination, Service},
-    recent::LruCache,
+    lru::LruCache,
     service::ServiceResolver,
 };
 use crate::{dialer::Dialer, limits};

@@ -14,7 +14,7 @@ pub(crate) mod connect;
 mod destination;
 pub(crate) mod failure;
 pub(crate) mod kubeconfig;
-pub(crate) mod recent;
+pub(crate) mod lru;
 mod service;
 
 use std::{sync::Arc, time::Duration};

@@ -59,7 +59,7 @@ impl Liveness {
     /// separated by a firewall that refuses connections would take the Lease from each other forever. The
     /// first holder that this process observes is exempt from this rule, because it may have exited before
     /// this process started.
-    pub(super) fn ended(
+    pub(super) fn holder_exited(
         &self,
         lease: &Lease,
         holder: &str,

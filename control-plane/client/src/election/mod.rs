@@ -200,7 +200,7 @@ impl Elector {
             renewals.spawn_on(
                 self.lock
                     .clone()
-                    .hold(lease, fence.clone(), context.recovered.clone(), detector.clone())
+                    .renew_until_lost(lease, fence.clone(), context.recovered.clone(), detector.clone())
                     .boxed(),
                 &runtime,
             );
@@ -365,8 +365,8 @@ impl Elector {
                 let liveness = self.resources.liveness.as_ref();
                 self.failed_probes = FailedProbes::default();
                 let failed_probes = self.failed_probes.clone();
-                let ended =
-                    liveness.and_then(|liveness| liveness.ended(lease, holder, self.is_new, failed_probes));
+                let ended = liveness
+                    .and_then(|liveness| liveness.holder_exited(lease, holder, self.is_new, failed_probes));
                 self.holder_ended = ended.unwrap_or_else(|| futures::future::pending().boxed()).fuse();
             }
         }
@@ -411,7 +411,13 @@ impl Lock {
     }
 
     /// Renews the Lease until it is known to be lost.
-    async fn hold(self, mut lease: Lease, fence: Fence, recovered: Arc<Notify>, detector: Arc<Detector>) {
+    async fn renew_until_lost(
+        self,
+        mut lease: Lease,
+        fence: Fence,
+        recovered: Arc<Notify>,
+        detector: Arc<Detector>,
+    ) {
         let mut has_failed = false;
         loop {
             let due = Instant::now() + if has_failed { self.options.retry / 2 } else { self.options.retry };

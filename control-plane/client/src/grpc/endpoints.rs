@@ -222,7 +222,7 @@ impl Endpoints {
                 state.outage.get_or_insert_with(Instant::now);
             }
         }
-        if !moves(fault, count, state.moved_at.map_or(Duration::MAX, |at| at.elapsed())) {
+        if !should_fail_over(fault, count, state.moved_at.map_or(Duration::MAX, |at| at.elapsed())) {
             return;
         }
         if let [Server { endpoint: Some(endpoint), channel, .. }] = state.servers.as_mut_slice() {
@@ -247,7 +247,7 @@ impl Endpoints {
     /// While all API servers are unavailable, lets only one of the client's watches try to connect at a time;
     /// the others wait until the returned guard is dropped. The delay between attempts grows with the length
     /// of the outage, and jitter spreads out the reconnects of many clients.
-    pub(super) async fn turn_to_watch(&self) -> Option<MutexGuard<'_, Instant>> {
+    pub(super) async fn reconnect_permit(&self) -> Option<MutexGuard<'_, Instant>> {
         self.outage()?;
         let mut tried = self.watch_tried.lock().await;
         let pause = (self.outage()? / 2).clamp(limits::WATCH_RETRY_FIRST, limits::WATCH_RETRY_MAX);
@@ -274,7 +274,7 @@ impl State {
 
 /// Whether to fail over, given the number of servers and the time since the last failover. Each failover
 /// restarts all watches.
-fn moves(fault: Fault, servers: usize, stayed: Duration) -> bool {
+fn should_fail_over(fault: Fault, servers: usize, stayed: Duration) -> bool {
     match (fault, servers) {
         (Fault::Unreachable | Fault::Degraded, 1) => false,
         (Fault::NotCurrent, 1) => stayed >= limits::REDIAL_PAUSE,
@@ -361,14 +361,14 @@ mod tests {
     async fn during_an_outage_the_watches_of_a_client_try_one_at_a_time() {
         let three = endpoints(3);
         for _ in 0..3 {
-            assert!(three.turn_to_watch().await.is_none());
+            assert!(three.reconnect_permit().await.is_none());
             leaves(&three, Fault::NotCurrent);
         }
         tokio::time::advance(limits::WATCH_RETRY_MAX * 2).await;
         let begin = Instant::now();
-        futures::future::join_all((0..10).map(|_| async { drop(three.turn_to_watch().await) })).await;
+        futures::future::join_all((0..10).map(|_| async { drop(three.reconnect_permit().await) })).await;
         assert!(begin.elapsed() >= limits::WATCH_RETRY_MAX / 2 * 9);
         three.record_response();
-        assert!(three.turn_to_watch().await.is_none());
+        assert!(three.reconnect_permit().await.is_none());
     }
 }

@@ -188,7 +188,7 @@ impl Remote {
                 Ok(tonic::Response::new((requests, response.into_inner())))
             }
         };
-        let _turn = self.endpoints.turn_to_watch().await;
+        let _turn = self.endpoints.reconnect_permit().await;
         let ((requests, incoming), route) = self.call_routed(Repeatable::Always, send).await?;
         let idle_timeout = if start.bookmarks { limits::WATCH_IDLE_TIMEOUT } else { Duration::MAX };
         let endpoints = Arc::clone(&self.endpoints);
@@ -224,7 +224,7 @@ impl Remote {
         T: Send,
     {
         let headers = self.headers().await?;
-        let mut last = status::moved();
+        let mut last = status::failover_error();
         for _ in 0..self.endpoints.len().max(2) {
             let route = self.endpoints.current();
             let result = tokio::select! {
@@ -321,7 +321,7 @@ impl Objects for Remote {
     async fn list(&self, scope: &Scope, options: &ListOptions) -> Result<List, Status> {
         let send = |mut client: Stub, request| async move {
             let response = client.list(request).await?;
-            Ok(tonic::Response::new(stream::gather(response.into_inner()).await?))
+            Ok(tonic::Response::new(stream::collect_page(response.into_inner()).await?))
         };
         self.call("GET", Repeatable::Always, convert::list(scope, options), send).await
     }

@@ -171,7 +171,7 @@ async fn read(table: Arc<Table>, opened: stream::Watch) {
     let (status, fault) = loop {
         tokio::select! {
             biased;
-            () = &mut left => break (status::moved(), None),
+            () = &mut left => break (status::failover_error(), None),
             () = table.stopping.notified() => {
                 let due = timer.deadline().min(Instant::now() + limits::WATCH_STOP_DELAY);
                 timer.as_mut().reset(due);

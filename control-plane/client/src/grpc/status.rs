@@ -23,7 +23,7 @@ pub(super) struct Verdict {
 }
 
 pub(super) fn classify(failure: &tonic::Status) -> Verdict {
-    if let Some(status) = embedded(failure) {
+    if let Some(status) = embedded_status(failure) {
         if failure.metadata().contains_key(NOT_READY_KEY) {
             return Verdict { status, fault: Some(Fault::NotCurrent), never_sent: true };
         }
@@ -40,7 +40,7 @@ pub(super) fn classify(failure: &tonic::Status) -> Verdict {
 }
 
 /// The error that ends reads and watches on failover.
-pub(super) fn moved() -> Status {
+pub(super) fn failover_error() -> Status {
     Status::unavailable("the client has moved to another API server")
 }
 
@@ -49,7 +49,7 @@ pub(super) fn decode(body: &[u8]) -> Status {
     api::json::from_slice(body).unwrap_or_else(|e| Status::internal(format!("undecodable status: {e}")))
 }
 
-fn embedded(failure: &tonic::Status) -> Option<Status> {
+fn embedded_status(failure: &tonic::Status) -> Option<Status> {
     let bytes = failure.metadata().get_bin(METADATA_KEY)?.to_bytes().ok()?;
     Some(decode(&bytes))
 }

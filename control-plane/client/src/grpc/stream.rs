@@ -29,7 +29,7 @@ pub(super) type Requests = mpsc::Sender<wire::WatchRequest>;
 
 /// Assembles a list page from its chunks. The first chunk carries the resource version, and the last carries
 /// the continue token.
-pub(super) async fn gather(mut chunks: Streaming<wire::ListChunk>) -> Result<List, tonic::Status> {
+pub(super) async fn collect_page(mut chunks: Streaming<wire::ListChunk>) -> Result<List, tonic::Status> {
     let mut list = List::default();
     while let Some(chunk) = chunks.message().await? {
         if !chunk.resource_version.is_empty() {
@@ -88,7 +88,7 @@ impl Watch {
                 (verdict.status, verdict.fault)
             }
             Some(Err(_)) => silent(),
-            None => (status::moved(), None),
+            None => (status::failover_error(), None),
         };
         if let Some(fault) = fault {
             self.endpoints.failed(&self.route, fault);

@@ -276,7 +276,7 @@ async fn c7_write_failover_from_a_stale_server_also_moves_watches() {
     state.is_stale.store(true, Ordering::SeqCst);
     client.create(&config("a")).await.unwrap();
     let end = tokio::time::timeout(limits::CALL_TIMEOUT, silent.next()).await.unwrap();
-    assert_eq!(end.unwrap().unwrap_err(), status::moved());
+    assert_eq!(end.unwrap().unwrap_err(), status::failover_error());
     let mut resumed = client.objects().watch(&scope, &WatchOptions::default()).await.unwrap();
     assert!(matches!(resumed.next().await, Some(Ok(api::objects::WatchEvent::Added(_)))));
 }
@@ -367,7 +367,7 @@ async fn c7_a_shared_stream_ends_with_all_its_watches_when_silent_or_left() {
     let mut left = rig.watch("a").await;
     rig.remote.endpoints.failed(&rig.remote.endpoints.current(), Fault::NotCurrent);
     let (mut a, mut b) = (rig.watch("a").await, rig.watch("b").await);
-    assert_eq!(left.next().await.unwrap().unwrap_err(), status::moved());
+    assert_eq!(left.next().await.unwrap().unwrap_err(), status::failover_error());
     assert_eq!(rig.state.streams.load(Ordering::SeqCst), 2);
     tokio::time::pause();
     for silent in [&mut a, &mut b] {

@@ -241,11 +241,11 @@ impl Informers {
     }
 
     fn start<K: Cached>(&self, resource: GroupVersionResource, selection: Selection) -> Informer<K> {
-        let shared = self.hand_out((TypeId::of::<K>(), resource, selection), decode_as::<K>);
+        let shared = self.get_or_start((TypeId::of::<K>(), resource, selection), decode_as::<K>);
         Informer { shared, term: self.term.as_ref().map(|term| term.ended.clone()), kind: PhantomData }
     }
 
-    fn hand_out(&self, informer_key: InformerKey, decoder: Decode) -> Arc<Shared> {
+    fn get_or_start(&self, informer_key: InformerKey, decoder: Decode) -> Arc<Shared> {
         let informer = self.find_or_start(informer_key, decoder);
         let mut handed_out = self.handed_out.lock();
         handed_out.retain(|known| !known.stop.is_cancelled() && !Arc::ptr_eq(known, &informer));

@@ -42,7 +42,7 @@ impl<'a> Cache<'a> {
 
     /// Returns a cache snapshot, blocking briefly while a lazily filled cache syncs, so that the first
     /// response is complete.
-    pub(super) fn filled(&self, resource: &GroupVersionResource) -> Option<Snapshot> {
+    pub(super) fn synced_snapshot(&self, resource: &GroupVersionResource) -> Option<Snapshot> {
         loop {
             if let Some(snapshot) = self.registry.cached(resource) {
                 return Some(snapshot);
@@ -57,7 +57,7 @@ impl<'a> Cache<'a> {
     pub(super) fn event(&self, namespace: &str, topic: &Topic) -> Option<String> {
         let events = self.events.get_or_init(|| {
             let mut by_object = Events::new();
-            for event in self.filled(&Kind::EVENT.resource()).iter().flat_map(Snapshot::iter) {
+            for event in self.synced_snapshot(&Kind::EVENT.resource()).iter().flat_map(Snapshot::iter) {
                 let field = |name: &str| event.fields.get(name).unwrap_or_default();
                 if field("type") == "Warning" {
                     let key = (event.namespace.clone(), field("involvedObject.uid").to_owned());

@@ -96,7 +96,7 @@ impl Overview {
             return Ok(Arc::clone(survey));
         }
         let (registry, source) = (self.access.registry().clone(), Arc::clone(&self.source));
-        for resource in survey::needed() {
+        for resource in survey::required_resources() {
             // An empty cache would look like a healthy cluster, so issue a list request, which waits for the
             // cache to sync.
             if registry.catalog().get(&resource).is_some() && registry.cached(&resource).is_none() {
@@ -147,7 +147,7 @@ impl Service for Overview {
         let is_cut = visible.iter().any(overflows) || permissions.decisions.len() >= AUTHORIZATIONS_MAX;
         let problems = one_per_object(visible);
         let has_more = is_cut || problems.len() > PROBLEMS_SHOWN_MAX;
-        let mut problems: Vec<Problem> = shown(problems).into_iter().cloned().collect();
+        let mut problems: Vec<Problem> = most_severe(problems).into_iter().cloned().collect();
         for problem in &mut problems {
             if let Some(event) = problem.event.take()
                 && permissions.may_list(&Kind::EVENT.any(), problem.namespace()).await
@@ -224,7 +224,7 @@ fn one_per_object(mut problems: Vec<&Problem>) -> Vec<&Problem> {
 }
 
 /// Selects the problems that fit in a response, most severe first. One namespace cannot crowd out the others.
-fn shown(problems: Vec<&Problem>) -> Vec<&Problem> {
+fn most_severe(problems: Vec<&Problem>) -> Vec<&Problem> {
     let mut counts = HashMap::<&str, usize>::new();
     let (mut shown, further): (Vec<&Problem>, Vec<&Problem>) = problems.into_iter().partition(|&problem| {
         let count = counts.entry(problem.namespace()).or_default();
@@ -247,7 +247,7 @@ mod tests {
             |namespace, severity| Problem::of(Kind::POD.named(namespace, "p"), severity, "", String::new());
         let mut all = vec![of("loud", Severity::Critical); PROBLEMS_SHOWN_MAX];
         all.push(of("quiet", Severity::Warning));
-        let shown = shown(all.iter().collect());
+        let shown = most_severe(all.iter().collect());
         assert_eq!((shown.len(), shown[PROBLEMS_SHOWN_MAX - 1].namespace()), (PROBLEMS_SHOWN_MAX, "quiet"));
     }
 

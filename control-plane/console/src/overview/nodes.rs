@@ -71,11 +71,11 @@ pub(super) fn problem(node: &Object, disk: Gauge) -> Option<Problem> {
         let problem = Problem::of(object.clone(), Severity::Critical, reason, format!("{object} {verb}."));
         Some(problem.because(text(&condition["message"])).since(time(&condition["lastTransitionTime"])))
     });
-    found.or_else(|| fullness(object, disk))
+    found.or_else(|| disk_usage_problem(object, disk))
 }
 
 /// Reports a node's disk or a claim's volume if it is nearly full.
-pub(super) fn fullness(object: Reference, space: Gauge) -> Option<Problem> {
+pub(super) fn disk_usage_problem(object: Reference, space: Gauge) -> Option<Problem> {
     let percent = space.percent();
     if percent < FULL_PERCENT.0 {
         return None;
@@ -114,7 +114,8 @@ mod tests {
 
     #[test]
     fn a_volume_of_unknown_size_is_not_full() {
-        let of = |capacity| fullness(Kind::CLAIM.named("n", "c"), Gauge { used: Some(98.0), capacity });
+        let of =
+            |capacity| disk_usage_problem(Kind::CLAIM.named("n", "c"), Gauge { used: Some(98.0), capacity });
         assert_eq!(of(0.0), None);
         assert_eq!(of(100.0).unwrap().severity, Severity::Critical);
     }

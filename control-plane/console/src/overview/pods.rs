@@ -10,7 +10,7 @@ use serde_json::Value;
 use super::{
     limits::{CRASH_MEMORY_S, SCHEDULING_GRACE_S, START_GRACE_S, USES_MAX},
     object::{Object, age_s, items, text, time},
-    problem::{Kind, Problem, Reference, Severity, Topic, shortened},
+    problem::{Kind, Problem, Reference, Severity, Topic, truncate_cause},
 };
 
 /// Pod failure modes in priority order. Only the first that occurs in a workload is reported.
@@ -51,13 +51,13 @@ pub(super) fn is_suspect(phase: &str, json: &[u8]) -> bool {
 }
 
 /// Diagnoses a pod that has not terminated and is not being deleted.
-pub(super) fn fault(pod: &Object, now: Timestamp) -> Option<Fault> {
+pub(super) fn diagnose(pod: &Object, now: Timestamp) -> Option<Fault> {
     let created = pod.metadata.creation_timestamp;
     let unready = pod.condition("Ready", "False");
     let since = unready.and_then(|condition| time(&condition["lastTransitionTime"])).or(created);
     let found = |(symptom, cause): (Symptom, String)| Fault {
         symptom,
-        cause: shortened(&cause),
+        cause: truncate_cause(&cause),
         since,
         pod: pod.metadata.name.clone(),
         count: 1,
@@ -251,7 +251,7 @@ mod tests {
     fn symptom(status: &Value, age_s: i64) -> Option<Symptom> {
         let pod = json!({"metadata": {"name": "p", "creationTimestamp": CREATED}, "status": status});
         let now = Timestamp::from_second(CREATED.parse::<Timestamp>().unwrap().as_second() + age_s).unwrap();
-        let found = fault(&Object::of(pod.clone()), now).map(|fault| fault.symptom);
+        let found = diagnose(&Object::of(pod.clone()), now).map(|fault| fault.symptom);
         let is_parsed = is_suspect(text(&status["phase"]), pod.to_string().as_bytes());
         assert!(found.is_none() || is_parsed, "the survey would miss {status}");
         found
@@ -300,7 +300,7 @@ mod tests {
             let end = json!({"exitCode": code, "reason": reason, "finishedAt": CREATED});
             let status = json!({"name": "c", "restartCount": 2, "lastState": {"terminated": end}});
             let pod = json!({"spec": {"containers": [{"name": "c", probe: {}}]}, "status": {"containerStatuses": [status]}});
-            let cause = fault(&Object::of(pod), CREATED.parse().unwrap()).unwrap().cause;
+            let cause = diagnose(&Object::of(pod), CREATED.parse().unwrap()).unwrap().cause;
             assert_eq!(cause, format!("Container c {expected} and was restarted 2 times."));
         }
     }

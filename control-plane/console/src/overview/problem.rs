@@ -171,7 +171,7 @@ impl Problem {
     }
 
     pub(super) fn because(self, cause: &str) -> Self {
-        Self { cause: shortened(cause), ..self }
+        Self { cause: truncate_cause(cause), ..self }
     }
 
     pub(super) fn since(self, since: Option<Timestamp>) -> Self {
@@ -184,7 +184,7 @@ impl Problem {
 }
 
 /// Trims a cause and truncates it to `CAUSE_CHARS_MAX` characters.
-pub(super) fn shortened(cause: &str) -> String {
+pub(super) fn truncate_cause(cause: &str) -> String {
     let mut characters = cause.trim().chars();
     let mut short: String = characters.by_ref().take(CAUSE_CHARS_MAX).collect();
     short.extend(characters.next().map(|_| '…'));

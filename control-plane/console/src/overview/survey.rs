@@ -16,7 +16,7 @@ use super::{
     nodes::{self, Gauge, Node},
     object::Object,
     pods::{self, Fault},
-    problem::{AnyKind, Kind, Problem, Reference, Topic, shortened},
+    problem::{AnyKind, Kind, Problem, Reference, Topic, truncate_cause},
     rules,
     servers::{self, ControlPlane},
     workloads,
@@ -28,7 +28,7 @@ const DELETABLE: [Kind; 3] = [Kind::NAMESPACE, Kind::CLAIM, Kind::VOLUME];
 
 /// Returns the resources whose caches must be filled before scanning for problems. Excludes Events, which
 /// are cached on demand, and Secrets, whose cache stays empty while a KMS provider is down.
-pub(super) fn needed() -> Vec<GroupVersionResource> {
+pub(super) fn required_resources() -> Vec<GroupVersionResource> {
     let read = [
         Kind::POD,
         Kind::NODE,
@@ -101,7 +101,7 @@ impl Survey {
                 .for_each(|object| survey.add(workloads::deletion(kind, &object, now)));
         }
         for (namespace, claim, space) in &usage.claims {
-            survey.add(nodes::fullness(Kind::CLAIM.named(namespace, claim), *space));
+            survey.add(nodes::disk_usage_problem(Kind::CLAIM.named(namespace, claim), *space));
         }
         for secret in cached(Kind::SECRET).iter().flat_map(Snapshot::iter) {
             let name = || Kind::SECRET.named(&secret.namespace, &secret.name);
@@ -110,7 +110,7 @@ impl Survey {
         survey.apply_rules(registry, &cache, now);
         for problem in &mut survey.problems {
             let event = problem.topic.as_ref().and_then(|topic| cache.event(problem.namespace(), topic));
-            problem.event = event.as_deref().map(shortened);
+            problem.event = event.as_deref().map(truncate_cause);
             problem.uses = problem.pod.as_ref().map(|pod| uses(problem.namespace(), pod)).unwrap_or_default();
         }
         // Problems were added with causes before their effects: servers, nodes, rollouts, then pods. The
@@ -151,7 +151,9 @@ impl Survey {
             }
         }
         for (kind, (resource, snapshot)) in custom {
-            for object in snapshot.or_else(|| cache.filled(&resource)).iter().flat_map(Snapshot::iter) {
+            for object in
+                snapshot.or_else(|| cache.synced_snapshot(&resource)).iter().flat_map(Snapshot::iter)
+            {
                 apply(&kind, rules::of_group(&kind.group), object);
             }
         }
@@ -180,7 +182,7 @@ impl Survey {
             let Ok(pod) = api::json::trusted::from_slice::<Object>(&json) else { continue };
             if pod.metadata.deletion_timestamp.is_some() {
                 self.add(workloads::deletion(Kind::POD, &pod, now));
-            } else if let Some(fault) = pods::fault(&pod, now) {
+            } else if let Some(fault) = pods::diagnose(&pod, now) {
                 counts.1 += 1;
                 let workload = pods::workload(&pod);
                 match faults.get_mut(&workload) {

@@ -105,7 +105,7 @@ impl Columns {
             if let Value::String(text) = cell
                 && text.len() > limits::CELL_BYTES_MAX
             {
-                *text = format!("{}…", cut(text, limits::CELL_BYTES_MAX));
+                *text = format!("{}…", truncate(text, limits::CELL_BYTES_MAX));
             }
         }
         let metadata = &object["metadata"];
@@ -136,7 +136,7 @@ impl Columns {
                 }
                 Role::Age => times.push(seconds(&cell).map_or(0, |age| now.as_second() - age)),
                 Role::Text => {
-                    text += &cut(&cell, limits::INDEXED_CELL_BYTES_MAX).replace(SEPARATOR, " ");
+                    text += &truncate(&cell, limits::INDEXED_CELL_BYTES_MAX).replace(SEPARATOR, " ");
                     text.push(SEPARATOR);
                 }
             }
@@ -152,7 +152,7 @@ impl Columns {
     }
 }
 
-fn cut(text: &str, bytes_max: usize) -> &str {
+fn truncate(text: &str, bytes_max: usize) -> &str {
     &text[..text.floor_char_boundary(bytes_max)]
 }
 

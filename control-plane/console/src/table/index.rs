@@ -23,7 +23,7 @@ pub(super) struct Index {
 
 /// Counts of objects that are not indexed yet.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Unread {
+pub(super) struct UnindexedCounts {
     /// The number of objects left unindexed because the request ran out of time.
     pub(super) pending: usize,
     /// The number of objects left unindexed because the index is full.
@@ -47,8 +47,8 @@ impl Index {
         keys: &[u64],
         mut has_time: impl FnMut() -> bool,
         mut read: impl FnMut(usize) -> Cells,
-    ) -> Unread {
-        let mut unread = Unread::default();
+    ) -> UnindexedCounts {
+        let mut unread = UnindexedCounts::default();
         for (at, key) in keys.iter().enumerate() {
             if let Some((_, is_used)) = self.entries.get_mut(key) {
                 *is_used = true;
@@ -90,7 +90,7 @@ mod tests {
             read.push(at);
             Cells::default()
         };
-        let Unread { pending, skipped } = index.fill(keys, || time.next().is_some(), record);
+        let UnindexedCounts { pending, skipped } = index.fill(keys, || time.next().is_some(), record);
         (read, pending, skipped)
     }
 

@@ -23,15 +23,15 @@ use tokio::sync::{Mutex, Notify};
 
 use self::{
     columns::Columns,
-    index::{Index, Unread},
+    index::{Index, UnindexedCounts},
     page::{Page, PageQuery},
     past::Listings,
 };
 use crate::{
     limits,
+    search_terms::{Subject, Words},
     threads::Threads,
     view::{self, View},
-    words::{Subject, Words},
 };
 
 /// Serves table requests.
@@ -59,7 +59,7 @@ struct Selected {
     revision: i64,
     total: usize,
     page: Page,
-    unread: Unread,
+    unread: UnindexedCounts,
     /// The objects on this page.
     objects: Vec<registry::Json>,
 }
@@ -157,7 +157,7 @@ impl Tables {
         let (resource, columns) = (request.resource.clone(), request.columns.clone());
         let (mut page_query, now) = (request.page_query.clone(), request.view.now);
         let select = move || {
-            let (all, mut keys, mut unread) = (&listed.items, Vec::new(), Unread::default());
+            let (all, mut keys, mut unread) = (&listed.items, Vec::new(), UnindexedCounts::default());
             if let Some(index) = &mut index {
                 let table = index.key((
                     resource.api_version(),

@@ -5,7 +5,7 @@ use std::cmp::Ordering;
 use api::quantity::Quantity;
 
 use super::columns::{Cells, Sort};
-use crate::words::{Subject, Words};
+use crate::search_terms::{Subject, Words};
 
 /// The search, sort and pagination parameters of a table request.
 #[derive(Clone)]
@@ -52,7 +52,7 @@ impl PageQuery {
         let is_descending = self.is_descending;
         let order = |(a, a_at): &(Key<'a>, usize), (b, b_at): &(Key<'a>, usize)| match (a, b) {
             (Some(a), Some(b)) => {
-                let order = a.0.cmp(&b.0).then_with(|| naturally(a.1, b.1)).then(a_at.cmp(b_at));
+                let order = a.0.cmp(&b.0).then_with(|| natural_cmp(a.1, b.1)).then(a_at.cmp(b_at));
                 if is_descending { order.reverse() } else { order }
             }
             _ => (a.is_none(), a_at).cmp(&(b.is_none(), b_at)),
@@ -85,7 +85,7 @@ fn key<'a>(sort: Sort, position: usize, name: &'a str, cells: Option<&'a Cells>)
 }
 
 /// Compares runs of digits as numbers, so that `web-9` is before `web-10`.
-fn naturally(a: &str, b: &str) -> Ordering {
+fn natural_cmp(a: &str, b: &str) -> Ordering {
     let (mut a, mut b) = (a.as_bytes(), b.as_bytes());
     while let (Some(first), Some(second)) = (a.first(), b.first()) {
         let order;

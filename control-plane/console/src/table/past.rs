@@ -9,10 +9,10 @@ use registry::{Encoded, ListOptions};
 
 use super::{
     columns::{Cells, Columns},
-    index::Unread,
+    index::UnindexedCounts,
     page::Candidate,
 };
-use crate::{limits, words::Subject};
+use crate::{limits, search_terms::Subject};
 
 /// An LRU cache of historical tables, most recently used last.
 #[derive(Default)]
@@ -76,10 +76,10 @@ impl Listings {
 }
 
 impl Listing {
-    pub(super) fn unread(&self) -> Unread {
+    pub(super) fn unread(&self) -> UnindexedCounts {
         match self.bytes < limits::INDEX_BYTES_MAX {
-            true => Unread { pending: self.remaining, skipped: 0 },
-            false => Unread { pending: 0, skipped: self.remaining },
+            true => UnindexedCounts { pending: self.remaining, skipped: 0 },
+            false => UnindexedCounts { pending: 0, skipped: self.remaining },
         }
     }
 

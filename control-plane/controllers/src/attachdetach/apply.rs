@@ -46,7 +46,7 @@ impl Controller {
         wanted: &PodsByNode,
     ) -> Result<After, Error> {
         let subject = Subject { name, volume, source };
-        let present = self.present(&subject);
+        let present = self.existing_attachments(&subject);
         self.unwanted
             .lock()
             .retain(|(of, node), _| of != name || present.contains_key(node) && !wanted.contains_key(node));
@@ -83,7 +83,7 @@ impl Controller {
     }
 
     /// Returns this controller's VolumeAttachments by node, ignoring those created by other clients.
-    fn present(&self, subject: &Subject<'_>) -> BTreeMap<String, State> {
+    fn existing_attachments(&self, subject: &Subject<'_>) -> BTreeMap<String, State> {
         let volumes = self.volumes.by_index(super::BY_NAME, subject.name);
         let all =
             volumes.iter().flat_map(|volume| self.attachments.by_index(BY_VOLUME, refs::name(&**volume)));

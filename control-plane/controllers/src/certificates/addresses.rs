@@ -54,7 +54,7 @@ pub(super) async fn claim(
     let services =
         client.list::<ServiceCIDR>("", "").await?.into_iter().filter_map(|range| range.spec?.cidrs).flatten();
     let owners = Owners {
-        servers: leases.iter().flat_map(|lease| certified(&lease.metadata)).collect(),
+        servers: leases.iter().flat_map(|lease| certified_addresses(&lease.metadata)).collect(),
         nodes: client.list::<Node>("", "").await?,
         ranges: services.filter_map(|range| range.parse().ok()).chain(pod_ranges.iter().copied()).collect(),
     };
@@ -64,7 +64,7 @@ pub(super) async fn claim(
     if let Some(why) = owners.denial_reason(own, &requested, source) {
         return Ok(Some(why));
     }
-    let known = certified(&own.metadata);
+    let known = certified_addresses(&own.metadata);
     if requested.iter().any(|address| !known.contains(address)) {
         let all = requested.iter().map(ToString::to_string).collect::<Vec<_>>().join(",");
         let patch = json!({"metadata": {"uid": refs::uid(own), "annotations": {CERTIFIED_ADDRESSES: all}}});
@@ -77,7 +77,8 @@ impl Owners {
     /// Returns the reason to deny node `own` a certificate for these addresses. `source` is the source
     /// address of the request.
     fn denial_reason(&self, own: &Node, requested: &[IpAddr], source: Option<IpAddr>) -> Option<String> {
-        let (name, known, own_reports) = (refs::name(own), certified(&own.metadata), reported(own));
+        let (name, known, own_reports) =
+            (refs::name(own), certified_addresses(&own.metadata), reported_addresses(own));
         let is_trusted =
             own.metadata.labels.as_ref().is_some_and(|labels| labels.contains_key(CONTROL_PLANE));
         let allow = |address: &IpAddr| {
@@ -102,7 +103,7 @@ impl Owners {
             // Any node can list any address in its status. If this request was sent from the address, ignore
             // other nodes that merely list it.
             let is_proven = source == Some(*address);
-            let has_it = |node: &&Node| certified(&node.metadata).contains(address) || !is_proven && reported(node).contains(address);
+            let has_it = |node: &&Node| certified_addresses(&node.metadata).contains(address) || !is_proven && reported_addresses(node).contains(address);
             if let Some(other) = self.nodes.iter().filter(|node| refs::name(*node) != name).find(has_it) {
                 return Some(format!("{address} is the address of node {}; {}", refs::name(other), allow(address)));
             }
@@ -116,11 +117,11 @@ impl Owners {
     }
 }
 
-fn certified(metadata: &ObjectMeta) -> Vec<IpAddr> {
+fn certified_addresses(metadata: &ObjectMeta) -> Vec<IpAddr> {
     annotation(metadata, CERTIFIED_ADDRESSES).unwrap_or_default().split(',').filter_map(parse).collect()
 }
 
-fn reported(node: &Node) -> Vec<IpAddr> {
+fn reported_addresses(node: &Node) -> Vec<IpAddr> {
     let addresses = node.status.iter().flat_map(|status| status.addresses.iter().flatten());
     addresses.filter_map(|one| parse(&one.address)).collect()
 }

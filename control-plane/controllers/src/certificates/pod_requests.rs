@@ -42,7 +42,7 @@ impl Reconcile for Cleaner {
 
     async fn reconcile(&self, key: &ObjectKey) -> Result<After, Error> {
         let Some(request) = self.requests.get(key) else { return Ok(After::Change) };
-        if let Some(at) = kept_until(&request, clock::now()) {
+        if let Some(at) = deletion_time(&request, clock::now()) {
             return Ok(after(at));
         }
         let deletion = Deletion { uid: request.metadata.uid.clone(), ..Deletion::default() };
@@ -52,7 +52,7 @@ impl Reconcile for Cleaner {
 }
 
 /// Returns when to delete the request, or `None` if it can be deleted now.
-fn kept_until(request: &PartialObject, now: Timestamp) -> Option<Timestamp> {
+fn deletion_time(request: &PartialObject, now: Timestamp) -> Option<Timestamp> {
     let created = request.metadata.creation_timestamp.as_ref()?.0;
     created.checked_add(limits::POD_CERTIFICATE_REQUEST_AGE_MAX).ok().filter(|at| *at > now)
 }
@@ -67,7 +67,7 @@ mod tests {
     fn a_request_is_kept_for_a_quarter_of_an_hour() {
         let request = from_value(json!({"metadata": {"creationTimestamp": "1970-01-01T00:00:00Z"}})).unwrap();
         let at = |seconds| Timestamp::from_second(seconds).unwrap();
-        assert_eq!(kept_until(&request, at(899)), Some(at(900)));
-        assert_eq!(kept_until(&request, at(900)), None);
+        assert_eq!(deletion_time(&request, at(899)), Some(at(900)));
+        assert_eq!(deletion_time(&request, at(900)), None);
     }
 }

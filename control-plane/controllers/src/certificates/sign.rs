@@ -180,7 +180,7 @@ impl Authority {
                     if let Some(value) = usages.of_key() {
                         add(KEY_USAGE, true, value);
                     }
-                    if let Some(value) = usages.extended() {
+                    if let Some(value) = usages.extended_key_usage() {
                         add(EXTENDED_KEY_USAGE, false, value);
                     }
                     // An empty sequence means that the subject is not a CA.
@@ -241,7 +241,7 @@ impl Usages {
         })
     }
 
-    fn extended(&self) -> Option<Vec<u8>> {
+    fn extended_key_usage(&self) -> Option<Vec<u8>> {
         (!self.extended.is_empty()).then(|| {
             yasna::construct_der(|writer| {
                 writer.write_sequence(|writer| {

@@ -42,19 +42,19 @@ pub(crate) fn start(context: &Context, _: &Options) {
             move |change| {
                 let all = roles.list();
                 let others =
-                    all.iter().filter(|role| collects(role)).map(|role| ObjectKey::of(&role.metadata));
+                    all.iter().filter(|role| is_aggregated(role)).map(|role| ObjectKey::of(&role.metadata));
                 others.chain([change.key()]).collect()
             }
         })
         .run(Controller { client: context.client.clone(), roles });
 }
 
-fn collects(role: &ClusterRole) -> bool {
+fn is_aggregated(role: &ClusterRole) -> bool {
     role.aggregation_rule.is_some()
 }
 
 /// Returns the deduplicated rules of the other roles that `role` selects, ordered by role name.
-fn collected(role: &ClusterRole, all: &[Arc<ClusterRole>]) -> Vec<PolicyRule> {
+fn aggregated_rules(role: &ClusterRole, all: &[Arc<ClusterRole>]) -> Vec<PolicyRule> {
     let selectors = role.aggregation_rule.iter().flat_map(|a| a.cluster_role_selectors.iter().flatten());
     let mut rules: Vec<PolicyRule> = Vec::new();
     for selector in selectors {
@@ -76,10 +76,10 @@ impl Reconcile for Controller {
     type Key = ObjectKey;
 
     async fn reconcile(&self, key: &ObjectKey) -> Result<After, Error> {
-        let Some(role) = self.roles.get(key).filter(|role| collects(role)) else {
+        let Some(role) = self.roles.get(key).filter(|role| is_aggregated(role)) else {
             return Ok(After::Change);
         };
-        let rules = collected(&role, &self.roles.list());
+        let rules = aggregated_rules(&role, &self.roles.list());
         if role.rules.as_deref().unwrap_or(&[]) != rules {
             self.client.merge_if_unchanged(&*role, json!({"rules": rules})).await?;
         }
@@ -113,8 +113,8 @@ mod tests {
             sum.clone(),
         ];
         let resources: Vec<String> =
-            collected(&sum, &all).into_iter().flat_map(|r| r.resources.unwrap_or_default()).collect();
+            aggregated_rules(&sum, &all).into_iter().flat_map(|r| r.resources.unwrap_or_default()).collect();
         assert_eq!(resources, ["pods", "nodes", "events"]);
-        assert!(collects(&sum) && !collects(&all[0]));
+        assert!(is_aggregated(&sum) && !is_aggregated(&all[0]));
     }
 }

@@ -12,7 +12,7 @@ use super::{
     Controller,
     plan::{Plan, reference},
 };
-use crate::{podcontrol::why, writes::if_found};
+use crate::{podcontrol::error_message, writes::if_found};
 
 impl Controller {
     pub(super) async fn apply(&self, cron: &CronJob, mut plan: Plan) -> Result<After, Error> {
@@ -56,7 +56,7 @@ impl Controller {
                     self.recorder.warning(
                         cron,
                         "FailedCreate",
-                        format!("Error creating job: {}", why(&error)),
+                        format!("Error creating job: {}", error_message(&error)),
                     );
                 }
                 Err(error)

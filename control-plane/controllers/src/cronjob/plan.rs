@@ -34,7 +34,7 @@ pub(super) struct Plan {
 }
 
 /// Returns a finished Job's condition (`Complete` or `Failed`) and completion time.
-fn ended(job: &Job) -> Option<(&str, Option<&Time>)> {
+fn job_outcome(job: &Job) -> Option<(&str, Option<&Time>)> {
     let conditions = job.status.as_ref()?.conditions.as_ref()?;
     let end = conditions
         .iter()
@@ -83,7 +83,7 @@ fn follow(jobs: &[Arc<Job>], plan: &mut Plan) {
     let mut active = Vec::new();
     for job in jobs {
         let name = refs::name(&**job);
-        match ended(job) {
+        match job_outcome(job) {
             None if listed(job) => active.push(reference(job)),
             // The Job was replaced and is being deleted.
             None if refs::is_terminating(&**job) => {}
@@ -120,7 +120,7 @@ pub(super) fn reference(job: &Job) -> ObjectReference {
 /// Marks the oldest Jobs with this condition for deletion, down to the history limit.
 fn trim(jobs: &[Arc<Job>], condition: &str, limit: i32, plan: &mut Plan) {
     let ended_so =
-        |j: &&Arc<Job>| ended(j).is_some_and(|(c, _)| c == condition) && !refs::is_terminating(&***j);
+        |j: &&Arc<Job>| job_outcome(j).is_some_and(|(c, _)| c == condition) && !refs::is_terminating(&***j);
     let mut old: Vec<&Arc<Job>> = jobs.iter().filter(ended_so).collect();
     old.sort_by_key(|j| (j.metadata.creation_timestamp.clone(), refs::name(&***j).to_owned()));
     let surplus = old.len().saturating_sub(usize::try_from(limit).unwrap_or(0));
@@ -144,7 +144,7 @@ fn start(
     {
         since = since.max(earliest);
     }
-    let Some(missed) = missed(schedule, since, now) else {
+    let Some(missed) = count_missed_schedules(schedule, since, now) else {
         let why = "time difference between two schedules is less than 1 second";
         let message = format!("invalid schedule: {} : {why}", spec.schedule);
         plan.events.push((Warning, "InvalidSchedule", message));
@@ -169,7 +169,7 @@ fn start(
             return;
         }
         Some("Replace") => {
-            plan.delete.extend(jobs.iter().filter(|j| ended(j).is_none()).cloned());
+            plan.delete.extend(jobs.iter().filter(|j| job_outcome(j).is_none()).cloned());
             plan.status.active = None;
         }
         _ => {}
@@ -179,7 +179,7 @@ fn start(
 }
 
 /// Estimates the number of scheduled times after `since`. Returns `None` if the schedule never fires.
-fn missed(schedule: &Schedule, since: Timestamp, now: Timestamp) -> Option<i64> {
+fn count_missed_schedules(schedule: &Schedule, since: Timestamp, now: Timestamp) -> Option<i64> {
     let first = schedule.next(since)?;
     if now < first {
         return Some(0);

@@ -11,7 +11,7 @@ use serde_json::json;
 
 use super::{
     BY_DAEMON_NODE, Controller, daemon_node, plan,
-    survey::{Examined, Survey},
+    survey::{PlanInputs, Survey},
 };
 use crate::{
     claim::{self, Claimant},
@@ -34,7 +34,7 @@ impl Controller {
             self.merge_revision(set, duplicate, &hash).await?;
             return Ok(After::Change);
         }
-        let Examined { nodes, pods, rest, live } = self.examine(key, set, &hash);
+        let PlanInputs { nodes, pods, rest, live } = self.examine(key, set, &hash);
         let pods = Claimant::new(set, &spec.selector).claim_among(&self.client, pods).await?;
         let plan = plan::plan(set, &nodes, &pods, rest, &hash, clock::now());
         if set.status.as_ref() != Some(&plan.status) {
@@ -74,7 +74,7 @@ impl Controller {
     /// Collects the nodes and pods needed for planning. The caches are read while holding the lock on the set
     /// of nodes to examine. A concurrent change is therefore not lost: its handler runs afterward and marks
     /// the node to be examined again.
-    fn examine(&self, key: &ObjectKey, set: &DaemonSet, hash: &str) -> Examined {
+    fn examine(&self, key: &ObjectKey, set: &DaemonSet, hash: &str) -> PlanInputs {
         let (uid, mut surveys) = (refs::uid(set), self.surveys.lock());
         let mut survey = surveys.remove(key).filter(|survey| survey.is_of(set, hash)).unwrap_or_else(|| {
             let (nodes, pods) = (self.nodes.list(), claim::owned(&self.pods, set));

@@ -26,7 +26,7 @@ use self::survey::Survey;
 use crate::{
     Options,
     catalog::READ,
-    claim::{Claimant, concerned, selects},
+    claim::{Claimant, affected_owners, selects},
     history, limits,
     pacing::{enqueue_pods, enqueue_workloads},
     podcontrol::PodControl,
@@ -83,7 +83,7 @@ pub(crate) fn start(context: &Context, _: &Options) {
                     survey.reopen(plan::node_of(pod));
                 }
             }
-            concerned::<DaemonSet, _, _>(&sets, change, |set, l| selects(Some(&set.spec.selector), l))
+            affected_owners::<DaemonSet, _, _>(&sets, change, |set, l| selects(Some(&set.spec.selector), l))
         }
     });
     context
@@ -91,7 +91,9 @@ pub(crate) fn start(context: &Context, _: &Options) {
         .watches(&controller.revisions, {
             let sets = controller.sets.clone();
             move |change| {
-                concerned::<DaemonSet, _, _>(&sets, change, |set, l| selects(Some(&set.spec.selector), l))
+                affected_owners::<DaemonSet, _, _>(&sets, change, |set, l| {
+                    selects(Some(&set.spec.selector), l)
+                })
             }
         })
         .watches(&controller.nodes, {

@@ -41,7 +41,7 @@ pub(super) struct Plan {
 
 /// Counts of the nodes that need no planning: each is eligible and has exactly one pod, which is available.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Settled {
+pub(super) struct SettledCounts {
     pub(super) nodes: usize,
     /// The number of nodes counted in `nodes` whose pod has the DaemonSet's current revision.
     pub(super) updated: usize,
@@ -135,7 +135,7 @@ pub(super) fn plan(
     set: &DaemonSet,
     nodes: &[Arc<Node>],
     all: &[Arc<Pod>],
-    rest: Settled,
+    rest: SettledCounts,
     hash: &str,
     now: Timestamp,
 ) -> Plan {
@@ -159,7 +159,7 @@ pub(super) fn plan(
         own.sort_by_key(|p| {
             (pods::node_name(p).is_empty(), p.metadata.creation_timestamp.clone(), p.metadata.name.clone())
         });
-        counts.note(may_run, &own, min_ready, now, is_new);
+        counts.count_node(may_run, &own, min_ready, now, is_new);
         // Without surge, a node never has two pods, even if one of them is terminating.
         let has_room = surges || own.is_empty();
         own.retain(|p| !refs::is_terminating(&**p));
@@ -261,7 +261,7 @@ struct Counts {
 }
 
 impl Counts {
-    fn of(Settled { nodes, updated }: Settled) -> Self {
+    fn of(SettledCounts { nodes, updated }: SettledCounts) -> Self {
         Self {
             desired: nodes,
             current: nodes,
@@ -273,7 +273,7 @@ impl Counts {
         }
     }
 
-    fn note(
+    fn count_node(
         &mut self,
         may_run: bool,
         own: &[Arc<Pod>],
@@ -351,7 +351,7 @@ mod tests {
     }
 
     fn check(strategy: Value, nodes: &[Arc<Node>], pods: &[Arc<Pod>]) -> (Vec<String>, Vec<String>) {
-        let plan = plan(&set(strategy), nodes, pods, Settled::default(), "new", Timestamp::UNIX_EPOCH);
+        let plan = plan(&set(strategy), nodes, pods, SettledCounts::default(), "new", Timestamp::UNIX_EPOCH);
         (plan.create, plan.delete.iter().map(|p| p.metadata.name.clone().unwrap()).collect())
     }
 
@@ -405,7 +405,8 @@ mod tests {
     fn a_node_is_not_updated_while_it_has_its_old_pod() {
         let (nodes, pods) =
             ([node("a", "linux", None)], [pod("1", "a", "old", true), pod("2", "a", "new", false)]);
-        let status = plan(&set(surge()), &nodes, &pods, Settled::default(), "new", Timestamp::MAX).status;
+        let status =
+            plan(&set(surge()), &nodes, &pods, SettledCounts::default(), "new", Timestamp::MAX).status;
         assert_eq!((status.number_available, status.updated_number_scheduled), (Some(1), None));
     }
 

@@ -12,7 +12,7 @@ use client::{labels, refs};
 use jiff::Timestamp;
 use k8s_openapi::api::{apps::v1::DaemonSet, core::v1::Node};
 
-use super::plan::{self, Settled};
+use super::plan::{self, SettledCounts};
 use crate::{
     limits,
     pods::{self, Pod},
@@ -30,13 +30,13 @@ pub(super) struct Survey {
 
 /// The nodes and pods from which a DaemonSet reconcile is planned.
 #[derive(Default)]
-pub(super) struct Examined {
+pub(super) struct PlanInputs {
     /// The examined nodes, sorted by name.
     pub(super) nodes: Vec<Arc<Node>>,
     /// The pods on the examined nodes and on deleted nodes.
     pub(super) pods: Vec<Arc<Pod>>,
     /// All other nodes.
-    pub(super) rest: Settled,
+    pub(super) rest: SettledCounts,
     /// The hashes of the revisions that still have pods.
     pub(super) live: BTreeSet<String>,
 }
@@ -72,14 +72,14 @@ impl Survey {
         set: &DaemonSet,
         now: Timestamp,
         observe: impl Fn(&str) -> Observed,
-    ) -> Examined {
+    ) -> PlanInputs {
         let (tolerations, mut open) = (plan::tolerations(set), BTreeMap::new());
         for name in std::mem::take(&mut self.open) {
             let (node, own) = observe(&name);
             let may_run = node.as_ref().is_some_and(|node| plan::fits(set, &tolerations, node).may_run);
             match own.as_slice() {
                 [] if !may_run => {}
-                [pod] if may_run && serves(set, pod, now) => {
+                [pod] if may_run && is_serving(set, pod, now) => {
                     let current = self.basis.2.as_str();
                     let hash = if plan::is_current(set, current, pod) { current } else { plan::hash_of(pod) };
                     self.settled.entry(hash.to_owned()).or_default().insert(name);
@@ -98,7 +98,7 @@ impl Survey {
             open.insert(name, observed);
         }
 
-        let mut examined = Examined::default();
+        let mut examined = PlanInputs::default();
         for (name, (node, own)) in open {
             self.open.insert(name);
             examined.nodes.extend(node);
@@ -117,7 +117,7 @@ fn basis(set: &DaemonSet, hash: &str) -> (String, Option<i64>, String) {
 }
 
 /// Returns whether the pod is available and will remain owned by the DaemonSet.
-fn serves(set: &DaemonSet, pod: &Pod, now: Timestamp) -> bool {
+fn is_serving(set: &DaemonSet, pod: &Pod, now: Timestamp) -> bool {
     pods::is_active(pod)
         && pods::is_available(pod, set.spec.min_ready_seconds.unwrap_or(0), now)
         && labels::matches(&set.spec.selector, pod.labels())
@@ -163,7 +163,7 @@ mod tests {
                 let plan = plan::plan(&set, &examined.nodes, &examined.pods, examined.rest, "new", now);
                 let nodes: Vec<_> = all.values().filter_map(|(node, _)| node.clone()).collect();
                 let every: Vec<_> = all.values().flat_map(|(_, own)| own.clone()).collect();
-                let whole = plan::plan(&set, &nodes, &every, Settled::default(), "new", now);
+                let whole = plan::plan(&set, &nodes, &every, SettledCounts::default(), "new", now);
                 assert_eq!((&plan.create, &plan.delete), (&whole.create, &whole.delete), "step {step}");
                 assert_eq!(plan.status, whole.status, "step {step}");
 

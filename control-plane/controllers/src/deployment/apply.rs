@@ -10,7 +10,7 @@ use super::{
     revision, rolling, status,
 };
 use crate::{
-    podcontrol::why,
+    podcontrol::error_message,
     writes::{delete_seen, if_found},
 };
 
@@ -21,7 +21,7 @@ impl Controller {
                 Action::Create(set) => self.create(deployment, set).await?,
                 Action::Change { set, from } => self.change(deployment, set, *from).await?,
                 Action::Delete(set) => if_found(delete_seen(&self.client, &**set).await).map(drop)?,
-                Action::Revise(revision) => self.revise(deployment, *revision).await?,
+                Action::Revise(revision) => self.set_revision(deployment, *revision).await?,
             }
         }
         let is_revised = plan.actions.iter().any(|action| matches!(action, Action::Revise(_)));
@@ -43,7 +43,8 @@ impl Controller {
             return self.settle_collision(deployment, set, error).await;
         }
         if !error.is_namespace_terminating() {
-            let message = format!("Failed to create new replica set {:?}: {}", refs::name(set), why(&error));
+            let message =
+                format!("Failed to create new replica set {:?}: {}", refs::name(set), error_message(&error));
             self.recorder.warning(deployment, "ReplicaSetCreateError", message.clone());
             let status = status::of_failed_creation(deployment, message, clock::now());
             write_status(&self.client, deployment, status, false).await?;
@@ -90,7 +91,7 @@ impl Controller {
         self.recorder.normal(deployment, "ScalingReplicaSet", message);
     }
 
-    async fn revise(&self, deployment: &Deployment, revision: i64) -> Result<(), Error> {
+    async fn set_revision(&self, deployment: &Deployment, revision: i64) -> Result<(), Error> {
         let patch = json!({"metadata": {
             "uid": refs::uid(deployment),
             "annotations": {revision::REVISION: revision.to_string()},

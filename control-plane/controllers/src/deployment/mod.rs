@@ -78,13 +78,13 @@ pub(crate) fn start(context: &Context, _: &Options) {
         .reconciles(&controller.deployments)
         .watches(&controller.sets, {
             let deployments = controller.deployments.clone();
-            move |change| concerned(&deployments, change)
+            move |change| affected_deployments(&deployments, change)
         })
         .run(controller);
 }
 
 /// Returns the Deployments that own the ReplicaSet or might adopt it.
-fn concerned(
+fn affected_deployments(
     deployments: &Informer<Packed<Deployment>>,
     change: &Change<Packed<ReplicaSet>>,
 ) -> Vec<ObjectKey> {

@@ -77,7 +77,7 @@ fn plan_whole(observed: Observed<'_>) -> Plan {
     status::note_pause(deployment, &mut draft.status, draft.now);
     let paused = deployment.spec.paused == Some(true);
     if paused || scaling::is_scaling(&draft.sets, draft.bounds) {
-        draft.revise();
+        draft.update_new_set();
         draft.scale();
         if paused {
             draft.clean_up();
@@ -132,10 +132,10 @@ impl<'a> Draft<'a> {
     }
 
     /// Updates the annotations and revision of the new ReplicaSet, if it exists.
-    fn revise(&mut self) {
+    fn update_new_set(&mut self) {
         let Some(new) = self.new else { return };
         let newest =
-            self.old().map(|i| revision::revision(&self.sets[i])).max().unwrap_or(0).saturating_add(1);
+            self.old_sets().map(|i| revision::revision(&self.sets[i])).max().unwrap_or(0).saturating_add(1);
         let set = &mut self.sets[new];
         revision::annotate(set, self.deployment, newest);
         let min_ready = self.deployment.spec.min_ready_seconds;
@@ -159,7 +159,7 @@ impl<'a> Draft<'a> {
             self.seen.push(set.clone());
             self.sets.push(set);
         }
-        self.revise();
+        self.update_new_set();
     }
 
     fn roll(&mut self) {
@@ -171,7 +171,7 @@ impl<'a> Draft<'a> {
         if self.created || size != before {
             return self.resize(new, size);
         }
-        let old: Vec<usize> = self.old().collect();
+        let old: Vec<usize> = self.old_sets().collect();
         let old_sets: Vec<ReplicaSet> = old.iter().map(|i| self.sets[*i].clone()).collect();
         let shrunk = rolling::shrink_old(self.bounds, &self.sets[new], &old_sets);
         if !shrunk.is_empty() {
@@ -181,12 +181,12 @@ impl<'a> Draft<'a> {
     }
 
     fn recreate(&mut self) {
-        self.revise();
-        let active: Vec<usize> = self.old().filter(|i| rolling::size(&self.sets[*i]) > 0).collect();
+        self.update_new_set();
+        let active: Vec<usize> = self.old_sets().filter(|i| rolling::size(&self.sets[*i]) > 0).collect();
         if !active.is_empty() {
             return active.into_iter().for_each(|i| self.resize(i, 0));
         }
-        if self.old().any(|i| self.running.iter().any(|uid| uid == refs::uid(&self.sets[i]))) {
+        if self.old_sets().any(|i| self.running.iter().any(|uid| uid == refs::uid(&self.sets[i]))) {
             return;
         }
         self.revise_or_create();
@@ -222,7 +222,7 @@ impl<'a> Draft<'a> {
         let Some(limit) = limit.filter(|l| *l != i32::MAX).and_then(|l| usize::try_from(l).ok()) else {
             return;
         };
-        let mut old: Vec<usize> = self.old().filter(|i| !refs::is_terminating(&self.sets[*i])).collect();
+        let mut old: Vec<usize> = self.old_sets().filter(|i| !refs::is_terminating(&self.sets[*i])).collect();
         old.sort_by_key(|i| revision::revision(&self.sets[*i]));
         let surplus = old.len().saturating_sub(limit);
         let settled = |set: &ReplicaSet| {
@@ -234,7 +234,7 @@ impl<'a> Draft<'a> {
         self.doomed = old.into_iter().take(surplus).filter(|i| settled(&self.sets[*i])).collect();
     }
 
-    fn old(&self) -> impl Iterator<Item = usize> + use<> {
+    fn old_sets(&self) -> impl Iterator<Item = usize> + use<> {
         let new = self.new;
         (0..self.sets.len()).filter(move |i| Some(*i) != new)
     }

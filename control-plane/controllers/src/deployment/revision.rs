@@ -62,11 +62,11 @@ pub(super) fn annotate(set: &mut ReplicaSet, deployment: &Deployment, newest: i6
     annotations.insert(REVISION.to_owned(), newest.to_string());
     if let Some(old) = old.filter(|r| !r.is_empty()) {
         let history = annotations.get(REVISION_HISTORY).cloned().unwrap_or_default();
-        annotations.insert(REVISION_HISTORY.to_owned(), lengthened(&history, &old));
+        annotations.insert(REVISION_HISTORY.to_owned(), append_to_history(&history, &old));
     }
 }
 
-fn lengthened(history: &str, revision: &str) -> String {
+fn append_to_history(history: &str, revision: &str) -> String {
     let (mut revisions, mut length) = (vec![revision], revision.len());
     revisions.extend(history.rsplit(',').filter(|r| !r.is_empty()).take_while(|earlier| {
         length += earlier.len() + 1;

@@ -36,8 +36,8 @@ pub(super) fn bounds(deployment: &Deployment) -> Bounds {
     let strategy = spec.strategy.as_ref().and_then(|s| s.rolling_update.clone());
     let RollingUpdateDeployment { max_surge, max_unavailable } = strategy.unwrap_or_default();
     let quarter = || IntOrString::String("25%".to_owned());
-    let surge = scaled(&max_surge.unwrap_or_else(quarter), desired, f64::ceil);
-    let unavailable = scaled(&max_unavailable.unwrap_or_else(quarter), desired, f64::floor);
+    let surge = resolve_int_or_percent(&max_surge.unwrap_or_else(quarter), desired, f64::ceil);
+    let unavailable = resolve_int_or_percent(&max_unavailable.unwrap_or_else(quarter), desired, f64::floor);
     let unavailable = if surge == 0 && unavailable == 0 { 1 } else { unavailable };
     // `desired + surge` is also a replica count and must fit in an `i32`.
     Bounds {
@@ -47,7 +47,7 @@ pub(super) fn bounds(deployment: &Deployment) -> Bounds {
     }
 }
 
-fn scaled(value: &IntOrString, total: i32, round: fn(f64) -> f64) -> i32 {
+fn resolve_int_or_percent(value: &IntOrString, total: i32, round: fn(f64) -> f64) -> i32 {
     match value {
         IntOrString::Int(count) => *count,
         IntOrString::String(text) => {

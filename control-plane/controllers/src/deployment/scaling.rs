@@ -38,7 +38,7 @@ pub(super) fn share(
     {
         return active.into_iter().filter(|i| *i != new).map(|i| (i, 0)).collect();
     }
-    if recreate { Vec::new() } else { proportionally(sets, active, bounds, status_replicas) }
+    if recreate { Vec::new() } else { scale_proportionally(sets, active, bounds, status_replicas) }
 }
 
 /// Returns whether the new ReplicaSet has all desired replicas available.
@@ -49,7 +49,7 @@ fn is_saturated(set: &ReplicaSet, bounds: Bounds) -> bool {
         && available(set) == bounds.desired
 }
 
-fn proportionally(
+fn scale_proportionally(
     sets: &[ReplicaSet],
     mut active: Vec<usize>,
     bounds: Bounds,

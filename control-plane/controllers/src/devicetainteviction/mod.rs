@@ -69,7 +69,8 @@ pub(crate) fn start(context: &Context, _: &Options) {
         })
         .watches(&controller.rules, move |change| {
             let all = all_claims.list();
-            let affected = all.iter().filter(|claim| plan::selected(claim, change.object()).next().is_some());
+            let affected =
+                all.iter().filter(|claim| plan::matching_devices(claim, change.object()).next().is_some());
             affected.map(|claim| ObjectKey::of(&claim.metadata)).collect()
         })
         .run(controller);
@@ -127,7 +128,7 @@ impl Controller {
     async fn evict(&self, pod: &Pod) -> Result<(), Error> {
         // The condition lets the pod's owner distinguish eviction from pod failure.
         let message = "Device Taint manager: deleting due to NoExecute taint";
-        let marked = pods::disrupted(pod, "DeletionByDeviceTaintManager", message, clock::now());
+        let marked = pods::with_disruption_target(pod, "DeletionByDeviceTaintManager", message, clock::now());
         pods::write_state(&self.client, &marked).await?;
         delete_seen(&self.client, pod).await?;
         self.recorder.normal(pod, "DeviceTaintManagerEviction", "Marking for deletion");

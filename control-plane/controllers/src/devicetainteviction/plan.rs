@@ -37,7 +37,7 @@ pub(super) fn deadline(claim: &ResourceClaim, slices: &[Arc<ResourceSlice>]) -> 
 }
 
 /// Returns the claim's devices that match the rule.
-pub(super) fn selected<'a>(
+pub(super) fn matching_devices<'a>(
     claim: &'a ResourceClaim,
     rule: &'a DeviceTaintRule,
 ) -> impl Iterator<Item = &'a DeviceRequestAllocationResult> {
@@ -59,7 +59,7 @@ pub(super) fn rule_deadline(claim: &ResourceClaim, rule: &DeviceTaintRule) -> Op
         let taint = DeviceTaint { effect: NO_EXECUTE.to_owned(), ..rule.spec.taint.clone() };
         tolerated_until(&taint, one.tolerations.as_deref().unwrap_or_default())
     };
-    selected(claim, rule).filter_map(until).min()
+    matching_devices(claim, rule).filter_map(until).min()
 }
 
 /// Returns the time at which the longest matching toleration expires, or `None` if it never does.

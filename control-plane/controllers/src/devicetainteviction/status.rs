@@ -76,9 +76,9 @@ pub(super) fn start(context: &Context, of: &Controller) {
         .reconciles(&of.rules)
         .watches(&of.claims, move |change| {
             let all = rules.list();
-            let affected = all
-                .iter()
-                .filter(|rule| plan::evicts(rule) && plan::selected(change.object(), rule).next().is_some());
+            let affected = all.iter().filter(|rule| {
+                plan::evicts(rule) && plan::matching_devices(change.object(), rule).next().is_some()
+            });
             affected.map(|rule| ObjectKey::of(&rule.metadata)).collect()
         })
         .workers(1)
@@ -135,7 +135,7 @@ impl Reporter {
             }
         }
         for claim in self.claims.list() {
-            impact.allocated_devices += plan::selected(&claim, rule).count();
+            impact.allocated_devices += plan::matching_devices(&claim, rule).count();
             if plan::rule_deadline(&claim, rule).is_none() {
                 continue;
             }

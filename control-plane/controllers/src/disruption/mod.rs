@@ -72,7 +72,7 @@ pub(crate) fn start(context: &Context, _: &Options) {
     let queue = Queue::default();
     enqueue_pods(&controller.pods, &queue, {
         let budgets = controller.budgets.clone();
-        move |change| concerned(&budgets, change)
+        move |change| affected_budgets(&budgets, change)
     });
     context
         .controller_with_queue("disruption", queue)
@@ -81,24 +81,24 @@ pub(crate) fn start(context: &Context, _: &Options) {
         // counts.
         .watches(&controller.deployments, {
             let budgets = controller.budgets.clone();
-            move |change| resized(&budgets, change, |d: &Packed<Deployment>| d.replicas)
+            move |change| affected_by_scaling(&budgets, change, |d: &Packed<Deployment>| d.replicas)
         })
         .watches(&controller.replica_sets, {
             let budgets = controller.budgets.clone();
             // A ReplicaSet's own count matters only while no Deployment controls it.
             let size =
                 |s: &Packed<ReplicaSet>| refs::controller_of(&s.metadata).map_or(s.replicas, |_| Some(-1));
-            move |change| resized(&budgets, change, size)
+            move |change| affected_by_scaling(&budgets, change, size)
         })
         .watches(&controller.stateful_sets, {
             let budgets = controller.budgets.clone();
-            move |change| resized(&budgets, change, |s: &StatefulSet| s.spec.replicas)
+            move |change| affected_by_scaling(&budgets, change, |s: &StatefulSet| s.spec.replicas)
         })
         .run(controller);
 }
 
 /// Budgets that select the pod before or after the change.
-fn concerned(budgets: &Informer<PodDisruptionBudget>, change: &Change<Pod>) -> Vec<ObjectKey> {
+fn affected_budgets(budgets: &Informer<PodDisruptionBudget>, change: &Change<Pod>) -> Vec<ObjectKey> {
     let mut keys = Vec::new();
     for pod in [&change.old, &change.new].into_iter().flatten() {
         let candidates = label_index::selecting(budgets, refs::namespace(&**pod), pod.labels());
@@ -107,7 +107,7 @@ fn concerned(budgets: &Informer<PodDisruptionBudget>, change: &Change<Pod>) -> V
     keys
 }
 
-fn resized<K: Cached>(
+fn affected_by_scaling<K: Cached>(
     budgets: &Informer<PodDisruptionBudget>,
     change: &Change<K>,
     size: fn(&K) -> Option<i32>,
@@ -145,7 +145,7 @@ impl Reconcile for Controller {
         let needs_scale = budget.spec.as_ref().is_some_and(|spec| {
             spec.max_unavailable.is_some() || matches!(spec.min_available, Some(IntOrString::String(_)))
         });
-        let wanted = if needs_scale { self.wanted(&selected).await } else { None };
+        let wanted = if needs_scale { self.expected_scale(&selected).await } else { None };
         let retry = (needs_scale && wanted.is_none()).then_some(limits::BUDGET_SCALE_RETRY);
         let (status, recheck) = plan::plan(&budget, &selected, wanted, &ages, clock::now());
         if budget.status.as_ref() != Some(&status) {
@@ -159,7 +159,7 @@ impl Reconcile for Controller {
 impl Controller {
     /// Returns the total desired replicas of the pods' controllers, or `None` if any is unknown. Ignores pods
     /// without a controller.
-    async fn wanted(&self, pods: &[Arc<Pod>]) -> Option<i32> {
+    async fn expected_scale(&self, pods: &[Arc<Pod>]) -> Option<i32> {
         let mut sizes: BTreeMap<String, i32> = BTreeMap::new();
         for pod in pods {
             let Some(owner) = refs::controller_of(&pod.metadata) else { continue };

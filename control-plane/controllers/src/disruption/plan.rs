@@ -27,13 +27,13 @@ pub(super) fn plan(
     now: Timestamp,
 ) -> (PodDisruptionBudgetStatus, Option<Duration>) {
     let before = budget.status.clone().unwrap_or_default();
-    let (disrupted, recheck) = announced(before.disrupted_pods.unwrap_or_default(), selected, ages);
+    let (disrupted, recheck) = pending_disruptions(before.disrupted_pods.unwrap_or_default(), selected, ages);
     let counts = |pod: &&Arc<Pod>| {
         pods::is_active(pod) && pods::is_ready(pod) && !disrupted.contains_key(refs::name(&***pod))
     };
     let healthy = number(selected.iter().filter(counts).count());
     let present = number(selected.len());
-    let goal = goal(budget, present, wanted);
+    let goal = expected_and_desired(budget, present, wanted);
     // Allow no disruptions if the expected count is unknown.
     let (expected, desired) = goal.unwrap_or((present, present));
     let allowed = if expected == 0 { 0 } else { (healthy - desired).max(0) };
@@ -55,7 +55,7 @@ pub(super) fn plan(
 }
 
 /// Returns the `disruptedPods` entries whose eviction was granted but whose pod has not been deleted yet.
-fn announced(
+fn pending_disruptions(
     before: BTreeMap<String, Time>,
     selected: &[Arc<Pod>],
     ages: &BTreeMap<String, Duration>,
@@ -74,19 +74,25 @@ fn announced(
 }
 
 /// Returns the expected pod count and the desired healthy count, if they are known.
-fn goal(budget: &PodDisruptionBudget, present: i32, wanted: Option<i32>) -> Option<(i32, i32)> {
+fn expected_and_desired(
+    budget: &PodDisruptionBudget,
+    present: i32,
+    wanted: Option<i32>,
+) -> Option<(i32, i32)> {
     let spec = budget.spec.as_ref();
     if let Some(max_unavailable) = spec.and_then(|s| s.max_unavailable.as_ref()) {
-        return wanted.map(|expected| (expected, (expected - scaled(max_unavailable, expected)).max(0)));
+        return wanted.map(|expected| {
+            (expected, (expected - resolve_int_or_percent(max_unavailable, expected)).max(0))
+        });
     }
     match spec.and_then(|s| s.min_available.as_ref()) {
         Some(IntOrString::Int(least)) => Some((present, *least)),
-        Some(share) => wanted.map(|expected| (expected, scaled(share, expected))),
+        Some(share) => wanted.map(|expected| (expected, resolve_int_or_percent(share, expected))),
         None => Some((present, 0)),
     }
 }
 
-fn scaled(value: &IntOrString, total: i32) -> i32 {
+fn resolve_int_or_percent(value: &IntOrString, total: i32) -> i32 {
     match value {
         IntOrString::Int(n) => *n,
         IntOrString::String(text) => {

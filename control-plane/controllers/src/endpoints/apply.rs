@@ -11,7 +11,7 @@ use super::{
     legacy, managed, slices,
 };
 use crate::{
-    podcontrol::why,
+    podcontrol::error_message,
     pods::{Pod, node_name},
     writes::{delete_seen, if_found},
 };
@@ -51,7 +51,7 @@ impl Controller {
                 "Error updating Endpoint Slices for Service {}/{}: {}",
                 key.namespace,
                 key.name,
-                why(error)
+                error_message(error)
             );
             self.recorder.warning(service, "FailedToUpdateEndpointSlices", message);
         }
@@ -77,7 +77,7 @@ impl Controller {
         pods: &[Arc<Pod>],
     ) -> Result<(), Error> {
         let known = self.endpoints.get(key);
-        let wanted = legacy::wanted(service, pods, known.as_deref());
+        let wanted = legacy::desired_endpoints(service, pods, known.as_deref());
         match known {
             None => match self.client.create(&wanted).await {
                 // The cache is stale. The watch will trigger another reconcile.

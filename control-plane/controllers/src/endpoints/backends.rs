@@ -89,7 +89,7 @@ pub(super) fn groups<'a>(service: &Service, pods: &'a [Arc<Pod>], with_terminati
     let mut groups = Groups::default();
     for (named, pods) in by_numbers {
         if groups.by_ports.len() * ports.len() < limits::SERVICE_PORTS {
-            groups.by_ports.push((resolved(service, &named), pods));
+            groups.by_ports.push((resolve_ports(service, &named), pods));
         } else {
             groups.left_out += pods.len();
         }
@@ -98,7 +98,7 @@ pub(super) fn groups<'a>(service: &Service, pods: &'a [Arc<Pod>], with_terminati
 }
 
 /// Resolves the Service's target ports, omitting named ports that are not in `named`.
-fn resolved(service: &Service, named: &Named<'_>) -> Vec<Port> {
+fn resolve_ports(service: &Service, named: &Named<'_>) -> Vec<Port> {
     let mut ports = Vec::new();
     for port in service.spec.iter().flat_map(|s| s.ports.iter().flatten()) {
         let protocol = port.protocol.clone().unwrap_or_else(|| "TCP".to_owned());

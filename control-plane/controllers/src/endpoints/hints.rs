@@ -37,7 +37,7 @@ pub(super) struct Topology {
 }
 
 /// Returns a node's zone and, if it is expected to send traffic, its allocatable millicores.
-pub(super) fn facts(node: &Node) -> (Option<&String>, Option<u128>) {
+pub(super) fn zone_and_cpu(node: &Node) -> (Option<&String>, Option<u128>) {
     let label = |name: &str| node.metadata.labels.as_ref()?.get(name);
     let is_ready = client::nodes::is_ready(node);
     let cpu = || {
@@ -52,7 +52,7 @@ impl Topology {
     pub(super) fn of(nodes: &[Arc<Node>]) -> Self {
         let (mut topology, mut is_complete) = (Self::default(), true);
         for node in nodes {
-            let (zone, cpu) = facts(node);
+            let (zone, cpu) = zone_and_cpu(node);
             topology.zones.extend(zone.map(|zone| (refs::name(&**node).to_owned(), zone.clone())));
             match (zone, cpu) {
                 (_, None) => {}
@@ -101,7 +101,7 @@ pub(super) fn add<'a>(
         |endpoint: &&mut Endpoint| endpoint.conditions.as_ref().and_then(|c| c.ready) == Some(true);
     let ready = endpoints.filter(is_ready);
     if is_automatic(service) {
-        return in_proportion(topology, ready.collect());
+        return assign_proportionally(topology, ready.collect());
     }
     let by_node = match service.spec.as_ref().and_then(|spec| spec.traffic_distribution.as_deref()) {
         Some("PreferSameZone" | "PreferClose") => false,
@@ -116,7 +116,7 @@ pub(super) fn add<'a>(
 
 /// Assigns each endpoint to its own zone until that zone has its proportional share of endpoints. The
 /// remaining endpoints are assigned to zones that are below their share.
-fn in_proportion(topology: &Topology, mut ready: Vec<&mut Endpoint>) {
+fn assign_proportionally(topology: &Topology, mut ready: Vec<&mut Endpoint>) {
     let all_in_zones = ready.iter().all(|endpoint| endpoint.zone.is_some());
     let Some(mut shares) = topology.shares(ready.len()).filter(|_| all_in_zones) else { return };
     // Sort, so that hints are stable across reconciles.

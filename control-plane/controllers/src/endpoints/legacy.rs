@@ -17,7 +17,11 @@ const HEADLESS: &str = "service.kubernetes.io/headless";
 const OVER_CAPACITY: &str = "endpoints.kubernetes.io/over-capacity";
 
 /// Builds the desired Endpoints, preserving server-assigned metadata.
-pub(super) fn wanted(service: &Service, selected: &[Arc<Pod>], known: Option<&Endpoints>) -> Endpoints {
+pub(super) fn desired_endpoints(
+    service: &Service,
+    selected: &[Arc<Pod>],
+    known: Option<&Endpoints>,
+) -> Endpoints {
     let (subsets, cut) = subsets(service, selected);
     let mut metadata = known.map(|e| e.metadata.clone()).unwrap_or_default();
     metadata.name.clone_from(&service.metadata.name);

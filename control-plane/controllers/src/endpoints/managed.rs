@@ -32,7 +32,7 @@ pub(crate) fn slices(
 }
 
 /// Returns the Services that this manager must reconcile after a change.
-pub(crate) fn concerned(change: &Change<EndpointSlice>, manager: &str) -> Vec<ObjectKey> {
+pub(crate) fn affected_services(change: &Change<EndpointSlice>, manager: &str) -> Vec<ObjectKey> {
     let states = change.old.as_deref().into_iter().chain(change.new.as_deref());
     let mut keys: Vec<_> =
         states.filter(|slice| label(slice, MANAGED_BY) == Some(manager)).filter_map(service).collect();

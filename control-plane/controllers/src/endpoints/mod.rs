@@ -96,7 +96,7 @@ pub(crate) fn start(context: &Context, _: &Options) {
     controller.slices.on_change({
         let (queue, written) = (queue.clone(), controller.written.clone());
         move |change| {
-            for key in managed::concerned(change, slices::MANAGER) {
+            for key in managed::affected_services(change, slices::MANAGER) {
                 let may_wait = !written.is_awaited(&key);
                 pacing::add(&queue, key, may_wait);
             }
@@ -126,14 +126,14 @@ pub(crate) fn start(context: &Context, _: &Options) {
     context.spawn(find_leftovers(controller.endpoints.clone(), controller.created.clone(), queue.clone()));
     pacing::enqueue_pods(&controller.pods, &queue, {
         let services = controller.services.clone();
-        move |change| concerned(&services, change)
+        move |change| affected_by_pod(&services, change)
     });
     context
         .controller_with_queue("endpoints", queue)
         .reconciles(&controller.services)
         .watches(&controller.nodes, {
             let (services, pods) = (controller.services.clone(), controller.pods.clone());
-            move |change| moved(&services, &pods, change)
+            move |change| affected_by_node(&services, &pods, change)
         })
         .run(controller);
 }
@@ -158,7 +158,7 @@ fn selector(service: &Service) -> Option<&labels::Labels> {
 }
 
 /// Services that select the pod.
-fn selecting(services: &Informer<Service>, pod: &Pod) -> Vec<ObjectKey> {
+fn services_selecting(services: &Informer<Service>, pod: &Pod) -> Vec<ObjectKey> {
     let mut found = label_index::selecting(services, refs::namespace(pod), pod.labels());
     found.retain(|service| labels::matches_map(selector(service), pod.labels()));
     found.iter().map(|service| ObjectKey::of(&service.metadata)).collect()
@@ -166,21 +166,25 @@ fn selecting(services: &Informer<Service>, pod: &Pod) -> Vec<ObjectKey> {
 
 /// Returns the Services that select the pod before or after the change, if the change affects their
 /// endpoints.
-fn concerned(services: &Informer<Service>, change: &Change<Pod>) -> Vec<ObjectKey> {
+fn affected_by_pod(services: &Informer<Service>, change: &Change<Pod>) -> Vec<ObjectKey> {
     // A pod without an address is not an endpoint.
     let has_address =
         |pod: &&Pod| ["IPv4", "IPv6"].iter().any(|family| backends::address(pod, family).is_some());
     let [old, new] = [&change.old, &change.new].map(|pod| pod.as_deref().filter(has_address));
-    if old.map(facts) == new.map(facts) {
+    if old.map(relevant_fields) == new.map(relevant_fields) {
         return Vec::new();
     }
-    [old, new].into_iter().flatten().flat_map(|pod| selecting(services, pod)).collect()
+    [old, new].into_iter().flatten().flat_map(|pod| services_selecting(services, pod)).collect()
 }
 
 /// Returns the Services whose endpoint zones or hints are affected by a node change.
-fn moved(services: &Informer<Service>, pods: &Informer<Pod>, change: &Change<Node>) -> Vec<ObjectKey> {
+fn affected_by_node(
+    services: &Informer<Service>,
+    pods: &Informer<Pod>,
+    change: &Change<Node>,
+) -> Vec<ObjectKey> {
     let [old, new] =
-        [&change.old, &change.new].map(|node| node.as_deref().map(hints::facts).unwrap_or_default());
+        [&change.old, &change.new].map(|node| node.as_deref().map(hints::zone_and_cpu).unwrap_or_default());
     if old == new {
         return Vec::new();
     }
@@ -190,13 +194,13 @@ fn moved(services: &Informer<Service>, pods: &Informer<Pod>, change: &Change<Nod
     // reconcile.
     if change.old.is_some() && change.new.is_some() && old.0 != new.0 {
         let there = pods.by_index(pods::BY_NODE, refs::name(&**change.object()));
-        keys.extend(there.iter().flat_map(|pod| selecting(services, pod)));
+        keys.extend(there.iter().flat_map(|pod| services_selecting(services, pod)));
     }
     keys
 }
 
 /// Returns the pod fields that affect endpoints.
-fn facts(pod: &Pod) -> impl PartialEq + '_ {
+fn relevant_fields(pod: &Pod) -> impl PartialEq + '_ {
     let status = pod.status.as_ref();
     (
         &pod.metadata.uid,

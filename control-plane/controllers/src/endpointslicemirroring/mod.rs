@@ -69,7 +69,7 @@ pub(crate) fn start(context: &Context, _: &Options) {
             let concerns = selects(&change.old) != selects(&change.new);
             if concerns { vec![change.key()] } else { Vec::new() }
         })
-        .watches(&controller.slices, |change| managed::concerned(change, MANAGER))
+        .watches(&controller.slices, |change| managed::affected_services(change, MANAGER))
         .run(controller);
 }
 

@@ -49,7 +49,7 @@ type Backends = BTreeMap<Backend, bool>;
 pub(super) fn plan(endpoints: &Endpoints, existing: &[Arc<EndpointSlice>]) -> Plan {
     let mut plan = Plan { delete: existing.to_vec(), ..Plan::default() };
     let mut new = Vec::new();
-    let (subsets, addresses) = repacked(endpoints, &mut plan.beyond);
+    let (subsets, addresses) = repack_subsets(endpoints, &mut plan.beyond);
     let mut slices_left = slices_max(endpoints);
     for (backends, ports) in subsets {
         let mut families: BTreeMap<&str, Vec<Endpoint>> = BTreeMap::new();
@@ -110,7 +110,7 @@ fn slices_max(endpoints: &Endpoints) -> usize {
 
 /// Repacks the subsets so that each port appears in exactly one subset, and indexes the addresses by backend.
 /// Adds the number of skipped addresses to `beyond`.
-fn repacked<'a>(
+fn repack_subsets<'a>(
     endpoints: &'a Endpoints,
     beyond: &mut usize,
 ) -> (BTreeMap<Backends, Vec<Port>>, HashMap<Backend, &'a EndpointAddress>) {

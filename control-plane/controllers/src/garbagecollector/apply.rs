@@ -51,7 +51,7 @@ impl Controller {
         }
         let has_dependents = owners.iter().any(|(_, state)| *state == plan::Owner::Waiting)
             && !self.graph.dependents(meta.uid.as_deref().unwrap_or("")).is_empty();
-        match plan::judge(meta, &owners, has_dependents) {
+        match plan::decide(meta, &owners, has_dependents) {
             plan::Verdict::Keep => {}
             plan::Verdict::Unlink(uids) => self.unlink(item, meta, &uids).await?,
             plan::Verdict::Delete(propagation) => {
@@ -90,13 +90,13 @@ impl Controller {
             Item { resource: kind.resource.clone(), key: client::ObjectKey::new(namespace, &owner.name) };
         let cached = self.graph.get(&item).filter(|o| o.bare().uid.as_ref() == Some(&owner.uid));
         if let Some(cached) = cached {
-            return Ok(Some(present(cached.bare())));
+            return Ok(Some(existing_owner(cached.bare())));
         }
         match self.client.objects().get(&target(&item)).await {
             Ok(body) => {
                 let found: BareObject = decode(&body)?;
                 let same = found.metadata.uid.as_ref() == Some(&owner.uid);
-                Ok(Some(if same { present(&found.metadata) } else { plan::Owner::Absent }))
+                Ok(Some(if same { existing_owner(&found.metadata) } else { plan::Owner::Absent }))
             }
             // Do not treat a 404 that names no object as proof that the owner is gone. An aggregated API
             // server that is being removed or replaced returns 404 for the whole resource.
@@ -214,7 +214,7 @@ fn target(item: &Item) -> Target {
     Target::new(item.resource.clone(), &item.key.namespace, &item.key.name)
 }
 
-fn present(meta: &ObjectMeta) -> plan::Owner {
+fn existing_owner(meta: &ObjectMeta) -> plan::Owner {
     if plan::waits_for_dependents(meta) { plan::Owner::Waiting } else { plan::Owner::Solid }
 }
 

@@ -84,7 +84,11 @@ pub(super) fn freed_owners<'a>(old: Option<&'a ObjectMeta>, new: Option<&ObjectM
 }
 
 /// Decides the action for a non-terminating object from the state of its owners.
-pub(super) fn judge(meta: &ObjectMeta, owners: &[(&OwnerReference, Owner)], has_dependents: bool) -> Verdict {
+pub(super) fn decide(
+    meta: &ObjectMeta,
+    owners: &[(&OwnerReference, Owner)],
+    has_dependents: bool,
+) -> Verdict {
     if owners.is_empty() {
         return Verdict::Keep;
     }
@@ -127,7 +131,7 @@ mod tests {
         for (states, has_dependents, expect) in cases {
             let references: Vec<_> = (0..states.len()).map(|i| reference(&i.to_string())).collect();
             let owners: Vec<_> = references.iter().zip(states.iter().copied()).collect();
-            assert_eq!(judge(&ObjectMeta::default(), &owners, has_dependents), expect, "{states:?}");
+            assert_eq!(decide(&ObjectMeta::default(), &owners, has_dependents), expect, "{states:?}");
         }
     }
 

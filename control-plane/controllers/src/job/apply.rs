@@ -17,7 +17,7 @@ use serde_json::json;
 
 use super::{
     Controller, indexes,
-    plan::{New, Plan},
+    plan::{NewPod, Plan},
     tracking::{self, is_indexed},
 };
 use crate::{limits, podcontrol::from_template, pods::Pod};
@@ -126,7 +126,7 @@ impl Controller {
 pub(super) const TRACKED: &str = "tracked";
 
 /// Returns the Job whose tracking finalizer is on the pod.
-pub(super) fn holder(pod: &Pod) -> Option<ObjectKey> {
+pub(super) fn tracking_job(pod: &Pod) -> Option<ObjectKey> {
     let owner = refs::controller_of(&pod.metadata).filter(|o| o.kind == "Job" && tracking::is_tracked(pod));
     let job = owner.map(|owner| ObjectKey::new(refs::namespace(pod), &owner.name));
     job.or_else(|| job_of_orphan(pod))
@@ -140,7 +140,7 @@ pub(super) fn job_of_orphan(pod: &Pod) -> Option<ObjectKey> {
     orphan.then(|| ObjectKey::new(refs::namespace(pod), name.map_or(refs::name(pod), String::as_str)))
 }
 
-fn new_pod(job: &Job, spec: &JobSpec, new: &New) -> KubePod {
+fn new_pod(job: &Job, spec: &JobSpec, new: &NewPod) -> KubePod {
     let mut pod = from_template(job, &spec.template);
     pod.metadata.finalizers.get_or_insert_default().push(tracking::FINALIZER.to_owned());
     let labels = pod.metadata.labels.get_or_insert_default();

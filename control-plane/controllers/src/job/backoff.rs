@@ -9,14 +9,14 @@ const FIRST: i64 = 10;
 const MAX: i64 = 600;
 
 /// Returns the remaining backoff in seconds. `last` is the Unix time of the latest failure.
-pub(super) fn left(failures: i32, last: i64, now: Timestamp) -> i64 {
+pub(super) fn remaining_s(failures: i32, last: i64, now: Timestamp) -> i64 {
     let Some(doublings) = u32::try_from(failures).ok().and_then(|n| n.checked_sub(1)) else { return 0 };
     let wait = (FIRST << doublings.min(16)).min(MAX);
     last.saturating_add(wait).saturating_sub(now.as_second()).max(0)
 }
 
 /// Returns the remaining backoff in seconds, counting the failures since the last success.
-pub(super) fn left_after<'a>(
+pub(super) fn remaining_s_after<'a>(
     succeeded: impl Iterator<Item = &'a Pod>,
     failed: impl Iterator<Item = &'a Pod>,
     now: Timestamp,
@@ -24,7 +24,7 @@ pub(super) fn left_after<'a>(
     let last_success = succeeded.map(end_of).max();
     let since: Vec<i64> = failed.map(end_of).filter(|at| last_success.is_none_or(|s| *at > s)).collect();
     let Some(last) = since.iter().max() else { return 0 };
-    left(i32::try_from(since.len()).unwrap_or(i32::MAX), *last, now)
+    remaining_s(i32::try_from(since.len()).unwrap_or(i32::MAX), *last, now)
 }
 
 /// Returns a pod's finish time in Unix seconds: when its last container exited, or else when it became
@@ -84,7 +84,7 @@ mod tests {
         for (succeeded, failed, expect) in cases {
             let (succeeded, failed): (Vec<_>, Vec<_>) =
                 (succeeded.iter().map(|s| at(*s)).collect(), failed.iter().map(|s| at(*s)).collect());
-            assert_eq!(left_after(succeeded.iter(), failed.iter(), now), expect, "{failed:?}");
+            assert_eq!(remaining_s_after(succeeded.iter(), failed.iter(), now), expect, "{failed:?}");
         }
     }
 

@@ -37,7 +37,7 @@ use k8s_openapi::api::batch::v1::Job;
 use crate::{
     Options,
     catalog::READ,
-    claim::{self, Claimant, concerned, selects},
+    claim::{self, Claimant, affected_owners, selects},
     limits,
     pacing::enqueue_pods,
     podcontrol::PodControl,
@@ -82,7 +82,7 @@ pub(crate) fn start(context: &Context, _: &Options) {
     };
     controller
         .pods
-        .add_index(apply::TRACKED, |pod| apply::holder(pod).iter().map(ObjectKey::to_string).collect());
+        .add_index(apply::TRACKED, |pod| apply::tracking_job(pod).iter().map(ObjectKey::to_string).collect());
     let queue = Queue::default();
     enqueue_pods(&controller.pods, &queue, {
         let jobs = controller.jobs.clone();
@@ -90,7 +90,7 @@ pub(crate) fn start(context: &Context, _: &Options) {
             let selects = |job: &Job, labels: Option<&labels::Labels>| {
                 selects(job.spec.as_ref().and_then(|s| s.selector.as_ref()), labels)
             };
-            let mut keys = concerned::<Job, _, _>(&jobs, change, selects);
+            let mut keys = affected_owners::<Job, _, _>(&jobs, change, selects);
             keys.extend(change.new.as_ref().and_then(|pod| apply::job_of_orphan(pod)));
             keys
         }
@@ -102,7 +102,7 @@ pub(crate) fn start(context: &Context, _: &Options) {
         .watches(&controller.pods, {
             let jobs = controller.jobs.clone();
             move |change| {
-                let holder = change.new.as_deref().and_then(apply::holder);
+                let holder = change.new.as_deref().and_then(apply::tracking_job);
                 holder.filter(|job| jobs.get(job).is_none()).into_iter().collect()
             }
         })

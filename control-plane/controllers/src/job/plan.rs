@@ -28,7 +28,7 @@ const FAILURE_TARGET: &str = "FailureTarget";
 #[derive(Debug, Default)]
 pub(super) struct Plan {
     pub(super) status: JobStatus,
-    pub(super) create: Vec<New>,
+    pub(super) create: Vec<NewPod>,
     /// Excess pods. They are deleted without counting toward the Job's outcome.
     pub(super) surplus: Vec<Arc<Pod>>,
     /// Active pods to delete because the Job's outcome is decided.
@@ -44,7 +44,7 @@ pub(super) struct Plan {
 
 /// A pod to create.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(super) struct New {
+pub(super) struct NewPod {
     /// The completion index, for an Indexed Job.
     pub(super) index: Option<i32>,
     /// The numbers of counted and ignored pod failures so far for this completion index, if
@@ -172,7 +172,7 @@ fn verdict(spec: &JobSpec, seen: &JobSnapshot<'_>, now: Timestamp, plan: &mut Pl
     let failed = |reason: &str, message: &str| Some(Verdict::new(false, reason, message));
     let tracked = seen.pods.iter().filter(|p| tracking::is_tracked(p));
     let failures = tracked.filter(|p| tracking::has_failed(spec, p));
-    let mut judged = failures.map(|p| policy::judge(spec.pod_failure_policy.as_ref(), p));
+    let mut judged = failures.map(|p| policy::classify_failure(spec.pod_failure_policy.as_ref(), p));
     if let Some(Failure::FailsJob(why)) = judged.find(|f| matches!(f, Failure::FailsJob(_))) {
         return failed("PodFailurePolicy", &why);
     }

@@ -25,9 +25,9 @@ pub(super) enum Failure {
 }
 
 /// Classifies a failed pod by the first matching rule.
-pub(super) fn judge(policy: Option<&PodFailurePolicy>, pod: &Pod) -> Failure {
+pub(super) fn classify_failure(policy: Option<&PodFailurePolicy>, pod: &Pod) -> Failure {
     for (at, rule) in policy.iter().flat_map(|p| &p.rules).enumerate() {
-        let Some(what) = matched(rule, pod) else { continue };
+        let Some(what) = describe_match(rule, pod) else { continue };
         return match rule.action.as_str() {
             "Ignore" => Failure::Ignored,
             "FailIndex" => Failure::FailsIndex,
@@ -39,7 +39,7 @@ pub(super) fn judge(policy: Option<&PodFailurePolicy>, pod: &Pod) -> Failure {
 }
 
 /// Describes the exit code or condition that matches the rule, if any.
-fn matched(rule: &PodFailurePolicyRule, pod: &Pod) -> Option<String> {
+fn describe_match(rule: &PodFailurePolicyRule, pod: &Pod) -> Option<String> {
     let status = pod.status.as_ref()?;
     let (namespace, name) = (refs::namespace(pod), refs::name(pod));
     if let Some(wanted) = &rule.on_exit_codes {
@@ -121,8 +121,8 @@ mod tests {
             (pod("main", 0, calm), Failure::Counts),
         ];
         for (pod, expect) in cases {
-            assert_eq!(judge(Some(&policy), &pod), expect, "{pod:?}");
-            assert_eq!(judge(None, &pod), Failure::Counts);
+            assert_eq!(classify_failure(Some(&policy), &pod), expect, "{pod:?}");
+            assert_eq!(classify_failure(None, &pod), Failure::Counts);
         }
     }
 

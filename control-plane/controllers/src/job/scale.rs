@@ -10,7 +10,7 @@ use k8s_openapi::api::batch::v1::JobSpec;
 
 use super::{
     backoff, indexes,
-    plan::{New, Plan},
+    plan::{NewPod, Plan},
     policy::{self, Failure},
     tracking::{self, JobSnapshot},
 };
@@ -28,8 +28,8 @@ pub(super) fn scale(
     plan: &mut Plan,
 ) {
     let (spec, active) = (seen.spec, number(seen.active.len()));
-    let wanted = wanted(seen, active);
-    plan.surplus = surplus(spec, &seen.active, active - wanted);
+    let wanted = desired_active(seen, active);
+    plan.surplus = pods_to_delete(spec, &seen.active, active - wanted);
     plan.surplus.truncate(limits::BURST_PODS);
     let ending = if tracking::replaces_late(spec) { seen.terminating } else { 0 };
     let missing = usize::try_from(wanted - ending - active).unwrap_or(0).min(limits::BURST_PODS);
@@ -44,24 +44,25 @@ pub(super) fn scale(
         }
     }
     if !tracking::is_indexed(spec) {
-        plan.create = vec![New::default(); missing];
+        plan.create = vec![NewPod::default(); missing];
         return;
     }
     for index in pending(seen, missing) {
         let replaced = replaceable.get(&index).map(|p| &**p);
         let failures = failures_so_far(spec, replaced);
-        let wait = replaced
-            .map_or(0, |p| backoff::left(failures.0.saturating_add(failures.1), backoff::end_of(p), now));
+        let wait = replaced.map_or(0, |p| {
+            backoff::remaining_s(failures.0.saturating_add(failures.1), backoff::end_of(p), now)
+        });
         if wait > 0 {
             plan.requeue_after(wait);
         } else {
             let failures = spec.backoff_limit_per_index.map(|_| failures);
-            plan.create.push(New { index: Some(index), failures });
+            plan.create.push(NewPod { index: Some(index), failures });
         }
     }
 }
 
-fn wanted(seen: &JobSnapshot<'_>, active: i32) -> i32 {
+fn desired_active(seen: &JobSnapshot<'_>, active: i32) -> i32 {
     let parallelism = seen.spec.parallelism.unwrap_or(1);
     match seen.spec.completions {
         _ if seen.spec.suspend == Some(true) => 0,
@@ -75,7 +76,7 @@ fn wanted(seen: &JobSnapshot<'_>, active: i32) -> i32 {
 
 /// Selects the pods to delete. Pods with an invalid or duplicate completion index are always selected. If
 /// that gives fewer than `at_least` pods, adds the pods that have made the least progress.
-fn surplus(spec: &JobSpec, active: &[Arc<Pod>], at_least: i32) -> Vec<Arc<Pod>> {
+fn pods_to_delete(spec: &JobSpec, active: &[Arc<Pod>], at_least: i32) -> Vec<Arc<Pod>> {
     let mut sorted = active.to_vec();
     sorted.sort_by_key(|p| {
         let bound = !pods::node_name(p).is_empty();
@@ -100,7 +101,7 @@ fn wait_for_all(seen: &JobSnapshot<'_>, now: Timestamp) -> i64 {
         tracking::has_failed(seen.spec, p)
             && (tracking::is_tracked(p) || p.metadata.deletion_timestamp.is_none())
     });
-    backoff::left_after(succeeded, failed, now)
+    backoff::remaining_s_after(succeeded, failed, now)
 }
 
 /// Returns the first `count` indexes that are neither finished nor in progress.
@@ -116,7 +117,7 @@ fn pending(seen: &JobSnapshot<'_>, count: usize) -> Vec<i32> {
 /// Returns the counted and ignored failures for a completion index, including its last pod.
 fn failures_so_far(spec: &JobSpec, last: Option<&Pod>) -> (i32, i32) {
     let Some(pod) = last else { return (0, 0) };
-    let ignored = policy::judge(spec.pod_failure_policy.as_ref(), pod) == Failure::Ignored;
+    let ignored = policy::classify_failure(spec.pod_failure_policy.as_ref(), pod) == Failure::Ignored;
     let counted = tracking::failures(pod, tracking::FAILURES).saturating_add(i32::from(!ignored));
     (counted, tracking::failures(pod, tracking::IGNORED_FAILURES).saturating_add(i32::from(ignored)))
 }

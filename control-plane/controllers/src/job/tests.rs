@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 use super::{
     indexes,
-    plan::{New, Plan, plan},
+    plan::{NewPod, Plan, plan},
     tracking,
 };
 use crate::pods::Pod;
@@ -185,7 +185,7 @@ fn backoff_limit_applies_per_index() {
     // Index 0 fails for the first time. Its pod keeps the finalizer until a replacement carries the failure
     // count.
     let first = run(&job(spec.clone(), json!({})), &["F 0", "R 1", "S 2"], 60);
-    assert_eq!(first.create, [New { index: Some(0), failures: Some((1, 0)) }]);
+    assert_eq!(first.create, [NewPod { index: Some(0), failures: Some((1, 0)) }]);
     assert_eq!((first.release.len(), first.status.failed_indexes.as_deref()), (1, Some("")));
     let early = run(&job(spec.clone(), json!({})), &["F 0", "R 1", "S 2"], 3);
     assert_eq!((early.create.len(), early.recheck), (0, Some(Duration::from_secs(7))));

@@ -118,7 +118,7 @@ impl<'a> JobSnapshot<'a> {
                 self.succeeded = self.succeeded.saturating_add(1);
                 indexes::index(pod).into_iter().filter(|_| indexed).for_each(|i| self.completed.insert(i));
             } else if new && has_failed(self.spec, pod) {
-                let judged = policy::judge(self.spec.pod_failure_policy.as_ref(), pod);
+                let judged = policy::classify_failure(self.spec.pod_failure_policy.as_ref(), pod);
                 self.failed = self.failed.saturating_add(i32::from(judged != Failure::Ignored));
                 if let (Some(limit), Some(index)) = (self.spec.backoff_limit_per_index, indexes::index(pod))
                     && (judged == Failure::FailsIndex
@@ -196,7 +196,7 @@ impl<'a> JobSnapshot<'a> {
                     None => succeeded.push(uid.to_owned()),
                 }
             } else if (has_failed || end == Some(false))
-                && policy::judge(self.spec.pod_failure_policy.as_ref(), pod) != Failure::Ignored
+                && policy::classify_failure(self.spec.pod_failure_policy.as_ref(), pod) != Failure::Ignored
             {
                 failed.push(uid.to_owned());
             }

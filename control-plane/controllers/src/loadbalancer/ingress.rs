@@ -21,7 +21,7 @@ use parking_lot::Mutex;
 use routes::ingress::{HostAccess, NOT_SERVED, class_name, is_ours};
 use serde_json::json;
 
-use super::{claims, plan::offered};
+use super::{claims, plan::eligible_addresses};
 use crate::{Options, catalog::READ};
 
 struct Controller {
@@ -62,7 +62,7 @@ pub(crate) fn start(context: &Context, _: &Options) {
         .watches(&controller.classes, move |_| everything())
         .watches(&controller.claims, move |_| for_claims())
         .watches(&controller.nodes, move |change| {
-            let offers = |node: &Option<Arc<Node>>| node.as_ref().map(|node| offered(node));
+            let offers = |node: &Option<Arc<Node>>| node.as_ref().map(|node| eligible_addresses(node));
             if offers(&change.old) == offers(&change.new) { Vec::new() } else { all() }
         })
         .run(controller);
@@ -70,7 +70,7 @@ pub(crate) fn start(context: &Context, _: &Options) {
 
 /// Returns the addresses of all eligible nodes.
 pub(super) fn addresses(nodes: &[Arc<Node>]) -> BTreeSet<String> {
-    nodes.iter().filter_map(|node| offered(node)).flat_map(|(_, addresses)| addresses).collect()
+    nodes.iter().filter_map(|node| eligible_addresses(node)).flat_map(|(_, addresses)| addresses).collect()
 }
 
 impl Controller {

@@ -86,7 +86,7 @@ pub(crate) fn start(context: &Context, options: &Options) {
         .add_index(OF_SERVICE, |slice| service_of(slice).iter().map(ObjectKey::to_string).collect());
     let services = controller.services.clone();
     let balanced = move || {
-        let all = exposed(&services).into_iter().filter(|service| plan::is_ours(service, has_cloud));
+        let all = exposed_services(&services).into_iter().filter(|service| plan::is_ours(service, has_cloud));
         all.map(|service| ObjectKey::of(&service.metadata)).collect::<Vec<_>>()
     };
     let all = balanced.clone();
@@ -106,7 +106,7 @@ pub(crate) fn start(context: &Context, options: &Options) {
         .watches(&controller.pools, move |_| for_pools())
         .watches(&controller.claims, move |_| for_claims())
         .watches(&controller.nodes, move |change| {
-            let offered = |node: &Option<Arc<Node>>| node.as_ref().map(|node| plan::offered(node));
+            let offered = |node: &Option<Arc<Node>>| node.as_ref().map(|node| plan::eligible_addresses(node));
             if offered(&change.old) == offered(&change.new) { Vec::new() } else { balanced() }
         })
         .watches(&controller.slices, move |change| {
@@ -118,7 +118,7 @@ pub(crate) fn start(context: &Context, options: &Options) {
 }
 
 /// Returns the externally exposed Services.
-fn exposed(services: &Informer<Service>) -> Vec<Arc<Service>> {
+fn exposed_services(services: &Informer<Service>) -> Vec<Arc<Service>> {
     services.by_index(EXPOSED, "")
 }
 
@@ -129,7 +129,7 @@ fn is_exposed(service: &Service) -> bool {
     })
 }
 
-/// Returns the Service informer, with the index that [`exposed`] uses.
+/// Returns the Service informer, with the index that [`exposed_services`] uses.
 fn follow_services(context: &Context) -> Informer<Service> {
     let services = context.informers.get::<Service>();
     services.add_index(EXPOSED, |service| is_exposed(service).then(String::new).into_iter().collect());
@@ -191,7 +191,7 @@ impl Reconcile for Controller {
                 Assignment::Addresses(addresses) => addresses,
             };
         let is_announced = is_of_pool && !addresses.is_empty();
-        if addresses == plan::given(&service) && is_announced == plan::is_announced(&service) {
+        if addresses == plan::assigned_addresses(&service) && is_announced == plan::is_announced(&service) {
             return Ok(After::Change);
         }
         if let Some(delay) = plan::conflict_backoff(&service, client::clock::now()) {

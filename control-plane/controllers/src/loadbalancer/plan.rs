@@ -48,7 +48,7 @@ pub(super) fn is_ours(service: &Service, has_cloud: bool) -> bool {
 /// Nodes serve and announce them until they are withdrawn.
 pub(super) fn must_withdraw(service: &Service, has_cloud: bool) -> bool {
     let is_left = is_ours(service, false) && !is_ours(service, has_cloud);
-    is_left && !given(service).is_empty() && !has_foreign_address(service)
+    is_left && !assigned_addresses(service).is_empty() && !has_foreign_address(service)
 }
 
 /// Returns whether a node is simulated, so that nothing listens on its address.
@@ -58,7 +58,7 @@ pub(super) fn is_simulated(node: &Node) -> bool {
 
 /// Returns an eligible node's name and its external addresses, or its internal addresses if it has no
 /// external ones.
-pub(super) fn offered(node: &Node) -> Option<(String, BTreeSet<String>)> {
+pub(super) fn eligible_addresses(node: &Node) -> Option<(String, BTreeSet<String>)> {
     let is_excluded = node.metadata.labels.as_ref().is_some_and(|labels| labels.contains_key(EXCLUDED));
     let status = node.status.as_ref()?;
     if is_excluded || is_simulated(node) || !client::nodes::is_ready(node) || refs::is_terminating(node) {
@@ -75,7 +75,7 @@ pub(super) fn offered(node: &Node) -> Option<(String, BTreeSet<String>)> {
 }
 
 /// Returns the IPs and hostnames in `status.loadBalancer.ingress`.
-pub(super) fn given(service: &Service) -> Vec<String> {
+pub(super) fn assigned_addresses(service: &Service) -> Vec<String> {
     let balancer = service.status.as_ref().and_then(|status| status.load_balancer.as_ref());
     let ingress = balancer.into_iter().flat_map(|balancer| balancer.ingress.iter().flatten());
     ingress.map(|one| one.ip.clone().or_else(|| one.hostname.clone()).unwrap_or_default()).collect()
@@ -104,7 +104,7 @@ pub(super) fn plan(
     if !missing.is_empty() {
         let is_used = |&(protocol, port): &(&str, i32)| {
             claims.contains_key(&traffic_claims::node_port(protocol, port))
-                || traffic_claims::reserved(protocol, port).is_some()
+                || traffic_claims::reserved_purpose(protocol, port).is_some()
                 || traffic_claims::is_ingress_port(protocol, port)
         };
         // Some of the Service's ports are not reserved for it yet. If one is in use elsewhere, assign no
@@ -116,7 +116,8 @@ pub(super) fn plan(
             Assignment::Leave
         };
     }
-    let mut offers: Vec<(String, BTreeSet<String>)> = nodes.iter().filter_map(|node| offered(node)).collect();
+    let mut offers: Vec<(String, BTreeSet<String>)> =
+        nodes.iter().filter_map(|node| eligible_addresses(node)).collect();
     if spec.external_traffic_policy.as_deref() == Some("Local") {
         let hosts = hosts(slices);
         offers.retain(|(node, _)| hosts.contains(node.as_str()));
@@ -139,7 +140,7 @@ pub(super) fn is_announced(service: &Service) -> bool {
 
 /// Returns whether another load balancer has assigned the Service an address.
 pub(super) fn has_foreign_address(service: &Service) -> bool {
-    let given = given(service);
+    let given = assigned_addresses(service);
     let mut conditions = service.status.iter().flat_map(|status| status.conditions.iter().flatten());
     let is_ours = conditions.any(|one| one.type_ == AT_NODES && one.message == at_nodes_message(&given));
     !given.is_empty() && !is_announced(service) && !is_ours
@@ -149,7 +150,8 @@ pub(super) fn has_foreign_address(service: &Service) -> bool {
 /// from this controller's last write, whose time is recorded in a condition that the other controller leaves
 /// in place.
 pub(super) fn conflict_backoff(service: &Service, now: jiff::Timestamp) -> Option<std::time::Duration> {
-    let conditions = service.status.as_ref()?.conditions.as_ref().filter(|_| given(service).is_empty())?;
+    let conditions =
+        service.status.as_ref()?.conditions.as_ref().filter(|_| assigned_addresses(service).is_empty())?;
     let ours = conditions.iter().find(|one| one.type_ == AT_NODES || one.type_ == ANNOUNCED)?;
     let elapsed = now.duration_since(ours.last_transition_time.0).unsigned_abs();
     crate::limits::ADDRESS_CONFLICT_BACKOFF.checked_sub(elapsed)
@@ -297,7 +299,7 @@ mod tests {
         for (label, offers) in [("other", true), (client::nodes::SIMULATED, false)] {
             let node = json!({"metadata": {"labels": {label: "true"}}, "status": status});
             let node: Node = serde_json::from_value(node).unwrap();
-            assert_eq!(offered(&node).is_some(), offers, "{label}");
+            assert_eq!(eligible_addresses(&node).is_some(), offers, "{label}");
         }
     }
 

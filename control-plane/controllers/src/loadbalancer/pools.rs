@@ -18,7 +18,7 @@ use ipnet::IpNet;
 use k8s_openapi::api::core::v1::{ConfigMap, Node, Service};
 use routes::gateway::ADDRESS_POOL;
 
-use super::plan::{Assignment, age, given, has_foreign_address, is_announced, ports};
+use super::plan::{Assignment, age, assigned_addresses, has_foreign_address, is_announced, ports};
 
 /// The namespace and name of the ConfigMap that defines the address pools.
 pub(super) const NAMESPACE: &str = ADDRESS_POOLS.namespace;
@@ -47,12 +47,15 @@ impl Pools {
     /// Returns the Service's pool, or `None` if it should use node addresses.
     pub fn name_for<'a>(&'a self, service: &'a Service) -> Option<&'a str> {
         let own = of_pool(service);
-        match (service.metadata.annotations.as_ref().and_then(|all| all.get(ADDRESS_POOL)), wanted(service)) {
+        match (
+            service.metadata.annotations.as_ref().and_then(|all| all.get(ADDRESS_POOL)),
+            requested_address(service),
+        ) {
             (Some(name), _) => Some(name),
             (None, Some(wanted)) => self.pool_of(wanted, own.contains(&wanted)),
             // A Service that already has node addresses keeps them when a default pool is added, because
             // clients may be using them.
-            (None, None) if own.is_empty() && !given(service).is_empty() => None,
+            (None, None) if own.is_empty() && !assigned_addresses(service).is_empty() => None,
             (None, None) => self.0.contains_key(DEFAULT).then_some(DEFAULT),
         }
     }
@@ -65,7 +68,7 @@ impl Pools {
         others: &[Arc<Service>],
     ) -> Option<Assignment> {
         let spec = service.spec.as_ref()?;
-        let (name, own, wanted) = (self.name_for(service)?, of_pool(service), wanted(service));
+        let (name, own, wanted) = (self.name_for(service)?, of_pool(service), requested_address(service));
         if has_foreign_address(service) {
             return Some(Assignment::Leave);
         }
@@ -85,7 +88,7 @@ impl Pools {
                 )));
             }
         };
-        let taken = taken(service, &own, nodes, others);
+        let taken = addresses_in_use(service, &own, nodes, others);
         let is_free =
             |address: &IpAddr| !taken.contains(address) && ranges.iter().any(|range| range.contains(address));
         if let Some(wanted) = wanted.filter(|wanted| !is_free(wanted)) {
@@ -120,7 +123,7 @@ impl Pools {
     }
 }
 
-fn wanted(service: &Service) -> Option<IpAddr> {
+fn requested_address(service: &Service) -> Option<IpAddr> {
     service.spec.as_ref()?.load_balancer_ip.as_ref()?.parse().ok()
 }
 
@@ -130,7 +133,7 @@ fn of_pool(service: &Service) -> Vec<IpAddr> {
 }
 
 fn addresses(service: &Service) -> Vec<IpAddr> {
-    given(service).iter().filter_map(|address| address.parse().ok()).collect()
+    assigned_addresses(service).iter().filter_map(|address| address.parse().ok()).collect()
 }
 
 /// Returns whether `service` may use the pool addresses of `other`. A sharing key is not secret, so it applies
@@ -155,7 +158,7 @@ fn sharing_key(service: &Service) -> Option<&String> {
 
 /// Returns the addresses used by nodes, and by Services that cannot share them. If two such Services have the
 /// same address, for example after a restore, the older Service keeps it.
-fn taken(
+fn addresses_in_use(
     service: &Service,
     own: &[IpAddr],
     nodes: &[Arc<Node>],

@@ -75,7 +75,7 @@ impl Controller {
                 return Ok(After::Change);
             }
             Retire::Remove if !refs::is_terminating(&volume) => {
-                if let Some(after) = self.reprieve(&volume).await? {
+                if let Some(after) = self.retention_delay(&volume).await? {
                     return Ok(after);
                 }
                 let deletion = Deletion {
@@ -108,7 +108,7 @@ impl Controller {
     }
 
     /// Returns when to recheck a released volume, or `None` if it can be deleted now.
-    async fn reprieve(&self, volume: &PersistentVolume) -> Result<Option<After>, Error> {
+    async fn retention_delay(&self, volume: &PersistentVolume) -> Result<Option<After>, Error> {
         let reference = volume.spec.as_ref().and_then(|spec| spec.claim_ref.as_ref());
         let key =
             reference.and_then(|reference| reference.namespace.as_deref().zip(reference.name.as_deref()));
@@ -127,7 +127,7 @@ impl Controller {
             }
         }
         let node = self.nodes.list().into_iter().find(|node| is_on(volume, node));
-        Ok(match plan::reprieve(volume, claim.as_ref(), node.as_deref(), self.grace, clock::now()) {
+        Ok(match plan::decide_retention(volume, claim.as_ref(), node.as_deref(), self.grace, clock::now()) {
             RetainReason::None => None,
             RetainReason::Wait(left) => Some(After::Delay(left)),
             RetainReason::Rebind(uid) => {

@@ -179,7 +179,7 @@ pub(super) fn was_created_in(volume: &PersistentVolume, namespace: &Namespace) -
 
 /// Decides whether to keep a released volume. `claim` is the claim named by the volume's `claimRef`, provided
 /// that the claim's namespace passes [`was_created_in`]. `node` is the node that stores the volume's data.
-pub(super) fn reprieve(
+pub(super) fn decide_retention(
     volume: &PersistentVolume,
     claim: Option<&PersistentVolumeClaim>,
     node: Option<&Node>,
@@ -308,7 +308,13 @@ mod tests {
             "status": {"conditions": [{"type": "DiskPressure", "status": "True"}]}}))
         .unwrap();
         let of = |claim: Option<&PersistentVolumeClaim>, node: Option<&Node>, second: i64| {
-            reprieve(&released, claim, node, Duration::from_secs(60), Timestamp::from_second(second).unwrap())
+            decide_retention(
+                &released,
+                claim,
+                node,
+                Duration::from_secs(60),
+                Timestamp::from_second(second).unwrap(),
+            )
         };
         assert_eq!(of(None, None, 20), RetainReason::Wait(Duration::from_secs(40)));
         assert_eq!(of(None, None, 60), RetainReason::None);

@@ -71,7 +71,7 @@ impl Controller {
             let name = format!("{}.{}", kind.resource.resource, kind.resource.group);
             match outcome {
                 Ok(left) if left.is_empty() => {}
-                Ok(left) => note(&mut remains, name, &left),
+                Ok(left) => record_remaining(&mut remains, name, &left),
                 // A resource that is not served has no objects.
                 Err(status) if status.is(Reason::MethodNotAllowed) => {}
                 Err(status) if proves_absence(&**self.client.objects(), &kind.resource, &status).await => {}
@@ -129,7 +129,7 @@ fn is_pods(kind: &ApiResource) -> bool {
     kind.resource.group.is_empty() && kind.resource.resource == "pods"
 }
 
-fn note(remains: &mut RemainingContent, resource: String, left: &[Bytes]) {
+fn record_remaining(remains: &mut RemainingContent, resource: String, left: &[Bytes]) {
     remains.objects.insert(resource, left.len());
     for body in left {
         let Ok(object) = api::json::from_slice::<Value>(body) else { continue };

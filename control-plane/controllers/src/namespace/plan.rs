@@ -104,14 +104,16 @@ fn conditions_of(remains: &RemainingContent) -> [(&'static str, &'static str, &'
     let left = if remains.objects.is_empty() {
         ("False", "ContentRemoved", "All content successfully removed".to_owned())
     } else {
-        let list = listed(&remains.objects, |resource, n| format!("{resource} has {n} resource instances"));
+        let list =
+            format_counts(&remains.objects, |resource, n| format!("{resource} has {n} resource instances"));
         ("True", "SomeResourcesRemain", format!("Some resources are remaining: {list}"))
     };
     let held = if remains.finalizers.is_empty() {
         ("False", "ContentHasNoFinalizers", "All content-preserving finalizers finished".to_owned())
     } else {
-        let list =
-            listed(&remains.finalizers, |finalizer, n| format!("{finalizer} in {n} resource instances"));
+        let list = format_counts(&remains.finalizers, |finalizer, n| {
+            format!("{finalizer} in {n} resource instances")
+        });
         (
             "True",
             "SomeFinalizersRemain",
@@ -132,7 +134,7 @@ fn conditions_of(remains: &RemainingContent) -> [(&'static str, &'static str, &'
     ]
 }
 
-fn listed(counts: &BTreeMap<String, usize>, show: fn(&str, usize) -> String) -> String {
+fn format_counts(counts: &BTreeMap<String, usize>, show: fn(&str, usize) -> String) -> String {
     counts.iter().map(|(what, n)| show(what, *n)).collect::<Vec<_>>().join(", ")
 }
 

@@ -26,7 +26,8 @@ impl Subnets {
 
     /// Returns the first subnet that overlaps none of `taken`. Manually assigned CIDRs can have any size.
     pub(super) fn first_free(&self, taken: impl Iterator<Item = IpNet>) -> Option<IpNet> {
-        let taken: BTreeSet<(u64, u64)> = taken.filter_map(|network| self.overlapped(network)).collect();
+        let taken: BTreeSet<(u64, u64)> =
+            taken.filter_map(|network| self.overlapping_range(network)).collect();
         let free =
             taken.into_iter().fold(
                 0,
@@ -47,7 +48,7 @@ impl Subnets {
     }
 
     /// Returns the indexes of the first and last subnet that a network overlaps, if any.
-    fn overlapped(&self, network: IpNet) -> Option<(u64, u64)> {
+    fn overlapping_range(&self, network: IpNet) -> Option<(u64, u64)> {
         if network.contains(&self.cluster) {
             return Some((0, u64::MAX));
         }

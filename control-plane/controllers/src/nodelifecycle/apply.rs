@@ -34,7 +34,7 @@ impl Controller {
             // lets other lost nodes have their conditions set to `Unknown` first.
             return Ok(None);
         }
-        if let Some(taints) = taints::wanted(&node, eviction, now) {
+        if let Some(taints) = taints::desired_taints(&node, eviction, now) {
             node = self.client.merge_if_unchanged(&node, json!({"spec": {"taints": taints}})).await?;
         }
         if node.spec.iter().flat_map(|s| s.taints.iter().flatten()).all(|t| t.effect != taints::NO_EXECUTE) {
@@ -64,7 +64,7 @@ impl Controller {
         // The condition lets the pod's owner distinguish eviction from pod failure.
         if pods::condition(pod, "DisruptionTarget").is_none_or(|c| c.status != "True") {
             let message = "Taint manager: deleting due to NoExecute taint";
-            let marked = pods::disrupted(pod, "DeletionByTaintManager", message, clock::now());
+            let marked = pods::with_disruption_target(pod, "DeletionByTaintManager", message, clock::now());
             if if_found(pods::write_state(&self.client, &marked).await)?.is_none() {
                 return Ok(());
             }

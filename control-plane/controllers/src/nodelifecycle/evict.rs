@@ -34,7 +34,7 @@ pub(super) fn plan(
         return evictions;
     }
     for pod in pods.iter().filter(|p| p.metadata.deletion_timestamp.is_none()) {
-        match leaves_in(pod, &taints, now) {
+        match seconds_until_eviction(pod, &taints, now) {
             None => {}
             Some(seconds) if seconds <= 0 || is_replaced(pod) => evictions.now.push(pod.clone()),
             Some(seconds) => {
@@ -47,7 +47,7 @@ pub(super) fn plan(
 }
 
 /// Returns the seconds until the pod's eviction, or `None` if it tolerates the taints indefinitely.
-fn leaves_in(pod: &Pod, taints: &[&Taint], now: Timestamp) -> Option<i64> {
+fn seconds_until_eviction(pod: &Pod, taints: &[&Taint], now: Timestamp) -> Option<i64> {
     let tolerations = pod.spec.as_ref().and_then(|s| s.tolerations.as_deref()).unwrap_or(&[]);
     let mut soonest: Option<i64> = None;
     for taint in taints {
@@ -79,7 +79,7 @@ mod tests {
         };
         let taints = [taint("a", "2026-01-01T00:00:00Z"), taint("b", "2026-01-01T00:00:10Z")];
         let now = "2026-01-01T00:01:00Z".parse().unwrap();
-        leaves_in(&pod, &taints.iter().collect::<Vec<_>>(), now)
+        seconds_until_eviction(&pod, &taints.iter().collect::<Vec<_>>(), now)
     }
 
     #[test]

@@ -97,7 +97,7 @@ pub(crate) fn start(context: &Context, options: &Options) {
     let (queue, wakeup) = (Queue::default(), Arc::new(Notify::new()));
     controller.pods.on_later_change({
         let queue = queue.clone();
-        move |change| concerned(change).into_iter().for_each(|node| queue.add(node))
+        move |change| affected_node(change).into_iter().for_each(|node| queue.add(node))
     });
     let notifier = wakeup.clone();
     controller.leases.on_change(move |change| {
@@ -132,7 +132,7 @@ pub(crate) fn start(context: &Context, options: &Options) {
 }
 
 /// Returns the node of a pod that was just bound or whose tolerations changed.
-fn concerned(change: &Change<Pod>) -> Option<ObjectKey> {
+fn affected_node(change: &Change<Pod>) -> Option<ObjectKey> {
     let [old, new] = [&change.old, &change.new].map(|pod| {
         let pod = pod.as_deref()?;
         Some((pods::node_name(pod), &pod.metadata.uid, &pod.spec.as_ref()?.tolerations))

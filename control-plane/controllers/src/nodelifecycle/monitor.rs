@@ -38,7 +38,7 @@ pub(super) struct Plan {
     pub(super) verdicts: BTreeMap<String, Verdict>,
     /// Nodes to request a heartbeat from. Report each sent request to [`Monitor::heartbeat_requested`].
     pub(super) requests: Vec<String>,
-    /// Nodes that the controller probes itself, at most two. The results go to [`Monitor::probed`].
+    /// Nodes that the controller probes itself, at most two. The results go to [`Monitor::record_probe`].
     pub(super) probes: Vec<Neighbor>,
     /// Node names and the neighbor lists to write to their Leases.
     pub(super) assignments: Vec<(String, String)>,
@@ -65,7 +65,7 @@ struct Record {
     liveness: Liveness,
     /// When a heartbeat was requested. Cleared once the node is no longer suspect.
     heartbeat_requested: Option<Duration>,
-    turn: Turn,
+    turn: TaintQueueState,
     /// When the node's most recent late heartbeat arrived.
     late_at: Option<Duration>,
     /// Whether a controller probe has ever succeeded. If not, a firewall may be blocking probes.
@@ -76,7 +76,7 @@ struct Record {
 
 /// A node's state in the queue for the NoExecute taint.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Turn {
+enum TaintQueueState {
     None,
     WaitingSince(Duration),
     Granted,
@@ -123,7 +123,7 @@ impl Monitor {
     }
 
     /// Records a probe result. Returns whether the node is newly suspected of being down.
-    pub(super) fn probed(&mut self, node: &str, is_reached: bool) -> bool {
+    pub(super) fn record_probe(&mut self, node: &str, is_reached: bool) -> bool {
         let Some(record) = self.records.get_mut(node) else { return false };
         record.was_reached |= is_reached;
         record.has_failed_probe = record.was_reached && !is_reached;
@@ -139,7 +139,7 @@ impl Monitor {
             Member::of(node, lease.filter(|_| is_member)?)
         });
         let ring = Ring::new(members.collect());
-        let reported = ring.reported();
+        let reported = ring.reported_unreachable();
         let mut suspects = ring.suspects(&reported);
         let mut probes = ring.lacking_observers();
         probes.retain(|node| {
@@ -171,7 +171,7 @@ impl Monitor {
         if is_in_doubt && !is_current {
             return None;
         }
-        let requests = self.judge(nodes, &suspects);
+        let requests = self.mark_lost_nodes(nodes, &suspects);
         self.schedule_evictions(nodes);
         let assignments = ring.assignments().take(limits::NEIGHBOR_ASSIGNMENTS).collect();
         Some(Plan { verdicts: self.verdicts(nodes), requests, probes, assignments, is_in_doubt })
@@ -188,7 +188,7 @@ impl Monitor {
                 heartbeat_at,
                 liveness: Liveness::Alive,
                 heartbeat_requested: None,
-                turn: Turn::None,
+                turn: TaintQueueState::None,
                 late_at: None,
                 was_reached: false,
                 has_failed_probe: false,
@@ -218,7 +218,7 @@ impl Monitor {
 
     /// Marks lost nodes. Returns the nodes that are suspected of being down but must be asked for a heartbeat
     /// before they can be marked.
-    fn judge(&mut self, nodes: &[Observed<'_>], suspects: &BTreeSet<&str>) -> Vec<String> {
+    fn mark_lost_nodes(&mut self, nodes: &[Observed<'_>], suspects: &BTreeSet<&str>) -> Vec<String> {
         let mut requests = Vec::new();
         let factor = if self.are_many_late() { limits::NODE_GRACE_FACTOR_WHEN_LATE } else { 1 };
         for ((node, _), (name, record)) in nodes.iter().zip(&mut self.records) {
@@ -281,19 +281,19 @@ impl Monitor {
                 _ => is_down || record.liveness == Liveness::Silent,
             };
             record.turn = match record.turn {
-                _ if !is_due || is_halted => Turn::None,
-                _ if taints::is_evicting(node) => Turn::Granted,
-                Turn::None => Turn::WaitingSince(self.clock),
-                Turn::WaitingSince(_) | Turn::Granted => record.turn,
+                _ if !is_due || is_halted => TaintQueueState::None,
+                _ if taints::is_evicting(node) => TaintQueueState::Granted,
+                TaintQueueState::None => TaintQueueState::WaitingSince(self.clock),
+                TaintQueueState::WaitingSince(_) | TaintQueueState::Granted => record.turn,
             };
-            if let Turn::WaitingSince(since) = record.turn {
+            if let TaintQueueState::WaitingSince(since) = record.turn {
                 waiting.push((since, zones::of(node), record));
             }
         }
         waiting.sort_by_key(|(since, ..)| *since);
         for (_, (region, zone), record) in waiting {
             if self.limiters.get_mut(&(region.to_owned(), zone.to_owned())).is_some_and(Limiter::take) {
-                record.turn = Turn::Granted;
+                record.turn = TaintQueueState::Granted;
             }
         }
     }
@@ -302,8 +302,8 @@ impl Monitor {
         let verdicts = nodes.iter().zip(&self.records).filter_map(|((node, _), (name, record))| {
             let eviction = match record.turn {
                 _ if self.is_halted => Eviction::Off,
-                Turn::Granted => Eviction::On,
-                Turn::None | Turn::WaitingSince(_) => Eviction::NoMore,
+                TaintQueueState::Granted => Eviction::On,
+                TaintQueueState::None | TaintQueueState::WaitingSince(_) => Eviction::NoMore,
             };
             let verdict =
                 Verdict { last_heartbeat: record.last_heartbeat, liveness: record.liveness, eviction };

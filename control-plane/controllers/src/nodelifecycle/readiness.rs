@@ -13,7 +13,7 @@ use client::{
 };
 use k8s_openapi::api::core::v1::Node;
 
-use super::{concerned, health};
+use super::{affected_node, health};
 use crate::{
     limits,
     pods::{self, BY_NODE, Pod},
@@ -63,7 +63,7 @@ pub(super) fn start(context: &Context) {
 fn needs_pass(node: &Node, change: &Change<Pod>) -> bool {
     let pod = change.object();
     let was_missed = || pods::is_ready(pod) && refs::revision(&pod.metadata) < refs::revision(&node.metadata);
-    !is_ready(node) && (concerned(change).is_some() || was_missed())
+    !is_ready(node) && (affected_node(change).is_some() || was_missed())
 }
 
 fn is_ready(node: &Node) -> bool {

@@ -78,7 +78,7 @@ impl<'a> Ring<'a> {
     }
 
     /// Returns the nodes that at least one observer reports as unreachable.
-    pub(super) fn reported(&self) -> BTreeSet<&'a str> {
+    pub(super) fn reported_unreachable(&self) -> BTreeSet<&'a str> {
         let mut reported = BTreeSet::new();
         for (at, member) in self.members.iter().enumerate().filter(|(_, m)| !m.unreachable.is_empty()) {
             reported
@@ -150,7 +150,7 @@ mod tests {
         };
         let members: Vec<_> = "a b c d e f g".split(' ').zip(reports).map(member).collect();
         let ring = Ring { width: (members.len() - 1).min(neighbors::COUNT), members };
-        ring.suspects(&ring.reported()).into_iter().collect()
+        ring.suspects(&ring.reported_unreachable()).into_iter().collect()
     }
 
     #[test]

@@ -40,7 +40,7 @@ pub(super) fn is_evicting(node: &Node) -> bool {
 }
 
 /// Returns the node's desired taints, or `None` if they are unchanged.
-pub(super) fn wanted(node: &Node, eviction: Eviction, now: Timestamp) -> Option<Vec<Taint>> {
+pub(super) fn desired_taints(node: &Node, eviction: Eviction, now: Timestamp) -> Option<Vec<Taint>> {
     let current = node.spec.as_ref().and_then(|s| s.taints.clone()).unwrap_or_default();
     let mut wanted: Vec<(&str, &str)> = Vec::new();
     for (condition, value, key) in BY_CONDITION {
@@ -95,7 +95,7 @@ mod tests {
             "status": {"conditions": [{"type": "Ready", "status": ready}]}
         }))
         .unwrap();
-        let taints = wanted(&node, eviction, Timestamp::from_second(0).unwrap())?;
+        let taints = desired_taints(&node, eviction, Timestamp::from_second(0).unwrap())?;
         let short = |t: &Taint| format!("{}:{}", t.key.rsplit('/').next().unwrap(), t.effect);
         Some(taints.iter().map(short).collect::<Vec<_>>().join(" "))
     }

@@ -101,8 +101,8 @@ impl Watch {
         for node in nodes {
             let outcome = timeout(limits::NODE_PROBE_TIMEOUT, connect(node.address)).await;
             let error = outcome.map(|connected| connected.err().map(|error| error.kind()));
-            has_suspect |=
-                monitor.probed(&node.name, matches!(error, Ok(None | Some(ErrorKind::ConnectionRefused))));
+            has_suspect |= monitor
+                .record_probe(&node.name, matches!(error, Ok(None | Some(ErrorKind::ConnectionRefused))));
         }
         has_suspect
     }

@@ -79,7 +79,7 @@ pub(crate) fn start(context: &Context, _: &Options) {
         let (queue, claims) = (queue.clone(), controller.claims.clone());
         move |change| {
             queue.add(Item::Volume(change.key()));
-            concerned(change, &claims).into_iter().for_each(|key| queue.add(Item::Claim(key)));
+            affected_claims(change, &claims).into_iter().for_each(|key| queue.add(Item::Claim(key)));
         }
     });
     controller.classes.on_change({
@@ -102,7 +102,10 @@ fn pending(claims: &Informer<PersistentVolumeClaim>) -> impl Iterator<Item = Arc
 
 /// Returns the claim that a volume references. For an unbound volume, returns the pending claims of its
 /// StorageClass, and the claims that name it.
-fn concerned(change: &Change<PersistentVolume>, claims: &Informer<PersistentVolumeClaim>) -> Vec<ObjectKey> {
+fn affected_claims(
+    change: &Change<PersistentVolume>,
+    claims: &Informer<PersistentVolumeClaim>,
+) -> Vec<ObjectKey> {
     if let Some(key) = claim_key(change.object()) {
         return vec![key];
     }

@@ -30,7 +30,7 @@ type ConditionReason = (&'static str, &'static str);
 
 /// The final replica count, with the reasons for any stabilization or limiting.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Settled {
+pub(super) struct NormalizedReplicas {
     pub(super) replicas: i32,
     pub(super) stable: ConditionReason,
     pub(super) is_limited: bool,
@@ -66,7 +66,7 @@ impl History {
     }
 
     /// Records a scaling event.
-    pub(super) fn scaled(&mut self, from: i32, to: i32, now: Timestamp) {
+    pub(super) fn record_scale_event(&mut self, from: i32, to: i32, now: Timestamp) {
         let changes = if to > from { &mut self.added } else { &mut self.removed };
         remember(changes, now, (to - from).abs());
     }
@@ -149,10 +149,10 @@ pub(super) fn settle(
     history: &mut History,
     downscale: SignedDuration,
     now: Timestamp,
-) -> Settled {
+) -> NormalizedReplicas {
     let settled = match behavior {
-        None => simple(bounds, wanted, history, downscale, now),
-        Some(behavior) => ruled(behavior, bounds, wanted, history, downscale, now),
+        None => normalize_default(bounds, wanted, history, downscale, now),
+        Some(behavior) => normalize_with_behavior(behavior, bounds, wanted, history, downscale, now),
     };
     remember(&mut history.recommended, now, wanted);
     settled
@@ -164,22 +164,22 @@ fn settled(
     held: ConditionReason,
     replicas: i32,
     limit: ConditionReason,
-) -> Settled {
+) -> NormalizedReplicas {
     let is_limited = replicas != stable;
     let (stable, limit) =
         (if stable == wanted { READY } else { held }, if is_limited { limit } else { IN_RANGE });
-    Settled { replicas, stable, is_limited, limit }
+    NormalizedReplicas { replicas, stable, is_limited, limit }
 }
 
 /// Applies the rules for an autoscaler without `behavior`: scale up to at most double the replicas or 4,
 /// whichever is larger.
-fn simple(
+fn normalize_default(
     bounds: Bounds,
     wanted: i32,
     history: &History,
     downscale: SignedDuration,
     now: Timestamp,
-) -> Settled {
+) -> NormalizedReplicas {
     let stable = history.since(downscale, now).fold(wanted, i32::max);
     let fastest = bounds.current.saturating_mul(2).max(4);
     let (max, why) = if bounds.max > fastest { (fastest, TOO_FAST_UP) } else { (bounds.max, TOO_MANY) };
@@ -187,14 +187,14 @@ fn simple(
     settled(stable, wanted, DOWN_STABILIZED, replicas, limit)
 }
 
-fn ruled(
+fn normalize_with_behavior(
     behavior: &HorizontalPodAutoscalerBehavior,
     bounds: Bounds,
     wanted: i32,
     history: &History,
     downscale: SignedDuration,
     now: Timestamp,
-) -> Settled {
+) -> NormalizedReplicas {
     let Bounds { current, min, max } = bounds;
     let up = Rules::new(behavior.scale_up.as_ref(), SignedDuration::ZERO, &[("Pods", 4), ("Percent", 100)]);
     let down = Rules::new(behavior.scale_down.as_ref(), downscale, &[("Percent", 100)]);
@@ -236,7 +236,7 @@ mod tests {
             let got = settle(behavior.as_ref(), bounds, *wanted, &mut history, DOWNSCALE, at(*seconds));
             reasons = (got.stable.0, got.limit.0);
             if got.replicas != current {
-                history.scaled(current, got.replicas, at(*seconds));
+                history.record_scale_event(current, got.replicas, at(*seconds));
                 current = got.replicas;
             }
         }
@@ -259,7 +259,7 @@ mod tests {
         let down = json!({"scaleDown": {"stabilizationWindowSeconds": 0, "policies": [policy]}});
         check(down, 200, &[(1, 3)], (3, "ReadyForNewScale", "DesiredWithinRange"));
         let mut history = History::default();
-        (0..2).for_each(|_| history.scaled(i32::MAX, 1, at(0)));
+        (0..2).for_each(|_| history.record_scale_event(i32::MAX, 1, at(0)));
         assert_eq!(history.size_before(60, 1, at(1)), i32::MAX);
     }
 

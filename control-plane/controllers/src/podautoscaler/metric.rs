@@ -129,7 +129,7 @@ impl Evaluator<'_> {
     async fn pods(&self, source: &PodsMetricSource) -> Outcome {
         let metric = &source.metric;
         let readings = self.sources.pods(metric).await;
-        let readings = readings.map_err(|why| unable(&metric.name, why))?;
+        let readings = readings.map_err(|why| fetch_error(&metric.name, why))?;
         let goal = source.target.average_value.as_ref().map_or(0, millis);
         let proposal = self.calculator.by_pods(&readings, Goal::Amount(goal), false)?;
         let current =
@@ -147,7 +147,7 @@ impl Evaluator<'_> {
         let (object, metric) = (&source.described_object, &source.metric);
         let value = self.sources.object(object, metric).await.map_err(|why| {
             let place = format!("{} {}/{}", object.kind, self.sources.namespace, object.name);
-            format!("{} on {place}", unable(&metric.name, why))
+            format!("{} on {place}", fetch_error(&metric.name, why))
         })?;
         let (replicas, current) = self.total(value, &source.target, "object")?;
         let (metric, described_object) = (metric.clone(), object.clone());
@@ -198,7 +198,7 @@ impl Evaluator<'_> {
     }
 }
 
-fn unable(metric: &str, why: impl Display) -> String {
+fn fetch_error(metric: &str, why: impl Display) -> String {
     format!("unable to get metric {metric}: {why}")
 }
 

@@ -14,7 +14,7 @@ use crate::pods::{self, Container, Pod, Requests};
 
 /// A metric sample for one pod.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub(super) struct Reading {
+pub(super) struct PodSample {
     /// The value in milli-units.
     pub(super) value: i64,
     /// The time of the sample.
@@ -24,7 +24,7 @@ pub(super) struct Reading {
 }
 
 /// Metric samples by pod name.
-pub(super) type Readings = BTreeMap<String, Reading>;
+pub(super) type Readings = BTreeMap<String, PodSample>;
 
 /// The target average per pod.
 #[derive(Clone, Copy, Debug)]
@@ -115,7 +115,7 @@ impl Calculator<'_> {
             Goal::Utilization { resource, container, .. } => requests(self.pods, resource, container)?,
             Goal::Amount(_) => BTreeMap::new(),
         };
-        let Ratio { ratio, average, utilization } = relate(&used, &requests, goal)?;
+        let Ratio { ratio, average, utilization } = usage_ratio(&used, &requests, goal)?;
         let proposal = |replicas| Ok(Proposal { replicas, average, utilization });
         let grows_unready = ratio > 1.0 && !groups.unready.is_empty();
         if !grows_unready && groups.missing.is_empty() {
@@ -142,7 +142,7 @@ impl Calculator<'_> {
         if grows_unready {
             used.extend(groups.unready.iter().map(|name| (*name, 0)));
         }
-        let careful = relate(&used, &requests, goal)?.ratio;
+        let careful = usage_ratio(&used, &requests, goal)?.ratio;
         let replicas = ceil(careful * used.len() as f64 * self.weight);
         let turns = (ratio < 1.0 && careful > 1.0)
             || (ratio > 1.0 && careful < 1.0)
@@ -195,7 +195,7 @@ impl Calculator<'_> {
     }
 
     /// Returns whether the pod's CPU sample may reflect startup instead of load.
-    fn is_starting(&self, pod: &Pod, reading: &Reading) -> bool {
+    fn is_starting(&self, pod: &Pod, reading: &PodSample) -> bool {
         let started = pod.status.as_ref().and_then(|status| status.start_time.as_ref());
         let (Some(ready), Some(started)) = (pods::condition(pod, "Ready"), started) else { return true };
         let changed = ready.last_transition_time.as_ref().map_or(Timestamp::UNIX_EPOCH, |time| time.0);
@@ -208,7 +208,7 @@ impl Calculator<'_> {
     }
 }
 
-fn relate(
+fn usage_ratio(
     used: &BTreeMap<&str, i64>,
     requests: &BTreeMap<&str, i64>,
     goal: Goal<'_>,
@@ -320,7 +320,7 @@ mod tests {
         let (at, window) = (NOW.parse().unwrap(), SignedDuration::from_secs(15));
         values
             .iter()
-            .map(|(name, value)| ((*name).to_owned(), Reading { value: *value, at, window }))
+            .map(|(name, value)| ((*name).to_owned(), PodSample { value: *value, at, window }))
             .collect()
     }
 

@@ -9,7 +9,7 @@ use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::autoscaling::v2::{CrossVersionObjectReference, MetricIdentifier};
 use serde_json::Value;
 
-use super::replicas::{Reading, Readings};
+use super::replicas::{PodSample, Readings};
 use crate::discovery::group_of;
 
 /// Custom metrics API versions, newest first. An adapter may serve either or both.
@@ -38,7 +38,7 @@ impl Sources<'_> {
         if items.is_empty() {
             return Err("no metrics returned from resource metrics API".into());
         }
-        Ok(items.iter().filter_map(|pod| used(pod, resource, container)).collect())
+        Ok(items.iter().filter_map(|pod| parse_pod_metrics(pod, resource, container)).collect())
     }
 
     /// Fetches a custom metric for each pod.
@@ -51,7 +51,7 @@ impl Sources<'_> {
         if items.is_empty() {
             return Err("no metrics returned from custom metrics API".into());
         }
-        Ok(items.iter().filter_map(reported).collect())
+        Ok(items.iter().filter_map(parse_metric_value).collect())
     }
 
     /// Fetches a custom metric for one object, in milli-units.
@@ -136,22 +136,22 @@ fn value(item: &Value) -> Option<i64> {
 }
 
 /// Parses a `PodMetricsList` item. Returns `None` if any selected container lacks the metric.
-fn used(pod: &Value, resource: &str, container: &str) -> Option<(String, Reading)> {
+fn parse_pod_metrics(pod: &Value, resource: &str, container: &str) -> Option<(String, PodSample)> {
     let is_meant = |c: &&Value| container.is_empty() || text(c, "name") == container;
     let mut values = items(pod, "containers").iter().filter(is_meant).map(|c| millis(&c["usage"][resource]));
     let first = values.next()??;
     let value = values.try_fold(first, |sum, value| Some(sum.saturating_add(value?)))?;
     let at = text(pod, "timestamp").parse().ok()?;
     let window = go_duration::parse_nanos(text(pod, "window")).map_or(WINDOW, SignedDuration::from_nanos);
-    Some((text(&pod["metadata"], "name").to_owned(), Reading { value, at, window }))
+    Some((text(&pod["metadata"], "name").to_owned(), PodSample { value, at, window }))
 }
 
 /// Parses a `MetricValueList` item.
-fn reported(item: &Value) -> Option<(String, Reading)> {
+fn parse_metric_value(item: &Value) -> Option<(String, PodSample)> {
     let seconds = item["windowSeconds"].as_i64().or_else(|| item["window"].as_i64());
     let window = seconds.map_or(WINDOW, SignedDuration::from_secs);
     let at = text(item, "timestamp").parse().unwrap_or(Timestamp::UNIX_EPOCH);
-    Some((text(&item["describedObject"], "name").to_owned(), Reading { value: value(item)?, at, window }))
+    Some((text(&item["describedObject"], "name").to_owned(), PodSample { value: value(item)?, at, window }))
 }
 
 fn metric_selector(metric: &MetricIdentifier) -> String {
@@ -168,10 +168,12 @@ mod tests {
     fn pod_usage_is_the_sum_of_container_usage() {
         let pod = json!({"metadata": {"name": "p"}, "timestamp": "2026-01-01T00:00:00Z", "window": "1m5.5s",
             "containers": [{"name": "a", "usage": {"cpu": "250m", "memory": "1Ki"}}, {"name": "b", "usage": {"cpu": "1500000n"}}]});
-        let of = |resource, container| used(&pod, resource, container).map(|(_, reading)| reading.value);
+        let of = |resource, container| {
+            parse_pod_metrics(&pod, resource, container).map(|(_, reading)| reading.value)
+        };
         assert_eq!((of("cpu", ""), of("cpu", "b"), of("cpu", "c")), (Some(252), Some(2), None));
         assert_eq!((of("memory", ""), of("memory", "a")), (None, Some(1_024_000)));
-        assert_eq!(used(&pod, "cpu", "").unwrap().1.window, SignedDuration::from_millis(65_500));
+        assert_eq!(parse_pod_metrics(&pod, "cpu", "").unwrap().1.window, SignedDuration::from_millis(65_500));
     }
 
     #[test]

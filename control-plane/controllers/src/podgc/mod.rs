@@ -133,9 +133,12 @@ impl Controller {
 /// Returns the pod with phase `Failed`, and with a disruption condition if its node is gone.
 fn failed(pod: &Pod, why: plan::DeletionReason) -> Pod {
     let mut pod = match why {
-        plan::DeletionReason::NodeGone => {
-            pods::disrupted(pod, "DeletionByPodGC", "PodGC: node no longer exists", client::clock::now())
-        }
+        plan::DeletionReason::NodeGone => pods::with_disruption_target(
+            pod,
+            "DeletionByPodGC",
+            "PodGC: node no longer exists",
+            client::clock::now(),
+        ),
         plan::DeletionReason::OutOfService
         | plan::DeletionReason::TerminatingUnscheduled
         | plan::DeletionReason::NodeRebooted

@@ -112,7 +112,7 @@ pub(crate) fn claim_of(pod: &Pod, volume: &Volume) -> Option<String> {
 }
 
 /// Returns the pod with a `DisruptionTarget` condition.
-pub(crate) fn disrupted(pod: &Pod, reason: &str, message: &str, now: Timestamp) -> Pod {
+pub(crate) fn with_disruption_target(pod: &Pod, reason: &str, message: &str, now: Timestamp) -> Pod {
     let mut pod = pod.clone();
     let conditions = pod.status.get_or_insert_default().conditions.get_or_insert_default();
     conditions.retain(|c| c.type_ != "DisruptionTarget");
@@ -168,7 +168,7 @@ mod tests {
         let pod: Pod = client.patch("ns", "p", "status", PatchType::Merge, &running).await.unwrap();
         assert!(client.update_status(&pod).await.is_err());
 
-        write_state(&client, &disrupted(&pod, "Why", "", Timestamp::UNIX_EPOCH)).await.unwrap();
+        write_state(&client, &with_disruption_target(&pod, "Why", "", Timestamp::UNIX_EPOCH)).await.unwrap();
         assert!(write_state(&client, &pod).await.unwrap_err().is_conflict());
         let stored: KubePod = client.get("ns", "p").await.unwrap();
         assert_eq!(stored.spec.unwrap().containers[0].image.as_deref(), Some("i"));

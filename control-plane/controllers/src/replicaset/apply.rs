@@ -11,7 +11,7 @@ use super::{
     plan::{Action, plan, recheck, status},
 };
 use crate::{
-    podcontrol::{from_template, why},
+    podcontrol::{error_message, from_template},
     pods::{self, Pod},
 };
 
@@ -36,7 +36,10 @@ impl<S: Replicated> Controller<S> {
             }
         };
         let mut status = status(view, pods, now);
-        set_failure(&mut status, managed.as_ref().err().map(|(reason, error)| (*reason, why(error))));
+        set_failure(
+            &mut status,
+            managed.as_ref().err().map(|(reason, error)| (*reason, error_message(error))),
+        );
         if let Some(changed) = set.changed(status) {
             self.client.send_status(&changed).await?;
         }

@@ -21,7 +21,7 @@ use self::kind::Replicated;
 use crate::{
     Options,
     catalog::READ,
-    claim::{Claimant, concerned},
+    claim::{Claimant, affected_owners},
     limits,
     pacing::{enqueue_pods, enqueue_workloads},
     packed::{self, Packed},
@@ -66,7 +66,7 @@ fn start_for<S: Replicated>(context: &Context) {
     enqueue_workloads(&sets, &queue);
     enqueue_pods(&pods, &queue, {
         let sets = sets.clone();
-        move |change| concerned::<S, _, _>(&sets, change, Packed::may_select)
+        move |change| affected_owners::<S, _, _>(&sets, change, Packed::may_select)
     });
     let control = PodControl { client: context.client.clone(), recorder, expectations: Default::default() };
     context.controller_with_queue(S::NAME, queue).run(Controller {

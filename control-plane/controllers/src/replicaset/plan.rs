@@ -37,7 +37,7 @@ pub(super) fn plan(
         return Action::Keep;
     }
     let active: Vec<Arc<Pod>> = pods.iter().filter(|p| pods::is_active(p)).cloned().collect();
-    let wanted = wanted(set);
+    let wanted = desired_replicas(set);
     if active.len() < wanted {
         let missing = (wanted - active.len()).min(limits::BURST_PODS);
         return backoff(pods, missing, now).map_or(Action::Create(missing), Action::BackOff);
@@ -66,7 +66,7 @@ fn backoff(pods: &[Arc<Pod>], missing: usize, now: Timestamp) -> Option<Duration
 }
 
 /// Returns the desired replica count.
-pub(super) fn wanted(set: &ReplicaSet) -> usize {
+pub(super) fn desired_replicas(set: &ReplicaSet) -> usize {
     let replicas = set.spec.replicas.unwrap_or(1);
     usize::try_from(replicas).unwrap_or(0)
 }

@@ -66,7 +66,7 @@ impl ForPods {
         let before =
             pod.status.as_ref().and_then(|status| status.resource_claim_statuses.clone()).unwrap_or_default();
         let mut statuses = before.clone();
-        for wanted in plan::wanted(pod) {
+        for wanted in plan::pod_claims(pod) {
             let name = match plan::need(pod, wanted, &owned) {
                 Need::Nothing => continue,
                 Need::Record(name) => name.to_owned(),
@@ -104,7 +104,7 @@ impl ForPods {
     /// Reserves a pod's claims. A pod created with `nodeName` bypasses the scheduler, which normally does
     /// this.
     async fn reserve(&self, pod: &Pod) -> Result<(), Error> {
-        for wanted in plan::wanted(pod) {
+        for wanted in plan::pod_claims(pod) {
             let claim =
                 plan::claim_name(pod, wanted).and_then(|name| self.claims.find(refs::namespace(pod), name));
             let Some(claim) = claim else { continue };

@@ -42,7 +42,7 @@ pub(crate) fn start(context: &Context, _: &Options) {
     context
         .controller("resource-claim-creation")
         .watches(&pods, |change| {
-            if plan::wanted(change.object()).is_empty() { Vec::new() } else { vec![change.key()] }
+            if plan::pod_claims(change.object()).is_empty() { Vec::new() } else { vec![change.key()] }
         })
         .watches(&claims, move |change| {
             let users = users.by_index(BY_RESOURCE_CLAIM, &change.key().to_string());
@@ -66,7 +66,7 @@ pub(crate) fn start(context: &Context, _: &Options) {
 }
 
 fn used_by(pod: &Pod) -> Vec<ObjectKey> {
-    let names = plan::wanted(pod).iter().filter_map(|wanted| plan::claim_name(pod, wanted));
+    let names = plan::pod_claims(pod).iter().filter_map(|wanted| plan::claim_name(pod, wanted));
     let extended = pod.status.as_ref().and_then(|status| status.extended_resource_claim_status.as_ref());
     let names = names.chain(extended.map(|status| status.resource_claim_name.as_str()));
     names.map(|name| ObjectKey::new(refs::namespace(pod), name)).collect()

@@ -21,17 +21,17 @@ const POD_CLAIM_NAME: &str = "resource.kubernetes.io/pod-claim-name";
 const PREFIX_BYTES_MAX: usize = 57;
 
 /// Returns the resource claims listed in the pod's spec.
-pub(super) fn wanted(pod: &Pod) -> &[PodResourceClaim] {
+pub(super) fn pod_claims(pod: &Pod) -> &[PodResourceClaim] {
     pod.spec.as_ref().and_then(|spec| spec.resource_claims.as_deref()).unwrap_or_default()
 }
 
 /// Returns the ResourceClaim's name, or `None` if it is not created yet or not needed.
 pub(super) fn claim_name<'a>(pod: &'a Pod, wanted: &'a PodResourceClaim) -> Option<&'a str> {
-    wanted.resource_claim_name.as_deref().or_else(|| recorded(pod, wanted)?)
+    wanted.resource_claim_name.as_deref().or_else(|| recorded_claim_name(pod, wanted)?)
 }
 
 /// Returns the generated claim's name from the pod status. `Some(None)` means that no claim is needed.
-fn recorded<'a>(pod: &'a Pod, wanted: &PodResourceClaim) -> Option<Option<&'a str>> {
+fn recorded_claim_name<'a>(pod: &'a Pod, wanted: &PodResourceClaim) -> Option<Option<&'a str>> {
     let statuses = pod.status.as_ref()?.resource_claim_statuses.as_ref()?;
     Some(statuses.iter().find(|status| status.name == wanted.name)?.resource_claim_name.as_deref())
 }
@@ -56,7 +56,7 @@ pub(super) enum Need<'a> {
 pub(super) fn need<'a>(pod: &Pod, wanted: &'a PodResourceClaim, owned: &'a [Arc<ResourceClaim>]) -> Need<'a> {
     let Some(template) = &wanted.resource_claim_template_name else { return Need::Nothing };
     let exists = |name: &str| owned.iter().any(|claim| refs::name(&**claim) == name);
-    if recorded(pod, wanted).is_some_and(|name| name.is_none_or(exists)) {
+    if recorded_claim_name(pod, wanted).is_some_and(|name| name.is_none_or(exists)) {
         return Need::Nothing;
     }
     let is_for_it = |claim: &&Arc<ResourceClaim>| {
@@ -154,7 +154,7 @@ mod tests {
             let pod: Pod = serde_json::from_value(json!({"status": {"resourceClaimStatuses": statuses},
                 "spec": {"containers": [], "resourceClaims": [{"name": "gpu", "resourceClaimTemplateName": "t"}]}}))
             .unwrap();
-            assert_eq!(need(&pod, &wanted(&pod)[0], owned), expect, "{statuses}");
+            assert_eq!(need(&pod, &pod_claims(&pod)[0], owned), expect, "{statuses}");
         }
     }
 

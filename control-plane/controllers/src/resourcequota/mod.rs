@@ -25,7 +25,7 @@ use k8s_openapi::{
 };
 use serde_json::Value;
 
-use self::sources::{Measured, Source, Sources};
+use self::sources::{MeasuredUsage, Source, Sources};
 use crate::{Options, catalog::READ, limits};
 
 /// A quota recalculation to perform.
@@ -149,7 +149,7 @@ impl Controller {
         quota: &Quota,
         resource: &GroupVersionResource,
         source: &dyn Source,
-    ) -> Result<Measured, Error> {
+    ) -> Result<MeasuredUsage, Error> {
         let (namespace, since) = (refs::namespace(object), refs::revision(&object.metadata));
         if tokio::time::timeout(limits::QUOTA_SYNC_TIMEOUT, source.wait_synced()).await.is_err() {
             return Err(Error::internal(

@@ -33,7 +33,7 @@ use super::Item;
 use crate::{bare::BareCache, discovery};
 
 /// Measured usage, and the next time at which part of it expires.
-pub(super) struct Measured {
+pub(super) struct MeasuredUsage {
     pub(super) amounts: Amounts,
     pub(super) ends: Option<Timestamp>,
 }
@@ -44,7 +44,7 @@ pub(super) trait Source: Send + Sync {
     /// Returns the revision that the cache has reached.
     fn revision(&self) -> u64;
     /// Measures a namespace's usage of a quota.
-    fn measure(&self, quota: &Quota, namespace: &str, now: Timestamp) -> Measured;
+    fn measure(&self, quota: &Quota, namespace: &str, now: Timestamp) -> MeasuredUsage;
     /// Waits for the initial list.
     async fn wait_synced(&self);
     /// Returns whether this source's informer has stopped.
@@ -59,7 +59,7 @@ pub(super) fn measure(
     resource: &GroupResource,
     objects: &[Value],
     now: Timestamp,
-) -> Measured {
+) -> MeasuredUsage {
     let costs: Vec<Cost> = objects.iter().map(|object| Cost::of(resource, object)).collect();
     of_costs(quota, resource, costs.iter(), now)
 }
@@ -69,19 +69,19 @@ fn of_costs<'a>(
     resource: &GroupResource,
     costs: impl Iterator<Item = &'a Cost> + Clone,
     now: Timestamp,
-) -> Measured {
-    let ends = costs.clone().filter_map(Cost::ends).filter(|at| *at >= now).min();
-    Measured { amounts: quota.measure(resource, costs, now), ends }
+) -> MeasuredUsage {
+    let ends = costs.clone().filter_map(Cost::expires_at).filter(|at| *at >= now).min();
+    MeasuredUsage { amounts: quota.measure(resource, costs, now), ends }
 }
 
 /// An object reduced to its identity and quota cost.
-struct Priced<K> {
+struct ObjectCost<K> {
     metadata: ObjectMeta,
     cost: Cost,
     kind: PhantomData<fn() -> K>,
 }
 
-impl<'de, K: client::Object> Deserialize<'de> for Priced<K> {
+impl<'de, K: client::Object> Deserialize<'de> for ObjectCost<K> {
     fn deserialize<D: Deserializer<'de>>(source: D) -> Result<Self, D::Error> {
         let object = Value::deserialize(source)?;
         let cost = Cost::of(&resource_of::<K>().group_resource(), &object);
@@ -98,7 +98,7 @@ impl<'de, K: client::Object> Deserialize<'de> for Priced<K> {
     }
 }
 
-impl<K: client::Object> Cached for Priced<K> {
+impl<K: client::Object> Cached for ObjectCost<K> {
     fn meta(&self) -> &ObjectMeta {
         &self.metadata
     }
@@ -109,12 +109,12 @@ impl<K: client::Object> Cached for Priced<K> {
 }
 
 #[async_trait]
-impl<K: client::Object> Source for Informer<Priced<K>> {
+impl<K: client::Object> Source for Informer<ObjectCost<K>> {
     fn revision(&self) -> u64 {
         Informer::revision(self)
     }
 
-    fn measure(&self, quota: &Quota, namespace: &str, now: Timestamp) -> Measured {
+    fn measure(&self, quota: &Quota, namespace: &str, now: Timestamp) -> MeasuredUsage {
         let objects = self.in_namespace(namespace);
         let resource = resource_of::<K>().group_resource();
         of_costs(quota, &resource, objects.iter().map(|object| &object.cost), now)
@@ -126,14 +126,14 @@ impl<K: client::Object> Source for Informer<Priced<K>> {
 }
 
 /// A source for resources that are limited only by object count.
-struct Counted {
+struct CountSource {
     resource: GroupResource,
     informer: Arc<dyn BareCache>,
     is_aggregated: bool,
 }
 
 #[async_trait]
-impl Source for Counted {
+impl Source for CountSource {
     fn revision(&self) -> u64 {
         // An aggregated API server's resource versions are not comparable with the quota's.
         if self.is_aggregated { 0 } else { self.informer.seen_revision() }
@@ -143,7 +143,7 @@ impl Source for Counted {
         self.informer.has_stopped()
     }
 
-    fn measure(&self, quota: &Quota, namespace: &str, now: Timestamp) -> Measured {
+    fn measure(&self, quota: &Quota, namespace: &str, now: Timestamp) -> MeasuredUsage {
         let count = self.informer.keys_in(namespace).len();
         let one = Cost::of(&self.resource, &Value::Null);
         of_costs(quota, &self.resource, std::iter::repeat_n(&one, count), now)
@@ -241,7 +241,7 @@ impl Sources {
     }
 
     fn price<K: client::Object>(&self, resource: GroupVersionResource) {
-        let informer = self.shared.informers.custom::<Priced<K>>(&resource, Selection::default());
+        let informer = self.shared.informers.custom::<ObjectCost<K>>(&resource, Selection::default());
         self.shared.followed.write().insert(resource.clone(), Arc::new(informer.clone()));
         let sources = self.clone();
         informer.on_change(move |change| {
@@ -256,7 +256,7 @@ impl Sources {
 
     fn count(&self, kind: &ApiResource) {
         let (resource, informer) = (kind.resource.clone(), discovery::cache(&self.shared.informers, kind));
-        let counted = Counted {
+        let counted = CountSource {
             resource: resource.group_resource(),
             informer: informer.clone(),
             is_aggregated: kind.aggregated,

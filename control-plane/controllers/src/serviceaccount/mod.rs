@@ -103,8 +103,9 @@ impl Reconcile for Accounts {
 
     async fn reconcile(&self, key: &ObjectKey) -> Result<After, Error> {
         if is_active(&self.namespaces, key) && self.accounts.find(&key.name, ACCOUNT).is_none() {
-            let account = ServiceAccount { metadata: named(&key.name, ACCOUNT), ..ServiceAccount::default() };
-            tolerant(self.client.create(&account).await)?;
+            let account =
+                ServiceAccount { metadata: object_meta(&key.name, ACCOUNT), ..ServiceAccount::default() };
+            ignore_expected_errors(self.client.create(&account).await)?;
         }
         Ok(After::Change)
     }
@@ -130,7 +131,8 @@ impl Publisher {
         if current == Some(&root_ca) {
             return Ok(());
         }
-        let mut metadata = known.as_ref().map_or_else(|| named(namespace, ROOT_CA), |b| b.metadata.clone());
+        let mut metadata =
+            known.as_ref().map_or_else(|| object_meta(namespace, ROOT_CA), |b| b.metadata.clone());
         metadata
             .annotations
             .get_or_insert_default()
@@ -138,18 +140,18 @@ impl Publisher {
         let data = Some([(ROOT_CA_KEY.to_owned(), root_ca)].into());
         let bundle = ConfigMap { metadata, data, ..ConfigMap::default() };
         match known {
-            None => tolerant(self.client.create(&bundle).await),
+            None => ignore_expected_errors(self.client.create(&bundle).await),
             Some(_) => self.client.update(&bundle).await.map(|_| ()),
         }
     }
 }
 
-fn named(namespace: &str, name: &str) -> ObjectMeta {
+fn object_meta(namespace: &str, name: &str) -> ObjectMeta {
     ObjectMeta { namespace: Some(namespace.to_owned()), name: Some(name.to_owned()), ..ObjectMeta::default() }
 }
 
 /// Ignores errors caused by an existing object or a terminating namespace.
-fn tolerant<K>(outcome: Result<K, Error>) -> Result<(), Error> {
+fn ignore_expected_errors<K>(outcome: Result<K, Error>) -> Result<(), Error> {
     match outcome {
         Err(error) if !error.is_already_exists() && !error.is_namespace_terminating() => Err(error),
         _ => Ok(()),

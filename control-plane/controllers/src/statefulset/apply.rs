@@ -17,7 +17,7 @@ use super::{
 use crate::{
     claim::Claimant,
     history,
-    podcontrol::why,
+    podcontrol::error_message,
     pods::{self, Pod},
     writes::{delete_seen, if_found},
 };
@@ -101,8 +101,10 @@ impl Controller {
             }
             Err(error) => {
                 if !error.is_namespace_terminating() && !error.is_already_exists() {
-                    let message =
-                        format!("Create Pod {name} in StatefulSet {owner} failed error: {}", why(&error));
+                    let message = format!(
+                        "Create Pod {name} in StatefulSet {owner} failed error: {}",
+                        error_message(&error)
+                    );
                     self.recorder.warning(set, "FailedCreate", message);
                 }
                 Err(error)
@@ -130,7 +132,7 @@ impl Controller {
                 Err(error) => {
                     let message = format!(
                         "Create Claim {name} for Pod {pod} in StatefulSet {owner} failed error: {}",
-                        why(&error)
+                        error_message(&error)
                     );
                     self.recorder.warning(set, "FailedCreate", message);
                     return Err(error);

@@ -36,7 +36,7 @@ fn policy(set: &StatefulSet) -> (bool, bool) {
     )
 }
 
-fn means<K: Object>(owner: &OwnerReference, object: &K) -> bool {
+fn refers_to<K: Object>(owner: &OwnerReference, object: &K) -> bool {
     owner.api_version == K::api_version(&()) && owner.kind == K::kind(&()) && owner.name == refs::name(object)
 }
 
@@ -49,7 +49,7 @@ pub(super) fn is_stale(set: &StatefulSet, pod: &str, claim: &PersistentVolumeCla
 /// Checks a PVC's owner references against the retention policy.
 pub(super) fn owners(set: &StatefulSet, pod: &Pod, claim: &PersistentVolumeClaim) -> Owners {
     let all = claim.metadata.owner_references.as_deref().unwrap_or(&[]);
-    let is_ours = |o: &&OwnerReference| means(o, set) || means(o, pod);
+    let is_ours = |o: &&OwnerReference| refers_to(o, set) || refers_to(o, pod);
     // A PVC owned by an earlier StatefulSet or pod with the same name is left to the garbage collector.
     if all.iter().filter(is_ours).any(|o| o.uid != refs::uid(set) && o.uid != refs::uid(pod)) {
         return Owners::Keep;

@@ -24,7 +24,7 @@ use k8s_openapi::api::{
 use crate::{
     Options,
     catalog::READ,
-    claim::{Claimant, concerned, selects},
+    claim::{Claimant, affected_owners, selects},
     history, limits,
     pacing::enqueue_pods,
     pods::{self, Pod},
@@ -65,7 +65,7 @@ pub(crate) fn start(context: &Context, _: &Options) {
     enqueue_pods(&controller.pods, &queue, {
         let sets = controller.sets.clone();
         move |change| {
-            concerned::<StatefulSet, _, _>(&sets, change, |set, l| selects(Some(&set.spec.selector), l))
+            affected_owners::<StatefulSet, _, _>(&sets, change, |set, l| selects(Some(&set.spec.selector), l))
         }
     });
     context
@@ -74,22 +74,24 @@ pub(crate) fn start(context: &Context, _: &Options) {
         .watches(&controller.revisions, {
             let sets = controller.sets.clone();
             move |change| {
-                concerned::<StatefulSet, _, _>(&sets, change, |set, l| selects(Some(&set.spec.selector), l))
+                affected_owners::<StatefulSet, _, _>(&sets, change, |set, l| {
+                    selects(Some(&set.spec.selector), l)
+                })
             }
         })
         .watches(&controller.pods, {
             let sets = controller.sets.clone();
-            move |change| unblocked(&sets, change)
+            move |change| unblocked_sets(&sets, change)
         })
         .watches(&controller.claims, {
             let sets = controller.sets.clone();
-            move |change| unblocked(&sets, change)
+            move |change| unblocked_sets(&sets, change)
         })
         .run(controller);
 }
 
 /// Returns the StatefulSets that may have been waiting for the name of a deleted pod or claim.
-fn unblocked<K: Cached>(sets: &Informer<StatefulSet>, change: &Change<K>) -> Vec<ObjectKey> {
+fn unblocked_sets<K: Cached>(sets: &Informer<StatefulSet>, change: &Change<K>) -> Vec<ObjectKey> {
     if change.new.is_some() {
         return Vec::new();
     }

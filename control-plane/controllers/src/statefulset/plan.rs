@@ -63,7 +63,7 @@ pub(super) fn plan(set: &StatefulSet, all: &[Arc<Pod>], update: &str, now: Times
     let current =
         before.current_revision.clone().filter(|r| !r.is_empty()).unwrap_or_else(|| update.to_owned());
     let mut draft = Draft::new(set, all, current, update, now);
-    let moved_on = draft.sizes() && draft.condemned();
+    let moved_on = draft.sizes() && draft.delete_condemned();
     if moved_on {
         draft.update();
     }
@@ -142,7 +142,7 @@ impl<'a> Draft<'a> {
     }
 
     /// Plans the deletion of excess pods, highest ordinal first. Returns `false` if later steps must wait.
-    fn condemned(&mut self) -> bool {
+    fn delete_condemned(&mut self) -> bool {
         let range = range(self.set);
         let is_well = |pod: &Arc<Pod>| !refs::is_terminating(&**pod) && self.is_available(pod);
         let beyond = self.by_ordinal.iter().filter(|(ordinal, _)| !range.contains(ordinal));

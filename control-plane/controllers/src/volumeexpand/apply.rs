@@ -88,7 +88,7 @@ impl Controller {
         let status = json!({
             "capacity": {"storage": volumes::capacity(volume).to_string()},
             "allocatedResourceStatuses": {"storage": null},
-            "conditions": plan::settled(claim),
+            "conditions": plan::conditions_after_resize(claim),
         });
         merge_status(&self.client, claim, status).await?;
         let message = format!("MountVolume.NodeExpandVolume succeeded for volume {:?}", refs::name(volume));

@@ -68,7 +68,7 @@ pub(super) fn size_text(claim: &PersistentVolumeClaim) -> String {
 }
 
 /// Returns the claim's conditions after a completed expansion.
-pub(super) fn settled(claim: &PersistentVolumeClaim) -> Vec<PersistentVolumeClaimCondition> {
+pub(super) fn conditions_after_resize(claim: &PersistentVolumeClaim) -> Vec<PersistentVolumeClaimCondition> {
     let all = claim.status.iter().flat_map(|status| status.conditions.iter().flatten());
     all.filter(|condition| !OF_GROWTH.contains(&condition.type_.as_str())).cloned().collect()
 }

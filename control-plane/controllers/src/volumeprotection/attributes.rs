@@ -41,13 +41,13 @@ pub(crate) fn start(context: &Context, _: &Options) {
     context
         .controller("vac-protection")
         .reconciles(&controller.classes)
-        .watches(&controller.claims, |change| freed(change, of_claim))
-        .watches(&controller.volumes, |change| freed(change, of_volume))
+        .watches(&controller.claims, |change| released_classes(change, of_claim))
+        .watches(&controller.volumes, |change| released_classes(change, of_volume))
         .run(controller);
 }
 
 /// Returns the classes that the object no longer references after this change.
-fn freed<K: Cached>(change: &Change<K>, named: fn(&K) -> BTreeSet<String>) -> Vec<ObjectKey> {
+fn released_classes<K: Cached>(change: &Change<K>, named: fn(&K) -> BTreeSet<String>) -> Vec<ObjectKey> {
     let of =
         |object: &Option<std::sync::Arc<K>>| object.as_ref().map(|object| named(object)).unwrap_or_default();
     of(&change.old).difference(&of(&change.new)).map(|name| ObjectKey::new("", name)).collect()

@@ -41,12 +41,12 @@ pub(crate) fn start(context: &Context, _: &Options) {
     context
         .controller("pvc-protection")
         .reconciles(&controller.claims)
-        .watches(&controller.pods, freed)
+        .watches(&controller.pods, released_claims)
         .run(controller);
 }
 
 /// Returns the PVCs that the pod may have stopped using with this change.
-fn freed(change: &Change<Pod>) -> Vec<ObjectKey> {
+fn released_claims(change: &Change<Pod>) -> Vec<ObjectKey> {
     let Some(old) = &change.old else { return Vec::new() };
     let is_over = |new: &Pod| refs::uid(new) != refs::uid(&**old) || is_shut_down(new);
     if change.new.as_ref().is_some_and(|new| !is_over(new)) {

@@ -34,7 +34,7 @@ pub(super) fn check(
 }
 
 impl Literals<'_> {
-    fn fault(&mut self, node: &Node, message: String) {
+    fn report_error(&mut self, node: &Node, message: String) {
         self.issues.push(Issue::new(self.tree.at(node.id), message));
     }
 
@@ -76,7 +76,7 @@ impl Literals<'_> {
             _ => true,
         };
         if !valid {
-            self.fault(first, format!("invalid {} argument", call.function));
+            self.report_error(first, format!("invalid {} argument", call.function));
         }
     }
 
@@ -86,13 +86,14 @@ impl Literals<'_> {
             return;
         }
         if self.patterns.len() >= PATTERNS_MAX {
-            return self.fault(node, format!("expression has more than {PATTERNS_MAX} regular expressions"));
+            return self
+                .report_error(node, format!("expression has more than {PATTERNS_MAX} regular expressions"));
         }
         match pattern::compile(text, self.budget) {
             Ok(compiled) => {
                 self.patterns.insert((&**text).into(), Arc::new(compiled));
             }
-            Err(_) if function == "matches" => self.fault(node, "invalid matches argument".to_owned()),
+            Err(_) if function == "matches" => self.report_error(node, "invalid matches argument".to_owned()),
             // For functions other than `matches`, Kubernetes reports an invalid regular expression later,
             // when the expression is compiled into a program.
             Err(_) => {}
@@ -107,7 +108,7 @@ impl Literals<'_> {
         let types: Vec<Type> =
             elements.iter().map(|element| self.checked.types[element.id].clone()).collect();
         if let Err(message) = template_arguments(template, &types) {
-            self.fault(node, message);
+            self.report_error(node, message);
         }
     }
 
@@ -118,9 +119,9 @@ impl Literals<'_> {
         }
     }
 
-    fn same(&mut self, first: &Type, node: &Node, of: &Type) {
+    fn require_same_type(&mut self, first: &Type, node: &Node, of: &Type) {
         if first != of {
-            self.fault(node, format!("expected type '{first}' but found '{of}'"));
+            self.report_error(node, format!("expected type '{first}' but found '{of}'"));
         }
     }
 
@@ -132,7 +133,7 @@ impl Literals<'_> {
         let types = rest.iter().zip(1..).map(|(node, at)| (node, self.type_of(node, is_optional(at))));
         let wrong = types.into_iter().find(|(_, of)| *of != expected);
         if let Some((node, of)) = wrong.filter(|_| !mixed) {
-            self.same(&expected, node, &of);
+            self.require_same_type(&expected, node, &of);
         }
     }
 
@@ -145,8 +146,8 @@ impl Literals<'_> {
         let expected = (self.type_of(&first.key, false), self.type_of(&first.value, first.optional));
         for entry in rest.iter().filter(|_| !mixed) {
             let found = (self.type_of(&entry.key, false), self.type_of(&entry.value, entry.optional));
-            self.same(&expected.0, &entry.key, &found.0);
-            self.same(&expected.1, &entry.value, &found.1);
+            self.require_same_type(&expected.0, &entry.key, &found.0);
+            self.require_same_type(&expected.1, &entry.value, &found.1);
         }
     }
 }

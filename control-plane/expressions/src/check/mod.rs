@@ -34,13 +34,13 @@ impl std::fmt::Debug for Overload {
 
 impl Checked {
     /// Returns the function of each candidate overload of a call.
-    pub fn meanings(&self, id: Id) -> impl Iterator<Item = &'static Row> {
+    pub fn overload_functions(&self, id: Id) -> impl Iterator<Item = &'static Row> {
         self.overloads[id].iter().map(|overload| overload.row)
     }
 
     /// Returns the distinct candidate functions of a call.
     pub fn rows(&self, id: Id) -> Vec<&'static Row> {
-        let mut rows: Vec<&'static Row> = self.meanings(id).collect();
+        let mut rows: Vec<&'static Row> = self.overload_functions(id).collect();
         rows.dedup_by(|a, b| std::ptr::eq(*a, *b));
         rows
     }
@@ -111,7 +111,7 @@ impl Checker<'_> {
     fn check(&mut self, node: &mut Node) {
         let of = match &mut node.kind {
             Kind::Literal(literal) => literal_type(literal),
-            Kind::Ident(_) | Kind::Select { .. } => return self.named(node),
+            Kind::Ident(_) | Kind::Select { .. } => return self.check_name(node),
             Kind::Call(_) => return self.call(node),
             Kind::List { elements, optional } => self.list(elements, optional),
             Kind::Map(_) => self.map(node),
@@ -122,7 +122,7 @@ impl Checker<'_> {
     }
 
     /// Checks a variable, type name or field selection.
-    fn named(&mut self, node: &mut Node) {
+    fn check_name(&mut self, node: &mut Node) {
         if let Some(name) = qualified(node) {
             if let Some(of) = self.lookup(&name) {
                 self.types[node.id] = of;
@@ -180,14 +180,14 @@ impl Checker<'_> {
         let mut of = None;
         for (at, element) in elements.iter_mut().enumerate() {
             self.check(element);
-            let found = self.present(element, optional.binary_search(&at).is_ok());
-            of = Some(self.joined(of, found));
+            let found = self.element_type(element, optional.binary_search(&at).is_ok());
+            of = Some(self.common_type(of, found));
         }
         Type::list(of.unwrap_or_else(|| self.inference.variable()))
     }
 
     /// Returns the type of an element, unwrapping the optional for `?element`.
-    fn present(&mut self, node: &Node, optional: bool) -> Type {
+    fn element_type(&mut self, node: &Node, optional: bool) -> Type {
         let of = self.type_of(node);
         match &of {
             Type::Optional(inner) if optional => inner[0].clone(),
@@ -201,7 +201,7 @@ impl Checker<'_> {
     }
 
     /// Returns the more general of two types, or `dyn` if they are incompatible.
-    fn joined(&mut self, before: Option<Type>, of: Type) -> Type {
+    fn common_type(&mut self, before: Option<Type>, of: Type) -> Type {
         let Some(before) = before else { return of };
         if !self.inference.assignable(&before, &of) {
             return Type::Dyn;
@@ -215,10 +215,10 @@ impl Checker<'_> {
         for entry in entries {
             self.check(&mut entry.key);
             let key = self.type_of(&entry.key);
-            keys = Some(self.joined(keys, key));
+            keys = Some(self.common_type(keys, key));
             self.check(&mut entry.value);
-            let value = self.present(&entry.value, entry.optional);
-            values = Some(self.joined(values, value));
+            let value = self.element_type(&entry.value, entry.optional);
+            values = Some(self.common_type(values, value));
         }
         let keys = keys.unwrap_or_else(|| self.inference.variable());
         let values = values.unwrap_or_else(|| self.inference.variable());
@@ -236,7 +236,7 @@ impl Checker<'_> {
         };
         for init in fields {
             self.check(&mut init.value);
-            let found = self.present(&init.value, init.optional);
+            let found = self.element_type(&init.value, init.optional);
             match self.record_field(&name, &init.field) {
                 None => self.issues.push(Issue::new(init.at, format!("undefined field '{}'", init.field))),
                 Some(field) if !self.inference.assignable(&field, &found) => {

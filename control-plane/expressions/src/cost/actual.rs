@@ -52,8 +52,8 @@ pub(crate) fn before(cost: Cost, args: &[Value<'_>]) -> Result<u64, Failure> {
             };
             1 + LIST + product(size(0), depth)
         }
-        Cost::Sort | Cost::Distinct => compared(args.first())?,
-        Cost::SortBy => compared(args.get(1))?,
+        Cost::Sort | Cost::Distinct => pairwise_cost(args.first())?,
+        Cost::SortBy => pairwise_cost(args.get(1))?,
         // The CEL cost of these functions either depends on their result, which is not known yet, or is zero.
         Cost::Join | Cost::Slice | Cost::Range | Cost::Reverse | Cost::Logic | Cost::Choice => 0,
     })
@@ -98,7 +98,7 @@ fn traversal(value: &Value<'_>) -> Result<u64, Failure> {
 }
 
 /// The cost of comparing all elements of a list with each other.
-fn compared(list: Option<&Value<'_>>) -> Result<u64, Failure> {
+fn pairwise_cost(list: Option<&Value<'_>>) -> Result<u64, Failure> {
     let Some(Value::List(list)) = list else { return Ok(1 + LIST) };
     Ok(1 + LIST + pairs(list)?)
 }

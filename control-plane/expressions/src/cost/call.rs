@@ -62,7 +62,7 @@ pub(super) fn estimate(cost: Cost, args: &[Operand]) -> Estimate {
         Cost::Find => (searched(), Some(Range { min: 0, max: size(0).max })),
         Cost::Traverse => (traversal(&args[0]), None),
         Cost::Scan | Cost::Rewrite => (read(0), Some(size(0))),
-        Cost::Replace => (size(0).scaled(2.0 * TRAVERSAL), Some(replaced(size(0), size(1), size(2)))),
+        Cost::Replace => (size(0).scaled(2.0 * TRAVERSAL), Some(replaced_size(size(0), size(1), size(2)))),
         Cost::Split => {
             let max = args
                 .get(2)
@@ -70,7 +70,7 @@ pub(super) fn estimate(cost: Cost, args: &[Operand]) -> Estimate {
             (size(0).scaled(2.0 * TRAVERSAL), Some(Range { min: 0, max }))
         }
         Cost::Join => {
-            let joined = joined(&args[0], args.get(1));
+            let joined = joined_size(&args[0], args.get(1));
             (joined.scaled(TRAVERSAL), Some(joined))
         }
         Cost::ContainsIp { text } => (network(text, size(1)), None),
@@ -144,7 +144,7 @@ fn comparison(list: &Operand) -> f64 {
     }
 }
 
-fn joined(list: &Operand, separator: Option<&Operand>) -> Range {
+fn joined_size(list: &Operand, separator: Option<&Operand>) -> Range {
     let count = list.size();
     let texts = match list.of.parameters() {
         [] => Range::default(),
@@ -155,7 +155,7 @@ fn joined(list: &Operand, separator: Option<&Operand>) -> Range {
 }
 
 /// The size of a string after replacing `old` with `new`.
-fn replaced(text: Range, old: Range, new: Range) -> Range {
+fn replaced_size(text: Range, old: Range, new: Range) -> Range {
     // An empty `old` matches around every character. Otherwise the longest result replaces the shortest `old`
     // with the longest `new`, unless that does not grow the string.
     let (most, kept_most) = if old.min == 0 {

@@ -92,21 +92,21 @@ impl Estimator<'_> {
             None => {
                 let declared = self.variables.iter().find(|(variable, _)| variable == name);
                 let schema = if let Some((_, Type::Schema(schema))) = declared { Some(schema) } else { None };
-                self.known(schema.or(self.root.as_ref()).cloned())
+                self.schema_origin(schema.or(self.root.as_ref()).cloned())
             }
         };
         Range::exactly(1)
     }
 
-    fn known(&self, schema: Option<Arc<Schema>>) -> Origin {
+    fn schema_origin(&self, schema: Option<Arc<Schema>>) -> Origin {
         schema.map_or(Origin::Lost, Origin::Known)
     }
 
-    fn below(&self, place: &Origin, step: impl FnOnce(&Schema) -> Option<Arc<Schema>>) -> Origin {
+    fn child_origin(&self, place: &Origin, step: impl FnOnce(&Schema) -> Option<Arc<Schema>>) -> Origin {
         match place {
-            Origin::Nowhere => self.known(self.root.clone()),
+            Origin::Nowhere => self.schema_origin(self.root.clone()),
             Origin::Lost => Origin::Lost,
-            Origin::Known(schema) => self.known(step(schema)),
+            Origin::Known(schema) => self.schema_origin(step(schema)),
         }
     }
 
@@ -125,7 +125,7 @@ impl Estimator<'_> {
             return cost;
         }
         let place = self.place(operand);
-        self.places[id] = self.below(&place, |schema| match &schema.form {
+        self.places[id] = self.child_origin(&place, |schema| match &schema.form {
             Form::Object(object) => object.field(field),
             // Upstream treats the size of `map.key` as unknown, except for device attributes.
             Form::Map { values } if matches!(values.form, Form::Plain(Type::Dyn)) => Some(values.clone()),
@@ -216,7 +216,7 @@ impl Estimator<'_> {
         }
         let mut total = Range { min: u64::MAX, max: 0 };
         let mut result: Option<Range> = None;
-        for cost in self.checked.meanings(node.id).map(|row| row.cost) {
+        for cost in self.checked.overload_functions(node.id).map(|row| row.cost) {
             let (own, size) = match cost {
                 Cost::Logic => (Range { min: costs[0].min, max: arguments.max }, None),
                 Cost::Choice => self.choice(node.id, call, &costs),
@@ -234,7 +234,7 @@ impl Estimator<'_> {
                 Cost::Element | Cost::Entry => {
                     result = self.entries(&call.args[0]).map(|entries| entries.values);
                     let place = self.place(&call.args[0]);
-                    self.places[node.id] = self.below(&place, inner);
+                    self.places[node.id] = self.child_origin(&place, inner);
                 }
                 Cost::JoinTexts | Cost::JoinLists => self.join_entries(node.id, &call.args),
                 _ => {}
@@ -312,13 +312,13 @@ impl Estimator<'_> {
         let place = self.place(&fold.range);
         let keys = Local {
             name: fold.variable.clone(),
-            place: self.below(&place, |schema| (!is_list).then(|| key(schema)).flatten()),
+            place: self.child_origin(&place, |schema| (!is_list).then(|| key(schema)).flatten()),
             size: entries.map(|entries| entries.keys),
             entries: None,
         };
         let values = Local {
             name: fold.second.as_ref().unwrap_or(&fold.variable).clone(),
-            place: self.below(&place, inner),
+            place: self.child_origin(&place, inner),
             size: entries.map(|entries| entries.values),
             entries: None,
         };

@@ -80,13 +80,13 @@ pub(super) const ROWS: &[Row] = &[
         let decision = check.authorizer.authorize(check, verb);
         Ok(Value::Opaque(Opaque::Decision(Arc::new(decision))))
     }),
-    row("allowed", FACT, Cost::One, |_, args| decided(args, |decision| Value::Bool(decision.allowed))),
+    row("allowed", FACT, Cost::One, |_, args| map_decision(args, |decision| Value::Bool(decision.allowed))),
     row("errored", FACT, Cost::One, |_, args| {
-        decided(args, |decision| Value::Bool(decision.error.is_some()))
+        map_decision(args, |decision| Value::Bool(decision.error.is_some()))
     }),
-    row("reason", TEXT, Cost::One, |_, args| decided(args, |decision| Value::text(&*decision.reason))),
+    row("reason", TEXT, Cost::One, |_, args| map_decision(args, |decision| Value::text(&*decision.reason))),
     row("error", TEXT, Cost::One, |_, args| {
-        decided(args, |decision| Value::text(decision.error.as_deref().unwrap_or_default()))
+        map_decision(args, |decision| Value::text(decision.error.as_deref().unwrap_or_default()))
     }),
 ];
 
@@ -117,7 +117,7 @@ fn refine<'a>(args: &[Value<'a>], change: Change) -> EvalResult<'a> {
     next(args, Stage::Resource, Stage::Resource, change)
 }
 
-fn decided<'a>(args: &[Value<'a>], of: fn(&Decision) -> Value<'static>) -> EvalResult<'a> {
+fn map_decision<'a>(args: &[Value<'a>], of: fn(&Decision) -> Value<'static>) -> EvalResult<'a> {
     let [Value::Opaque(Opaque::Decision(decision))] = args else { return Err(Failure::Overload) };
     Ok(of(decision))
 }

@@ -53,7 +53,7 @@ pub(super) const ROWS: &[Row] = &[
 pub(crate) const CONSTANT: [&str; 10] =
     ["bool", "bytes", "double", "duration", "dyn", "int", "string", "timestamp", "type", "uint"];
 
-fn wrong(value: &Value<'_>, to: &str) -> Failure {
+fn conversion_error(value: &Value<'_>, to: &str) -> Failure {
     Failure::message(format!("type conversion error from '{}' to '{to}'", value.type_name()))
 }
 
@@ -72,7 +72,7 @@ fn to_bool<'a>(_: &mut Meter, args: &mut [Value<'a>]) -> EvalResult<'a> {
         [value @ Value::String(_)] => match value.as_str().unwrap_or_default() {
             "1" | "t" | "T" | "true" | "TRUE" | "True" => Ok(Value::Bool(true)),
             "0" | "f" | "F" | "false" | "FALSE" | "False" => Ok(Value::Bool(false)),
-            _ => Err(wrong(value, "bool")),
+            _ => Err(conversion_error(value, "bool")),
         },
         _ => Err(Failure::Overload),
     }
@@ -96,7 +96,7 @@ fn to_double<'a>(_: &mut Meter, args: &mut [Value<'a>]) -> EvalResult<'a> {
         [Value::Uint(value)] => Ok(Value::Double(*value as f64)),
         [value @ Value::String(_)] => {
             let text = value.as_str().unwrap_or_default();
-            text.parse().map(Value::Double).map_err(|_| wrong(value, "double"))
+            text.parse().map(Value::Double).map_err(|_| conversion_error(value, "double"))
         }
         _ => Err(Failure::Overload),
     }
@@ -107,7 +107,7 @@ fn to_duration<'a>(_: &mut Meter, args: &mut [Value<'a>]) -> EvalResult<'a> {
         [Value::Duration(nanos) | Value::Int(nanos)] => Ok(Value::Duration(*nanos)),
         [value @ Value::String(_)] => {
             let nanos = go_duration::parse_nanos(value.as_str().unwrap_or_default());
-            nanos.map(Value::Duration).ok_or_else(|| wrong(value, "google.protobuf.Duration"))
+            nanos.map(Value::Duration).ok_or_else(|| conversion_error(value, "google.protobuf.Duration"))
         }
         _ => Err(Failure::Overload),
     }
@@ -122,9 +122,12 @@ fn to_int<'a>(_: &mut Meter, args: &mut [Value<'a>]) -> EvalResult<'a> {
         [Value::Double(value)] if *value > -LIMIT && *value < LIMIT => Ok(Value::Int(*value as i64)),
         [Value::Double(_)] => Err(overflow()),
         [Value::Timestamp(moment)] => Ok(Value::Int(moment.seconds())),
-        [value @ Value::String(_)] => {
-            value.as_str().unwrap_or_default().parse().map(Value::Int).map_err(|_| wrong(value, "int"))
-        }
+        [value @ Value::String(_)] => value
+            .as_str()
+            .unwrap_or_default()
+            .parse()
+            .map(Value::Int)
+            .map_err(|_| conversion_error(value, "int")),
         _ => Err(Failure::Overload),
     }
 }
@@ -137,9 +140,12 @@ fn to_uint<'a>(_: &mut Meter, args: &mut [Value<'a>]) -> EvalResult<'a> {
         [Value::Int(value)] => u64::try_from(*value).map(Value::Uint).map_err(|_| overflow()),
         [Value::Double(value)] if *value >= 0.0 && *value < LIMIT => Ok(Value::Uint(*value as u64)),
         [Value::Double(_)] => Err(overflow()),
-        [value @ Value::String(_)] => {
-            value.as_str().unwrap_or_default().parse().map(Value::Uint).map_err(|_| wrong(value, "uint"))
-        }
+        [value @ Value::String(_)] => value
+            .as_str()
+            .unwrap_or_default()
+            .parse()
+            .map(Value::Uint)
+            .map_err(|_| conversion_error(value, "uint")),
         _ => Err(Failure::Overload),
     }
 }
@@ -152,7 +158,7 @@ fn to_timestamp<'a>(_: &mut Meter, args: &mut [Value<'a>]) -> EvalResult<'a> {
             .ok_or_else(|| Failure::message("timestamp overflow")),
         [value @ Value::String(_)] => {
             let moment = Timestamp::rfc3339(value.as_str().unwrap_or_default());
-            moment.map(Value::Timestamp).ok_or_else(|| wrong(value, "google.protobuf.Timestamp"))
+            moment.map(Value::Timestamp).ok_or_else(|| conversion_error(value, "google.protobuf.Timestamp"))
         }
         _ => Err(Failure::Overload),
     }

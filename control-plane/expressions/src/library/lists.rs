@@ -18,10 +18,10 @@ pub(super) const ROWS: &[Row] = &[
         sum(meter, args, Value::Duration(0))
     }),
     row("max", &["list(@comparable).() @comparable"], Cost::Traverse, |_, args| {
-        best(args, "max", Ordering::Less)
+        extremum(args, "max", Ordering::Less)
     }),
     row("min", &["list(@comparable).() @comparable"], Cost::Traverse, |_, args| {
-        best(args, "min", Ordering::Greater)
+        extremum(args, "min", Ordering::Greater)
     }),
     row("indexOf", &["list(A).(A) int"], Cost::Traverse, |meter, args| position(meter, args, false)),
     row("lastIndexOf", &["list(A).(A) int"], Cost::Traverse, |meter, args| position(meter, args, true)),
@@ -65,7 +65,7 @@ fn sum<'a>(meter: &mut Meter, args: &[Value<'a>], zero: Value<'a>) -> EvalResult
 
 /// Returns the maximum or minimum element. An element replaces the current result if comparing the result
 /// with that element yields `worse`.
-fn best<'a>(args: &[Value<'a>], name: &str, worse: Ordering) -> EvalResult<'a> {
+fn extremum<'a>(args: &[Value<'a>], name: &str, worse: Ordering) -> EvalResult<'a> {
     let [Value::List(list)] = args else { return Err(Failure::Overload) };
     let mut best: Option<Value<'a>> = None;
     for element in list.iter() {

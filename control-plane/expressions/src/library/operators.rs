@@ -40,8 +40,8 @@ pub(super) const ROWS: &[Row] = &[
     row("_||_", &["(bool, bool) bool"], Cost::Logic, special),
     row("!_", &["(bool) bool"], Cost::One, not),
     row("@not_strictly_false", &["(bool) bool"], Cost::One, special),
-    row("_==_", &["(A, A) bool"], Cost::Equal, same),
-    row("_!=_", &["(A, A) bool"], Cost::Compare, different),
+    row("_==_", &["(A, A) bool"], Cost::Equal, equals),
+    row("_!=_", &["(A, A) bool"], Cost::Compare, not_equals),
     row("_+_", &["(bytes, bytes) bytes"], Cost::JoinTexts, add),
     row(
         "_+_",
@@ -79,8 +79,8 @@ pub(super) const ROWS: &[Row] = &[
     row("_<_", ORDERED_TEXTS, Cost::Compare, less),
     row("_<=_", ORDERED, Cost::One, at_most),
     row("_<=_", ORDERED_TEXTS, Cost::Compare, at_most),
-    row("_>_", ORDERED, Cost::One, more),
-    row("_>_", ORDERED_TEXTS, Cost::Compare, more),
+    row("_>_", ORDERED, Cost::One, greater),
+    row("_>_", ORDERED_TEXTS, Cost::Compare, greater),
     row("_>=_", ORDERED, Cost::One, at_least),
     row("_>=_", ORDERED_TEXTS, Cost::Compare, at_least),
     row("_[_]", &["(list(A), int) A"], Cost::Element, special),
@@ -123,11 +123,11 @@ fn not<'a>(_: &mut Meter, args: &mut [Value<'a>]) -> EvalResult<'a> {
     Ok(Value::Bool(!*value))
 }
 
-fn same<'a>(meter: &mut Meter, args: &mut [Value<'a>]) -> EvalResult<'a> {
+fn equals<'a>(meter: &mut Meter, args: &mut [Value<'a>]) -> EvalResult<'a> {
     equal(&args[0], &args[1], meter).map(Value::Bool)
 }
 
-fn different<'a>(meter: &mut Meter, args: &mut [Value<'a>]) -> EvalResult<'a> {
+fn not_equals<'a>(meter: &mut Meter, args: &mut [Value<'a>]) -> EvalResult<'a> {
     equal(&args[0], &args[1], meter).map(|same| Value::Bool(!same))
 }
 
@@ -240,7 +240,7 @@ fn negate<'a>(_: &mut Meter, args: &mut [Value<'a>]) -> EvalResult<'a> {
     }
 }
 
-fn ordered<'a>(meter: &mut Meter, args: &[Value<'a>], holds: fn(Ordering) -> bool) -> EvalResult<'a> {
+fn test_ordering<'a>(meter: &mut Meter, args: &[Value<'a>], holds: fn(Ordering) -> bool) -> EvalResult<'a> {
     let [left, right] = args else { return Err(Failure::Overload) };
     if let (Value::String(a), Value::String(b)) = (left, right) {
         meter.work(a.len().min(b.len()))?;
@@ -249,19 +249,19 @@ fn ordered<'a>(meter: &mut Meter, args: &[Value<'a>], holds: fn(Ordering) -> boo
 }
 
 fn less<'a>(meter: &mut Meter, args: &mut [Value<'a>]) -> EvalResult<'a> {
-    ordered(meter, args, Ordering::is_lt)
+    test_ordering(meter, args, Ordering::is_lt)
 }
 
 fn at_most<'a>(meter: &mut Meter, args: &mut [Value<'a>]) -> EvalResult<'a> {
-    ordered(meter, args, Ordering::is_le)
+    test_ordering(meter, args, Ordering::is_le)
 }
 
-fn more<'a>(meter: &mut Meter, args: &mut [Value<'a>]) -> EvalResult<'a> {
-    ordered(meter, args, Ordering::is_gt)
+fn greater<'a>(meter: &mut Meter, args: &mut [Value<'a>]) -> EvalResult<'a> {
+    test_ordering(meter, args, Ordering::is_gt)
 }
 
 fn at_least<'a>(meter: &mut Meter, args: &mut [Value<'a>]) -> EvalResult<'a> {
-    ordered(meter, args, Ordering::is_ge)
+    test_ordering(meter, args, Ordering::is_ge)
 }
 
 fn size<'a>(_: &mut Meter, args: &mut [Value<'a>]) -> EvalResult<'a> {

@@ -23,25 +23,27 @@ pub(super) const ROWS: &[Row] = &[
         Ok(Value::Bool(text.parse::<Quantity>().is_ok()))
     }),
     row("sign", &["(kubernetes.Quantity) int"], Cost::One, |_, args| {
-        Ok(Value::Int(order(one(args)?.cmp(&Quantity::default()))))
+        Ok(Value::Int(order(operand(args)?.cmp(&Quantity::default()))))
     }),
     row("isGreaterThan", &["kubernetes.Quantity.(kubernetes.Quantity) bool"], Cost::One, |_, args| {
-        two(args).map(|(a, b)| Value::Bool(a > b))
+        operands(args).map(|(a, b)| Value::Bool(a > b))
     }),
     row("isLessThan", &["kubernetes.Quantity.(kubernetes.Quantity) bool"], Cost::One, |_, args| {
-        two(args).map(|(a, b)| Value::Bool(a < b))
+        operands(args).map(|(a, b)| Value::Bool(a < b))
     }),
     row("compareTo", &["kubernetes.Quantity.(kubernetes.Quantity) int"], Cost::One, |_, args| {
-        two(args).map(|(a, b)| Value::Int(order(a.cmp(&b))))
+        operands(args).map(|(a, b)| Value::Int(order(a.cmp(&b))))
     }),
     row("asApproximateFloat", &["kubernetes.Quantity.() double"], Cost::One, |_, args| {
-        Ok(Value::Double(one(args)?.approximate()))
+        Ok(Value::Double(operand(args)?.approximate()))
     }),
     row("isInteger", &["kubernetes.Quantity.() bool"], Cost::One, |_, args| {
-        Ok(Value::Bool(whole(one(args)?).is_some()))
+        Ok(Value::Bool(exact_integer(operand(args)?).is_some()))
     }),
     row("asInteger", &["kubernetes.Quantity.() int"], Cost::One, |_, args| {
-        whole(one(args)?).map(Value::Int).ok_or_else(|| Failure::message("cannot convert value to integer"))
+        exact_integer(operand(args)?)
+            .map(Value::Int)
+            .ok_or_else(|| Failure::message("cannot convert value to integer"))
     }),
     row("add", TWO, Cost::One, add),
     row("add", WITH_INT, Cost::One, add),
@@ -53,7 +55,7 @@ pub(super) fn order(order: Ordering) -> i64 {
     order as i64
 }
 
-fn one(args: &[Value<'_>]) -> Result<Quantity, Failure> {
+fn operand(args: &[Value<'_>]) -> Result<Quantity, Failure> {
     match args {
         [Value::Opaque(Opaque::Quantity(quantity))] => Ok(*quantity),
         _ => Err(Failure::Overload),
@@ -61,7 +63,7 @@ fn one(args: &[Value<'_>]) -> Result<Quantity, Failure> {
 }
 
 /// Extracts two operands: a quantity, and a quantity or an int.
-fn two(args: &[Value<'_>]) -> Result<(Quantity, Quantity), Failure> {
+fn operands(args: &[Value<'_>]) -> Result<(Quantity, Quantity), Failure> {
     match args {
         [Value::Opaque(Opaque::Quantity(a)), Value::Opaque(Opaque::Quantity(b))] => Ok((*a, *b)),
         [Value::Opaque(Opaque::Quantity(a)), Value::Int(b)] => Ok((*a, Quantity::from_units(*b))),
@@ -71,16 +73,16 @@ fn two(args: &[Value<'_>]) -> Result<(Quantity, Quantity), Failure> {
 
 /// Converts a quantity to an integer if that is exact. The maximum quantity represents overflow, so it is
 /// excluded.
-fn whole(quantity: Quantity) -> Option<i64> {
+fn exact_integer(quantity: Quantity) -> Option<i64> {
     let units = quantity.units();
     (units.unsigned_abs() < i64::MAX.unsigned_abs() && Quantity::from_units(units) == quantity)
         .then_some(units)
 }
 
 fn add<'a>(_: &mut Meter, args: &mut [Value<'a>]) -> EvalResult<'a> {
-    two(args).map(|(a, b)| Value::Opaque(Opaque::Quantity(a.plus(b))))
+    operands(args).map(|(a, b)| Value::Opaque(Opaque::Quantity(a.plus(b))))
 }
 
 fn subtract<'a>(_: &mut Meter, args: &mut [Value<'a>]) -> EvalResult<'a> {
-    two(args).map(|(a, b)| Value::Opaque(Opaque::Quantity(a.minus(b))))
+    operands(args).map(|(a, b)| Value::Opaque(Opaque::Quantity(a.minus(b))))
 }

@@ -13,28 +13,28 @@ const PARSED: &[&str] = &["(string) kubernetes.Semver", "(string, bool) kubernet
 
 pub(super) const ROWS: &[Row] = &[
     row("semver", PARSED, Cost::Parse, |_, args| {
-        parsed(args)?
+        parse_argument(args)?
             .map(|version| Value::Opaque(Opaque::Semver(Arc::new(version))))
             .map_err(Failure::message)
     }),
     row("isSemver", &["(string) bool", "(string, bool) bool"], Cost::Parse, |_, args| {
-        Ok(Value::Bool(parsed(args)?.is_ok()))
+        Ok(Value::Bool(parse_argument(args)?.is_ok()))
     }),
     row("isGreaterThan", &["kubernetes.Semver.(kubernetes.Semver) bool"], Cost::One, |_, args| {
-        compared(args, |order| Value::Bool(order.is_gt()))
+        compare_arguments(args, |order| Value::Bool(order.is_gt()))
     }),
     row("isLessThan", &["kubernetes.Semver.(kubernetes.Semver) bool"], Cost::One, |_, args| {
-        compared(args, |order| Value::Bool(order.is_lt()))
+        compare_arguments(args, |order| Value::Bool(order.is_lt()))
     }),
     row("compareTo", &["kubernetes.Semver.(kubernetes.Semver) int"], Cost::One, |_, args| {
-        compared(args, |found| Value::Int(order(found)))
+        compare_arguments(args, |found| Value::Int(order(found)))
     }),
     row("major", &["kubernetes.Semver.() int"], Cost::One, |_, args| number(args, 0)),
     row("minor", &["kubernetes.Semver.() int"], Cost::One, |_, args| number(args, 1)),
     row("patch", &["kubernetes.Semver.() int"], Cost::One, |_, args| number(args, 2)),
 ];
 
-fn parsed(args: &[Value<'_>]) -> Result<Result<Version, String>, Failure> {
+fn parse_argument(args: &[Value<'_>]) -> Result<Result<Version, String>, Failure> {
     match args {
         [Value::String(text)] | [Value::String(text), Value::Bool(false)] => Ok(parse(text)),
         [Value::String(text), Value::Bool(true)] => Ok(normalized(text).and_then(|text| parse(&text))),
@@ -42,7 +42,7 @@ fn parsed(args: &[Value<'_>]) -> Result<Result<Version, String>, Failure> {
     }
 }
 
-fn compared<'a>(args: &[Value<'a>], of: fn(Ordering) -> Value<'static>) -> EvalResult<'a> {
+fn compare_arguments<'a>(args: &[Value<'a>], of: fn(Ordering) -> Value<'static>) -> EvalResult<'a> {
     let [Value::Opaque(Opaque::Semver(a)), Value::Opaque(Opaque::Semver(b))] = args else {
         return Err(Failure::Overload);
     };

@@ -23,12 +23,12 @@ const NAMED: [&str; 11] = [
 /// expands to several overloads.
 pub(super) fn parse(text: &str) -> Vec<(bool, Vec<Type>, Type)> {
     if text.contains("@comparable") {
-        return COMPARABLE.iter().map(|of| one(&text.replace("@comparable", of))).collect();
+        return COMPARABLE.iter().map(|of| parse_overload(&text.replace("@comparable", of))).collect();
     }
-    vec![one(text)]
+    vec![parse_overload(text)]
 }
 
-fn one(text: &str) -> (bool, Vec<Type>, Type) {
+fn parse_overload(text: &str) -> (bool, Vec<Type>, Type) {
     let mut rest = text;
     let member = !text.starts_with('(');
     let mut arguments = Vec::new();

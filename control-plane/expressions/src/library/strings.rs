@@ -8,13 +8,13 @@ use crate::value::{EvalResult, Failure, List, Meter, Value};
 
 pub(super) const ROWS: &[Row] = &[
     row("contains", &["string.(string) bool"], Cost::Contains, |_, args| {
-        tested(args, |text, part| text.contains(part))
+        apply_predicate(args, |text, part| text.contains(part))
     }),
     row("endsWith", &["string.(string) bool"], Cost::Affix, |_, args| {
-        tested(args, |text, part| text.ends_with(part))
+        apply_predicate(args, |text, part| text.ends_with(part))
     }),
     row("startsWith", &["string.(string) bool"], Cost::Affix, |_, args| {
-        tested(args, |text, part| text.starts_with(part))
+        apply_predicate(args, |text, part| text.starts_with(part))
     }),
     row("charAt", &["string.(int) string"], Cost::One, char_at),
     row("indexOf", &["string.(string) int", "string.(string, int) int"], Cost::Traverse, index_of),
@@ -40,7 +40,7 @@ pub(super) const ROWS: &[Row] = &[
     row("strings.quote", &["(string) string"], Cost::Quote, quote),
 ];
 
-fn tested<'a>(args: &[Value<'a>], holds: fn(&str, &str) -> bool) -> EvalResult<'a> {
+fn apply_predicate<'a>(args: &[Value<'a>], holds: fn(&str, &str) -> bool) -> EvalResult<'a> {
     let [Value::String(text), Value::String(part)] = args else { return Err(Failure::Overload) };
     Ok(Value::Bool(holds(text, part)))
 }

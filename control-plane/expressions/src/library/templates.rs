@@ -111,7 +111,7 @@ pub(crate) fn arguments(template: &str, types: &[Type]) -> Result<(), String> {
             Type::Timestamp => "google.protobuf.Timestamp".to_owned(),
             other => other.to_string().split('(').next().unwrap_or_default().to_owned(),
         };
-        takes(&clause, &name)
+        check_argument_type(&clause, &name)
     };
     let error_message =
         |failure| if let Failure::Message(message) = failure { message.into_string() } else { String::new() };
@@ -125,7 +125,7 @@ pub(crate) fn arguments(template: &str, types: &[Type]) -> Result<(), String> {
     Ok(())
 }
 
-fn takes(clause: &Clause, name: &str) -> Result<(), Failure> {
+fn check_argument_type(clause: &Clause, name: &str) -> Result<(), Failure> {
     let (_, types, fault) =
         VERBS.iter().find(|(verbs, ..)| verbs.contains(clause.verb)).ok_or(Failure::Overload)?;
     if types.contains(&name) {
@@ -144,7 +144,7 @@ fn format<'a>(meter: &mut Meter, args: &mut [Value<'a>]) -> EvalResult<'a> {
         |at, clause| {
             let value =
                 values.get(at).ok_or_else(|| Failure::message(format!("index {at} out of range")))??;
-            let text = formatted(&clause, &value, meter)?;
+            let text = format_clause(&clause, &value, meter)?;
             built.borrow_mut().push_str(&text);
             Ok(())
         },
@@ -152,8 +152,8 @@ fn format<'a>(meter: &mut Meter, args: &mut [Value<'a>]) -> EvalResult<'a> {
     Ok(Value::text(built.into_inner()))
 }
 
-fn formatted(clause: &Clause, value: &Value<'_>, meter: &mut Meter) -> Result<String, Failure> {
-    takes(clause, value.type_name())?;
+fn format_clause(clause: &Clause, value: &Value<'_>, meter: &mut Meter) -> Result<String, Failure> {
+    check_argument_type(clause, value.type_name())?;
     meter.work(clause.precision)?;
     let text = match (clause.verb, value) {
         ('s', _) => plain(value, meter)?,

@@ -30,7 +30,7 @@ impl<'a> Machine<'a> {
                     } else {
                         None
                     };
-                    if !self.turn(fold, accumulator, Ok(key), value)? {
+                    if !self.iterate(fold, accumulator, Ok(key), value)? {
                         break;
                     }
                 }
@@ -45,7 +45,7 @@ impl<'a> Machine<'a> {
             let element = self.meter.read(element);
             let (first, second) =
                 if fold.two { (Ok(Value::Int(position)), Some(element)) } else { (element, None) };
-            if !self.turn(fold, accumulator, first, second)? {
+            if !self.iterate(fold, accumulator, first, second)? {
                 break;
             }
         }
@@ -54,7 +54,7 @@ impl<'a> Machine<'a> {
 
     /// Runs one iteration. Returns false if the loop should stop.
     #[inline(never)]
-    fn turn(
+    fn iterate(
         &mut self,
         fold: &'a Fold,
         accumulator: usize,

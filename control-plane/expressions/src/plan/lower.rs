@@ -28,7 +28,7 @@ impl Lowering<'_> {
     fn step(&mut self, node: &Node) -> Result<Step, Failure> {
         match &node.kind {
             Kind::Literal(literal) => Ok(Step::Constant(value(literal))),
-            Kind::Ident(name) => Ok(self.named(name)),
+            Kind::Ident(name) => Ok(self.resolve_name(name)),
             Kind::Select { operand, field, present } => {
                 let kind = if *present { Selection::Present } else { Selection::Value };
                 self.select(operand, field, kind)
@@ -48,7 +48,7 @@ impl Lowering<'_> {
         Ok(Box::new(steps.unwrap_or_else(|_| unreachable!("there are as many steps as nodes"))))
     }
 
-    fn named(&self, name: &str) -> Step {
+    fn resolve_name(&self, name: &str) -> Step {
         if let Some(position) = self.scopes.iter().rposition(|local| local == name) {
             return Step::Local(position);
         }

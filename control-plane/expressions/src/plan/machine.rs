@@ -62,8 +62,8 @@ impl<'a> Machine<'a> {
             Step::Or(terms) => self.logic(terms, true),
             Step::Choose(parts) => self.choose(parts),
             Step::NotFalse(value) => self.not_false(value),
-            Step::Among(parts) => self.among(&parts.0, &parts.1),
-            Step::Otherwise { steps, value } => self.otherwise(steps, *value),
+            Step::Among(parts) => self.is_in_set(&parts.0, &parts.1),
+            Step::Otherwise { steps, value } => self.optional_or(steps, *value),
             Step::Call(call) => self.call(call),
             Step::List { elements, optional } => self.list(elements, optional),
             Step::Map(entries) => self.map(entries),
@@ -108,11 +108,11 @@ impl<'a> Machine<'a> {
     #[inline(never)]
     fn select(&mut self, select: &'a Select) -> EvalResult<'a> {
         let operand = self.evaluate(&select.operand)?;
-        self.selected(select, &operand)
+        self.apply_select(select, &operand)
     }
 
     #[inline(never)]
-    fn selected(&mut self, select: &Select, operand: &Value<'a>) -> EvalResult<'a> {
+    fn apply_select(&mut self, select: &Select, operand: &Value<'a>) -> EvalResult<'a> {
         self.meter.charge(u64::from(select.fresh))?;
         let (target, optional) = match operand {
             Value::Optional(None) if select.kind == Selection::Present => return Ok(Value::Bool(false)),
@@ -131,16 +131,16 @@ impl<'a> Machine<'a> {
                 self.meter.charge(1)?;
                 found.ok_or_else(|| Failure::message(format!("no such key: {}", select.field)))
             }
-            _ => self.maybe(found),
+            _ => self.wrap_optional(found),
         }
     }
 
-    fn maybe_at(&mut self, operand: &Value<'a>, key: &Value<'a>) -> EvalResult<'a> {
+    fn optional_index(&mut self, operand: &Value<'a>, key: &Value<'a>) -> EvalResult<'a> {
         let found = index_optional(operand, key).transpose().map(|found| self.meter.read(found));
-        self.maybe(found.transpose()?)
+        self.wrap_optional(found.transpose()?)
     }
 
-    fn maybe(&mut self, found: Option<Value<'a>>) -> EvalResult<'a> {
+    fn wrap_optional(&mut self, found: Option<Value<'a>>) -> EvalResult<'a> {
         let Some(found) = found else { return Ok(Value::Optional(None)) };
         self.meter.charge(1)?;
         Value::some(found)
@@ -150,16 +150,16 @@ impl<'a> Machine<'a> {
     fn index(&mut self, step: &'a Index) -> EvalResult<'a> {
         let operand = self.evaluate(&step.operand)?;
         let key = self.resolve(&step.key)?;
-        self.indexed(step, &operand, &key)
+        self.apply_index(step, &operand, &key)
     }
 
     #[inline(never)]
-    fn indexed(&mut self, step: &Index, operand: &Value<'a>, key: &Value<'a>) -> EvalResult<'a> {
+    fn apply_index(&mut self, step: &Index, operand: &Value<'a>, key: &Value<'a>) -> EvalResult<'a> {
         self.meter.charge(u64::from(step.fresh))?;
         match operand {
             Value::Optional(None) => Ok(Value::Optional(None)),
-            Value::Optional(Some(nested)) => self.maybe_at(&nested.value, key),
-            _ if step.optional => self.maybe_at(operand, key),
+            Value::Optional(Some(nested)) => self.optional_index(&nested.value, key),
+            _ if step.optional => self.optional_index(operand, key),
             _ => {
                 self.meter.charge(1)?;
                 self.meter.read(index(operand, key))
@@ -202,13 +202,17 @@ impl<'a> Machine<'a> {
     }
 
     #[inline(never)]
-    fn among(&mut self, value: &'a Step, keys: &'a std::collections::BTreeSet<Key<'a>>) -> EvalResult<'a> {
+    fn is_in_set(
+        &mut self,
+        value: &'a Step,
+        keys: &'a std::collections::BTreeSet<Key<'a>>,
+    ) -> EvalResult<'a> {
         let value = self.evaluate(value)?;
         Ok(Value::Bool(Key::of(&value).is_some_and(|key| keys.contains(&key))))
     }
 
     #[inline(never)]
-    fn otherwise(&mut self, steps: &'a [Step; 2], value: bool) -> EvalResult<'a> {
+    fn optional_or(&mut self, steps: &'a [Step; 2], value: bool) -> EvalResult<'a> {
         match self.evaluate(&steps[0])? {
             Value::Optional(None) => self.evaluate(&steps[1]),
             Value::Optional(Some(nested)) if value => Ok(nested.value.clone()),
@@ -243,7 +247,11 @@ impl<'a> Machine<'a> {
         let mut values = Vec::with_capacity(elements.len());
         for (at, element) in elements.iter().enumerate() {
             let value = self.evaluate(element)?;
-            values.extend(if optional.binary_search(&at).is_ok() { present(value)? } else { Some(value) });
+            values.extend(if optional.binary_search(&at).is_ok() {
+                unwrap_optional(value)?
+            } else {
+                Some(value)
+            });
         }
         self.meter.charge(LIST)?;
         List::built(values)
@@ -267,7 +275,7 @@ impl<'a> Machine<'a> {
         let mut built = Entries::new(name);
         for entry in entries {
             let (key, value) = (self.evaluate(&entry.key)?, self.evaluate(&entry.value)?);
-            if let Some(value) = if entry.optional { present(value)? } else { Some(value) } {
+            if let Some(value) = if entry.optional { unwrap_optional(value)? } else { Some(value) } {
                 built.insert(key, value, &mut self.meter)?;
             }
         }
@@ -288,7 +296,7 @@ impl<'a> Machine<'a> {
 }
 
 /// Unwraps the optional value of a `?element` entry in a list or map literal.
-fn present(value: Value<'_>) -> Result<Option<Value<'_>>, Failure> {
+fn unwrap_optional(value: Value<'_>) -> Result<Option<Value<'_>>, Failure> {
     match value {
         Value::Optional(value) => Ok(value.map(|nested| nested.value.clone())),
         other => {

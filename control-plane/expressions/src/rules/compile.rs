@@ -60,10 +60,10 @@ struct SchemaPosition {
 }
 
 impl SchemaPosition {
-    fn below(&self, schema: &Json, path: String) -> Self {
+    fn child(&self, schema: &Json, path: String) -> Self {
         Self {
             path,
-            cardinality: cost::below(self.cardinality, schema),
+            cardinality: cost::child_cardinality(self.cardinality, schema),
             depth: self.depth + 1,
             ..self.clone()
         }
@@ -126,7 +126,7 @@ impl Compiler {
         if !validation[name].is_object() {
             return None;
         }
-        let mut below = place.below(node, format!("{}.{name}", place.path));
+        let mut below = place.child(node, format!("{}.{name}", place.path));
         if name == "items" && node["x-kubernetes-list-type"] != "map" {
             below.uncorrelatable.get_or_insert_with(|| place.path.clone());
         }
@@ -148,7 +148,7 @@ impl Compiler {
             else {
                 continue;
             };
-            let below = place.below(node, format!("{}.properties[{name}]", place.path));
+            let below = place.child(node, format!("{}.properties[{name}]", place.path));
             let field = self.visit(property, node_property, &of, &below);
             if !field.is_empty() {
                 fields.insert(name.clone(), field);
@@ -214,7 +214,7 @@ impl Compiler {
             let count = cost::cardinality(place.cardinality, schema_bytes(environment));
             let cost = expression.cost().saturating_mul(count);
             let path = format!("{path}.rule");
-            faults.extend(cost::fault(&path, "estimated rule cost", cost));
+            faults.extend(cost::expression_error(&path, "estimated rule cost", cost));
             if place.counts {
                 self.total.add(path, cost);
             }
@@ -225,7 +225,11 @@ impl Compiler {
             let at = format!("{path}.messageExpression");
             match Expression::compile(&text("messageExpression"), environment, &Type::String) {
                 Ok(expression) => {
-                    faults.extend(cost::fault(&at, "estimated messageExpression cost", expression.cost()));
+                    faults.extend(cost::expression_error(
+                        &at,
+                        "estimated messageExpression cost",
+                        expression.cost(),
+                    ));
                     if place.counts {
                         self.total.add(at, expression.cost());
                     }

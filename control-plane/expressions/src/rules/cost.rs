@@ -34,17 +34,17 @@ impl Total {
         let mut faults: Vec<Cause> =
             self.expensive.into_iter().map(|(path, _)| Cause::forbidden(path, contributed)).collect();
         let what = "x-kubernetes-validations estimated rule cost total for entire OpenAPIv3 schema";
-        faults.push(Cause::forbidden(root, &exceeded(what, self.cost, SCHEMA_COST_MAX)));
+        faults.push(Cause::forbidden(root, &limit_message(what, self.cost, SCHEMA_COST_MAX)));
         faults
     }
 }
 
 /// Returns an error if one expression exceeds the per-rule cost limit.
-pub(super) fn fault(path: &str, what: &str, cost: u64) -> Option<Cause> {
-    (cost > RULE_COST_MAX).then(|| Cause::forbidden(path, &exceeded(what, cost, RULE_COST_MAX)))
+pub(super) fn expression_error(path: &str, what: &str, cost: u64) -> Option<Cause> {
+    (cost > RULE_COST_MAX).then(|| Cause::forbidden(path, &limit_message(what, cost, RULE_COST_MAX)))
 }
 
-fn exceeded(what: &str, cost: u64, limit: u64) -> String {
+fn limit_message(what: &str, cost: u64, limit: u64) -> String {
     let factor = cost as f64 / limit as f64;
     let factor = if factor > 100.0 {
         "more than 100x".to_owned()
@@ -60,7 +60,7 @@ fn exceeded(what: &str, cost: u64, limit: u64) -> String {
 }
 
 /// Returns the maximum cardinality of a node's children, or `None` if the schema does not bound it.
-pub(super) fn below(cardinality: Option<u64>, schema: &Json) -> Option<u64> {
+pub(super) fn child_cardinality(cardinality: Option<u64>, schema: &Json) -> Option<u64> {
     let factor = match schema["type"].as_str() {
         Some("object") if !schema["additionalProperties"].is_null() => limit(schema, "maxProperties")?,
         Some("array") => limit(schema, "maxItems")?,
@@ -81,9 +81,9 @@ mod tests {
 
     #[test]
     fn factor_precision_depends_on_its_magnitude() {
-        let factor = |cost| exceeded("x", cost, 10).split(' ').nth(6).unwrap_or_default().to_owned();
+        let factor = |cost| limit_message("x", cost, 10).split(' ').nth(6).unwrap_or_default().to_owned();
         assert_eq!(factor(12), "1.200000x");
         assert_eq!(factor(25), "2.5x");
-        assert!(exceeded("x", 1001, 10).contains("by factor of more than 100x "));
+        assert!(limit_message("x", 1001, 10).contains("by factor of more than 100x "));
     }
 }

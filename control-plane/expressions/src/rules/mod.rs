@@ -12,7 +12,7 @@
 mod compile;
 mod cost;
 mod field_path;
-mod unchanged;
+mod ratcheting;
 mod validate;
 
 use std::collections::BTreeMap;

@@ -4,21 +4,22 @@ use api::schema::{CAUSES_MAX, reported_key};
 use api::status::{Cause, CauseType};
 use serde_json::{Value as Json, json};
 
-use super::unchanged::{Compared, Elements, Pair};
+use super::ratcheting::{Elements, EqualityCache, Pair};
 use super::{Node, Outcome, Rule};
 use crate::limits::MESSAGE_BYTES_MAX;
 use crate::value::read;
 use crate::{Bindings, Budget, EvaluationError, Expression};
 
 pub(super) fn validate(root: &Node, new: &Json, old: Option<&Json>, budget: &mut Budget) -> Outcome {
-    let mut run = Run { budget, compared: Compared::default(), outcome: Outcome::default(), stopped: false };
+    let mut run =
+        Run { budget, compared: EqualityCache::default(), outcome: Outcome::default(), stopped: false };
     run.node(root, String::new(), new, old, Pair::root(new, old, &root.schema));
     run.outcome
 }
 
 struct Run<'b> {
     budget: &'b mut Budget,
-    compared: Compared,
+    compared: EqualityCache,
     outcome: Outcome,
     /// Whether a cost limit was reached, after which no more rules run.
     stopped: bool,
@@ -54,7 +55,7 @@ impl Run<'_> {
             }
         }
         for part in &node.all_of {
-            self.node(part, path.clone(), new, old, pair.only_above());
+            self.node(part, path.clone(), new, old, pair.compare_ancestor_only());
         }
         match new {
             Json::Array(list) => self.elements(node, &path, list, old, pair),
@@ -115,7 +116,7 @@ impl Run<'_> {
         let bindings = bind(node, rule, values);
         match expression.evaluate(&bindings, self.budget) {
             Ok(result) if result.as_bool() == Some(true) => {}
-            Ok(_) => self.broken(node, rule, values, &bindings),
+            Ok(_) => self.report_violation(node, rule, values, &bindings),
             Err(error) => {
                 let rule = rule.display();
                 self.stopped = !matches!(error, EvaluationError::NoOverload | EvaluationError::Failed(_));
@@ -139,7 +140,13 @@ impl Run<'_> {
 
     /// Reports a violated validation rule. If the update leaves the value unchanged, the violation is only a
     /// warning.
-    fn broken<'v>(&mut self, node: &'v Node, rule: &'v Rule, values: &Values<'v>, bindings: &Bindings<'v>) {
+    fn report_violation<'v>(
+        &mut self,
+        node: &'v Node,
+        rule: &'v Rule,
+        values: &Values<'v>,
+        bindings: &Bindings<'v>,
+    ) {
         let path = if rule.field_path.is_empty() {
             display(values.path).to_owned()
         } else {

@@ -130,15 +130,21 @@ fn has(tree: &mut Tree, at: u32, _: Option<Node>, args: Vec<Node>) -> Result<Nod
 }
 
 fn all(tree: &mut Tree, at: u32, target: Option<Node>, args: Vec<Node>) -> Result<Node, Issue> {
-    quantified(tree, at, range(target), args, true)
+    expand_quantifier(tree, at, range(target), args, true)
 }
 
 fn exists(tree: &mut Tree, at: u32, target: Option<Node>, args: Vec<Node>) -> Result<Node, Issue> {
-    quantified(tree, at, range(target), args, false)
+    expand_quantifier(tree, at, range(target), args, false)
 }
 
 /// Expands `all`, or `exists` if `all` is false. The fold stops at the first decisive predicate result.
-fn quantified(tree: &mut Tree, at: u32, range: Node, mut args: Vec<Node>, all: bool) -> Result<Node, Issue> {
+fn expand_quantifier(
+    tree: &mut Tree,
+    at: u32,
+    range: Node,
+    mut args: Vec<Node>,
+    all: bool,
+) -> Result<Node, Issue> {
     let two = args.len() == 3;
     let variables = Variables::split(tree, &mut args, two)?;
     let [predicate] = take(args);

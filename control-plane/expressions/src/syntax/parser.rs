@@ -239,7 +239,7 @@ impl<'t> Parser<'t> {
         loop {
             let (token, at) = self.peek();
             match token {
-                Token::Symbol(".") => self.selected(at)?,
+                Token::Symbol(".") => self.parse_selection(at)?,
                 Token::Symbol("[") => {
                     self.advance();
                     let function = if self.take("?").is_some() { "_[?_]" } else { "_[_]" };
@@ -256,7 +256,7 @@ impl<'t> Parser<'t> {
         }
     }
 
-    fn selected(&mut self, at: u32) -> Result<(), Issue> {
+    fn parse_selection(&mut self, at: u32) -> Result<(), Issue> {
         self.advance();
         let optional = self.take("?").is_some();
         let (token, name_at) = self.peek();
@@ -309,9 +309,9 @@ impl<'t> Parser<'t> {
             Token::Symbol(".") => {
                 self.advance();
                 let (Token::Ident(name), at) = self.peek() else { return Err(self.unexpected("IDENTIFIER")) };
-                self.named(name, at)
+                self.parse_identifier(name, at)
             }
-            Token::Ident(name) if !KEYWORDS.contains(&name) => self.named(name, at),
+            Token::Ident(name) if !KEYWORDS.contains(&name) => self.parse_identifier(name, at),
             _ => self.literal(),
         }
     }
@@ -336,7 +336,7 @@ impl<'t> Parser<'t> {
         self.push_literal(at, literal)
     }
 
-    fn named(&mut self, name: &str, at: u32) -> Result<(), Issue> {
+    fn parse_identifier(&mut self, name: &str, at: u32) -> Result<(), Issue> {
         if RESERVED.contains(&name) {
             return Err(Issue::new(at, format!("reserved identifier: {name}")));
         }

@@ -19,7 +19,7 @@ pub(crate) fn compare(left: &Value<'_>, right: &Value<'_>) -> Result<Ordering, F
 /// Compares two numbers. Returns `None` if either value is not a number.
 pub(super) fn numbers(left: &Value<'_>, right: &Value<'_>) -> Option<Result<Ordering, Failure>> {
     let nan = || Failure::message("NaN values cannot be ordered");
-    Some(match (whole(left), whole(right)) {
+    Some(match (as_integer(left), as_integer(right)) {
         (Some(a), Some(b)) => Ok(a.cmp(&b)),
         (a, b) => {
             let a = a.map_or_else(|| double(left), |a| Some(approximate(a)))?;
@@ -29,7 +29,7 @@ pub(super) fn numbers(left: &Value<'_>, right: &Value<'_>) -> Option<Result<Orde
     })
 }
 
-fn whole(value: &Value<'_>) -> Option<i128> {
+fn as_integer(value: &Value<'_>) -> Option<i128> {
     match value {
         Value::Int(value) => Some(i128::from(*value)),
         Value::Uint(value) => Some(i128::from(*value)),

@@ -73,7 +73,7 @@ fn lists<'a>(left: &List<'a>, right: &List<'a>, meter: &mut Meter) -> Result<boo
             Ok(true)
         }
         ListKind::Map(names) => {
-            let elements = keyed(left, names, meter)?;
+            let elements = index_by_key(left, names, meter)?;
             for value in right.iter() {
                 let value = value?;
                 let Some(other) = elements.get(&identity(&value, names)) else { return Ok(false) };
@@ -95,7 +95,7 @@ pub(super) fn set<'a>(list: &List<'a>, meter: &mut Meter) -> Result<BTreeSet<Key
 type Identity<'a> = Vec<Option<Key<'a>>>;
 
 /// Indexes the elements of a map list by their key fields.
-pub(super) fn keyed<'a>(
+pub(super) fn index_by_key<'a>(
     list: &List<'a>,
     names: &[String],
     meter: &mut Meter,

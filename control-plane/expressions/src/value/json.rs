@@ -42,7 +42,7 @@ pub(crate) fn read<'a>(json: &'a Json, schema: Option<&'a Schema>) -> EvalResult
         Form::Map { values } => object(json).map(|map| Value::Map(Map::Typed(map, values))),
         Form::Object(fields) => object(json).map(|map| Value::Map(Map::Object(map, fields))),
         Form::Text | Form::Bytes | Form::Duration | Form::Date | Form::DateTime => {
-            formatted(json.as_str().ok_or_else(|| wrong("string"))?, &schema.form)
+            parse_formatted(json.as_str().ok_or_else(|| wrong("string"))?, &schema.form)
         }
     }
 }
@@ -53,7 +53,7 @@ fn object(json: &Json) -> Result<&serde_json::Map<String, Json>, Failure> {
     })
 }
 
-fn formatted<'a>(text: &'a str, form: &Form) -> EvalResult<'a> {
+fn parse_formatted<'a>(text: &'a str, form: &Form) -> EvalResult<'a> {
     let wrong = |what: &str| Failure::message(format!("Invalid {what} formatted string {text}"));
     if !matches!(form, Form::Bytes | Form::Text) && text.len() > TIME_BYTES_MAX {
         return Err(Failure::message("Invalid formatted string: too long for a time"));

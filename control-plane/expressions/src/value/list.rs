@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use serde_json::Value as Json;
 
-use super::{EvalResult, Failure, Key, Meter, Value, deeper, equal, json};
+use super::{EvalResult, Failure, Key, Meter, Value, equal, increment_depth, json};
 use crate::types::{ListKind, Schema};
 
 /// A list. Its list type determines how equality and concatenation work.
@@ -27,7 +27,7 @@ impl<'a> List<'a> {
     }
 
     pub(crate) fn built(values: Vec<Value<'a>>) -> EvalResult<'a> {
-        let depth = deeper(values.iter().map(Value::depth).max().unwrap_or(0))?;
+        let depth = increment_depth(values.iter().map(Value::depth).max().unwrap_or(0))?;
         Ok(Value::List(Self { items: Items::Built(Arc::new(values), depth), kind: &ListKind::Atomic }))
     }
 
@@ -65,7 +65,7 @@ impl<'a> List<'a> {
     pub(crate) fn append(mut self, other: &Self, meter: &mut Meter) -> EvalResult<'a> {
         meter.work((other.len() + 1) * size_of::<Value<'_>>())?;
         let added = other.iter().collect::<Result<Vec<_>, Failure>>()?;
-        let deepest = added.iter().map(Value::depth).max().map_or(Ok(1), deeper)?;
+        let deepest = added.iter().map(Value::depth).max().map_or(Ok(1), increment_depth)?;
         match &mut self.items {
             Items::Built(values, depth) => {
                 if Arc::get_mut(values).is_none() {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use serde_json::Value as Json;
 
-use super::{EvalResult, Failure, Key, Meter, Text, Value, deeper, json};
+use super::{EvalResult, Failure, Key, Meter, Text, Value, increment_depth, json};
 use crate::types::{Form, Object, Schema, escape, unescape};
 
 /// A map or an object.
@@ -57,7 +57,7 @@ impl<'a> Entries<'a> {
                 super::display(&key)
             )));
         }
-        self.depth = self.depth.max(deeper(value.depth())?);
+        self.depth = self.depth.max(increment_depth(value.depth())?);
         Arc::make_mut(&mut self.map).insert(id, (key, value));
         Ok(())
     }

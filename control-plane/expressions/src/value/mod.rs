@@ -95,7 +95,7 @@ impl<'a> Value<'a> {
     }
 
     pub(crate) fn some(value: Self) -> EvalResult<'a> {
-        let depth = deeper(value.depth())?;
+        let depth = increment_depth(value.depth())?;
         Ok(Self::Optional(Some(Arc::new(Nested { depth, value }))))
     }
 
@@ -146,7 +146,7 @@ impl<'a> Value<'a> {
 }
 
 /// Increments a nesting depth, enforcing the limit that recursive traversals rely on.
-fn deeper(depth: u16) -> Result<u16, Failure> {
+fn increment_depth(depth: u16) -> Result<u16, Failure> {
     if depth >= VALUE_DEPTH_MAX {
         Err(Failure::message("values are nested too deeply"))
     } else {

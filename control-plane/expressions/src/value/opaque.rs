@@ -9,7 +9,7 @@ use serde_json::Value as Json;
 
 use super::Value;
 use crate::authorizer::{Check, Decision};
-use crate::notation::formats::Named;
+use crate::notation::formats::NamedFormat;
 use crate::notation::network::Cidr;
 use crate::notation::semver::Version;
 use crate::notation::url::Url;
@@ -22,7 +22,7 @@ pub enum Opaque<'a> {
     Ip(IpAddr),
     Cidr(Cidr),
     Semver(Arc<Version>),
-    Format(&'static Named),
+    Format(&'static NamedFormat),
     Check(Arc<Check<'a>>),
     Decision(Arc<Decision>),
 }

@@ -158,7 +158,7 @@ impl<'a> Writer<'a> {
             steps.push(Step { action: verb, object: object(key, &item.row), fields, note, error, partial });
             for (dependent, item) in collected {
                 let note = format!("the garbage collector deletes it with {key}");
-                steps.push(noted(Verb::Delete, &self.redact(dependent).await, &item.row, note));
+                steps.push(step_with_note(Verb::Delete, &self.redact(dependent).await, &item.row, note));
             }
         }
         for (at, key, row, then) in ownerless {
@@ -170,7 +170,7 @@ impl<'a> Writer<'a> {
         for Gap { key, row, why, is_expected } in gaps {
             let redacted = self.redact(&key).await;
             if is_expected {
-                steps.push(noted(
+                steps.push(step_with_note(
                     Verb::Skip,
                     &redacted,
                     &row,
@@ -493,7 +493,7 @@ fn failed(key: &Key, row: &Resource, why: String) -> Step {
     }
 }
 
-fn noted(action: Verb, key: &Key, row: &Resource, note: String) -> Step {
+fn step_with_note(action: Verb, key: &Key, row: &Resource, note: String) -> Step {
     Step {
         action,
         object: object(key, row),

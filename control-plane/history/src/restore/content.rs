@@ -137,7 +137,7 @@ pub fn volume<'a>(resource: &GroupResource, object: &'a Value) -> Option<&'a str
 }
 
 /// Returns the fields that the cluster assigns when the object is created.
-fn assigned(resource: &GroupResource, object: &Value) -> Vec<&'static [&'static str]> {
+fn server_assigned_fields(resource: &GroupResource, object: &Value) -> Vec<&'static [&'static str]> {
     let of_kind: &[&'static [&'static str]] = match resource.to_string().as_str() {
         "jobs.batch" if object["spec"]["manualSelector"] != true => &JOB_FIELDS,
         "pods" => &POD_FIELDS,
@@ -152,7 +152,7 @@ fn assigned(resource: &GroupResource, object: &Value) -> Vec<&'static [&'static 
 /// assigns, such as the UID and status.
 pub fn for_create(resource: &GroupResource, then: &Value) -> Value {
     let mut object = then.clone();
-    for path in assigned(resource, then) {
+    for path in server_assigned_fields(resource, then) {
         put(&mut object, path, None);
     }
     restore_managers(&mut object, then, &Value::Null);
@@ -162,7 +162,7 @@ pub fn for_create(resource: &GroupResource, then: &Value) -> Value {
 /// Builds the object for a rollback update: the old content, with the current values of the fields that the
 /// cluster assigns.
 pub fn for_update(resource: &GroupResource, then: &Value, now: &Value) -> Value {
-    let mut kept = assigned(resource, then);
+    let mut kept = server_assigned_fields(resource, then);
     let has_address = |service: &Value| service["spec"]["type"] != "ExternalName";
     match resource.to_string().as_str() {
         "services" if has_address(then) && has_address(now) => kept.extend(ADDRESSES),

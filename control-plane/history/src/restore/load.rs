@@ -134,7 +134,7 @@ impl<'a> Loader<'a> {
     }
 
     /// Loads the current objects that [`effects::review`] needs for these tasks.
-    pub async fn affected(&mut self, tasks: &[Task<'_>]) -> Result<Items, Status> {
+    pub async fn load_affected(&mut self, tasks: &[Task<'_>]) -> Result<Items, Status> {
         let mut namespaces: BTreeSet<String> = tasks
             .iter()
             .filter(|task| effects::needs_present(task))
@@ -286,7 +286,7 @@ impl<'a> Loader<'a> {
             }
             self.items.insert(key, Item::new(&row, then, now));
         }
-        for key in plan::dying(&self.items) {
+        for key in plan::pending_deletions(&self.items) {
             surviving.remove(key);
         }
         self.items.retain(|key, _| !surviving.contains(key));

@@ -54,7 +54,7 @@ pub async fn run(access: &Access, call: &Call, mode: Mode) -> Result<Report, Sta
     };
     let mut permissions = Permissions::new(access, &call.caller);
     permissions.read(&root.resource, &root.namespace, &root.name).await?;
-    let moment = match (selection::moment(query, "to")?, selection::before(query)?) {
+    let moment = match (selection::parse_point_in_time(query, "to")?, selection::before(query)?) {
         (Some(_), Some(_)) => return Err(Status::bad_request("specify either to or before, not both")),
         (Some(moment), None) => moment,
         (None, Some(revision)) => PointInTime::Revision(revision),
@@ -76,7 +76,7 @@ pub async fn run(access: &Access, call: &Call, mode: Mode) -> Result<Report, Sta
 
     let intent = Intent { mode, prune: query.flag("prune"), root: &root };
     let tasks = plan::plan(&items, intent);
-    if let Some(key) = plan::obstacle(&items, &tasks) {
+    if let Some(key) = plan::blocking_deletion(&items, &tasks) {
         let may_list = permissions.require("list", &key.resource, &key.namespace, "").await.is_ok();
         let name = if may_list { key.to_string() } else { "a dependent".to_owned() };
         let why = format!(
@@ -84,7 +84,7 @@ pub async fn run(access: &Access, call: &Call, mode: Mode) -> Result<Report, Sta
         );
         return Err(Status::failure(Reason::Conflict, why));
     }
-    let present = Box::pin(loader.affected(&tasks)).await?;
+    let present = Box::pin(loader.load_affected(&tasks)).await?;
     let tasks = effects::review(tasks, &items, &present);
     let dry_run = query.flag("dryRun");
     let mut writer = Writer::new(access, &call.caller, permissions, &root, oldest, newest.time, dry_run);

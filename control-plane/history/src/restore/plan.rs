@@ -157,7 +157,7 @@ impl<'a> Task<'a> {
 pub fn plan<'a>(items: &'a Items, intent: Intent<'_>) -> Vec<Task<'a>> {
     let by_uid: HashMap<&str, &Value> =
         items.values().filter_map(|item| item.then.as_ref()).map(|then| (meta::uid(then), then)).collect();
-    let (dying, releases) = (dying(items), newer_releases(items, intent));
+    let (dying, releases) = (pending_deletions(items), newer_releases(items, intent));
     let mut tasks: Vec<Task<'a>> = items
         .iter()
         .filter_map(|(key, item)| decide(key, item, items, intent, dying.contains(key)))
@@ -341,7 +341,7 @@ fn newer_releases<'a>(items: &'a Items, intent: Intent<'_>) -> HashSet<&'a str> 
 
 /// The objects that are terminating, or that the garbage collector is about to delete because their owners
 /// are gone.
-pub fn dying(items: &Items) -> HashSet<&Key> {
+pub fn pending_deletions(items: &Items) -> HashSet<&Key> {
     let mut gone: HashSet<&str> =
         items.values().filter_map(|item| item.then.as_ref()).map(meta::uid).collect();
     let existing = || items.iter().filter_map(|(key, item)| Some((key, item.now.as_ref()?)));
@@ -364,7 +364,7 @@ pub fn dying(items: &Items) -> HashSet<&Key> {
 
 /// Finds a PVC or Secret that is still being deleted while the plan recreates its owner. Once the deletion
 /// completes, the owner's controller would replace the object with an empty one.
-pub fn obstacle<'a>(items: &'a Items, tasks: &[Task<'_>]) -> Option<&'a Key> {
+pub fn blocking_deletion<'a>(items: &'a Items, tasks: &[Task<'_>]) -> Option<&'a Key> {
     let created = tasks.iter().filter(|task| task.verb == Verb::Create);
     let created: HashSet<&str> = created.filter_map(|task| task.item.then.as_ref()).map(meta::uid).collect();
     let is_needed = |key: &&Key| {
@@ -373,7 +373,7 @@ pub fn obstacle<'a>(items: &'a Items, tasks: &[Task<'_>]) -> Option<&'a Key> {
                 && content::owner_uids(then).any(|uid| created.contains(uid))
         })
     };
-    dying(items).into_iter().filter(is_needed).min()
+    pending_deletions(items).into_iter().filter(is_needed).min()
 }
 
 /// Whether the cluster creates the object automatically, without an owner reference.

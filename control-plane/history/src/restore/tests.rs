@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 
 use super::{
     Mode, effects,
-    plan::{Intent, Item, Items, Key, Run, Task, dependents, obstacle, plan},
+    plan::{Intent, Item, Items, Key, Run, Task, blocking_deletion, dependents, plan},
 };
 
 /// Builds an object whose UID is its name. A `!` prefix marks the owner as its controller.
@@ -273,6 +273,6 @@ fn an_owner_does_not_return_while_its_claim_awaits_collection() {
     let claim = |owner: &str| Some(object("data", owner, json!({})));
     for (now, is_obstacle) in [(claim("!db"), true), (claim(""), false), (None, false)] {
         let all = items(vec![gone("statefulsets", "db", ""), ("persistentvolumeclaims", claim("!db"), now)]);
-        assert_eq!(obstacle(&all, &tasks(&all, Mode::Undelete, false, "db")).is_some(), is_obstacle);
+        assert_eq!(blocking_deletion(&all, &tasks(&all, Mode::Undelete, false, "db")).is_some(), is_obstacle);
     }
 }

@@ -82,7 +82,7 @@ fn parse(query: &Query, now: Timestamp) -> Result<Search, Status> {
     let time = |name: &str| {
         let invalid =
             || Status::bad_request(format!("{name} must be a time in RFC 3339, or an age such as 2h"));
-        given(name).map(|text| moment(&text, now).ok_or_else(invalid)).transpose()
+        given(name).map(|text| parse_time(&text, now).ok_or_else(invalid)).transpose()
     };
     let invalid_tail = || Status::bad_request(format!("tail must be a number up to {PAGE_LINES_MAX}"));
     let tail = given("tail").map(|text| text.parse::<usize>().ok().filter(|lines| *lines <= PAGE_LINES_MAX));
@@ -118,7 +118,7 @@ fn parse(query: &Query, now: Timestamp) -> Result<Search, Status> {
     Ok(search)
 }
 
-fn moment(text: &str, now: Timestamp) -> Option<Timestamp> {
+fn parse_time(text: &str, now: Timestamp) -> Option<Timestamp> {
     if text.contains(':') {
         return text.parse().ok();
     }

@@ -34,7 +34,7 @@ impl Alert {
         self.labels.get(name).map_or("", String::as_str)
     }
 
-    fn shown(&self) -> Value {
+    fn to_json(&self) -> Value {
         let annotation = |name: &str| self.annotations.get(name).cloned().unwrap_or_default();
         json!({
             "name": self.label("alertname"), "state": self.state, "severity": self.label("severity"),
@@ -68,7 +68,7 @@ impl Service for Alerts {
                 allowed.insert(namespace, may);
             }
             if allowed[namespace] {
-                shown.push(alert.shown());
+                shown.push(alert.to_json());
             }
             if shown.len() == limits::ALERTS_MAX {
                 break;

@@ -83,11 +83,15 @@ const POD: &[Row] = &[
     ("container_info", Computed("Always 1; the labels describe a container.", container_info)),
     (
         "container_resource_requests",
-        Computed("The resource requests of a container.", |pod, to| needs(pod, "resources.requests", to)),
+        Computed("The resource requests of a container.", |pod, to| {
+            container_resources(pod, "resources.requests", to)
+        }),
     ),
     (
         "container_resource_limits",
-        Computed("The resource limits of a container.", |pod, to| needs(pod, "resources.limits", to)),
+        Computed("The resource limits of a container.", |pod, to| {
+            container_resources(pod, "resources.limits", to)
+        }),
     ),
     (
         "container_status_ready",
@@ -270,7 +274,7 @@ const CONTAINERS: &str = "status.containerStatuses";
 const WAITING: &str = "state.waiting.reason";
 const STATUSES: [&str; 3] = ["true", "false", "unknown"];
 
-fn truth(value: &Value) -> &'static str {
+fn bool_label(value: &Value) -> &'static str {
     if value.as_bool() == Some(true) { "true" } else { "false" }
 }
 
@@ -285,7 +289,7 @@ fn owners(object: &Value, to: &mut Series<'_, '_>) {
             &[
                 ("owner_kind", kind),
                 ("owner_name", name),
-                ("owner_is_controller", truth(&owner["controller"])),
+                ("owner_is_controller", bool_label(&owner["controller"])),
             ],
             1.0,
         );
@@ -336,7 +340,7 @@ fn pod_info(pod: &Value, to: &mut Series<'_, '_>) {
         ("created_by_kind", of_creator("kind")),
         ("created_by_name", of_creator("name")),
         ("priority_class", text(pod, "spec.priorityClassName")),
-        ("host_network", truth(at(pod, "spec.hostNetwork"))),
+        ("host_network", bool_label(at(pod, "spec.hostNetwork"))),
     ];
     to.add(&labels, 1.0);
 }
@@ -361,7 +365,7 @@ fn reasons(pod: &Value, list: &str, path: &str, to: &mut Series<'_, '_>) {
     }
 }
 
-fn needs(pod: &Value, path: &str, to: &mut Series<'_, '_>) {
+fn container_resources(pod: &Value, path: &str, to: &mut Series<'_, '_>) {
     for one in items(pod, "spec.containers") {
         resources(
             at(one, path),

@@ -66,7 +66,7 @@ impl Blocks {
     }
 
     /// Returns the decompressed text in chunks.
-    pub(super) fn inflated(mut self) -> impl Iterator<Item = Result<Bytes, Status>> + Send {
+    pub(super) fn decompress(mut self) -> impl Iterator<Item = Result<Bytes, Status>> + Send {
         self.bytes.extend(LAST_BLOCK);
         let mut text = DeflateDecoder::new(Cursor::new(self.bytes));
         std::iter::from_fn(move || {
@@ -81,7 +81,7 @@ impl Blocks {
 }
 
 /// Concatenates all parts into one gzip stream.
-pub(super) fn joined(
+pub(super) fn concatenate(
     parts: impl Stream<Item = Result<Blocks, Status>> + Send,
 ) -> impl Stream<Item = Result<Bytes, Status>> + Send {
     let mut crc = Crc::new();
@@ -119,7 +119,7 @@ mod tests {
         let noise: String =
             (0..30_000_u64).map(|n| n.wrapping_mul(0x9e37_79b9_7f4a_7c15).to_string()).collect();
         let parts = stream::iter([part(["one ", &noise]), part(["", "three"])]);
-        let pieces = futures::FutureExt::now_or_never(joined(parts).collect::<Vec<_>>()).unwrap();
+        let pieces = futures::FutureExt::now_or_never(concatenate(parts).collect::<Vec<_>>()).unwrap();
         let (gzip, mut text) =
             (pieces.into_iter().flat_map(Result::unwrap).collect::<Vec<u8>>(), String::new());
         flate2::read::GzDecoder::new(gzip.as_slice()).read_to_string(&mut text).unwrap();

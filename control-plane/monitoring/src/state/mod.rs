@@ -62,7 +62,10 @@ impl Service for State {
             async move {
                 let work = tokio::task::spawn_blocking(move || {
                     let _permit = permit;
-                    render::compressed(&families::TABLES[index], objects.iter().map(|one| one.json.bytes()))
+                    render::render_compressed(
+                        &families::TABLES[index],
+                        objects.iter().map(|one| one.json.bytes()),
+                    )
                 });
                 work.await.map_err(Status::internal)?.map_err(Status::internal)
             }
@@ -70,12 +73,12 @@ impl Service for State {
         let content_type = Format::Plain.content_type();
         let accepted = call.headers.get(header::ACCEPT_ENCODING).and_then(|value| value.to_str().ok());
         if accepted.is_some_and(|accepted| accepted.split(',').any(|coding| coding.trim() == "gzip")) {
-            let response = ServiceResponse::stream(content_type, gzip::joined(rendered));
+            let response = ServiceResponse::stream(content_type, gzip::concatenate(rendered));
             return Ok(response.with_header(header::CONTENT_ENCODING, HeaderValue::from_static("gzip")));
         }
         Ok(ServiceResponse::stream(
             content_type,
-            rendered.map_ok(|blocks| stream::iter(blocks.inflated())).try_flatten(),
+            rendered.map_ok(|blocks| stream::iter(blocks.decompress())).try_flatten(),
         ))
     }
 }

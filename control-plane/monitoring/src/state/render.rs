@@ -85,7 +85,7 @@ fn parse(json: &[u8]) -> Option<Value> {
 }
 
 /// Renders and compresses all families. Skips objects that cannot be parsed (invariant C5).
-pub(super) fn compressed(table: &Table, objects: impl Iterator<Item = Bytes>) -> io::Result<Blocks> {
+pub(super) fn render_compressed(table: &Table, objects: impl Iterator<Item = Bytes>) -> io::Result<Blocks> {
     let mut encoders: Vec<_> = table.families.iter().map(|_| Writer::new()).collect();
     let (mut objects, mut is_first) = (objects.filter_map(|json| parse(&json)), true);
     loop {

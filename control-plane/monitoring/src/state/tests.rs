@@ -5,8 +5,9 @@ use super::{families::TABLES, limits::BATCH_OBJECTS, render};
 
 fn page(resource: &str, objects: &[Value]) -> String {
     let table = TABLES.iter().find(|table| table.resource == resource).unwrap();
-    let blocks = render::compressed(table, objects.iter().map(|one| Bytes::from(one.to_string()))).unwrap();
-    String::from_utf8(blocks.inflated().flat_map(Result::unwrap).collect()).unwrap()
+    let blocks =
+        render::render_compressed(table, objects.iter().map(|one| Bytes::from(one.to_string()))).unwrap();
+    String::from_utf8(blocks.decompress().flat_map(Result::unwrap).collect()).unwrap()
 }
 
 fn pod(name: &str) -> Value {

@@ -90,7 +90,7 @@ struct Exporting {
 }
 
 /// A span that will be exported.
-struct Open {
+struct OpenSpan {
     trace: u128,
     id: u64,
     parent: Option<u64>,
@@ -142,11 +142,11 @@ impl<S: Subscriber + for<'a> LookupSpan<'a>> Layer<S> for Exporting {
         } else {
             let Some(parent) = span.parent() else { return };
             let extensions = parent.extensions();
-            let Some(open) = extensions.get::<Open>() else { return };
+            let Some(open) = extensions.get::<OpenSpan>() else { return };
             attributes.record(&mut fields);
             (open.trace, Some(open.id))
         };
-        span.extensions_mut().insert(Open {
+        span.extensions_mut().insert(OpenSpan {
             trace,
             id: rand::random(),
             parent,
@@ -158,14 +158,14 @@ impl<S: Subscriber + for<'a> LookupSpan<'a>> Layer<S> for Exporting {
     fn on_record(&self, id: &Id, values: &Record<'_>, context: Context<'_, S>) {
         let Some(span) = context.span(id) else { return };
         let mut extensions = span.extensions_mut();
-        if let Some(open) = extensions.get_mut::<Open>() {
+        if let Some(open) = extensions.get_mut::<OpenSpan>() {
             values.record(&mut open.fields);
         }
     }
 
     fn on_close(&self, id: Id, context: Context<'_, S>) {
         let Some(span) = context.span(&id) else { return };
-        let Some(open) = span.extensions_mut().remove::<Open>() else { return };
+        let Some(open) = span.extensions_mut().remove::<OpenSpan>() else { return };
         let queue = self.queue.get_or_init(|| export::start(self.options.clone()));
         if let Ok(place) = queue.try_reserve() {
             place.send(open.into_otlp(jiff::Timestamp::now()));
@@ -173,7 +173,7 @@ impl<S: Subscriber + for<'a> LookupSpan<'a>> Layer<S> for Exporting {
     }
 }
 
-impl Open {
+impl OpenSpan {
     fn into_otlp(mut self, ended: jiff::Timestamp) -> Span {
         let stage = self.fields.0.remove("stage");
         let field = |name: &str| self.fields.0.get(name).map_or("", String::as_str);

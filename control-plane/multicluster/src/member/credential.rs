@@ -58,7 +58,7 @@ async fn step(client: &Client, member: &Member, is_due: bool, is_cut_off: bool) 
             // with a stale cache would still accept an old token, and the member would switch back to it.
             let previous = if is_cut_off { &access.previous_tokens[..] } else { &[] };
             for token in access.next_token.iter().chain(previous) {
-                let candidate = switched(&access, token);
+                let candidate = switch_token(&access, token);
                 let remote =
                     candidate.connect().map_err(|why| Error::internal("connect to", "the hub", why))?;
                 if Client::new(Arc::new(remote)).get::<ClusterProfile>(NAMESPACE, &member.name).await.is_ok()
@@ -87,7 +87,7 @@ fn random_secret() -> String {
 }
 
 /// Returns the access configuration after switching to the next or a previous token.
-fn switched(access: &HubAccess, token: &str) -> HubAccess {
+fn switch_token(access: &HubAccess, token: &str) -> HubAccess {
     let previous = [&access.token].into_iter().chain(&access.previous_tokens).filter(|old| *old != token);
     HubAccess {
         token: token.to_owned(),

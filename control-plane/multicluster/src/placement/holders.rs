@@ -59,7 +59,7 @@ impl Orders {
 }
 
 /// Returns an object's current holders annotation.
-pub(super) fn recorded(object: &Value) -> &str {
+pub(super) fn current_annotation(object: &Value) -> &str {
     api::meta::annotation(object, HOLDERS).unwrap_or("")
 }
 

@@ -125,7 +125,7 @@ impl Reconcile for Controller {
             // A deleted Placement's Works remain until their members have removed the objects. The finalizer
             // may also have been removed manually.
             if self.placements.get(key).is_none() {
-                for name in self.claimed(key) {
+                for name in self.claimed_deployments(key) {
                     release(&self.api, &ObjectKey::new(&key.namespace, &name)).await?;
                 }
                 // A failure for one member must not block the others.
@@ -190,7 +190,7 @@ impl Controller {
     }
 
     /// Returns the names of the Deployments annotated with this Placement.
-    fn claimed(&self, key: &ObjectKey) -> BTreeSet<String> {
+    fn claimed_deployments(&self, key: &ObjectKey) -> BTreeSet<String> {
         let all = self.deployments.in_namespace(&key.namespace);
         let claimed = all.iter().filter(|one| placed_by(&one.metadata) == Some(&key.name));
         claimed.filter_map(|one| one.metadata.name.clone()).collect()
@@ -295,7 +295,7 @@ impl Controller {
         // If listing Deployments by selector failed, read the already placed ones by name, so that they keep
         // their per-cluster replica counts.
         let is_unread = sources.unread.remove(&of);
-        let mut known = self.claimed(key);
+        let mut known = self.claimed_deployments(key);
         known.extend(placement.status.workloads.iter().map(|one| one.name.clone()));
         known.retain(|name| !sources.objects.iter().any(|one| one.of == of && one.name() == name));
         for name in known {

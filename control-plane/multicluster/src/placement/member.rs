@@ -111,7 +111,7 @@ pub(super) async fn release_all(api: &Access) -> Result<(), Error> {
     let discovery = api.discover().await?;
     for namespace in api.list::<Value>(&kinds::namespaces(), "", "").await? {
         let (name, resources) = (meta::name(&namespace), inventory(&namespace));
-        for (resource, object) in placed(api, &discovery, name, &resources).await?.into_values() {
+        for (resource, object) in list_placed(api, &discovery, name, &resources).await?.into_values() {
             let patch = json!({"metadata": {"labels": {PLACED: null}, "annotations": {HOLDERS: null}}});
             api.patch(&Target::new(resource, name, meta::name(&object)), PatchType::Merge, &patch).await?;
         }
@@ -140,7 +140,7 @@ impl Reconcile for Controller {
                 let name = work.metadata.name.as_deref().unwrap_or("");
                 let target = Target::new(kinds::works(), &self.member.namespace, name).subresource("status");
                 let patch = json!({"metadata": {"uid": work.metadata.uid}, "status": status});
-                if let Err(error) = in_time(self.hub.patch(&target, PatchType::Merge, &patch)).await {
+                if let Err(error) = with_timeout(self.hub.patch(&target, PatchType::Merge, &patch)).await {
                     tracing::debug!(error = chain(&error), "cannot report to the hub");
                     return Ok(After::Delay(limits::RETRY_PERIOD));
                 }
@@ -183,7 +183,7 @@ impl Controller {
         let resources: BTreeSet<Resource> =
             wanted.union(&inventory(&namespace)).take(limits::RESOURCES_MAX).cloned().collect();
         let namespace = set_inventory(&self.api, &namespace, &resources).await?;
-        let mut objects = placed(&self.api, &discovery, name, &resources).await?;
+        let mut objects = list_placed(&self.api, &discovery, name, &resources).await?;
         let orders = Orders::of(works);
         let mut first: BTreeMap<String, (&Manifest, Option<String>)> = BTreeMap::new();
         let (mut statuses, mut applied) = (Vec::new(), BTreeSet::new());
@@ -265,7 +265,7 @@ impl Controller {
             }
             object["metadata"]["uid"] = json!(meta::uid(found));
         }
-        let recorded = found.as_ref().map_or("", holders::recorded);
+        let recorded = found.as_ref().map_or("", holders::current_annotation);
         object["metadata"]["annotations"][HOLDERS] = json!(orders.holders(&manifest.id(), recorded));
         // Do not force on creation, because another client may have created the object since the lookup.
         let written = self.api.patch(&target, PatchType::Apply { force: found.is_some() }, &object).await;
@@ -284,8 +284,8 @@ impl Controller {
     async fn prune(&self, namespace: &str, orders: &Orders, objects: &mut Objects) -> Result<(), Error> {
         let mut changes = Vec::new();
         for (id, (resource, object)) in objects.iter() {
-            let next = orders.holders(id, holders::recorded(object));
-            if next != holders::recorded(object) {
+            let next = orders.holders(id, holders::current_annotation(object));
+            if next != holders::current_annotation(object) {
                 let target = Target::new(resource.clone(), namespace, meta::name(object));
                 changes.push((id.clone(), target, meta::uid(object).to_owned(), next));
             }
@@ -293,9 +293,11 @@ impl Controller {
         if changes.is_empty() {
             return Ok(());
         }
-        let works: Vec<Work> = in_time(self.hub.list(&kinds::works(), &self.member.namespace, "")).await?;
+        let works: Vec<Work> =
+            with_timeout(self.hub.list(&kinds::works(), &self.member.namespace, "")).await?;
         let profile = Target::new(resource_of::<ClusterProfile>(), names::NAMESPACE, &self.member.name);
-        if in_time(self.hub.find::<Value>(&profile)).await?.is_none_or(|one| meta::is_terminating(&one)) {
+        if with_timeout(self.hub.find::<Value>(&profile)).await?.is_none_or(|one| meta::is_terminating(&one))
+        {
             return Err(Error::internal("prune", namespace, "this cluster is not a member"));
         }
         let works: Vec<Arc<Work>> =
@@ -349,7 +351,7 @@ fn is_placed(object: &Value) -> bool {
 }
 
 /// Lists the placed objects of these resources, skipping resources that are not served or are forbidden.
-async fn placed(
+async fn list_placed(
     api: &Access,
     discovery: &Discovery,
     namespace: &str,
@@ -402,7 +404,7 @@ fn fingerprint(manifest: &Manifest, object: &Value) -> u64 {
     hasher.finish()
 }
 
-async fn in_time<T>(call: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
+async fn with_timeout<T>(call: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
     let outcome = tokio::time::timeout(limits::HUB_TIMEOUT, call).await;
     outcome.unwrap_or_else(|_| Err(Error::internal("call", "the hub", "the request timed out")))
 }

@@ -64,12 +64,12 @@ pub(super) struct Plan {
     pub(super) works: BTreeMap<String, WorkSpec>,
     /// The Deployments that remain distributed across clusters, by name. For all other source Deployments,
     /// the hub runs all replicas again.
-    pub(super) deployments: BTreeMap<String, Placed>,
+    pub(super) deployments: BTreeMap<String, PlacedDeployment>,
 }
 
 /// Replica assignments and counts for a Deployment that remains placed.
 #[derive(Debug, Default)]
-pub(super) struct Placed {
+pub(super) struct PlacedDeployment {
     pub(super) shares: Shares,
     pub(super) wanted: i32,
     pub(super) sum: Counts,
@@ -101,7 +101,7 @@ impl Observed<'_> {
             let is_selected = state.is_some();
             if is_selected || plan.deployments.values().any(|one| one.shares.contains_key(&cluster.name)) {
                 let before = problems.len();
-                let mut work = self.work(cluster, &plan.deployments, &mut problems);
+                let mut work = self.build_work(cluster, &plan.deployments, &mut problems);
                 work.failed_over = state.is_some_and(shares::is_replaced);
                 // If a Work was deleted, its previous manifests are unknown, so recreate it only if it can be
                 // rendered completely.
@@ -175,7 +175,7 @@ impl Observed<'_> {
 
     /// Divides a Deployment's replicas among the clusters. Returns `None` once the Deployment is no longer
     /// placed and all replicas are back on the hub.
-    fn divide(&self, source: &Manifest, selected: &[ClusterStatus]) -> Option<Placed> {
+    fn divide(&self, source: &Manifest, selected: &[ClusterStatus]) -> Option<PlacedDeployment> {
         let Placement { spec, status, .. } = self.placement;
         let (name, object) = (source.name(), &source.object);
         let replicas =
@@ -206,7 +206,7 @@ impl Observed<'_> {
             let work =
                 cluster.work.as_ref().filter(|work| report::is_current(work) && !work.spec.failed_over);
             if let Some((work, share)) = work.zip(previous.get(&cluster.name)) {
-                available.insert(cluster.name.clone(), Counts::reported(work, name, *share).available);
+                available.insert(cluster.name.clone(), Counts::reported_counts(work, name, *share).available);
             }
         }
         let selected = if self.sources.deselected.contains(name) { &[] } else { selected };
@@ -215,15 +215,15 @@ impl Observed<'_> {
         let copies = if spec.strategy == Strategy::Copy { selected.len().max(1) } else { 1 };
         let wanted = replicas.saturating_mul(copies.try_into().unwrap_or(i32::MAX));
         let is_back = selected.is_empty() && shares.keys().all(|name| name == self.hub);
-        (!is_back).then(|| Placed { shares, wanted, sum: Counts::default(), has_volumes })
+        (!is_back).then(|| PlacedDeployment { shares, wanted, sum: Counts::default(), has_volumes })
     }
 
     /// Builds a member's Work. Objects that cannot be rendered keep their previous manifest, so that a
     /// mistake on the hub deletes nothing.
-    fn work(
+    fn build_work(
         &self,
         cluster: &Cluster,
-        deployments: &BTreeMap<String, Placed>,
+        deployments: &BTreeMap<String, PlacedDeployment>,
         problems: &mut Vec<String>,
     ) -> WorkSpec {
         let old = cluster.manifests();
@@ -278,7 +278,8 @@ impl Observed<'_> {
     /// the current plan.
     fn sum(&self, source: &Manifest, shares: &Shares, works: &BTreeMap<String, WorkSpec>) -> Counts {
         let reported = self.clusters.iter().filter(|one| one.is_healthy).filter_map(|cluster| {
-            let counts = Counts::reported(cluster.work.as_ref()?, source.name(), *shares.get(&cluster.name)?);
+            let counts =
+                Counts::reported_counts(cluster.work.as_ref()?, source.name(), *shares.get(&cluster.name)?);
             Some(if has_applied(cluster, works) { counts } else { Counts { updated: 0, ..counts } })
         });
         reported.fold(Counts::local(&source.object, &self.sources.sets), Counts::plus)

@@ -32,7 +32,7 @@ impl Counts {
 
     /// Returns a member's reported counts for a Deployment, capped at twice its `share` to allow for
     /// rollouts.
-    pub(super) fn reported(work: &Work, name: &str, share: i32) -> Self {
+    pub(super) fn reported_counts(work: &Work, name: &str, share: i32) -> Self {
         let entry =
             work.status["deployments"].as_array().into_iter().flatten().find(|one| one["name"] == name);
         entry.map(|entry| Self::read(entry, share.saturating_mul(2))).unwrap_or_default()
@@ -169,7 +169,7 @@ mod tests {
         ];
         for (deployments, expected) in rows {
             let work = json!({"metadata": {}, "spec": {}, "status": {"deployments": deployments}});
-            assert_eq!(Counts::reported(&serde_json::from_value(work).unwrap(), "web", 2), expected);
+            assert_eq!(Counts::reported_counts(&serde_json::from_value(work).unwrap(), "web", 2), expected);
         }
         assert_eq!(
             printable(&format!("\u{1b}[2J{}", "é".repeat(9999))).chars().count(),

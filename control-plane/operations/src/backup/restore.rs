@@ -106,7 +106,7 @@ impl Archive {
     /// Opens an archive and reads its manifest.
     pub fn open(location: &Location, name: &str, key: &Key) -> Result<Self, Error> {
         let (reader, manifest) = archive::Reader::open(location.read(name)?, key)?;
-        let (mut servers, unreadable) = later_servers(location, name, key);
+        let (mut servers, unreadable) = peers_in_newer_backups(location, name, key);
         servers.extend(manifest.peer_urls.iter().cloned());
         let old_servers = servers.into_iter().collect();
         Ok(Self { manifest, reader, old_servers, unreadable, are_servers_off: false })
@@ -254,7 +254,7 @@ pub fn check_quorum_is_lost(data_dir: &Path, force: bool) -> Result<(), Error> {
     let mut outcomes = block_on(Box::pin(probe::survey(&urls, &tls, !force)))?;
     let survivors: Vec<_> =
         probe::running(&outcomes).map(|(url, header)| (url.clone(), header.revision)).collect();
-    if let Some(url) = ahead_of(&own_url, &survivors) {
+    if let Some(url) = more_recent_survivor(&own_url, &survivors) {
         return Err(Error::NewerSurvivor(url.to_owned()));
     }
     outcomes.retain(|(url, _)| *url != own_url);
@@ -263,7 +263,11 @@ pub fn check_quorum_is_lost(data_dir: &Path, force: bool) -> Result<(), Error> {
 
 /// Collects the peer URLs from all backups in `location` that are at least as recent as `name`. Also returns
 /// any error that may have left the list incomplete.
-fn later_servers(location: &Location, name: &str, key: &Key) -> (BTreeSet<String>, Option<Unreadable>) {
+fn peers_in_newer_backups(
+    location: &Location,
+    name: &str,
+    key: &Key,
+) -> (BTreeSet<String>, Option<Unreadable>) {
     let head = |name: &str| archive::head(location.read(name)?, key);
     // If the revision of the backup being restored cannot be read, treat every other backup as newer.
     let revision = head(name).map_or(0, |(_, snapshot)| snapshot.revision);
@@ -308,7 +312,7 @@ fn check_conclusive(outcomes: Vec<(String, Outcome)>, force: bool) -> Result<(),
 
 /// Returns the surviving server with the highest revision, if it is ahead of this server. The local revision
 /// is known only while this server is running.
-fn ahead_of<'a>(own_url: &str, survivors: &'a [(String, i64)]) -> Option<&'a str> {
+fn more_recent_survivor<'a>(own_url: &str, survivors: &'a [(String, i64)]) -> Option<&'a str> {
     let (_, ours) = survivors.iter().find(|(url, _)| url == own_url)?;
     let (url, theirs) = survivors.iter().max_by_key(|(_, revision)| *revision)?;
     (theirs > ours).then_some(url.as_str())
@@ -478,7 +482,7 @@ mod tests {
     #[test]
     fn a_location_that_cannot_be_listed_may_hide_servers() {
         let location = Location::open("/dev/null", &crate::backup::Options::default()).unwrap();
-        assert!(later_servers(&location, "a.backup", &Key::generate()).1.is_some());
+        assert!(peers_in_newer_backups(&location, "a.backup", &Key::generate()).1.is_some());
     }
 
     #[test]
@@ -499,7 +503,7 @@ mod tests {
     fn only_a_survivor_with_a_higher_revision_is_preferred() {
         let survivors = [("a", 7), ("b", 9), ("c", 9)].map(|(url, revision)| (url.to_owned(), revision));
         for (own, expected) in [("a", Some("c")), ("b", None), ("c", None), ("stopped", None)] {
-            assert_eq!(ahead_of(own, &survivors), expected, "{own}");
+            assert_eq!(more_recent_survivor(own, &survivors), expected, "{own}");
         }
     }
 

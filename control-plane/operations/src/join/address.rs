@@ -53,7 +53,7 @@ pub(super) fn is_local(address: IpAddr) -> bool {
 }
 
 /// Returns the address last used with `data_dir`, unless it is assigned to this machine.
-pub(crate) fn former(data_dir: &Path) -> Result<Option<IpAddr>, Error> {
+pub(crate) fn previous_address(data_dir: &Path) -> Result<Option<IpAddr>, Error> {
     let record = read_json::<Record>(&data_dir.join(FILE))?;
     Ok(record.map(|record| record.address).filter(|address| !is_local(*address)))
 }

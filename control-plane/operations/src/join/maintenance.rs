@@ -24,8 +24,8 @@ use super::{
     cluster_ca::Announcement,
     invitation::{Session, host_and_port},
     node::{self, JoinState},
+    previous_certificate,
     signing::{self, Usage},
-    spare,
 };
 use crate::NodeOptions;
 
@@ -110,7 +110,9 @@ impl NodeMaintenance {
             }
             if Instant::now() >= due {
                 let renewed = Box::pin(self.renew(now)).await;
-                if was_set && has_own_server && spare::valid_since(&options.client_certificate, now).is_none()
+                if was_set
+                    && has_own_server
+                    && previous_certificate::valid_since(&options.client_certificate, now).is_none()
                 {
                     return Error::ClockSet;
                 }
@@ -129,7 +131,7 @@ impl NodeMaintenance {
     /// Renews the certificates that are due at `now`. The agent's HTTPS server reloads its own files.
     pub(super) async fn renew(&self, now: Timestamp) -> Result<(), Error> {
         let options = self.options.lock().clone();
-        if spare::select(&options, now)? {
+        if previous_certificate::select(&options, now)? {
             self.reconnect()?;
         }
         for (at, usage) in [Usage::Client, Usage::Serving].into_iter().enumerate() {
@@ -139,7 +141,7 @@ impl NodeMaintenance {
                 renewed?;
                 // Fall back to the previous certificate if the new one is not valid now, because the signer's
                 // clock may be wrong.
-                spare::select(&options, Timestamp::now())?;
+                previous_certificate::select(&options, Timestamp::now())?;
                 self.reconnect()?;
                 info!(?usage, "node certificate renewed");
             }
@@ -184,7 +186,7 @@ impl NodeMaintenance {
             }
             tokio::time::sleep(FOLLOW_CHECK).await;
         }
-        node::left(&dir)
+        node::left_cluster_error(&dir)
     }
 
     /// Fetches the server list from the `--join` address at startup and whenever no known server responds.

@@ -26,11 +26,11 @@ pub mod membership;
 pub mod node;
 pub mod peer_url;
 mod pinning;
+mod previous_certificate;
 pub mod replicas;
 pub mod revocation;
 pub mod server;
 mod signing;
-mod spare;
 #[cfg(test)]
 pub(crate) mod tests;
 mod token;

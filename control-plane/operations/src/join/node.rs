@@ -31,9 +31,8 @@ use super::{
     Error, Invitation, JOINED,
     address::OwnAddress,
     cluster_info::Settings,
-    read, read_json,
+    previous_certificate, read, read_json,
     signing::{self, Usage},
-    spare,
 };
 use crate::{
     NodeOptions,
@@ -113,7 +112,7 @@ pub async fn prepare(
     let mut joined = match (JoinState::read(&dir)?, &invitation) {
         (None, None) if options.join_address.is_some() => return Err(Error::NoToken),
         (None, None) => return Ok(None),
-        _ if has_left(&dir) => return Err(left(&dir)),
+        _ if has_left(&dir) => return Err(left_cluster_error(&dir)),
         (Some(joined), _) => joined,
         (None, Some(invitation)) => join(options, invitation, validate).await?,
     };
@@ -149,7 +148,7 @@ pub async fn prepare(
 /// address is recorded or certified.
 async fn establish_identity(options: NodeOptions, invitation: Option<Invitation>) -> Result<(), Error> {
     let ownership = identity::check(&options.data_dir)?;
-    spare::select(&options, Timestamp::now())?;
+    previous_certificate::select(&options, Timestamp::now())?;
     if let (true, Some(invitation)) = (Usage::Client.is_due(&options, Timestamp::now())?, &invitation) {
         // After a year offline, the client certificate has expired and cannot authenticate its own renewal,
         // so use the join token. The node name is still reserved for this node's key.
@@ -198,7 +197,7 @@ async fn join(
     write_private(&options.ca, joined.cluster.ca.as_bytes())?;
     Usage::Client.obtain(&options, &session).await?;
     // A certificate left over from before the join may have been issued for another node name.
-    remove(&spare::path(&options))?;
+    remove(&previous_certificate::path(&options))?;
     if !is_issued_by(&read(&options.server_certificate)?.unwrap_or_default(), &joined.cluster.ca) {
         remove(&options.server_certificate)?;
     }
@@ -284,7 +283,7 @@ pub async fn leave(
     }
     remove(&dir.join(JOINED))?;
     remove(&options.client_certificate)?;
-    remove(&spare::path(&options))?;
+    remove(&previous_certificate::path(&options))?;
     Ok(remove(&options.server_certificate)?)
 }
 
@@ -315,7 +314,7 @@ pub(super) fn has_left(data_dir: &Path) -> bool {
 
 /// Returns the error that stops the agent once the node has left the cluster. Without it, an agent restarted
 /// by the service manager could rejoin with a token that is still valid.
-pub(super) fn left(data_dir: &Path) -> Error {
+pub(super) fn left_cluster_error(data_dir: &Path) -> Error {
     Error::Left(data_dir.join(LEFT))
 }
 

@@ -57,7 +57,7 @@ impl Revocations {
     /// Returns the revocation list entries, one per line, under the keys `serials` and `users`.
     #[boxed]
     pub async fn list(&self) -> Result<BTreeMap<String, String>, Error> {
-        Ok(stored(&self.0.objects().await?).await?.data.unwrap_or_default())
+        Ok(load_or_default(&self.0.objects().await?).await?.data.unwrap_or_default())
     }
 
     /// Adds an entry to the revocation list. Servers and nodes enforce it shortly afterwards.
@@ -65,7 +65,7 @@ impl Revocations {
     pub async fn revoke(&self, revoked: &RevocationTarget) -> Result<(), Error> {
         let (client, mut attempts) = (self.0.objects().await?, 1);
         loop {
-            let mut object = stored(&client).await?;
+            let mut object = load_or_default(&client).await?;
             let data = object.data.get_or_insert_default();
             let mut list = List::read(data);
             add(&mut list, revoked)?;
@@ -83,7 +83,7 @@ impl Revocations {
 }
 
 /// Returns the revocation list ConfigMap, or a new empty one if it does not exist.
-async fn stored(client: &client::Client) -> Result<ConfigMap, crate::http::Error> {
+async fn load_or_default(client: &client::Client) -> Result<ConfigMap, crate::http::Error> {
     let mut object: ConfigMap = client.find(NAMESPACE, NAME).await?.unwrap_or_default();
     (object.metadata.namespace, object.metadata.name) = (Some(NAMESPACE.to_owned()), Some(NAME.to_owned()));
     Ok(object)

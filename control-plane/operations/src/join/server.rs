@@ -118,8 +118,13 @@ pub async fn prepare(
     }
     joined.cluster.configure_server(&mut options);
     options.peers.clone_from(&joined.peers);
-    let own =
-        OwnAddress::settle(&options.data_dir, given(&options), joined.advertise, network(&options), FLAG)?;
+    let own = OwnAddress::settle(
+        &options.data_dir,
+        configured_address(&options),
+        joined.advertise,
+        network(&options),
+        FLAG,
+    )?;
     let has_moved = joined.move_to(own.get(), options.listen_peer);
     check_peer_listener(&own, joined.listen_peer)?;
     if has_moved {
@@ -156,8 +161,13 @@ fn prepare_founder(mut options: ServerOptions) -> Result<ServerOptions, Error> {
     if options.advertise.is_loopback() {
         return Ok(options);
     }
-    let own =
-        OwnAddress::settle(&options.data_dir, given(&options), options.advertise, network(&options), FLAG)?;
+    let own = OwnAddress::settle(
+        &options.data_dir,
+        configured_address(&options),
+        options.advertise,
+        network(&options),
+        FLAG,
+    )?;
     options.advertise = own.get();
     if options.peers.is_empty() && options.has_embedded_store {
         options.listen_peer.get_or_insert(SocketAddr::new(options.advertise, PEER_PORT));
@@ -172,7 +182,7 @@ pub fn own_address(options: &ServerOptions) -> Result<Option<OwnAddress>, Error>
     OwnAddress::read(&options.data_dir, options.advertise, network(options), FLAG)
 }
 
-fn given(options: &ServerOptions) -> Option<IpAddr> {
+fn configured_address(options: &ServerOptions) -> Option<IpAddr> {
     Some(options.advertise).filter(|address| !address.is_loopback() && !address.is_unspecified())
 }
 
@@ -196,7 +206,7 @@ async fn join(mut options: ServerOptions, invitation: &Invitation) -> Result<Joi
     if options.name.is_empty() {
         options.name = super::hostname();
     }
-    if given(&options).is_none() {
+    if configured_address(&options).is_none() {
         options.advertise = invitation.own_address(&cluster, FLAG).await?;
     }
     options.listen_peer.get_or_insert(SocketAddr::new(options.advertise, PEER_PORT));

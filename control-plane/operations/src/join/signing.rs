@@ -72,7 +72,7 @@ impl Usage {
             let request = session.call(|api| async move { api.get("", name).await }).await?;
             if let Some(certificate) = issued_certificate(request)? {
                 if self == Self::Client {
-                    super::spare::save(options)?;
+                    super::previous_certificate::save(options)?;
                 }
                 return Ok(write_private(certificate_path, &certificate)?);
             }

@@ -69,7 +69,7 @@ impl ClusterAdmin {
     pub async fn tokens(&self) -> Result<Vec<TokenSummary>, Error> {
         let options = ListOptions { field_selector: format!("type={SECRET_TYPE}"), ..ListOptions::default() };
         let all: Vec<Secret> = self.connect()?.objects().await?.list_with(NAMESPACE, &options).await?;
-        Ok(all.iter().filter_map(listed).collect())
+        Ok(all.iter().filter_map(summarize).collect())
     }
 
     /// Revokes a token, specified in full or by ID. Machines that have already joined are not affected.
@@ -114,7 +114,7 @@ fn secret(token: &Token, role: Role, expires: Option<Timestamp>, description: &s
     secret
 }
 
-fn listed(secret: &Secret) -> Option<TokenSummary> {
+fn summarize(secret: &Secret) -> Option<TokenSummary> {
     let field = |key: &str| Some(String::from_utf8_lossy(&secret.data.as_ref()?.get(key)?.0).into_owned());
     let groups = field("auth-extra-groups").unwrap_or_default();
     let roles = [(SERVER_TOKENS, Role::Server), (NODE_TOKENS, Role::Node)];

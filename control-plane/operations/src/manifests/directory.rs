@@ -76,10 +76,10 @@ impl Listing {
     fn walk(&mut self, root: &Path) -> Result<(), Error> {
         let (mut directories, mut entries, mut bytes) = (vec![root.to_owned()], 0, 0u64);
         while let Some(directory) = directories.pop() {
-            let Some(listed) = self.note(&directory, fs::read_dir(&directory)) else { continue };
+            let Some(listed) = self.ok_or_report(&directory, fs::read_dir(&directory)) else { continue };
             let entries_before = entries;
             for entry in listed {
-                let Some(entry) = self.note(&directory, entry) else { break };
+                let Some(entry) = self.ok_or_report(&directory, entry) else { break };
                 entries += 1;
                 if entries > limits::ENTRIES_MAX {
                     return Err(Error::TooManyFiles);
@@ -89,7 +89,7 @@ impl Listing {
                     continue;
                 }
                 let path = entry.path();
-                let Some(found) = self.note(&path, fs::metadata(&path)) else { continue };
+                let Some(found) = self.ok_or_report(&path, fs::metadata(&path)) else { continue };
                 let extension = path.extension().and_then(|extension| extension.to_str());
                 if found.is_dir() {
                     directories.push(path);
@@ -116,7 +116,7 @@ impl Listing {
         Ok(())
     }
 
-    fn note<T>(&mut self, path: &Path, result: io::Result<T>) -> Option<T> {
+    fn ok_or_report<T>(&mut self, path: &Path, result: io::Result<T>) -> Option<T> {
         result.map_err(|why| self.problems.push(problem(path, why))).ok()
     }
 

@@ -85,11 +85,11 @@ fn describe(waiting: &Waiting) -> String {
     match waiting {
         Waiting::Servers(names) => format!(
             "waiting for the servers {}: start them, see their logs, or remove a lost one with `kontiki leave --server NAME`",
-            listed(names)
+            format_names(names)
         ),
         Waiting::Nodes(names) => format!(
             "waiting for the nodes {}: start them, see their logs, or run this again with --skip-node NAME",
-            listed(names)
+            format_names(names)
         ),
         Waiting::Objects => "rewriting objects".to_owned(),
         Waiting::Tokens(at) => {
@@ -103,7 +103,7 @@ fn describe(waiting: &Waiting) -> String {
     }
 }
 
-fn listed(names: &[String]) -> String {
+fn format_names(names: &[String]) -> String {
     match names.split_at_checked(NAMES_MAX) {
         Some((first, rest)) if !rest.is_empty() => format!("{} and {} more", first.join(", "), rest.len()),
         Some(_) | None => names.join(", "),

@@ -79,7 +79,7 @@ impl Rotator {
         }
         let (mut state, was_under_way) = self.state_for(request.key, stored)?;
         if was_under_way {
-            if let Some(waiting) = self.waiting(&mut state, request).await? {
+            if let Some(waiting) = self.complete_phase(&mut state, request).await? {
                 return Ok(Progress { phase: Some(state.phase), waiting: Some(waiting) });
             }
             if state.phase + 1 < state.key.phases().len() {
@@ -134,7 +134,7 @@ impl Rotator {
 
     /// Performs the phase's remaining work once all servers have confirmed it. Returns what the phase is
     /// still waiting for.
-    async fn waiting(&self, state: &mut State, request: &Request) -> Result<Option<Waiting>, Status> {
+    async fn complete_phase(&self, state: &mut State, request: &Request) -> Result<Option<Waiting>, Status> {
         let mut servers = Vec::new();
         for member in self.members().await? {
             if !state::has_confirmed(&self.member, member.id, state.generation()).await? {
@@ -148,7 +148,8 @@ impl Rotator {
         match (state.key, state.phase) {
             (Key::Ca, _) => {
                 self.announce(state).await?;
-                let nodes = unconfirmed(&self.nodes().await?, state.generation(), &request.skipped_nodes);
+                let nodes =
+                    unconfirmed_nodes(&self.nodes().await?, state.generation(), &request.skipped_nodes);
                 Ok((!nodes.is_empty()).then_some(Waiting::Nodes(nodes)))
             }
             (Key::ServiceAccountKey, 1) if request.is_urgent => Ok(None),
@@ -229,7 +230,7 @@ impl Rotator {
 }
 
 /// Returns the names of the nodes that have not confirmed `generation` and are not skipped.
-fn unconfirmed(nodes: &[Node], generation: u64, skipped: &[String]) -> Vec<String> {
+fn unconfirmed_nodes(nodes: &[Node], generation: u64, skipped: &[String]) -> Vec<String> {
     let generation = generation.to_string();
     let has_confirmed = |node: &Node| {
         node.metadata.annotations.as_ref().and_then(|all| all.get(CONFIRMED)) == Some(&generation)

@@ -159,7 +159,7 @@ impl Administrator {
                 return Err(Error::NoUpgrade);
             };
             upgrade.spec.machines.retain(|machine| skip.iter().all(|node| *machine != Machine::node(node)));
-            if let Some(why) = objection(&upgrade, &self.cluster().await?, goal) {
+            if let Some(why) = transition_error(&upgrade, &self.cluster().await?, goal) {
                 return Err(why);
             }
             let patch = json!({"spec": {"goal": goal, "machines": upgrade.spec.machines}});
@@ -234,7 +234,7 @@ fn order(cluster: &Cluster, architecture: &str, skip: &[String]) -> Result<Vec<M
 }
 
 /// Returns an error if the upgrade cannot switch to `goal`.
-fn objection(upgrade: &Upgrade, cluster: &Cluster, goal: Goal) -> Option<Error> {
+fn transition_error(upgrade: &Upgrade, cluster: &Cluster, goal: Goal) -> Option<Error> {
     match (goal, upgrade.status.phase) {
         (Goal::Rollback, Phase::Finalizing | Phase::Finalized) => {
             Some(Error::Finalized { backup: upgrade.spec.backup.clone() })

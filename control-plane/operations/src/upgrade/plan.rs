@@ -26,10 +26,10 @@ pub(super) fn next(upgrade: &Upgrade, cluster: &Cluster, waited: Duration) -> Pr
         (Phase::RolledBack | Phase::Finalized, _) => {}
         (Phase::Finalizing, _) => plan.finalize(),
         (Phase::RollingBack, _) => plan.roll_back(),
-        (_, Goal::Rollback) => plan.give_up("requested by an administrator".to_owned()),
+        (_, Goal::Rollback) => plan.abort("requested by an administrator".to_owned()),
         (Phase::Preparing, _) => plan.prepare(),
         (Phase::Upgrading, _) => plan.switch(),
-        (Phase::Upgraded, _) => plan.hold(),
+        (Phase::Upgraded, _) => plan.plan_upgraded(),
     }
     plan.status
 }
@@ -88,18 +88,18 @@ impl<'a> Plan<'a> {
         let silent = self.machines(|_, state| state.is_none());
         let busy = self.machines(|_, state| state != Some(State::Prepared));
         if let Some(failure) = self.failure(|_| true) {
-            self.give_up(failure);
+            self.abort(failure);
         } else if !silent.is_empty() && self.waited > SILENCE_MAX {
             let cause = if silent.iter().any(|machine| self.cluster.is_up(machine)) {
                 "a machine must reach a server and run the service from `kontiki install`"
             } else {
                 "down or unreachable"
             };
-            self.give_up(format!("no response from {}: {cause}; exclude nodes with --skip", names(&silent)));
+            self.abort(format!("no response from {}: {cause}; exclude nodes with --skip", names(&silent)));
         } else if busy.is_empty() {
             self.enter(Phase::Upgrading);
         } else if self.waited > STALL_MAX {
-            self.give_up(format!("the download on {} made no progress for {STALL_MAX:?}", names(&busy)));
+            self.abort(format!("the download on {} made no progress for {STALL_MAX:?}", names(&busy)));
         } else {
             self.status.message = format!("sending the binary to {}", names(&busy));
         }
@@ -111,10 +111,10 @@ impl<'a> Plan<'a> {
             self.machines(|machine, state| switched.contains(machine) && state != Some(State::Upgraded));
         let remaining = self.machines(|machine, _| !switched.contains(machine));
         if let Some(failure) = self.failure(|machine| switched.contains(machine)) {
-            self.give_up(failure);
+            self.abort(failure);
         } else if !busy.is_empty() && self.is_late() {
             self.status.switched.retain(|machine| !busy.contains(&machine));
-            self.give_up(format!("no report from {} in time", names(&busy)));
+            self.abort(format!("no report from {} in time", names(&busy)));
         } else if !busy.is_empty() {
             self.status.message = format!("upgrading {}", names(&busy));
         } else if let Some(server) = self.first_server(&remaining) {
@@ -133,9 +133,9 @@ impl<'a> Plan<'a> {
 
     /// Handles the `Upgraded` phase. Only a server failure triggers a rollback. A rollback restarts the
     /// servers, and a node must not be able to cause that by reporting a failure.
-    fn hold(&mut self) {
+    fn plan_upgraded(&mut self) {
         if let Some(failure) = self.failure(|machine| machine.server_name().is_some()) {
-            self.give_up(failure);
+            self.abort(failure);
         } else if self.upgrade.spec.goal == Goal::Finalize {
             match finalize_blocker(self.upgrade, self.cluster) {
                 Some(obstacle) => self.status.message = obstacle,
@@ -197,7 +197,7 @@ impl<'a> Plan<'a> {
         self.status.message.clear();
     }
 
-    fn give_up(&mut self, reason: String) {
+    fn abort(&mut self, reason: String) {
         self.enter(Phase::RollingBack);
         self.status.reason = reason;
     }

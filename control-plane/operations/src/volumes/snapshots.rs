@@ -257,7 +257,7 @@ pub(super) async fn report(client: &Client, uid: &str, result: Result<&Backup, &
 }
 
 /// The backups of a volume that must not expire, read from the API server (invariant D1).
-pub(super) async fn pinned(client: &Client, volume: &str) -> Result<BTreeSet<String>, Error> {
+pub(super) async fn pinned_backups(client: &Client, volume: &str) -> Result<BTreeSet<String>, Error> {
     let contents = match client.list::<Content>("", "").await {
         Err(error) if error.is_not_found() => {
             let name = "volumesnapshotcontents.snapshot.storage.k8s.io";

@@ -6,9 +6,9 @@ use serde_json::Value;
 
 use super::{
     AdmissionPlugin, Operation, Request, certificates, claim_resize, default_class, external_ips,
-    limit_ranger, namespace, node_restriction, own_addresses, pod_ips, pod_resize, pod_security, policies,
-    priority, resource_claims, runtime_class, service_account, storage_protection, taints, tolerations,
-    topology_labels, webhooks,
+    limit_ranger, namespace, node_restriction, pod_ips, pod_resize, pod_security, policies, priority,
+    reserved_addresses, resource_claims, runtime_class, service_account, storage_protection, taints,
+    tolerations, topology_labels, webhooks,
 };
 use crate::Apis;
 
@@ -180,7 +180,7 @@ impl AdmissionPlugin for BuiltIn {
             Self::DenyServiceExternalIPs => external_ips::check(request, object),
             Self::PodResizeValidator => pod_resize::check(request, object).await,
             Self::ResourceClaimAuthorization => resource_claims::check(request, object).await,
-            Self::ReservedAddresses => own_addresses::check(request, object).await,
+            Self::ReservedAddresses => reserved_addresses::check(request, object).await,
             Self::ValidatingAdmissionPolicy => Box::pin(policies::validate(request, object)).await,
             Self::ValidatingAdmissionWebhook => Box::pin(webhooks::validate(request, object)).await,
             _ => Ok(()),

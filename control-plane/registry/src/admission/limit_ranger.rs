@@ -29,22 +29,22 @@ const LISTS: [(&str, &str); 2] =
 
 /// The kinds of object that a LimitRange constrains.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Limited {
+enum LimitedKind {
     Pod,
     Claim,
 }
 
 /// Returns whether the request writes a pod or a PVC that LimitRanges constrain. An existing pod's resources
 /// can change only through the `resize` subresource.
-fn limited(request: &Request<'_>) -> Option<Limited> {
+fn limited(request: &Request<'_>) -> Option<LimitedKind> {
     if request.old_object().is_some_and(meta::is_terminating) {
         return None;
     }
     let pods = request.is_for("", "pods");
     match (request.operation(), request.subresource()) {
-        (Operation::Create, "") | (Operation::Update, "resize") if pods => Some(Limited::Pod),
+        (Operation::Create, "") | (Operation::Update, "resize") if pods => Some(LimitedKind::Pod),
         (Operation::Create | Operation::Update, "") if request.is_for("", "persistentvolumeclaims") => {
-            Some(Limited::Claim)
+            Some(LimitedKind::Claim)
         }
         _ => None,
     }
@@ -56,7 +56,7 @@ fn ranges(request: &Request<'_>) -> Result<Vec<Value>, Status> {
 
 /// Sets default requests and limits on a pod's containers.
 pub(super) fn apply(request: &Request<'_>, pod: &mut Value) -> Result<(), Status> {
-    if limited(request) == Some(Limited::Pod) {
+    if limited(request) == Some(LimitedKind::Pod) {
         let mut room = OBJECT_BYTES_MAX;
         for range in ranges(request)? {
             room = set_defaults(&range, pod, room)
@@ -71,8 +71,8 @@ pub(super) fn check(request: &Request<'_>, object: &Value) -> Result<(), Status>
     let Some(limited) = limited(request) else { return Ok(()) };
     for range in ranges(request)? {
         let faults = match limited {
-            Limited::Pod => pod_faults(&range, object),
-            Limited::Claim => claim_faults(&range, object),
+            LimitedKind::Pod => pod_faults(&range, object),
+            LimitedKind::Claim => claim_faults(&range, object),
         };
         match faults.as_slice() {
             [] => {}
@@ -154,11 +154,11 @@ fn claim_faults(range: &Value, claim: &Value) -> Vec<String> {
     let mut faults = Faults::default();
     for limit in items_of(range, KIND) {
         for (name, least) in Amounts::read(limit.get("min")).iter() {
-            faults.add(below(KIND, name, least, requests.get(name), None));
+            faults.add(min_violation(KIND, name, least, requests.get(name), None));
         }
         for (name, max) in Amounts::read(limit.get("max")).iter() {
             // A PVC has no resource limits, so the LimitRange's maximum applies to its storage request.
-            faults.add(above(KIND, name, max, "request", requests.get(name), None));
+            faults.add(max_violation(KIND, name, max, "request", requests.get(name), None));
         }
     }
     faults.ordered
@@ -180,18 +180,18 @@ impl Faults {
 
     fn check(&mut self, kind: &str, limit: &Value, requests: &Amounts, limits: &Amounts) {
         for (name, least) in Amounts::read(limit.get("min")).iter() {
-            self.add(below(kind, name, least, requests.get(name), limits.get(name)));
+            self.add(min_violation(kind, name, least, requests.get(name), limits.get(name)));
         }
         for (name, max) in Amounts::read(limit.get("max")).iter() {
-            self.add(above(kind, name, max, "limit", limits.get(name), requests.get(name)));
+            self.add(max_violation(kind, name, max, "limit", limits.get(name), requests.get(name)));
         }
         for (name, ratio) in Amounts::read(limit.get("maxLimitRequestRatio")).iter() {
-            self.add(unbalanced(kind, name, ratio, requests.get(name), limits.get(name)));
+            self.add(ratio_violation(kind, name, ratio, requests.get(name), limits.get(name)));
         }
     }
 }
 
-fn below(
+fn min_violation(
     kind: &str,
     name: &str,
     least: Quantity,
@@ -208,7 +208,7 @@ fn below(
 
 /// Returns a violation message if `first` is missing, or if `first` or `other` exceeds `max`. `word` is the
 /// name of `first` in the message, such as `request`. `other` is an optional resource request.
-fn above(
+fn max_violation(
     kind: &str,
     name: &str,
     max: Quantity,
@@ -224,7 +224,7 @@ fn above(
     other.filter(|request| *request > max).map(|request| format!("{rule}, but request is {request}"))
 }
 
-fn unbalanced(
+fn ratio_violation(
     kind: &str,
     name: &str,
     max: Quantity,

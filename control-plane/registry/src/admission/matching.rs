@@ -74,7 +74,7 @@ impl Constraints {
         old: Option<&Value>,
         new: Option<&Value>,
     ) -> Result<Option<usize>, Status> {
-        let Some(at) = self.named(attributes, resources) else { return Ok(None) };
+        let Some(at) = self.match_rules(attributes, resources) else { return Ok(None) };
         let selector = self.objects.as_ref().map_err(Status::internal)?;
         if !selector.is_empty() && ![new, old].into_iter().flatten().any(|object| selects(selector, object)) {
             return Ok(None);
@@ -86,7 +86,7 @@ impl Constraints {
     }
 
     /// Matches the rules only, ignoring label selectors.
-    pub(super) fn named(
+    pub(super) fn match_rules(
         &self,
         attributes: RequestAttributes<'_>,
         resources: &[GroupVersionResource],
@@ -286,7 +286,7 @@ mod tests {
         ] {
             let constraints = Constraints::of_webhook(&json!({"rules": [rule]}));
             assert_eq!(
-                constraints.named(request, &resources(&resource)).is_some(),
+                constraints.match_rules(request, &resources(&resource)).is_some(),
                 expected,
                 "{rule} {request:?}"
             );
@@ -306,7 +306,7 @@ mod tests {
             ("Equivalent", json!([]), None),
         ] {
             let constraints = Constraints::of_webhook(&json!({"matchPolicy": policy, "rules": rules}));
-            assert_eq!(constraints.named(create, &both), expected, "{policy} {rules}");
+            assert_eq!(constraints.match_rules(create, &both), expected, "{policy} {rules}");
         }
     }
 
@@ -327,7 +327,7 @@ mod tests {
             (json!({"resourceRules": [named(&[])], "excludeResourceRules": [named(&["y"])]}), true),
         ] {
             let constraints = Constraints::of_policy(&resources);
-            assert_eq!(constraints.named(create, &pods).is_some(), expected, "{resources}");
+            assert_eq!(constraints.match_rules(create, &pods).is_some(), expected, "{resources}");
         }
     }
 

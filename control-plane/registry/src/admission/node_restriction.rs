@@ -267,7 +267,7 @@ fn own_node(request: &Request<'_>, node: &str, new: Option<&Value>) -> Option<St
     if let Some(key) = forbidden_annotation(request.old_object(), new) {
         return Some(format!("node {node:?} is not allowed to modify the annotation {key}"));
     }
-    if let Some(part) = overgrown(request.old_object(), new) {
+    if let Some(part) = oversized_part(request.old_object(), new) {
         return Some(format!("node {node:?} is not allowed to make its {part} this large"));
     }
     // By setting an owner, a node could get itself garbage collected and re-register with different taints
@@ -304,7 +304,7 @@ fn forbidden_annotation(old: Option<&Value>, new: &Value) -> Option<&'static str
 
 /// Returns the part of the Node that this write grows beyond its size limit. Without these limits, a node
 /// could grow its Node to the maximum object size, leaving no room for a taint or a removal annotation.
-fn overgrown(old: Option<&Value>, new: &Value) -> Option<&'static str> {
+fn oversized_part(old: Option<&Value>, new: &Value) -> Option<&'static str> {
     let bytes = |node: &Value, pointer: &str| node.at(pointer).map_or(0, |part| part.to_string().len());
     let shares = [
         ("annotations", "/metadata/annotations", limits::OWN_NODE_ANNOTATION_BYTES_MAX),

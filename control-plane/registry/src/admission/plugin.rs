@@ -163,7 +163,7 @@ impl Registry {
             for entry in &self.entries {
                 if entry.is_built_in {
                     if entry.handles(request)? {
-                        entry.isolated(entry.plugin.mutate(request, object)).await?;
+                        entry.call_isolated(entry.plugin.mutate(request, object)).await?;
                     }
                 } else if (!is_second || entry.plugin.is_reinvoked())
                     && !object.is_null()
@@ -186,7 +186,7 @@ impl Registry {
                 continue;
             }
             if entry.is_built_in {
-                entry.isolated(entry.plugin.validate(request, object)).await?;
+                entry.call_isolated(entry.plugin.validate(request, object)).await?;
             } else {
                 // Called within the future, so that a panic before the plugin's first await is caught too.
                 let call = async { entry.plugin.validate(request, object).await };
@@ -220,13 +220,13 @@ impl Entry {
         }
     }
 
-    async fn isolated(&self, call: Call<'_>) -> Result<(), Status> {
+    async fn call_isolated(&self, call: Call<'_>) -> Result<(), Status> {
         AssertUnwindSafe(call).catch_unwind().await.unwrap_or_else(|_| Err(self.failed("panicked")))
     }
 
     async fn bounded(&self, request: &Request<'_>, call: Call<'_>) -> Result<(), Status> {
         offload::before_webhook();
-        let outcome = tokio::time::timeout(self.plugin.timeout(), self.isolated(call)).await;
+        let outcome = tokio::time::timeout(self.plugin.timeout(), self.call_isolated(call)).await;
         // Record the rejection so that the plugin is not called again for the same version of the object.
         outcome.unwrap_or_else(|_| Err(self.failed("timed out"))).inspect_err(|_| request.warnings.refuse())
     }

@@ -32,13 +32,13 @@ pub(super) async fn check(request: &Request<'_>, pod: &Value) -> Result<(), Stat
         return Err(request.forbid(&format!("node {name:?} not found")));
     };
     let node = node.tree()?;
-    let lacking = request.old_object().map(|old| undeclared(&node, old, pod)).unwrap_or_default();
+    let lacking = request.old_object().map(|old| missing_features(&node, old, pod)).unwrap_or_default();
     if !lacking.is_empty() {
         let lacking = lacking.join(", ");
         let why = format!("pod update requires features {lacking} which are not available on node {name:?}");
         return Err(request.forbid(&why));
     }
-    let Some((kind, why)) = fault(&node, pod) else { return Ok(()) };
+    let Some((kind, why)) = resize_error(&node, pod) else { return Ok(()) };
     let mut status = request.forbid(&why);
     if let Some(details) = &mut status.details {
         details.causes.push(Cause { kind, message: String::new(), field: String::new() });
@@ -48,7 +48,7 @@ pub(super) async fn check(request: &Request<'_>, pod: &Value) -> Result<(), Stat
 
 /// Returns the features that the resize requires but that are missing from the node's
 /// `status.declaredFeatures` (KEP-5328).
-fn undeclared(node: &Value, old: &Value, new: &Value) -> Vec<&'static str> {
+fn missing_features(node: &Value, old: &Value, new: &Value) -> Vec<&'static str> {
     let differ = |old: &Value, new: &Value| old["resources"] != new["resources"];
     let mut init = items(old["spec"].get("initContainers")).zip(items(new["spec"].get("initContainers")));
     let needs = [
@@ -66,7 +66,7 @@ fn undeclared(node: &Value, old: &Value, new: &Value) -> Vec<&'static str> {
         .collect()
 }
 
-fn fault(node: &Value, pod: &Value) -> Option<(CauseType, String)> {
+fn resize_error(node: &Value, pod: &Value) -> Option<(CauseType, String)> {
     let system = meta::label(node, "kubernetes.io/os").unwrap_or("linux");
     if system != "linux" {
         let name = meta::name(node);
@@ -97,9 +97,9 @@ mod tests {
         const FEATURE: &str = "InPlacePodVerticalScalingInitContainers";
         let pod = |policy: Option<&str>, cpu: &str| json!({"spec": {"initContainers": [{"restartPolicy": policy, "resources": {"requests": {"cpu": cpu}}}]}});
         let (old, new) = (json!({}), json!({"status": {"declaredFeatures": [FEATURE]}}));
-        assert_eq!(undeclared(&old, &pod(None, "1"), &pod(None, "2")), [FEATURE]);
-        assert!(undeclared(&new, &pod(None, "1"), &pod(None, "2")).is_empty());
-        assert!(undeclared(&old, &pod(Some("Always"), "1"), &pod(Some("Always"), "2")).is_empty());
+        assert_eq!(missing_features(&old, &pod(None, "1"), &pod(None, "2")), [FEATURE]);
+        assert!(missing_features(&new, &pod(None, "1"), &pod(None, "2")).is_empty());
+        assert!(missing_features(&old, &pod(Some("Always"), "1"), &pod(Some("Always"), "2")).is_empty());
     }
 
     #[test]
@@ -110,14 +110,14 @@ mod tests {
             json!({"spec": {"overhead": {"cpu": "100m"}, "containers": [
                 {"resources": {"requests": {"cpu": cpu, "memory": memory}}}]}})
         };
-        assert_eq!(fault(&node, &pod("1900m", "1Ki")), None);
-        let (kind, why) = fault(&node, &pod("2", "2Ki")).unwrap();
+        assert_eq!(resize_error(&node, &pod("1900m", "1Ki")), None);
+        let (kind, why) = resize_error(&node, &pod("2", "2Ki")).unwrap();
         assert_eq!(kind, CauseType::NodeCapacity);
         assert_eq!(
             why,
             "node didn't have enough allocatable resources: cpu, requested: 2100, allocatable: 2000; memory, requested: 2048, allocatable: 1024"
         );
         let other = json!({"metadata": {"name": "w", "labels": {"kubernetes.io/os": "windows"}}});
-        assert_eq!(fault(&other, &pod("1", "1")).unwrap().0, CauseType::UnsupportedPlatform);
+        assert_eq!(resize_error(&other, &pod("1", "1")).unwrap().0, CauseType::UnsupportedPlatform);
     }
 }

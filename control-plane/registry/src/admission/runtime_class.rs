@@ -77,14 +77,14 @@ fn complete(class: &Value, pod: &mut Value) -> Result<(), String> {
     let of_class = items(class.at("/scheduling/tolerations"));
     let all: Vec<&Value> = items(pod.at("/spec/tolerations")).chain(of_class).collect();
     if !all.is_empty() && class.get("scheduling").is_some_and(Value::is_object) {
-        let merged = merged(&all);
+        let merged = merge_tolerations(&all);
         set(pod, &["spec", "tolerations"], merged);
     }
     Ok(())
 }
 
 /// Removes tolerations that are covered by another one. Keeps the first of any duplicates.
-fn merged(all: &[&Value]) -> Vec<Value> {
+fn merge_tolerations(all: &[&Value]) -> Vec<Value> {
     let mut kept: Vec<Value> = Vec::new();
     for (at, toleration) in all.iter().enumerate() {
         let earlier = kept.iter().any(|other| covers(other, toleration));

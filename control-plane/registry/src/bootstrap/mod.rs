@@ -56,7 +56,7 @@ async fn reconcile_rbac(registry: &Registry, wanted: Value) -> Result<(), Status
     let stored = cached.and_then(|all| all.get(&target.scope.namespace, &target.name).cloned());
     let written = match stored.map(|stored| stored.tree()).transpose()? {
         None => create_missing(registry, wanted).await,
-        Some(stored) => match roles::completed(&stored, &wanted) {
+        Some(stored) => match roles::add_missing(&stored, &wanted) {
             Some(new) => registry.update(&Caller::server(), &target, new, &write_options()).await.map(drop),
             None => Ok(()),
         },

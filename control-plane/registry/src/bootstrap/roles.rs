@@ -117,7 +117,7 @@ fn aggregate_to(name: &str) -> String {
 
 /// Adds missing rules, subjects and labels to a stored role or binding, never removing any. Returns `None` if
 /// nothing is missing or the object must not be updated.
-pub(super) fn completed(stored: &Value, wanted: &Value) -> Option<Value> {
+pub(super) fn add_missing(stored: &Value, wanted: &Value) -> Option<Value> {
     if meta::annotation(stored, AUTOUPDATE) == Some("false") || stored["roleRef"] != wanted["roleRef"] {
         return None;
     }
@@ -182,11 +182,11 @@ mod tests {
     fn an_older_role_is_reconciled_additively() {
         let wanted = read("r\n rule core | pods | get\n rule apps | deployments | get list").remove(0);
         let mut stored = read("r\n rule core | * | get\n rule apps | deployments | get list | one").remove(0);
-        let new = completed(&stored, &wanted).unwrap();
+        let new = add_missing(&stored, &wanted).unwrap();
         assert_eq!(new["rules"], json!([stored["rules"][0], stored["rules"][1], wanted["rules"][1]]));
-        assert_eq!(completed(&new, &wanted), None);
+        assert_eq!(add_missing(&new, &wanted), None);
         stored["metadata"]["annotations"][AUTOUPDATE] = "false".into();
-        assert_eq!(completed(&stored, &wanted), None);
+        assert_eq!(add_missing(&stored, &wanted), None);
     }
 
     #[test]

@@ -27,7 +27,7 @@ pub async fn publish_servers(registry: &Registry, endpoints: &[SocketAddr]) -> R
     addresses.sort_unstable();
     addresses.dedup();
     put(registry, slice(&addresses, port)).await?;
-    put(registry, old_style(&addresses, port)).await
+    put(registry, legacy_endpoints(&addresses, port)).await
 }
 
 /// Creates the Service `kube-system/kube-dns`, which advertises the cluster DNS `address`. Every node serves
@@ -84,7 +84,7 @@ fn slice(addresses: &[IpAddr], port: u16) -> Value {
         "ports": [{"name": "https", "port": port, "protocol": "TCP"}]})
 }
 
-fn old_style(addresses: &[IpAddr], port: u16) -> Value {
+fn legacy_endpoints(addresses: &[IpAddr], port: u16) -> Value {
     let addresses: Vec<Value> = addresses.iter().map(|ip| json!({"ip": ip.to_string()})).collect();
     let subsets = match addresses.is_empty() {
         true => json!([]),

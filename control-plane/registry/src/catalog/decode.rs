@@ -21,7 +21,7 @@ pub(crate) fn check(
     validation: FieldValidation,
 ) -> Result<Vec<String>, Status> {
     identify(kind, body)?;
-    checked(schema, body, validation).map_err(|why| schema::cannot_be_handled(kind, &why.message))
+    check_types(schema, body, validation).map_err(|why| schema::cannot_be_handled(kind, &why.message))
 }
 
 /// Like `check`, for the result of a patch. `refuse` converts a type error into an error about the patch.
@@ -33,10 +33,10 @@ pub(crate) fn check_patched(
     refuse: impl FnOnce(TypeError) -> Status,
 ) -> Result<Vec<String>, Status> {
     identify(kind, patched)?;
-    checked(schema, patched, validation).map_err(refuse)
+    check_types(schema, patched, validation).map_err(refuse)
 }
 
-fn checked(
+fn check_types(
     schema: Option<&Schema>,
     body: &mut Value,
     validation: FieldValidation,
@@ -97,7 +97,7 @@ fn identify(kind: &GroupVersionKind, body: &mut Value) -> Result<(), Status> {
 
 /// Decodes an object again after admission mutated it: checks types, prunes unknown fields and applies
 /// defaults.
-pub(crate) fn again(row: &Resource, object: &mut Value) -> Result<(), Status> {
+pub(crate) fn after_mutation(row: &Resource, object: &mut Value) -> Result<(), Status> {
     check(&row.gvk(), row.schema.as_ref(), object, FieldValidation::Ignore)?;
     to_stored(row, object);
     Ok(())

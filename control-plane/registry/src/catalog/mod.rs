@@ -327,7 +327,7 @@ pub(crate) fn maturity(version: &str) -> (u8, u64, u64, Reverse<String>) {
     minor.parse().map_or(other, |minor| (stage, major, minor, Reverse(String::new())))
 }
 
-fn owned(words: &[&str]) -> Vec<String> {
+fn to_strings(words: &[&str]) -> Vec<String> {
     words.iter().map(|word| (*word).to_owned()).collect()
 }
 
@@ -340,7 +340,7 @@ impl rows::Row {
                 "" => GroupVersionKind::new(group, version, self.kind),
                 other => GroupVersionKind::from_api_version(sub.api_version, other),
             },
-            verbs: owned(sub.verbs),
+            verbs: to_strings(sub.verbs),
         });
         let (stored_group, stored_version) = self.stored.unwrap_or((group, version));
         let strategy = strategy::of(group, self.plural);
@@ -357,9 +357,9 @@ impl rows::Row {
             plural: self.plural.into(),
             singular: self.kind.to_lowercase(),
             namespaced: self.namespaced,
-            short_names: owned(self.short_names),
-            categories: owned(self.categories),
-            verbs: owned(self.verbs),
+            short_names: to_strings(self.short_names),
+            categories: to_strings(self.categories),
+            verbs: to_strings(self.verbs),
             subresources: subresources.collect(),
             location,
             selectable,

@@ -96,7 +96,12 @@ const fn row(
         since: KubernetesVersion::OLDEST,
     }
 }
-const fn space(group: &'static str, version: &'static str, kind: &'static str, plural: &'static str) -> Row {
+const fn namespaced_row(
+    group: &'static str,
+    version: &'static str,
+    kind: &'static str,
+    plural: &'static str,
+) -> Row {
     row(group, version, kind, plural, true)
 }
 const fn cluster(
@@ -132,12 +137,12 @@ const AUTHZ: &str = "authorization.k8s.io";
 
 /// The built-in resources, in discovery priority order.
 pub(super) static ROWS: &[Row] = &[
-    space("", "v1", "Binding", "bindings").verbs(CREATE),
+    namespaced_row("", "v1", "Binding", "bindings").verbs(CREATE),
     cluster("", "v1", "ComponentStatus", "componentstatuses").short(&["cs"]).verbs(READ),
-    space("", "v1", "ConfigMap", "configmaps").short(&["cm"]),
-    space("", "v1", "Endpoints", "endpoints").short(&["ep"]),
-    space("", "v1", "Event", "events").short(&["ev"]),
-    space("", "v1", "LimitRange", "limitranges").short(&["limits"]),
+    namespaced_row("", "v1", "ConfigMap", "configmaps").short(&["cm"]),
+    namespaced_row("", "v1", "Endpoints", "endpoints").short(&["ep"]),
+    namespaced_row("", "v1", "Event", "events").short(&["ev"]),
+    namespaced_row("", "v1", "LimitRange", "limitranges").short(&["limits"]),
     cluster("", "v1", "Namespace", "namespaces")
         .short(&["ns"])
         .verbs(NO_COLLECTION)
@@ -145,9 +150,9 @@ pub(super) static ROWS: &[Row] = &[
     cluster("", "v1", "Node", "nodes")
         .short(&["no"])
         .subs(&[sub("proxy", "v1", "NodeProxyOptions", PROXY), own("status", WRITE)]),
-    space("", "v1", "PersistentVolumeClaim", "persistentvolumeclaims").short(&["pvc"]).subs(STATUS),
+    namespaced_row("", "v1", "PersistentVolumeClaim", "persistentvolumeclaims").short(&["pvc"]).subs(STATUS),
     cluster("", "v1", "PersistentVolume", "persistentvolumes").short(&["pv"]).subs(STATUS),
-    space("", "v1", "Pod", "pods").short(&["po"]).all().subs(&[
+    namespaced_row("", "v1", "Pod", "pods").short(&["po"]).all().subs(&[
         sub("attach", "v1", "PodAttachOptions", CONNECT),
         sub("binding", "v1", "Binding", CREATE),
         own("ephemeralcontainers", WRITE),
@@ -159,66 +164,71 @@ pub(super) static ROWS: &[Row] = &[
         own("resize", WRITE),
         own("status", WRITE),
     ]),
-    space("", "v1", "PodTemplate", "podtemplates"),
-    space("", "v1", "ReplicationController", "replicationcontrollers").short(&["rc"]).all().subs(SCALED),
-    space("", "v1", "ResourceQuota", "resourcequotas").short(&["quota"]).subs(STATUS),
-    space("", "v1", "Secret", "secrets"),
-    space("", "v1", "ServiceAccount", "serviceaccounts").short(&["sa"]).subs(&[sub(
+    namespaced_row("", "v1", "PodTemplate", "podtemplates"),
+    namespaced_row("", "v1", "ReplicationController", "replicationcontrollers")
+        .short(&["rc"])
+        .all()
+        .subs(SCALED),
+    namespaced_row("", "v1", "ResourceQuota", "resourcequotas").short(&["quota"]).subs(STATUS),
+    namespaced_row("", "v1", "Secret", "secrets"),
+    namespaced_row("", "v1", "ServiceAccount", "serviceaccounts").short(&["sa"]).subs(&[sub(
         "token",
         "authentication.k8s.io/v1",
         "TokenRequest",
         CREATE,
     )]),
-    space("", "v1", "Service", "services")
+    namespaced_row("", "v1", "Service", "services")
         .short(&["svc"])
         .all()
         .subs(&[sub("proxy", "v1", "ServiceProxyOptions", PROXY), own("status", WRITE)]),
     cluster("apiregistration.k8s.io", "v1", "APIService", "apiservices")
         .category(&["api-extensions"])
         .subs(STATUS),
-    space("apps", "v1", "ControllerRevision", "controllerrevisions"),
-    space("apps", "v1", "DaemonSet", "daemonsets").short(&["ds"]).all().subs(STATUS),
-    space("apps", "v1", "Deployment", "deployments").short(&["deploy"]).all().subs(SCALED),
-    space("apps", "v1", "ReplicaSet", "replicasets").short(&["rs"]).all().subs(SCALED),
-    space("apps", "v1", "StatefulSet", "statefulsets").short(&["sts"]).all().subs(SCALED),
-    space("events.k8s.io", "v1", "Event", "events").short(&["ev"]).stored_as("", "v1"),
+    namespaced_row("apps", "v1", "ControllerRevision", "controllerrevisions"),
+    namespaced_row("apps", "v1", "DaemonSet", "daemonsets").short(&["ds"]).all().subs(STATUS),
+    namespaced_row("apps", "v1", "Deployment", "deployments").short(&["deploy"]).all().subs(SCALED),
+    namespaced_row("apps", "v1", "ReplicaSet", "replicasets").short(&["rs"]).all().subs(SCALED),
+    namespaced_row("apps", "v1", "StatefulSet", "statefulsets").short(&["sts"]).all().subs(SCALED),
+    namespaced_row("events.k8s.io", "v1", "Event", "events").short(&["ev"]).stored_as("", "v1"),
     cluster("authentication.k8s.io", "v1", "SelfSubjectReview", "selfsubjectreviews").verbs(CREATE),
     cluster("authentication.k8s.io", "v1", "TokenReview", "tokenreviews").verbs(CREATE),
-    space(AUTHZ, "v1", "LocalSubjectAccessReview", "localsubjectaccessreviews").verbs(CREATE),
+    namespaced_row(AUTHZ, "v1", "LocalSubjectAccessReview", "localsubjectaccessreviews").verbs(CREATE),
     cluster(AUTHZ, "v1", "SelfSubjectAccessReview", "selfsubjectaccessreviews").verbs(CREATE),
     cluster(AUTHZ, "v1", "SelfSubjectRulesReview", "selfsubjectrulesreviews").verbs(CREATE),
     cluster(AUTHZ, "v1", "SubjectAccessReview", "subjectaccessreviews").verbs(CREATE),
-    space("autoscaling", "v2", "HorizontalPodAutoscaler", "horizontalpodautoscalers")
+    namespaced_row("autoscaling", "v2", "HorizontalPodAutoscaler", "horizontalpodautoscalers")
         .short(&["hpa"])
         .all()
         .subs(STATUS),
-    space("autoscaling", "v1", "HorizontalPodAutoscaler", "horizontalpodautoscalers")
+    namespaced_row("autoscaling", "v1", "HorizontalPodAutoscaler", "horizontalpodautoscalers")
         .short(&["hpa"])
         .all()
         .subs(STATUS)
         .stored_as("autoscaling", "v2"),
-    space("batch", "v1", "CronJob", "cronjobs").short(&["cj"]).all().subs(STATUS),
-    space("batch", "v1", "Job", "jobs").all().subs(STATUS),
+    namespaced_row("batch", "v1", "CronJob", "cronjobs").short(&["cj"]).all().subs(STATUS),
+    namespaced_row("batch", "v1", "Job", "jobs").all().subs(STATUS),
     cluster("certificates.k8s.io", "v1", "CertificateSigningRequest", "certificatesigningrequests")
         .short(&["csr"])
         .subs(&[own("approval", WRITE), own("status", WRITE)]),
     cluster("certificates.k8s.io", "v1", "ClusterTrustBundle", "clustertrustbundles").since(V1_37),
-    space("certificates.k8s.io", "v1", "PodCertificateRequest", "podcertificaterequests")
+    namespaced_row("certificates.k8s.io", "v1", "PodCertificateRequest", "podcertificaterequests")
         .subs(STATUS)
         .since(V1_37),
-    space(NET, "v1", "Ingress", "ingresses").short(&["ing"]).subs(STATUS),
+    namespaced_row(NET, "v1", "Ingress", "ingresses").short(&["ing"]).subs(STATUS),
     cluster(NET, "v1", "IngressClass", "ingressclasses"),
     cluster(NET, "v1", "IPAddress", "ipaddresses").short(&["ip"]),
-    space(NET, "v1", "NetworkPolicy", "networkpolicies").short(&["netpol"]),
+    namespaced_row(NET, "v1", "NetworkPolicy", "networkpolicies").short(&["netpol"]),
     cluster(NET, "v1", "ServiceCIDR", "servicecidrs").subs(STATUS),
-    space("policy", "v1", "PodDisruptionBudget", "poddisruptionbudgets").short(&["pdb"]).subs(STATUS),
+    namespaced_row("policy", "v1", "PodDisruptionBudget", "poddisruptionbudgets")
+        .short(&["pdb"])
+        .subs(STATUS),
     cluster(RBAC, "v1", "ClusterRoleBinding", "clusterrolebindings"),
     cluster(RBAC, "v1", "ClusterRole", "clusterroles"),
-    space(RBAC, "v1", "RoleBinding", "rolebindings"),
-    space(RBAC, "v1", "Role", "roles"),
+    namespaced_row(RBAC, "v1", "RoleBinding", "rolebindings"),
+    namespaced_row(RBAC, "v1", "Role", "roles"),
     cluster(STORAGE, "v1", "CSIDriver", "csidrivers"),
     cluster(STORAGE, "v1", "CSINode", "csinodes"),
-    space(STORAGE, "v1", "CSIStorageCapacity", "csistoragecapacities"),
+    namespaced_row(STORAGE, "v1", "CSIStorageCapacity", "csistoragecapacities"),
     cluster(STORAGE, "v1", "StorageClass", "storageclasses").short(&["sc"]),
     cluster(STORAGE, "v1", "VolumeAttachment", "volumeattachments").subs(STATUS),
     cluster(STORAGE, "v1", "VolumeAttributesClass", "volumeattributesclasses").short(&["vac"]),
@@ -239,13 +249,13 @@ pub(super) static ROWS: &[Row] = &[
         .category(&["api-extensions"])
         .subs(STATUS),
     cluster("scheduling.k8s.io", "v1", "PriorityClass", "priorityclasses").short(&["pc"]),
-    space("coordination.k8s.io", "v1", "Lease", "leases"),
+    namespaced_row("coordination.k8s.io", "v1", "Lease", "leases"),
     cluster("node.k8s.io", "v1", "RuntimeClass", "runtimeclasses"),
-    space("discovery.k8s.io", "v1", "EndpointSlice", "endpointslices"),
+    namespaced_row("discovery.k8s.io", "v1", "EndpointSlice", "endpointslices"),
     cluster(DRA, "v1", "DeviceClass", "deviceclasses"),
     cluster(DRA, "v1", "DeviceTaintRule", "devicetaintrules").subs(STATUS).since(V1_37),
-    space(DRA, "v1", "ResourceClaim", "resourceclaims").subs(STATUS),
-    space(DRA, "v1", "ResourceClaimTemplate", "resourceclaimtemplates"),
+    namespaced_row(DRA, "v1", "ResourceClaim", "resourceclaims").subs(STATUS),
+    namespaced_row(DRA, "v1", "ResourceClaimTemplate", "resourceclaimtemplates"),
     cluster(DRA, "v1", "ResourceSlice", "resourceslices"),
     cluster(FLOW, "v1", "FlowSchema", "flowschemas").subs(STATUS),
     cluster(FLOW, "v1", "PriorityLevelConfiguration", "prioritylevelconfigurations").subs(STATUS),
@@ -254,7 +264,7 @@ pub(super) static ROWS: &[Row] = &[
         .since(V1_37),
     // Metrics are collected on request. An extension API server may take over this group.
     cluster("metrics.k8s.io", "v1", "NodeMetrics", "nodes").verbs(READ).since(V1_37),
-    space("metrics.k8s.io", "v1", "PodMetrics", "pods").verbs(READ).since(V1_37),
+    namespaced_row("metrics.k8s.io", "v1", "PodMetrics", "pods").verbs(READ).since(V1_37),
     cluster("metrics.k8s.io", "v1beta1", "NodeMetrics", "nodes").verbs(READ),
-    space("metrics.k8s.io", "v1beta1", "PodMetrics", "pods").verbs(READ),
+    namespaced_row("metrics.k8s.io", "v1beta1", "PodMetrics", "pods").verbs(READ),
 ];

@@ -16,7 +16,7 @@ use crate::{
 
 /// Names used by other CRDs in the group.
 #[derive(Default)]
-struct Taken<'a> {
+struct NamesInUse<'a> {
     resources: BTreeSet<&'a str>,
     kinds: BTreeSet<&'a str>,
 }
@@ -30,7 +30,7 @@ pub(super) fn settle<'a>(definition: &Value, all: impl Iterator<Item = &'a Value
         let others = all.filter(|other| {
             other["spec"]["group"] == *group && api::meta::uid(other) != api::meta::uid(definition)
         });
-        accept(&mut settled, requested, has, &taken(others), now);
+        accept(&mut settled, requested, has, &names_in_use(others), now);
     }
     let is_accepted = is_true(&settled, "NamesAccepted");
     if is_accepted && !is_true(&settled, "Established") {
@@ -55,8 +55,8 @@ pub(super) fn is_true(definition: &Value, kind: &str) -> bool {
         .any(|condition| text(condition, "/type") == kind && text(condition, "/status") == "True")
 }
 
-fn taken<'a>(others: impl Iterator<Item = &'a Value>) -> Taken<'a> {
-    let mut taken = Taken::default();
+fn names_in_use<'a>(others: impl Iterator<Item = &'a Value>) -> NamesInUse<'a> {
+    let mut taken = NamesInUse::default();
     for other in others {
         let names = &other["status"]["acceptedNames"];
         let name = |field: &str| names[field].as_str().filter(|name| !name.is_empty());
@@ -67,7 +67,7 @@ fn taken<'a>(others: impl Iterator<Item = &'a Value>) -> Taken<'a> {
     taken
 }
 
-fn accept(settled: &mut Value, requested: &Value, has: &Value, taken: &Taken<'_>, now: &str) {
+fn accept(settled: &mut Value, requested: &Value, has: &Value, taken: &NamesInUse<'_>, now: &str) {
     let mut conflict: Option<(&str, String)> = None;
     let in_use = |name: &str| format!("{name:?} is already in use");
     for (field, names, reason) in [

@@ -102,7 +102,7 @@ fn finalizer_warning(name: &str) -> Option<String> {
 
 /// Returns the value at one of the field paths configured for the `scale` subresource. Fails if an
 /// intermediate value is not an object.
-fn scaled<'v>(path: &[String], object: &'v Value) -> Result<Option<&'v Value>, String> {
+fn scale_field<'v>(path: &[String], object: &'v Value) -> Result<Option<&'v Value>, String> {
     let mut at = object;
     for (depth, key) in path.iter().enumerate() {
         match at {
@@ -111,14 +111,14 @@ fn scaled<'v>(path: &[String], object: &'v Value) -> Result<Option<&'v Value>, S
                 None => return Ok(None),
             },
             Value::Null => return Ok(None),
-            other => return Err(mistyped(&path[..=depth], other, "map[string]interface{}")),
+            other => return Err(type_error(&path[..=depth], other, "map[string]interface{}")),
         }
     }
     Ok(Some(at))
 }
 
 /// Formats a type error like Go's `unstructured` accessors.
-fn mistyped(path: &[String], value: &Value, expected: &str) -> String {
+fn type_error(path: &[String], value: &Value, expected: &str) -> String {
     let (bad_value, found) = match value {
         Value::Null => ("<nil>".to_owned(), "<nil>"),
         Value::Bool(_) => (value.to_string(), "bool"),
@@ -135,9 +135,9 @@ fn count(path: &[String], object: &Value, causes: &mut Vec<Cause>) {
     let mut invalid = |bad_value: i64, why: &str| {
         causes.push(Cause::invalid(format!(".{}", path.join(".")), &bad_value.into(), why));
     };
-    let value = match scaled(path, object) {
+    let value = match scale_field(path, object) {
         Ok(None) => return,
-        Ok(Some(value)) => value.as_i64().ok_or_else(|| mistyped(path, value, "int64")),
+        Ok(Some(value)) => value.as_i64().ok_or_else(|| type_error(path, value, "int64")),
         Err(why) => Err(why),
     };
     match value {
@@ -152,10 +152,10 @@ fn count(path: &[String], object: &Value, causes: &mut Vec<Cause>) {
 
 /// Validates that the label selector at `path` is a string.
 fn selector(path: &[String], object: &Value, causes: &mut Vec<Cause>) {
-    let found = match scaled(path, object) {
+    let found = match scale_field(path, object) {
         _ if path.is_empty() => return,
         Ok(None | Some(Value::String(_))) => return,
-        Ok(Some(value)) => mistyped(path, value, "string"),
+        Ok(Some(value)) => type_error(path, value, "string"),
         Err(why) => why,
     };
     causes.push(Cause::invalid(format!(".{}", path.join(".")), &"".into(), &found));

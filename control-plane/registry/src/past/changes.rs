@@ -10,7 +10,7 @@ use store_client::{
 
 use super::{
     layout,
-    read::{self, Found},
+    read::{self, PastObject},
     timeline,
 };
 use crate::{
@@ -89,7 +89,7 @@ pub struct Change {
 }
 
 impl Changes {
-    fn wants(&self, resource: &GroupResource, namespace: &str, name: &str) -> bool {
+    fn selects(&self, resource: &GroupResource, namespace: &str, name: &str) -> bool {
         let within = if is_namespaces(resource) { name } else { namespace };
         (self.namespace.is_empty() || self.namespace == within)
             && (self.name.is_empty() || self.name == name)
@@ -126,7 +126,7 @@ pub(super) async fn page(core: &Core, query: &Changes) -> Result<Page, Status> {
     if query.resource.as_ref().is_some_and(|resource| !options.lists_changes(resource)) {
         return Ok(Page::default());
     }
-    let _turn = read::turn(core).await?;
+    let _turn = read::acquire_permit(core).await?;
     let Revision(newest) = core.storage.query(core.storage.kv.read_revision()).await?;
     let limit = if query.limit == 0 { limits::PAST_CHUNK } else { query.limit.min(limits::PAST_CHUNK) };
     let chunk = if query.resource.is_some() { limit + 1 } else { limits::PAST_LOG_CHUNK };
@@ -146,7 +146,7 @@ pub(super) async fn page(core: &Core, query: &Changes) -> Result<Page, Status> {
             }
             let is_wanted = layout::name_of(&record.key).and_then(layout::split).is_some_and(
                 |(resource, namespace, name)| {
-                    query.wants(&resource, namespace, name) && options.lists_changes(&resource)
+                    query.selects(&resource, namespace, name) && options.lists_changes(&resource)
                 },
             );
             if !is_wanted {
@@ -183,11 +183,11 @@ async fn load(core: &Core, record: &Record, with_objects: bool) -> Result<Option
         Some(by) => (timeline::time(by.unix_us), author::names(by)),
         None => (timeline::point(core, revision).await?.time, Default::default()),
     };
-    let mut sides: Vec<Found> = Vec::new();
+    let mut sides: Vec<PastObject> = Vec::new();
     for (at, exists) in [(revision - 1, action != Action::Created), (revision, action != Action::Deleted)] {
         if exists && with_objects {
             let (kvs, _) = read::page(core, KeyRange::Key(record.key.clone()), at, 1).await?;
-            sides.extend(kvs.into_iter().filter_map(Found::of));
+            sides.extend(kvs.into_iter().filter_map(PastObject::of));
         }
     }
     read::open(core, &mut sides).await?;
@@ -204,7 +204,7 @@ async fn load(core: &Core, record: &Record, with_objects: bool) -> Result<Option
         after: None,
         unreadable: None,
     };
-    for Found { revision, value, .. } in sides {
+    for PastObject { revision, value, .. } in sides {
         match value.and_then(|stored| codec::wire(&stored, revision).map_err(|why| why.to_string())) {
             Ok(json) if revision == change.revision => change.after = Some(json),
             Ok(json) => change.before = Some(json),

@@ -13,9 +13,9 @@
 
 mod changes;
 mod layout;
-mod moment;
 pub(crate) mod objects;
 mod options;
+mod point_in_time;
 mod purge;
 mod read;
 mod timeline;
@@ -28,8 +28,8 @@ use tokio::time::Instant;
 
 pub use self::{
     changes::{Action, Change, Changes, Page},
-    moment::{Point, PointInTime},
     options::{Options, parse_duration},
+    point_in_time::{Point, PointInTime},
     purge::Purged,
 };
 pub use crate::past_state::FIELD_MANAGER;
@@ -82,7 +82,7 @@ impl Registry {
     #[boxed]
     pub async fn namespace_created(&self, name: &str) -> Result<Option<i64>, Status> {
         let key = format!("{}{name}", crate::catalog::prefix("", "namespaces"));
-        Ok(read::one(&self.core, &key).await?.0.map(|kv| kv.create_revision.0))
+        Ok(read::current_value(&self.core, &key).await?.0.map(|kv| kv.create_revision.0))
     }
 
     /// Fails with `Expired` if `revision` predates the current namespace with this name. An earlier namespace

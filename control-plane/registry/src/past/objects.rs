@@ -15,7 +15,7 @@ use tokio::sync::OwnedSemaphorePermit;
 use super::{
     Unreadable,
     layout::OBJECTS,
-    read::{Found, Scan},
+    read::{PastObject, Scan},
     read_only,
 };
 use crate::{
@@ -46,7 +46,7 @@ async fn custom_rows(core: &Core, today: &Catalog, revision: i64) -> Result<Vec<
     let mut scan = Scan::of_prefix(core, revision, DEFINITIONS, "").await?;
     let mut rows = Vec::new();
     while let Some(chunk) = scan.next().await? {
-        for Found { name, revision, value } in chunk {
+        for PastObject { name, revision, value } in chunk {
             let Ok(stored) = value else { continue };
             let (plural, group) = name[DEFINITIONS.len()..].split_once('.').unwrap_or_default();
             let known = rows.len();
@@ -95,7 +95,7 @@ impl Source {
         if namespace.is_empty() { self.prefix.clone() } else { format!("{}{namespace}/", self.prefix) }
     }
 
-    fn object(&self, found: &Found) -> Result<Arc<Encoded>, String> {
+    fn object(&self, found: &PastObject) -> Result<Arc<Encoded>, String> {
         let (key, value) = (Bytes::from(found.name.clone()), found.value.clone()?);
         let kv = KeyValue { key, value, mod_revision: Revision(found.revision), ..KeyValue::default() };
         self.decoder.object(&kv).ok_or_else(|| "its stored value is corrupt".to_owned())
@@ -143,7 +143,7 @@ pub(crate) async fn list(
     } else {
         listed.items = core.served(row, listed.items).await?;
     }
-    hold(core, &mut listed.items)?;
+    charge_to_budget(core, &mut listed.items)?;
     Ok((listed, unreadable))
 }
 
@@ -220,7 +220,7 @@ impl AsRef<[u8]> for BudgetedJson {
 
 /// Charges a large list to the memory budget until its last object is dropped. These objects are not shared
 /// with a cache, and clients may read them slowly.
-fn hold(core: &Core, items: &mut [Arc<Encoded>]) -> Result<(), Status> {
+fn charge_to_budget(core: &Core, items: &mut [Arc<Encoded>]) -> Result<(), Status> {
     let Some((last, others)) = items.split_last_mut() else { return Ok(()) };
     let bytes = others.iter().map(|object| object.json.len()).sum::<usize>();
     if bytes < limits::PAST_PAGE_BYTES_MIN {

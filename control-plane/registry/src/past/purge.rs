@@ -14,7 +14,7 @@ use tokio::time::Instant;
 
 use super::{
     layout::{self, OBJECTS},
-    read::{self, Found},
+    read::{self, PastObject},
     timeline,
 };
 use crate::{
@@ -22,7 +22,7 @@ use crate::{
     catalog, limits,
     storage::{
         Cache,
-        purge_marks::{PURGED, kept_from},
+        purge_marks::{PURGED, oldest_readable},
     },
     verbs::Core,
 };
@@ -139,13 +139,13 @@ async fn mark(core: &Core, key: String) -> Result<usize, Status> {
     let mark = format!("{PURGED}{key}");
     // Read the purge marker first and make the write conditional on it, so that a slow purge cannot lower the
     // revision recorded by a later purge.
-    let (marked, _) = read::one(core, &mark).await?;
-    let (present, newest) = read::one(core, &key).await?;
+    let (marked, _) = read::current_value(core, &mark).await?;
+    let (present, newest) = read::current_value(core, &key).await?;
     let kept = present.as_ref().map_or(newest + 1, |kv| kv.mod_revision.0);
-    let kept_before = marked.as_ref().map_or(0, kept_from);
+    let kept_before = marked.as_ref().map_or(0, oldest_readable);
     let mut purged = 0;
     if is_counted {
-        purged = Box::pin(replaced(core, key, kept_before, kept.min(newest))).await?;
+        purged = Box::pin(count_replaced(core, key, kept_before, kept.min(newest))).await?;
         // Write the purge marker even if this store member has no old values, because another member may
         // retain more. Skip the write only if the marker is already up to date, or if the object does not
         // exist, because a marker is never removed once written.
@@ -163,7 +163,7 @@ async fn mark(core: &Core, key: String) -> Result<usize, Status> {
 }
 
 /// Counts the values of a key that were replaced or deleted in the revision range `(after, until]`.
-async fn replaced(core: &Core, key: String, after: i64, until: i64) -> Result<usize, Status> {
+async fn count_replaced(core: &Core, key: String, after: i64, until: i64) -> Result<usize, Status> {
     let (log, keys) = (timeline::log(core)?, KeyRange::Key(key.into()));
     let (mut next, mut count) = (Some(Revision(until)), 0);
     while let Some(until) = next.filter(|until| until.0 > after) {
@@ -177,7 +177,7 @@ async fn replaced(core: &Core, key: String, after: i64, until: i64) -> Result<us
 }
 
 /// Replaces purged values with an error. All entries of `found` must belong to one resource.
-pub(super) async fn hide(core: &Core, found: &mut [Found]) -> Result<(), Status> {
+pub(super) async fn hide(core: &Core, found: &mut [PastObject]) -> Result<(), Status> {
     let first = found.first().and_then(|first| layout::split(&first.name));
     if !first.is_some_and(|(resource, ..)| protected::is_secret(&resource.group, &resource.resource)) {
         return Ok(());

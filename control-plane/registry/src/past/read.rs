@@ -12,7 +12,7 @@ use super::{
 use crate::{limits, verbs::Core};
 
 /// An object that existed at a revision.
-pub(crate) struct Found {
+pub(crate) struct PastObject {
     /// The key without `/registry/`.
     pub(crate) name: String,
     /// The revision at which the object was last modified.
@@ -21,7 +21,7 @@ pub(crate) struct Found {
     pub(crate) value: Result<Bytes, String>,
 }
 
-impl Found {
+impl PastObject {
     /// Returns `None` if the key is not an object key.
     pub(super) fn of(kv: KeyValue) -> Option<Self> {
         let name = layout::name_of(&kv.key)?.to_owned();
@@ -55,17 +55,17 @@ impl<'a> Scan<'a> {
         let (start, end) = (prefix.max(start), layout::end_of(prefix));
         let rest = (start < end.as_str())
             .then(|| layout::interval(format!("{OBJECTS}{start}"), format!("{OBJECTS}{end}")));
-        Ok(Self { core, revision, name: prefix.to_owned(), rest, _turn: turn(core).await? })
+        Ok(Self { core, revision, name: prefix.to_owned(), rest, _turn: acquire_permit(core).await? })
     }
 
     /// Scans a single object.
     pub(crate) async fn of_object(core: &'a Core, revision: i64, name: &str) -> Result<Self, Status> {
         let rest = Some(KeyRange::Key(format!("{OBJECTS}{name}").into()));
-        Ok(Self { core, revision, name: name.to_owned(), rest, _turn: turn(core).await? })
+        Ok(Self { core, revision, name: name.to_owned(), rest, _turn: acquire_permit(core).await? })
     }
 
     /// Returns the next chunk of decrypted objects, which may be empty, or `None` at the end.
-    pub(crate) async fn next(&mut self) -> Result<Option<Vec<Found>>, Status> {
+    pub(crate) async fn next(&mut self) -> Result<Option<Vec<PastObject>>, Status> {
         let Some(keys) = self.rest.take() else { return Ok(None) };
         let (kvs, rest) = match page(self.core, keys, self.revision, limits::PAST_CHUNK).await {
             Err(status) if status.is(Reason::Expired) => {
@@ -79,7 +79,7 @@ impl<'a> Scan<'a> {
             result => result?,
         };
         self.rest = rest;
-        let mut found: Vec<Found> = kvs.into_iter().filter_map(Found::of).collect();
+        let mut found: Vec<PastObject> = kvs.into_iter().filter_map(PastObject::of).collect();
         Box::pin(open(self.core, &mut found)).await?;
         // Yield to other requests, because an in-process store may respond without suspending.
         tokio::task::yield_now().await;
@@ -89,7 +89,7 @@ impl<'a> Scan<'a> {
 
 /// Hides purged values and decrypts the rest. A missing encryption key affects only the values encrypted with
 /// it (invariant C5). `found` must be sorted by name.
-pub(super) async fn open(core: &Core, found: &mut [Found]) -> Result<(), Status> {
+pub(super) async fn open(core: &Core, found: &mut [PastObject]) -> Result<(), Status> {
     purge::hide(core, found).await?;
     for one in found {
         if let Ok(value) = &one.value {
@@ -102,7 +102,7 @@ pub(super) async fn open(core: &Core, found: &mut [Found]) -> Result<(), Status>
 }
 
 /// Acquires one of the permits that limit concurrent historical reads. Fails with 429 on timeout.
-pub(super) async fn turn(core: &Core) -> Result<SemaphorePermit<'_>, Status> {
+pub(super) async fn acquire_permit(core: &Core) -> Result<SemaphorePermit<'_>, Status> {
     let turn = tokio::time::timeout(limits::PAST_SCAN_WAIT_MAX, core.past.scans.acquire()).await;
     turn.ok()
         .and_then(Result::ok)
@@ -110,7 +110,7 @@ pub(super) async fn turn(core: &Core) -> Result<SemaphorePermit<'_>, Status> {
 }
 
 /// Returns a key's current raw value and the store's latest revision.
-pub(super) async fn one(core: &Core, key: &str) -> Result<(Option<KeyValue>, i64), Status> {
+pub(super) async fn current_value(core: &Core, key: &str) -> Result<(Option<KeyValue>, i64), Status> {
     let range = Range::new(KeyRange::Key(key.to_owned().into()));
     let found = core.storage.query(core.storage.encrypted.raw().range(range)).await?;
     Ok((found.kvs.into_iter().next(), found.revision.0))

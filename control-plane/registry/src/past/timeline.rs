@@ -80,7 +80,7 @@ pub(super) async fn point(core: &Core, revision: i64) -> Result<Point, Status> {
 /// Returns the oldest readable revision of `resource`, or of any resource if `None`. Never returns 0, because
 /// the store interprets 0 as the latest revision.
 async fn floor(core: &Core, resource: Option<&GroupResource>, namespace: &str) -> Result<i64, Status> {
-    let Some(past) = source(core)? else { return Box::pin(uncompacted(core)).await };
+    let Some(past) = source(core)? else { return Box::pin(first_uncompacted(core)).await };
     let keys = resource.map_or_else(|| KeyRange::prefix(OBJECTS), |of| layout::keys_in(of, namespace));
     let oldest = core.storage.query(past.oldest(keys)).await?;
     Ok(if resource.is_some() { oldest.all.0 } else { oldest.any.0 }.max(1))
@@ -88,7 +88,7 @@ async fn floor(core: &Core, resource: Option<&GroupResource>, namespace: &str) -
 
 /// Finds an external store's first uncompacted revision by binary search, because not every store reports it
 /// in the error.
-async fn uncompacted(core: &Core) -> Result<i64, Status> {
+async fn first_uncompacted(core: &Core) -> Result<i64, Status> {
     let Revision(mut high) = core.storage.query(core.storage.kv.read_revision()).await?;
     let mut low = 1;
     while low < high {

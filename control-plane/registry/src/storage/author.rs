@@ -10,10 +10,10 @@ const NAME_BYTES_MAX: usize = (store_client::limits::AUTHOR_BYTES_MAX - 1) / 2;
 
 /// Builds the author record for a write, with the current time.
 pub(crate) fn of(caller: &Caller) -> Author {
-    let mut name = cut(&caller.user);
+    let mut name = truncate(&caller.user);
     if !caller.impersonator.is_empty() {
         name.push('\n');
-        name += &cut(&caller.impersonator);
+        name += &truncate(&caller.impersonator);
     }
     Author { unix_us: u64::try_from(clock::timestamp().as_microsecond()).unwrap_or(0), name: name.into() }
 }
@@ -25,7 +25,7 @@ pub(crate) fn names(author: &Author) -> (String, String) {
     (user.to_owned(), impersonator.to_owned())
 }
 
-fn cut(name: &str) -> String {
+fn truncate(name: &str) -> String {
     name[..name.floor_char_boundary(NAME_BYTES_MAX)].replace('\n', " ")
 }
 

@@ -29,7 +29,7 @@ pub(super) struct Limit {
 impl Storage {
     /// Tries to extend a cache's history back to `revision`. On failure, watches from that revision expire.
     pub(crate) async fn backfill(&self, cache: &Cache, revision: i64, selection: &Selection) {
-        let span = self.reached() - revision;
+        let span = self.applied_revision() - revision;
         let floor = || cache.extensible_floor(revision, selection);
         if span > limits::BACKFILL_REVISIONS_MAX || floor().is_none() {
             return;

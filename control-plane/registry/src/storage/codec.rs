@@ -217,7 +217,7 @@ pub(crate) fn with_facts(
     revision: i64,
     selectable: &Arc<[Selectable]>,
 ) -> Result<Arc<Encoded>, Error> {
-    let facts = project::facts(&json, selectable)?;
+    let facts = project::indexed_fields(&json, selectable)?;
     Ok(Arc::new(Encoded {
         json: json.into(),
         revision,
@@ -232,13 +232,13 @@ pub(crate) fn with_facts(
 /// Returns a copy with a different resource version, for deletion events.
 pub(crate) fn at_revision(object: &Encoded, revision: i64) -> Arc<Encoded> {
     let json = object.json.bytes();
-    let json = respliced(&json, revision).unwrap_or(json);
+    let json = replace_resource_version(&json, revision).unwrap_or(json);
     Arc::new(Encoded { revision, ..object.with_json(json.into()) })
 }
 
 /// Replaces the resource version. Wire JSON starts with `apiVersion` and `kind`, so the first `"metadata":{`
 /// is the object's own, and the resource version follows it directly.
-fn respliced(json: &[u8], revision: i64) -> Option<Bytes> {
+fn replace_resource_version(json: &[u8], revision: i64) -> Option<Bytes> {
     let start = json.windows(SPLICE_AFTER.len()).position(|w| w == SPLICE_AFTER)? + SPLICE_AFTER.len();
     let rest = json[start..].strip_prefix(b"\"resourceVersion\":\"")?;
     let end = rest.iter().position(|b| *b == b'"')?;

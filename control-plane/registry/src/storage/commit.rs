@@ -136,16 +136,16 @@ impl Commit for Dry<'_> {
         side: TxnExtras,
     ) -> Result<Outcome, Status> {
         let stored = codec::encode_with(object.object(), object.unparsed())?;
-        self.look(key, expected, side, stored).await
+        self.check_preconditions(key, expected, side, stored).await
     }
 
     async fn delete(&self, key: Bytes, expected: i64, side: TxnExtras) -> Result<Outcome, Status> {
-        self.look(key, expected, side, Bytes::new()).await
+        self.check_preconditions(key, expected, side, Bytes::new()).await
     }
 }
 
 impl Dry<'_> {
-    async fn look(
+    async fn check_preconditions(
         &self,
         key: Bytes,
         expected: i64,

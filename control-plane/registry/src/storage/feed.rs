@@ -119,20 +119,20 @@ impl Feed {
         };
         while let Some(message) = stream.next().await {
             match message {
-                Ok(WatchMessage::Created { revision }) if reached == 0 => self.reach(revision.0),
+                Ok(WatchMessage::Created { revision }) if reached == 0 => self.advance_to(revision.0),
                 Ok(WatchMessage::Created { .. }) => {}
                 Ok(WatchMessage::Changes { revision, changes }) => {
                     self.apply(changes);
-                    self.reach(revision.0);
+                    self.advance_to(revision.0);
                 }
-                Ok(WatchMessage::Progress { revision }) => self.reach(revision.0),
+                Ok(WatchMessage::Progress { revision }) => self.advance_to(revision.0),
                 Err(error) => return error,
             }
         }
         Error::Unavailable("the watch of the store ended".into())
     }
 
-    fn reach(&self, revision: i64) {
+    fn advance_to(&self, revision: i64) {
         self.reached.send_if_modified(|reached| {
             let moved = revision > *reached;
             *reached = revision.max(*reached);

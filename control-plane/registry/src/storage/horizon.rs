@@ -17,7 +17,7 @@ pub(crate) struct Horizon(Mutex<VecDeque<(Instant, i64)>>);
 
 impl Horizon {
     /// Records `reached` as the latest revision. Returns the oldest unexpired revision, or 0 if unknown.
-    pub(crate) fn note(&self, reached: i64) -> i64 {
+    pub(crate) fn record_revision(&self, reached: i64) -> i64 {
         let (mut notes, now) = (self.0.lock(), Instant::now());
         if notes.back().is_none_or(|(at, _)| now.duration_since(*at) >= limits::HORIZON_STEP) {
             notes.push_back((now, reached));
@@ -39,10 +39,10 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn revisions_expire_after_the_pagination_window() {
         let horizon = Horizon::default();
-        assert_eq!(horizon.note(10), 0);
+        assert_eq!(horizon.record_revision(10), 0);
         for revision in 11..1000 {
             tokio::time::advance(limits::HORIZON_STEP).await;
-            let past = horizon.note(revision);
+            let past = horizon.record_revision(revision);
             let steps = limits::PAGES_AGE_MAX.as_secs() / limits::HORIZON_STEP.as_secs();
             let expected = (revision - 1 - i64::try_from(steps).unwrap()).max(0);
             assert_eq!(past, if expected < 10 { 0 } else { expected });

@@ -121,7 +121,10 @@ impl<'de> Visitor<'de> for Level<'_, '_> {
 }
 
 /// Extracts an object's identity, labels and selectable fields.
-pub(super) fn facts(json: &[u8], selectable: &[Selectable]) -> Result<IndexedFields, serde_json::Error> {
+pub(super) fn indexed_fields(
+    json: &[u8],
+    selectable: &[Selectable],
+) -> Result<IndexedFields, serde_json::Error> {
     let mut facts = IndexedFields::default();
     let mut values: [String; PATHS_MAX] = Default::default();
     let paths: Vec<_> = METADATA.iter().chain(selectable).take(PATHS_MAX).collect();

@@ -16,7 +16,7 @@ pub(crate) const PURGED: &str = "/history/purged";
 
 /// Returns the oldest readable revision according to a marker. A corrupt marker hides everything older than
 /// itself.
-pub(crate) fn kept_from(mark: &KeyValue) -> i64 {
+pub(crate) fn oldest_readable(mark: &KeyValue) -> i64 {
     api::json::from_slice(&mark.value).unwrap_or(mark.mod_revision.0)
 }
 
@@ -35,7 +35,7 @@ impl Storage {
             let range = Range { limit: limits::RANGE_CHUNK, ..Range::new(keys) };
             let marks = self.query(self.encrypted.raw().page(range)).await?;
             let kept: HashMap<&[u8], i64> =
-                marks.kvs.iter().map(|mark| (&mark.key[PURGED.len()..], kept_from(mark))).collect();
+                marks.kvs.iter().map(|mark| (&mark.key[PURGED.len()..], oldest_readable(mark))).collect();
             for ((key, revision), is_purged) in values.iter().zip(&mut purged) {
                 *is_purged |= kept.get(&key[..]).is_some_and(|kept| revision < kept);
             }

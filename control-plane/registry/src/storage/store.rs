@@ -128,13 +128,13 @@ impl Storage {
     }
 
     /// Returns the revision up to which all changes have been applied to every cache.
-    pub(crate) fn reached(&self) -> i64 {
+    pub(crate) fn applied_revision(&self) -> i64 {
         *self.reached.borrow()
     }
 
     /// Waits until the caches have reached a revision.
     pub(crate) async fn wait_for(&self, revision: i64) -> Result<(), Status> {
-        if self.reached() >= revision {
+        if self.applied_revision() >= revision {
             return Ok(());
         }
         let mut reached = self.reached.clone();
@@ -196,7 +196,7 @@ impl Storage {
     /// Returns a snapshot that includes every acknowledged write.
     pub(crate) async fn current(&self, cache: &Cache) -> Result<Snapshot, Status> {
         self.wait_current(cache).await?;
-        cache.checked(cache.snapshot(self.reached()))
+        cache.checked(cache.snapshot(self.applied_revision()))
     }
 
     /// Reads one object linearizably from the store.
@@ -322,7 +322,7 @@ impl Storage {
                 return;
             }
             drop(reached);
-            self.first_revision.get_or_init(|| self.reached());
+            self.first_revision.get_or_init(|| self.applied_revision());
             let ticket = cache.begin_filling();
             let (mut objects, mut compressor) = (Objects::default(), Compressor::new(&cache.location));
             let read = self.scan(&cache.location.prefix, "", Revision(0), |kv| {

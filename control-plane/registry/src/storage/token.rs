@@ -29,7 +29,7 @@ impl Token {
     }
 
     /// Sets the number of remaining objects.
-    pub(crate) fn counted(self, remaining: Option<usize>) -> Self {
+    pub(crate) fn with_remaining(self, remaining: Option<usize>) -> Self {
         Self { remaining, ..self }
     }
 

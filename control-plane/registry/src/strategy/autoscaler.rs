@@ -110,10 +110,10 @@ fn metric(path: &str, metric: &Value, causes: &mut Vec<Cause>) {
     };
     let path = format!("{path}.{field}");
     api_version(&format!("{path}.describedObject"), &source["describedObject"], false, causes);
-    goal(kind, &format!("{path}.target"), source.get("target").unwrap_or(&Value::Null), causes);
+    validate_target(kind, &format!("{path}.target"), source.get("target").unwrap_or(&Value::Null), causes);
 }
 
-fn goal(kind: &str, path: &str, target: &Value, causes: &mut Vec<Cause>) {
+fn validate_target(kind: &str, path: &str, target: &Value, causes: &mut Vec<Cause>) {
     if !matches!(text(target, "/type"), "Utilization" | "Value" | "AverageValue") {
         let why = "must be either Utilization, Value, or AverageValue";
         causes.push(Cause::invalid(format!("{path}.type"), &target["type"], why));

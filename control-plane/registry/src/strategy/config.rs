@@ -36,7 +36,7 @@ impl Strategy for ConfigMap {
     }
 
     fn validate_update(&self, old: &Value, new: &Value, causes: &mut Vec<Cause>) {
-        locked(old, new, &["data", "binaryData"], causes);
+        validate_immutable(old, new, &["data", "binaryData"], causes);
     }
 }
 
@@ -130,7 +130,7 @@ impl Strategy for Secret {
 
     fn validate_update(&self, old: &Value, new: &Value, causes: &mut Vec<Cause>) {
         immutable("type", "/type", old, new, causes);
-        locked(old, new, &["data"], causes);
+        validate_immutable(old, new, &["data"], causes);
     }
 }
 
@@ -157,7 +157,7 @@ fn size(path: &str, plain: Option<&Value>, encoded: Option<&Value>, causes: &mut
     }
 }
 
-fn locked(old: &Value, new: &Value, fields: &[&str], causes: &mut Vec<Cause>) {
+fn validate_immutable(old: &Value, new: &Value, fields: &[&str], causes: &mut Vec<Cause>) {
     if old.get("immutable") != Some(&Value::Bool(true)) {
         return;
     }

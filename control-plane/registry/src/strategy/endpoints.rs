@@ -33,7 +33,7 @@ fn special(ip: IpAddr) -> Option<&'static str> {
 }
 
 /// Returns an error message if the address is not a valid IP or is a special-purpose IP.
-pub(super) fn fault(address: &str) -> Option<&'static str> {
+pub(super) fn address_error(address: &str) -> Option<&'static str> {
     address.parse().map_or(Some(ADDRESS), |ip: IpAddr| special(ip.to_canonical()))
 }
 
@@ -54,7 +54,7 @@ impl Strategy for Endpoints {
         for (at, subset) in items(object.get("subsets")).enumerate() {
             for list in ["addresses", "notReadyAddresses"] {
                 for (index, address) in items(subset.get(list)).enumerate() {
-                    if let Some(why) = fault(text(address, "/ip")) {
+                    if let Some(why) = address_error(text(address, "/ip")) {
                         let path = format!("subsets[{at}].{list}[{index}].ip");
                         causes.push(Cause::invalid(path, &text(address, "/ip").into(), why));
                     }

@@ -76,13 +76,15 @@ fn rule(path: &str, rule: &Value, causes: &mut Vec<Cause>) {
                 let why = format!("resource rules must supply at least one {what}");
                 causes.push(Cause::required(format!("{path}.{field}"), &why));
             }
-            named(&path, one, field, &format!("{what}s"), causes);
+            non_wildcard_items(&path, one, field, &format!("{what}s"), causes);
         }
         if is_empty(one, "namespaces") && one["clusterScope"] != true {
             let why = "resource rules that are not cluster scoped must supply at least one namespace";
             causes.push(Cause::required(format!("{path}.namespaces"), why));
         }
-        for (at, namespace) in named(&path, one, "namespaces", "namespaces", causes).iter().enumerate() {
+        for (at, namespace) in
+            non_wildcard_items(&path, one, "namespaces", "namespaces", causes).iter().enumerate()
+        {
             dns_label(&format!("{path}.namespaces[{at}]"), namespace, causes);
         }
     }
@@ -93,7 +95,8 @@ fn rule(path: &str, rule: &Value, causes: &mut Vec<Cause>) {
             let why = "nonResourceURLs must contain at least one value";
             causes.push(Cause::required(format!("{path}.nonResourceURLs"), why));
         }
-        for (at, url) in named(&path, one, "nonResourceURLs", "non-resource URLs", causes).iter().enumerate()
+        for (at, url) in
+            non_wildcard_items(&path, one, "nonResourceURLs", "non-resource URLs", causes).iter().enumerate()
         {
             let fault = url_fault(url.as_str().unwrap_or_default());
             causes.extend(fault.map(|why| Cause::invalid(format!("{path}.nonResourceURLs[{at}]"), url, why)));
@@ -103,7 +106,13 @@ fn rule(path: &str, rule: &Value, causes: &mut Vec<Cause>) {
 
 /// Returns the items of the list `field`, or an empty slice if the list contains `*`. Reports an error if `*`
 /// is not the only item.
-fn named<'a>(path: &str, rule: &'a Value, field: &str, what: &str, causes: &mut Vec<Cause>) -> &'a [Value] {
+fn non_wildcard_items<'a>(
+    path: &str,
+    rule: &'a Value,
+    field: &str,
+    what: &str,
+    causes: &mut Vec<Cause>,
+) -> &'a [Value] {
     let all = rule[field].as_array().map_or(&[][..], Vec::as_slice);
     if !all.iter().any(|item| item == "*") {
         return all;
@@ -119,7 +128,7 @@ fn verbs(path: &str, rule: &Value, causes: &mut Vec<Cause>) {
     if items(rule.get("verbs")).next().is_none() {
         causes.push(Cause::required(format!("{path}.verbs"), "verbs must contain at least one value"));
     }
-    let verbs = named(path, rule, "verbs", "verbs", causes);
+    let verbs = non_wildcard_items(path, rule, "verbs", "verbs", causes);
     if !verbs.iter().all(|verb| VERBS.iter().any(|known| verb == known)) {
         causes.push(Cause::not_supported(format!("{path}.verbs"), &rule["verbs"], &VERBS));
     }

@@ -55,7 +55,7 @@ impl Strategy for LimitRange {
                 }
             }
             names(&path, limit, causes);
-            in_order(&path, limit, causes);
+            validate_ordering(&path, limit, causes);
         }
     }
 }
@@ -105,7 +105,7 @@ const ORDER: [([&str; 2], [&str; 2], &str, &str); 6] = [
     (["default", "default"], ["max", "max"], "default", "max"),
 ];
 
-fn in_order(path: &str, limit: &Value, causes: &mut Vec<Cause>) {
+fn validate_ordering(path: &str, limit: &Value, causes: &mut Vec<Cause>) {
     let amounts = |field: &str| Amounts::read(limit.get(field));
     for ([low, low_word], [high, high_word], blamed, shown) in ORDER {
         let maximum = amounts(high);

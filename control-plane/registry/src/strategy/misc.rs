@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use super::{
     Context, NameRule, Strategy,
     rules::{self, immutable, non_negative, one_of},
-    workload::{at_most_all, int_or_percent},
+    workload::{at_most_100_percent, int_or_percent},
 };
 use crate::tree::{items_mut, set, set_default};
 
@@ -106,7 +106,7 @@ impl Strategy for DisruptionBudget {
         }
         for (path, value) in [("spec.minAvailable", available), ("spec.maxUnavailable", unavailable)] {
             int_or_percent(path, value, causes);
-            at_most_all(path, value, causes);
+            at_most_100_percent(path, value, causes);
         }
         rules::selector("spec.selector", object.pointer("/spec/selector"), causes);
         let policy = object.pointer("/spec/unhealthyPodEvictionPolicy");

@@ -53,7 +53,7 @@ impl Strategy for Ingress {
                 causes.push(Cause::required(format!("{path}.http.paths"), ""));
             }
             for (at, one) in items(http.get("paths")).enumerate() {
-                way(&format!("{path}.http.paths[{at}]"), one, causes);
+                validate_http_path(&format!("{path}.http.paths[{at}]"), one, causes);
             }
         }
         for (at, tls) in items(at("tls")).enumerate() {
@@ -100,7 +100,7 @@ fn host(path: &str, name: &str, causes: &mut Vec<Cause>) {
     }
 }
 
-fn way(path: &str, one: &Value, causes: &mut Vec<Cause>) {
+fn validate_http_path(path: &str, one: &Value, causes: &mut Vec<Cause>) {
     const INSIDE: [&str; 5] = ["//", "/./", "/../", "%2f", "%2F"];
     const AT_THE_END: [&str; 2] = ["/..", "/."];
     let (target, kind) = (text(one, "/path"), text(one, "/pathType"));

@@ -185,7 +185,7 @@ fn validate_spec_change(old: &Value, new: &Value, causes: &mut Vec<Cause>) {
         copy(before, &mut allowed, &[field]);
     }
     if items(before.get("schedulingGates")).next().is_some() {
-        narrowed(before, after, causes);
+        validate_gated_update(before, after, causes);
         copy(before, &mut allowed, &["nodeSelector"]);
         copy(before, &mut allowed, &["affinity", "nodeAffinity"]);
         if before.get("affinity").is_none()
@@ -212,7 +212,7 @@ fn validate_spec_change(old: &Value, new: &Value, causes: &mut Vec<Cause>) {
 }
 
 /// Validates that an update to a pod with scheduling gates only narrows the set of nodes that it can run on.
-fn narrowed(before: &Value, after: &Value, causes: &mut Vec<Cause>) {
+fn validate_gated_update(before: &Value, after: &Value, causes: &mut Vec<Cause>) {
     let selector = after.get("nodeSelector").unwrap_or(&Value::Null);
     if !entries(before.get("nodeSelector")).all(|(key, value)| selector.get(key) == Some(value)) {
         let why = "only additions to spec.nodeSelector are allowed (no mutations or deletions)";

@@ -306,13 +306,13 @@ pub(crate) fn network(path: &str, value: &Value, causes: &mut Vec<Cause>) {
 }
 
 /// Validates a name against `rule`.
-pub(crate) fn named(rule: NameRule, path: &str, value: &Value, causes: &mut Vec<Cause>) {
+pub(crate) fn validate_name(rule: NameRule, path: &str, value: &Value, causes: &mut Vec<Cause>) {
     causes.extend(name_faults(rule, text(value, "")).into_iter().map(|why| Cause::invalid(path, value, why)));
 }
 
 /// Validates a DNS subdomain. An empty value is reported as invalid rather than as required.
 pub(crate) fn subdomain(path: &str, value: &Value, causes: &mut Vec<Cause>) {
-    named(NameRule::Subdomain, path, value, causes);
+    validate_name(NameRule::Subdomain, path, value, causes);
 }
 
 /// Validates a kind name.

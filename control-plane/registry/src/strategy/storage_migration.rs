@@ -7,7 +7,7 @@ use serde_json::Value;
 use super::{
     Context, NameRule, Strategy,
     conditions::{self, is_true},
-    rules::{immutable, named, subdomain, text},
+    rules::{immutable, subdomain, text, validate_name},
 };
 
 /// The StorageVersionMigration strategy.
@@ -18,7 +18,7 @@ impl Strategy for Migration {
         let resource = &object["spec"]["resource"];
         match text(resource, "/resource") {
             "" => causes.push(Cause::required("spec.resource.resource", "resource is required to be set")),
-            _ => named(NameRule::Label1035, "spec.resource.resource", &resource["resource"], causes),
+            _ => validate_name(NameRule::Label1035, "spec.resource.resource", &resource["resource"], causes),
         }
         if !text(resource, "/group").is_empty() {
             subdomain("spec.resource.group", &resource["group"], causes);

@@ -169,7 +169,9 @@ impl Strategy for Workload {
         match self.kind {
             // Validate the template as the controller will complete it, with claim volumes and generated
             // hostnames.
-            Kind::StatefulSet => template(self.kind, "spec.template", Some(&completed(object)), causes),
+            Kind::StatefulSet => {
+                template(self.kind, "spec.template", Some(&effective_template(object)), causes)
+            }
             _ => template(self.kind, "spec.template", object.at("/spec/template"), causes),
         }
         match self.kind {
@@ -270,7 +272,7 @@ impl Workload {
 
 /// Returns a StatefulSet's template with a volume for each claim template, and without the controller-set
 /// `hostname` and `subdomain`.
-fn completed(object: &Value) -> Value {
+fn effective_template(object: &Value) -> Value {
     let mut template = object.at("/spec/template").cloned().unwrap_or_default();
     let claims: std::collections::BTreeSet<&str> =
         items(object.at("/spec/volumeClaimTemplates")).map(|claim| text(claim, "/metadata/name")).collect();
@@ -392,7 +394,7 @@ fn deployment(object: &Value, causes: &mut Vec<Cause>) {
     for (field, value) in [("maxUnavailable", unavailable), ("maxSurge", surge)] {
         int_or_percent(&format!("spec.strategy.rollingUpdate.{field}"), value, causes);
     }
-    at_most_all("spec.strategy.rollingUpdate.maxUnavailable", unavailable, causes);
+    at_most_100_percent("spec.strategy.rollingUpdate.maxUnavailable", unavailable, causes);
     if is_zero(unavailable) && is_zero(surge) {
         let why = "may not be 0 when `maxSurge` is 0";
         causes.push(Cause::invalid(
@@ -428,7 +430,7 @@ pub(super) fn int_or_percent(path: &str, value: Option<&Value>, causes: &mut Vec
 }
 
 /// Rejects a percentage above 100%.
-pub(super) fn at_most_all(path: &str, value: Option<&Value>, causes: &mut Vec<Cause>) {
+pub(super) fn at_most_100_percent(path: &str, value: Option<&Value>, causes: &mut Vec<Cause>) {
     let percent = value.and_then(Value::as_str).and_then(|text| text.strip_suffix('%'));
     if percent
         .is_some_and(|n| n.bytes().all(|b| b.is_ascii_digit()) && n.parse::<f64>().is_ok_and(|n| n > 100.0))
@@ -454,7 +456,7 @@ fn daemon_set(object: &Value, causes: &mut Vec<Cause>) {
     let (unavailable, surge) = (at("maxUnavailable"), at("maxSurge"));
     for (field, value) in [("maxUnavailable", unavailable), ("maxSurge", surge)] {
         int_or_percent(&format!("{PATH}.{field}"), value, causes);
-        at_most_all(&format!("{PATH}.{field}"), value, causes);
+        at_most_100_percent(&format!("{PATH}.{field}"), value, causes);
     }
     match (is_zero(unavailable), is_zero(surge)) {
         (false, false) => {
@@ -485,7 +487,7 @@ fn stateful_set(object: &Value, causes: &mut Vec<Cause>) {
             if let Some(value) = unavailable.filter(|value| is_zero(Some(value))) {
                 causes.push(Cause::invalid(path.as_str(), value, "cannot be 0"));
             }
-            at_most_all(&path, unavailable, causes);
+            at_most_100_percent(&path, unavailable, causes);
         }
         "OnDelete" => {
             if let Some(rolling) = rolling {

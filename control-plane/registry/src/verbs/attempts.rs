@@ -58,7 +58,7 @@ pub(super) async fn until_written<W: Write>(
         if let Some((_, status)) = unanswered.take_if(|(tried, _)| *tried != revision(&current)) {
             return Err(status);
         }
-        crate::offload::weigh(current.as_ref().map_or(0, |current| current.json.len())).await;
+        crate::offload::report_size(current.as_ref().map_or(0, |current| current.json.len())).await;
         let result = match &current {
             Some(current) => write.attempt(current, fresh).await,
             None if fresh => return Ok(None),

@@ -6,7 +6,7 @@
 use api::{Status, meta, pointer::Pointer as _, status::Cause};
 use serde_json::{Value, json};
 
-use super::{Call, facet::Facet, metadata, modify::Proposal, posted};
+use super::{Call, facet::Facet, metadata, modify::Proposal, unstored_requests};
 use crate::{
     admission::Operation,
     catalog::{Schema, decode},
@@ -35,7 +35,7 @@ pub(super) async fn bind(call: Call<'_>, mut body: Value) -> Result<Written, Sta
         target.name = meta::name(&body).to_owned();
     }
     let call = Call { target: &target, ..call };
-    let body = posted::admit(call, &row, Operation::Create, body, &mut warnings).await?;
+    let body = unstored_requests::admit(call, &row, Operation::Create, body, &mut warnings).await?;
     validate(&body, &target.name)?;
     let modify = call.modify(&row, Facet::Status);
     let written = modify
@@ -44,7 +44,7 @@ pub(super) async fn bind(call: Call<'_>, mut body: Value) -> Result<Written, Sta
     if written.is_none() {
         return Err(Status::not_found(&row.group_resource(), &target.name));
     }
-    posted::done(warnings)
+    unstored_requests::done(warnings)
 }
 
 fn validate(body: &Value, name: &str) -> Result<(), Status> {

@@ -73,7 +73,7 @@ impl Core {
         cidrs.wait_filled(crate::limits::CACHE_FILL_MAX).await?;
         addresses.wait_filled(crate::limits::CACHE_FILL_MAX).await?;
         ports.wait_filled(crate::limits::CACHE_FILL_MAX).await?;
-        let reached = self.storage.reached();
+        let reached = self.storage.applied_revision();
         let cidrs = cidrs.snapshot(reached).iter().map(|cidr| cidr.tree()).collect::<Result<Vec<_>, _>>()?;
         let ranges = service_cidr::allocatable(&self.options.service_cidrs, &cidrs);
         Ok(Allocations { addresses: addresses.snapshot(reached), ports: ports.snapshot(reached), ranges })
@@ -95,7 +95,7 @@ impl Core {
             let tree = service.tree()?;
             for claim in claims.of(&tree) {
                 if !allocations.has(&claim) {
-                    self.take_missing(&claim, &tree).await?;
+                    self.restore_claim(&claim, &tree).await?;
                 }
                 wanted.insert(claim);
             }
@@ -122,7 +122,7 @@ impl Core {
         [(addresses, &allocations.addresses), (super::core::ports_location().prefix, &allocations.ports)]
     }
 
-    async fn take_missing(&self, claim: &Claim, holder: &Value) -> Result<(), Status> {
+    async fn restore_claim(&self, claim: &Claim, holder: &Value) -> Result<(), Status> {
         let key = self.claim_key(claim);
         let put = Op::put(key.clone(), codec::encode(&record(claim, holder))?);
         let compare = vec![Compare::mod_revision(key, Revision(0))];

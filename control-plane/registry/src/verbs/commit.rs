@@ -317,7 +317,7 @@ impl Write<'_> {
         let write = |cost| async {
             // Read the leader election Lease only after the webhooks and the wait for the namespace's quotas.
             // Otherwise a delay longer than the Lease renewal interval would make every attempt fail.
-            let fence = fence::side(self.core, self.options.fence.as_ref(), retry).await?;
+            let fence = fence::txn_extras(self.core, self.options.fence.as_ref(), retry).await?;
             writer.put(key.clone(), expected, &admitted, lease, side.clone().and(fence).and(cost)).await
         };
         if self.options.dry_run
@@ -327,14 +327,21 @@ impl Write<'_> {
         }
         let operation = if old.is_some() { Operation::Update } else { Operation::Create };
         let refuse = |why: &str| self.request(operation, old).forbid(why);
-        quota::charged(self.core, &self.target.scope.namespace, &charge, self.options.dry_run, refuse, write)
-            .await
+        quota::write_with_charge(
+            self.core,
+            &self.target.scope.namespace,
+            &charge,
+            self.options.dry_run,
+            refuse,
+            write,
+        )
+        .await
     }
 
     /// Removes an object from the store and releases any cluster IPs and node ports that it holds.
     pub(super) async fn remove(&self, old: &Value, expected: i64, retry: bool) -> Result<Outcome, Status> {
         let side = self.core.release(self.row, old)?;
-        let side = side.and(fence::side(self.core, self.options.fence.as_ref(), retry).await?);
+        let side = side.and(fence::txn_extras(self.core, self.options.fence.as_ref(), retry).await?);
         let key = self.key(old)?;
         self.core.writer(self.caller, self.options.dry_run).delete(key, expected, side).await
     }

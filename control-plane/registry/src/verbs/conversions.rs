@@ -52,7 +52,7 @@ impl Conversions {
     }
 
     /// Caches a converted object, evicting the oldest entries if over capacity.
-    pub(super) fn keep(&self, key: ConversionKey, object: Arc<Encoded>) {
+    pub(super) fn insert(&self, key: ConversionKey, object: Arc<Encoded>) {
         let size = |key: &ConversionKey, object: &Encoded| key.json.len() + object.json.len();
         let mut cache = self.cache.lock();
         cache.bytes += size(&key, &object);
@@ -70,7 +70,7 @@ impl Conversions {
     }
 
     /// Converts one object. Concurrent callers with the same key share one conversion.
-    pub(super) async fn once(
+    pub(super) async fn convert_once(
         &self,
         key: &ConversionKey,
         convert: impl Future<Output = ConversionResult>,
@@ -80,7 +80,7 @@ impl Conversions {
         let convert = async {
             let result = convert.await;
             if let Ok(object) = &result {
-                self.keep(key.clone(), Arc::clone(object));
+                self.insert(key.clone(), Arc::clone(object));
             }
             result
         };
@@ -133,7 +133,7 @@ mod tests {
     fn a_full_cache_evicts_the_oldest_entries() {
         let (conversions, half) = (Conversions::default(), limits::CONVERTED_BYTES_MAX / 2 - 1000);
         for name in ["a", "b", "a", "c"] {
-            conversions.keep(key(name), object(name, half));
+            conversions.insert(key(name), object(name, half));
         }
         let has = |name: &str| conversions.get(&key(name)).is_some();
         assert!(!has("a") && has("b") && has("c"));
@@ -149,11 +149,12 @@ mod tests {
             Err(Status::internal("no"))
         };
         let key = key("a");
-        let (a, b) = tokio::join!(conversions.once(&key, fail()), conversions.once(&key, fail()));
+        let (a, b) =
+            tokio::join!(conversions.convert_once(&key, fail()), conversions.convert_once(&key, fail()));
         assert!(a.is_err() && b.is_err());
         assert_eq!(calls.load(Ordering::Relaxed), 1);
         // Failures are not cached.
-        conversions.once(&key, async { Ok(object("a", 1)) }).await.unwrap();
+        conversions.convert_once(&key, async { Ok(object("a", 1)) }).await.unwrap();
         assert!(conversions.get(&key).is_some());
         assert!(conversions.running.lock().is_empty());
     }

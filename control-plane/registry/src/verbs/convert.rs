@@ -91,7 +91,7 @@ impl Core {
             |object: &Encoded| !row.is_custom() || !codec::has_api_version(&object.json.bytes(), &wanted);
         let others: Vec<usize> = (0..objects.len()).filter(|at| is_other(&objects[*at])).collect();
         if let Conversion::Webhook(webhook) = &row.conversion {
-            self.converted(row, webhook, &mut objects, others).await?;
+            self.convert_in_place(row, webhook, &mut objects, others).await?;
             return Ok(objects);
         }
         for at in others {
@@ -109,7 +109,7 @@ impl Core {
     }
 
     /// Converts the objects at the given indexes in place, using the cache or the webhook.
-    async fn converted(
+    async fn convert_in_place(
         &self,
         row: &Resource,
         webhook: &Value,
@@ -134,7 +134,7 @@ impl Core {
                 let mut converted = self.call_conversion_webhook(webhook, &version, &[&objects[*at]]).await?;
                 converted.pop().ok_or_else(lost)
             };
-            let converted = self.conversions.once(key, convert).await?;
+            let converted = self.conversions.convert_once(key, convert).await?;
             objects[*at] = converted;
             return Ok(());
         }
@@ -143,7 +143,7 @@ impl Core {
                 missing[part.clone()].iter().map(|(at, _)| &*objects[*at]).collect();
             let converted = self.call_conversion_webhook(webhook, &version, &requested).await?;
             for ((at, key), object) in missing[part].iter().zip(converted) {
-                self.conversions.keep(key.clone(), Arc::clone(&object));
+                self.conversions.insert(key.clone(), Arc::clone(&object));
                 objects[*at] = object;
             }
         }

@@ -168,7 +168,7 @@ impl Lookup for Core {
 
     fn list(&self, group: &str, plural: &str, namespace: &str) -> Vec<Arc<Encoded>> {
         let Some(cache) = self.cache_of(group, "v1", plural) else { return Vec::new() };
-        cache.snapshot(self.storage.reached()).in_namespace(namespace).cloned().collect()
+        cache.snapshot(self.storage.applied_revision()).in_namespace(namespace).cloned().collect()
     }
 
     fn row_named(&self, resource: &GroupVersionResource) -> Option<Arc<Resource>> {
@@ -193,7 +193,7 @@ impl Lookup for Core {
     async fn objects(&self, row: &Resource, namespace: &str) -> Result<Vec<Value>, Status> {
         let cache = self.cache(row)?;
         cache.wait_filled(limits::CACHE_FILL_MAX).await?;
-        let snapshot = cache.snapshot(self.storage.reached());
+        let snapshot = cache.snapshot(self.storage.applied_revision());
         let found = self.served(row, snapshot.in_namespace(namespace).cloned().collect()).await?;
         found.iter().map(|object| object.tree()).collect()
     }
@@ -229,7 +229,7 @@ impl Lookup for Core {
         through: &Resource,
         object: &Value,
     ) -> Result<Value, Status> {
-        self.viewed(request, through, object).await
+        self.view_of(request, through, object).await
     }
 
     async fn merge_view(

@@ -62,7 +62,7 @@ pub(super) async fn create_object(
     // storage layer, so admission errors take precedence and a dry run succeeds.
     let has_version = !applied && !options.dry_run && !matches!(meta::resource_version(&object), "" | "0");
     let now = clock::now();
-    metadata::wipe(&mut object);
+    metadata::clear_system_fields(&mut object);
     if row.has_status() && !row.strategy.creates_with_status() {
         take(&mut object, &["status"]);
     }
@@ -97,7 +97,7 @@ pub(super) async fn create_object(
         let mut mutated = write.mutate(Operation::Create, None, draft).await?;
         mutated.unparsed = apart.unwrap_or_default();
         if let Some(prefix) = prefix.as_ref().filter(|_| meta::name(mutated.object()).is_empty()) {
-            set(mutated.object_mut(), &["metadata", "name"], generated(prefix));
+            set(mutated.object_mut(), &["metadata", "name"], generate_name(prefix));
         }
         metadata::begin(row, &now, mutated.object_mut());
         let target = Target { name: meta::name(mutated.object()).to_owned(), ..target.clone() };
@@ -132,7 +132,7 @@ pub(super) async fn create_object(
 }
 
 /// Appends a random suffix, truncating the prefix so that the name fits in 63 characters, as upstream.
-fn generated(prefix: &str) -> String {
+fn generate_name(prefix: &str) -> String {
     const PREFIX_MAX: usize = 58;
     let cut = prefix.char_indices().map(|(at, _)| at).find(|at| *at >= PREFIX_MAX).unwrap_or(prefix.len());
     format!("{}{}", &prefix[..cut], clock::name_suffix())

@@ -165,11 +165,11 @@ pub(crate) async fn delete(call: Call<'_>, delete_options: Value) -> Result<Dele
     if delete_options[unsafe_delete::OPTION] == true {
         return Box::pin(unsafe_delete::delete(call, &row, &delete_options)).await;
     }
-    one(call, &row, &parsed_options).await
+    delete_object(call, &row, &parsed_options).await
 }
 
 /// Deletes one object.
-pub(super) async fn one(
+pub(super) async fn delete_object(
     call: Call<'_>,
     row: &Resource,
     parsed_options: &ParsedOptions,
@@ -221,7 +221,7 @@ impl attempts::Write for Removal<'_> {
         };
         Ok(match outcome {
             Outcome::Done { revision, stored } if stored.is_empty() => {
-                Attempt::Done(removed(core, row, &old, current, revision).await?)
+                Attempt::Done(removal_response(core, row, &old, current, revision).await?)
             }
             Outcome::Done { revision, stored } => {
                 Attempt::Done(Deleted::Terminating(write.response_body(&stored, revision).await?))
@@ -235,7 +235,7 @@ impl attempts::Write for Removal<'_> {
 }
 
 /// Builds the response for a removed object.
-async fn removed(
+async fn removal_response(
     core: &Core,
     row: &Resource,
     old: &Value,

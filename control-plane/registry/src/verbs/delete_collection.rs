@@ -34,13 +34,17 @@ pub(crate) async fn delete_collection(
     let listed = list::list(core, scope, options).await?;
     // Acquire the concurrency permit for large requests now. Waiting for it later would suspend in-flight
     // deletions while they hold locks, and their webhook calls could time out.
-    crate::offload::weigh(listed.items.iter().map(|object| object.json.len()).max().unwrap_or(0)).await;
+    crate::offload::report_size(listed.items.iter().map(|object| object.json.len()).max().unwrap_or(0)).await;
     let (row, parsed_options, write) = (&row, &parsed_options, &write);
     stream::iter(listed.items.iter().cloned())
         .map(|object| async move {
             let target = Target::new(scope.resource.clone(), &object.namespace, &object.name);
-            match delete::one(Call { core, caller, target: &target, options: write }, row, parsed_options)
-                .await
+            match delete::delete_object(
+                Call { core, caller, target: &target, options: write },
+                row,
+                parsed_options,
+            )
+            .await
             {
                 Err(status) if !status.is(Reason::NotFound) => Err(status),
                 Ok(_) | Err(_) => Ok(()),

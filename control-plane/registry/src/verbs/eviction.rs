@@ -8,7 +8,7 @@ use api::{
 };
 use serde_json::{Value, json};
 
-use super::{Call, delete, facet::Facet, metadata, modify::Proposal, posted};
+use super::{Call, delete, facet::Facet, metadata, modify::Proposal, unstored_requests};
 use crate::{
     Resource,
     admission::Operation,
@@ -37,13 +37,13 @@ pub(super) async fn evict(call: Call<'_>, mut body: Value) -> Result<Written, St
     let mut options = options.clone();
     options.dry_run |= items(body.pointer("/deleteOptions/dryRun")).any(|stage| stage == "All");
     let call = Call { options: &options, ..call };
-    let body = posted::admit(call, &row, Operation::Create, body, &mut warnings).await?;
+    let body = unstored_requests::admit(call, &row, Operation::Create, body, &mut warnings).await?;
     let mut wanted = delete::ParsedOptions::parse(body.get("deleteOptions").unwrap_or(&Value::Null))?;
     wanted.is_admitted = true;
     // Dry-run the deletion first, so that a rejected eviction neither consumes the disruption budget nor
     // modifies the pod.
     let trial = WriteOptions { dry_run: true, ..options.clone() };
-    delete::one(Call { target: &pod_target, options: &trial, ..call }, &row, &wanted).await?;
+    delete::delete_object(Call { target: &pod_target, options: &trial, ..call }, &row, &wanted).await?;
     let cache = core.cache(&row)?;
     for _ in 0..limits::WRITE_ATTEMPTS_MAX {
         core.storage.wait_current(&cache).await?;
@@ -64,7 +64,7 @@ pub(super) async fn evict(call: Call<'_>, mut body: Value) -> Result<Written, St
             if !options.dry_run {
                 mark(call, &row, &mut parsed_options).await?;
             }
-            delete::one(Call { target: &pod_target, ..call }, &row, &parsed_options).await
+            delete::delete_object(Call { target: &pod_target, ..call }, &row, &parsed_options).await
         };
         match deletion.await {
             // The pending pod has changed and may now be running and subject to a PodDisruptionBudget, so
@@ -75,7 +75,7 @@ pub(super) async fn evict(call: Call<'_>, mut body: Value) -> Result<Written, St
                 return Err(Status::too_many_requests(VIOLATED, 10));
             }
             Err(status) => return Err(status),
-            Ok(_) => return posted::done(warnings),
+            Ok(_) => return unstored_requests::done(warnings),
         }
     }
     Err(Status::modified(&row.group_resource(), &target.name))
@@ -117,7 +117,7 @@ fn needs_budget(pod: &Value) -> bool {
 
 /// Whether an unready pod can be evicted without consuming budget: the policy is `AlwaysAllow`, or enough
 /// other pods are healthy.
-fn may_go_unhealthy(budget: &Value, pod: &Value) -> bool {
+fn can_evict_unhealthy(budget: &Value, pod: &Value) -> bool {
     let mut conditions = items(pod.pointer("/status/conditions"));
     if conditions.any(|c| text(c, "/type") == "Ready" && text(c, "/status") == "True") {
         return false;
@@ -146,7 +146,7 @@ async fn spend_budget(call: Call<'_>, namespace: &str, pod: &Value) -> Result<bo
     }
     let name = match covering.as_slice() {
         [] => return Ok(true),
-        [(_, budget)] if may_go_unhealthy(budget, pod) => return Ok(false),
+        [(_, budget)] if can_evict_unhealthy(budget, pod) => return Ok(false),
         [(name, _)] => name,
         _ => {
             let message = "This pod has more than one PodDisruptionBudget, which the eviction subresource does not support.";

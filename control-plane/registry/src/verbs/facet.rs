@@ -96,8 +96,8 @@ impl Facet {
             Self::Finalize => Ok(with_metadata(old, &body, &[&["spec", "finalizers"]])),
             Self::Approval => Ok(with_metadata(old, &body, &[&["status", "conditions"]])),
             Self::EphemeralContainers => with_ephemeral(row, old, &body),
-            Self::Resize => Ok(resized(old, &body)),
-            Self::Scale => scale::scaled(row, old, &body),
+            Self::Resize => Ok(apply_resize(old, &body)),
+            Self::Scale => scale::with_replicas(row, old, &body),
         }
     }
 
@@ -174,7 +174,7 @@ fn with_ephemeral(row: &Resource, old: &Value, body: &Value) -> Result<Value, St
     Ok(new)
 }
 
-fn resized(old: &Value, body: &Value) -> Value {
+fn apply_resize(old: &Value, body: &Value) -> Value {
     let mut new = with_claims(old, body, &[&["spec", "resources"]]);
     for list in ["/spec/containers", "/spec/initContainers"] {
         let names = |pod: &Value| items(pod.at(list)).map(|c| c.get("name").cloned()).collect::<Vec<_>>();

@@ -13,7 +13,7 @@ use crate::{
 
 /// Checks that the client still holds its leader election Lease, and returns a transaction condition that the
 /// Lease is unchanged. A concurrent renewal causes a retry; a new leader fails the write.
-pub(super) async fn side(core: &Core, fence: Option<&Fence>, fresh: bool) -> Result<TxnExtras, Status> {
+pub(super) async fn txn_extras(core: &Core, fence: Option<&Fence>, fresh: bool) -> Result<TxnExtras, Status> {
     let Some(fence) = fence else { return Ok(TxnExtras::default()) };
     let lost = || {
         let resource = api::GroupResource { group: "coordination.k8s.io".into(), resource: "leases".into() };
@@ -37,5 +37,5 @@ pub(super) async fn side(core: &Core, fence: Option<&Fence>, fresh: bool) -> Res
 
 /// Fails unless a fresh read of the Lease shows that the writer is the leader.
 pub(crate) async fn check(core: &Core, fence: &Fence) -> Result<(), Status> {
-    side(core, Some(fence), true).await.map(drop)
+    txn_extras(core, Some(fence), true).await.map(drop)
 }

@@ -7,7 +7,7 @@ use super::Core;
 use crate::{Resource, contract::Caller, limits};
 
 /// In a large cluster, delays a node heartbeat until the next batching tick.
-pub(super) async fn gather(core: &Core, caller: &Caller, row: &Resource) {
+pub(super) async fn wait_for_batch(core: &Core, caller: &Caller, row: &Resource) {
     let is_heartbeat = row.plural == "leases"
         && row.group == "coordination.k8s.io"
         && identity::node_of(&caller.user, &caller.groups).is_some();

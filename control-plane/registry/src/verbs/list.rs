@@ -23,20 +23,20 @@ pub(crate) async fn list(core: &Core, scope: &Scope, options: &ListOptions) -> R
     let selection =
         Selection::parse(&row, &scope.namespace, &options.label_selector, &options.field_selector)?;
     if is_selected_converted(&row, &selection) {
-        let mut listed = stored(core, &row, &selection.without_fields(), options).await?;
+        let mut listed = list_stored(core, &row, &selection.without_fields(), options).await?;
         listed.items = core.served_to_select(&row, listed.items).await?;
         // Filtering after conversion can shorten the page, and makes the remaining count unknown.
         listed.items.retain(|object| selection.matches(object));
         listed.remaining = None;
         return Ok(listed);
     }
-    let mut listed = stored(core, &row, &selection, options).await?;
+    let mut listed = list_stored(core, &row, &selection, options).await?;
     listed.items = core.served(&row, listed.items).await?;
     Ok(listed)
 }
 
 /// Lists objects in their storage version.
-async fn stored(
+async fn list_stored(
     core: &Core,
     row: &Resource,
     selection: &Selection,
@@ -44,7 +44,7 @@ async fn stored(
 ) -> Result<Listed, Status> {
     let position = Position::parse(options)?;
     let listed = read(core, row, selection, &position, options).await?;
-    if matches!(position.at, At::Exactly(_))
+    if matches!(position.at, ListRevision::Exactly(_))
         && Box::pin(withheld::in_list(core, row, selection, &listed)).await?
     {
         return Err(match position.start.as_str() {
@@ -62,27 +62,27 @@ async fn read(
     position: &Position,
     options: &ListOptions,
 ) -> Result<Listed, Status> {
-    if let Some(listed) = uncached(core, row, selection, position, options.limit).await? {
+    if let Some(listed) = list_uncached(core, row, selection, position, options.limit).await? {
         return Ok(listed);
     }
     let cache = core.cache(row)?;
     cache.wait_filled(limits::CACHE_FILL_MAX).await?;
     let past = match options.limit > 0 || !position.start.is_empty() {
-        true => core.storage.horizon.note(core.storage.reached()),
+        true => core.storage.horizon.record_revision(core.storage.applied_revision()),
         false => 0,
     };
     let snapshot = match position.at {
-        At::Exactly(revision) if !position.start.is_empty() && revision < past => {
+        ListRevision::Exactly(revision) if !position.start.is_empty() && revision < past => {
             return Err(expired(&position.start));
         }
-        At::Newest => core.storage.current(&cache).await?,
-        At::NotOlderThan(revision) => {
+        ListRevision::Newest => core.storage.current(&cache).await?,
+        ListRevision::NotOlderThan(revision) => {
             core.storage.wait_not_older(&cache, Some(revision)).await?;
-            cache.checked(cache.snapshot(core.storage.reached()))?
+            cache.checked(cache.snapshot(core.storage.applied_revision()))?
         }
-        At::Exactly(revision) => {
+        ListRevision::Exactly(revision) => {
             core.storage.wait_not_older(&cache, Some(revision)).await?;
-            match cache.checked(cache.pinned(revision, core.storage.reached()))? {
+            match cache.checked(cache.pinned(revision, core.storage.applied_revision()))? {
                 Some(snapshot) => snapshot,
                 None => {
                     let scan = Scan { revision, limit: options.limit, bytes_max: usize::MAX };
@@ -101,7 +101,7 @@ async fn read(
 
 /// Reads a page of one namespace directly from the store if the resource has no cache yet. Namespace deletion
 /// and `kubectl describe` list a namespace's Events, and must not trigger loading all Events in the cluster.
-async fn uncached(
+async fn list_uncached(
     core: &Core,
     row: &Resource,
     selection: &Selection,
@@ -114,9 +114,9 @@ async fn uncached(
     }
     let newest = async || core.storage.query(core.storage.kv.read_revision()).await;
     let revision = match position.at {
-        At::Newest => newest().await?.0,
-        At::NotOlderThan(revision) => newest().await?.0.max(revision),
-        At::Exactly(revision) => revision,
+        ListRevision::Newest => newest().await?.0,
+        ListRevision::NotOlderThan(revision) => newest().await?.0.max(revision),
+        ListRevision::Exactly(revision) => revision,
     };
     let scan = Scan { revision, limit, bytes_max: limits::UNCACHED_LIST_BYTES_MAX };
     Box::pin(from_store(core, &cache, selection, position, scan)).await
@@ -124,14 +124,14 @@ async fn uncached(
 
 /// The revision at which to list.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum At {
+enum ListRevision {
     Newest,
     NotOlderThan(i64),
     Exactly(i64),
 }
 
 struct Position {
-    at: At,
+    at: ListRevision,
     start: String,
     /// The number of objects from `start` on, as counted by the previous page.
     remaining: Option<usize>,
@@ -151,15 +151,15 @@ impl Position {
                 ));
             }
             let token = Token::parse(&options.continue_token)?;
-            let at = if token.rv < 0 { At::Newest } else { At::Exactly(token.rv) };
+            let at = if token.rv < 0 { ListRevision::Newest } else { ListRevision::Exactly(token.rv) };
             return Ok(Self { at, start: token.start, remaining: token.remaining.filter(|_| token.rv > 0) });
         }
         let at = match (options.resource_version_match.as_str(), version) {
-            ("", None) => At::Newest,
-            ("", Some(0)) => At::NotOlderThan(0),
+            ("", None) => ListRevision::Newest,
+            ("", Some(0)) => ListRevision::NotOlderThan(0),
             // As upstream, a resource version means "exact" with a limit, and "not older than" without one.
-            ("", Some(revision)) if options.limit > 0 => At::Exactly(revision),
-            ("" | "NotOlderThan", Some(revision)) => At::NotOlderThan(revision),
+            ("", Some(revision)) if options.limit > 0 => ListRevision::Exactly(revision),
+            ("" | "NotOlderThan", Some(revision)) => ListRevision::NotOlderThan(revision),
             ("Exact", Some(0)) => {
                 return invalid(
                     "resourceVersionMatch",
@@ -167,7 +167,7 @@ impl Position {
                     "resourceVersionMatch \"exact\" is forbidden for resourceVersion \"0\"",
                 );
             }
-            ("Exact", Some(revision)) => At::Exactly(revision),
+            ("Exact", Some(revision)) => ListRevision::Exactly(revision),
             (_, None) => {
                 let why = "resourceVersionMatch is forbidden unless resourceVersion is provided";
                 return invalid("resourceVersionMatch", &options.resource_version_match, why);
@@ -225,7 +225,7 @@ fn page(snapshot: &Snapshot, selection: &Selection, position: &Position, limit: 
     };
     let known = position.remaining.filter(|before| *before > limit).map(|before| before - limit);
     let remaining = selection.is_everything().then(|| known.unwrap_or_else(|| objects.count() + 1));
-    let continue_token = Token::new(snapshot.revision(), &next).counted(remaining).encode();
+    let continue_token = Token::new(snapshot.revision(), &next).with_remaining(remaining).encode();
     Listed { revision: snapshot.revision(), continue_token, remaining, items }
 }
 

@@ -49,7 +49,7 @@ pub(super) fn identify(row: &Resource, target: &Target, object: &mut Value) -> R
 }
 
 /// Removes server-managed metadata from a new object.
-pub(super) fn wipe(object: &mut Value) {
+pub(super) fn clear_system_fields(object: &mut Value) {
     for field in SERVER_OWNED.into_iter().chain(["resourceVersion"]) {
         take(object, &["metadata", field]);
     }
@@ -83,7 +83,7 @@ pub(super) fn drop_repeated_owners(object: &mut Value) -> Option<String> {
 
 /// Sets a new object's UID, creation timestamp and generation.
 pub(super) fn begin(row: &Resource, now: &str, object: &mut Value) {
-    wipe(object);
+    clear_system_fields(object);
     set(object, &["metadata", "uid"], clock::uid());
     set(object, &["metadata", "creationTimestamp"], now);
     if row.strategy.has_generation() {
@@ -92,7 +92,7 @@ pub(super) fn begin(row: &Resource, now: &str, object: &mut Value) {
 }
 
 /// Checks the body's UID and resource version, and copies the immutable metadata from `old`.
-pub(super) fn carry_over(row: &Resource, old: &Value, new: &mut Value) -> Result<(), Status> {
+pub(super) fn copy_immutable(row: &Resource, old: &Value, new: &mut Value) -> Result<(), Status> {
     let resource = row.group_resource();
     let claimed = resource_version(new);
     if !claimed.is_empty() && claimed != "0" && claimed != resource_version(old) {

@@ -92,7 +92,7 @@ impl Modify<'_> {
         reads: Reads,
         propose: impl FnMut(&Value) -> Result<Proposal, Status> + Send,
     ) -> Result<Option<Written>, Status> {
-        heartbeats::gather(self.call.core, self.call.caller, self.row).await;
+        heartbeats::wait_for_batch(self.call.core, self.call.caller, self.row).await;
         let mut change = Change { of: *self, propose, reads, admission_warnings: Warnings::default() };
         until_written(self.call.core, self.row, self.call.target, &mut change).await
     }
@@ -128,7 +128,7 @@ impl<F: FnMut(&Value) -> Result<Proposal, Status> + Send> attempts::Write for Ch
         if facet != Facet::Status {
             metadata::forbid_deletion(row, &old, &new)?;
         }
-        metadata::carry_over(row, &old, &mut new)?;
+        metadata::copy_immutable(row, &old, &mut new)?;
         let mut mutated = write.mutate(Operation::Update, Some(&old), new).await?;
         write.prepare(&old, mutated.object_mut());
         write.validate(Some(&old), &mut mutated)?;

@@ -123,12 +123,12 @@ impl Patcher<'_> {
                 view = Cow::Owned(with_nulls(&view).map_err(Status::internal)?);
             }
         }
-        let mut patched = self.patched(&view, body)?;
+        let mut patched = self.apply_patch(&view, body)?;
         let applied = matches!(body, PatchBody::Apply { .. });
         let warnings = if applied {
             decode::check(&self.kind, self.schema.as_ref(), &mut patched, FieldValidation::Ignore)?
         } else {
-            let refuse = |why: TypeError| match (body, self.patched(&view, body)) {
+            let refuse = |why: TypeError| match (body, self.apply_patch(&view, body)) {
                 (PatchBody::Strategic(patch), _) => {
                     invalid_patch(patch::strategic::format_go(patch), &why.restoring)
                 }
@@ -150,7 +150,7 @@ impl Patcher<'_> {
         Ok(Proposal { object, warnings, applied: applied && self.facet != Facet::Scale })
     }
 
-    fn patched(&self, view: &Value, body: &PatchBody) -> Result<Value, Status> {
+    fn apply_patch(&self, view: &Value, body: &PatchBody) -> Result<Value, Status> {
         match body {
             PatchBody::Json(patch) => patch::json(view, patch),
             PatchBody::Merge(patch) => patch::merge(view, patch),

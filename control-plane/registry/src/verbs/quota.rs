@@ -50,7 +50,7 @@ impl Ledgers {
 
 /// Performs a write together with its quota charge. `refuse` builds the error for an exceeded quota. `write`
 /// receives the conditions and operations to add to its transaction.
-pub(super) async fn charged<F>(
+pub(super) async fn write_with_charge<F>(
     core: &Core,
     namespace: &str,
     charge: &Charge<'_>,
@@ -67,7 +67,7 @@ where
     let cache = core.cache_of("", "v1", "resourcequotas").ok_or_else(Status::no_such_resource)?;
     // A reloading cache is empty, which would look like having no quotas.
     cache.wait_filled(limits::CACHE_FILL_MAX).await?;
-    if cache.snapshot(core.storage.reached()).in_namespace(namespace).next().is_none() {
+    if cache.snapshot(core.storage.applied_revision()).in_namespace(namespace).next().is_none() {
         return write(TxnExtras::default()).await;
     }
     let ledger = core.ledgers.of(namespace);
@@ -86,7 +86,7 @@ where
             Err(_) if attempt == 0 => continue,
             Err(why) => return Err(refuse(&why.0)),
         };
-        let (side, changed) = side(core, &cache, namespace, quotas, costs)?;
+        let (side, changed) = txn_extras(core, &cache, namespace, quotas, costs)?;
         match write(side).await? {
             Outcome::SideConflict => compared = Some(revisions),
             Outcome::Done { revision, stored } => {
@@ -116,7 +116,8 @@ async fn read(
     known: &mut HashMap<String, CachedQuota>,
     fresh: bool,
 ) -> Result<Vec<CachedQuota>, Status> {
-    let cached: Vec<_> = cache.snapshot(core.storage.reached()).in_namespace(namespace).cloned().collect();
+    let cached: Vec<_> =
+        cache.snapshot(core.storage.applied_revision()).in_namespace(namespace).cloned().collect();
     known.retain(|name, known| cached.iter().any(|c| c.name == *name && c.revision < known.revision));
     let mut quotas = Vec::with_capacity(cached.len());
     for quota in cached {
@@ -137,7 +138,7 @@ async fn read(
 /// Returns the transaction operations that update the charged quotas, and the updated quota objects by name.
 /// The transaction compares the revisions of all quotas in the namespace, because a concurrent change could
 /// make any of them apply to this write.
-fn side(
+fn txn_extras(
     core: &Core,
     cache: &Cache,
     namespace: &str,

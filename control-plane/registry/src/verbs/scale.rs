@@ -59,7 +59,7 @@ fn selector_text(selector: &Value) -> String {
 }
 
 /// Returns `old` with the replica count from a `Scale`.
-pub(super) fn scaled(row: &Resource, old: &Value, body: &Value) -> Result<Value, Status> {
+pub(super) fn with_replicas(row: &Resource, old: &Value, body: &Value) -> Result<Value, Status> {
     let replicas = body.pointer("/spec/replicas").cloned().unwrap_or(json!(0));
     if replicas.as_i64().is_none_or(|n| n < 0) {
         let cause = Cause::invalid("spec.replicas", &replicas, "must be greater than or equal to 0");

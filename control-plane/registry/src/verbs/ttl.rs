@@ -17,10 +17,10 @@ const SHARED_BY_MAX: usize = 1_000;
 
 #[derive(Default)]
 pub(crate) struct Leases {
-    current: Mutex<Option<Current>>,
+    current: Mutex<Option<CurrentLease>>,
 }
 
-struct Current {
+struct CurrentLease {
     id: i64,
     ttl_s: i64,
     since: Instant,
@@ -41,7 +41,7 @@ impl Leases {
         }
         let slack = i64::try_from(SHARED_FOR.as_secs()).unwrap_or(60);
         let granted = storage.request(storage.kv.lease_grant(LeaseId(0), ttl_s + slack)).await?;
-        *current = Some(Current { id: granted.id.0, ttl_s, since: Instant::now(), objects: 1 });
+        *current = Some(CurrentLease { id: granted.id.0, ttl_s, since: Instant::now(), objects: 1 });
         Ok(granted.id.0)
     }
 }

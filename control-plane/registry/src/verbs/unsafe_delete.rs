@@ -41,7 +41,7 @@ pub(super) async fn delete(
     let read = Range { keys_only: true, ..Range::new(KeyRange::Key(key.clone())) };
     let found = core.storage.query(core.storage.kv.range(read)).await?;
     let revision = found.kvs.first().ok_or_else(|| Status::not_found(&resource, name))?.mod_revision.0;
-    let side = fence::side(core, options.fence.as_ref(), true).await?;
+    let side = fence::txn_extras(core, options.fence.as_ref(), true).await?;
     match core.writer(caller, options.dry_run).delete(key, revision, side).await? {
         Outcome::Done { .. } => Ok(Deletion {
             deleted: Deleted::Gone(Status::success(&resource, name, "")),

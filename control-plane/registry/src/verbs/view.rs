@@ -14,7 +14,7 @@ use crate::{
 
 impl Core {
     /// See [`crate::admission::Lookup::view`].
-    pub(super) async fn viewed(
+    pub(super) async fn view_of(
         &self,
         request: &Request<'_>,
         through: &Resource,
@@ -55,10 +55,10 @@ impl Core {
                 return Ok(viewed);
             }
         };
-        decode::again(through, &mut viewed)?;
+        decode::after_mutation(through, &mut viewed)?;
         if row.is_custom() && through.version != row.version {
             viewed = self.as_version(row, viewed, &row.api_version()).await?;
-            decode::again(row, &mut viewed)?;
+            decode::after_mutation(row, &mut viewed)?;
         }
         let mut after = match (facet, old) {
             (Facet::Main, _) | (_, None) => viewed,

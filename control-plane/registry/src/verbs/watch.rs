@@ -43,7 +43,7 @@ pub(crate) async fn watch(
     }
     let converted = is_selected_converted(&row, &selection).then(|| selection.clone());
     let selection = if converted.is_some() { selection.without_fields() } else { selection };
-    let subscription = match cache.subscribe(&selection, begin, core.storage.reached()) {
+    let subscription = match cache.subscribe(&selection, begin, core.storage.applied_revision()) {
         // As upstream, report an expired resource version as the watch's only event. Clients restart after an
         // error event, but give up if the request is rejected.
         Err(status) if status.is(Reason::Expired) => {
@@ -172,13 +172,13 @@ impl Watcher {
                 () = tick(&mut self.bookmarks) => {
                     // All changes up to this revision are already queued, and the queue is drained before the
                     // bookmark is sent.
-                    self.due = Some(self.core.storage.reached().max(self.delivered));
+                    self.due = Some(self.core.storage.applied_revision().max(self.delivered));
                     continue;
                 }
                 () = self.stale.cancelled() => {
                     // A stale server closes its watches (invariant C7). End with a bookmark and no error, so
                     // that the client resumes on another server without relisting.
-                    self.due = self.bookmarks.is_some().then(|| self.core.storage.reached().max(self.delivered));
+                    self.due = self.bookmarks.is_some().then(|| self.core.storage.applied_revision().max(self.delivered));
                     self.is_ending = true;
                     continue;
                 }

@@ -5,14 +5,14 @@
 use super::{
     Condition, Objects, Route,
     kinds::{GROUP, ParentRef},
-    listeners::{Open, covers, hosts_key},
+    listeners::{ManagedListener, covers, hosts_key},
 };
 use crate::key;
 
 /// Resolves a parent reference to indexes into `open`, or to a condition if no listener accepts the route.
 /// Returns `None` if the parent is not a Gateway or ListenerSet of this controller.
 pub(super) fn attach(
-    open: &[Open<'_>],
+    open: &[ManagedListener<'_>],
     objects: &Objects,
     route: Route<'_>,
     parent: &ParentRef,
@@ -26,11 +26,11 @@ pub(super) fn attach(
     if found.is_empty() || parent.group.as_deref().unwrap_or(GROUP) != GROUP {
         return None;
     }
-    let is_named = |one: &Open<'_>| {
+    let is_named = |one: &ManagedListener<'_>| {
         parent.section_name.as_ref().is_none_or(|name| *name == one.listener.name)
             && parent.port.is_none_or(|port| port == one.listener.port)
     };
-    let allows_attachment = |one: &Open<'_>| {
+    let allows_attachment = |one: &ManagedListener<'_>| {
         one.status.kinds.contains(&route.kind)
             && objects.allows_attachment(
                 &one.listener.allowed_routes.namespaces,
@@ -39,9 +39,10 @@ pub(super) fn attach(
                 &own,
             )
     };
-    let has_host =
-        |one: &Open<'_>| !common_hosts(one.listener.hostname.as_deref(), &route.spec.hostnames).is_empty();
-    let mut keep = |test: &dyn Fn(&Open<'_>) -> bool, reason, why: &str| {
+    let has_host = |one: &ManagedListener<'_>| {
+        !common_hosts(one.listener.hostname.as_deref(), &route.spec.hostnames).is_empty()
+    };
+    let mut keep = |test: &dyn Fn(&ManagedListener<'_>) -> bool, reason, why: &str| {
         found.retain(|at| test(&open[*at]));
         if found.is_empty() {
             Err(Condition::no("Accepted", reason, format!("the {kind} has {why}")))

@@ -15,7 +15,7 @@ use super::{
 use crate::{
     Key, Owner, key,
     material::Lookup,
-    seniority,
+    precedence_key,
     tls::{AlternativeName, BackendTls, Bundles, Trust},
 };
 
@@ -33,12 +33,12 @@ pub(super) struct Policies<'a> {
 
 struct Policy<'a> {
     object: &'a BackendTLSPolicy,
-    read: Option<Read>,
+    read: Option<ParsedPolicy>,
     /// The Gateways with routes to the policy's Services.
     gateways: BTreeSet<Key>,
 }
 
-struct Read {
+struct ParsedPolicy {
     /// The TLS settings, or a false `Accepted` condition.
     tls: Result<Arc<BackendTls>, Condition>,
     references: Condition,
@@ -69,7 +69,7 @@ impl<'a> Policies<'a> {
     pub fn new(all: &'a [Arc<BackendTLSPolicy>], lookup: Lookup<'a>, bundles: Bundles) -> Self {
         let mut all: Vec<_> =
             all.iter().map(|object| Policy { object, read: None, gateways: BTreeSet::new() }).collect();
-        all.sort_by_key(|policy| seniority(&policy.object.metadata));
+        all.sort_by_key(|policy| precedence_key(&policy.object.metadata));
         Self { all, lookup, bundles }
     }
 
@@ -124,7 +124,12 @@ impl<'a> Policies<'a> {
     }
 }
 
-fn read(objects: &Objects, policy: &BackendTLSPolicy, lookup: Lookup<'_>, bundles: &mut Bundles) -> Read {
+fn read(
+    objects: &Objects,
+    policy: &BackendTLSPolicy,
+    lookup: Lookup<'_>,
+    bundles: &mut Bundles,
+) -> ParsedPolicy {
     let validation = &policy.spec.validation;
     let owner = Owner { kind: "BackendTLSPolicy", key: key(&policy.metadata) };
     let found = objects.authorities(&owner, validation, lookup, bundles, "InvalidKind");
@@ -144,7 +149,7 @@ fn read(objects: &Objects, policy: &BackendTLSPolicy, lookup: Lookup<'_>, bundle
         let version = format!("{validation} {}", found.version).into();
         Ok(Arc::new(BackendTls { version, server_name, alternative_names, trust }))
     });
-    Read {
+    ParsedPolicy {
         tls: tls.map_err(|(reason, why)| Condition::no("Accepted", reason, why)),
         references: found.fault.unwrap_or_else(|| Condition::yes("ResolvedRefs")),
     }

@@ -6,7 +6,9 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use super::{
     Condition, Objects, Route,
     kinds::Listener,
-    listeners::{Open, Parent, conflict, host_of, misuses_ingress_port, overlap, refused},
+    listeners::{
+        ManagedListener, Parent, conflict, host_of, misuses_ingress_port, overlap, rejection_conditions,
+    },
     parents::gateway_of,
 };
 use crate::{
@@ -30,8 +32,9 @@ impl<'a> NodeListeners<'a> {
     /// Loads the stored claims of listeners, and of Ingress rules without a host. They win conflicts
     /// regardless of object age.
     pub fn recorded(objects: &'a Objects, claims: &Claims) -> Self {
-        let gateways =
-            objects.ours().map(|one| (key(&one.metadata), "Gateway", &one.metadata, &one.spec.listeners));
+        let gateways = objects
+            .managed_gateways()
+            .map(|one| (key(&one.metadata), "Gateway", &one.metadata, &one.spec.listeners));
         let sets = objects.listener_sets.iter();
         let sets = sets
             .filter_map(|set| Some((gateway_of(set)?, "ListenerSet", &set.metadata, &set.spec.listeners)));
@@ -90,10 +93,13 @@ impl<'a> Parent<'a> {
             return Ok(());
         }
         let (protocol, port) = (ip_protocol(listener), listener.port);
-        let user = traffic_claims::reserved(protocol, port)
+        let user = traffic_claims::reserved_purpose(protocol, port)
             .or(claims.service_on(protocol, port).map(|_| "a Service"));
         if let Some(user) = user {
-            return Err(refused("PortUnavailable", &format!("port {port} of the nodes is used for {user}")));
+            return Err(rejection_conditions(
+                "PortUnavailable",
+                &format!("port {port} of the nodes is used for {user}"),
+            ));
         }
         if misuses_ingress_port(listener) {
             return Err(conflict("ProtocolConflict", "Ingresses use this port with a different protocol"));
@@ -117,11 +123,13 @@ impl<'a> Parent<'a> {
             return;
         }
         node_listeners.listeners.push((key(&self.gateway.metadata), listener));
-        claims.make(claim(listener), holder(&self.owner));
+        claims.record_claim(claim(listener), holder(&self.owner));
         let (protocol, port) = (ip_protocol(listener), listener.port);
         if !traffic_claims::is_ingress_port(protocol, port) {
-            claims
-                .make(traffic_claims::node_port(protocol, port), Holder::new(&self.owner.key.0, GATEWAY, ""));
+            claims.record_claim(
+                traffic_claims::node_port(protocol, port),
+                Holder::new(&self.owner.key.0, GATEWAY, ""),
+            );
         }
     }
 }
@@ -134,8 +142,8 @@ impl Plan {
         &mut self,
         host: &str,
         route: Route<'_>,
-        on: &Open<'_>,
-        all: &[Open<'_>],
+        on: &ManagedListener<'_>,
+        all: &[ManagedListener<'_>],
         objects: &Objects,
     ) -> Result<(), String> {
         let namespace = route.metadata.namespace.as_deref().unwrap_or_default();

@@ -29,16 +29,16 @@ pub(super) struct Parent<'a> {
 }
 
 /// A listener of a Gateway that this controller manages.
-pub(super) struct Open<'a> {
+pub(super) struct ManagedListener<'a> {
     pub parent: Owner,
     pub gateway: Key,
     pub listener: &'a Listener,
     pub status: ListenerStatus,
 }
 
-impl Open<'_> {
+impl ManagedListener<'_> {
     /// Returns the listener's proxy configuration, if it is programmed.
-    pub fn served<'p>(&self, plan: &'p mut Plan) -> Option<&'p mut port::Listener> {
+    pub fn proxy_listener<'p>(&self, plan: &'p mut Plan) -> Option<&'p mut port::Listener> {
         let number = u16::try_from(self.listener.port).ok().filter(|_| self.status.holds("Programmed"))?;
         let plan = plan.of(&self.gateway);
         let ports = if self.listener.protocol == "UDP" { &mut plan.udp_ports } else { &mut plan.ports };
@@ -89,7 +89,7 @@ impl<'a> Parent<'a> {
         listeners: &'a [Listener],
         node_listeners: &mut NodeListeners<'a>,
         lookup: Lookup<'_>,
-    ) -> Vec<Open<'a>> {
+    ) -> Vec<ManagedListener<'a>> {
         let gateway = key(&self.gateway.metadata);
         let open = listeners.iter().map(|listener| {
             let mut status = ListenerStatus {
@@ -119,7 +119,7 @@ impl<'a> Parent<'a> {
                         .map(|()| self.claim_port(&mut plan.claims, node_listeners, listener));
                     faults.splice(..0, taken.err().into_iter().flatten());
                 }
-                None => faults.extend(refused(
+                None => faults.extend(rejection_conditions(
                     "UnsupportedProtocol",
                     "the supported protocols are HTTP, HTTPS, TLS, TCP and UDP",
                 )),
@@ -130,7 +130,7 @@ impl<'a> Parent<'a> {
                     .conditions
                     .push(faults.iter().find(|fault| fault.kind == usual.kind).cloned().unwrap_or(usual));
             }
-            Open { parent: self.owner.clone(), gateway: gateway.clone(), listener, status }
+            ManagedListener { parent: self.owner.clone(), gateway: gateway.clone(), listener, status }
         });
         open.collect()
     }
@@ -230,8 +230,8 @@ fn take_port(
     served: port::Listener,
 ) -> Result<(), Vec<Condition>> {
     let is_udp = transport == Transport::Udp;
-    let number =
-        u16::try_from(listener.port).map_err(|_| refused("PortUnavailable", "invalid port number"))?;
+    let number = u16::try_from(listener.port)
+        .map_err(|_| rejection_conditions("PortUnavailable", "invalid port number"))?;
     // A port that is already in use keeps its protocol. If listeners of the same object conflict over a free
     // port, all of them are rejected, because none is older than the others.
     let mut others = siblings.iter().filter(|other| other.port == listener.port).filter_map(protocol);
@@ -277,12 +277,12 @@ pub(super) fn misuses_ingress_port(listener: &Listener) -> bool {
 }
 
 pub(super) fn conflict(reason: &'static str, why: &str) -> Vec<Condition> {
-    let mut conditions = refused(reason, why);
+    let mut conditions = rejection_conditions(reason, why);
     conditions.push(Condition::because("Conflicted", reason, why));
     conditions
 }
 
-pub(super) fn refused(reason: &'static str, why: &str) -> Vec<Condition> {
+pub(super) fn rejection_conditions(reason: &'static str, why: &str) -> Vec<Condition> {
     ["Accepted", "Programmed"].map(|kind| Condition::no(kind, reason, why)).into()
 }
 

@@ -17,7 +17,7 @@ pub(super) fn read(
     let mut conditions = Conditions::default();
     let path = if is_grpc {
         conditions.method = Some(Method::POST);
-        called(&one.method, budget)?
+        grpc_method_path(&one.method, budget)?
     } else {
         if let Some(method) = one.method.as_str() {
             conditions.method =
@@ -55,7 +55,7 @@ fn read_path(path: &ValueMatch, budget: &mut Budget<'_>) -> Result<Path, String>
 }
 
 /// Converts a gRPC method match to a path match.
-fn called(method: &Value, budget: &mut Budget<'_>) -> Result<Path, String> {
+fn grpc_method_path(method: &Value, budget: &mut Budget<'_>) -> Result<Path, String> {
     let part = |name: &str| method.get(name).and_then(Value::as_str).filter(|part| !part.is_empty());
     let (service, name) = (part("service"), part("method"));
     if part("type") == Some("RegularExpression") {

@@ -36,13 +36,13 @@ use self::{
         BackendTLSPolicy, GRPCRoute, Gateway, GatewayClass, HTTPRoute, ListenerSet, ReferenceGrant,
         RouteSpec, TCPRoute, TLSRoute, UDPRoute,
     },
-    listeners::Open,
+    listeners::ManagedListener,
 };
 pub use self::{
     placement::{ADDRESS_POOL, Placement, SERVICE_LABEL, belongs_to_gateway},
     status::{Condition, ListenerStatus, ParentStatus, Statuses, Summary, features},
 };
-use crate::{Owner, Plan, backends::Backends, key, limits, material::Lookup, seniority};
+use crate::{Owner, Plan, backends::Backends, key, limits, material::Lookup, precedence_key};
 
 /// The input objects for Gateway planning.
 #[derive(Default, serde::Serialize, serde::Deserialize)]
@@ -83,7 +83,7 @@ struct Route<'a> {
 
 impl Objects {
     /// Returns the Gateways whose class belongs to this controller.
-    pub fn ours(&self) -> impl Iterator<Item = &Arc<Gateway>> {
+    pub fn managed_gateways(&self) -> impl Iterator<Item = &Arc<Gateway>> {
         let ours = self.classes.iter().filter(|class| class.spec.controller_name == CONTROLLER);
         let ours: BTreeSet<&str> = ours.filter_map(|class| class.metadata.name.as_deref()).collect();
         self.gateways.iter().filter(move |gateway| ours.contains(gateway.spec.gateway_class_name.as_str()))
@@ -98,7 +98,7 @@ impl Objects {
         all.extend(self.tls_routes.iter().map(|one| route("TLSRoute", &one.metadata, &one.spec)));
         all.extend(self.tcp_routes.iter().map(|one| route("TCPRoute", &one.metadata, &one.spec)));
         all.extend(self.udp_routes.iter().map(|one| route("UDPRoute", &one.metadata, &one.spec)));
-        all.sort_by_cached_key(|route| seniority(route.metadata));
+        all.sort_by_cached_key(|route| precedence_key(route.metadata));
         all
     }
 }
@@ -135,7 +135,7 @@ impl Plan {
     fn add_route(
         &mut self,
         route: Route<'_>,
-        open: &mut [Open<'_>],
+        open: &mut [ManagedListener<'_>],
         objects: &Objects,
         backends: &mut Backends<'_>,
         policies: &mut Policies<'_>,
@@ -176,7 +176,7 @@ impl Plan {
             let open = &mut open[at];
             open.status.attached += usize::from(read.accepted.holds);
             read.services.iter().for_each(|service| policies.record_reference(service, &open.gateway));
-            let Some(listener) = open.served(self) else { continue };
+            let Some(listener) = open.proxy_listener(self) else { continue };
             for host in hosts {
                 read.rules.iter().for_each(|rule| listener.table.add(&host, rule.clone()));
             }

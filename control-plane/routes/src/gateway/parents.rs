@@ -4,9 +4,9 @@ use super::{
     Condition, Objects, Statuses,
     claims::NodeListeners,
     kinds::{GROUP, Gateway, GatewayClass, ListenerSet, ObjectRef},
-    listeners::{Open, Parent},
+    listeners::{ManagedListener, Parent},
 };
-use crate::{Key, Owner, Plan, key, material::Lookup, seniority};
+use crate::{Key, Owner, Plan, key, material::Lookup, precedence_key};
 
 const SEE_LISTENERS: &str = "see the conditions of the listeners";
 
@@ -26,9 +26,9 @@ pub(super) fn open<'a>(
     objects: &'a Objects,
     lookup: Lookup<'_>,
     statuses: &mut Statuses,
-) -> Vec<Open<'a>> {
-    let mut gateways: Vec<&Gateway> = objects.ours().map(|gateway| &**gateway).collect();
-    gateways.sort_by_key(|gateway| seniority(&gateway.metadata));
+) -> Vec<ManagedListener<'a>> {
+    let mut gateways: Vec<&Gateway> = objects.managed_gateways().map(|gateway| &**gateway).collect();
+    gateways.sort_by_key(|gateway| precedence_key(&gateway.metadata));
     let (mut all, mut parents, mut node_listeners) =
         (Vec::new(), Vec::new(), NodeListeners::recorded(objects, &plan.claims));
     for gateway in gateways {
@@ -65,7 +65,7 @@ pub(super) fn open<'a>(
         parents.push((parent, refusal.is_none()));
     }
     let mut sets: Vec<&ListenerSet> = objects.listener_sets.iter().map(|set| &**set).collect();
-    sets.sort_by_key(|set| seniority(&set.metadata));
+    sets.sort_by_key(|set| precedence_key(&set.metadata));
     for set in sets {
         let named = gateway_of(set);
         let Some((gateway, is_accepted)) =
@@ -76,9 +76,12 @@ pub(super) fn open<'a>(
         let owner = Owner { kind: "ListenerSet", key: key(&set.metadata) };
         let allowed = &gateway.gateway.spec.allowed_listeners.namespaces;
         let conditions = if !is_accepted {
-            neither("ParentNotAccepted", "the parent Gateway is not accepted")
+            rejection_conditions("ParentNotAccepted", "the parent Gateway is not accepted")
         } else if !objects.allows_attachment(allowed, "None", &gateway.owner.key.0, &owner.key.0) {
-            neither("NotAllowed", "the parent Gateway's allowedListeners does not allow this ListenerSet")
+            rejection_conditions(
+                "NotAllowed",
+                "the parent Gateway's allowedListeners does not allow this ListenerSet",
+            )
         } else {
             let open = Parent { owner: owner.clone(), metadata: &set.metadata, ..gateway.clone() }.open(
                 plan,
@@ -123,7 +126,11 @@ fn refusal(objects: &Objects, gateway: &Gateway) -> Option<Condition> {
         .then(|| Condition::no("Accepted", "UnsupportedAddress", "addresses must be of type IPAddress"))
 }
 
-fn of_gateway(gateway: &Gateway, open: &[Open<'_>], certificate_fault: Option<Condition>) -> Vec<Condition> {
+fn of_gateway(
+    gateway: &Gateway,
+    open: &[ManagedListener<'_>],
+    certificate_fault: Option<Condition>,
+) -> Vec<Condition> {
     let count = |kind: &str| open.iter().filter(|one| one.status.holds(kind)).count();
     let references = match (certificate_fault, count("ResolvedRefs") == open.len()) {
         (Some(fault), _) => fault,
@@ -144,9 +151,9 @@ fn of_gateway(gateway: &Gateway, open: &[Open<'_>], certificate_fault: Option<Co
     conditions
 }
 
-fn of_set(open: &[Open<'_>]) -> [Condition; 2] {
+fn of_set(open: &[ManagedListener<'_>]) -> [Condition; 2] {
     match open.iter().filter(|one| one.status.holds("Programmed")).count() {
-        0 => neither("ListenersNotValid", SEE_LISTENERS),
+        0 => rejection_conditions("ListenersNotValid", SEE_LISTENERS),
         served => [accepted(served, open.len()), Condition::yes("Programmed")],
     }
 }
@@ -161,6 +168,6 @@ fn accepted(valid: usize, all: usize) -> Condition {
     }
 }
 
-fn neither(reason: &'static str, why: &str) -> [Condition; 2] {
+fn rejection_conditions(reason: &'static str, why: &str) -> [Condition; 2] {
     ["Accepted", "Programmed"].map(|kind| Condition::no(kind, reason, why))
 }

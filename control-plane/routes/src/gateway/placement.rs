@@ -44,7 +44,7 @@ impl Placement {
     }
 
     /// Returns the Service's load balancer IPs or hostnames.
-    pub fn balanced(&self) -> Vec<String> {
+    pub fn load_balancer_addresses(&self) -> Vec<String> {
         let balancer =
             self.service.as_ref().and_then(|service| service.status.as_ref()?.load_balancer.as_ref());
         let ingress = balancer.into_iter().flat_map(|balancer| balancer.ingress.iter().flatten());
@@ -102,7 +102,7 @@ impl Objects {
         let mut placement = Placement { service: self.service_of(gateway).cloned(), ..Placement::default() };
         let own = key(&gateway.metadata);
         placement.is_at_nodes = !gateway.chooses_address()
-            && placement.balanced().is_empty()
+            && placement.load_balancer_addresses().is_empty()
             && !gateway
                 .spec
                 .listeners

@@ -31,7 +31,7 @@ impl ObjectRef {
 impl Objects {
     /// Returns the referenced object's key if it is in the namespace of `from` or a ReferenceGrant allows the
     /// reference.
-    pub(super) fn permitted(&self, from: &Owner, kind: &str, to: &ObjectRef) -> Result<Key, Condition> {
+    pub(super) fn permitted_key(&self, from: &Owner, kind: &str, to: &ObjectRef) -> Result<Key, Condition> {
         let namespace = to.namespace.as_ref().unwrap_or(&from.key.0);
         let mut grants =
             self.grants.iter().filter(|grant| grant.metadata.namespace.as_ref() == Some(namespace));
@@ -92,7 +92,7 @@ impl Objects {
         if !to.is("Secret") {
             return Err(Condition::unresolved(invalid, "certificates are read from Secrets only"));
         }
-        Identity::read(lookup, self.permitted(from, "Secret", to)?)
+        Identity::read(lookup, self.permitted_key(from, "Secret", to)?)
             .map_err(|why| Condition::unresolved(invalid, why))
     }
 
@@ -116,7 +116,7 @@ impl Objects {
                         "CA certificates are read from ConfigMaps only",
                     ));
                 }
-                let source = Source::ConfigMap(self.permitted(from, "ConfigMap", &one)?);
+                let source = Source::ConfigMap(self.permitted_key(from, "ConfigMap", &one)?);
                 let invalid = |why: String| Condition::unresolved("InvalidCACertificateRef", why);
                 let material = material::read(lookup, &source).map_err(invalid)?;
                 material.authorities.as_ref().map_err(|why| invalid(format!("{source}: {why}")))?;

@@ -22,7 +22,7 @@ use crate::{
 const ACCESS_LOG: &str = "kontiki.io/enable-access-log";
 
 /// A parsed route.
-pub(super) struct Read {
+pub(super) struct ParsedRules {
     pub rules: Vec<Rule>,
     /// The `Accepted` condition. False if every rule is invalid.
     pub accepted: Condition,
@@ -54,7 +54,7 @@ pub(super) fn read(
     backends: &mut Backends<'_>,
     policies: &mut Policies<'_>,
     patterns: &mut Patterns,
-) -> Read {
+) -> ParsedRules {
     let owner = Arc::new(Owner { kind: route.kind, key: key(route.metadata) });
     let logs_access = route
         .metadata
@@ -79,7 +79,7 @@ pub(super) fn read(
             Some(Condition::because("PartiallyInvalid", "UnsupportedValue", faults.join("; "))),
         ),
     };
-    Read { rules, accepted, partly_invalid, references: reader.references, services: reader.services }
+    ParsedRules { rules, accepted, partly_invalid, references: reader.references, services: reader.services }
 }
 
 impl Reader<'_, '_, '_> {
@@ -150,10 +150,10 @@ impl Reader<'_, '_, '_> {
     fn find(&mut self, one: &ObjectRef) -> Result<(Key, Target), Condition> {
         let not_found = |why: String| Condition::unresolved("BackendNotFound", why);
         let (named, service) = if one.is("Service") {
-            let service = self.objects.permitted(&self.owner, "Service", one)?;
+            let service = self.objects.permitted_key(&self.owner, "Service", one)?;
             (service.clone(), service)
         } else if one.is_import() {
-            let import = self.objects.permitted(&self.owner, "ServiceImport", one)?;
+            let import = self.objects.permitted_key(&self.owner, "ServiceImport", one)?;
             (import_target(&import.0, &import.1), self.backends.derived_service(&import).map_err(not_found)?)
         } else {
             let why = "only Services and ServiceImports are served as backends";

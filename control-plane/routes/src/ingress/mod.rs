@@ -29,7 +29,7 @@ use crate::{
     hosts::Hosts,
     material::Lookup,
     port::{Listener, Mode, Port, Transport},
-    seniority,
+    precedence_key,
     table::Rule,
     tls::Identity,
 };
@@ -91,7 +91,7 @@ impl Plan {
         if ours.is_empty() {
             return;
         }
-        ours.sort_by_key(|one| seniority(&one.metadata));
+        ours.sort_by_key(|one| precedence_key(&one.metadata));
         let read = |one| Site::read(one, backends, lookup, &mut self.patterns, &mut self.copies);
         let mut sites: Vec<Site> = ours.into_iter().map(read).collect();
         drop_foreign_hosts(&mut sites, &mut self.claims);
@@ -119,7 +119,8 @@ impl Plan {
             let default =
                 port.listeners.get_or_insert("", || Listener { mode: Mode::Http, ..Listener::default() });
             if let Some(rule) = default.table.rules().next().filter(|_| !default.belongs_to_gateway) {
-                self.claims.make(default_host(number.into()), Holder::new(&rule.owner.key.0, "Ingress", ""));
+                self.claims
+                    .record_claim(default_host(number.into()), Holder::new(&rule.owner.key.0, "Ingress", ""));
             }
         }
         self.faults.extend(sites.into_iter().flat_map(|site| site.faults));

@@ -71,7 +71,7 @@ pub(super) fn read(of: &mut Annotations<'_>, access: Access, budget: &mut Budget
         canary: canary(of, budget),
         aliases: of.read("server-alias", aliases::parse).unwrap_or_default(),
         redirects_www: of.flag("from-to-www-redirect").unwrap_or_default(),
-        shares_hosts_with: of.read("share-hosts-with", words).unwrap_or_default(),
+        shares_hosts_with: of.read("share-hosts-with", parse_list).unwrap_or_default(),
     }
 }
 
@@ -130,7 +130,7 @@ fn redirect(of: &mut Annotations<'_>, name: &str, usual_code: u16) -> Option<Red
 fn cors(of: &mut Annotations<'_>) -> Option<Cors> {
     of.flag("enable-cors").filter(|is_enabled| *is_enabled)?;
     let mut words_or =
-        |name: &str, usual: &str| of.read(name, words).or_else(|| words(usual)).unwrap_or_default();
+        |name: &str, usual: &str| of.read(name, parse_list).or_else(|| parse_list(usual)).unwrap_or_default();
     let origins = words_or("cors-allow-origin", "*");
     // When all origins are allowed, ingress-nginx responds with `*`, for which browsers disallow credentials.
     // This proxy echoes the request's origin instead, so it must disallow credentials explicitly.
@@ -181,7 +181,7 @@ fn canary(of: &mut Annotations<'_>, budget: &mut Budget<'_>) -> Option<Canary> {
     })
 }
 
-fn words(value: &str) -> Option<Vec<String>> {
+fn parse_list(value: &str) -> Option<Vec<String>> {
     Some(list(value).map(str::to_owned).collect())
 }
 

@@ -67,7 +67,7 @@ pub(super) fn read(written: ProfileConfig, registry: &Registry) -> Result<Profil
         }
         set.enabled
             .iter()
-            .try_for_each(|one| known(registry, &one.name).map(drop))
+            .try_for_each(|one| find_plugin(registry, &one.name).map(drop))
             .map_err(|why| format!("plugins.{point}: {why}"))?;
     }
     // Resolves a plugin's weight at an extension point. The specific point overrides `multiPoint`, which
@@ -98,14 +98,14 @@ pub(super) fn read(written: ProfileConfig, registry: &Registry) -> Result<Profil
         }
     }
     for PluginConfig { name, args } in written.plugin_config {
-        known(registry, &name)
+        find_plugin(registry, &name)
             .and_then(|plugin| plugin.configure(args, &mut profile).map_err(|why| why.to_string()))
             .map_err(|why| format!("pluginConfig of {name}: {why}"))?;
     }
     Ok(profile)
 }
 
-fn known<'a>(registry: &'a Registry, name: &str) -> Result<&'a Arc<dyn SchedulerPlugin>, String> {
+fn find_plugin<'a>(registry: &'a Registry, name: &str) -> Result<&'a Arc<dyn SchedulerPlugin>, String> {
     registry
         .find(name)
         .ok_or_else(|| format!("the plugin {name:?} does not exist; it is neither built in nor registered"))

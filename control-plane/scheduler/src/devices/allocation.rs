@@ -13,7 +13,7 @@ use k8s_openapi::{
 
 use super::{
     allocator::Choice,
-    pool::{Reach, is_shareable},
+    pool::{NodeAccess, is_shareable},
     request::Requests,
 };
 
@@ -34,7 +34,7 @@ pub(crate) fn build(
             choices.iter().filter(|one| requests.requests[one.request].claim == claim).collect();
         let results = own.iter().map(|choice| result(requests, choice, share_id)).collect();
         let config = configurations(requests, claim, &own);
-        let devices = DeviceAllocationResult { results: filled(results), config: filled(config) };
+        let devices = DeviceAllocationResult { results: non_empty(results), config: non_empty(config) };
         AllocationResult {
             devices: Some(devices),
             node_selector: node_selector(&own, node),
@@ -54,7 +54,7 @@ pub(crate) fn score(requests: &Requests<'_>, choices: &[Choice<'_>]) -> Option<i
     i64::try_from(points).ok()
 }
 
-fn filled<T>(list: Vec<T>) -> Option<Vec<T>> {
+fn non_empty<T>(list: Vec<T>) -> Option<Vec<T>> {
     Some(list).filter(|list| !list.is_empty())
 }
 
@@ -73,7 +73,7 @@ fn result(
         pool: offer.pool.id.name.clone(),
         device: device.name.clone(),
         admin_access: wanted.has_admin_access.then_some(true),
-        tolerations: filled(wanted.tolerations.to_vec()),
+        tolerations: non_empty(wanted.tolerations.to_vec()),
         share_id: is_shareable(device).then(share_id),
         consumed_capacity: (!offer.consumed.is_empty()).then(|| consumed.collect()),
         binding_conditions: device.binding_conditions.clone(),
@@ -125,21 +125,22 @@ fn node_selector(choices: &[&Choice<'_>], node: &str) -> Option<NodeSelector> {
     let (mut fields, mut expressions) = (Vec::new(), Vec::new());
     for Choice { offer, .. } in choices {
         let reach = offer.pool.reach(offer.at);
-        if matches!(reach, Reach::Node(_)) || offer.device().binds_to_node == Some(true) {
+        if matches!(reach, NodeAccess::Node(_)) || offer.device().binds_to_node == Some(true) {
             let (key, operator) = ("metadata.name".to_owned(), "In".to_owned());
             fields = vec![NodeSelectorRequirement { key, operator, values: Some(vec![node.to_owned()]) }];
             expressions.clear();
             break;
         }
         // API validation limits this selector to one term.
-        if let Reach::Selected(selector) = reach
+        if let NodeAccess::Selected(selector) = reach
             && let Some(term) = selector.node_selector_terms.first()
         {
             add_new(&mut fields, term.match_fields.as_deref());
             add_new(&mut expressions, term.match_expressions.as_deref());
         }
     }
-    let term = NodeSelectorTerm { match_fields: filled(fields), match_expressions: filled(expressions) };
+    let term =
+        NodeSelectorTerm { match_fields: non_empty(fields), match_expressions: non_empty(expressions) };
     (term != NodeSelectorTerm::default()).then(|| NodeSelector { node_selector_terms: vec![term] })
 }
 

@@ -104,7 +104,7 @@ pub(crate) fn allocate<'a>(
     let mut search = Search { requests, offers: &offers, devices, chosen: Vec::new(), steps };
     search.check_sizes()?;
     if search.serve(0)? {
-        let owned = |chosen: &Chosen<'_, 'a>| Choice {
+        let owned = |chosen: &TentativeChoice<'_, 'a>| Choice {
             request: chosen.request,
             alternative: chosen.alternative,
             offer: chosen.offer.clone(),
@@ -206,7 +206,7 @@ fn is_selected(
 
 /// A tentative [`Choice`].
 #[derive(Clone, Copy)]
-struct Chosen<'s, 'a> {
+struct TentativeChoice<'s, 'a> {
     request: usize,
     alternative: usize,
     offer: &'s Offer<'a>,
@@ -218,7 +218,7 @@ struct Search<'s, 'a> {
     /// The candidate devices, indexed by device request and then by `firstAvailable` alternative.
     offers: &'s [Vec<Offers<'a>>],
     devices: &'a Devices,
-    chosen: Vec<Chosen<'s, 'a>>,
+    chosen: Vec<TentativeChoice<'s, 'a>>,
     steps: usize,
 }
 
@@ -286,7 +286,7 @@ impl<'s, 'a> Search<'s, 'a> {
             // pool.
             let cost = if offer.pool.counters.is_empty() { 1 } else { offer.pool.len() };
             self.steps = self.steps.checked_sub(cost).ok_or(TIMED_OUT)?;
-            let next = Chosen { request, alternative, offer };
+            let next = TentativeChoice { request, alternative, offer };
             if self.is_free(&next) && self.meets_constraints(&next) && self.has_counters(&next) {
                 self.chosen.push(next);
                 if self.choose(request, alternative, at + 1, missing - 1)? {
@@ -298,26 +298,29 @@ impl<'s, 'a> Search<'s, 'a> {
         offers.error.clone().map_or(Ok(false), Err)
     }
 
-    fn claim_of(&self, chosen: &Chosen<'_, '_>) -> usize {
+    fn claim_of(&self, chosen: &TentativeChoice<'_, '_>) -> usize {
         self.requests.requests[chosen.request].claim
     }
 
-    fn wanted(&self, chosen: &Chosen<'_, '_>) -> &'s Alternative<'s> {
+    fn chosen_alternative(&self, chosen: &TentativeChoice<'_, '_>) -> &'s Alternative<'s> {
         &self.requests.requests[chosen.request].alternatives[chosen.alternative]
     }
 
     /// Returns the chosen devices that count as in use, which excludes those allocated with admin access.
-    fn consuming(&self) -> impl Iterator<Item = &'s Offer<'a>> {
-        self.chosen.iter().filter(|chosen| !self.wanted(chosen).has_admin_access).map(|chosen| chosen.offer)
+    fn devices_in_use(&self) -> impl Iterator<Item = &'s Offer<'a>> {
+        self.chosen
+            .iter()
+            .filter(|chosen| !self.chosen_alternative(chosen).has_admin_access)
+            .map(|chosen| chosen.offer)
     }
 
-    fn is_free(&self, next: &Chosen<'s, 'a>) -> bool {
+    fn is_free(&self, next: &TentativeChoice<'s, 'a>) -> bool {
         let (offer, device) = (next.offer, next.offer.device());
         let mut same = self.chosen.iter().filter(|chosen| chosen.offer.is(offer));
         if !offer.is_tolerated {
             return false;
         }
-        if self.wanted(next).has_admin_access {
+        if self.chosen_alternative(next).has_admin_access {
             return is_shareable(device) || same.all(|chosen| self.claim_of(chosen) != self.claim_of(next));
         }
         if !is_shareable(device) {
@@ -325,17 +328,20 @@ impl<'s, 'a> Search<'s, 'a> {
         }
         !offer.is_taken()
             && device.capacity.iter().flatten().all(|(name, all)| {
-                let ours =
-                    self.consuming().filter(|other| other.is(offer)).chain([offer]).map(|one| &one.consumed);
+                let ours = self
+                    .devices_in_use()
+                    .filter(|other| other.is(offer))
+                    .chain([offer])
+                    .map(|one| &one.consumed);
                 let shares = ours.chain(offer.usage.map(|usage| &usage.consumed));
                 sum(shares.filter_map(|share| share.get(name).copied())) <= capacity::read(&all.value)
             })
     }
 
-    fn meets_constraints(&self, next: &Chosen<'s, 'a>) -> bool {
+    fn meets_constraints(&self, next: &TentativeChoice<'s, 'a>) -> bool {
         let claim = self.claim_of(next);
         self.requests.constraints(claim).iter().all(|constraint| {
-            let is_bound = |one: &Chosen<'s, 'a>| {
+            let is_bound = |one: &TentativeChoice<'s, 'a>| {
                 let request = &self.requests.requests[one.request];
                 request.claim == claim && request.is_among(one.alternative, constraint.requests.as_deref())
             };
@@ -344,7 +350,7 @@ impl<'s, 'a> Search<'s, 'a> {
                 .as_deref()
                 .or(constraint.distinct_attribute.as_deref())
                 .unwrap_or("");
-            let value = |one: &Chosen<'s, 'a>| one.offer.pool.attribute(one.offer.at, name);
+            let value = |one: &TentativeChoice<'s, 'a>| one.offer.pool.attribute(one.offer.at, name);
             if !is_bound(next) {
                 return true;
             }
@@ -356,17 +362,17 @@ impl<'s, 'a> Search<'s, 'a> {
 
     /// Checks the counters shared by partitions of the same hardware. A device consumes them once, regardless
     /// of how often it is allocated.
-    fn has_counters(&self, next: &Chosen<'s, 'a>) -> bool {
+    fn has_counters(&self, next: &TentativeChoice<'s, 'a>) -> bool {
         let Offer { pool, usage, .. } = *next.offer;
-        let is_counted = || usage.is_some() || self.consuming().any(|other| other.is(next.offer));
-        if pool.counters.is_empty() || self.wanted(next).has_admin_access || is_counted() {
+        let is_counted = || usage.is_some() || self.devices_in_use().any(|other| other.is(next.offer));
+        if pool.counters.is_empty() || self.chosen_alternative(next).has_admin_access || is_counted() {
             return true;
         }
         let allocated = self.devices.usage.get(&pool.id);
         let is_used = |(at, device): &(usize, &Device)| {
             *at == next.offer.at
                 || allocated.is_some_and(|all| all.contains_key(&device.name))
-                || self.consuming().any(|other| std::ptr::eq(other.pool, pool) && other.at == *at)
+                || self.devices_in_use().any(|other| std::ptr::eq(other.pool, pool) && other.at == *at)
         };
         let taken: Vec<_> =
             pool.devices().enumerate().filter(is_used).flat_map(|(_, device)| counters_of(device)).collect();

@@ -24,7 +24,7 @@ pub(super) fn consumption(device: &Device, requested: &Amounts) -> Option<Amount
         return None;
     }
     let taken = |(name, capacity): (&String, &DeviceCapacity)| {
-        let amount = rounded(requested.get(name).copied(), capacity)?;
+        let amount = round_up_request(requested.get(name).copied(), capacity)?;
         (amount <= read(&capacity.value)).then(|| (name.clone(), amount))
     };
     device.capacity.iter().flatten().map(taken).collect()
@@ -32,7 +32,7 @@ pub(super) fn consumption(device: &Device, requested: &Amounts) -> Option<Amount
 
 /// Rounds a request up according to the device's policy. An unspecified request gets the default, or else the
 /// full capacity.
-fn rounded(requested: Option<Quantity>, capacity: &DeviceCapacity) -> Option<Quantity> {
+fn round_up_request(requested: Option<Quantity>, capacity: &DeviceCapacity) -> Option<Quantity> {
     let policy = capacity.request_policy.as_ref();
     let Some(requested) = requested else {
         return Some(read(policy.and_then(|policy| policy.default.as_ref()).unwrap_or(&capacity.value)));
@@ -76,7 +76,11 @@ mod tests {
         ] {
             let capacity = serde_json::from_value(json!({"value": "8Gi", "requestPolicy": policy})).unwrap();
             let amount = |text: Option<&str>| text.map(|text| text.parse::<Quantity>().unwrap());
-            assert_eq!(rounded(amount(requested), &capacity), amount(expect), "{policy} {requested:?}");
+            assert_eq!(
+                round_up_request(amount(requested), &capacity),
+                amount(expect),
+                "{policy} {requested:?}"
+            );
         }
     }
 }

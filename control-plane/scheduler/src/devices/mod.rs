@@ -175,7 +175,7 @@ impl Devices {
     }
 
     /// Returns the number of pods whose reservation of the claim is still being written.
-    pub fn arriving(&self, key: &ObjectKey) -> usize {
+    pub fn pending_reservations(&self, key: &ObjectKey) -> usize {
         self.assumed.get(key).map_or(0, |(_, pods)| *pods)
     }
 

@@ -48,14 +48,14 @@ pub(super) enum State {
 
 /// The nodes that can access a device.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Reach<'a> {
+pub(super) enum NodeAccess<'a> {
     Node(&'a str),
     Selected(&'a NodeSelector),
     All,
     Nowhere,
 }
 
-impl<'a> Reach<'a> {
+impl<'a> NodeAccess<'a> {
     fn new(name: Option<&'a str>, selector: Option<&'a NodeSelector>, all: Option<bool>) -> Self {
         let rest = if all == Some(true) { Self::All } else { Self::Nowhere };
         name.map(Self::Node).or(selector.map(Self::Selected)).unwrap_or(rest)
@@ -162,12 +162,12 @@ impl Pool {
         &slice.spec.devices.as_deref().unwrap_or_default()[*at]
     }
 
-    pub(super) fn reach(&self, at: usize) -> Reach<'_> {
+    pub(super) fn reach(&self, at: usize) -> NodeAccess<'_> {
         let (spec, device) = (&self.devices[at].0.spec, self.device(at));
         if spec.per_device_node_selection == Some(true) {
-            Reach::new(device.node_name.as_deref(), device.node_selector.as_ref(), device.all_nodes)
+            NodeAccess::new(device.node_name.as_deref(), device.node_selector.as_ref(), device.all_nodes)
         } else {
-            Reach::new(spec.node_name.as_deref(), spec.node_selector.as_ref(), spec.all_nodes)
+            NodeAccess::new(spec.node_name.as_deref(), spec.node_selector.as_ref(), spec.all_nodes)
         }
     }
 

@@ -80,22 +80,22 @@ struct Spread {
 /// Applies one plugin's arguments to a profile.
 pub(crate) fn apply(plugin: &str, args: Value, profile: &mut Profile) -> Result<(), String> {
     match plugin {
-        "NodeResourcesFit" => fit(typed(args)?, profile)?,
+        "NodeResourcesFit" => fit(parse_arguments(args)?, profile)?,
         "NodeResourcesBalancedAllocation" => {
-            let Balance { resources } = typed(args)?;
+            let Balance { resources } = parse_arguments(args)?;
             if !resources.is_empty() {
                 profile.balance.resources = resources.into_iter().map(|one| one.name).collect();
             }
         }
-        "NodeAffinity" => profile.node_affinity.added = typed::<Affinity>(args)?.added_affinity,
+        "NodeAffinity" => profile.node_affinity.added = parse_arguments::<Affinity>(args)?.added_affinity,
         "InterPodAffinity" => {
-            let written: PodAffinity = typed(args)?;
+            let written: PodAffinity = parse_arguments(args)?;
             if written.ignore_preferred_terms_of_existing_pods {
                 return Err("ignorePreferredTermsOfExistingPods is not supported".to_owned());
             }
             profile.hard_pod_affinity_weight = written.hard_pod_affinity_weight.map_or(1, i64::from);
         }
-        "PodTopologySpread" => profile.default_spread = spread(typed(args)?)?,
+        "PodTopologySpread" => profile.default_spread = spread(parse_arguments(args)?)?,
         // Other plugins' arguments only set timeouts and preemption candidate counts, so they are safe to
         // ignore.
         _ => warn!(plugin, profile = profile.name, "the settings of this scheduler plugin have no effect"),
@@ -103,7 +103,7 @@ pub(crate) fn apply(plugin: &str, args: Value, profile: &mut Profile) -> Result<
     Ok(())
 }
 
-fn typed<T: DeserializeOwned>(args: Value) -> Result<T, String> {
+fn parse_arguments<T: DeserializeOwned>(args: Value) -> Result<T, String> {
     let mut args = if args.is_null() { json!({}) } else { args };
     if let Some(fields) = args.as_object_mut() {
         fields.retain(|name, _| name != "apiVersion" && name != "kind");

@@ -149,7 +149,7 @@ impl<'a> DynamicResources<'a> {
     /// devices.
     fn can_release(&self, claim: &ResourceClaim) -> bool {
         let consumers = allocation::consumers(claim);
-        self.devices.arriving(&ObjectKey::of(&claim.metadata)) == 0
+        self.devices.pending_reservations(&ObjectKey::of(&claim.metadata)) == 0
             && (consumers.is_empty() && allocation::is_protected(claim)
                 || consumers.iter().any(|one| one.uid == self.pod.uid))
     }
@@ -216,7 +216,7 @@ fn find<'a>(pod: &Pod, wanted: &DeviceClaim, devices: &'a Devices) -> Result<&'a
         return Err(format!("resource claim {key} is in the process of being deallocated"));
     }
     let consumers = allocation::consumers(claim);
-    if consumers.len() + devices.arriving(&key) >= CONSUMERS_MAX
+    if consumers.len() + devices.pending_reservations(&key) >= CONSUMERS_MAX
         && consumers.iter().all(|one| one.uid != pod.uid)
     {
         return Err("resourceclaim in use".to_owned());

@@ -68,7 +68,7 @@ impl Term {
 }
 
 /// Whether the plugin applies to the pod.
-pub fn matters(pod: &Requirements, cluster: &Cluster) -> bool {
+pub fn applies_to(pod: &Requirements, cluster: &Cluster) -> bool {
     pod.is_affine() || cluster.has_affine() || cluster.awaits_affine()
 }
 
@@ -90,7 +90,7 @@ fn term_matches(
     in_namespace && labels_match(term.label_selector.as_ref(), &other.labels)
 }
 
-fn required_near(pod: &Requirements) -> &[PodAffinityTerm] {
+fn required_affinity(pod: &Requirements) -> &[PodAffinityTerm] {
     pod.affinity
         .pod_affinity
         .as_ref()
@@ -98,7 +98,7 @@ fn required_near(pod: &Requirements) -> &[PodAffinityTerm] {
         .unwrap_or_default()
 }
 
-fn required_far(pod: &Requirements) -> &[PodAffinityTerm] {
+fn required_anti_affinity(pod: &Requirements) -> &[PodAffinityTerm] {
     pod.affinity
         .pod_anti_affinity
         .as_ref()
@@ -107,7 +107,7 @@ fn required_far(pod: &Requirements) -> &[PodAffinityTerm] {
 }
 
 /// Returns the preferred terms and their weights, which are negative for anti-affinity.
-fn preferred(pod: &Requirements) -> impl Iterator<Item = (i64, &PodAffinityTerm)> {
+fn preferred_terms(pod: &Requirements) -> impl Iterator<Item = (i64, &PodAffinityTerm)> {
     let near = pod.affinity.pod_affinity.iter();
     let near = near.flat_map(|a| a.preferred_during_scheduling_ignored_during_execution.iter().flatten());
     let far = pod.affinity.pod_anti_affinity.iter();
@@ -117,12 +117,15 @@ fn preferred(pod: &Requirements) -> impl Iterator<Item = (i64, &PodAffinityTerm)
 }
 
 fn terms(pod: &Requirements) -> impl Iterator<Item = &PodAffinityTerm> {
-    required_near(pod).iter().chain(required_far(pod)).chain(preferred(pod).map(|(_, term)| term))
+    required_affinity(pod)
+        .iter()
+        .chain(required_anti_affinity(pod))
+        .chain(preferred_terms(pod).map(|(_, term)| term))
 }
 
 /// Returns the groups of equivalent pods that match one of this pod's affinity terms, or that have a term
 /// that matches this pod. They are keyed by equivalence class.
-fn related<'a>(pod: &'a Requirements, cluster: &'a Cluster) -> BTreeMap<u64, &'a Group> {
+fn related_groups<'a>(pod: &'a Requirements, cluster: &'a Cluster) -> BTreeMap<u64, &'a Group> {
     let (pod_counts, namespaces) = (&cluster.pod_counts, &cluster.namespaces);
     let matches_incoming = |group: &&Group| {
         terms(&group.example).any(|term| term_matches(term, &group.example, pod, namespaces))
@@ -151,7 +154,7 @@ fn related<'a>(pod: &'a Requirements, cluster: &'a Cluster) -> BTreeMap<u64, &'a
 
 /// Whether `other` matches all required affinity terms of `pod`.
 fn is_wanted(pod: &Requirements, other: &Requirements, namespaces: &Namespaces) -> bool {
-    required_near(pod).iter().all(|term| term_matches(term, pod, other, namespaces))
+    required_affinity(pod).iter().all(|term| term_matches(term, pod, other, namespaces))
 }
 
 impl InterPodAffinity {
@@ -160,13 +163,13 @@ impl InterPodAffinity {
     pub fn prepare(pod: &Requirements, cluster: &Cluster, hard_weight: i64) -> Self {
         let term = |term: &PodAffinityTerm| Term { key: term.topology_key.clone(), domains: HashMap::new() };
         let mut prepared = Self {
-            near: required_near(pod).iter().map(term).collect(),
-            far: required_far(pod).iter().map(term).collect(),
+            near: required_affinity(pod).iter().map(term).collect(),
+            far: required_anti_affinity(pod).iter().map(term).collect(),
             refused: Domains::default(),
             preferred: Domains::default(),
             matches_own_affinity: is_wanted(pod, pod, &cluster.namespaces),
         };
-        for Group { example: other, counts } in related(pod, cluster).into_values() {
+        for Group { example: other, counts } in related_groups(pod, cluster).into_values() {
             for (slot, count) in counts {
                 let (node, namespaces) = (&cluster.nodes[*slot], &cluster.namespaces);
                 let moved = Move { incoming: pod, other, node, namespaces, by: i64::from(*count) };
@@ -186,12 +189,14 @@ impl InterPodAffinity {
         }
         // Another pod counts for each anti-affinity term that it matches. For affinity, it must match all
         // terms.
-        for (term, written) in self.far.iter_mut().zip(required_far(incoming)) {
+        for (term, written) in self.far.iter_mut().zip(required_anti_affinity(incoming)) {
             if term_matches(written, incoming, other, namespaces) {
                 term.add(node, by);
             }
         }
-        for term in required_far(other).iter().filter(|term| term_matches(term, other, incoming, namespaces))
+        for term in required_anti_affinity(other)
+            .iter()
+            .filter(|term| term_matches(term, other, incoming, namespaces))
         {
             self.refused.add(node, &term.topology_key, by);
         }
@@ -199,9 +204,11 @@ impl InterPodAffinity {
 
     fn prefer(&mut self, moved: &Move<'_>, hard_weight: i64) {
         let Move { incoming, other, node, namespaces, by } = *moved;
-        let ours = preferred(incoming).filter(|(_, term)| term_matches(term, incoming, other, namespaces));
+        let ours =
+            preferred_terms(incoming).filter(|(_, term)| term_matches(term, incoming, other, namespaces));
         // Required affinity terms of existing pods also attract the incoming pod.
-        let theirs = required_near(other).iter().map(|term| (hard_weight, term)).chain(preferred(other));
+        let theirs =
+            required_affinity(other).iter().map(|term| (hard_weight, term)).chain(preferred_terms(other));
         let theirs = theirs.filter(|(_, term)| term_matches(term, other, incoming, namespaces));
         for (weight, term) in ours.chain(theirs) {
             self.preferred.add(node, &term.topology_key, weight * by);

@@ -290,7 +290,7 @@ fn score_default_spread(
 }
 
 fn prepare_affinity(pod: &Requirements, cluster: &Cluster, profile: &Profile) -> Option<Box<dyn Prepared>> {
-    if !inter_pod_affinity::matters(pod, cluster) {
+    if !inter_pod_affinity::applies_to(pod, cluster) {
         return None;
     }
     let weight = profile.hard_pod_affinity_weight;

@@ -116,7 +116,7 @@ impl Constraint {
     }
 
     /// Whether `other` counts toward this constraint.
-    fn finds(&self, pod: &Requirements, other: &Requirements) -> bool {
+    fn matches_pod(&self, pod: &Requirements, other: &Requirements) -> bool {
         // For spreading, an empty selector counts no existing pods.
         self.selector.as_ref().is_some_and(|selector| !client::labels::is_empty(selector))
             && !other.terminating
@@ -124,7 +124,7 @@ impl Constraint {
             && labels_match(self.selector.as_ref(), &other.labels)
     }
 
-    fn fewest(&self) -> i64 {
+    fn min_count(&self) -> i64 {
         if self.domains.len() < self.min_domains {
             0
         } else {
@@ -133,7 +133,7 @@ impl Constraint {
     }
 
     /// Returns the matching pod count in the node's domain, or `None` if the node lacks the topology key.
-    fn here(&self, node: &Node) -> Option<i64> {
+    fn domain_count(&self, node: &Node) -> Option<i64> {
         node.labels.get(&self.key).map(|domain| self.domains.get(domain).copied().unwrap_or(0))
     }
 
@@ -150,7 +150,7 @@ impl Constraint {
 impl Prepared for Spread {
     fn shift(&mut self, moved: &Move<'_>) {
         for constraint in &mut self.hard {
-            if constraint.finds(moved.incoming, moved.other)
+            if constraint.matches_pod(moved.incoming, moved.other)
                 && constraint.counts(moved.incoming, moved.node)
                 && let Some(domain) = moved.node.labels.get(&constraint.key)
             {
@@ -162,12 +162,12 @@ impl Prepared for Spread {
 
     fn filter(&self, node: &Node, _cluster: &Cluster) -> Option<Reason> {
         for constraint in &self.hard {
-            let Some(here) = constraint.here(node) else {
+            let Some(here) = constraint.domain_count(node) else {
                 return Some(Reason::unresolvable(
                     "node(s) didn't match pod topology spread constraints (missing required label)",
                 ));
             };
-            if here + constraint.counts_itself - constraint.fewest() > constraint.max_skew {
+            if here + constraint.counts_itself - constraint.min_count() > constraint.max_skew {
                 return Some(Reason::resolvable("node(s) didn't match pod topology spread constraints"));
             }
         }
@@ -183,7 +183,9 @@ impl Prepared for Spread {
         let raw_score = |slot: &Slot| -> Option<i64> {
             let terms = self.soft.iter().zip(&weights);
             terms
-                .map(|(c, weight)| Some(c.here(&cluster.nodes[*slot])? * weight + (c.max_skew - 1) * 1000))
+                .map(|(c, weight)| {
+                    Some(c.domain_count(&cluster.nodes[*slot])? * weight + (c.max_skew - 1) * 1000)
+                })
                 .sum()
         };
         let raw_scores: Vec<Option<i64>> = feasible.iter().map(raw_score).collect();

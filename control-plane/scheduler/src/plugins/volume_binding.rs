@@ -79,7 +79,7 @@ fn delayed_class<'s>(claim: &PersistentVolumeClaim, storage: &'s Storage) -> Opt
 }
 
 /// A claim that waits for its first consumer.
-struct Waiting {
+struct UnboundClaim {
     key: ObjectKey,
     claim: Arc<PersistentVolumeClaim>,
     class: Arc<StorageClass>,
@@ -96,7 +96,7 @@ pub struct VolumeBinding {
     /// The volumes of bound claims. `None` marks a missing volume.
     bound: Vec<Option<Arc<PersistentVolume>>>,
     /// Unbound claims, smallest first, so that larger volumes remain for larger claims.
-    waiting: Vec<Waiting>,
+    waiting: Vec<UnboundClaim>,
 }
 
 impl VolumeBinding {
@@ -114,8 +114,8 @@ impl VolumeBinding {
                     Some(Decision::Volume(name)) => storage.volumes.get(name).cloned().into_iter().collect(),
                     Some(Decision::Node(_)) | None => candidates(claim, storage),
                 };
-                waiting.push(Waiting {
-                    room: room(claim, class, storage),
+                waiting.push(UnboundClaim {
+                    room: sufficient_capacities(claim, class, storage),
                     decision,
                     candidates,
                     claim: Arc::clone(claim),
@@ -124,7 +124,7 @@ impl VolumeBinding {
                 });
             }
         }
-        waiting.sort_by_key(|one: &Waiting| volumes::requested(&one.claim));
+        waiting.sort_by_key(|one: &UnboundClaim| volumes::requested(&one.claim));
         Self { bound, waiting }
     }
 
@@ -174,7 +174,7 @@ fn candidates(claim: &PersistentVolumeClaim, storage: &Storage) -> Vec<Arc<Persi
 
 /// Returns the CSIStorageCapacity objects with enough space for the claim. `maximumVolumeSize` takes
 /// precedence over the total capacity.
-fn room(
+fn sufficient_capacities(
     claim: &PersistentVolumeClaim,
     class: &StorageClass,
     storage: &Storage,
@@ -202,7 +202,7 @@ fn room(
 const NO_VOLUME: &str = "node(s) didn't find available persistent volumes to bind";
 const NO_ROOM: &str = "node(s) did not have enough free storage";
 
-impl Waiting {
+impl UnboundClaim {
     fn decide(&self, node: &Node, taken: &HashSet<String>) -> Result<Decision, &'static str> {
         if let Some(Decision::Volume(name)) = &self.decision {
             let reaches = self.candidates.iter().any(|volume| volumes::reaches(volume, &node.labels));

@@ -10,7 +10,7 @@ use k8s_openapi::api::{
 use serde_json::{Value, json};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-use crate::{Options, Scheduling, bind::Placed, caches::Caches, claims::Claims, storage::Decision};
+use crate::{Options, Scheduling, bind::AssumedPod, caches::Caches, claims::Claims, storage::Decision};
 
 pub(super) struct Api {
     objects: fake::Objects,
@@ -197,7 +197,7 @@ async fn bind_claim(api: &Api, name: &str, decision: Decision) -> Result<(), Str
         nodes: caches.nodes,
         timeout: Duration::from_secs(60),
     };
-    let placed = Placed {
+    let placed = AssumedPod {
         first_tried: tokio::time::Instant::now(),
         begun: tokio::time::Instant::now(),
         pod: crate::pod::Pod::read(&pod).unwrap(),

@@ -42,7 +42,7 @@ impl Work {
     }
 
     /// Handles the result of releasing a claim. `latest` is the updated claim, or `None` on failure.
-    pub(crate) fn released(&mut self, key: &ObjectKey, latest: Option<&Arc<ResourceClaim>>) {
+    pub(crate) fn on_claim_released(&mut self, key: &ObjectKey, latest: Option<&Arc<ResourceClaim>>) {
         self.cluster.devices.releasing.remove(key);
         if latest.is_some_and(|claim| self.cluster.devices.refresh(claim)) {
             self.devices_changed();

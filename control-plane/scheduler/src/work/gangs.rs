@@ -9,7 +9,7 @@ use tokio::time::Instant;
 
 use super::{Round, Work};
 use crate::{
-    bind::Placed,
+    bind::AssumedPod,
     gang::{Membership, PodGroup},
     pod::Pod,
 };
@@ -23,7 +23,7 @@ pub(super) struct Attempt {
     /// UIDs of the gang's pods that had no node when this attempt began.
     members: Vec<String>,
     untried: VecDeque<String>,
-    pub(super) held: Vec<Placed>,
+    pub(super) held: Vec<AssumedPod>,
     /// The failure message of the last unschedulable member.
     pub(super) refusal: String,
     /// Whether scheduling one of the gang's pods failed with an error, which may resolve without any cluster
@@ -39,7 +39,7 @@ impl Work {
         let Some(Membership { group, min_member }) = membership else { return true };
         let Some(min_member) = min_member.or_else(|| Some(self.pod_groups().get(&group)?.spec.min_member))
         else {
-            self.hold_back(pod, &format!("PodGroup {group} not found"));
+            self.defer_pod(pod, &format!("PodGroup {group} not found"));
             return false;
         };
         let size = self.gangs.size(&group);
@@ -50,7 +50,7 @@ impl Work {
             return false;
         }
         if size < min_member {
-            self.hold_back(
+            self.defer_pod(
                 pod,
                 &format!("pod group {group} has fewer than its minMember of {min_member} pods"),
             );
@@ -110,18 +110,18 @@ impl Work {
                 return Some(pod);
             }
         }
-        self.give_up(attempt);
+        self.abort_attempt(attempt);
         None
     }
 
-    fn give_up(&mut self, attempt: Attempt) {
+    fn abort_attempt(&mut self, attempt: Attempt) {
         let Attempt { group, min_member, members, held, refusal, has_failed, .. } = attempt;
         held.iter().for_each(|placed| self.revert_placement(placed));
         let why =
             format!("pod group {group} cannot place its minMember of {min_member} pods together: {refusal}");
         for uid in members {
             if let Some(pod) = self.waiting.get(&uid).cloned() {
-                self.hold_back(&pod, &why);
+                self.defer_pod(&pod, &why);
                 if has_failed {
                     self.queue.retry(&uid, Instant::now());
                 }
@@ -131,7 +131,7 @@ impl Work {
 
     /// Reverts a gang member's placement. No other pod was scheduled while the placement was in effect, so no
     /// pod needs to be requeued.
-    fn revert_placement(&mut self, placed: &Placed) {
+    fn revert_placement(&mut self, placed: &AssumedPod) {
         self.cluster.storage.settle(&placed.claims);
         self.cluster.devices.settle(&placed.devices);
         if !self.is_confirmed(&placed.pod) {
@@ -139,7 +139,7 @@ impl Work {
         }
     }
 
-    pub(super) fn hold_back(&mut self, pod: &Pod, why: &str) {
+    pub(super) fn defer_pod(&mut self, pod: &Pod, why: &str) {
         self.queue.park(&pod.uid, Instant::now());
         self.reporter.unscheduled(pod, "Unschedulable", why, "");
     }

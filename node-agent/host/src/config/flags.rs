@@ -121,7 +121,10 @@ impl Flags {
 
     /// Returns the command-line arguments for a role. The configuration must have been validated.
     pub fn arguments(&self, config: &Config, role: Role) -> Vec<String> {
-        self.of(role).filter_map(|(name, flag)| words(flag, config.get(&name)?).ok()).flatten().collect()
+        self.of(role)
+            .filter_map(|(name, flag)| to_arguments(flag, config.get(&name)?).ok())
+            .flatten()
+            .collect()
     }
 
     fn check_key(
@@ -155,7 +158,7 @@ impl Flags {
         if is_directory && !value.as_str().is_some_and(|path| path.starts_with('/')) {
             return Err(KeyError::RelativePath);
         }
-        match self.parse(role, words(key.flag, value)?) {
+        match self.parse(role, to_arguments(key.flag, value)?) {
             // Dependencies between flags are checked later, on the complete command line.
             Err(why) if why.kind() != ErrorKind::MissingRequiredArgument => Err(KeyError::Value(why)),
             Ok(()) | Err(_) => Ok(()),
@@ -210,7 +213,7 @@ fn key(role: Role, flag: &str) -> Option<String> {
 }
 
 /// Converts a flag and its value to command-line arguments.
-fn words(flag: &Arg, value: &Value) -> Result<Vec<String>, KeyError> {
+fn to_arguments(flag: &Arg, value: &Value) -> Result<Vec<String>, KeyError> {
     let long = flag.get_long().unwrap_or_default();
     if matches!(flag.get_action(), ArgAction::SetTrue) {
         return Ok(switch(value)?.then(|| format!("--{long}")).into_iter().collect());

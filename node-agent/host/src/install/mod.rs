@@ -59,7 +59,7 @@ const LOG_LINES: &str = "15";
 /// Returns the configuration that [`write`](write()) would produce, without changing anything.
 pub fn preview(settings: &Config) -> Result<Config, Error> {
     let file = Path::new(config::FILE);
-    let mut config = Config::parse(&edited(settings)?, file)?.with_additions(file)?;
+    let mut config = Config::parse(&edited_config(settings)?, file)?.with_additions(file)?;
     let overridden = settings.iter().find(|(key, value)| {
         config.origin(key).is_some_and(|origin| origin != file) && config.get(key) != Some(*value)
     });
@@ -199,7 +199,7 @@ pub fn write(settings: &Config) -> Result<Config, Error> {
     if config.has(Role::Server) && !manifests.exists() {
         create_public_dir(&manifests)?;
     }
-    let (file, text) = (Path::new(config::FILE), edited(settings)?);
+    let (file, text) = (Path::new(config::FILE), edited_config(settings)?);
     if config::read(file)? != text {
         write_private(file, text.as_bytes())?;
     }
@@ -344,7 +344,7 @@ pub fn stop() -> Result<(), Error> {
     Ok(())
 }
 
-fn edited(settings: &Config) -> Result<String, Error> {
+fn edited_config(settings: &Config) -> Result<String, Error> {
     let file = Path::new(config::FILE);
     let text = if file.exists() { config::read(file)? } else { CONFIG_HEADER.to_owned() };
     Ok(config::edit(&text, settings, file)?)

@@ -18,7 +18,7 @@ use operations::{
 };
 use serde_json::Value;
 
-use super::{Error, LEFT, edited, is_running, preview, start_in_background, stop};
+use super::{Error, LEFT, edited_config, is_running, preview, start_in_background, stop};
 use crate::{
     config::{self, Config, Role},
     service,
@@ -59,7 +59,7 @@ pub async fn reset_server(
     stop()?;
     let reset = async {
         server::check_invitation(invitation).await.map_err(|why| Error::ServerNeeded(Box::new(why)))?;
-        files::write_private(config::FILE.as_ref(), edited(&settings)?.as_bytes())?;
+        files::write_private(config::FILE.as_ref(), edited_config(&settings)?.as_bytes())?;
         let kept = set_aside(&dir)?;
         if kept.exists() {
             progress(&format!(

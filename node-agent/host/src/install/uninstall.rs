@@ -261,11 +261,11 @@ async fn quorum(config: &Config) -> Result<Quorum, QuorumError> {
 
 async fn count_reachable(urls: &[String]) -> usize {
     let addresses: Vec<String> = urls.iter().map(|url| url.replace("https://", "")).collect();
-    let reached = join_all(addresses.into_iter().map(takes_connections)).await;
+    let reached = join_all(addresses.into_iter().map(accepts_connections)).await;
     reached.into_iter().filter(|reached| *reached).count()
 }
 
-async fn takes_connections(address: String) -> bool {
+async fn accepts_connections(address: String) -> bool {
     matches!(tokio::time::timeout(REQUEST_TIMEOUT, tokio::net::TcpStream::connect(address)).await, Ok(Ok(_)))
 }
 

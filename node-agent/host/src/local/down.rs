@@ -71,7 +71,7 @@ fn delete_data(
     }
     for dir in cluster.servers.iter().map(|server| layout.server(&server.name)) {
         data_dir::clear_local_server(&dir)?;
-        data_dir::remove(&lineage::witness(&dir.join("data"), &layout.pki()))?;
+        data_dir::remove(&lineage::usage_marker_path(&dir.join("data"), &layout.pki()))?;
         data_dir::remove_named(&dir, &PROCESS_FILES)?;
     }
     if cluster.simulated_nodes > 0 {

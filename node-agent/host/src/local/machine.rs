@@ -37,7 +37,7 @@ pub fn offer(servers: u16, agents: u16) -> Result<HostResources, Error> {
     Ok(HostResources {
         id: format!("{:04x}", uuid::Uuid::new_v4().as_u128() & 0xffff),
         ports: free_ports(usize::from(servers > 1) + usize::from(servers) * 3, usize::from(agents))?,
-        routed: routed(),
+        routed: cidrs_in_use(),
         address: own_address(),
         hostname: operations::join::hostname(),
     })
@@ -84,7 +84,7 @@ pub fn enter(node: &kontiki::agent::Options) -> Result<(), Error> {
 }
 
 /// Every CIDR that has a route or an address on this machine, service CIDRs of other clusters included.
-fn routed() -> Vec<Ipv4Net> {
+fn cidrs_in_use() -> Vec<Ipv4Net> {
     let mut ranges = Vec::new();
     let routes = output(&["ip", "-4", "route", "show", "table", "all"], "").unwrap_or_default();
     let words = routes.lines().flat_map(|line| line.split_whitespace().take(2));

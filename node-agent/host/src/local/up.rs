@@ -176,7 +176,7 @@ async fn reuse(
     for agent in &before.agents {
         disk_reserve::release_if_full(&layout.agent(&agent.name).join("data"));
     }
-    let mut cluster = brought_up_to_date(&before, request, progress)?;
+    let mut cluster = update_definition(&before, request, progress)?;
     let differs =
         |requested: Option<u16>, has: usize| requested.is_some_and(|requested| usize::from(requested) != has);
     if differs(request.servers, cluster.servers.len()) || differs(request.agents, cluster.agents.len()) {
@@ -227,11 +227,7 @@ async fn reuse(
 
 /// Updates a cluster definition with the machine's current address, and adds nodes that could not be created
 /// earlier.
-fn brought_up_to_date(
-    before: &Cluster,
-    request: &Request,
-    progress: &dyn Fn(&str),
-) -> Result<Cluster, Error> {
+fn update_definition(before: &Cluster, request: &Request, progress: &dyn Fn(&str)) -> Result<Cluster, Error> {
     let mut cluster = before.clone();
     let address = machine::own_address();
     if cluster.segment.is_none() && !address.is_loopback() {

@@ -96,7 +96,7 @@ impl Partial {
     }
 
     /// Verifies the digest, and renames the file to its final path.
-    pub(super) async fn keep(&self, spec: &Spec) -> Result<(), Error> {
+    pub(super) async fn verify_and_commit(&self, spec: &Spec) -> Result<(), Error> {
         let sum = sha256(&self.0).await?;
         if sum != spec.sha256 {
             return Err(Error::WrongDigest { found: sum, expected: spec.sha256.clone() });

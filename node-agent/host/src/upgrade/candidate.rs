@@ -57,7 +57,7 @@ impl Candidate {
     pub async fn publish(self) -> Result<Spec, Error> {
         // Do not replace an existing file, which may be running.
         if !binary::is_present(&self.spec).await? {
-            self.copy.keep(&self.spec).await?;
+            self.copy.verify_and_commit(&self.spec).await?;
         }
         Ok(self.spec)
     }

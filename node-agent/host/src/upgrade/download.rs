@@ -104,7 +104,7 @@ impl Download {
     pub(super) async fn finish(self) -> Result<(), Error> {
         // A file that is open for writing cannot be executed.
         drop(self.file);
-        self.partial.keep(&self.spec).await
+        self.partial.verify_and_commit(&self.spec).await
     }
 }
 

@@ -157,7 +157,7 @@ impl Participant {
             State::Fetching | State::Prepared | State::Failed | State::Returned | State::Committed => None,
         };
         if let Some(why) = failure {
-            self.give_up(&instruction, why).await;
+            self.abort(&instruction, why).await;
         }
     }
 
@@ -282,14 +282,14 @@ impl Participant {
         let report = Report { state: State::Trying, message: String::new() };
         Record { instruction: instruction.clone(), report }.write(self.role)?;
         info!(role = %self.role, version = instruction.spec.version, "trying the new binary");
-        match self.prove(&new, instruction).await {
+        match self.restart_and_verify(&new, instruction).await {
             Ok(()) => self.remember(instruction, State::Upgraded, String::new()),
-            Err(why) => self.give_up(instruction, why).await,
+            Err(why) => self.abort(instruction, why).await,
         }
         Ok(())
     }
 
-    async fn give_up(&mut self, instruction: &Instruction, why: Failure) {
+    async fn abort(&mut self, instruction: &Instruction, why: Failure) {
         self.remember(instruction, State::Failed, chain(&why));
         self.run_old(instruction).await;
     }
@@ -297,7 +297,7 @@ impl Participant {
     /// Restarts the old binary and waits until it is healthy or times out, so that the next server does not
     /// restart too early.
     async fn run_old(&mut self, instruction: &Instruction) {
-        if let Err(why) = self.prove(Path::new(BINARY), instruction).await {
+        if let Err(why) = self.restart_and_verify(Path::new(BINARY), instruction).await {
             warn!(role = %self.role, why = chain(&why), "the old binary is not healthy either");
         }
     }
@@ -332,7 +332,7 @@ impl Participant {
     }
 
     /// Restarts the server or agent from `binary`, and waits until it has stayed healthy for `STABLE`.
-    async fn prove(&mut self, binary: &Path, instruction: &Instruction) -> Result<(), Failure> {
+    async fn restart_and_verify(&mut self, binary: &Path, instruction: &Instruction) -> Result<(), Failure> {
         self.restart(binary).await?;
         let (started, limit) = (Instant::now(), Duration::from_secs(instruction.spec.timeout_seconds));
         let mut healthy_since = None;

@@ -44,7 +44,7 @@ impl Session {
 
     /// Whether the client certificate is valid under the current CAs, which may have changed since the
     /// handshake. If so, the connection remains usable.
-    fn passes(&self, validation: &ClientValidation) -> bool {
+    fn has_valid_certificate(&self, validation: &ClientValidation) -> bool {
         if validation.is_optional {
             return true;
         }
@@ -84,7 +84,10 @@ impl Client {
                         .is_some_and(|named| std::ptr::eq(named, listener))
                 };
                 (!listener.belongs_to_gateway || is_chosen())
-                    && listener.client_validation.as_ref().is_none_or(|validation| session.passes(validation))
+                    && listener
+                        .client_validation
+                        .as_ref()
+                        .is_none_or(|validation| session.has_valid_certificate(validation))
             }
         };
         if fits && listener.mode == Mode::Http { Ok(listener) } else { Err(StatusCode::MISDIRECTED_REQUEST) }

@@ -19,7 +19,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 
 use super::{
     Client, Proxy, headers,
-    retry::{Outcome, Tries},
+    retry::{Outcome, RetryState},
     rewrite,
     sender::Sender,
     target::Host,
@@ -288,7 +288,8 @@ impl Exchange<'_> {
     ) -> Result<BackendResponse, StatusCode> {
         let (timeouts, count) = (self.behavior.timeouts, target.backend.pods.len());
         let end = timeouts.request.map(|limit| self.started + limit);
-        let mut tries = Tries::new(self.behavior.retry.as_ref(), request.method().is_idempotent(), count);
+        let mut tries =
+            RetryState::new(self.behavior.retry.as_ref(), request.method().is_idempotent(), count);
         let others = target.backend.tries().cycle().filter(|pod| Some(*pod) != session || count == 1);
         for pod in session.into_iter().chain(others) {
             let spare = tries.may_repeat().then(|| try_clone(&request)).flatten();

@@ -86,13 +86,13 @@ impl Proxy {
 
     /// Handles a request according to the port's rules. Errors are returned as HTTP responses.
     pub async fn serve_http(&self, port: &Port, client: &Arc<Client>, request: Request<Incoming>) -> Reply {
-        let forwarded = self.trusted.behind(&client.peer, request.headers());
+        let forwarded = self.trusted.forwarded_client(&client.peer, request.headers());
         let sender = forwarded.as_ref().unwrap_or(&client.peer);
         let Some(capacity_permit) = self.capacity.admit_request(&client.permit, sender.address, &request)
         else {
             // Send no body, because an HTTP/2 client could leave it unread to hold the stream open.
             return self
-                .unmatched(StatusCode::SERVICE_UNAVAILABLE, Instant::now())
+                .no_route_reply(StatusCode::SERVICE_UNAVAILABLE, Instant::now())
                 .map(|_| ReplyBody::text(""));
         };
         let is_grpc = headers::is_grpc(request.headers());
@@ -115,9 +115,9 @@ impl Proxy {
     ) -> Reply {
         let started = Instant::now();
         let (mut head, body) = request.into_parts();
-        let unmerged = path::unmerged(head.uri.path());
+        let unmerged = path::normalize_keeping_slashes(head.uri.path());
         let Some(host) = target::normalize(&mut head) else {
-            return self.unmatched(StatusCode::BAD_REQUEST, started);
+            return self.no_route_reply(StatusCode::BAD_REQUEST, started);
         };
         let upgrade = headers::upgrade_of(&head.headers);
         // `X-Forwarded-Proto` is accepted from any client here. Forging it only skips that client's own
@@ -126,7 +126,7 @@ impl Proxy {
         headers::forward(&mut head.headers, sender, &host.authority);
         let (listener, rule) = match find(port, client, &host, &head) {
             Ok(found) => found,
-            Err(code) => return self.unmatched(code, started),
+            Err(code) => return self.no_route_reply(code, started),
         };
         let target = rule.target(&head.headers, rand::random());
         let behavior = target.and_then(|target| target.behavior.as_deref()).unwrap_or(&rule.behavior);
@@ -187,7 +187,7 @@ impl Proxy {
         }
     }
 
-    fn unmatched(&self, code: StatusCode, started: Instant) -> Reply {
+    fn no_route_reply(&self, code: StatusCode, started: Instant) -> Reply {
         self.counters.count_request(&self.no_owner, code.as_u16(), started.elapsed());
         reply::status(code)
     }

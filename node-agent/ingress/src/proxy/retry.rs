@@ -22,7 +22,7 @@ pub enum Outcome {
 }
 
 /// The retry state of one request.
-pub struct Tries<'a> {
+pub struct RetryState<'a> {
     policy: Option<&'a Retry>,
     is_idempotent: bool,
     /// The number of other pods to try if a pod is unreachable.
@@ -31,7 +31,7 @@ pub struct Tries<'a> {
     repeated: usize,
 }
 
-impl<'a> Tries<'a> {
+impl<'a> RetryState<'a> {
     /// Creates the state before the first attempt.
     pub fn new(policy: Option<&'a Retry>, is_idempotent: bool, pods: usize) -> Self {
         Self { policy, is_idempotent, other_pods: pods.min(limits::TRIES_MAX).saturating_sub(1), repeated: 0 }
@@ -81,7 +81,7 @@ mod tests {
             (Some(&policy), false, 1, Outcome::Timeout, 3),
             (Some(&policy), false, 2, Outcome::Unreached, 4),
         ] {
-            let mut tries = Tries::new(policy, is_idempotent, pods);
+            let mut tries = RetryState::new(policy, is_idempotent, pods);
             assert_eq!(std::iter::from_fn(|| tries.next(outcome)).count(), expect, "{policy:?} {outcome:?}");
         }
     }

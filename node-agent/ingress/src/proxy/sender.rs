@@ -54,7 +54,7 @@ impl TrustedProxies {
     ///
     /// Each proxy appends its peer to `X-Forwarded-For`, so the list is read backward up to the first
     /// untrusted address. Earlier entries are controlled by the client.
-    pub(super) fn behind(&self, peer: &Sender, headers: &HeaderMap) -> Option<Sender> {
+    pub(super) fn forwarded_client(&self, peer: &Sender, headers: &HeaderMap) -> Option<Sender> {
         if !self.includes(peer.address) {
             return None;
         }
@@ -114,7 +114,7 @@ mod tests {
                 headers.append("x-forwarded-for", HeaderValue::from_bytes(line.as_bytes()).unwrap());
             }
             let peer = Sender::new(peer.parse().unwrap(), 8080, false);
-            let sender = trusted.behind(&peer, &headers).unwrap_or(peer);
+            let sender = trusted.forwarded_client(&peer, &headers).unwrap_or(peer);
             assert_eq!(
                 format!("{} {} {}", sender.scheme(), sender.address, sender.port),
                 expect,

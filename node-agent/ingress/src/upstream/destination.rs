@@ -122,7 +122,7 @@ impl Topology {
         let is_named = matches!(origin, Origin::ExternalName | Origin::AuthenticationUrl);
         let is_node = is_local || self.nodes.contains(&address);
         let is_reserved = self.reserved_ports.contains(&port)
-            || traffic_claims::reserved("TCP", port.into()).is_some()
+            || traffic_claims::reserved_purpose("TCP", port.into()).is_some()
                 && !traffic_claims::NODE_PORTS.contains(&port.into());
         let is_open_on_nodes = match origin {
             // A pod whose IP is a node address uses the host network, and is a valid backend.

@@ -58,7 +58,7 @@ impl Batch {
     /// pod. Performs blocking I/O.
     pub fn read(archive: &Archive, protocol: Protocol, turn: &str, now: Timestamp) -> Self {
         archive.keep_all("");
-        let waiting = waiting(archive, protocol, turn);
+        let waiting = pods_with_unsent_lines(archive, protocol, turn);
         let pods = waiting.len().max(1);
         let (mut batch, mut bytes) =
             (Self { has_more: pods == limits::BATCH_PODS_MAX, ..Self::default() }, 0);
@@ -133,7 +133,11 @@ impl Batch {
 }
 
 /// Returns the next pods in round-robin order that have unsent lines, each with its oldest unsent files.
-fn waiting(archive: &Archive, protocol: Protocol, turn: &str) -> Vec<(String, Vec<(Name, Segment)>)> {
+fn pods_with_unsent_lines(
+    archive: &Archive,
+    protocol: Protocol,
+    turn: &str,
+) -> Vec<(String, Vec<(Name, Segment)>)> {
     archive.with_index(|pods| {
         let later = pods.iter().filter(|(pod, _)| pod.as_str() > turn);
         let in_turn = later.chain(pods.iter().take_while(|(pod, _)| pod.as_str() <= turn));

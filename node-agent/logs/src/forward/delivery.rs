@@ -120,7 +120,7 @@ impl<'a> Delivery<'a> {
         let (rest, verdict, why, is_isolated) = match reply {
             Reply::Accepted { rejected } => {
                 self.counts.sent.fetch_add(lines.saturating_sub(rejected), Relaxed);
-                return self.give_up(rejected.min(lines), "a partial success");
+                return self.drop_lines(rejected.min(lines), "a partial success");
             }
             Reply::Failed(verdict, why) => (part, verdict, why, lines == 1),
             Reply::Itemized(verdicts, why) => {
@@ -152,7 +152,7 @@ impl<'a> Delivery<'a> {
             tokio::time::sleep(limits::RETRY.after(crashes + 1)).await;
             self.parts.push((rest, crashes + 1));
         } else if was_working {
-            self.give_up(rest.len() as u64, &why);
+            self.drop_lines(rest.len() as u64, &why);
         } else {
             self.parts.push((rest, crashes));
         }
@@ -178,7 +178,7 @@ impl<'a> Delivery<'a> {
         self.parts.extend([(second, 0), (part, 0)]);
     }
 
-    fn give_up(&mut self, lines: u64, why: &str) {
+    fn drop_lines(&mut self, lines: u64, why: &str) {
         if lines > 0 {
             self.dropped = (self.dropped.0 + lines, why.to_owned());
         }

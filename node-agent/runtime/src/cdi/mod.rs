@@ -32,7 +32,7 @@ pub fn inject(
     directories: &[PathBuf],
 ) -> Result<()> {
     let gpus = if handler == NVIDIA_HANDLER { visible_gpus(document) } else { Vec::new() };
-    let mut names = requested(config);
+    let mut names = requested_devices(config);
     // CUDA images set `NVIDIA_VISIBLE_DEVICES=all`, which must not grant more GPUs than a device plugin
     // allocated.
     if !names.iter().any(|name| name.contains("nvidia.com/")) {
@@ -54,7 +54,7 @@ fn visible_gpus(document: &Value) -> Vec<String> {
 }
 
 /// Returns the names of the requested CDI devices, without duplicates.
-fn requested(config: &ContainerConfig) -> Vec<&str> {
+fn requested_devices(config: &ContainerConfig) -> Vec<&str> {
     let mut annotated: Vec<_> =
         config.annotations.iter().filter(|(key, _)| key.starts_with(ANNOTATION)).collect();
     annotated.sort();
@@ -82,6 +82,6 @@ mod tests {
             annotations: annotations.map(|(key, value)| (key.into(), value.into())).into(),
             ..ContainerConfig::default()
         };
-        assert_eq!(requested(&config), ["a.com/gpu=0", "a.com/gpu=1"]);
+        assert_eq!(requested_devices(&config), ["a.com/gpu=0", "a.com/gpu=1"]);
     }
 }

@@ -205,7 +205,7 @@ impl Layout<'_> {
         if depth == 0 {
             return Err(Error::Image("indexes nested too deeply".into()));
         }
-        let index: Index = api::json::from_slice(&self.verified(&descriptor.digest)?)
+        let index: Index = api::json::from_slice(&self.read_verified(&descriptor.digest)?)
             .map_err(Error::parse("image index"))?;
         for inner in index.manifests {
             if let Some(found) = self.resolve(&inner, depth - 1)? {
@@ -221,10 +221,10 @@ impl Layout<'_> {
         descriptor: &Descriptor,
         names: Vec<Reference>,
     ) -> Result<Option<Image>> {
-        let manifest_bytes = self.verified(&descriptor.digest)?;
+        let manifest_bytes = self.read_verified(&descriptor.digest)?;
         let manifest: Manifest =
             api::json::from_slice(&manifest_bytes).map_err(Error::parse("image manifest"))?;
-        let config_bytes = self.verified(&manifest.config.digest)?;
+        let config_bytes = self.read_verified(&manifest.config.digest)?;
         check_layer_count(&manifest, &config_bytes)?;
         self.add(store, &manifest_bytes, &config_bytes, names, |layer| {
             self.open(&blob(&manifest.layers[layer].digest)?)
@@ -247,7 +247,7 @@ impl Layout<'_> {
         Ok(Some(Image { tags: names.iter().filter_map(Reference::tagged).collect(), ..image }))
     }
 
-    fn verified(&self, digest: &str) -> Result<Vec<u8>> {
+    fn read_verified(&self, digest: &str) -> Result<Vec<u8>> {
         let bytes = self.document(&blob(digest)?)?;
         if digest_of(&bytes) != digest {
             return Err(Error::Image(format!(

@@ -6,7 +6,7 @@
 //! | [`config`] | image metadata: manifest, index, configuration |
 //! | [`store`] | on-disk storage: documents by digest, unpacked layers by chain ID, names |
 //! | [`unpack`] | extracting a layer into an overlayfs directory, including whiteouts |
-//! | [`implicit`] | the owner and mode of directories that a layer does not list |
+//! | [`implicit_directories`] | the owner and mode of directories that a layer does not list |
 //! | [`archive`] | importing OCI archives and `docker save` files |
 //! | [`imports`] | the order of imports and removals, and the image directories |
 //! | [`admin`] | the requests of `kontiki image` |
@@ -20,7 +20,7 @@ pub mod admin;
 pub mod archive;
 pub mod build;
 pub mod config;
-pub mod implicit;
+pub mod implicit_directories;
 pub mod imports;
 pub mod progress;
 pub mod pull;

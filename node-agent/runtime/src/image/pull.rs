@@ -25,7 +25,7 @@ use super::config::{Descriptor, ImageConfig, Index, Manifest, Platform};
 use super::progress::Progress;
 use super::reference::Reference;
 use super::registries::{self, Endpoint};
-use super::registry::{Repository, checked};
+use super::registry::{Repository, validate_digest};
 use super::store::{Image, Lease, Origin, Source, Store, check_layer_count, digest_of};
 use crate::error::{Error, Result};
 use crate::limits::{INDEX_DEPTH_MAX, LAYERS_AT_ONCE_MAX, UNPACKS_AT_ONCE_MAX};
@@ -168,7 +168,7 @@ impl Attempt<'_> {
                 index.manifests.iter().find(|it| it.platform.as_ref().is_some_and(Platform::runs_here));
             let chosen = for_here.or_else(|| index.manifests.iter().find(|it| it.platform.is_none()));
             let chosen = chosen.ok_or_else(|| Error::Image("no match for platform in manifest".into()))?;
-            reference = checked(&chosen.digest)?.to_string();
+            reference = validate_digest(&chosen.digest)?.to_string();
         }
         Err(Error::Image("indexes nested too deeply".into()))
     }

@@ -82,19 +82,20 @@ impl Repository {
 
     /// Fetches a small blob into memory.
     pub async fn blob(&self, digest: &str) -> Result<Vec<u8>> {
-        self.document("blobs", checked(digest)?).await
+        self.document("blobs", validate_digest(digest)?).await
     }
 
     /// Checks with a HEAD request whether this client may fetch a blob.
     pub async fn has(&self, digest: &str) -> bool {
-        let Ok(digest) = checked(digest) else { return false };
+        let Ok(digest) = validate_digest(digest) else { return false };
         let head_request = Box::pin(self.request(Method::HEAD, "blobs", digest));
         matches!(tokio::time::timeout(REGISTRY_DOCUMENT_TIMEOUT, head_request).await, Ok(Ok(_)))
     }
 
     /// Downloads a blob to a file and verifies it. Calls `count` with the size of each chunk.
     pub async fn download(&self, blob: &Descriptor, path: &Path, count: impl Fn(u64)) -> Result<()> {
-        let mut response = Box::pin(self.request(Method::GET, "blobs", checked(&blob.digest)?)).await?;
+        let mut response =
+            Box::pin(self.request(Method::GET, "blobs", validate_digest(&blob.digest)?)).await?;
         let mut file = tokio::fs::File::create(path).await.map_err(Error::file("creating", path))?;
         let (mut hash, mut left) = (Sha256::new(), blob.size);
         while let Some(chunk) = response.chunk().await.map_err(unavailable)? {
@@ -150,14 +151,16 @@ impl Repository {
             let headers = response.headers().get_all(WWW_AUTHENTICATE);
             headers.iter().find_map(|value| Challenge::parse(value.to_str().ok()?))
         };
-        let Some(challenge) = challenge.filter(|_| is_challenged) else { return accepted(response).await };
-        let mut outcome = accepted(response).await;
+        let Some(challenge) = challenge.filter(|_| is_challenged) else {
+            return error_for_status(response).await;
+        };
+        let mut outcome = error_for_status(response).await;
         for position in 0..credentials.len().max(1) {
             let auth = credentials.get(position);
             match self.authorization_for(&challenge, auth).await {
                 Ok(None) => {}
                 Ok(Some(value)) => {
-                    outcome = accepted(send(&url, Some(value.clone())).await?).await;
+                    outcome = error_for_status(send(&url, Some(value.clone())).await?).await;
                     if outcome.is_ok() {
                         if is_own {
                             *self.authorization.lock() = Some((value, auth.is_some()));
@@ -235,7 +238,7 @@ impl Repository {
         if !is_secure(response.url()) {
             return Err(insecure());
         }
-        let bytes = body(accepted(response).await?, REGISTRY_MESSAGE_BYTES_MAX).await?;
+        let bytes = body(error_for_status(response).await?, REGISTRY_MESSAGE_BYTES_MAX).await?;
         let parsed: Value = api::json::from_slice(&bytes).unwrap_or_default();
         let token = ["token", "access_token"]
             .into_iter()
@@ -274,7 +277,7 @@ fn basic(auth: &AuthConfig) -> Option<String> {
 }
 
 /// Validates a digest from a manifest before it is used in a URL.
-pub fn checked(digest: &str) -> Result<&str> {
+pub fn validate_digest(digest: &str) -> Result<&str> {
     if is_digest(digest) {
         Ok(digest)
     } else {
@@ -285,7 +288,7 @@ pub fn checked(digest: &str) -> Result<&str> {
 /// Returns a successful response unchanged, and converts any other to an error. The error includes text from
 /// the response body only if the body is in the registry error format. The server could be any host that the
 /// node can reach, so other content must not leak.
-async fn accepted(response: Response) -> Result<Response> {
+async fn error_for_status(response: Response) -> Result<Response> {
     let status = response.status();
     if status.is_success() {
         return Ok(response);

@@ -29,7 +29,7 @@ use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
 use super::config::{Defaults, ImageConfig, Manifest};
-use super::implicit::ImplicitDirectories;
+use super::implicit_directories::ImplicitDirectories;
 use super::reference::{Reference, is_digest};
 use super::unpack;
 use crate::error::{Error, Result};

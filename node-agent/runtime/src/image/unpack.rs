@@ -20,7 +20,7 @@ use rustix::fs::{AtFlags, FileType, Gid, Mode, OFlags, ResolveFlags, Timespec, T
 use sha2::{Digest, Sha256};
 use tar::{Archive, Entry, EntryType};
 
-use super::implicit::ImplicitDirectories;
+use super::implicit_directories::ImplicitDirectories;
 use crate::error::{Error, Result};
 use crate::limits;
 use crate::sys::files::fd_path;
@@ -53,7 +53,10 @@ pub fn unpack(archive: impl Read, directory: &Path) -> Result<Unpacked> {
     let mut directories = Vec::new();
     for entry in archive.entries().map_err(failed)? {
         let mut entry = entry.map_err(failed)?;
-        layer.add(&mut entry, &mut directories).map_err(|error| named(&entry, error)).map_err(failed)?;
+        layer
+            .add(&mut entry, &mut directories)
+            .map_err(|error| with_entry_path(&entry, error))
+            .map_err(failed)?;
     }
     // Adding files changes a directory's mtime, so set directory times last, deepest first.
     for (path, seconds) in directories.iter().rev() {
@@ -68,7 +71,7 @@ pub fn unpack(archive: impl Read, directory: &Path) -> Result<Unpacked> {
     })
 }
 
-fn named(entry: &Entry<'_, impl Read>, error: io::Error) -> io::Error {
+fn with_entry_path(entry: &Entry<'_, impl Read>, error: io::Error) -> io::Error {
     io::Error::new(error.kind(), format!("{}: {error}", String::from_utf8_lossy(&entry.path_bytes())))
 }
 

@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 
 use super::filter::Instruction;
 use super::profile::{Action, Condition, Operator, Profile};
-use super::syscalls::{Architecture, HOST_ARCHITECTURES, newer, number};
+use super::syscalls::{Architecture, HOST_ARCHITECTURES, first_unknown_number, number};
 use crate::error::{Error, Result};
 
 /// The kernel's maximum BPF program length, in instructions.
@@ -129,7 +129,7 @@ fn ranges(profile: &Profile, architecture: Architecture) -> Result<Vec<(u32, Ver
         Action::Errno => result(Action::Errno, Some(NO_SUCH_CALL)),
         _ => default,
     };
-    let newer = newer(architecture);
+    let newer = first_unknown_number(architecture);
     let gap = |number: u32| plain(if number >= newer { unknown } else { default });
     let mut starts = BTreeMap::from([(0, plain(default)), (newer, plain(unknown))]);
     if architecture == Architecture::X86_64 {

@@ -64,7 +64,7 @@ pub fn number(architecture: Architecture, name: &str) -> Option<u32> {
 }
 
 /// Returns the first system call number above all those in `data/syscalls.txt`, ignoring ARM's private range.
-pub fn newer(architecture: Architecture) -> u32 {
+pub fn first_unknown_number(architecture: Architecture) -> u32 {
     const PRIVATE_TO_ARM: u32 = 0x0f_0000;
     let all = TABLE.values().filter_map(|row| row[architecture as usize]);
     all.filter(|number| *number < PRIVATE_TO_ARM).max().map_or(0, |last| last + 1)

@@ -131,7 +131,7 @@ impl Runtime {
         name.keep();
         let id = container.id.clone();
         self.containers.lock().insert(id.clone(), Arc::new(container));
-        self.announce(&id, &sandbox.id, ContainerEventType::ContainerCreatedEvent);
+        self.publish_event(&id, &sandbox.id, ContainerEventType::ContainerCreatedEvent);
         Ok(id)
     }
 
@@ -254,7 +254,7 @@ impl Runtime {
         let sandbox = self.sandbox(&container.sandbox)?;
         let start_error = container.state.borrow().as_ref().and_then(|state| state.start_error.clone());
         if let Some(why) = start_error {
-            self.announce(&container.id, &sandbox.id, ContainerEventType::ContainerStoppedEvent);
+            self.publish_event(&container.id, &sandbox.id, ContainerEventType::ContainerStoppedEvent);
             return Err(Error::Shim(why));
         }
         self.cgroups.update(&container.record.cgroup, &spec::resources::optional(&container.limits()))?;
@@ -313,7 +313,7 @@ impl Runtime {
             files::remove_all(&directory)
         })
         .await?;
-        self.announce(&container.id, &container.sandbox, ContainerEventType::ContainerDeletedEvent);
+        self.publish_event(&container.id, &container.sandbox, ContainerEventType::ContainerDeletedEvent);
         self.containers.lock().remove(&container.id);
         self.release_name(&container.name());
         Ok(())

@@ -155,7 +155,7 @@ impl Runtime {
             Phase::Exited => ContainerEventType::ContainerStoppedEvent,
         };
         if container.apply_state(state) && kind != ContainerEventType::ContainerCreatedEvent {
-            self.announce(&container.id, &container.sandbox, kind);
+            self.publish_event(&container.id, &container.sandbox, kind);
         }
     }
 
@@ -186,6 +186,6 @@ impl Runtime {
             }
             self.apply_state(&container, state);
         }
-        self.announce(&sandbox.id, &sandbox.id, ContainerEventType::ContainerStoppedEvent);
+        self.publish_event(&sandbox.id, &sandbox.id, ContainerEventType::ContainerStoppedEvent);
     }
 }

@@ -228,8 +228,8 @@ impl Runtime {
         name.keep();
         self.sandboxes.lock().insert(id.clone(), sandbox.clone());
         self.follow(sandbox);
-        self.announce(&id, &id, ContainerEventType::ContainerCreatedEvent);
-        self.announce(&id, &id, ContainerEventType::ContainerStartedEvent);
+        self.publish_event(&id, &id, ContainerEventType::ContainerCreatedEvent);
+        self.publish_event(&id, &id, ContainerEventType::ContainerStartedEvent);
         Ok(id)
     }
 
@@ -379,7 +379,7 @@ impl Runtime {
         if let Err(error) = record::update(&sandbox.directory, &record) {
             tracing::warn!(sandbox = sandbox.id, error = error.chain(), "recording a stopped sandbox");
         }
-        self.announce(&sandbox.id, &sandbox.id, ContainerEventType::ContainerStoppedEvent);
+        self.publish_event(&sandbox.id, &sandbox.id, ContainerEventType::ContainerStoppedEvent);
         Ok(())
     }
 
@@ -461,7 +461,7 @@ impl Runtime {
         }
         let _changing = sandbox.changing.lock().await;
         files::remove_all(&sandbox.directory)?;
-        self.announce(&sandbox.id, &sandbox.id, ContainerEventType::ContainerDeletedEvent);
+        self.publish_event(&sandbox.id, &sandbox.id, ContainerEventType::ContainerDeletedEvent);
         self.sandboxes.lock().remove(&sandbox.id);
         self.release_name(&sandbox.name());
         Ok(())

@@ -173,7 +173,7 @@ pub fn has_labels(labels: &HashMap<String, String>, selector: &HashMap<String, S
 
 impl Runtime {
     /// Publishes a CRI event for the container `id`, or for the sandbox itself if `id` equals `sandbox`.
-    pub(super) fn announce(&self, id: &str, sandbox: &str, kind: ContainerEventType) {
+    pub(super) fn publish_event(&self, id: &str, sandbox: &str, kind: ContainerEventType) {
         if self.events.receiver_count() == 0 {
             return;
         }

@@ -24,7 +24,7 @@ impl Client {
         Self { sandbox: sandbox.into(), socket: socket.into() }
     }
 
-    fn gone(&self, reason: impl std::fmt::Display) -> Error {
+    fn disconnected_error(&self, reason: impl std::fmt::Display) -> Error {
         Error::ShimGone { sandbox: self.sandbox.clone(), reason: reason.to_string() }
     }
 
@@ -38,7 +38,7 @@ impl Client {
         };
         let response = tokio::time::timeout(timeout_of(request), exchange).await;
         let stalled = |_| Error::Timeout(format!("the shim of sandbox {} did not respond", self.sandbox));
-        match response.map_err(stalled)?.map_err(|error| self.gone(error))? {
+        match response.map_err(stalled)?.map_err(|error| self.disconnected_error(error))? {
             (_, Reply::Failed(text)) => Err(Error::Shim(text)),
             response => Ok(response),
         }
@@ -58,7 +58,7 @@ impl Client {
     pub async fn describe(&self) -> Result<Description> {
         match self.call(&Request::Describe).await? {
             (_, Reply::Description(description)) => Ok(description),
-            (_, other) => Err(self.gone(format!("unexpected reply {other:?}"))),
+            (_, other) => Err(self.disconnected_error(format!("unexpected reply {other:?}"))),
         }
     }
 
@@ -66,7 +66,7 @@ impl Client {
     pub async fn watch(&self) -> Result<(Description, Changes)> {
         match self.call(&Request::Watch).await? {
             (stream, Reply::Description(description)) => Ok((description, Changes { stream })),
-            (_, other) => Err(self.gone(format!("unexpected reply {other:?}"))),
+            (_, other) => Err(self.disconnected_error(format!("unexpected reply {other:?}"))),
         }
     }
 }

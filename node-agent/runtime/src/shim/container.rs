@@ -16,7 +16,7 @@ use nix::errno::Errno;
 use nix::libc;
 use tokio::sync::{Notify, mpsc, oneshot};
 
-use super::first::{InitExecutor, Plan};
+use super::init_process::{InitExecutor, Plan};
 use super::io::Stream;
 use super::log::{Log, Source};
 use super::protocol::{Create, Frame, Kind, Phase, State, UNKNOWN_EXIT_CODE};
@@ -60,7 +60,7 @@ pub struct Container {
 }
 
 /// Converts a libcontainer error, including its causes.
-pub fn library(error: LibcontainerError) -> Error {
+pub fn libcontainer_error(error: LibcontainerError) -> Error {
     Error::Shim(chain(&error))
 }
 
@@ -191,7 +191,7 @@ impl Shim {
         ContainerBuilder::new(id.to_string(), SyscallType::default())
             .with_executor(first)
             .with_root_path(&self.config.library_root)
-            .map_err(library)
+            .map_err(libcontainer_error)
     }
 
     /// Creates a container. Cleans up on failure.
@@ -260,7 +260,8 @@ impl Shim {
         params.volumes.iter().try_for_each(|volume| mounts::unmount(&volume.place))?;
         let pid =
             library.pid().ok_or_else(|| Error::Shim("the container has no init process".into()))?.as_raw();
-        let process = self.hold(pid).ok_or_else(|| Error::Shim("the init process has exited".into()))?;
+        let process =
+            self.open_pidfd(pid).ok_or_else(|| Error::Shim("the init process has exited".into()))?;
         adjust_oom_score(pid, params.oom_score_adj);
         let state = State::new(params.id.clone(), Phase::Created, pid);
         let container = Rc::new(Container {
@@ -308,7 +309,7 @@ impl Shim {
             if !self.containers.borrow().values().any(runs) {
                 return Err(Error::State(format!("no container of this pod has the process {pid}")));
             }
-            procfs::show(&self.config.command, &pid, &target)?;
+            procfs::mount_container_proc(&self.config.command, &pid, &target)?;
             Ok(target)
         })
     }
@@ -339,7 +340,7 @@ impl Shim {
         match outcome {
             // The process was reparented to the shim when libcontainer's init process exited.
             StartOutcome::Successor(pid) if self.is_child(pid) => {
-                if let Some(process) = self.hold(pid) {
+                if let Some(process) = self.open_pidfd(pid) {
                     container.process.replace(Rc::new(process));
                 }
                 let exit = self.exit_of(pid);
@@ -391,9 +392,10 @@ impl Shim {
         if container.state().phase != Phase::Created {
             return Err(Error::State(format!("container {id} was already started")));
         }
-        let mut library_container = Library::load(self.config.library_root.join(id)).map_err(library)?;
+        let mut library_container =
+            Library::load(self.config.library_root.join(id)).map_err(libcontainer_error)?;
         let _starting = self.begin_start();
-        library_container.start().map_err(library)?;
+        library_container.start().map_err(libcontainer_error)?;
         container.is_becoming_program.set(!container.has_successor);
         // The start signal has been sent. Remove the socket, because any process with access to the file
         // could connect.
@@ -423,7 +425,7 @@ impl Shim {
             .map_err(|_| Error::Timeout(format!("container {id} did not exit after SIGKILL")))?;
         let state = self.config.library_root.join(id);
         if state.exists() {
-            let mut library_container = Library::load(state.clone()).map_err(library)?;
+            let mut library_container = Library::load(state.clone()).map_err(libcontainer_error)?;
             if let Err(error) = library_container.delete(true) {
                 tracing::warn!(id, error = chain(&error), "libcontainer could not delete the container");
                 files::remove_all(&state)?;

@@ -72,7 +72,7 @@ impl Shim {
             (false, true) => Some(rustix::process::Signal::HUP),
             (false, false) => None,
         };
-        Ok(Running { process: self.hold(pid), exit: self.exit_of(pid), ends, disconnect_signal })
+        Ok(Running { process: self.open_pidfd(pid), exit: self.exit_of(pid), ends, disconnect_signal })
     }
 
     /// Starts the process through a helper. Waits asynchronously and with a timeout, so that a frozen

@@ -16,7 +16,7 @@ pub mod client;
 mod container;
 mod enter;
 mod exec;
-mod first;
+mod init_process;
 mod io;
 mod labels;
 mod log;
@@ -110,7 +110,7 @@ fn run(path: &Path, cgroups: Layout) -> Result<()> {
         *program = "/proc/self/exe".into();
     }
     start_log(&config.log)?;
-    leave_parent(&config, &cgroups)?;
+    detach_from_parent(&config, &cgroups)?;
     if let Some(network) = &config.network {
         namespaces::enter_network(network)?;
     }
@@ -152,7 +152,7 @@ fn start_log(path: &Path) -> Result<()> {
         .map_err(|_| Error::State("a log subscriber is already set".into()))
 }
 
-fn leave_parent(config: &Config, cgroups: &Layout) -> Result<()> {
+fn detach_from_parent(config: &Config, cgroups: &Layout) -> Result<()> {
     // `setsid` fails only for a process group leader, which does not need to leave its parent's session.
     let _ = rustix::process::setsid();
     nix::sys::prctl::set_child_subreaper(true).map_err(Error::system("becoming a child subreaper"))?;
@@ -259,7 +259,7 @@ impl Shim {
 
     /// Opens a pidfd for a child to guard against PID reuse. Returns `None` if it was already reaped. Must be
     /// called before yielding to the event loop.
-    fn hold(&self, pid: i32) -> Option<OwnedFd> {
+    fn open_pidfd(&self, pid: i32) -> Option<OwnedFd> {
         let pid = rustix::process::Pid::from_raw(pid).filter(|_| !self.early.borrow().contains_key(&pid))?;
         rustix::process::pidfd_open(pid, PidfdFlags::empty()).ok()
     }

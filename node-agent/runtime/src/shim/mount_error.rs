@@ -7,7 +7,7 @@ use std::fs::File;
 use std::io::{Read, Seek, SeekFrom};
 use std::path::Path;
 
-use super::first::NOT_STARTED;
+use super::init_process::NOT_STARTED;
 use super::protocol::{Phase, State};
 use crate::error::{Error, Result};
 use crate::limits::MOUNT_ERROR_LOG_BYTES_MAX;

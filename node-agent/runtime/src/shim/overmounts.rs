@@ -17,7 +17,7 @@ use serde_json::{Value, json};
 
 use super::propagation::requested_mode;
 use crate::error::{Error, Result};
-use crate::sys::copies::Copy;
+use crate::sys::detached_mounts::Copy;
 
 /// A container's bind mounts in order, each with a clone of its source if this module attaches it.
 #[derive(Debug)]

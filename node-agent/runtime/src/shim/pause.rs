@@ -85,7 +85,7 @@ const READY: &[u8] = b"ready";
 pub fn run(procfs: &str) -> Result<()> {
     mounts::procfs(Path::new(procfs))?;
     close_all_but(&[])?;
-    go_to_an_empty_root()?;
+    pivot_to_empty_root()?;
     ignore_children()?;
     // Close the standard streams on exec, which tells the parent helper process that the pause process is set
     // up.
@@ -95,7 +95,7 @@ pub fn run(procfs: &str) -> Result<()> {
             .map_err(Error::system("setting close-on-exec on the standard streams"))?;
     }
     drop_all_privileges()?;
-    waiting_only()?.install()?;
+    seccomp_filter()?.install()?;
     let report = |text| rustix::io::write(&stdout, text).map_err(Error::system("reporting readiness"));
     report(READY)?;
     let Err(failed) = nix::unistd::execve::<_, &CStr>(PROGRAM, &[PROGRAM], &[]);
@@ -107,7 +107,7 @@ pub fn run(procfs: &str) -> Result<()> {
 const PROGRAM: &CStr = c"/pause";
 
 /// Pivots to an empty root, and leaves the host's mount, IPC, UTS and cgroup namespaces.
-fn go_to_an_empty_root() -> Result<()> {
+fn pivot_to_empty_root() -> Result<()> {
     let namespaces = CloneFlags::CLONE_NEWNS
         | CloneFlags::CLONE_NEWIPC
         | CloneFlags::CLONE_NEWUTS
@@ -151,7 +151,7 @@ fn ignore_children() -> Result<()> {
 
 /// Returns a seccomp filter that allows only the remaining setup and waiting, so a container gains nothing by
 /// taking over this process.
-fn waiting_only() -> Result<Filter> {
+fn seccomp_filter() -> Result<Filter> {
     let profile = serde_json::json!({
         "defaultAction": "SCMP_ACT_ERRNO",
         "syscalls": [{

@@ -55,7 +55,7 @@ pub fn check_mounts(root: &Path, document: &serde_json::Value) -> Result<()> {
 }
 
 /// Mounts the `/proc` of the container that runs `pid` at `target`. `command` is the shim command.
-pub fn show(command: &[String], pid: &str, target: &Path) -> Result<()> {
+pub fn mount_container_proc(command: &[String], pid: &str, target: &Path) -> Result<()> {
     std::fs::create_dir_all(target).map_err(Error::file("creating", target))?;
     let output = sys::helper(command, "show-proc")?
         .arg(pid)

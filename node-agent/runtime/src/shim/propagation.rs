@@ -14,7 +14,7 @@ use rustix::mount::MountPropagationFlags;
 use serde_json::Value;
 
 use crate::error::{Error, Result};
-use crate::sys::copies;
+use crate::sys::detached_mounts;
 
 /// The OCI propagation options and their mount flags.
 const OPTIONS: [(&str, MountPropagationFlags); 3] = [
@@ -57,7 +57,7 @@ fn apply(path: &Path, how: MountPropagationFlags) -> Result<()> {
     let mount =
         durable_file::resolve::openat2(&root, path, OFlags::PATH | OFlags::CLOEXEC, Mode::empty(), resolve)
             .map_err(|error| Error::file("finding the mount at", path)(error.into()))?;
-    copies::propagate(mount.as_fd(), how).map_err(Error::file("setting the propagation of", path))
+    detached_mounts::propagate(mount.as_fd(), how).map_err(Error::file("setting the propagation of", path))
 }
 
 #[cfg(test)]

@@ -9,7 +9,7 @@ use std::rc::Rc;
 use libcontainer::container::builder::ContainerBuilder;
 use libcontainer::error::LibcontainerError;
 
-use super::container::library;
+use super::container::libcontainer_error;
 use super::io::{Stream, pipe, receive_terminal};
 use super::log::Source;
 use crate::error::{Error, Result};
@@ -81,10 +81,11 @@ impl Stdio {
         match self {
             Self::Pipes { theirs: [stdin, stdout, stderr], ours } => {
                 let created = build(builder.with_stdin(stdin).with_stdout(stdout).with_stderr(stderr));
-                Ok((created.map_err(library)?, ours))
+                Ok((created.map_err(libcontainer_error)?, ours))
             }
             Self::Terminal { path, listener } => {
-                let created = build(builder.with_console_socket(Some(path.clone()))).map_err(library);
+                let created =
+                    build(builder.with_console_socket(Some(path.clone()))).map_err(libcontainer_error);
                 let received = created.and_then(|created| Ok((created, receive_terminal(&listener)?)));
                 files::remove_all(&path)?;
                 let (created, terminal) = received?;

@@ -27,7 +27,7 @@ use tokio::sync::Mutex;
 
 use crate::error::{Error, Result};
 use crate::limits::SHIM_START_TIMEOUT;
-use crate::sys::copies::Copy;
+use crate::sys::detached_mounts::Copy;
 
 /// The command-line argument that starts the template process, from which shims are forked.
 pub(super) const ARGUMENT: &str = "template";
@@ -136,7 +136,7 @@ pub(super) fn serve(padding: &str) -> Result<Option<PathBuf>> {
                 // children.
                 unsafe { signal(Signal::SIGCHLD, SigHandler::SigDfl) }
                     .map_err(Error::system("restoring SIGCHLD"))?;
-                leave_streams(&config)?;
+                redirect_stdio(&config)?;
                 // Best effort: the command line is only informational.
                 let _ = replace_last_arguments(ARGUMENT.len() + padding.len() + 2, arguments_of(&config));
                 return Ok(Some(config));
@@ -151,7 +151,7 @@ pub(super) fn serve(padding: &str) -> Result<Option<PathBuf>> {
 
 /// Redirects the standard streams, so that a shim does not keep the template's pipes or the runtime's log
 /// open.
-fn leave_streams(config: &Path) -> Result<()> {
+fn redirect_stdio(config: &Path) -> Result<()> {
     let null = File::options().read(true).write(true).open("/dev/null");
     let null = null.map_err(Error::file("opening", "/dev/null"))?;
     let path = config.with_file_name(ERRORS_FILE);

@@ -119,12 +119,12 @@ pub fn decide(security: &LinuxContainerSecurityContext, available: &Available) -
         }
         // Adding an unknown capability has no effect, as in runc. Dropping an unknown capability is an error,
         // because a misspelled name would silently leave the intended capability enabled.
-        chosen.extend(requested.add_capabilities.iter().filter_map(|name| known(name).ok()));
+        chosen.extend(requested.add_capabilities.iter().filter_map(|name| canonical_name(name).ok()));
         for name in requested.drop_capabilities.iter().filter(|name| !is_all(name)) {
-            chosen.remove(known(name)?);
+            chosen.remove(canonical_name(name)?);
         }
         for name in &requested.add_ambient_capabilities {
-            ambient.insert(known(name)?);
+            ambient.insert(canonical_name(name)?);
         }
     }
     let full = |set: &BTreeSet<&'static str>| -> Vec<String> {
@@ -142,7 +142,7 @@ fn is_all(name: &str) -> bool {
     name.eq_ignore_ascii_case("ALL") || name.eq_ignore_ascii_case("CAP_ALL")
 }
 
-fn known(name: &str) -> Result<&'static str> {
+fn canonical_name(name: &str) -> Result<&'static str> {
     let upper = name.to_ascii_uppercase();
     let bare = upper.strip_prefix("CAP_").unwrap_or(&upper);
     ALL.iter()

@@ -70,8 +70,12 @@ pub fn document(request: &Request<'_>, privileged: bool) -> Result<Vec<Value>> {
         all.push(host_mount(requested)?);
     }
     for requested in config.devices.iter().filter(|requested| !is_in_dev(requested)) {
-        device_node(&requested.host_path, place_of(requested))?;
-        all.push(bind(place_of(requested), &source(&requested.host_path)?, &["bind", "rprivate", "rw"]));
+        device_node(&requested.host_path, container_path(requested))?;
+        all.push(bind(
+            container_path(requested),
+            &source(&requested.host_path)?,
+            &["bind", "rprivate", "rw"],
+        ));
     }
     sort(&mut all);
     Ok(all)
@@ -153,21 +157,21 @@ pub fn devices(config: &ContainerConfig, privileged: bool) -> Result<Vec<Value>>
         host_devices(Path::new("/dev"), 0, &mut all);
     }
     for requested in config.devices.iter().filter(|requested| is_in_dev(requested)) {
-        let node = device_node(&requested.host_path, place_of(requested))?;
+        let node = device_node(&requested.host_path, container_path(requested))?;
         all.retain(|other: &Value| other["path"] != node["path"]);
         all.push(node);
     }
     Ok(all)
 }
 
-fn place_of(requested: &Device) -> &str {
+fn container_path(requested: &Device) -> &str {
     if requested.container_path.is_empty() { &requested.host_path } else { &requested.container_path }
 }
 
 /// Whether a device's path is below `/dev`, the only place where libcontainer creates nodes. Other devices,
 /// such as many block volumes, are bind-mounted.
 fn is_in_dev(requested: &Device) -> bool {
-    Path::new(place_of(requested)).starts_with("/dev")
+    Path::new(container_path(requested)).starts_with("/dev")
 }
 
 /// Returns the OCI entry that exposes a host device at `path`. `host` may be a symlink, as in

@@ -56,8 +56,8 @@ impl<'a> Account<'a> {
     /// `file` names that file in error messages.
     fn id(self, entry: &[&str], file: &str) -> Result<u32> {
         match self {
-            Self::Id(id) => checked(id),
-            Self::Name(name) => checked(
+            Self::Id(id) => validate_ids(id),
+            Self::Name(name) => validate_ids(
                 number(entry, 2)
                     .ok_or_else(|| Error::Invalid(format!("the image has no {name:?} in {file}")))?,
             ),
@@ -95,7 +95,7 @@ impl Accounts {
         let listed =
             entry.first().filter(|_| !is_strict).map_or_else(Vec::new, |login| self.groups_of(login));
         let all = listed.iter().chain(&security.supplemental_groups);
-        let mut groups = all.map(|id| checked(*id)).collect::<Result<Vec<_>>>()?;
+        let mut groups = all.map(|id| validate_ids(*id)).collect::<Result<Vec<_>>>()?;
         // Also add the primary group as a supplementary group. Otherwise a process could leave the group by
         // running a setgid binary, and bypass permissions that deny access to that group (CVE-2023-25173).
         groups.push(gid);
@@ -118,7 +118,7 @@ fn number(fields: &[&str], position: usize) -> Option<i64> {
 
 /// Validates the range of every container UID and GID. The kernel treats 4294967295 as "no change", which
 /// would leave the process as root.
-fn checked(id: i64) -> Result<u32> {
+fn validate_ids(id: i64) -> Result<u32> {
     let valid = u32::try_from(id).ok().filter(|id| *id <= USER_ID_MAX);
     valid.ok_or_else(|| {
         Error::Invalid(format!("user and group ids must be between 0 and {USER_ID_MAX}, not {id}"))

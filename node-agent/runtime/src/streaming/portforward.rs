@@ -34,7 +34,7 @@ pub async fn serve(backend: &dyn Backend, sandbox: &str, io: impl AsyncRead + As
             tokio::select! {
                 stream = incoming.accept() => {
                     let Some(stream) = stream else { break };
-                    running.push(greet(stream, halves.len() < SPDY_STREAMS_MAX).boxed());
+                    running.push(accept_stream(stream, halves.len() < SPDY_STREAMS_MAX).boxed());
                 }
                 Some(greeted) = running.next() => {
                     if let Some((data, error)) = greeted.and_then(|stream| pair(&mut halves, stream)) {
@@ -123,7 +123,7 @@ fn refusal(port: impl std::fmt::Display, sandbox: &str, problem: &Error) -> Stri
 }
 
 /// Accepts a data or error stream if there is capacity, and resets it otherwise.
-async fn greet(stream: Stream, has_room: bool) -> Option<Stream> {
+async fn accept_stream(stream: Stream, has_room: bool) -> Option<Stream> {
     let is_known = matches!(stream.header("streamtype"), Some("data" | "error"));
     if is_known && has_room {
         stream.accept().await;

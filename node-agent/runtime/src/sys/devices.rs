@@ -21,7 +21,7 @@ use crate::error::{Error, Result};
 
 /// A device allowlist entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Allowed {
+struct AllowedDevice {
     /// Block or character device.
     kind: u32,
     /// The major number, or `None` for any.
@@ -75,11 +75,13 @@ fn is_initial_user_namespace() -> bool {
     map.split_whitespace().eq(["0", "0", "4294967295"])
 }
 
-fn allowed(rules: &[&Value]) -> Vec<Allowed> {
-    let mut all: Vec<Allowed> =
-        KINDS.iter().map(|(_, kind)| Allowed { kind: *kind, major: None, minor: None, access: 1 }).collect();
+fn allowed(rules: &[&Value]) -> Vec<AllowedDevice> {
+    let mut all: Vec<AllowedDevice> = KINDS
+        .iter()
+        .map(|(_, kind)| AllowedDevice { kind: *kind, major: None, minor: None, access: 1 })
+        .collect();
     let character = KINDS[1].1;
-    all.extend(ALWAYS.map(|(major, minor)| Allowed {
+    all.extend(ALWAYS.map(|(major, minor)| AllowedDevice {
         kind: character,
         major: Some(major),
         minor,
@@ -90,7 +92,7 @@ fn allowed(rules: &[&Value]) -> Vec<Allowed> {
         let letters = rule["access"].as_str().unwrap_or_default();
         let access = ACCESS.iter().filter(|(letter, _)| letters.contains(*letter)).map(|(_, bit)| bit).sum();
         let (_, kind) = KINDS.iter().find(|(letter, _)| rule["type"] == *letter)?;
-        Some(Allowed { kind: *kind, major: number("major"), minor: number("minor"), access })
+        Some(AllowedDevice { kind: *kind, major: number("major"), minor: number("minor"), access })
     }));
     all
 }
@@ -123,7 +125,7 @@ const WANTED: u8 = 3;
 const MAJOR: u8 = 4;
 const MINOR: u8 = 5;
 
-fn program(allowed: &[Allowed]) -> Vec<Instruction> {
+fn program(allowed: &[AllowedDevice]) -> Vec<Instruction> {
     let one = |code, to: u8, from: u8, offset, constant| Instruction {
         code,
         registers: from << 4 | to,

@@ -1,7 +1,7 @@
 //! System interfaces that libcontainer does not cover: namespaces, mounts, cgroups and files.
 
 pub mod cgroup;
-pub mod copies;
+pub mod detached_mounts;
 pub mod devices;
 pub mod files;
 pub mod mounts;

@@ -10,7 +10,7 @@ use rustix::fs::{FileType, Mode, OFlags, ResolveFlags};
 use rustix::mount::{MountFlags, MountPropagationFlags, UnmountFlags};
 use serde::{Deserialize, Serialize};
 
-use super::copies::Copy;
+use super::detached_mounts::Copy;
 use super::files::fd_path;
 use super::namespaces::Users;
 use crate::error::{Error, Result};
@@ -53,7 +53,7 @@ impl Overlay {
         // overlay is mounted.
         let layers = self.upper.with_file_name("layers");
         fs::create_dir_all(&layers).map_err(Error::file("creating", &layers))?;
-        owned(Copy::of(&self.layers_dir)?, users, &self.layers_dir)?.put(&layers)?;
+        apply_id_mapping(Copy::of(&self.layers_dir)?, users, &self.layers_dir)?.put(&layers)?;
         let mounted = self.mount_from(&layers);
         unmount(&layers)?;
         mounted
@@ -125,12 +125,12 @@ pub struct IdmappedVolume {
 impl IdmappedVolume {
     /// Mounts the volume with the pod's ID mapping.
     pub fn mount(&self, users: &Users) -> Result<()> {
-        owned(Copy::of_all(&self.source)?, users, &self.source)?.put(&self.place)
+        apply_id_mapping(Copy::of_all(&self.source)?, users, &self.source)?.put(&self.place)
     }
 }
 
 /// Applies a pod's ID mapping to a mount that was cloned from `path`.
-fn owned(copy: Copy, users: &Users, path: &Path) -> Result<Copy> {
+fn apply_id_mapping(copy: Copy, users: &Users, path: &Path) -> Result<Copy> {
     let namespace = fs::File::open(&users.namespace)
         .map_err(Error::file("opening the user namespace", &users.namespace))?;
     let error = match copy.idmapped(namespace.as_fd()) {
@@ -205,7 +205,7 @@ pub fn unmount(target: &Path) -> Result<()> {
 
 /// Unmounts everything at or below a directory, newest first.
 pub fn unmount_below(directory: &Path) -> Result<()> {
-    let mut points = below(directory).map_err(Error::file("reading", "/proc/self/mountinfo"))?;
+    let mut points = mount_points_under(directory).map_err(Error::file("reading", "/proc/self/mountinfo"))?;
     while let Some(point) = points.pop() {
         unmount(&point)?;
     }
@@ -213,7 +213,7 @@ pub fn unmount_below(directory: &Path) -> Result<()> {
 }
 
 /// Mount points at or below a directory, in the order in which they were mounted.
-pub fn below(directory: &Path) -> io::Result<Vec<PathBuf>> {
+pub fn mount_points_under(directory: &Path) -> io::Result<Vec<PathBuf>> {
     let table = fs::read("/proc/self/mountinfo")?;
     let points = table
         .split(|byte| *byte == b'\n')
@@ -270,7 +270,7 @@ mod tests {
         fs::create_dir_all(&hidden).unwrap();
         bind(&hidden, &hidden).unwrap();
         bind(&outer, &outer).unwrap();
-        let (shared, points) = (share(&hidden), below(&outer).unwrap());
+        let (shared, points) = (share(&hidden), mount_points_under(&outer).unwrap());
         let table = fs::read_to_string("/proc/self/mountinfo").unwrap();
         unmount(&outer).and(unmount(&hidden)).unwrap();
         shared.unwrap();

@@ -83,16 +83,16 @@ impl Pins {
         let directory = fs::create_dir_all(PUBLISHED_DIR).and_then(|()| fs::canonicalize(PUBLISHED_DIR));
         // `ip netns add` may later mount the directory on itself, and unmounts must then reach both copies.
         mounts::share(&directory.map_err(Error::file("creating", PUBLISHED_DIR))?)?;
-        pin(&self.network(), &self.published())
+        pin(&self.network(), &self.published_path())
     }
 
     /// Returns the path with which the network namespace is attached and detached.
     pub fn attached_network(&self) -> PathBuf {
-        let published = self.published();
+        let published = self.published_path();
         if published.exists() { published } else { self.network() }
     }
 
-    fn published(&self) -> PathBuf {
+    fn published_path(&self) -> PathBuf {
         format!("{PUBLISHED_DIR}/cni-{}", self.directory.file_name().unwrap_or_default().display()).into()
     }
 
@@ -120,8 +120,9 @@ impl Pins {
         let created = match plan.users {
             Some(ids) => self.create_with_users(plan, ids, command),
             None => std::thread::scope(|scope| {
-                let result =
-                    scope.spawn(|| plan.make().and_then(|()| self.pin("/proc/thread-self/ns", plan)));
+                let result = scope.spawn(|| {
+                    plan.unshare_and_configure().and_then(|()| self.pin("/proc/thread-self/ns", plan))
+                });
                 result
                     .join()
                     .unwrap_or_else(|_| Err(Error::State("the namespace creation thread panicked".into())))
@@ -182,7 +183,7 @@ impl Pins {
 
     /// Unpins the namespaces. Each is destroyed when its last process exits.
     pub fn remove(&self) -> Result<()> {
-        let published = self.published();
+        let published = self.published_path();
         if published.exists() {
             mounts::unmount(&published)?;
             files::remove_all(&published)?;
@@ -203,7 +204,7 @@ impl Plan {
     }
 
     /// Moves the calling thread into new namespaces and configures them.
-    fn make(&self) -> Result<()> {
+    fn unshare_and_configure(&self) -> Result<()> {
         nix::sched::unshare(self.flags()).map_err(Error::system("creating namespaces"))?;
         if self.network {
             rustix::system::sethostname(self.hostname.as_bytes())
@@ -247,7 +248,7 @@ pub fn main() -> Result<()> {
     rustix::thread::set_thread_groups(&[]).map_err(failed)?;
     rustix::thread::set_thread_res_gid(Gid::ROOT, Gid::ROOT, Gid::ROOT).map_err(failed)?;
     rustix::thread::set_thread_res_uid(Uid::ROOT, Uid::ROOT, Uid::ROOT).map_err(failed)?;
-    plan.make()?;
+    plan.unshare_and_configure()?;
     report().map_err(failed)?;
     input.read_to_string(&mut text).map(|_| ()).map_err(failed)
 }

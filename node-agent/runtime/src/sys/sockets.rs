@@ -13,7 +13,7 @@ const SOCKET_PATH_BYTES_MAX: usize = 107;
 
 /// Returns an alias for `path` within the length limit. The returned directory must stay open while the alias
 /// is in use.
-fn short(path: &Path) -> std::io::Result<(PathBuf, Option<File>)> {
+fn short_alias(path: &Path) -> std::io::Result<(PathBuf, Option<File>)> {
     if path.as_os_str().len() <= SOCKET_PATH_BYTES_MAX {
         return Ok((path.to_path_buf(), None));
     }
@@ -27,7 +27,7 @@ fn short(path: &Path) -> std::io::Result<(PathBuf, Option<File>)> {
 /// Binds a non-blocking listener, replacing any stale socket. Only the owner can connect.
 pub fn bind(path: &Path) -> Result<UnixListener> {
     super::files::remove_all(path)?;
-    let bound = short(path).and_then(|(name, _directory)| {
+    let bound = short_alias(path).and_then(|(name, _directory)| {
         let listener = UnixListener::bind(&name)?;
         std::fs::set_permissions(name, Permissions::from_mode(0o600))?;
         listener.set_nonblocking(true)?;
@@ -38,7 +38,7 @@ pub fn bind(path: &Path) -> Result<UnixListener> {
 
 /// Connects to a socket and returns a non-blocking stream.
 pub fn connect(path: &Path) -> std::io::Result<UnixStream> {
-    let (name, _directory) = short(path)?;
+    let (name, _directory) = short_alias(path)?;
     let stream = UnixStream::connect(name)?;
     stream.set_nonblocking(true)?;
     Ok(stream)

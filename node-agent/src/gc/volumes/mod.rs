@@ -107,7 +107,7 @@ impl Collector {
         for (name, order) in orders {
             outcome = outcome.and(self.execute(&name, order).await);
         }
-        outcome.and(self.on_disk(Directory::erase_condemned).await)
+        outcome.and(self.on_disk(Directory::erase_marked).await)
     }
 
     async fn execute(&self, name: &str, order: Order) -> Result<(), Error> {
@@ -172,7 +172,7 @@ impl Collector {
                 outcome = outcome.and(self.review(entry.name, step, period).await);
             }
         }
-        outcome.and(self.on_disk(Directory::erase_condemned).await)
+        outcome.and(self.on_disk(Directory::erase_marked).await)
     }
 
     async fn review(&self, name: String, step: Duration, period: Duration) -> Result<(), Error> {

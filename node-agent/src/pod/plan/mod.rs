@@ -97,7 +97,7 @@ impl Plan {
         have_stopped
     }
 
-    pub(super) fn waits(&mut self, name: &str, reason: &str, message: String) {
+    pub(super) fn set_waiting(&mut self, name: &str, reason: &str, message: String) {
         self.waiting.insert(name.to_owned(), Waiting { reason: reason.to_owned(), message });
     }
 }

@@ -95,7 +95,7 @@ pub(super) fn clear_earlier_rounds(context: Context<'_>, plan: &mut Plan) -> boo
             end(context, plan, seen, 0, format!("Stopping container {name} to restart all containers"), true);
             is_clear = false;
         } else {
-            plan.waits(name, "RestartingAllContainers", String::new());
+            plan.set_waiting(name, "RestartingAllContainers", String::new());
         }
     }
     is_clear

@@ -84,7 +84,7 @@ fn ephemeral_containers(context: Context<'_>, plan: &mut Plan, sandbox_id: &str)
             || known.iter().flatten().any(|s| s.name == name && s.container_id.is_some())
     };
     for container in spec::ephemeral(pod).iter().filter(|c| !has_run(&c.name)) {
-        bring_up(context, plan, sandbox_id, Role::Ephemeral, container);
+        plan_start(context, plan, sandbox_id, Role::Ephemeral, container);
     }
 }
 
@@ -108,7 +108,7 @@ fn init_containers(context: Context<'_>, plan: &mut Plan, sandbox_id: &str) -> b
                 Some(running) if running.state == State::Running => {
                     keep_size(context, plan, container, running)
                 }
-                _ => bring_up(context, plan, sandbox_id, Role::Init, container),
+                _ => plan_start(context, plan, sandbox_id, Role::Init, container),
             }
             return false;
         }
@@ -126,11 +126,11 @@ fn sidecar(
 ) -> bool {
     match seen {
         Some(running) if running.state == State::Running => {
-            keep(context, plan, container, running);
+            check_running(context, plan, container, running);
             context.memory.health.get(&running.id).is_some_and(|h| h.started)
         }
         _ => {
-            bring_up(context, plan, sandbox_id, Role::Sidecar, container);
+            plan_start(context, plan, sandbox_id, Role::Sidecar, container);
             false
         }
     }
@@ -141,14 +141,14 @@ fn regular_containers(context: Context<'_>, plan: &mut Plan, sandbox_id: &str) {
     for container in spec::regular(pod) {
         match observed.newest(&container.name) {
             Some(running) if running.state == State::Running && running.sandbox_id == sandbox_id => {
-                keep(context, plan, container, running);
+                check_running(context, plan, container, running);
             }
             Some(stray) if stray.state == State::Running => {
                 let message = format!("Stopping container {}", container.name);
                 kill(context, plan, stray, spec::grace_s(pod), message);
             }
             seen if seen.is_none_or(|seen| restart::is_due(context, plan.round, container, seen)) => {
-                bring_up(context, plan, sandbox_id, Role::Regular, container);
+                plan_start(context, plan, sandbox_id, Role::Regular, container);
             }
             _ => {}
         }
@@ -156,7 +156,7 @@ fn regular_containers(context: Context<'_>, plan: &mut Plan, sandbox_id: &str) {
 }
 
 /// Stops a running container if it failed a probe or its spec changed.
-fn keep(context: Context<'_>, plan: &mut Plan, container: &ContainerSpec, running: &Container) {
+fn check_running(context: Context<'_>, plan: &mut Plan, container: &ContainerSpec, running: &Container) {
     let Context { pod, memory, .. } = context;
     let name = &container.name;
     let health = memory.health.get(&running.id).copied().unwrap_or_default();
@@ -222,7 +222,13 @@ pub(super) fn end(
 }
 
 /// Plans a container start, unless a backoff or prerequisite delays it.
-fn bring_up(context: Context<'_>, plan: &mut Plan, sandbox_id: &str, role: Role, container: &ContainerSpec) {
+fn plan_start(
+    context: Context<'_>,
+    plan: &mut Plan,
+    sandbox_id: &str,
+    role: Role,
+    container: &ContainerSpec,
+) {
     let Context { pod, observed, memory, now } = context;
     let name = &container.name;
     if memory.busy.contains(&Key::Start(name.clone())) {
@@ -251,7 +257,7 @@ fn bring_up(context: Context<'_>, plan: &mut Plan, sandbox_id: &str, role: Role,
         let delay = go_duration::format(memory.restarts.delay(name));
         let message =
             format!("back-off {delay} restarting failed container={name} pod={}", spec::full_name(pod));
-        plan.waits(name, "CrashLoopBackOff", message);
+        plan.set_waiting(name, "CrashLoopBackOff", message);
         return plan.wake_at(until);
     }
     // Resize the pod's cgroup before starting the container. A failed resize does not block the start.
@@ -281,12 +287,12 @@ fn wait_for_retry(plan: &mut Plan, container: &ContainerSpec, failure: &StartFai
     if failure.reason == "ErrImagePull" && now >= shown_until {
         let image = container.image.as_deref().unwrap_or("");
         let message = format!("Back-off pulling image {image:?}: ErrImagePull: {}", failure.message);
-        plan.waits(&container.name, "ImagePullBackOff", message);
+        plan.set_waiting(&container.name, "ImagePullBackOff", message);
     } else {
         if failure.reason == "ErrImagePull" {
             plan.wake_at(shown_until);
         }
-        plan.waits(&container.name, &failure.reason, failure.message.clone());
+        plan.set_waiting(&container.name, &failure.reason, failure.message.clone());
     }
 }
 

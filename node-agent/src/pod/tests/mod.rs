@@ -35,7 +35,7 @@ use crate::{
     pod::{
         allocation::{Allocations, Amount},
         report, status,
-        supervisor::{Order, Supervisor},
+        supervisor::{StopRequest, Supervisor},
     },
     pull_records::PullRecords,
     references::References,
@@ -57,7 +57,7 @@ struct Node {
     set_back: Arc<Mutex<Duration>>,
     dir: tempfile::TempDir,
     agent: Option<(CancellationToken, TaskTracker)>,
-    orders: Option<mpsc::Sender<Order>>,
+    orders: Option<mpsc::Sender<StopRequest>>,
     isolated: Isolated,
     measurements: Measurements,
     probe_pauses: crate::probe::Pauses,

@@ -7,7 +7,7 @@ use super::{Node, Pod, is_ready, phase};
 use crate::{
     limits,
     manifest::MIRROR,
-    pod::{plan::Stop, supervisor::Order},
+    pod::{plan::Stop, supervisor::StopRequest},
 };
 
 fn manifest(image: &str) -> String {
@@ -64,7 +64,7 @@ async fn an_evicted_pod_fails_and_releases_its_resources() {
         grace_s: Some(limits::EVICTION_GRACE_S),
         ..Stop::new("Evicted", "The node was low on resource: memory. ")
     };
-    let order = Order { uid: pod.metadata.uid.clone().unwrap(), stop };
+    let order = StopRequest { uid: pod.metadata.uid.clone().unwrap(), stop };
     node.orders.as_ref().unwrap().send(order).await.unwrap();
     let pod = node.wait_for_pod("failed", |p| phase(p) == "Failed").await;
     let status = pod.status.unwrap();
@@ -93,7 +93,7 @@ async fn disk_pressure_removes_pod_files_and_the_pod_stays_terminated() {
         // A runtime may need free disk space to stop a sandbox.
         node.runtime.refuse("stop_sandbox", 3, crate::cri::Error::new(crate::cri::Kind::Failed, "no space"));
         let stop = Stop { discards_files: true, ..Stop::new("Evicted", "") };
-        node.orders.as_ref().unwrap().send(Order { uid, stop }).await.unwrap();
+        node.orders.as_ref().unwrap().send(StopRequest { uid, stop }).await.unwrap();
         node.wait_until("the logs are gone", || !logs.exists()).await;
         assert!(!scratch.exists() && node.runtime.counts().1 == 0);
         tokio::time::sleep(limits::POD_RESYNC).await;
@@ -112,7 +112,7 @@ async fn a_shutdown_makes_a_pod_unready_first_and_leaves_no_trace_if_interrupted
         let uid = node.wait_for_pod("ready", is_ready).await.metadata.uid.unwrap();
         let not_before = Some(node.clock.now() + limits::SHUTDOWN_ENDPOINTS_DELAY_MAX);
         let stop = Stop { is_disruption: true, not_before, ..Stop::new("Terminated", "shutdown") };
-        node.orders.as_ref().unwrap().send(Order { uid, stop }).await.unwrap();
+        node.orders.as_ref().unwrap().send(StopRequest { uid, stop }).await.unwrap();
         node.wait_for_pod("unready", |pod| !is_ready(pod)).await;
         assert_eq!(node.count("stop_container"), 0);
         if !is_interrupted {

@@ -12,7 +12,7 @@ use crate::{
         plan::Key,
     },
     probe::{
-        self, Health, Probed,
+        self, Health, ProbeTarget,
         check::{ProbeResult, Subject},
     },
     spec::{self, Role},
@@ -26,7 +26,7 @@ impl Worker {
             observed.containers.iter().filter(|c| c.state == State::Running).collect();
         let stopping = self.memory.removed || spec::is_deleting(&pod) || self.memory.stopped.is_some();
         let probed = running.iter().filter(|_| !stopping).filter_map(|c| self.probed(observed, c));
-        let probed: Vec<Probed> = probed.collect();
+        let probed: Vec<ProbeTarget> = probed.collect();
         if !stopping {
             self.probes.reconcile(probed);
         }
@@ -45,7 +45,7 @@ impl Worker {
         }
     }
 
-    fn probed(&self, observed: &Observed, container: &Container) -> Option<Probed> {
+    fn probed(&self, observed: &Observed, container: &Container) -> Option<ProbeTarget> {
         let (role, spec) = spec::container(&self.pod, &container.name)?;
         let starting = self.memory.busy.contains(&Key::Start(container.name.clone()));
         if matches!(role, Role::Init | Role::Ephemeral) || starting || !probe::has_any(&spec) {
@@ -59,7 +59,7 @@ impl Worker {
                 .is_some_and(|(_, id)| id == container.id)
         };
         let before = rows.into_iter().find(is_this).map(|s| (s.started.unwrap_or(false), s.ready));
-        Some(Probed {
+        Some(ProbeTarget {
             subject: Subject {
                 runtime: Arc::clone(&self.shared.runtime),
                 container: Arc::new(spec.into_owned()),

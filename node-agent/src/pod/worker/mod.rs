@@ -166,10 +166,10 @@ impl Worker {
     /// Runs until the pod is removed from both the API and the node, or until shutdown.
     pub async fn run(mut self: Box<Self>, shutdown: CancellationToken) {
         // Box the future, because each wrapping future would otherwise reserve space for another copy of it.
-        shutdown.run_until_cancelled(Box::pin(self.work())).await;
+        shutdown.run_until_cancelled(Box::pin(self.run_loop())).await;
     }
 
-    async fn work(&mut self) {
+    async fn run_loop(&mut self) {
         let mut starting_since = self.is_pending().then(Instant::now);
         let mut operation = "create";
         loop {
@@ -334,7 +334,7 @@ impl Worker {
         let mut reported_reasons = BTreeMap::new();
         for (name, waiting) in &plan.waiting {
             if self.reported_reasons.get(name) != Some(&waiting.reason) {
-                self.announce(name, &waiting.reason);
+                self.record_backoff_events(name, &waiting.reason);
             }
             reported_reasons.insert(name.clone(), waiting.reason.clone());
         }
@@ -342,7 +342,7 @@ impl Worker {
     }
 
     /// Records events when a container enters a backoff.
-    fn announce(&self, name: &str, reason: &str) {
+    fn record_backoff_events(&self, name: &str, reason: &str) {
         let events = self.events();
         match reason {
             "CrashLoopBackOff" => {

@@ -60,7 +60,7 @@ impl Layout {
 
     /// Translates a `/var/lib/kubelet` path to the local path.
     pub fn local_path(&self, path: &Path) -> PathBuf {
-        host_paths::rebased(path, KUBELET, &self.root).unwrap_or_else(|| path.to_owned())
+        host_paths::replace_prefix(path, KUBELET, &self.root).unwrap_or_else(|| path.to_owned())
     }
 
     /// Returns the directory of a pod's published CSI volumes.

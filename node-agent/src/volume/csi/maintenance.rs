@@ -27,7 +27,7 @@ use crate::{
     limits,
     shared::Shared,
     spec,
-    volume::{Failure, fill::StatsCollector},
+    volume::{Failure, usage_stats::StatsCollector},
 };
 
 /// Claim resize states that require expansion on the node.
@@ -59,7 +59,7 @@ pub async fn run(shared: Arc<Shared>, pods: Informer<Pod>, shutdown: Cancellatio
         loop {
             tokio::time::sleep(limits::VOLUME_UPKEEP).await;
             let used = pods.list().into_iter().flat_map(|pod| of_pod(&shared, &pod));
-            let kept = stream::iter(used.collect::<Vec<_>>()).map(|used| keep(&shared, used));
+            let kept = stream::iter(used.collect::<Vec<_>>()).map(|used| maintain_volume(&shared, used));
             let kept: Vec<_> = kept.buffer_unordered(limits::VOLUMES_AT_ONCE_MAX).collect().await;
             let mut usages = Usages::new();
             for (uid, usage) in kept.into_iter().flatten() {
@@ -73,14 +73,14 @@ pub async fn run(shared: Arc<Shared>, pods: Informer<Pod>, shutdown: Cancellatio
 }
 
 /// A CSI volume mounted by a pod.
-struct Used {
+struct MountedVolume {
     pod: Arc<Pod>,
     /// The volume from the pod spec.
     volume: core::Volume,
     record: Record,
 }
 
-fn of_pod(shared: &Shared, pod: &Arc<Pod>) -> Vec<Used> {
+fn of_pod(shared: &Shared, pod: &Arc<Pod>) -> Vec<MountedVolume> {
     let (layout, uid) = (shared.csi.layout(), spec::uid(pod));
     let records = record::of_pod(layout, uid).unwrap_or_default();
     let pod_dir = shared.options.pod_dir(uid);
@@ -88,17 +88,17 @@ fn of_pod(shared: &Shared, pod: &Arc<Pod>) -> Vec<Used> {
         let target = layout.target(uid, &record.volume());
         let mut all = spec::of(pod).volumes.iter().flatten();
         let volume = all.find(|volume| crate::volume::root(&pod_dir, volume) == target)?.clone();
-        Some(Used { pod: Arc::clone(pod), volume, record })
+        Some(MountedVolume { pod: Arc::clone(pod), volume, record })
     };
     records.into_iter().filter_map(of).collect()
 }
 
-async fn keep(shared: &Arc<Shared>, used: Used) -> Option<(String, Usage)> {
+async fn maintain_volume(shared: &Arc<Shared>, used: MountedVolume) -> Option<(String, Usage)> {
     let (uid, name) = (spec::uid(&used.pod).to_owned(), &used.record.name);
     let driver = shared.csi.find(&used.record.driver).ok()?;
     let capabilities = driver.capabilities().await.ok()?;
     let volume = used.record.volume();
-    let turn = shared.csi.turn(&volume).await;
+    let turn = shared.csi.lock_volume(&volume).await;
     // The pod may have been torn down in the meantime, and its volume must not be republished.
     let present = record::of_pod(shared.csi.layout(), &uid).ok()?;
     if !present.contains(&used.record) {
@@ -130,7 +130,7 @@ async fn keep(shared: &Arc<Shared>, used: Used) -> Option<(String, Usage)> {
     }
 }
 
-impl Used {
+impl MountedVolume {
     fn usage(&self, reported: &[v1::VolumeUsage]) -> Usage {
         let of = |unit: v1::volume_usage::Unit| {
             let row = reported.iter().find(|row| row.unit == unit as i32);

@@ -134,7 +134,7 @@ impl Drivers {
     }
 
     /// Acquires the volume's lock.
-    async fn turn(&self, volume: &Volume) -> OwnedSemaphorePermit {
+    async fn lock_volume(&self, volume: &Volume) -> OwnedSemaphorePermit {
         self.turns.lock(key(volume)).await
     }
 

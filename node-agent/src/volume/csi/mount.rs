@@ -64,7 +64,7 @@ pub async fn set_up(
     } else {
         attachment::Context::new()
     };
-    let _turn = shared.csi.turn(volume).await;
+    let _turn = shared.csi.lock_volume(volume).await;
     if !record.is_asked {
         refuse_second_pod(shared, pod, volume).await?;
     }

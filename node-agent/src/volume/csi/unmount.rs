@@ -22,7 +22,7 @@ pub async fn all(shared: &Arc<Shared>, pod_uid: &str) -> Result<(), Error> {
     release_sub_paths(shared, pod_uid).await?;
     let mut failed = None;
     for record in records {
-        if let Err(why) = one(shared, pod_uid, &record).await {
+        if let Err(why) = unmount_volume(shared, pod_uid, &record).await {
             failed.get_or_insert(Error::TearDown(record.name, Box::new(why)));
         }
     }
@@ -44,9 +44,9 @@ async fn release_sub_paths(shared: &Shared, pod_uid: &str) -> Result<(), Error> 
     tokio::task::spawn_blocking(release).await?.map_err(Error::SubPaths)
 }
 
-async fn one(shared: &Arc<Shared>, pod_uid: &str, record: &Record) -> Result<(), Error> {
+async fn unmount_volume(shared: &Arc<Shared>, pod_uid: &str, record: &Record) -> Result<(), Error> {
     let volume = record.volume();
-    let _turn = shared.csi.turn(&volume).await;
+    let _turn = shared.csi.lock_volume(&volume).await;
     if record.is_asked {
         let driver = shared.csi.find(&volume.driver)?;
         let target = shared.csi.layout().target(pod_uid, &volume);

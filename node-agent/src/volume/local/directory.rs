@@ -170,9 +170,9 @@ impl Directory {
         if !exists(&paths.trashed)? {
             return Err(Error::NotInTrash(name.to_owned()));
         }
-        paths.condemn()?;
+        paths.mark_for_erasure()?;
         drop(lock);
-        self.erase_condemned()
+        self.erase_marked()
     }
 
     /// The directory that contains the volumes.
@@ -240,7 +240,7 @@ impl Directory {
             return paths.remove_record().map(|()| true);
         }
         match paths.read_record().filter(|record| record.is_of(cluster, claim_uid)) {
-            Some(record) if record.is_ephemeral => paths.condemn()?,
+            Some(record) if record.is_ephemeral => paths.mark_for_erasure()?,
             Some(_) => paths.write_waited(Duration::ZERO)?,
             None => warn!(
                 volume = name,
@@ -270,14 +270,14 @@ impl Directory {
         match paths.read_waited().filter(|_| is_ours) {
             // Compare before adding `step`, because the volume entered the trash partway through its first
             // interval.
-            Some(waited) if waited >= period => paths.condemn(),
+            Some(waited) if waited >= period => paths.mark_for_erasure(),
             Some(waited) => paths.write_waited(waited.saturating_add(step)),
             None => remove_file(&paths.waited),
         }
     }
 
     /// Erases the volumes marked for erasure. This can take minutes, so it does not hold the lock.
-    pub(crate) fn erase_condemned(&self) -> Result<(), Error> {
+    pub(crate) fn erase_marked(&self) -> Result<(), Error> {
         let (trash, mut outcome) = (self.volumes.join(TRASH), Ok(()));
         for path in entries(&trash).map_err(failed("list", &trash))? {
             if path.file_name().is_some_and(|name| name.to_string_lossy().starts_with(ERASING)) {
@@ -348,7 +348,7 @@ impl Paths {
     }
 
     /// Irreversibly marks the volume for erasure.
-    fn condemn(&self) -> Result<(), Error> {
+    fn mark_for_erasure(&self) -> Result<(), Error> {
         rename(&self.trashed, &self.erasing)?;
         info!(path = %self.trashed.display(), "erasing a volume");
         // An interrupted backup may have left its temporary reflink copy behind.

@@ -29,7 +29,7 @@ impl Compaction {
                 let before = consensus.metrics.borrow_watched().snapshot;
                 consensus.raft.trigger().snapshot().await.map_err(|fatal| consensus.fatal(&fatal))?;
                 let built = consensus
-                    .reached(|metrics| metrics.snapshot >= target || metrics.snapshot > before)
+                    .wait_for_metrics(|metrics| metrics.snapshot >= target || metrics.snapshot > before)
                     .await;
                 built?;
                 // openraft builds one snapshot at a time, so the completed one may have started before
@@ -47,7 +47,7 @@ impl Compaction {
 
     /// Waits until openraft's snapshot covers all entries before `next`. A timeout is not an error.
     pub(crate) async fn wait_snapshot(&self, next: u64, within: Duration) -> Result<(), Error> {
-        let known = self.consensus.reached(|metrics| next_index(&metrics.snapshot) >= next);
+        let known = self.consensus.wait_for_metrics(|metrics| next_index(&metrics.snapshot) >= next);
         tokio::time::timeout(within, known).await.unwrap_or(Ok(()))
     }
 
@@ -77,7 +77,7 @@ impl Compaction {
         let lags = |next: u64| claimable.is_some_and(|first| next < first.min(positions.durable));
         let mut too_far = others.clone();
         too_far.retain(|(_, next)| lags(*next));
-        let first = retention.first_kept(&positions);
+        let first = retention.first_retained(&positions);
         let Some(last) = first.and_then(|first| first.checked_sub(1)) else { return Ok(()) };
         // On a full disk, openraft's core may be blocked waiting for space (to write a vote, for example) and
         // unable to purge. Purge the log directly in that case.

@@ -59,7 +59,7 @@ impl Consensus {
     }
 
     /// Waits until openraft stops and returns the reason. Cancel-safe.
-    pub(crate) async fn ended(&self) -> Error {
+    pub(crate) async fn wait_until_stopped(&self) -> Error {
         // The server metrics channel closes when openraft stops. The full metrics change more often.
         let mut server_metrics = self.server_metrics.clone();
         while server_metrics.changed().await.is_ok() {}
@@ -70,7 +70,10 @@ impl Consensus {
     }
 
     /// Returns once the metrics satisfy `condition`. Cancel-safe.
-    pub(super) async fn reached(&self, condition: impl Fn(&RaftMetrics<Types>) -> bool) -> Result<(), Error> {
+    pub(super) async fn wait_for_metrics(
+        &self,
+        condition: impl Fn(&RaftMetrics<Types>) -> bool,
+    ) -> Result<(), Error> {
         let mut metrics = self.metrics.clone();
         while !condition(&metrics.borrow_and_update()) {
             metrics.changed().await.map_err(|_| Error::Stopped)?;

@@ -157,7 +157,7 @@ impl Leadership {
         }
         let result = self.consensus.raft.trigger().transfer_leader(to.0).await;
         result.map_err(|fatal| self.consensus.fatal(&fatal))?;
-        let moved = self.consensus.reached(|metrics| metrics.current_leader == Some(to.0));
+        let moved = self.consensus.wait_for_metrics(|metrics| metrics.current_leader == Some(to.0));
         match tokio::time::timeout(limits::TRANSFER_MAX, moved).await {
             Ok(moved) => Ok(moved.map(|()| Outcome::Done)?),
             Err(_) => Err(Error::Membership(format!("member {to} did not take over")).into()),
@@ -197,7 +197,8 @@ impl Leadership {
     /// Best effort, with a timeout.
     pub(crate) async fn hand_over(&self) {
         let Some(successor) = self.offer().await else { return };
-        let moved = self.consensus.reached(|metrics| metrics.current_leader != Some(self.consensus.id.0));
+        let moved =
+            self.consensus.wait_for_metrics(|metrics| metrics.current_leader != Some(self.consensus.id.0));
         if tokio::time::timeout(limits::HAND_OVER_MAX, moved).await.is_err() {
             tracing::info!(%successor, "leadership transfer timed out; the other members will hold an election");
         }
@@ -208,10 +209,10 @@ impl Leadership {
         self.aside.load(Ordering::Relaxed)
     }
 
-    /// Gives up leadership and does not campaign until [`step_back_in`](Self::step_back_in). Starts a
+    /// Gives up leadership and does not campaign until [`resume_elections`](Self::resume_elections). Starts a
     /// leadership transfer, rejects leader-only requests and stops heartbeats, so that the other members hold
     /// an election if the transfer fails.
-    pub(crate) async fn step_aside(&self) {
+    pub(crate) async fn step_down(&self) {
         self.aside.store(true, Ordering::Relaxed);
         let config = self.consensus.raft.runtime_config();
         config.elect(false);
@@ -222,8 +223,8 @@ impl Leadership {
         }
     }
 
-    /// Resumes the elections and heartbeats that `step_aside` stopped during a disk stall.
-    pub(crate) fn step_back_in(&self) {
+    /// Resumes the elections and heartbeats that `step_down` stopped during a disk stall.
+    pub(crate) fn resume_elections(&self) {
         let config = self.consensus.raft.runtime_config();
         config.elect(true);
         config.heartbeat(true);

@@ -138,7 +138,9 @@ impl Membership {
             let is_near = matched > 0 && next.saturating_sub(matched) <= limits::PROMOTE_LAG_MAX;
             is_near && self.consensus.is_responsive(metrics, id.0) && self.has_quorum(metrics, &voters)
         };
-        match tokio::time::timeout(limits::PROMOTE_CATCH_UP_MAX, self.consensus.reached(caught_up)).await {
+        match tokio::time::timeout(limits::PROMOTE_CATCH_UP_MAX, self.consensus.wait_for_metrics(caught_up))
+            .await
+        {
             Ok(reached) => Ok(reached?),
             Err(_) => Err(Error::Membership(LEARNER_BEHIND.to_owned()).into()),
         }
@@ -151,7 +153,9 @@ impl Membership {
         others.retain(|other| *other != id.0);
         let dispensable = |metrics: &RaftMetrics<Types>| self.has_quorum(metrics, &others);
         // Wait, because a newly elected leader has not heard from all members yet.
-        match tokio::time::timeout(self.consensus.silence_max, self.consensus.reached(dispensable)).await {
+        match tokio::time::timeout(self.consensus.silence_max, self.consensus.wait_for_metrics(dispensable))
+            .await
+        {
             Ok(reached) => Ok(reached?),
             Err(_) => Err(Error::Unhealthy.into()),
         }

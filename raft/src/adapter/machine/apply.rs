@@ -19,7 +19,7 @@ use crate::state_machine::{Batch, CommandBytes, Committed, LogIndex, StateMachin
 const ACTION: &str = "applying to the state";
 
 /// An entry whose proposer may wait for the response.
-struct Waiting {
+struct PendingEntry {
     id: LogId,
     is_command: bool,
     responder: Option<ApplyResponder<Types>>,
@@ -28,7 +28,7 @@ struct Waiting {
 /// Entries that are applied together.
 pub(super) struct EntryBatch {
     commands: Vec<Committed>,
-    waiting: Vec<Waiting>,
+    waiting: Vec<PendingEntry>,
     bytes: usize,
     /// Whether the batch accepts no more entries, because its last entry is a membership change or a command
     /// that may modify a large amount of data.
@@ -73,16 +73,16 @@ impl EntryBatch {
                 false
             }
         };
-        self.waiting.push(Waiting { id, is_command, responder });
+        self.waiting.push(PendingEntry { id, is_command, responder });
     }
 }
 
 /// Splits a batch into two halves. `before` and `after` are the state machine's positions before and after
 /// the batch. Only the last entry can change the membership, so the position between the halves uses the
 /// membership of `before`.
-fn halves(
+fn split_in_half(
     mut commands: Vec<Committed>,
-    mut waiting: Vec<Waiting>,
+    mut waiting: Vec<PendingEntry>,
     before: Position,
     after: Position,
 ) -> [EntryBatch; 2] {
@@ -135,7 +135,9 @@ impl Machine {
                 };
                 match self.blocking(ACTION, apply).await? {
                     Ok(responses) => responses,
-                    Err(commands) => return Ok(Some(halves(commands, waiting, self.position(), position))),
+                    Err(commands) => {
+                        return Ok(Some(split_in_half(commands, waiting, self.position(), position)));
+                    }
                 }
             }
         };
@@ -150,7 +152,7 @@ impl Machine {
         self.shared.applied.send_replace(next);
         self.shared.unflushed.add(bytes as u64);
         let mut responses = responses.into_iter();
-        for Waiting { is_command, responder, .. } in waiting {
+        for PendingEntry { is_command, responder, .. } in waiting {
             let response = if is_command { responses.next().unwrap_or_default() } else { Bytes::new() };
             if let Some(responder) = responder {
                 responder.send(response);

@@ -79,7 +79,7 @@ impl Unflushed {
     }
 
     /// Waits until at least `bytes_max` bytes are unflushed. Cancel-safe.
-    async fn exceeded(&self) {
+    async fn wait_for_bytes(&self) {
         loop {
             self.exceeded.notified().await;
             // Recheck the size, because the notification may predate the last flush.
@@ -141,7 +141,7 @@ impl Machine {
 
     /// Waits until enough bytes have been applied to require a flush. Cancel-safe.
     pub(crate) async fn flush_due(&self) {
-        self.shared.unflushed.exceeded().await;
+        self.shared.unflushed.wait_for_bytes().await;
     }
 
     /// Waits until a flush has completed since the last call, and returns the first index that is not yet

@@ -164,7 +164,7 @@ impl AppendResponses {
         Some(match frame {
             Ok(frame) => {
                 connection.peer_metrics.received(frame.payload.len());
-                codec::decode_owned(&frame.payload).map(convert::appended).map_err(malformed)
+                codec::decode_owned(&frame.payload).map(convert::append_result).map_err(malformed)
             }
             Err(status) => Err(stream_error(status)),
         })

@@ -39,7 +39,7 @@ impl NetworkFactory {
 
     fn connection(&self, target: u64, member: &Member, lane: Lane) -> Connection {
         let target = MemberId(target);
-        self.peers.learn(target, &member.peer_url);
+        self.peers.set_url(target, &member.peer_url);
         Connection {
             peers: self.peers.clone(),
             lagging: self.lagging.clone(),

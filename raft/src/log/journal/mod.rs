@@ -78,7 +78,7 @@ pub(super) fn entry_bytes(entry: &Entry) -> u64 {
 }
 
 /// Returns how many of `entries` fit in the next record, but at least one.
-fn fitting(entries: &[Entry]) -> usize {
+fn count_fitting(entries: &[Entry]) -> usize {
     let mut bytes = 0;
     let fit = entries.iter().take_while(|entry| {
         bytes += entry_bytes(entry);
@@ -136,7 +136,7 @@ impl Journal {
     pub(super) fn append(&mut self, entries: &[Entry]) {
         let mut rest = entries;
         while let Some(first) = rest.first() {
-            let (together, others) = rest.split_at(fitting(rest));
+            let (together, others) = rest.split_at(count_fitting(rest));
             for entry in together {
                 let continues = self.head.last.is_none_or(|last| entry.id.index == last.index + 1);
                 assert!(

@@ -131,7 +131,7 @@ impl Remote {
         self.kv.shared.endpoints.set_healthy(at, !is_unhealthy);
         let (credentials, responses) = match opened {
             Ok((Some(credentials), Ok(response))) => (credentials, response.into_inner()),
-            Ok((credentials, Err(status))) => return Err(self.refused(credentials, status).await),
+            Ok((credentials, Err(status))) => return Err(self.classify_error(credentials, status).await),
             Ok((None, Ok(_))) => unreachable!("a request is sent only after a successful login"),
             Err(_elapsed) => return Err(Ok(Status::unavailable("timed out opening the watch"))),
         };
@@ -155,7 +155,7 @@ impl Remote {
         };
         match response {
             Ok(Some(response)) if response.canceled => {
-                Err(self.canceled(connection.credentials, &response).await)
+                Err(self.classify_cancellation(connection.credentials, &response).await)
             }
             Ok(Some(response)) => {
                 self.take(response);
@@ -163,12 +163,16 @@ impl Remote {
                 Ok(())
             }
             Ok(None) => Err(Ok(Status::unavailable("the watch stream ended"))),
-            Err(status) => Err(self.refused(Some(connection.credentials), status).await),
+            Err(status) => Err(self.classify_error(Some(connection.credentials), status).await),
         }
     }
 
     /// Classifies an error as retryable (`Ok`), possibly after a new login, or as fatal (`Err`).
-    async fn refused(&mut self, credentials: Option<Credentials>, status: Status) -> Result<Status, Error> {
+    async fn classify_error(
+        &mut self,
+        credentials: Option<Credentials>,
+        status: Status,
+    ) -> Result<Status, Error> {
         let Some(denial) = Denial::of_status(status.message()) else { return Ok(status) };
         let renewed = match &credentials {
             Some(credentials) => self.kv.shared.token_cache.renew(credentials, status.message()).await,
@@ -182,7 +186,7 @@ impl Remote {
     }
 
     /// Classifies a server-side watch cancellation as retryable (`Ok`) or fatal (`Err`).
-    async fn canceled(
+    async fn classify_cancellation(
         &mut self,
         credentials: Credentials,
         response: &pb::WatchResponse,
@@ -196,7 +200,7 @@ impl Remote {
         if Denial::of_status(message).is_none() {
             return Err(Error::Invalid(format!("the watch was refused: {reason}")));
         }
-        self.refused(Some(credentials), Status::unauthenticated(message)).await
+        self.classify_error(Some(credentials), Status::unauthenticated(message)).await
     }
 
     fn take(&mut self, response: pb::WatchResponse) {

@@ -66,6 +66,6 @@ fn render(global: &GlobalFlags, listed: pb::AlarmResponse) -> Output {
     }
     let list: Value =
         listed.alarms.iter().map(|one| json!({ "memberID": one.member_id, "alarm": one.alarm })).collect();
-    let message = output::listed(listed.header.as_ref(), "alarms", list);
-    Output::new(simple, message, fields).sent(&listed)
+    let message = output::list_json(listed.header.as_ref(), "alarms", list);
+    Output::new(simple, message, fields).with_protobuf(&listed)
 }

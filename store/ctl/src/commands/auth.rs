@@ -55,7 +55,7 @@ pub async fn run(command: Command, out: &mut (dyn Write + Send)) -> Result<(), E
             let mut fields = global.fields(response.header.as_ref());
             fields.value("Enabled", response.enabled);
             fields.value("AuthRevision", response.auth_revision);
-            global.print(&Output::new(simple, message, fields).sent(&response), out)
+            global.print(&Output::new(simple, message, fields).with_protobuf(&response), out)
         }
     }
 }

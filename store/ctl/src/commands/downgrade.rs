@@ -49,5 +49,5 @@ pub async fn run(command: Command, out: &mut (dyn Write + Send)) -> Result<(), E
     let message = json!({ "header": header(response.header.as_ref()), "version": response.version });
     let mut fields = global.fields(response.header.as_ref());
     fields.quoted("Version", response.version.as_bytes());
-    global.print(&Output::new(simple, message, fields).sent(&response), out)
+    global.print(&Output::new(simple, message, fields).with_protobuf(&response), out)
 }

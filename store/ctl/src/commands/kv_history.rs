@@ -52,7 +52,7 @@ pub enum Command {
     },
 }
 
-fn moment(text: &str) -> Result<PointInTime, Error> {
+fn parse_point_in_time(text: &str) -> Result<PointInTime, Error> {
     point_in_time::parse(text, now_unix_ms()).map_err(Error::Usage)
 }
 
@@ -73,12 +73,12 @@ pub async fn run(command: Command, out: &mut (dyn Write + Send)) -> Result<(), E
         Command::Diff { global, keys, from, to } => diff(&global, &keys, &from, &to, out).await,
         Command::Undelete { global, keys, at, force } => {
             let (key, range_end) = keys.range_to_change()?;
-            let at = at.as_deref().map(moment).transpose()?.map(|at| {
+            let at = at.as_deref().map(parse_point_in_time).transpose()?.map(|at| {
                 message(at).unwrap_or(pb::Moment { moment: Some(pb::moment::Moment::Revision(0)) })
             });
             let mut client = HistoryClient::new(global.connection.connect_without_timeout().await?);
             let done = client.undelete(pb::UndeleteRequest { key, range_end, at, force }).await?.into_inner();
-            global.print(&undeleted(done), out)
+            global.print(&undelete_output(done), out)
         }
     }
 }
@@ -89,13 +89,13 @@ pub async fn range_at(
     range: RangeRequest,
     at: &str,
 ) -> Result<RangeResponse, Error> {
-    let request = pb::RangeAtRequest { at: message(moment(at)?), range: Some(range) };
+    let request = pb::RangeAtRequest { at: message(parse_point_in_time(at)?), range: Some(range) };
     let member = connection.connect().await?;
     let mut client = HistoryClient::new(member).max_decoding_message_size(connection.response_bytes_max());
     Ok(client.range(request).await?.into_inner())
 }
 
-fn undeleted(done: pb::UndeleteResponse) -> Output {
+fn undelete_output(done: pb::UndeleteResponse) -> Output {
     let pb::UndeleteResponse { keys, transactions, revision } = done;
     let simple = format!("{keys} keys restored in {transactions} transactions, revision {revision}\n");
     let message = json!({ "keys": keys, "transactions": transactions, "revision": revision });
@@ -103,7 +103,7 @@ fn undeleted(done: pb::UndeleteResponse) -> Output {
     fields.value("Keys", keys);
     fields.value("Transactions", transactions);
     fields.value("Revision", revision);
-    Output::new(simple, message, fields).sent(&done)
+    Output::new(simple, message, fields).with_protobuf(&done)
 }
 
 async fn diff(
@@ -114,21 +114,26 @@ async fn diff(
     out: &mut (dyn Write + Send),
 ) -> Result<(), Error> {
     let (key, range_end) = keys.range()?;
-    let request = pb::DiffRequest { key, range_end, from: message(moment(from)?), to: message(moment(to)?) };
+    let request = pb::DiffRequest {
+        key,
+        range_end,
+        from: message(parse_point_in_time(from)?),
+        to: message(parse_point_in_time(to)?),
+    };
     let member = global.connection.connect().await?;
     let mut client = HistoryClient::new(member).max_decoding_message_size(4 * RECORD_BYTES_MAX);
     let mut stream = client.diff(request).await?.into_inner();
     while let Some(piece) = stream.message().await? {
         // Print each difference immediately, because the full diff may not fit in memory.
         for difference in piece.differences {
-            global.print(&differing(difference, global.hex), out)?;
+            global.print(&format_difference(difference, global.hex), out)?;
         }
     }
     Ok(())
 }
 
 /// Formats one changed key with its old and new values.
-fn differing(difference: pb::Difference, hex: bool) -> Output {
+fn format_difference(difference: pb::Difference, hex: bool) -> Output {
     let pb::Difference { before, after } = &difference;
     let (mut simple, mut message, mut fields) = (Vec::new(), json!({}), Fields::none(hex));
     let mut line = |mark: &str, bytes: &[u8]| {
@@ -157,5 +162,5 @@ fn differing(difference: pb::Difference, hex: bool) -> Output {
     }
     fields.gap();
     Output::new(simple, message, fields)
-        .sent(&pb::DiffResponse { differences: vec![difference], ..Default::default() })
+        .with_protobuf(&pb::DiffResponse { differences: vec![difference], ..Default::default() })
 }

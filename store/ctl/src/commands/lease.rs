@@ -74,7 +74,7 @@ pub async fn run(command: Command, out: &mut (dyn Write + Send)) -> Result<(), E
             message["Error"] = response.error.clone().into();
             let simple = format!("lease {:016x} granted with TTL({}s)\n", response.id, response.ttl);
             let fields = fields(&global, response.header.as_ref(), response.id, response.ttl);
-            global.print(&Output::new(simple, message, fields).sent(&response), out)
+            global.print(&Output::new(simple, message, fields).with_protobuf(&response), out)
         }
         Command::Revoke { global, lease } => {
             let mut client = global.connection.lease_client(global.connection.connect().await?);
@@ -99,7 +99,7 @@ pub async fn run(command: Command, out: &mut (dyn Write + Send)) -> Result<(), E
             let leases: Value = ids.map(|id| json!({ "id": id })).collect();
             let mut message = header(response.header.as_ref());
             message["leases"] = leases;
-            global.print(&Output::new(simple, message, fields).sent(&response), out)
+            global.print(&Output::new(simple, message, fields).with_protobuf(&response), out)
         }
         Command::KeepAlive { global, lease, once } => keep_alive(&global, lease, once, out).await,
     }
@@ -131,7 +131,7 @@ fn time_to_live(global: &GlobalFlags, response: &pb::LeaseTimeToLiveResponse, ke
     response.keys.iter().for_each(|key| fields.quoted("Key", key));
     if response.ttl < 0 {
         let simple = format!("lease {:016x} already expired\n", response.id);
-        return Output::new(simple, message, fields).sent(response);
+        return Output::new(simple, message, fields).with_protobuf(response);
     }
     let mut simple = format!(
         "lease {:016x} granted with TTL({}s), remaining({}s)",
@@ -143,7 +143,7 @@ fn time_to_live(global: &GlobalFlags, response: &pb::LeaseTimeToLiveResponse, ke
         simple.extend([b", attached keys([", &joined[..], b"])"].concat());
     }
     simple.push(b'\n');
-    Output::new(simple, message, fields).sent(response)
+    Output::new(simple, message, fields).with_protobuf(response)
 }
 
 async fn keep_alive(
@@ -198,7 +198,7 @@ async fn keep_alive_on_one(
         message["TTL"] = response.ttl.into();
         let simple = format!("lease {:016x} keepalived with TTL({})\n", response.id, response.ttl);
         let fields = fields(global, response.header.as_ref(), response.id, response.ttl);
-        global.print(&Output::new(simple, message, fields).sent(&response), out)?;
+        global.print(&Output::new(simple, message, fields).with_protobuf(&response), out)?;
         out.flush()?;
         if once {
             return Ok(());

@@ -85,26 +85,26 @@ pub async fn run(command: Command, out: &mut (dyn Write + Send)) -> Result<(), E
             let mut client = ClusterClient::new(global.connection.connect().await?);
             let request = pb::MemberAddRequest { peer_ur_ls: urls(&peer_urls), is_learner: learner };
             let response = client.member_add(request).await?.into_inner();
-            global.print(&added(&name, &response, global.hex), out)
+            global.print(&add_output(&name, &response, global.hex), out)
         }
         Command::Promote { global, id } => {
             let mut client = ClusterClient::new(global.connection.connect().await?);
             let response = client.member_promote(pb::MemberPromoteRequest { id }).await?.into_inner();
             let done = changed(id, "promoted in", response.header.as_ref(), &response.members, global.hex);
-            global.print(&done.sent(&response), out)
+            global.print(&done.with_protobuf(&response), out)
         }
         Command::Update { global, id, peer_urls } => {
             let mut client = ClusterClient::new(global.connection.connect().await?);
             let request = pb::MemberUpdateRequest { id, peer_ur_ls: urls(&peer_urls) };
             let response = client.member_update(request).await?.into_inner();
             let done = changed(id, "updated in", response.header.as_ref(), &response.members, global.hex);
-            global.print(&done.sent(&response), out)
+            global.print(&done.with_protobuf(&response), out)
         }
         Command::Remove { global, id } => {
             let mut client = ClusterClient::new(global.connection.connect().await?);
             let response = client.member_remove(pb::MemberRemoveRequest { id }).await?.into_inner();
             let done = changed(id, "removed from", response.header.as_ref(), &response.members, global.hex);
-            global.print(&done.sent(&response), out)
+            global.print(&done.with_protobuf(&response), out)
         }
     }
 }
@@ -175,7 +175,7 @@ fn list(response: &pb::MemberListResponse, hex: bool) -> Output {
     let header = header_json(response.header.as_ref(), hex);
     let message = json!({ "header": header, "members": members(&response.members, hex) });
     let fields = fields(response.header.as_ref(), &response.members, hex);
-    Output::new(simple, message, fields).sent(response).table(TITLES, rows)
+    Output::new(simple, message, fields).with_protobuf(response).table(TITLES, rows)
 }
 
 fn cluster_id(header: Option<&pb::ResponseHeader>) -> u64 {
@@ -196,7 +196,7 @@ fn changed(
 
 /// Formats the result of `member add`. As in etcdctl, it ends with the environment variables for starting the
 /// new member.
-fn added(name: &str, response: &pb::MemberAddResponse, hex: bool) -> Output {
+fn add_output(name: &str, response: &pb::MemberAddResponse, hex: bool) -> Output {
     let member = response.member.clone().unwrap_or_default();
     let what = if member.is_learner { "added as learner to" } else { "added to" };
     let changed = changed(member.id, what, response.header.as_ref(), &response.members, hex);
@@ -212,5 +212,5 @@ fn added(name: &str, response: &pb::MemberAddResponse, hex: bool) -> Output {
         member.peer_ur_ls.join(","),
     );
     simple.extend(environment.bytes());
-    Output::new(simple, message, fields).sent(response)
+    Output::new(simple, message, fields).with_protobuf(response)
 }

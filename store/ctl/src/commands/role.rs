@@ -14,7 +14,7 @@ use super::GlobalFlags;
 use super::key_flags::prefix_range;
 use crate::Error;
 use crate::output::fields::Fields;
-use crate::output::{Output, base64, listed};
+use crate::output::{Output, base64, list_json};
 
 /// Manage roles.
 #[derive(Clone, Debug, clap::Subcommand)]
@@ -126,20 +126,20 @@ pub async fn run(command: Command, out: &mut (dyn Write + Send)) -> Result<(), E
             let mut client = AuthClient::new(global.connection.connect().await?);
             let response = client.role_get(request).await?.into_inner();
             let perm: Value = response.perm.iter().map(permission).collect();
-            let message = listed(response.header.as_ref(), "perm", perm);
+            let message = list_json(response.header.as_ref(), "perm", perm);
             let mut fields = global.fields(response.header.as_ref());
             permission_fields(&response, &mut fields);
-            let simple = described(&name, &response);
-            global.print(&Output::new(simple, message, fields).sent(&response), out)
+            let simple = format_role(&name, &response);
+            global.print(&Output::new(simple, message, fields).with_protobuf(&response), out)
         }
         Command::List(global) => {
             let mut client = AuthClient::new(global.connection.connect().await?);
             let response = client.role_list(pb::AuthRoleListRequest {}).await?.into_inner();
             let simple: String = response.roles.iter().map(|name| format!("{name}\n")).collect();
-            let message = listed(response.header.as_ref(), "roles", json!(response.roles));
+            let message = list_json(response.header.as_ref(), "roles", json!(response.roles));
             let mut fields = global.fields(response.header.as_ref());
             fields.names("Roles", &response.roles);
-            global.print(&Output::new(simple, message, fields).sent(&response), out)
+            global.print(&Output::new(simple, message, fields).with_protobuf(&response), out)
         }
         Command::GrantPermission { global, name, kind, keys } => {
             let (key, range_end) = keys.range();
@@ -197,7 +197,7 @@ pub fn permission_fields(role: &pb::AuthRoleGetResponse, fields: &mut Fields) {
 }
 
 /// Formats a role for the `simple` output format.
-pub fn described(name: &str, role: &pb::AuthRoleGetResponse) -> String {
+pub fn format_role(name: &str, role: &pb::AuthRoleGetResponse) -> String {
     let of_kind = |kinds: [Type; 2]| {
         let wanted =
             role.perm.iter().filter(|own| kinds.iter().any(|kind| own.perm_type == i32::from(*kind)));

@@ -187,7 +187,7 @@ pub async fn run(command: Command, out: &mut (dyn Write + Send)) -> Result<(), E
 }
 
 async fn save_stopped(data_dir: &Path, path: &Path, out: &mut (dyn Write + Send)) -> Result<(), Error> {
-    let header = stopped::image(data_dir, path, &beside(path, ".scratch")).await?;
+    let header = stopped::image(data_dir, path, &hidden_sibling(path, ".scratch")).await?;
     writeln!(
         out,
         "Snapshot saved at {}: revision {}, {} keys",
@@ -199,7 +199,7 @@ async fn save_stopped(data_dir: &Path, path: &Path, out: &mut (dyn Write + Send)
 }
 
 /// Returns a hidden sibling of `path` with the suffix `ending`.
-fn beside(path: &Path, ending: &str) -> PathBuf {
+fn hidden_sibling(path: &Path, ending: &str) -> PathBuf {
     let mut name = OsString::from(".");
     name.push(path.file_name().unwrap_or_default());
     name.push(ending);
@@ -354,7 +354,7 @@ impl Restore {
         let source = Source::of(&self.source)?;
         self.etcdutl.check(source)?;
         let data_dir = self.data_dir.clone().unwrap_or_else(|| format!("{}.kontiki", self.name).into());
-        let (image, scratch) = (beside(&data_dir, ".image"), beside(&data_dir, ".scratch"));
+        let (image, scratch) = (hidden_sibling(&data_dir, ".image"), hidden_sibling(&data_dir, ".scratch"));
         if let Some(above) = data_dir.parent().filter(|_| source != Source::Image) {
             std::fs::create_dir_all(above)?;
         }
@@ -398,7 +398,7 @@ impl Restore {
             name: self.name.clone(),
             members: self.members()?,
             cluster_token: self.initial_cluster_token.clone(),
-            moment: self.moment()?,
+            moment: self.restore_point()?,
             bump: self.bump_revision,
             mark_compacted: self.mark_compacted,
         })?;
@@ -415,7 +415,7 @@ impl Restore {
         Ok(())
     }
 
-    fn moment(&self) -> Result<PointInTime, Error> {
+    fn restore_point(&self) -> Result<PointInTime, Error> {
         match (&self.revision, &self.time) {
             (Some(revision), _) => Ok(PointInTime::Revision(*revision)),
             (None, None) => Ok(PointInTime::Newest),

@@ -94,7 +94,7 @@ async fn lines<T>(
 fn compare(line: &str) -> Result<pb::Compare, Error> {
     let malformed = || Error::Input(format!("malformed comparison: {line}"));
     let (target, rest) = line.split_once('(').ok_or_else(malformed)?;
-    let (key, rest) = go_strings::unquoted(rest.trim_start()).ok_or_else(malformed)?;
+    let (key, rest) = go_strings::parse_quoted(rest.trim_start()).ok_or_else(malformed)?;
     let rest = rest.strip_prefix(')').ok_or_else(malformed)?.trim_start();
     let (order, rest) = rest.split_once(char::is_whitespace).ok_or_else(malformed)?;
     let result = match order {
@@ -104,7 +104,7 @@ fn compare(line: &str) -> Result<pb::Compare, Error> {
         ">" => CompareResult::Greater,
         _ => return Err(malformed()),
     };
-    let (value, rest) = go_strings::unquoted(rest.trim_start()).ok_or_else(malformed)?;
+    let (value, rest) = go_strings::parse_quoted(rest.trim_start()).ok_or_else(malformed)?;
     if !rest.trim().is_empty() {
         return Err(malformed());
     }
@@ -133,7 +133,7 @@ fn compare(line: &str) -> Result<pb::Compare, Error> {
 
 fn request(line: &str) -> Result<pb::RequestOp, Error> {
     let malformed = |why: String| Error::Input(format!("invalid txn request: {line}{why}"));
-    let words = go_strings::words(line).ok_or_else(|| malformed(String::new()))?;
+    let words = go_strings::split_words(line).ok_or_else(|| malformed(String::new()))?;
     let parsed = RequestLine::try_parse_from(words).map_err(|error| {
         // Keep only the first line of clap's error. The rest is usage text.
         malformed(error.to_string().lines().next().map(|why| format!(" ({why})")).unwrap_or_default())

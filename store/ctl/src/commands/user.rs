@@ -9,10 +9,10 @@ use proto::etcd::etcdserverpb::auth_client::AuthClient;
 use serde_json::{Value, json};
 
 use super::GlobalFlags;
-use super::role::{self, described};
+use super::role::{self, format_role};
 use crate::Error;
 use crate::connection::password_prompt;
-use crate::output::{Output, listed};
+use crate::output::{Output, list_json};
 
 /// Manage users.
 #[derive(Clone, Debug, clap::Subcommand)]
@@ -112,10 +112,10 @@ pub async fn run(command: Command, out: &mut (dyn Write + Send)) -> Result<(), E
             let mut client = AuthClient::new(global.connection.connect().await?);
             let response = client.user_list(pb::AuthUserListRequest {}).await?.into_inner();
             let simple: String = response.users.iter().map(|name| format!("{name}\n")).collect();
-            let message = listed(response.header.as_ref(), "users", json!(response.users));
+            let message = list_json(response.header.as_ref(), "users", json!(response.users));
             let mut fields = global.fields(response.header.as_ref());
             fields.names("Users", &response.users);
-            global.print(&Output::new(simple, message, fields).sent(&response), out)
+            global.print(&Output::new(simple, message, fields).with_protobuf(&response), out)
         }
         Command::Passwd { global, name, interactive } => {
             let password = read_password(&name, interactive)?;
@@ -157,14 +157,14 @@ async fn get(
     let mut client = AuthClient::new(global.connection.connect().await?);
     let response = client.user_get(pb::AuthUserGetRequest { name: name.clone() }).await?.into_inner();
     let mut simple = format!("User: {name}\n");
-    let mut message = listed(response.header.as_ref(), "roles", json!(response.roles));
+    let mut message = list_json(response.header.as_ref(), "roles", json!(response.roles));
     let mut fields = global.fields(response.header.as_ref());
     fields.names("Roles", &response.roles);
     if detail {
         let mut permissions = serde_json::Map::new();
         for role in &response.roles {
             let found = client.role_get(pb::AuthRoleGetRequest { role: role.clone() }).await?.into_inner();
-            simple += &format!("\n{}", described(role, &found));
+            simple += &format!("\n{}", format_role(role, &found));
             role::permission_fields(&found, &mut fields);
             permissions.insert(role.clone(), found.perm.iter().map(role::permission).collect::<Value>());
         }
@@ -173,5 +173,5 @@ async fn get(
         let roles: String = response.roles.iter().map(|role| format!(" {role}")).collect();
         simple += &format!("Roles:{roles}\n");
     }
-    global.print(&Output::new(simple, message, fields).sent(&response), out)
+    global.print(&Output::new(simple, message, fields).with_protobuf(&response), out)
 }

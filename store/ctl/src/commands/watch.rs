@@ -25,7 +25,7 @@ use tonic::{Request, Streaming};
 use super::GlobalFlags;
 use super::key_flags::KeyFlags;
 use crate::Error;
-use crate::go_strings::{quoted, words};
+use crate::go_strings::{quoted, split_words};
 use crate::limits::RETRY_INTERVAL;
 use crate::output::kv_responses;
 
@@ -205,7 +205,7 @@ async fn next_response(stream: &mut Option<Stream>) -> Result<pb::WatchResponse,
 }
 
 fn parse(line: &str) -> Result<InputLine, String> {
-    let words = words(line).ok_or("a quote is not closed")?;
+    let words = split_words(line).ok_or("a quote is not closed")?;
     if words.is_empty() {
         return Err("watch and progress supported".to_owned());
     }

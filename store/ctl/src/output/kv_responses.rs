@@ -54,7 +54,7 @@ pub fn get(reply: &pb::RangeResponse, style: Style) -> Output {
         true => format!("{}\n", reply.count).into_bytes(),
         false => reply.kvs.iter().flat_map(|kv| style.lines(kv)).collect(),
     };
-    Output::new(simple, message, fields).sent(reply)
+    Output::new(simple, message, fields).with_protobuf(reply)
 }
 
 /// Formats a `put` response.
@@ -67,7 +67,7 @@ pub fn put(reply: &pb::PutResponse, style: Style) -> Output {
         simple.extend(style.lines(before));
         fields.key_value("Prev", before);
     }
-    Output::new(simple, message, fields).sent(reply)
+    Output::new(simple, message, fields).with_protobuf(reply)
 }
 
 /// Formats a `del` response.
@@ -84,7 +84,7 @@ pub fn delete(reply: &pb::DeleteRangeResponse, style: Style) -> Output {
         simple.extend(reply.prev_kvs.iter().flat_map(|kv| style.lines(kv)));
         reply.prev_kvs.iter().for_each(|kv| fields.key_value("Prev", kv));
     }
-    Output::new(simple, message, fields).sent(reply)
+    Output::new(simple, message, fields).with_protobuf(reply)
 }
 
 /// Formats a `txn` response. Each operation's response is formatted as usual, after an empty line.
@@ -114,7 +114,7 @@ pub fn txn(reply: &pb::TxnResponse, style: Style) -> Output {
     if !responses.is_empty() {
         message["responses"] = responses.into();
     }
-    Output::new(simple, message, fields).sent(reply)
+    Output::new(simple, message, fields).with_protobuf(reply)
 }
 
 /// Returns whether an event is a deletion, and its type name.
@@ -157,5 +157,5 @@ pub fn watch(reply: &pb::WatchResponse, style: Style) -> Output {
     });
     // Clear the watch ID, which this client assigns only to multiplex watches in interactive mode (`-i`).
     let reply = &pb::WatchResponse { watch_id: 0, ..reply.clone() };
-    Output::new(simple, message, fields).sent(reply)
+    Output::new(simple, message, fields).with_protobuf(reply)
 }

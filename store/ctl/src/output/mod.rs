@@ -69,11 +69,11 @@ impl Output {
     pub fn done(simple: impl Into<Vec<u8>>, head: Option<&pb::ResponseHeader>, hex: bool) -> Self {
         // All header-only messages have the header in field 1, so any of them encodes the same.
         let sent = pb::LeaseRevokeResponse { header: head.copied() };
-        Self::new(simple, json!({ "header": header(head) }), Fields::of(head, hex)).sent(&sent)
+        Self::new(simple, json!({ "header": header(head) }), Fields::of(head, hex)).with_protobuf(&sent)
     }
 
     /// Adds the `protobuf` format from the response message.
-    pub fn sent(self, message: &impl Message) -> Self {
+    pub fn with_protobuf(self, message: &impl Message) -> Self {
         Self { protobuf: Some(message.encode_to_vec()), ..self }
     }
 
@@ -106,7 +106,7 @@ impl Output {
 }
 
 /// Builds a JSON object from a response header and a list. An empty list is omitted.
-pub fn listed(head: Option<&pb::ResponseHeader>, name: &str, list: Value) -> Value {
+pub fn list_json(head: Option<&pb::ResponseHeader>, name: &str, list: Value) -> Value {
     let mut message = json!({ "header": header(head) });
     if list.as_array().is_some_and(|items| !items.is_empty()) {
         message[name] = list;
@@ -184,7 +184,7 @@ mod tests {
         let message =
             json!({ "header": { "revision": 3 }, "members": [{ "name": "a", "is_learner": true }] });
         let rendered = Output::new("8e9e, started\n", message, Fields::of(Some(&head), false))
-            .sent(&pb::MemberListResponse { header: Some(head), members: Vec::new() })
+            .with_protobuf(&pb::MemberListResponse { header: Some(head), members: Vec::new() })
             .table(&["ID", "STATUS"], rows);
         let mut out = Vec::new();
         rendered.print(format, &mut out).unwrap();

@@ -6,7 +6,7 @@
 use std::net::{IpAddr, SocketAddr, UdpSocket};
 
 /// Returns a URL's scheme and port if its host is a wildcard address.
-fn unspecified(url: &str) -> Option<(&str, u16)> {
+fn parse_wildcard_url(url: &str) -> Option<(&str, u16)> {
     let (scheme, host) = url.split_once("://")?;
     let address: SocketAddr = host.trim_end_matches('/').parse().ok()?;
     address.ip().is_unspecified().then(|| (scheme, address.port()))
@@ -14,13 +14,13 @@ fn unspecified(url: &str) -> Option<(&str, u16)> {
 
 /// Whether a listen URL can be advertised, that is, its host is not a wildcard address.
 pub fn is_advertisable(url: &str) -> bool {
-    unspecified(url).is_none()
+    parse_wildcard_url(url).is_none()
 }
 
 /// Returns the URL to advertise for a listen URL. Like etcd, replaces a wildcard with the default route's
 /// address.
 pub fn advertised(url: &str) -> String {
-    let Some((scheme, port)) = unspecified(url) else { return url.to_owned() };
+    let Some((scheme, port)) = parse_wildcard_url(url) else { return url.to_owned() };
     match default_route_address() {
         Some(address) => format!("{scheme}://{}", SocketAddr::new(address, port)),
         None => format!("{scheme}://localhost:{port}"),

@@ -14,7 +14,7 @@ use nix::libc;
 #[expect(unsafe_code, reason = "madvise takes raw addresses")]
 pub fn release() -> io::Result<usize> {
     let mut bytes = 0;
-    for Mapping { addresses, resident_bytes } in unchanged(&fs::read_to_string("/proc/self/smaps")?) {
+    for Mapping { addresses, resident_bytes } in clean_mappings(&fs::read_to_string("/proc/self/smaps")?) {
         // SAFETY: these pages are unmodified and read-only, so reloading them from the file yields the same
         // contents.
         let done = unsafe { libc::madvise(addresses.start as *mut _, addresses.len(), libc::MADV_DONTNEED) };
@@ -34,7 +34,7 @@ struct Mapping {
 
 /// Finds the unmodified, read-only file mappings in
 /// [proc_pid_smaps(5)](https://man7.org/linux/man-pages/man5/proc_pid_smaps.5.html) output.
-fn unchanged(smaps: &str) -> Vec<Mapping> {
+fn clean_mappings(smaps: &str) -> Vec<Mapping> {
     let mut found = Vec::new();
     let mut current = None;
     for line in smaps.lines() {
@@ -106,13 +106,13 @@ Swap:                  0 kB
     #[test]
     fn only_unmodified_file_mappings_are_released() {
         let of = |start, end, resident_bytes| Mapping { addresses: start..end, resident_bytes };
-        assert_eq!(unchanged(SMAPS), [of(0x1000, 0x3000, 4096), of(0x7000, 0x8000, 0)]);
+        assert_eq!(clean_mappings(SMAPS), [of(0x1000, 0x3000, 4096), of(0x7000, 0x8000, 0)]);
     }
 
     #[test]
     fn released_code_pages_are_reloaded() {
         let before = release().unwrap();
         assert!(before > 0);
-        assert_eq!(unchanged(SMAPS).len(), 2, "it comes back");
+        assert_eq!(clean_mappings(SMAPS).len(), 2, "it comes back");
     }
 }

@@ -79,16 +79,16 @@ impl Page {
         header(&mut page, number, if is_branch { BRANCH } else { LEAF }, self.elements.len(), more);
         let mut named = 0;
         for (at, (link, key, value)) in self.elements.iter().enumerate() {
-            let distance = narrow((self.elements.len() - at) * ELEMENT_BYTES + named);
+            let distance = to_u32((self.elements.len() - at) * ELEMENT_BYTES + named);
             if let Link::Page(below) = link {
                 page.put_u32_le(distance);
-                page.put_u32_le(narrow(*key));
+                page.put_u32_le(to_u32(*key));
                 page.put_u64_le(*below);
             } else {
                 page.put_u32_le(if matches!(link, Link::Bucket) { IS_BUCKET } else { 0 });
                 page.put_u32_le(distance);
-                page.put_u32_le(narrow(*key));
-                page.put_u32_le(narrow(*value));
+                page.put_u32_le(to_u32(*key));
+                page.put_u32_le(to_u32(*value));
             }
             named += key + value;
         }
@@ -97,7 +97,7 @@ impl Page {
     }
 }
 
-fn narrow(bytes: usize) -> u32 {
+fn to_u32(bytes: usize) -> u32 {
     u32::try_from(bytes).expect("pages, keys and values are smaller than 4 GiB")
 }
 
@@ -105,14 +105,14 @@ fn header(page: &mut Vec<u8>, number: u64, kind: u16, elements: usize, more: usi
     page.put_u64_le(number);
     page.put_u16_le(kind);
     page.put_u16_le(u16::try_from(elements).expect("the page size limits the element count"));
-    page.put_u32_le(narrow(more));
+    page.put_u32_le(to_u32(more));
 }
 
 /// Encodes meta page 0 or 1. `free` is the freelist page, or `u64::MAX` if there is none.
 pub fn meta_page(number: u64, layout: Layout, free: u64, page_bytes: usize) -> Vec<u8> {
     let mut page = Vec::with_capacity(page_bytes);
     header(&mut page, number, META, 0, 0);
-    for field in [MAGIC, VERSION, narrow(page_bytes), 0] {
+    for field in [MAGIC, VERSION, to_u32(page_bytes), 0] {
         page.put_u32_le(field);
     }
     for field in [layout.root, 0, free, layout.pages, number] {
@@ -166,7 +166,7 @@ impl<'s> Writer<'s> {
         self.close_leaf()?;
         let mut level = std::mem::take(&mut self.below);
         while level.len() > 1 {
-            level = self.above(level)?;
+            level = self.write_parents(level)?;
         }
         let mut value = Vec::new();
         value.put_u64_le(level.first().map_or(0, |(_, page)| *page));
@@ -190,7 +190,7 @@ impl<'s> Writer<'s> {
     }
 
     /// Writes the parent branches of one tree level and returns them.
-    fn above(&mut self, level: Vec<(Vec<u8>, u64)>) -> Result<Vec<(Vec<u8>, u64)>, Error> {
+    fn write_parents(&mut self, level: Vec<(Vec<u8>, u64)>) -> Result<Vec<(Vec<u8>, u64)>, Error> {
         let (mut above, mut branch) = (Vec::new(), Page::default());
         let last = level.len() - 1;
         for (at, (first, number)) in level.into_iter().enumerate() {

@@ -29,7 +29,7 @@ use std::path::Path;
 use bytes::{Buf, Bytes};
 use sha2::{Digest, Sha256};
 
-use self::records::{Change, compacted_of, is_bump, refused};
+use self::records::{Change, compacted_of, invalid_content, is_bump};
 use super::bolt::{Bolt, Bucket, Item};
 use super::export::Origin;
 use super::{Error, Header, directory, file};
@@ -204,7 +204,7 @@ impl<R: Read + Seek> Database<R> {
         while let Some((key, item)) = entries.next()? {
             match item {
                 Item::Value(value) => take(key, value)?,
-                Item::Bucket(_) => return Err(refused("unexpected nested bucket")),
+                Item::Bucket(_) => return Err(invalid_content("unexpected nested bucket")),
             }
         }
         Ok(())

@@ -16,7 +16,7 @@ use crate::limits::{
     CHANGES_PER_TXN_MAX, ETCD_REVISION_BYTES_MAX, RESTORE_BATCH_BYTES, ROLES_MAX, USERS_MAX,
 };
 use crate::mvcc::WriteTxn;
-use crate::mvcc::layout::{self, Before, ChangeLogRecord, Done, Version};
+use crate::mvcc::layout::{self, ChangeLogRecord, LoggedOperation, PreviousVersion, Version};
 use crate::mvcc::meta::{self, Revisions};
 
 /// Imports an etcd database into an empty engine.
@@ -164,15 +164,21 @@ impl<'f, 'e> History<'f, 'e> {
             if let Some((number, kv)) = passed.and_then(|change| Some((change.number, change.written?))) {
                 self.log(
                     number,
-                    &ChangeLogRecord { done: Done::PutThenDeleted(version(&kv)), before, key: &key },
+                    &ChangeLogRecord {
+                        done: LoggedOperation::PutThenDeleted(version(&kv)),
+                        before,
+                        key: &key,
+                    },
                 )?;
                 before = None;
             }
             let (record, done, now) = match &last.written {
-                None => (Version::Deleted.encode(), Done::Deleted, None),
-                Some(kv) => {
-                    (version(kv).encode(), Done::Written, Some((self.revision, kv.value.len() as u64)))
-                }
+                None => (Version::Deleted.encode(), LoggedOperation::Deleted, None),
+                Some(kv) => (
+                    version(kv).encode(),
+                    LoggedOperation::Written,
+                    Some((self.revision, kv.value.len() as u64)),
+                ),
             };
             self.log(last.number, &ChangeLogRecord { done, before, key: &key })?;
             let entry = layout::version_key(&key, self.revision);
@@ -195,7 +201,7 @@ impl<'f, 'e> History<'f, 'e> {
     }
 
     /// Returns the version that a change to `key` supersedes.
-    fn before(&self, key: &Bytes) -> Result<Option<Before>, Error> {
+    fn before(&self, key: &Bytes) -> Result<Option<PreviousVersion>, Error> {
         let known = match self.pending.get(key) {
             Some(known) => *known,
             None => {
@@ -204,7 +210,8 @@ impl<'f, 'e> History<'f, 'e> {
                 current.map(|current| (current.kv.mod_revision.0, current.value_bytes.into()))
             }
         };
-        Ok(known.map(|(revision, value_bytes)| Before { ago: self.revision - revision, value_bytes }))
+        Ok(known
+            .map(|(revision, value_bytes)| PreviousVersion { ago: self.revision - revision, value_bytes }))
     }
 }
 

@@ -20,7 +20,7 @@ const REVISION_BYTES: usize = 17;
 const TOMBSTONE: u8 = b't';
 
 /// Creates the error for a snapshot that is structurally intact but has invalid content.
-pub fn refused(detail: impl Into<String>) -> Error {
+pub fn invalid_content(detail: impl Into<String>) -> Error {
     Error::Refused(format!("invalid etcd snapshot: {}", detail.into()))
 }
 
@@ -34,7 +34,7 @@ pub fn compacted_of(key: &[u8], value: &[u8]) -> Result<i64, Error> {
 
 /// Parses a revision key into revision, sub-revision and tombstone flag.
 fn revision_of(key: &[u8]) -> Result<(i64, u32, bool), Error> {
-    let wrong = || refused(format!("{key:02x?} is not a revision"));
+    let wrong = || invalid_content(format!("{key:02x?} is not a revision"));
     let deleted = match key.get(REVISION_BYTES..) {
         Some([]) => false,
         Some([TOMBSTONE]) => true,
@@ -83,7 +83,7 @@ impl Change {
     /// Decodes an entry of the `key` bucket.
     pub fn decode(key: &[u8], value: &[u8]) -> Result<Self, Error> {
         let (revision, number, deleted) = revision_of(key)?;
-        let wrong = |detail: String| refused(format!("revision {revision}: {detail}"));
+        let wrong = |detail: String| invalid_content(format!("revision {revision}: {detail}"));
         // Copy the data, because a slice would keep the whole page in memory.
         let kv = KeyValue::decode(value).map_err(|error| wrong(error.to_string()))?;
         let counted = (1..=revision).contains(&kv.create_revision) && kv.version > 0;
@@ -104,7 +104,7 @@ impl Change {
 pub fn auth_revision(value: &[u8]) -> Result<u64, Error> {
     let revision = value.try_into().map(u64::from_be_bytes).ok();
     let revision = revision.filter(|revision| *revision <= record::REVISION_MAX);
-    revision.map(|revision| revision.max(1)).ok_or_else(|| refused("invalid auth revision"))
+    revision.map(|revision| revision.max(1)).ok_or_else(|| invalid_content("invalid auth revision"))
 }
 
 /// etcd's `leasepb.Lease`.
@@ -120,9 +120,9 @@ pub struct Lease {
 
 /// Decodes an entry of the `lease` bucket.
 pub fn lease(value: Bytes) -> Result<(i64, LeaseRecord), Error> {
-    let lease = Lease::decode(value).map_err(|error| refused(format!("a lease: {error}")))?;
+    let lease = Lease::decode(value).map_err(|error| invalid_content(format!("a lease: {error}")))?;
     if lease.id == 0 || !(0..=LEASE_TTL_S_MAX).contains(&lease.ttl) {
-        return Err(refused(format!("invalid lease {:x} with a TTL of {} s", lease.id, lease.ttl)));
+        return Err(invalid_content(format!("invalid lease {:x} with a TTL of {} s", lease.id, lease.ttl)));
     }
     Ok((lease.id, LeaseRecord { granted_ttl_s: lease.ttl, renewed: 0 }))
 }
@@ -134,7 +134,8 @@ pub fn bounded(count: usize, max: usize, what: &str) -> Result<(), Error> {
 
 fn name(name: &[u8]) -> Result<String, Error> {
     bounded(name.len(), NAME_BYTES_MAX, "bytes in the name of a user or role")?;
-    String::from_utf8(name.to_vec()).map_err(|_| refused(format!("name {name:02x?} is not valid UTF-8")))
+    String::from_utf8(name.to_vec())
+        .map_err(|_| invalid_content(format!("name {name:02x?} is not valid UTF-8")))
 }
 
 /// A hash that matches no password. It marks a user who has no password yet but can be given one, as opposed
@@ -143,7 +144,7 @@ const UNMATCHABLE_HASH: &[u8] = b"$2a$04$.......................................
 
 /// Decodes an entry of `authUsers`. `since` is the auth revision from which the user is valid.
 pub fn user(value: Bytes, since: u64) -> Result<(String, User), Error> {
-    let user = authpb::User::decode(value).map_err(|error| refused(format!("a user: {error}")))?;
+    let user = authpb::User::decode(value).map_err(|error| invalid_content(format!("a user: {error}")))?;
     let name = name(&user.name)?;
     bounded(user.roles.len(), ROLES_PER_USER_MAX, "roles per user")?;
     let mut roles = user.roles;
@@ -152,7 +153,7 @@ pub fn user(value: Bytes, since: u64) -> Result<(String, User), Error> {
     roles.iter().try_for_each(|role| bounded(role.len(), NAME_BYTES_MAX, "bytes in the name of a role"))?;
     let hashed = |hash: &[u8]| {
         PasswordHash::from_etcd(hash)
-            .ok_or_else(|| refused(format!("the password of {name:?} is not a bcrypt hash")))
+            .ok_or_else(|| invalid_content(format!("the password of {name:?} is not a bcrypt hash")))
     };
     let only_certificates = user.options.is_some_and(|options| options.no_password);
     let hash = if user.password.is_empty() { UNMATCHABLE_HASH } else { &user.password[..] };
@@ -185,7 +186,7 @@ pub fn role_value(name: &str, role: &Role) -> Vec<u8> {
 
 /// Reads an entry of `authRoles`.
 pub fn role(value: Bytes) -> Result<(String, Role), Error> {
-    let role = authpb::Role::decode(value).map_err(|error| refused(format!("a role: {error}")))?;
+    let role = authpb::Role::decode(value).map_err(|error| invalid_content(format!("a role: {error}")))?;
     let name = name(&role.name)?;
     bounded(role.key_permission.len(), PERMISSIONS_PER_ROLE_MAX, "permissions per role")?;
     let (mut permissions, mut bytes) = (Vec::new(), 0);
@@ -193,8 +194,9 @@ pub fn role(value: Bytes) -> Result<(String, Role), Error> {
         let authpb::Permission { perm_type, key, range_end } = permission;
         bytes += key.len() + range_end.len();
         let kind = u8::try_from(perm_type).ok().and_then(PermissionKind::of_number);
-        let kind =
-            kind.ok_or_else(|| refused(format!("role {name:?} has unknown permission type {perm_type}")))?;
+        let kind = kind.ok_or_else(|| {
+            invalid_content(format!("role {name:?} has unknown permission type {perm_type}"))
+        })?;
         permissions.push(Permission { kind, key, range_end });
     }
     bounded(bytes, PERMISSION_BYTES_PER_ROLE_MAX, "permission bytes per role")?;

@@ -17,7 +17,7 @@ use crate::backup::export::{self, Sink};
 use crate::engine::{self, Cursor, Reader};
 use crate::limits::{ETCD_PIECE_BYTES, ETCD_SORT_BYTES, WATCH_HISTORY_BYTES};
 use crate::mvcc::entry::Entry;
-use crate::mvcc::layout::{self, ChangeLogRecord, Done, Head, LeaseRecord, Version};
+use crate::mvcc::layout::{self, ChangeLogRecord, Head, LeaseRecord, LoggedOperation, Version};
 use crate::mvcc::{Revisions, meta, scan};
 
 /// Streams a point-in-time etcd snapshot of `reader` to `sink`. Reads the state twice, because the meta pages
@@ -87,7 +87,7 @@ impl<'r> Source<'r> {
         self.accounts(&mut writer)?;
         writer.bucket("cluster")?;
         self.last = (0, 0);
-        self.settled(&mut writer)?;
+        self.write_compacted(&mut writer)?;
         self.changes(&mut writer)?;
         if self.last.0 < self.revisions.current && self.revisions.current > 1 {
             // etcd's tools take the store revision from the last entry of the `key` bucket, so add an empty
@@ -140,10 +140,10 @@ impl<'r> Source<'r> {
 
     /// Writes the versions from before the compacted revision that survived compaction, ordered by mod
     /// revision.
-    fn settled(&mut self, writer: &mut Writer<'_>) -> Result<(), Error> {
+    fn write_compacted(&mut self, writer: &mut Writer<'_>) -> Result<(), Error> {
         let mut after = Some((0, Bytes::new()));
         while let Some(last) = after.filter(|_| self.revisions.compacted > 0) {
-            let (places, are_all) = self.places(&last)?;
+            let (places, are_all) = self.next_sorted_keys(&last)?;
             after = places.last().filter(|_| !are_all).cloned();
             for (revision, key) in places {
                 self.version(key, revision, writer)?;
@@ -154,7 +154,7 @@ impl<'r> Source<'r> {
 
     /// Returns the next sorted batch of keys that survived compaction, up to `sort_bytes` in size, and
     /// whether it is the last batch.
-    fn places(&mut self, after: &WrittenKey) -> Result<(Vec<WrittenKey>, bool), Error> {
+    fn next_sorted_keys(&mut self, after: &WrittenKey) -> Result<(Vec<WrittenKey>, bool), Error> {
         let (mut places, mut bytes) = (BinaryHeap::<WrittenKey>::new(), 0);
         let mut end = None;
         let (sort_bytes, to) = (self.sort_bytes, self.revisions.compacted);
@@ -181,7 +181,7 @@ impl<'r> Source<'r> {
     fn changes(&mut self, writer: &mut Writer<'_>) -> Result<(), Error> {
         let mut next = layout::log_start(self.revisions.compacted);
         loop {
-            let logged = self.logged(&next)?;
+            let logged = self.read_change_log(&next)?;
             let Some((last, _)) = logged.last() else { return Ok(()) };
             next = BytesMut::from(&last[..]);
             next.extend_from_slice(&[0]);
@@ -190,13 +190,13 @@ impl<'r> Source<'r> {
                     (layout::log_revision(&entry)?, ChangeLogRecord::decode(&record)?);
                 let key = Bytes::copy_from_slice(key);
                 match done {
-                    Done::Written => self.version(key, revision, writer)?,
-                    Done::PutThenDeleted(Version::Written { age, version, lease, value }) => {
+                    LoggedOperation::Written => self.version(key, revision, writer)?,
+                    LoggedOperation::PutThenDeleted(Version::Written { age, version, lease, value }) => {
                         let head = Head { age, version, lease, bytes: 0 };
                         let kv = head.key_value(key, revision, Bytes::copy_from_slice(value));
                         self.change(revision, false, &kv.into(), writer)?;
                     }
-                    Done::Deleted | Done::PutThenDeleted(Version::Deleted) => {
+                    LoggedOperation::Deleted | LoggedOperation::PutThenDeleted(Version::Deleted) => {
                         self.change(revision, true, &KeyValue { key, ..KeyValue::default() }, writer)?;
                     }
                 }
@@ -205,7 +205,7 @@ impl<'r> Source<'r> {
     }
 
     /// Reads a batch of change log entries starting at `start`.
-    fn logged(&mut self, start: &[u8]) -> Result<Vec<(Bytes, Bytes)>, Error> {
+    fn read_change_log(&mut self, start: &[u8]) -> Result<Vec<(Bytes, Bytes)>, Error> {
         let mut log = Table::of(self.cursor.as_mut(), layout::LOG);
         let (mut logged, mut bytes) = (Vec::new(), 0);
         log.seek(start)?;

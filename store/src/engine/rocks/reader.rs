@@ -173,7 +173,7 @@ impl RocksCursor<'_> {
         self.iterator.status().map_err(|source| error_of("scan", source))
     }
 
-    fn found(&self) -> Option<(&[u8], InlineValue<'_>)> {
+    fn current_entry(&self) -> Option<(&[u8], InlineValue<'_>)> {
         self.iterator.item().map(|(key, stored)| (key, InlineValue::of(key, stored)))
     }
 
@@ -208,15 +208,15 @@ impl Cursor for RocksCursor<'_> {
     }
 
     fn entry(&self) -> Option<(&[u8], &[u8])> {
-        self.found().map(|(key, found)| (key, found.front))
+        self.current_entry().map(|(key, found)| (key, found.front))
     }
 
     fn value_len(&self) -> usize {
-        self.found().map_or(0, |(_, found)| found.front.len() + found.blob_len)
+        self.current_entry().map_or(0, |(_, found)| found.front.len() + found.blob_len)
     }
 
     fn value_from(&self, start: usize) -> Result<Bytes, Error> {
-        let (key, found) = self.found().expect("the cursor is positioned on an entry");
+        let (key, found) = self.current_entry().expect("the cursor is positioned on an entry");
         let joined = match found.blob_len {
             0 => Ok(found.join(start, &[])),
             _ => self.blob(key, |blob| found.join(start, blob.unwrap_or_default())),
@@ -226,7 +226,7 @@ impl Cursor for RocksCursor<'_> {
     }
 
     fn value_crc(&self) -> Result<u32, Error> {
-        let (_, found) = self.found().expect("the cursor is positioned on an entry");
+        let (_, found) = self.current_entry().expect("the cursor is positioned on an entry");
         match found.crc {
             Some(crc) => Ok(crc),
             None => Ok(crc32c::crc32c(&self.value_from(0)?)),

@@ -100,7 +100,7 @@ impl Maintenance<'_> {
 }
 
 /// Determines the majority hash from each member's voter status and reported hash.
-fn judge(responses: &BTreeMap<MemberId, (bool, Option<u32>)>) -> Verdict {
+fn majority_verdict(responses: &BTreeMap<MemberId, (bool, Option<u32>)>) -> Verdict {
     let voters = responses.values().filter(|(votes, _)| *votes).count();
     let mut counts: BTreeMap<u32, usize> = BTreeMap::new();
     for hash in responses.values().filter(|(votes, _)| *votes).filter_map(|(_, hash)| *hash) {
@@ -148,7 +148,7 @@ async fn check(member: &Handle, was_reported: &mut bool) -> Result<(), Error> {
     member.shared.findings.report(revisions, own);
     let mut all = BTreeMap::from([(member.member_id(), (true, own))]);
     all.extend(others.iter().zip(responses).map(|((id, _, votes), hash)| (*id, (*votes, hash))));
-    let verdict = judge(&all);
+    let verdict = majority_verdict(&all);
     if verdict.corrupt.is_empty() && !*was_reported {
         return Ok(());
     }
@@ -199,7 +199,7 @@ mod tests {
             let responses =
                 responses.iter().map(|(id, votes, hash)| (MemberId(*id), (*votes, *hash))).collect();
             let corrupt = corrupt.iter().map(|id| MemberId(*id)).collect();
-            assert_eq!(judge(&responses), Verdict { hash, corrupt }, "{responses:?}");
+            assert_eq!(majority_verdict(&responses), Verdict { hash, corrupt }, "{responses:?}");
         };
         check(&[(1, true, Some(5))], Some(5), &[]);
         check(&[(1, true, Some(5)), (2, true, Some(5)), (3, true, Some(6))], Some(5), &[3]);

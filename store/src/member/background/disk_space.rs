@@ -97,7 +97,7 @@ pub async fn watch(member: Handle) -> Result<(), crate::Error> {
         let mut is_near = false;
         if let Ok(Ok((free_bytes, needed_bytes))) = member.machine().work().run(measure).await {
             let is_low_on_space = free_bytes < needed_bytes.saturating_add(near);
-            react(&member, free_bytes, needed_bytes, is_low_on_space).await;
+            handle_free_space(&member, free_bytes, needed_bytes, is_low_on_space).await;
             is_near = is_low_on_space && free_bytes >= needed_bytes;
         }
         sleep(SPACE_CHECK_INTERVAL_NEAR).await;
@@ -120,7 +120,7 @@ fn needed_bytes(member: &Handle) -> u64 {
     }
 }
 
-async fn react(member: &Handle, free_bytes: u64, needed_bytes: u64, is_low_on_space: bool) {
+async fn handle_free_space(member: &Handle, free_bytes: u64, needed_bytes: u64, is_low_on_space: bool) {
     let is_full = free_bytes < needed_bytes;
     let (machine, space) = (member.machine(), &member.shared.disk_space);
     let was_scarce = space.is_low_on_space.swap(is_low_on_space, Ordering::Relaxed);

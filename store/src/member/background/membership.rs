@@ -64,7 +64,7 @@ pub async fn remember_peers(member: Handle) -> Result<(), Error> {
 }
 
 /// Publishes this member's name and client URLs. At bootstrap, members know only each other's peer URLs.
-pub async fn announce(member: Handle) -> Result<(), Error> {
+pub async fn publish_attributes(member: Handle) -> Result<(), Error> {
     let id = member.member_id();
     let mut leadership = member.leadership();
     let known = || member.raft().status().members.get(&id).map(|(known, _)| known.clone());

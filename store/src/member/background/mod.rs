@@ -55,7 +55,7 @@ pub fn start(tasks: &mut Tasks, member: &Handle, stop: &CancellationToken) {
         start(Box::pin(disk_space::watch(all())));
     }
     start(Box::pin(membership::promote(all())));
-    start(Box::pin(membership::announce(all())));
+    start(Box::pin(membership::publish_attributes(all())));
     if !options.in_memory {
         start(Box::pin(membership::remember_peers(all())));
     }

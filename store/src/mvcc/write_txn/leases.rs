@@ -28,7 +28,7 @@ impl WriteTxn<'_> {
 
     /// Deletes a lease's keys, up to the per-command limit, and then the lease. Returns `false` if keys
     /// remain and another command must continue.
-    pub fn end_lease(&mut self, id: LeaseId) -> Result<bool, Error> {
+    pub fn revoke_lease(&mut self, id: LeaseId) -> Result<bool, Error> {
         let keys_max = CHANGES_PER_TXN_MAX.saturating_sub(self.changes.len());
         let bytes_max = DELETED_KEY_BYTES_PER_TXN_MAX.saturating_sub(self.usage.deleted);
         let (keys, is_all) = self.first_attached(id, keys_max, bytes_max)?;

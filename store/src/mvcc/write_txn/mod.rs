@@ -283,11 +283,11 @@ mod tests {
             Err(Failure::Refused(Refusal::TooLarge(_)))
         ));
         let mut write_txn = begin();
-        assert!(!write_txn.end_lease(LeaseId(7)).unwrap());
+        assert!(!write_txn.revoke_lease(LeaseId(7)).unwrap());
         let left = write_txn.attached(LeaseId(7)).unwrap().len();
         assert!((1..100).contains(&left), "{left}");
         write_txn.usage.deleted = 0;
-        assert!(write_txn.end_lease(LeaseId(7)).unwrap());
+        assert!(write_txn.revoke_lease(LeaseId(7)).unwrap());
     }
 
     #[test]
@@ -303,7 +303,7 @@ mod tests {
         drop(batch);
         let reader = engine.reader();
         let mut write_txn = WriteTxn::new(reader.as_ref(), Revisions { current: 2, compacted: 0 });
-        assert!(!write_txn.end_lease(LeaseId(7)).unwrap());
+        assert!(!write_txn.revoke_lease(LeaseId(7)).unwrap());
         assert_eq!(write_txn.attached(LeaseId(7)).unwrap().len(), 1);
     }
 

@@ -6,7 +6,7 @@ use store_client::past::Author;
 use store_client::{Change, ChangeKind, KeyValue, LeaseId, Revision};
 
 use super::{Current, WriteTxn};
-use crate::mvcc::layout::{self, Before, ChangeLogRecord, Done, Version};
+use crate::mvcc::layout::{self, ChangeLogRecord, LoggedOperation, PreviousVersion, Version};
 
 impl WriteTxn<'_> {
     /// Writes a key. `before` is its current version.
@@ -16,7 +16,7 @@ impl WriteTxn<'_> {
         let created = before_kv.map_or(revision, |kv| kv.create_revision.0);
         let version = before_kv.map_or(0, |kv| kv.version) + 1;
         let record = Version::Written { age: revision - created, version, lease: lease.0, value };
-        self.write(key, record.encode(), Done::Written, before);
+        self.write(key, record.encode(), LoggedOperation::Written, before);
         let lease_before = before_kv.map_or(LeaseId(0), |kv| kv.lease);
         if lease_before != lease {
             self.detach(lease_before, key);
@@ -41,20 +41,20 @@ impl WriteTxn<'_> {
         if before.kv.mod_revision.0 > self.revisions.current {
             self.log_overwritten_put(key);
         }
-        self.write(key, Version::Deleted.encode(), Done::Deleted, Some(before));
+        self.write(key, Version::Deleted.encode(), LoggedOperation::Deleted, Some(before));
         self.detach(*lease, key);
         let mod_revision = Revision(self.next_revision());
         let kv = KeyValue { key: key.clone(), mod_revision, ..KeyValue::default() };
         self.changes.push(Change { kind: ChangeKind::Delete, kv, prev_kv: None });
     }
 
-    fn write(&mut self, key: &Bytes, record: Bytes, done: Done<'_>, before: Option<&Current>) {
+    fn write(&mut self, key: &Bytes, record: Bytes, done: LoggedOperation<'_>, before: Option<&Current>) {
         let revision = self.next_revision();
         let before = before.and_then(|before| {
             // Record no replaced version if this transaction already wrote the key. The change log record of
             // that earlier write already points to the version from before the transaction.
             let ago = Some(revision - before.kv.mod_revision.0).filter(|ago| *ago > 0)?;
-            Some(Before { ago, value_bytes: before.value_bytes.into() })
+            Some(PreviousVersion { ago, value_bytes: before.value_bytes.into() })
         });
         let logged = ChangeLogRecord { done, before, key }.encode_by(self.author_of(self.changes.len()));
         self.overlay.put(layout::version_key(key, revision).freeze(), record);
@@ -84,7 +84,7 @@ impl WriteTxn<'_> {
         let at = log_key(revision, number);
         let logged = self.overlay.get(&at).cloned().flatten().expect("the put is logged");
         let logged = ChangeLogRecord::decode(&logged).expect("it was encoded here");
-        let with_version = ChangeLogRecord { done: Done::PutThenDeleted(version), ..logged }
+        let with_version = ChangeLogRecord { done: LoggedOperation::PutThenDeleted(version), ..logged }
             .encode_by(self.author_of(number));
         self.overlay.put(at, with_version);
     }

@@ -186,7 +186,7 @@ impl Endpoint {
             client.streaming(with_metadata(parts, messages), path, Dynamic(self.method.output())).await?;
         let mut responses = call.into_inner();
         if self.method.is_server_streaming() {
-            return Ok(streamed(responses).await);
+            return Ok(stream_response(responses).await);
         }
         let reply = responses.message().await?;
         let reply = reply.ok_or_else(|| Status::internal("the call returned no response"))?;
@@ -302,7 +302,7 @@ impl MessageReader {
         let message = match values.next() {
             None => return Ok(None),
             Some(Err(error)) => return Err(Status::invalid_argument(error.to_string())),
-            Some(Ok(value)) => parsed(&self.kind, value.get())?,
+            Some(Ok(value)) => parse_message(&self.kind, value.get())?,
         };
         let used = values.byte_offset();
         drop(self.buffer.split_to(used));
@@ -356,7 +356,7 @@ impl JsonScanner {
     }
 }
 
-fn parsed(kind: &MessageDescriptor, text: &str) -> Result<DynamicMessage, Status> {
+fn parse_message(kind: &MessageDescriptor, text: &str) -> Result<DynamicMessage, Status> {
     let mut from = serde_json::Deserializer::from_str(text);
     let options = DeserializeOptions::new().deny_unknown_fields(false);
     DynamicMessage::deserialize_with_options(kind.clone(), &mut from, &options)
@@ -373,7 +373,7 @@ fn text(message: &DynamicMessage) -> Result<String, Status> {
 }
 
 /// Responds with one line per message. If the first message is an error, it determines the HTTP status.
-async fn streamed(mut responses: Streaming<DynamicMessage>) -> Response<AxumBody> {
+async fn stream_response(mut responses: Streaming<DynamicMessage>) -> Response<AxumBody> {
     let first = responses.message().await.transpose();
     let status = match &first {
         Some(Err(status)) => http_status(status.code()),
@@ -552,19 +552,19 @@ mod tests {
             ("{}", "{}"),
         ];
         for (given, expected) in cases {
-            let written = text(&parsed(&compare, given).unwrap()).unwrap();
+            let written = text(&parse_message(&compare, given).unwrap()).unwrap();
             assert_eq!(written, expected, "{given}");
         }
         for wrong in [r#"{"key":5}"#, r#"{"key":"%"}"#, "[]", r#"{"version":"x"}"#] {
             assert_eq!(
-                parsed(&compare, wrong).map_err(|status| status.code()),
+                parse_message(&compare, wrong).map_err(|status| status.code()),
                 Err(Code::InvalidArgument),
                 "{wrong}"
             );
         }
         let deep = r#"{"success":[{"request_txn":"#.repeat(100) + "{}" + &"}]}".repeat(100);
         assert_eq!(
-            parsed(&kind("etcdserverpb.TxnRequest"), &deep).unwrap_err().code(),
+            parse_message(&kind("etcdserverpb.TxnRequest"), &deep).unwrap_err().code(),
             Code::InvalidArgument
         );
     }

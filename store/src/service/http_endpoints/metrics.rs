@@ -186,7 +186,7 @@ fn counters(handle: &Handle, calls: &Calls, process: &Process) -> Vec<Row> {
         (
             "kontiki_log_lines_left_out_total",
             "Log lines dropped because stderr was not read in time",
-            stderr::left_out(),
+            stderr::dropped_lines(),
         ),
     ];
     let cpu = ("process_cpu_seconds_total", "User and system CPU time", process.cpu_s);

@@ -155,7 +155,7 @@ impl Location {
     }
 
     /// Whether `subscription` still belongs to this watch, which may have been canceled and its ID reused.
-    fn awaits(&self, subscription: &Subscription) -> bool {
+    fn owns_subscription(&self, subscription: &Subscription) -> bool {
         matches!(self, Self::Reading(handle) if handle.is_of(subscription))
     }
 
@@ -185,7 +185,7 @@ impl Owner {
 
 impl Entry {
     /// Whether a change matches the watch's key range and filters.
-    fn wants(&self, change: &Change) -> bool {
+    fn matches_change(&self, change: &Change) -> bool {
         let is_filtered = match change.kind {
             ChangeKind::Put => self.no_put,
             ChangeKind::Delete => self.no_delete,
@@ -490,7 +490,8 @@ impl Session {
 
     fn read_done(&mut self, done: ReadDone) {
         let ReadDone { id, subscription, outcome } = done;
-        let entry = self.watches.get_mut(&id).filter(|entry| entry.subscription.awaits(&subscription));
+        let entry =
+            self.watches.get_mut(&id).filter(|entry| entry.subscription.owns_subscription(&subscription));
         let Some(entry) = entry else { return };
         entry.subscription = Location::Here(subscription);
         self.ready.push_back(id);
@@ -516,7 +517,7 @@ impl Session {
             return self.cancel_because(id, denial.into());
         }
         if let [change] = &revised.changes[..] {
-            if entry.wants(change) {
+            if entry.matches_change(change) {
                 entry.was_active = true;
                 self.api.handle.machine().metrics().events.one();
                 let header = || self.api.header(revised.revision).unwrap_or_default();
@@ -525,7 +526,7 @@ impl Session {
             }
             return;
         }
-        let wanted = revised.changes.iter().enumerate().filter(|(_, change)| entry.wants(change));
+        let wanted = revised.changes.iter().enumerate().filter(|(_, change)| entry.matches_change(change));
         let events: Vec<_> = wanted.map(|(at, _)| revised.encoded(at, event).clone()).collect();
         let fragment = entry.fragment;
         if !events.is_empty() {

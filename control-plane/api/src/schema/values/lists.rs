@@ -66,7 +66,7 @@ pub(super) fn duplicates(node: &Node, value: &Value, path: &Path<'_>, causes: &m
         }
         Value::Array(list) => {
             if let Some(kind) = node.list.as_ref().filter(|kind| **kind != ListKind::Atomic) {
-                repeated(list.iter().map(|item| display_identity(kind, item)), path, causes);
+                report_duplicates(list.iter().map(|item| display_identity(kind, item)), path, causes);
             }
             if let Some(of) = &node.items {
                 for (at, item) in list.iter().enumerate() {
@@ -78,7 +78,7 @@ pub(super) fn duplicates(node: &Node, value: &Value, path: &Path<'_>, causes: &m
     }
 }
 
-fn repeated(items: impl Iterator<Item = Value>, path: &Path<'_>, causes: &mut Vec<Cause>) {
+fn report_duplicates(items: impl Iterator<Item = Value>, path: &Path<'_>, causes: &mut Vec<Cause>) {
     let (mut seen, mut named) = (BTreeSet::new(), BTreeSet::new());
     for (at, item) in items.enumerate() {
         let text = crate::json::canonical(&item);
@@ -89,7 +89,7 @@ fn repeated(items: impl Iterator<Item = Value>, path: &Path<'_>, causes: &mut Ve
 }
 
 /// Checks that embedded resources have an `apiVersion` and a `kind`.
-pub(super) fn embedded(node: &Node, value: &Value, path: &Path<'_>, causes: &mut Vec<Cause>) {
+pub(super) fn validate_embedded(node: &Node, value: &Value, path: &Path<'_>, causes: &mut Vec<Cause>) {
     match value {
         Value::Object(map) => {
             if node.embedded {
@@ -107,14 +107,14 @@ pub(super) fn embedded(node: &Node, value: &Value, path: &Path<'_>, causes: &mut
             }
             for (key, value) in map {
                 if let Some(of) = node.property(key).or(node.additional.as_deref()) {
-                    embedded(of, value, &path.key(key), causes);
+                    validate_embedded(of, value, &path.key(key), causes);
                 }
             }
         }
         Value::Array(list) => {
             if let Some(of) = &node.items {
                 for (at, item) in list.iter().enumerate() {
-                    embedded(of, item, &path.index(at), causes);
+                    validate_embedded(of, item, &path.index(at), causes);
                 }
             }
         }

@@ -127,7 +127,7 @@ impl Validator {
         let mut findings = Findings::default();
         walk(&self.root, new, old, &Path::Root, &mut findings);
         let mut causes = findings.causes;
-        lists::embedded(&self.root, new, &Path::Root, &mut causes);
+        lists::validate_embedded(&self.root, new, &Path::Root, &mut causes);
         causes.extend(self.new_duplicates(new, old));
         causes
     }
@@ -264,7 +264,7 @@ fn junctors(node: &Node, value: &Value, path: &Path<'_>, found: &mut Findings) {
         findings
     };
     if !node.any_of.is_empty() {
-        match best(node.any_of.iter().map(evaluate)) {
+        match best_alternative(node.any_of.iter().map(evaluate)) {
             (0, best) => {
                 fault(found, "validate at least one schema (anyOf)".into());
                 found.merge(best);
@@ -273,7 +273,7 @@ fn junctors(node: &Node, value: &Value, path: &Path<'_>, found: &mut Findings) {
         }
     }
     if !node.one_of.is_empty() {
-        match best(node.one_of.iter().map(evaluate)) {
+        match best_alternative(node.one_of.iter().map(evaluate)) {
             (1, passed) => found.passed += passed.passed,
             (0, best) => {
                 fault(found, "validate one and only one schema (oneOf). Found none valid".into());
@@ -302,7 +302,7 @@ fn junctors(node: &Node, value: &Value, path: &Path<'_>, found: &mut Findings) {
 
 /// Returns the number of valid alternatives and the findings of the first valid alternative. If none is
 /// valid, returns the findings of the alternative that passed the most checks.
-fn best(all: impl Iterator<Item = Findings>) -> (usize, Findings) {
+fn best_alternative(all: impl Iterator<Item = Findings>) -> (usize, Findings) {
     let (mut valid, mut best) = (0, None::<Findings>);
     for findings in all {
         let is_better = match &best {

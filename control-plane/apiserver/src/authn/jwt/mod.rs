@@ -75,7 +75,7 @@ impl Issuers {
         if self.0.is_empty() {
             return None;
         }
-        let claimed = unverified(token)?;
+        let claimed = unverified_claims(token)?;
         let url = claimed.get("iss")?.as_str()?;
         let issuer = self.0.iter().find(|issuer| issuer.url == url)?;
         Some(issuer.authenticate(token, jiff::Timestamp::now()).await.map_err(TokenError::Invalid))
@@ -118,7 +118,7 @@ fn check_times(claims: &Claims, now: i64) -> Result<(), String> {
 
 /// Decodes a JWT's claims without verifying its signature. Use the result only to choose which issuer
 /// verifies the token.
-pub fn unverified(token: &str) -> Option<Claims> {
+pub fn unverified_claims(token: &str) -> Option<Claims> {
     let payload = token.split('.').nth(1)?;
     match api::schema::parse_json(&URL_SAFE_NO_PAD.decode(payload).ok()?).ok()?.value {
         Value::Object(claims) => Some(claims),

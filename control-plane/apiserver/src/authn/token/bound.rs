@@ -17,7 +17,7 @@ use crate::authn::Identity;
 pub struct BoundRevisions(Option<[i64; 3]>);
 
 /// Returns the resource name and reference of each object that a token is bound to.
-fn named(about: &Kubernetes) -> [Option<(&'static str, &Reference)>; 3] {
+fn bound_references(about: &Kubernetes) -> [Option<(&'static str, &Reference)>; 3] {
     [
         Some(("serviceaccounts", &about.serviceaccount)),
         about.secret.as_ref().map(|secret| ("secrets", secret)),
@@ -30,9 +30,10 @@ fn named(about: &Kubernetes) -> [Option<(&'static str, &Reference)>; 3] {
 pub fn check(registry: &Registry, claims: &Claims, token: &str) -> Result<BoundRevisions, TokenError> {
     let legacy = legacy::is_legacy(claims).then_some(token);
     let mut seen = Some([0; 3]);
-    for (at, object) in named(&claims.kubernetes).into_iter().enumerate() {
+    for (at, object) in bound_references(&claims.kubernetes).into_iter().enumerate() {
         let Some((resource, wanted)) = object else { continue };
-        let revision = alive(registry, resource, &claims.kubernetes.namespace, wanted, legacy)?;
+        let revision =
+            validate_bound_object(registry, resource, &claims.kubernetes.namespace, wanted, legacy)?;
         seen = seen.zip(revision).map(|(mut all, revision)| {
             all[at] = revision;
             all
@@ -45,7 +46,7 @@ pub fn check(registry: &Registry, claims: &Claims, token: &str) -> Result<BoundR
 pub fn is_unchanged(registry: &Registry, claims: &Claims, seen: BoundRevisions) -> bool {
     let about = &claims.kubernetes;
     let Some(revisions) = seen.0 else { return false };
-    named(about).into_iter().zip(revisions).all(|(object, revision)| {
+    bound_references(about).into_iter().zip(revisions).all(|(object, revision)| {
         object.is_none_or(|(resource, wanted)| {
             find(registry, resource, &about.namespace, &wanted.name).is_some_and(|o| o.revision == revision)
         })
@@ -58,7 +59,7 @@ pub fn find(registry: &Registry, resource: &str, namespace: &str, name: &str) ->
 }
 
 /// Validates one bound object and returns its revision, or `None` if it is terminating.
-fn alive(
+fn validate_bound_object(
     registry: &Registry,
     resource: &str,
     namespace: &str,

@@ -1,10 +1,10 @@
 //! Service account tokens: JWTs that identify a service account and are usually bound to a pod or Secret.
 //!
 //! [`Issuer`] signs with its first key and verifies with all keys, which allows key rotation. [`bound`]
-//! validates a token against its bound objects, and [`checked`] caches the result.
+//! validates a token against its bound objects, and [`cache`] caches the result.
 
 pub mod bound;
-pub mod checked;
+pub mod cache;
 pub mod legacy;
 
 use std::sync::{

@@ -16,7 +16,7 @@ use std::{
     time::Duration,
 };
 
-use super::queues::{Queues, Queuing, Waiting};
+use super::queues::{QueuedRequest, Queues, Queuing};
 
 /// The seat limits of a priority level.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -134,7 +134,7 @@ impl<W> Dispatcher<W> {
         let Some(level) = self.levels.get_mut(&id) else {
             return Ok(Arrival { ticket, dispatched: Vec::new() });
         };
-        if level.queues.is_empty() && level.fits(flow, seats, level.room(idle)) {
+        if level.queues.is_empty() && level.fits(flow, seats, level.available_seats(idle)) {
             level.take(flow, seats);
             return Ok(Arrival { ticket, dispatched: Vec::new() });
         }
@@ -144,7 +144,7 @@ impl<W> Dispatcher<W> {
             |(_, length): &(u32, usize)| *length < queuing.queue_length_limit.max(queue_length_min);
         let (queue, _) = shortest.filter(has_room).ok_or(Rejection::QueueFull)?;
         self.last_id += 1;
-        level.queues.push(queue, Waiting { id: self.last_id, flow, seats, waker: waker() });
+        level.queues.push(queue, QueuedRequest { id: self.last_id, flow, seats, waker: waker() });
         ticket.queued = Some((queue, self.last_id));
         Ok(Arrival { ticket, dispatched: self.dispatch() })
     }
@@ -182,21 +182,21 @@ impl<W> Dispatcher<W> {
     /// The number of idle seats that priority levels may borrow. Negative if a level has reclaimed lent seats
     /// that another level is still using.
     fn lendable_idle(&self) -> i64 {
-        self.levels.values().map(Level::lends).sum()
+        self.levels.values().map(Level::lendable_seats).sum()
     }
 }
 
 impl<W> Level<W> {
     /// The number of seats that this level can lend now. Negative if it is borrowing.
-    fn lends(&self) -> i64 {
+    fn lendable_seats(&self) -> i64 {
         let Limits { nominal, lendable, .. } = self.limits;
         nominal as i64 - self.seats_used.max(nominal - lendable) as i64
     }
 
     /// The number of seats that this priority level can use now, given that `lendable_idle` seats can be
     /// borrowed server-wide.
-    fn room(&self, lendable_idle: i64) -> usize {
-        let of_others = usize::try_from(lendable_idle - self.lends()).unwrap_or(0);
+    fn available_seats(&self, lendable_idle: i64) -> usize {
+        let of_others = usize::try_from(lendable_idle - self.lendable_seats()).unwrap_or(0);
         let borrowed_max = self.limits.borrowable.map_or(of_others, |limit| limit.min(of_others));
         (self.limits.nominal + borrowed_max).saturating_sub(self.seats_used)
     }
@@ -218,8 +218,8 @@ impl<W> Level<W> {
     /// Returns the next queue to dispatch from, if enough seats are free for its first request. If that
     /// request has to wait for more seats, smaller requests do not overtake it.
     fn next(&self, lendable_idle: i64) -> Option<u32> {
-        let room = self.room(lendable_idle);
-        let fits = |request: &Waiting<W>| self.fits(request.flow, request.seats, room);
+        let room = self.available_seats(lendable_idle);
+        let fits = |request: &QueuedRequest<W>| self.fits(request.flow, request.seats, room);
         let (queue, first) = self.queues.next(|request| self.reserve(request.flow) == 0 || fits(request))?;
         fits(first).then_some(queue)
     }

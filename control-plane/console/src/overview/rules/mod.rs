@@ -68,7 +68,7 @@ const CLAIM: &[Rule] = &[
         .only(PENDING)
         .reads(&[Kind::STORAGE_CLASS]),
     rule("Unbound", "is not bound", references::unbound).only(PENDING).event("ProvisioningFailed"),
-    rule("VolumeLost", "has lost its volume", references::lost).only(r#""phase":"Lost""#),
+    rule("VolumeLost", "has lost its volume", references::lost_claim).only(r#""phase":"Lost""#),
     rule("VolumeOperationFailed", "could not be backed up, moved or restored", backups::failed)
         .only(BOUND)
         .reads(&[Kind::VOLUME]),

@@ -49,7 +49,7 @@ pub(super) fn unbound(claim: &Value, context: &Context<'_>) -> Option<String> {
         .then(|| "No volume matches it, and none was provisioned.".to_owned())
 }
 
-pub(super) fn lost(claim: &Value, _: &Context<'_>) -> Option<String> {
+pub(super) fn lost_claim(claim: &Value, _: &Context<'_>) -> Option<String> {
     let volume = claim["spec"]["volumeName"].as_str()?;
     Some(format!("PersistentVolume {volume} was deleted or is bound to another claim."))
 }

@@ -32,7 +32,7 @@ use serde_json::json;
 
 use self::ports::Ports;
 use super::{
-    exposed,
+    exposed_services,
     gateway::{Followed, follow},
     is_exposed, plan,
     pools::Pools,
@@ -164,7 +164,7 @@ impl Controller {
     /// Computes the updated table of port and host name owners.
     fn plan(&self, map: Option<&Protected<ConfigMap>>) -> Table {
         let before = traffic_claims::parse(text(map, traffic_claims::CLAIMS));
-        let mut services = exposed(&self.services);
+        let mut services = exposed_services(&self.services);
         services.sort_by_cached_key(|service| plan::age(service));
         let mut table = self.plan_services(&services, &before, text(map, traffic_claims::INGRESS_NAMESPACES));
 
@@ -176,7 +176,7 @@ impl Controller {
         let ports = traffic_claims::INGRESS_PORTS.map(|port| port as u16);
         plan.add_ingresses(&self.ingresses.list(), &self.classes.list(), &mut backends, &|_| None, ports);
         table.extend(plan.claims.made);
-        trimmed(table, &before, limits::CLAIMS_BYTES_MAX)
+        trim_table(table, &before, limits::CLAIMS_BYTES_MAX)
     }
 
     fn plan_services(&self, services: &[Arc<Service>], known: &Table, ingress_namespaces: &str) -> Table {
@@ -193,8 +193,9 @@ impl Controller {
         for service in services {
             // If the Service's status lists a node address, the service proxy serves the Service's ports on
             // that address. The ports must then be claimed, regardless of which controller wrote the status.
-            let has_one =
-                plan::given(service).iter().any(|one| one.parse().is_ok_and(|one| of_nodes.contains(&one)));
+            let has_one = plan::assigned_addresses(service)
+                .iter()
+                .any(|one| one.parse().is_ok_and(|one| of_nodes.contains(&one)));
             let waits = plan::is_ours(service, self.has_cloud)
                 && !routes::gateway::belongs_to_gateway(service)
                 && !plan::has_foreign_address(service)
@@ -236,7 +237,7 @@ fn host_ports(pod: &Pod) -> Vec<String> {
 
 /// Trims the table of claimed ports and host names to `bytes_max` by dropping entries from the namespaces
 /// that use the most space. New entries are dropped before existing ones.
-fn trimmed(table: Table, before: &Table, bytes_max: usize) -> Table {
+fn trim_table(table: Table, before: &Table, bytes_max: usize) -> Table {
     let mut claims: Vec<_> = table.into_iter().collect();
     claims.sort_by_cached_key(|(claim, _)| !before.contains_key(claim));
     let mut share = bytes_max;
@@ -265,7 +266,7 @@ mod tests {
         let before = traffic_claims::parse("host z.io hog/Ingress/");
         let mut table = traffic_claims::parse("host z.io hog/Ingress/\nhost shop.io shop/Ingress/");
         table.extend((0..1000).map(|number| (format!("host {number}.io"), before["host z.io"].clone())));
-        let kept = trimmed(table, &before, 1000);
+        let kept = trim_table(table, &before, 1000);
         assert!(traffic_claims::render(&kept).len() <= 1000);
         assert!(kept.contains_key("host z.io") && kept.contains_key("host shop.io") && kept.len() > 10);
     }

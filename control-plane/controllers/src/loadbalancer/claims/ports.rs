@@ -54,7 +54,7 @@ impl<'a> Ports<'a> {
         let refusal = checks.iter().find_map(|(_, check)| check.clone().err());
         for (claim, check) in checks {
             if check.is_ok() && (refusal.is_none() || self.known.contains_key(&claim)) {
-                self.make(claim, &own)?;
+                self.record_claim(claim, &own)?;
             }
         }
         refusal.map_or(Ok(()), Err)
@@ -87,16 +87,16 @@ impl<'a> Ports<'a> {
         if self.of_nodes.contains(&address) && self.made.get(&node_claim(port)) != Some(own) {
             let together = Holder::new(&own.namespace, EXTERNAL_IP, "");
             self.check_nodes(port, &together)?;
-            self.make(node_claim(port), &together)?;
+            self.record_claim(node_claim(port), &together)?;
         }
-        self.make(claim, own)
+        self.record_claim(claim, own)
     }
 
     fn check_nodes(&self, port: &ServicePort, own: &Holder) -> Result<(), String> {
         let (number, claim) = (port.port, node_claim(port));
         let used = |by: &str| Err(format!("port {number} of the nodes is used for {by}"));
-        if let Some(user) =
-            traffic_claims::reserved(protocol(port), number).filter(|_| port.node_port != Some(number))
+        if let Some(user) = traffic_claims::reserved_purpose(protocol(port), number)
+            .filter(|_| port.node_port != Some(number))
         {
             return used(user);
         }
@@ -123,7 +123,7 @@ impl<'a> Ports<'a> {
         self.made.get(claim).or_else(|| self.known.get(claim))
     }
 
-    fn make(&mut self, claim: String, holder: &Holder) -> Result<(), String> {
+    fn record_claim(&mut self, claim: String, holder: &Holder) -> Result<(), String> {
         let count = self.by_namespace.entry(holder.namespace.clone()).or_default();
         if *count == limits::SERVICE_CLAIMS_MAX {
             return Err(format!("the Services of the namespace claim more than {count} ports"));

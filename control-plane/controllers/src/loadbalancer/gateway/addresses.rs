@@ -22,7 +22,7 @@ pub(super) fn plan(
         return (Vec::new(), waiting("the Gateway's Service does not exist yet"));
     };
     let (name, named, mut addresses) =
-        (refs::name(service), gateway.static_addresses(), placement.balanced());
+        (refs::name(service), gateway.static_addresses(), placement.load_balancer_addresses());
     if !named.is_empty() {
         addresses.retain(|given| named.iter().any(|one| is_same(one, given)));
     }

@@ -32,7 +32,7 @@ impl Controller {
                 return Ok(());
             }
         }
-        let wanted = service::wanted(gateway, placement).filter(|_| !refs::is_terminating(gateway));
+        let wanted = service::desired_service(gateway, placement).filter(|_| !refs::is_terminating(gateway));
         let Some(mut wanted) = wanted else { return Ok(()) };
         let Some(known) = placement.service.as_deref() else {
             let metadata = &mut wanted["metadata"];

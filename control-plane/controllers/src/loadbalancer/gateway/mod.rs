@@ -3,7 +3,7 @@
 
 mod addresses;
 mod apply;
-mod followed;
+mod informers;
 mod materials;
 mod service;
 mod status;
@@ -31,7 +31,7 @@ use routes::{
 };
 use serde_json::{Value, json};
 
-pub(super) use self::followed::{Followed, follow};
+pub(super) use self::informers::{Followed, follow};
 use self::materials::Materials;
 use super::ingress;
 use crate::{Options, catalog::READ, endpoints::managed};
@@ -102,7 +102,7 @@ pub(crate) fn start(context: &Context, _: &Options) {
     controller.followed.retry_on_install(context);
     let rings = queue.clone();
     controller.slices.on_change(move |change| {
-        if !managed::concerned(change, service::MANAGER).is_empty() {
+        if !managed::affected_services(change, service::MANAGER).is_empty() {
             rings.add(ALL);
         }
     });

@@ -49,7 +49,7 @@ pub(super) fn name(gateway: &Gateway, find: impl Fn(&str) -> Option<Arc<Service>
 
 /// Returns the managed Service fields as a merge patch, or `None` if no Service is needed. An existing
 /// Service is kept even if it is no longer required, because clients may use its addresses.
-pub(super) fn wanted(gateway: &Gateway, placement: &Placement) -> Option<Value> {
+pub(super) fn desired_service(gateway: &Gateway, placement: &Placement) -> Option<Value> {
     let is_needed = !placement.is_at_nodes || gateway.requires_service() || placement.service.is_some();
     if !is_needed || placement.ports.is_empty() {
         return None;
@@ -206,7 +206,7 @@ mod tests {
             (json!({"addresses": [{}]}), true, true),
             (json!({"infrastructure": {"labels": {"a": "b"}}}), true, true),
         ] {
-            assert_eq!(wanted(&gateway("web", spec), &placed(is_at_nodes, None)).is_some(), expect);
+            assert_eq!(desired_service(&gateway("web", spec), &placed(is_at_nodes, None)).is_some(), expect);
         }
     }
 
@@ -215,16 +215,16 @@ mod tests {
         let infrastructure = json!({"labels": {"team": "a"}, "annotations": {"old": "1", "kept": "1"}});
         let first =
             gateway("web", json!({"infrastructure": infrastructure, "addresses": [{"value": "192.0.2.1"}]}));
-        let mut service = wanted(&first, &placed(false, None)).unwrap();
+        let mut service = desired_service(&first, &placed(false, None)).unwrap();
         assert!(has(&service, &json!({"metadata": infrastructure, "spec": {"loadBalancerIP": "192.0.2.1"}})));
         assert_eq!(service["metadata"]["labels"][GATEWAY_NAME], "web");
         service["metadata"]["annotations"]["theirs"] = "1".into();
         service["spec"]["ports"][0]["nodePort"] = 30_080.into();
         let placement = placed(false, Some(&service));
-        assert!(has(&service, &wanted(&first, &placement).unwrap()));
+        assert!(has(&service, &desired_service(&first, &placement).unwrap()));
 
         let second = gateway("web", json!({"infrastructure": {"annotations": {"kept": "2"}}}));
-        let patch = wanted(&second, &placement).unwrap();
+        let patch = desired_service(&second, &placement).unwrap();
         let record = json!({"labels": [], "annotations": ["kept"]}).to_string();
         assert_eq!(patch["metadata"]["annotations"], json!({"old": null, "kept": "2", PROPAGATED: record}));
         assert_eq!(

@@ -147,7 +147,7 @@ pub fn adopt(data_dir: &Path, force: bool) -> Result<bool, Error> {
     if !data_dir.join(FILE).exists() {
         return Ok(false);
     }
-    let former = address::former(data_dir)?.filter(|_| !force);
+    let former = address::previous_address(data_dir)?.filter(|_| !force);
     if let Some(former) = former.filter(|former| probe(*former).any(|connected| connected.is_ok())) {
         return Err(Mismatch::OriginalAnswers(former).into());
     }
@@ -162,7 +162,7 @@ pub(crate) fn check(data_dir: &Path) -> Result<Ownership, Error> {
     let ownership = record.ownership(&Fingerprint::of_this_machine());
     match ownership {
         Ownership::Foreign => return Err(Mismatch::OtherMachine(data_dir.to_owned()).into()),
-        Ownership::Unconfirmed if address::former(data_dir)?.is_some_and(is_switched_on) => {
+        Ownership::Unconfirmed if address::previous_address(data_dir)?.is_some_and(is_switched_on) => {
             return Err(record.mark_as_copy(data_dir));
         }
         Ownership::Owner => record.bind(data_dir),

@@ -170,7 +170,7 @@ impl Formation {
         loop {
             let mut probes = Vec::new();
             for peer in &self.replicas.peers[1..] {
-                probes.push(self.objection(peer));
+                probes.push(self.blocking_reason(peer));
             }
             let objections: Vec<String> = join_all(probes).await.into_iter().flatten().collect();
             if objections.is_empty() {
@@ -184,7 +184,7 @@ impl Formation {
         }
     }
 
-    async fn objection(&self, peer: &Peer) -> Option<String> {
+    async fn blocking_reason(&self, peer: &Peer) -> Option<String> {
         let checked =
             self.probe(peer).await.and_then(|(_, status)| status.check_creation(&self.replicas.peers));
         checked.err().map(|obstacle| format!("{} {obstacle}", peer.name))

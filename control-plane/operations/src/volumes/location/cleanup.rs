@@ -34,7 +34,7 @@ impl Repository {
         if operations.iter().any(|operation| plan::uses(operation, volume) && !is_caller(operation)) {
             return Ok(());
         }
-        let mut kept = snapshots::pinned(&shared.client, volume).await?;
+        let mut kept = snapshots::pinned_backups(&shared.client, volume).await?;
         let expire = |catalog: &mut Catalog| {
             if let Some((_, retention)) = expiry {
                 plan::expire(&mut catalog.backups, &kept, retention);

@@ -46,7 +46,7 @@ impl Repository {
         // Pods may be waiting for a new backup, so the others keep their marks if those explain the failure.
         let keeps_marks = new.is_some() && {
             let state = self.state.lock();
-            state.catalog.has_damage() && state.checked.is_some() && state.doubt().is_none()
+            state.catalog.has_damage() && state.checked.is_some() && state.recheck_reason().is_none()
         };
         if is_readable && !is_consistent {
             self.wait_for_restores(shared).await;

@@ -174,7 +174,7 @@ impl Repository {
     ) -> Result<(), Error> {
         let (shared, _working) = (&*shared, self.working.lock().await);
         check_shared(shared, &operation).boxed().await?;
-        let stored = update(shared, &self.volume, |catalog| stamp(catalog, &volume)).await?;
+        let stored = update(shared, &self.volume, |catalog| record_placement(catalog, &volume)).await?;
         if stored.epoch > volume_tasks::epoch(&volume) {
             return Err(Error::Superseded(stored.node));
         }
@@ -279,7 +279,7 @@ impl State {
     }
 
     /// Returns why the result of the last check no longer holds.
-    fn doubt(&self) -> Option<&str> {
+    fn recheck_reason(&self) -> Option<&str> {
         let has_lost_files =
             self.checked.as_ref().zip(self.files.as_ref()).is_some_and(|(checked, files)| {
                 checked.iter().any(|(name, bytes)| files.get(name) != Some(bytes))
@@ -289,7 +289,7 @@ impl State {
 
     fn needs_check(&self) -> bool {
         self.checked.is_none()
-            || self.doubt().is_some()
+            || self.recheck_reason().is_some()
             || self.catalog.has_damage() && self.checked != self.files
     }
 }
@@ -342,7 +342,7 @@ async fn space(shared: &Shared) -> Result<plan::Space, Error> {
 }
 
 /// Records the volume's claim and placement, unless the catalog knows a newer copy.
-fn stamp(catalog: &mut Catalog, volume: &PersistentVolume) {
+fn record_placement(catalog: &mut Catalog, volume: &PersistentVolume) {
     if catalog.epoch <= volume_tasks::epoch(volume) {
         let (namespace, claim) = objects::claim_key(volume);
         let local = volume.spec.as_ref().and_then(|spec| spec.local.as_ref());

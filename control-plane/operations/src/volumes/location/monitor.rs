@@ -41,7 +41,7 @@ enum Maintenance {
 }
 
 /// The state of a repository's volume.
-struct Situation {
+struct VolumeState {
     /// Whether the volume or one of its VolumeSnapshots exists.
     exists: bool,
     is_idle: bool,
@@ -162,10 +162,10 @@ impl Repository {
         Ok(())
     }
 
-    fn situation(&self, shared: &Shared) -> Situation {
+    fn situation(&self, shared: &Shared) -> VolumeState {
         let (volume, epoch) = (shared.volumes.find("", &self.volume), self.state.lock().catalog.epoch);
         let operations = shared.operations.by_index("volume", &self.volume);
-        Situation {
+        VolumeState {
             exists: is_referenced(shared, &self.volume),
             is_idle: !operations.iter().any(|operation| plan::uses(operation, &self.volume)),
             is_unsettled: volume.is_some_and(|volume| {
@@ -181,14 +181,14 @@ impl Repository {
 /// Returns the most urgent maintenance.
 fn due(
     state: &State,
-    &Situation { exists, is_idle, is_unsettled }: &Situation,
+    &VolumeState { exists, is_idle, is_unsettled }: &VolumeState,
     now: i64,
 ) -> Option<Maintenance> {
     // The absolute difference keeps the schedule running after the clock was set back.
     let has_passed = |last_s: i64, period_s: i64| now.saturating_sub(last_s).saturating_abs() >= period_s;
     let is_in_use = exists && !state.catalog.backups.is_empty();
     let has_garbage = state.catalog.has_leftovers || is_in_use && has_passed(state.catalog.pruned, DAY);
-    if exists && state.doubt().is_some() || is_in_use && is_idle && state.needs_check() {
+    if exists && state.recheck_reason().is_some() || is_in_use && is_idle && state.needs_check() {
         Some(Maintenance::Check)
     } else if is_in_use && is_idle && state.is_suspect {
         Some(Maintenance::FullCheck)

@@ -2,7 +2,7 @@
 
 use client::{clock, events::EventType, volume_tasks};
 
-use super::{Repository, plan, stamp, status};
+use super::{Repository, plan, record_placement, status};
 use crate::volumes::{Backup, Catalog, Error, controller::Shared, operation, resources::VolumeBackup};
 
 impl Repository {
@@ -31,7 +31,7 @@ impl Repository {
         // An operation records its own switch, once that is final.
         let (operations, epoch) = (shared.operations.by_index("volume", name), volume_tasks::epoch(&volume));
         if !operations.iter().any(|one| one.is_running() && (1..=epoch).contains(&one.status.epoch)) {
-            stamp(&mut catalog, &volume);
+            record_placement(&mut catalog, &volume);
         }
         // These would otherwise be deleted as leftovers (invariant D2).
         let is_unknown = |id: &&str| catalog.backups.iter().all(|backup| backup.snapshot != *id);

@@ -120,7 +120,7 @@ fn describe(shared: &Shared, status: &mut LocationStatus, probe: &Probe) {
     let problem = referenced.find_map(|repository| {
         let state = repository.state.lock();
         let newest = state.catalog.backups.iter().rfind(|backup| !backup.rejected);
-        let why = state.doubt().or(newest.filter(|backup| backup.damaged).map(|_| DAMAGED))?;
+        let why = state.recheck_reason().or(newest.filter(|backup| backup.damaged).map(|_| DAMAGED))?;
         Some(format!("volume {}: {why}", repository.volume))
     });
     set(conditions, BackupLocation::INTACT, "Damaged", problem.as_deref());
@@ -165,7 +165,7 @@ fn objects(
     state: &State,
     existing: &BTreeMap<String, VolumeBackup>,
 ) -> Vec<VolumeBackup> {
-    let doubt = state.doubt();
+    let doubt = state.recheck_reason();
     let objects = catalog.backups.iter().map(|backup| {
         let mut object = existing.get(&backup.snapshot).cloned().unwrap_or_default();
         object.metadata.name.get_or_insert_with(|| VolumeBackup::name_for(volume, &backup.snapshot));

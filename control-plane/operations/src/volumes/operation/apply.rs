@@ -120,7 +120,7 @@ impl Pass<'_> {
                 if index > 0 || seen.status().pods.iter().flatten().count() > remaining.len() {
                     return Err(refusal);
                 }
-                return Ok(self.save(*seen.retried(Phase::Copying, &refusal), None).await?);
+                return Ok(self.save(*seen.retry_or_fail(Phase::Copying, &refusal), None).await?);
             }
         }
         let grace = remaining.iter().filter_map(|pod| pod.metadata.deletion_grace_period_seconds).max();
@@ -166,7 +166,7 @@ impl Pass<'_> {
         let phase = status.phase;
         self.save(status, Some(&message)).await?;
         if phase != Phase::Planning && !seen.spec().dry_run {
-            self.announce(phase == Phase::Succeeded, &message);
+            self.record_event(phase == Phase::Succeeded, &message);
         }
         Ok(POLL)
     }
@@ -181,7 +181,7 @@ impl Pass<'_> {
         Ok(())
     }
 
-    fn announce(&self, is_success: bool, message: &str) {
+    fn record_event(&self, is_success: bool, message: &str) {
         let spec = self.seen.spec();
         let (kind, reason) = match spec.type_ {
             type_ if !is_success => (EventType::Warning, format!("Volume{type_:?}Failed")),

@@ -38,7 +38,7 @@ pub(super) fn choose(seen: &Observed) -> Step<Box<OperationStatus>> {
         }
         let sources = match &seen.data_source {
             Some((repository, snapshot)) => {
-                let copy = named(seen, repository, &catalogs[repository], snapshot)?;
+                let copy = backup_by_prefix(seen, repository, &catalogs[repository], snapshot)?;
                 let capacity = volumes::capacity(&seen.volumes[&member.name]).units();
                 if copy.bytes > u64::try_from(capacity).unwrap_or(0) {
                     return Err(seen.fail(&Error::ClaimTooSmall(copy.bytes)));
@@ -52,14 +52,14 @@ pub(super) fn choose(seen: &Observed) -> Step<Box<OperationStatus>> {
     let targets = targets(seen, &members)?;
     let mut plans: Vec<_> = targets.iter().map(|node| assign(seen, &members, node)).collect();
     // A node that already has the data needs no transfer.
-    plans.sort_by_key(|plan| plan.as_ref().map_or(u64::MAX, |status| needed(status)));
+    plans.sort_by_key(|plan| plan.as_ref().map_or(u64::MAX, |status| required_bytes(status)));
     // If no node has room for a backup, an equal kept copy needs none.
     members.iter_mut().for_each(|(_, sources)| sources.copies.reverse());
     plans.extend(targets.iter().map(|node| assign(seen, &members, node)));
     let mut refusal = None;
     for plan in plans {
         let error = match plan {
-            Ok(status) => match lack_of_space(seen, &status)? {
+            Ok(status) => match check_space(seen, &status)? {
                 None => return Ok(status),
                 Some(error) => error,
             },
@@ -85,7 +85,7 @@ pub(super) fn recheck(seen: &Observed, member: &VolumeProgress) -> Step {
     {
         return Ok(());
     }
-    Err(Action::Save(seen.retried(Phase::Aborting, &Error::CopyOutdated(member.name.clone()))))
+    Err(Action::Save(seen.retry_or_fail(Phase::Aborting, &Error::CopyOutdated(member.name.clone()))))
 }
 
 fn has_downloaded(task: &VolumeTask, id: &str) -> bool {
@@ -116,7 +116,7 @@ fn sources(seen: &Observed, member: &VolumeProgress, catalog: &Catalog) -> Step<
         return Err(seen.fail(&Error::HasNewerData(member.node.clone())));
     }
     if let Some(prefix) = spec.backup.as_ref().filter(|_| is_replaced) {
-        let copies = vec![named(seen, &member.name, catalog, prefix)?];
+        let copies = vec![backup_by_prefix(seen, &member.name, catalog, prefix)?];
         return Ok(Sources { copies, is_rollback: true, ..Sources::default() });
     }
     let (mut on_nodes, mut doubts) = (Vec::new(), Vec::new());
@@ -171,7 +171,7 @@ fn size(report: &VolumeTask, epoch: u64) -> Option<u64> {
     report.status.copies.iter().find(|copy| copy.epoch == epoch).map(|copy| copy.bytes)
 }
 
-fn named(seen: &Observed, repository: &str, catalog: &Catalog, prefix: &str) -> Step<Candidate> {
+fn backup_by_prefix(seen: &Observed, repository: &str, catalog: &Catalog, prefix: &str) -> Step<Candidate> {
     let found: Vec<_> = catalog.backups.iter().filter(|backup| backup.snapshot.starts_with(prefix)).collect();
     match found[..] {
         [backup] if backup.damaged => Err(seen.fail(&Error::DamagedBackup(backup.snapshot.clone()))),
@@ -228,7 +228,7 @@ fn assign(
     if status.volumes.is_empty() { Err(Error::SameNode(target.to_owned())) } else { Ok(status) }
 }
 
-fn lack_of_space(seen: &Observed, status: &OperationStatus) -> Step<Option<Error>> {
+fn check_space(seen: &Observed, status: &OperationStatus) -> Step<Option<Error>> {
     let report = seen.inspect(&status.volumes[0], &status.node)?;
     // The report may not include the data of an operation that finished after it.
     let arriving = seen.others.iter().filter(|other| {
@@ -239,19 +239,20 @@ fn lack_of_space(seen: &Observed, status: &OperationStatus) -> Step<Option<Error
             && other.status.failure.is_none()
             && (!other.is_finished() || refs::revision(&other.metadata) > refs::revision(&report.metadata))
     });
-    let free =
-        arriving.map(|other| needed(&other.status)).fold(report.status.bytes_available, u64::saturating_sub);
-    Ok(failure(report).or_else(|| (needed(status) > free).then(|| node_full(status, free))))
+    let free = arriving
+        .map(|other| required_bytes(&other.status))
+        .fold(report.status.bytes_available, u64::saturating_sub);
+    Ok(failure(report).or_else(|| (required_bytes(status) > free).then(|| node_full(status, free))))
 }
 
 pub(super) fn node_full(status: &OperationStatus, free: u64) -> Error {
     Error::NodeFull {
         node: status.node.clone(),
-        needed_mib: needed(status).div_ceil(1 << 20),
+        needed_mib: required_bytes(status).div_ceil(1 << 20),
         free_mib: free >> 20,
     }
 }
 
-fn needed(status: &OperationStatus) -> u64 {
+fn required_bytes(status: &OperationStatus) -> u64 {
     status.volumes.iter().map(|member| member.bytes_total).fold(0, u64::saturating_add)
 }

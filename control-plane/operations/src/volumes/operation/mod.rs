@@ -139,13 +139,13 @@ async fn observe(shared: &Arc<Shared>, operation: VolumeOperation) -> Result<Obs
     };
     let is_ending = matches!(seen.status().phase, Phase::Finishing | Phase::Aborting);
     if seen.spec().type_ != OperationType::Backup && !is_ending {
-        Box::pin(observe_surroundings(shared, &mut seen)).await?;
+        Box::pin(observe_for_relocation(shared, &mut seen)).await?;
     }
     Ok(seen)
 }
 
 /// Adds what only moves and restores depend on.
-async fn observe_surroundings(shared: &Arc<Shared>, seen: &mut Observed) -> Result<(), client::Error> {
+async fn observe_for_relocation(shared: &Arc<Shared>, seen: &mut Observed) -> Result<(), client::Error> {
     let (names, phase) = (Vec::from_iter(seen.volumes.keys().cloned()), seen.status().phase);
     seen.pods = pods::users(shared, seen.volumes.values().collect()).await?;
     let all = shared.volumes.list();

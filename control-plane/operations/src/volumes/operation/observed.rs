@@ -153,7 +153,7 @@ impl Observed {
     }
 
     /// Starts another attempt in `phase`, or fails with `error` if none is left.
-    pub(super) fn retried(&self, phase: Phase, error: &Error) -> Box<OperationStatus> {
+    pub(super) fn retry_or_fail(&self, phase: Phase, error: &Error) -> Box<OperationStatus> {
         let attempts = self.status().attempts + 1;
         if attempts > ATTEMPTS_MAX {
             return self.failed(error);
@@ -221,7 +221,7 @@ impl Observed {
             return Err(Action::Create(next));
         }
         let may_retry = self.status().phase == Phase::Copying && self.spec().type_ != OperationType::Backup;
-        let status = if may_retry { self.retried(Phase::Copying, &error) } else { self.failed(&error) };
+        let status = if may_retry { self.retry_or_fail(Phase::Copying, &error) } else { self.failed(&error) };
         // Only the check tells damage from an outage, which is no reason to restore older data. It reads the
         // whole repository, so it runs once, after a second failure.
         let tries = self.own_tasks().filter(|task| task.spec == *spec).count();
@@ -235,7 +235,7 @@ impl Observed {
 
     /// Starts a task unless this phase has done so, and records its progress until it has finished.
     pub(super) fn finish(&self, spec: &Spec, activity: &str) -> Step<&VolumeTask> {
-        let stem = self.stem(spec);
+        let stem = self.task_name_prefix(spec);
         let attempts = self.own_tasks().filter(|task| refs::name(*task).starts_with(&stem));
         let latest = attempts.max_by_key(|task| refs::name(*task));
         if let Some(finished) = latest.filter(|task| task.is_finished()) {
@@ -261,10 +261,13 @@ impl Observed {
 
     /// Names are never reused, so a stale cache cannot report the result of an earlier task.
     fn new_task(&self, spec: &Spec) -> Box<VolumeTask> {
-        Box::new(VolumeTask::new(format!("{}{}", self.stem(spec), self.status().attempts), spec.clone()))
+        Box::new(VolumeTask::new(
+            format!("{}{}", self.task_name_prefix(spec), self.status().attempts),
+            spec.clone(),
+        ))
     }
 
-    fn stem(&self, spec: &Spec) -> String {
+    fn task_name_prefix(&self, spec: &Spec) -> String {
         let step = serde_json::json!([self.status().phase, spec.node_name, spec.volume, spec.action]);
         let digest = Sha256::digest(step.to_string()).iter().fold(0, |sum, byte| sum << 8 | u64::from(*byte));
         format!("{}{digest:016x}-", tasks::prefix(&self.operation))

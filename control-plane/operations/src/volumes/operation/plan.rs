@@ -80,7 +80,7 @@ fn copy(seen: &Observed) -> Step<Action> {
     let status = seen.status();
     // Mounts are blocked here only if a disruption budget was used up just before the eviction.
     if let Some((name, _)) = seen.volumes.iter().find(|(_, volume)| volume::is_releasable(volume)) {
-        return Ok(Action::Patch(name.clone(), volume::hold(false)));
+        return Ok(Action::Patch(name.clone(), volume::hold_patch(false)));
     }
     check(seen)?;
     check_plan(seen)?;
@@ -112,7 +112,7 @@ fn stop(seen: &Observed) -> Step<Action> {
     check_plan(seen)?;
     if let Some((name, _)) = seen.volumes.iter().find(|(_, volume)| task::hold(volume).is_none()) {
         return Ok(match status.pods {
-            None => Action::Patch(name.clone(), volume::hold(true)),
+            None => Action::Patch(name.clone(), volume::hold_patch(true)),
             Some(_) => seen.fail(&Error::VolumeChanged(name.clone())),
         });
     }

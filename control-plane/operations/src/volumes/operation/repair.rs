@@ -101,7 +101,7 @@ impl Repairer {
 async fn confirm(shared: &Arc<Shared>, name: &str) -> Result<(), client::Error> {
     let found = shared.client.find::<PersistentVolume>("", name).await?;
     let Some(current) = found.filter(volume::is_unconfirmed).map(Box::new) else { return Ok(()) };
-    for mut operation in unfinished(shared, name).await? {
+    for mut operation in unfinished_operations(shared, name).await? {
         if is_admitted(&operation) {
             // Its plan sees that the volume is unconfirmed.
             return Ok(());
@@ -135,8 +135,11 @@ async fn adopt_catalog(shared: &Arc<Shared>, current: &PersistentVolume) -> Resu
     let has_switched = catalog.epoch > volume_tasks::epoch(current);
     let mut patch = json!({});
     if has_switched {
-        tasks::clean_up(&shared.client, on_holder(current, catalog.epoch, Action::Retire { keep: true }))
-            .await?;
+        tasks::clean_up(
+            &shared.client,
+            task_on_current_node(current, catalog.epoch, Action::Retire { keep: true }),
+        )
+        .await?;
         // Force the last path component to be the volume name, so that even an authentic catalog cannot make
         // pods mount an arbitrary host directory.
         let directory = catalog.path.rsplit_once('/').unwrap_or_default().0;
@@ -164,7 +167,7 @@ async fn adopt_catalog(shared: &Arc<Shared>, current: &PersistentVolume) -> Resu
 /// Removes the hold of an earlier version, of an undeleted volume, or of an operation that was deleted by force.
 async fn release(shared: &Shared, held: &PersistentVolume) -> Result<(), client::Error> {
     // Otherwise the hold may belong to an operation that has just finished.
-    let is_orphaned = !unfinished(shared, refs::name(held)).await?.iter().any(may_hold)
+    let is_orphaned = !unfinished_operations(shared, refs::name(held)).await?.iter().any(may_hold)
         && shared.client.get::<PersistentVolume>("", refs::name(held)).await?.metadata.resource_version
             == held.metadata.resource_version;
     if !is_orphaned {
@@ -172,22 +175,22 @@ async fn release(shared: &Shared, held: &PersistentVolume) -> Result<(), client:
     }
     // The volume may point at a copy that is still staged. Activating the live copy changes nothing.
     if let epoch @ 1.. = volume_tasks::epoch(held) {
-        tasks::clean_up(&shared.client, on_holder(held, epoch, Action::Activate)).await?;
+        tasks::clean_up(&shared.client, task_on_current_node(held, epoch, Action::Activate)).await?;
     }
-    shared.client.merge_if_unchanged(held, volume::hold(false)).await.map(drop)
+    shared.client.merge_if_unchanged(held, volume::hold_patch(false)).await.map(drop)
 }
 
 fn may_hold(operation: &VolumeOperation) -> bool {
     operation.is_running() && operation.spec.type_ != OperationType::Backup
 }
 
-async fn unfinished(shared: &Shared, volume: &str) -> Result<Vec<VolumeOperation>, client::Error> {
+async fn unfinished_operations(shared: &Shared, volume: &str) -> Result<Vec<VolumeOperation>, client::Error> {
     let mut all = shared.client.list::<VolumeOperation>("", "").await?;
     all.retain(|operation| !operation.is_finished() && operation.volumes().any(|name| name == volume));
     Ok(all)
 }
 
-fn on_holder(volume: &PersistentVolume, epoch: u64, action: Action) -> Spec {
+fn task_on_current_node(volume: &PersistentVolume, epoch: u64, action: Action) -> Spec {
     let node_name = objects::affinity(volume).unwrap_or_default().to_owned();
     Spec { node_name, volume: refs::name(volume).to_owned(), epoch, action, cores: 0 }
 }

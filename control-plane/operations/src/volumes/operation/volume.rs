@@ -46,7 +46,7 @@ pub(super) fn is_unfilled(volume: &PersistentVolume) -> bool {
 }
 
 /// Builds the patch that blocks or allows new mounts.
-pub(super) fn hold(is_held: bool) -> Value {
+pub(super) fn hold_patch(is_held: bool) -> Value {
     json!({"metadata": {"annotations": {HOLD: is_held.then_some(HOLD_REASON)}}})
 }
 

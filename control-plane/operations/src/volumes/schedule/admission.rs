@@ -192,7 +192,7 @@ fn decide_at_once(view: &View, operation: &VolumeOperation, group: &[&Volume]) -
     if spec.trigger == Trigger::Request {
         return settle_repetition(view, operation, volume);
     }
-    if triggers::wanted(view, volume).is_none_or(|wanted| wanted.trigger != spec.trigger) {
+    if triggers::required_operation(view, volume).is_none_or(|wanted| wanted.trigger != spec.trigger) {
         return Some(Decision::Delete);
     }
     let manual =

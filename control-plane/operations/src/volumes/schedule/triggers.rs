@@ -31,7 +31,7 @@ const HISTORY_MAX: usize = 8;
 pub(super) fn due(view: &View) -> Vec<OperationSpec> {
     let (mut specs, mut recovering) = (Vec::new(), BTreeSet::new());
     for volume in view.volumes.values() {
-        let Some(spec) = wanted(view, volume) else { continue };
+        let Some(spec) = required_operation(view, volume) else { continue };
         let group = if spec.trigger == Trigger::Recovery { view.group(volume) } else { vec![volume] };
         let mut unfinished =
             group.iter().flat_map(|member| &member.operations).filter(|one| !one.is_finished());
@@ -50,7 +50,7 @@ pub(super) fn due(view: &View) -> Vec<OperationSpec> {
 }
 
 /// Returns the operation that the volume needs now, regardless of unfinished ones.
-pub(super) fn wanted(view: &View, volume: &Volume) -> Option<OperationSpec> {
+pub(super) fn required_operation(view: &View, volume: &Volume) -> Option<OperationSpec> {
     let successes = || volume.history().filter(|one| one.status.phase == Phase::Succeeded);
     let is_settling = |type_| successes().any(|one| one.spec.type_ == type_ && view.idle(one) < SETTLE);
     let is_taken = |uid: &String| successes().any(|one| one.spec.snapshot_uid.as_ref() == Some(uid));

@@ -388,8 +388,8 @@ async fn a_volume_snapshot_pins_a_backup_and_fills_a_new_volume() {
     cluster.settle().await;
     assert_eq!((cluster.read("w").await.as_str(), cluster.has_pod().await), ("one on a", true));
 
-    assert!(snapshots::pinned(&cluster.client, "v").await.unwrap().contains("one1"));
+    assert!(snapshots::pinned_backups(&cluster.client, "v").await.unwrap().contains("one1"));
     cluster.client.delete::<snapshots::Snapshot>("ns", "s", &Deletion::default()).await.unwrap();
     cluster.settle().await;
-    assert!(snapshots::pinned(&cluster.client, "v").await.unwrap().is_empty());
+    assert!(snapshots::pinned_backups(&cluster.client, "v").await.unwrap().is_empty());
 }

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use api::pointer::Pointer as _;
 use serde_json::Value;
 
-use super::pod::{Finding, Pod, flag, named, object, plural, quoted};
+use super::pod::{Finding, Pod, flag, noun_with_names, object, plural, quoted};
 use crate::strategy::rules::{items, text};
 
 const APP_ARMOR_PREFIX: &str = "container.apparmor.security.beta.kubernetes.io/";
@@ -96,22 +96,22 @@ pub(super) fn profiles<'a>(pod: Pod<'a>, field: &str) -> (Vec<String>, BTreeSet<
 }
 
 pub(super) fn capabilities(pod: Pod<'_>, _: u64) -> Option<Finding> {
-    let (containers, added) = adding(pod, &CAPABILITIES)?;
+    let (containers, added) = added_capabilities(pod, &CAPABILITIES)?;
     let detail = format!("{containers} must not include {added} in securityContext.capabilities.add");
     Some(Finding::new("non-default capabilities", detail))
 }
 
 /// Returns the containers that add capabilities outside `allowed`, and those capabilities, formatted for a
 /// message.
-pub(super) fn adding(pod: Pod<'_>, allowed: &[&str]) -> Option<(String, String)> {
+pub(super) fn added_capabilities(pod: Pod<'_>, allowed: &[&str]) -> Option<(String, String)> {
     let mut added = BTreeSet::new();
-    let containers = pod.containers_that(|container| {
+    let containers = pod.containers_matching(|container| {
         let before = items(container.at("/securityContext/capabilities/add")).filter_map(Value::as_str);
         let forbidden: Vec<&str> = before.filter(|capability| !allowed.contains(capability)).collect();
         added.extend(forbidden.iter().copied());
         !forbidden.is_empty()
     });
-    (!containers.is_empty()).then(|| (named("container", &containers), quoted(added)))
+    (!containers.is_empty()).then(|| (noun_with_names("container", &containers), quoted(added)))
 }
 
 pub(super) fn host_namespaces(pod: Pod<'_>, _: u64) -> Option<Finding> {
@@ -126,12 +126,12 @@ pub(super) fn host_namespaces(pod: Pod<'_>, _: u64) -> Option<Finding> {
 pub(super) fn host_path_volumes(pod: Pod<'_>, _: u64) -> Option<Finding> {
     let volumes = items(pod.spec.get("volumes")).filter(|volume| object(volume, "hostPath").is_some());
     let volumes: Vec<&str> = volumes.map(|volume| text(volume, "/name")).collect();
-    (!volumes.is_empty()).then(|| Finding::new("hostPath volumes", named("volume", &volumes)))
+    (!volumes.is_empty()).then(|| Finding::new("hostPath volumes", noun_with_names("volume", &volumes)))
 }
 
 pub(super) fn host_ports(pod: Pod<'_>, _: u64) -> Option<Finding> {
     let mut ports = BTreeSet::new();
-    let containers = pod.containers_that(|container| {
+    let containers = pod.containers_matching(|container| {
         let numbers = items(container.get("ports")).filter_map(|port| port.get("hostPort")?.as_i64());
         let numbers: Vec<String> =
             numbers.filter(|number| *number != 0).map(|number| number.to_string()).collect();
@@ -142,8 +142,12 @@ pub(super) fn host_ports(pod: Pod<'_>, _: u64) -> Option<Finding> {
     (!containers.is_empty()).then(|| {
         let ports: Vec<String> = ports.into_iter().collect();
         let noun = plural("hostPort", ports.len());
-        let detail =
-            format!("{} {} {noun} {}", named("container", &containers), uses(&containers), ports.join(", "));
+        let detail = format!(
+            "{} {} {noun} {}",
+            noun_with_names("container", &containers),
+            uses(&containers),
+            ports.join(", ")
+        );
         Finding::new("hostPort", detail)
     })
 }
@@ -159,7 +163,7 @@ pub(super) fn hosts_of_probes(pod: Pod<'_>, _: u64) -> Option<Finding> {
     const HANDLERS: [&str; 5] =
         ["/livenessProbe", "/readinessProbe", "/startupProbe", "/lifecycle/postStart", "/lifecycle/preStop"];
     let mut hosts = BTreeSet::new();
-    let containers = pod.containers_that(|container| {
+    let containers = pod.containers_matching(|container| {
         let handlers = HANDLERS.iter().filter_map(|pointer| container.at(pointer));
         let given = handlers.flat_map(|h| [text(h, "/httpGet/host"), text(h, "/tcpSocket/host")]);
         let given: Vec<&str> = given.filter(|host| !host.is_empty()).collect();
@@ -169,30 +173,32 @@ pub(super) fn hosts_of_probes(pod: Pod<'_>, _: u64) -> Option<Finding> {
     let containers: Vec<&str> = containers.into_iter().collect::<BTreeSet<_>>().into_iter().collect();
     (!containers.is_empty()).then(|| {
         let hosts: Vec<&str> = hosts.into_iter().collect();
-        let (subject, what) = (named("container", &containers), named("probe or lifecycle host", &hosts));
+        let (subject, what) =
+            (noun_with_names("container", &containers), noun_with_names("probe or lifecycle host", &hosts));
         Finding::new("probe or lifecycle host", format!("{subject} {} {what}", uses(&containers)))
     })
 }
 
 pub(super) fn privileged(pod: Pod<'_>, _: u64) -> Option<Finding> {
-    let containers = pod
-        .containers_that(|container| container.at("/securityContext/privileged") == Some(&Value::Bool(true)));
+    let containers = pod.containers_matching(|container| {
+        container.at("/securityContext/privileged") == Some(&Value::Bool(true))
+    });
     (!containers.is_empty()).then(|| {
-        let subject = named("container", &containers);
+        let subject = noun_with_names("container", &containers);
         Finding::new("privileged", format!("{subject} must not set securityContext.privileged=true"))
     })
 }
 
 pub(super) fn proc_mount(pod: Pod<'_>, _: u64) -> Option<Finding> {
     let mut kinds = BTreeSet::new();
-    let containers = pod.containers_that(|container| {
+    let containers = pod.containers_matching(|container| {
         let kind = container.at("/securityContext/procMount").and_then(Value::as_str);
         let kind = kind.filter(|kind| *kind != "Default");
         kinds.extend(kind);
         kind.is_some()
     });
     (!containers.is_empty()).then(|| {
-        let subject = named("container", &containers);
+        let subject = noun_with_names("container", &containers);
         Finding::new(
             "procMount",
             format!("{subject} must not set securityContext.procMount to {}", quoted(kinds)),
@@ -215,7 +221,7 @@ pub(super) fn selinux(pod: Pod<'_>, minor: u64) -> Option<Finding> {
     });
     let kinds: Vec<&str> = kinds.into_iter().collect();
     let mut faults = Vec::new();
-    faults.extend((!kinds.is_empty()).then(|| named("type", &kinds)));
+    faults.extend((!kinds.is_empty()).then(|| noun_with_names("type", &kinds)));
     faults.extend(user.then(|| "user may not be set".to_owned()));
     faults.extend(role.then(|| "role may not be set".to_owned()));
     (!setters.is_empty()).then(|| {

@@ -157,15 +157,16 @@ impl Policy {
             if let Some(text) = label(&key) {
                 let level = text.parse::<Level>();
                 level_given = Some(level.is_ok());
-                standard.level =
-                    level.unwrap_or_else(|why| fault(&key, text, &why.0, &mut causes, otherwise));
+                standard.level = level
+                    .unwrap_or_else(|why| report_invalid_label(&key, text, &why.0, &mut causes, otherwise));
             }
             let key = format!("{PREFIX}{mode}-version");
             if let Some(text) = label(&key) {
                 version_given = true;
                 let version = text.parse::<Version>();
-                standard.version =
-                    version.unwrap_or_else(|why| fault(&key, text, &why.0, &mut causes, Version::Latest));
+                standard.version = version.unwrap_or_else(|why| {
+                    report_invalid_label(&key, text, &why.0, &mut causes, Version::Latest)
+                });
             }
             (level_given, version_given)
         };
@@ -184,7 +185,7 @@ impl Policy {
     }
 }
 
-fn fault<T>(key: &str, text: &str, why: &str, causes: &mut Vec<Cause>, otherwise: T) -> T {
+fn report_invalid_label<T>(key: &str, text: &str, why: &str, causes: &mut Vec<Cause>, otherwise: T) -> T {
     causes.push(Cause::invalid(format!("metadata.labels[{key}]"), &text.into(), why));
     otherwise
 }

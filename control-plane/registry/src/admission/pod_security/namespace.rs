@@ -30,7 +30,7 @@ pub(super) async fn check(request: &Request<'_>, new: &Value) -> Result<(), Stat
     let name = meta::name(new);
     let is_exempt = configuration.exemptions.namespaces.iter().any(|exempt| exempt == name);
     let warnings = match (is_exempt, before) {
-        (true, _) => ignored(name, &policy, &defaults, new).into_iter().collect(),
+        (true, _) => exemption_warning(name, &policy, &defaults, new).into_iter().collect(),
         (false, Some(_)) => violations(request, name, policy.enforce).await,
         (false, None) => Vec::new(),
     };
@@ -44,7 +44,7 @@ fn is_stricter(old: Standard, new: Standard) -> bool {
 }
 
 /// Returns a warning if an exempt namespace has policy labels, which have no effect.
-fn ignored(name: &str, policy: &Policy, defaults: &Policy, namespace: &Value) -> Option<String> {
+fn exemption_warning(name: &str, policy: &Policy, defaults: &Policy, namespace: &Value) -> Option<String> {
     if policy.is_privileged() || policy.is_like(defaults) {
         return None;
     }
@@ -65,7 +65,7 @@ fn ignored(name: &str, policy: &Policy, defaults: &Policy, namespace: &Value) ->
 /// `NAMESPACE_PODS_CHECKED_MAX` pods.
 async fn violations(request: &Request<'_>, namespace: &str, enforce: Standard) -> Vec<String> {
     let pods = request.list_cached("", "pods", namespace);
-    let mut found = Found::default();
+    let mut found = ViolationsByReason::default();
     for (at, stored) in pods.iter().take(limits::NAMESPACE_PODS_CHECKED_MAX).enumerate() {
         // Yield periodically, because checking thousands of pods is slow.
         if at % 64 == 63 {
@@ -81,9 +81,9 @@ async fn violations(request: &Request<'_>, namespace: &str, enforce: Standard) -
 
 /// Violating pods grouped by reason: the alphabetically first pod name and the count.
 #[derive(Default)]
-struct Found(BTreeMap<String, (String, usize)>);
+struct ViolationsByReason(BTreeMap<String, (String, usize)>);
 
-impl Found {
+impl ViolationsByReason {
     fn add(&mut self, name: &str, verdict: &Verdict) {
         if verdict.is_allowed() {
             return;
@@ -150,7 +150,7 @@ mod tests {
     fn warnings_group_pods_by_violation() {
         let enforce = Standard { level: Level::Baseline, version: Version::Latest };
         let pod = |spec: Value| json!({ "spec": spec });
-        let mut found = Found::default();
+        let mut found = ViolationsByReason::default();
         for (name, spec) in [
             ("c", json!({"hostPID": true})),
             ("b", json!({"hostNetwork": true})),
@@ -170,7 +170,7 @@ mod tests {
                 "b (and 2 other pods): host namespaces",
             ]
         );
-        assert!(Found::default().warnings("d", enforce, 3).is_empty());
+        assert!(ViolationsByReason::default().warnings("d", enforce, 3).is_empty());
     }
 
     #[test]
@@ -178,11 +178,11 @@ mod tests {
         let labels = json!({"metadata": {"labels": {
             "pod-security.kubernetes.io/enforce": "baseline", "pod-security.kubernetes.io/audit": "privileged"}}});
         let read = |object: &Value| Policy::read(|key| meta::label(object, key), Policy::default()).0;
-        let reported = ignored("n", &read(&labels), &Policy::default(), &labels).unwrap();
+        let reported = exemption_warning("n", &read(&labels), &Policy::default(), &labels).unwrap();
         assert_eq!(
             reported,
             "namespace \"n\" is exempt from Pod Security, and the policy (enforce=baseline:latest) will be ignored"
         );
-        assert_eq!(ignored("n", &read(&json!({})), &Policy::default(), &json!({})), None);
+        assert_eq!(exemption_warning("n", &read(&json!({})), &Policy::default(), &json!({})), None);
     }
 }

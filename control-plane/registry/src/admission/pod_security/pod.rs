@@ -42,7 +42,7 @@ impl<'a> Pod<'a> {
     }
 
     /// Returns the names of the containers that match the predicate.
-    pub(super) fn containers_that(self, mut holds: impl FnMut(&'a Value) -> bool) -> Vec<&'a str> {
+    pub(super) fn containers_matching(self, mut holds: impl FnMut(&'a Value) -> bool) -> Vec<&'a str> {
         self.containers()
             .filter(|&container| holds(container))
             .map(|container| text(container, "/name"))
@@ -62,10 +62,10 @@ impl<'a> Pod<'a> {
         if object(self.spec, "securityContext").is_some_and(&mut holds) {
             setters.push("pod".to_owned());
         }
-        let containers =
-            self.containers_that(|container| object(container, "securityContext").is_some_and(&mut holds));
+        let containers = self
+            .containers_matching(|container| object(container, "securityContext").is_some_and(&mut holds));
         if !containers.is_empty() {
-            setters.push(named("container", &containers));
+            setters.push(noun_with_names("container", &containers));
         }
         setters
     }
@@ -97,7 +97,7 @@ impl Finding {
 }
 
 /// Formats a noun with names: `container "a"` or `containers "a", "b"`.
-pub(super) fn named(noun: &str, names: &[&str]) -> String {
+pub(super) fn noun_with_names(noun: &str, names: &[&str]) -> String {
     format!("{} {}", plural(noun, names.len()), quoted(names.iter().copied()))
 }
 

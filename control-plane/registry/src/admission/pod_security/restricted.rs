@@ -6,8 +6,8 @@ use api::pointer::Pointer as _;
 use serde_json::Value;
 
 use super::{
-    baseline::{adding, seccomp, uses},
-    pod::{Finding, Pod, flag, named, object},
+    baseline::{added_capabilities, seccomp, uses},
+    pod::{Finding, Pod, flag, noun_with_names, object},
 };
 use crate::strategy::rules::{items, text};
 
@@ -49,26 +49,26 @@ const RESTRICTED_VOLUMES: [&str; 21] = [
 ];
 
 pub(super) fn privilege_escalation(pod: Pod<'_>, _: u64) -> Option<Finding> {
-    let containers = pod.containers_that(|container| {
+    let containers = pod.containers_matching(|container| {
         container.at("/securityContext/allowPrivilegeEscalation") != Some(&Value::Bool(false))
     });
     (!containers.is_empty()).then(|| {
-        let subject = named("container", &containers);
+        let subject = noun_with_names("container", &containers);
         let detail = format!("{subject} must set securityContext.allowPrivilegeEscalation=false");
         Finding::new("allowPrivilegeEscalation != false", detail)
     })
 }
 
 pub(super) fn capabilities(pod: Pod<'_>, _: u64) -> Option<Finding> {
-    let keeping = pod.containers_that(|container| {
+    let keeping = pod.containers_matching(|container| {
         items(container.at("/securityContext/capabilities/drop")).all(|dropped| dropped != "ALL")
     });
     let mut faults = Vec::new();
     if !keeping.is_empty() {
-        let subject = named("container", &keeping);
+        let subject = noun_with_names("container", &keeping);
         faults.push(format!("{subject} must set securityContext.capabilities.drop=[\"ALL\"]"));
     }
-    if let Some((subject, added)) = adding(pod, &["NET_BIND_SERVICE"]) {
+    if let Some((subject, added)) = added_capabilities(pod, &["NET_BIND_SERVICE"]) {
         faults.push(format!("{subject} must not include {added} in securityContext.capabilities.add"));
     }
     (!faults.is_empty()).then(|| Finding::new("unrestricted capabilities", faults.join("; ")))
@@ -84,7 +84,8 @@ pub(super) fn volumes(pod: Pod<'_>, _: u64) -> Option<Finding> {
         let names: Vec<&str> = bad.iter().map(|volume| text(volume, "/name")).collect();
         let kinds = bad.iter().map(|volume| has(volume, &RESTRICTED_VOLUMES).unwrap_or("unknown"));
         let kinds: Vec<&str> = kinds.collect::<BTreeSet<_>>().into_iter().collect();
-        let (subject, what) = (named("volume", &names), named("restricted volume type", &kinds));
+        let (subject, what) =
+            (noun_with_names("volume", &names), noun_with_names("restricted volume type", &kinds));
         Finding::new("restricted volume types", format!("{subject} {} {what}", uses(&names)))
     })
 }
@@ -104,9 +105,9 @@ pub(super) fn run_as_non_root(pod: Pod<'_>, _: u64) -> Option<Finding> {
     if setting(pod.spec).is_some() {
         return None;
     }
-    let silent = pod.containers_that(|container| setting(container).is_none());
+    let silent = pod.containers_matching(|container| setting(container).is_none());
     (!silent.is_empty()).then(|| {
-        let subject = named("container", &silent);
+        let subject = noun_with_names("container", &silent);
         Finding::new(REASON, format!("pod or {subject} must set securityContext.runAsNonRoot=true"))
     })
 }
@@ -126,9 +127,9 @@ pub(super) fn seccomp_set(pod: Pod<'_>, minor: u64) -> Option<Finding> {
     if has(pod.spec) {
         return None;
     }
-    let silent = pod.containers_that(|container| !has(container));
+    let silent = pod.containers_matching(|container| !has(container));
     (!silent.is_empty()).then(|| {
-        let subject = named("container", &silent);
+        let subject = noun_with_names("container", &silent);
         let must = "must set securityContext.seccompProfile.type to \"RuntimeDefault\" or \"Localhost\"";
         Finding::new("seccompProfile", format!("pod or {subject} {must}"))
     })

@@ -110,7 +110,7 @@ async fn change(
             match (change, result) {
                 (_, Err(why)) => return Ok(Err(why)),
                 (Change::Apply(_), Ok(wanted)) => {
-                    merged(subject, *resource_index, cel_variables.object(), wanted)
+                    merge_apply_configuration(subject, *resource_index, cel_variables.object(), wanted)
                 }
                 (Change::Patch(_), Ok(operations)) => {
                     patch::json(cel_variables.object(), &operations).map_err(|why| why.message)
@@ -126,7 +126,7 @@ async fn change(
 }
 
 /// Merges an apply configuration into the object like server-side apply, without recording field ownership.
-fn merged(
+fn merge_apply_configuration(
     subject: &Subject<'_>,
     resource_index: usize,
     object: &Value,

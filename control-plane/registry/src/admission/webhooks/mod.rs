@@ -80,7 +80,7 @@ pub(super) async fn current(request: &Request<'_>, phase: Phase) -> Result<Webho
     }
 }
 
-async fn configured(request: &Request<'_>, phase: Phase) -> Result<Option<Webhooks>, Status> {
+async fn configured_webhooks(request: &Request<'_>, phase: Phase) -> Result<Option<Webhooks>, Status> {
     if !request.can_call_webhooks() || is_exempt(request) {
         return Ok(None);
     }
@@ -100,7 +100,7 @@ impl Mutation {
     /// Takes a snapshot of the current webhooks.
     pub(super) async fn begin(request: &Request<'_>) -> Result<Self, Status> {
         Ok(Self {
-            webhooks: configured(request, Phase::Mutating).await?,
+            webhooks: configured_webhooks(request, Phase::Mutating).await?,
             rounds: Rounds::default(),
             spent: Duration::ZERO,
         })
@@ -135,7 +135,7 @@ impl Mutation {
                     apply_failure_policy(request, object, webhook, &key, failure).map(|()| false)?
                 }
             };
-            self.rounds.called(at, has_changed, webhook.is_reinvoked);
+            self.rounds.record_call(at, has_changed, webhook.is_reinvoked);
         }
         self.rounds.end(object);
         Ok(())
@@ -183,7 +183,7 @@ async fn change(
 
 /// Calls all matching validating webhooks. `object` is null if the request has none.
 pub(super) async fn validate(request: &Request<'_>, object: &Value) -> Result<(), Status> {
-    let Some(webhooks) = configured(request, Phase::Validating).await? else { return Ok(()) };
+    let Some(webhooks) = configured_webhooks(request, Phase::Validating).await? else { return Ok(()) };
     let subject = Subject::of(request);
     let mut concerned = Vec::new();
     // Convert to each version once, and share the result between webhooks.

@@ -44,7 +44,7 @@ impl Rounds {
     }
 
     /// Records a webhook call.
-    pub(super) fn called(&mut self, webhook: usize, has_changed: bool, again: bool) {
+    pub(super) fn record_call(&mut self, webhook: usize, has_changed: bool, again: bool) {
         if has_changed {
             self.due.append(&mut self.called);
             self.is_changed = true;
@@ -82,7 +82,7 @@ mod tests {
         rounds.begin(&json!(0));
         for (at, (changes, again)) in webhooks.iter().enumerate() {
             assert!(!rounds.skips(at));
-            rounds.called(at, *changes, *again);
+            rounds.record_call(at, *changes, *again);
         }
         rounds.end(&json!(1));
         if !rounds.again() {

@@ -91,7 +91,7 @@ impl<'a> Subject<'a> {
         let (operation, subresource, name) =
             (self.request.operation(), self.request.subresource(), self.request.name());
         let attributes = RequestAttributes { operation, subresource, namespace: self.namespace(None), name };
-        constraints.named(attributes, &self.resources).is_some()
+        constraints.match_rules(attributes, &self.resources).is_some()
     }
 
     /// Matches the constraints against the requested resource and its equivalent resources. Returns the index

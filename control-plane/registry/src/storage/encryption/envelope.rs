@@ -59,19 +59,19 @@ impl Secret {
     pub(super) fn new(bytes: &[u8]) -> Self {
         let root = hkdf::Salt::new(hkdf::HKDF_SHA256, b"kontiki stored values").extract(bytes);
         let mut id = [0; ID];
-        id.copy_from_slice(&derived(&root, b"id", &[])[..ID]);
+        id.copy_from_slice(&derive_key(&root, b"id", &[])[..ID]);
         Self { id: Id(id), root }
     }
 
     fn key(&self, salt: &[u8]) -> LessSafeKey {
-        let key = derived(&self.root, b"value", salt);
+        let key = derive_key(&self.root, b"value", salt);
         LessSafeKey::new(
             UnboundKey::new(&AES_256_GCM, &key).expect("the key has the length of the algorithm"),
         )
     }
 }
 
-fn derived(root: &hkdf::Prk, purpose: &[u8], salt: &[u8]) -> [u8; 32] {
+fn derive_key(root: &hkdf::Prk, purpose: &[u8], salt: &[u8]) -> [u8; 32] {
     let mut key = [0; 32];
     let info = [purpose, salt];
     let derived = root.expand(&info, &AES_256_GCM).and_then(|derived| derived.fill(&mut key));
@@ -163,7 +163,7 @@ mod tests {
     fn keys_differ_by_salt_and_ids_by_secret() {
         let (a, b) = (Secret::new(&[1; 32]), Secret::new(&[2; 32]));
         assert_ne!(a.id, b.id);
-        assert_ne!(derived(&a.root, b"value", &[0; SALT]), derived(&a.root, b"value", &[1; SALT]));
+        assert_ne!(derive_key(&a.root, b"value", &[0; SALT]), derive_key(&a.root, b"value", &[1; SALT]));
         assert_eq!(Sealed::parse(&seal(&a, b"", [0; SALT], b"x", b"")).unwrap().id, a.id);
     }
 }

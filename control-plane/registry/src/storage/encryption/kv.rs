@@ -76,7 +76,9 @@ impl Encrypted {
 impl Encryption {
     pub(super) async fn seal(&self, store_key: &[u8], value: Bytes) -> Result<Bytes, Error> {
         let sealed = self.ring().writer(store_key).seal(store_key, value).await;
-        sealed.map_err(|why| Error::Unavailable(format!("{} cannot be encrypted: {why}", named(store_key))))
+        sealed.map_err(|why| {
+            Error::Unavailable(format!("{} cannot be encrypted: {why}", resource_name(store_key)))
+        })
     }
 
     /// Decrypts values in place, and fails if an encryption key is missing. A value that was tampered with or
@@ -84,7 +86,7 @@ impl Encryption {
     async fn open_all(&self, kvs: &mut [KeyValue]) -> Result<(), Error> {
         for kv in kvs.iter_mut().filter(|kv| is_sealed(&kv.value)) {
             self.unseal(kv, limits::READ_KEY_WAIT_MAX).await.map_err(|why| {
-                Error::Unavailable(format!("{} cannot be decrypted: {why}", named(&kv.key)))
+                Error::Unavailable(format!("{} cannot be decrypted: {why}", resource_name(&kv.key)))
             })?;
         }
         Ok(())
@@ -108,7 +110,7 @@ impl Encryption {
                 if is_sealed(&kv.value)
                     && let Err(why) = self.unseal(kv, limits::WATCHED_KEY_WAIT_MAX).await
                 {
-                    tracing::debug!(resource = %named(&kv.key), %why, "a change cannot be decrypted yet");
+                    tracing::debug!(resource = %resource_name(&kv.key), %why, "a change cannot be decrypted yet");
                 }
             }
         }
@@ -117,7 +119,7 @@ impl Encryption {
 }
 
 /// Returns the resource name of a store key, for messages.
-fn named(store_key: &[u8]) -> String {
+fn resource_name(store_key: &[u8]) -> String {
     resource(store_key).map_or_else(
         || "a value".to_owned(),
         |(resource, group)| match group {

@@ -66,7 +66,7 @@ impl Encrypted {
         let ring = self.encryption.ring();
         let mut counts: BTreeMap<String, BTreeMap<String, u64>> = BTreeMap::new();
         let mut outdated = 0;
-        self.stored(None, |kv| {
+        self.for_each_stored(None, |kv| {
             if is_of_interest(&ring, kv)
                 && let Some((resource, group)) = resource(&kv.key)
             {
@@ -100,7 +100,7 @@ impl Encrypted {
         let ring = self.encryption.ring();
         let mut outdated = Vec::new();
         let from = URL_SAFE_NO_PAD.decode(from).ok().filter(|key| key.starts_with(OBJECTS));
-        self.stored(from.map(Bytes::from), |kv| {
+        self.for_each_stored(from.map(Bytes::from), |kv| {
             if is_of_interest(&ring, kv) && !ring.is_wanted(&kv.key, &kv.value) {
                 outdated.push(kv.clone());
             }
@@ -142,7 +142,7 @@ impl Encrypted {
 
     /// Calls `each` with every raw stored object at one revision, starting at `from`, until it returns
     /// `false`.
-    async fn stored(
+    async fn for_each_stored(
         &self,
         from: Option<Bytes>,
         mut each: impl FnMut(&KeyValue) -> bool,

@@ -10,7 +10,7 @@ use super::{
     Connect,
     configuration::{Configuration, Pattern, Source},
     envelope::{Id, Sealed, Secret, seal},
-    service::{Service, Stored},
+    service::{Service, StoredKey},
 };
 use crate::clock;
 
@@ -125,7 +125,7 @@ impl Ring {
         wrapped: &[u8],
         max_wait: Duration,
     ) -> Result<Arc<Secret>, String> {
-        let stored = Stored::parse(wrapped).ok_or("the wrapped key of a value is damaged")?;
+        let stored = StoredKey::parse(wrapped).ok_or("the wrapped key of a value is damaged")?;
         match self.services.iter().find(|service| service.name() == stored.service) {
             Some(service) => service.unwrap(id, &stored, max_wait).await,
             None => Err(format!("the KMS plugin {} is not in the encryption configuration", stored.service)),
@@ -156,7 +156,7 @@ impl Ring {
     /// Returns a human-readable name for the key that encrypted a value.
     pub(super) fn label(&self, stored: &[u8]) -> String {
         let Some(sealed) = Sealed::parse(stored) else { return PLAIN.to_owned() };
-        if let Some(stored) = Stored::parse(sealed.wrapped) {
+        if let Some(stored) = StoredKey::parse(sealed.wrapped) {
             return service_label(&stored.service, &stored.key_id);
         }
         self.keys
@@ -170,9 +170,11 @@ impl Ring {
             (Writer::Plain, sealed) => sealed.is_none(),
             (_, None) => false,
             (Writer::Key(secret), Some(sealed)) => sealed.id == secret.id,
-            (Writer::Service(service), Some(sealed)) => Stored::parse(sealed.wrapped).is_some_and(|stored| {
-                stored.service == service.name() && Some(stored.key_id) == service.key_id()
-            }),
+            (Writer::Service(service), Some(sealed)) => {
+                StoredKey::parse(sealed.wrapped).is_some_and(|stored| {
+                    stored.service == service.name() && Some(stored.key_id) == service.key_id()
+                })
+            }
         }
     }
 

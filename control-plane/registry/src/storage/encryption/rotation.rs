@@ -75,7 +75,10 @@ fn rotate(text: &str, change: KeyChange) -> Result<String, String> {
 }
 
 fn new_key() -> Key {
-    Key { name: format!("key-{}", clock::stamp()), secret: STANDARD.encode(clock::random_bytes::<32>()) }
+    Key {
+        name: format!("key-{}", clock::sortable_timestamp()),
+        secret: STANDARD.encode(clock::random_bytes::<32>()),
+    }
 }
 
 #[cfg(test)]

@@ -67,7 +67,7 @@ pub trait KeyService: Send + Sync + 'static {
 /// A wrapped key as it is stored with each value.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub(super) struct Stored {
+pub(super) struct StoredKey {
     /// The KMS provider's name in the configuration.
     pub(super) service: String,
     pub(super) key_id: String,
@@ -76,7 +76,7 @@ pub(super) struct Stored {
     annotations: BTreeMap<String, String>,
 }
 
-impl Stored {
+impl StoredKey {
     fn of(service: &str, wrapped: &WrappedKey) -> Bytes {
         let encoded = |(name, value): (&String, &Bytes)| (name.clone(), STANDARD.encode(value));
         let stored = Self {
@@ -92,7 +92,7 @@ impl Stored {
         api::json::from_slice(bytes).ok()
     }
 
-    fn wrapped(&self) -> Option<WrappedKey> {
+    fn wrapped_key(&self) -> Option<WrappedKey> {
         let decoded = |(name, value): (&String, &String)| {
             Some((name.clone(), Bytes::from(STANDARD.decode(value).ok()?)))
         };
@@ -105,7 +105,7 @@ impl Stored {
 }
 
 /// The key that this server currently encrypts with.
-pub(super) struct Current {
+pub(super) struct CurrentKey {
     pub(super) secret: Arc<Secret>,
     /// The wrapped key, stored with each value.
     pub(super) wrapped: Bytes,
@@ -124,7 +124,7 @@ pub(super) struct Service {
 
 #[derive(Default)]
 struct State {
-    current: Option<Arc<Current>>,
+    current: Option<Arc<CurrentKey>>,
     /// When the KMS plugin last confirmed that the key in `current` is wrapped with the plugin's latest key
     /// encryption key.
     confirmed: Option<Instant>,
@@ -199,7 +199,7 @@ impl Service {
             return Err(format!("got unexpected healthz status: {}", status.healthz));
         }
         check_key_id(&status.key_id)?;
-        let is_present = |current: &Arc<Current>| current.key_id == status.key_id;
+        let is_present = |current: &Arc<CurrentKey>| current.key_id == status.key_id;
         if !self.state.lock().current.as_ref().is_some_and(is_present) {
             let current = self.new_key().await?;
             tracing::info!(service = self.kms.name, key_id = current.key_id, "a new KMS key is in use");
@@ -211,7 +211,7 @@ impl Service {
         Ok(())
     }
 
-    async fn new_key(&self) -> Result<Current, String> {
+    async fn new_key(&self) -> Result<CurrentKey, String> {
         let key = clock::random_bytes::<32>();
         let wrapped = self.with_timeout(self.client.encrypt(&clock::uid(), &key)).await?;
         check_key_id(&wrapped.key_id)?;
@@ -224,7 +224,7 @@ impl Service {
             return Err(format!("total size of annotations is {annotations} bytes, over the limit"));
         }
         let secret = Arc::new(Secret::new(&key));
-        Ok(Current { secret, wrapped: Stored::of(&self.kms.name, &wrapped), key_id: wrapped.key_id })
+        Ok(CurrentKey { secret, wrapped: StoredKey::of(&self.kms.name, &wrapped), key_id: wrapped.key_id })
     }
 
     /// Returns the KMS key ID used for new writes.
@@ -234,7 +234,7 @@ impl Service {
 
     /// Returns the key for new writes. As upstream, it stays usable for a grace period while the plugin is
     /// unresponsive.
-    pub(super) async fn current(&self) -> Result<Arc<Current>, String> {
+    pub(super) async fn current(&self) -> Result<Arc<CurrentKey>, String> {
         let usable = || {
             let state = self.state.lock();
             let is_fresh = state.confirmed.is_some_and(|at| at.elapsed() < limits::KEY_SERVICE_GRACE_PERIOD);
@@ -254,7 +254,7 @@ impl Service {
     pub(super) async fn unwrap(
         &self,
         id: &Id,
-        stored: &Stored,
+        stored: &StoredKey,
         max_wait: Duration,
     ) -> Result<Arc<Secret>, String> {
         let name = &self.kms.name;
@@ -272,7 +272,7 @@ impl Service {
                 return Err(format!("the KMS plugin {name} failed to unwrap this key recently"));
             }
         }
-        let wrapped = stored.wrapped().ok_or("the wrapped key of a value is damaged")?;
+        let wrapped = stored.wrapped_key().ok_or("the wrapped key of a value is damaged")?;
         let uid = clock::uid();
         let max_wait = max_wait.min(self.timeout);
         let plain = match tokio::time::timeout(max_wait, self.client.decrypt(&uid, &wrapped)).await {
@@ -370,7 +370,7 @@ mod tests {
                 ciphertext: Bytes::copy_from_slice(&key),
                 annotations: BTreeMap::new(),
             };
-            let stored = Stored::parse(&Stored::of("vault", &wrapped)).unwrap();
+            let stored = StoredKey::parse(&StoredKey::of("vault", &wrapped)).unwrap();
             let found = service.unwrap(&Secret::new(&key).id, &stored, Duration::from_secs(1)).await;
             found.map(drop)
         };

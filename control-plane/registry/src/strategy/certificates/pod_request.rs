@@ -92,7 +92,7 @@ fn request(object: &Value) -> Vec<u8> {
 fn transition(old: &Value, new: &Value, now: i64) -> Result<(), Cause> {
     let has_certificate = ISSUED_FIELDS.iter().any(|field| !text(&new["status"][field], "").is_empty());
     let why = match (text(old, "/status/conditions/0/type"), text(new, "/status/conditions/0/type")) {
-        ("", "Issued") => return issued(new, now),
+        ("", "Issued") => return validate_issued(new, now),
         ("", _) if !has_certificate => return Ok(()),
         ("", "") => "status is immutable unless transitioning to \"Issued\", \"Denied\", or \"Failed\"",
         ("", _) => {
@@ -106,7 +106,7 @@ fn transition(old: &Value, new: &Value, now: i64) -> Result<(), Cause> {
 
 /// Checks that the issued certificate matches the request, and that the status timestamps match the
 /// certificate.
-fn issued(object: &Value, now: i64) -> Result<(), Cause> {
+fn validate_issued(object: &Value, now: i64) -> Result<(), Cause> {
     const CHAIN: &str = "certificateChain";
     let require = |holds: bool, field: &str, why: &str| {
         if holds { Ok(()) } else { Err(invalid(&format!("status.{field}"), why)) }

@@ -29,7 +29,7 @@ fn id(device: &Value) -> DeviceId<'_> {
     ["/driver", "/pool", "/device", "/shareID"].map(|field| text(device, field))
 }
 
-fn allocated(claim: &Value) -> HashSet<DeviceId<'_>> {
+fn allocated_devices(claim: &Value) -> HashSet<DeviceId<'_>> {
     items(claim.pointer("/status/allocation/devices/results")).map(id).collect()
 }
 
@@ -40,7 +40,7 @@ pub(super) fn drop_deallocated(old: &Value, new: &mut Value) {
     }
     let Some(status) = new.get_mut("status").and_then(Value::as_object_mut) else { return };
     let Some(devices) = status.get_mut("devices").and_then(Value::as_array_mut) else { return };
-    let gone = allocated(old);
+    let gone = allocated_devices(old);
     devices.retain(|device| !gone.contains(&id(device)));
     if devices.is_empty() {
         status.remove("devices");
@@ -54,7 +54,7 @@ pub(super) fn validate(old: &Value, new: &Value, causes: &mut Vec<Cause>) {
         (true, false) => allocation(new, causes),
         (false, false) => immutable("status.allocation", "/status/allocation", old, new, causes),
     }
-    let allocated = allocated(new);
+    let allocated = allocated_devices(new);
     for (path, device) in list("status.devices", &new["status"]["devices"], LIST_MAX, causes) {
         if !allocated.contains(&id(device)) {
             let bad_value = json!(id(device)[..3].join("/"));

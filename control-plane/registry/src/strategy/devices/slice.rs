@@ -43,11 +43,11 @@ impl Strategy for ResourceSlice {
     }
 
     fn prepare_create(&self, context: Context<'_>, object: &mut Value) {
-        date_taints(context.now, &Value::Null, object);
+        default_taint_times(context.now, &Value::Null, object);
     }
 
     fn prepare_update(&self, context: Context<'_>, old: &Value, new: &mut Value) {
-        date_taints(context.now, old, new);
+        default_taint_times(context.now, old, new);
     }
 
     fn validate(&self, object: &Value, causes: &mut Vec<Cause>) {
@@ -89,7 +89,7 @@ impl Strategy for ResourceSlice {
 
 /// Defaults each taint's `timeAdded`, from which toleration periods are measured. A republished taint keeps
 /// its original time.
-fn date_taints(now: &str, old: &Value, new: &mut Value) {
+fn default_taint_times(now: &str, old: &Value, new: &mut Value) {
     for device in new.pointer_mut("/spec/devices").and_then(Value::as_array_mut).into_iter().flatten() {
         let before = items(old.pointer("/spec/devices")).find(|known| known["name"] == device["name"]);
         let taints = device.get_mut("taints").and_then(Value::as_array_mut).into_iter().flatten();

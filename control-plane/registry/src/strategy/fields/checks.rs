@@ -7,18 +7,18 @@ use serde_json::Value;
 
 use crate::strategy::{
     NameRule, pod_rules,
-    rules::{self, entries, items, named, one_of, quantity, text},
+    rules::{self, entries, items, one_of, quantity, text, validate_name},
 };
 
 /// Accepts any value.
 pub(super) fn any(_: &str, _: &Value, _: &mut Vec<Cause>) {}
 
 pub(super) fn label(path: &str, value: &Value, causes: &mut Vec<Cause>) {
-    named(NameRule::Label, path, value, causes);
+    validate_name(NameRule::Label, path, value, causes);
 }
 
 pub(super) fn segment(path: &str, value: &Value, causes: &mut Vec<Cause>) {
-    named(NameRule::Path, path, value, causes);
+    validate_name(NameRule::Path, path, value, causes);
 }
 
 pub(super) fn qualified(path: &str, value: &Value, causes: &mut Vec<Cause>) {
@@ -250,7 +250,7 @@ pub(super) fn api_service(_: &str, object: &Value, causes: &mut Vec<Cause>) {
     if group.is_empty() && version != "v1" {
         causes.push(Cause::required("spec.group", "only v1 may have an empty group"));
     }
-    named(NameRule::Label1035, "spec.version", &version.into(), causes);
+    validate_name(NameRule::Label1035, "spec.version", &version.into(), causes);
     let (is_local, has_bundle) = (spec.get("service").is_none(), spec.get("caBundle").is_some());
     if is_local && has_bundle {
         causes.push(Cause::forbidden("spec.caBundle", "local APIServices may not have a caBundle"));
@@ -261,7 +261,7 @@ pub(super) fn api_service(_: &str, object: &Value, causes: &mut Vec<Cause>) {
     }
 }
 
-pub(super) fn filled(path: &str, value: &Value, causes: &mut Vec<Cause>) {
+pub(super) fn non_empty(path: &str, value: &Value, causes: &mut Vec<Cause>) {
     if value == "" {
         causes.push(Cause::invalid(path, value, "cannot be an empty string"));
     }
@@ -279,7 +279,7 @@ pub(super) fn api_version(path: &str, value: &Value, causes: &mut Vec<Cause>) {
     if !group.is_empty() {
         rules::subdomain(path, &group.into(), causes);
     }
-    named(NameRule::Label1035, path, &version.into(), causes);
+    validate_name(NameRule::Label1035, path, &version.into(), causes);
 }
 
 /// Validates a CEL identifier.

@@ -40,7 +40,7 @@ const fn optional(field: &'static str, check: Check) -> Rule {
 }
 
 /// Creates a rule that validates several fields of a type together.
-const fn whole(check: Check) -> Rule {
+const fn cross_field(check: Check) -> Rule {
     optional("", check)
 }
 

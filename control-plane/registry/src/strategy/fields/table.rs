@@ -4,12 +4,12 @@ use super::{
     Rule,
     checks::{
         absolute, any, api_service, api_version, between, bytes_max, class_parameters, driver, each,
-        fibre_channel, filled, flocker, identifier, iscsi_authentication, iscsi_name, items_max, label,
-        labels, lease, non_negative, overhead, pod_cidrs, port, port_label, protocol, qualified,
+        fibre_channel, flocker, identifier, iscsi_authentication, iscsi_name, items_max, label, labels,
+        lease, non_empty, non_negative, overhead, pod_cidrs, port, port_label, protocol, qualified,
         revision_data, secret, segment, selector, subset, template_metadata, tolerations, unique, unique_by,
         unique_names,
     },
-    optional, required, whole,
+    cross_field, optional, required,
 };
 use crate::strategy::{
     pod_rules::{container_resource, descending, no_steps_back},
@@ -51,9 +51,9 @@ pub(super) const TYPES: &[(&str, &[Rule])] = &[
         "core.v1.CinderVolumeSource core.v1.CinderPersistentVolumeSource",
         &[required("volumeID", any), required("secretRef.name", any)],
     ),
-    ("core.v1.FCVolumeSource", &[whole(fibre_channel)]),
+    ("core.v1.FCVolumeSource", &[cross_field(fibre_channel)]),
     ("core.v1.FlexVolumeSource core.v1.FlexPersistentVolumeSource", &[required("driver", any)]),
-    ("core.v1.FlockerVolumeSource", &[whole(flocker)]),
+    ("core.v1.FlockerVolumeSource", &[cross_field(flocker)]),
     (
         "core.v1.GCEPersistentDiskVolumeSource",
         &[required("pdName", any), optional("partition", between::<0, 255>)],
@@ -83,7 +83,7 @@ pub(super) const TYPES: &[(&str, &[Rule])] = &[
             required("iqn", iscsi_name),
             optional("initiatorName", iscsi_name),
             optional("lun", between::<0, 255>),
-            whole(iscsi_authentication),
+            cross_field(iscsi_authentication),
         ],
     ),
     (
@@ -140,9 +140,9 @@ pub(super) const TYPES: &[(&str, &[Rule])] = &[
         ],
     ),
     // Pods, workloads and nodes.
-    ("apps.v1.ControllerRevision", &[whole(revision_data), optional("revision", non_negative)]),
+    ("apps.v1.ControllerRevision", &[cross_field(revision_data), optional("revision", non_negative)]),
     ("batch.v1.PodFailurePolicyOnPodConditionsPattern", &[required("type", qualified)]),
-    ("coordination.v1.LeaseSpec", &[whole(lease)]),
+    ("coordination.v1.LeaseSpec", &[cross_field(lease)]),
     ("core.v1.ContainerRestartRule", &[required("action", any), required("exitCodes.operator", any)]),
     ("core.v1.NodeSpec", &[optional("podCIDRs", pod_cidrs)]),
     ("core.v1.PodSpec", &[optional("runtimeClassName", subdomain)]),
@@ -151,8 +151,8 @@ pub(super) const TYPES: &[(&str, &[Rule])] = &[
         "core.v1.WindowsSecurityContextOptions",
         &[
             optional("gmsaCredentialSpecName", subdomain),
-            optional("gmsaCredentialSpec", filled),
-            optional("runAsUserName", filled),
+            optional("gmsaCredentialSpec", non_empty),
+            optional("runAsUserName", non_empty),
         ],
     ),
     (
@@ -187,7 +187,7 @@ pub(super) const TYPES: &[(&str, &[Rule])] = &[
             optional("appProtocol", qualified),
         ],
     ),
-    ("core.v1.EndpointSubset", &[whole(subset)]),
+    ("core.v1.EndpointSubset", &[cross_field(subset)]),
     (
         "discovery.v1.Endpoint",
         &[
@@ -233,7 +233,7 @@ pub(super) const TYPES: &[(&str, &[Rule])] = &[
             optional("apiGroup", subdomain),
             required("kind", segment),
             required("name", segment),
-            whole(class_parameters),
+            cross_field(class_parameters),
         ],
     ),
     (
@@ -271,7 +271,7 @@ pub(super) const TYPES: &[(&str, &[Rule])] = &[
     ("admissionregistration.v1.Variable", &[optional("name", identifier)]),
     ("flowcontrol.v1.FlowDistinguisherMethod", &[required("type", any)]),
     ("admissionregistration.v1.ParamRef", &[optional("name", segment)]),
-    ("apiregistration.v1.APIService", &[whole(api_service)]),
+    ("apiregistration.v1.APIService", &[cross_field(api_service)]),
     (
         "apiregistration.v1.APIServiceSpec",
         &[

@@ -51,13 +51,13 @@ pub(super) fn validate(path: &str, pod: &Pod<'_>, causes: &mut Vec<Cause>) {
         restart(&path, container, causes);
         unique(&path, container, &mut names, causes);
         host_ports(&list, std::iter::once(container), causes);
-        initial(&path, container, pod, causes);
+        init_container(&path, container, pod, causes);
     }
     let others = names.clone();
     for (at, container) in items(pod.spec.get("ephemeralContainers")).enumerate() {
         let path = subpath!(path, ".ephemeralContainers[{at}]");
         common(&path, container, pod, causes);
-        trimmed(&path, container, causes);
+        validate_image_whitespace(&path, container, causes);
         unique(&path, container, &mut names, causes);
         ephemeral(&path, container, &others, causes);
     }
@@ -302,7 +302,7 @@ fn restart(path: &str, container: &Value, causes: &mut Vec<Cause>) {
 }
 
 /// Validates an init container. Only sidecars (`restartPolicy: Always`) may have probes and lifecycle hooks.
-fn initial(path: &str, container: &Value, pod: &Pod<'_>, causes: &mut Vec<Cause>) {
+fn init_container(path: &str, container: &Value, pod: &Pod<'_>, causes: &mut Vec<Cause>) {
     if text(container, "/restartPolicy") == "Always" {
         handler::lifecycle(path, container, pod, causes);
         handler::probes(path, container, pod, causes);
@@ -342,7 +342,7 @@ fn ephemeral(path: &str, container: &Value, others: &BTreeSet<&str>, causes: &mu
     }
 }
 
-fn trimmed(path: &str, container: &Value, causes: &mut Vec<Cause>) {
+fn validate_image_whitespace(path: &str, container: &Value, causes: &mut Vec<Cause>) {
     let image = text(container, "/image");
     if image.trim() != image {
         let why = "must not have leading or trailing whitespace";
@@ -355,7 +355,7 @@ fn trimmed(path: &str, container: &Value, causes: &mut Vec<Cause>) {
 pub(super) fn trimmed_images(spec: &Value, causes: &mut Vec<Cause>) {
     for list in ["containers", "initContainers"] {
         for (at, container) in items(spec.get(list)).enumerate() {
-            trimmed(&format!("spec.{list}[{at}]"), container, causes);
+            validate_image_whitespace(&format!("spec.{list}[{at}]"), container, causes);
         }
     }
 }

@@ -145,7 +145,7 @@ fn check_spec(path: &str, spec: &Value, name: &str, is_pod: bool, causes: &mut V
     container::validate(path, &pod, causes);
     resources::of_pod(path, &pod, causes);
     host_network(path, &pod, causes);
-    words(path, spec, causes);
+    validate_enums(path, spec, causes);
     rules::labels(&subpath!(path, ".nodeSelector"), spec.get("nodeSelector"), causes);
     security::of_pod(path, &pod, causes);
     placement::affinity(&subpath!(path, ".affinity"), spec.get("affinity"), causes);
@@ -173,7 +173,7 @@ fn check_spec(path: &str, spec: &Value, name: &str, is_pod: bool, causes: &mut V
     environment::file_volumes(path, &pod, causes);
 }
 
-fn words(path: &str, spec: &Value, causes: &mut Vec<Cause>) {
+fn validate_enums(path: &str, spec: &Value, causes: &mut Vec<Cause>) {
     const WORDS: [(&str, &[&str]); 2] = [
         ("restartPolicy", &["Always", "OnFailure", "Never"]),
         ("dnsPolicy", &["ClusterFirstWithHostNet", "ClusterFirst", "Default", "None"]),

@@ -149,7 +149,7 @@ fn named_claims(path: &str, resources: Option<&Value>, pod: &Pod<'_>, causes: &m
             causes.push(Cause::duplicate(path.as_str(), &key.into()));
         }
         if !pod.claims.contains(name) {
-            let known = listed(&pod.claims);
+            let known = format_names(&pod.claims);
             let all = if known.is_empty() {
                 " which is empty".to_owned()
             } else {
@@ -163,7 +163,7 @@ fn named_claims(path: &str, resources: Option<&Value>, pod: &Pod<'_>, causes: &m
 }
 
 /// Returns the first few names, for a message that is repeated for every bad reference.
-fn listed<'a>(names: &BTreeSet<&'a str>) -> Vec<&'a str> {
+fn format_names<'a>(names: &BTreeSet<&'a str>) -> Vec<&'a str> {
     let (mut shown, mut bytes) = (Vec::new(), 0);
     for name in names {
         bytes += name.len();

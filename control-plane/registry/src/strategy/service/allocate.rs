@@ -109,7 +109,7 @@ fn families(options: &Options, object: &mut Value) -> Result<(), Status> {
     if !is_foreign {
         are_available(&policy, &wanted, &available).map_err(|cause| invalid(object, cause))?;
     }
-    let possible = if is_foreign { both(available.first().copied()).to_vec() } else { available };
+    let possible = if is_foreign { both_families(available.first().copied()).to_vec() } else { available };
     let count = if policy == SINGLE_STACK { 1 } else { possible.len() };
     for family in possible {
         if wanted.len() < count && !wanted.iter().any(|w| w == family) {
@@ -122,7 +122,7 @@ fn families(options: &Options, object: &mut Value) -> Result<(), Status> {
 }
 
 /// Returns both IP families, primary first.
-fn both(first: Option<&str>) -> [&'static str; 2] {
+fn both_families(first: Option<&str>) -> [&'static str; 2] {
     if first == Some("IPv6") { ["IPv6", "IPv4"] } else { ["IPv4", "IPv6"] }
 }
 
@@ -173,7 +173,7 @@ fn is_usable(cidr: &IpNet, ip: IpAddr) -> bool {
 
 /// Returns the number of addresses at the start of a range that are reserved for static assignment
 /// (upstream's formula).
-fn reserved(size: u64) -> u64 {
+fn static_band_size(size: u64) -> u64 {
     if size < 16 { 0 } else { (size / 16).clamp(16, 256) }
 }
 
@@ -182,7 +182,7 @@ fn reserved(size: u64) -> u64 {
 fn free_address(cidr: &IpNet, allocations: &Allocations, own: &BTreeSet<Claim>) -> Option<IpAddr> {
     let bits = u32::from(cidr.max_prefix_len() - cidr.prefix_len()).min(20);
     let size = 1u64 << bits;
-    let low = reserved(size).max(1);
+    let low = static_band_size(size).max(1);
     let free = |offset: u64| {
         let ip = nth(cidr, offset)?;
         let claim = Claim::Address(ip);

@@ -251,7 +251,7 @@ fn validate(object: &Value, causes: &mut Vec<Cause>) {
         addresses(object, causes);
     }
     for (at, address) in items(at("externalIPs")).enumerate() {
-        if let Some(why) = endpoints::fault(address.as_str().unwrap_or("")) {
+        if let Some(why) = endpoints::address_error(address.as_str().unwrap_or("")) {
             causes.push(Cause::invalid(format!("spec.externalIPs[{at}]"), address, why));
         }
     }

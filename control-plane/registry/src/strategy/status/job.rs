@@ -6,7 +6,7 @@ use api::status::{Cause, CauseType};
 use jiff::Timestamp;
 use serde_json::Value;
 
-use super::{count, counts, given};
+use super::{count, counts, non_empty_field};
 use crate::strategy::{
     conditions::is_true,
     job::count_indexes,
@@ -16,13 +16,13 @@ use crate::strategy::{
 pub(super) fn validate(old: &Value, new: &Value, causes: &mut Vec<Cause>) {
     let is_finished = is_true(new, "Complete") || is_true(new, "Failed");
     counts(&new["status"], causes);
-    uncounted(&new["status"]["uncountedTerminatedPods"], is_finished, causes);
+    validate_uncounted(&new["status"]["uncountedTerminatedPods"], is_finished, causes);
     conditions(old, new, causes);
     times(old, new, is_finished, causes);
     progress(old, new, is_finished, causes);
 }
 
-fn uncounted(lists: &Value, is_finished: bool, causes: &mut Vec<Cause>) {
+fn validate_uncounted(lists: &Value, is_finished: bool, causes: &mut Vec<Cause>) {
     const PATH: &str = "status.uncountedTerminatedPods";
     let mut seen = BTreeSet::new();
     for list in ["succeeded", "failed"] {
@@ -113,7 +113,7 @@ fn progress(old: &Value, new: &Value, is_finished: bool, causes: &mut Vec<Cause>
         }
     }
     let is_indexed = spec["completionMode"] == "Indexed";
-    if !is_indexed && given(status, "completedIndexes").is_some() {
+    if !is_indexed && non_empty_field(status, "completedIndexes").is_some() {
         invalid("completedIndexes", "cannot set non-empty completedIndexes when non-indexed completion mode");
     }
     if spec["backoffLimitPerIndex"].is_null() && status["failedIndexes"].is_string() {

@@ -119,13 +119,13 @@ fn load_balancer(kind: &str, object: &Value, causes: &mut Vec<Cause>) {
                 .push(Cause::forbidden(PATH, "may only be used when `spec.type` is 'LoadBalancer'"));
         }
         let path = |field: &str| format!("{PATH}[{at}].{field}");
-        if let Some(ip) = given(ingress, "ip") {
+        if let Some(ip) = non_empty_field(ingress, "ip") {
             rules::address(&path("ip"), ip, causes);
             one_of(&path("ipMode"), ingress.get("ipMode"), &["Proxy", "VIP"], causes);
         } else if ingress["ipMode"].is_string() {
             causes.push(Cause::forbidden(path("ipMode"), "may not be specified when `ip` is not set"));
         }
-        if let Some(name) = given(ingress, "hostname") {
+        if let Some(name) = non_empty_field(ingress, "hostname") {
             rules::subdomain(&path("hostname"), name, causes);
             if text(name, "").parse::<IpAddr>().is_ok() {
                 causes.push(Cause::invalid(path("hostname"), name, "must be a DNS name, not an IP address"));
@@ -174,7 +174,7 @@ fn attachment(status: &Value, causes: &mut Vec<Cause>) {
             &error["message"],
             causes,
         );
-        if let Some(code) = given(error, "errorCode") {
+        if let Some(code) = non_empty_field(error, "errorCode") {
             rules::within(&format!("status.{field}.errorCode"), code, 0, i32::MAX.into(), causes);
         }
     }
@@ -182,9 +182,9 @@ fn attachment(status: &Value, causes: &mut Vec<Cause>) {
 
 fn accepted_names(names: &Value, causes: &mut Vec<Cause>) {
     fn label(path: &str, name: &Value, causes: &mut Vec<Cause>) {
-        rules::named(NameRule::Label1035, path, name, causes);
+        rules::validate_name(NameRule::Label1035, path, name, causes);
     }
-    for (field, value) in entries(Some(names)).filter(|(field, _)| given(names, field).is_some()) {
+    for (field, value) in entries(Some(names)).filter(|(field, _)| non_empty_field(names, field).is_some()) {
         let path = format!("status.acceptedNames.{field}");
         match field.as_str() {
             "kind" | "listKind" => rules::kind_name(&path, value, causes),
@@ -196,7 +196,7 @@ fn accepted_names(names: &Value, causes: &mut Vec<Cause>) {
 
 fn required_in_each(path: &str, list: &Value, fields: &[&str], causes: &mut Vec<Cause>) {
     for (at, item) in items(Some(list)).enumerate() {
-        let missing = fields.iter().filter(|field| given(item, field).is_none());
+        let missing = fields.iter().filter(|field| non_empty_field(item, field).is_none());
         causes.extend(missing.map(|field| Cause::required(format!("{path}[{at}].{field}"), "")));
     }
 }
@@ -213,6 +213,6 @@ fn count(status: &Value, field: &str) -> i64 {
 }
 
 /// Returns a field unless it is absent or empty.
-fn given<'a>(object: &'a Value, field: &str) -> Option<&'a Value> {
+fn non_empty_field<'a>(object: &'a Value, field: &str) -> Option<&'a Value> {
     object.get(field).filter(|value| !rules::same(Some(value), None))
 }

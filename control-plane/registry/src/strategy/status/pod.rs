@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use api::{names, status::Cause};
 use serde_json::Value;
 
-use super::{count, given};
+use super::{count, non_empty_field};
 use crate::strategy::{
     fields::checks::unique_by,
     rules::{address, items, qualified_name, subdomain, text},
@@ -28,11 +28,11 @@ pub(super) fn validate(old: &Value, new: &Value, causes: &mut Vec<Cause>) {
             qualified_name(&path("Type"), text(condition, "/type"), causes);
         }
     }
-    if let Some(node) = given(status, "nominatedNodeName")
+    if let Some(node) = non_empty_field(status, "nominatedNodeName")
         && *node != old["status"]["nominatedNodeName"]
     {
         subdomain("status.nominatedNodeName", node, causes);
-        if given(&old["spec"], "nodeName").is_some() {
+        if non_empty_field(&old["spec"], "nodeName").is_some() {
             let why = "may not be set on pods that are already bound to a node";
             causes.push(Cause::forbidden("status.nominatedNodeName", why));
         }
@@ -42,7 +42,7 @@ pub(super) fn validate(old: &Value, new: &Value, causes: &mut Vec<Cause>) {
     }
     claims(new, causes);
     // Upstream validates `podIP` as the first entry of `podIPs`.
-    if let Some(ip) = given(status, "podIP").filter(|ip| **ip != status["podIPs"][0]["ip"]) {
+    if let Some(ip) = non_empty_field(status, "podIP").filter(|ip| **ip != status["podIPs"][0]["ip"]) {
         address("status.podIPs[0]", ip, causes);
     }
     for field in ["podIPs", "hostIPs"] {

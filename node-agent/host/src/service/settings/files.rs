@@ -28,7 +28,7 @@ pub(super) fn check(own: &Config, values: &Values, state: &State) -> Result<(), 
                 "does not exist: copy it from another server".to_owned()
             }
             Scope::Credentials if key == CREDENTIALS_KEY && may_copy_credentials(path) => continue,
-            Scope::File | Scope::Credentials if !server_may(own, "-r", path) => {
+            Scope::File | Scope::Credentials if !server_has_access(own, "-r", path) => {
                 format!("must be readable by the server's user, {SERVER_USER}")
             }
             Scope::File => {
@@ -41,7 +41,7 @@ pub(super) fn check(own: &Config, values: &Values, state: &State) -> Result<(), 
             Scope::Output if path.is_absolute() && !crate::service::child::responds(path) => {
                 "does not respond: check its file server".to_owned()
             }
-            Scope::Output if path.is_absolute() && !server_may(own, "-w", path) => {
+            Scope::Output if path.is_absolute() && !server_has_access(own, "-w", path) => {
                 format!("must be writable by the server's user, {SERVER_USER}: mount or create the directory")
             }
             _ => continue,
@@ -79,7 +79,7 @@ fn digest(key: &str, path: &Path) -> String {
 }
 
 /// Runs `test` as the server's user on the path or, if the server must create it, its nearest ancestor.
-fn server_may(own: &Config, operator: &str, path: &Path) -> bool {
+fn server_has_access(own: &Config, operator: &str, path: &Path) -> bool {
     // The server takes ownership of its data directory when it starts.
     if path.starts_with(own.data_dir(Role::Server)) {
         return true;

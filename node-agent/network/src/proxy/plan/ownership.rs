@@ -100,8 +100,8 @@ impl<'a> Ownership<'a> {
             }
         }
         if is_node {
-            if let Some(user) =
-                traffic_claims::reserved(protocol, number).filter(|_| port.node_port != Some(port.port))
+            if let Some(user) = traffic_claims::reserved_purpose(protocol, number)
+                .filter(|_| port.node_port != Some(port.port))
             {
                 return refused(&format!("it is reserved on nodes for {user}"));
             }

@@ -9,7 +9,7 @@ use super::{Events, Kind, PullProgress, Result, Runtime, Selector, v1};
 use crate::measurements::Measurements;
 
 /// Delegates every call to a runtime and records metrics.
-pub struct Measured {
+pub struct InstrumentedRuntime {
     /// The wrapped runtime.
     pub runtime: Arc<dyn Runtime>,
     /// The metrics to update.
@@ -19,7 +19,7 @@ pub struct Measured {
 macro_rules! calls {
     ($($operation:literal: $call:ident($($argument:ident: $type:ty),*) -> $output:ty;)*) => {
         #[async_trait]
-        impl Runtime for Measured {
+        impl Runtime for InstrumentedRuntime {
             $(async fn $call(&self, $($argument: $type),*) -> Result<$output> {
                 let started = Instant::now();
                 let outcome = self.runtime.$call($($argument),*).await;

@@ -24,9 +24,9 @@ use tokio::{
 use crate::limits::{BUSY_CONNECTION_PAUSE_MAX, GATHERED_BYTES_MAX};
 
 /// A stream whose writes are buffered. It must be used only by the future that its [`Flusher`] drives.
-pub(super) struct Gathered<S>(Arc<Mutex<Buffered<S>>>);
+pub(super) struct CoalescingStream<S>(Arc<Mutex<Buffered<S>>>);
 
-/// Flushes the buffer of a [`Gathered`] stream.
+/// Flushes the buffer of a [`CoalescingStream`].
 pub(super) struct Flusher<S>(Arc<Mutex<Buffered<S>>>);
 
 struct Buffered<S> {
@@ -42,7 +42,7 @@ struct Buffered<S> {
 }
 
 /// Wraps a stream in a write buffer and returns it with its flusher.
-pub(super) fn gather<S>(stream: S) -> (Gathered<S>, Flusher<S>) {
+pub(super) fn buffer_writes<S>(stream: S) -> (CoalescingStream<S>, Flusher<S>) {
     let buffered = Buffered {
         stream,
         buffer: Vec::new(),
@@ -52,7 +52,7 @@ pub(super) fn gather<S>(stream: S) -> (Gathered<S>, Flusher<S>) {
         flushed_at: None,
     };
     let shared = Arc::new(Mutex::new(buffered));
-    (Gathered(Arc::clone(&shared)), Flusher(shared))
+    (CoalescingStream(Arc::clone(&shared)), Flusher(shared))
 }
 
 impl<S: AsyncWrite + Unpin> Flusher<S> {
@@ -109,7 +109,7 @@ impl<S: AsyncWrite + Unpin> Buffered<S> {
     }
 }
 
-impl<S: AsyncRead + Unpin> AsyncRead for Gathered<S> {
+impl<S: AsyncRead + Unpin> AsyncRead for CoalescingStream<S> {
     fn poll_read(
         self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -119,7 +119,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for Gathered<S> {
     }
 }
 
-impl<S: AsyncWrite + Unpin> AsyncWrite for Gathered<S> {
+impl<S: AsyncWrite + Unpin> AsyncWrite for CoalescingStream<S> {
     fn poll_write(self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         self.poll_write_vectored(context, &[IoSlice::new(bytes)])
     }
@@ -170,7 +170,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_quiet_connection_writes_at_once_and_a_busy_one_waits_a_turn() {
-        let (mut stream, flusher) = gather(Vec::<u8>::new());
+        let (mut stream, flusher) = buffer_writes(Vec::<u8>::new());
         let mut idle = pin!(std::future::pending::<()>());
         let mut turn = || {
             assert!(flusher.drive(idle.as_mut()).now_or_never().is_none());
@@ -191,7 +191,7 @@ mod tests {
     #[tokio::test]
     async fn a_slow_reader_gets_everything_in_order_through_a_bounded_buffer() {
         let (ours, mut theirs) = duplex(1_000);
-        let (mut stream, flusher) = gather(ours);
+        let (mut stream, flusher) = buffer_writes(ours);
         let sent: Vec<u8> = (0..3 * GATHERED_BYTES_MAX + 5).map(|at| (at % 251) as u8).collect();
         let write = pin!(async {
             for piece in sent.chunks(7_001) {
@@ -207,7 +207,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_failed_write_closes_the_connection() {
-        let (mut stream, flusher) = gather(duplex(8).0);
+        let (mut stream, flusher) = buffer_writes(duplex(8).0);
         stream.write_all(b"a").await.unwrap();
         assert!(flusher.drive(pin!(std::future::pending::<()>())).now_or_never().is_some());
     }

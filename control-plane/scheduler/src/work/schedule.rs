@@ -8,7 +8,7 @@ use tracing::debug;
 
 use super::{Round, Work};
 use crate::{
-    bind::{BoundBy, Placed},
+    bind::{AssumedPod, BoundBy},
     cluster::Slot,
     cycle::Unschedulable,
     evict::Eviction,
@@ -33,7 +33,7 @@ pub(super) enum ExtenderState {
 }
 
 impl Work {
-    /// Whether [`Work::place_some`] would do anything.
+    /// Whether [`Work::schedule_batch`] would do anything.
     pub(crate) fn is_ready(&self) -> bool {
         match self.extender_state {
             ExtenderState::No => {
@@ -45,7 +45,7 @@ impl Work {
     }
 
     /// Runs cycles until the queue is empty, `pods` pods are placed, or `ROUND_MAX` has elapsed.
-    pub(crate) fn place_some(&mut self, pods: usize) -> Round {
+    pub(crate) fn schedule_batch(&mut self, pods: usize) -> Round {
         let (mut round, deadline) = (Round::default(), Instant::now() + ROUND_MAX);
         while round.placed.len() + round.claiming.len() < pods && self.is_ready() && Instant::now() < deadline
         {
@@ -55,7 +55,7 @@ impl Work {
                 let uid = pod.uid.clone();
                 if isolated("scheduling a pod", || self.schedule(pod, extender_result, &mut round)).is_none()
                 {
-                    self.panicked(&uid);
+                    self.on_panic(&uid);
                 }
             }
         }
@@ -93,12 +93,12 @@ impl Work {
             self.schedules_individually(&pod)
         });
         if has_turn.is_none() {
-            self.panicked(&uid);
+            self.on_panic(&uid);
         }
         has_turn?.then_some((pod, None))
     }
 
-    fn panicked(&mut self, uid: &str) {
+    fn on_panic(&mut self, uid: &str) {
         self.queue.retry(uid, Instant::now());
         if let Some(pod) = self.waiting.get(uid) {
             self.reporter.unscheduled(pod, "SchedulerError", "a scheduler plugin panicked", "");
@@ -111,7 +111,7 @@ impl Work {
             self.cluster.withdraw(&pod.uid);
             match &mut self.attempt {
                 Some(attempt) => attempt.refusal = reason.text.into_owned(),
-                None => self.hold_back(&pod, &reason.text),
+                None => self.defer_pod(&pod, &reason.text),
             }
             return;
         }
@@ -144,7 +144,7 @@ impl Work {
             Ok(slot) => self.place(pod, slot, (first_tried, begun), round),
             Err(refused) => {
                 let outcome = if refused.error.is_some() { Outcome::Error } else { Outcome::Unschedulable };
-                self.metrics.attempted(outcome, took);
+                self.metrics.record_attempt(outcome, took);
                 self.refuse(&pod, &refused, round);
             }
         }
@@ -165,7 +165,7 @@ impl Work {
         };
         let claims = scheduler.reserve_claims(&pod, node, &self.cluster);
         let (node, reserved) = (node.name.clone(), Reservations::default());
-        let placed = claims.map(|ClaimReservations { volumes: claims, devices }| Placed {
+        let placed = claims.map(|ClaimReservations { volumes: claims, devices }| AssumedPod {
             pod,
             node,
             claims,
@@ -199,7 +199,7 @@ impl Work {
     }
 
     /// Queues a placed pod for PreBind or for binding.
-    pub(super) fn dispatch(&mut self, placed: Placed, round: &mut Round) {
+    pub(super) fn dispatch(&mut self, placed: AssumedPod, round: &mut Round) {
         self.claiming += usize::from(placed.has_claims());
         self.pre_binding += usize::from(!placed.reserved.is_empty());
         let must_wait = placed.has_claims() || !placed.reserved.is_empty();
@@ -234,7 +234,7 @@ impl Work {
             let budgets = self.caches.budgets.list();
             match scheduler.post_filter(pod, refused, &budgets, &mut self.cluster) {
                 None => {}
-                Some(Ok(candidate)) => self.make_room(pod, candidate, round),
+                Some(Ok(candidate)) => self.start_preemption(pod, candidate, round),
                 Some(Err(no_victims)) => {
                     why = format!("{why} preemption: {}", no_victims.why);
                     if !no_victims.keeps_waiting {
@@ -248,13 +248,13 @@ impl Work {
         self.reporter.unscheduled(pod, reason, &why, &nominated.unwrap_or_default());
     }
 
-    fn make_room(&mut self, pod: &Pod, candidate: Candidate, round: &mut Round) {
+    fn start_preemption(&mut self, pod: &Pod, candidate: Candidate, round: &mut Round) {
         let Candidate { slot, victims } = candidate;
         victims.iter().for_each(|victim| self.cluster.mark_victim(&victim.uid));
         // Clear the nominations of lower-priority pods on this node and requeue them.
         for other in self.cluster.behind(pod, slot) {
             self.cluster.withdraw(&other.uid);
-            self.reporter.withdrawn(&other);
+            self.reporter.clear_nomination(&other);
             self.queue.add(&other.uid, other.rank);
         }
         self.cluster.nominate(pod, slot);

@@ -115,7 +115,7 @@ impl Plan {
                 joining,
                 outcome: Rc::new(write),
             },
-            document: for_library(document, procfs.as_deref()),
+            document: adapt_for_libcontainer(document, procfs.as_deref()),
             outcome: read,
             has_successor: joined.is_some(),
         })
@@ -143,7 +143,7 @@ fn joined_namespace(document: &Value) -> Option<PathBuf> {
 
 /// Rewrites an OCI spec to run as unrestricted root. If `procfs` is set, also removes the PID namespace and
 /// bind-mounts `/proc` from there.
-fn for_library(mut document: Value, procfs: Option<&Path>) -> Value {
+fn adapt_for_libcontainer(mut document: Value, procfs: Option<&Path>) -> Value {
     if let Some(process) = document["process"].as_object_mut() {
         for ours in ["capabilities", "noNewPrivileges", "apparmorProfile", "selinuxLabel"] {
             process.remove(ours);
@@ -234,7 +234,7 @@ impl InitExecutor {
         rustix::thread::move_into_link_name_space(namespace.as_fd(), Some(LinkNameSpaceType::ProcessID))
             .map_err(Error::system("entering the PID namespace"))?;
         if self.has_terminal {
-            leave_terminal()?;
+            detach_terminal()?;
         }
         self.close_files_and_drop_privileges()?;
         let pid = self.process.start(self.process.command()?, self.has_terminal)?;
@@ -255,7 +255,7 @@ impl InitExecutor {
 
 /// Detaches from the controlling terminal, so that the command's session can acquire it.
 #[expect(unsafe_code, reason = "no safe wrapper exists for this call")]
-fn leave_terminal() -> Result<()> {
+fn detach_terminal() -> Result<()> {
     // Detaching sends SIGHUP to the session, which would terminate this process.
     // SAFETY: ignoring a signal installs no handler.
     unsafe { signal(Signal::SIGHUP, SigHandler::SigIgn) }.map_err(Error::system("ignoring a signal"))?;

@@ -11,7 +11,7 @@ use k8s_openapi::{api::core::v1::Pod as KubePod, apimachinery::pkg::apis::meta::
 use tokio::time::Instant;
 
 use super::Work;
-use crate::{bind::Placed, pod::Pod, storage::Decision};
+use crate::{bind::AssumedPod, pod::Pod, storage::Decision};
 
 impl Work {
     /// Loads the initial state from all informers.
@@ -117,7 +117,7 @@ impl Work {
     }
 
     /// Returns the volumes selected or provisioned for a pod's claims.
-    pub(super) fn volumes_of(&self, placed: &Placed) -> BTreeSet<ObjectKey> {
+    pub(super) fn volumes_of(&self, placed: &AssumedPod) -> BTreeSet<ObjectKey> {
         let volume = |(key, decision): &(ObjectKey, Decision)| match decision {
             Decision::Volume(name) => Some(name.clone()),
             Decision::Node(_) => self.caches.claims.get(key)?.spec.as_ref()?.volume_name.clone(),
@@ -148,7 +148,7 @@ impl Work {
             self.is_placed(&pod);
         } else if self.is_ours(&pod) {
             if let Some(pod) = self.with_object(key, Arc::unwrap_or_clone(pod)) {
-                self.waits(pod);
+                self.enqueue_pending(pod);
             }
         } else {
             self.stop_waiting(&pod.uid);
@@ -191,7 +191,7 @@ impl Work {
         }
     }
 
-    fn waits(&mut self, mut pod: Pod) {
+    fn enqueue_pending(&mut self, mut pod: Pod) {
         // The pod is already bound, and this update predates the binding.
         if self.cluster.is_placed(&pod.uid) && !self.waiting.contains_key(&pod.uid) {
             return;

@@ -15,7 +15,7 @@ pub type Digest = [u8; 32];
 
 /// A token validated for the API server's audiences.
 #[derive(Debug)]
-pub struct Checked {
+pub struct ValidatedToken {
     /// The verified claims.
     pub claims: Claims,
     /// The authenticated user.
@@ -30,16 +30,16 @@ pub struct Checked {
 
 /// Validated tokens, keyed by digest. The tokens themselves are not stored.
 #[derive(Debug, Default)]
-pub struct Tokens(RwLock<HashMap<Digest, Arc<Checked>>>);
+pub struct Tokens(RwLock<HashMap<Digest, Arc<ValidatedToken>>>);
 
 impl Tokens {
     /// Returns the cached entry for a digest, unless the token has expired.
-    pub fn get(&self, digest: &Digest, now: jiff::Timestamp) -> Option<Arc<Checked>> {
+    pub fn get(&self, digest: &Digest, now: jiff::Timestamp) -> Option<Arc<ValidatedToken>> {
         self.0.read().get(digest).filter(|checked| now.as_second() < checked.claims.exp).cloned()
     }
 
     /// Caches a token, clearing the cache first if it is full.
-    pub fn insert(&self, digest: Digest, checked: Arc<Checked>) {
+    pub fn insert(&self, digest: Digest, checked: Arc<ValidatedToken>) {
         let mut tokens = self.0.write();
         if tokens.len() >= limits::CHECKED_TOKENS_MAX {
             // Clearing the whole cache is safe: tokens that are still in use are validated and cached again
@@ -59,9 +59,9 @@ impl Tokens {
 mod tests {
     use super::*;
 
-    fn checked(exp: i64) -> Arc<Checked> {
+    fn checked(exp: i64) -> Arc<ValidatedToken> {
         let claims = Claims { exp, ..Claims::default() };
-        Arc::new(Checked {
+        Arc::new(ValidatedToken {
             claims,
             requester: Identity::default(),
             audiences: Vec::new(),

@@ -54,7 +54,7 @@ pub(super) struct Pair<'j> {
 /// Caches whether an old and a new value are equal, keyed by their memory addresses. Without it, the rules on
 /// a list's elements would compare the same list many times.
 #[derive(Default)]
-pub(super) struct Compared(RefCell<HashMap<(usize, usize), bool>>);
+pub(super) struct EqualityCache(RefCell<HashMap<(usize, usize), bool>>);
 
 impl<'j> Pair<'j> {
     pub fn root(new: &'j Json, old: Option<&'j Json>, schema: &'j Schema) -> Self {
@@ -82,17 +82,17 @@ impl<'j> Pair<'j> {
 
     /// Drops the current old and new values, so that ratcheting compares only those of the nearest ancestor.
     /// Used for rules inside `allOf`.
-    pub fn only_above(self) -> Self {
+    pub fn compare_ancestor_only(self) -> Self {
         Self { current: None, ..self }
     }
 
-    pub fn is_unchanged(self, compared: &Compared) -> bool {
+    pub fn is_unchanged(self, compared: &EqualityCache) -> bool {
         let Some((new, old, schema)) = self.current.or(self.above) else { return false };
         let addresses = (std::ptr::from_ref(new).addr(), std::ptr::from_ref(old).addr());
         if let Some(known) = compared.0.borrow().get(&addresses) {
             return *known;
         }
-        let unchanged = same(new, old, schema);
+        let unchanged = deep_equal(new, old, schema);
         compared.0.borrow_mut().insert(addresses, unchanged);
         unchanged
     }
@@ -107,20 +107,21 @@ fn field_schema<'j>(schema: &'j Schema, name: &str) -> Option<&'j Schema> {
 }
 
 /// Deep equality that ignores the order of map lists. As upstream, fields without a schema are never equal.
-fn same(new: &Json, old: &Json, schema: &Schema) -> bool {
+fn deep_equal(new: &Json, old: &Json, schema: &Schema) -> bool {
     match (new, old) {
         (Json::Array(a), Json::Array(b)) => {
             let Some(elements) = Elements::of(old, schema) else { return a == b };
             let Form::List { items, .. } = &schema.form else { return a == b };
             a.len() == b.len()
-                && a.iter().all(|element| elements.find(element).is_some_and(|old| same(element, old, items)))
+                && a.iter()
+                    .all(|element| elements.find(element).is_some_and(|old| deep_equal(element, old, items)))
         }
         (Json::Object(a), Json::Object(b)) => {
             let is_same = |(name, value): (&String, &Json)| {
                 let (Some(old), Some(schema)) = (b.get(name), field_schema(schema, name)) else {
                     return false;
                 };
-                same(value, old, schema)
+                deep_equal(value, old, schema)
             };
             a.len() == b.len() && a.iter().all(is_same)
         }
