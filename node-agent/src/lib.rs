@@ -46,7 +46,10 @@
 //! The agent does not depend on a particular runtime or network implementation. All other per-pod operations
 //! on the machine go through [`host::Host`], so simulated nodes run the same logic.
 
+#![cfg_attr(not(target_os = "linux"), expect(dead_code, reason = "only simulated nodes run there"))]
+
 pub mod agent;
+#[cfg(target_os = "linux")]
 pub mod backup;
 pub mod budget;
 pub mod checkpoint;

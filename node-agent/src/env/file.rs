@@ -10,12 +10,11 @@ use std::{
     path::Path,
 };
 
-use durable_file::resolve::openat2;
 use k8s_openapi::api::core::v1::{FileKeySelector, Pod, Volume};
-use rustix::fs::{FileType, Mode, OFlags, ResolveFlags, fstat, open};
+use rustix::fs::{FileType, Mode, OFlags, fstat, open};
 
 use super::Error;
-use crate::{limits, spec};
+use crate::{limits, spec, sys::lookup};
 
 /// A function that reads a file from a volume.
 pub type Read<'a> = &'a dyn Fn(&Volume, &str) -> io::Result<String>;
@@ -87,11 +86,7 @@ fn find<'a>(text: &'a str, key: &str) -> Result<&'a str, SyntaxError> {
 /// Reads a file from a volume that containers may modify concurrently. Symlinks are resolved with the volume
 /// as the root.
 pub fn read(volume: &Path, path: &str) -> io::Result<String> {
-    // With `O_PATH`, opening a FIFO does not block and opening a device has no side effects.
-    let flags = OFlags::PATH | OFlags::CLOEXEC;
-    let root = open(volume, flags | OFlags::DIRECTORY, Mode::empty())?;
-    let inside = ResolveFlags::IN_ROOT | ResolveFlags::NO_MAGICLINKS | ResolveFlags::NO_XDEV;
-    let found = openat2(&root, path, flags, Mode::empty(), inside)?;
+    let found = lookup::in_root(&lookup::directory(volume)?, path)?;
     if FileType::from_raw_mode(fstat(&found)?.st_mode) != FileType::RegularFile {
         return Err(io::Error::other("it is not a regular file"));
     }

@@ -13,6 +13,7 @@ mod cloud;
 pub mod lease;
 pub mod neighbors;
 pub mod register;
+#[cfg(target_os = "linux")]
 pub mod shutdown;
 pub mod status;
 

@@ -5,17 +5,16 @@
 
 use std::{
     fs, io,
-    os::fd::{AsRawFd, OwnedFd},
+    os::fd::AsRawFd,
     path::{Path, PathBuf},
 };
 
 use bytes::Bytes;
-use durable_file::resolve::openat2;
 use http::{HeaderValue, Response, StatusCode, header};
 use http_body_util::{BodyExt, StreamBody};
 use hyper::body::Frame;
 use rustix::{
-    fs::{FileType, Mode, OFlags, ResolveFlags, fstat, readlinkat},
+    fs::{FileType, OFlags, fstat, readlinkat},
     io::Errno,
 };
 use tokio::io::AsyncReadExt;
@@ -24,7 +23,7 @@ use super::{
     lookup::Fault,
     route::{Body, full, response},
 };
-use crate::{host_paths, limits};
+use crate::{host_paths, limits, sys::lookup};
 
 /// A resolved path.
 enum Entry {
@@ -58,11 +57,8 @@ pub async fn serve(root: PathBuf, parts: &[&str]) -> Result<Response<Body>, Faul
 }
 
 fn open(root: &Path, path: &Path) -> io::Result<Entry> {
-    let root = fs::File::open(root)?;
-    let beneath = |path: &Path, flags: OFlags| -> rustix::io::Result<OwnedFd> {
-        let resolve = ResolveFlags::BENEATH | ResolveFlags::NO_MAGICLINKS;
-        openat2(&root, path, flags | OFlags::PATH | OFlags::CLOEXEC, Mode::empty(), resolve)
-    };
+    let root = lookup::directory(root)?;
+    let beneath = |path: &Path, flags: OFlags| lookup::beneath(&root, path, flags);
     let found = match beneath(path, OFlags::empty()) {
         // `RESOLVE_BENEATH` rejects symlinks with absolute targets, such as those in `/var/log/containers`,
         // so read the link and resolve its target separately.
@@ -113,7 +109,8 @@ mod tests {
         fs::write(&secret, "key").unwrap();
         fs::write(root.join("pods/0.log"), "line").unwrap();
         fs::write(root.join("pods/<b>"), "").unwrap();
-        rustix::fs::mknodat(rustix::fs::CWD, root.join("pipe"), FileType::Fifo, Mode::RUSR, 0).unwrap();
+        rustix::fs::mknodat(rustix::fs::CWD, root.join("pipe"), FileType::Fifo, rustix::fs::Mode::RUSR, 0)
+            .unwrap();
         for (link, target) in [
             ("good", Path::new("/var/log/pods/0.log")),
             ("absolute", &secret),

@@ -4,20 +4,23 @@
 pub mod authority;
 pub mod cgroup;
 pub mod clock;
-pub(crate) mod confine;
 pub mod counters;
-mod disk;
 pub mod facts;
 pub(crate) mod freezer;
 pub mod kernel;
-mod nfs;
+#[cfg(target_os = "linux")]
+mod linux;
 pub mod pressure;
-pub mod quota;
-pub(crate) mod snapshot;
 pub mod socket;
-pub mod tree;
+#[cfg(not(target_os = "linux"))]
+mod unsupported;
+pub(crate) mod volume_names;
 
 pub use clock::Clock;
 pub use facts::Facts;
-pub use kernel::{Kernel, Linux};
+pub use kernel::Kernel;
+#[cfg(target_os = "linux")]
+pub use linux::*;
 pub use pressure::Pressure;
+#[cfg(not(target_os = "linux"))]
+pub(crate) use unsupported::*;

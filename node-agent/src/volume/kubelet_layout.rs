@@ -76,7 +76,7 @@ mod tests {
     use std::sync::Arc;
 
     use super::*;
-    use crate::sys::{kernel::Linux, tree};
+    use crate::sys::{Linux, tree};
 
     #[tokio::test]
     async fn a_local_volume_is_mounted_under_its_name_and_outlives_the_pod_directory() {

@@ -10,10 +10,8 @@ use std::{
 };
 
 use k8s_openapi::api::core::v1::{Container, Pod, VolumeDevice, VolumeMount};
-
-use durable_file::resolve::openat2;
 use rustix::{
-    fs::{FileType, Mode, OFlags, ResolveFlags, fstat},
+    fs::{FileType, OFlags, fstat},
     io::Errno,
 };
 
@@ -23,7 +21,7 @@ use crate::{
     cri::v1,
     env::expand,
     spec,
-    sys::{kernel::Kernel, tree},
+    sys::{kernel::Kernel, lookup, tree},
 };
 
 /// The pulled images of image volumes, by volume name.
@@ -218,14 +216,10 @@ fn open_inside(root: &Path, sub: &str) -> Result<OwnedFd, Error> {
         _ => Error::PrepareSubPath(sub.to_owned(), e),
     };
     let parts = normalize_relative(sub).ok_or_else(|| Error::InvalidSubPath(sub.to_owned()))?;
-    let flags = OFlags::PATH | OFlags::CLOEXEC;
-    let root =
-        rustix::fs::open(root, flags | OFlags::DIRECTORY, Mode::empty()).map_err(|e| failed(e.into()))?;
+    let root = lookup::directory(root).map_err(|e| failed(e.into()))?;
     // New directories inherit the mode of the volume's root.
     let mode = fstat(&root).map_err(|e| failed(e.into()))?.st_mode & 0o7777;
-    let open = |path: &Path| {
-        openat2(&root, path, flags, Mode::empty(), ResolveFlags::BENEATH | ResolveFlags::NO_MAGICLINKS)
-    };
+    let open = |path: &Path| lookup::beneath(&root, path, OFlags::empty());
     let mut path = PathBuf::from(".");
     let mut at = open(&path).map_err(|e| failed(e.into()))?;
     for part in parts.components() {
@@ -280,7 +274,7 @@ mod tests {
     use std::os::unix::fs::symlink;
 
     use super::*;
-    use crate::sys::kernel::{Fake, Linux};
+    use crate::sys::{Linux, kernel::Fake};
 
     #[test]
     fn paths_of_the_host_keep_their_selinux_labels() {

@@ -33,16 +33,6 @@ use crate::{
 };
 
 impl Directory {
-    /// Returns the path of the volume's live copy, which is the one that pods mount. Fails unless the copy
-    /// has the given `epoch`, a counter that moves and restores increase.
-    pub(crate) fn live_copy(&self, name: &str, epoch: u64) -> Result<PathBuf, Error> {
-        match self.live_epoch(name)? {
-            Some(found) if found == epoch => self.path(name),
-            Some(found) => Err(Error::OtherEpoch { name: name.to_owned(), found, expected: epoch }),
-            None => Err(Error::NotFound(name.to_owned())),
-        }
-    }
-
     /// Lists the copies of a volume that are complete, and can be reactivated.
     pub(crate) fn copies(&self, name: &str) -> Result<Vec<NodeCopy>, Error> {
         let (paths, lock) = (self.paths(name)?, self.lock()?);
@@ -213,15 +203,6 @@ impl Directory {
             return Ok(None);
         }
         Ok(Some(paths))
-    }
-
-    fn live_epoch(&self, name: &str) -> Result<Option<u64>, Error> {
-        let paths = self.paths(name)?;
-        let record = paths.read_record();
-        // An empty directory without a metadata record does not count as a copy of the volume. The same rule
-        // applies when mounting.
-        let has_data = if record.is_some() { exists(&paths.live)? } else { has_files(&paths.live)? };
-        Ok(has_data.then(|| record.map_or(0, |record| record.epoch)))
     }
 
     /// Returns the paths of a staged volume copy while it is incomplete and once it is complete. Both are in

@@ -33,7 +33,10 @@ use tracing::{info, warn};
 
 use super::Error;
 use crate::{
-    sys::{quota::TRASH, snapshot, tree},
+    sys::{
+        tree,
+        volume_names::{TRASH, clone_path},
+    },
     volume::{create_dir, entries, ignore_missing, persistent},
 };
 
@@ -183,6 +186,25 @@ impl Directory {
     /// The location of a live volume.
     pub(crate) fn path(&self, name: &str) -> Result<PathBuf, Error> {
         Ok(self.paths(name)?.live)
+    }
+
+    /// Returns the path of the volume's live copy, which is the one that pods mount. Fails unless the copy
+    /// has the given `epoch`, a counter that moves and restores increase.
+    pub(crate) fn live_copy(&self, name: &str, epoch: u64) -> Result<PathBuf, Error> {
+        match self.live_epoch(name)? {
+            Some(found) if found == epoch => self.path(name),
+            Some(found) => Err(Error::OtherEpoch { name: name.to_owned(), found, expected: epoch }),
+            None => Err(Error::NotFound(name.to_owned())),
+        }
+    }
+
+    pub(super) fn live_epoch(&self, name: &str) -> Result<Option<u64>, Error> {
+        let paths = self.paths(name)?;
+        let record = paths.read_record();
+        // An empty directory without a metadata record does not count as a copy of the volume. The same rule
+        // applies when mounting.
+        let has_data = if record.is_some() { exists(&paths.live)? } else { has_files(&paths.live)? };
+        Ok(has_data.then(|| record.map_or(0, |record| record.epoch)))
     }
 
     /// Prepares the directory of a volume for a pod, and records the mount.
@@ -352,7 +374,7 @@ impl Paths {
         rename(&self.trashed, &self.erasing)?;
         info!(path = %self.trashed.display(), "erasing a volume");
         // An interrupted backup may have left its temporary reflink copy behind.
-        let clone = snapshot::clone_path(&self.live);
+        let clone = clone_path(&self.live);
         tree::remove(&clone).map_err(failed("erase", &clone))?;
         remove_file(&self.waited)?;
         if exists(&self.live)? { Ok(()) } else { self.remove_record() }

@@ -15,6 +15,7 @@
 //! that last mounted the volume. A recovered volume is bound to a new claim with a new UID, so deletion
 //! requests issued before the recovery cannot match it.
 
+#[cfg(target_os = "linux")]
 mod copies;
 mod directory;
 

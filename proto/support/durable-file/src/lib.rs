@@ -21,6 +21,7 @@
 //!    starts with a dot and ends in `.tmp`, so code that skips hidden files or selects by extension ignores
 //!    it.
 
+#[cfg(target_os = "linux")]
 pub mod resolve;
 
 use std::{

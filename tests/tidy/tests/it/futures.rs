@@ -44,7 +44,7 @@ const ENTRANCES: &[&str] = &[
     "node-agent/host/src/upgrade/participant.rs",
     "node-agent/host/src/rotate.rs",
     "node-agent/host/src/status.rs",
-    "node-agent/src/agent.rs",
+    "node-agent/src/agent/mod.rs",
     "node-agent/assembly/src/agent.rs",
     "node-agent/dns/src/server.rs",
     "node-agent/logs/src/archive.rs",

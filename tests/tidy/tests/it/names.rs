@@ -267,7 +267,7 @@ fn listeners_take_their_ports_from_the_api_crate() {
         "network/src/conntrack.rs",
         "network/src/dns_redirect.rs",
         "runtime/src/image/build.rs",
-        "src/sys/nfs.rs",
+        "src/sys/linux/nfs.rs",
     ];
     let mut faults = Vec::new();
     for source in sources().expect("the sources are readable") {

@@ -23,7 +23,7 @@ use tonic::{Request, Response, Status, transport::Server};
 
 use crate::{
     csi::layout::Layout,
-    sys::kernel::{Kernel, Linux},
+    sys::{Kernel, Linux},
 };
 
 pub const NAME: &str = "dir.csi.example.com";

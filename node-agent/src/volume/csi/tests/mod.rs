@@ -20,10 +20,7 @@ use self::driver::{Driver, Memory, NAME, WAIT_TIMEOUT};
 use crate::{
     Agent, Options,
     cri::fake::Fake,
-    sys::{
-        Clock,
-        kernel::{Kernel, Linux},
-    },
+    sys::{Clock, Kernel, Linux},
 };
 
 struct Node {

@@ -17,9 +17,8 @@ use nix::{
 };
 use rustix::fs::{CWD, Mode, OFlags, openat};
 
-/// The directory, next to the volume directories, that holds deleted volumes. They keep their quota project
-/// IDs.
-pub(crate) const TRASH: &str = ".trash";
+use crate::sys::volume_names::TRASH;
+
 /// The range of quota project IDs to allocate from. Avoids the IDs that the kubelet (from 2^20) and
 /// administrators (from 1) use.
 const PROJECTS: std::ops::Range<u32> = 0x4b00_0000..0x4c00_0000;

@@ -1,6 +1,9 @@
 //! Builds the node agent and runs its tasks.
 
-use std::{fs, os::unix::fs::PermissionsExt, sync::Arc};
+#[cfg(target_os = "linux")]
+mod linux;
+
+use std::sync::Arc;
 
 use api::objects::Objects;
 use async_recursion::async_recursion as boxed;
@@ -15,21 +18,20 @@ use tokio::{
     task::JoinSet,
 };
 use tokio_util::sync::CancellationToken;
-use tracing::{info, warn};
+use tracing::info;
 
 use crate::{
-    Error, LogArchive, Options, Prober, backup,
+    Error, LogArchive, Options, Prober,
     cpu::{self, Cpus, topology::Topology},
     credential_provider::Providers,
     cri, csi, device, dra,
     eviction::{Watchdog, signal::Threshold, soft::SoftThresholds},
     gc,
     host::{self, Host},
-    host_paths,
     keyed_mutex::KeyedMutex,
     limits,
     measurements::Measurements,
-    node::{self, lease, register::Registrar},
+    node::{lease, register::Registrar},
     plugin_watcher,
     pod::{
         allocation::Allocations,
@@ -39,10 +41,9 @@ use crate::{
     pod_resources,
     pull_records::PullRecords,
     references::References,
-    resources::{Qos, class_cgroup},
     server::Server,
     shared::{HealthCheck, Isolate, Shared, WriteMetrics},
-    sys::{Clock, Kernel, Linux, cgroup, freezer, kernel},
+    sys::{Clock, Kernel, kernel},
 };
 
 /// A node agent, ready to run.
@@ -53,7 +54,8 @@ pub struct Agent {
     isolate: Option<Isolate>,
     log_archive: Option<Arc<dyn LogArchive>>,
     prober: Option<Arc<dyn Prober>>,
-    volume_engine: Option<Arc<dyn backup::Engine>>,
+    #[cfg(target_os = "linux")]
+    volume_engine: Option<Arc<dyn crate::backup::Engine>>,
     health_checks: Vec<HealthCheck>,
     readiness_checks: Vec<HealthCheck>,
     metrics: Vec<(&'static str, WriteMetrics)>,
@@ -99,45 +101,6 @@ impl Handle {
 }
 
 impl Agent {
-    /// Creates an agent from an API client and a CRI runtime. Binds the server port, so that it is known when
-    /// the node registers.
-    pub fn new(
-        mut options: Options,
-        objects: Arc<dyn Objects>,
-        runtime: Arc<dyn cri::Runtime>,
-    ) -> Result<Self, Error> {
-        options.validate()?;
-        for path in [options.pods_dir(), options.log_root(), options.log_links_dir()] {
-            fs::create_dir_all(&path).map_err(|source| Error::CreateDir { path, source })?;
-        }
-        // Restrict the pods directory, because Secret volume files are usually world-readable.
-        let path = options.pods_dir();
-        fs::set_permissions(&path, fs::Permissions::from_mode(0o750))
-            .map_err(|source| Error::CreateDir { path, source })?;
-        if let Some(host_root) = options.host_root.clone() {
-            if let Err(error) = host_paths::publish_root(&mut options, &host_root) {
-                warn!(%error, "cannot publish /var/lib/kubelet on the host; the path is only available to pods");
-            }
-            if let Err(error) = host_paths::publish_logs(&options, &host_root) {
-                warn!(%error, "cannot publish pod logs in /var/log on the host; the path is only available to pods");
-                options.host_root = None;
-            }
-        }
-        for class in [Qos::Guaranteed, Qos::Burstable, Qos::BestEffort] {
-            freezer::thaw_children(cgroup::MOUNT.as_ref(), &class_cgroup(&options.cgroup_root, class));
-        }
-        let cpus = Cpus::load(&options, Topology::read())?;
-        let credential_providers = Providers::load(&options)?;
-        let server = match &options.server_tls {
-            Some(tls) => Some(Server::bind(options.server_addr, tls)?),
-            None => None,
-        };
-        let measurements = Measurements::enabled();
-        let runtime =
-            Arc::new(cri::instrumented::InstrumentedRuntime { runtime, measurements: measurements.clone() });
-        Ok(Self { credential_providers, server, measurements, ..Self::with(options, objects, runtime, cpus) })
-    }
-
     /// Creates an agent for a simulated host, without a server, plugins, static pods or eviction.
     pub fn simulated(
         options: Options,
@@ -148,11 +111,17 @@ impl Agent {
     ) -> Result<Self, Error> {
         options.validate()?;
         let cpus = Cpus::load(&options, Topology(Vec::new()))?;
-        let agent = Self { host, is_simulated: true, ..Self::with(options, objects, runtime, cpus) };
-        Ok(agent.on(Arc::new(kernel::Fake::default()), clock))
+        let agent = Self::with(options, objects, runtime, Arc::new(kernel::Fake::default()), cpus);
+        Ok(Self { host, is_simulated: true, clock, ..agent })
     }
 
-    fn with(options: Options, objects: Arc<dyn Objects>, runtime: Arc<dyn cri::Runtime>, cpus: Cpus) -> Self {
+    fn with(
+        options: Options,
+        objects: Arc<dyn Objects>,
+        runtime: Arc<dyn cri::Runtime>,
+        kernel: Arc<dyn Kernel>,
+        cpus: Cpus,
+    ) -> Self {
         Self {
             options,
             objects,
@@ -160,6 +129,7 @@ impl Agent {
             isolate: None,
             log_archive: None,
             prober: None,
+            #[cfg(target_os = "linux")]
             volume_engine: None,
             health_checks: Vec::new(),
             readiness_checks: Vec::new(),
@@ -169,7 +139,7 @@ impl Agent {
             is_simulated: false,
             cluster_informers: None,
             node_informers: None,
-            kernel: Arc::new(Linux),
+            kernel,
             clock: Clock::System,
             cpus,
             credential_providers: Providers::default(),
@@ -199,13 +169,6 @@ impl Agent {
     /// Probes the neighbor nodes that the control plane assigns to this node, and lets them probe this node.
     pub fn with_prober(mut self, prober: Arc<dyn Prober>) -> Self {
         self.prober = Some(prober);
-        self
-    }
-
-    /// Runs backups, restores and moves of local volumes with this engine.
-    pub fn with_volume_engine(mut self, engine: Arc<dyn backup::Engine>) -> Self {
-        self.volume_engine = Some(engine);
-        self.options.runs_volume_tasks = true;
         self
     }
 
@@ -325,13 +288,14 @@ impl Agent {
         }
         spawn(&mut parts, "pods", supervisor.run(shutdown.clone()));
         spawn(&mut parts, "volumes", gc::volumes::run(Arc::clone(&shared), shutdown.clone()));
+        #[cfg(target_os = "linux")]
         if let Some(engine) = self.volume_engine {
             let own = Selection::of_fields(&format!("spec.nodeName={}", shared.options.node_name));
             let tasks = informers.separate().select(own).usually_absent();
             spawn(
                 &mut parts,
                 "volume tasks",
-                backup::run(Arc::clone(&shared), engine, pods.clone(), tasks, shutdown.clone()),
+                crate::backup::run(Arc::clone(&shared), engine, pods.clone(), tasks, shutdown.clone()),
             );
         }
         if let Some(server) = self.server {
@@ -359,7 +323,12 @@ fn spawn_upkeep(
     let hard = Threshold::parse(&options.eviction_hard)?;
     let soft = SoftThresholds::parse(&options.eviction_soft, &options.eviction_soft_grace_period)?;
     let (shared, shutdown) = (|| Arc::clone(shared), || shutdown.clone());
-    spawn(parts, "machine shutdown", node::shutdown::run(shared(), pods.clone(), orders.clone(), shutdown()));
+    #[cfg(target_os = "linux")]
+    spawn(
+        parts,
+        "machine shutdown",
+        crate::node::shutdown::run(shared(), pods.clone(), orders.clone(), shutdown()),
+    );
     spawn(parts, "eviction", Watchdog::new(shared(), pods.clone(), orders, hard, soft).run(shutdown()));
     spawn(parts, "plugin watcher", plugin_watcher::run(shared(), shutdown()));
     spawn(parts, "pod resources", pod_resources::run(shared(), pods.clone(), shutdown()));

@@ -8,7 +8,7 @@ use std::{
         fd::{AsFd as _, AsRawFd as _, BorrowedFd, OwnedFd},
         unix::fs::FileExt as _,
     },
-    path::{Path, PathBuf},
+    path::Path,
 };
 
 use durable_file::resolve::openat2;
@@ -24,20 +24,16 @@ use rustix::{
 use sha2::{Digest as _, Sha256};
 
 use super::tree;
+use crate::sys::volume_names::CLONE;
+pub(crate) use crate::sys::volume_names::clone_path;
 
 /// The minimum run of zero bytes that is converted to a sparse file hole.
 const HOLE_BYTES: usize = 64 * 1024;
-const CLONE: &str = ".clone-";
 
 /// Syncs the filesystem that contains `path`. Unlike `fsync`, this does not consume write errors that the
 /// application writing a file needs to see.
 pub(crate) fn sync(path: &Path) -> io::Result<()> {
     Ok(syncfs(File::open(path)?)?)
-}
-
-/// The location of a directory's temporary clone.
-pub(crate) fn clone_path(path: &Path) -> PathBuf {
-    path.with_file_name(format!("{CLONE}{}", path.file_name().unwrap_or_default().display()))
 }
 
 /// Removes the clones of all entries of a directory.

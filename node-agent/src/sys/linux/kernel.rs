@@ -1,0 +1,156 @@
+//! Mounts, ownership and limits through Linux system calls.
+
+use std::{
+    fs, io,
+    os::{
+        fd::{AsRawFd, BorrowedFd},
+        unix::ffi::OsStringExt,
+    },
+    path::{Path, PathBuf},
+};
+
+use rustix::{
+    fs::{AtFlags, CWD, StatxAttributes, StatxFlags, statx},
+    io::Errno,
+    mount::{MountFlags, UnmountFlags},
+};
+
+use crate::sys::{Kernel, cgroup, kernel::Tmpfs};
+
+/// The [`Kernel`] implementation that makes real system calls.
+#[derive(Debug, Default)]
+pub struct Linux;
+
+impl Kernel for Linux {
+    fn mount_tmpfs(&self, path: &Path, tmpfs: Tmpfs) -> io::Result<()> {
+        let options = std::ffi::CString::new(tmpfs.options()).map_err(io::Error::other)?;
+        let flags = MountFlags::NOSUID | MountFlags::NODEV;
+        Ok(rustix::mount::mount("tmpfs", path, "tmpfs", flags, Some(&*options))?)
+    }
+
+    fn mount_hugetlbfs(&self, path: &Path, page_bytes: u64) -> io::Result<()> {
+        let options =
+            std::ffi::CString::new(format!("pagesize={page_bytes},mode=777")).map_err(io::Error::other)?;
+        let flags = MountFlags::NOSUID | MountFlags::NODEV;
+        Ok(rustix::mount::mount("nodev", path, "hugetlbfs", flags, Some(&*options))?)
+    }
+
+    fn mount_nfs(&self, share: &str, options: &[String], path: &Path) -> io::Result<()> {
+        super::nfs::mount(share, options, path)
+    }
+
+    fn mount_disk(
+        &self,
+        device: &Path,
+        fs_type: Option<&str>,
+        options: &[String],
+        path: &Path,
+    ) -> io::Result<()> {
+        super::disk::mount(device, fs_type, options, path)
+    }
+
+    fn bind(&self, open: BorrowedFd<'_>, path: &Path) -> io::Result<()> {
+        let source = format!("/proc/self/fd/{}", open.as_raw_fd());
+        Ok(rustix::mount::mount_bind(source, path)?)
+    }
+
+    fn unmount(&self, path: &Path) -> io::Result<()> {
+        match rustix::mount::unmount(path, UnmountFlags::NOFOLLOW) {
+            Err(rustix::io::Errno::BUSY) => {
+                Ok(rustix::mount::unmount(path, UnmountFlags::NOFOLLOW | UnmountFlags::DETACH)?)
+            }
+            done => Ok(done?),
+        }
+    }
+
+    fn is_mount_point(&self, path: &Path) -> io::Result<bool> {
+        // Ask `statx` whether the path is a mount point. Comparing its device number with its parent's would
+        // miss bind mounts from the same filesystem.
+        match statx(CWD, path, AtFlags::SYMLINK_NOFOLLOW, StatxFlags::empty()) {
+            Ok(found) if found.stx_attributes_mask.contains(StatxAttributes::MOUNT_ROOT) => {
+                Ok(found.stx_attributes.contains(StatxAttributes::MOUNT_ROOT))
+            }
+            // Fall back to the mount table before Linux 5.8.
+            Ok(_) | Err(Errno::NOSYS) => Ok(self.mounts_below(path)?.iter().any(|point| point == path)),
+            Err(Errno::NOENT) => Ok(false),
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    fn own_by_group(&self, path: &Path, group: u32, read_only: bool) -> io::Result<()> {
+        super::tree::own_by_group(path, group, read_only)
+    }
+
+    fn limit(&self, directory: &Path, bytes: u64) -> io::Result<bool> {
+        super::quota::limit(directory, bytes)
+    }
+
+    fn mounts_below(&self, path: &Path) -> io::Result<Vec<PathBuf>> {
+        // The mount table contains canonical paths.
+        let path = &path.canonicalize().unwrap_or_else(|_| path.to_owned());
+        let table = fs::read("/proc/self/mountinfo")?;
+        let lines = table.split(|byte| *byte == b'\n');
+        let mut found: Vec<_> =
+            lines.filter_map(mount_point).filter(|point| point.starts_with(path)).collect();
+        found.sort_by_key(|point| std::cmp::Reverse(point.components().count()));
+        Ok(found)
+    }
+
+    fn limit_cgroup(&self, group: &str, limits: cgroup::Limits) -> io::Result<()> {
+        cgroup::limit(Path::new(cgroup::MOUNT), group, limits)
+    }
+}
+
+/// Returns the mount point (fifth field) of a mountinfo line, with octal escapes decoded. Paths need not be
+/// UTF-8.
+fn mount_point(line: &[u8]) -> Option<PathBuf> {
+    let mut rest = line.split(|byte| *byte == b' ').nth(4)?;
+    let mut name = Vec::with_capacity(rest.len());
+    while let Some((first, tail)) = rest.split_first() {
+        let digits = tail.get(..3).and_then(|digits| std::str::from_utf8(digits).ok());
+        match digits.and_then(|digits| u8::from_str_radix(digits, 8).ok()) {
+            Some(byte) if *first == b'\\' => {
+                name.push(byte);
+                rest = &tail[3..];
+            }
+            _ => {
+                name.push(*first);
+                rest = tail;
+            }
+        }
+    }
+    Some(std::ffi::OsString::from_vec(name).into())
+}
+
+impl Tmpfs {
+    /// Formats the options for `mount`.
+    fn options(self) -> String {
+        let mut options = format!("mode={:o}", self.mode);
+        if self.size_bytes > 0 {
+            options.push_str(&format!(",size={}", self.size_bytes));
+        }
+        if let Some(group) = self.group {
+            options.push_str(&format!(",gid={group}"));
+        }
+        options
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::ffi::OsStrExt;
+
+    use super::*;
+
+    #[test]
+    fn mount_points_have_any_name() {
+        let line = b"36 35 98:0 / /a\\040b/\\134c\xff rw - tmpfs tmpfs rw";
+        assert_eq!(mount_point(line).unwrap().as_os_str().as_bytes(), b"/a b/\\c\xff");
+    }
+
+    #[test]
+    fn a_tmpfs_is_ready_when_it_is_mounted() {
+        let tmpfs = Tmpfs { size_bytes: 4096, mode: 0o2777, group: Some(7) };
+        assert_eq!(tmpfs.options(), "mode=2777,size=4096,gid=7");
+    }
+}
