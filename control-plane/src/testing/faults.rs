@@ -91,7 +91,7 @@ impl Cluster {
         Box::pin(async move {
             let mut side = network::Partition::new();
             for name in names {
-                side.insert(network::source(self.slot(name)?.index));
+                side.insert(self.slot(name)?.index);
             }
             self.partition.send_replace(side);
             self.settle().await
@@ -134,9 +134,8 @@ impl Cluster {
         let side = self.partition.borrow();
         let is_active =
             |server: &&ControlPlane| self.process(server.name()).is_ok_and(|process| !process.is_paused());
-        let is_cut_off = |server: &&ControlPlane| {
-            self.slot(server.name()).is_ok_and(|slot| side.contains(&network::source(slot.index)))
-        };
+        let is_cut_off =
+            |server: &&ControlPlane| self.slot(server.name()).is_ok_and(|slot| side.contains(&slot.index));
         let (cut_off, rest): (Vec<_>, Vec<_>) = self.servers.iter().filter(is_active).partition(is_cut_off);
         [cut_off, rest].into_iter().find(|servers| servers.len() >= self.quorum()).unwrap_or_default()
     }

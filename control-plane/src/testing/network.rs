@@ -1,15 +1,14 @@
 //! The TCP proxies of a test cluster: a load balancer for clients, and links between store members that can
 //! be cut.
-//!
-//! Each member connects to its peers from a distinct loopback address, so a proxy can identify both ends of a
-//! connection.
 
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeMap, BTreeSet},
     io,
-    net::{IpAddr, Ipv4Addr, SocketAddr},
+    net::{Ipv4Addr, SocketAddr},
 };
 
+use hyper_util::rt::TokioIo;
+use parking_lot::Mutex;
 use tokio::{
     io::{copy, copy_bidirectional, sink},
     net::{TcpListener, TcpSocket, TcpStream},
@@ -21,28 +20,38 @@ use tonic::transport::{Channel, Endpoint};
 use super::limits;
 use crate::limits::CLUSTER_SERVERS_MAX;
 
-/// The [`source`] addresses of the servers that are cut off from the rest.
-pub(super) type Partition = BTreeSet<IpAddr>;
+/// The indices of the servers that are cut off from the rest.
+pub(super) type Partition = BTreeSet<usize>;
 
 /// The function with which each server connects to its peers. Each server needs its own, because a function
-/// pointer cannot capture the source address.
+/// pointer cannot capture the index.
 pub(super) const DIALERS: [raft::Dial; CLUSTER_SERVERS_MAX] =
     [dial::<0>, dial::<1>, dial::<2>, dial::<3>, dial::<4>, dial::<5>, dial::<6>, dial::<7>, dial::<8>];
 
+/// The server index for the source port of each connection that a [`link`] has yet to accept. Source
+/// addresses cannot identify servers, because macOS has only one IPv4 loopback address.
+static SOURCES: Mutex<BTreeMap<u16, usize>> = Mutex::new(BTreeMap::new());
+
 fn dial<const INDEX: usize>(endpoint: Endpoint) -> Channel {
-    endpoint.local_address(Some(source(INDEX))).connect_lazy()
+    dial_from(INDEX, &endpoint)
 }
 
-/// The address from which the server with this index connects to its peers.
-pub(super) fn source(index: usize) -> IpAddr {
-    Ipv4Addr::new(127, 0, 0, index as u8 + 1).into()
+fn dial_from(index: usize, endpoint: &Endpoint) -> Channel {
+    endpoint.connect_with_connector_lazy(tower::service_fn(move |peer: http::Uri| async move {
+        let peer = peer.authority().map_or("", |peer| peer.as_str()).parse().map_err(io::Error::other)?;
+        let socket = TcpSocket::new_v4()?;
+        socket.set_nodelay(true)?;
+        socket.bind((Ipv4Addr::LOCALHOST, 0).into())?;
+        SOURCES.lock().insert(socket.local_addr()?.port(), index);
+        socket.connect(peer).await.map(TokioIo::new)
+    }))
 }
 
 /// A reserved port. A server can listen on it, and the kernel assigns it to no other socket while that server
-/// is down.
+/// is down. Only Linux allows that. macOS assigns ports sequentially, so it rarely reuses a released one.
 pub(super) struct Port {
     pub(super) address: SocketAddr,
-    _reservation: TcpSocket,
+    _reservation: Option<TcpSocket>,
 }
 
 impl Port {
@@ -54,7 +63,7 @@ impl Port {
         let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
         socket.set_reuseaddr(true)?;
         socket.bind(address)?;
-        Ok(Self { address: socket.local_addr()?, _reservation: socket })
+        Ok(Self { address: socket.local_addr()?, _reservation: cfg!(target_os = "linux").then_some(socket) })
     }
 }
 
@@ -81,7 +90,9 @@ pub(super) async fn link(
     let mut connections = JoinSet::new();
     loop {
         let (mut stream, from) = accept(&listener, &mut connections).await;
-        let is_cut = move |side: &Partition| side.contains(&from.ip()) != side.contains(&source(index));
+        // A client that is not a member counts as the first server.
+        let source = SOURCES.lock().remove(&from.port()).unwrap_or(0);
+        let is_cut = move |side: &Partition| side.contains(&source) != side.contains(&index);
         let mut partition = partition.clone();
         connections.spawn(async move {
             tokio::select! {
