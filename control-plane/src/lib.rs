@@ -83,8 +83,7 @@ mod tests;
 #[cfg(all(feature = "node", target_os = "linux"))]
 pub mod agent {
     pub use node::{
-        Agent, Error, MOUNT_DIRS, Options, check_data_format, clean_up, last_options, leave, prepare,
-        run_subprocess,
+        Agent, CpuManagerPolicy, Encapsulation, Error, MemorySwap, Options, clean_up, run_subprocess,
     };
 }
 

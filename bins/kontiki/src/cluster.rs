@@ -22,6 +22,7 @@ impl Cluster {
     }
 
     /// Whether `--kubeconfig` or `--context` was specified.
+    #[cfg(target_os = "linux")]
     pub fn is_named(&self) -> bool {
         self.kubeconfig.is_some() || self.context.is_some()
     }

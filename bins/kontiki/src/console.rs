@@ -72,19 +72,11 @@ pub fn files() -> Option<Files> {
     directory.map(Files::Directory).or_else(|| (!EMBEDDED.is_empty()).then_some(Files::Embedded(EMBEDDED)))
 }
 
-/// Returns the line that explains how to open the console, for the list of next steps printed after startup.
-pub fn hint() -> String {
-    let program = std::env::args().next().unwrap_or_else(|| "kontiki".to_owned());
-    match files() {
-        Some(_) => format!("{program} console    # opens the web console"),
-        None => "# this binary was built without Node.js, and has no web console".to_owned(),
-    }
-}
-
 /// Opens `link` in a browser. Returns whether one was started.
 fn open(link: &str) -> bool {
     let has_display = ["DISPLAY", "WAYLAND_DISPLAY"].into_iter().any(|name| std::env::var_os(name).is_some());
-    let browser = std::env::var_os("BROWSER").or_else(|| has_display.then(|| "xdg-open".into()));
+    let opener = if cfg!(target_os = "macos") { Some("open") } else { has_display.then_some("xdg-open") };
+    let browser = std::env::var_os("BROWSER").or_else(|| opener.map(Into::into));
     browser.is_some_and(|browser| {
         Command::new(browser)
             .arg(link)

@@ -25,18 +25,21 @@ impl Store {
 
 /// `kontiki kv`, `lease`, `member`, `endpoint` and `snapshot`
 pub fn run_ctl(ctl_command: store_ctl::Command) -> anyhow::Result<()> {
-    if let Some(file) = ctl_command.local_snapshot()
-        && let Ok((dir, _)) = host::config::find_server(None, None)
-        && operations::backup::is_served(&dir)
+    #[cfg(target_os = "linux")]
     {
-        let revision = program::block_on(operations::backup::save_snapshot(&dir, file))??.revision;
-        println!(
-            "Snapshot saved at {}: revision {revision} of the server in {}",
-            file.display(),
-            dir.display()
-        );
-        return Ok(());
+        if let Some(file) = ctl_command.local_snapshot()
+            && let Ok((dir, _)) = host::config::find_server(None, None)
+            && operations::backup::is_served(&dir)
+        {
+            let revision = program::block_on(operations::backup::save_snapshot(&dir, file))??.revision;
+            println!(
+                "Snapshot saved at {}: revision {revision} of the server in {}",
+                file.display(),
+                dir.display()
+            );
+            return Ok(());
+        }
+        host::service::use_installed_store()?;
     }
-    host::service::use_installed_store()?;
     program::block_on(async move { Ok(store_ctl::run(ctl_command, &mut std::io::stdout()).await?) })?
 }

@@ -41,27 +41,34 @@ pub enum Error {
     Ingress(String),
     /// A certificate or key could not be read.
     #[error(transparent)]
+    #[doc(hidden)]
     File(#[from] operations::files::FileError),
     /// The servers' addresses or our certificates cannot be used.
     #[error("cannot connect to the servers")]
+    #[doc(hidden)]
     Connect(#[from] client::grpc::ConnectError),
     /// The node's join state is unusable, or the node has left the cluster.
     #[error(transparent)]
+    #[doc(hidden)]
     Join(#[from] operations::join::Error),
     /// The container runtime failed.
     #[error("the container runtime failed")]
+    #[doc(hidden)]
     Runtime(#[from] runtime::Error),
     /// A request over the CRI socket failed.
     #[error("cannot reach the container runtime: {0}")]
+    #[doc(hidden)]
     Cri(cri::Error),
     /// The node agent failed.
     #[error("the node agent failed")]
+    #[doc(hidden)]
     NodeAgent(#[from] node_agent::Error),
     /// Cluster DNS failed.
     #[error("cluster DNS failed")]
     Dns(#[source] std::io::Error),
     /// The node's addresses could not be configured.
     #[error("the node's addresses cannot be set")]
+    #[doc(hidden)]
     Address(#[from] network::address::Error),
     /// The pod network failed.
     #[error("the pod network failed")]
@@ -84,7 +91,20 @@ impl Error {
 /// The tasks of a node. Each returns its name and its result.
 type Parts = JoinSet<(&'static str, Result<(), Error>)>;
 
-/// A running node.
+/// A running node. It requires root, and `main` must call [`run_subprocess`](crate::run_subprocess) first.
+///
+/// ```no_run
+/// # async fn example(shutdown: kontiki::CancellationToken) -> Result<(), kontiki::agent::Error> {
+/// let mut options = kontiki::agent::Options::default();
+/// options.name = "worker".into();
+/// options.address = [192, 0, 2, 2].into();
+/// options.data_dir = "/var/lib/worker".into();
+/// options.servers = vec!["https://192.0.2.1:6443".into()];
+/// // `kontiki kubeconfig --node` writes these certificates.
+/// options.use_pki_dir("/etc/worker/pki".as_ref());
+/// kontiki::Agent::start(options).await?.run(shutdown).await
+/// # }
+/// ```
 pub struct Agent {
     parts: Parts,
     stop: CancellationToken,

@@ -24,6 +24,8 @@ mod volumes;
 
 pub use agent::{Agent, Error, MOUNT_DIRS, clean_up};
 pub use data_format::check_data_format;
-pub use join::{last_options, leave, prepare};
+pub use join::{join, last_options, leave, prepare};
+pub use network::pod::Encapsulation;
+pub use node_agent::{MemorySwap, cpu::Policy as CpuManagerPolicy};
 pub use options::Options;
 pub use subprocess::run_subprocess;

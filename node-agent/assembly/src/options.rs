@@ -25,6 +25,7 @@ use crate::{Error, registration, resolver::resolv_conf};
 /// Options of an [`Agent`](crate::Agent).
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase", deny_unknown_fields)]
+#[non_exhaustive]
 pub struct Options {
     /// Name of the node. No default.
     pub name: String,

@@ -224,7 +224,7 @@ fn blocks_clearing(mount: &Path, role: Role) -> bool {
     let top = parent.iter().next().unwrap_or_default().to_string_lossy();
     let names = if role == Role::Agent { AGENT_NAMES } else { SERVER_NAMES };
     names.iter().any(|name| matches(&top, name))
-        && !["backups", "pki"].iter().chain(&kontiki::agent::MOUNT_DIRS).any(|dir| parent.starts_with(dir))
+        && !["backups", "pki"].iter().chain(&node::MOUNT_DIRS).any(|dir| parent.starts_with(dir))
         && mount != Path::new(VOLUMES)
 }
 

@@ -24,7 +24,10 @@ use registry::past::{self, PointInTime};
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
-use crate::config;
+/// The administrator's kubeconfig on a server.
+pub const KUBECONFIG: &str = "/etc/kontiki/kubeconfig";
+/// Default data directory for a `kontiki up` cluster.
+pub const LOCAL_DIR: &str = ".kontiki";
 
 /// Maximum size of a buffered response body, in bytes.
 const RESPONSE_BYTES_MAX: usize = 64 * 1024 * 1024;
@@ -89,9 +92,9 @@ pub fn find(path: Option<&Path>) -> Result<Kubeconfig, Error> {
     if let Some(kubeconfig) = Kubeconfig::from_env()? {
         return Ok(kubeconfig);
     }
-    let local = std::env::var_os("KONTIKI_DATA_DIR").unwrap_or_else(|| config::LOCAL_DIR.into());
+    let local = std::env::var_os("KONTIKI_DATA_DIR").unwrap_or_else(|| LOCAL_DIR.into());
     let home = std::env::var_os("HOME").map(|home| Path::new(&home).join(".kube/config"));
-    let usual = [Some(Path::new(&local).join("kubeconfig")), home, Some(config::KUBECONFIG.into())];
+    let usual = [Some(Path::new(&local).join("kubeconfig")), home, Some(KUBECONFIG.into())];
     let found = usual.into_iter().flatten().find(|path| path.exists());
     let path = found.ok_or(Error::NotFound)?;
     Ok(Kubeconfig::read_from(path)?)

@@ -14,6 +14,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
+pub use crate::kubeconfig::{KUBECONFIG, LOCAL_DIR};
 pub use flags::{Fault, Flags, Key, KeyError};
 pub use scope::Scope;
 use serde::{Deserialize, Serialize};
@@ -25,14 +26,10 @@ pub const DIR: &str = "/etc/kontiki";
 pub const FILE: &str = "/etc/kontiki/config.yaml";
 /// The directory of drop-in files, which are read after the main file in lexical order.
 pub const ADDITIONS: &str = "/etc/kontiki/config.yaml.d";
-/// The administrator's kubeconfig on a server.
-pub const KUBECONFIG: &str = "/etc/kontiki/kubeconfig";
 /// Default data directory of a server.
 pub const SERVER_DIR: &str = "/var/lib/kontiki";
 /// Default data directory of an agent.
 pub const AGENT_DIR: &str = "/var/lib/kontiki-agent";
-/// Default data directory for a `kontiki up` cluster.
-pub const LOCAL_DIR: &str = ".kontiki";
 /// The UID and GID of an installed server. It is the next number after the IDs of the ingress proxy and
 /// cluster DNS.
 pub const SERVER_USER: u32 = 60_582;

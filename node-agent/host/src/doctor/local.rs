@@ -2,8 +2,6 @@
 
 use std::path::{Path, PathBuf};
 
-use kontiki::agent;
-
 use super::{Finding, JOURNAL, RESTART, Subject, Verdict};
 use crate::{
     config::Config,
@@ -29,7 +27,7 @@ impl Local {
         config.set("no-node", cluster.agents.is_empty());
         let on_host = cluster.agents.iter().find(|agent| agent.namespace.is_none());
         let node = on_host.and_then(|agent| {
-            program::read_config::<agent::Options>(&layout.agent(&agent.name).join("config.json")).ok()
+            program::read_config::<node::Options>(&layout.agent(&agent.name).join("config.json")).ok()
         });
         Ok(Subject { config, node, local: Some(Self { layout, cluster }), ..Subject::default() })
     }

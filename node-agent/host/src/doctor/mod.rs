@@ -35,7 +35,6 @@ use std::{
 
 pub use bundle::write_bundle;
 use client::error::chain;
-use kontiki::agent;
 
 use crate::{
     config::{self, Config, Flags, Role},
@@ -271,7 +270,7 @@ struct Subject {
     is_installed: bool,
     local: Option<local::Local>,
     /// The agent's options, available once the node has joined.
-    node: Option<agent::Options>,
+    node: Option<node::Options>,
     status: OnceLock<Result<Status, Arc<Skip>>>,
     paths: OnceLock<Result<Vec<network::PodPath>, Arc<Skip>>>,
 }
@@ -310,7 +309,7 @@ impl Subject {
         if self.config.has(role) { Ok(()) } else { Err(Skip::NoRole(role)) }
     }
 
-    fn node(&self) -> Result<&agent::Options, Skip> {
+    fn node(&self) -> Result<&node::Options, Skip> {
         self.has_cluster().and(self.has(Role::Agent))?;
         self.node.as_ref().ok_or(if self.local.is_some() { Skip::NoHostNode } else { Skip::NotJoined })
     }

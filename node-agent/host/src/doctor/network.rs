@@ -10,7 +10,7 @@ use std::{
 use client::error::chain;
 use http::Uri;
 use jiff::{Timestamp, fmt::rfc2822::DateTimeParser};
-use kontiki::{Component, PodEncryption, agent};
+use kontiki::{Component, PodEncryption};
 use network::{
     firewall::{Needs, obstacles},
     pod::{VXLAN_PORT, WIREGUARD_PORT},
@@ -224,7 +224,7 @@ fn ip(arguments: &[&str]) -> Option<Value> {
     api::json::from_str::<Vec<Value>>(&output).ok()?.into_iter().next()
 }
 
-fn tunnel_port(node: &agent::Options) -> u16 {
+fn tunnel_port(node: &node::Options) -> u16 {
     if node.pod_encryption == Some(PodEncryption::WireGuard) { WIREGUARD_PORT } else { VXLAN_PORT }
 }
 
@@ -273,7 +273,7 @@ struct Mirror {
 }
 
 /// The registries file that the agent reads.
-pub(super) fn registries_file(node: &agent::Options) -> Option<PathBuf> {
+pub(super) fn registries_file(node: &node::Options) -> Option<PathBuf> {
     let usual = ["/etc/kontiki/registries.yaml", "/etc/rancher/k3s/registries.yaml"].map(PathBuf::from);
     node.private_registry.iter().cloned().chain(usual).find(|file| file.exists())
 }

@@ -74,9 +74,8 @@ pub(super) fn trash(subject: &Subject) -> Result<Verdict, Skip> {
 
 /// Checks restic, which nodes need for volume backups and moves, and servers need for checking repositories.
 pub(super) fn restic(subject: &Subject) -> Result<Verdict, Skip> {
-    let has_volumes = |node: &kontiki::agent::Options| {
-        volumes::of_agent(&node.data_dir).list().is_ok_and(|all| !all.is_empty())
-    };
+    let has_volumes =
+        |node: &node::Options| volumes::of_agent(&node.data_dir).list().is_ok_and(|all| !all.is_empty());
     let is_needed =
         subject.config.text("backup-location").is_some() || subject.node.as_ref().is_some_and(has_volumes);
     let version = Version::of("restic".as_ref());

@@ -24,7 +24,7 @@ pub enum Error {
     #[error(transparent)]
     Service(#[from] service::Error),
     #[error(transparent)]
-    Agent(#[from] kontiki::agent::Error),
+    Agent(#[from] node::Error),
     #[error(transparent)]
     Uninstall(#[from] super::Refusal),
     #[error(transparent)]

@@ -82,7 +82,7 @@ fn listeners(config: &Config, role: Role) -> Vec<(SocketAddr, &'static str)> {
     let given = |key| config.text(key).and_then(|text| text.parse::<SocketAddr>().ok());
     let store = given("listen-etcd").or(STORE_ADDRESS.parse().ok());
     match role {
-        Role::Agent => vec![(any(kontiki::agent::Options::default().port), "the node agent")],
+        Role::Agent => vec![(any(node::Options::default().port), "the node agent")],
         Role::Server => [
             (given("listen").unwrap_or(any(config.api_port())), "the API (--listen)"),
             (given("listen-peer").unwrap_or(any(2380)), "the other servers (--listen-peer)"),

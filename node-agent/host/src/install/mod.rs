@@ -27,7 +27,7 @@ pub(crate) use machine::{NODE_BINARIES, SERVICE_PATH, check_without_systemd, has
 pub use machine::{check, has_systemd, require_root};
 use operations::{
     files::{failed, remove, write_private},
-    join::{Admin, Invitation, Token, node},
+    join::{Admin, Invitation, Token, node::has_earlier_ca},
     lineage,
 };
 pub use reset::reset_server;
@@ -145,12 +145,12 @@ pub async fn must_rejoin(config: &Config) -> Result<bool, Error> {
     let (before, dir) = (Config::load()?, config.data_dir(Role::Agent));
     let token = config.text("token").filter(|token| before.text("token").as_ref() != Some(token));
     let Some((address, token)) = config.text("join").zip(token) else { return Ok(false) };
-    let Some(options) = kontiki::agent::last_options(&dir)? else { return Ok(false) };
+    let Some(options) = node::last_options(&dir)? else { return Ok(false) };
     let invitation = Invitation { address, token: token.parse()? };
     if !fs::read_to_string(&options.ca).is_ok_and(|ca| !invitation.token.is_of(&ca)) {
         return Ok(false);
     }
-    if !node::has_earlier_ca(&options.server_certificate, &invitation).await? {
+    if !has_earlier_ca(&options.server_certificate, &invitation).await? {
         return Err(Error::OtherCluster);
     }
     Ok(true)
@@ -326,7 +326,7 @@ pub async fn wait(config: &Config, progress: &(dyn Fn(&str) + Sync)) -> Result<(
 /// server lacks the label, and its next certificate request for its address would be denied.
 #[boxed]
 pub async fn label_node(config: &Config) -> Result<(), Error> {
-    let node = kontiki::agent::last_options(&config.data_dir(Role::Agent))?;
+    let node = node::last_options(&config.data_dir(Role::Agent))?;
     let Some(node) = node.filter(|_| config.roles() == Role::ALL) else { return Ok(()) };
     let admin = Admin::of(&config.data_dir(Role::Server), Some(config.api_port()), "kontiki-install")?;
     let patch = json!({"metadata": {"labels": {"node-role.kubernetes.io/control-plane": ""}}});

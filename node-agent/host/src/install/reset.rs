@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 
 use async_recursion::async_recursion as boxed;
 use k8s_openapi::api::core::v1::Node;
-use kontiki::{FileError, agent};
+use kontiki::FileError;
 use operations::{
     files::{self, failed},
     http,
@@ -35,7 +35,7 @@ pub async fn reset_server(
     if !before.has(Role::Server) {
         return Err(config::Error::OnlyNode.into());
     }
-    let (dir, node) = (before.data_dir(Role::Server), agent::last_options(&before.data_dir(Role::Agent))?);
+    let (dir, node) = (before.data_dir(Role::Server), node::last_options(&before.data_dir(Role::Agent))?);
     // Refuse to run on a cloned machine, where a reset would remove the original machine's store member.
     operations::identity::check_server(&dir)?;
     let settings =
@@ -95,7 +95,7 @@ fn settings(invitation: &Invitation, name: String) -> Config {
 
 /// Whether the cluster has this node and accepts its certificate. Fails if the node belongs to another
 /// cluster.
-async fn is_registered(node: &agent::Options, invitation: &Invitation) -> Result<bool, Error> {
+async fn is_registered(node: &node::Options, invitation: &Invitation) -> Result<bool, Error> {
     let Ok(client) = service::node_client(node) else { return Ok(false) };
     let api = match client.objects(&invitation.server()).await {
         Ok(api) => api,

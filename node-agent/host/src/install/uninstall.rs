@@ -12,7 +12,6 @@ use std::{
 use async_recursion::async_recursion as boxed;
 use client::error::chain;
 use futures::future::join_all;
-use kontiki::agent;
 use operations::{ClusterAdmin, files, identity, upgrade};
 
 use super::{Error, UNIT_DIR, kubeconfig, require_root, stop, systemctl};
@@ -140,7 +139,7 @@ pub async fn uninstall(consent: Consent, progress: &(dyn Fn(&str) + Sync)) -> Re
     volumes_to_delete(&agent_dir, consent)?;
     Role::ALL.into_iter().try_for_each(|role| data_dir::check_mounts(&config, role))?;
 
-    if let Some(options) = agent::last_options(&agent_dir)? {
+    if let Some(options) = node::last_options(&agent_dir)? {
         let name = options.name.clone();
         if matches!(departure, Departure::None | Departure::Leave) {
             // Refuse to leave if no server is reachable. Leaving stops the containers first, and they may be
@@ -148,7 +147,7 @@ pub async fn uninstall(consent: Consent, progress: &(dyn Fn(&str) + Sync)) -> Re
             if !consent.force && count_reachable(&options.servers).await == 0 {
                 return Err(Refusal::NoServer.into());
             }
-            match agent::leave(options, progress).await {
+            match node::leave(options, progress).await {
                 Err(why) if !consent.force => {
                     return Err(Refusal::NodeCannotLeave(Box::new(why)).into());
                 }
@@ -183,7 +182,7 @@ pub async fn uninstall(consent: Consent, progress: &(dyn Fn(&str) + Sync)) -> Re
     }
     if let Some(options) = remaining_node(&config)? {
         progress("removing containers and networks");
-        agent::clean_up(options).await?;
+        node::clean_up(options).await?;
     }
     // A volume may have been created since the first check.
     for volume in volumes_to_delete(&agent_dir, consent)? {
@@ -224,18 +223,19 @@ fn volumes_to_delete(agent_dir: &Path, consent: Consent) -> Result<Vec<PathBuf>,
 }
 
 /// Returns the options of a node that may have left kernel state to clean up.
-fn remaining_node(config: &Config) -> Result<Option<agent::Options>, Error> {
+fn remaining_node(config: &Config) -> Result<Option<node::Options>, Error> {
     let data_dir = config.data_dir(Role::Agent);
     if config.get("agent-server").is_none()
         || !data_dir.join("runtime").exists()
         || !data_dir::is_claimed(&data_dir, Role::Agent)
     {
-        return Ok(agent::last_options(&data_dir)?);
+        return Ok(node::last_options(&data_dir)?);
     }
     // A node with operator-supplied certificates never joined, so it has no saved options. The server URL is
     // a placeholder and is never contacted.
     let servers = vec![format!("https://127.0.0.1:{}", config.api_port())];
-    let mut options = agent::Options { name: config.name(), data_dir, servers, ..agent::Options::default() };
+    let mut options = node::Options::default();
+    (options.name, options.data_dir, options.servers) = (config.name(), data_dir, servers);
     let cidrs = |key| config.text(key).and_then(|text| text.parse().ok());
     options.cluster_cidr = cidrs("cluster-cidr").unwrap_or(options.cluster_cidr);
     options.service_cidr = cidrs("service-cidr").unwrap_or(options.service_cidr);

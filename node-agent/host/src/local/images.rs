@@ -97,8 +97,8 @@ fn send(
     request: &Request,
     body: &mut dyn Read,
 ) -> Result<Vec<Image>, Error> {
-    kontiki::agent::check_data_format(dir)?;
-    let options = kontiki::agent::last_options(dir).ok().flatten();
+    node::check_data_format(dir)?;
+    let options = node::last_options(dir).ok().flatten();
     if let Some(socket) = options.and_then(|options| options.container_runtime_endpoint) {
         return Err(Error::ExternalRuntime { node: node.clone(), socket });
     }

@@ -70,7 +70,7 @@ fn free_ports(servers: usize, agents: usize) -> Result<Vec<u16>, Error> {
 
 /// Enters the node's network namespace, if it has one, and sets the hostname to the node name, which
 /// host-network pods see. Affects only the calling thread, so call this before spawning other threads.
-pub fn enter(node: &kontiki::agent::Options) -> Result<(), Error> {
+pub fn enter(node: &node::Options) -> Result<(), Error> {
     let Some(path) = &node.network_namespace else { return Ok(()) };
     let entered = std::fs::File::open(path).and_then(|namespace| {
         setns(namespace, CloneFlags::CLONE_NEWNET)?;

@@ -9,7 +9,7 @@ use std::{
 
 use apiserver::pki::is_issued_by;
 use async_recursion::async_recursion as boxed;
-use kontiki::{Peer, agent};
+use kontiki::Peer;
 use operations::{files::failed, pki::Pki};
 
 use super::{
@@ -393,42 +393,37 @@ fn start_agent(
     let (address, own) = (cluster.addresses(address)[0], cluster.addresses(agent.address));
     let keys = dir.join("pki");
     write_agent_keys(&keys, agent, own[0], pki)?;
-    let options = agent::Options {
-        name: agent.name.clone(),
-        address: own[0],
-        secondary_address: own.get(1).copied(),
-        port: agent.port,
-        data_dir: dir.join("data"),
-        instance: format!("{}-{}", cluster.id, agent.name),
-        servers: cluster
-            .servers
-            .iter()
-            .map(|server| format!("https://{}", SocketAddr::new(address, server.api_port)))
-            .collect(),
-        ca: keys.join("ca.crt"),
-        client_certificate: keys.join("client.crt"),
-        client_key: keys.join("client.key"),
-        server_certificate: keys.join("server.crt"),
-        server_key: keys.join("server.key"),
-        network_namespace: agent.namespace.as_ref().map(|name| Path::new("/run/netns").join(name)),
-        image_dirs: vec![layout.images()],
-        private_registry: Some(layout.registries()),
-        cluster_cidr: cluster.cluster_cidr,
-        service_cidr: cluster.service_cidr,
-        domain: cluster.domain.clone(),
-        disable: request.disable.clone(),
-        // Use low eviction thresholds, because a trial cluster runs on a user's machine, whose disk may be
-        // nearly full. The disk threshold is just above the size of a server's disk reserve, so that a pod
-        // that filled the disk is still evicted after the reserve is released.
-        eviction_hard: [
-            ("memory.available".into(), "100Mi".into()),
-            ("nodefs.available".into(), "400Mi".into()),
-        ]
-        .into(),
-        // A local cluster must not change the host's logind settings.
-        shutdown_grace_period_seconds: 0,
-        ..agent::Options::default()
-    };
+    let mut options = node::Options::default();
+    options.name = agent.name.clone();
+    options.address = own[0];
+    options.secondary_address = own.get(1).copied();
+    options.port = agent.port;
+    options.data_dir = dir.join("data");
+    options.instance = format!("{}-{}", cluster.id, agent.name);
+    options.servers = cluster
+        .servers
+        .iter()
+        .map(|server| format!("https://{}", SocketAddr::new(address, server.api_port)))
+        .collect();
+    options.ca = keys.join("ca.crt");
+    options.client_certificate = keys.join("client.crt");
+    options.client_key = keys.join("client.key");
+    options.server_certificate = keys.join("server.crt");
+    options.server_key = keys.join("server.key");
+    options.network_namespace = agent.namespace.as_ref().map(|name| Path::new("/run/netns").join(name));
+    options.image_dirs = vec![layout.images()];
+    options.private_registry = Some(layout.registries());
+    options.cluster_cidr = cluster.cluster_cidr;
+    options.service_cidr = cluster.service_cidr;
+    options.domain = cluster.domain.clone();
+    options.disable = request.disable.clone();
+    // Use low eviction thresholds, because a trial cluster runs on a user's machine, whose disk may be
+    // nearly full. The disk threshold is just above the size of a server's disk reserve, so that a pod
+    // that filled the disk is still evicted after the reserve is released.
+    options.eviction_hard =
+        [("memory.available".into(), "100Mi".into()), ("nodefs.available".into(), "400Mi".into())].into();
+    // A local cluster must not change the host's logind settings.
+    options.shutdown_grace_period_seconds = 0;
     let config = write_config(&dir, &options)?;
     let pid = process::start(&request.program, &["agent".into(), "--config".into(), config], &dir)?;
     progress(&format!("{} started (pid {pid}, address {})", agent.name, own[0]));

@@ -6,7 +6,6 @@ use async_recursion::async_recursion as boxed;
 use client::grpc::ClientTls;
 use futures::future::select_ok;
 use k8s_openapi::api::{coordination::v1::Lease, core::v1::Node};
-use kontiki::agent;
 use operations::{files::read, http::Client, identity, pki::Pki};
 use serde_json::Value;
 
@@ -88,7 +87,7 @@ pub async fn health(config: &Config, role: Role) -> Result<(), Unhealthy> {
 }
 
 /// Creates a client that authenticates with the node's certificate.
-pub fn node_client(options: &agent::Options) -> Result<Client, ProbeError> {
+pub fn node_client(options: &node::Options) -> Result<Client, ProbeError> {
     let (ca, cert, key) =
         (read(&options.ca)?, read(&options.client_certificate)?, read(&options.client_key)?);
     Ok(Client::new(&ClientTls { ca, cert, key })?)
@@ -117,8 +116,8 @@ async fn agent(config: &Config) -> Result<(), ProbeError> {
 }
 
 /// The options with which the agent last started.
-pub(crate) fn node_options(config: &Config) -> Result<agent::Options, ProbeError> {
-    if let Some(joined) = agent::last_options(&config.data_dir(Role::Agent))? {
+pub(crate) fn node_options(config: &Config) -> Result<node::Options, ProbeError> {
+    if let Some(joined) = node::last_options(&config.data_dir(Role::Agent))? {
         return Ok(joined);
     }
     // A node with operator-supplied certificates does not join, so it has no saved options.
@@ -127,14 +126,15 @@ pub(crate) fn node_options(config: &Config) -> Result<agent::Options, ProbeError
     };
     let servers = servers.as_array().map_or(std::slice::from_ref(servers), Vec::as_slice);
     let servers = servers.iter().filter_map(Value::as_str).map(str::to_owned).collect();
-    let mut options = agent::Options { name: config.name(), servers, ..agent::Options::default() };
+    let mut options = node::Options::default();
+    (options.name, options.servers) = (config.name(), servers);
     options.data_dir = config.data_dir(Role::Agent);
     options.container_runtime_endpoint = config.text("container-runtime-endpoint").map(Into::into);
     options.use_pki_dir(std::path::Path::new(&pki));
     Ok(options)
 }
 
-async fn node_at(client: &Client, url: &str, options: &agent::Options) -> Result<(), ProbeError> {
+async fn node_at(client: &Client, url: &str, options: &node::Options) -> Result<(), ProbeError> {
     let address = url.trim_start_matches("https://").trim_end_matches('/');
     let api = client.objects(address).await?;
     identity::verify(&api, &options.data_dir, &options.name).await?;

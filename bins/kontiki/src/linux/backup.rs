@@ -24,7 +24,7 @@ pub struct Backup {
     #[command(subcommand)]
     command: Command,
     #[command(flatten)]
-    server: crate::location::Location,
+    server: super::location::Location,
 }
 
 #[derive(Subcommand)]
@@ -129,7 +129,7 @@ impl Backup {
     }
 }
 
-fn server_dir(server: &crate::location::Location) -> anyhow::Result<PathBuf> {
+fn server_dir(server: &super::location::Location) -> anyhow::Result<PathBuf> {
     host::local::server_dirs(&server.find()?.0)?.into_iter().next().context("the cluster has no server")
 }
 
@@ -163,7 +163,7 @@ fn verify(source: &str, options: &Options, key: &Key) -> anyhow::Result<()> {
 }
 
 /// Prints the results of the cluster's own checks of volume backups, which are too large to read on demand.
-async fn report_volumes(server: &crate::location::Location) -> anyhow::Result<()> {
+async fn report_volumes(server: &super::location::Location) -> anyhow::Result<()> {
     let (data_dir, port) = server.find()?;
     let read = async { Volumes::connect(&ClusterAdmin::new(data_dir, port)).await?.report().await };
     let Ok(Ok(report)) = tokio::time::timeout(Duration::from_secs(10), read).await else {
@@ -202,7 +202,7 @@ impl S3 {
 
 impl KeyFlag {
     /// Like [`Self::key_or_prompt`], but tries the key of this machine's server before prompting.
-    pub fn key_or_server_key(&self, server: &crate::location::Location) -> anyhow::Result<Key> {
+    pub fn key_or_server_key(&self, server: &super::location::Location) -> anyhow::Result<Key> {
         match (self.explicit_key()?, server_dir(server).and_then(|dir| key_of(&dir))) {
             (Some(key), _) | (None, Ok(key)) => Ok(key),
             (None, Err(_)) => self.key_or_prompt(),

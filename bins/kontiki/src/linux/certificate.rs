@@ -7,7 +7,7 @@ use clap::{Args, Subcommand};
 use host::program;
 use operations::join::revocation::{RevocationTarget, Revocations};
 
-use crate::location::Location;
+use super::location::Location;
 
 /// Revoke client certificates and list revocations.
 ///

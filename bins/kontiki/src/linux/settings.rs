@@ -43,7 +43,7 @@ fn keys() -> Vec<Key> {
             heading: None,
         },
     ];
-    let flags = crate::config::flags();
+    let flags = super::config::flags();
     debug_assert_eq!(
         BTreeSet::from_iter(flags.keys().into_keys()),
         Scope::all().map(|(key, _)| key.to_owned()).collect(),

@@ -25,7 +25,7 @@ impl Doctor {
             doctor::examine_local(&dir)?
         } else {
             install::require_root()?;
-            doctor::examine(&crate::config::flags())
+            doctor::examine(&super::config::flags())
         };
         print!("{report}");
         if let Some(file) = self.bundle {

@@ -8,7 +8,8 @@ use multicluster::admin;
 use operations::join::{Invitation, clusterset::Administrator};
 use store_ctl::Table;
 
-use crate::{location::Location, logs::escape_for_terminal};
+use super::location::Location;
+use crate::logs::escape_for_terminal;
 
 /// Lifetime of the join token that `kontiki clusterset init` prints.
 const TOKEN_TTL: &str = "1h";

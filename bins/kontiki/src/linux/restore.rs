@@ -9,7 +9,7 @@ use host::{
     install, program, restore,
 };
 
-use crate::{backup::KeyFlag, settings::Settings};
+use super::{backup::KeyFlag, settings::Settings};
 
 /// Restore a cluster from a backup on an empty machine, or from a surviving server after quorum loss.
 ///
@@ -51,7 +51,7 @@ impl Restore {
             source,
             &key,
             &self.settings.0,
-            &crate::config::flags(),
+            &super::config::flags(),
             mode,
             &report_progress,
         )?;
@@ -103,7 +103,7 @@ impl Restore {
             return Ok(());
         }
         program::block_on(install::start(config, &report_progress))??;
-        crate::install::report(config)
+        super::install::report(config)
     }
 }
 

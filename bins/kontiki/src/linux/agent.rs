@@ -5,12 +5,10 @@ use std::{net::IpAddr, path::PathBuf};
 use anyhow::Context;
 use clap::Args;
 use host::{config::Role, disk_reserve, program};
-use kontiki::{
-    Cidrs, CloudProvider, Component,
-    agent::{self, Options},
-};
+use kontiki::{Cidrs, CloudProvider, Component};
+use node::Options;
 
-use crate::join::{AGENT_DIR, Join};
+use super::join::{AGENT_DIR, Join};
 
 /// Run one node in the foreground: containers, pod network, service proxy and DNS.
 ///
@@ -137,17 +135,17 @@ impl Agent {
         let data_dir = options.data_dir.clone();
         disk_reserve::release_if_full(&data_dir);
         if clean_up {
-            options = agent::last_options(&options.data_dir)?.unwrap_or(options);
+            options = node::last_options(&options.data_dir)?.unwrap_or(options);
         }
         host::local::machine::enter(&options)?;
         if clean_up {
-            return Ok(program::block_on(agent::clean_up(options))??);
+            return Ok(program::block_on(node::clean_up(options))??);
         }
-        kontiki::agent::check_data_format(&options.data_dir)?;
+        node::check_data_format(&options.data_dir)?;
         program::block_on(async move {
-            let options = agent::prepare(options, invitation).await.context("the node cannot join")?;
+            let options = node::prepare(options, invitation).await.context("the node cannot join")?;
             let stop = program::shutdown_token()?;
-            let agent = agent::Agent::start(options).await.context("the agent cannot start")?;
+            let agent = node::Agent::start(options).await.context("the agent cannot start")?;
             Ok(disk_reserve::hold_during(&data_dir, Role::Agent, agent.run(stop)).await?)
         })?
     }

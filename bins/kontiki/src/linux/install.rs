@@ -9,7 +9,7 @@ use host::{
     service::{self, BINARY, Lock},
 };
 
-use crate::settings::Settings;
+use super::settings::Settings;
 
 /// Install Kontiki as a systemd service, and create or join a cluster.
 ///
@@ -36,7 +36,7 @@ impl Install {
         let config = install::preview(&settings)?;
         let server_dir = config.data_dir(Role::Server);
         let is_new_cluster = config.get("join").is_none() && !server_dir.join("store").exists();
-        crate::config::check(&config)?;
+        super::config::check(&config)?;
         install::check(&config)?;
         program::block_on(service::settings::preflight(&config))??;
         if install::is_running() && !install::is_installed_binary() {
@@ -89,7 +89,7 @@ impl Install {
                 "\nBackups are encrypted with this key. Keep a copy outside the cluster: it is \
                  required for a restore."
             );
-            println!("  {}", crate::backup::key_of(&server_dir)?);
+            println!("  {}", super::backup::key_of(&server_dir)?);
         } else if config.has(Role::Server) {
             println!(
                 "\nA restore requires the key from `sudo kontiki backup key`. Keep a copy outside the \
@@ -137,7 +137,7 @@ pub fn report(config: &Config) -> anyhow::Result<()> {
     if paths.len() == 1 {
         println!("  export KUBECONFIG={}", config::KUBECONFIG);
     }
-    println!("  {}", crate::console::hint());
+    println!("  {}", super::console_hint());
     println!("  kubectl get nodes");
     let path = std::env::var_os("PATH").unwrap_or_default();
     if !std::env::split_paths(&path).any(|dir| dir.join("kubectl").exists()) {

@@ -4,7 +4,7 @@ use clap::{Args, Subcommand};
 use host::{program, rotate};
 use operations::rotation::{Key, Request, administrator};
 
-use crate::location::Location;
+use super::location::Location;
 
 /// Rotate the cluster CA, the service account key or the encryption key while the cluster is running.
 ///

@@ -39,9 +39,7 @@ impl Leave {
         let dir = match self.data_dir {
             Some(dir) => dir,
             None if self.node => agent_dir,
-            None if self.server.is_some() || kontiki::agent::last_options(&agent_dir)?.is_none() => {
-                server_dir
-            }
+            None if self.server.is_some() || node::last_options(&agent_dir)?.is_none() => server_dir,
             None if is_of_server(&server_dir) => bail!(
                 "this machine is a node and a server: `kontiki uninstall` removes both, `kontiki leave --node` the node, and \
                  `kontiki leave --data-dir {}` the server",
@@ -71,12 +69,12 @@ impl Leave {
             }
             return Ok(());
         }
-        let Some(options) = kontiki::agent::last_options(&dir)? else {
+        let Some(options) = node::last_options(&dir)? else {
             bail!("{} is not the data directory of a server or of a joined node", dir.display());
         };
         host::local::machine::enter(&options)?;
         let name = options.name.clone();
-        program::block_on(kontiki::agent::leave(options, &|step| println!("{step}")))??;
+        program::block_on(node::leave(options, &|step| println!("{step}")))??;
         println!("the node {name} has left the cluster");
         Ok(())
     }

@@ -8,7 +8,7 @@ use host::{
 use operations::backup;
 use store_ctl::Table;
 
-use crate::location::Location;
+use super::location::Location;
 
 const NO_SPACE: &str = "out of space (NOSPACE)";
 const VOLUMES_SHOWN_MAX: usize = 20;

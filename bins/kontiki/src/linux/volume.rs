@@ -18,7 +18,8 @@ use operations::{
 };
 use store_ctl::Table;
 
-use crate::{backup::KeyFlag, cluster::Cluster, location::Location};
+use super::{backup::KeyFlag, location::Location};
+use crate::cluster::Cluster;
 
 /// List, back up, restore and move local volumes, and recover deleted ones.
 ///

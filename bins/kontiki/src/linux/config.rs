@@ -10,7 +10,7 @@ use host::{
 };
 use operations::join::Token;
 
-use crate::{agent::Agent, server::Server};
+use super::{agent::Agent, server::Server};
 
 /// Check the configuration of an installed machine, and show or change the cluster-wide settings.
 #[derive(Subcommand)]
@@ -29,7 +29,7 @@ pub enum Config {
     /// them. Containers keep running.
     Set {
         /// Keys that `kontiki help install` lists as cluster-wide; an empty value removes a key
-        #[arg(required = true, value_name = "KEY=VALUE", value_parser = crate::agent::parse_pair)]
+        #[arg(required = true, value_name = "KEY=VALUE", value_parser = super::agent::parse_pair)]
         settings: Vec<(String, String)>,
     },
 }

@@ -9,7 +9,7 @@ use operations::{
 };
 use store_ctl::Table;
 
-use crate::location::Location;
+use super::location::Location;
 
 /// Create, list and revoke bootstrap tokens for joining a cluster.
 ///

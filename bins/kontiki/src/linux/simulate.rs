@@ -32,7 +32,7 @@ pub struct Simulate {
     #[arg(long, value_name = "N", default_value_t = defaults().zones)]
     zones: u32,
     /// Label to add to every node; may be repeated
-    #[arg(long = "label", value_name = "KEY=VALUE", value_parser = crate::agent::parse_pair)]
+    #[arg(long = "label", value_name = "KEY=VALUE", value_parser = super::agent::parse_pair)]
     labels: Vec<(String, String)>,
     /// Do not taint the nodes with kontiki.io/simulated, so that all pods can be scheduled on them
     #[arg(long)]

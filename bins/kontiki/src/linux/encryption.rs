@@ -5,7 +5,7 @@ use host::program;
 use operations::encryption;
 use store_ctl::Table;
 
-use crate::location::Location;
+use super::location::Location;
 
 /// Show the keys that encrypt Secrets at rest, and re-encrypt stored objects.
 ///

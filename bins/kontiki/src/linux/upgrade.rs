@@ -11,7 +11,7 @@ use host::{
 use operations::upgrade::{Administrator, Goal, Phase, Progress, Proposal, Spec};
 use store_ctl::Table;
 
-use crate::location::Location;
+use super::location::Location;
 
 /// Upgrade the whole cluster to a new binary, with rollback support.
 ///

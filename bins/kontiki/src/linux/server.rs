@@ -10,7 +10,7 @@ use clap::Args;
 use host::{config::Role, disk_reserve, program, service::settings};
 use kontiki::{Cidrs, CloudProvider, Component, ControlPlane, Options, Peer};
 
-use crate::join::{Join, SERVER_DIR};
+use super::join::{Join, SERVER_DIR};
 
 /// Run one server in the foreground: store, API server, scheduler and controllers.
 ///
@@ -133,7 +133,7 @@ pub struct Server {
     #[command(flatten)]
     audit: Audit,
     #[command(flatten)]
-    backups: crate::backup::Schedule,
+    backups: super::backup::Schedule,
 }
 
 /// Web console flags.
@@ -266,7 +266,7 @@ impl Server {
         let mut backups = self.backups.options();
         backups.configuration.extend(self.config.clone().filter(|_| shared.is_some()));
         let mut options = self.options()?;
-        options.upgrades = crate::run::supervised_role().is_some();
+        options.upgrades = super::run::supervised_role().is_some();
         backups.configuration.push(options.data_dir.join(host::restore::CONFIG_COPY));
         builder = builder.backups(backups);
         if let Some(values) = shared {
@@ -275,7 +275,7 @@ impl Server {
         let data_dir = options.data_dir.clone();
         // The systemd service restarts unattended, so it must never create a cluster. Only `kontiki install`
         // or `kontiki init` does that.
-        let may_create = crate::run::supervised_role().is_none() && options.join_address.is_none();
+        let may_create = super::run::supervised_role().is_none() && options.join_address.is_none();
         if may_create && operations::lineage::is_unused(&data_dir, options.pki_dir.as_deref()) {
             builder = builder.create_cluster();
         }
@@ -285,7 +285,7 @@ impl Server {
         // `kontiki run`, which has already run the check as root, and for the servers of `kontiki up`, which
         // share one parent directory and can only be copied together.
         let is_local = data_dir.ancestors().any(|dir| dir.join("cluster.json").exists());
-        if crate::run::supervised_role().is_none() && !is_local {
+        if super::run::supervised_role().is_none() && !is_local {
             operations::identity::check_server(&data_dir)?;
         }
         program::block_on(async move {

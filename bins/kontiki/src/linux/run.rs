@@ -7,7 +7,8 @@ use host::{
     service::{self, Hook, Lock, settings},
 };
 
-use crate::{Cli, Command, config};
+use super::config;
+use crate::{Cli, Command};
 
 /// Run the server and agent configured in /etc/kontiki/config.yaml; this is the main process of
 /// kontiki.service.
@@ -44,7 +45,7 @@ pub fn run_supervised(role: Role) -> anyhow::Result<()> {
         let (flags, values) = service::prepare_child(role, &config::flags())?;
         let words = ["kontiki", role.as_str()].into_iter().chain(flags.iter().map(String::as_str));
         match Cli::try_parse_from(words)?.command {
-            Command::Server(server) => server.run(Some(values)),
+            Command::Linux(super::Command::Server(server)) => server.run(Some(values)),
             agent => crate::run(agent),
         }
     };
