@@ -6,7 +6,6 @@ use kontiki::{
     AdmissionPlugin, ControlPlane, Status,
     admission::{Operation, Request},
     async_trait,
-    client::typed::Deletion,
     k8s_openapi::api::core::v1::ConfigMap,
     serde_json::{self, Value, json},
 };
@@ -53,11 +52,12 @@ async fn main() -> anyhow::Result<()> {
     let annotations = client.create(&map).await?.metadata.annotations.unwrap_or_default();
     println!("created by {}", annotations["example.com/creator"]);
 
-    let deleted = client.delete::<ConfigMap>("default", "settings", &Deletion::default()).await;
+    let maps = client.namespaced::<ConfigMap>("default");
+    let deleted = maps.delete("settings").await;
     let Err(refusal) = deleted else { anyhow::bail!("the protected ConfigMap was deleted") };
     println!("refused: {:#}", anyhow::Error::new(refusal));
 
-    client.merge::<ConfigMap>("default", "settings", &json!({"metadata": {"labels": null}})).await?;
-    client.delete::<ConfigMap>("default", "settings", &Deletion::default()).await?;
+    maps.merge("settings", &json!({"metadata": {"labels": null}})).await?;
+    maps.delete("settings").await?;
     Ok(server.stop().await?)
 }

@@ -6,7 +6,7 @@ use std::{sync::Arc, time::Duration};
 
 use kontiki::{
     Client, Context, ControlPlane, Permissions, Plugin, PluginError, async_trait,
-    client::{Error, driver::After, refs, typed::Deletion},
+    client::{Error, driver::After, refs},
     k8s_openapi::api::core::v1::ConfigMap,
 };
 use kube::{CustomResource, CustomResourceExt as _, api::ObjectMeta};
@@ -85,10 +85,10 @@ async fn main() -> anyhow::Result<()> {
     client.update(&greeting).await?;
     wait_for(&client, Some("Hello, Bob!")).await?;
 
-    client.delete::<ConfigMap>("default", "hello", &Deletion::default()).await?;
+    client.namespaced::<ConfigMap>("default").delete("hello").await?;
     wait_for(&client, Some("Hello, Bob!")).await?;
 
-    client.delete::<Greeting>("default", "hello", &Deletion::default()).await?;
+    client.namespaced::<Greeting>("default").delete("hello").await?;
     wait_for(&client, None).await?;
     println!("the ConfigMap was deleted with its Greeting");
     Ok(server.stop().await?)
@@ -97,7 +97,7 @@ async fn main() -> anyhow::Result<()> {
 /// Waits until the ConfigMap contains `text`, or until it is deleted if `text` is `None`.
 async fn wait_for(client: &Client, text: Option<&str>) -> anyhow::Result<()> {
     for _ in 0..3000 {
-        let map = client.find::<ConfigMap>("default", "hello").await?;
+        let map = client.namespaced::<ConfigMap>("default").get_opt("hello").await?;
         if map.and_then(|map| map.data?.remove("text")).as_deref() == text {
             println!("the ConfigMap says {text:?}");
             return Ok(());

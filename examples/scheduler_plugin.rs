@@ -54,9 +54,8 @@ async fn main() -> anyhow::Result<()> {
     // node-1 has no price.
     let client = cluster.servers()[0].client();
     for (node, cents) in [("node-2", "10"), ("node-3", "60")] {
-        client
-            .merge::<Node>("", node, &json!({"metadata": {"labels": {"example.com/price": cents}}}))
-            .await?;
+        let patch = json!({"metadata": {"labels": {"example.com/price": cents}}});
+        client.all::<Node>().merge(node, &patch).await?;
     }
     for name in ["a", "b", "c"] {
         let spec = json!({"containers": [{"name": "web", "image": "nginx"}]});
@@ -64,7 +63,7 @@ async fn main() -> anyhow::Result<()> {
         client.create::<Pod>(&serde_json::from_value(pod)?).await?;
     }
     for _ in 0..3000 {
-        let pods = client.list::<Pod>("default", "").await?;
+        let pods = client.namespaced::<Pod>("default").list().await?;
         let nodes: Vec<String> = pods.into_iter().filter_map(|pod| pod.spec?.node_name).collect();
         if nodes.len() == 3 {
             anyhow::ensure!(nodes == ["node-2"; 3], "the pods run on {nodes:?}");

@@ -10,12 +10,7 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 use anyhow::ensure;
 use kontiki::{
     Client, Context, ControlPlane, Permissions, Plugin, PluginError, async_trait,
-    client::{
-        Error, ObjectKey,
-        driver::After,
-        finalizer,
-        typed::{Deletion, Propagation},
-    },
+    client::{self, Error, ObjectKey, driver::After, finalizer},
     k8s_openapi::api::{batch::v1::Job, core::v1::Namespace},
     serde_json::{from_value, json},
     simulation::{Faults, Report, Simulation, State},
@@ -95,14 +90,17 @@ impl Plugin for BackupController {
 async fn reconcile(cached: Arc<Backup>, context: Context, bug: Option<Bug>) -> Result<After, Error> {
     let (client, namespace, name) =
         (&context.client, cached.namespace().unwrap_or_default(), cached.name_any());
+    let backups = client.namespaced::<Backup>(&namespace);
     // The cache may not show our own last write yet.
-    let Some(mut backup) = client.find::<Backup>(&namespace, &name).await? else { return Ok(After::Change) };
+    let Some(mut backup) = backups.get_opt(&name).await? else {
+        return Ok(After::Change);
+    };
     if backup.metadata.deletion_timestamp.is_some() {
         clean_up(client, &backup, bug).await?;
     } else if !backup.finalizers().iter().any(|name| name == FINALIZER) {
         finalizer::add(client, &backup, FINALIZER).await?;
     } else if is_database_gone(&context, &namespace, &backup.spec.database, bug).await? {
-        client.delete::<Backup>(&namespace, &name, &Deletion::of_uid(&uid(&backup))).await?;
+        backups.delete_with(&name, &client::DeleteParams::of_uid(&uid(&backup))).await?;
     } else if backup.status.is_none() {
         backup.status = Some(BackupStatus { job: start_job(client, &backup, bug).await? });
         client.update_status(&backup).await?;
@@ -139,7 +137,7 @@ async fn is_database_gone(
         return Ok(is_missing);
     }
     // The fix: ask the API server before doing something irreversible.
-    Ok(is_missing && context.client.find::<Database>(namespace, name).await?.is_none())
+    Ok(is_missing && context.client.namespaced::<Database>(namespace).get_opt(name).await?.is_none())
 }
 // ANCHOR_END: is_database_gone
 
@@ -156,9 +154,9 @@ async fn clean_up(client: &Client, backup: &Backup, bug: Option<Bug>) -> Result<
 // ANCHOR_END: clean_up
 
 async fn delete_jobs(client: &Client, backup: &Backup) -> Result<(), Error> {
-    let with_pods = Deletion { propagation: Some(Propagation::Background), ..Deletion::default() };
-    for job in client.list::<Job>(JOBS, &format!("backup={}", uid(backup))).await? {
-        client.delete::<Job>(JOBS, &job.name_any(), &with_pods).await?;
+    let with_pods = client::DeleteParams::background();
+    for job in client.namespaced::<Job>(JOBS).list_labeled(&format!("backup={}", uid(backup))).await? {
+        client.namespaced::<Job>(JOBS).delete_with(&job.name_any(), &with_pods).await?;
     }
     Ok(())
 }
@@ -210,8 +208,8 @@ async fn an_ordinary_test_passes_with_each_bug() -> anyhow::Result<()> {
         let client = server.client();
         let test = async {
             workload(server.kube_client()).await?;
-            while client.list::<Backup>("", "").await?.len() != 1
-                || client.list::<Job>("", "").await?.len() != 1
+            while client.all::<Backup>().list().await?.len() != 1
+                || client.all::<Job>().list().await?.len() != 1
             {
                 sleep(Duration::from_millis(50)).await;
             }

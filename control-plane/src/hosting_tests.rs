@@ -90,7 +90,7 @@ async fn stop_releases_the_directory_and_the_port_while_clients_exist() {
     let (client, api, store) = (server.client(), server.api(), server.store().unwrap());
     let namespaces = kube::Api::<Namespace>::all(server.kube_client());
     let watch = namespaces.watch(&Default::default(), "0").await.unwrap();
-    client.get::<Namespace>("", "default").await.unwrap();
+    client.all::<Namespace>().get("default").await.unwrap();
     let _idle = TcpStream::connect(address).await.unwrap();
 
     server.stop().await.unwrap();
@@ -98,7 +98,7 @@ async fn stop_releases_the_directory_and_the_port_while_clients_exist() {
     let restarted = builder.configure(|options| options.listen = address).start().await.unwrap();
 
     timeout(TEST_TIMEOUT, watch.take_while(|event| std::future::ready(event.is_ok())).count()).await.unwrap();
-    client.get::<Namespace>("", "default").await.unwrap_err();
+    client.all::<Namespace>().get("default").await.unwrap_err();
     namespaces.list(&kube::api::ListParams::default().match_any()).await.unwrap_err();
     api.ready().await.unwrap_err();
     assert!(store.leadership_now().leader.is_none());

@@ -6,7 +6,7 @@
 //! #[tokio::main]
 //! async fn main() -> Result<(), Box<dyn std::error::Error>> {
 //!     let server = ControlPlane::builder().in_memory().start().await?;
-//!     for namespace in server.client().list::<Namespace>("", "").await? {
+//!     for namespace in server.client().all::<Namespace>().list().await? {
 //!         println!("{}", namespace.metadata.name.unwrap_or_default());
 //!     }
 //!     println!("kubectl can connect to {} with:\n{}", server.url(), server.kubeconfig()?);

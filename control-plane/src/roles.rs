@@ -77,7 +77,7 @@ impl Default for Shared {
 
 impl Options {
     fn connect(&self) -> Result<Remote, Error> {
-        let tls = ClientTls { ca: read(&self.ca)?, cert: read(&self.certificate)?, key: read(&self.key)? };
+        let tls = ClientTls::new(read(&self.ca)?, read(&self.certificate)?, read(&self.key)?);
         if self.name.is_empty() || self.servers.is_empty() {
             return Err(Error::options("name and servers must be set"));
         }

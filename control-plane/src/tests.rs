@@ -128,8 +128,8 @@ async fn a_generic_control_plane_has_no_pods_and_deletes_a_namespace_with_its_cu
     let target = Target::new(GroupVersionResource::new("example.com", "v1", "backups"), "team", "b");
     let body = json!({"apiVersion": "example.com/v1", "kind": "Backup", "metadata": {"name": "b"}});
     objects.create(&target, body.to_string().into(), &WriteOptions::default()).await.unwrap();
-    client.delete::<Namespace>("", "team", &Default::default()).await.unwrap();
-    until(async || client.find::<Namespace>("", "team").await.unwrap().is_none()).await;
+    client.all::<Namespace>().delete("team").await.unwrap();
+    until(async || client.all::<Namespace>().get_opt("team").await.unwrap().is_none()).await;
     assert_eq!(objects.get(&target).await.unwrap_err().code, 404);
 }
 
@@ -143,7 +143,7 @@ async fn the_token_controller_has_permission_to_populate_a_secret() {
     client.create(&serde_json::from_value::<ServiceAccount>(account).unwrap()).await.unwrap();
     client.create(&serde_json::from_value::<Secret>(secret).unwrap()).await.unwrap();
     let has_token = |secret: Secret| secret.data.is_some_and(|data| data.contains_key("token"));
-    until(async || has_token(client.get("default", "robot").await.unwrap())).await;
+    until(async || has_token(client.namespaced("default").get("robot").await.unwrap())).await;
 }
 
 #[tokio::test]
@@ -180,7 +180,7 @@ fn dropped_servers_leave_nothing_behind() {
         for _ in 0..servers {
             runtime.block_on(async {
                 let server = ControlPlane::builder().in_memory().start().await.unwrap();
-                server.client().get::<Namespace>("", "default").await.unwrap();
+                server.client().all::<Namespace>().get("default").await.unwrap();
             });
         }
         let deadline = std::time::Instant::now() + Duration::from_secs(30);
@@ -220,7 +220,7 @@ async fn manifests_are_applied_in_order_and_pruned_only_when_all_files_are_sound
     let wait_for = async |words: &str| {
         let has_words = |event: &Event| event.message.as_ref().is_some_and(|text| text.contains(words));
         let deadline = tokio::time::Instant::now() + TEST_TIMEOUT;
-        while !client.list::<Event>("kube-system", "").await.unwrap().iter().any(has_words) {
+        while !client.namespaced::<Event>("kube-system").list().await.unwrap().iter().any(has_words) {
             assert!(tokio::time::Instant::now() < deadline, "no event says {words:?}");
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
@@ -234,12 +234,12 @@ async fn manifests_are_applied_in_order_and_pruned_only_when_all_files_are_sound
     fs::remove_file(dir.path().join("label.yaml")).unwrap();
     write("a.yaml", "kind: [");
     wait_for("a.yaml: ").await;
-    client.get::<ConfigMap>("made", "m").await.unwrap();
+    client.namespaced::<ConfigMap>("made").get("m").await.unwrap();
     write("a.yaml", map);
     wait_for("deleted Backup b").await;
-    let released = client.get::<ConfigMap>("default", "own").await.unwrap();
+    let released = client.namespaced::<ConfigMap>("default").get("own").await.unwrap();
     assert_eq!((released.data, released.metadata.labels.unwrap_or_default().len()), (existing.data, 0));
     server.objects().get(&backup("b")).await.unwrap_err();
-    client.get::<ConfigMap>("made", "m").await.unwrap();
+    client.namespaced::<ConfigMap>("made").get("m").await.unwrap();
     server.stop().await.unwrap();
 }

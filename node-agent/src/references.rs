@@ -204,7 +204,7 @@ impl Shared {
         };
         let field = if reference.kind == Kind::Signer { "spec.signerName" } else { "metadata.name" };
         let fields = format!("{field}={}", reference.name);
-        let selection = Selection { namespace: namespace.to_owned(), fields, ..Selection::default() };
+        let selection = Selection::of_fields(&fields).within(namespace);
         let listeners: Arc<Listeners> = Arc::default();
         let copy = match reference.kind {
             Kind::ConfigMap => Copy::ConfigMap(notifying(informers.select(selection), &listeners)),

@@ -58,12 +58,12 @@ fn main() -> ExitCode {
 }
 
 async fn a_node_becomes_ready(stage: &mut Stage) {
-    let find = async |stage: &Stage| stage.client.find::<Node>("", "n1").await.unwrap();
+    let find = async |stage: &Stage| stage.client.all::<Node>().get_opt("n1").await.unwrap();
     stage.wait_for("registered", find).await;
     let cidr = json!({"spec": {"podCIDR": "10.88.0.0/24", "podCIDRs": ["10.88.0.0/24"]}});
-    stage.client.merge::<Node>("", "n1", &cidr).await.unwrap();
+    stage.client.all::<Node>().merge("n1", &cidr).await.unwrap();
     stage.agent.as_mut().unwrap().handle.ready().await;
-    let node = stage.client.get::<Node>("", "n1").await.unwrap();
+    let node = stage.client.all::<Node>().get("n1").await.unwrap();
     let info = node.status.unwrap().node_info.unwrap();
     assert!(info.container_runtime_version.contains("://"), "{}", info.container_runtime_version);
 }
@@ -216,7 +216,7 @@ async fn a_crash_is_restarted(stage: &mut Stage) {
 }
 
 async fn a_restarted_agent_adopts_it(stage: &mut Stage) {
-    let before = stage.client.get::<Pod>("default", "web").await.unwrap();
+    let before = stage.client.namespaced::<Pod>("default").get("web").await.unwrap();
     stage.stop_agent().await;
     let ip = before.status.as_ref().unwrap().pod_ip.clone().unwrap();
     assert!(stage.get_page(&ip).await.contains("version: 1"), "it serves without an agent");
@@ -227,7 +227,7 @@ async fn a_restarted_agent_adopts_it(stage: &mut Stage) {
     let (code, _) = stage.fetch("/containerLogs/default/web/web?tailLines=1", &[]).await;
     assert_eq!(code, 200);
     tokio::time::sleep(Duration::from_secs(2)).await;
-    let after = stage.client.get::<Pod>("default", "web").await.unwrap();
+    let after = stage.client.namespaced::<Pod>("default").get("web").await.unwrap();
     assert_eq!(row(&before, "web"), row(&after, "web"));
     assert!(ready(&after));
 }
@@ -235,7 +235,8 @@ async fn a_restarted_agent_adopts_it(stage: &mut Stage) {
 async fn a_changed_config_map_arrives(stage: &mut Stage) {
     stage
         .client
-        .merge::<ConfigMap>("default", "settings", &json!({"data": {"colour": "red"}}))
+        .namespaced::<ConfigMap>("default")
+        .merge("settings", &json!({"data": {"colour": "red"}}))
         .await
         .unwrap();
     let red = async |stage: &Stage| {
@@ -245,16 +246,16 @@ async fn a_changed_config_map_arrives(stage: &mut Stage) {
 }
 
 async fn a_deleted_pod_leaves_nothing(stage: &mut Stage) {
-    stage.client.delete::<Pod>("default", "web", &client::typed::Deletion::default()).await.unwrap();
+    stage.client.namespaced::<Pod>("default").delete("web").await.unwrap();
     let gone = async |stage: &Stage| {
-        stage.client.find::<Pod>("default", "web").await.unwrap().is_none().then_some(())
+        stage.client.namespaced::<Pod>("default").get_opt("web").await.unwrap().is_none().then_some(())
     };
     stage.wait_for("gone from the API", gone).await;
     let empty = async |stage: &Stage| stage.is_empty().await.then_some(());
     stage.wait_for("gone from the node", empty).await;
     for reason in ["Pulled", "Created", "Started", "Killing"] {
         let reported = async |stage: &Stage| {
-            let events = stage.client.list::<Event>("default", "").await.unwrap();
+            let events = stage.client.namespaced::<Event>("default").list().await.unwrap();
             events.iter().any(|e| e.reason.as_deref() == Some(reason)).then_some(())
         };
         stage.wait_for(reason, reported).await;

@@ -128,15 +128,18 @@ pub struct Fence {
 
 impl Fence {
     /// The HTTP header that carries the fencing token in a REST request.
+    #[doc(hidden)]
     pub const HEADER: &str = "kontiki-fence";
 
     /// The value of [`Fence::HEADER`]: `NAMESPACE/NAME/TRANSITIONS/HOLDER`. The holder is last because it may
     /// contain slashes.
+    #[doc(hidden)]
     pub fn to_header(&self) -> String {
         format!("{}/{}/{}/{}", self.namespace, self.name, self.transitions, self.holder)
     }
 
     /// Parses the output of [`Fence::to_header`], or returns `None` if it is malformed.
+    #[doc(hidden)]
     pub fn from_header(value: &[u8]) -> Option<Self> {
         let mut parts = std::str::from_utf8(value).ok()?.splitn(4, '/');
         let (namespace, name) = (parts.next()?.to_owned(), parts.next()?.to_owned());
@@ -186,35 +189,45 @@ pub enum Write {
     Delete(Target, Bytes),
 }
 
-/// The API verbs available to plugins. Reads without a resource version are consistent.
+/// A connection to an API server. Reads without a resource version are consistent.
+///
+/// Its methods are internal to Kontiki: use it through a `Client`, and do not implement it.
 #[async_trait]
 pub trait Objects: Send + Sync + 'static {
     /// All served resources, and the groups that could not be discovered.
     ///
     /// Polling discovery is cheap: compare [`Discovery::tag`] to detect changes. An older server that lacks
     /// this method returns `MethodNotAllowed`.
+    #[doc(hidden)]
     async fn discover(&self) -> Result<Arc<Discovery>, Status>;
 
     /// Reads one object, or one of its subresources.
+    #[doc(hidden)]
     async fn get(&self, target: &Target) -> Result<Bytes, Status>;
 
     /// Sends a GET request for a path and query. Used for data outside the store, such as metrics and
     /// aggregated APIs.
+    #[doc(hidden)]
     async fn read(&self, path: &str) -> Result<Bytes, Status>;
 
     /// Lists one consistent page of objects.
+    #[doc(hidden)]
     async fn list(&self, scope: &Scope, options: &ListOptions) -> Result<List, Status>;
 
     /// Watches a collection.
+    #[doc(hidden)]
     async fn watch(&self, scope: &Scope, options: &WatchOptions) -> Result<WatchStream, Status>;
 
     /// Creates an object, or posts to a subresource (binding, eviction, token).
+    #[doc(hidden)]
     async fn create(&self, target: &Target, body: Bytes, options: &WriteOptions) -> Result<Bytes, Status>;
 
     /// Replaces an object or a subresource. Honors `metadata.resourceVersion` and `metadata.uid` in the body.
+    #[doc(hidden)]
     async fn update(&self, target: &Target, body: Bytes, options: &WriteOptions) -> Result<Bytes, Status>;
 
     /// Patches an object or a subresource.
+    #[doc(hidden)]
     async fn patch(
         &self,
         target: &Target,
@@ -224,9 +237,11 @@ pub trait Objects: Send + Sync + 'static {
     ) -> Result<Bytes, Status>;
 
     /// Deletes an object. `body` is `DeleteOptions` as JSON, or empty. Returns the object or a `Status`.
+    #[doc(hidden)]
     async fn delete(&self, target: &Target, body: Bytes, options: &WriteOptions) -> Result<Bytes, Status>;
 
     /// Deletes all objects that match the selectors.
+    #[doc(hidden)]
     async fn delete_collection(
         &self,
         scope: &Scope,
@@ -236,6 +251,7 @@ pub trait Objects: Send + Sync + 'static {
     ) -> Result<(), Status>;
 
     /// Performs several writes in one call and returns one result per write, in order.
+    #[doc(hidden)]
     async fn batch(
         &self,
         writes: Vec<Write>,

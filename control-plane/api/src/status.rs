@@ -362,6 +362,7 @@ impl Status {
     }
 
     /// 410: the resource version or continue token is too old.
+    #[doc(hidden)]
     pub fn expired(message: impl Into<String>) -> Self {
         Self::failure(Reason::Expired, message)
     }

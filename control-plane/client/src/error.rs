@@ -1,9 +1,41 @@
 //! Errors from API calls, with the operation and its target.
 
-use api::{Reason, Status, status::CauseType};
+pub use api::status::{Cause, CauseType, Details};
+use api::{Reason, Status};
 
-/// An error returned by [`crate::typed::Client`].
+/// An error returned by a [`Client`](crate::Client) or a reconciler.
+///
+/// | Failure of a write | Applied | Recovery |
+/// |---|---|---|
+/// | [Conflict](Self::is_conflict) | No | Read the object again. A former leader's writes always conflict |
+/// | Status 429 | No | Retry with backoff |
+/// | Any other status below 500 | No | Correct the request or the permissions |
+/// | [Unknown outcome](Self::is_outcome_unknown) | Possibly, even later | Repeat it only if idempotent |
+/// | [`Shape`](Self::Shape), while decoding | Yes | Correct the Rust type |
+///
+/// The client never repeats a write that a server may have processed. Dropping a write's future also leaves
+/// its outcome unknown. To make a write safe to repeat, create with a fixed name instead of `generateName`,
+/// update with a resource version, and delete with a [UID](crate::DeleteParams::of_uid).
+///
+/// ```
+/// # #[tokio::main] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// # use k8s_openapi::api::core::v1::ConfigMap;
+/// # let server = std::sync::Arc::new(kontiki_client::fake::Objects::new());
+/// # let context = kontiki_client::Context::new(server.clone(), "test", Default::default());
+/// # let map: ConfigMap = serde_json::from_str(r#"{"metadata": {"namespace": "shop", "name": "prices"}}"#)?;
+/// server.fail_writes(1, kontiki_client::Status::timeout("no response"));
+/// while let Err(error) = context.client.create(&map).await {
+///     if error.is_already_exists() {
+///         break; // An earlier attempt may have succeeded.
+///     } else if !error.is_outcome_unknown() {
+///         return Err(error.into());
+///     }
+///     tokio::time::sleep(std::time::Duration::from_millis(100)).await;
+/// }
+/// # Ok(()) }
+/// ```
 #[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
 pub enum Error {
     /// The API server returned an error or was unreachable.
     #[error("{doing} {what}")]
@@ -48,6 +80,12 @@ impl Error {
     /// Whether the write conflicted with a concurrent change. Read the object again before retrying.
     pub fn is_conflict(&self) -> bool {
         self.is(Reason::Conflict)
+    }
+
+    /// Whether a write may take effect despite this error: it timed out, the connection broke, or the server
+    /// failed.
+    pub fn is_outcome_unknown(&self) -> bool {
+        self.status().is_some_and(|status| status.code >= 500)
     }
 
     /// Whether an object with this name already exists.

@@ -14,8 +14,22 @@ use tokio::time::Instant;
 use crate::{Informer, ObjectKey, informer::Cached, limits, refs};
 
 /// Tracks, per owner, child creations and deletions that the cache has not observed yet. A controller that
-/// counts its children must wait until its expectations are [`satisfied`](Self::satisfied). See
-/// [`crate::driver`] for an example.
+/// counts its children must wait until its expectations are [`satisfied`](Self::satisfied).
+///
+/// ```
+/// # #[tokio::main] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// # use k8s_openapi::api::core::v1::ConfigMap;
+/// # use kontiki_client::{Expectations, ObjectKey};
+/// # let server = std::sync::Arc::new(kontiki_client::fake::Objects::new());
+/// # let context = kontiki_client::Context::new(server.clone(), "test", Default::default());
+/// # let map: ConfigMap = serde_json::from_str(r#"{"metadata": {"namespace": "shop", "name": "prices"}}"#)?;
+/// let (expectations, owner) = (Expectations::default(), ObjectKey::new("shop", "catalog"));
+/// let children = context.informers.get::<ConfigMap>();
+/// expectations.created(&owner, [context.client.create(&map).await?].iter());
+/// children.changes().next().await;
+/// assert!(expectations.satisfied(&owner, &children));
+/// # Ok(()) }
+/// ```
 #[derive(Default)]
 pub struct Expectations {
     owners: Mutex<HashMap<ObjectKey, Expected>>,

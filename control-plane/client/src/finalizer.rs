@@ -1,16 +1,18 @@
 //! Finalizers, which delay the deletion of an object until its controller has cleaned up.
 //!
 //! ```
-//! use k8s_openapi::api::core::v1::ConfigMap;
-//! use kontiki_client::{Client, Error, driver::After, finalizer::{self, Cleanup}};
-//! # async fn upload(_: &ConfigMap) -> Result<(), Error> { Ok(()) }
-//! # async fn delete_upload(_: &ConfigMap) -> Result<(), Error> { Ok(()) }
-//!
-//! async fn reconcile(client: &Client, map: &ConfigMap) -> Result<After, Error> {
-//!     let apply = async { upload(map).await.map(|()| After::Change) };
-//!     let cleanup = async { delete_upload(map).await.map(|()| Cleanup::Done) };
-//!     finalizer::run(client, map, "example.com/upload", apply, cleanup).await
-//! }
+//! # #[tokio::main] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+//! # use k8s_openapi::api::core::v1::ConfigMap;
+//! # use kontiki_client::{driver::After, finalizer::{self, Cleanup}};
+//! # let client = kontiki_client::Client::new(std::sync::Arc::new(kontiki_client::fake::Objects::new()));
+//! # let map: ConfigMap = serde_json::from_str(r#"{"metadata": {"namespace": "shop", "name": "prices"}}"#)?;
+//! # let map = client.create(&map).await?;
+//! let apply = async { /* Upload the ConfigMap. */ Ok(After::Change) };
+//! let cleanup = async { /* Delete the upload. */ Ok(Cleanup::Done) };
+//! finalizer::run(&client, &map, "example.com/upload", apply, cleanup).await?;
+//! let stored = client.namespaced::<ConfigMap>("shop").get("prices").await?;
+//! assert_eq!(stored.metadata.finalizers, Some(vec!["example.com/upload".into()]));
+//! # Ok(()) }
 //! ```
 
 use serde_json::json;

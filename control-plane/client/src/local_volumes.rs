@@ -64,7 +64,7 @@ pub async fn annotate(
     value: Option<&str>,
 ) -> Result<(), Error> {
     let patch = json!({"metadata": {"annotations": {format!("{prefix}{volume}"): value}}});
-    client.merge::<Node>("", node, &patch).await.map(drop)
+    client.all::<Node>().merge(node, &patch).await.map(drop)
 }
 
 fn with_prefix<'a>(node: &'a Node, prefix: &'static str) -> impl Iterator<Item = (&'a str, &'a str)> {

@@ -13,6 +13,7 @@ pub fn accept<K: Object>(row: &Row, object: Arc<K>) -> Option<Protected<K>> {
     row.accept_typed(&object, &Typed(&*object))
 }
 
+#[doc(hidden)]
 impl Client {
     /// Reads the object in the protected class `row`, which must name exactly one object.
     pub async fn protected<K: Object>(&self, row: &Row) -> Result<Option<Protected<K>>, Error> {
@@ -26,7 +27,7 @@ impl Client {
         namespace: &str,
         name: &str,
     ) -> Result<Option<Protected<K>>, Error> {
-        Ok(self.find::<K>(namespace, name).await?.and_then(|object| accept(row, Arc::new(object))))
+        Ok(self.scoped::<K>(namespace).get_opt(name).await?.and_then(|object| accept(row, Arc::new(object))))
     }
 
     /// Lists the objects in the protected class `row`, which must be limited to one namespace.
@@ -35,11 +36,12 @@ impl Client {
         row: &Row,
         label_selector: &str,
     ) -> Result<Vec<Protected<K>>, Error> {
-        let all = self.list::<K>(row.namespace, label_selector).await?;
+        let all = self.scoped::<K>(row.namespace).list_labeled(label_selector).await?;
         Ok(all.into_iter().filter_map(|object| accept(row, Arc::new(object))).collect())
     }
 }
 
+#[doc(hidden)]
 impl<K: Object> Informer<K> {
     /// Returns the cached object in the protected class `row`, which must name exactly one object.
     pub fn protected(&self, row: &Row) -> Option<Protected<K>> {
@@ -52,6 +54,7 @@ impl<K: Object> Informer<K> {
     }
 }
 
+#[doc(hidden)]
 impl Selection {
     /// Selects the object in the protected class `row`, which must name exactly one object.
     pub fn of_row(row: &Row) -> Self {

@@ -29,6 +29,18 @@ pub trait Key: Clone + Eq + Hash + Ord + Send + Sync + std::fmt::Debug + 'static
 impl<K: Clone + Eq + Hash + Ord + Send + Sync + std::fmt::Debug + 'static> Key for K {}
 
 /// A deduplicating work queue. Cheap to clone.
+///
+/// ```
+/// # #[tokio::main] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// let queue = kontiki_client::Queue::default();
+/// for key in ["web", "web", "db"] {
+///     queue.add(key);
+/// }
+/// assert_eq!(queue.next().await, Some("web"));
+/// queue.done(&"web");
+/// assert_eq!(queue.next().await, Some("db"));
+/// # Ok(()) }
+/// ```
 pub struct Queue<K> {
     shared: Arc<Shared<K>>,
 }
@@ -65,6 +77,7 @@ struct State<K> {
 
 /// Work queue counters.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[doc(hidden)]
 pub struct Metrics {
     /// Number of queued keys, excluding delayed ones.
     pub depth: usize,
@@ -86,6 +99,7 @@ impl<K: Key> Default for Queue<K> {
 
 impl<K: Key> Queue<K> {
     /// Creates an empty queue with the given per-key backoff.
+    #[doc(hidden)]
     pub fn new(backoff: Backoff) -> Self {
         let state = State {
             ready: VecDeque::new(),
@@ -122,6 +136,7 @@ impl<K: Key> Queue<K> {
 
     /// If many keys are queued, moves them to the low-priority backlog. The backlog is processed by
     /// descending `rank`, then newest first. `rank` must not access the queue.
+    #[doc(hidden)]
     pub fn defer_waiting(&self, rank: impl Fn(&K) -> u64) {
         let state = &mut *self.shared.state.lock();
         if state.ready.len() >= limits::QUEUE_BACKLOG_MIN {
@@ -145,6 +160,7 @@ impl<K: Key> Queue<K> {
 
     /// Immediately enqueues all keys that are in backoff. Call this when the cause of their failures may have
     /// been resolved.
+    #[doc(hidden)]
     pub fn retry_now(&self) {
         let state = &mut *self.shared.state.lock();
         let failed: Vec<K> = state.failures.keys().cloned().collect();
@@ -211,6 +227,7 @@ impl<K: Key> Queue<K> {
     }
 
     /// Returns the queue's counters.
+    #[doc(hidden)]
     pub fn metrics(&self) -> Metrics {
         let state = self.shared.state.lock();
         Metrics { depth: state.depth(), ..state.metrics }

@@ -188,7 +188,7 @@ impl<'a, O: Object, K: Child> Claimant<'a, O, K> {
     /// Fails if the cached owner has been deleted. It must then neither adopt nor replace the children that
     /// its deletion has orphaned.
     async fn check_owner(&self, client: &Client) -> Result<(), Error> {
-        let fresh = client.find::<O>(refs::namespace(self.owner), refs::name(self.owner)).await?;
+        let fresh = client.scoped::<O>(refs::namespace(self.owner)).get_opt(refs::name(self.owner)).await?;
         if fresh
             .is_some_and(|fresh| refs::uid(&fresh) == refs::uid(self.owner) && !refs::is_terminating(&fresh))
         {

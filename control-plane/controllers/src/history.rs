@@ -77,7 +77,12 @@ pub(crate) async fn sync<O: Object>(
             if found.revision.unwrap_or(0) < highest {
                 let name = refs::name(&*found).to_owned();
                 let patch = json!({"revision": highest.saturating_add(1)});
-                Arc::new(client.merge::<ControllerRevision>(refs::namespace(owner), &name, &patch).await?)
+                Arc::new(
+                    client
+                        .namespaced::<ControllerRevision>(refs::namespace(owner))
+                        .merge(&name, &patch)
+                        .await?,
+                )
             } else {
                 found
             }
@@ -99,7 +104,7 @@ async fn create<O: Object>(
         match client.create(&revision).await {
             Err(error) if error.is_already_exists() => {
                 let found: ControllerRevision =
-                    client.get(refs::namespace(owner), refs::name(&revision)).await?;
+                    client.namespaced(refs::namespace(owner)).get(refs::name(&revision)).await?;
                 // The owner is irrelevant: another name would replace every pod with an identical one.
                 if records(&found, wanted) {
                     return Ok(found);

@@ -21,8 +21,8 @@ mod volumes;
 
 use std::sync::Arc;
 
-use api::objects::{Objects as _, PatchType};
-use client::{Client, fake, typed::Deletion};
+use api::objects::Objects as _;
+use client::{Client, fake, typed::DeleteParams};
 use k8s_openapi::api::{
     apps::v1::Deployment,
     core::v1::{Event, Namespace, Pod},
@@ -47,6 +47,11 @@ impl Drop for Cluster {
 }
 
 impl Cluster {
+    /// The objects in the namespace that most tests use.
+    fn api<K: client::Object>(&self) -> client::Api<'_, K> {
+        self.client.scoped("ns")
+    }
+
     async fn start() -> Self {
         Self::start_with(Options { root_ca: "PEM".into(), ..Options::default() }).await
     }
@@ -85,7 +90,7 @@ impl Cluster {
         let (mut revisions, client) = (self.objects.revisions(), self.client.clone());
         let work = async move {
             loop {
-                for pod in client.list::<Pod>("", "").await.unwrap() {
+                for pod in client.all::<Pod>().list().await.unwrap() {
                     keep(&client, pod).await;
                 }
                 revisions.changed().await.unwrap();
@@ -102,38 +107,40 @@ impl Cluster {
 
     async fn merge_status<K: client::Object>(&self, namespace: &str, name: &str, status: Value) {
         let patch = json!({"status": status});
-        self.client.patch::<K>(namespace, name, "status", PatchType::Merge, &patch).await.unwrap();
+        self.client.scoped::<K>(namespace).merge_status(name, &patch).await.unwrap();
     }
 
     /// Waits until the object no longer exists.
     async fn gone<K: client::Object>(&self, namespace: &str, name: &str) {
-        let is_gone =
-            async |c: &Self| c.client.find::<K>(namespace, name).await.unwrap().is_none().then_some(());
+        let is_gone = async |c: &Self| {
+            c.client.scoped::<K>(namespace).get_opt(name).await.unwrap().is_none().then_some(())
+        };
         self.wait(&format!("the {} {name} to go", K::kind(&())), is_gone).await;
     }
 
     /// Waits until the test namespace has no object of this kind.
     async fn all_gone<K: client::Object>(&self) {
-        let are_gone = async |c: &Self| c.client.list::<K>("ns", "").await.unwrap().is_empty().then_some(());
+        let are_gone =
+            async |c: &Self| c.client.scoped::<K>("ns").list().await.unwrap().is_empty().then_some(());
         self.wait(&format!("every {} to go", K::kind(&())), are_gone).await;
     }
 
     async fn deployment(&self) -> Deployment {
-        self.client.get::<Deployment>("ns", "web").await.unwrap()
+        self.client.namespaced::<Deployment>("ns").get("web").await.unwrap()
     }
 
     async fn patch(&self, patch: Value) {
-        self.client.merge::<Deployment>("ns", "web", &patch).await.unwrap();
+        self.client.namespaced::<Deployment>("ns").merge("web", &patch).await.unwrap();
     }
 
     async fn pods(&self) -> Vec<Pod> {
-        self.client.list::<Pod>("ns", "").await.unwrap()
+        self.client.namespaced::<Pod>("ns").list().await.unwrap()
     }
 
     /// Waits until this image has rolled out, by the criteria of `kubectl rollout status`.
     async fn rolled_out(&self, replicas: i32, image: &str) -> Deployment {
         self.wait("the rollout to finish", async |c| {
-            let d = c.client.find::<Deployment>("ns", "web").await.unwrap()?;
+            let d = c.api::<Deployment>().get_opt("web").await.unwrap()?;
             let status = d.status.clone()?;
             let settled = status.observed_generation == d.metadata.generation
                 && [status.replicas, status.updated_replicas, status.available_replicas]
@@ -155,14 +162,14 @@ impl Cluster {
     fn watch_pods(&self, check: fn(&[Pod]) -> bool) -> tokio::task::JoinHandle<()> {
         let (mut revisions, client) = (self.objects.revisions(), self.client.clone());
         tokio::spawn(async move {
-            while !check(&client.list::<Pod>("ns", "").await.unwrap()) {
+            while !check(&client.namespaced::<Pod>("ns").list().await.unwrap()) {
                 revisions.changed().await.unwrap();
             }
         })
     }
 
     async fn messages(&self, reason: &str) -> Vec<String> {
-        let events = self.client.list::<Event>("ns", "").await.unwrap();
+        let events = self.client.namespaced::<Event>("ns").list().await.unwrap();
         let mut events: Vec<_> = events.into_iter().filter(|e| e.reason.as_deref() == Some(reason)).collect();
         events.sort_by_key(|e| client::refs::revision(&e.metadata));
         events.into_iter().filter_map(|e| e.message).collect()
@@ -172,8 +179,8 @@ impl Cluster {
 async fn keep(client: &Client, mut pod: Pod) {
     let (namespace, name) = (client::refs::namespace(&pod).to_owned(), client::refs::name(&pod).to_owned());
     if pod.metadata.deletion_timestamp.is_some() {
-        let now = Deletion { grace_seconds: Some(0), ..Deletion::default() };
-        let _ = client.delete::<Pod>(&namespace, &name, &now).await;
+        let now = DeleteParams::default().grace_period(0);
+        let _ = client.namespaced::<Pod>(&namespace).delete_with(&name, &now).await;
     } else if pods::node_name(&cached(&pod)).is_empty() {
         let target = api::objects::Target::new(client::typed::resource_of::<Pod>(), &namespace, &name);
         let body = bytes::Bytes::from_static(br#"{"target": {"name": "node"}}"#);

@@ -78,7 +78,7 @@ pub async fn init(client: &Client, name: &str) -> Result<(), Error> {
         let namespace = namespace_of(name);
         let is_foreign =
             |found: Namespace| !found.metadata.labels.is_some_and(|all| all.contains_key(MEMBER_LABEL));
-        if client.find("", &namespace).await?.is_some_and(is_foreign) {
+        if client.all().get_opt(&namespace).await?.is_some_and(is_foreign) {
             return Err(refused(format!(
                 "this cluster has a namespace {namespace}: delete it, or choose another --name"
             )));
@@ -179,7 +179,7 @@ pub async fn leave(client: &Client) -> Result<Option<String>, Error> {
     let mut notify_error = None;
     if let Some(access) = &membership.hub {
         let (hub, patch) = (connect(access)?, json!({"metadata": {"labels": {LEAVING_LABEL: "true"}}}));
-        notify_error = failure_of(hub.merge::<Lease>(&namespace, MEMBER, &patch)).await;
+        notify_error = failure_of(hub.namespaced::<Lease>(&namespace).merge(MEMBER, &patch)).await;
     } else if let Some(other) = members(client).await?.iter().find(|other| other.name != membership.name) {
         return Err(refused(format!(
             "the hub cannot leave while it has members: first run `kontiki clusterset remove {}`",
@@ -210,13 +210,15 @@ pub async fn remove(client: &Client, name: &str) -> Result<(), Error> {
     if require_hub(client).await?.name == name {
         return Err(refused(format!("{name} is the hub: `kontiki clusterset leave` deletes the set")));
     }
-    if !names::is_member_name(name) || client.find::<ClusterProfile>(NAMESPACE, name).await?.is_none() {
+    if !names::is_member_name(name)
+        || client.namespaced::<ClusterProfile>(NAMESPACE).get_opt(name).await?.is_none()
+    {
         return Err(refused(format!("the set has no member {name}; `kontiki clusterset status` lists them")));
     }
     crate::delete::<ClusterProfile>(client, NAMESPACE, name).await?;
     let (deadline, selector) =
         (Deadline::new("the credential was not revoked"), format!("{MEMBER_LABEL}={name}"));
-    while !client.list::<Secret>(bootstrap_token::NAMESPACE, &selector).await?.is_empty() {
+    while !client.namespaced::<Secret>(bootstrap_token::NAMESPACE).list_labeled(&selector).await?.is_empty() {
         deadline.pause().await?;
     }
     Ok(())
@@ -236,7 +238,7 @@ pub async fn status(client: &Client) -> Result<Status, Error> {
     let Membership { name, set, hub, is_leaving } = require_member(client).await?;
     let mut hub_failure = None;
     if let Some(access) = hub {
-        hub_failure = failure_of(connect(&access)?.get::<ClusterProfile>(NAMESPACE, &name)).await;
+        hub_failure = failure_of(connect(&access)?.namespaced::<ClusterProfile>(NAMESPACE).get(&name)).await;
     }
     let is_suspended = !restore::suspended_credentials(client).await?.is_empty();
     Ok(Status { name, hub: set, is_leaving, is_suspended, hub_failure, members: members(client).await? })
@@ -250,7 +252,7 @@ async fn request_join(
     request: &Request,
 ) -> Result<ClusterProfile, Error> {
     let (namespace, name) = (bootstrap_token::NAMESPACE, format!("{}{id}", request::PREFIX));
-    let mut secret = match as_guest.get::<Secret>(namespace, &name).await {
+    let mut secret = match as_guest.namespaced::<Secret>(namespace).get(&name).await {
         Err(why) if why.is(api::Reason::Forbidden) => {
             return Err(refused(
                 "the token is not for a cluster set: create one with `kontiki clusterset token` on the hub",
@@ -264,12 +266,12 @@ async fn request_join(
     let deadline = Deadline::new("the hub did not respond to the join request");
     loop {
         deadline.pause().await?;
-        if let Ok(profile) = as_member.get(NAMESPACE, &request.name).await {
+        if let Ok(profile) = as_member.namespaced(NAMESPACE).get(&request.name).await {
             return Ok(profile);
         }
         // Ignore read errors. This client uses the join token, which the hub revokes when it admits the
         // cluster.
-        let secret = as_guest.get::<Secret>(namespace, &name).await.unwrap_or_default();
+        let secret = as_guest.namespaced::<Secret>(namespace).get(&name).await.unwrap_or_default();
         let refusal = String::from_utf8_lossy(bytes_in(&secret, request::REFUSAL));
         if !refusal.is_empty() {
             return Err(refused(format!("the hub rejected this cluster: {refusal}")));
@@ -328,7 +330,7 @@ async fn require_hub(client: &Client) -> Result<Membership, Error> {
 }
 
 async fn members(client: &Client) -> Result<Vec<Cluster>, Error> {
-    Ok(client.list::<ClusterProfile>(NAMESPACE, "").await?.iter().filter_map(Cluster::of).collect())
+    Ok(client.namespaced::<ClusterProfile>(NAMESPACE).list().await?.iter().filter_map(Cluster::of).collect())
 }
 
 fn connect(access: &HubAccess) -> Result<Client, Error> {

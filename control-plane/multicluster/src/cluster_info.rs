@@ -23,7 +23,7 @@ pub(crate) struct ClusterInfo {
 
 impl ClusterInfo {
     pub(crate) async fn read(client: &Client) -> Result<Self, Error> {
-        Self::of(&client.get(NAMESPACE, NAME).await?)
+        Self::of(&client.namespaced(NAMESPACE).get(NAME).await?)
     }
 
     pub(crate) fn of(map: &ConfigMap) -> Result<Self, Error> {

@@ -75,9 +75,7 @@ pub struct Clusters {
 impl Clusters {
     /// Watches the local ClusterProfiles. [`Informers::wait_synced`] waits for them.
     pub fn new(informers: &Informers) -> Self {
-        Self {
-            profiles: informers.select(Selection { namespace: NAMESPACE.to_owned(), ..Selection::default() }),
-        }
+        Self { profiles: informers.select(Selection::default().within(NAMESPACE)) }
     }
 
     /// The member with this name.

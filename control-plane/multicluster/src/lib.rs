@@ -56,7 +56,7 @@ pub fn parts() -> Vec<Arc<dyn Part>> {
 
 /// Deletes an object, ignoring `NotFound`.
 async fn delete<K: Object>(client: &Client, namespace: &str, name: &str) -> Result<(), Error> {
-    ignore_not_found(client.delete::<K>(namespace, name, &client::typed::Deletion::default()).await)
+    ignore_not_found(client.scoped::<K>(namespace).delete(name).await)
 }
 
 /// Turns `NotFound` into an empty result: the object is gone, or its CRD is not installed.
@@ -66,5 +66,5 @@ fn ignore_not_found<T: Default>(outcome: Result<T, Error>) -> Result<T, Error> {
 
 /// Selects one object for an informer.
 fn by_name(namespace: &str, name: &str) -> Selection {
-    Selection { namespace: namespace.to_owned(), ..Selection::of_fields(&format!("metadata.name={name}")) }
+    Selection::of_fields(&format!("metadata.name={name}")).within(namespace)
 }

@@ -69,7 +69,7 @@ impl Membership {
 
     /// Updates the stored membership. Fails with a conflict on a concurrent update.
     pub(crate) async fn update(client: &Client, change: impl FnOnce(&mut Self)) -> Result<(), Error> {
-        let stored: Secret = client.get(NAMESPACE, NAME).await?;
+        let stored: Secret = client.namespaced(NAMESPACE).get(NAME).await?;
         let mut membership = Self::of(&stored)?;
         change(&mut membership);
         client.update(&membership.secret(stored.metadata)?).await.map(drop)
@@ -89,7 +89,7 @@ impl HubAccess {
     /// Stores `new` only if the stored value still equals `self`, so that a concurrent credential renewal is
     /// not reverted.
     pub(crate) async fn replace(&self, client: &Client, new: Self) -> Result<(), Error> {
-        let stored: Secret = client.get(NAMESPACE, NAME).await?;
+        let stored: Secret = client.namespaced(NAMESPACE).get(NAME).await?;
         let mut membership = Membership::of(&stored)?;
         if membership.hub.replace(new).as_ref() != Some(self) {
             return Err(Error::internal("update", "the membership", "it was modified concurrently"));
@@ -109,7 +109,7 @@ impl HubAccess {
     }
 
     fn tls(&self) -> ClientTls {
-        ClientTls { ca: self.ca.clone().into_bytes(), cert: Vec::new(), key: Vec::new() }
+        ClientTls::new(self.ca.clone().into_bytes(), Vec::new(), Vec::new())
     }
 }
 

@@ -38,7 +38,7 @@ pub fn suspend(secret: &mut Value) {
 
 /// The suspended credentials of members. Join tokens are never resumed.
 pub(crate) async fn suspended_credentials(client: &Client) -> Result<Vec<Secret>, Error> {
-    client.list(NAMESPACE, &format!("{SUSPENDED},{MEMBER_LABEL}")).await
+    client.namespaced(NAMESPACE).list_labeled(&format!("{SUSPENDED},{MEMBER_LABEL}")).await
 }
 
 /// Enables the credentials again, and returns the names of their members.

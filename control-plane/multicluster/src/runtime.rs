@@ -200,7 +200,9 @@ impl Runtime {
     }
 
     async fn delete_of_election<K: Object>(&self) -> Result<(), Error> {
-        for one in self.administrator.list::<K>("", &format!("kontiki.io/plugin={ELECTION}")).await? {
+        for one in
+            self.administrator.all::<K>().list_labeled(&format!("kontiki.io/plugin={ELECTION}")).await?
+        {
             crate::delete::<K>(&self.administrator, refs::namespace(&one), refs::name(&one)).await?;
         }
         Ok(())

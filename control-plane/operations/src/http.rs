@@ -81,6 +81,7 @@ impl From<client::Error> for Error {
         match error {
             client::Error::Api { source, .. } => Self::from(*source),
             client::Error::Shape { source, .. } => Self::Decode(source),
+            other => Self::from(api::Status::internal(other)),
         }
     }
 }

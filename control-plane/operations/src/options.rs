@@ -137,11 +137,7 @@ impl NodeOptions {
     /// Reads the CA and the client certificate.
     pub fn tls(&self) -> Result<ClientTls, FileError> {
         let read = |path: &Path| std::fs::read(path).map_err(failed("use", path));
-        Ok(ClientTls {
-            ca: read(&self.ca)?,
-            cert: read(&self.client_certificate)?,
-            key: read(&self.client_key)?,
-        })
+        Ok(ClientTls::new(read(&self.ca)?, read(&self.client_certificate)?, read(&self.client_key)?))
     }
 }
 

@@ -238,7 +238,7 @@ impl Pki {
     #[doc(hidden)]
     pub fn client_tls(&self, user: &str, groups: &[&str]) -> Result<ClientTls, Error> {
         let Issued { certificate, key } = self.client(user, groups)?;
-        Ok(ClientTls { ca: self.ca().into(), cert: certificate.into(), key: key.into() })
+        Ok(ClientTls::new(self.ca().into(), certificate.into(), key.into()))
     }
 
     /// Returns the credential files, as (name, contents), for a node that joins without a token. Each key

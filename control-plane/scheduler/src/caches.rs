@@ -95,7 +95,8 @@ impl Caches {
         async move {
             let forbidden = async {
                 while !client
-                    .list::<DeviceTaintRule>("", "")
+                    .all::<DeviceTaintRule>()
+                    .list()
                     .await
                     .is_err_and(|error| error.is(Reason::Forbidden))
                 {

@@ -90,7 +90,7 @@ impl Claims {
             Decision::Volume(name) => {
                 let volume = self
                     .volumes
-                    .find("", name)
+                    .by_name(name)
                     .ok_or_else(|| stale("the selected volume no longer exists"))?;
                 let mut patch = json!({"spec": {"claimRef": refs::object_reference(&*claim)}});
                 if !volumes::is_bound_to(&volume, &claim) {
@@ -132,7 +132,7 @@ impl Claims {
         }
         match decision {
             Decision::Volume(name) => {
-                let volume = self.volumes.find("", name);
+                let volume = self.volumes.by_name(name);
                 let volume = volume.ok_or_else(|| format!("persistentvolume {name:?} not found"))?;
                 if refs::revision(&volume.metadata) >= written && !volumes::is_bound_to(&volume, &claim) {
                     return Err(format!("volume {name:?} was given to another claim, not {:?}", key.name));
@@ -152,9 +152,9 @@ impl Claims {
     fn is_reached(&self, claim: &PersistentVolumeClaim, node: &str) -> Result<bool, String> {
         let name = volume_name(claim);
         // The PV cache may lag behind the PVC cache.
-        let Some(volume) = self.volumes.find("", name) else { return Ok(false) };
+        let Some(volume) = self.volumes.by_name(name) else { return Ok(false) };
         let found =
-            self.nodes.find("", node).ok_or_else(|| format!("failed to get node {node:?}: not found"))?;
+            self.nodes.by_name(node).ok_or_else(|| format!("failed to get node {node:?}: not found"))?;
         if volumes::reaches(&volume, found.metadata.labels.as_ref().unwrap_or(&Default::default())) {
             return Ok(true);
         }

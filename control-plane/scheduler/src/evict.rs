@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use api::objects::PatchType;
-use client::{Client, Error, typed::Deletion};
+use client::{Client, Error, typed::DeleteParams};
 use futures::{StreamExt, stream};
 use k8s_openapi::api::core::v1::Pod as KubePod;
 use serde_json::json;
@@ -59,6 +59,12 @@ async fn delete(client: &Client, victim: &Pod, scheduler: &str) -> Result<(), Er
         "message": format!("{scheduler}: preempting to accommodate a higher priority pod"),
     });
     let patch = json!({"metadata": {"uid": victim.uid}, "status": {"conditions": [condition]}});
-    client.patch::<KubePod>(&victim.namespace, &victim.name, "status", PatchType::Strategic, &patch).await?;
-    client.delete::<KubePod>(&victim.namespace, &victim.name, &Deletion::of_uid(&victim.uid)).await
+    client
+        .namespaced::<KubePod>(&victim.namespace)
+        .patch_status(&victim.name, PatchType::Strategic, &patch)
+        .await?;
+    client
+        .namespaced::<KubePod>(&victim.namespace)
+        .delete_with(&victim.name, &DeleteParams::of_uid(&victim.uid))
+        .await
 }

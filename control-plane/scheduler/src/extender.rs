@@ -90,7 +90,11 @@ impl ExtenderCall {
     pub(crate) async fn run(self) -> Result<Verdict, String> {
         let Self { client, extenders, pod, mut nodes } = self;
         // Fetch the full Pod, which extenders need but the scheduler does not cache.
-        let whole = client.find::<KubePod>(&pod.namespace, &pod.name).await.map_err(|why| chain(&why))?;
+        let whole = client
+            .namespaced::<KubePod>(&pod.namespace)
+            .get_opt(&pod.name)
+            .await
+            .map_err(|why| chain(&why))?;
         let pod = whole.filter(|whole| refs::uid(whole) == pod.uid).ok_or("pod does not exist any more")?;
         let mut verdict = Verdict::default();
         for extender in &extenders {

@@ -251,7 +251,7 @@ pub trait SchedulerPlugin: Send + Sync + 'static {
 /// impl scheduler::Reserved for Prefetch {
 ///     async fn pre_bind(&mut self, client: &Client) -> Result<(), PluginError> {
 ///         let patch = serde_json::json!({"metadata": {"annotations": {"example.com/fetch": self.data}}});
-///         client.merge::<Node>("", &self.node, &patch).await?;
+///         client.all::<Node>().merge(&self.node, &patch).await?;
 ///         Ok(())
 ///     }
 /// }

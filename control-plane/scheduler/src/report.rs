@@ -137,9 +137,10 @@ async fn write(client: &Client, mut known: Arc<CachedPod>, report: &Report) -> R
         let patch =
             json!({"metadata": {"resourceVersion": known.metadata.resource_version}, "status": status});
         let (namespace, name) = (&known.pod.namespace, &known.pod.name);
-        match client.patch::<KubePod>(namespace, name, "status", PatchType::Strategic, &patch).await {
+        match client.namespaced::<KubePod>(namespace).patch_status(name, PatchType::Strategic, &patch).await {
             Err(error) if error.is_conflict() => {
-                let Ok(newer) = CachedPod::try_from(client.get::<KubePod>(namespace, name).await?) else {
+                let Ok(newer) = CachedPod::try_from(client.namespaced::<KubePod>(namespace).get(name).await?)
+                else {
                     break;
                 };
                 known = Arc::new(newer);

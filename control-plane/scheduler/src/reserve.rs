@@ -6,7 +6,6 @@
 
 use std::sync::Arc;
 
-use api::objects::PatchType;
 use client::{Error, ObjectKey, error::chain, refs};
 use k8s_openapi::api::{
     core::v1::Pod as KubePod,
@@ -82,7 +81,7 @@ impl Claims {
             reservation.uid = uid;
         }
         let key = &reservation.key;
-        let mut claim: ResourceClaim = self.client.get(&key.namespace, &key.name).await?;
+        let mut claim: ResourceClaim = self.client.namespaced(&key.namespace).get(&key.name).await?;
         if refs::uid(&claim) != reservation.uid || refs::is_terminating(&claim) {
             return Ok(Err(format!("claim {key} got deleted in the meantime")));
         }
@@ -122,11 +121,7 @@ impl Claims {
             let patch =
                 json!({"metadata": {"uid": pod.uid}, "status": {"extendedResourceClaimStatus": status}});
             // A conflict means that the pod was replaced, so retrying would never succeed.
-            match self
-                .client
-                .patch::<KubePod>(&pod.namespace, &pod.name, "status", PatchType::Merge, &patch)
-                .await
-            {
+            match self.client.namespaced::<KubePod>(&pod.namespace).merge_status(&pod.name, &patch).await {
                 Err(error) if error.is_conflict() => return Ok(Err(chain(&error))),
                 written => drop(written?),
             }
@@ -139,7 +134,9 @@ impl Claims {
     async fn create(&self, pod: &Pod, wanted: &ResourceClaim) -> Result<Option<String>, Error> {
         let key = ObjectKey::of(&wanted.metadata);
         let claim: ResourceClaim = match self.client.create(wanted).await {
-            Err(error) if error.is_already_exists() => self.client.get(&key.namespace, &key.name).await?,
+            Err(error) if error.is_already_exists() => {
+                self.client.namespaced(&key.namespace).get(&key.name).await?
+            }
             created => created?,
         };
         while self.device_claims.revision() < refs::revision(&claim.metadata) {
@@ -173,12 +170,13 @@ impl Claims {
     }
 
     async fn leave(&self, pod: &Pod, key: &ObjectKey) -> Result<ResourceClaim, Error> {
-        let claim: ResourceClaim = self.client.get(&key.namespace, &key.name).await?;
+        let claim: ResourceClaim = self.client.namespaced(&key.namespace).get(&key.name).await?;
         // Check that the pod is still unbound, because a binding request that got no response may have
         // succeeded.
         let known = self
             .client
-            .find::<KubePod>(&pod.namespace, &pod.name)
+            .namespaced::<KubePod>(&pod.namespace)
+            .get_opt(&pod.name)
             .await?
             .filter(|known| refs::uid(known) == pod.uid);
         if known.is_some_and(|known| known.spec.is_some_and(|spec| spec.node_name.is_some())) {
@@ -195,6 +193,6 @@ impl Claims {
     async fn write_status(&self, seen: &ResourceClaim, status: Value) -> Result<ResourceClaim, Error> {
         let meta = &seen.metadata;
         let patch = json!({"metadata": {"uid": meta.uid, "resourceVersion": meta.resource_version}, "status": status});
-        self.client.patch(refs::namespace(seen), refs::name(seen), "status", PatchType::Merge, &patch).await
+        self.client.namespaced(refs::namespace(seen)).merge_status(refs::name(seen), &patch).await
     }
 }

@@ -39,7 +39,10 @@ impl Cluster {
 
     async fn of(server: ControlPlane) -> Self {
         let admin = Administrator::new(server.pki(), server.address()).unwrap();
-        until(async || admin.client().get::<ConfigMap>("kube-public", "cluster-info").await.is_ok()).await;
+        until(async || {
+            admin.client().namespaced::<ConfigMap>("kube-public").get("cluster-info").await.is_ok()
+        })
+        .await;
         Self { server, admin }
     }
 
@@ -64,7 +67,8 @@ impl Cluster {
     }
 
     async fn membership(&self) -> Option<Value> {
-        let secret: Secret = self.server.client().find("kube-system", "kontiki-clusterset").await.unwrap()?;
+        let secret: Secret =
+            self.server.client().namespaced("kube-system").get_opt("kontiki-clusterset").await.unwrap()?;
         serde_json::from_slice(&secret.data?["membership.json"].0).ok()
     }
 
@@ -77,7 +81,7 @@ impl Cluster {
     fn as_user(&self, user: &str, group: &str) -> Remote {
         let (pki, urls) = (self.server.pki(), [self.server.url()]);
         let issued = pki.client(user, &[group]).unwrap();
-        let tls = ClientTls { ca: pki.ca().into(), cert: issued.certificate.into(), key: issued.key.into() };
+        let tls = ClientTls::new(pki.ca().into(), issued.certificate.into(), issued.key.into());
         Remote::connect(&urls, &tls).unwrap()
     }
 
@@ -122,12 +126,14 @@ async fn clusters_join_are_refused_leave_and_are_removed() {
             && error_text.contains("--cluster-cidr"),
         "{error_text}"
     );
-    assert!(overlapping.server.client().find::<Namespace>("", "kontiki-clusterset").await.unwrap().is_none());
+    assert!(
+        overlapping.server.client().all::<Namespace>().get_opt("kontiki-clusterset").await.unwrap().is_none()
+    );
 
     b.join("b", &hub, token.clone()).await.unwrap();
     until(async || b.members().await == ["a", "b"]).await;
     for (name, value) in [("cluster.clusterset.k8s.io", "b"), ("clusterset.k8s.io", "a")] {
-        assert_eq!(b.server.client().get::<ClusterProperty>("", name).await.unwrap().spec["value"], value);
+        assert_eq!(b.server.client().all::<ClusterProperty>().get(name).await.unwrap().spec["value"], value);
     }
     let error_text = overlapping.join("c", &hub, token).await.unwrap_err().to_string();
     assert!(error_text.contains("was used"), "{error_text}");
@@ -135,9 +141,10 @@ async fn clusters_join_are_refused_leave_and_are_removed() {
 
     assert_eq!(admin::leave(b.admin.client()).await.unwrap(), None);
     until(async || hub.members().await == ["a"]).await;
-    assert!(b.server.client().list::<ClusterProperty>("", "").await.unwrap().is_empty());
-    let roles =
-        async || b.server.client().list::<ClusterRole>("", "kontiki.io/plugin=clusterset").await.unwrap();
+    assert!(b.server.client().all::<ClusterProperty>().list().await.unwrap().is_empty());
+    let roles = async || {
+        b.server.client().all::<ClusterRole>().list_labeled("kontiki.io/plugin=clusterset").await.unwrap()
+    };
     until(async || roles().await.is_empty()).await;
 
     b.join("b", &hub, hub.token().await).await.unwrap();
@@ -145,14 +152,15 @@ async fn clusters_join_are_refused_leave_and_are_removed() {
     call(&stolen, "list", PROFILES, "kontiki-clusterset", Value::Null).await.unwrap();
     // Open watches are reauthorized as the user who opened them, so a cluster that later joins under the name
     // `b` must get a different user name.
-    let binding: RoleBinding = hub.server.client().get("clusterset-b", "member").await.unwrap();
+    let binding: RoleBinding = hub.server.client().namespaced("clusterset-b").get("member").await.unwrap();
     let subjects: Vec<String> = binding.subjects.unwrap().into_iter().map(|subject| subject.name).collect();
     assert_eq!(subjects, [format!("system:bootstrap:{}", &b.credential().await[..6])]);
     admin::remove(hub.admin.client(), "b").await.unwrap();
     until(async || b.membership().await.is_none()).await;
     let profiles = async || call(&stolen, "list", PROFILES, "kontiki-clusterset", Value::Null).await;
     until(async || profiles().await.is_err_and(|status| status.code == 401)).await;
-    until(async || hub.server.client().find::<Namespace>("", "clusterset-b").await.unwrap().is_none()).await;
+    until(async || hub.server.client().all::<Namespace>().get_opt("clusterset-b").await.unwrap().is_none())
+        .await;
 
     admin::leave(hub.admin.client()).await.unwrap();
     assert!(hub.membership().await.is_none());
@@ -261,7 +269,7 @@ async fn the_hub_limits_what_a_member_exports_and_stores() {
     };
     let allow = async |list: &str| {
         let patch = json!({"metadata": {"annotations": {"multicluster.kontiki.io/export-namespaces": list}}});
-        hub.server.client().merge::<Namespace>("", "clusterset-b", &patch).await.unwrap();
+        hub.server.client().all::<Namespace>().merge("clusterset-b", &patch).await.unwrap();
     };
     until(async || export("bank.web").await.is_ok()).await;
 
@@ -427,14 +435,14 @@ async fn a_credential_is_renewed_and_an_expired_one_can_be_replaced() {
     let (first, client) = (b.credential().await, hub.admin.client());
     let name = format!("bootstrap-token-{}", &first[..6]);
     let days_left = async || {
-        let data = client.get::<Secret>("kube-system", &name).await.unwrap().data.unwrap();
+        let data = client.namespaced::<Secret>("kube-system").get(&name).await.unwrap().data.unwrap();
         let expires: jiff::Timestamp = String::from_utf8_lossy(&data["expiration"].0).parse().unwrap();
         expires.duration_since(client::clock::now()).as_hours() / 24
     };
     let expire_in = async |hours: i64| {
         let expires = client::clock::now() + SignedDuration::from_hours(hours);
         let patch = json!({"stringData": {"expiration": format!("{expires:.0}")}});
-        client.merge::<Secret>("kube-system", &name, &patch).await.unwrap();
+        client.namespaced::<Secret>("kube-system").merge(&name, &patch).await.unwrap();
     };
     let is_accepted = async |token: &str| {
         call(&hub.connect(token), "list", WORKS, "clusterset-b", Value::Null).await.is_ok()
@@ -453,7 +461,7 @@ async fn a_credential_is_renewed_and_an_expired_one_can_be_replaced() {
     let token = hub.admin.token_for(Some("b".into()), SignedDuration::from_hours(1)).await.unwrap();
     b.join("b", &hub, token).await.unwrap();
     until(async || is_accepted(&b.credential().await).await).await;
-    assert!(client.find::<Secret>("kube-system", &name).await.unwrap().is_none());
+    assert!(client.namespaced::<Secret>("kube-system").get_opt(&name).await.unwrap().is_none());
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -463,11 +471,11 @@ async fn a_member_ignores_forged_cluster_info_and_still_follows_a_ca_rotation() 
     let (hub, b) = (Cluster::hub().await, Cluster::start("10.202.0.0/16").await);
     let (client, pki) = (hub.server.client(), hub.server.pki());
     let forge = async |field: &str, value: Value| {
-        let stored: ConfigMap = client.get("kube-public", "cluster-info").await.unwrap();
+        let stored: ConfigMap = client.namespaced("kube-public").get("cluster-info").await.unwrap();
         let mut settings: Value = serde_json::from_str(&stored.data.unwrap()["settings"]).unwrap();
         settings[field] = value;
         let patch = json!({"data": {"settings": settings.to_string()}});
-        client.merge::<ConfigMap>("kube-public", "cluster-info", &patch).await.unwrap();
+        client.namespaced::<ConfigMap>("kube-public").merge("cluster-info", &patch).await.unwrap();
     };
     let access = async || b.membership().await.unwrap()["hub"].clone();
     forge("ca", json!([pki.ca(), b.server.pki().ca()].concat())).await;

@@ -117,7 +117,7 @@ impl Cluster {
                 .map_err(|_| Error::Timeout("a server to be ready"))??;
             let client = &server.client();
             let read = move || async move {
-                timeout(limits::PROBE_MAX, client.list::<Namespace>("", "")).await.ok()?.ok()
+                timeout(limits::PROBE_MAX, client.all::<Namespace>().list()).await.ok()?.ok()
             };
             wait_for("a server to catch up", read).await?;
             backends.push(server.address());

@@ -13,7 +13,7 @@ const NAMESPACE: &str = "kube-system";
 /// Reads a Lease with a list request, because the server treats a `get` as a sign of a competing leader
 /// election candidate.
 async fn observe(client: &Client, name: &str) -> Option<LeaseSpec> {
-    let leases = client.list::<Lease>(NAMESPACE, "").await.ok()?;
+    let leases = client.namespaced::<Lease>(NAMESPACE).list().await.ok()?;
     leases.into_iter().find(|lease| lease.metadata.name.as_deref() == Some(name))?.spec
 }
 
@@ -37,14 +37,14 @@ async fn a_lone_server_skips_renewals_until_a_rival_reads_or_takes_the_lease() {
         &tokio::join!(wait_until_idle(client, read), wait_until_idle(client, taken));
 
     let renewed = move || async move {
-        let lease = client.get::<Lease>(NAMESPACE, read).await.ok()?;
+        let lease = client.namespaced::<Lease>(NAMESPACE).get(read).await.ok()?;
         lease.spec.filter(|spec| spec.renew_time != before_read.renew_time)
     };
     let renewed = wait_for("a renewal", renewed).await.unwrap();
     assert_eq!(renewed.lease_transitions, before_read.lease_transitions);
 
     let takeover = json!({"spec": {"holderIdentity": "rival", "leaseDurationSeconds": 1}});
-    client.merge::<Lease>(NAMESPACE, taken, &takeover).await.unwrap();
+    client.namespaced::<Lease>(NAMESPACE).merge(taken, &takeover).await.unwrap();
     let regained = move || async move {
         observe(client, taken).await.filter(|spec| spec.lease_transitions > before_taken.lease_transitions)
     };

@@ -51,7 +51,7 @@ impl Nodes {
         if count > 0 {
             let client = &servers[0].client();
             let are_ready = move || async move {
-                let nodes = client.list::<Node>("", "").await.ok()?;
+                let nodes = client.all::<Node>().list().await.ok()?;
                 (nodes.iter().filter(|node| takes_pods(node)).count() >= count as usize).then_some(())
             };
             wait_for("the nodes to be ready", are_ready).await?;

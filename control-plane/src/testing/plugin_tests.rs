@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use client::{driver::After, typed::Deletion};
+use client::driver::After;
 use http_body_util::BodyExt as _;
 use k8s_openapi::api::{
     core::v1::Secret,
@@ -35,7 +35,7 @@ impl Plugin for Cleaner {
 
 async fn reconcile(secret: Arc<Secret>, context: Context) -> Result<After, client::Error> {
     if secret.metadata.name.as_deref() == Some("stale") {
-        context.client.delete::<Secret>("default", "stale", &Deletion::default()).await?;
+        context.client.namespaced::<Secret>("default").delete("stale").await?;
     }
     Ok(After::Change)
 }
@@ -79,5 +79,5 @@ async fn a_plugin_names_each_permission_that_rbac_denies_until_it_is_granted() {
         grant(&admin, verb).await;
     }
     wait_for_health(&rest, 200, "[+]cleaner ok").await;
-    assert!(admin.find::<Secret>("default", "stale").await.unwrap().is_none());
+    assert!(admin.namespaced::<Secret>("default").get_opt("stale").await.unwrap().is_none());
 }

@@ -96,7 +96,7 @@ pub(crate) async fn publish(
             node.metadata.labels.iter().any(|labels| labels.contains_key(BUILT_IN_NETWORK)) != is_built_in
                 || key.is_some() && public_key(&node) != key
         });
-        if is_outdated && let Err(why) = client.merge::<Node>("", own, &patch).await {
+        if is_outdated && let Err(why) = client.all::<Node>().merge(own, &patch).await {
             warn!(error = chain(&why), "the node's network settings could not be published");
         }
         _ = tokio::time::timeout(RESYNC, changes.next_batch()).await;

@@ -133,7 +133,7 @@ impl RemoteNodes {
                 resync_at = Instant::now() + RESYNC;
             }
             let clusters = maps.protected(&REMOTE_NODES).as_ref().map(remote_nodes::read);
-            let node = own.find("", &self.name);
+            let node = own.by_name(&self.name);
             let plan = self.plan(clusters.as_ref().unwrap_or(&Clusters::new()), node.as_deref());
             let closed = self.close(&plan);
             self.probes.set(&plan, closed.clone());
@@ -261,11 +261,11 @@ async fn publish(
     let name = client::refs::name(&*node);
     let key = status.as_ref().and_then(|status| status.public_key.as_deref());
     if client::neighbors::annotation(&node.metadata, PUBLIC_KEY) != key {
-        client.merge::<Node>("", name, &json!({"metadata": {"annotations": {PUBLIC_KEY: key}}})).await?;
+        client.all::<Node>().merge(name, &json!({"metadata": {"annotations": {PUBLIC_KEY: key}}})).await?;
     }
     if let Some(condition) = condition(&node, status.as_ref()) {
         let patch = json!({"status": {"conditions": [condition]}});
-        client.patch::<Node>("", name, "status", PatchType::Strategic, &patch).await?;
+        client.all::<Node>().patch_status(name, PatchType::Strategic, &patch).await?;
     }
     Ok(())
 }

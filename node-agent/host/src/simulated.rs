@@ -158,7 +158,7 @@ async fn simulate(options: &Options, stop: &CancellationToken) -> Result<(), Err
             tokio::time::sleep_until(started_at + START_PAUSE * index).await;
             // This first request opens the node's connection. If it fails, the agent retries later and logs
             // the error.
-            let found = Client::new(Arc::clone(&objects)).find::<Node>("", machine.name()).await;
+            let found = Client::new(Arc::clone(&objects)).all::<Node>().get_opt(machine.name()).await;
             refuse_real(found.ok().flatten().as_ref())?;
             Ok::<_, Error>((index, machine, objects))
         }

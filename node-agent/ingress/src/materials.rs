@@ -116,8 +116,7 @@ impl Materials {
         // Escape the name, so that a comma cannot inject terms into the selector.
         let name = name.replace('\\', "\\\\").replace(',', "\\,").replace('=', "\\=");
         let fields = format!("metadata.name={name}");
-        let informer =
-            informers.select::<K>(Selection { namespace: namespace.clone(), fields, ..Selection::default() });
+        let informer = informers.select::<K>(Selection::of_fields(&fields).within(namespace));
         let changed = Arc::clone(&self.changed);
         informer.on_change(move |_| changed.notify_one());
         informer

@@ -324,8 +324,12 @@ fn create_service(client: &Client, protocol: &str) {
 
 fn set_endpoint(client: &Client, address: IpAddr) {
     let patch: Value = json!({"endpoints": [{"addresses": [address]}]});
-    block_on(client.merge::<EndpointSlice>("default", &Family::of(address).name().to_lowercase(), &patch))
-        .unwrap();
+    block_on(
+        client
+            .namespaced::<EndpointSlice>("default")
+            .merge(&Family::of(address).name().to_lowercase(), &patch),
+    )
+    .unwrap();
 }
 
 #[test]
@@ -498,7 +502,8 @@ fn a_local_traffic_policy_refuses_only_external_clients_of_a_node_without_endpoi
     let balanced: [IpAddr; 2] = ["203.0.113.1", "2001:db8::1"].map(|address| address.parse().unwrap());
     let spec = json!({"externalTrafficPolicy": "Local", "type": "LoadBalancer"});
     let status = json!({"loadBalancer": {"ingress": balanced.map(|ip| json!({"ip": ip}))}});
-    block_on(client.merge::<Service>("default", "s", &json!({"spec": spec, "status": status}))).unwrap();
+    block_on(client.namespaced::<Service>("default").merge("s", &json!({"spec": spec, "status": status})))
+        .unwrap();
     for ((family, node), balanced) in FAMILIES.into_iter().zip(&one.peer.addresses).zip(balanced) {
         set_endpoint(&client, two.pod_address(family));
         ip(&router, &format!("route add {balanced} via {node}"));

@@ -112,6 +112,6 @@ fn watch_as_the_network_does(informers: &Informers) {
     }
     // Real nodes exclude simulated nodes from their watch of peer Nodes. Include them here, so that the watch
     // load matches a real cluster of this size.
-    let peers = Selection { labels: client::peers::ADDRESSES_ONLY.into(), ..Selection::default() };
+    let peers = Selection::default().labels(client::peers::ADDRESSES_ONLY);
     informers.custom::<PartialObject>(&resource_of::<Node>(), peers);
 }

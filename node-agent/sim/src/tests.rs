@@ -2,7 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use client::{Client, fake, typed::Deletion};
+use client::{Client, fake};
 use k8s_openapi::api::core::v1::{ConfigMap, Namespace, Node, Pod};
 use parking_lot::Mutex;
 use serde_json::{Value, json};
@@ -35,7 +35,7 @@ impl Cluster {
         let node: Node = cluster.wait_for("", "n1", |_| true).await;
         assert!(node.metadata.labels.as_ref().unwrap().contains_key(SIMULATED));
         assert!(!is_ready(&json!(node)), "it has no pod CIDR");
-        cluster.client.merge::<Node>("", "n1", &json!({"spec": {"podCIDR": "10.1.2.0/24"}})).await.unwrap();
+        cluster.client.all::<Node>().merge("n1", &json!({"spec": {"podCIDR": "10.1.2.0/24"}})).await.unwrap();
         cluster.wait_for::<Node>("", "n1", is_ready).await;
         cluster
     }
@@ -54,7 +54,12 @@ impl Cluster {
         check: impl Fn(&Value) -> bool,
     ) -> K {
         let find = async |_: &fake::Objects| {
-            self.client.find::<K>(namespace, name).await.unwrap().filter(|found| check(&json!(found)))
+            self.client
+                .scoped::<K>(namespace)
+                .get_opt(name)
+                .await
+                .unwrap()
+                .filter(|found| check(&json!(found)))
         };
         tokio::time::timeout(Duration::from_secs(50), self.objects.wait_for(find))
             .await
@@ -105,7 +110,7 @@ async fn containers_survive_an_agent_restart_but_not_power_loss() {
         .await;
     assert_eq!(pod["status"]["podIP"], "10.1.2.3");
 
-    cluster.client.delete::<Pod>("default", "p", &Deletion::default()).await.unwrap();
+    cluster.client.namespaced::<Pod>("default").delete("p").await.unwrap();
     tokio::time::sleep(Duration::from_secs(5)).await;
     assert!(cluster.machine.with(|state, _| state.sandboxes.is_empty()
         && state.containers.is_empty()
@@ -142,6 +147,6 @@ async fn a_pod_waits_for_its_config_map_and_follows_its_readiness_annotation() {
     cluster.client.create::<ConfigMap>(&typed(map)).await.unwrap();
     cluster.pod("p", is_ready).await;
     let never = json!({"metadata": {"annotations": {annotations::READY_AFTER: "never"}}});
-    cluster.client.merge::<Pod>("default", "p", &never).await.unwrap();
+    cluster.client.namespaced::<Pod>("default").merge("p", &never).await.unwrap();
     cluster.pod("p", |pod| !is_ready(pod)).await;
 }

@@ -228,7 +228,7 @@ impl Runner {
     /// first pass after its second pass.
     async fn accept(&self, task: &VolumeTask) -> bool {
         loop {
-            if let Ok(found) = self.shared.client.find::<VolumeTask>("", refs::name(task)).await {
+            if let Ok(found) = self.shared.client.all::<VolumeTask>().get_opt(refs::name(task)).await {
                 let found =
                     found.filter(|found| found.metadata.uid == task.metadata.uid && !found.is_finished());
                 let Some(found) = found else { return false };
@@ -320,7 +320,7 @@ impl Runner {
 
     async fn back_up(&self, task: &Spec, mode: Mode, transfer: &mut Transfer) -> Result<String, Error> {
         transfer.repository.clone_from(&task.volume);
-        let volume: Box<PersistentVolume> = Box::new(self.shared.client.get("", &task.volume).await?);
+        let volume: Box<PersistentVolume> = Box::new(self.shared.client.all().get(&task.volume).await?);
         let _permit = match mode {
             Mode::Live => self.moves.acquire().await.ok(),
             Mode::Consistent => {
@@ -348,7 +348,7 @@ impl Runner {
     /// Activates the staged copy, or the earlier copy with the epoch `from`.
     async fn activate(&self, task: &Spec, from: Option<u64>) -> Result<(), Error> {
         let client = &self.shared.client;
-        let volume = Arc::new(client.get::<PersistentVolume>("", &task.volume).await?);
+        let volume = Arc::new(client.all::<PersistentVolume>().get(&task.volume).await?);
         let (cluster, node) = (local::cluster_id(client).await?, task.node_name.clone());
         self.retry_while_in_use(task, move |directory, _, epoch| {
             directory.activate(&volume, epoch, from, cluster, node)

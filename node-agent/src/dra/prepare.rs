@@ -14,7 +14,7 @@ use crate::{checkpoint, limits::DRA_TIMEOUT, shared::Shared, spec, sys::socket::
 pub async fn prepare(shared: &Shared, pod: &Pod) -> Result<(), Error> {
     let (drivers, uid) = (&shared.dra, spec::uid(pod));
     for name in claim::names(pod)? {
-        let object = shared.client.get::<ResourceClaim>(spec::namespace(pod), name).await;
+        let object = shared.client.namespaced::<ResourceClaim>(spec::namespace(pod)).get(name).await;
         let object = object.map_err(|e| Error::Fetch(name.to_owned(), e))?;
         let mut claim = Claim::of(&object, pod)?;
         let mut clients = Vec::new();

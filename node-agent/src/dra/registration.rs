@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use api::objects::{ListOptions, Scope};
-use client::typed::{Deletion, resource_of};
+use client::typed::{DeleteParams, resource_of};
 use k8s_openapi::api::resource::v1::ResourceSlice;
 use proto::dra::dra_plugin_client::DraPluginClient;
 use tracing::{info, warn};
@@ -56,7 +56,7 @@ pub async fn deregister(shared: &Shared, socket: &Path) {
             return;
         }
         let (objects, options) = (shared.client.objects(), shared.client.write_options());
-        match objects.delete_collection(&scope, &selectors, Deletion::default().body(), options).await {
+        match objects.delete_collection(&scope, &selectors, DeleteParams::default().body(), options).await {
             Ok(()) => return,
             Err(error) => {
                 warn!(driver = name, %error, "the ResourceSlices of a deregistered DRA driver could not be deleted")

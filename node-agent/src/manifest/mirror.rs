@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use client::{Client, error::chain, typed::Deletion};
+use client::{Client, error::chain, typed::DeleteParams};
 use k8s_openapi::{
     api::core::v1::{Node, Pod, PodStatus},
     apimachinery::pkg::apis::meta::v1::OwnerReference,
@@ -53,8 +53,11 @@ pub fn plan(statics: &Pods, present: &[Arc<Pod>]) -> Plan {
 pub async fn apply(client: Client, node: String, plan: Plan) {
     for mirror in plan.delete {
         let uid = mirror.metadata.uid.as_deref().unwrap_or_default();
-        let deletion = Deletion { grace_seconds: Some(0), ..Deletion::of_uid(uid) };
-        let deleted = client.delete::<Pod>(spec::namespace(&mirror), spec::name(&mirror), &deletion).await;
+        let deletion = DeleteParams::of_uid(uid).grace_period(0);
+        let deleted = client
+            .namespaced::<Pod>(spec::namespace(&mirror))
+            .delete_with(spec::name(&mirror), &deletion)
+            .await;
         if let Err(error) = deleted
             && !error.is_not_found()
         {
@@ -64,7 +67,7 @@ pub async fn apply(client: Client, node: String, plan: Plan) {
     if plan.create.is_empty() {
         return;
     }
-    let owner = match client.get::<Node>("", &node).await {
+    let owner = match client.all::<Node>().get(&node).await {
         Ok(owner) => owner.metadata.uid.unwrap_or_default(),
         Err(error) => {
             return warn!(error = chain(&error), "mirror pods cannot be created yet");

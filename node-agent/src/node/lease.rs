@@ -123,7 +123,7 @@ async fn renew(shared: &Shared, is_owned: bool, unreachable: Option<String>) -> 
     if let Some(owner) = &owner {
         patch["metadata"]["ownerReferences"] = json!([owner]);
     }
-    match shared.client.merge::<Lease>(NAMESPACE, name, &patch).await {
+    match shared.client.namespaced::<Lease>(NAMESPACE).merge(name, &patch).await {
         Err(error) if error.is_not_found() => {}
         other => return other,
     }
@@ -142,7 +142,7 @@ async fn renew(shared: &Shared, is_owned: bool, unreachable: Option<String>) -> 
 
 async fn owner(shared: &Shared) -> Option<OwnerReference> {
     let name = &shared.options.node_name;
-    let uid = shared.client.get::<Node>("", name).await.ok()?.metadata.uid?;
+    let uid = shared.client.all::<Node>().get(name).await.ok()?.metadata.uid?;
     Some(super::owner_reference(name, &uid))
 }
 

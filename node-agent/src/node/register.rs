@@ -59,7 +59,7 @@ impl Registrar {
         info!(node = name, "registered");
         let label = Box::pin(async {
             let Some(patch) = deferred else { return };
-            while let Err(error) = shared.client.merge::<Node>("", name, &patch).await {
+            while let Err(error) = shared.client.all::<Node>().merge(name, &patch).await {
                 warn!(error = chain(&error), "the node's labels could not be written");
                 tokio::time::sleep(limits::STATUS_RETRY_MAX).await;
             }
@@ -125,11 +125,11 @@ impl Registrar {
                 // Null removes the annotation if the node no longer uses a cloud provider.
                 annotations[cloud::PROVIDED_NODE_IP] = cloud::provided_node_ip(options).into();
                 let patch = json!({"metadata": {"labels": labels, "annotations": annotations}});
-                if self.shared.client.merge::<Node>("", &options.node_name, &patch).await.is_ok() {
+                if self.shared.client.all::<Node>().merge(&options.node_name, &patch).await.is_ok() {
                     return Ok(None);
                 }
                 let required = json!({"metadata": {"annotations": annotations}});
-                self.shared.client.merge::<Node>("", &options.node_name, &required).await?;
+                self.shared.client.all::<Node>().merge(&options.node_name, &required).await?;
                 Ok(Some(patch))
             }
             Err(error) => Err(error),
@@ -161,7 +161,7 @@ impl Registrar {
         if due {
             let patch = json!({"status": diff(&before, &status)});
             let written: Node =
-                self.shared.client.patch("", &name, "status", PatchType::Strategic, &patch).await?;
+                self.shared.client.all().patch_status(&name, PatchType::Strategic, &patch).await?;
             debug!(node = name, ready, "wrote the node's status");
             self.written_revision = refs::revision(&written.metadata);
             *last = Some((status, inputs.now));
@@ -174,9 +174,9 @@ impl Registrar {
 
     /// Reads the Node's current status from the API.
     async fn fetch_status(&mut self, name: &str) -> Result<NodeStatus, client::Error> {
-        let node = match self.shared.own_node.find("", name) {
+        let node = match self.shared.own_node.by_name(name) {
             Some(node) if refs::revision(&node.metadata) >= self.written_revision => node,
-            _ => Arc::new(self.shared.client.get::<Node>("", name).await?),
+            _ => Arc::new(self.shared.client.all::<Node>().get(name).await?),
         };
         self.sync_pod_cidr(&node).await;
         let mut status = node.status.clone().unwrap_or_default();
@@ -186,7 +186,7 @@ impl Registrar {
             // capacity since it was read.
             let metadata = json!({"resourceVersion": node.metadata.resource_version});
             let patch = json!({"metadata": metadata, "status": {"allocatable": advertised}});
-            match self.shared.client.patch::<Node>("", name, "status", PatchType::Merge, &patch).await {
+            match self.shared.client.all::<Node>().merge_status(name, &patch).await {
                 Err(error) if !error.is_conflict() => return Err(error),
                 _ => {}
             }

@@ -3,7 +3,7 @@
 
 use std::{io, sync::Arc};
 
-use client::typed::Deletion;
+use client::DeleteParams;
 use k8s_openapi::api::{core::v1::Pod, node::v1::RuntimeClass};
 use tokio::sync::Mutex;
 use tokio_util::sync::CancellationToken;
@@ -141,7 +141,7 @@ async fn handler(shared: &Shared, pod: &Pod) -> cri::Result<String> {
     let Some(name) = spec::of(pod).runtime_class_name.as_deref().filter(|name| !name.is_empty()) else {
         return Ok(String::new());
     };
-    let class = shared.client.get::<RuntimeClass>("", name).await;
+    let class = shared.client.all::<RuntimeClass>().get(name).await;
     let failed = |e| cri::Error::new(cri::Kind::Failed, format!("failed to lookup RuntimeClass {name}: {e}"));
     class.map(|class| class.handler).map_err(failed)
 }
@@ -219,8 +219,9 @@ pub(super) async fn release_resources(shared: &Arc<Shared>, uid: &str) -> Result
 /// Deletes the pod from the API after its final status has been written.
 pub(super) async fn delete(shared: Arc<Shared>, pod: Arc<Pod>) -> Outcome {
     shared.reporter.flushed(spec::uid(&pod)).await;
-    let deletion = Deletion { grace_seconds: Some(0), ..Deletion::of_uid(spec::uid(&pod)) };
-    let outcome = shared.client.delete::<Pod>(spec::namespace(&pod), spec::name(&pod), &deletion).await;
+    let deletion = DeleteParams::of_uid(spec::uid(&pod)).grace_period(0);
+    let outcome =
+        shared.client.namespaced::<Pod>(spec::namespace(&pod)).delete_with(spec::name(&pod), &deletion).await;
     Outcome::Deleted(match outcome {
         // The pod was already deleted or replaced.
         Err(e) if e.is_not_found() || e.is_conflict() => Ok(()),

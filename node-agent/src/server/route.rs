@@ -106,7 +106,7 @@ impl Routes {
     ) -> Self {
         let by_name = Selection::of_fields(&format!("metadata.name={}", revocation::NAME));
         let informers = Informers::new(Arc::clone(shared.client.objects()), shutdown.clone());
-        let revoked = informers.select(Selection { namespace: revocation::NAMESPACE.to_owned(), ..by_name });
+        let revoked = informers.select(by_name.within(revocation::NAMESPACE));
         Self {
             shared,
             pods,

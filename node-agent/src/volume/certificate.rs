@@ -278,7 +278,7 @@ async fn create(
 ) -> Result<String, Error> {
     let node = shared.own_node.list().pop().ok_or(Error::NoNode)?;
     let account = spec::of(pod).service_account_name.as_deref().unwrap_or("default");
-    let account = shared.client.get::<ServiceAccount>(spec::namespace(pod), account).await?;
+    let account = shared.client.namespaced::<ServiceAccount>(spec::namespace(pod)).get(account).await?;
     let owner = json!({"apiVersion": "v1", "kind": "Pod", "name": spec::name(pod), "uid": spec::uid(pod)});
     let request = json!({
         "metadata": {"namespace": spec::namespace(pod), "generateName": "req-", "ownerReferences": [owner]},

@@ -197,16 +197,16 @@ async fn find(shared: &Shared, pod: &Pod, volume: &Volume, name: &str) -> Result
     let namespace = spec::namespace(pod);
     let faulty = |why| Error::Claim(namespace.to_owned(), name.to_owned(), why);
     let claim: PersistentVolumeClaim =
-        client.get(namespace, name).await.map_err(ClaimError::Fetch).map_err(faulty)?;
+        client.namespaced(namespace).get(name).await.map_err(ClaimError::Fetch).map_err(faulty)?;
     if volume.ephemeral.is_some() {
         volumes::check_owner(&claim, (namespace, spec::name(pod), spec::uid(pod)))?;
     }
     let bound = bound_volume(&claim).map_err(faulty)?;
     let fetch = |e| ClaimError::FetchVolume(bound.to_owned(), e);
-    let found: PersistentVolume = client.get("", bound).await.map_err(fetch).map_err(faulty)?;
+    let found: PersistentVolume = client.all().get(bound).await.map_err(fetch).map_err(faulty)?;
     check(&found, &claim).map_err(faulty)?;
     if found.spec.as_ref().is_some_and(|spec| spec.node_affinity.is_some()) {
-        let node: Node = client.get("", &shared.options.node_name).await.map_err(Error::FetchNode)?;
+        let node: Node = client.all().get(&shared.options.node_name).await.map_err(Error::FetchNode)?;
         // Pods that set `nodeName` bypass the scheduler's node affinity check.
         if !volumes::reaches(&found, spec::labels(&node.metadata)) {
             return Err(Error::NodeAffinity);

@@ -3,7 +3,6 @@
 mod driver;
 mod plugin;
 
-use client::typed::Deletion;
 use k8s_openapi::api::{
     core::v1::{Event, Node, Pod},
     resource::v1::ResourceClaim,
@@ -80,11 +79,10 @@ pub async fn a_claim_is_prepared_for_as_long_as_pods_use_it(stage: &mut Stage) {
             name == "two",
             "only a pod that the claim is reserved for gets it"
         );
-        let uid = stage.client.get::<Pod>("default", name).await.unwrap().metadata.uid;
+        let uid = stage.client.namespaced::<Pod>("default").get(name).await.unwrap().metadata.uid;
         consumers.push(json!({"resource": "pods", "name": name, "uid": uid}));
         let reserved = json!({"status": {"reservedFor": consumers}});
-        let merge = api::objects::PatchType::Merge;
-        stage.client.patch::<ResourceClaim>("default", "gpu", "status", merge, &reserved).await.unwrap();
+        stage.client.namespaced::<ResourceClaim>("default").merge_status("gpu", &reserved).await.unwrap();
         stage.wait_for_pod(name, "ready", ready).await;
         assert_eq!(stage.exec(name, "c", "echo $CLAIM; head -c 2 /dev/gpu | wc -c").await, "gpu\n2\n");
     }
@@ -94,7 +92,7 @@ pub async fn a_claim_is_prepared_for_as_long_as_pods_use_it(stage: &mut Stage) {
     // A restarted agent knows that the other pod still uses the claim, and can unprepare the claim even after
     // the ResourceClaim is deleted.
     stage.stop_agent().await;
-    stage.client.delete::<ResourceClaim>("default", "gpu", &Deletion::default()).await.unwrap();
+    stage.client.namespaced::<ResourceClaim>("default").delete("gpu").await.unwrap();
     stage.start_agent();
     remove(stage, &["one"]).await;
     assert!(driver.is_prepared("gpu"));
@@ -120,11 +118,11 @@ pub fn pod(resources: Value) -> Value {
 
 pub async fn remove(stage: &Stage, pods: &[&str]) {
     for name in pods {
-        stage.client.delete::<Pod>("default", name, &Deletion::default()).await.unwrap();
+        stage.client.namespaced::<Pod>("default").delete(name).await.unwrap();
     }
     for name in pods {
         let gone = async |stage: &Stage| {
-            stage.client.find::<Pod>("default", name).await.unwrap().is_none().then_some(())
+            stage.client.namespaced::<Pod>("default").get_opt(name).await.unwrap().is_none().then_some(())
         };
         stage.wait_for(&format!("{name} is gone"), gone).await;
     }
@@ -149,7 +147,7 @@ async fn register(stage: &Stage, plugin: &Plugin) -> DropGuard {
 
 async fn wait_for_devices(stage: &Stage, capacity: &str, allocatable: &str) {
     let find = async |stage: &Stage| {
-        let status = json!(stage.client.get::<Node>("", "n1").await.unwrap().status);
+        let status = json!(stage.client.all::<Node>().get("n1").await.unwrap().status);
         (status["capacity"][RESOURCE] == capacity && status["allocatable"][RESOURCE] == allocatable)
             .then_some(())
     };
@@ -158,7 +156,7 @@ async fn wait_for_devices(stage: &Stage, capacity: &str, allocatable: &str) {
 
 async fn wait_for_event(stage: &Stage, part: &str) {
     let find = async |stage: &Stage| {
-        let events = stage.client.list::<Event>("default", "").await.unwrap();
+        let events = stage.client.namespaced::<Event>("default").list().await.unwrap();
         events.into_iter().filter_map(|event| event.message).find(|message| message.contains(part))
     };
     stage.wait_for(part, find).await;

@@ -170,13 +170,17 @@ impl Stage {
     pub async fn wait_for_pod(&self, name: &str, what: &str, check: impl Fn(&Pod) -> bool) -> Pod {
         let deadline = Instant::now() + WAIT_TIMEOUT;
         loop {
-            let pod = self.client.find::<Pod>("default", name).await.unwrap();
+            let pod = self.client.namespaced::<Pod>("default").get_opt(name).await.unwrap();
             if let Some(pod) = pod.as_ref().filter(|p| check(p)) {
                 return pod.clone();
             }
             if Instant::now() > deadline {
-                let events =
-                    self.client.list::<k8s_openapi::api::core::v1::Event>("default", "").await.unwrap();
+                let events = self
+                    .client
+                    .namespaced::<k8s_openapi::api::core::v1::Event>("default")
+                    .list()
+                    .await
+                    .unwrap();
                 let events: Vec<_> = events.iter().map(|e| (&e.reason, &e.message)).collect();
                 panic!("{what}: not in time: {:#?} {events:#?}", pod.map(|p| p.status));
             }

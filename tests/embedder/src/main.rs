@@ -143,7 +143,8 @@ async fn the_scheduler_waits_for_the_disk(user: &User, name: &str) -> Result {
 }
 
 async fn the_controller_has_only_its_declared_permissions(term: &Context) -> Result {
-    let refusal = term.client.list::<Secret>("default", "").await.expect_err("it did not declare Secrets");
+    let refusal =
+        term.client.namespaced::<Secret>("default").list().await.expect_err("it did not declare Secrets");
     assert!(refusal.is(Reason::Forbidden), "{refusal:?}");
     println!("the controller may not read Secrets");
     Ok(())
@@ -152,7 +153,7 @@ async fn the_controller_has_only_its_declared_permissions(term: &Context) -> Res
 /// Checks that a running server rejects writes from a controller's former leadership term. A paused or
 /// partitioned leader may still believe that it leads, so the server itself must enforce the fencing.
 async fn the_old_term_cannot_write(old: &Context, new: &Context) -> Result {
-    let mut backup = new.client.get::<Backup>("default", "monday").await?;
+    let mut backup = new.client.namespaced::<Backup>("default").get("monday").await?;
     backup.status = Some(BackupStatus { started_by: "somebody else".into() });
     let former_leader = new.client.clone().fenced(old.fence().cloned());
     let refusal = former_leader.update_status(&backup).await.expect_err("its term is over");

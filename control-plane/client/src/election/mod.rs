@@ -407,7 +407,7 @@ impl Lock {
     }
 
     async fn read(&self) -> Result<Option<Lease>, Error> {
-        self.client.find(&self.options.namespace, &self.options.name).await
+        self.client.namespaced(&self.options.namespace).get_opt(&self.options.name).await
     }
 
     /// Renews the Lease until it is known to be lost.

@@ -10,7 +10,7 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 
 use super::*;
-use crate::{fake, typed::Deletion};
+use crate::fake;
 
 const MINUTE: Duration = Duration::from_secs(60);
 
@@ -114,11 +114,14 @@ impl Rig {
     }
 
     async fn is_reported(&self, term: &Term) -> bool {
-        starvation::is_reported(&self.client.get("kube-system", "x").await.unwrap(), &term.fence.holder)
+        starvation::is_reported(
+            &self.client.namespaced("kube-system").get("x").await.unwrap(),
+            &term.fence.holder,
+        )
     }
 
     async fn clear_holder(&self) {
-        let mut lease: Lease = self.client.get("kube-system", "x").await.unwrap();
+        let mut lease: Lease = self.client.namespaced("kube-system").get("x").await.unwrap();
         lease.spec.as_mut().unwrap().holder_identity = None;
         self.client.update(&lease).await.unwrap();
     }
@@ -161,7 +164,7 @@ async fn pausing_all_candidates_causes_no_failover() {
         rig.objects.fail_writes(1, api::Status::unavailable("no"));
         tokio::time::advance(MINUTE).await;
         assert!(rig.term_within(Duration::from_secs(7)).await.is_none());
-        let lease: Lease = rig.client.get("kube-system", "x").await.unwrap();
+        let lease: Lease = rig.client.namespaced("kube-system").get("x").await.unwrap();
         assert_eq!(transitions(&lease), 1);
         assert!(rig.term_within(Duration::from_secs(2)).await.is_none());
     }
@@ -253,7 +256,7 @@ async fn a_deleted_lease_does_not_revive_an_old_fence() {
     let mut rig = Rig::new();
     rig.candidate(1);
     let first = rig.term_within(MINUTE).await.unwrap();
-    rig.client.delete::<Lease>("kube-system", "x", &Deletion::default()).await.unwrap();
+    rig.client.namespaced::<Lease>("kube-system").delete("x").await.unwrap();
     assert_ne!(rig.term_within(MINUTE).await.unwrap().fence, first.fence);
 }
 

@@ -60,6 +60,22 @@ struct Report {
 }
 
 /// A handle for recording events. Cheap to clone.
+///
+/// Events are written in the background and can be dropped, so recording never blocks or fails.
+///
+/// ```
+/// # #[tokio::main] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// # use k8s_openapi::api::core::v1::{ConfigMap, Event};
+/// # let server = std::sync::Arc::new(kontiki_client::fake::Objects::new());
+/// # let context = kontiki_client::Context::new(server.clone(), "test", Default::default());
+/// # let map: ConfigMap = serde_json::from_str(r#"{"metadata": {"namespace": "shop", "name": "prices"}}"#)?;
+/// let recorder = context.recorder("pricing");
+/// recorder.warning(&map, "NoPrices", "The price list is empty");
+/// let events = context.client.namespaced::<Event>("shop");
+/// let event = server.wait_for(async |_| events.list().await.ok()?.pop()).await;
+/// assert_eq!(event.reason.as_deref(), Some("NoPrices"));
+/// # Ok(()) }
+/// ```
 #[derive(Clone)]
 pub struct Recorder {
     sender: mpsc::Sender<Box<Report>>,
@@ -67,6 +83,7 @@ pub struct Recorder {
 }
 
 /// Sends recorded events to the API server.
+#[doc(hidden)]
 pub struct Writer {
     reports: mpsc::Receiver<Box<Report>>,
     client: Client,
@@ -77,6 +94,7 @@ pub struct Writer {
 impl Recorder {
     /// Creates a recorder for a component, such as `deployment-controller`. `host` may be empty. The caller
     /// must run the returned writer.
+    #[doc(hidden)]
     pub fn new(client: Client, component: &str, host: &str) -> (Self, Writer) {
         let (sender, reports) = mpsc::channel(limits::EVENTS_PENDING_MAX);
         let writer =
@@ -230,7 +248,7 @@ impl Writer {
             json!({"count": event.count, "lastTimestamp": event.last_timestamp, "message": event.message});
         let meta = &event.metadata;
         let (namespace, name) = (meta.namespace.as_deref().unwrap_or(""), meta.name.as_deref().unwrap_or(""));
-        match self.client.merge::<Event>(namespace, name, &patch).await {
+        match self.client.namespaced::<Event>(namespace).merge(name, &patch).await {
             // The existing Event has expired, so recreate it.
             Err(error) if error.is_not_found() => self.client.create(event).await.map(|_| ()),
             other => other.map(|_| ()),
@@ -265,13 +283,13 @@ mod tests {
         }
         let event = objects
             .wait_for(async |_| {
-                let events = client.list::<Event>("ns", "").await.unwrap();
+                let events = client.namespaced::<Event>("ns").list().await.unwrap();
                 events.into_iter().find(|e| e.count == Some(3))
             })
             .await;
         assert_eq!(event.reason.as_deref(), Some("Pulled"));
         assert_eq!(event.source.unwrap().component.as_deref(), Some("tester"));
-        assert_eq!(client.list::<Event>("", "").await.unwrap().len(), 1);
+        assert_eq!(client.all::<Event>().list().await.unwrap().len(), 1);
     }
 
     #[tokio::test(start_paused = true)]
@@ -291,7 +309,7 @@ mod tests {
         }
         assert_eq!(objects.revision(), before);
         tokio::time::sleep(Duration::from_secs(10)).await;
-        let events = client.list::<Event>("ns", "").await.unwrap();
+        let events = client.namespaced::<Event>("ns").list().await.unwrap();
         assert_eq!(events.iter().filter_map(|event| event.count).sum::<i32>(), 4);
         assert_eq!((events.len(), objects.revision() - before), (3, 3));
     }
@@ -313,7 +331,7 @@ mod tests {
             recorder.normal(&pod, "Started", "text");
             shutdown.cancel();
             tokio::time::timeout(limits::EVENT_FLUSH_TIMEOUT * 2, task).await.unwrap().unwrap();
-            assert_eq!(client.list::<Event>("ns", "").await.unwrap().len(), written);
+            assert_eq!(client.namespaced::<Event>("ns").list().await.unwrap().len(), written);
         }
     }
 }

@@ -33,7 +33,7 @@ use tokio::sync::watch;
 
 use self::{select::Selectors, state::State};
 
-/// An in-memory API server. Clones share its state.
+/// An in-memory API server. Clones share its state. The [crate documentation](crate) has an example.
 #[derive(Clone)]
 pub struct Objects {
     shared: Arc<Shared>,
@@ -60,17 +60,20 @@ impl Objects {
     }
 
     /// Sets the response for raw reads of `path`. The query string is ignored.
+    #[doc(hidden)]
     pub fn set_response(&self, path: &str, response: Value) {
         self.shared.responses.lock().insert(path.to_owned(), response);
     }
 
     /// Adds a resource to discovery. By default, discovery lists common built-in kinds and the stored
     /// CustomResourceDefinitions.
+    #[doc(hidden)]
     pub fn serve(&self, resource: ApiResource) {
         self.shared.state.lock().served.push(resource);
     }
 
     /// Sets whether discovery of a group version fails, as if its aggregated API server were down.
+    #[doc(hidden)]
     pub fn fail_discovery(&self, group: &str, version: &str, fail: bool) {
         let failed = &mut self.shared.state.lock().failed;
         failed.retain(|one| one.group != group || one.version != version);
@@ -94,16 +97,19 @@ impl Objects {
     }
 
     /// Sets whether new watches fail with 503.
+    #[doc(hidden)]
     pub fn refuse_watches(&self, refuse: bool) {
         self.shared.state.lock().refuses_watches = refuse;
     }
 
     /// Sets whether new watches fail with 403.
+    #[doc(hidden)]
     pub fn forbid_watches(&self, forbid: bool) {
         self.shared.state.lock().forbids_watches = forbid;
     }
 
     /// Sets whether non-empty lists of a resource fail, as if its conversion webhook were down.
+    #[doc(hidden)]
     pub fn fail_conversion(&self, resource: &GroupVersionResource, fail: bool) {
         let unconvertible = &mut self.shared.state.lock().unconvertible;
         unconvertible.remove(resource);
@@ -116,6 +122,7 @@ impl Objects {
     }
 
     /// Subscribes to revision changes.
+    #[doc(hidden)]
     pub fn revisions(&self) -> watch::Receiver<u64> {
         self.shared.revision.subscribe()
     }

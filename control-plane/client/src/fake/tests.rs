@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use super::*;
 use crate::{
     Client,
-    typed::{Deletion, Propagation, resource_of},
+    typed::{DeleteParams, resource_of},
 };
 
 fn client() -> (Objects, Client) {
@@ -26,9 +26,16 @@ fn pod(value: Value) -> Pod {
 async fn a_stale_resource_version_and_a_foreign_uid_are_conflicts() {
     let (_, client) = client();
     let old = client.create(&pod(json!({"metadata": {"name": "a", "namespace": "ns"}}))).await.unwrap();
-    client.merge::<Pod>("ns", "a", &json!({"metadata": {"labels": {"x": "y"}}})).await.unwrap();
+    client.namespaced::<Pod>("ns").merge("a", &json!({"metadata": {"labels": {"x": "y"}}})).await.unwrap();
     assert!(client.update(&old).await.unwrap_err().is_conflict());
-    assert!(client.delete::<Pod>("ns", "a", &Deletion::of_uid("other")).await.unwrap_err().is_conflict());
+    assert!(
+        client
+            .namespaced::<Pod>("ns")
+            .delete_with("a", &DeleteParams::of_uid("other"))
+            .await
+            .unwrap_err()
+            .is_conflict()
+    );
     assert!(client.create(&old).await.unwrap_err().is_already_exists());
 }
 
@@ -55,22 +62,22 @@ async fn status_and_spec_update_separately_and_generation_tracks_the_spec() {
 async fn deletion_waits_for_finalizers_and_for_bound_pods() {
     let (_, client) = client();
     client.create(&pod(json!({"metadata": {"name": "a", "namespace": "ns"}}))).await.unwrap();
-    let foreground = Deletion { propagation: Some(Propagation::Foreground), ..Deletion::default() };
-    client.delete::<Pod>("ns", "a", &foreground).await.unwrap();
-    let held = client.get::<Pod>("ns", "a").await.unwrap();
+    let foreground = DeleteParams::foreground();
+    client.namespaced::<Pod>("ns").delete_with("a", &foreground).await.unwrap();
+    let held = client.namespaced::<Pod>("ns").get("a").await.unwrap();
     assert!(held.metadata.deletion_timestamp.is_some());
-    client.merge::<Pod>("ns", "a", &json!({"metadata": {"finalizers": null}})).await.unwrap();
-    assert!(client.find::<Pod>("ns", "a").await.unwrap().is_none());
+    client.namespaced::<Pod>("ns").merge("a", &json!({"metadata": {"finalizers": null}})).await.unwrap();
+    assert!(client.namespaced::<Pod>("ns").get_opt("a").await.unwrap().is_none());
 
     client.create(&pod(json!({"metadata": {"name": "b", "namespace": "ns"}}))).await.unwrap();
     let binding = Target::new(resource_of::<Pod>(), "ns", "b").subresource("binding");
     let body = bytes::Bytes::from_static(br#"{"target":{"name":"n"}}"#);
     client.objects().create(&binding, body, &Default::default()).await.unwrap();
-    client.delete::<Pod>("ns", "b", &Deletion::default()).await.unwrap();
-    assert!(client.get::<Pod>("ns", "b").await.unwrap().metadata.deletion_timestamp.is_some());
-    let now = Deletion { grace_seconds: Some(0), ..Deletion::default() };
-    client.delete::<Pod>("ns", "b", &now).await.unwrap();
-    assert!(client.find::<Pod>("ns", "b").await.unwrap().is_none());
+    client.namespaced::<Pod>("ns").delete("b").await.unwrap();
+    assert!(client.namespaced::<Pod>("ns").get("b").await.unwrap().metadata.deletion_timestamp.is_some());
+    let now = DeleteParams::default().grace_period(0);
+    client.namespaced::<Pod>("ns").delete_with("b", &now).await.unwrap();
+    assert!(client.namespaced::<Pod>("ns").get_opt("b").await.unwrap().is_none());
 }
 
 #[tokio::test]
@@ -78,15 +85,15 @@ async fn a_terminating_namespace_rejects_creates_and_is_deleted_once_finalized()
     let (_, client) = client();
     let namespace: Namespace = serde_json::from_value(json!({"metadata": {"name": "ns"}})).unwrap();
     client.create(&namespace).await.unwrap();
-    client.delete::<Namespace>("", "ns", &Deletion::default()).await.unwrap();
-    let mut ending = client.get::<Namespace>("", "ns").await.unwrap();
+    client.all::<Namespace>().delete("ns").await.unwrap();
+    let mut ending = client.all::<Namespace>().get("ns").await.unwrap();
     assert_eq!(ending.status.as_ref().unwrap().phase.as_deref(), Some("Terminating"));
     let refused =
         client.create(&pod(json!({"metadata": {"name": "a", "namespace": "ns"}}))).await.unwrap_err();
     assert!(refused.is(Reason::Forbidden) && refused.is_namespace_terminating());
     ending.spec.as_mut().unwrap().finalizers = None;
     client.replace(&ending, "finalize").await.unwrap();
-    assert!(client.find::<Namespace>("", "ns").await.unwrap().is_none());
+    assert!(client.all::<Namespace>().get_opt("ns").await.unwrap().is_none());
 }
 
 #[tokio::test]
@@ -97,8 +104,12 @@ async fn a_watch_resumes_and_selectors_turn_updates_into_adds_and_deletes() {
     let start = objects.revision();
     let map = json!({"metadata": {"name": "a", "namespace": "ns", "labels": {"k": "1"}}});
     client.create(&serde_json::from_value::<ConfigMap>(map).unwrap()).await.unwrap();
-    client.merge::<ConfigMap>("ns", "a", &json!({"metadata": {"labels": {"k": "2"}}})).await.unwrap();
-    client.delete::<ConfigMap>("ns", "a", &Deletion::default()).await.unwrap();
+    client
+        .namespaced::<ConfigMap>("ns")
+        .merge("a", &json!({"metadata": {"labels": {"k": "2"}}}))
+        .await
+        .unwrap();
+    client.namespaced::<ConfigMap>("ns").delete("a").await.unwrap();
     let scope = Scope { resource: resource_of::<ConfigMap>(), namespace: String::new() };
     for (selector, expect) in [("k=1", "AD"), ("k=2", "AD"), ("", "AMD"), ("k", "AMD"), ("!k", "")] {
         let options = WatchOptions {

@@ -17,6 +17,7 @@ use crate::limits;
 
 /// The client's TLS identity and trusted CA, in PEM format.
 #[derive(Clone, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct ClientTls {
     /// Certificates of the cluster CA.
     pub ca: Vec<u8>,
@@ -24,6 +25,13 @@ pub struct ClientTls {
     pub cert: Vec<u8>,
     /// The client certificate's private key.
     pub key: Vec<u8>,
+}
+
+impl ClientTls {
+    /// Trusts `ca`, and authenticates with the certificate `cert` and its private `key`.
+    pub fn new(ca: Vec<u8>, cert: Vec<u8>, key: Vec<u8>) -> Self {
+        Self { ca, cert, key }
+    }
 }
 
 impl std::fmt::Debug for ClientTls {

@@ -54,17 +54,15 @@ use crate::{limits, metrics::Requests};
 
 /// A gRPC client for remote API servers. Cheap to clone.
 ///
-/// ```no_run
-/// use api::objects::Objects as _;
-/// use kontiki_client::grpc::Remote;
+/// A request fails if no server is reachable, or if a server does not respond within 30 seconds.
 ///
-/// # async fn example() -> Result<(), Box<dyn std::error::Error>> {
-/// let remote = Remote::infer()?;
-/// for served in remote.discover().await?.preferred() {
-///     println!("{} in {}", served.kind, served.api_version());
-/// }
-/// # Ok(())
-/// # }
+/// ```no_run
+/// # #[tokio::main] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// # use k8s_openapi::api::core::v1::Node;
+/// # use kontiki_client::{Client, grpc::Remote};
+/// let client = Client::new(std::sync::Arc::new(Remote::infer()?));
+/// println!("{} nodes", client.all::<Node>().list().await?.len());
+/// # Ok(()) }
 /// ```
 #[derive(Clone)]
 pub struct Remote {
@@ -115,6 +113,7 @@ impl Remote {
 
     /// Creates a client for these `https://host:port` addresses. Connections open on first use, so an
     /// unreachable server is not an error here.
+    #[doc(hidden)]
     pub fn connect(endpoints: &[String], tls: &ClientTls) -> Result<Self, ConnectError> {
         let endpoints = Endpoints::connect(endpoints, Some(tls), |endpoint| endpoint.connect_lazy())?;
         Ok(Self::of(endpoints))
@@ -122,32 +121,38 @@ impl Remote {
 
     /// Like [`Self::connect`], but without TLS and with channels created by `dial`, such as for a simulated
     /// network.
+    #[doc(hidden)]
     pub fn connect_with(endpoints: &[String], dial: fn(Endpoint) -> Channel) -> Result<Self, ConnectError> {
         Ok(Self::of(Endpoints::connect(endpoints, None, dial)?))
     }
 
     /// Creates a client on an existing channel, such as an in-process one.
+    #[doc(hidden)]
     pub fn from_channel(channel: Channel) -> Self {
         Self::of(Endpoints::of_channels(vec![channel]))
     }
 
     /// Updates the server list and the TLS credentials. A changed certificate closes the current connection.
+    #[doc(hidden)]
     pub fn replace(&self, endpoints: &[String], tls: &ClientTls) -> Result<(), ConnectError> {
         self.endpoints.replace(endpoints, tls)
     }
 
     /// Reports that the machine at `ip` is unreachable. If it hosts the current server, reads and watches
     /// fail over without waiting for the keepalive timeout.
+    #[doc(hidden)]
     pub fn avoid(&self, ip: std::net::IpAddr) {
         self.endpoints.avoid(ip);
     }
 
     /// Returns the request metrics of all clients that share these connections.
+    #[doc(hidden)]
     pub fn metrics(&self) -> Requests {
         self.requests.clone()
     }
 
     /// Records this client's request metrics in `requests`, which may be shared.
+    #[doc(hidden)]
     pub fn counted_in(self, requests: Requests) -> Self {
         Self { requests, ..self }
     }

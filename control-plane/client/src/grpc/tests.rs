@@ -16,10 +16,7 @@ use serde_json::json;
 use tonic::{Request, Response, Streaming, transport::Endpoint};
 
 use super::*;
-use crate::{
-    Client, fake,
-    typed::{Deletion, resource_of},
-};
+use crate::{Client, fake, typed::resource_of};
 
 struct Server(fake::Objects, Arc<ServerState>);
 
@@ -221,17 +218,17 @@ async fn every_verb_round_trips() {
     let client = Client::new(Arc::new(Remote::from_channel(channel)));
     let created = client.create_many(&[config("a"), config("b"), config("a")]).await.unwrap();
     assert!(created[0].is_ok() && created[1].is_ok() && created[2].as_ref().unwrap_err().is_already_exists());
-    assert_eq!(client.list::<ConfigMap>("ns", "").await.unwrap().len(), 2);
+    assert_eq!(client.namespaced::<ConfigMap>("ns").list().await.unwrap().len(), 2);
     let scope = Scope { resource: resource_of::<ConfigMap>(), namespace: String::new() };
     let from = |rv: &str| WatchOptions { resource_version: rv.into(), ..WatchOptions::default() };
     let mut events = client.objects().watch(&scope, &from("1")).await.unwrap();
     assert!(matches!(events.next().await, Some(Ok(api::objects::WatchEvent::Added(_)))));
-    let mut a = client.get::<ConfigMap>("ns", "a").await.unwrap();
+    let mut a = client.namespaced::<ConfigMap>("ns").get("a").await.unwrap();
     a.data = Some([("k".to_owned(), "v".to_owned())].into());
     client.update(&a).await.unwrap();
     assert!(client.update(&a).await.unwrap_err().is_conflict());
-    client.merge::<ConfigMap>("ns", "b", &json!({"data": {"k": "w"}})).await.unwrap();
-    client.delete::<ConfigMap>("ns", "b", &Deletion::default()).await.unwrap();
+    client.namespaced::<ConfigMap>("ns").merge("b", &json!({"data": {"k": "w"}})).await.unwrap();
+    client.namespaced::<ConfigMap>("ns").delete("b").await.unwrap();
     let mut trace = String::new();
     for _ in 0..3 {
         trace.push(match events.next().await.unwrap().unwrap() {
@@ -241,10 +238,10 @@ async fn every_verb_round_trips() {
         });
     }
     assert_eq!(trace, "MMD");
-    assert!(client.get::<ConfigMap>("ns", "b").await.unwrap_err().is_not_found());
+    assert!(client.namespaced::<ConfigMap>("ns").get("b").await.unwrap_err().is_not_found());
     let write = WriteOptions::default();
     client.objects().delete_collection(&scope, &ListOptions::default(), Bytes::new(), &write).await.unwrap();
-    assert!(client.list::<ConfigMap>("", "").await.unwrap().is_empty());
+    assert!(client.all::<ConfigMap>().list().await.unwrap().is_empty());
     objects.compact();
     let mut expired = client.objects().watch(&scope, &from("1")).await.unwrap();
     assert!(expired.next().await.unwrap().unwrap_err().is(api::Reason::Expired));
@@ -262,7 +259,7 @@ async fn calls_and_unsent_writes_fail_over_from_a_dead_server() {
     let remote = Remote::of(Endpoints::of_channels(channels));
     let client = Client::new(Arc::new(remote));
     client.create(&config("a")).await.unwrap();
-    assert_eq!(client.list::<ConfigMap>("ns", "").await.unwrap().len(), 1);
+    assert_eq!(client.namespaced::<ConfigMap>("ns").list().await.unwrap().len(), 1);
 }
 
 #[tokio::test]
@@ -323,7 +320,7 @@ impl Narrow {
 
     async fn set(&self, name: &str, value: String) {
         let client = Client::new(Arc::new(self.objects.clone()));
-        client.merge::<ConfigMap>("ns", name, &json!({"data": {"k": value}})).await.unwrap();
+        client.namespaced::<ConfigMap>("ns").merge(name, &json!({"data": {"k": value}})).await.unwrap();
     }
 }
 

@@ -28,25 +28,35 @@ use crate::{
     typed::{Object, resource_of},
 };
 
-/// Restricts the objects that an informer watches. Empty fields match everything.
+/// Restricts the objects that an informer watches. The default matches all objects.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+#[must_use]
+#[non_exhaustive]
 pub struct Selection {
-    /// Namespace.
-    pub namespace: String,
-    /// Label selector.
-    pub labels: String,
-    /// Field selector.
-    pub fields: String,
+    pub(crate) namespace: String,
+    pub(crate) labels: String,
+    pub(crate) fields: String,
 }
 
 impl Selection {
+    /// Restricts the selection to one namespace.
+    pub fn within(self, namespace: &str) -> Self {
+        Self { namespace: namespace.to_owned(), ..self }
+    }
+
+    /// Sets the label selector, such as `app=web`.
+    pub fn labels(self, selector: &str) -> Self {
+        Self { labels: selector.to_owned(), ..self }
+    }
+
     /// Selects objects by a field selector, such as `spec.nodeName=n1`.
     pub fn of_fields(fields: &str) -> Self {
         Self { fields: fields.to_owned(), ..Self::default() }
     }
 }
 
-/// A shared informer factory that starts each informer on first use. Cheap to clone.
+/// A shared informer factory that starts each informer on first use. Cheap to clone. See [`Informer`] for an
+/// example.
 #[derive(Clone)]
 pub struct Informers {
     shared: Arc<Factory>,
@@ -103,6 +113,7 @@ impl Informers {
 
     /// Creates a factory whose informers relist every `period` instead of watching. This avoids occupying one
     /// of the connection's limited streams.
+    #[doc(hidden)]
     pub fn polling(objects: Arc<dyn Objects>, shutdown: CancellationToken, period: Duration) -> Self {
         Self::with(objects, shutdown, Some(period))
     }
@@ -149,12 +160,14 @@ impl Informers {
     /// Like [`Self::separate`], but for resources served by aggregated API servers. Their resource versions
     /// are unrelated to the cluster's, so a new leader does not wait for these informers to reach the
     /// revision at which it was elected.
+    #[doc(hidden)]
     pub fn aggregated(&self) -> Self {
         Self { term: self.term.clone().map(|term| Term { revision: 0, ..term }), ..self.separate() }
     }
 
     /// Stops the unfiltered `K` informer of a resource that is no longer served. This affects all of its
     /// users; see [`Informer::is_stopped`]. Requesting it again starts a new informer.
+    #[doc(hidden)]
     pub fn stop<K: Cached>(&self, resource: &GroupVersionResource) {
         let informer_key = (TypeId::of::<K>(), resource.clone(), Selection::default());
         let Some(informer) = self.shared.running.lock().remove(&informer_key) else { return };

@@ -1,5 +1,3 @@
-//! Informers.
-//!
 //! Informers: local caches of a resource, kept up to date by list and watch.
 //!
 //! This module watches and indexes a resource, independent of its consumers. A broken watch resumes from the
@@ -59,7 +57,12 @@ pub struct ObjectKey {
 }
 
 impl ObjectKey {
-    /// Creates a key.
+    /// Creates the key of a cluster-scoped object.
+    pub fn cluster(name: &str) -> Self {
+        Self::new("", name)
+    }
+
+    /// Creates the key of a namespaced object.
     pub fn new(namespace: &str, name: &str) -> Self {
         Self { namespace: namespace.to_owned(), name: name.to_owned() }
     }
@@ -211,6 +214,24 @@ struct Shared {
 }
 
 /// A local cache of one resource. Clones are cheap and share the cache.
+///
+/// Reads never fail, but can be stale. The informer retries failed requests with backoff, so
+/// [`wait_synced`](Self::wait_synced) does not complete while the server is unreachable or denies access.
+///
+/// ```
+/// # #[tokio::main] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// # use k8s_openapi::api::core::v1::ConfigMap;
+/// # use kontiki_client::informer::Selection;
+/// # let server = std::sync::Arc::new(kontiki_client::fake::Objects::new());
+/// # let context = kontiki_client::Context::new(server.clone(), "test", Default::default());
+/// # let map: ConfigMap = serde_json::from_str(r#"{"metadata": {"namespace": "shop", "name": "prices"}}"#)?;
+/// let maps = context.informers.select::<ConfigMap>(Selection::default().within("shop"));
+/// let mut changes = maps.changes();
+/// context.client.create(&map).await?;
+/// assert_eq!(changes.next().await.name, "prices");
+/// assert!(maps.find("shop", "prices").is_some());
+/// # Ok(()) }
+/// ```
 pub struct Informer<K> {
     shared: Arc<Shared>,
     /// Handlers registered through this handle are removed when this leadership term ends.
@@ -228,6 +249,11 @@ impl<K: Cached> Informer<K> {
     /// Looks up an object by key.
     pub fn get(&self, key: &ObjectKey) -> Option<Arc<K>> {
         self.shared.store.read().get(key).map(typed)
+    }
+
+    /// Looks up a cluster-scoped object.
+    pub fn by_name(&self, name: &str) -> Option<Arc<K>> {
+        self.find("", name)
     }
 
     /// Looks up an object by namespace and name.
@@ -262,11 +288,13 @@ impl<K: Cached> Informer<K> {
     }
 
     /// Returns the number of objects indexed under `value`.
+    #[doc(hidden)]
     pub fn index_len(&self, index: &'static str, value: &str) -> usize {
         self.shared.store.read().index_len(index, value)
     }
 
     /// Returns all values in the index.
+    #[doc(hidden)]
     pub fn index_values(&self, index: &'static str) -> BTreeSet<String> {
         self.shared.store.read().index_values(index)
     }
@@ -274,6 +302,7 @@ impl<K: Cached> Informer<K> {
     /// Sets a deduplication hook. `share` is called for each incoming object with its previous state and with
     /// each neighbor in name order. It saves memory by making the first argument reuse equal parts of the
     /// second.
+    #[doc(hidden)]
     pub fn share_with(&self, share: impl Fn(&mut K, &K) + Send + Sync + 'static) {
         let share = move |object: &mut dyn Stored, other: &dyn Stored| {
             let object: &mut dyn Any = object;
@@ -285,6 +314,7 @@ impl<K: Cached> Informer<K> {
     /// Sets a fast-path decoder, which receives an object's JSON and the cached object with the same name.
     /// The decoder must return the same result as regular deserialization, or `None` to fall back to regular
     /// deserialization.
+    #[doc(hidden)]
     pub fn decode_with(&self, decode: impl Fn(&str, Option<&K>) -> Option<K> + Send + Sync + 'static) {
         let decode = move |json: &str, previous: Option<Arc<dyn Stored>>| -> Option<Arc<dyn Stored>> {
             let object = decode(json, previous.as_ref().map(|previous| typed_ref::<K>(&**previous)))?;
@@ -295,6 +325,7 @@ impl<K: Cached> Informer<K> {
 
     /// Uses a longer retry backoff while the resource is not installed. Intended for custom resources that
     /// every node watches but most clusters lack.
+    #[doc(hidden)]
     pub fn usually_absent(self) -> Self {
         self.shared.is_usually_absent.store(true, Ordering::Relaxed);
         self
@@ -302,6 +333,7 @@ impl<K: Cached> Informer<K> {
 
     /// If the resource was not installed, retries immediately and resets the backoff. Call this when CRDs
     /// change.
+    #[doc(hidden)]
     pub fn retry_if_absent(&self) {
         self.shared.maybe_installed.notify_one();
     }
@@ -318,6 +350,7 @@ impl<K: Cached> Informer<K> {
 
     /// Whether [`Informers::stop`] has stopped this informer. Its cache remains readable but is no longer
     /// updated.
+    #[doc(hidden)]
     pub fn is_stopped(&self) -> bool {
         self.shared.stop.is_cancelled()
     }
@@ -334,6 +367,7 @@ impl<K: Cached> Informer<K> {
     }
 
     /// Like [`Self::on_change`], but skips the existing objects.
+    #[doc(hidden)]
     pub fn on_later_change(&self, handler: impl Fn(&Change<K>) + Send + Sync + 'static) {
         self.listen(Box::new(handler), false);
     }
@@ -345,6 +379,7 @@ impl<K: Cached> Informer<K> {
     }
 
     /// Like [`Self::changes`], but skips the existing keys. For subscribers that list all objects afterward.
+    #[doc(hidden)]
     pub fn later_changes(&self) -> Changes {
         self.shared.collect_changes(self.term.clone(), false)
     }

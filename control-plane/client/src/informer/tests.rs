@@ -5,7 +5,7 @@ use serde_json::json;
 use tokio_util::sync::CancellationToken;
 
 use super::*;
-use crate::{Client, fake, typed::Deletion};
+use crate::{Client, fake};
 
 fn config(name: &str) -> ConfigMap {
     serde_json::from_value(json!({"metadata": {"name": name, "namespace": "ns"}})).unwrap()
@@ -50,8 +50,8 @@ async fn the_store_follows_and_handlers_see_every_change_in_order() {
     });
     let mut changes = rig.informer.changes();
     rig.client.create(&config("b")).await.unwrap();
-    rig.client.merge::<ConfigMap>("ns", "a", &json!({"data": {"k": "v"}})).await.unwrap();
-    rig.client.delete::<ConfigMap>("ns", "a", &Deletion::default()).await.unwrap();
+    rig.client.namespaced::<ConfigMap>("ns").merge("a", &json!({"data": {"k": "v"}})).await.unwrap();
+    rig.client.namespaced::<ConfigMap>("ns").delete("a").await.unwrap();
     wait_until(&mut changes, &rig.informer, &["b"]).await;
     let name = |n: &str| n.to_owned();
     let expect = [
@@ -74,7 +74,7 @@ async fn a_broken_watch_resumes_and_an_expired_one_relists() {
     rig.client.create(&config("b")).await.unwrap();
     wait_until(&mut changes, &rig.informer, &["a", "b"]).await;
     rig.objects.break_watches();
-    rig.client.delete::<ConfigMap>("ns", "a", &Deletion::default()).await.unwrap();
+    rig.client.namespaced::<ConfigMap>("ns").delete("a").await.unwrap();
     rig.client.create(&config("c")).await.unwrap();
     rig.objects.compact();
     wait_until(&mut changes, &rig.informer, &["b", "c"]).await;
@@ -119,13 +119,16 @@ async fn the_lists_of_a_cached_object_have_no_spare_room() {
 async fn an_object_that_cannot_be_decoded_is_left_out_alone_with_an_event() {
     let rig = rig().await;
     let mut changes = rig.informer.changes();
-    rig.client.merge::<ConfigMap>("ns", "a", &json!({"data": 7})).await.unwrap_err();
+    rig.client.namespaced::<ConfigMap>("ns").merge("a", &json!({"data": 7})).await.unwrap_err();
     rig.client.create(&config("b")).await.unwrap();
     wait_until(&mut changes, &rig.informer, &["b"]).await;
-    let event = rig.objects.wait_for(async |_| rig.client.list::<Event>("ns", "").await.unwrap().pop()).await;
+    let event = rig
+        .objects
+        .wait_for(async |_| rig.client.namespaced::<Event>("ns").list().await.unwrap().pop())
+        .await;
     assert_eq!(event.reason.as_deref(), Some("FailedDecode"));
     assert_eq!(event.involved_object.name.as_deref(), Some("a"));
-    rig.client.merge::<ConfigMap>("ns", "a", &json!({"data": null})).await.unwrap();
+    rig.client.namespaced::<ConfigMap>("ns").merge("a", &json!({"data": null})).await.unwrap();
     wait_until(&mut changes, &rig.informer, &["a", "b"]).await;
 }
 
@@ -136,12 +139,11 @@ async fn a_condition_without_its_time_does_not_hide_a_service_or_its_deletion() 
     let mut changes = services.changes();
     rig.client.create(&Service { metadata: config("s").metadata, ..Service::default() }).await.unwrap();
     let patch = json!({"status": {"conditions": [{"type": "Odd", "status": "True"}]}});
-    let merge = api::objects::PatchType::Merge;
-    rig.client.patch::<Service>("ns", "s", "status", merge, &patch).await.unwrap();
+    rig.client.namespaced::<Service>("ns").merge_status("s", &patch).await.unwrap();
     while services.find("ns", "s").is_none_or(|s| s.status.iter().all(|status| status.conditions.is_none())) {
         changes.next().await;
     }
-    rig.client.delete::<Service>("ns", "s", &Deletion::default()).await.unwrap();
+    rig.client.namespaced::<Service>("ns").delete("s").await.unwrap();
     while !services.is_empty() {
         changes.next().await;
     }
@@ -201,7 +203,7 @@ async fn a_custom_decoder_receives_the_cached_object_and_may_fall_back() {
     });
     let mut changes = rig.informer.changes();
     let patch = json!({"data": {"k": "v"}, "immutable": true});
-    rig.client.merge::<ConfigMap>("ns", "a", &patch).await.unwrap();
+    rig.client.namespaced::<ConfigMap>("ns").merge("a", &patch).await.unwrap();
     rig.client.create(&config("b")).await.unwrap();
     wait_until(&mut changes, &rig.informer, &["a", "b"]).await;
     let all = rig.informer.list();

@@ -14,33 +14,7 @@ use crate::{
 };
 
 /// Builds a controller. `K` is the key of its queue, and `P` is the informer passed to
-/// [`reconciles`](Self::reconciles).
-///
-/// ```
-/// use std::sync::Arc;
-///
-/// use k8s_openapi::api::core::v1::{ConfigMap, Namespace};
-/// use kontiki_client::{Context, Error, driver::After, refs};
-///
-/// fn start(context: &Context) {
-///     context
-///         .controller("settings")
-///         .reconciles(&context.informers.get::<Namespace>())
-///         .owns(&context.informers.get::<ConfigMap>())
-///         .run_fn(reconcile);
-/// }
-///
-/// async fn reconcile(namespace: Arc<Namespace>, context: Context) -> Result<After, Error> {
-///     if context.informers.get::<ConfigMap>().owned_by(refs::uid(&*namespace)).is_empty() {
-///         let mut map = ConfigMap::default();
-///         map.metadata.name = Some("settings".into());
-///         map.metadata.namespace = namespace.metadata.name.clone();
-///         map.metadata.owner_references = Some(vec![refs::controller_reference(&*namespace)]);
-///         context.client.create(&map).await?;
-///     }
-///     Ok(After::Change)
-/// }
-/// ```
+/// [`reconciles`](Self::reconciles). The [crate documentation](crate) has an example.
 #[must_use = "a controller does nothing until `run` or `run_fn` is called"]
 pub struct Controller<K = ObjectKey, P = ()> {
     context: Context,
@@ -102,7 +76,7 @@ impl<K: Key, P> Controller<K, P> {
         self
     }
 
-    /// Sets how many keys are reconciled concurrently. The default is [`limits::WORKERS`].
+    /// Sets how many keys are reconciled concurrently. The default is 5.
     pub fn workers(self, workers: usize) -> Self {
         Self { workers, ..self }
     }

@@ -41,9 +41,10 @@ pub type PluginError = Box<dyn std::error::Error + Send + Sync>;
 ///
 /// ```
 /// use k8s_openapi::api::core::v1::ConfigMap;
-/// use kontiki_client::{Context, Plugin, PluginError, Permissions};
+/// use kontiki_client::{Context, Plugin, PluginError, Permissions, Supervisor, fake};
+/// use tokio_util::sync::CancellationToken;
 ///
-/// struct Counter;
+/// struct Counter(CancellationToken);
 ///
 /// #[async_trait::async_trait]
 /// impl Plugin for Counter {
@@ -57,13 +58,17 @@ pub type PluginError = Box<dyn std::error::Error + Send + Sync>;
 ///
 ///     async fn run(&self, context: Context) -> Result<(), PluginError> {
 ///         let config_maps = context.informers.get::<ConfigMap>();
-///         context.every(std::time::Duration::from_secs(60), move || {
-///             println!("{} ConfigMaps", config_maps.len());
-///             async {}
-///         });
+///         config_maps.wait_synced().await;
+///         println!("{} ConfigMaps", config_maps.len());
+///         self.0.cancel();
 ///         Ok(())
 ///     }
 /// }
+///
+/// # #[tokio::main] async fn main() -> Result<(), PluginError> {
+/// let (server, shutdown) = (std::sync::Arc::new(fake::Objects::new()), CancellationToken::new());
+/// Supervisor::new("host-1", server).plugin(Counter(shutdown.clone())).run(shutdown).await?;
+/// # Ok(()) }
 /// ```
 #[async_trait]
 pub trait Plugin: Send + Sync + 'static {
@@ -93,12 +98,12 @@ pub trait Plugin: Send + Sync + 'static {
     fn warm_up(&self, _context: &Context) {}
 
     /// Runs the plugin. Called once per leadership term, and again with backoff if the call fails or panics,
-    /// or if a spawned task panics. A leader-elected plugin that [keeps
-    /// failing](crate::limits::RESIGN_FAILURES) gives up its Lease.
+    /// or if a spawned task panics. A leader-elected plugin that fails five times in a row gives
+    /// up its Lease.
     ///
     /// This method may return `Ok` immediately; spawned tasks keep running until `context.shutdown` is
     /// canceled. If the method is still running at that point, it must return within
-    /// [`STEP_DOWN_TIMEOUT`](crate::limits::STEP_DOWN_TIMEOUT). It must be cancel-safe.
+    /// 5 seconds. It must be cancel-safe.
     async fn run(&self, context: Context) -> Result<(), PluginError>;
 }
 

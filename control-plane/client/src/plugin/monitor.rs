@@ -120,6 +120,7 @@ impl Monitor {
 
     /// Appends `workqueue_*` and the [standard metrics](super::Context::register_standard_metric) of the
     /// plugins selected by `is_chosen`. Returns whether any of them is running in this process.
+    #[doc(hidden)]
     pub fn write_standard_metrics(&self, is_chosen: &dyn Fn(&str) -> bool, text: &mut String) -> bool {
         let (mut queues, mut is_running) = (BTreeMap::new(), false);
         for (plugin, state) in self.all() {

@@ -31,16 +31,7 @@ use crate::{
 /// Namespace of the election Leases.
 const NAMESPACE: &str = "kube-system";
 
-/// Runs plugins, either inside a server or in a standalone process.
-///
-/// ```no_run
-/// # use std::sync::Arc;
-/// # use kontiki_client::{Plugin, Supervisor, SupervisorError, grpc::Remote};
-/// # async fn example(remote: Remote, plugin: impl Plugin) -> Result<(), SupervisorError> {
-/// let shutdown = tokio_util::sync::CancellationToken::new();
-/// Supervisor::new("host-1", Arc::new(remote)).plugin(plugin).run(shutdown).await
-/// # }
-/// ```
+/// Runs plugins, either inside a server or in a standalone process. See [`Plugin`] for an example.
 #[must_use]
 pub struct Supervisor {
     instance: String,
@@ -73,11 +64,13 @@ impl Connection {
     }
 
     /// Uses a server's in-memory channel, which the plugin can access through [`Context::channel`].
+    #[doc(hidden)]
     pub fn in_memory(channel: Channel) -> Self {
         Self { objects: Arc::new(Remote::from_channel(channel.clone())), channel: Some(channel) }
     }
 
     /// Like [`Self::in_memory`], but records request metrics in `requests`.
+    #[doc(hidden)]
     pub fn in_memory_counted(channel: Channel, requests: crate::metrics::Requests) -> Self {
         let remote = Remote::from_channel(channel.clone()).counted_in(requests);
         Self { objects: Arc::new(remote), channel: Some(channel) }
@@ -158,6 +151,7 @@ impl Supervisor {
 
     /// Sets a dedicated connection for Leases, so that renewals do not queue behind the plugins' lists and
     /// writes.
+    #[doc(hidden)]
     pub fn election_objects(mut self, objects: Arc<dyn Objects>) -> Self {
         self.election_objects = Some(objects);
         self
@@ -165,12 +159,13 @@ impl Supervisor {
 
     /// Shares the process's existing informers with plugins that do not use leader election. These informers
     /// use the process's credentials instead of the plugin's.
+    #[doc(hidden)]
     pub fn informers(mut self, informers: Informers) -> Self {
         self.informers = Some(informers);
         self
     }
 
-    /// Sets how long standbys wait for an unresponsive leader. Defaults to [`limits::LEASE_DURATION`].
+    /// Sets how long standbys wait for an unresponsive leader. Defaults to 10 seconds.
     pub fn lease_duration(mut self, duration: Duration) -> Self {
         self.lease = duration;
         self
@@ -178,6 +173,7 @@ impl Supervisor {
 
     /// Lets standbys take over as soon as the leader's process exits, instead of waiting for the Lease to
     /// expire.
+    #[doc(hidden)]
     pub fn liveness(mut self, liveness: Liveness) -> Self {
         self.liveness = Some(liveness);
         self
@@ -185,6 +181,7 @@ impl Supervisor {
 
     /// Lets a healthy standby replace a leader that is starved of CPU. Both must enable this. It uses real
     /// time on a separate thread, so it does not suit simulations.
+    #[doc(hidden)]
     pub fn detect_starvation(mut self) -> Self {
         self.detects_starvation = true;
         self
@@ -192,6 +189,7 @@ impl Supervisor {
 
     /// Lets leaders skip Lease renewals while there is no other candidate. Only a process that sees all reads
     /// of the Lease can tell that no other candidate exists.
+    #[doc(hidden)]
     pub fn may_skip_renewal(mut self, decide: MaySkipRenewal) -> Self {
         self.may_skip_renewal = Some(decide);
         self
@@ -199,6 +197,7 @@ impl Supervisor {
 
     /// Runs the named group or standalone plugin on `runtime`. Its Lease is still renewed on the supervisor's
     /// runtime.
+    #[doc(hidden)]
     pub fn runtime(mut self, name: &str, runtime: Handle) -> Self {
         self.runtimes.insert(name.to_owned(), runtime);
         self
@@ -218,6 +217,7 @@ impl Supervisor {
     }
 
     /// Like [`Self::run`], but validates the plugins immediately and returns the future that runs them.
+    #[doc(hidden)]
     pub fn prepare(self, shutdown: CancellationToken) -> Result<BoxFuture<'static, ()>, SupervisorError> {
         if self.lease < limits::LEASE_DURATION_MIN {
             return Err(SupervisorError::LeaseTooShort);

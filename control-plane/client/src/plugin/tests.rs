@@ -27,7 +27,6 @@ use crate::{
     fake,
     finalizer::{self, Cleanup},
     refs,
-    typed::Deletion,
 };
 
 const MINUTE: Duration = Duration::from_secs(60);
@@ -191,7 +190,7 @@ async fn a_standby_restores_the_right_to_the_lease() {
     objects.delete(&binding, bytes::Bytes::new(), &WriteOptions::default()).await.unwrap();
     sleep(2 * MINUTE).await;
     assert_eq!(probe.runs(), 0);
-    client.get::<RoleBinding>("kube-system", NAME).await.unwrap();
+    client.namespaced::<RoleBinding>("kube-system").get(NAME).await.unwrap();
 }
 
 #[tokio::test(start_paused = true)]
@@ -255,7 +254,7 @@ async fn a_plugin_names_a_missing_permission_until_it_is_granted() {
     forbid_writes(u32::MAX, "exceeded quota");
     let controller = context.controller("deleter").reconciles(&context.informers.get::<ConfigMap>());
     controller.run_fn(|_, context| async move {
-        context.client.delete::<ConfigMap>("ns", "a", &Deletion::default()).await.map(|()| After::Change)
+        context.client.namespaced::<ConfigMap>("ns").delete("a").await.map(|()| After::Change)
     });
     assert_problem(&monitor, None).await;
     forbid_writes(u32::MAX, r#"User "one" cannot delete resource "configmaps""#);
@@ -282,7 +281,7 @@ async fn a_child_triggers_its_namespaced_or_cluster_scoped_owner() {
         child.metadata.owner_references = Some(vec![refs::controller_reference(&owner)]);
         context.client.create(&child).await.unwrap();
         sleep(MINUTE).await;
-        context.client.delete::<ConfigMap>("ns", "child", &Deletion::default()).await.unwrap();
+        context.client.namespaced::<ConfigMap>("ns").delete("child").await.unwrap();
         sleep(MINUTE).await;
         // A non-controller owner reference does not trigger a reconcile.
         child.metadata.owner_references.as_mut().unwrap()[0].controller = None;
@@ -298,7 +297,7 @@ async fn a_child_triggers_its_namespaced_or_cluster_scoped_owner() {
 async fn a_finalizer_is_stored_before_apply_and_removed_after_cleanup() {
     const APPLIED: After = After::Delay(Duration::from_secs(1));
     async fn pass(client: &Client, cleanup: Cleanup) -> After {
-        let map = client.get::<ConfigMap>("ns", "a").await.unwrap();
+        let map = client.namespaced::<ConfigMap>("ns").get("a").await.unwrap();
         finalizer::run(client, &map, "example.com/f", async { Ok(APPLIED) }, async { Ok(cleanup) })
             .await
             .unwrap()
@@ -307,10 +306,10 @@ async fn a_finalizer_is_stored_before_apply_and_removed_after_cleanup() {
     client.create(&config_map("a")).await.unwrap();
     assert_eq!(pass(&client, Cleanup::Done).await, After::Change);
     assert_eq!(pass(&client, Cleanup::Done).await, APPLIED);
-    client.delete::<ConfigMap>("ns", "a", &Deletion::default()).await.unwrap();
+    client.namespaced::<ConfigMap>("ns").delete("a").await.unwrap();
     assert_eq!(pass(&client, Cleanup::Pending(After::Delay(MINUTE))).await, After::Delay(MINUTE));
     assert_eq!(pass(&client, Cleanup::Done).await, After::Change);
-    assert!(client.find::<ConfigMap>("ns", "a").await.unwrap().is_none());
+    assert!(client.namespaced::<ConfigMap>("ns").get_opt("a").await.unwrap().is_none());
 }
 
 #[test]
@@ -367,11 +366,11 @@ async fn only_a_leader_revokes_permissions_and_unchanged_ones_are_not_written() 
     }
     assert_eq!(objects.revision(), revision);
     granter(&new, Some(0)).attempt().await.unwrap_err();
-    assert_eq!(client.get::<ClusterRole>("", "r").await.unwrap().rules.unwrap().len(), 2);
+    assert_eq!(client.all::<ClusterRole>().get("r").await.unwrap().rules.unwrap().len(), 2);
     granter(&new, Some(1)).attempt().await.unwrap();
-    assert_eq!(client.get::<ClusterRole>("", "r").await.unwrap().rules.unwrap().len(), 1);
-    assert!(client.find::<ClusterRole>("", "r:ns").await.unwrap().is_none());
-    assert!(client.find::<RoleBinding>("ns", "r:ns").await.unwrap().is_none());
+    assert_eq!(client.all::<ClusterRole>().get("r").await.unwrap().rules.unwrap().len(), 1);
+    assert!(client.all::<ClusterRole>().get_opt("r:ns").await.unwrap().is_none());
+    assert!(client.namespaced::<RoleBinding>("ns").get_opt("r:ns").await.unwrap().is_none());
 }
 
 #[tokio::test]
@@ -385,8 +384,8 @@ async fn the_administrator_of_a_namespace_gains_nothing_by_taking_the_name_of_a_
     let permissions = Permissions::new().in_namespace("ns", Permissions::new().read::<Secret>());
     let grant = Grant { name: "r".into(), identity: Identity::plugin("p"), permissions };
     Granter::new(client.clone(), "p", &[&grant]).attempt().await.unwrap();
-    assert_eq!(client.get::<Role>("ns", "r:ns").await.unwrap().rules, None);
-    let binding = client.get::<RoleBinding>("ns", "r:ns").await.unwrap();
+    assert_eq!(client.namespaced::<Role>("ns").get("r:ns").await.unwrap().rules, None);
+    let binding = client.namespaced::<RoleBinding>("ns").get("r:ns").await.unwrap();
     assert_eq!(binding.role_ref.kind, "ClusterRole");
     let subjects: Vec<String> = binding.subjects.unwrap().into_iter().map(|subject| subject.name).collect();
     assert_eq!(subjects, ["system:kontiki:plugin:p"]);

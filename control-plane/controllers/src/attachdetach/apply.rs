@@ -2,8 +2,7 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use api::objects::PatchType;
-use client::{Error, ObjectKey, attachments, clock, driver::After, refs, typed::Deletion};
+use client::{Error, ObjectKey, attachments, clock, driver::After, refs};
 use k8s_openapi::{
     api::{
         core::v1::{AttachedVolume, CSIPersistentVolumeSource, Node, PersistentVolume},
@@ -51,7 +50,7 @@ impl Controller {
             .lock()
             .retain(|(of, node), _| of != name || present.contains_key(node) && !wanted.contains_key(node));
         self.refused.lock().retain(|(of, node)| of != name || wanted.contains_key(node));
-        let host = |node: &str| self.nodes.find("", node).map(|node| Host::of(&node, name));
+        let host = |node: &str| self.nodes.by_name(node).map(|node| Host::of(&node, name));
         let world = World { wanted, present: &present, is_shared: plan::is_shared(volume) };
         let unmount_timeout = limits::UNMOUNT_TIMEOUT;
         let mut after = After::Change;
@@ -117,7 +116,7 @@ impl Controller {
             Ok(created) => {
                 // Make the next reconcile wait until the cache has this attachment. Otherwise the volume
                 // would appear free to attach to another node.
-                self.written.note(&ObjectKey::new("", subject.name), refs::revision(&created.metadata));
+                self.written.note(&ObjectKey::cluster(subject.name), refs::revision(&created.metadata));
                 info!(volume, node, "requested volume attachment");
             }
             // An earlier reconcile already created the VolumeAttachment.
@@ -130,8 +129,7 @@ impl Controller {
     async fn detach(&self, subject: &Subject<'_>, node: &str) -> Result<(), Error> {
         self.report_attached(subject, node, false).await?;
         let name = subject.attachment(node);
-        if if_found(self.client.delete::<VolumeAttachment>("", &name, &Deletion::default()).await)?.is_some()
-        {
+        if if_found(self.client.all::<VolumeAttachment>().delete(&name).await)?.is_some() {
             info!(volume = refs::name(subject.volume), node, "requested volume detachment");
         }
         Ok(())
@@ -153,7 +151,7 @@ impl Controller {
         };
         let _turn = turn.lock().await;
         for attempt in 1.. {
-            let Some(found) = self.client.find::<Node>("", node).await? else { return Ok(false) };
+            let Some(found) = self.client.all::<Node>().get_opt(node).await? else { return Ok(false) };
             let host = Host::of(&found, subject.name);
             if host.is_reported_attached == is_attached {
                 return Ok(false);
@@ -172,7 +170,7 @@ impl Controller {
             }
             let version = found.metadata.resource_version;
             let patch = json!({"metadata": {"resourceVersion": version}, "status": {"volumesAttached": all}});
-            match self.client.patch::<Node>("", node, "status", PatchType::Merge, &patch).await {
+            match self.client.all::<Node>().merge_status(node, &patch).await {
                 Err(error) if error.is_conflict() && attempt < limits::CONFLICT_TRIES => {}
                 Err(error) if error.is_not_found() => return Ok(false),
                 other => return other.map(|_| true),

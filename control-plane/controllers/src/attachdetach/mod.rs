@@ -105,7 +105,7 @@ fn listen(controller: &Controller, queue: &Queue<String>) {
     let by_volume = {
         let (volumes, queue) = (controller.volumes.clone(), queue.clone());
         move |name: &str| {
-            let volume = volumes.find("", name);
+            let volume = volumes.by_name(name);
             let source = volume.as_deref().and_then(source);
             source.into_iter().for_each(|source| queue.add(attachments::name_of(source)));
         }
@@ -182,14 +182,14 @@ impl Reconcile for Controller {
     type Key = String;
 
     async fn reconcile(&self, name: &String) -> Result<After, Error> {
-        if !self.written.is_seen(&ObjectKey::new("", name), self.attachments.revision()) {
+        if !self.written.is_seen(&ObjectKey::cluster(name), self.attachments.revision()) {
             return Ok(After::Delay(limits::EXPECTATION_RECHECK));
         }
         let volumes = self.volumes.by_index(BY_NAME, name);
         let Some(first) = volumes.first() else { return Ok(After::Change) };
         let Some(source) = source(first) else { return Ok(After::Change) };
         let mut wanted = BTreeMap::new();
-        if attachments::requires_attach(self.drivers.find("", &source.driver).as_deref()) {
+        if attachments::requires_attach(self.drivers.by_name(&source.driver).as_deref()) {
             volumes.iter().for_each(|volume| self.add_wanted(volume, &mut wanted));
         }
         self.apply(name, first, source, &wanted).await

@@ -82,7 +82,7 @@ fn tokens(context: &Context) -> Informer<Secret> {
 }
 
 fn within(namespace: &str, fields: String) -> Selection {
-    Selection { namespace: namespace.to_owned(), fields, ..Selection::default() }
+    Selection::of_fields(&fields).within(namespace)
 }
 
 #[async_trait]

@@ -52,10 +52,10 @@ pub(super) async fn claim(
     let source = object.spec.extra.as_ref().and_then(|extra| parse(extra.get(SOURCE_ADDRESS)?.first()?));
     let leases = client.list_protected::<Lease>(&SERVERS, &format!("{SERVER_LEASE}=true")).await?;
     let services =
-        client.list::<ServiceCIDR>("", "").await?.into_iter().filter_map(|range| range.spec?.cidrs).flatten();
+        client.all::<ServiceCIDR>().list().await?.into_iter().filter_map(|range| range.spec?.cidrs).flatten();
     let owners = Owners {
         servers: leases.iter().flat_map(|lease| certified_addresses(&lease.metadata)).collect(),
-        nodes: client.list::<Node>("", "").await?,
+        nodes: client.all::<Node>().list().await?,
         ranges: services.filter_map(|range| range.parse().ok()).chain(pod_ranges.iter().copied()).collect(),
     };
     let Some(own) = owners.nodes.iter().find(|node| refs::name(*node) == name) else {
@@ -68,7 +68,7 @@ pub(super) async fn claim(
     if requested.iter().any(|address| !known.contains(address)) {
         let all = requested.iter().map(ToString::to_string).collect::<Vec<_>>().join(",");
         let patch = json!({"metadata": {"uid": refs::uid(own), "annotations": {CERTIFIED_ADDRESSES: all}}});
-        client.merge::<Node>("", name, &patch).await?;
+        client.all::<Node>().merge(name, &patch).await?;
     }
     Ok(None)
 }

@@ -39,7 +39,7 @@ pub(super) async fn denial_reason(
     } else if object.spec.username.as_ref() == Some(&request.subject.common_name) {
         // The node is renewing its own certificate, which requires its Node to exist. An agent whose Node was
         // deleted recreates it, unless the node is recorded as having left the cluster.
-        let node = client.find::<Node>("", name).await?;
+        let node = client.all::<Node>().get_opt(name).await?;
         Ok(node.is_none().then(|| no_node(name)))
     } else {
         Ok(None)
@@ -74,7 +74,7 @@ async fn reserve(client: &Client, node: &Node) -> Result<Option<String>, Error> 
     let key = |node: &Node| annotation(&node.metadata, JOIN_KEY).map(str::to_owned);
     // Do not reuse the name of a node that has left the cluster. That machine may still have its certificate
     // and could impersonate the new node.
-    let left = client.find::<ConfigMap>(LEFT_NAMESPACE, name).await?;
+    let left = client.namespaced::<ConfigMap>(LEFT_NAMESPACE).get_opt(name).await?;
     let left = left.and_then(|map| client::protected::accept(&DEPARTED_NODES, Arc::new(map)));
     if left.as_ref().is_some_and(|left| annotation(&left.metadata, JOIN_KEY) != key(node).as_deref()) {
         return Ok(Some(format!(
@@ -84,7 +84,7 @@ async fn reserve(client: &Client, node: &Node) -> Result<Option<String>, Error> 
         )));
     }
     let stored = match client.create(node).await {
-        Err(error) if error.is_already_exists() => client.get::<Node>("", name).await?,
+        Err(error) if error.is_already_exists() => client.all::<Node>().get(name).await?,
         result => result?,
     };
     if key(&stored) != key(node) {

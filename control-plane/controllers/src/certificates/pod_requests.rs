@@ -6,7 +6,7 @@ use client::{
     Client, Context, Error, Informer, ObjectKey, Permissions, clock,
     driver::{After, Reconcile, after},
     informer::PartialObject,
-    typed::{Deletion, resource_of},
+    typed::{DeleteParams, resource_of},
 };
 use jiff::Timestamp;
 use k8s_openapi::api::certificates::v1::PodCertificateRequest;
@@ -45,8 +45,11 @@ impl Reconcile for Cleaner {
         if let Some(at) = deletion_time(&request, clock::now()) {
             return Ok(after(at));
         }
-        let deletion = Deletion { uid: request.metadata.uid.clone(), ..Deletion::default() };
-        self.client.delete::<PodCertificateRequest>(&key.namespace, &key.name, &deletion).await?;
+        let deletion = DeleteParams::of_uid(client::refs::uid(request));
+        self.client
+            .namespaced::<PodCertificateRequest>(&key.namespace)
+            .delete_with(&key.name, &deletion)
+            .await?;
         Ok(After::Change)
     }
 }

@@ -37,7 +37,7 @@ pub(crate) fn start(context: &Context, options: &Options) {
     if ca.borrow().certificates.is_empty() {
         return;
     }
-    let (queue, key) = (Queue::default(), || ObjectKey::new("", SIGNER));
+    let (queue, key) = (Queue::default(), || ObjectKey::cluster(SIGNER));
     queue.add(key());
     let again = queue.clone();
     options.on_ca_change(context, move || again.add(key()));
@@ -68,7 +68,7 @@ impl Reconcile for Publisher {
     async fn reconcile(&self, _: &ObjectKey) -> Result<After, Error> {
         let certificates = self.ca.borrow().certificates.clone();
         let name = name(&certificates);
-        let known = self.bundles.find("", &name);
+        let known = self.bundles.by_name(&name);
         if known.as_ref().is_none_or(|known| known.spec.trust_bundle != certificates) {
             let mut bundle = known.as_deref().cloned().unwrap_or_default();
             bundle.metadata.name = Some(name.clone());

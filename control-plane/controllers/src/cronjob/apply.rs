@@ -4,7 +4,7 @@ use client::{
     Error, ObjectKey,
     driver::After,
     refs,
-    typed::{Deletion, Propagation},
+    typed::{DeleteParams, Propagation},
 };
 use k8s_openapi::api::batch::v1::{CronJob, Job};
 
@@ -65,9 +65,9 @@ impl Controller {
     }
 
     async fn delete(&self, cron: &CronJob, job: &Job) -> Result<(), Error> {
-        let background = Some(Propagation::Background);
-        let deletion = Deletion { propagation: background, ..Deletion::of_uid(refs::uid(job)) };
-        let deleted = self.client.delete::<Job>(refs::namespace(job), refs::name(job), &deletion).await;
+        let deletion = DeleteParams::of_uid(refs::uid(job)).propagation(Propagation::Background);
+        let deleted =
+            self.client.namespaced::<Job>(refs::namespace(job)).delete_with(refs::name(job), &deletion).await;
         if if_found(deleted)?.is_some() {
             self.recorder.normal(cron, "SuccessfulDelete", format!("Deleted job {}", refs::name(job)));
         }

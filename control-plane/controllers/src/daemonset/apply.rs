@@ -84,7 +84,7 @@ impl Controller {
         });
         let examined = survey.examine(set, clock::now(), |node| {
             (
-                self.nodes.find("", node),
+                self.nodes.by_name(node),
                 self.pods.by_index(BY_DAEMON_NODE, &daemon_node(&key.namespace, uid, node)),
             )
         });

@@ -60,7 +60,7 @@ impl Controller {
         set: &ReplicaSet,
         error: Error,
     ) -> Result<(), Error> {
-        let found = self.client.get::<ReplicaSet>(refs::namespace(set), refs::name(set)).await?;
+        let found = self.client.namespaced::<ReplicaSet>(refs::namespace(set)).get(refs::name(set)).await?;
         let ours = refs::is_controlled_by(&found.metadata, refs::uid(deployment));
         if ours && revision::has_template(&found, &deployment.spec.template) {
             // The next reconcile continues once the cache has the ReplicaSet.

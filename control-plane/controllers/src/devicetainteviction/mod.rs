@@ -109,7 +109,7 @@ impl Reconcile for Controller {
         for consumer in consumers.filter(|consumer| consumer.resource == "pods") {
             // Read the pod from the API server, because the cache may lack a pod that the ResourceClaim
             // already references. Evictions are rare, so the extra request is cheap.
-            let pod = self.client.find::<Pod>(&key.namespace, &consumer.name).await?;
+            let pod = self.client.namespaced::<Pod>(&key.namespace).get_opt(&consumer.name).await?;
             if let Some(pod) = pod.filter(|pod| refs::uid(pod) == consumer.uid && pods::is_active(pod)) {
                 if let Err(error) = self.evict(&pod).await {
                     result = Err(error);

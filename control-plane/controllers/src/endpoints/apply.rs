@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use client::{Client, Error, ObjectKey, refs, typed::Deletion};
+use client::{Client, Error, ObjectKey, refs, typed::DeleteParams};
 use k8s_openapi::api::{core::v1::Service, discovery::v1::EndpointSlice};
 
 use super::{
@@ -26,7 +26,7 @@ impl Controller {
         let nodes = if hints::is_automatic(service) {
             self.nodes.list()
         } else {
-            pods.iter().filter_map(|pod| self.nodes.find("", node_name(pod))).collect()
+            pods.iter().filter_map(|pod| self.nodes.by_name(node_name(pod))).collect()
         };
         let topology = Topology::of(&nodes);
         let (owned, foreign): (Vec<_>, Vec<_>) = managed::slices(&self.slices, slices::MANAGER, key)
@@ -119,8 +119,13 @@ pub(crate) async fn delete_slices(
     slices: &[Arc<EndpointSlice>],
 ) -> Result<(), Error> {
     for slice in slices {
-        let deletion = Deletion::of_uid(refs::uid(&**slice));
-        if_found(client.delete::<EndpointSlice>(&service.namespace, refs::name(&**slice), &deletion).await)?;
+        let deletion = DeleteParams::of_uid(refs::uid(&**slice));
+        if_found(
+            client
+                .namespaced::<EndpointSlice>(&service.namespace)
+                .delete_with(refs::name(&**slice), &deletion)
+                .await,
+        )?;
     }
     Ok(())
 }

@@ -9,7 +9,7 @@ use client::{
     Error,
     driver::After,
     events::EventType,
-    typed::{Deletion, decode},
+    typed::{DeleteParams, decode},
 };
 use k8s_openapi::{
     api::core::v1::ObjectReference,
@@ -60,7 +60,7 @@ impl Controller {
                 // read.
                 let resource_version = meta.resource_version.clone();
                 let deletion =
-                    Deletion { propagation: Some(propagation), resource_version, ..Deletion::of_uid(uid) };
+                    DeleteParams::of_uid(uid).propagation(propagation).resource_version(resource_version);
                 let (objects, options) = (self.client.objects(), self.client.write_options());
                 match objects.delete(&target(item), deletion.body(), options).await {
                     Err(status) if !status.is(Reason::NotFound) => {

@@ -233,7 +233,7 @@ impl Graph {
         let followed = self.followed.read();
         let group = discovery::group_of(owner.api_version);
         followed.iter().filter(|(resource, _)| resource.group == group).find_map(|(resource, informer)| {
-            let places = [ObjectKey::new(owner.namespace, owner.name), ObjectKey::new("", owner.name)];
+            let places = [ObjectKey::new(owner.namespace, owner.name), ObjectKey::cluster(owner.name)];
             let fits = |key: &ObjectKey| {
                 informer
                     .object(&key.namespace, &key.name)

@@ -6,7 +6,7 @@ use client::{
     Error, ObjectKey,
     driver::After,
     refs,
-    typed::{Deletion, Propagation},
+    typed::{DeleteParams, Propagation},
 };
 use futures::future::join_all;
 use k8s_openapi::api::{
@@ -31,9 +31,11 @@ const GENERATED_PREFIX_MAX: usize = 58;
 impl Controller {
     pub(super) async fn apply(&self, job: &Job, mut plan: Plan) -> Result<After, Error> {
         if plan.expire {
-            let foreground = Some(Propagation::Foreground);
-            let deletion = Deletion { propagation: foreground, ..Deletion::of_uid(refs::uid(job)) };
-            self.client.delete::<Job>(refs::namespace(job), refs::name(job), &deletion).await?;
+            let deletion = DeleteParams::of_uid(refs::uid(job)).propagation(Propagation::Foreground);
+            self.client
+                .namespaced::<Job>(refs::namespace(job))
+                .delete_with(refs::name(job), &deletion)
+                .await?;
             return Ok(After::Change);
         }
         let key = ObjectKey::of(&job.metadata);
@@ -91,7 +93,11 @@ impl Controller {
                 // Reread the pod and retry. The conflict usually means that the node has just updated the
                 // pod's status.
                 Err(error) if error.is_conflict() && tries < limits::CONFLICT_TRIES => {
-                    let fresh = self.client.find::<Pod>(refs::namespace(&*pod), refs::name(&*pod)).await?;
+                    let fresh = self
+                        .client
+                        .namespaced::<Pod>(refs::namespace(&*pod))
+                        .get_opt(refs::name(&*pod))
+                        .await?;
                     // A Job that has just adopted the pod needs the finalizer.
                     let is_same = |fresh: &Pod| {
                         refs::uid(fresh) == refs::uid(&*pod)

@@ -3,7 +3,7 @@
 
 use std::{collections::BTreeSet, sync::Arc};
 
-use api::{objects::PatchType, traffic_claims};
+use api::traffic_claims;
 use async_trait::async_trait;
 use client::{
     Client, Context, Error, Informer, ObjectKey, Permissions,
@@ -87,7 +87,7 @@ impl Controller {
     }
 
     fn report_missing_class(&self, ingress: &Ingress) {
-        if let Some(name) = class_name(ingress).filter(|name| self.classes.find("", name).is_none()) {
+        if let Some(name) = class_name(ingress).filter(|name| self.classes.by_name(name).is_none()) {
             let message = format!(
                 "IngressClass \"{name:.253}\" does not exist; name another class, or an administrator can \
                  create it with spec.controller: {}",
@@ -123,9 +123,7 @@ impl Reconcile for Controller {
         if !given.iter().copied().eq(addresses.iter().map(String::as_str)) {
             let addresses: Vec<_> = addresses.iter().map(|ip| json!({"ip": ip})).collect();
             let patch = json!({"status": {"loadBalancer": {"ingress": addresses}}});
-            self.client
-                .patch::<Ingress>(&key.namespace, &key.name, "status", PatchType::Merge, &patch)
-                .await?;
+            self.client.namespaced::<Ingress>(&key.namespace).merge_status(&key.name, &patch).await?;
         }
         Ok(After::Change)
     }

@@ -14,10 +14,7 @@ mod pools;
 
 use std::sync::Arc;
 
-use api::{
-    objects::PatchType,
-    traffic_claims::{self, Table},
-};
+use api::traffic_claims::{self, Table};
 use async_trait::async_trait;
 use client::{
     Client, Context, Error, Informer, ObjectKey, Permissions,
@@ -169,9 +166,7 @@ impl Reconcile for Controller {
         let Some(service) = self.services.get(key) else { return Ok(After::Change) };
         if plan::must_withdraw(&service, self.has_cloud) {
             let patch = status(&service, &[], false);
-            self.client
-                .patch::<Service>(&key.namespace, &key.name, "status", PatchType::Merge, &patch)
-                .await?;
+            self.client.namespaced::<Service>(&key.namespace).merge_status(&key.name, &patch).await?;
         }
         if !plan::is_ours(&service, self.has_cloud) {
             return Ok(After::Change);
@@ -200,10 +195,8 @@ impl Reconcile for Controller {
             return Ok(After::Delay(delay));
         }
         let patch = status(&service, &addresses, is_announced);
-        let written = self
-            .client
-            .patch::<Service>(&key.namespace, &key.name, "status", PatchType::Merge, &patch)
-            .await?;
+        let written =
+            self.client.namespaced::<Service>(&key.namespace).merge_status(&key.name, &patch).await?;
         if is_announced {
             *given_at = refs::revision(&written.metadata);
         }

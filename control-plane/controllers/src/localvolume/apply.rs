@@ -5,7 +5,7 @@ use client::{
     driver::After,
     local_volumes::{self, REMOVED},
     refs,
-    typed::Deletion,
+    typed::DeleteParams,
     volumes::{self, SELECTED_NODE, annotation},
 };
 use k8s_openapi::api::core::v1::{Namespace, PersistentVolume, PersistentVolumeClaim};
@@ -23,8 +23,8 @@ impl Controller {
             return Ok(After::Change);
         }
         let class_name = volumes::class_of_claim(claim).unwrap_or("");
-        let class = self.classes.find("", class_name);
-        let node = annotation(&claim.metadata, SELECTED_NODE).and_then(|name| self.nodes.find("", name));
+        let class = self.classes.by_name(class_name);
+        let node = annotation(&claim.metadata, SELECTED_NODE).and_then(|name| self.nodes.by_name(name));
         let refused =
             |why: &str| format!("failed to provision volume with StorageClass {class_name:?}: {why}");
         match plan::provision(claim, class.as_deref(), node.as_deref()) {
@@ -55,7 +55,7 @@ impl Controller {
             return Ok(After::Change);
         }
         // Reread the volume before deleting data, because a user may have just chosen to retain it.
-        let found = self.client.find::<PersistentVolume>("", refs::name(known)).await?;
+        let found = self.client.all::<PersistentVolume>().get_opt(refs::name(known)).await?;
         let Some(volume) = found.filter(|found| refs::uid(found) == refs::uid(known)) else {
             return Ok(After::Change);
         };
@@ -78,11 +78,9 @@ impl Controller {
                 if let Some(after) = self.retention_delay(&volume).await? {
                     return Ok(after);
                 }
-                let deletion = Deletion {
-                    resource_version: volume.metadata.resource_version.clone(),
-                    ..Deletion::of_uid(refs::uid(&volume))
-                };
-                self.client.delete::<PersistentVolume>("", refs::name(&volume), &deletion).await?;
+                let deletion = DeleteParams::of_uid(refs::uid(&volume))
+                    .resource_version(volume.metadata.resource_version.clone());
+                self.client.all::<PersistentVolume>().delete_with(refs::name(&volume), &deletion).await?;
                 // The deletion triggers another reconcile, which removes the data and the finalizer.
                 return Ok(After::Change);
             }
@@ -113,7 +111,9 @@ impl Controller {
         let key =
             reference.and_then(|reference| reference.namespace.as_deref().zip(reference.name.as_deref()));
         let mut claim = match key {
-            Some((namespace, name)) => self.client.find::<PersistentVolumeClaim>(namespace, name).await?,
+            Some((namespace, name)) => {
+                self.client.namespaced::<PersistentVolumeClaim>(namespace).get_opt(name).await?
+            }
             None => None,
         };
         // A recreated PVC may get the volume back only if its namespace has not been recreated too. Skip that
@@ -121,7 +121,7 @@ impl Controller {
         // them.
         let remembered = reference.and_then(|reference| reference.uid.as_deref());
         if let Some(new) = claim.as_ref().filter(|claim| remembered != Some(refs::uid(*claim))) {
-            let namespace = self.client.find::<Namespace>("", refs::namespace(new)).await?;
+            let namespace = self.client.all::<Namespace>().get_opt(refs::namespace(new)).await?;
             if !namespace.is_some_and(|namespace| plan::was_created_in(volume, &namespace)) {
                 claim = None;
             }
@@ -177,17 +177,22 @@ mod tests {
         // The stale cached copy, from before the reclaim policy changes.
         let known: PersistentVolume = client.create(&serde_json::from_value(volume).unwrap()).await.unwrap();
         let policy = |policy: &str| json!({"spec": {"persistentVolumeReclaimPolicy": policy}});
-        client.merge::<PersistentVolume>("", "v", &policy("Retain")).await.unwrap();
+        client.all::<PersistentVolume>().merge("v", &policy("Retain")).await.unwrap();
         let reconcile = async || {
             controller.retire(&known).await.unwrap();
-            let doomed = local_volumes::removed(&client.get::<Node>("", "n").await.unwrap()).count();
+            let doomed = local_volumes::removed(&client.all::<Node>().get("n").await.unwrap()).count();
             (
-                client.find::<PersistentVolume>("", "v").await.unwrap().map(|v| refs::is_terminating(&v)),
+                client
+                    .all::<PersistentVolume>()
+                    .get_opt("v")
+                    .await
+                    .unwrap()
+                    .map(|v| refs::is_terminating(&v)),
                 doomed,
             )
         };
         assert_eq!(reconcile().await, (Some(false), 0));
-        client.merge::<PersistentVolume>("", "v", &policy("Delete")).await.unwrap();
+        client.all::<PersistentVolume>().merge("v", &policy("Delete")).await.unwrap();
         assert_eq!(reconcile().await, (Some(true), 0));
         assert_eq!(reconcile().await, (None, 1));
 
@@ -196,7 +201,7 @@ mod tests {
         undeleted.metadata.finalizers = None;
         controller.retire(&client.create(&undeleted).await.unwrap()).await.unwrap();
         assert_eq!(reconcile().await, (Some(false), 0), "an undelete withdraws the order");
-        let adopted: PersistentVolume = client.get("", "v").await.unwrap();
+        let adopted: PersistentVolume = client.all().get("v").await.unwrap();
         assert_eq!(adopted.metadata.finalizers.unwrap(), [FINALIZER]);
     }
 }

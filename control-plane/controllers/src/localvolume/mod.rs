@@ -73,7 +73,7 @@ pub(crate) fn start(context: &Context, options: &Options) {
         move |change| {
             queue.add(Item::Claim(change.key()));
             if let Some(volume) = change.object().spec.as_ref().and_then(|spec| spec.volume_name.as_deref()) {
-                queue.add(Item::Volume(ObjectKey::new("", volume)));
+                queue.add(Item::Volume(ObjectKey::cluster(volume)));
             }
         }
     });

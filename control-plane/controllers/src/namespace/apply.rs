@@ -90,9 +90,7 @@ impl Controller {
             return Ok(found);
         }
         let all = ListOptions::default();
-        let body =
-            typed::Deletion { propagation: Some(typed::Propagation::Background), ..Default::default() }
-                .body();
+        let body = typed::DeleteParams::background().body();
         let options = self.client.write_options();
         if kind.supports("deletecollection") {
             objects.delete_collection(&scope, &all, body, options).await?;

@@ -70,6 +70,6 @@ async fn record(client: &Client, name: &str, metadata: ObjectMeta) -> Result<boo
         {"op": "add", "path": "/metadata/ownerReferences", "value": []},
         {"op": "add", "path": "/metadata/finalizers", "value": []},
     ]);
-    let adopted: ConfigMap = client.patch(LEFT_NAMESPACE, name, "", PatchType::Json, &patch).await?;
+    let adopted: ConfigMap = client.namespaced(LEFT_NAMESPACE).patch(name, PatchType::Json, &patch).await?;
     Ok(adopted.metadata.deletion_timestamp.is_none())
 }

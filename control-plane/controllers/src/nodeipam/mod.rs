@@ -39,7 +39,7 @@ impl Allocations {
     /// Records a node's cached CIDRs. Returns the node if it still needs an allocation.
     fn observe(&self, nodes: &Informer<Node>, name: &str) -> Option<Arc<Node>> {
         let mut taken = self.0.lock();
-        match nodes.find("", name) {
+        match nodes.by_name(name) {
             Some(node) if pod_cidr(&node).is_none() && has_agent(&node) => return Some(node),
             Some(node) => {
                 let given = node

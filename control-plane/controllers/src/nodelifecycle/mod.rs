@@ -138,7 +138,7 @@ fn affected_node(change: &Change<Pod>) -> Option<ObjectKey> {
         Some((pods::node_name(pod), &pod.metadata.uid, &pod.spec.as_ref()?.tolerations))
     });
     let node = new.filter(|(node, ..)| !node.is_empty() && old != new);
-    node.map(|(node, ..)| ObjectKey::new("", node))
+    node.map(|(node, ..)| ObjectKey::cluster(node))
 }
 
 #[async_trait]

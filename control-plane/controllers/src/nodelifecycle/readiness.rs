@@ -38,8 +38,8 @@ pub(super) fn start(context: &Context) {
         let (nodes, queue) = (controller.nodes.clone(), queue.clone());
         move |change| {
             let Some(name) = change.new.as_deref().map(pods::node_name) else { return };
-            if nodes.find("", name).is_some_and(|node| needs_pass(&node, change)) {
-                queue.add(ObjectKey::new("", name));
+            if nodes.by_name(name).is_some_and(|node| needs_pass(&node, change)) {
+                queue.add(ObjectKey::cluster(name));
             }
         }
     });

@@ -3,7 +3,6 @@
 
 use std::{collections::BTreeSet, io, net::SocketAddr, ops::Range, sync::Arc, time::Duration};
 
-use api::objects::PatchType;
 use client::{Client, fake, neighbors, refs};
 use futures::FutureExt as _;
 use jiff::Timestamp;
@@ -118,7 +117,7 @@ impl Cluster {
 
     /// The names of the pods that have not been evicted.
     async fn pods(&self) -> Vec<String> {
-        let pods = self.client.list::<Pod>("ns", "").await.unwrap();
+        let pods = self.client.namespaced::<Pod>("ns").list().await.unwrap();
         pods.iter().filter(|pod| !refs::is_terminating(*pod)).map(|pod| refs::name(pod).to_owned()).collect()
     }
 
@@ -137,8 +136,8 @@ impl Cluster {
     /// Simulates one second of a node agent.
     async fn act(&mut self, at: usize) {
         let name = at.to_string();
-        let node = self.client.get::<Node>("", &name).await.unwrap();
-        let lease = self.client.get::<Lease>(LEASES, &name).await.unwrap();
+        let node = self.client.all::<Node>().get(&name).await.unwrap();
+        let lease = self.client.namespaced::<Lease>(LEASES).get(&name).await.unwrap();
         let is_missed = |other: &String| {
             let other = self.states[other.parse::<usize>().unwrap()];
             matches!(self.states[at], State::Isolated | State::Lying)
@@ -156,18 +155,18 @@ impl Cluster {
             let annotations = json!({neighbors::UNREACHABLE: report});
             let patch =
                 json!({"metadata": {"annotations": annotations}, "spec": {"renewTime": MicroTime(now)}});
-            self.client.merge::<Lease>(LEASES, &name, &patch).await.unwrap();
+            self.client.namespaced::<Lease>(LEASES).merge(&name, &patch).await.unwrap();
             self.acknowledged[at] = request;
         }
         if health::readiness(&node) != "True" {
             let ready = json!({"type": "Ready", "status": "True", "lastHeartbeatTime": now.to_string()});
             let patch = json!({"status": {"conditions": [ready]}});
-            self.client.patch::<Node>("", &name, "status", PatchType::Merge, &patch).await.unwrap();
+            self.client.all::<Node>().merge_status(&name, &patch).await.unwrap();
         }
     }
 
     async fn nodes(&self, test: fn(&Node) -> bool) -> BTreeSet<usize> {
-        let nodes = self.client.list::<Node>("", "").await.unwrap();
+        let nodes = self.client.all::<Node>().list().await.unwrap();
         nodes.iter().filter(|node| test(node)).map(|node| refs::name(node).parse().unwrap()).collect()
     }
 
@@ -179,7 +178,8 @@ impl Cluster {
 
     async fn was_any_marked(&self) -> bool {
         self.client
-            .list::<k8s_openapi::api::core::v1::Event>("", "")
+            .all::<k8s_openapi::api::core::v1::Event>()
+            .list()
             .await
             .unwrap()
             .iter()
@@ -335,7 +335,7 @@ async fn only_stateless_replicas_with_the_default_toleration_are_replaced_early(
         }
         let owner = json!({"apiVersion": "apps/v1", "kind": "StatefulSet", "name": "ordinal", "uid": "u", "controller": true});
         let patch = json!({"metadata": {"ownerReferences": [owner]}});
-        cluster.client.merge::<Pod>("ns", "ordinal", &patch).await.unwrap();
+        cluster.client.namespaced::<Pod>("ns").merge("ordinal", &patch).await.unwrap();
         cluster.set(0..1, State::Dead);
         if let Some(seconds) = leader_changes_after {
             cluster.run(seconds).await;

@@ -133,7 +133,7 @@ impl Watch {
     async fn renew_canary(&self) -> Result<Lease, Error> {
         let mut lease = Lease::default();
         lease.spec.get_or_insert_default().renew_time = Some(clock::micro_time());
-        match self.client.merge(LEASES, CANARY, &json!({"spec": lease.spec})).await {
+        match self.client.namespaced(LEASES).merge(CANARY, &json!({"spec": lease.spec})).await {
             Err(error) if error.is_not_found() => {
                 lease.metadata.namespace = Some(LEASES.to_owned());
                 lease.metadata.name = Some(CANARY.to_owned());
@@ -146,7 +146,7 @@ impl Watch {
     fn publish(&self, new: BTreeMap<String, Verdict>) {
         let mut verdicts = self.verdicts.lock();
         for (name, _) in new.iter().filter(|(name, verdict)| verdicts.get(*name) != Some(*verdict)) {
-            self.queue.add(ObjectKey::new("", name));
+            self.queue.add(ObjectKey::cluster(name));
         }
         *verdicts = new;
     }
@@ -172,7 +172,7 @@ impl Watch {
     ) -> Vec<String> {
         let writes = values.into_iter().map(|(name, value)| async move {
             let patch = json!({"metadata": {"annotations": {annotation: value}}});
-            match self.client.merge::<K>(namespace, &name, &patch).await {
+            match self.client.scoped::<K>(namespace).merge(&name, &patch).await {
                 Ok(_) => Some(name),
                 Err(error) => {
                     debug!(

@@ -62,7 +62,7 @@ impl Reconcile for Controller {
         let wanted = STEPS[step].2.to_string();
         if node.metadata.annotations.as_ref().and_then(|a| a.get(TTL)) != Some(&wanted) {
             let patch = json!({"metadata": {"annotations": {TTL: wanted}}});
-            self.client.merge::<Node>("", &key.name, &patch).await?;
+            self.client.all::<Node>().merge(&key.name, &patch).await?;
         }
         Ok(After::Change)
     }

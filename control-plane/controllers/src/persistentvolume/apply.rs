@@ -152,7 +152,8 @@ impl Controller {
         {
             // The cache may be stale, so confirm with the API server that the claim is gone before releasing
             // its volume.
-            claim = self.client.find::<PersistentVolumeClaim>(&key.namespace, &key.name).await?;
+            claim =
+                self.client.namespaced::<PersistentVolumeClaim>(&key.namespace).get_opt(&key.name).await?;
         }
         match plan::next_of_volume(volume, claim.as_ref()) {
             VolumeStep::Phase(phase) => self.put_phase(volume, phase, "").await.map(|_| ()),

@@ -71,7 +71,7 @@ pub(crate) fn start(context: &Context, _: &Options) {
             queue.add(Item::Claim(change.key()));
             let volume = change.object().spec.as_ref().and_then(|spec| spec.volume_name.as_deref());
             if let (None, Some(volume)) = (&change.new, volume) {
-                queue.add(Item::Volume(ObjectKey::new("", volume)));
+                queue.add(Item::Volume(ObjectKey::cluster(volume)));
             }
         }
     });

@@ -61,7 +61,8 @@ impl Cluster {
     /// Waits until the condition has this reason, and returns the full status.
     async fn status(&self, condition: &str, reason: &str) -> Value {
         let found = self.objects.wait_for(async |_| {
-            let autoscaler = self.client.get::<HorizontalPodAutoscaler>("ns", "web").await.unwrap();
+            let autoscaler =
+                self.client.namespaced::<HorizontalPodAutoscaler>("ns").get("web").await.unwrap();
             let status = serde_json::to_value(autoscaler.status?).unwrap();
             let conditions = status["conditions"].as_array()?.clone();
             conditions.iter().any(|c| c["type"] == condition && c["reason"] == reason).then_some(status)
@@ -71,12 +72,12 @@ impl Cluster {
     }
 
     async fn replicas(&self) -> Option<i32> {
-        self.client.get::<Deployment>("ns", "web").await.unwrap().spec.replicas
+        self.client.namespaced::<Deployment>("ns").get("web").await.unwrap().spec.replicas
     }
 
     async fn event(&self, reason: &str) -> String {
         let found = self.objects.wait_for(async |_| {
-            let events = self.client.list::<Event>("ns", "").await.unwrap();
+            let events = self.client.namespaced::<Event>("ns").list().await.unwrap();
             events.into_iter().find(|event| event.reason.as_deref() == Some(reason))?.message
         });
         tokio::time::timeout(Duration::from_secs(60), found).await.expect(reason)
@@ -111,7 +112,7 @@ async fn a_busy_deployment_grows_up_to_its_bound() {
 async fn the_pods_of_a_placed_deployment_stand_for_those_in_other_clusters() {
     let cluster = Cluster::start(json!({"maxReplicas": 20, "metrics": [cpu(50)]})).await;
     let placed = json!({"metadata": {"annotations": {client::placement::LOCAL_REPLICAS: "2"}}, "spec": {"replicas": 6}});
-    cluster.client.merge::<Deployment>("ns", "web", &placed).await.unwrap();
+    cluster.client.namespaced::<Deployment>("ns").merge("web", &placed).await.unwrap();
     cluster.status("ScalingActive", "FailedGetResourceMetric").await;
     cluster.uses("750m");
     let status = cluster.status("AbleToScale", "SucceededRescale").await;
@@ -147,7 +148,7 @@ async fn a_target_of_zero_replicas_is_left_alone() {
     let cluster = Cluster::start(json!({"maxReplicas": 9, "metrics": [cpu(50)]})).await;
     cluster.uses("1");
     let zero = json!({"spec": {"replicas": 0}});
-    cluster.client.merge::<Deployment>("ns", "web", &zero).await.unwrap();
+    cluster.client.namespaced::<Deployment>("ns").merge("web", &zero).await.unwrap();
     cluster.status("ScalingActive", "ScalingDisabled").await;
     assert_eq!(cluster.replicas().await, Some(0));
 }

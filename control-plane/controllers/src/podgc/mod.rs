@@ -8,7 +8,7 @@ mod plan;
 use std::{collections::HashMap, sync::Arc};
 
 use client::{
-    Client, Context, Error, Informer, Permissions, error::chain, events::Recorder, refs, typed::Deletion,
+    Client, Context, Error, Informer, Permissions, error::chain, events::Recorder, refs, typed::DeleteParams,
 };
 use k8s_openapi::api::core::v1::Node;
 use parking_lot::Mutex;
@@ -66,7 +66,7 @@ pub(crate) fn start(context: &Context, options: &Options) {
 impl Controller {
     async fn pass(&self) {
         let gone = self.gone_nodes().await;
-        let state = |node: &str| match self.nodes.find("", node) {
+        let state = |node: &str| match self.nodes.by_name(node) {
             _ if gone.iter().any(|name| name == node) => plan::Host::Gone,
             Some(found) if plan::is_out_of_service(&found) => plan::Host::OutOfService,
             Some(found) if client::nodes::is_ready(&found) => plan::Host::Ready,
@@ -93,9 +93,9 @@ impl Controller {
         let suspects: Vec<String> = {
             let mut missing = self.missing.lock();
             let named = self.pods.index_values(pods::BY_NODE);
-            missing.retain(|node, _| named.contains(node) && self.nodes.find("", node).is_none());
+            missing.retain(|node, _| named.contains(node) && self.nodes.by_name(node).is_none());
             for node in named {
-                if self.nodes.find("", &node).is_none() {
+                if self.nodes.by_name(&node).is_none() {
                     missing.entry(node).or_insert_with(Instant::now);
                 }
             }
@@ -104,7 +104,7 @@ impl Controller {
         };
         let mut gone = Vec::new();
         for node in suspects {
-            if matches!(self.client.find::<Node>("", &node).await, Ok(None)) {
+            if matches!(self.client.all::<Node>().get_opt(&node).await, Ok(None)) {
                 gone.push(node);
             }
         }
@@ -122,8 +122,8 @@ impl Controller {
             let message = format!("PodGC: node {} no longer exists", pods::node_name(pod));
             self.recorder.normal(pod, "DeletionByPodGC", message);
         }
-        let deletion = Deletion { grace_seconds: Some(0), ..Deletion::of_uid(refs::uid(pod)) };
-        match self.client.delete::<Pod>(namespace, name, &deletion).await {
+        let deletion = DeleteParams::of_uid(refs::uid(pod)).grace_period(0);
+        match self.client.namespaced::<Pod>(namespace).delete_with(name, &deletion).await {
             Err(error) if !error.is_not_found() && !error.is_conflict() => Err(error),
             _ => Ok(()),
         }

@@ -130,7 +130,11 @@ pub(crate) fn with_disruption_target(pod: &Pod, reason: &str, message: &str, now
 /// Writes a pod's phase and conditions. Fails with a conflict if the pod has changed since it was read.
 pub(crate) async fn write_state(client: &Client, pod: &Pod) -> Result<(), Error> {
     let (namespace, name) = (refs::namespace(pod), refs::name(pod));
-    client.patch::<Pod>(namespace, name, "status", PatchType::Strategic, &state_patch(pod)).await.map(drop)
+    client
+        .namespaced::<Pod>(namespace)
+        .patch_status(name, PatchType::Strategic, &state_patch(pod))
+        .await
+        .map(drop)
 }
 
 /// Batch version of [`write_state`]. Returns one result per pod, in order.
@@ -165,12 +169,12 @@ mod tests {
             "spec": {"containers": [{"name": "c", "image": "i"}]}});
         client.create::<KubePod>(&serde_json::from_value(whole).unwrap()).await.unwrap();
         let running = json!({"status": {"phase": "Running", "hostIP": "10.0.0.1"}});
-        let pod: Pod = client.patch("ns", "p", "status", PatchType::Merge, &running).await.unwrap();
+        let pod: Pod = client.namespaced("ns").merge_status("p", &running).await.unwrap();
         assert!(client.update_status(&pod).await.is_err());
 
         write_state(&client, &with_disruption_target(&pod, "Why", "", Timestamp::UNIX_EPOCH)).await.unwrap();
         assert!(write_state(&client, &pod).await.unwrap_err().is_conflict());
-        let stored: KubePod = client.get("ns", "p").await.unwrap();
+        let stored: KubePod = client.namespaced("ns").get("p").await.unwrap();
         assert_eq!(stored.spec.unwrap().containers[0].image.as_deref(), Some("i"));
         let status = stored.status.unwrap();
         assert_eq!((status.phase.as_deref(), status.host_ip.as_deref()), (Some("Running"), Some("10.0.0.1")));

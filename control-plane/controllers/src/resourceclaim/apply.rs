@@ -2,7 +2,6 @@
 
 use std::{sync::Arc, time::Duration};
 
-use api::objects::PatchType;
 use async_trait::async_trait;
 use client::{
     Client, Error, Informer, ObjectKey, Written,
@@ -84,7 +83,7 @@ impl ForPods {
         if statuses != before {
             let patch =
                 json!({"metadata": {"uid": pod.metadata.uid}, "status": {"resourceClaimStatuses": statuses}});
-            self.client.patch::<Pod>(&key.namespace, &key.name, "status", PatchType::Merge, &patch).await?;
+            self.client.namespaced::<Pod>(&key.namespace).merge_status(&key.name, &patch).await?;
         }
         Ok(())
     }
@@ -94,7 +93,7 @@ impl ForPods {
         let template = match self.templates.find(&key.namespace, template) {
             Some(template) => template,
             // The template may have been applied with the pod and not be cached yet.
-            None => Arc::new(self.client.get(&key.namespace, template).await?),
+            None => Arc::new(self.client.namespaced(&key.namespace).get(template).await?),
         };
         let claim = self.client.create(&plan::from_template(pod, name, &template)).await?;
         self.created.note(key, refs::revision(&claim.metadata));
@@ -190,7 +189,7 @@ impl Release {
         {
             return Ok(!plan::is_done(&pod));
         }
-        let pod = self.client.find::<Pod>(namespace, &consumer.name).await?;
+        let pod = self.client.namespaced::<Pod>(namespace).get_opt(&consumer.name).await?;
         let is_needed = pod.is_some_and(|pod| refs::uid(&pod) == consumer.uid && !plan::is_done(&pod));
         if is_needed {
             // Recheck later: if the cache relists, it may never deliver a notification for this pod.

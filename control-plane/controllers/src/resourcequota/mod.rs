@@ -110,7 +110,12 @@ impl Reconcile for Controller {
         // Usage was released, but the cached quota needed no update. The cached quota may be too old to
         // include the original charge, and a later cache update would not trigger a recalculation. Check the
         // stored quota instead.
-        match self.client.find::<ResourceQuota>(refs::namespace(&*cached), refs::name(&*cached)).await? {
+        match self
+            .client
+            .namespaced::<ResourceQuota>(refs::namespace(&*cached))
+            .get_opt(refs::name(&*cached))
+            .await?
+        {
             Some(stored) if stored.status != cached.status => Ok(self.update(item, &stored).await?.1),
             Some(_) | None => Ok(next),
         }
@@ -194,7 +199,6 @@ fn with_status(quota: &ResourceQuota, used: &Amounts) -> ResourceQuota {
 mod tests {
     use std::sync::Arc;
 
-    use api::objects::PatchType;
     use client::{Informers, fake};
     use serde_json::json;
     use tokio_util::sync::CancellationToken;
@@ -209,7 +213,7 @@ mod tests {
         let quota: ResourceQuota = client.create(&serde_json::from_value(quota).unwrap()).await.unwrap();
         let charge = async |used: &str| {
             let status = json!({"status": {"hard": {"secrets": "5"}, "used": {"secrets": used}}});
-            client.patch::<ResourceQuota>("ns", "q", "status", PatchType::Merge, &status).await.unwrap();
+            client.namespaced::<ResourceQuota>("ns").merge_status("q", &status).await.unwrap();
         };
         charge("0").await;
         let freeze = CancellationToken::new();
@@ -226,7 +230,7 @@ mod tests {
         let secrets = GroupVersionResource::new("", "v1", "secrets");
         let item = Item { quota: ObjectKey::of(&quota.metadata), resource: Some(secrets) };
         Controller { client: client.clone(), quotas, sources }.reconcile(&item).await.unwrap();
-        let status = client.get::<ResourceQuota>("ns", "q").await.unwrap().status.unwrap();
+        let status = client.namespaced::<ResourceQuota>("ns").get("q").await.unwrap().status.unwrap();
         assert_eq!(status.used.unwrap()["secrets"], Quantity("0".to_owned()));
     }
 }

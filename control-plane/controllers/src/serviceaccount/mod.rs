@@ -94,7 +94,7 @@ fn is_active(namespaces: &Informer<Namespace>, key: &ObjectKey) -> bool {
 }
 
 fn namespace_of<K: Cached>(change: &Change<K>) -> Vec<ObjectKey> {
-    vec![ObjectKey::new("", &change.key().namespace)]
+    vec![ObjectKey::cluster(&change.key().namespace)]
 }
 
 #[async_trait]

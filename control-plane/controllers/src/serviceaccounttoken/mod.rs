@@ -98,7 +98,13 @@ impl Controller {
         match self.accounts.find(namespace, name).and_then(|account| fitting(&account)) {
             Some(uid) => Ok(Some(uid)),
             // The account may have been created just before the Secret and not be cached yet.
-            None => Ok(self.client.find::<ServiceAccount>(namespace, name).await?.as_ref().and_then(fitting)),
+            None => Ok(self
+                .client
+                .namespaced::<ServiceAccount>(namespace)
+                .get_opt(name)
+                .await?
+                .as_ref()
+                .and_then(fitting)),
         }
     }
 

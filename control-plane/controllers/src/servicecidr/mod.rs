@@ -106,7 +106,7 @@ impl Controller {
         if let Some(earliest) = earliest.filter(|earliest| *earliest > clock::now()) {
             return Ok(Cleanup::Pending(after(earliest)));
         }
-        let held = self.client.list::<IPAddress>("", OF_SERVICES).await?;
+        let held = self.client.all::<IPAddress>().list_labeled(OF_SERVICES).await?;
         if plan::is_needed(cidr, &all, held.iter().filter_map(|address| refs::name(address).parse().ok())) {
             self.report(cidr).await?;
             return Ok(Cleanup::Pending(After::Delay(limits::SERVICE_CIDR_RECHECK)));

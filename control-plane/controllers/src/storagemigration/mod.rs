@@ -88,10 +88,10 @@ impl Reconcile for Migrator {
 
 impl Migrator {
     async fn unfinished(&self, name: &str, uid: Option<&str>) -> Result<Option<Migration>, Error> {
-        if self.migrations.find("", name).is_none_or(|cached| plan::is_finished(&cached)) {
+        if self.migrations.by_name(name).is_none_or(|cached| plan::is_finished(&cached)) {
             return Ok(None);
         }
-        let latest = self.client.find::<Migration>("", name).await?;
+        let latest = self.client.all::<Migration>().get_opt(name).await?;
         Ok(latest.filter(|one| !plan::is_finished(one) && uid.is_none_or(|uid| uid == refs::uid(one))))
     }
 

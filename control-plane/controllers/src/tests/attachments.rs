@@ -7,7 +7,7 @@ use k8s_openapi::api::{
 };
 use serde_json::json;
 
-use super::{Cluster, Deletion};
+use super::{Cluster, DeleteParams};
 
 const VOLUME: &str = "kubernetes.io/csi/d^disk";
 
@@ -39,7 +39,7 @@ impl Cluster {
     }
 
     async fn attachment(&self, node: &str) -> Option<VolumeAttachment> {
-        self.client.find("", &attachments::attachment_name("d", "disk", node)).await.unwrap()
+        self.client.all().get_opt(&attachments::attachment_name("d", "disk", node)).await.unwrap()
     }
 
     /// Simulates the driver's external-attacher.
@@ -51,12 +51,12 @@ impl Cluster {
     }
 
     async fn is_reported_attached(&self, node: &str) -> bool {
-        attachments::is_announced(&self.client.get::<Node>("", node).await.unwrap(), VOLUME)
+        attachments::is_announced(&self.client.all::<Node>().get(node).await.unwrap(), VOLUME)
     }
 
     async fn end_pod(&self, name: &str) {
-        let now = Deletion { grace_seconds: Some(0), ..Deletion::default() };
-        self.client.delete::<Pod>("ns", name, &now).await.unwrap();
+        let now = DeleteParams::default().grace_period(0);
+        self.client.namespaced::<Pod>("ns").delete_with(name, &now).await.unwrap();
     }
 }
 
@@ -95,7 +95,7 @@ async fn a_node_out_of_service_loses_its_volumes_at_once() {
     cluster.attach("n1").await;
     cluster.merge_status::<Node>("", "n1", json!({"volumesInUse": [VOLUME]})).await;
     let taint = json!({"key": "node.kubernetes.io/out-of-service", "effect": "NoExecute"});
-    cluster.client.merge::<Node>("", "n1", &json!({"spec": {"taints": [taint]}})).await.unwrap();
+    cluster.client.all::<Node>().merge("n1", &json!({"spec": {"taints": [taint]}})).await.unwrap();
     cluster.end_pod("one").await;
     let gone = async |c: &Cluster| c.attachment("n1").await.is_none().then_some(());
     cluster.wait("the attachment to go", gone).await;

@@ -22,8 +22,9 @@ async fn a_valid_token_signs_and_an_expired_one_is_deleted() {
     }
     cluster
         .wait("one token and its signature", async |c| {
-            let tokens = c.client.list::<Secret>("kube-system", "").await.unwrap();
-            let data = c.client.get::<ConfigMap>("kube-public", "cluster-info").await.unwrap().data?;
+            let tokens = c.client.namespaced::<Secret>("kube-system").list().await.unwrap();
+            let data =
+                c.client.namespaced::<ConfigMap>("kube-public").get("cluster-info").await.unwrap().data?;
             (tokens.len() == 1 && data.contains_key("jws-kubeconfig-valid1")).then_some(())
         })
         .await;

@@ -13,7 +13,7 @@ async fn the_signer_of_the_api_server_has_one_bundle_with_the_cluster_ca() {
         cluster.create::<ClusterTrustBundle>(json!({"metadata": {"name": name}, "spec": spec})).await;
     }
     let is_published = async |c: &Cluster| {
-        let all = c.client.list::<ClusterTrustBundle>("", "").await.unwrap();
+        let all = c.client.all::<ClusterTrustBundle>().list().await.unwrap();
         all.iter().map(|one| one.spec.trust_bundle.as_str()).eq(["PEM", "theirs"]).then_some(())
     };
     cluster.wait("the bundle", is_published).await;

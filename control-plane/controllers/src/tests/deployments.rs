@@ -1,6 +1,5 @@
 //! Tests of Deployments, ReplicaSets and ReplicationControllers.
 
-use client::typed::Deletion;
 use k8s_openapi::api::{
     apps::v1::{Deployment, ReplicaSet},
     core::v1::{Pod, ReplicationController},
@@ -29,7 +28,7 @@ async fn a_deployment_creates_ready_pods_and_reports_status() {
             conditions.into_iter().find(|c| c.reason.as_deref() == Some("NewReplicaSetAvailable"))
         })
         .await;
-    let sets = cluster.client.list::<ReplicaSet>("ns", "").await.unwrap();
+    let sets = cluster.api::<ReplicaSet>().list().await.unwrap();
     let name = sets[0].metadata.name.clone().unwrap();
     assert_eq!(progressed.message.unwrap(), format!("ReplicaSet {name:?} has successfully progressed."));
     let annotations = sets[0].metadata.annotations.clone().unwrap();
@@ -77,7 +76,7 @@ async fn an_update_rolls_within_its_bounds_and_can_be_undone() {
     cluster.patch(image("one")).await;
     cluster.rolled_out(4, "one").await;
     assert_eq!(revision(&cluster.deployment().await), "3");
-    let sets = cluster.client.list::<ReplicaSet>("ns", "").await.unwrap();
+    let sets = cluster.api::<ReplicaSet>().list().await.unwrap();
     let mut revisions: Vec<String> = sets
         .iter()
         .map(|s| s.metadata.annotations.as_ref().unwrap()["deployment.kubernetes.io/revision"].clone())
@@ -134,7 +133,7 @@ async fn old_revisions_beyond_the_limit_are_removed() {
     }
     cluster
         .wait("two replica sets", async |c| {
-            (c.client.list::<ReplicaSet>("ns", "").await.unwrap().len() == 2).then_some(())
+            (c.api::<ReplicaSet>().list().await.unwrap().len() == 2).then_some(())
         })
         .await;
 }
@@ -143,7 +142,7 @@ async fn old_revisions_beyond_the_limit_are_removed() {
 async fn a_deleted_pod_is_replaced_and_a_relabeled_one_released() {
     let cluster = Cluster::with_web(2).await;
     let first = cluster.pods().await[0].metadata.name.clone().unwrap();
-    cluster.client.delete::<Pod>("ns", &first, &Deletion::default()).await.unwrap();
+    cluster.api::<Pod>().delete(&first).await.unwrap();
     cluster
         .wait("a new pod", async |c| {
             let pods = c.pods().await;
@@ -155,11 +154,7 @@ async fn a_deleted_pod_is_replaced_and_a_relabeled_one_released() {
         })
         .await;
     let second = cluster.pods().await[0].metadata.name.clone().unwrap();
-    cluster
-        .client
-        .merge::<Pod>("ns", &second, &json!({"metadata": {"labels": {"app": "debug"}}}))
-        .await
-        .unwrap();
+    cluster.api::<Pod>().merge(&second, &json!({"metadata": {"labels": {"app": "debug"}}})).await.unwrap();
     cluster
         .wait("the pod to be released and replaced", async |c| {
             let pods = c.pods().await;
@@ -183,7 +178,7 @@ async fn a_failed_create_is_reported_and_retried() {
     cluster.wait("three pods", async |c| (c.pods().await.len() == 3).then_some(())).await;
     let status = cluster
         .wait("a clean status", async |c| {
-            let status = c.client.get::<ReplicaSet>("ns", "set").await.unwrap().status?;
+            let status = c.api::<ReplicaSet>().get("set").await.unwrap().status?;
             (status.replicas == 3 && status.conditions.is_none()).then_some(status)
         })
         .await;
@@ -208,7 +203,7 @@ async fn a_disruption_budget_uses_the_scale_of_a_replication_controller() {
         .await;
     cluster
         .wait("one disruption to be allowed", async |c| {
-            let status = c.client.get::<PodDisruptionBudget>("ns", "budget").await.unwrap().status?;
+            let status = c.api::<PodDisruptionBudget>().get("budget").await.unwrap().status?;
             (status.expected_pods == Some(3) && status.disruptions_allowed == Some(1)).then_some(())
         })
         .await;
@@ -231,10 +226,10 @@ async fn a_replication_controller_adopts_scales_and_reports_its_pods() {
         .await;
     for replicas in [2, 3, 1] {
         let patch = json!({"spec": {"replicas": replicas}});
-        cluster.client.merge::<ReplicationController>("ns", "rc", &patch).await.unwrap();
+        cluster.api::<ReplicationController>().merge("rc", &patch).await.unwrap();
         cluster
             .wait("the status to follow", async |c| {
-                let status = c.client.get::<ReplicationController>("ns", "rc").await.unwrap().status?;
+                let status = c.api::<ReplicationController>().get("rc").await.unwrap().status?;
                 let pods = c.pods().await;
                 let owned = pods.iter().all(|p| {
                     client::refs::controller_of(&p.metadata)
@@ -262,7 +257,7 @@ async fn a_disruption_budget_reports_a_pod_whose_controller_was_replaced() {
         json!({"metadata": {"name": "b", "namespace": "ns"}, "spec": {"maxUnavailable": 1, "selector": {}}});
     cluster.create::<PodDisruptionBudget>(budget).await;
     let failed = async |c: &Cluster| {
-        let status = c.client.get::<PodDisruptionBudget>("ns", "b").await.unwrap().status?;
+        let status = c.api::<PodDisruptionBudget>().get("b").await.unwrap().status?;
         (status.conditions?[0].reason == "SyncFailed").then_some(status.disruptions_allowed)
     };
     assert_eq!(cluster.wait("the condition", failed).await, Some(0));

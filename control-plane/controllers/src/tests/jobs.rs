@@ -1,6 +1,6 @@
 //! Tests of the Job and CronJob controllers.
 
-use client::typed::{Deletion, Propagation};
+use client::typed::DeleteParams;
 use k8s_openapi::api::{
     batch::v1::{CronJob, Job},
     core::v1::Pod,
@@ -24,7 +24,7 @@ async fn a_job_counts_its_pods_and_completes() {
     let mut revisions = cluster.objects.revisions();
     let finisher = tokio::spawn(async move {
         loop {
-            for pod in client.list::<Pod>("ns", "").await.unwrap() {
+            for pod in client.namespaced::<Pod>("ns").list().await.unwrap() {
                 if pods::phase(&cached(&pod)) == "Running" {
                     let mut done = pod.clone();
                     done.status.as_mut().unwrap().phase = Some("Succeeded".to_owned());
@@ -36,20 +36,16 @@ async fn a_job_counts_its_pods_and_completes() {
     });
     cluster
         .wait("the job to complete", async |c| {
-            let status = c.client.find::<Job>("ns", "work").await.unwrap()?.status?;
+            let status = c.api::<Job>().get_opt("work").await.unwrap()?.status?;
             let complete = status.conditions?.iter().any(|x| x.type_ == "Complete" && x.status == "True");
             (complete && status.succeeded == Some(4) && c.pods().await.len() == 4).then_some(())
         })
         .await;
     finisher.abort();
-    cluster
-        .client
-        .merge::<Job>("ns", "work", &json!({"spec": {"ttlSecondsAfterFinished": 0}}))
-        .await
-        .unwrap();
+    cluster.api::<Job>().merge("work", &json!({"spec": {"ttlSecondsAfterFinished": 0}})).await.unwrap();
     cluster
         .wait("the job and its pods to expire", async |c| {
-            (c.client.find::<Job>("ns", "work").await.unwrap().is_none() && c.pods().await.is_empty())
+            (c.api::<Job>().get_opt("work").await.unwrap().is_none() && c.pods().await.is_empty())
                 .then_some(())
         })
         .await;
@@ -68,20 +64,20 @@ async fn a_job_adopts_orphans_and_releases_nonmatching_pods() {
     let pod = cluster.wait("a pod", async |c| c.pods().await.pop()).await;
     let name = client::refs::name(&pod);
     let owned = async |c: &Cluster, wanted: bool| {
-        let pod = c.client.get::<Pod>("ns", name).await.unwrap();
+        let pod = c.api::<Pod>().get(name).await.unwrap();
         let held = pod.metadata.finalizers.iter().flatten().any(|f| f.ends_with("job-tracking"));
         (held == wanted && client::refs::controller_of(&pod.metadata).is_some() == wanted).then_some(())
     };
     for (patch, wanted) in
         [(json!({"ownerReferences": null, "finalizers": null}), true), (json!({"labels": null}), false)]
     {
-        cluster.client.merge::<Pod>("ns", name, &json!({"metadata": patch})).await.unwrap();
+        cluster.api::<Pod>().merge(name, &json!({"metadata": patch})).await.unwrap();
         cluster.wait("the pod to change hands", async |c| owned(c, wanted).await).await;
     }
     // Pods that outlive their Job lose the tracking finalizer.
-    let orphan = Deletion { propagation: Some(Propagation::Orphan), ..Deletion::default() };
+    let orphan = DeleteParams::orphan();
     cluster.wait("a second pod", async |c| (c.pods().await.len() == 2).then_some(())).await;
-    cluster.client.delete::<Job>("ns", "work", &orphan).await.unwrap();
+    cluster.api::<Job>().delete_with("work", &orphan).await.unwrap();
     cluster
         .wait("all pods to be free", async |c| {
             let free = |p: &Pod| p.metadata.finalizers.iter().flatten().next().is_none();
@@ -133,7 +129,7 @@ async fn a_cron_job_replaces_only_its_own_job_and_pods() {
     cluster
         .merge_status::<CronJob>("ns", "yearly", json!({"lastScheduleTime": "2020-01-01T00:00:00Z"}))
         .await;
-    cluster.client.merge::<CronJob>("ns", "yearly", &json!({"spec": {"suspend": false}})).await.unwrap();
+    cluster.api::<CronJob>().merge("yearly", &json!({"spec": {"suspend": false}})).await.unwrap();
     cluster.wait("the replacement", async |c| runs(c, ["new", "other"]).await).await;
     cluster.gone::<Job>("ns", "old").await;
     let event = cluster.wait("the event", async |c| c.messages("SuccessfulDelete").await.pop()).await;

@@ -23,7 +23,7 @@ async fn pool_addresses_are_unique_and_reused() {
         cluster.create::<Service>(json!({"metadata": {"namespace": "ns", "name": name}, "spec": spec})).await;
     }
     let four = async |c: &Cluster| {
-        let services = c.client.list::<Service>("ns", "").await.unwrap();
+        let services = c.api::<Service>().list().await.unwrap();
         let address = |service: &Service| {
             json!(service.status)["loadBalancer"]["ingress"][0]["ip"].as_str().map(str::to_owned)
         };
@@ -34,7 +34,7 @@ async fn pool_addresses_are_unique_and_reused() {
     };
     let (freed, service) = cluster.wait("four addresses", four).await.remove(1);
     assert_eq!(json!(service.status)["conditions"][0]["type"], "kontiki.io/Announced");
-    cluster.client.delete::<Service>("ns", client::refs::name(&service), &Deletion::default()).await.unwrap();
+    cluster.api::<Service>().delete(client::refs::name(&service)).await.unwrap();
     assert!(cluster.wait("the fifth", four).await.iter().any(|(address, _)| *address == freed));
 }
 
@@ -46,7 +46,7 @@ async fn an_older_service_gets_a_port_only_after_its_release() {
     cluster.merge_status::<Node>("", "n", status).await;
     let served = async |expect: &[&str]| {
         let are_served = async |c: &Cluster| {
-            let mut services = c.client.list::<Service>("ns", "").await.unwrap();
+            let mut services = c.api::<Service>().list().await.unwrap();
             assert!(services.iter().all(|service| service.metadata.annotations.is_none()));
             services.retain(|service| !json!(service.status)["loadBalancer"]["ingress"][0].is_null());
             services.iter().map(client::refs::name).eq(expect.iter().copied()).then_some(())
@@ -58,9 +58,9 @@ async fn an_older_service_gets_a_port_only_after_its_release() {
         cluster.create::<Service>(json!({"metadata": {"namespace": "ns", "name": name}, "spec": spec})).await;
     }
     served(&["a", "b"]).await;
-    cluster.client.merge::<Service>("ns", "a", &json!({"spec": {"ports": [{"port": 8002}]}})).await.unwrap();
+    cluster.api::<Service>().merge("a", &json!({"spec": {"ports": [{"port": 8002}]}})).await.unwrap();
     served(&["b"]).await;
-    cluster.client.delete::<Service>("ns", "b", &Deletion::default()).await.unwrap();
+    cluster.api::<Service>().delete("b").await.unwrap();
     served(&["a"]).await;
 }
 
@@ -72,7 +72,7 @@ async fn wait_for_status<K: client::Object + WithStatus>(
     expect: Value,
 ) {
     let has = async |c: &Cluster| {
-        let object = c.client.get::<K>(namespace, "x").await.unwrap();
+        let object = c.client.scoped::<K>(namespace).get("x").await.unwrap();
         (object.status().pointer(pointer) == Some(&expect)).then_some(())
     };
     cluster.wait(&format!("{expect} at {pointer} of the {}", K::kind(&())), has).await;
@@ -118,7 +118,7 @@ async fn statuses_track_referenced_objects_and_converge() {
         .create::<ConfigMap>(json!({"metadata": {"namespace": "ns", "name": "x"}, "data": {"ca.crt": pem}}))
         .await;
     wait_for_status::<BackendTLSPolicy>(&cluster, "ns", ACCEPTED, json!("Accepted")).await;
-    cluster.client.merge::<ConfigMap>("ns", "x", &json!({"data": {"ca.crt": "?"}})).await.unwrap();
+    cluster.api::<ConfigMap>().merge("x", &json!({"data": {"ca.crt": "?"}})).await.unwrap();
     wait_for_status::<BackendTLSPolicy>(&cluster, "ns", ACCEPTED, json!("NoValidCACertificate")).await;
 
     // Wait for the controllers to go idle. Tokio's paused clock advances only once they have stopped writing.
@@ -137,10 +137,10 @@ fn observed(status: &Value) -> Vec<Value> {
 
 /// Patches the spec of `ns/x`, and waits for `conditions` conditions that all report the new generation.
 async fn change<K: client::Object + WithStatus>(cluster: &Cluster, spec: Value, conditions: usize) {
-    let before = cluster.client.get::<K>("ns", "x").await.unwrap().metadata().generation.unwrap();
-    cluster.client.merge::<K>("ns", "x", &json!({"spec": spec})).await.unwrap();
+    let before = cluster.client.scoped::<K>("ns").get("x").await.unwrap().metadata().generation.unwrap();
+    cluster.client.scoped::<K>("ns").merge("x", &json!({"spec": spec})).await.unwrap();
     let is_seen = async |c: &Cluster| {
-        let object = c.client.get::<K>("ns", "x").await.unwrap();
+        let object = c.client.scoped::<K>("ns").get("x").await.unwrap();
         (observed(object.status()) == vec![json!(before + 1); conditions]).then_some(())
     };
     cluster.wait(&format!("generation {} of the {}", before + 1, K::kind(&())), is_seen).await;
@@ -202,14 +202,14 @@ async fn the_second_gateway_on_a_port_gets_a_service_and_then_an_address_of_a_po
         cluster.create::<Gateway>(json!({"metadata": {"namespace": "ns", "name": name}, "spec": spec})).await;
     }
     cluster
-        .wait("its Service", async |c: &Cluster| c.client.find::<Service>("ns", "x-ours").await.unwrap())
+        .wait("its Service", async |c: &Cluster| c.api::<Service>().get_opt("x-ours").await.unwrap())
         .await;
     // The in-memory API server does not allocate IPs or ports.
     let port = json!({"name": "tcp-80", "protocol": "TCP", "port": 80, "targetPort": 80, "nodePort": 30_080});
     let allocated = json!({"spec": {"clusterIPs": ["10.96.0.9"], "ipFamilies": ["IPv4"], "ports": [port]}});
-    cluster.client.merge::<Service>("ns", "x-ours", &allocated).await.unwrap();
+    cluster.api::<Service>().merge("x-ours", &allocated).await.unwrap();
     wait_for_status::<Gateway>(&cluster, "ns", "/addresses/0/value", json!("10.96.0.9")).await;
-    let slice = async |c: &Cluster| c.client.find::<EndpointSlice>("ns", "x-ours-ipv4-0").await.unwrap();
+    let slice = async |c: &Cluster| c.api::<EndpointSlice>().get_opt("x-ours-ipv4-0").await.unwrap();
     assert_eq!(json!(cluster.wait("its slice", slice).await)["ports"][0]["port"], 30_080);
 
     let pools = json!({"metadata": {"namespace": "kube-system", "name": "address-pools"}, "data": {"default": "192.0.2.1"}});
@@ -218,15 +218,11 @@ async fn the_second_gateway_on_a_port_gets_a_service_and_then_an_address_of_a_po
 
     // A restore drops owner references.
     let orphan = json!({"metadata": {"ownerReferences": null}});
-    cluster.client.merge::<Service>("ns", "x-ours", &orphan).await.unwrap();
-    cluster.client.merge::<EndpointSlice>("ns", "x-ours-ipv4-0", &orphan).await.unwrap();
+    cluster.api::<Service>().merge("x-ours", &orphan).await.unwrap();
+    cluster.api::<EndpointSlice>().merge("x-ours-ipv4-0", &orphan).await.unwrap();
     cluster.wait("the slice to be adopted", async |c| slice(c).await?.metadata.owner_references).await;
-    assert_eq!(cluster.client.list::<Service>("ns", "").await.unwrap().len(), 1);
+    assert_eq!(cluster.api::<Service>().list().await.unwrap().len(), 1);
 
-    cluster
-        .client
-        .merge::<Gateway>("ns", "x", &json!({"spec": {"gatewayClassName": "theirs"}}))
-        .await
-        .unwrap();
+    cluster.api::<Gateway>().merge("x", &json!({"spec": {"gatewayClassName": "theirs"}})).await.unwrap();
     cluster.all_gone::<Service>().await;
 }

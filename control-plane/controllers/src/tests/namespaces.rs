@@ -1,6 +1,5 @@
 //! Tests of namespace defaults, quotas and deletion.
 
-use client::typed::Deletion;
 use k8s_openapi::api::{
     apps::v1::Deployment,
     core::v1::{ConfigMap, Namespace, Pod, ResourceQuota, Secret, ServiceAccount},
@@ -14,17 +13,17 @@ async fn a_namespace_gets_a_service_account_and_is_deleted_with_its_content() {
     let cluster = Cluster::start().await.with_kubelet();
     cluster
         .wait("account and certificate", async |c| {
-            c.client.find::<ServiceAccount>("ns", "default").await.unwrap()?;
-            let bundle = c.client.find::<ConfigMap>("ns", "kube-root-ca.crt").await.unwrap()?;
+            c.api::<ServiceAccount>().get_opt("default").await.unwrap()?;
+            let bundle = c.api::<ConfigMap>().get_opt("kube-root-ca.crt").await.unwrap()?;
             (bundle.data?["ca.crt"] == "PEM").then_some(())
         })
         .await;
     cluster.create::<Deployment>(web(2)).await;
     cluster.rolled_out(2, "one").await;
-    cluster.client.delete::<Namespace>("", "ns", &Deletion::default()).await.unwrap();
+    cluster.client.all::<Namespace>().delete("ns").await.unwrap();
     cluster.gone::<Namespace>("", "ns").await;
     assert!(cluster.pods().await.is_empty());
-    assert!(cluster.client.list::<Deployment>("ns", "").await.unwrap().is_empty());
+    assert!(cluster.api::<Deployment>().list().await.unwrap().is_empty());
 }
 
 /// For a typical manifest, `kubectl delete -f` deletes the namespace first and then the objects in it.
@@ -32,9 +31,9 @@ async fn a_namespace_gets_a_service_account_and_is_deleted_with_its_content() {
 async fn namespace_content_is_deleted_after_a_delay() {
     let cluster = Cluster::start().await;
     cluster.create::<ConfigMap>(json!({"metadata": {"name": "settings", "namespace": "ns"}})).await;
-    cluster.client.delete::<Namespace>("", "ns", &Deletion::default()).await.unwrap();
+    cluster.client.all::<Namespace>().delete("ns").await.unwrap();
     tokio::time::sleep(std::time::Duration::from_millis(900)).await;
-    cluster.client.get::<ConfigMap>("ns", "settings").await.unwrap();
+    cluster.api::<ConfigMap>().get("settings").await.unwrap();
 }
 
 #[tokio::test(start_paused = true)]
@@ -46,16 +45,16 @@ async fn terminating_namespace_deletes_pods_first() {
         }))
         .await;
     cluster.create::<ConfigMap>(json!({"metadata": {"name": "settings", "namespace": "ns"}})).await;
-    cluster.client.delete::<Namespace>("", "ns", &Deletion::default()).await.unwrap();
+    cluster.client.all::<Namespace>().delete("ns").await.unwrap();
     cluster
         .wait("the namespace to say what it waits for", async |c| {
-            let conditions = c.client.get::<Namespace>("", "ns").await.unwrap().status?.conditions?;
+            let conditions = c.client.all::<Namespace>().get("ns").await.unwrap().status?.conditions?;
             let held = conditions.iter().find(|c| c.type_ == "NamespaceFinalizersRemaining")?;
             (held.status == "True").then_some(())
         })
         .await;
-    assert!(cluster.client.find::<ConfigMap>("ns", "settings").await.unwrap().is_some());
-    cluster.client.merge::<Pod>("ns", "held", &json!({"metadata": {"finalizers": null}})).await.unwrap();
+    assert!(cluster.api::<ConfigMap>().get_opt("settings").await.unwrap().is_some());
+    cluster.api::<Pod>().merge("held", &json!({"metadata": {"finalizers": null}})).await.unwrap();
     cluster.gone::<Namespace>("", "ns").await;
 }
 
@@ -78,14 +77,14 @@ async fn quota_status_reports_usage() {
     let used = async |expect: Value| {
         let what = format!("the quota to say {expect}");
         let check = async |c: &Cluster| {
-            let status = c.client.get::<ResourceQuota>("ns", "q").await.unwrap().status?;
+            let status = c.api::<ResourceQuota>().get("q").await.unwrap().status?;
             let is_settled = serde_json::to_value(&status.hard).unwrap()["cpu"] == "2";
             (is_settled && serde_json::to_value(&status.used).unwrap() == expect).then_some(())
         };
         cluster.wait(&what, check).await;
     };
     used(json!({"secrets": "2", "cpu": "1", "resourcequotas": "1"})).await;
-    cluster.client.delete::<Secret>("ns", "a", &Deletion::default()).await.unwrap();
+    cluster.api::<Secret>().delete("a").await.unwrap();
     used(json!({"secrets": "1", "cpu": "1", "resourcequotas": "1"})).await;
     cluster.merge_status::<Pod>("ns", "a", json!({"phase": "Succeeded"})).await;
     used(json!({"secrets": "1", "cpu": "500m", "resourcequotas": "1"})).await;

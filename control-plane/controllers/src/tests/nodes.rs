@@ -1,6 +1,5 @@
 //! Tests of node registration, certificates and failure.
 
-use client::typed::Deletion;
 use k8s_openapi::{
     ByteString,
     api::{
@@ -29,8 +28,7 @@ async fn an_unresponsive_node_is_tainted_and_its_pods_are_evicted() {
         for second in 0.. {
             let beat = format!("2026-01-01T{:02}:{:02}:{:02}Z", second / 3600, second / 60 % 60, second % 60);
             let patch = json!({"status": {"conditions": [{"type": "Ready", "status": "True", "lastHeartbeatTime": beat}]}});
-            let kind = api::objects::PatchType::Merge;
-            client.patch::<Node>("", "well", "status", kind, &patch).await.unwrap();
+            client.all::<Node>().merge_status("well", &patch).await.unwrap();
             tokio::time::sleep(std::time::Duration::from_secs(10)).await;
         }
     });
@@ -45,9 +43,9 @@ async fn an_unresponsive_node_is_tainted_and_its_pods_are_evicted() {
     }
     cluster
         .wait("the pod to leave", async |c| {
-            let leaves = c.client.get::<Pod>("ns", "leaves").await.unwrap();
-            let stays = c.client.get::<Pod>("ns", "stays").await.unwrap();
-            let node = c.client.get::<Node>("", "lost").await.unwrap();
+            let leaves = c.api::<Pod>().get("leaves").await.unwrap();
+            let stays = c.api::<Pod>().get("stays").await.unwrap();
+            let node = c.client.all::<Node>().get("lost").await.unwrap();
             let cidr = node.spec.as_ref()?.pod_cidr.clone()?;
             let taints = node.spec?.taints?.len();
             assert!(stays.metadata.deletion_timestamp.is_none());
@@ -58,9 +56,9 @@ async fn an_unresponsive_node_is_tainted_and_its_pods_are_evicted() {
             .then_some(())
         })
         .await;
-    let well = cluster.client.get::<Node>("", "well").await.unwrap().spec.unwrap();
+    let well = cluster.client.all::<Node>().get("well").await.unwrap().spec.unwrap();
     assert!(well.taints.unwrap_or_default().is_empty() && well.pod_cidr.is_some());
-    let on_paper = cluster.client.get::<Node>("", "on-paper").await.unwrap();
+    let on_paper = cluster.client.all::<Node>().get("on-paper").await.unwrap();
     assert_eq!(on_paper.spec.and_then(|spec| spec.pod_cidr), None);
     heart.abort();
 }
@@ -89,7 +87,7 @@ async fn a_daemon_set_tracks_added_and_removed_nodes() {
         (nodes == ["one", "two"]).then_some(())
     };
     cluster.wait("a pod for each node", covered).await;
-    cluster.client.delete::<Node>("", "two", &Deletion::default()).await.unwrap();
+    cluster.client.all::<Node>().delete("two").await.unwrap();
     cluster.wait("the pod of the lost node to go", async |c| (c.pods().await.len() == 1).then_some(())).await;
 }
 
@@ -113,12 +111,12 @@ async fn a_node_gets_its_requested_certificate() {
     cluster.client.create(&request("ann", "dev")).await.unwrap();
     cluster.client.create(&request("system:node:n1", "system:nodes")).await.unwrap();
     let certificate = async |c: &Cluster| {
-        let found = c.client.get::<CertificateSigningRequest>("", "system-node-n1").await.unwrap();
+        let found = c.client.all::<CertificateSigningRequest>().get("system-node-n1").await.unwrap();
         found.status?.certificate
     };
     let certificate = cluster.wait("the certificate", certificate).await;
     assert!(certificate.0.starts_with(b"-----BEGIN CERTIFICATE-----"));
-    let other = cluster.client.get::<CertificateSigningRequest>("", "ann").await.unwrap();
+    let other = cluster.client.all::<CertificateSigningRequest>().get("ann").await.unwrap();
     assert!(other.status.is_none_or(|status| status.conditions.is_none()));
 }
 

@@ -7,7 +7,7 @@ use api::{
     discovery::ApiResource,
     objects::{Objects as _, Target, WriteOptions},
 };
-use client::typed::{Deletion, Propagation};
+use client::typed::{DeleteParams, Propagation};
 use k8s_openapi::api::{
     admissionregistration::v1::ValidatingWebhookConfiguration,
     apps::v1::{Deployment, ReplicaSet},
@@ -57,8 +57,8 @@ impl Cluster {
     }
 
     async fn delete_owner(&self, namespace: &str, propagation: Propagation) {
-        let deletion = Deletion { propagation: Some(propagation), ..Deletion::default() };
-        self.client.delete::<ConfigMap>(namespace, "owner", &deletion).await.unwrap();
+        let deletion = DeleteParams::default().propagation(propagation);
+        self.client.namespaced::<ConfigMap>(namespace).delete_with("owner", &deletion).await.unwrap();
     }
 
     async fn boat(&self) -> Option<Value> {
@@ -72,7 +72,7 @@ async fn an_owner_stays_until_its_custom_resources_can_be_orphaned() {
     let cluster = Cluster::with_unlisted_dependent().await;
     cluster.delete_owner("ns", Propagation::Orphan).await;
     sleep(Duration::from_secs(300)).await;
-    assert!(cluster.client.find::<ConfigMap>("ns", "owner").await.unwrap().is_some());
+    assert!(cluster.api::<ConfigMap>().get_opt("owner").await.unwrap().is_some());
     assert!(cluster.messages("FailedOrphan").await[0].contains("boats.example.com"));
 
     // Deletion is not blocked in a namespace that has no objects of the resource that cannot be listed.
@@ -125,19 +125,19 @@ async fn a_pod_in_another_namespace_is_not_a_replica() {
     cluster.create::<Pod>(json!({"metadata": metadata, "spec": {"containers": []}})).await;
     cluster.patch(json!({"spec": {"replicas": 3}})).await;
     cluster.rolled_out(3, "one").await;
-    assert!(cluster.client.find::<Pod>("other", "stranger").await.unwrap().is_some());
+    assert!(cluster.client.namespaced::<Pod>("other").get_opt("stranger").await.unwrap().is_some());
 }
 
 #[tokio::test(start_paused = true)]
 async fn deleting_an_owner_deletes_its_dependents() {
     for propagation in [Propagation::Background, Propagation::Foreground] {
         let cluster = Cluster::with_web(2).await;
-        let deletion = Deletion { propagation: Some(propagation), ..Deletion::default() };
-        cluster.client.delete::<Deployment>("ns", "web", &deletion).await.unwrap();
+        let deletion = DeleteParams::default().propagation(propagation);
+        cluster.api::<Deployment>().delete_with("web", &deletion).await.unwrap();
         cluster
             .wait("everything to go", async |c| {
-                let sets = c.client.list::<ReplicaSet>("ns", "").await.unwrap();
-                let deployment = c.client.find::<Deployment>("ns", "web").await.unwrap();
+                let sets = c.api::<ReplicaSet>().list().await.unwrap();
+                let deployment = c.api::<Deployment>().get_opt("web").await.unwrap();
                 (deployment.is_none() && sets.is_empty() && c.pods().await.is_empty()).then_some(())
             })
             .await;
@@ -147,10 +147,10 @@ async fn deleting_an_owner_deletes_its_dependents() {
 #[tokio::test(start_paused = true)]
 async fn orphaned_children_stay_and_are_adopted_again() {
     let cluster = Cluster::with_web(2).await;
-    let deletion = Deletion { propagation: Some(Propagation::Orphan), ..Deletion::default() };
-    cluster.client.delete::<Deployment>("ns", "web", &deletion).await.unwrap();
+    let deletion = DeleteParams::orphan();
+    cluster.api::<Deployment>().delete_with("web", &deletion).await.unwrap();
     cluster.gone::<Deployment>("ns", "web").await;
-    let sets = cluster.client.list::<ReplicaSet>("ns", "").await.unwrap();
+    let sets = cluster.api::<ReplicaSet>().list().await.unwrap();
     assert!(sets.len() == 1 && client::refs::controller_of(&sets[0].metadata).is_none());
     let pods: Vec<_> = cluster.pods().await.into_iter().map(|p| p.metadata.uid).collect();
     cluster.create::<Deployment>(web(2)).await;
@@ -171,10 +171,10 @@ async fn ownership_cycle_is_deleted() {
         let owner =
             json!({"apiVersion": "v1", "kind": "Pod", "name": owner, "uid": uid, "blockOwnerDeletion": true});
         let patch = json!({"metadata": {"ownerReferences": [owner]}});
-        cluster.client.merge::<Pod>("ns", name, &patch).await.unwrap();
+        cluster.api::<Pod>().merge(name, &patch).await.unwrap();
     }
-    let foreground = Deletion { propagation: Some(Propagation::Foreground), ..Deletion::default() };
-    cluster.client.delete::<Pod>("ns", "a", &foreground).await.unwrap();
+    let foreground = DeleteParams::foreground();
+    cluster.api::<Pod>().delete_with("a", &foreground).await.unwrap();
     cluster.wait("all pods to go", async |c| c.pods().await.is_empty().then_some(())).await;
 }
 
@@ -189,7 +189,7 @@ async fn an_owner_in_another_namespace_does_not_count() {
     cluster.create::<ConfigMap>(stranger).await;
     cluster
         .wait("the stranger to go, with a reason", async |c| {
-            let gone = c.client.find::<ConfigMap>("ns", "stranger").await.unwrap().is_none();
+            let gone = c.api::<ConfigMap>().get_opt("stranger").await.unwrap().is_none();
             (gone && c.messages("OwnerRefInvalidNamespace").await.len() == 1).then_some(())
         })
         .await;
@@ -206,7 +206,7 @@ async fn a_webhook_is_deleted_with_its_owning_role() {
     let owner = json!({"apiVersion": "rbac.authorization.k8s.io/v1", "kind": "ClusterRole", "name": "policies", "uid": role.metadata.uid});
     let webhook = json!({"metadata": {"name": "policies", "ownerReferences": [owner]}});
     cluster.create::<ValidatingWebhookConfiguration>(webhook).await;
-    cluster.client.delete::<ClusterRole>("", "policies", &Deletion::default()).await.unwrap();
+    cluster.client.all::<ClusterRole>().delete("policies").await.unwrap();
     cluster.gone::<ValidatingWebhookConfiguration>("", "policies").await;
 }
 
@@ -217,7 +217,7 @@ async fn the_informer_of_a_deleted_definition_stops() {
     let cache = crate::bare::follow(cluster.controllers.informers.as_ref().unwrap(), &boats());
     assert!(!cache.has_stopped());
     let target = Target::new(definitions(), "", "boats.example.com");
-    cluster.objects.delete(&target, Deletion::default().body(), &WriteOptions::default()).await.unwrap();
+    cluster.objects.delete(&target, DeleteParams::default().body(), &WriteOptions::default()).await.unwrap();
     sleep(limits::DISCOVERY_PERIOD * 2).await;
     assert!(cache.has_stopped());
 }
@@ -254,10 +254,10 @@ async fn a_namespace_stays_until_all_groups_are_discovered() {
     cluster.objects.fail_discovery("example.com", "v1", true);
     // Do not run the garbage collector, which would delete the Boat once its owner is deleted.
     let _namespaces = super::restricted::Running::only(&cluster.objects, "namespace");
-    cluster.client.delete::<Namespace>("", "ns", &Deletion::default()).await.unwrap();
+    cluster.client.all::<Namespace>().delete("ns").await.unwrap();
     cluster.gone::<ConfigMap>("ns", "owner").await;
     sleep(Duration::from_secs(10)).await;
-    let status = cluster.client.get::<Namespace>("", "ns").await.unwrap().status.unwrap();
+    let status = cluster.client.all::<Namespace>().get("ns").await.unwrap().status.unwrap();
     let condition = status.conditions.unwrap().remove(0);
     assert_eq!((&*condition.type_, &*condition.status), ("NamespaceDeletionDiscoveryFailure", "True"));
     assert!(condition.message.unwrap().contains("example.com/v1"));
@@ -286,7 +286,7 @@ impl Cluster {
     }
 
     async fn has_cargo(&self) -> bool {
-        self.client.find::<ConfigMap>("ns", "cargo").await.unwrap().is_some()
+        self.client.namespaced::<ConfigMap>("ns").get_opt("cargo").await.unwrap().is_some()
     }
 }
 
@@ -295,7 +295,7 @@ async fn an_owner_is_found_after_its_kind_got_another_plural() {
     let cluster = Cluster::start().await;
     cluster.define_boats("boats").await;
     let old = Target::new(definitions(), "", "boats.example.com");
-    cluster.objects.delete(&old, Deletion::default().body(), &WriteOptions::default()).await.unwrap();
+    cluster.objects.delete(&old, DeleteParams::default().body(), &WriteOptions::default()).await.unwrap();
     cluster.define_boats("ships").await;
     cluster.create_boat_with_cargo("ships").await;
     sleep(limits::DISCOVERY_PERIOD).await;
@@ -311,6 +311,6 @@ async fn owner_deletion_is_detected_while_its_informer_is_stopped() {
     cluster.controllers.informers.as_ref().unwrap().stop::<crate::bare::BareObject>(&boats());
     sleep(Duration::from_secs(1)).await;
     let boat = Target::new(boats(), "ns", "boat");
-    cluster.objects.delete(&boat, Deletion::default().body(), &WriteOptions::default()).await.unwrap();
+    cluster.objects.delete(&boat, DeleteParams::default().body(), &WriteOptions::default()).await.unwrap();
     cluster.wait("the cargo to go", async |c| (!c.has_cargo().await).then_some(())).await;
 }

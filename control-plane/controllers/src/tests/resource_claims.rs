@@ -1,6 +1,5 @@
 //! Tests of the ResourceClaim lifecycle.
 
-use api::objects::PatchType;
 use k8s_openapi::api::{
     core::v1::{Node, Pod},
     resource::v1::{DeviceTaintRule, ResourceClaim, ResourceClaimTemplate, ResourceSlice},
@@ -18,10 +17,10 @@ async fn pod(cluster: &Cluster, name: &str, claim: Value) -> Pod {
 /// Simulates allocation by the scheduler.
 async fn allocate(cluster: &Cluster, name: &str) {
     let finalizer = json!({"metadata": {"finalizers": ["resource.kubernetes.io/delete-protection"]}});
-    cluster.client.merge::<ResourceClaim>("ns", name, &finalizer).await.unwrap();
+    cluster.api::<ResourceClaim>().merge(name, &finalizer).await.unwrap();
     let status = json!({"status": {"allocation": {"devices": {"results": [
  {"request": "r", "driver": "gpu.io", "pool": "n", "device": "d"}]}}}});
-    cluster.client.patch::<ResourceClaim>("ns", name, "status", PatchType::Merge, &status).await.unwrap();
+    cluster.api::<ResourceClaim>().merge_status(name, &status).await.unwrap();
 }
 
 async fn finish(cluster: &Cluster, name: &str) {
@@ -31,7 +30,7 @@ async fn finish(cluster: &Cluster, name: &str) {
 async fn reserved_for(cluster: &Cluster, name: &str, count: usize) -> ResourceClaim {
     cluster
         .wait("the consumers of a claim", async |c| {
-            let claim = c.client.get::<ResourceClaim>("ns", name).await.unwrap();
+            let claim = c.api::<ResourceClaim>().get(name).await.unwrap();
             (claim.status.as_ref()?.reserved_for.as_ref().map_or(0, Vec::len) == count).then_some(claim)
         })
         .await
@@ -46,20 +45,13 @@ async fn a_pod_gets_one_templated_claim_that_is_deleted_on_termination() {
     cluster.create::<ResourceClaimTemplate>(template).await;
     let name = cluster
         .wait("the name of the claim", async |c| {
-            c.client
-                .get::<Pod>("ns", "p")
-                .await
-                .unwrap()
-                .status?
-                .resource_claim_statuses?
-                .pop()?
-                .resource_claim_name
+            c.api::<Pod>().get("p").await.unwrap().status?.resource_claim_statuses?.pop()?.resource_claim_name
         })
         .await;
     assert!(name.starts_with("p-gpu-"), "{name}");
     allocate(&cluster, &name).await;
     reserved_for(&cluster, &name, 1).await;
-    assert_eq!(cluster.client.list::<ResourceClaim>("ns", "a=b").await.unwrap().len(), 1);
+    assert_eq!(cluster.api::<ResourceClaim>().list_labeled("a=b").await.unwrap().len(), 1);
     finish(&cluster, "p").await;
     cluster.all_gone::<ResourceClaim>().await;
 }
@@ -75,12 +67,12 @@ async fn a_shared_claim_keeps_its_devices_until_its_last_pod_is_gone() {
     reserved_for(&cluster, "c", 2).await;
     finish(&cluster, "p").await;
     assert!(reserved_for(&cluster, "c", 1).await.status.unwrap().allocation.is_some());
-    let now = client::typed::Deletion { grace_seconds: Some(0), ..Default::default() };
-    cluster.client.delete::<Pod>("ns", "q", &now).await.unwrap();
+    let now = client::DeleteParams::default().grace_period(0);
+    cluster.api::<Pod>().delete_with("q", &now).await.unwrap();
     assert_eq!(reserved_for(&cluster, "c", 0).await.status.unwrap().allocation, None);
     cluster
         .wait("the finalizer to go", async |c| {
-            let claim = c.client.get::<ResourceClaim>("ns", "c").await.unwrap();
+            let claim = c.api::<ResourceClaim>().get("c").await.unwrap();
             claim.metadata.finalizers.unwrap_or_default().is_empty().then_some(())
         })
         .await;
@@ -116,7 +108,7 @@ async fn taint_rule_reports_a_dry_run_and_then_evicts() {
     }
     let wait_for_status = async |name: &str, reason: &str| {
         let reported = async |c: &Cluster| {
-            let rule = c.client.get::<DeviceTaintRule>("", name).await.unwrap();
+            let rule = c.client.all::<DeviceTaintRule>().get(name).await.unwrap();
             rule.status?.conditions?.pop().filter(|one| one.reason == reason)
         };
         cluster.wait(reason, reported).await.message
@@ -129,7 +121,7 @@ async fn taint_rule_reports_a_dry_run_and_then_evicts() {
     );
     assert!(!client::refs::is_terminating(&cluster.pods().await[0]));
     let evict = json!({"spec": {"taint": {"effect": "NoExecute"}}});
-    cluster.client.merge::<DeviceTaintRule>("", "this", &evict).await.unwrap();
+    cluster.client.all::<DeviceTaintRule>().merge("this", &evict).await.unwrap();
     assert_eq!(wait_for_status("this", "Completed").await, "1 pod evicted since starting the controller.");
     assert!(client::refs::is_terminating(&cluster.pods().await[0]));
 }

@@ -2,10 +2,7 @@
 
 use std::time::Duration;
 
-use client::{
-    Object, refs,
-    typed::{Deletion, Propagation},
-};
+use client::{Object, refs, typed::DeleteParams};
 use k8s_openapi::api::{
     apps::v1::{ControllerRevision, DaemonSet, StatefulSet},
     batch::v1::Job,
@@ -28,7 +25,7 @@ async fn settle() {
 
 /// Returns the UIDs of all objects of a kind, which must belong to `owner`.
 async fn children<K: Object>(cluster: &Cluster, owner: &str) -> Vec<String> {
-    let all = cluster.client.list::<K>("ns", "").await.unwrap();
+    let all = cluster.client.scoped::<K>("ns").list().await.unwrap();
     assert!(
         !all.is_empty() && all.iter().all(|child| refs::is_controlled_by(child.metadata(), owner)),
         "{all:?}"
@@ -46,8 +43,8 @@ async fn check_recreation<K: Object>() {
         (children::<Pod>(&cluster, uid).await, children::<ControllerRevision>(&cluster, uid).await)
     };
     let before = create().await;
-    let orphan = Deletion { propagation: Some(Propagation::Orphan), ..Deletion::default() };
-    cluster.client.delete::<K>("ns", "db", &orphan).await.unwrap();
+    let orphan = DeleteParams::orphan();
+    cluster.client.scoped::<K>("ns").delete_with("db", &orphan).await.unwrap();
     cluster.gone::<K>("ns", "db").await;
     assert_eq!(create().await, before);
 }
@@ -65,7 +62,7 @@ async fn a_relabeled_replica_gets_its_identity_back() {
     cluster.create::<StatefulSet>(workload()).await;
     let label = async |c: &Cluster| c.pods().await.pop()?.metadata.labels?.remove(LABEL);
     cluster.wait("the pod", label).await;
-    cluster.client.merge::<Pod>("ns", "db-0", &json!({"metadata": {"labels": {LABEL: null}}})).await.unwrap();
+    cluster.api::<Pod>().merge("db-0", &json!({"metadata": {"labels": {LABEL: null}}})).await.unwrap();
     assert_eq!(cluster.wait("the label", label).await, "db-0");
 }
 
@@ -87,7 +84,7 @@ async fn restored_slices_are_replaced_in_any_order() {
     settle().await;
     restore("late", "endpointslice-controller.k8s.io").await;
     cluster.gone::<EndpointSlice>("ns", "late").await;
-    cluster.client.get::<EndpointSlice>("ns", "foreign").await.unwrap();
+    cluster.api::<EndpointSlice>().get("foreign").await.unwrap();
 }
 
 #[tokio::test(start_paused = true)]
@@ -98,8 +95,8 @@ async fn manual_endpoints_may_precede_their_service_but_not_outlive_it() {
         settle().await;
         cluster.create::<Service>(object.clone()).await;
         settle().await;
-        cluster.client.get::<Endpoints>("ns", "db").await.unwrap();
-        cluster.client.delete::<Service>("ns", "db", &Deletion::default()).await.unwrap();
+        cluster.api::<Endpoints>().get("db").await.unwrap();
+        cluster.api::<Service>().delete("db").await.unwrap();
         cluster.gone::<Endpoints>("ns", "db").await;
     }
 }
@@ -121,7 +118,7 @@ async fn a_restored_pod_keeps_the_tracking_finalizer_only_if_a_job_adopts_it() {
     restore("unlabeled", json!({})).await;
     settle().await;
     for (name, expected) in [("selected", 1), ("unselected", 0), ("unlabeled", 0)] {
-        let pod = cluster.client.get::<Pod>("ns", name).await.unwrap();
+        let pod = cluster.api::<Pod>().get(name).await.unwrap();
         assert_eq!(pod.metadata.finalizers.unwrap_or_default().len(), expected, "{name}");
     }
 }
@@ -145,7 +142,7 @@ async fn restored_endpoints_wait_for_their_service() {
         .create::<Endpoints>(json!({"metadata": {"namespace": "ns", "name": "db", "labels": labels}}))
         .await;
     settle().await;
-    cluster.client.get::<Endpoints>("ns", "db").await.unwrap();
+    cluster.api::<Endpoints>().get("db").await.unwrap();
 }
 
 #[tokio::test(start_paused = true)]
@@ -157,10 +154,10 @@ async fn a_revision_with_pods_counts_toward_a_daemon_set_history_limit() {
     cluster.create::<DaemonSet>(set).await;
     for image in ["two", "three"] {
         settle().await;
-        cluster.client.merge::<DaemonSet>("ns", "db", &super::image(image)).await.unwrap();
+        cluster.api::<DaemonSet>().merge("db", &super::image(image)).await.unwrap();
     }
     settle().await;
-    assert_eq!(cluster.client.list::<ControllerRevision>("ns", "").await.unwrap().len(), 2);
+    assert_eq!(cluster.api::<ControllerRevision>().list().await.unwrap().len(), 2);
 }
 
 /// Restores a DaemonSet with template generation 3, its revisions, and a pod with the hash `a`. Returns the
@@ -180,14 +177,14 @@ async fn restore_daemon_set(pod_generation: &str, hashes: &[&str]) -> Option<Vec
     set["metadata"]["annotations"] = json!({"deprecated.daemonset.template.generation": "3"});
     cluster.create::<DaemonSet>(set).await;
     settle().await;
-    let status = cluster.client.get::<DaemonSet>("ns", "db").await.unwrap().status.unwrap();
+    let status = cluster.api::<DaemonSet>().get("db").await.unwrap().status.unwrap();
     assert_eq!(status.updated_number_scheduled, Some(1));
     let pod = cluster.pods().await.remove(0);
     if refs::name(&pod) != "a" {
         assert_eq!(pod.metadata.labels.unwrap()["pod-template-generation"], "3");
         return None;
     }
-    Some(cluster.client.list("ns", "").await.unwrap())
+    Some(cluster.api().list().await.unwrap())
 }
 
 #[tokio::test(start_paused = true)]

@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use client::typed::Deletion;
 use k8s_openapi::api::{
     core::v1::Service,
     networking::v1::{IPAddress, ServiceCIDR},
@@ -26,7 +25,7 @@ impl Cluster {
 
     async fn range_is_ready(&self, name: &str, status: &str) {
         self.wait("the condition", async |c| {
-            let conditions = c.client.get::<ServiceCIDR>("", name).await.unwrap().status?.conditions?;
+            let conditions = c.client.all::<ServiceCIDR>().get(name).await.unwrap().status?.conditions?;
             matches!(&conditions[..], [only] if only.type_ == "Ready" && only.status == status).then_some(())
         })
         .await;
@@ -34,7 +33,7 @@ impl Cluster {
 
     /// Deletes a ServiceCIDR, and asserts that its deletion is blocked.
     async fn range_is_kept(&self, name: &str) {
-        self.client.delete::<ServiceCIDR>("", name, &Deletion::default()).await.unwrap();
+        self.client.all::<ServiceCIDR>().delete(name).await.unwrap();
         tokio::time::sleep(Duration::from_secs(100)).await;
         self.range_is_ready(name, "False").await;
     }
@@ -51,7 +50,7 @@ async fn a_deleted_range_stays_until_its_services_are_gone_or_in_another_one() {
     cluster.add_range("large", "10.8.0.0/16").await;
     cluster.gone::<ServiceCIDR>("", "small").await;
     cluster.range_is_kept("large").await;
-    cluster.client.delete::<Service>("ns", "web", &Deletion::default()).await.unwrap();
+    cluster.api::<Service>().delete("web").await.unwrap();
     cluster.gone::<ServiceCIDR>("", "large").await;
 }
 
@@ -65,7 +64,7 @@ async fn an_address_keeps_its_range_before_its_service_is_known() {
         .create::<IPAddress>(json!({"metadata": {"name": "10.8.0.9", "labels": labels}, "spec": spec}))
         .await;
     cluster.range_is_kept("more").await;
-    cluster.client.delete::<IPAddress>("", "10.8.0.9", &Deletion::default()).await.unwrap();
+    cluster.client.all::<IPAddress>().delete("10.8.0.9").await.unwrap();
     cluster.gone::<ServiceCIDR>("", "more").await;
 }
 
@@ -73,7 +72,7 @@ async fn an_address_keeps_its_range_before_its_service_is_known() {
 async fn unused_range_is_retained_for_the_grace_period() {
     let cluster = Cluster::with_grace(3600).await;
     cluster.add_range("more", "10.8.0.0/24").await;
-    cluster.client.delete::<ServiceCIDR>("", "more", &Deletion::default()).await.unwrap();
+    cluster.client.all::<ServiceCIDR>().delete("more").await.unwrap();
     tokio::time::sleep(Duration::from_secs(100)).await;
-    cluster.client.get::<ServiceCIDR>("", "more").await.unwrap();
+    cluster.client.all::<ServiceCIDR>().get("more").await.unwrap();
 }

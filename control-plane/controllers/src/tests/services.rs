@@ -8,7 +8,7 @@ use std::{
     time::Duration,
 };
 
-use client::{Informers, typed::Deletion};
+use client::Informers;
 use k8s_openapi::api::{
     apps::v1::{Deployment, ReplicaSet},
     core::v1::{ConfigMap, Endpoints, Event, Node, Service},
@@ -37,16 +37,16 @@ async fn a_service_follows_its_pods() {
         cluster
             .wait("the slices to follow", async |c| {
                 let slices =
-                    c.client.list::<EndpointSlice>("ns", "kubernetes.io/service-name=web").await.unwrap();
+                    c.api::<EndpointSlice>().list_labeled("kubernetes.io/service-name=web").await.unwrap();
                 let endpoints =
-                    c.client.find::<k8s_openapi::api::core::v1::Endpoints>("ns", "web").await.unwrap()?;
+                    c.api::<k8s_openapi::api::core::v1::Endpoints>().get_opt("web").await.unwrap()?;
                 let legacy =
                     endpoints.subsets.iter().flatten().flat_map(|s| s.addresses.iter().flatten()).count();
                 (ready(&slices) == replicas && legacy == replicas && slices.len() == 1).then_some(())
             })
             .await;
     }
-    cluster.client.delete::<Service>("ns", "web", &Deletion::default()).await.unwrap();
+    cluster.api::<Service>().delete("web").await.unwrap();
     cluster.all_gone::<EndpointSlice>().await;
 }
 
@@ -93,7 +93,8 @@ async fn endpoints_without_a_selector_are_mirrored() {
     cluster.create::<Endpoints>(first).await;
     let mirrored = async |expect: &[&str]| {
         let check = async |c: &Cluster| {
-            let slices = c.client.list::<EndpointSlice>("ns", "kubernetes.io/service-name=db").await.unwrap();
+            let slices =
+                c.api::<EndpointSlice>().list_labeled("kubernetes.io/service-name=db").await.unwrap();
             let all = slices.iter().flat_map(|slice| slice.endpoints.iter().flatten());
             let addresses: Vec<&str> = all.map(|endpoint| endpoint.addresses[0].as_str()).collect();
             (addresses == expect).then_some(())
@@ -101,9 +102,9 @@ async fn endpoints_without_a_selector_are_mirrored() {
         cluster.wait("the slices to follow", check).await;
     };
     mirrored(&["10.1.2.3"]).await;
-    cluster.client.merge::<Endpoints>("ns", "db", &endpoints("10.2.3.4")).await.unwrap();
+    cluster.api::<Endpoints>().merge("db", &endpoints("10.2.3.4")).await.unwrap();
     mirrored(&["10.2.3.4"]).await;
-    cluster.client.delete::<Endpoints>("ns", "db", &Deletion::default()).await.unwrap();
+    cluster.api::<Endpoints>().delete("db").await.unwrap();
     mirrored(&[]).await;
 }
 
@@ -122,8 +123,8 @@ async fn services_and_ingresses_are_reached_at_the_nodes() {
     cluster.create::<Ingress>(json!({"metadata": {"name": "web", "namespace": "ns"}, "spec": spec})).await;
     cluster
         .wait("both to have the node's address", async |c| {
-            let service = c.client.get::<Service>("ns", "web").await.unwrap();
-            let ingress = c.client.get::<Ingress>("ns", "web").await.unwrap();
+            let service = c.api::<Service>().get("web").await.unwrap();
+            let ingress = c.api::<Ingress>().get("web").await.unwrap();
             let ip = service.status?.load_balancer?.ingress?.pop()?.ip?;
             let same = ingress.status?.load_balancer?.ingress?.pop()?.ip?;
             (ip == "192.0.2.1" && same == ip).then_some(())
@@ -147,7 +148,7 @@ async fn an_ingress_that_is_not_served_has_an_event_or_no_address() {
     }
     cluster
         .wait("an event about the class", async |c| {
-            let events = c.client.list::<Event>("ns", "").await.unwrap();
+            let events = c.api::<Event>().list().await.unwrap();
             events.into_iter().filter_map(|event| event.message).find(|text| text.contains("traefik"))
         })
         .await;
@@ -157,12 +158,12 @@ async fn an_ingress_that_is_not_served_has_an_event_or_no_address() {
         let patch = json!({"data": {"trusted-namespaces": trusted}});
         cluster
             .wait("the table", async |c| {
-                c.client.merge::<ConfigMap>("kube-system", "traffic-claims", &patch).await.ok()
+                c.client.namespaced::<ConfigMap>("kube-system").merge("traffic-claims", &patch).await.ok()
             })
             .await;
         cluster
             .wait("the addresses to follow the setting", async |c| {
-                let ingress = c.client.get::<Ingress>("other", "web").await.unwrap();
+                let ingress = c.client.namespaced::<Ingress>("other").get("web").await.unwrap();
                 (ingress.status?.load_balancer?.ingress.unwrap_or_default().len() == count).then_some(())
             })
             .await;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use client::typed::Deletion;
+use client::DeleteParams;
 use k8s_openapi::api::{
     apps::v1::{ControllerRevision, StatefulSet, StatefulSetStatus},
     core::v1::{PersistentVolumeClaim, Pod},
@@ -22,10 +22,10 @@ async fn a_stateful_set_rolls_its_numbered_pods_and_keeps_its_claims() {
     }))
     .await;
     for image_name in ["one", "two"] {
-        cluster.client.merge::<StatefulSet>("ns", "db", &image(image_name)).await.unwrap();
+        cluster.api::<StatefulSet>().merge("db", &image(image_name)).await.unwrap();
         cluster
             .wait("all pods to have the image", async |c| {
-                let status = c.client.get::<StatefulSet>("ns", "db").await.unwrap().status?;
+                let status = c.api::<StatefulSet>().get("db").await.unwrap().status?;
                 let pods = c.pods().await;
                 let names: Vec<_> = pods.iter().map(client::refs::name).collect();
                 (status.current_revision == status.update_revision
@@ -37,12 +37,12 @@ async fn a_stateful_set_rolls_its_numbered_pods_and_keeps_its_claims() {
             .await;
     }
     assert_eq!(cluster.pods().await[0].metadata.generate_name.as_deref(), Some("db-"));
-    let claims = cluster.client.list::<PersistentVolumeClaim>("ns", "").await.unwrap();
+    let claims = cluster.api::<PersistentVolumeClaim>().list().await.unwrap();
     assert_eq!(
         claims.iter().map(client::refs::name).collect::<Vec<_>>(),
         ["data-db-0", "data-db-1", "data-db-2"]
     );
-    assert_eq!(cluster.client.list::<ControllerRevision>("ns", "").await.unwrap().len(), 2);
+    assert_eq!(cluster.api::<ControllerRevision>().list().await.unwrap().len(), 2);
 }
 
 #[tokio::test(start_paused = true)]
@@ -58,14 +58,14 @@ async fn retention_policy_deletes_claims() {
     .await;
     for replicas in [3, 1, 2] {
         let patch = json!({"spec": {"replicas": replicas}});
-        cluster.client.merge::<StatefulSet>("ns", "db", &patch).await.unwrap();
+        cluster.api::<StatefulSet>().merge("db", &patch).await.unwrap();
         cluster
             .wait("as many pods and claims", async |c| {
-                let claims = c.client.list::<PersistentVolumeClaim>("ns", "").await.unwrap();
+                let claims = c.api::<PersistentVolumeClaim>().list().await.unwrap();
                 let kept = claims.iter().filter(|claim| {
                     client::refs::controller_of(&claim.metadata).is_some_and(|o| o.kind == "StatefulSet")
                 });
-                let status = c.client.get::<StatefulSet>("ns", "db").await.unwrap().status?;
+                let status = c.api::<StatefulSet>().get("db").await.unwrap().status?;
                 (status.ready_replicas == Some(replicas)
                     && kept.count() == replicas as usize
                     && claims.len() == replicas as usize)
@@ -73,7 +73,7 @@ async fn retention_policy_deletes_claims() {
             })
             .await;
     }
-    cluster.client.delete::<StatefulSet>("ns", "db", &Deletion::default()).await.unwrap();
+    cluster.api::<StatefulSet>().delete("db").await.unwrap();
     cluster.all_gone::<PersistentVolumeClaim>().await;
 }
 
@@ -91,11 +91,11 @@ async fn a_pod_is_scaled_away_although_its_claim_is_being_deleted() {
     cluster.wait("the pod", async |c| c.pods().await.pop()).await;
     cluster.merge_status::<Pod>("ns", "db-0", json!({"phase": "Pending"})).await;
     let held = json!({"metadata": {"finalizers": ["example.com/hold"]}});
-    cluster.client.merge::<PersistentVolumeClaim>("ns", "data-db-0", &held).await.unwrap();
-    cluster.client.delete::<PersistentVolumeClaim>("ns", "data-db-0", &Deletion::default()).await.unwrap();
-    cluster.client.merge::<StatefulSet>("ns", "db", &json!({"spec": {"replicas": 0}})).await.unwrap();
+    cluster.api::<PersistentVolumeClaim>().merge("data-db-0", &held).await.unwrap();
+    cluster.api::<PersistentVolumeClaim>().delete("data-db-0").await.unwrap();
+    cluster.api::<StatefulSet>().merge("db", &json!({"spec": {"replicas": 0}})).await.unwrap();
     cluster.wait("the pod to go", async |c| c.pods().await.is_empty().then_some(())).await;
-    assert!(cluster.client.find::<PersistentVolumeClaim>("ns", "data-db-0").await.unwrap().is_some());
+    assert!(cluster.api::<PersistentVolumeClaim>().get_opt("data-db-0").await.unwrap().is_some());
 }
 
 impl Cluster {
@@ -111,45 +111,43 @@ impl Cluster {
 
     async fn db_after_a_second(&self) -> StatefulSetStatus {
         tokio::time::sleep(Duration::from_secs(1)).await;
-        self.client.get::<StatefulSet>("ns", "db").await.unwrap().status.unwrap()
+        self.client.namespaced::<StatefulSet>("ns").get("db").await.unwrap().status.unwrap()
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_pod_or_claim_is_created_as_soon_as_its_name_is_free() {
-    let (cluster, deletion) =
-        (Cluster::start().await, Deletion { grace_seconds: Some(0), ..Deletion::default() });
+    let (cluster, deletion) = (Cluster::start().await, DeleteParams::default().grace_period(0));
     cluster
         .create::<Pod>(json!({"metadata": {"name": "db-0", "namespace": "ns"}, "spec": {"containers": []}}))
         .await;
     cluster.create_db().await;
     tokio::time::sleep(Duration::from_secs(100)).await;
-    cluster.client.delete::<Pod>("ns", "db-0", &deletion).await.unwrap();
+    cluster.api::<Pod>().delete_with("db-0", &deletion).await.unwrap();
     assert_eq!(cluster.db_after_a_second().await.replicas, 1);
     tokio::time::sleep(Duration::from_secs(100)).await;
     cluster.merge_status::<Pod>("ns", "db-0", json!({"phase": "Pending"})).await;
     cluster.db_after_a_second().await;
-    cluster.client.delete::<PersistentVolumeClaim>("ns", "my-data-db-0", &deletion).await.unwrap();
+    cluster.api::<PersistentVolumeClaim>().delete_with("my-data-db-0", &deletion).await.unwrap();
     cluster.db_after_a_second().await;
-    let claim = cluster.client.get::<PersistentVolumeClaim>("ns", "my-data-db-0").await.unwrap();
+    let claim = cluster.api::<PersistentVolumeClaim>().get("my-data-db-0").await.unwrap();
     assert!(!client::refs::is_terminating(&claim));
 }
 
 #[tokio::test(start_paused = true)]
 async fn the_status_follows_deleted_revisions_and_pods_to_the_end() {
-    let (cluster, deletion) =
-        (Cluster::start().await, Deletion { grace_seconds: Some(0), ..Deletion::default() });
+    let (cluster, deletion) = (Cluster::start().await, DeleteParams::default().grace_period(0));
     cluster.create_db().await;
     let first = cluster.db_after_a_second().await.current_revision.unwrap();
-    cluster.client.merge::<StatefulSet>("ns", "db", &image("two")).await.unwrap();
+    cluster.api::<StatefulSet>().merge("db", &image("two")).await.unwrap();
     assert_eq!(cluster.db_after_a_second().await.current_revision.unwrap(), first);
-    cluster.client.delete::<ControllerRevision>("ns", &first, &deletion).await.unwrap();
+    cluster.api::<ControllerRevision>().delete_with(&first, &deletion).await.unwrap();
     let status = cluster.db_after_a_second().await;
     assert_eq!(status.current_revision, status.update_revision);
 
-    cluster.client.delete::<StatefulSet>("ns", "db", &deletion).await.unwrap();
+    cluster.api::<StatefulSet>().delete_with("db", &deletion).await.unwrap();
     cluster.db_after_a_second().await;
-    cluster.client.delete::<Pod>("ns", "db-0", &deletion).await.unwrap();
+    cluster.api::<Pod>().delete_with("db-0", &deletion).await.unwrap();
     assert_eq!(cluster.db_after_a_second().await.replicas, 0);
 }
 
@@ -165,9 +163,9 @@ async fn an_update_waits_while_a_pod_cannot_be_created() {
     cluster.create::<StatefulSet>(set).await;
     tokio::time::sleep(Duration::from_secs(10)).await;
     let relabel = json!({"metadata": {"labels": {"app": "other"}}});
-    cluster.client.merge::<Pod>("ns", "web-0", &relabel).await.unwrap();
+    cluster.api::<Pod>().merge("web-0", &relabel).await.unwrap();
     tokio::time::sleep(Duration::from_secs(10)).await;
-    cluster.client.merge::<StatefulSet>("ns", "web", &image("two")).await.unwrap();
+    cluster.api::<StatefulSet>().merge("web", &image("two")).await.unwrap();
     tokio::time::sleep(Duration::from_secs(10)).await;
     assert_eq!(cluster.pods().await.len(), 2);
 }

@@ -18,7 +18,7 @@ async fn a_migrated_definition_has_one_stored_version() {
     let spec = json!({"resource": {"group": "example.com", "resource": "things"}});
     cluster.create::<Migration>(json!({"metadata": {"name": "m"}, "spec": spec})).await;
     let has_succeeded = async |c: &Cluster| {
-        let status = c.client.get::<Migration>("", "m").await.unwrap().status?;
+        let status = c.client.all::<Migration>().get("m").await.unwrap().status?;
         status.conditions?.iter().any(|one| one.type_ == "Succeeded").then_some(status.resource_version)
     };
     assert!(cluster.wait("the migration", has_succeeded).await.is_some());

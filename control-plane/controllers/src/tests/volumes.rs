@@ -6,7 +6,7 @@ use k8s_openapi::api::{
 };
 use serde_json::json;
 
-use super::{Cluster, Deletion};
+use super::{Cluster, DeleteParams};
 
 impl Cluster {
     async fn with_local_volumes() -> Self {
@@ -29,18 +29,18 @@ impl Cluster {
     /// Simulates the scheduler selecting a node for the claim.
     async fn select_node(&self, claim: &str) {
         let selected = json!({"metadata": {"annotations": {"volume.kubernetes.io/selected-node": "n1"}}});
-        self.client.merge::<PersistentVolumeClaim>("ns", claim, &selected).await.unwrap();
+        self.client.namespaced::<PersistentVolumeClaim>("ns").merge(claim, &selected).await.unwrap();
     }
 
     async fn bound_volume(&self, claim: &str) -> PersistentVolume {
         let name = self
             .wait("the claim to be bound", async |c| {
-                let claim = c.client.find::<PersistentVolumeClaim>("ns", claim).await.unwrap()?;
+                let claim = c.api::<PersistentVolumeClaim>().get_opt(claim).await.unwrap()?;
                 let is_bound = claim.status?.phase.as_deref() == Some("Bound");
                 claim.spec?.volume_name.filter(|_| is_bound)
             })
             .await;
-        self.client.get("", &name).await.unwrap()
+        self.client.all().get(&name).await.unwrap()
     }
 }
 
@@ -63,14 +63,19 @@ async fn a_claim_is_bound_and_kept_until_it_is_free() {
         }))
         .await;
     let phase = async |c: &Cluster| {
-        let claim = c.client.get::<PersistentVolumeClaim>("ns", "data").await.unwrap();
+        let claim = c.api::<PersistentVolumeClaim>().get("data").await.unwrap();
         (claim.status?.phase? == "Bound" && claim.metadata.finalizers.is_some()).then_some(())
     };
     cluster.wait("the claim to be bound", phase).await;
     tokio::time::sleep(std::time::Duration::from_secs(10)).await;
-    cluster.client.merge::<PersistentVolume>("", "disk", &json!({"spec": {"claimRef": null}})).await.unwrap();
+    cluster
+        .client
+        .all::<PersistentVolume>()
+        .merge("disk", &json!({"spec": {"claimRef": null}}))
+        .await
+        .unwrap();
     let reference =
-        async |c: &Cluster| c.client.get::<PersistentVolume>("", "disk").await.unwrap().spec?.claim_ref;
+        async |c: &Cluster| c.client.all::<PersistentVolume>().get("disk").await.unwrap().spec?.claim_ref;
     cluster.wait("the binding to be repaired", reference).await;
     let user = json!({
         "metadata": {"name": "user", "namespace": "ns"},
@@ -78,17 +83,17 @@ async fn a_claim_is_bound_and_kept_until_it_is_free() {
                  "volumes": [{"name": "v", "persistentVolumeClaim": {"claimName": "data"}}]},
     });
     cluster.create::<Pod>(user).await;
-    cluster.client.delete::<PersistentVolumeClaim>("ns", "data", &Deletion::default()).await.unwrap();
+    cluster.api::<PersistentVolumeClaim>().delete("data").await.unwrap();
     tokio::time::sleep(std::time::Duration::from_secs(10)).await;
-    assert!(cluster.client.find::<PersistentVolumeClaim>("ns", "data").await.unwrap().is_some());
-    let now = Deletion { grace_seconds: Some(0), ..Deletion::default() };
-    cluster.client.delete::<Pod>("ns", "user", &now).await.unwrap();
+    assert!(cluster.api::<PersistentVolumeClaim>().get_opt("data").await.unwrap().is_some());
+    let now = DeleteParams::default().grace_period(0);
+    cluster.api::<Pod>().delete_with("user", &now).await.unwrap();
     let released = async |c: &Cluster| {
-        let volume = c.client.get::<PersistentVolume>("", "disk").await.unwrap();
+        let volume = c.client.all::<PersistentVolume>().get("disk").await.unwrap();
         (volume.status?.phase? == "Released").then_some(())
     };
     cluster.wait("the volume to be released", released).await;
-    assert!(cluster.client.find::<PersistentVolumeClaim>("ns", "data").await.unwrap().is_none());
+    assert!(cluster.api::<PersistentVolumeClaim>().get_opt("data").await.unwrap().is_none());
 }
 
 #[tokio::test(start_paused = true)]
@@ -105,9 +110,9 @@ async fn a_claim_gets_a_directory_that_is_deleted_with_it() {
     assert_eq!(volume.metadata.name.as_ref(), Some(&name));
     assert_eq!(volume.spec.unwrap().local.unwrap().path, format!("/data/volumes/{name}"));
 
-    cluster.client.delete::<PersistentVolumeClaim>("ns", "data", &Deletion::default()).await.unwrap();
+    cluster.api::<PersistentVolumeClaim>().delete("data").await.unwrap();
     cluster.gone::<PersistentVolume>("", &name).await;
-    let node = cluster.client.get::<Node>("", "n1").await.unwrap();
+    let node = cluster.client.all::<Node>().get("n1").await.unwrap();
     assert_eq!(client::local_volumes::removed(&node).collect::<Vec<_>>(), [(name.as_str(), uid.as_str())]);
 }
 
@@ -123,17 +128,15 @@ async fn an_ephemeral_volume_has_a_claim_of_its_pod() {
         )
         .await;
     let claim = cluster
-        .wait("the claim", async |c| {
-            c.client.find::<PersistentVolumeClaim>("ns", "web-scratch").await.unwrap()
-        })
+        .wait("the claim", async |c| c.api::<PersistentVolumeClaim>().get_opt("web-scratch").await.unwrap())
         .await;
     assert!(client::refs::is_controlled_by(&claim.metadata, client::refs::uid(&pod)));
     assert_eq!(claim.metadata.labels.unwrap()["a"], "b");
     let orphan = json!({"metadata": {"ownerReferences": null}});
-    cluster.client.merge::<PersistentVolumeClaim>("ns", "web-scratch", &orphan).await.unwrap();
-    cluster.client.delete::<PersistentVolumeClaim>("ns", "web-scratch", &Deletion::default()).await.unwrap();
+    cluster.api::<PersistentVolumeClaim>().merge("web-scratch", &orphan).await.unwrap();
+    cluster.api::<PersistentVolumeClaim>().delete("web-scratch").await.unwrap();
     let owned = async |c: &Cluster| {
-        c.client.find::<PersistentVolumeClaim>("ns", "web-scratch").await.unwrap()?.metadata.owner_references
+        c.api::<PersistentVolumeClaim>().get_opt("web-scratch").await.unwrap()?.metadata.owner_references
     };
     cluster.wait("the claim to be replaced", owned).await;
     cluster.select_node("web-scratch").await;
@@ -149,9 +152,9 @@ async fn expansion_completes_after_the_node_resize() {
     cluster.select_node("data").await;
     let volume = cluster.bound_volume("data").await.metadata.name.unwrap();
     let more = json!({"spec": {"resources": {"requests": {"storage": "3Gi"}}}});
-    cluster.client.merge::<PersistentVolumeClaim>("ns", "data", &more).await.unwrap();
+    cluster.api::<PersistentVolumeClaim>().merge("data", &more).await.unwrap();
     let status = async |c: &Cluster| {
-        let claim = c.client.get::<PersistentVolumeClaim>("ns", "data").await.unwrap();
+        let claim = c.api::<PersistentVolumeClaim>().get("data").await.unwrap();
         serde_json::to_value(claim.status).unwrap()
     };
     let is_pending = async |c: &Cluster| {
@@ -164,14 +167,19 @@ async fn expansion_completes_after_the_node_resize() {
         (&json!("1Gi"), &json!("3Gi"))
     );
     assert_eq!(pending["conditions"][0]["type"], "FileSystemResizePending");
-    let node = cluster.client.get::<Node>("", "n1").await.unwrap();
+    let node = cluster.client.all::<Node>().get("n1").await.unwrap();
     assert_eq!(client::local_volumes::grown(&node).collect::<Vec<_>>(), [(volume.as_str(), "3Gi")]);
     tokio::time::sleep(std::time::Duration::from_secs(60)).await;
     assert_eq!(status(&cluster).await["capacity"]["storage"], "1Gi", "the node has not done its part");
 
     // Simulate the node agent finishing the resize.
     let key = format!("{}{volume}", client::local_volumes::GROWN);
-    cluster.client.merge::<Node>("", "n1", &json!({"metadata": {"annotations": {key: null}}})).await.unwrap();
+    cluster
+        .client
+        .all::<Node>()
+        .merge("n1", &json!({"metadata": {"annotations": {key: null}}}))
+        .await
+        .unwrap();
     let has_grown = async |c: &Cluster| {
         let status = status(c).await;
         (status["capacity"]["storage"] == "3Gi").then_some(status)
@@ -180,7 +188,7 @@ async fn expansion_completes_after_the_node_resize() {
     assert!(grown.get("allocatedResourceStatuses").is_none_or(|all| all.get("storage").is_none()), "{grown}");
     assert!(grown.get("conditions").is_none_or(|all| all.as_array().unwrap().is_empty()), "{grown}");
     let is_forgotten = async |c: &Cluster| {
-        let volume = c.client.get::<PersistentVolume>("", &volume).await.unwrap();
+        let volume = c.client.all::<PersistentVolume>().get(&volume).await.unwrap();
         let key = client::volumes::PRE_RESIZE_CAPACITY;
         client::volumes::annotation(&volume.metadata, key).is_none().then_some(())
     };

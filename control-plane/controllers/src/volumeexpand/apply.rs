@@ -65,7 +65,7 @@ impl Controller {
         if let Some(node) = node {
             let key = format!("{GROWN}{}", refs::name(volume));
             let patch = json!({"metadata": {"annotations": {key: size}}});
-            self.client.merge::<Node>("", refs::name(&*node), &patch).await?;
+            self.client.all::<Node>().merge(refs::name(&*node), &patch).await?;
         }
         let status = json!({
             "allocatedResources": {"storage": size},
@@ -78,7 +78,7 @@ impl Controller {
     async fn finish(&self, claim: &PersistentVolumeClaim, volume: &PersistentVolume) -> Result<After, Error> {
         if let Some(node) = self.node(volume) {
             // The cached Node may predate this controller's resize request.
-            let node = self.client.find::<Node>("", refs::name(&*node)).await?;
+            let node = self.client.all::<Node>().get_opt(refs::name(&*node)).await?;
             let is_named =
                 |node: &Node| local_volumes::grown(node).any(|(name, _)| name == refs::name(volume));
             if node.as_ref().is_some_and(is_named) {

@@ -59,7 +59,7 @@ fn done(change: &Change<Node>, volumes: &Informer<PersistentVolume>) -> Vec<Obje
     let before = change.old.as_deref().map(names).unwrap_or_default();
     let now = change.new.as_deref().map(names).unwrap_or_default();
     let claim = |name: String| {
-        let reference = volumes.find("", &name)?.spec.as_ref()?.claim_ref.clone()?;
+        let reference = volumes.by_name(&name)?.spec.as_ref()?.claim_ref.clone()?;
         Some(ObjectKey::new(reference.namespace.as_deref()?, reference.name.as_deref()?))
     };
     before.into_iter().filter(|name| !now.contains(name)).filter_map(claim).collect()
@@ -72,7 +72,7 @@ impl Reconcile for Controller {
     async fn reconcile(&self, key: &ObjectKey) -> Result<After, Error> {
         let Some(claim) = self.claims.get(key) else { return Ok(After::Change) };
         let name = volume_of(&claim).unwrap_or("");
-        match self.volumes.find("", name) {
+        match self.volumes.by_name(name) {
             Some(volume) => self.apply(&claim, &volume).await,
             None => Ok(After::Change),
         }

@@ -50,7 +50,7 @@ pub(crate) fn start(context: &Context, _: &Options) {
 fn released_classes<K: Cached>(change: &Change<K>, named: fn(&K) -> BTreeSet<String>) -> Vec<ObjectKey> {
     let of =
         |object: &Option<std::sync::Arc<K>>| object.as_ref().map(|object| named(object)).unwrap_or_default();
-    of(&change.old).difference(&of(&change.new)).map(|name| ObjectKey::new("", name)).collect()
+    of(&change.old).difference(&of(&change.new)).map(|name| ObjectKey::cluster(name)).collect()
 }
 
 fn of_claim(claim: &PersistentVolumeClaim) -> BTreeSet<String> {

@@ -93,7 +93,7 @@ impl Controller {
         if known.iter().any(|pod| uses(pod, claim)) {
             return Ok(true);
         }
-        let present = self.client.list::<Pod>(refs::namespace(claim), "").await?;
+        let present = self.client.namespaced::<Pod>(refs::namespace(claim)).list().await?;
         Ok(present.iter().any(|pod| uses(pod, claim)))
     }
 }

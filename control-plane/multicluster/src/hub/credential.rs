@@ -22,7 +22,9 @@ pub(super) fn expiration() -> Timestamp {
 
 /// Asks the member to renew the credential with this id, if it is due.
 pub(super) async fn offer_renewal(client: &Client, profile: &ClusterProfile, id: &str) -> Result<(), Error> {
-    let Some(credential) = client.find::<Secret>(NAMESPACE, &format!("{SECRET_PREFIX}{id}")).await? else {
+    let Some(credential) =
+        client.namespaced::<Secret>(NAMESPACE).get_opt(&format!("{SECRET_PREFIX}{id}")).await?
+    else {
         return Ok(());
     };
     let expires = String::from_utf8_lossy(bytes_in(&credential, "expiration")).parse::<Timestamp>().ok();

@@ -76,13 +76,14 @@ impl Reconcile for Controller {
 impl Controller {
     async fn process_request(&self, id: &str) -> Result<After, Error> {
         let (namespace, token) = (bootstrap_token::NAMESPACE, format!("{SECRET_PREFIX}{id}"));
-        let stored = self.client.find::<Secret>(namespace, &format!("{}{id}", request::PREFIX)).await?;
+        let stored =
+            self.client.namespaced::<Secret>(namespace).get_opt(&format!("{}{id}", request::PREFIX)).await?;
         let Some(stored) = stored.filter(|one| bytes_in(one, request::REFUSAL).is_empty()) else {
             return Ok(After::Change);
         };
         // Ignore a request whose token is gone. The request Secret briefly outlives its token, and must not
         // readmit a removed member.
-        let Some(owner) = self.client.find::<Secret>(namespace, &token).await? else {
+        let Some(owner) = self.client.namespaced::<Secret>(namespace).get_opt(&token).await? else {
             return Ok(After::Change);
         };
         if label(&owner, MEMBER_LABEL).is_some() {
@@ -129,7 +130,7 @@ impl Controller {
     }
 
     async fn decide(&self, id: &str, request: &Request) -> Result<Decision, Error> {
-        let profiles = self.client.list::<ClusterProfile>(NAMESPACE, "").await?;
+        let profiles = self.client.namespaced::<ClusterProfile>(NAMESPACE).list().await?;
         let (begun, others): (Vec<_>, Vec<_>) =
             profiles.iter().partition(|profile| token_id(profile) == Some(id));
         if begun.iter().any(|profile| refs::name(*profile) != request.name) {
@@ -156,13 +157,14 @@ impl Controller {
             return Ok(Decision::Refuse(why));
         }
         let credential = format!("{SECRET_PREFIX}{}", request::credential_id(id));
-        if self.client.find::<Secret>(bootstrap_token::NAMESPACE, &credential).await?.is_some() {
+        if self.client.namespaced::<Secret>(bootstrap_token::NAMESPACE).get_opt(&credential).await?.is_some()
+        {
             return Ok(Decision::Refuse("the credential ID is already in use: use another token".to_owned()));
         }
         // The member's hub namespace must not exist yet. Users who already had permissions in it could
         // impersonate the member.
         let namespace = namespace_of(&request.name);
-        Ok(match self.client.find::<Namespace>("", &namespace).await? {
+        Ok(match self.client.all::<Namespace>().get_opt(&namespace).await? {
             None => Decision::Admit,
             Some(former) if label(&former, MEMBER_LABEL) == Some(&request.name) => Decision::Wait,
             Some(_) => Decision::Refuse(format!(
@@ -178,7 +180,7 @@ impl Controller {
         if member.is_empty() {
             return refuse("already in a set: use `kontiki clusterset token --member`, or leave it first");
         }
-        let profile = self.client.find::<ClusterProfile>(NAMESPACE, member).await?;
+        let profile = self.client.namespaced::<ClusterProfile>(NAMESPACE).get_opt(member).await?;
         let has_same_cidrs = profile.as_ref().and_then(Cluster::of).is_some_and(|known| {
             request.pod_cidrs.iter().eq(known.pod_cidrs)
                 && request.service_cidrs.iter().eq(known.service_cidrs)
@@ -187,7 +189,7 @@ impl Controller {
             return refuse(&format!("the token is only for the existing member {member}"));
         }
         let credential = format!("{SECRET_PREFIX}{}", request::credential_id(id));
-        match self.client.find::<Secret>(bootstrap_token::NAMESPACE, &credential).await? {
+        match self.client.namespaced::<Secret>(bootstrap_token::NAMESPACE).get_opt(&credential).await? {
             Some(other) if label(&other, MEMBER_LABEL) != Some(member) => {
                 refuse("the credential ID is already in use: use another token")
             }
@@ -211,7 +213,7 @@ impl Controller {
             "spec": {"displayName": name, "clusterManager": {"name": "kontiki"}},
         });
         manifests::apply(&self.client, &[profile]).await?;
-        let mut profile: ClusterProfile = self.client.get(NAMESPACE, name).await?;
+        let mut profile: ClusterProfile = self.client.namespaced(NAMESPACE).get(name).await?;
         let status = &mut profile.status;
         status.set_property(POD_CIDRS, Some(&pods.to_string()));
         status.set_property(SERVICE_CIDRS, Some(&services.to_string()));
@@ -222,7 +224,7 @@ impl Controller {
     }
 
     async fn maintain(&self, name: &str) -> Result<After, Error> {
-        let profile = self.client.find::<ClusterProfile>(NAMESPACE, name).await?;
+        let profile = self.client.namespaced::<ClusterProfile>(NAMESPACE).get_opt(name).await?;
         let is_admitted = profile.as_ref().and_then(Cluster::of).is_some();
         if name == self.hub {
             if !is_admitted {
@@ -251,18 +253,18 @@ impl Controller {
     /// export allowlist, so that a recreated namespace gets the allowlist before the member gains access.
     async fn provision(&self, name: &str, token_id: &str) -> Result<(), Error> {
         let [mut namespace, contents @ ..] = access::of_member(name, token_id, &self.resources);
-        let profile: ClusterProfile = self.client.get(NAMESPACE, name).await?;
+        let profile: ClusterProfile = self.client.namespaced(NAMESPACE).get(name).await?;
         let saved = annotation(&profile.metadata, EXPORT_NAMESPACES);
         if let Some(limit) = saved {
             namespace["metadata"]["annotations"][EXPORT_NAMESPACES] = json!(limit);
         }
-        let found = self.client.find::<Namespace>("", &namespace_of(name)).await?;
+        let found = self.client.all::<Namespace>().get_opt(&namespace_of(name)).await?;
         match found.filter(|found| label(found, MEMBER_LABEL) == Some(name)) {
             Some(found) => {
                 let limit = annotation(&found.metadata, EXPORT_NAMESPACES);
                 if limit != saved {
                     let patch = json!({"metadata": {"annotations": {EXPORT_NAMESPACES: limit}}});
-                    self.client.merge::<ClusterProfile>(NAMESPACE, name, &patch).await?;
+                    self.client.namespaced::<ClusterProfile>(NAMESPACE).merge(name, &patch).await?;
                 }
             }
             None => drop(manifests::apply(&self.client, &[namespace]).await?),
@@ -273,7 +275,9 @@ impl Controller {
     /// Deletes a member's credentials, except the one with the id `keep`.
     async fn revoke(&self, name: &str, keep: &str) -> Result<(), Error> {
         let selector = format!("{MEMBER_LABEL}={name}");
-        for credential in self.client.list::<Secret>(bootstrap_token::NAMESPACE, &selector).await? {
+        for credential in
+            self.client.namespaced::<Secret>(bootstrap_token::NAMESPACE).list_labeled(&selector).await?
+        {
             if refs::name(&credential).strip_prefix(SECRET_PREFIX) != Some(keep) {
                 delete::<Secret>(&self.client, bootstrap_token::NAMESPACE, refs::name(&credential)).await?;
                 info!(member = name, "revoked the credential of a cluster set member");
@@ -284,7 +288,7 @@ impl Controller {
 
     async fn clean_up(&self, name: &str) -> Result<After, Error> {
         self.revoke(name, "").await?;
-        let namespace = self.client.find::<Namespace>("", &namespace_of(name)).await?;
+        let namespace = self.client.all::<Namespace>().get_opt(&namespace_of(name)).await?;
         if namespace.is_some_and(|one| label(&one, MEMBER_LABEL) == Some(name) && !refs::is_terminating(&one))
         {
             delete::<Namespace>(&self.client, "", &namespace_of(name)).await?;

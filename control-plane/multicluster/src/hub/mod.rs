@@ -74,10 +74,8 @@ impl Plugin for Members {
 
     async fn run(&self, context: Context) -> Result<(), PluginError> {
         let (informers, queue) = (&context.informers, Queue::<Task>::default());
-        let select = |namespace: &str, labels: &str, fields: &str| Selection {
-            namespace: namespace.to_owned(),
-            labels: labels.to_owned(),
-            fields: fields.to_owned(),
+        let select = |namespace: &str, labels: &str, fields: &str| {
+            Selection::of_fields(fields).within(namespace).labels(labels)
         };
         let tokens = api::bootstrap_token::NAMESPACE;
         let profiles: Informer<ClusterProfile> = informers.select(select(NAMESPACE, "", ""));

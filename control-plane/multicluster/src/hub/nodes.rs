@@ -28,7 +28,7 @@ client::kind!(
 
 /// Returns the members' WireGuard endpoints, as (member name, IP address).
 pub(super) async fn addresses(client: &Client, members: &[Cluster]) -> Result<Vec<(String, IpAddr)>, Error> {
-    let networks = crate::ignore_not_found(client.list::<ClusterNetwork>("", "").await)?;
+    let networks = crate::ignore_not_found(client.all::<ClusterNetwork>().list().await)?;
     let mut all = Vec::new();
     for network in &networks {
         let writer = member_of(refs::namespace(network));

@@ -48,7 +48,7 @@ async fn step(client: &Client, member: &Member, is_due: bool, is_cut_off: bool) 
     if !is_due && !is_cut_off && access.next_token.is_none() {
         return Ok(false);
     }
-    match member.hub.get::<ClusterProfile>(NAMESPACE, &member.name).await {
+    match member.hub.namespaced::<ClusterProfile>(NAMESPACE).get(&member.name).await {
         Ok(profile) if profile.condition(RENEWAL_DUE).is_some() => {
             request_renewal(client, &member.hub, &access).await.map(|()| true)
         }
@@ -61,7 +61,11 @@ async fn step(client: &Client, member: &Member, is_due: bool, is_cut_off: bool) 
                 let candidate = switch_token(&access, token);
                 let remote =
                     candidate.connect().map_err(|why| Error::internal("connect to", "the hub", why))?;
-                if Client::new(Arc::new(remote)).get::<ClusterProfile>(NAMESPACE, &member.name).await.is_ok()
+                if Client::new(Arc::new(remote))
+                    .namespaced::<ClusterProfile>(NAMESPACE)
+                    .get(&member.name)
+                    .await
+                    .is_ok()
                 {
                     return access.replace(client, candidate).await.map(|()| false);
                 }
@@ -74,7 +78,8 @@ async fn step(client: &Client, member: &Member, is_due: bool, is_cut_off: bool) 
 
 async fn request_renewal(client: &Client, hub: &Client, access: &HubAccess) -> Result<(), Error> {
     let (id, _) = access.token.split_once('.').unwrap_or_default();
-    let mut stored: Secret = hub.get(bootstrap_token::NAMESPACE, &format!("{}{id}", request::PREFIX)).await?;
+    let mut stored: Secret =
+        hub.namespaced(bootstrap_token::NAMESPACE).get(&format!("{}{id}", request::PREFIX)).await?;
     let next = access.next_token.clone().unwrap_or_else(|| format!("{id}.{}", random_secret()));
     access.replace(client, HubAccess { next_token: Some(next.clone()), ..access.clone() }).await?;
     let (_, secret) = next.split_once('.').unwrap_or_default();

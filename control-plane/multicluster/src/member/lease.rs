@@ -37,8 +37,10 @@ pub(super) fn start(context: &Context, member: Member, claims: Value) {
 
 async fn renew(member: &Member, claims: &Value) -> Result<(), String> {
     let patch = json!({"metadata": {"annotations": claims}, "spec": {"renewTime": clock::micro_time()}});
-    let renewal =
-        timeout(limits::RENEW_TIMEOUT, member.hub.merge::<Lease>(&member.namespace, MEMBER, &patch));
+    let renewal = timeout(
+        limits::RENEW_TIMEOUT,
+        member.hub.namespaced::<Lease>(&member.namespace).merge(MEMBER, &patch),
+    );
     renewal
         .await
         .map_err(|_| "the request to the hub timed out".to_owned())?

@@ -62,7 +62,7 @@ impl Part for Presence {
     }
 
     async fn leave(&self, client: &Client) -> Result<(), PluginError> {
-        for profile in client.list::<ClusterProfile>(NAMESPACE, "").await? {
+        for profile in client.namespaced::<ClusterProfile>(NAMESPACE).list().await? {
             crate::delete::<ClusterProfile>(client, NAMESPACE, client::refs::name(&profile)).await?;
         }
         for name in [CLUSTER_NAME, SET_NAME] {

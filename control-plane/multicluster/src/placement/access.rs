@@ -10,7 +10,7 @@ use api::{
 use client::{
     Client, Error, Informers,
     informer::{Change, PartialObject, Selection},
-    typed::{self, Deletion},
+    typed::{self, DeleteParams},
 };
 use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
@@ -105,11 +105,9 @@ impl Access {
         uid: &str,
         version: Option<&str>,
     ) -> Result<(), Error> {
-        let deletion = Deletion {
-            propagation: Some(typed::Propagation::Background),
-            resource_version: version.map(str::to_owned),
-            ..Deletion::of_uid(uid)
-        };
+        let deletion = DeleteParams::of_uid(uid)
+            .propagation(typed::Propagation::Background)
+            .resource_version(version.map(str::to_owned));
         match self.0.objects().delete(target, deletion.body(), self.0.write_options()).await {
             Err(status) if !status.is(Reason::NotFound) => Err(failed("delete", target, status)),
             _ => Ok(()),
@@ -136,7 +134,7 @@ impl Triggers {
         handler: impl Fn(&Change<PartialObject>) + Send + Sync + 'static,
     ) {
         if self.started.lock().insert(resource.clone()) {
-            let selection = Selection { labels: self.labels.clone(), ..Selection::default() };
+            let selection = Selection::default().labels(&self.labels);
             self.informers.custom::<PartialObject>(resource, selection).on_change(handler);
         }
     }

@@ -66,7 +66,7 @@ struct Controller {
 }
 
 pub(super) async fn start(context: Context, member: Member) {
-    let own = Selection { namespace: member.namespace.clone(), ..Selection::default() };
+    let own = Selection::default().within(&member.namespace);
     let controller = Controller {
         api: Access(context.client.clone().managed_by(MANAGER)),
         hub: Access(member.hub.clone()),

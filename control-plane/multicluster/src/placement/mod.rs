@@ -133,8 +133,8 @@ impl Part for Placements {
 pub(crate) async fn mark_restored(client: &Client, member: &str, revision: u64) -> Result<(), client::Error> {
     let namespace = crate::names::namespace_of(member);
     let patch = serde_json::json!({"metadata": {"annotations": {holders::RESTORED: revision.to_string()}}});
-    for work in client.list::<kinds::Work>(&namespace, "").await? {
-        client.merge::<kinds::Work>(&namespace, client::refs::name(&work), &patch).await?;
+    for work in client.namespaced::<kinds::Work>(&namespace).list().await? {
+        client.namespaced::<kinds::Work>(&namespace).merge(client::refs::name(&work), &patch).await?;
     }
     Ok(())
 }

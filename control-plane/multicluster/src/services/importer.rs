@@ -60,8 +60,7 @@ impl Reconcile for Importer {
         if !self.cache.knows_exports() {
             return Ok(After::Delay(limits::STALE_CACHE_RETRY));
         }
-        if self.namespaces.find("", &key.namespace).is_none_or(|namespace| refs::is_terminating(&*namespace))
-        {
+        if self.namespaces.by_name(&key.namespace).is_none_or(|namespace| refs::is_terminating(&*namespace)) {
             return Ok(After::Change);
         }
         match self.import(key).await {

@@ -35,7 +35,7 @@ mod tests;
 use async_trait::async_trait;
 use client::{
     Client, Context, Object, Permissions, PluginError, refs,
-    typed::{Deletion, resource_of},
+    typed::{DeleteParams, resource_of},
 };
 use k8s_openapi::api::{
     core::v1::{Namespace, Service},
@@ -106,11 +106,13 @@ async fn delete_imported<K: Object>(client: &Client) -> Result<(), client::Error
 
 /// Lists objects, treating a missing CRD as empty. A cluster can leave before its CRDs are installed.
 async fn list<K: Object>(client: &Client, labels: &str) -> Result<Vec<K>, client::Error> {
-    crate::ignore_not_found(client.list("", labels).await)
+    crate::ignore_not_found(client.all().list_labeled(labels).await)
 }
 
 /// Deletes an object with a UID precondition, ignoring `NotFound`.
 async fn delete<K: Object>(client: &Client, object: &K) -> Result<(), client::Error> {
-    let deletion = Deletion::of_uid(refs::uid(object));
-    crate::ignore_not_found(client.delete::<K>(refs::namespace(object), refs::name(object), &deletion).await)
+    let deletion = DeleteParams::of_uid(refs::uid(object));
+    crate::ignore_not_found(
+        client.scoped::<K>(refs::namespace(object)).delete_with(refs::name(object), &deletion).await,
+    )
 }

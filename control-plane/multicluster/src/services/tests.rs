@@ -2,7 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use client::{Client, Context, Informers, Object, fake, typed::Deletion};
+use client::{Client, Context, Informers, Object, fake};
 use k8s_openapi::api::{
     core::v1::{Namespace, Service},
     discovery::v1::EndpointSlice,
@@ -242,11 +242,18 @@ impl Running {
     /// Returns the imported slices. Time is paused, so the controllers are idle after the sleep.
     async fn imported(&self) -> Vec<String> {
         tokio::time::sleep(Duration::from_secs(120)).await;
-        self.client.list::<EndpointSlice>("shop", IMPORTED).await.unwrap().iter().map(render).collect()
+        self.client
+            .namespaced::<EndpointSlice>("shop")
+            .list_labeled(IMPORTED)
+            .await
+            .unwrap()
+            .iter()
+            .map(render)
+            .collect()
     }
 
     async fn conditions(&self) -> Vec<String> {
-        let export: ServiceExport = self.client.get("shop", "web").await.unwrap();
+        let export: ServiceExport = self.client.namespaced("shop").get("web").await.unwrap();
         export.status.conditions.into_iter().map(|one| one.reason).collect()
     }
 }
@@ -268,13 +275,13 @@ async fn an_import_lasts_while_any_member_exports() {
     b.export("10.2.0.5").await;
     assert_eq!(b.imported().await, ["a http:8080 10.1.0.5", "b http:8080 10.2.0.5"]);
     assert_eq!(a.conditions().await, ["Valid", "Exported", "NoConflicts"]);
-    a.client.delete::<Service>("shop", "web", &Deletion::default()).await.unwrap();
+    a.client.namespaced::<Service>("shop").delete("web").await.unwrap();
     assert_eq!(a.imported().await, ["b http:8080 10.2.0.5"]);
     assert_eq!(a.conditions().await, ["NoService", "Failed"]);
-    b.client.delete::<ServiceExport>("shop", "web", &Deletion::default()).await.unwrap();
+    b.client.namespaced::<ServiceExport>("shop").delete("web").await.unwrap();
     assert!(a.imported().await.is_empty());
-    assert!(a.client.list::<Service>("", "").await.unwrap().is_empty());
-    assert!(a.client.list::<ServiceImport>("", "").await.unwrap().is_empty());
+    assert!(a.client.all::<Service>().list().await.unwrap().is_empty());
+    assert!(a.client.all::<ServiceImport>().list().await.unwrap().is_empty());
 }
 
 #[tokio::test(start_paused = true)]
@@ -287,13 +294,13 @@ async fn without_the_hub_imports_stay_and_own_endpoints_are_current() {
     hub.fail_conversion(&client::typed::resource_of::<ExportedService>(), true);
     b.restart(&hub).await;
     let moved = json!({"endpoints": [{"addresses": ["10.2.0.6"]}]});
-    b.client.merge::<EndpointSlice>("shop", "web-1", &moved).await.unwrap();
+    b.client.namespaced::<EndpointSlice>("shop").merge("web-1", &moved).await.unwrap();
     assert_eq!(b.imported().await, ["a http:8080 10.1.0.5", "b http:8080 10.2.0.6"]);
     assert_eq!(b.conditions().await, ["Valid", "Exported", "NoConflicts"]);
     b.stop = None;
     Services.leave(&b.client).await.unwrap();
     assert!(b.imported().await.is_empty());
-    assert_eq!(b.client.list::<Service>("", "").await.unwrap().len(), 1, "its own Service stays");
+    assert_eq!(b.client.all::<Service>().list().await.unwrap().len(), 1, "its own Service stays");
 }
 
 #[tokio::test(start_paused = true)]
@@ -304,11 +311,11 @@ async fn import_does_not_overwrite_unrelated_objects() {
     let theirs: Service = b.create(json!({"metadata": {"namespace": "shop", "name": name}})).await;
     a.export("10.1.0.5").await;
     assert!(b.imported().await.is_empty());
-    let import: ServiceImport = b.client.get("shop", "web").await.unwrap();
+    let import: ServiceImport = b.client.namespaced("shop").get("web").await.unwrap();
     assert_eq!(import.status.conditions[0].reason, "NameConflict");
-    a.client.delete::<ServiceExport>("shop", "web", &Deletion::default()).await.unwrap();
+    a.client.namespaced::<ServiceExport>("shop").delete("web").await.unwrap();
     b.imported().await;
-    assert_eq!(b.client.get::<Service>("shop", &name).await.unwrap(), theirs);
+    assert_eq!(b.client.namespaced::<Service>("shop").get(&name).await.unwrap(), theirs);
 }
 
 #[tokio::test(start_paused = true)]
@@ -319,10 +326,10 @@ async fn a_namespace_gets_its_imports_when_it_is_created() {
     export.metadata = read(json!({"namespace": names::namespace_of("a"), "name": "late.web"}));
     Client::new(Arc::new(hub)).create(&export).await.unwrap();
     b.imported().await;
-    assert!(b.client.list::<ServiceImport>("", "").await.unwrap().is_empty());
+    assert!(b.client.all::<ServiceImport>().list().await.unwrap().is_empty());
     b.create::<Namespace>(json!({"metadata": {"name": "late"}})).await;
     b.imported().await;
-    assert_eq!(b.client.list::<EndpointSlice>("late", IMPORTED).await.unwrap().len(), 1);
+    assert_eq!(b.client.namespaced::<EndpointSlice>("late").list_labeled(IMPORTED).await.unwrap().len(), 1);
 }
 
 #[tokio::test(start_paused = true)]
@@ -341,6 +348,6 @@ async fn a_member_with_too_many_endpoints_is_imported_in_part() {
     let b = Running::new("b", &hub).await;
     let count = |slices: Vec<String>| slices[0].matches("10.1.").count();
     assert_eq!(count(b.imported().await), limits::REDUCED_SLICE_ENDPOINTS_MAX);
-    at_hub.delete::<ExportedService>("clusterset-a", "other.s0", &Deletion::default()).await.unwrap();
+    at_hub.namespaced::<ExportedService>("clusterset-a").delete("other.s0").await.unwrap();
     assert_eq!(count(b.imported().await), limits::SLICE_ENDPOINTS_MAX);
 }

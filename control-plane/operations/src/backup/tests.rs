@@ -43,7 +43,7 @@ async fn chosen(dir: &Path) -> Result<(String, Verified), Error> {
 }
 
 async fn has_old_lease(server: &ControlPlane) -> bool {
-    server.client().find::<Lease>("kube-system", "kontiki-old").await.unwrap().is_some()
+    server.client().namespaced::<Lease>("kube-system").get_opt("kontiki-old").await.unwrap().is_some()
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -114,7 +114,10 @@ async fn restore_recovers_secrets_and_keys_without_overwriting() {
     pending.finish().unwrap();
     let new = start(&new_dir, "new").await.unwrap();
     assert_eq!(new.pki().ca(), ca);
-    assert_eq!(new.client().get::<Secret>("default", "kept").await.unwrap().data.unwrap()["a"].0, b"b");
+    assert_eq!(
+        new.client().namespaced::<Secret>("default").get("kept").await.unwrap().data.unwrap()["a"].0,
+        b"b"
+    );
     assert!(new.store().unwrap().revision().0 > completed.revision + 1_000_000_000);
     assert!(!has_old_lease(&new).await);
     let [before, after] = [&old_dir, &new_dir].map(|dir| crate::lineage::of(dir).unwrap());
@@ -157,9 +160,9 @@ async fn a_restore_cancels_pending_erasures_even_if_a_webhook_is_down() {
                 "persistentVolumeReclaimPolicy": "Delete", "claimRef": {"namespace": "default", "name": name, "uid": uid}}});
         client.create::<PersistentVolume>(&from_value(volume).unwrap()).await.unwrap();
     }
-    let deletion = client::typed::Deletion::default();
-    client.delete::<PersistentVolumeClaim>("default", "ending", &deletion).await.unwrap();
-    client.delete::<PersistentVolume>("", "deleted", &deletion).await.unwrap();
+    let deletion = client::DeleteParams::default();
+    client.namespaced::<PersistentVolumeClaim>("default").delete_with("ending", &deletion).await.unwrap();
+    client.all::<PersistentVolume>().delete_with("deleted", &deletion).await.unwrap();
     let node =
         json!({"metadata": {"name": "n", "annotations": {"removed-volume.kontiki.io/v": "", "other": ""}}});
     client.create::<Node>(&from_value(node).unwrap()).await.unwrap();
@@ -173,10 +176,10 @@ async fn a_restore_cancels_pending_erasures_even_if_a_webhook_is_down() {
     restore(&completed.location, &key, &new_dir).await.unwrap().finish().unwrap();
     let new = start(&new_dir, "new").await.unwrap();
     for (name, policy) in cases {
-        let spec = new.client().get::<PersistentVolume>("", name).await.unwrap().spec.unwrap();
+        let spec = new.client().all::<PersistentVolume>().get(name).await.unwrap().spec.unwrap();
         assert_eq!(spec.persistent_volume_reclaim_policy.unwrap(), policy, "{name}");
     }
-    let annotations = new.client().get::<Node>("", "n").await.unwrap().metadata.annotations.unwrap();
+    let annotations = new.client().all::<Node>().get("n").await.unwrap().metadata.annotations.unwrap();
     assert_eq!(annotations.keys().collect::<Vec<_>>(), ["other"]);
     new.stop().await.unwrap();
 }

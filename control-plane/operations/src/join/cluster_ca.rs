@@ -70,10 +70,11 @@ impl Announcement {
             };
             // Test the new CA bundle before saving it. Even a correctly cross-signed bundle may lack the
             // servers' CA, and the node could then never connect to receive a corrected one.
-            let tls = client::grpc::ClientTls { ca: trusted.clone().into_bytes(), ..options.tls()? };
+            let mut tls = options.tls()?;
+            tls.ca = trusted.clone().into_bytes();
             let mut trial = signing::session(options)?;
             trial.http = crate::http::Client::new(&tls)?;
-            trial.call(|api| async move { api.find::<Node>("", &options.name).await.map(drop) }).await?;
+            trial.call(|api| async move { api.all::<Node>().get_opt(&options.name).await.map(drop) }).await?;
             write_private(&options.ca, trusted.as_bytes())?;
         }
         for usage in [Usage::Client, Usage::Serving] {
@@ -102,7 +103,7 @@ impl Announcement {
         // Annotate the Node over a new connection, which proves that the new CA file and certificates work.
         let patch = &serde_json::json!({"metadata": {"annotations": {CONFIRMED: self.generation}}});
         let (session, name) = (signing::session(options)?, options.name.as_str());
-        session.call(|api| async move { api.merge::<Node>("", name, patch).await }).await?;
+        session.call(|api| async move { api.all::<Node>().merge(name, patch).await }).await?;
         Ok(())
     }
 }

@@ -332,7 +332,10 @@ impl NodeMaintenance {
 /// certificate, does not prove that the API is available.
 async fn probe(options: &NodeOptions, url: &str) -> Result<(), Error> {
     let remote = Remote::connect(&[url.to_owned()], &options.tls()?)?;
-    client::Client::new(Arc::new(remote)).find::<EndpointSlice>("default", "kubernetes").await?;
+    client::Client::new(Arc::new(remote))
+        .namespaced::<EndpointSlice>("default")
+        .get_opt("kubernetes")
+        .await?;
     Ok(())
 }
 

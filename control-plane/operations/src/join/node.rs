@@ -166,7 +166,8 @@ async fn establish_identity(options: NodeOptions, invitation: Option<Invitation>
 /// Connects to a server that is ready to serve the node.
 async fn connect(options: &NodeOptions) -> Result<client::Client, Error> {
     let (session, name) = (signing::session(options)?, options.name.as_str());
-    let attempt = |api: client::Client| async move { api.find::<Node>("", name).await.map(|_| api.clone()) };
+    let attempt =
+        |api: client::Client| async move { api.all::<Node>().get_opt(name).await.map(|_| api.clone()) };
     Ok(session.call(attempt).await?)
 }
 
@@ -292,7 +293,7 @@ pub async fn leave(
 pub(super) async fn delete_node(options: &NodeOptions) -> Result<(), Error> {
     let (session, name) = (signing::session(options)?, options.name.as_str());
     let patch = &json!({"metadata": {"annotations": {LEAVING: "true"}}});
-    let mut response = session.call(|api| async move { api.merge::<Node>("", name, patch).await }).await;
+    let mut response = session.call(|api| async move { api.all::<Node>().merge(name, patch).await }).await;
     let deadline = Instant::now() + LEAVE_TIMEOUT;
     while Instant::now() < deadline {
         match response {
@@ -302,7 +303,7 @@ pub(super) async fn delete_node(options: &NodeOptions) -> Result<(), Error> {
             Err(why) if why.is(404) || why.has_cause(CauseType::NodeDeparted) => return Ok(()),
             Err(why) => return Err(why.into()),
         }
-        response = session.call(|api| async move { api.get("", name).await }).await;
+        response = session.call(|api| async move { api.all().get(name).await }).await;
     }
     Err(Error::DeletionTimeout)
 }

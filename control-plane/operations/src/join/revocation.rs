@@ -84,7 +84,7 @@ impl Revocations {
 
 /// Returns the revocation list ConfigMap, or a new empty one if it does not exist.
 async fn load_or_default(client: &client::Client) -> Result<ConfigMap, crate::http::Error> {
-    let mut object: ConfigMap = client.find(NAMESPACE, NAME).await?.unwrap_or_default();
+    let mut object: ConfigMap = client.namespaced(NAMESPACE).get_opt(NAME).await?.unwrap_or_default();
     (object.metadata.namespace, object.metadata.name) = (Some(NAMESPACE.to_owned()), Some(NAME.to_owned()));
     Ok(object)
 }

@@ -69,7 +69,7 @@ impl Usage {
         let created = session.call(|api| async move { api.create(request).await }).await?;
         let (name, deadline) = (client::refs::name(&created), Instant::now() + ISSUE_TIMEOUT);
         while Instant::now() < deadline {
-            let request = session.call(|api| async move { api.get("", name).await }).await?;
+            let request = session.call(|api| async move { api.all().get(name).await }).await?;
             if let Some(certificate) = issued_certificate(request)? {
                 if self == Self::Client {
                     super::previous_certificate::save(options)?;
@@ -90,7 +90,7 @@ impl Usage {
         if obtained.is_ok() || self == Self::Client || certifies_address(options) {
             return obtained;
         }
-        let node = session.call(|api| async move { api.get::<Node>("", &options.name).await }).await;
+        let node = session.call(|api| async move { api.all::<Node>().get(&options.name).await }).await;
         let mut annotations = node.unwrap_or_default().metadata.annotations.unwrap_or_default();
         let certified = annotations.remove(api::identity::CERTIFIED_ADDRESSES);
         let old = certified.unwrap_or_default().split(',').find_map(|address| address.trim().parse().ok());

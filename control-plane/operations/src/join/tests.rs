@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use apiserver::pki::Authority;
-use client::{Client, grpc::Remote, typed::Deletion};
+use client::{Client, grpc::Remote};
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::{
     certificates::v1::CertificateSigningRequest,
@@ -76,7 +76,7 @@ async fn a_node_token_only_permits_joining() {
     let cluster = Cluster::start().await;
     let token = cluster.token(Role::Node).await;
     let first = cluster.join(1, "n1", &token).await.unwrap();
-    Client::new(remote(&first)).get::<Node>("", "n1").await.unwrap();
+    Client::new(remote(&first)).all::<Node>().get("n1").await.unwrap();
 
     assert_error_contains(cluster.join(2, "n1", &token).await, "node n1 already exists");
     assert_error_contains(cluster.join(2, "N 2", &token).await, "is not a valid node name");
@@ -94,7 +94,7 @@ async fn a_node_token_only_permits_joining() {
         "this token is for nodes",
     );
     let (session, _) = cluster.invitation(&token).unwrap().accept().await.unwrap();
-    let secrets = session.call(|api| async move { api.list::<Secret>("", "").await }).await;
+    let secrets = session.call(|api| async move { api.all::<Secret>().list().await }).await;
     assert!(secrets.unwrap_err().is(403));
     let as_api = NodeOptions { address: [10, 96, 0, 1].into(), ..first.clone() };
     assert_error_contains(prepare(as_api, None).await, "10.96.0.1 is an address of a server");
@@ -137,16 +137,16 @@ async fn a_node_renews_its_certificates_and_cannot_rejoin_after_leaving() {
     assert_eq!(certificates(), before);
     maintenance.renew(after(250)).await.unwrap();
     assert!(certificates().iter().zip(&before).all(|(new, old)| new != old));
-    client.get::<Node>("", "n1").await.unwrap();
+    client.all::<Node>().get("n1").await.unwrap();
 
     // Without a Node object, certificate renewal fails until the agent registers again.
     let admin = Client::new(Arc::new(cluster.server.objects()));
     let mut again = Node::default();
     again.metadata.name = Some("n1".to_owned());
-    let mut annotations = admin.get::<Node>("", "n1").await.unwrap().metadata.annotations.unwrap();
+    let mut annotations = admin.all::<Node>().get("n1").await.unwrap().metadata.annotations.unwrap();
     annotations.retain(|key, _| key == api::identity::JOIN_KEY);
     again.metadata.annotations = Some(annotations);
-    admin.delete::<Node>("", "n1", &Deletion::default()).await.unwrap();
+    admin.all::<Node>().delete("n1").await.unwrap();
     let before = certificates();
     assert_error_contains(maintenance.renew(after(250)).await, "the cluster has no node n1");
     assert_eq!(certificates(), before);
@@ -155,7 +155,7 @@ async fn a_node_renews_its_certificates_and_cannot_rejoin_after_leaving() {
 
     node::delete_node(&options).await.unwrap();
     let before = certificates();
-    while admin.find::<Node>("", "n1").await.unwrap().is_some() {
+    while admin.all::<Node>().get_opt("n1").await.unwrap().is_some() {
         tokio::task::yield_now().await;
     }
     assert_error_contains(maintenance.renew(after(250)).await, "has left the cluster");
@@ -165,7 +165,7 @@ async fn a_node_renews_its_certificates_and_cannot_rejoin_after_leaving() {
     // The server has closed the node's connections.
     let client = Client::new(self::remote(&options));
     assert_error_contains(client.create(&again).await, "has left the cluster");
-    assert_error_contains(client.list::<Node>("", "").await, "has left the cluster");
+    assert_error_contains(client.all::<Node>().list().await, "has left the cluster");
     assert_error_contains(cluster.join(2, "n1", &token).await, "n1 was used by another machine");
     std::fs::remove_file(options.data_dir.join(super::JOINED)).unwrap();
     cluster.join(1, "n1", &token).await.unwrap();
@@ -238,7 +238,7 @@ async fn a_node_registers_once_with_its_taints_and_can_be_revoked() {
     let tainted = |key: &str| node(serde_json::json!({"taints": [{"key": key, "effect": "NoSchedule"}]}));
     client.create(&tainted("gpu")).await.unwrap();
     assert!(client.create(&tainted("later")).await.unwrap_err().is_already_exists());
-    let stored = client.get::<Node>("", "n1").await.unwrap();
+    let stored = client.all::<Node>().get("n1").await.unwrap();
     let taints = stored.spec.unwrap().taints.unwrap().into_iter().map(|taint| taint.key);
     assert_eq!(taints.filter(|key| !key.contains('/')).collect::<Vec<_>>(), ["gpu"]);
     assert_eq!(stored.metadata.labels.unwrap()["rack"], "7");
@@ -248,7 +248,7 @@ async fn a_node_registers_once_with_its_taints_and_can_be_revoked() {
     assert!(super::signing::certifies_address(&options), "it is renewed for the old address");
     assert_error_contains(prepare(moved, None).await, "not known as an address of node n1");
 
-    let requests = cluster.server.client().list::<CertificateSigningRequest>("", "").await.unwrap();
+    let requests = cluster.server.client().all::<CertificateSigningRequest>().list().await.unwrap();
     let mut sources =
         requests.iter().filter_map(|one| one.spec.extra.as_ref()?.get(api::identity::SOURCE_ADDRESS));
     assert_eq!(*sources.next().unwrap(), ["127.0.0.1"], "the approver sees where a node's request came from");
@@ -284,7 +284,8 @@ async fn a_forged_cluster_info_adds_no_ca_and_does_not_hide_the_real_server() {
     cluster
         .server
         .client()
-        .merge::<ConfigMap>("kube-public", "cluster-info", &forged.config_map())
+        .namespaced::<ConfigMap>("kube-public")
+        .merge("cluster-info", &forged.config_map())
         .await
         .unwrap();
 

@@ -3,10 +3,8 @@
 use api::{
     bootstrap_token::{NAMESPACE, SECRET_PREFIX, SECRET_TYPE, is_id},
     identity::{NODE_TOKENS, SERVER_TOKENS},
-    objects::ListOptions,
 };
 use async_recursion::async_recursion as boxed;
-use client::typed::Deletion;
 pub use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::Secret;
 
@@ -67,8 +65,9 @@ impl ClusterAdmin {
     /// All bootstrap tokens.
     #[boxed]
     pub async fn tokens(&self) -> Result<Vec<TokenSummary>, Error> {
-        let options = ListOptions { field_selector: format!("type={SECRET_TYPE}"), ..ListOptions::default() };
-        let all: Vec<Secret> = self.connect()?.objects().await?.list_with(NAMESPACE, &options).await?;
+        let options = client::ListParams::default().fields(&format!("type={SECRET_TYPE}"));
+        let all: Vec<Secret> =
+            self.connect()?.objects().await?.namespaced(NAMESPACE).list_with(&options).await?;
         Ok(all.iter().filter_map(summarize).collect())
     }
 
@@ -85,8 +84,7 @@ impl ClusterAdmin {
     /// Deletes a token's Secret. Returns whether it existed.
     async fn delete_secret(&self, id: &str) -> Result<bool, Error> {
         let name = format!("{SECRET_PREFIX}{id}");
-        match self.connect()?.objects().await?.delete::<Secret>(NAMESPACE, &name, &Deletion::default()).await
-        {
+        match self.connect()?.objects().await?.namespaced::<Secret>(NAMESPACE).delete(&name).await {
             Ok(()) => Ok(true),
             Err(why) if why.is_not_found() => Ok(false),
             Err(why) => Err(why.into()),

@@ -28,7 +28,7 @@ const DATA: &str = "inventory";
 /// manifest file.
 pub(super) async fn list(client: &Client) -> Result<BTreeMap<String, Inventory>, PluginError> {
     let mut all = BTreeMap::new();
-    let secrets = client.list::<Secret>(NAMESPACE, LABEL).await?;
+    let secrets = client.namespaced::<Secret>(NAMESPACE).list_labeled(LABEL).await?;
     let leases = client.list_protected::<Lease>(&SERVERS, "").await?;
     let exists =
         |owner: &OwnerReference| leases.iter().any(|lease| lease.metadata.uid.as_ref() == Some(&owner.uid));
@@ -49,10 +49,10 @@ pub(super) async fn list(client: &Client) -> Result<BTreeMap<String, Inventory>,
 /// Stores an inventory, owned by the server's Lease so that a departed server does not block pruning.
 pub(super) async fn store(client: &Client, server: &str, inventory: &Inventory) -> Result<(), PluginError> {
     let (name, lease) = (format!("{PREFIX}{server}"), format!("kontiki-{server}"));
-    let uid = client.get::<Lease>(NAMESPACE, &lease).await?.metadata.uid.unwrap_or_default();
+    let uid = client.namespaced::<Lease>(NAMESPACE).get(&lease).await?.metadata.uid.unwrap_or_default();
     let (api_version, kind) = ("coordination.k8s.io/v1".to_owned(), "Lease".to_owned());
     let owner = OwnerReference { api_version, kind, name: lease, uid, ..OwnerReference::default() };
-    let stored = client.find::<Secret>(NAMESPACE, &name).await?;
+    let stored = client.namespaced::<Secret>(NAMESPACE).get_opt(&name).await?;
     let is_new = stored.is_none();
     let mut secret = stored.unwrap_or_default();
     secret.metadata.name = Some(name);

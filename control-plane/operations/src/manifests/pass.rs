@@ -11,7 +11,7 @@ use api::{
 use client::{
     Client, PluginError,
     events::{EventType, Recorder},
-    typed::{Deletion, Propagation},
+    typed::{DeleteParams, Propagation},
 };
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
@@ -160,8 +160,7 @@ impl Applier {
         if !was_created(key, &object) {
             return self.release(key, &target, &object).await;
         }
-        let deletion =
-            Deletion { propagation: Some(Propagation::Background), ..Deletion::of_uid(meta::uid(&object)) };
+        let deletion = DeleteParams::of_uid(meta::uid(&object)).propagation(Propagation::Background);
         self.client.objects().delete(&target, deletion.body(), self.client.write_options()).await?;
         self.record("Pruned", format!("deleted {key}, which was removed from the manifests"));
         Ok(())

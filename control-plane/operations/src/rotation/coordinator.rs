@@ -192,7 +192,8 @@ impl Rotator {
         let (client, dir) = (&self.client, self.options.pki_dir.clone());
         // Read the ConfigMap before the keys and state, so that a slow request cannot overwrite a later
         // phase's announcement.
-        let stored = client.find::<ConfigMap>(NAMESPACE, CA_CONFIG_MAP).await.map_err(internal)?;
+        let stored =
+            client.namespaced::<ConfigMap>(NAMESPACE).get_opt(CA_CONFIG_MAP).await.map_err(internal)?;
         let pki = Pki::load(&dir).map_err(internal)?;
         let announcement = Announcement {
             generation: state.generation().to_string(),
@@ -221,7 +222,7 @@ impl Rotator {
         if !self.has_nodes() {
             return Ok(Vec::new());
         }
-        self.client.list("", "").await.map_err(internal)
+        self.client.all().list().await.map_err(internal)
     }
 
     fn has_nodes(&self) -> bool {

@@ -49,7 +49,7 @@ async fn is_accepted(client: &crate::http::Client, server: &ControlPlane) -> boo
 
 async fn token_in_secret(admin: &Client) -> String {
     loop {
-        let data = admin.get::<Secret>("default", "token").await.unwrap().data.unwrap_or_default();
+        let data = admin.namespaced::<Secret>("default").get("token").await.unwrap().data.unwrap_or_default();
         if let Some(token) = data.get("token") {
             return String::from_utf8(token.0.clone()).unwrap();
         }
@@ -87,7 +87,7 @@ async fn scenario() {
     assert_eq!(std::fs::read_to_string(&late.ca).unwrap(), new.ca(), "a new node trusts a retired CA");
     assert!(is_accepted(&crate::http::Client::new(&options.tls().unwrap()).unwrap(), &server).await);
     assert!(!is_accepted(&old_node, &server).await);
-    while admin.get::<ConfigMap>("default", "kube-root-ca.crt").await.unwrap().data.unwrap()["ca.crt"]
+    while admin.namespaced::<ConfigMap>("default").get("kube-root-ca.crt").await.unwrap().data.unwrap()["ca.crt"]
         != new.ca()
     {
         tokio::time::sleep(PAUSE).await;
@@ -192,7 +192,7 @@ async fn a_node_rejoins_after_a_restore_from_before_a_rotation_while_a_webhook_i
         .await
         .unwrap();
     let archive = backup::now(&old_dir).await.unwrap().location;
-    old.client().delete::<ValidatingWebhookConfiguration>("", "down", &Default::default()).await.unwrap();
+    old.client().all::<ValidatingWebhookConfiguration>().delete("down").await.unwrap();
 
     let (remote, stop) = (remote(&node), CancellationToken::new());
     let informers = Informers::new(remote.clone(), stop.clone());

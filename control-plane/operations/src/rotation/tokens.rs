@@ -86,7 +86,7 @@ async fn reissue(client: &Client, secret: &Secret) -> Result<(), Status> {
 
 /// Returns the seconds until all currently running pods use renewed tokens.
 pub(super) async fn renewal_time_s(client: &Client) -> Result<i64, Status> {
-    let pods = client.list::<Pod>("", "").await.map_err(internal)?;
+    let pods = client.all::<Pod>().list().await.map_err(internal)?;
     Ok(pods.iter().filter_map(renewal_time_of).max().unwrap_or(0))
 }
 

@@ -46,7 +46,7 @@ impl Cluster {
     pub async fn observe(client: &Client, members: &Servers) -> Result<Self, client::Error> {
         let selector = format!("{}=true", api::identity::SERVER_LEASE);
         let leases = client.list_protected::<Lease>(&SERVERS, &selector).await?;
-        let nodes: Vec<v1::Node> = client.list("", "").await?;
+        let nodes: Vec<v1::Node> = client.all().list().await?;
         let published = live_addresses(&cluster_info::read(client).await?);
         let is_live = |name: &str| {
             let lease = leases.iter().find(|lease| refs::name::<Lease>(lease) == format!("kontiki-{name}"));

@@ -234,7 +234,7 @@ impl Serialize for Upgrade {
 impl Upgrade {
     /// Reads the current or last upgrade.
     pub async fn find(client: &client::Client) -> Result<Option<Self>, client::Error> {
-        client.find("", NAME).await
+        client.all().get_opt(NAME).await
     }
 
     /// The CustomResourceDefinition. It keeps unknown fields, which a later version may write.

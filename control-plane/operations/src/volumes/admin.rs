@@ -347,6 +347,6 @@ impl Connection for Client {
     }
 
     fn patch_operation(&self, name: String, patch: Value) -> Response<'_, ()> {
-        Box::pin(async move { self.merge::<VolumeOperation>("", &name, &patch).await.map(drop) })
+        Box::pin(async move { self.all::<VolumeOperation>().merge(&name, &patch).await.map(drop) })
     }
 }

@@ -173,14 +173,11 @@ impl Plugin for Controller {
 impl Shared {
     /// Returns the administrator's limits, or the defaults while the BackupLocation does not exist.
     pub(super) fn limits(&self) -> LocationSpec {
-        self.locations
-            .find("", BackupLocation::NAME)
-            .map(|location| location.spec.clone())
-            .unwrap_or_default()
+        self.locations.by_name(BackupLocation::NAME).map(|location| location.spec.clone()).unwrap_or_default()
     }
 
     pub(super) fn policy(&self, volume: &PersistentVolume) -> Policy {
-        let class = self.classes.find("", volumes::class_of_volume(volume));
+        let class = self.classes.by_name(volumes::class_of_volume(volume));
         Policy::new(self.claim(volume).as_deref(), class.as_deref(), &self.limits(), self.default_interval)
     }
 

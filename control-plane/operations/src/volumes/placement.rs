@@ -47,7 +47,7 @@ pub(super) async fn candidates(
     wanted: Option<&str>,
     type_: OperationType,
 ) -> Result<Vec<String>, Error> {
-    let current: Vec<_> = volumes.iter().filter_map(|name| shared.volumes.find("", name)).collect();
+    let current: Vec<_> = volumes.iter().filter_map(|name| shared.volumes.by_name(name)).collect();
     let is_new = |node: &str| current.iter().any(|volume| objects::affinity(volume) != Some(node));
     let available = shared.nodes.list().into_iter().filter(|node| objects::is_available(node));
     let mut nodes: Vec<_> = available.map(|node| refs::name(&*node).to_owned()).collect();
@@ -113,7 +113,7 @@ async fn template_node(shared: &Shared, pod: &Pod) -> Result<Option<String>, cli
 /// Returns the pods of the named volumes, without the claims of those volumes.
 fn unpinned_pods<'a>(shared: &Shared, names: impl Iterator<Item = &'a str>) -> Vec<Pod> {
     let mut pods = BTreeMap::new();
-    for volume in names.filter_map(|name| shared.volumes.find("", name)) {
+    for volume in names.filter_map(|name| shared.volumes.by_name(name)) {
         let claim = Some(objects::claim_key(&volume).1);
         for user in shared.users(&volume) {
             let pod = pods.entry(refs::name(&*user).to_owned()).or_insert_with(|| Pod::clone(&user));

@@ -9,7 +9,6 @@
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
-use api::objects::PatchType;
 use async_trait::async_trait;
 use client::{
     Client, Error, Object, ObjectKey,
@@ -17,7 +16,7 @@ use client::{
     finalizer,
     local_volumes::PROVISIONER,
     refs,
-    typed::Deletion,
+    typed::DeleteParams,
     volumes,
 };
 use k8s_openapi::{
@@ -128,7 +127,7 @@ impl Reconcile for Binder {
         let Shared { client, contents, .. } = &*self.0;
         let mut contents = contents.list();
         contents.retain(|content| content.volume().is_some() && content.snapshot_key() == *key);
-        let snapshot = client.find::<Snapshot>(&key.namespace, &key.name).await?;
+        let snapshot = client.namespaced::<Snapshot>(&key.namespace).get_opt(&key.name).await?;
         let current = snapshot.as_ref().map(|snapshot| content_name(refs::uid(snapshot)));
         for content in contents {
             let content = &*content;
@@ -137,10 +136,11 @@ impl Reconcile for Binder {
             } else if content.metadata.name != current && content.fields["spec"]["deletionPolicy"] == "Delete"
             {
                 // Unlike a get, a list distinguishes a missing object from a resource that is not served yet.
-                let all = client.list::<Snapshot>(&key.namespace, "").await?;
+                let all = client.namespaced::<Snapshot>(&key.namespace).list().await?;
                 if all.iter().all(|snapshot| content_name(refs::uid(snapshot)) != refs::name(content)) {
                     client
-                        .delete::<Content>("", refs::name(content), &Deletion::of_uid(refs::uid(content)))
+                        .all::<Content>()
+                        .delete_with(refs::name(content), &DeleteParams::of_uid(refs::uid(content)))
                         .await?;
                 }
             }
@@ -169,7 +169,7 @@ impl Binder {
             return Ok(After::Change);
         };
         let volume = shared.claims.find(refs::namespace(snapshot), claim).and_then(|claim| {
-            let volume = shared.volumes.find("", claim.spec.as_ref()?.volume_name.as_deref()?)?;
+            let volume = shared.volumes.by_name(claim.spec.as_ref()?.volume_name.as_deref()?)?;
             volumes::is_bound_to(&volume, &claim).then_some(volume)
         });
         let Some(volume) = volume else { return Ok(After::Delay(RETRY)) };
@@ -184,7 +184,7 @@ impl Binder {
             "volumeSnapshotRef": refs::object_reference(snapshot),
         }});
         if let Some(name) = spec["volumeSnapshotClassName"].as_str() {
-            let class = shared.client.find::<Class>("", name).await?;
+            let class = shared.client.all::<Class>().get_opt(name).await?;
             let Some(class) = class.filter(|class| class.fields["driver"] == PROVISIONER) else {
                 let message = format!("There is no VolumeSnapshotClass {name} with the driver {PROVISIONER}");
                 shared.recorder.warning(snapshot, "GetSnapshotClassFailed", message);
@@ -203,7 +203,7 @@ impl Binder {
 async fn update_readiness(client: &Client, content: &Content) -> Result<(), Error> {
     let Some((volume, id)) = content.volume().zip(content.backup()) else { return Ok(()) };
     // The cache may not have a new backup yet.
-    let backup = client.find::<VolumeBackup>("", &VolumeBackup::name_for(volume, id)).await?;
+    let backup = client.all::<VolumeBackup>().get_opt(&VolumeBackup::name_for(volume, id)).await?;
     let is_ready = backup.is_some_and(|backup| backup.status.conditions.is_true(VolumeBackup::RESTORABLE));
     if content.fields["status"]["readyToUse"] == is_ready {
         return Ok(());
@@ -258,10 +258,10 @@ pub(super) async fn report(client: &Client, uid: &str, result: Result<&Backup, &
 
 /// The backups of a volume that must not expire, read from the API server (invariant D1).
 pub(super) async fn pinned_backups(client: &Client, volume: &str) -> Result<BTreeSet<String>, Error> {
-    let contents = match client.list::<Content>("", "").await {
+    let contents = match client.all::<Content>().list().await {
         Err(error) if error.is_not_found() => {
             let name = "volumesnapshotcontents.snapshot.storage.k8s.io";
-            let definition = client.find::<CustomResourceDefinition>("", name).await?;
+            let definition = client.all::<CustomResourceDefinition>().get_opt(name).await?;
             return if definition.is_some() { Err(error) } else { Ok(BTreeSet::new()) };
         }
         result => result?,
@@ -276,7 +276,9 @@ pub(super) async fn resolve(
     namespace: &str,
     name: &str,
 ) -> Result<Option<(String, String)>, Error> {
-    let Some(snapshot) = client.find::<Snapshot>(namespace, name).await? else { return Ok(None) };
+    let Some(snapshot) = client.namespaced::<Snapshot>(namespace).get_opt(name).await? else {
+        return Ok(None);
+    };
     let content = find_content(client, refs::uid(&snapshot)).await?;
     let found =
         content.and_then(|content| Some((content.volume()?.to_owned(), content.backup()?.to_owned())));
@@ -284,7 +286,7 @@ pub(super) async fn resolve(
 }
 
 pub(super) async fn find_content(client: &Client, uid: &str) -> Result<Option<Content>, Error> {
-    client.find("", &content_name(uid)).await
+    client.all().get_opt(&content_name(uid)).await
 }
 
 fn content_name(uid: &str) -> String {
@@ -293,8 +295,5 @@ fn content_name(uid: &str) -> String {
 
 async fn patch_status<K: Object>(client: &Client, object: &K, status: Value) -> Result<(), Error> {
     let patch = json!({"metadata": {"uid": refs::uid(object)}, "status": status});
-    client
-        .patch::<K>(refs::namespace(object), refs::name(object), "status", PatchType::Merge, &patch)
-        .await
-        .map(drop)
+    client.scoped::<K>(refs::namespace(object)).merge_status(refs::name(object), &patch).await.map(drop)
 }

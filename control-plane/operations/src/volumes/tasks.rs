@@ -5,13 +5,11 @@
 
 use std::{sync::Arc, time::Duration};
 
-use api::objects::ListOptions;
 use async_trait::async_trait;
 use client::{
     Client, Error, ObjectKey, clock,
     driver::{After, Reconcile},
     refs,
-    typed::Deletion,
     volume_tasks::{self, Action, Phase, Spec, Status, VolumeTask},
 };
 use k8s_openapi::api::core::v1::PersistentVolume;
@@ -53,8 +51,8 @@ pub(super) fn belongs_to(task: &VolumeTask, operation: &VolumeOperation) -> bool
 
 /// Reads a volume's tasks from the API server.
 pub(super) async fn list(client: &Client, volume: &str) -> Result<Vec<VolumeTask>, Error> {
-    let options = ListOptions { field_selector: format!("spec.volume={volume}"), ..ListOptions::default() };
-    client.list_with("", &options).await
+    let options = client::ListParams::default().fields(&format!("spec.volume={volume}"));
+    client.all().list_with(&options).await
 }
 
 /// Creates a task unless it exists.
@@ -122,7 +120,7 @@ async fn is_outstanding(client: &Client, cleanup: &VolumeTask) -> Result<bool, E
     }
     let spec = &cleanup.spec;
     if matches!(spec.action, Action::Activate | Action::Reactivate { .. }) {
-        let volume = client.find::<PersistentVolume>("", &spec.volume).await?;
+        let volume = client.all::<PersistentVolume>().get_opt(&spec.volume).await?;
         if volume.is_none_or(|volume| volume_tasks::epoch(&volume) != spec.epoch) {
             clean_up(client, Spec { action: Action::Abandon, ..spec.clone() }).await?;
             return Ok(false);
@@ -136,7 +134,7 @@ async fn is_owned(shared: &Shared, task: &VolumeTask) -> Result<bool, Error> {
     if let Some(owner) = cached.iter().find(|operation| belongs_to(task, operation)) {
         return Ok(!owner.is_finished());
     }
-    let all = shared.client.list::<VolumeOperation>("", "").await?;
+    let all = shared.client.all::<VolumeOperation>().list().await?;
     Ok(all.iter().any(|operation| belongs_to(task, operation) && !operation.is_finished()))
 }
 
@@ -155,5 +153,5 @@ fn cleanup_name(spec: &Spec) -> Option<String> {
 }
 
 async fn delete(client: &Client, task: &VolumeTask) -> Result<(), Error> {
-    ignore_missing(client.delete::<VolumeTask>("", refs::name(task), &Deletion::default()).await)
+    ignore_missing(client.all::<VolumeTask>().delete(refs::name(task)).await)
 }

@@ -1,6 +1,5 @@
 //! Tests for ResourceClaim allocation and pod binding against the fake API server.
 
-use api::objects::PatchType;
 use k8s_openapi::api::{
     core::v1::{Node, Pod},
     resource::v1::{DeviceClass, DeviceTaintRule, ResourceClaim, ResourceSlice},
@@ -34,7 +33,8 @@ fn using(claim: &str) -> Value {
 
 async fn write_status(api: &Api, name: &str, status: Value) {
     api.client
-        .patch::<ResourceClaim>("ns", name, "status", PatchType::Merge, &json!({"status": status}))
+        .namespaced::<ResourceClaim>("ns")
+        .merge_status(name, &json!({"status": status}))
         .await
         .unwrap();
 }
@@ -48,7 +48,7 @@ async fn pods_share_a_claim_and_others_wait_for_its_device() {
     api.event("FailedScheduling", "could not find ResourceClaim \"ns/shared\"").await;
     claim(&api, "shared").await;
     assert_eq!([api.bound("p").await, api.bound("q").await], ["n", "n"]);
-    let shared: ResourceClaim = api.client.get("ns", "shared").await.unwrap();
+    let shared: ResourceClaim = api.client.namespaced("ns").get("shared").await.unwrap();
     assert!(allocation::is_protected(&shared));
     assert_eq!(allocation::consumers(&shared).len(), 2);
     assert_eq!(allocation::results(allocation::of(&shared).unwrap())[0].device, "d");
@@ -67,7 +67,7 @@ async fn a_claim_on_an_infeasible_node_is_reallocated() {
     let api = with_device(json!({"name": "d"})).await;
     claim(&api, "c").await;
     let finalizer = json!({"metadata": {"finalizers": [allocation::FINALIZER]}});
-    api.client.merge::<ResourceClaim>("ns", "c", &finalizer).await.unwrap();
+    api.client.namespaced::<ResourceClaim>("ns").merge("c", &finalizer).await.unwrap();
     let gone = json!({"nodeSelectorTerms": [{"matchFields": [{"key": "metadata.name", "operator": "In", "values": ["gone"]}]}]});
     write_status(&api, "c", json!({"allocation": {"nodeSelector": gone}})).await;
     api.pod("p", using("c")).await;
@@ -84,7 +84,7 @@ async fn a_pod_waits_for_its_device_to_be_attached_and_goes_elsewhere_if_that_fa
     api.pod("p", using("c")).await;
     let report = async |pool: &str, condition: &str| {
         api.wait("the allocation", async |api| {
-            let claim: ResourceClaim = api.client.get("ns", "c").await.unwrap();
+            let claim: ResourceClaim = api.client.namespaced("ns").get("c").await.unwrap();
             (allocation::results(allocation::of(&claim)?)[0].pool == pool).then_some(())
         })
         .await;
@@ -94,7 +94,7 @@ async fn a_pod_waits_for_its_device_to_be_attached_and_goes_elsewhere_if_that_fa
         write_status(&api, "c", json!({"devices": [{"driver": "gpu.io", "pool": pool, "device": "d", "conditions": [condition]}]})).await;
     };
     report("n", "Broken").await;
-    api.client.delete::<ResourceSlice>("", "n", &Default::default()).await.unwrap();
+    api.client.all::<ResourceSlice>().delete("n").await.unwrap();
     api.event("FailedScheduling", "device binding failed: claim=c, reason=Said").await;
     api.create::<Node>(json!({"metadata": {"name": "m"}, "status": {"allocatable": {"pods": "10"}}})).await;
     publish(&api, "m", device).await;
@@ -109,11 +109,11 @@ async fn a_class_provides_an_extended_resource_through_a_claim_of_the_pod() {
     api.pod("p", spec.clone()).await;
     api.event("FailedScheduling", "Insufficient gpu.io/gpu").await;
     let named = json!({"spec": {"extendedResourceName": "gpu.io/gpu"}});
-    api.client.merge::<DeviceClass>("", "gpu", &named).await.unwrap();
+    api.client.all::<DeviceClass>().merge("gpu", &named).await.unwrap();
     assert_eq!(api.bound("p").await, "n");
-    let pod: Pod = api.client.get("ns", "p").await.unwrap();
+    let pod: Pod = api.client.namespaced("ns").get("p").await.unwrap();
     let status = pod.status.unwrap().extended_resource_claim_status.unwrap();
-    let claim: ResourceClaim = api.client.get("ns", &status.resource_claim_name).await.unwrap();
+    let claim: ResourceClaim = api.client.namespaced("ns").get(&status.resource_claim_name).await.unwrap();
     let result = &allocation::results(allocation::of(&claim).unwrap())[0];
     assert_eq!((&*result.device, &result.request), ("d", &status.request_mappings[0].request_name));
     assert_eq!(allocation::consumers(&claim)[0].name, "p");
@@ -131,7 +131,7 @@ async fn a_pod_waits_for_a_node_with_its_required_features() {
     api.pod("p", json!({"containers": [{"name": "c", "restartPolicyRules": [rule]}]})).await;
     api.event("FailedScheduling", "didn't match Pod's required features").await;
     let declared = json!({"status": {"declaredFeatures": ["RestartAllContainersOnContainerExits"]}});
-    api.client.patch::<Node>("", "n", "status", PatchType::Merge, &declared).await.unwrap();
+    api.client.all::<Node>().merge_status("n", &declared).await.unwrap();
     assert_eq!(api.bound("p").await, "n");
 }
 
@@ -151,7 +151,7 @@ async fn a_rule_keeps_pods_from_the_devices_that_it_selects_until_it_is_deleted(
     api.pod("p", using("c")).await;
     api.event("FailedScheduling", "1 cannot allocate all claims").await;
     let before = tokio::time::Instant::now();
-    api.client.delete::<DeviceTaintRule>("", "this", &Default::default()).await.unwrap();
+    api.client.all::<DeviceTaintRule>().delete("this").await.unwrap();
     assert_eq!(api.bound("p").await, "n");
     assert!(before.elapsed().as_secs() < 60, "{:?}", before.elapsed());
 }

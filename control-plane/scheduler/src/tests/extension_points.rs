@@ -154,7 +154,7 @@ async fn a_replacement_of_volume_binding_decides_what_a_claim_gets() {
         .await;
     api.pod("db", json!({"volumes": [{"name": "v", "persistentVolumeClaim": {"claimName": "data"}}]})).await;
     assert_eq!(api.all_bound().await, [""; 0]);
-    let claim = api.client.get::<PersistentVolumeClaim>("ns", "data").await.unwrap();
+    let claim = api.client.namespaced::<PersistentVolumeClaim>("ns").get("data").await.unwrap();
     assert_eq!(claim.metadata.annotations.unwrap()["volume.kubernetes.io/selected-node"], "n");
 }
 

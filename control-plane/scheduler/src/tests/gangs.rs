@@ -34,9 +34,9 @@ async fn gang_scheduling_is_all_or_nothing() {
     // additional member is scheduled on its own.
     member(&api, "a4", &gang("a", 3)).await;
     assert_eq!(api.all_bound().await, ["a1", "a2", "a3", "a4"]);
-    let now = client::typed::Deletion { grace_seconds: Some(0), ..Default::default() };
+    let now = client::DeleteParams::default().grace_period(0);
     for name in ["a1", "a2", "a3"] {
-        api.client.delete::<Pod>("ns", name, &now).await.unwrap();
+        api.client.namespaced::<Pod>("ns").delete_with(name, &now).await.unwrap();
     }
     assert_eq!(api.all_bound().await, ["a4", "b1", "b2", "b3"]);
 }
@@ -50,7 +50,7 @@ async fn a_gang_that_is_complete_within_a_moment_is_bound_at_once_and_never_repo
     }
     assert!(api.get_pod("a1").await.spec.unwrap().node_name.is_some());
     assert_eq!(api.all_bound().await, ["a1", "a2", "a3"]);
-    let events = api.client.list::<Event>("ns", "").await.unwrap();
+    let events = api.client.namespaced::<Event>("ns").list().await.unwrap();
     assert_eq!(
         events.iter().map(|event| event.reason.as_deref()).collect::<Vec<_>>(),
         [Some("Scheduled"); 3]

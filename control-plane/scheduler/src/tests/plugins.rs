@@ -72,7 +72,7 @@ async fn a_rejected_pod_is_retried_when_plugin_inputs_change() {
     api.create::<ConfigMap>(json!({"metadata": {"namespace": "ns", "name": "a"}})).await;
     assert_eq!(api.bound("a").await, "n");
     tokio::time::sleep(std::time::Duration::from_secs(30)).await;
-    api.client.merge::<Node>("", "n", &json!({"metadata": {"annotations": {"b": ""}}})).await.unwrap();
+    api.client.all::<Node>().merge("n", &json!({"metadata": {"annotations": {"b": ""}}})).await.unwrap();
     assert_eq!(api.bound("b").await, "n");
     assert!(begin.elapsed().as_secs() < 60, "a parked pod would be tried after five minutes anyway");
 }

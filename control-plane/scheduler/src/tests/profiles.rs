@@ -120,6 +120,10 @@ async fn pods_wait_for_their_gates_and_for_a_profile_of_their_name() {
     for name in ["foreign", "gated"] {
         assert_eq!(api.get_pod(name).await.spec.unwrap().node_name, None);
     }
-    api.client.merge::<Pod>("ns", "gated", &json!({"spec": {"schedulingGates": null}})).await.unwrap();
+    api.client
+        .namespaced::<Pod>("ns")
+        .merge("gated", &json!({"spec": {"schedulingGates": null}}))
+        .await
+        .unwrap();
     assert_eq!(api.bound("gated").await, "n");
 }

@@ -69,15 +69,15 @@ impl SchedulerPlugin for Scripted {
 #[async_trait::async_trait]
 impl Reserved for Scripted {
     async fn pre_bind(&mut self, client: &Client) -> Result<(), PluginError> {
-        assert_eq!(client.get::<Pod>("ns", &self.pod).await?.spec.unwrap().node_name, None);
+        assert_eq!(client.namespaced::<Pod>("ns").get(&self.pod).await?.spec.unwrap().node_name, None);
         self.note("pre_bind");
         match self.pod.as_str() {
             "fails" => return Err("no luck".into()),
             "panics" => panic!("as scripted"),
             "hangs" => std::future::pending().await,
             "vanishes" => {
-                let now = client::typed::Deletion { grace_seconds: Some(0), ..Default::default() };
-                client.delete::<Pod>("ns", &self.pod, &now).await?;
+                let now = client::DeleteParams::default().grace_period(0);
+                client.namespaced::<Pod>("ns").delete_with(&self.pod, &now).await?;
             }
             _ => {}
         }

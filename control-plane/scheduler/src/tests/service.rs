@@ -57,7 +57,7 @@ impl Api {
     }
 
     pub(super) async fn get_pod(&self, name: &str) -> Pod {
-        self.client.get("ns", name).await.unwrap()
+        self.client.namespaced("ns").get(name).await.unwrap()
     }
 
     pub(super) async fn wait<T>(&self, what: &str, mut check: impl AsyncFnMut(&Self) -> Option<T>) -> T {
@@ -73,7 +73,7 @@ impl Api {
     /// Waits for the scheduler to settle and returns the names of the bound pods.
     pub(super) async fn all_bound(&self) -> Vec<String> {
         tokio::time::sleep(Duration::from_secs(60)).await;
-        let pods = self.client.list::<Pod>("ns", "").await.unwrap().into_iter();
+        let pods = self.client.namespaced::<Pod>("ns").list().await.unwrap().into_iter();
         pods.filter(|pod| pod.spec.as_ref().unwrap().node_name.is_some())
             .map(|pod| pod.metadata.name.unwrap())
             .collect()
@@ -81,7 +81,7 @@ impl Api {
 
     pub(super) async fn event(&self, reason: &str, part: &str) {
         self.wait(part, async |api| {
-            let events = api.client.list::<Event>("ns", "").await.unwrap();
+            let events = api.client.namespaced::<Event>("ns").list().await.unwrap();
             let is_it = |event: &&Event| {
                 event.reason.as_deref() == Some(reason)
                     && event.message.as_ref().is_some_and(|m| m.contains(part))
@@ -115,8 +115,8 @@ async fn a_lower_priority_pod_is_preempted() {
     })
     .await;
     // Delete the pod as its node would after termination.
-    let now = client::typed::Deletion { grace_seconds: Some(0), ..Default::default() };
-    api.client.delete::<Pod>("ns", "low", &now).await.unwrap();
+    let now = client::DeleteParams::default().grace_period(0);
+    api.client.namespaced::<Pod>("ns").delete_with("low", &now).await.unwrap();
     assert_eq!(api.bound("high").await, "n");
     assert!(begin.elapsed() < Options::default().backoff.first, "it waits for no back-off");
 }
@@ -139,19 +139,19 @@ async fn a_pod_is_bound_after_its_claim() {
         "spec": {"storageClassName": "local", "accessModes": ["ReadWriteOnce"]}}))
         .await;
     let selected = async |api: &Api| {
-        let claim = api.client.get::<PersistentVolumeClaim>("ns", "data").await.unwrap();
+        let claim = api.client.namespaced::<PersistentVolumeClaim>("ns").get("data").await.unwrap();
         claim.metadata.annotations?.get("volume.kubernetes.io/selected-node").cloned()
     };
     assert_eq!(api.wait("the node of the claim", selected).await, "n");
     // A failing provisioner removes the selected-node annotation, and the scheduler retries.
     let refused = json!({"metadata": {"annotations": {"volume.kubernetes.io/selected-node": null}}});
-    api.client.merge::<PersistentVolumeClaim>("ns", "data", &refused).await.unwrap();
+    api.client.namespaced::<PersistentVolumeClaim>("ns").merge("data", &refused).await.unwrap();
     api.event("FailedScheduling", "provisioning failed for PVC \"data\"").await;
     assert_eq!(api.wait("the node again", selected).await, "n");
     assert_eq!(api.get_pod("db").await.spec.unwrap().node_name, None);
     api.create::<PersistentVolume>(json!({"metadata": {"name": "v"}, "spec": {}})).await;
     let bound = json!({"metadata": {"annotations": {"pv.kubernetes.io/bind-completed": "yes"}}, "spec": {"volumeName": "v"}});
-    api.client.merge::<PersistentVolumeClaim>("ns", "data", &bound).await.unwrap();
+    api.client.namespaced::<PersistentVolumeClaim>("ns").merge("data", &bound).await.unwrap();
     assert_eq!(api.bound("db").await, "n");
 }
 
@@ -164,7 +164,7 @@ async fn resizing_a_pod_down_requeues_pending_pods() {
     api.pod("small", half.clone()).await;
     api.event("FailedScheduling", "1 Insufficient cpu").await;
     let before = tokio::time::Instant::now();
-    api.client.merge::<Pod>("ns", "large", &json!({"spec": half})).await.unwrap();
+    api.client.namespaced::<Pod>("ns").merge("large", &json!({"spec": half})).await.unwrap();
     assert_eq!(api.bound("small").await, "n");
     assert!(before.elapsed() < Duration::from_secs(60), "{:?}", before.elapsed());
 }
@@ -175,7 +175,7 @@ async fn many_unschedulable_pods_get_their_condition_promptly() {
     let names: Vec<String> = (0..200).map(|at| format!("p{at}")).collect();
     api.together(&names.iter().map(String::as_str).collect::<Vec<_>>(), "2").await;
     tokio::time::sleep(Duration::from_secs(60)).await;
-    let pods = api.client.list::<Pod>("ns", "").await.unwrap();
+    let pods = api.client.namespaced::<Pod>("ns").list().await.unwrap();
     assert_eq!(pods.into_iter().filter_map(|pod| pod.status?.conditions).count(), 200);
 }
 
@@ -220,7 +220,7 @@ async fn a_volume_that_another_claim_took_stays_there() {
         .await;
     let why = bind_claim(&api, "late", Decision::Volume("v".to_owned())).await.unwrap_err();
     assert!(why.contains("was given to another claim"), "{why}");
-    let volume = api.client.get::<PersistentVolume>("", "v").await.unwrap();
+    let volume = api.client.all::<PersistentVolume>().get("v").await.unwrap();
     assert_eq!(volume.spec.unwrap().claim_ref.unwrap().name.as_deref(), Some("fast"));
 }
 

@@ -122,7 +122,7 @@ impl Work {
             Decision::Volume(name) => Some(name.clone()),
             Decision::Node(_) => self.caches.claims.get(key)?.spec.as_ref()?.volume_name.clone(),
         };
-        placed.claims.iter().filter_map(volume).map(|name| ObjectKey::new("", &name)).collect()
+        placed.claims.iter().filter_map(volume).map(|name| ObjectKey::cluster(&name)).collect()
     }
 
     pub(crate) fn pod_changed(&mut self, key: &ObjectKey) {

@@ -128,7 +128,7 @@ impl Work {
                 Ok(slots) => {
                     let nodes = slots
                         .iter()
-                        .filter_map(|slot| self.caches.nodes.find("", &self.cluster.nodes[*slot].name));
+                        .filter_map(|slot| self.caches.nodes.by_name(&self.cluster.nodes[*slot].name));
                     self.extender_state = ExtenderState::InFlight(pod.uid.clone());
                     let client = self.client.clone();
                     round.extender_call =

@@ -27,10 +27,7 @@ async fn a_server_reaches_a_node_through_its_tunnel_until_its_certificate_is_rev
     let status = serde_json::json!({"status": {"addresses": [{"type": "InternalIP", "address": "192.0.2.1"}],
         "daemonEndpoints": {"kubeletEndpoint": {"Port": 10250}}}});
     let remote = Arc::new(Remote::connect(&options.servers, &options.tls().unwrap()).unwrap());
-    Client::new(remote.clone())
-        .patch::<Node>("", "n1", "status", api::objects::PatchType::Merge, &status)
-        .await
-        .unwrap();
+    Client::new(remote.clone()).all::<Node>().merge_status("n1", &status).await.unwrap();
     let informers = client::Informers::new(remote, Default::default());
     let runtime = Arc::new(node_agent::cri::fake::Fake::new(node_agent::sys::Clock::System, &[]));
     let tunnels = Arc::new(crate::tunnel::Tunnels::new(&options, &informers, runtime));

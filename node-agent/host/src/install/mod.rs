@@ -330,7 +330,7 @@ pub async fn label_node(config: &Config) -> Result<(), Error> {
     let Some(node) = node.filter(|_| config.roles() == Role::ALL) else { return Ok(()) };
     let admin = Admin::of(&config.data_dir(Role::Server), Some(config.api_port()), "kontiki-install")?;
     let patch = json!({"metadata": {"labels": {"node-role.kubernetes.io/control-plane": ""}}});
-    let patched = admin.call(|api| async move { api.merge::<Node>("", &node.name, &patch).await }).await;
+    let patched = admin.call(|api| async move { api.all::<Node>().merge(&node.name, &patch).await }).await;
     patched.map(drop).map_err(|why| Error::Cluster(why.into()))
 }
 

@@ -105,7 +105,7 @@ async fn is_registered(node: &node::Options, invitation: &Invitation) -> Result<
         }
         Err(why) => return Err(Error::Cluster(why.into())),
     };
-    Ok(api.get::<Node>("", &node.name).await.is_ok())
+    Ok(api.all::<Node>().get(&node.name).await.is_ok())
 }
 
 /// Moves the membership files, keys and store to a new directory and returns its path. Backups and the

@@ -104,7 +104,7 @@ impl Probe {
         let Ok(remote) = Remote::connect(&urls, &self.tls) else { return BTreeMap::new() };
         let client = client::Client::new(std::sync::Arc::new(remote));
         let time_limit = RESPONSE_TIMEOUT + LISTED_NODE_TIMEOUT * cluster.simulated_nodes;
-        let nodes = tokio::time::timeout(time_limit, client.list::<Node>("", "")).await;
+        let nodes = tokio::time::timeout(time_limit, client.all::<Node>().list()).await;
         let nodes = nodes.ok().and_then(Result::ok).unwrap_or_default();
         let ranges = |node: &Node| node.spec.as_ref().and_then(|spec| spec.pod_cidrs.clone());
         nodes

@@ -90,7 +90,7 @@ pub async fn health(config: &Config, role: Role) -> Result<(), Unhealthy> {
 pub fn node_client(options: &node::Options) -> Result<Client, ProbeError> {
     let (ca, cert, key) =
         (read(&options.ca)?, read(&options.client_certificate)?, read(&options.client_key)?);
-    Ok(Client::new(&ClientTls { ca, cert, key })?)
+    Ok(Client::new(&ClientTls::new(ca, cert, key))?)
 }
 
 async fn server(config: &Config) -> Result<(), ProbeError> {
@@ -151,7 +151,7 @@ async fn node_at(client: &Client, url: &str, options: &node::Options) -> Result<
 }
 
 async fn node_and_lease(api: &client::Client, name: &str) -> Result<(Node, Lease), operations::http::Error> {
-    Ok((api.get("", name).await?, api.get("kube-node-lease", name).await?))
+    Ok((api.all().get(name).await?, api.namespaced("kube-node-lease").get(name).await?))
 }
 
 /// Checks that the Node is ready and its Lease was renewed after `started`. The agent writes the renewal

@@ -121,7 +121,7 @@ async fn an_event_names_the_setting_that_opens_a_port_on_a_node() {
     // The Event names only the first endpoint that the proxy refuses, so it also shows that port 8080 is
     // allowed.
     eventually("the event", async || {
-        let events = site.api.list::<Event>("ns", "").await.unwrap();
+        let events = site.api.namespaced::<Event>("ns").list().await.unwrap();
         events
             .into_iter()
             .filter_map(|event| event.message)

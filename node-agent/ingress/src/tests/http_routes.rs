@@ -239,7 +239,8 @@ async fn a_gateway_behind_its_service_names_the_port_that_clients_dial() {
     let spec =
         json!({"gatewayClassName": "k", "listeners": listeners, "addresses": [{"value": "192.0.2.1"}]});
     site.put::<Gateway>("gw", json!({"spec": spec})).await;
-    let owner = client::refs::controller_reference(&site.api.get::<Gateway>("ns", "gw").await.unwrap());
+    let owner =
+        client::refs::controller_reference(&site.api.namespaced::<Gateway>("ns").get("gw").await.unwrap());
     let (label, value) = routes::gateway::SERVICE_LABEL;
     let metadata = json!({"labels": {label: value}, "ownerReferences": [owner]});
     site.put::<Service>(

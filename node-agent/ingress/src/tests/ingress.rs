@@ -75,7 +75,7 @@ async fn annotations_take_effect_or_are_reported_in_an_event() {
             && event.message.as_ref().unwrap().contains("proxy-buffering")
     };
     eventually("an event", async || {
-        site.api.list::<Event>("ns", "").await.unwrap().into_iter().find(is_named)
+        site.api.namespaced::<Event>("ns").list().await.unwrap().into_iter().find(is_named)
     })
     .await;
 }

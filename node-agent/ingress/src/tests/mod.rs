@@ -106,7 +106,7 @@ impl Site {
 
     /// Creates an object, or replaces it.
     async fn put<K: Object>(&self, name: &str, mut object: Value) {
-        let known = self.api.find::<K>("ns", name).await.unwrap();
+        let known = self.api.scoped::<K>("ns").get_opt(name).await.unwrap();
         (object["metadata"]["namespace"], object["metadata"]["name"]) = ("ns".into(), name.into());
         object["metadata"]["resourceVersion"] =
             json!(known.as_ref().map(|known| &known.metadata().resource_version));

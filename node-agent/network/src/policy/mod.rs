@@ -247,7 +247,7 @@ impl Enforcer {
         {
             warn!(path = %marker.display(), error = %why, "cannot remove the no-policies marker file");
         }
-        let moves = Selection { labels: peers::ADDRESSES_ONLY.into(), ..Selection::default() };
+        let moves = Selection::default().labels(peers::ADDRESSES_ONLY);
         let pods = informers.custom::<Manifest>(&facts::resource(), moves);
         let namespaces = informers.partial(&resource_of::<Namespace>());
         let (mut pod_changes, mut namespace_changes) = (pods.changes(), namespaces.changes());

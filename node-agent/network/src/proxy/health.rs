@@ -50,7 +50,7 @@ impl Health {
     pub async fn serve(self, node_name: String, informers: Informers, shutdown: CancellationToken) {
         let nodes = informers.select::<Node>(Selection::of_fields(&format!("metadata.name={node_name}")));
         let health = async {
-            let respond = move |path: &str| self.respond(path, nodes.find("", &node_name).as_deref());
+            let respond = move |path: &str| self.respond(path, nodes.by_name(&node_name).as_deref());
             probes::serve(probes::bind(&probes::wildcard_addresses(HEALTH_PORT)).await, respond).await;
         };
         let status = async {

@@ -55,8 +55,10 @@ impl<'a> Scene<'a> {
         let addresses = pods.iter().map(|pod| self.nodes[*pod].pod_address(self.family));
         let endpoints: Vec<Value> = addresses.map(|address| json!({"addresses": [address]})).collect();
         let name = self.family.name().to_lowercase();
-        block_on(self.api.merge::<EndpointSlice>("default", &name, &json!({"endpoints": endpoints})))
-            .unwrap();
+        block_on(
+            self.api.namespaced::<EndpointSlice>("default").merge(&name, &json!({"endpoints": endpoints})),
+        )
+        .unwrap();
         wait_for("the endpoints", || self.table().matches("set clients-").count() == pods.len());
     }
 
@@ -102,7 +104,7 @@ fn shown(seconds: u32) -> String {
 fn set_affinity(api: &Client, seconds: u32) {
     let config = json!({"clientIP": {"timeoutSeconds": seconds}});
     let patch = json!({"spec": {"sessionAffinity": "ClientIP", "sessionAffinityConfig": config}});
-    block_on(api.merge::<Service>("default", "s", &patch)).unwrap();
+    block_on(api.namespaced::<Service>("default").merge("s", &patch)).unwrap();
 }
 
 fn distinct(pods: &[usize]) -> Vec<usize> {

@@ -32,7 +32,7 @@ fn a_host_port_captures_neither_cluster_dns_nor_services_nor_other_pods() {
         "loadBalancer": {"ingress": [{"ip": "192.168.1.240"}, {"ip": "fd00:1::240"}]},
         "conditions": [{"type": ANNOUNCED, "status": "True", "reason": "", "message": "",
             "lastTransitionTime": "2026-01-01T00:00:00Z"}]}});
-    let service = block_on(client.get::<Service>("default", "s")).unwrap();
+    let service = block_on(client.namespaced::<Service>("default").get("s")).unwrap();
     block_on(client.send_merge(&service, "status", &status)).unwrap();
     let (thief, thief_addresses) = attach(&one.namespace, &one.network, "thief");
     for (family, addresses) in [

@@ -2,7 +2,7 @@
 
 use std::{io::ErrorKind, net::SocketAddr, sync::Arc};
 
-use client::{Client, fake, typed::Deletion};
+use client::{Client, fake};
 use k8s_openapi::api::{core::v1::Service, networking::v1::ServiceCIDR};
 use serde_json::json;
 
@@ -16,7 +16,7 @@ fn addresses_of_an_added_range_are_served_or_refused_as_long_as_it_is_there() {
     let (client, _proxy) = (Client::new(objects.clone()), one.proxy(&objects));
     create_service(&client, "UDP");
     let moved = json!({"spec": {"clusterIPs": ["10.97.0.5", "fd03::5"]}});
-    block_on(client.merge::<Service>("default", "s", &moved)).unwrap();
+    block_on(client.namespaced::<Service>("default").merge("s", &moved)).unwrap();
     let range = json!({"metadata": {"name": "more"}, "spec": {"cidrs": ["10.97.0.0/24", "fd03::/112"]}});
     for (family, served, unused) in
         [(Family::V4, "10.97.0.5:53", "10.97.0.6:53"), (Family::V6, "[fd03::5]:53", "[fd03::6]:53")]
@@ -32,7 +32,7 @@ fn addresses_of_an_added_range_are_served_or_refused_as_long_as_it_is_there() {
         set_endpoint(&client, two.pod_address(family));
         round_trip(&one.socket(family, 0), served.parse().unwrap(), &two.socket(family, 5353), 10);
 
-        block_on(client.delete::<ServiceCIDR>("", "more", &Deletion::default())).unwrap();
+        block_on(client.all::<ServiceCIDR>().delete("more")).unwrap();
         // Check the table directly: the kernel rate-limits ICMP errors, so their absence would prove nothing.
         wait_for("the range to be forgotten", || {
             let table = one.table(family);

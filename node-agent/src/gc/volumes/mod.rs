@@ -42,7 +42,7 @@ pub async fn run(shared: Arc<Shared>, shutdown: CancellationToken) {
     let orders = async {
         loop {
             tokio::time::sleep(limits::VOLUME_GC.min(step)).await;
-            if shared.own_node.find("", &collector.node).is_some_and(|node| !orders_of(&node).is_empty())
+            if shared.own_node.by_name(&collector.node).is_some_and(|node| !orders_of(&node).is_empty())
                 && let Err(error) = Box::pin(collector.execute_orders()).await
             {
                 warn!(error = chain(&error), "local volumes could not be updated");
@@ -102,7 +102,7 @@ fn orders_of(node: &Node) -> Vec<(String, Order)> {
 
 impl Collector {
     async fn execute_orders(&self) -> Result<(), Error> {
-        let orders = orders_of(&self.client.get::<Node>("", &self.node).await?);
+        let orders = orders_of(&self.client.all::<Node>().get(&self.node).await?);
         let mut outcome = Ok(());
         for (name, order) in orders {
             outcome = outcome.and(self.execute(&name, order).await);
@@ -130,7 +130,9 @@ impl Collector {
 
     /// A disk can return together with the mounts of its pods, so that no new mount withdraws the report.
     async fn is_missing(&self, name: &str) -> Result<bool, Error> {
-        let Some(volume) = self.client.find::<PersistentVolume>("", name).await? else { return Ok(false) };
+        let Some(volume) = self.client.all::<PersistentVolume>().get_opt(name).await? else {
+            return Ok(false);
+        };
         let (name, epoch) = (name.to_owned(), volume_tasks::epoch(&volume));
         Ok(!self.on_disk(move |directory| Ok(directory.live_copy(&name, epoch).is_ok())).await?)
     }
@@ -189,7 +191,7 @@ impl Collector {
 
     /// Checks whether the PersistentVolume exists. The read has no resource version, so it is linearizable.
     async fn presence(&self, name: &str) -> Result<Presence, Error> {
-        Ok(match self.client.find::<PersistentVolume>("", name).await? {
+        Ok(match self.client.all::<PersistentVolume>().get_opt(name).await? {
             Some(volume) if refs::is_terminating(&volume) => Presence::Terminating,
             Some(_) => Presence::Present,
             None => Presence::Absent,

@@ -9,7 +9,6 @@ use std::{
 use client::{
     fake,
     local_volumes::CREATED_ON,
-    typed::Deletion,
     volume_tasks::{EPOCH, HOLD},
 };
 use k8s_openapi::api::core::v1::Namespace;
@@ -74,11 +73,11 @@ impl Fixture {
 
     async fn annotate(&self, annotations: Value) {
         let patch = json!({"metadata": {"annotations": annotations}});
-        self.client.merge::<PersistentVolume>("", "v", &patch).await.unwrap();
+        self.client.all::<PersistentVolume>().merge("v", &patch).await.unwrap();
     }
 
     async fn mount(&self) -> Result<(), Error> {
-        let volume: PersistentVolume = self.client.get("", "v").await.unwrap();
+        let volume: PersistentVolume = self.client.all().get("v").await.unwrap();
         Box::pin(local::open(&self.client, self.directory.clone(), "n", &volume, self.is_ephemeral)).await
     }
 
@@ -88,7 +87,7 @@ impl Fixture {
     }
 
     async fn delete(&self, claim_uid: &str) {
-        self.client.delete::<PersistentVolume>("", "v", &Deletion::default()).await.unwrap();
+        self.client.all::<PersistentVolume>().delete("v").await.unwrap();
         self.order(REMOVED, "v", claim_uid).await;
     }
 
@@ -99,7 +98,7 @@ impl Fixture {
     }
 
     async fn annotations(&self) -> usize {
-        orders_of(&self.client.get::<Node>("", "n").await.unwrap()).len()
+        orders_of(&self.client.all::<Node>().get("n").await.unwrap()).len()
     }
 
     /// Returns the state of the volume that contains the file `row`.
@@ -164,7 +163,7 @@ async fn a_deletion_replayed_by_a_restore_erases_nothing() {
 #[tokio::test]
 async fn unknown_volumes_and_those_of_another_cluster_are_kept() {
     let node = Fixture::new().await;
-    node.client.delete::<PersistentVolume>("", "v", &Deletion::default()).await.unwrap();
+    node.client.all::<PersistentVolume>().delete("v").await.unwrap();
     node.sweep(2 * PERIOD).await;
     assert_eq!(node.state(), Some(State::Live));
     node.order(REMOVED, "v", "first").await;
@@ -251,7 +250,7 @@ async fn only_a_complete_copy_with_the_current_epoch_is_mounted() {
     node.annotate(json!({HOLD: null, EPOCH: "2"})).await;
     assert!(matches!(node.mount().await, Err(Error::OtherEpoch { .. })));
 
-    let volume: PersistentVolume = node.client.get("", "v").await.unwrap();
+    let volume: PersistentVolume = node.client.all().get("v").await.unwrap();
     let activate = || node.directory.activate(&volume, 2, None, String::new(), "n".into());
     let forgotten = node.directory.begin_staging("v", 1).unwrap();
     for pass in ["first", "second"] {
@@ -271,7 +270,7 @@ async fn only_a_complete_copy_with_the_current_epoch_is_mounted() {
 
     node.annotate(json!({EPOCH: "1"})).await;
     assert!(matches!(node.mount().await, Err(Error::OtherEpoch { .. })));
-    assert_eq!(local_volumes::missing(&node.client.get("", "n").await.unwrap()).count(), 0);
+    assert_eq!(local_volumes::missing(&node.client.all().get("n").await.unwrap()).count(), 0);
 }
 
 #[tokio::test]
@@ -280,7 +279,7 @@ async fn an_earlier_copy_is_reactivated_without_erasing_another() {
     let epochs = || node.directory.copies("v").unwrap().iter().map(|copy| copy.epoch).collect::<Vec<_>>();
     let activate = async |epoch: u64, from| {
         node.annotate(json!({EPOCH: epoch.to_string()})).await;
-        let volume: PersistentVolume = node.client.get("", "v").await.unwrap();
+        let volume: PersistentVolume = node.client.all().get("v").await.unwrap();
         (0..2).try_for_each(|_| node.directory.activate(&volume, epoch, from, String::new(), "n".into()))
     };
     fs::write(node.path("volumes/v/first"), "").unwrap();
@@ -347,7 +346,7 @@ async fn a_copy_that_has_changed_in_the_trash_is_not_restored() {
         sh("volumes/.trash/v.epoch-0", script);
         assert_eq!(node.directory.copies("v").unwrap().len(), usize::from(is_intact), "{script}");
         node.annotate(json!({EPOCH: "2"})).await;
-        let volume: PersistentVolume = node.client.get("", "v").await.unwrap();
+        let volume: PersistentVolume = node.client.all().get("v").await.unwrap();
         let outcome = node.directory.activate(&volume, 2, Some(0), String::new(), "n".into());
         assert_eq!(outcome.is_ok(), is_intact, "{script}");
         node.sweep(PERIOD + 1).await;

@@ -2,7 +2,6 @@
 
 use std::{path::PathBuf, time::Duration};
 
-use api::objects::PatchType;
 use client::{clock::whole_seconds, refs};
 use k8s_openapi::api::{
     certificates::v1::{ClusterTrustBundle, PodCertificateRequest},
@@ -32,7 +31,7 @@ fn read(file: &std::path::Path) -> String {
 /// Waits for a pending PodCertificateRequest and completes it with this condition and certificate chain.
 async fn complete_request(node: &Node, outcome: &str, body: &str) {
     let open = async |_: &client::fake::Objects| {
-        let all = node.client.list::<PodCertificateRequest>("default", "").await.unwrap();
+        let all = node.client.namespaced::<PodCertificateRequest>("default").list().await.unwrap();
         all.into_iter().find(|one| one.status.as_ref().is_none_or(|status| status.conditions.is_none()))
     };
     let request =
@@ -41,7 +40,8 @@ async fn complete_request(node: &Node, outcome: &str, body: &str) {
     let condition = json!({"type": outcome, "status": "True", "reason": "Said", "message": "", "lastTransitionTime": at(0)});
     let status = json!({"status": {"conditions": [condition], "certificateChain": pem(body), "beginRefreshAt": at(1_800), "notAfter": at(3_600)}});
     node.client
-        .patch::<PodCertificateRequest>("default", refs::name(&request), "status", PatchType::Merge, &status)
+        .namespaced::<PodCertificateRequest>("default")
+        .merge_status(refs::name(&request), &status)
         .await
         .unwrap();
 }
@@ -64,7 +64,7 @@ async fn a_pod_waits_for_its_trust_bundle_and_sees_it_change() {
     }
     node.wait_for_pod("ready", is_ready).await;
     node.wait_until("both are there", || read(&file) == pem("AAAA") + &pem("BBBB")).await;
-    node.client.delete::<ClusterTrustBundle>("", "first", &Default::default()).await.unwrap();
+    node.client.all::<ClusterTrustBundle>().delete("first").await.unwrap();
     node.wait_until("one is left", || read(&file) == pem("BBBB")).await;
 }
 

@@ -222,7 +222,7 @@ async fn a_deleted_pod_gets_its_grace_period_and_is_cleaned_up() {
     let pod = node.wait_for_pod("ready", is_ready).await;
     let pod_dir = node.dir.path().join("pods").join(pod.metadata.uid.as_deref().unwrap());
     assert!(pod_dir.exists());
-    node.client.delete::<Pod>("default", "p", &client::typed::Deletion::default()).await.unwrap();
+    node.client.namespaced::<Pod>("default").delete("p").await.unwrap();
     node.wait_for_no_pod().await;
     node.wait_until("the runtime is empty", || node.runtime.counts() == (0, 0)).await;
     node.wait_until("the directory is gone", || !pod_dir.exists()).await;
@@ -269,8 +269,8 @@ async fn a_pod_deleted_before_starting_is_failed() {
     node.stop_agent().await;
     node.create(json!({"restartPolicy": "Never", "containers": [{"name": "web", "image": "web:1"}]})).await;
     let finalizer = json!({"metadata": {"finalizers": ["batch.kubernetes.io/job-tracking"]}});
-    node.client.merge::<Pod>("default", "p", &finalizer).await.unwrap();
-    node.client.delete::<Pod>("default", "p", &client::typed::Deletion::default()).await.unwrap();
+    node.client.namespaced::<Pod>("default").merge("p", &finalizer).await.unwrap();
+    node.client.namespaced::<Pod>("default").delete("p").await.unwrap();
     node.start_agent();
     node.wait_for_pod("failed", |pod| phase(pod) == "Failed").await;
     assert_eq!(node.runtime.counts(), (0, 0));
@@ -294,8 +294,8 @@ async fn a_restarted_agent_adopts_running_pods() {
     assert!(later.iter().all(|c| c.starts_with("exec_sync")), "{later:?}");
     // A pod deleted while the agent is down keeps running until the agent returns.
     node.stop_agent().await;
-    let deletion = client::typed::Deletion { grace_seconds: Some(0), ..client::typed::Deletion::default() };
-    node.client.delete::<Pod>("default", "p", &deletion).await.unwrap();
+    let deletion = client::DeleteParams::default().grace_period(0);
+    node.client.namespaced::<Pod>("default").delete_with("p", &deletion).await.unwrap();
     assert_eq!(node.runtime.running(), ["web"]);
     node.start_agent();
     node.wait_until("the orphan is gone", || node.runtime.counts() == (0, 0)).await;
@@ -393,7 +393,7 @@ async fn a_volume_is_set_up_only_once_a_container_mounts_it() {
     let mounts = json!([{"name": "host", "mountPath": "/host"}]);
     let debug = json!({"name": "debug", "image": "web:2", "volumeMounts": mounts});
     let patch = json!({"spec": {"ephemeralContainers": [debug]}});
-    node.client.merge::<Pod>("default", "p", &patch).await.unwrap();
+    node.client.namespaced::<Pod>("default").merge("p", &patch).await.unwrap();
     node.wait_until("the debugger starts", || node.count("start_container debug") == 1).await;
     assert!(host.exists());
 }
@@ -424,7 +424,11 @@ async fn a_changed_config_map_shows_in_its_files() {
     assert!(mount.readonly);
     let file = std::path::Path::new(&mount.host_path).join("colour");
     assert_eq!(std::fs::read_to_string(&file).unwrap(), "blue");
-    node.client.merge::<ConfigMap>("default", "settings", &json!({"data": {"colour": "red"}})).await.unwrap();
+    node.client
+        .namespaced::<ConfigMap>("default")
+        .merge("settings", &json!({"data": {"colour": "red"}}))
+        .await
+        .unwrap();
     node.wait_until("red", || std::fs::read_to_string(&file).is_ok_and(|text| text == "red")).await;
 }
 
@@ -452,8 +456,7 @@ async fn data_of_a_claim_outlives_its_pod() {
         "local": {"path": data}, "claimRef": {"name": "db", "namespace": "default", "uid": claim.metadata.uid}}});
     node.client.create::<PersistentVolume>(&serde_json::from_value(volume).unwrap()).await.unwrap();
     let bound = json!({"status": {"phase": "Bound"}});
-    let status = api::objects::PatchType::Merge;
-    node.client.patch::<PersistentVolumeClaim>("default", "db", "status", status, &bound).await.unwrap();
+    node.client.namespaced::<PersistentVolumeClaim>("default").merge_status("db", &bound).await.unwrap();
     node.wait_for_pod("ready", is_ready).await;
     let mounts = node.runtime.config("web").unwrap().mounts;
     let host = |path: &str| mounts.iter().find(|m| m.container_path == path).unwrap().host_path.clone();
@@ -463,11 +466,11 @@ async fn data_of_a_claim_outlives_its_pod() {
 
     // A restarted agent finds the data without the PersistentVolume object.
     node.stop_agent().await;
-    node.client.delete::<PersistentVolume>("", "pvc-1", &client::typed::Deletion::default()).await.unwrap();
+    node.client.all::<PersistentVolume>().delete("pvc-1").await.unwrap();
     node.start_agent();
     node.runtime.exit("web", 1);
     node.wait_for_pod("restarted", |p| is_ready(p) && restarts(p, "web") == 1).await;
-    node.client.delete::<Pod>("default", "p", &client::typed::Deletion::default()).await.unwrap();
+    node.client.namespaced::<Pod>("default").delete("p").await.unwrap();
     node.wait_for_no_pod().await;
     node.wait_until("the pod's directory is gone", || {
         std::fs::read_dir(node.dir.path().join("pods")).is_ok_and(|mut left| left.next().is_none())
@@ -536,7 +539,7 @@ async fn a_new_image_restarts_its_container() {
     node.create(json!({"containers": [{"name": "web", "image": "web:1"}]})).await;
     node.wait_for_pod("ready", is_ready).await;
     let patch = json!({"spec": {"containers": [{"name": "web", "image": "web:2"}]}});
-    node.client.merge::<Pod>("default", "p", &patch).await.unwrap();
+    node.client.namespaced::<Pod>("default").merge("p", &patch).await.unwrap();
     node.wait_for_event("Killing", "Container web definition changed, will be restarted").await;
     node.wait_for_pod("restarted", |p| is_ready(p) && restarts(p, "web") == 1).await;
 }
@@ -548,7 +551,7 @@ async fn a_pod_stays_ready_for_a_moment_while_its_image_is_replaced() {
     node.wait_for_pod("ready", is_ready).await;
     let patch = json!({"spec": {"containers": [{"name": "web", "image": "nowhere:1"}]}});
     let started = tokio::time::Instant::now();
-    node.client.merge::<Pod>("default", "p", &patch).await.unwrap();
+    node.client.namespaced::<Pod>("default").merge("p", &patch).await.unwrap();
     node.wait_for_pod("not ready", |p| !is_ready(p)).await;
     let took = started.elapsed();
     assert!(took >= limits::REPLACEMENT_UNREPORTED && took < 2 * limits::REPLACEMENT_UNREPORTED, "{took:?}");
@@ -614,7 +617,7 @@ async fn a_running_container_is_resized_if_the_node_has_capacity() {
 
     let wants = async |cpu: &str| {
         let patch = json!({"spec": sized(cpu, "200Mi", "NotRequired")});
-        node.client.merge::<Pod>("default", "p", &patch).await.unwrap();
+        node.client.namespaced::<Pod>("default").merge("p", &patch).await.unwrap();
     };
     wants("1").await;
     node.wait_for_pod("has more", |p| size(p, "PodResizeInProgress") == ("1".into(), None)).await;
@@ -637,7 +640,7 @@ async fn a_resize_restarts_a_container_if_its_policy_requires() {
     node.create(sized("500m", "100Mi", "RestartContainer")).await;
     node.wait_for_pod("ready", is_ready).await;
     let patch = json!({"spec": sized("500m", "200Mi", "RestartContainer")});
-    node.client.merge::<Pod>("default", "p", &patch).await.unwrap();
+    node.client.namespaced::<Pod>("default").merge("p", &patch).await.unwrap();
     node.wait_for_event("Killing", "Container web resize requires restart").await;
     let pod = node.wait_for_pod("starts again", |p| is_ready(p) && restarts(p, "web") == 1).await;
     assert_eq!(row(&pod, "web").unwrap().resources.clone().unwrap().limits.unwrap()["memory"].0, "200Mi");

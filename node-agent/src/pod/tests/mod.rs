@@ -226,7 +226,7 @@ impl Node {
     }
 
     async fn pod(&self) -> Option<Pod> {
-        self.client.find::<Pod>("default", "p").await.unwrap()
+        self.client.namespaced::<Pod>("default").get_opt("p").await.unwrap()
     }
 
     async fn wait_for_event(&self, reason: &str, part: &str) -> Event {
@@ -236,7 +236,7 @@ impl Node {
     /// Waits for an event whose field path starts with `field`.
     async fn wait_for_event_about(&self, field: &str, reason: &str, part: &str) -> Event {
         let find = async |_: &fake::Objects| {
-            let events = self.client.list::<Event>("default", "").await.unwrap();
+            let events = self.client.namespaced::<Event>("default").list().await.unwrap();
             let is_it = |e: &Event| {
                 e.involved_object.field_path.as_deref().unwrap_or("").starts_with(field)
                     && e.reason.as_deref() == Some(reason)
@@ -248,7 +248,7 @@ impl Node {
         match found {
             Ok(event) => event,
             Err(_) => {
-                let events = self.client.list::<Event>("default", "").await.unwrap();
+                let events = self.client.namespaced::<Event>("default").list().await.unwrap();
                 panic!(
                     "no event {reason} {part}: {:#?}",
                     events.iter().map(|e| (&e.reason, &e.message)).collect::<Vec<_>>()

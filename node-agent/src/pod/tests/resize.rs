@@ -23,7 +23,7 @@ async fn sidecars_and_init_containers_are_resized_while_they_run() {
     };
     node.create(spec("100m")).await;
     node.wait_for_pod("they run", |pod| have(pod, "100m")).await;
-    node.client.merge::<Pod>("default", "p", &json!({"spec": spec("300m")})).await.unwrap();
+    node.client.namespaced::<Pod>("default").merge("p", &json!({"spec": spec("300m")})).await.unwrap();
     node.wait_for_pod("they have more", |pod| have(pod, "300m")).await;
     for call in ["update_container side 30000 1048576", "update_container setup 30000 2097152"] {
         assert_eq!(node.count(call), 1, "{call}");
@@ -43,7 +43,8 @@ async fn a_pod_is_resized_as_a_whole_if_the_node_has_room() {
     let client = node.client.clone();
     let wants = async |cpu: &str| {
         client
-            .merge::<Pod>("default", "p", &json!({"spec": {"resources": sized(cpu, "2Mi")}}))
+            .namespaced::<Pod>("default")
+            .merge("p", &json!({"spec": {"resources": sized(cpu, "2Mi")}}))
             .await
             .unwrap();
     };
@@ -77,7 +78,7 @@ async fn the_pod_grows_while_its_container_is_stopped_for_a_resize() {
         node.create(spec("1Mi")).await;
         node.wait_for_pod("ready", is_ready).await;
         let before = node.runtime.calls().len();
-        node.client.merge::<Pod>("default", "p", &json!({"spec": spec("2Mi")})).await.unwrap();
+        node.client.namespaced::<Pod>("default").merge("p", &json!({"spec": spec("2Mi")})).await.unwrap();
         let pod = node.wait_for_pod("runs again", |pod| is_ready(pod) && restarts(pod, "web") == 1).await;
         assert_eq!(json!(pod.status)["allocatedResources"], json!({"cpu": "1", "memory": "2Mi"}));
         let calls = node.runtime.calls().split_off(before);

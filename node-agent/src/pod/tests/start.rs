@@ -22,7 +22,7 @@ async fn without_program(restart_policy: &str) -> Node {
 }
 
 async fn count_events(node: &Node, reason: &str) -> usize {
-    let events = node.client.list::<Event>("default", "").await.unwrap();
+    let events = node.client.namespaced::<Event>("default").list().await.unwrap();
     events.iter().filter(|event| event.reason.as_deref() == Some(reason)).count()
 }
 
@@ -122,7 +122,7 @@ async fn a_corrected_image_is_pulled_at_once() {
     let node = in_long_back_off().await;
     let begin = Instant::now();
     let patch = json!({"spec": {"containers": [{"name": "web", "image": "web:1"}]}});
-    node.client.merge::<Pod>("default", "p", &patch).await.unwrap();
+    node.client.namespaced::<Pod>("default").merge("p", &patch).await.unwrap();
     node.wait_for_pod("ready", is_ready).await;
     assert!(begin.elapsed() < limits::IMAGE_RECHECK, "{:?}", begin.elapsed());
 }
@@ -171,7 +171,7 @@ async fn a_node_selector_rejects_only_new_pods() {
             continue;
         }
         node.stop_agent().await;
-        node.client.merge::<NodeObject>("", "n1", &labeled("b")).await.unwrap();
+        node.client.all::<NodeObject>().merge("n1", &labeled("b")).await.unwrap();
         node.start_agent();
         tokio::time::sleep(std::time::Duration::from_secs(60)).await;
         assert_eq!(node.runtime.running().len(), 1);

@@ -19,7 +19,7 @@ fn manifest(image: &str) -> String {
 impl Node {
     async fn mirror(&self, what: &str, check: impl Fn(&Pod) -> bool) -> Pod {
         let find = async |_: &client::fake::Objects| {
-            self.client.find::<Pod>("default", "p-n1").await.unwrap().filter(|pod| check(pod))
+            self.client.namespaced::<Pod>("default").get_opt("p-n1").await.unwrap().filter(|pod| check(pod))
         };
         let found = tokio::time::timeout(Duration::from_secs(3_600), self.objects.wait_for(find)).await;
         found.unwrap_or_else(|_| panic!("{what} never held; calls: {:#?}", self.runtime.calls()))
@@ -38,7 +38,7 @@ async fn a_manifest_runs_and_shows_in_the_api() {
     assert_eq!(Some(&first.metadata.owner_references.as_ref().unwrap()[0].uid), own.metadata.uid.as_ref());
 
     // Deleting the mirror pod does not stop the static pod, and the mirror is recreated.
-    node.client.delete::<Pod>("default", "p-n1", &client::typed::Deletion::default()).await.unwrap();
+    node.client.namespaced::<Pod>("default").delete("p-n1").await.unwrap();
     node.mirror("another mirror", |pod| pod.metadata.uid != first.metadata.uid && is_ready(pod)).await;
     assert_eq!((node.count("run_sandbox"), node.count("stop_container")), (1, 0));
 

@@ -64,12 +64,12 @@ impl Worker {
         let (shared, pod) = (Arc::clone(&self.shared), Arc::clone(&self.pod));
         let name = shared.options.node_name.as_str();
         let fits = |node: &Node| admission::matches_node(&pod, name, spec::labels(&node.metadata));
-        let cached: Arc<Node> = shared.own_node.find("", name).unwrap_or_default();
+        let cached: Arc<Node> = shared.own_node.by_name(name).unwrap_or_default();
         if spec::is_static(&pod) || fits(&cached) {
             return;
         }
         let fresh =
-            tokio::time::timeout(limits::ADMISSION_READ_TIMEOUT, shared.client.get::<Node>("", name)).await;
+            tokio::time::timeout(limits::ADMISSION_READ_TIMEOUT, shared.client.all::<Node>().get(name)).await;
         if matches!(&fresh, Ok(Ok(node)) if !fits(node)) {
             let why = "Predicate NodeAffinity failed: node(s) didn't match Pod's node affinity/selector";
             self.reject("NodeAffinity", why);

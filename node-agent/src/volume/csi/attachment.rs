@@ -61,7 +61,7 @@ pub async fn wait(shared: &Shared, volume: &Volume) -> Result<Context, Error> {
 pub async fn check_attached(shared: &Shared, volume: &Volume) -> Result<Context, Error> {
     let name = attachments::volume_name(&volume.driver, &volume.handle);
     let node = &shared.options.node_name;
-    let object: Node = shared.client.get("", node).await?;
+    let object: Node = shared.client.all().get(node).await?;
     // Require the volume to be listed in the Node's `volumesAttached`. This avoids a race with detaching: the
     // control plane first removes a volume from that list, and cancels the detach if the node has reported
     // the volume as in use by then.
@@ -69,7 +69,7 @@ pub async fn check_attached(shared: &Shared, volume: &Volume) -> Result<Context,
         return Err(Error::NotAnnounced);
     }
     let id = attachments::attachment_name(&volume.driver, &volume.handle, node);
-    let found = shared.client.get::<VolumeAttachment>("", &id).await;
+    let found = shared.client.all::<VolumeAttachment>().get(&id).await;
     let found = found.map_err(|e| Error::Fetch(volume.handle.clone(), id.clone(), e))?;
     if found.metadata.deletion_timestamp.is_some() {
         return Err(Error::Deleting);
@@ -97,7 +97,7 @@ pub async fn over_limit(shared: &Shared, uid: &str) -> Vec<String> {
         if attachment.is_empty() || is_asked || registration::limit_period(shared, &driver).is_none() {
             continue;
         }
-        let found = shared.client.get::<VolumeAttachment>("", &attachment).await.ok();
+        let found = shared.client.all::<VolumeAttachment>().get(&attachment).await.ok();
         let code =
             found.and_then(|found| found.status.filter(|status| !status.attached)?.attach_error?.error_code);
         if code == Some(tonic::Code::ResourceExhausted as i32) {

@@ -3,7 +3,6 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use api::objects::PatchType;
 use client::{Informer, error::chain, refs, volumes};
 use futures::{StreamExt, stream};
 use k8s_openapi::{
@@ -145,7 +144,7 @@ impl MountedVolume {
     }
 
     async fn persistent(&self, shared: &Shared) -> Option<PersistentVolume> {
-        shared.client.get::<PersistentVolume>("", &self.record.name).await.ok()
+        shared.client.all::<PersistentVolume>().get(&self.record.name).await.ok()
     }
 
     async fn publish_again(&self, shared: &Shared, driver: &Driver) {
@@ -166,7 +165,9 @@ impl MountedVolume {
     async fn grow(&self, shared: &Shared, driver: &Driver) {
         let Some(claim) = volumes::claim_of(&self.pod, &self.volume) else { return };
         let namespace = spec::namespace(&self.pod);
-        let Ok(claim) = shared.client.get::<PersistentVolumeClaim>(namespace, &claim).await else { return };
+        let Ok(claim) = shared.client.namespaced::<PersistentVolumeClaim>(namespace).get(&claim).await else {
+            return;
+        };
         if !needs_node_expansion(&claim) || crate::volume::is_read_only(&self.volume) {
             return;
         }
@@ -176,8 +177,7 @@ impl MountedVolume {
         if let Some(status) = status_after(&claim, &found, &outcome, shared.clock.now()) {
             let patch = json!({"metadata": {"uid": claim.metadata.uid}, "status": status});
             let (claims, claim) = (&shared.client, refs::name(&claim));
-            let written =
-                claims.patch::<PersistentVolumeClaim>(namespace, claim, "status", PatchType::Merge, &patch);
+            let written = claims.namespaced::<PersistentVolumeClaim>(namespace).merge_status(claim, &patch);
             if let Err(error) = written.await {
                 // If the PVC status update fails, the next periodic check repeats the expansion, which is
                 // idempotent.

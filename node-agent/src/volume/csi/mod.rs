@@ -130,7 +130,7 @@ impl Drivers {
     async fn object(&self, name: &str) -> Result<Option<Arc<CSIDriver>>, Error> {
         let synced = tokio::time::timeout(limits::REFERENCE_TIMEOUT, self.objects.wait_synced()).await;
         synced.map_err(|_| Error::NotSynced)?;
-        Ok(self.objects.find("", name))
+        Ok(self.objects.by_name(name))
     }
 
     /// Acquires the volume's lock.

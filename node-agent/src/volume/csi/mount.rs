@@ -229,7 +229,7 @@ impl Steps<'_> {
         let Some(reference) = reference else { return Ok(HashMap::new()) };
         let text = |text: &Option<String>| text.clone().unwrap_or_default();
         let (namespace, name) = (text(&reference.namespace), text(&reference.name));
-        let found = self.shared.client.get::<Secret>(&namespace, &name).await;
+        let found = self.shared.client.namespaced::<Secret>(&namespace).get(&name).await;
         let secret = found.map_err(|e| Error::FetchSecret(role, namespace.clone(), name.clone(), e))?;
         let text = |bytes: Vec<u8>| {
             String::from_utf8(bytes).map_err(|_| Error::BinarySecret(role, namespace.clone(), name.clone()))

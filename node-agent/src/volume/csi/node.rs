@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use client::{refs, typed::Deletion, volumes::annotation};
+use client::{refs, typed::DeleteParams, volumes::annotation};
 use k8s_openapi::{
     api::{
         core::v1::Node,
@@ -28,9 +28,9 @@ pub async fn install(shared: &Shared, driver: &str, node_info: &NodeGetInfoRespo
     }
     let topology: BTreeMap<String, String> =
         node_info.accessible_topology.iter().flat_map(|topology| topology.segments.clone()).collect();
-    let node: Node = shared.client.get("", &shared.options.node_name).await?;
+    let node: Node = shared.client.all().get(&shared.options.node_name).await?;
     if let Some(patch) = node_patch(&node, driver, &node_info.node_id, &topology)? {
-        shared.client.merge::<Node>("", refs::name(&node), &patch).await?;
+        shared.client.all::<Node>().merge(refs::name(&node), &patch).await?;
     }
     let row = CSINodeDriver {
         name: driver.to_owned(),
@@ -54,21 +54,21 @@ pub async fn install(shared: &Shared, driver: &str, node_info: &NodeGetInfoRespo
 
 /// Removes a deregistered driver from the Node and CSINode.
 pub async fn uninstall(shared: &Shared, driver: &str) -> Result<(), Error> {
-    let node: Node = shared.client.get("", &shared.options.node_name).await?;
+    let node: Node = shared.client.all().get(&shared.options.node_name).await?;
     put(shared, &node, |present| present.iter().filter(|each| each.name != driver).cloned().collect())
         .await?;
     let mut ids = ids(&node)?;
     if ids.remove(driver).is_some() {
         let text = (!ids.is_empty()).then(|| json!(ids).to_string());
         let patch = json!({"metadata": {"annotations": {IDS: text}}});
-        shared.client.merge::<Node>("", refs::name(&node), &patch).await?;
+        shared.client.all::<Node>().merge(refs::name(&node), &patch).await?;
     }
     Ok(())
 }
 
 /// Creates the CSINode, which signals CSI support even if no drivers are registered.
 pub async fn ensure_csi_node(shared: &Shared) -> Result<(), Error> {
-    let node: Node = shared.client.get("", &shared.options.node_name).await?;
+    let node: Node = shared.client.all().get(&shared.options.node_name).await?;
     put(shared, &node, <[CSINodeDriver]>::to_vec).await
 }
 
@@ -78,13 +78,13 @@ async fn put(
     drivers: impl Fn(&[CSINodeDriver]) -> Vec<CSINodeDriver>,
 ) -> Result<(), Error> {
     let (client, name) = (&shared.client, refs::name(node));
-    let mut present = client.find::<CSINode>("", name).await?;
+    let mut present = client.all::<CSINode>().get_opt(name).await?;
     let is_foreign = |found: &CSINode| {
         !found.metadata.owner_references.iter().flatten().any(|owner| owner.uid == refs::uid(node))
     };
     if let Some(old) = present.take_if(|found| is_foreign(found)) {
         info!(node = name, "replacing the CSINode of an earlier node with this name");
-        client.delete::<CSINode>("", name, &Deletion::of_uid(refs::uid(&old))).await?;
+        client.all::<CSINode>().delete_with(name, &DeleteParams::of_uid(refs::uid(&old))).await?;
     }
     let Some(mut present) = present else {
         let csi_node = CSINode {

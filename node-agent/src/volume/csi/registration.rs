@@ -76,7 +76,7 @@ pub async fn refresh_limits(shared: &Shared) {
 
 /// Returns a driver's volume limit update period, if set.
 pub(super) fn limit_period(shared: &Shared, name: &str) -> Option<Duration> {
-    let seconds = shared.csi.objects.find("", name)?.spec.node_allocatable_update_period_seconds?;
+    let seconds = shared.csi.objects.by_name(name)?.spec.node_allocatable_update_period_seconds?;
     u64::try_from(seconds).ok().filter(|seconds| *seconds > 0).map(Duration::from_secs)
 }
 

@@ -79,7 +79,7 @@ pub(crate) async fn open(
     if let Some(reason) = volume_tasks::hold(volume) {
         return Err(Error::OnHold { name: refs::name(volume).to_owned(), reason: reason.to_owned() });
     }
-    let node: Box<Node> = Box::new(client.get("", node_name).await?);
+    let node: Box<Node> = Box::new(client.all().get(node_name).await?);
     let system = node.status.as_ref().and_then(|status| status.node_info.as_ref());
     let machine =
         format!("{node_name} (machine ID {})", system.map_or("unknown", |system| system.machine_id.as_str()));
@@ -107,12 +107,12 @@ pub(crate) async fn open(
     // Record on the PersistentVolume that its directory was created, so that the loss of the disk can be
     // detected later. The annotation is set before any pod can write data.
     if annotation(&volume.metadata, CREATED_ON).is_none() {
-        client.merge::<PersistentVolume>("", name, &mark).await?;
+        client.all::<PersistentVolume>().merge(name, &mark).await?;
     }
     Ok(())
 }
 
 /// The UID of `kube-system`, which by convention identifies a cluster. A restore preserves it.
 pub(crate) async fn cluster_id(client: &Client) -> Result<String, client::Error> {
-    Ok(client.get::<Namespace>("", "kube-system").await?.metadata.uid.unwrap_or_default())
+    Ok(client.all::<Namespace>().get("kube-system").await?.metadata.uid.unwrap_or_default())
 }

@@ -71,7 +71,7 @@ impl Options {
 
     async fn connect(&self, pki: &Pki, node: &str, number: usize) -> anyhow::Result<Arc<dyn Objects>> {
         let issued = pki.client(&format!("system:node:{node}"), &["system:nodes"])?;
-        let tls = ClientTls { ca: pki.ca().into(), cert: issued.certificate.into(), key: issued.key.into() };
+        let tls = ClientTls::new(pki.ca().into(), issued.certificate.into(), issued.key.into());
         if !self.rest {
             // Spreads the nodes over the servers.
             let mut urls: Vec<_> = self.servers.iter().map(|server| format!("https://{server}")).collect();

@@ -97,7 +97,7 @@ impl Cluster {
     /// An administrator's client for each server.
     pub fn clients(&self) -> anyhow::Result<Vec<Arc<dyn Objects>>> {
         let Credentials { ca, certificate: cert, key, .. } = self.local.credentials()?;
-        let tls = ClientTls { ca, cert, key };
+        let tls = ClientTls::new(ca, cert, key);
         let connect = |server: &Member| -> anyhow::Result<Arc<dyn Objects>> {
             Ok(Arc::new(Remote::connect(&[format!("https://127.0.0.1:{}", server.api_port)], &tls)?))
         };

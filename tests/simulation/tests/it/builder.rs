@@ -146,7 +146,7 @@ impl Plugin for Unauthorized {
     }
 
     async fn run(&self, context: Context) -> Result<(), PluginError> {
-        _ = context.client.list::<Secret>("", "").await;
+        _ = context.client.all::<Secret>().list().await;
         Ok(())
     }
 }

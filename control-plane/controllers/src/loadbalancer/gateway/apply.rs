@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use client::{Error, Object, ObjectKey, refs, typed::Deletion};
+use client::{Error, Object, ObjectKey, refs};
 use k8s_openapi::api::{
     core::v1::{Node, Service},
     discovery::v1::EndpointSlice,
@@ -64,7 +64,7 @@ impl Controller {
     /// Deletes the Service of a Gateway that now belongs to another controller. If the GatewayClass is
     /// missing, the Service and its address are kept, because the class may be recreated.
     pub(super) async fn release(&self, gateway: &Gateway, objects: &Objects) -> Result<(), Error> {
-        let class = self.followed.classes.find("", &gateway.spec.gateway_class_name);
+        let class = self.followed.classes.by_name(&gateway.spec.gateway_class_name);
         let has_foreign_address = class.is_some_and(|class| class.spec.controller_name != CONTROLLER);
         match objects
             .service_of(gateway)
@@ -96,6 +96,6 @@ impl Controller {
 
     async fn delete<K: Object>(&self, object: &K) -> Result<(), Error> {
         let (namespace, name) = (refs::namespace(object), refs::name(object));
-        if_found(self.client.delete::<K>(namespace, name, &Deletion::default()).await).map(drop)
+        if_found(self.client.scoped::<K>(namespace).delete(name).await).map(drop)
     }
 }

@@ -70,12 +70,20 @@ impl Materials {
             return Ok(known);
         }
         let material = match source {
-            Source::Secret(_) => {
-                self.client.find::<Secret>(namespace, name).await?.as_ref().map(Material::of_secret)
-            }
-            Source::ConfigMap(_) => {
-                self.client.find::<ConfigMap>(namespace, name).await?.as_ref().map(Material::of_config_map)
-            }
+            Source::Secret(_) => self
+                .client
+                .namespaced::<Secret>(namespace)
+                .get_opt(name)
+                .await?
+                .as_ref()
+                .map(Material::of_secret),
+            Source::ConfigMap(_) => self
+                .client
+                .namespaced::<ConfigMap>(namespace)
+                .get_opt(name)
+                .await?
+                .as_ref()
+                .map(Material::of_config_map),
         };
         Ok(material.map(Arc::new))
     }

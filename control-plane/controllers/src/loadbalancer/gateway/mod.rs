@@ -8,7 +8,6 @@ mod materials;
 mod service;
 mod status;
 
-use api::objects::PatchType;
 use async_trait::async_trait;
 use client::{
     Client, Context, Error, Informer, Object, Permissions, Queue,
@@ -205,11 +204,7 @@ impl Controller {
         }
         let patch =
             json!({"metadata": {"resourceVersion": of.metadata().resource_version}, "status": status});
-        match self
-            .client
-            .patch::<K>(refs::namespace(of), refs::name(of), "status", PatchType::Merge, &patch)
-            .await
-        {
+        match self.client.scoped::<K>(refs::namespace(of)).merge_status(refs::name(of), &patch).await {
             Err(error) if !error.is_not_found() && !error.is_conflict() => Err(error),
             _ => Ok(()),
         }

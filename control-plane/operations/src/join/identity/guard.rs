@@ -45,7 +45,8 @@ const GENERATIONS_MAX: usize = 16;
 /// accepted, newest first.
 #[boxed]
 pub async fn verify(api: &Client, data_dir: &Path, name: &str) -> Result<String, Error> {
-    let (namespace, node) = tokio::join!(api.get::<Namespace>("", "kube-system"), api.find::<Node>("", name));
+    let (namespace, node) =
+        tokio::join!(api.all::<Namespace>().get("kube-system"), api.all::<Node>().get_opt(name));
     let file = data_dir.join(FILE);
     let record = follow(&read(&file)?.unwrap_or_default(), &namespace?, &file)?;
     // A higher machine generation on the Node means that another machine took it over. A lower one is
@@ -219,7 +220,6 @@ impl Objects for Guard {
 
 #[cfg(test)]
 pub(super) mod tests {
-    use client::typed::Deletion;
     use k8s_openapi::api::core::v1::Pod;
     use serde_json::json;
 
@@ -242,21 +242,21 @@ pub(super) mod tests {
         let (api, dir) = (cluster().await, tempfile::tempdir().unwrap());
         let start = || Client::new(Arc::new(Guard::new(api.objects().clone(), dir.path(), "n1")));
         let running = start();
-        running.list::<Pod>("", "").await.unwrap();
+        running.all::<Pod>().list().await.unwrap();
 
-        api.delete::<Namespace>("", "kube-system", &Deletion::default()).await.unwrap();
-        let mut terminating: Namespace = api.get("", "kube-system").await.unwrap();
+        api.all::<Namespace>().delete("kube-system").await.unwrap();
+        let mut terminating: Namespace = api.all().get("kube-system").await.unwrap();
         terminating.spec.as_mut().unwrap().finalizers = None;
         api.replace(&terminating, "finalize").await.unwrap();
-        running.find::<Pod>("default", "db").await.unwrap_err();
+        running.namespaced::<Pod>("default").get_opt("db").await.unwrap_err();
         api.create::<Namespace>(&named("kube-system")).await.unwrap();
         for node in [&running, &start()] {
-            assert!(chain(&node.list::<Pod>("", "").await.unwrap_err()).contains("a different cluster"));
+            assert!(chain(&node.all::<Pod>().list().await.unwrap_err()).contains("a different cluster"));
             node.create::<Node>(&named("n2")).await.unwrap_err();
         }
 
         std::fs::remove_file(dir.path().join(FILE)).unwrap();
-        running.list::<Pod>("", "").await.unwrap();
+        running.all::<Pod>().list().await.unwrap();
     }
 
     #[test]

@@ -186,7 +186,7 @@ pub(crate) async fn take_over(
     if last_renewal(api, name).await?.is_some_and(|renewed| Some(renewed) != before) {
         return Err(record.mark_as_copy(data_dir));
     }
-    let node = api.find::<Node>("", name).await?;
+    let node = api.all::<Node>().get_opt(name).await?;
     let current = node.as_ref().map_or(0, generation);
     if current > record.generation && ownership != Ownership::Adopted {
         return Err(record.mark_as_copy(data_dir));

@@ -26,7 +26,7 @@ impl Repository {
         // The location has no fencing, so the order matters: a listed snapshot belongs to an operation that is
         // found below, or is already in the catalog. A former leader thus cannot delete its successor's backups.
         let files = self.list(shared).await?;
-        let operations = shared.client.list::<VolumeOperation>("", "").await?;
+        let operations = shared.client.all::<VolumeOperation>().list().await?;
         let is_caller = |operation: &VolumeOperation| {
             operation.status.phase == Phase::Planning
                 && expiry.is_some_and(|(uid, _)| uid == refs::uid(operation))
@@ -89,7 +89,7 @@ impl Repository {
 
     pub(super) fn warn(&self, shared: &Shared, reason: &str, error: &Error) {
         warn!(volume = self.volume, error = chain(error), "cannot maintain a volume's repository");
-        if let Some(volume) = shared.volumes.find("", &self.volume) {
+        if let Some(volume) = shared.volumes.by_name(&self.volume) {
             shared.event(&volume, EventType::Warning, reason, chain(error));
         }
     }

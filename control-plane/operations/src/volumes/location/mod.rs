@@ -322,13 +322,13 @@ impl<T: Clone + Send + 'static> Job<T> {
 
 /// Whether the volume or one of its VolumeSnapshots exists. Only then are its backups checked and reported.
 fn is_referenced(shared: &Shared, volume: &str) -> bool {
-    shared.volumes.find("", volume).is_some() || !shared.contents.by_index("volume", volume).is_empty()
+    shared.volumes.by_name(volume).is_some() || !shared.contents.by_index("volume", volume).is_empty()
 }
 
 /// Refuses a backup that the next leader would not find.
 async fn check_shared(shared: &Shared, operation: &VolumeOperation) -> Result<(), Error> {
     if !status::refresh(shared).await?.is_remote && operation.spec.type_ == OperationType::Backup {
-        let servers = shared.client.find::<EndpointSlice>("default", "kubernetes").await?;
+        let servers = shared.client.namespaced::<EndpointSlice>("default").get_opt("kubernetes").await?;
         if servers.and_then(|slice| slice.endpoints).is_some_and(|servers| servers.len() > 1) {
             return Err(Error::NotShared);
         }

@@ -163,13 +163,13 @@ impl Repository {
     }
 
     fn situation(&self, shared: &Shared) -> VolumeState {
-        let (volume, epoch) = (shared.volumes.find("", &self.volume), self.state.lock().catalog.epoch);
+        let (volume, epoch) = (shared.volumes.by_name(&self.volume), self.state.lock().catalog.epoch);
         let operations = shared.operations.by_index("volume", &self.volume);
         VolumeState {
             exists: is_referenced(shared, &self.volume),
             is_idle: !operations.iter().any(|operation| plan::uses(operation, &self.volume)),
             is_unsettled: volume.is_some_and(|volume| {
-                let node = objects::affinity(&volume).and_then(|name| shared.nodes.find("", name));
+                let node = objects::affinity(&volume).and_then(|name| shared.nodes.by_name(name));
                 operation::is_unconfirmed(&volume)
                     || epoch > volume_tasks::epoch(&volume)
                     || !node.is_some_and(|node| client::nodes::is_ready(&node))

@@ -25,7 +25,7 @@ impl Repository {
         // A restored cluster knows neither the newest backups nor the volume's node.
         let volume = shared
             .volumes
-            .find("", name)
+            .by_name(name)
             .filter(|volume| !operation::is_unconfirmed(volume) && !catalog.claim.is_empty())
             .ok_or_else(|| Error::LostCatalog(name.to_owned()))?;
         // An operation records its own switch, once that is final.

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use client::{clock, error::chain, refs, typed::Deletion};
+use client::{clock, error::chain, refs, typed::DeleteParams};
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use tokio::time::timeout;
@@ -25,14 +25,14 @@ const NOT_REMOTE: &str =
     "the backup location is on a server's own disk; set --backup-location to an S3 bucket or a network share";
 
 pub(super) fn is_reachable(shared: &Shared) -> bool {
-    let location = shared.locations.find("", BackupLocation::NAME);
+    let location = shared.locations.by_name(BackupLocation::NAME);
     location.is_some_and(|location| location.status.conditions.is_true(BackupLocation::REACHABLE))
 }
 
 /// Fails unless the location has the recorded identity.
 pub(super) async fn identify(shared: &Shared) -> Result<(), Error> {
     let found = read_id(shared).await;
-    let recorded = shared.locations.find("", BackupLocation::NAME);
+    let recorded = shared.locations.by_name(BackupLocation::NAME);
     match (&found, recorded) {
         (Ok(Some(id)), Some(location)) if *id == location.status.id => Ok(()),
         _ => Box::pin(report(shared, found)).await.map(drop),
@@ -50,7 +50,7 @@ async fn read_id(shared: &Shared) -> Result<Option<String>, Error> {
 
 async fn report(shared: &Shared, found: Result<Option<String>, Error>) -> Result<Probe, Error> {
     let _reporting = shared.location.reporting.lock().await;
-    let mut location = match shared.client.find("", BackupLocation::NAME).await? {
+    let mut location = match shared.client.all().get_opt(BackupLocation::NAME).await? {
         Some(location) => location,
         None => {
             let mut new = BackupLocation::default();
@@ -143,16 +143,16 @@ impl Repository {
                 Some(cached) if cached == *object => continue,
                 Some(_) => {
                     let patch = serde_json::json!({"spec": object.spec, "status": object.status});
-                    shared.client.merge("", refs::name(object), &patch).await
+                    shared.client.all().merge(refs::name(object), &patch).await
                 }
                 None => shared.client.create(object).await,
             };
             ignore_stale_cache(written.map(drop))?;
         }
         for object in existing.values() {
-            let deletion = Deletion::default();
+            let deletion = DeleteParams::default();
             ignore_stale_cache(
-                shared.client.delete::<VolumeBackup>("", refs::name(object), &deletion).await,
+                shared.client.all::<VolumeBackup>().delete_with(refs::name(object), &deletion).await,
             )?;
         }
         Ok(())

@@ -85,7 +85,7 @@ impl Reconcile for Operator {
             return Ok(After::Change);
         }
         // Stopping pods and switching volumes must not be based on a stale cache.
-        let Some(operation) = client.find::<VolumeOperation>("", &key.name).await? else {
+        let Some(operation) = client.all::<VolumeOperation>().get_opt(&key.name).await? else {
             return Ok(After::Change);
         };
         if !is_admitted(&operation) {
@@ -100,7 +100,7 @@ impl Reconcile for Operator {
         let _choosing;
         if replaces_data && matches!(action, Action::Begin(_)) {
             _choosing = self.choosing.lock().await;
-            seen.others = client.list("", "").await?.into_iter().map(Arc::new).collect();
+            seen.others = client.all().list().await?.into_iter().map(Arc::new).collect();
             action = plan::plan(&seen);
         }
         Box::pin(apply::apply(shared, &seen, action)).await.map(After::Delay)
@@ -119,7 +119,7 @@ fn has_finalizer(operation: &VolumeOperation) -> bool {
 async fn observe(shared: &Arc<Shared>, operation: VolumeOperation) -> Result<Observed, client::Error> {
     let mut volumes = BTreeMap::new();
     for member in &operation.status.volumes {
-        let found = shared.client.find::<PersistentVolume>("", &member.name).await?;
+        let found = shared.client.all::<PersistentVolume>().get_opt(&member.name).await?;
         volumes.extend(found.map(|volume| (member.name.clone(), volume)));
     }
     let mut seen = Observed {
@@ -151,7 +151,7 @@ async fn observe_for_relocation(shared: &Arc<Shared>, seen: &mut Observed) -> Re
     let all = shared.volumes.list();
     let group = seen.volumes.values().flat_map(|volume| objects::group(volume, &all, &seen.pods));
     let outsiders =
-        group.filter(|name| !names.contains(name)).filter_map(|name| shared.volumes.find("", &name));
+        group.filter(|name| !names.contains(name)).filter_map(|name| shared.volumes.by_name(&name));
     seen.outsiders = outsiders.filter(|volume| !is_ephemeral(shared, volume)).collect();
     let type_ = seen.spec().type_;
     let unpinned: Vec<_> = names.iter().chain(&seen.status().left_behind).cloned().collect();

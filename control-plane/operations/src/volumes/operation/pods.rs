@@ -6,7 +6,7 @@ use api::{
 };
 use client::{
     Error, refs,
-    typed::{Deletion, resource_of},
+    typed::{DeleteParams, resource_of},
 };
 use k8s_openapi::api::core::v1::{PersistentVolume, Pod};
 use serde_json::json;
@@ -17,7 +17,7 @@ use crate::volumes::{controller::Shared, objects, tasks};
 pub(super) async fn users(shared: &Shared, volumes: Vec<&PersistentVolume>) -> Result<Vec<Pod>, Error> {
     let claims: Vec<_> = volumes.into_iter().filter_map(|volume| shared.claim(volume)).collect();
     let Some(first) = claims.first() else { return Ok(Vec::new()) };
-    let mut pods = shared.client.list::<Pod>(refs::namespace(&**first), "").await?;
+    let mut pods = shared.client.namespaced::<Pod>(refs::namespace(&**first)).list().await?;
     pods.retain(|pod| claims.iter().any(|claim| objects::uses(pod, refs::name(&**claim))));
     Ok(pods)
 }
@@ -47,11 +47,13 @@ pub(super) async fn evict(shared: &Shared, pod: &Pod, dry_run: bool) -> Result<b
 
 /// Deletes a pod. The grace period is skipped if `force` is set, or if the pod's node cannot respond.
 pub(super) async fn delete(shared: &Shared, pod: &Pod, force: bool) -> Result<(), Error> {
-    let node = objects::node_of(pod).and_then(|name| shared.nodes.find("", name));
+    let node = objects::node_of(pod).and_then(|name| shared.nodes.by_name(name));
     let force = force || node.is_none_or(|node| !client::nodes::is_ready(&node));
     if refs::is_terminating(pod) && !force {
         return Ok(());
     }
-    let deletion = Deletion { grace_seconds: force.then_some(0), ..Deletion::of_uid(refs::uid(pod)) };
-    tasks::ignore_missing(shared.client.delete::<Pod>(refs::namespace(pod), refs::name(pod), &deletion).await)
+    let deletion = DeleteParams::of_uid(refs::uid(pod)).grace_period(force.then_some(0));
+    tasks::ignore_missing(
+        shared.client.namespaced::<Pod>(refs::namespace(pod)).delete_with(refs::name(pod), &deletion).await,
+    )
 }

@@ -99,7 +99,7 @@ impl Repairer {
 /// Ends the operations in a restored cluster's data, which may already have run, and then updates the volume
 /// from its catalog.
 async fn confirm(shared: &Arc<Shared>, name: &str) -> Result<(), client::Error> {
-    let found = shared.client.find::<PersistentVolume>("", name).await?;
+    let found = shared.client.all::<PersistentVolume>().get_opt(name).await?;
     let Some(current) = found.filter(volume::is_unconfirmed).map(Box::new) else { return Ok(()) };
     for mut operation in unfinished_operations(shared, name).await? {
         if is_admitted(&operation) {
@@ -153,7 +153,7 @@ async fn adopt_catalog(shared: &Arc<Shared>, current: &PersistentVolume) -> Resu
     }
     shared.client.merge_if_unchanged(current, patch).await?;
     // A node that joined after the cluster backup has no Node object, but may be running (invariant D6).
-    if has_switched && shared.nodes.find("", &catalog.node).is_none() {
+    if has_switched && shared.nodes.by_name(&catalog.node).is_none() {
         let node = &catalog.node;
         let message = format!(
             "The volume is on node {node}, which the restored cluster does not know. Join that machine again, \
@@ -168,7 +168,7 @@ async fn adopt_catalog(shared: &Arc<Shared>, current: &PersistentVolume) -> Resu
 async fn release(shared: &Shared, held: &PersistentVolume) -> Result<(), client::Error> {
     // Otherwise the hold may belong to an operation that has just finished.
     let is_orphaned = !unfinished_operations(shared, refs::name(held)).await?.iter().any(may_hold)
-        && shared.client.get::<PersistentVolume>("", refs::name(held)).await?.metadata.resource_version
+        && shared.client.all::<PersistentVolume>().get(refs::name(held)).await?.metadata.resource_version
             == held.metadata.resource_version;
     if !is_orphaned {
         return Ok(());
@@ -185,7 +185,7 @@ fn may_hold(operation: &VolumeOperation) -> bool {
 }
 
 async fn unfinished_operations(shared: &Shared, volume: &str) -> Result<Vec<VolumeOperation>, client::Error> {
-    let mut all = shared.client.list::<VolumeOperation>("", "").await?;
+    let mut all = shared.client.all::<VolumeOperation>().list().await?;
     all.retain(|operation| !operation.is_finished() && operation.volumes().any(|name| name == volume));
     Ok(all)
 }
@@ -197,7 +197,7 @@ fn task_on_current_node(volume: &PersistentVolume, epoch: u64, action: Action) -
 
 /// Deletes the pods that are bound to a node without the volume's data, so that their controllers replace them.
 async fn delete_misplaced_pods(shared: &Shared, name: &str) -> Result<(), client::Error> {
-    let current = Box::new(shared.client.get::<PersistentVolume>("", name).await?);
+    let current = Box::new(shared.client.all::<PersistentVolume>().get(name).await?);
     for pod in pods::users(shared, vec![&current]).await? {
         if is_misplaced(&pod, &current) {
             pods::delete(shared, &pod, objects::phase(&pod) == "Pending").await?;

@@ -28,7 +28,7 @@ pub(in crate::volumes) async fn install(client: &Client) {
 async fn try_install(client: &Client) -> Result<(), Error> {
     for mut own in definitions() {
         let name = api::meta::name(&own).to_owned();
-        let stored = client.find::<CustomResourceDefinition>("", &name).await?;
+        let stored = client.all::<CustomResourceDefinition>().get_opt(&name).await?;
         if let Some(stored) = &stored {
             // Keep the fields of a newer release, whose servers may lead again.
             crd::widen(&mut own, &json!(stored)).map_err(|why| Error::internal("update", &name, why))?;
@@ -44,10 +44,10 @@ async fn try_install(client: &Client) -> Result<(), Error> {
         }
     }
     // The selector matches nothing. A list fails until its resource is served.
-    client.list::<BackupLocation>("", "none").await?;
-    client.list::<VolumeBackup>("", "none").await?;
-    client.list::<VolumeOperation>("", "none").await?;
-    client.list::<VolumeTask>("", "none").await.map(drop)
+    client.all::<BackupLocation>().list_labeled("none").await?;
+    client.all::<VolumeBackup>().list_labeled("none").await?;
+    client.all::<VolumeOperation>().list_labeled("none").await?;
+    client.all::<VolumeTask>().list_labeled("none").await.map(drop)
 }
 
 fn definitions() -> Vec<Value> {
@@ -56,10 +56,7 @@ fn definitions() -> Vec<Value> {
 
 #[cfg(test)]
 mod tests {
-    use api::{
-        Reason,
-        objects::{ListOptions, PatchType},
-    };
+    use api::Reason;
     use client::volume_tasks::{Action, Mode, NodeCopy, Spec};
     use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 
@@ -154,7 +151,7 @@ mod tests {
         location.metadata.name = Some(BackupLocation::NAME.to_owned());
         client.create(&location).await.unwrap();
         let limit = async |spec: Value| {
-            client.merge::<BackupLocation>("", BackupLocation::NAME, &json!({"spec": spec})).await
+            client.all::<BackupLocation>().merge(BackupLocation::NAME, &json!({"spec": spec})).await
         };
         assert_eq!(limit(json!({"reserve": "5Gi"})).await.unwrap().spec.reserve.unwrap().0, "5Gi");
         assert_eq!(limit(Value::Null).await.unwrap().spec, LocationSpec::default());
@@ -173,7 +170,8 @@ mod tests {
         operation.status.phase = Phase::Planning;
         operation.status.volumes.push(VolumeProgress::default());
         assert_eq!(client.update_status(&operation).await.unwrap().status, operation.status);
-        let edit = async |spec: Value| client.merge::<VolumeOperation>("", "o", &json!({"spec": spec})).await;
+        let edit =
+            async |spec: Value| client.all::<VolumeOperation>().merge("o", &json!({"spec": spec})).await;
         edit(json!({"cancel": true})).await.unwrap();
         for spec in [
             json!({"cancel": null}),
@@ -189,10 +187,10 @@ mod tests {
             Spec { node_name: "n".into(), volume: "v".into(), epoch: 0, action: Action::Inspect, cores: 0 };
         client.create(&VolumeTask::new("t".to_owned(), spec)).await.unwrap();
         let patch = json!({"status": {"bytesDone": 1.0}});
-        _ = client.patch::<VolumeTask>("", "t", "status", PatchType::Merge, &patch).await;
+        _ = client.all::<VolumeTask>().merge_status("t", &patch).await;
         try_install(&client).await.unwrap();
-        let others = ListOptions { field_selector: "spec.volume=w".to_owned(), ..ListOptions::default() };
-        assert_eq!(client.list_with::<VolumeTask>("", &others).await.unwrap(), []);
+        let others = client::ListParams::default().fields("spec.volume=w");
+        assert_eq!(client.all::<VolumeTask>().list_with(&others).await.unwrap(), []);
         server.stop().await.unwrap();
     }
 }

@@ -11,7 +11,7 @@ mod view;
 
 use std::{sync::Arc, time::Duration};
 
-use client::{Error, Informer, clock, error::chain, events::EventType, refs, typed::Deletion};
+use client::{Error, Informer, clock, error::chain, events::EventType, refs, typed::DeleteParams};
 use k8s_openapi::api::{core::v1::PersistentVolume, policy::v1::PodDisruptionBudget};
 use serde_json::json;
 use tokio::{
@@ -99,7 +99,7 @@ impl Schedule {
         for object in shared.volumes.list().into_iter().filter(|volume| objects::is_local(volume)) {
             let volume = Volume {
                 claim: shared.claim(&object),
-                node: objects::affinity(&object).and_then(|node| shared.nodes.find("", node)),
+                node: objects::affinity(&object).and_then(|node| shared.nodes.by_name(node)),
                 policy: shared.policy(&object),
                 pods: shared.users(&object),
                 backups: shared.backups.by_index("volume", refs::name(&*object)),
@@ -130,7 +130,8 @@ impl Schedule {
         match decision {
             Decision::Delete => {
                 return client
-                    .delete::<VolumeOperation>("", refs::name(old), &Deletion::of_uid(refs::uid(old)))
+                    .all::<VolumeOperation>()
+                    .delete_with(refs::name(old), &DeleteParams::of_uid(refs::uid(old)))
                     .await;
             }
             Decision::Cancel => {
@@ -158,7 +159,7 @@ impl Schedule {
     async fn is_current(&self, view: &View, operation: &VolumeOperation) -> Result<bool, Error> {
         for name in operation.volumes() {
             let current =
-                self.shared.client.find::<PersistentVolume>("", name).await?.filter(objects::is_local);
+                self.shared.client.all::<PersistentVolume>().get_opt(name).await?.filter(objects::is_local);
             let cached = view.volumes.get(name).map(|volume| refs::revision(&volume.object.metadata));
             if current.map(|volume| refs::revision(&volume.metadata)) != cached {
                 return Ok(false);
@@ -178,7 +179,7 @@ impl Schedule {
             };
             let stored = match result {
                 Err(error) if error.is_conflict() || error.is_already_exists() => {
-                    client.get("", refs::name(operation)).await
+                    client.all().get(refs::name(operation)).await
                 }
                 result => result,
             };

@@ -2,7 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use client::{Client, fake, local_volumes::PROVISIONER, refs, typed::Deletion, volumes::PROVISIONED_BY};
+use client::{Client, fake, local_volumes::PROVISIONER, refs, volumes::PROVISIONED_BY};
 use k8s_openapi::api::core::v1::Pod;
 use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
@@ -139,14 +139,11 @@ async fn run(client: &Client, spec: Value, status: Value) -> String {
         }
         loop {
             tokio::time::sleep(Duration::from_secs(10)).await;
-            let operations = client.list::<VolumeOperation>("", "").await.unwrap();
+            let operations = client.all::<VolumeOperation>().list().await.unwrap();
             for mut operation in operations.into_iter().filter(|it| it.status.phase == Phase::Pending) {
                 assert_eq!(operation.spec.cancel, parsed.cancel);
                 if status.is_null() {
-                    client
-                        .delete::<VolumeOperation>("", refs::name(&operation), &Deletion::default())
-                        .await
-                        .unwrap();
+                    client.all::<VolumeOperation>().delete(refs::name(&operation)).await.unwrap();
                     continue;
                 }
                 operation.status = parse(status.clone());
@@ -212,6 +209,6 @@ async fn the_second_rollback_of_a_pod_names_a_backup_from_before_the_command() {
     let backup = json!({"metadata": {"name": "b"}, "spec": {"volume": "b", "snapshot": "old"}});
     client.create::<VolumeBackup>(&parse(backup)).await.unwrap();
     roll_back().await;
-    let operations = client.list::<VolumeOperation>("", "").await.unwrap();
+    let operations = client.all::<VolumeOperation>().list().await.unwrap();
     assert_eq!(Vec::from_iter(operations.into_iter().filter_map(|it| it.spec.backup)), ["old"]);
 }

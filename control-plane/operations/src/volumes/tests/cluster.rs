@@ -2,12 +2,11 @@
 
 use std::{sync::Arc, time::Duration};
 
-use api::objects::PatchType;
 use client::{
     Client, Context, Object, Plugin as _, fake,
     local_volumes::{CREATED_ON, DIRECTORY, PROVISIONER},
     refs,
-    typed::Deletion,
+    typed::DeleteParams,
     volume_tasks::{self as task, Action, SUPPORTED, VolumeTask},
     volumes::PROVISIONED_BY,
 };
@@ -62,10 +61,7 @@ impl Cluster {
     }
 
     pub(super) async fn set_status<K: Object>(&self, name: &str, status: Value) {
-        self.client
-            .patch::<K>("", name, "status", PatchType::Merge, &json!({"status": status}))
-            .await
-            .unwrap();
+        self.client.all::<K>().merge_status(name, &json!({"status": status})).await.unwrap();
     }
 
     pub(super) async fn set_ready(&self, node: &str, is_ready: bool) {
@@ -90,7 +86,7 @@ impl Cluster {
 
     pub(super) async fn annotate(&self, volume: &str, annotations: Value) {
         let patch = json!({"metadata": {"annotations": annotations}});
-        self.client.merge::<PersistentVolume>("", volume, &patch).await.unwrap();
+        self.client.all::<PersistentVolume>().merge(volume, &patch).await.unwrap();
     }
 
     /// Creates pod `p` on node `a`.
@@ -107,12 +103,17 @@ impl Cluster {
 
     /// Whether pod `p` exists and is not terminating.
     pub(super) async fn has_pod(&self) -> bool {
-        self.client.find::<Pod>("ns", "p").await.unwrap().is_some_and(|pod| !refs::is_terminating(&pod))
+        self.client
+            .namespaced::<Pod>("ns")
+            .get_opt("p")
+            .await
+            .unwrap()
+            .is_some_and(|pod| !refs::is_terminating(&pod))
     }
 
     /// The copy that pods may mount now.
     async fn mountable(&self, name: &str) -> Option<CopyKey> {
-        let volume = self.client.get::<PersistentVolume>("", name).await.unwrap();
+        let volume = self.client.all::<PersistentVolume>().get(name).await.unwrap();
         let node = objects::affinity(&volume).unwrap();
         assert_eq!(json!(volume)["spec"]["local"]["path"], format!("/{node}/{name}"));
         task::hold(&volume).is_none().then(|| (node.to_owned(), name.to_owned(), task::epoch(&volume)))
@@ -148,7 +149,7 @@ impl Cluster {
     }
 
     pub(super) async fn operation(&self) -> VolumeOperation {
-        self.client.get("", &self.latest).await.unwrap()
+        self.client.all().get(&self.latest).await.unwrap()
     }
 
     pub(super) async fn result(&self) -> String {
@@ -223,8 +224,8 @@ impl Cluster {
                 self.execute(task).await;
             }
             if !self.has_pod().await {
-                let now = Deletion { grace_seconds: Some(0), ..Deletion::default() };
-                _ = self.client.delete::<Pod>("ns", "p", &now).await;
+                let now = DeleteParams::default().grace_period(0);
+                _ = self.client.namespaced::<Pod>("ns").delete_with("p", &now).await;
             }
             if self.fakes.objects.revision() == revision {
                 return None;
@@ -234,7 +235,7 @@ impl Cluster {
     }
 
     async fn execute(&self, mut task: VolumeTask) {
-        let node = self.client.find::<Node>("", &task.spec.node_name).await.unwrap();
+        let node = self.client.all::<Node>().get_opt(&task.spec.node_name).await.unwrap();
         if !node.is_some_and(|node| client::nodes::is_ready(&node)) {
             return;
         }
@@ -246,7 +247,7 @@ impl Cluster {
     }
 
     pub(super) async fn tasks(&self) -> Vec<VolumeTask> {
-        self.client.list("", "").await.unwrap()
+        self.client.all().list().await.unwrap()
     }
 
     /// Counts the tasks that the nodes have run.

@@ -1,6 +1,6 @@
 //! Tests of the checks of the backup location.
 
-use client::{typed::Deletion, volume_backups::RESTORED};
+use client::volume_backups::RESTORED;
 use k8s_openapi::api::{core::v1::PersistentVolume, discovery::v1::EndpointSlice};
 use serde_json::json;
 
@@ -24,7 +24,7 @@ async fn backed_up() -> Cluster {
 async fn backups(cluster: &mut Cluster) -> String {
     cluster.reconcile().await;
     tokio::time::sleep(3 * CHECK_PERIOD).await;
-    let objects = cluster.client.list::<VolumeBackup>("", "").await.unwrap();
+    let objects = cluster.client.all::<VolumeBackup>().list().await.unwrap();
     let states = objects.iter().map(|VolumeBackup { spec, status, .. }| {
         format!("{} {}", spec.snapshot, status.conditions.get(VolumeBackup::RESTORABLE).unwrap().reason)
     });
@@ -32,7 +32,7 @@ async fn backups(cluster: &mut Cluster) -> String {
 }
 
 async fn location(cluster: &Cluster) -> BackupLocation {
-    cluster.client.get("", BackupLocation::NAME).await.unwrap()
+    cluster.client.all().get(BackupLocation::NAME).await.unwrap()
 }
 
 #[tokio::test(start_paused = true)]
@@ -78,7 +78,7 @@ async fn an_incomplete_backup_is_not_recorded_and_its_leftovers_are_pruned() {
 async fn an_error_is_not_damage_and_a_new_leader_recreates_the_objects() {
     let mut cluster = backed_up().await;
     cluster.stop_controller();
-    cluster.client.delete::<VolumeBackup>("", "v-a1", &Deletion::default()).await.unwrap();
+    cluster.client.all::<VolumeBackup>().delete("v-a1").await.unwrap();
     cluster.world().is_restic_failing = true;
     assert_eq!(backups(&mut cluster).await, "a1 Unverified, b2 Unverified");
     assert!(!cluster.world().catalogs["v"].has_damage());
@@ -153,7 +153,7 @@ async fn the_repository_of_a_deleted_volume_counts_toward_its_namespace() {
     cluster.world().catalogs.insert("deleted".into(), catalog);
     cluster.world().snapshots.insert("x".into(), ("deleted".into(), String::new()));
     let limit = json!({"spec": {"bytesPerNamespace": "10"}});
-    cluster.client.merge::<BackupLocation>("", BackupLocation::NAME, &limit).await.unwrap();
+    cluster.client.all::<BackupLocation>().merge(BackupLocation::NAME, &limit).await.unwrap();
     assert_has(&cluster.run(json!({"type": "Backup"})).await, "namespace ns has no space left");
     cluster.world().catalogs.remove("deleted");
     cluster.back_up("v", "c").await;
@@ -194,11 +194,11 @@ async fn the_backups_of_a_deleted_volume_are_checked_while_it_has_a_snapshot() {
     let (mut cluster, spec) = (Cluster::new().await, json!({"source": {"persistentVolumeClaimName": "v"}}));
     cluster.create::<Snapshot>(json!({"metadata": {"namespace": "ns", "name": "s"}, "spec": spec})).await;
     cluster.settle().await;
-    cluster.client.delete::<PersistentVolume>("", "v", &Deletion::default()).await.unwrap();
+    cluster.client.all::<PersistentVolume>().delete("v").await.unwrap();
     cluster.world().lost.insert("old1".into());
     assert_eq!(backups(&mut cluster).await, "old1 Damaged");
     assert!(!location(&cluster).await.status.conditions.is_true(BackupLocation::INTACT));
-    cluster.client.delete::<Snapshot>("ns", "s", &Deletion::default()).await.unwrap();
+    cluster.client.namespaced::<Snapshot>("ns").delete("s").await.unwrap();
     assert_eq!(backups(&mut cluster).await, "");
     assert!(location(&cluster).await.status.conditions.is_true(BackupLocation::INTACT));
 }
@@ -212,7 +212,7 @@ async fn a_snapshot_is_not_ready_while_its_backup_is_damaged() {
     cluster.world().lost.insert("old1".into());
     for is_ready in [false, true] {
         backups(&mut cluster).await;
-        let status = &cluster.client.get::<Snapshot>("ns", "s").await.unwrap().fields["status"];
+        let status = &cluster.client.namespaced::<Snapshot>("ns").get("s").await.unwrap().fields["status"];
         assert_eq!((&status["readyToUse"], status["error"].is_null()), (&json!(is_ready), is_ready));
         cluster.world().lost.clear();
     }

@@ -1,9 +1,6 @@
 //! Backups and moves lose no write and cause no outage (invariant D7).
 
-use client::{
-    typed::Deletion,
-    volume_tasks::{Action, EPOCH, HOLD, VolumeTask},
-};
+use client::volume_tasks::{Action, EPOCH, HOLD, VolumeTask};
 use k8s_openapi::api::core::v1::Pod;
 use serde_json::{Value, json};
 
@@ -75,7 +72,7 @@ async fn only_backups_are_limited_to_the_cores_of_a_slot() {
     let mut cluster = Cluster::new().await;
     cluster.back_up("v", "one").await;
     let limit = json!({"spec": {"coresPerSlot": 3}});
-    cluster.client.merge::<BackupLocation>("", BackupLocation::NAME, &limit).await.unwrap();
+    cluster.client.all::<BackupLocation>().merge(BackupLocation::NAME, &limit).await.unwrap();
     cluster.back_up("v", "two").await;
     cluster.run(move_to_b()).await;
     let cores: Vec<_> = cluster.world().log.iter().map(|task| task.cores).collect();
@@ -93,18 +90,17 @@ async fn an_interrupted_move_returns_to_its_source_and_leaves_nothing_behind() {
                 "failure" => cluster.failing = step,
                 "cancel" => {
                     _ = client
-                        .merge::<VolumeOperation>("", &name, &json!({"spec": {"cancel": true}}))
+                        .all::<VolumeOperation>()
+                        .merge(&name, &json!({"spec": {"cancel": true}}))
                         .await
                         .unwrap()
                 }
-                "deletion" => {
-                    client.delete::<VolumeOperation>("", &name, &Deletion::default()).await.unwrap()
-                }
+                "deletion" => client.all::<VolumeOperation>().delete(&name).await.unwrap(),
                 _ => cluster.set_ready("b", false).await,
             }
             if cause == "deletion" {
                 cluster.settle().await;
-                assert_eq!(client.find::<VolumeOperation>("", &name).await.unwrap(), None);
+                assert_eq!(client.all::<VolumeOperation>().get_opt(&name).await.unwrap(), None);
             } else {
                 assert_has(&cluster.finish().await, "Failed");
             }
@@ -151,7 +147,8 @@ async fn a_move_stops_for_a_new_pod_that_it_would_break() {
         if !is_managed {
             cluster
                 .client
-                .merge::<Pod>("ns", "p", &json!({"metadata": {"ownerReferences": null}}))
+                .namespaced::<Pod>("ns")
+                .merge("p", &json!({"metadata": {"ownerReferences": null}}))
                 .await
                 .unwrap();
         }
@@ -263,7 +260,8 @@ async fn a_move_waits_for_the_grace_period_unless_the_source_dies() {
     let mut cluster = moving().await;
     cluster
         .client
-        .merge::<Pod>("ns", "p", &json!({"spec": {"terminationGracePeriodSeconds": 3600}}))
+        .namespaced::<Pod>("ns")
+        .merge("p", &json!({"spec": {"terminationGracePeriodSeconds": 3600}}))
         .await
         .unwrap();
     cluster.world().refuses_evictions = (true, true);

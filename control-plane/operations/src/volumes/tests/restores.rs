@@ -3,7 +3,6 @@
 use client::{
     Object,
     local_volumes::{self, CREATED_ON, MISSING},
-    typed::Deletion,
     volume_backups::{RECOVERY, RESTORED, SOURCE},
     volume_tasks::{Action, HOLD},
 };
@@ -40,13 +39,13 @@ async fn the_out_of_service_taint_restores_the_newest_backup_if_the_claim_opted_
     // The clock was set back between the backups.
     cluster.world().catalogs.get_mut("v").unwrap().backups[1].time -= 1000;
     let taint = json!({"key": "node.kubernetes.io/out-of-service", "effect": "NoExecute"});
-    cluster.client.merge::<Node>("", "a", &json!({"spec": {"taints": [taint]}})).await.unwrap();
+    cluster.client.all::<Node>().merge("a", &json!({"spec": {"taints": [taint]}})).await.unwrap();
     cluster.set_ready("a", false).await;
     cluster.settle().await;
     assert_eq!(cluster.read("v").await, "new on a");
 
     let opt_in = json!({"metadata": {"annotations": {RECOVERY: "automatic"}}});
-    cluster.client.merge::<PersistentVolumeClaim>("ns", "v", &opt_in).await.unwrap();
+    cluster.client.namespaced::<PersistentVolumeClaim>("ns").merge("v", &opt_in).await.unwrap();
     cluster.fails_over = true;
     cluster.settle().await;
     assert_eq!((cluster.read("v").await.as_str(), cluster.has_pod().await), ("two on b", false));
@@ -250,19 +249,19 @@ async fn a_restore_needs_space_for_the_data_but_not_for_holes() {
 #[tokio::test(start_paused = true)]
 async fn a_rollback_on_a_cordoned_node_says_how_to_restart_the_pods() {
     let mut cluster = backed_up().await;
-    cluster.client.merge::<Node>("", "a", &json!({"spec": {"unschedulable": true}})).await.unwrap();
+    cluster.client.all::<Node>().merge("a", &json!({"spec": {"unschedulable": true}})).await.unwrap();
     assert_has(&cluster.run(json!({"type": "Restore", "overwrite": true})).await, "lost; uncordon node a");
 }
 
 /// The volume and the latest request, as a cluster backup has them.
 async fn save(cluster: &Cluster) -> (Value, Value) {
-    let volume = json!(cluster.client.get::<PersistentVolume>("", "v").await.unwrap());
+    let volume = json!(cluster.client.all::<PersistentVolume>().get("v").await.unwrap());
     (volume, json!(cluster.operation().await))
 }
 
 async fn restore_cluster(cluster: &mut Cluster, (mut volume, operation): (Value, Value)) {
     async fn replace<K: Object>(cluster: &Cluster, mut object: Value) {
-        cluster.client.delete::<K>("", api::meta::name(&object), &Deletion::default()).await.unwrap();
+        cluster.client.all::<K>().delete(api::meta::name(&object)).await.unwrap();
         object["metadata"]["resourceVersion"].take();
         cluster.create::<K>(object).await;
     }
@@ -309,7 +308,7 @@ async fn a_restored_cluster_recovers_missing_data_but_leaves_an_unknown_node_alo
             cluster.world().copies.clear();
             local_volumes::annotate(&cluster.client, "b", MISSING, "v", Some("")).await.unwrap();
         } else {
-            cluster.client.delete::<Node>("", "b", &Deletion::default()).await.unwrap();
+            cluster.client.all::<Node>().delete("b").await.unwrap();
         }
         cluster.settle().await;
         assert_eq!(cluster.read("v").await, expected);
@@ -376,7 +375,7 @@ async fn a_volume_snapshot_pins_a_backup_and_fills_a_new_volume() {
         .create::<snapshots::Snapshot>(json!({"metadata": {"namespace": "ns", "name": "s"}, "spec": spec}))
         .await;
     cluster.settle().await;
-    let snapshot = cluster.client.get::<snapshots::Snapshot>("ns", "s").await.unwrap();
+    let snapshot = cluster.client.namespaced::<snapshots::Snapshot>("ns").get("s").await.unwrap();
     assert_eq!(snapshot.fields["status"]["readyToUse"], true);
     cluster.back_up("v", "two").await;
 
@@ -389,7 +388,7 @@ async fn a_volume_snapshot_pins_a_backup_and_fills_a_new_volume() {
     assert_eq!((cluster.read("w").await.as_str(), cluster.has_pod().await), ("one on a", true));
 
     assert!(snapshots::pinned_backups(&cluster.client, "v").await.unwrap().contains("one1"));
-    cluster.client.delete::<snapshots::Snapshot>("ns", "s", &Deletion::default()).await.unwrap();
+    cluster.client.namespaced::<snapshots::Snapshot>("ns").delete("s").await.unwrap();
     cluster.settle().await;
     assert!(snapshots::pinned_backups(&cluster.client, "v").await.unwrap().is_empty());
 }

@@ -10,7 +10,7 @@ use std::{
     time::Duration,
 };
 
-use client::typed::Deletion;
+use client::DeleteParams;
 use k8s_openapi::api::core::v1::{ConfigMap, Pod, Secret};
 use serde_json::{from_value, json};
 
@@ -181,8 +181,8 @@ impl Run {
     }
 
     async fn delete(&self, grace_seconds: Option<i64>) {
-        let deletion = Deletion { grace_seconds, ..Deletion::default() };
-        self.node.client.delete::<Pod>("default", "p", &deletion).await.unwrap();
+        let deletion = DeleteParams::default().grace_period(grace_seconds);
+        self.node.client.namespaced::<Pod>("default").delete_with("p", &deletion).await.unwrap();
     }
 
     /// Waits until the goal is reached or the agent has crashed.

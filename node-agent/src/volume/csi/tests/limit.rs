@@ -26,13 +26,14 @@ async fn a_pod_fails_if_it_exceeds_the_volume_limit() {
     }
     node.wait("both wait for their volumes", async |node| (node.in_use().await.len() == 2).then_some(()))
         .await;
-    let mut known = node.client.get::<CSINode>("", "n1").await.unwrap();
+    let mut known = node.client.all::<CSINode>().get("n1").await.unwrap();
     let limit = known.spec.drivers[0].allocatable.take();
     node.client.update(&known).await.unwrap();
 
-    let status = async |name: &str| json!(node.client.get::<Pod>("default", name).await.unwrap().status);
+    let status =
+        async |name: &str| json!(node.client.namespaced::<Pod>("default").get(name).await.unwrap().status);
     let has_failed_to_mount = async |name: &str| {
-        let events = node.client.list::<Event>("default", "").await.unwrap();
+        let events = node.client.namespaced::<Event>("default").list().await.unwrap();
         events.iter().any(|event| {
             event.reason.as_deref() == Some("FailedMount")
                 && event.involved_object.name.as_deref() == Some(name)
@@ -48,7 +49,7 @@ async fn a_pod_fails_if_it_exceeds_the_volume_limit() {
         .await;
     assert_eq!(failed["reason"], "VolumeAttachmentLimitExceeded");
     assert!(failed["message"].as_str().unwrap().ends_with("unattached volumes=[surplus]"), "{failed}");
-    assert_eq!(node.client.get::<CSINode>("", "n1").await.unwrap().spec.drivers[0].allocatable, limit);
+    assert_eq!(node.client.all::<CSINode>().get("n1").await.unwrap().spec.drivers[0].allocatable, limit);
     node.wait("its volume is given up", async |node| (node.in_use().await.len() == 1).then_some(())).await;
     node.wait("the other says why it waits", async |_| has_failed_to_mount("unlucky").await.then_some(()))
         .await;

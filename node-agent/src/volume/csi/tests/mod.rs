@@ -6,7 +6,7 @@ mod limit;
 
 use std::{fs, path::PathBuf, sync::Arc, time::Duration};
 
-use client::{Client, attachments, fake, typed::Deletion};
+use client::{Client, attachments, fake};
 use k8s_openapi::api::{
     core::v1::{Event, Namespace, Node as ApiNode, PersistentVolume, PersistentVolumeClaim, Pod, Secret},
     storage::v1::{CSIDriver, CSINode, VolumeAttachment},
@@ -67,7 +67,7 @@ impl Node {
         node.start_agent();
         node.start_driver();
         node.wait("the driver is known", async |node| {
-            let found = node.client.find::<CSINode>("", "n1").await.unwrap()?;
+            let found = node.client.all::<CSINode>().get_opt("n1").await.unwrap()?;
             let was_notified = !node.memory.registrations.lock().is_empty();
             (was_notified && !found.spec.drivers.is_empty()).then_some(())
         })
@@ -145,7 +145,7 @@ impl Node {
     }
 
     async fn delete_pod(&self, name: &str) {
-        self.client.delete::<Pod>("default", name, &Deletion::default()).await.unwrap();
+        self.client.namespaced::<Pod>("default").delete(name).await.unwrap();
     }
 
     async fn wait<T>(&self, what: &str, mut check: impl AsyncFnMut(&Self) -> Option<T>) -> T {
@@ -155,7 +155,7 @@ impl Node {
                 return found;
             }
             if tokio::time::Instant::now() > deadline {
-                let events = self.client.list::<Event>("", "").await.unwrap();
+                let events = self.client.all::<Event>().list().await.unwrap();
                 let events: Vec<_> = events.into_iter().filter_map(|event| event.message).collect();
                 panic!("{what} never held; calls: {:?}; events: {events:#?}", self.memory.calls.lock());
             }
@@ -170,7 +170,7 @@ impl Node {
 
     async fn wait_gone(&self, name: &str) {
         let is_gone = async |node: &Self| {
-            node.client.find::<Pod>("default", name).await.unwrap().is_none().then_some(())
+            node.client.namespaced::<Pod>("default").get_opt(name).await.unwrap().is_none().then_some(())
         };
         self.wait(&format!("{name} is gone"), is_gone).await;
     }
@@ -187,7 +187,7 @@ impl Node {
     }
 
     async fn in_use(&self) -> Vec<String> {
-        let node = self.client.get::<ApiNode>("", "n1").await.unwrap();
+        let node = self.client.all::<ApiNode>().get("n1").await.unwrap();
         node.status.unwrap().volumes_in_use.unwrap_or_default()
     }
 }
@@ -197,12 +197,12 @@ async fn pods_share_a_volume_and_the_last_one_releases_it() {
     let Some(mut node) = Node::start(json!({"attachRequired": false, "podInfoOnMount": true})).await else {
         return;
     };
-    let known = node.client.get::<CSINode>("", "n1").await.unwrap();
+    let known = node.client.all::<CSINode>().get("n1").await.unwrap();
     let row = &known.spec.drivers[0];
     assert_eq!((row.name.as_str(), row.node_id.as_str()), (NAME, "the-node"));
     assert_eq!(row.allocatable.as_ref().unwrap().count, Some(5));
     assert_eq!(row.topology_keys.as_deref().unwrap(), ["topology.example.com/node"]);
-    let api = node.client.get::<ApiNode>("", "n1").await.unwrap();
+    let api = node.client.all::<ApiNode>().get("n1").await.unwrap();
     assert_eq!(api.metadata.labels.unwrap()["topology.example.com/node"], "n1");
     assert!(api.metadata.annotations.unwrap()["csi.volume.kubernetes.io/nodeid"].contains("the-node"));
     assert!(node.memory.registrations.lock()[0].plugin_registered);
@@ -245,7 +245,7 @@ async fn a_single_pod_volume_is_reusable_after_its_pod_is_gone() {
     node.wait_running("one").await;
     node.create_user("two", "disk").await;
     node.wait("the second is refused", async |node| {
-        let events = node.client.list::<Event>("", "").await.unwrap();
+        let events = node.client.all::<Event>().list().await.unwrap();
         events
             .into_iter()
             .filter_map(|event| event.message)
@@ -261,11 +261,11 @@ async fn a_single_pod_volume_is_reusable_after_its_pod_is_gone() {
 #[tokio::test]
 async fn a_driver_limit_is_refreshed_if_configured() {
     let Some(node) = Node::start(json!({"nodeAllocatableUpdatePeriodSeconds": 1})).await else { return };
-    let mut known = node.client.get::<CSINode>("", "n1").await.unwrap();
+    let mut known = node.client.all::<CSINode>().get("n1").await.unwrap();
     let reported = known.spec.drivers[0].allocatable.take();
     node.client.update(&known).await.unwrap();
     node.wait("the limit is back", async |node| {
-        let known = node.client.get::<CSINode>("", "n1").await.unwrap();
+        let known = node.client.all::<CSINode>().get("n1").await.unwrap();
         (known.spec.drivers[0].allocatable == reported).then_some(())
     })
     .await;
@@ -288,8 +288,7 @@ async fn a_volume_is_used_only_once_attached_and_reported_in_use() {
     }))
     .await;
     let kubelet_path = json!({"status": {"volumesAttached": [{"name": name, "devicePath": ""}]}});
-    let kind = api::objects::PatchType::Merge;
-    node.client.patch::<ApiNode>("", "n1", "status", kind, &kubelet_path).await.unwrap();
+    node.client.all::<ApiNode>().merge_status("n1", &kubelet_path).await.unwrap();
     node.wait_running("web").await;
     assert_eq!(node.memory.published.lock()["disk"].publish_context["device"], "/dev/x");
     node.delete_pod("web").await;
@@ -304,7 +303,7 @@ async fn failed_operations_are_retried_across_restarts() {
     node.memory.failures.lock().push(("publish", Status::internal("the disk is tired")));
     node.create_user("web", "disk").await;
     let reported = async |node: &Node| {
-        let events = node.client.list::<Event>("default", "").await.unwrap();
+        let events = node.client.namespaced::<Event>("default").list().await.unwrap();
         let mut failed = events.into_iter().filter(|event| event.reason.as_deref() == Some("FailedMount"));
         failed.find_map(|event| event.message)
     };
@@ -350,7 +349,7 @@ async fn block_and_inline_volumes_are_published() {
     assert_eq!(node.calls(), [format!("unpublish {handle}")]);
 
     let patch = json!({"spec": {"attachRequired": false}});
-    node.client.merge::<CSIDriver>("", NAME, &patch).await.unwrap();
+    node.client.all::<CSIDriver>().merge(NAME, &patch).await.unwrap();
     node.create_volume("raw", json!({"volumeMode": "Block"})).await;
     let devices = json!({"volumeDevices": [{"name": "v", "devicePath": "/dev/raw"}]});
     node.create_pod("raw", json!({"persistentVolumeClaim": {"claimName": "raw"}}), devices).await;

@@ -1,7 +1,10 @@
 //! A typed client that maps Rust types to resources and handles encoding and decoding.
 //!
 //! Types come from k8s-openapi or `kube::CustomResource`. They drop unknown fields, so a controller that
-//! modifies a user's object should [`Client::patch`] its own fields instead of replacing the object.
+//! modifies a user's object should [`Api::merge`] its own fields instead of replacing the object.
+
+mod params;
+mod scoped;
 
 use std::sync::Arc;
 
@@ -13,8 +16,12 @@ use bytes::Bytes;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kube_core::Resource;
 use serde::{Serialize, de::DeserializeOwned};
-use serde_json::{Value, json};
+use serde_json::Value;
 
+pub use self::{
+    params::{DeleteParams, ListParams, Propagation},
+    scoped::Api,
+};
 use crate::{
     Error,
     informer::{PartialObject, managed_fields},
@@ -49,11 +56,13 @@ impl<K> Object for K where
 }
 
 /// Returns the group, version and resource for `K`.
+#[doc(hidden)]
 pub fn resource_of<K: Object>() -> GroupVersionResource {
     GroupVersionResource::new(&K::group(&()), &K::version(&()), &K::plural(&()))
 }
 
 /// Decodes an object, filling in zero values that the API omits but the Rust type requires.
+#[doc(hidden)]
 pub fn decode<K: DeserializeOwned>(body: &[u8]) -> Result<K, Error> {
     let what = || std::any::type_name::<K>().rsplit("::").next().unwrap_or("object").to_owned();
     // Validating UTF-8 once is cheaper than validating each string.
@@ -70,6 +79,7 @@ pub fn decode<K: DeserializeOwned>(body: &[u8]) -> Result<K, Error> {
 }
 
 /// Encodes an object with its kind and apiVersion.
+#[doc(hidden)]
 pub fn encode<K: Serialize>(object: &K) -> Result<Bytes, Error> {
     let what = || std::any::type_name::<K>().rsplit("::").next().unwrap_or("object").to_owned();
     serde_json::to_vec(object).map(Bytes::from).map_err(|source| Error::Shape {
@@ -79,70 +89,23 @@ pub fn encode<K: Serialize>(object: &K) -> Result<Bytes, Error> {
     })
 }
 
-/// The deletion propagation policy.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Propagation {
-    /// Dependents are deleted after the owner.
-    Background,
-    /// Dependents are deleted before the owner.
-    Foreground,
-    /// Dependents are orphaned.
-    Orphan,
-}
-
-impl Propagation {
-    /// Returns the `propagationPolicy` value for `DeleteOptions`.
-    pub fn as_str(self) -> &'static str {
-        match self {
-            Self::Background => "Background",
-            Self::Foreground => "Foreground",
-            Self::Orphan => "Orphan",
-        }
-    }
-}
-
-/// Preconditions and options for a deletion.
-#[derive(Clone, Debug, Default)]
-pub struct Deletion {
-    /// Precondition: the object must have this UID.
-    pub uid: Option<String>,
-    /// Precondition: the object must have this resource version.
-    pub resource_version: Option<String>,
-    /// The propagation policy, or `None` for the resource's default.
-    pub propagation: Option<Propagation>,
-    /// The grace period in seconds. `Some(0)` deletes immediately.
-    pub grace_seconds: Option<i64>,
-}
-
-impl Deletion {
-    /// Requires the object to have this UID.
-    pub fn of_uid(uid: &str) -> Self {
-        Self { uid: Some(uid.to_owned()), ..Self::default() }
-    }
-
-    /// `DeleteOptions` as JSON.
-    pub fn body(&self) -> Bytes {
-        let mut options = json!({"kind": "DeleteOptions", "apiVersion": "v1"});
-        if self.uid.is_some() || self.resource_version.is_some() {
-            options["preconditions"] = json!({});
-        }
-        if let Some(uid) = &self.uid {
-            options["preconditions"]["uid"] = json!(uid);
-        }
-        if let Some(version) = &self.resource_version {
-            options["preconditions"]["resourceVersion"] = json!(version);
-        }
-        if let Some(propagation) = self.propagation {
-            options["propagationPolicy"] = json!(propagation.as_str());
-        }
-        if let Some(seconds) = self.grace_seconds {
-            options["gracePeriodSeconds"] = json!(seconds);
-        }
-        Bytes::from(options.to_string())
-    }
-}
-
 /// A typed API client. Cheap to clone. Every write carries the configured fencing token and field manager.
+///
+/// The client writes whole objects. To address objects by name, select a scope with [`all`](Self::all) or
+/// [`namespaced`](Self::namespaced). A write that fails or is canceled may still take effect: see [`Error`].
+///
+/// ```
+/// # #[tokio::main] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// # use k8s_openapi::api::core::v1::ConfigMap;
+/// # let client = kontiki_client::Client::new(std::sync::Arc::new(kontiki_client::fake::Objects::new()));
+/// # let map: ConfigMap = serde_json::from_str(r#"{"metadata": {"namespace": "shop", "name": "prices"}}"#)?;
+/// let mut map = client.create(&map).await?;
+/// map.data = Some([("tea".into(), "3".into())].into());
+/// client.update(&map).await?;
+/// // `map` still has the resource version from before the update.
+/// assert!(client.update(&map).await.is_err_and(|error| error.is_conflict() && !error.is_outcome_unknown()));
+/// # Ok(()) }
+/// ```
 #[derive(Clone)]
 pub struct Client {
     objects: Arc<dyn Objects>,
@@ -150,7 +113,7 @@ pub struct Client {
 }
 
 impl Client {
-    /// Wraps any `Objects` implementation.
+    /// Creates a client on a [`Remote`](crate::grpc::Remote) connection or a [fake](crate::fake) server.
     pub fn new(objects: Arc<dyn Objects>) -> Self {
         Self { objects, options: WriteOptions::default() }
     }
@@ -168,54 +131,20 @@ impl Client {
         self
     }
 
-    /// Returns the underlying untyped client.
+    /// Returns the connection, for example to pass it to a [`Supervisor`](crate::Supervisor).
     pub fn objects(&self) -> &Arc<dyn Objects> {
         &self.objects
     }
 
     /// Returns the options sent with every write.
+    #[doc(hidden)]
     pub fn write_options(&self) -> &WriteOptions {
         &self.options
     }
 
-    /// Reads one object.
-    pub async fn get<K: Object>(&self, namespace: &str, name: &str) -> Result<K, Error> {
-        let target = Target::new(resource_of::<K>(), namespace, name);
-        decode(&self.objects.get(&target).await.map_err(|s| failed("get", &target, s))?)
-    }
-
-    /// Reads one object, or `None` if there is no such object.
-    pub async fn find<K: Object>(&self, namespace: &str, name: &str) -> Result<Option<K>, Error> {
-        match self.get(namespace, name).await {
-            Ok(object) => Ok(Some(object)),
-            Err(error) if error.is_not_found() => Ok(None),
-            Err(error) => Err(error),
-        }
-    }
-
-    /// Lists the objects that match a label selector. An empty namespace means all namespaces, and an empty
-    /// selector matches all objects.
-    pub async fn list<K: Object>(&self, namespace: &str, label_selector: &str) -> Result<Vec<K>, Error> {
-        let options = ListOptions { label_selector: label_selector.to_owned(), ..ListOptions::default() };
-        self.list_with(namespace, &options).await
-    }
-
-    /// Like [`Self::list`], but with more options, such as a field selector.
-    pub async fn list_with<K: Object>(
-        &self,
-        namespace: &str,
-        options: &ListOptions,
-    ) -> Result<Vec<K>, Error> {
-        let scope = Scope { resource: resource_of::<K>(), namespace: namespace.to_owned() };
-        let (items, _) = list_all(&*self.objects, &scope, options).await.map_err(|s| {
-            let target = Target { scope: scope.clone(), name: String::new(), subresource: String::new() };
-            failed("list", &target, s)
-        })?;
-        items.iter().map(|body| decode(body)).collect()
-    }
-
     /// Waits until `resource` is served. Resources added by a new Kubernetes version are served once the
     /// upgrade is finalized. Requires the `list` permission. Cancel-safe.
+    #[doc(hidden)]
     pub async fn until_served(&self, resource: &GroupVersionResource) {
         let scope = Scope { resource: resource.clone(), namespace: String::new() };
         let options = ListOptions { limit: 1, metadata_only: true, ..ListOptions::default() };
@@ -224,7 +153,7 @@ impl Client {
         }
     }
 
-    /// Creates an object in its `metadata.namespace`.
+    /// Creates an object in its `metadata.namespace`. Fails if it [already exists](Error::is_already_exists).
     pub async fn create<K: Object>(&self, object: &K) -> Result<K, Error> {
         let target = target_of(object);
         let body = self.objects.create(&target, encode(object)?, &self.options).await;
@@ -248,49 +177,16 @@ impl Client {
         decode(&body.map_err(|s| failed("update", &target, s))?)
     }
 
-    /// Patches an object, or a subresource of it.
-    pub async fn patch<K: Object>(
-        &self,
-        namespace: &str,
-        name: &str,
-        subresource: &str,
-        kind: PatchType,
-        patch: &Value,
-    ) -> Result<K, Error> {
-        let target = Target::new(resource_of::<K>(), namespace, name).subresource(subresource);
-        let body = self.objects.patch(&target, kind, Bytes::from(patch.to_string()), &self.options).await;
-        decode(&body.map_err(|s| failed("patch", &target, s))?)
-    }
-
-    /// Applies a JSON merge patch to an object.
-    pub async fn merge<K: Object>(&self, namespace: &str, name: &str, patch: &Value) -> Result<K, Error> {
-        self.patch(namespace, name, "", PatchType::Merge, patch).await
-    }
-
     /// Applies a JSON merge patch, with the UID and resource version of `seen` as preconditions.
     pub async fn merge_if_unchanged<K: Object>(&self, seen: &K, mut patch: Value) -> Result<K, Error> {
         let meta = seen.metadata();
         patch["metadata"]["uid"] = Value::from(meta.uid.clone());
         patch["metadata"]["resourceVersion"] = Value::from(meta.resource_version.clone());
-        self.merge(refs::namespace(seen), refs::name(seen), &patch).await
-    }
-
-    /// Deletes an object. Fails if it does not exist; see [`Error::is_not_found`].
-    pub async fn delete<K: Object>(
-        &self,
-        namespace: &str,
-        name: &str,
-        deletion: &Deletion,
-    ) -> Result<(), Error> {
-        let target = Target::new(resource_of::<K>(), namespace, name);
-        self.objects
-            .delete(&target, deletion.body(), &self.options)
-            .await
-            .map_err(|s| failed("delete", &target, s))?;
-        Ok(())
+        self.scoped(refs::namespace(seen)).merge(refs::name(seen), &patch).await
     }
 
     /// Like [`Self::update_status`], but does not decode the response.
+    #[doc(hidden)]
     pub async fn send_status<K: Object>(&self, object: &K) -> Result<(), Error> {
         let target = target_of(object).subresource("status");
         let body = self.objects.update(&target, encode(object)?, &self.options).await;
@@ -298,6 +194,7 @@ impl Client {
     }
 
     /// Sends a JSON merge patch for an object, or a subresource of it, and does not decode the response.
+    #[doc(hidden)]
     pub async fn send_merge<K: Object>(
         &self,
         object: &K,
@@ -313,6 +210,7 @@ impl Client {
     }
 
     /// Creates several objects in one call and returns one result per object, in order.
+    #[doc(hidden)]
     pub async fn create_many<K: Object>(&self, objects: &[K]) -> Result<Vec<Result<K, Error>>, Error> {
         let mut writes = Vec::with_capacity(objects.len());
         for object in objects {
@@ -324,6 +222,7 @@ impl Client {
 
     /// Like [`Self::create_many`], for objects that are already encoded. Returns only their metadata, without
     /// managed fields.
+    #[doc(hidden)]
     pub async fn create_encoded<K: Object>(
         &self,
         objects: Vec<(Target, Bytes)>,
@@ -339,6 +238,7 @@ impl Client {
 
     /// Deletes several objects in one namespace, given as `(name, UID)` pairs, and returns one result per
     /// object.
+    #[doc(hidden)]
     pub async fn delete_many<K: Object>(
         &self,
         namespace: &str,
@@ -346,13 +246,14 @@ impl Client {
     ) -> Result<Vec<Result<(), Error>>, Error> {
         let target = |name: &str| Target::new(resource_of::<K>(), namespace, name);
         let delete =
-            |(name, uid): &(String, String)| Write::Delete(target(name), Deletion::of_uid(uid).body());
+            |(name, uid): &(String, String)| Write::Delete(target(name), DeleteParams::of_uid(uid).body());
         let outcomes = self.batch::<K>("delete", to_delete.iter().map(delete).collect()).await?;
         Ok(outcomes.into_iter().map(|outcome| outcome.map(|_| ())).collect())
     }
 
     /// Patches several objects, or a subresource of each, in one call and returns one result per object, in
     /// order.
+    #[doc(hidden)]
     pub async fn patch_many<K: Object>(
         &self,
         subresource: &str,
@@ -388,6 +289,7 @@ impl Client {
 }
 
 /// Returns the request target for an object.
+#[doc(hidden)]
 pub fn target_of<K: Object>(object: &K) -> Target {
     let meta = object.metadata();
     let (namespace, name) = (meta.namespace.as_deref().unwrap_or(""), meta.name.as_deref().unwrap_or(""));
@@ -395,6 +297,7 @@ pub fn target_of<K: Object>(object: &K) -> Target {
 }
 
 /// Reads all pages of a list. Returns the objects and the resource version to watch from.
+#[doc(hidden)]
 pub async fn list_all(
     objects: &dyn Objects,
     scope: &Scope,
