@@ -40,3 +40,22 @@ jobs:
           restore-keys: cargo-
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - run: .ci/run
+
+  macos:
+    runs-on: macos-latest
+    timeout-minutes: 90
+    defaults:
+      run:
+        shell: bash
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      - run: rustup default 1.95
+      - run: cargo install --locked --debug --path bins/kontiki
+      - run: test -x "$(kontiki envtest)/kube-apiserver"
+      - name: A test cluster survives a partition and a restart
+        run: |
+          printf '%s\n' 'partition server-1' heal 'kill server-2' 'restart server-2' |
+            kontiki up --ephemeral --servers 3 --simulated-nodes 1 --fault-commands |
+            jq --exit-status --slurp '.[1:] | debug | length == 4 and all(.leader)'

@@ -213,6 +213,8 @@ for group; do
 		;;
 	# The format of the counters depends on the major version of rustc's LLVM.
 	coverage) conda_forge "llvm-tools=$(rustc -vV | sed -En 's/^LLVM version: ([0-9]+).*/\1/p')" llvm-cov llvm-profdata ;;
+	# The compiler must match the standard library.
+	macos) ensure "Rust for macOS" "$dir/conda/rust-macos/complete" conda_prefix "$dir/conda/rust-macos" rust=1.96 rust-std-aarch64-apple-darwin=1.96 ;;
 	book) conda_forge mdbook=0.5 mdbook ;;
 	container) packages iptables podman runc ;;
 	dist) packages dpkg-dev file jq minisign rpm ;;

@@ -63,6 +63,7 @@ const PARTS: &[(&str, &str, Suite)] = &[
     ("doctests", "", Other(|_| verify::quick("test", "--doc --no-fail-fast"))),
     ("rustdoc", "", Other(verify::rustdoc)),
     ("advisories", "check", Other(verify::advisories)),
+    ("macos", "macos", Other(|_| macos())),
     ("external-crate", "", Other(|_| embedder::run().map(|()| true))),
 ];
 
@@ -153,6 +154,11 @@ fn emulated() -> anyhow::Result<bool> {
     let mut script = nextest::privileged_env()?;
     script.arg(source("tests/e2e/machines/emulated.sh")?).args(tests).arg(quick.join("kontiki-cri"));
     Ok(script.env("KONTIKI", quick.join("kontiki")).status().context("running emulated.sh")?.success())
+}
+
+fn macos() -> anyhow::Result<bool> {
+    let mut script = Command::new(source("bins/xtask/macos.sh")?);
+    Ok(script.arg(target_directory()?).status().context("running macos.sh")?.success())
 }
 
 /// Resolves a path relative to the repository.
