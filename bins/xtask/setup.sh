@@ -98,13 +98,14 @@ javascript_client() {
 }
 
 # WORK PATTERN PACKAGE...: unpacks Debian 13 packages, and any dependencies that match PATTERN, into WORK/root
-# without installing them. Downloads from this machine's configured mirror.
+# without installing them. Downloads from this machine's configured mirror. $architecture overrides the host's.
 unpack_debian() {
 	local work=$1 pattern=$2 mirror
 	shift 2
 	mirror=$(apt-get indextargets --format '$(REPO_URI)' 'Origin: Debian' 'Label: Debian' | head -n 1)
 	local apt=(apt-get -q -y -o "Dir::State=$work" -o "Dir::State::status=$work/status" -o "Dir::Cache=$work"
 		-o "Dir::Etc::SourceList=$work/sources.list" -o Dir::Etc::SourceParts=- -o APT::Sandbox::User="$(id -un)")
+	[ -z "${architecture:-}" ] || apt+=(-o "APT::Architecture=$architecture" -o "APT::Architectures=$architecture")
 	rm -rf "$work"
 	mkdir -p "$work/lists/partial" "$work/archives/partial" && touch "$work/status" &&
 		echo "deb [signed-by=/usr/share/keyrings/debian-archive-keyring.gpg] $mirror trixie main" >"$work/sources.list" &&
@@ -130,6 +131,15 @@ debian_image() {
 containerd() {
 	local work=$dir/containerd.part
 	unpack_debian "$work" 'container*' containerd containernetworking-plugins && mv "$work/root" "$dir/containerd" && rm -rf "$work"
+}
+
+# The root filesystem for tests/e2e/machines/arm64.sh. Its kernel has 16 KiB pages, which x86-64 cannot test.
+arm64_root() {
+	local work=$dir/arm64.part architecture=arm64
+	unpack_debian "$work" '*' base-files busybox-static iproute2 librocksdb9.10 linux-image-arm64-16k nftables tiny-initramfs util-linux &&
+		(cd "$work/root/usr" && rm -rf share/{doc,man,locale} lib/linux-image-* lib/modules/*/kernel/{sound,drivers/{gpu,media,net/*/}}) &&
+		ln -s librocksdb.so.9.10 "$work/root/usr/lib/aarch64-linux-gnu/librocksdb.so" &&
+		mv "$work/root" "$dir/arm64" && rm -rf "$work"
 }
 
 # The binary is stripped because a test copies it into a container image.
@@ -175,6 +185,11 @@ for group; do
 	go) conda_forge go-nocgo=1.26 go ;;
 	browser) packages chromium ;;
 	machines) packages jq mmdebstrap ;;
+	arm64)
+		packages cpio g++-aarch64-linux-gnu kmod qemu-system-arm
+		ensure "Rust $RUST with its source" "$dir/rust-src/complete" conda_prefix "$dir/rust-src" rust=$RUST rust-src=$RUST
+		ensure "Debian for arm64" "$dir/arm64" arm64_root
+		;;
 	software)
 		packages jq python3-etcd3
 		conda_forge argocd-cli=3.4 argocd
