@@ -12,8 +12,9 @@ use std::{
 use apiserver::{Authenticator, Pem};
 use async_recursion::async_recursion as boxed;
 use client::Plugin;
+#[cfg(feature = "rocksdb")]
+use operations::backup;
 use operations::{
-    backup,
     join::{self, Invitation},
     lineage::{self, Start},
     pki::Pki,
@@ -69,6 +70,7 @@ pub struct Builder {
     /// Join address and token.
     invitation: Option<(String, String)>,
     replicas: Option<crate::Replicas>,
+    #[cfg(feature = "rocksdb")]
     backups: Option<backup::Options>,
     keys: Option<Pki>,
     #[doc(hidden)]
@@ -120,6 +122,7 @@ impl Builder {
 
     /// Enables [backups](crate::backup), as in `kontiki server`. Has no effect with an in-memory or
     /// external store.
+    #[cfg(feature = "rocksdb")]
     pub fn backups(self, options: backup::Options) -> Self {
         Self { backups: Some(options), ..self }
     }
@@ -352,6 +355,7 @@ impl Builder {
             host,
             sandbox,
             default_certificate,
+            #[cfg(feature = "rocksdb")]
             backups,
             replicas,
             serving_certificate,
@@ -373,6 +377,7 @@ impl Builder {
             plugins,
             profiles,
             admission,
+            #[cfg(feature = "rocksdb")]
             backups,
             replicas,
             serving_certificate,
@@ -413,6 +418,10 @@ impl Builder {
     /// Joins a cluster if requested, and applies the persisted join state to the options.
     async fn join_cluster(&self, mut options: Options, in_memory: bool) -> Result<Options, Error> {
         self.check_replicas(&options)?;
+        // Another crate may enable the store's feature, but the checks for a restored cluster need ours.
+        if !cfg!(feature = "rocksdb") && self.has_store_on_disk(&options) {
+            return Err(Error::options("a data directory requires the cargo feature `rocksdb` of kontiki"));
+        }
         if in_memory || self.host.is_some() {
             return match self.invitation {
                 Some(_) => {
@@ -430,7 +439,9 @@ impl Builder {
             // The default name depends on whether the server joins.
             options.name.clear();
         }
+        #[cfg(feature = "rocksdb")]
         backup::fence::check_marker(&options.data_dir)?;
+        #[cfg(feature = "rocksdb")]
         if backup::restore::is_unfinished(&options.data_dir) {
             let dir = options.data_dir.display();
             return Err(Error::Options(format!(

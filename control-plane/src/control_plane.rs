@@ -7,7 +7,9 @@ use std::{
 
 use async_recursion::async_recursion as boxed;
 use client::{Client, grpc::Remote};
-use operations::{ClusterAdmin, backup, pki::Pki};
+#[cfg(feature = "rocksdb")]
+use operations::backup;
+use operations::{ClusterAdmin, pki::Pki};
 use registry::Caller;
 use tokio_util::sync::CancellationToken;
 use tonic::service::Routes;
@@ -26,6 +28,7 @@ pub struct ControlPlane {
     pub(crate) store: Option<store::Handle>,
     pub(crate) admin: Option<ClusterAdmin>,
     pub(crate) peer_routes: Option<Routes>,
+    #[cfg(feature = "rocksdb")]
     pub(crate) backups: Option<Arc<backup::service::Service>>,
     pub(crate) api: apiserver::Handle,
     /// Canceled when the default objects exist and the builder's CRDs are established.
@@ -122,6 +125,7 @@ impl ControlPlane {
     /// Returns the backup service enabled by [`Builder::backups`]. With [`Builder::host`], it has no schedule
     /// and the caller triggers backups.
     #[doc(hidden)]
+    #[cfg(feature = "rocksdb")]
     pub fn backups(&self) -> Option<Arc<backup::service::Service>> {
         self.backups.clone()
     }

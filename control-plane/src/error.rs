@@ -64,9 +64,11 @@ pub enum Error {
     /// The cluster was restored without this server.
     #[error(transparent)]
     #[doc(hidden)]
+    #[cfg(feature = "rocksdb")]
     Superseded(#[from] operations::backup::fence::Superseded),
     /// A backup could not be restored.
     #[error("cannot restore the backup")]
+    #[cfg(feature = "rocksdb")]
     Restore(#[source] Box<operations::backup::Error>),
     /// A key or certificate operation failed.
     #[error(transparent)]

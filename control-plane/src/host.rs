@@ -4,7 +4,9 @@ use std::{io, net::SocketAddr};
 
 use apiserver::Transport;
 use futures::future::BoxFuture;
-use operations::{backup::probe::Dialer, presence::Connect};
+#[cfg(feature = "rocksdb")]
+use operations::backup::probe::Dialer;
+use operations::presence::Connect;
 use tokio::net::TcpStream;
 
 /// The environment of a server that opens no sockets and starts no threads; see
@@ -18,6 +20,7 @@ pub struct Host {
     pub connect: Connect,
 }
 
+#[cfg(feature = "rocksdb")]
 impl Host {
     pub(crate) fn dialer(&self) -> Dialer {
         Dialer::Hosted { connect: self.connect, dial: self.store.raft.dial }

@@ -39,7 +39,7 @@
 //!
 //! | feature | adds | compiles |
 //! |---|---|---|
-//! | `rocksdb` (default) | servers with a data directory | RocksDB, which is C++ |
+//! | `rocksdb` (default) | servers with a data directory, and backups | RocksDB, which is C++ |
 //! | `kube` | `ControlPlane::kube_client` | kube |
 //! | `testing` | `kontiki::testing`: a cluster for tests, with simulated nodes | kube, the node agent |
 //! | `node` | `Agent`: a node that runs containers; Linux only | container runtime, pod network, DNS, ingress |
@@ -222,6 +222,7 @@ pub mod apiserver {
 /// builder.data_dir(new.path()).restore(&backup.location, &key, false).await?;
 /// # Ok(()) }
 /// ```
+#[cfg(feature = "rocksdb")]
 pub mod backup {
     pub use operations::backup::{CompletedBackup, Error, Key, Options};
 }

@@ -6,8 +6,10 @@ use std::{
 };
 
 use api::{Cidrs, Family};
+#[cfg(feature = "rocksdb")]
+use operations::backup;
 use operations::settings::{DEFAULT_DOMAIN, http_proxy, ranges};
-use operations::{Peer, ServerOptions, backup};
+use operations::{Peer, ServerOptions};
 use registry::{Apis, past};
 use serde::{Deserialize, Serialize};
 
@@ -415,6 +417,7 @@ impl Options {
     }
 
     /// Adds this server's HTTP proxy and configuration files to the backup options.
+    #[cfg(feature = "rocksdb")]
     pub(crate) fn backups(&self, mut backups: backup::Options) -> backup::Options {
         backups.http_proxy = self.http_proxy();
         let delegated = &self.delegated_authentication;

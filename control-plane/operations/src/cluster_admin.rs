@@ -6,13 +6,12 @@ use apiserver::membership;
 use async_recursion::async_recursion as boxed;
 use http::Method;
 
-use crate::{
-    backup,
-    join::{
-        Admin, Error, LocalServer,
-        server::{RemoveResponse, Servers},
-    },
+use crate::join::{
+    Admin, Error,
+    server::{RemoveResponse, Servers},
 };
+#[cfg(feature = "backups")]
+use crate::{backup, join::LocalServer};
 
 /// The user name in the audit log.
 const USER: &str = "kontiki-admin";
@@ -64,12 +63,14 @@ impl ClusterAdmin {
     }
 
     /// Writes a backup to the server's backup location, and verifies it. Requires a quorum.
+    #[cfg(feature = "backups")]
     #[boxed]
     pub async fn backup(&self) -> Result<backup::CompletedBackup, backup::Error> {
         backup::now(&self.data_dir).await
     }
 
     /// Reads the key that decrypts the cluster's backups. The server need not be running.
+    #[cfg(feature = "backups")]
     pub fn backup_key(&self) -> Result<backup::Key, backup::Error> {
         backup::Key::of_cluster(&LocalServer::pki_dir(&self.data_dir))
     }

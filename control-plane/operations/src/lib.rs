@@ -21,6 +21,7 @@
 //! does not start servers or nodes. The `kontiki` crate starts them and passes their configuration as
 //! [`ServerOptions`] and [`NodeOptions`].
 
+#[cfg(feature = "backups")]
 pub mod backup;
 pub mod certificates;
 mod cluster_admin;
@@ -38,6 +39,7 @@ pub mod process_metrics;
 pub mod rotation;
 pub mod settings;
 pub mod upgrade;
+#[cfg(feature = "backups")]
 pub mod volumes;
 
 pub use cluster_admin::ClusterAdmin;

@@ -251,7 +251,7 @@ impl Recorder {
 pub fn usage_marker_path(data_dir: &Path, pki_dir: &Path) -> PathBuf {
     let path = std::path::absolute(data_dir).unwrap_or_else(|_| data_dir.to_owned());
     let hash = Sha256::digest(path.as_os_str().as_encoded_bytes());
-    pki_dir.join(format!(".used-by-{}", crate::backup::hex(&hash[..8])))
+    pki_dir.join(format!(".used-by-{hash:.16x}"))
 }
 
 /// Writes the lineage record. If the write fails, for example on a full disk, the permission to create a

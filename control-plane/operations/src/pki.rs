@@ -102,7 +102,7 @@ impl Pki {
         // written.
         write_private(&signing, created.signing_key.as_bytes())?;
         write_private(&Self::encryption_path(dir), registry::encryption::new_configuration().as_bytes())?;
-        write_private(&dir.join("backup.key"), format!("{}\n", crate::backup::Key::generate()).as_bytes())?;
+        write_private(&dir.join("backup.key"), format!("{}\n", new_backup_key()).as_bytes())?;
         created.store.save(&Self::store_ca_path(dir), &dir.join("store-ca.key"))?;
         created.authority.save(&certificate, &key)?;
         Ok(created)
@@ -261,6 +261,13 @@ impl Pki {
         let admin = self.client("kubernetes-admin", &["system:masters"])?;
         Ok(kubeconfig(self.ca(), &admin, servers))
     }
+}
+
+/// Generates an X25519 identity in the format of `age-keygen`. Builds without the `age` crate create one too,
+/// because all servers share the keys.
+pub(crate) fn new_backup_key() -> String {
+    let prefix = bech32::Hrp::parse_unchecked("age-secret-key-");
+    bech32::encode_upper::<bech32::Bech32>(prefix, &rand::random::<[u8; 32]>()).expect("32 bytes fit")
 }
 
 /// Builds a chain from the first certificate in `leaf` and the certificates in `cross` that link it to

@@ -221,6 +221,7 @@ pub(crate) async fn delete_object(registry: &Registry, target: Target) -> Result
 }
 
 /// Deletes the Leases of all servers. Running servers recreate theirs.
+#[cfg(feature = "backups")]
 pub(crate) async fn forget_all(registry: &Registry) -> Result<(), Status> {
     let scope = Scope { resource: leases(), namespace: NAMESPACE.to_owned() };
     let options = ListOptions { label_selector: format!("{SERVER_LEASE}=true"), ..ListOptions::default() };

@@ -1,10 +1,13 @@
 //! The builder's methods that form a cluster of replicas and restore one from a backup.
 
+#[cfg(feature = "rocksdb")]
 use std::net::SocketAddr;
 
+#[cfg(feature = "rocksdb")]
 use async_recursion::async_recursion as boxed;
+use operations::ServerOptions;
+#[cfg(feature = "rocksdb")]
 use operations::{
-    ServerOptions,
     backup::{self, restore::Member},
     join::{self, server::PEER_PORT},
 };
@@ -38,6 +41,7 @@ impl Builder {
     /// server of the old cluster is still running. With `force`, the restore proceeds even if that check is
     /// inconclusive, or if an explicitly named archive contains objects that cannot be decrypted. Dropping
     /// the future does not cancel the restore.
+    #[cfg(feature = "rocksdb")]
     #[boxed]
     pub async fn restore(&self, source: &str, key: &backup::Key, force: bool) -> Result<(), Error> {
         let options = self.settled_options()?;
@@ -71,12 +75,13 @@ impl Builder {
         }
     }
 
-    fn has_store_on_disk(&self, options: &Options) -> bool {
+    pub(super) fn has_store_on_disk(&self, options: &Options) -> bool {
         !matches!(self.storage, Some(Storage::Memory))
             && self.host.is_none()
             && options.etcd_servers.is_empty()
     }
 
+    #[cfg(feature = "rocksdb")]
     fn restored_member(&self, options: &Options) -> Result<Member, Error> {
         let Some(replicas) = &self.replicas else {
             let default = format!("https://{}", SocketAddr::new(options.advertise, PEER_PORT));

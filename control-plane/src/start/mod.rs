@@ -9,7 +9,8 @@ mod services;
 mod storage;
 #[cfg(all(feature = "virtual-ip", target_os = "linux"))]
 pub(crate) mod virtual_ip;
-mod volume_placement;
+#[cfg(feature = "rocksdb")]
+pub(crate) mod volume_placement;
 
 use std::{
     net::{IpAddr, SocketAddr, TcpListener},
@@ -21,8 +22,9 @@ use apiserver::Pem;
 use async_recursion::async_recursion as boxed;
 use client::{Plugin, election::Liveness};
 use futures::{FutureExt as _, TryFutureExt as _, future::OptionFuture};
+#[cfg(feature = "rocksdb")]
+use operations::backup;
 use operations::{
-    backup,
     certificates::{self, CertificateRole},
     join::{self, membership::Members},
     lineage::{Recorder, Start},
@@ -36,10 +38,7 @@ use store_client::Kv;
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
-use self::{
-    progress::{Progress, StartStage, Startup},
-    volume_placement::VolumePlacement,
-};
+use self::progress::{Progress, StartStage, Startup};
 use crate::{
     Component, ControlPlane, Error, Host, Options,
     control_plane::as_admin,
@@ -71,9 +70,11 @@ pub(crate) struct Plan {
     pub(crate) crds: Vec<crds::Definition>,
     pub(crate) plugins: Vec<Arc<dyn Plugin>>,
     /// The profiles of the built-in scheduler.
+    #[cfg_attr(not(feature = "rocksdb"), expect(dead_code, reason = "only volume backups use them"))]
     pub(crate) profiles: Vec<scheduler::Profile>,
     pub(crate) admission: registry::admission::Registry,
     pub(crate) replicas: Option<crate::Replicas>,
+    #[cfg(feature = "rocksdb")]
     pub(crate) backups: Option<backup::Options>,
     pub(crate) serving_certificate: Option<(Pem, Pem)>,
     pub(crate) authenticator: Option<Arc<dyn apiserver::Authenticator>>,
@@ -101,11 +102,15 @@ pub(crate) async fn start(mut plan: Plan, startup: &mut Startup) -> Result<Contr
         let remote = storage::connect(&plan)?;
         (Arc::new(remote.clone()), None, Some(remote))
     };
+    #[cfg(feature = "rocksdb")]
     let on_disk = store.clone().filter(|_| !plan.in_memory);
     let replicas = plan.replicas.take();
     let new_replica = replicas.clone().zip(store.clone()).filter(|_| !matches!(plan.start, Start::Resume(_)));
+    #[cfg(feature = "rocksdb")]
     let mut backups = None;
+    #[cfg(feature = "rocksdb")]
     let has_backup_location = plan.backups.as_ref().is_some_and(|backups| !backups.location.is_empty());
+    #[cfg(feature = "rocksdb")]
     if let Some(store) = &on_disk {
         let dialer = plan.host.as_ref().map(Host::dialer);
         Box::pin(backup::fence::check(&this, store, dialer.clone())).await?;
@@ -129,6 +134,7 @@ pub(crate) async fn start(mut plan: Plan, startup: &mut Startup) -> Result<Contr
         stop.clone(),
     );
     let registry = registry.await.map_err(Error::Registry)?;
+    #[cfg(feature = "rocksdb")]
     if on_disk.is_some() {
         Box::pin(backup::volumes::protect(&plan.options.data_dir, &registry))
             .await
@@ -166,12 +172,13 @@ pub(crate) async fn start(mut plan: Plan, startup: &mut Startup) -> Result<Contr
         join::LocalServer::record(&this, address);
         operations::ClusterAdmin::new(&options.data_dir, Some(address.port()))
     });
+    #[cfg(feature = "rocksdb")]
     if let Some(backups) = backups.clone() {
         if host.is_none()
             && options.apis == registry::Apis::Kubernetes
             && !options.disable.contains(&Component::LocalStorage)
         {
-            let placement = Arc::new(VolumePlacement { profiles: plan.profiles });
+            let placement = Arc::new(volume_placement::VolumePlacement { profiles: plan.profiles });
             let (controller, announcing) =
                 operations::volumes::serve(&api, backups.options(), &this, placement, has_backup_location);
             let announcing = stop.clone().run_until_cancelled_owned(announcing);
@@ -298,6 +305,7 @@ pub(crate) async fn start(mut plan: Plan, startup: &mut Startup) -> Result<Contr
     let dns_address =
         (!options.disable.contains(&Component::Dns)).then(|| ranges::dns_address(options.service_cidr));
     let (own_api, done) = (api.clone(), is_bootstrapped.clone());
+    #[cfg(feature = "rocksdb")]
     let data_dir = on_disk.map(|_| options.data_dir.clone());
     let logging = log_progress(progress.clone(), is_bootstrapped.clone(), stop.clone());
     tasks.spawn("the startup log", logging.map(Ok).boxed());
@@ -317,6 +325,7 @@ pub(crate) async fn start(mut plan: Plan, startup: &mut Startup) -> Result<Contr
         if let Some(recorder) = &mut recorder {
             recorder.update().await?;
         }
+        #[cfg(feature = "rocksdb")]
         if let Some(data_dir) = &data_dir {
             stop.run_until_cancelled(backup::restore::clean_up(data_dir, &registry).boxed()).await;
         }
@@ -340,6 +349,7 @@ pub(crate) async fn start(mut plan: Plan, startup: &mut Startup) -> Result<Contr
         store,
         admin,
         peer_routes,
+        #[cfg(feature = "rocksdb")]
         backups,
         api,
         is_bootstrapped,

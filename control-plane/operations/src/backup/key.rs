@@ -25,12 +25,9 @@ impl Key {
         String::from_utf8_lossy(&read(&path)?).parse()
     }
 
-    #[expect(
-        deprecated,
-        reason = "post-quantum identities need age 1.3, and our public key is never published"
-    )]
+    #[cfg(test)]
     pub(crate) fn generate() -> Self {
-        Self(Identity::generate())
+        crate::pki::new_backup_key().parse().unwrap()
     }
 
     /// Returns eight hexadecimal digits that identify the key without revealing it.

@@ -15,6 +15,7 @@
 //! run either version. The Upgrade object and the upgrade endpoint may therefore gain optional fields, but
 //! must not change otherwise.
 
+#[cfg(feature = "backups")]
 mod administrator;
 pub(crate) mod cluster;
 mod connection;
@@ -26,8 +27,9 @@ mod plan;
 
 use std::path::{Path, PathBuf};
 
+#[cfg(feature = "backups")]
+pub use self::administrator::{Administrator, Error, Proposal};
 pub use self::{
-    administrator::{Administrator, Error, Proposal},
     cluster::{Cluster, Node, Server},
     connection::Connection,
     controller::Controller,

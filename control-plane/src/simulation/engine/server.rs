@@ -8,6 +8,7 @@ use api::objects::Objects;
 use apiserver::Transport;
 use client::grpc::Remote;
 use futures::{FutureExt as _, future::BoxFuture};
+#[cfg(feature = "rocksdb")]
 use operations::backup;
 use parking_lot::Mutex;
 use raft::disk::SimDisk;
@@ -47,6 +48,7 @@ pub struct Server {
     /// The options to use at the next start.
     pub options: Options,
     /// Enables backups at the next start.
+    #[cfg(feature = "rocksdb")]
     pub backup_options: Option<backup::Options>,
     /// Applied to the builder at each start.
     pub configure: Vec<Configure>,
@@ -59,6 +61,7 @@ pub struct Server {
 #[derive(Default)]
 struct ProcessState {
     store: Option<store::Handle>,
+    #[cfg(feature = "rocksdb")]
     backups: Option<Arc<backup::service::Service>>,
     /// Whether a node has connected.
     has_nodes: bool,
@@ -109,6 +112,7 @@ impl Server {
             is_up: false,
             may_end: false,
             options,
+            #[cfg(feature = "rocksdb")]
             backup_options: None,
             configure: Vec::new(),
             journal: None,
@@ -140,6 +144,7 @@ impl Server {
                 .expect("the simulation's directory is writable");
         }
         let builder = ControlPlane::builder().options(self.options.clone()).host(Host { store, connect });
+        #[cfg(feature = "rocksdb")]
         let builder = self.backup_options.clone().into_iter().fold(builder, Builder::backups);
         let builder = self.configure.iter().fold(builder, |builder, configure| configure(builder));
         let (process_state, journal) = (self.process_state.clone(), self.journal.clone());
@@ -165,6 +170,7 @@ impl Server {
     }
 
     /// The backup service, while the server runs.
+    #[cfg(feature = "rocksdb")]
     pub fn backups(&self) -> Option<Arc<backup::service::Service>> {
         self.process_state.lock().backups.clone()
     }
@@ -190,7 +196,10 @@ async fn serve(
     journal: Option<Journal>,
 ) -> Result<(), Error> {
     let control_plane = builder.spawn().await?;
-    process_state.lock().backups = control_plane.backups();
+    #[cfg(feature = "rocksdb")]
+    {
+        process_state.lock().backups = control_plane.backups();
+    }
     process_state.lock().store = control_plane.store();
     let (api, routes) = (control_plane.api(), control_plane.peer_routes().unwrap_or_default());
     let shared = process_state.clone();

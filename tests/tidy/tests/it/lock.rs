@@ -43,6 +43,7 @@ const LEAN: &[(&str, &str, &str, &[&str])] = &[
         &["kontiki-runtime", "kontiki-node-agent", "kontiki-network", "kontiki-dns", "kontiki-ingress"],
     ),
     ("kontiki", "testing", "kontiki-node-sim", &["librocksdb-sys", "kontiki-runtime", "kontiki-ingress"]),
+    ("kontiki", "testing,simulation", "kube", &["age", "object_store", "kube-derive", "kube-runtime"]),
     ("kontiki-scheduler-bin", "", "kontiki-scheduler", &["librocksdb-sys", "kontiki-runtime"]),
 ];
 
