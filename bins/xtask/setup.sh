@@ -222,9 +222,10 @@ for group; do
 		ensure "the kubernetes-mixin rules" "$dir/kube-prometheus" github prometheus-operator/kube-prometheus v0.18.0
 		;;
 	check)
-		packages libprotobuf-dev protobuf-compiler
+		packages git libprotobuf-dev protobuf-compiler
 		{ cargo clippy --version && cargo fmt --version; } >/dev/null 2>&1 || rustup component add clippy rustfmt
 		conda_forge cargo-deny=0.19 cargo-deny
+		conda_forge shellcheck=0.10 shellcheck
 		;;
 	# The format of the counters depends on the major version of rustc's LLVM.
 	coverage) conda_forge "llvm-tools=$(rustc -vV | sed -En 's/^LLVM version: ([0-9]+).*/\1/p')" llvm-cov llvm-profdata ;;

@@ -39,6 +39,7 @@ pub const WORKSPACE: &str = "--workspace --features e2e/etcd-client";
 const STEPS: &[(Tier, &str, Step)] = &[
     (Tier::Test, "tests", tests),
     (Tier::Check, "format", |_| passes(&["fmt", "--all", "--check"])),
+    (Tier::Check, "scripts", scripts),
     (Tier::Check, "packages", packages),
     (Tier::Check, "licenses", |summary| deny(&["licenses", "bans", "sources"], summary)),
     (Tier::Check, "advisories", advisories),
@@ -88,6 +89,14 @@ pub fn quick(command: &str, arguments: &str) -> anyhow::Result<bool> {
 /// Checks that the API documentation builds without warnings, and matches the API snapshot.
 pub fn rustdoc(_: &mut Summary) -> anyhow::Result<bool> {
     crate::api::run(false).map(|()| true)
+}
+
+/// Runs shellcheck on the files that are named `*.sh` or have a shell's shebang.
+fn scripts(summary: &mut Summary) -> anyhow::Result<bool> {
+    const CHECK: &str = "(git ls-files '*.sh' && git grep -l '^#!.*sh$' ':!*.sh') | xargs \"$0\"";
+    let Some(binary) = find("shellcheck") else { return summary.skip_for_tool("scripts", "shellcheck") };
+    let status = Command::new("bash").args(["-o", "pipefail", "-c", CHECK]).arg(binary).status();
+    Ok(status.context("running shellcheck")?.success())
 }
 
 /// Checks that all published crates can be packaged, without compiling them.

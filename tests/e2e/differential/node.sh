@@ -7,6 +7,7 @@ trees=$(findmnt --raw --noheadings --types cgroup,cgroup2 --output TARGET,FSTYPE
 
 if [ $$ != 1 ]; then
 	groups=()
+	# shellcheck disable=SC2317 # The trap calls it.
 	clean_up() {
 		[ -z "$(jobs -pr)" ] || kill -KILL $! || true
 		for group in "${groups[@]}"; do

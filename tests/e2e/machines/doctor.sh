@@ -1,5 +1,6 @@
 # Sourced by life.sh. Checks that `kontiki doctor` reports nothing on a healthy cluster, and reports each
 # injected fault. The faults are on the first server and on n2, which carry no client traffic.
+# shellcheck disable=SC2154 # Variables are shared through `source`.
 
 # MACHINE [CHECK PATTERN]...: succeeds if exactly these checks fail on the machine, each with a matching
 # finding.

@@ -274,7 +274,7 @@ chapter_apparmor() {
 }
 
 chapter_sctp() {
-	local ask=(k exec web-v1 -- socat -u SCTP4-CONNECT:sctp:7,connect-timeout=5 -) allowed
+	local ask=(k exec web-v1 -- socat -u 'SCTP4-CONNECT:sctp:7,connect-timeout=5' -) allowed
 	on v1 'modprobe sctp'
 	pod sctp v1 "exec socat SCTP4-LISTEN:7000,fork 'SYSTEM:echo associated; sleep 1'"
 	k expose pod sctp --protocol SCTP --port 7 --target-port 7000

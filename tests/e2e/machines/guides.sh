@@ -6,6 +6,7 @@
 #
 # guides/PAGE.sh has the scenarios of PAGE.md; see page.sh. They run in the order of the page, and share
 # their machines.
+# shellcheck disable=SC2034 # Variables are shared through `source`.
 . "$(dirname "$0")/common.sh"
 . "$here/page.sh"
 
@@ -69,6 +70,7 @@ give_release() {
 	on "$1" 'cp /shared/release/* ~operator'
 }
 
+# shellcheck source=/dev/null
 . "$here/guides/$1.sh"
 begin 1800
 # The original may be in a directory that only root can enter.

@@ -125,7 +125,7 @@ chapter_install() {
 		-addext basicConstraints=CA:FALSE -keyout webhook.key -out webhook.crt && chmod a+r webhook.key'
 	k create secret tls webhook --cert /shared/webhook.crt --key /shared/webhook.key
 	sed "s/CA_BUNDLE/$(base64 -w0 "$MACHINES/shared/webhook.crt")/" "$here/workloads.yaml" | k apply --filename - >/dev/null
-	for name in deployment/{database,site,webhook} daemonset/client; do k rollout status $name --timeout "${patience}s" >/dev/null; done
+	for name in deployment/{database,site,webhook} daemonset/client; do k rollout status "$name" --timeout "${patience}s" >/dev/null; done
 	containers >"$MACHINES/containers"
 	processes >"$MACHINES/processes"
 	(($(wc -l <"$MACHINES/processes") == 4)) || fail "some of the processes that serve were not found: $(processes)"

@@ -1,6 +1,7 @@
 # Runs the commands of the page in $document. Each section has a scenario: a function that is named after its
 # heading, and selects every command of the section by 'WORDS' in single quotes. src/book.rs checks that
 # without running the scenario.
+# shellcheck disable=SC2154 # Variables are shared through `source`.
 
 read_page() { awk -f "$here/page.awk" "$document"; }
 

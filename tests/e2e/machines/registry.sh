@@ -3,7 +3,7 @@
 # other users.
 registry=$1 host=${1%:*}
 mkdir -p /srv/tokens
-cd /srv/tokens
+cd /srv/tokens || exit
 openssl req -quiet -x509 -newkey rsa:2048 -nodes -subj /CN=registry -addext "subjectAltName=IP:$host" -addext basicConstraints=CA:FALSE \
 	-keyout key -out /shared/registry.crt
 chmod a+r key
@@ -34,8 +34,9 @@ systemctl start docker-registry
 request() { curl -sS --fail-with-body --retry 5 --retry-connrefused --cacert /shared/registry.crt "$@"; }
 token=$(request --user puller:secret "https://$host:5001/token?scope=repository:tools:pull,push" | jq -r .token)
 push() { request --oauth2-bearer "$token" "$@"; }
-cd /srv/registry/v2/library/tools
-for digest in $(ls blobs); do
+cd /srv/registry/v2/library/tools || exit
+for blob in blobs/*; do
+	digest=${blob#blobs/}
 	location=$(push -X POST --write-out '%header{location}' "https://$registry/v2/tools/blobs/uploads/")
 	push --upload-file "blobs/$digest" "$location&digest=$digest"
 done

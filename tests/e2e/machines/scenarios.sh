@@ -1,5 +1,6 @@
 # Sourced by recovery.sh. Each section of docs/disaster-recovery.md has a function here that is named after
 # its heading.
+# shellcheck disable=SC2034,SC2154 # Variables are shared through `source`.
 
 an_object_was_deleted_or_changed_by_mistake() {
 	k delete namespace shop --timeout "${patience}s"
@@ -71,9 +72,9 @@ most_servers_are_lost() {
 	refuses 'has a majority' page "$survivor" '--from-survivor'
 	# The surviving server keeps only the writes that were replicated to it.
 	server=$survivor await "$survivor is current" k get secret "${secrets[-1]}"
-	for name in ${servers[@]/$survivor/}; do "$machine" cut "$name"; done
+	for name in "${servers[@]}"; do [ "$name" = "$survivor" ] || "$machine" cut "$name"; done
 	page "$survivor" '--from-survivor'
-	for name in ${servers[@]/$survivor/}; do rejoin_old_server "$name" "$survivor"; done
+	for name in "${servers[@]}"; do [ "$name" = "$survivor" ] || rejoin_old_server "$name" "$survivor"; done
 }
 
 all_servers_are_lost() {

@@ -85,7 +85,7 @@ in_opensearch() {
 in_rotel() { grep -ao 'counted [0-9]*' "$work/rotel.log" | sort -u | wc -l; }
 has() {
 	local count
-	count=$("$1") && echo "$count lines" && [ "$count" "$2" "$3" ]
+	count=$("$1") && echo "$count lines" && test "$count" "$2" "$3"
 }
 
 "$kontiki" image build-hello --name "$image" "$work/hello.tar" >/dev/null

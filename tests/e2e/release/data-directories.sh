@@ -67,8 +67,8 @@ create() {
 renew_authorities() {
 	local ca
 	for ca in server/pki/{ca,store-ca}; do
-		openssl verify -CAfile $ca.crt $ca.crt &>/dev/null && openssl x509 -in $ca.crt -checkend 86400 >/dev/null ||
-			openssl x509 -in $ca.crt -signkey $ca.key -days 3650 -out $ca.crt
+		openssl verify -CAfile "$ca.crt" "$ca.crt" &>/dev/null && openssl x509 -in "$ca.crt" -checkend 86400 >/dev/null ||
+			openssl x509 -in "$ca.crt" -signkey "$ca.key" -days 3650 -out "$ca.crt"
 	done
 }
 

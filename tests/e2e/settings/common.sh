@@ -1,5 +1,6 @@
 # Sourced by every case. The caller provides an empty working directory, $KONTIKI, and new network, mount, PID
 # and UTS namespaces, so no process outlives a case.
+# shellcheck disable=SC2034 # Variables are shared through `source`.
 set -Eeuo pipefail
 [ $$ = 1 ] || { echo "run this through the tests in src/settings" >&2 && exit 1; }
 
@@ -10,7 +11,8 @@ image=docker.io/library/kontiki-hello:1
 # The arguments of `kubectl run` for a pod that any node accepts.
 pod=(--image "$image" --overrides '{"spec": {"tolerations": [{"operator": "Exists"}], "terminationGracePeriodSeconds": 1}}')
 declare -A running=()
-export HOME=$PWD KUBECONFIG=$PWD/kubeconfig PATH=/run/bin:${KONTIKI_PEERS:-/run/bin}:$PATH:/usr/sbin:$(dirname "$KONTIKI")
+export HOME=$PWD KUBECONFIG=$PWD/kubeconfig
+PATH=/run/bin:${KONTIKI_PEERS:-/run/bin}:$PATH:/usr/sbin:$(dirname "$KONTIKI")
 unset {http,https,no}_proxy {HTTP,HTTPS,NO}_PROXY XDG_CACHE_HOME RUST_LOG SUDO_USER
 
 fail() {
@@ -125,7 +127,7 @@ remove_cgroups() {
 	local cgroup
 	for cgroup in /sys/fs/cgroup/{,*/}kontiki-"$node"{/,[.-]*}; do
 		[ -d "$cgroup" ] || continue
-		find "$cgroup" -name cgroup.procs -exec cat {} + | xargs -r kill -KILL
+		find "$cgroup" -name cgroup.procs -print0 | xargs -0r cat | xargs -r kill -KILL
 		find "$cgroup" -depth -type d -delete || return 1
 	done
 }

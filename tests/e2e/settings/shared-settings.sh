@@ -1,4 +1,5 @@
 # The files, services and checks for settings that are both flags (flags.sh) and JSON keys (files.sh).
+# shellcheck disable=SC2034,SC2154 # Variables are shared through `source`.
 
 ip address add 2001:db8::1/64 dev eth0 nodad
 ip route add default via 2001:db8::250

@@ -1,3 +1,4 @@
+# shellcheck disable=SC2154 # Variables are shared through `source`.
 get_started() {
 	empty_machine pc 10
 	give_clone pc
@@ -27,13 +28,13 @@ install_a_package() {
 run_three_nodes() {
 	local name token
 	for name in 1 2 3; do new_machine s$name 1$name; done
-	page s1 '--virtual-ip' 10.0.0.100=$virtual_ip
+	page s1 '--virtual-ip' 10.0.0.100="$virtual_ip"
 	shows "sudo kontiki install --join https://$virtual_ip.* --server" page s1 'token create'
 	token=$(page s1 'token create')
-	for name in s2 s3; do page $name '--join' 10.0.0.100=$virtual_ip TOKEN="$token"; done
+	for name in s2 s3; do page $name '--join' 10.0.0.100="$virtual_ip" TOKEN="$token"; done
 	expect "ready nodes" 3 count ' Ready ' k s2 get nodes
 	"$machine" cut s1
-	await "the virtual IP accepts writes" k s2 --server https://$virtual_ip:6443 label --overwrite namespace default without=s1
+	await "the virtual IP accepts writes" k s2 --server https://"$virtual_ip":6443 label --overwrite namespace default without=s1
 }
 
 chaos_test_a_controller() {

@@ -1,3 +1,4 @@
+# shellcheck disable=SC2034,SC2154 # Variables are shared through `source`.
 MACHINES_PACKAGES=docker.io,docker-cli
 image=registry.example.com/shop/app:1.0
 

@@ -1,4 +1,5 @@
 # Uses Docker. release/container.sh tests the image with Podman.
+# shellcheck disable=SC2154 # Variables are shared through `source`.
 
 # Replaces the base image. It has the packages that the Dockerfile installs, because machines are offline.
 base=$("$machine" root "$MACHINES_PACKAGES")

@@ -1,3 +1,4 @@
+# shellcheck disable=SC2154 # Variables are shared through `source`.
 verify_a_release() {
 	empty_machine s1 11
 	give_release s1
@@ -34,11 +35,11 @@ the_configuration_file() {
 	container=$(on s1 'pgrep -xf "sleep inf"')
 	page_file s1 'name: s1' /etc/kontiki/config.yaml tls-san=tls-sam
 	prints 'tls-san' page s1 'config check' || fail "no correction was suggested"
-	page_file s1 'name: s1' /etc/kontiki/config.yaml 10.0.0.100=$virtual_ip
+	page_file s1 'name: s1' /etc/kontiki/config.yaml 10.0.0.100="$virtual_ip"
 	page s1 'config check'
 	page s1 'restart'
 	await "the address, the name and the label apply" prints '^s1 +Ready' \
-		k s1 --server https://$virtual_ip:6443 --tls-server-name api.example.com get nodes --selector rack=4
+		k s1 --server https://"$virtual_ip":6443 --tls-server-name api.example.com get nodes --selector rack=4
 	expect "the container" "$container" on s1 'pgrep -xf "sleep inf"'
 }
 

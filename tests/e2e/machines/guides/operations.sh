@@ -1,3 +1,4 @@
+# shellcheck disable=SC2154 # Variables are shared through `source`.
 start_a_local_cluster() {
 	local user
 	# Only root gets a node.
@@ -21,12 +22,12 @@ start_three_servers() {
 	local name token
 	for name in 1 2 3; do new_machine s$name 1$name; done
 	new_machine n1 21
-	page s1 '--virtual-ip' 10.0.0.100=$virtual_ip
+	page s1 '--virtual-ip' 10.0.0.100="$virtual_ip"
 	token=$(page s1 'token create --server')
-	for name in s2 s3; do page $name 'TOKEN --server' 10.0.0.100=$virtual_ip TOKEN="$token"; done
+	for name in s2 s3; do page $name 'TOKEN --server' 10.0.0.100="$virtual_ip" TOKEN="$token"; done
 	await "three servers vote" expect "ready voters" 3 count '^s. +ready +yes' page s1 'status'
 	token=$(page s2 'token create$')
-	page n1 'TOKEN$' 10.0.0.100=$virtual_ip TOKEN="$token"
+	page n1 'TOKEN$' 10.0.0.100="$virtual_ip" TOKEN="$token"
 	page s3 'kubeconfig'
 	expect "the kubeconfig's permissions" 600 on s3 'stat -c %a ~operator/kubeconfig'
 	on s3 "grep -F $virtual_ip ~operator/kubeconfig && install -m 644 ~operator/kubeconfig /shared"

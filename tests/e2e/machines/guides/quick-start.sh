@@ -1,3 +1,4 @@
+# shellcheck disable=SC2034,SC2154 # Variables are shared through `source`.
 start_a_cluster() {
 	empty_machine pc 10
 	give_clone pc

@@ -1,3 +1,4 @@
+# shellcheck disable=SC2034,SC2154 # Variables are shared through `source`.
 run_the_store() {
 	install "$(type -P etcdctl)" "$(PATH=$KONTIKI_PEERS:$PATH type -P etcd)" "$MACHINES/shared"
 	new_machine pc 10
