@@ -39,6 +39,7 @@ enum Suite {
 
 /// Each part's name, the groups of `setup.sh` that it needs in addition to `test`, and its tests.
 const PARTS: &[(&str, &str, Suite)] = &[
+    ("known-bugs", "", Other(|_| known_bugs())),
     ("fixed-seeds", "", Tests("package(simulation-tests)")),
     ("fresh-seeds", "", Seeded(SIMULATIONS)),
     ("randomized", "", SeededTests),
@@ -140,6 +141,12 @@ fn run_seeded(lines: &[&str], seed: &str, summary: &mut Summary) -> anyhow::Resu
         summary.add_step(&line, status.success(), Summary::default());
     }
     Ok(!summary.has_failures())
+}
+
+/// Requires the simulations to detect each bug in tests/bugs.
+fn known_bugs() -> anyhow::Result<bool> {
+    let status = Command::new(source("tests/bugs/run.sh")?).arg(target_directory()?).status();
+    Ok(status.context("running tests/bugs/run.sh")?.success())
 }
 
 /// Runs `emulated.sh`, which repeats the node's tests on Debian's kernel and therefore needs their binaries.

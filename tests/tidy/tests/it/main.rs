@@ -3,6 +3,7 @@
 mod admission;
 mod assertions;
 mod book;
+mod bugs;
 mod direction;
 mod errors;
 mod futures;
