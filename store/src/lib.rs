@@ -65,7 +65,7 @@
 //!
 //! | tag | guarantee | enforced by |
 //! |---|---|---|
-//! | S1 | a revision is assigned once, in log order, one for each mutating transaction | `mvcc::Draft` |
+//! | S1 | a revision is assigned once, in log order, one for each mutating transaction | `mvcc::WriteTxn` |
 //! | S2 | an acknowledged write survives the crash of every member at once | the Raft log; `machine` |
 //! | S3 | a watcher sees every change from its start revision exactly once and in order, or gets a compaction error | `watch` |
 //! | S4 | a linearizable read is never older than any write acknowledged before it began | [`Handle`] |

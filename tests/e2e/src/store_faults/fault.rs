@@ -463,7 +463,7 @@ async fn hang_leader(cluster: &Cluster, leader: usize) -> anyhow::Result<()> {
 }
 
 /// Checks that wall-clock jumps do not affect lease TTLs, which are measured with a monotonic clock
-/// (invariant L1).
+/// (invariant S9).
 async fn jump_clock(cluster: &Cluster, leader: usize) -> anyhow::Result<()> {
     let term = cluster.status(leader).await?.raft_term;
     let begin = Instant::now();
@@ -475,7 +475,7 @@ async fn jump_clock(cluster: &Cluster, leader: usize) -> anyhow::Result<()> {
         let passed = begin.elapsed().as_secs();
         ensure!(
             left + 2 + passed.cast_signed() >= LEASE,
-            "L1: {left} of {LEASE} s are left after {passed} s"
+            "S9: {left} of {LEASE} s are left after {passed} s"
         );
         ensure!(left <= LEASE, "a lease of {LEASE} s has {left} s left");
     }

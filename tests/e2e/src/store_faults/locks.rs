@@ -71,7 +71,7 @@ async fn verify(scene: &mut RunState, notes: &LockRecorder) -> anyhow::Result<()
     scene.seen.add("holders gone silent", notes.silent);
     scene.seen.add("writes fenced off", notes.fenced);
     let lock_history = LockHistory { holders: notes.holders, places, writes, leases: notes.leases };
-    lock::check_all(&lock_history).map_err(|fault| anyhow::Error::from(fault).context("L1, L3"))
+    lock::check_all(&lock_history).map_err(|fault| anyhow::Error::from(fault).context("S9, S10"))
 }
 
 /// Reconstructs the lifetimes of the lock keys and the protected writes from watch events.

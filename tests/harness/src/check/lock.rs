@@ -1,5 +1,5 @@
-//! Checks a lock for mutual exclusion, increasing fencing tokens (invariant L3), and leases that do not
-//! expire early (invariant L1).
+//! Checks a lock for mutual exclusion, increasing fencing tokens (invariant S10), and leases that do not
+//! expire early (invariant S9).
 //!
 //! There are two checks. One uses the intervals in which clients held the lock by their own clocks. The other
 //! uses revisions from a watch: the lifetimes of lock keys, and the writes that they protected.

@@ -125,7 +125,7 @@ impl Watcher {
 }
 
 /// Checks a watch's messages against the change log. If `complete` is set, the watch had time to catch up, so
-/// it must have delivered every matching change to the end of the log (watch guarantee W13).
+/// it must have delivered every matching change to the end of the log (invariant S3).
 pub fn check(watcher: &Watcher, log: &ChangeLog, complete: bool) -> Result<(), Fault> {
     // The lowest revision that may be delivered next, or `None` while the watch is not active.
     let mut next = None;

@@ -11,7 +11,7 @@ pub const THINK: Duration = Duration::from_millis(8);
 /// Pause after a failed request. Each failure has an unknown outcome, and many of those make a history
 /// expensive to check.
 pub const AFTER_FAILURE: Duration = Duration::from_millis(100);
-/// Timeout for all watches to catch up after the load has stopped (watch guarantee W13).
+/// Timeout for all watches to catch up after the load has stopped (invariant S3).
 pub const WATCHES: Duration = Duration::from_secs(10);
 /// Number of keys, small so that clients conflict.
 pub const KEYS: usize = 4;

@@ -8,6 +8,7 @@ mod direction;
 mod errors;
 mod futures;
 mod ignored;
+mod invariants;
 mod keys;
 mod lock;
 mod module_cycles;
