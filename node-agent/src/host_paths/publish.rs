@@ -36,12 +36,7 @@ fn log_mounts(options: &Options, host_root: &Path) -> [(PathBuf, PathBuf); 2] {
 pub fn publish_root(options: &mut Options, host_root: &Path) -> io::Result<()> {
     let (root, place) = (&options.root_dir, on_host(host_root, KUBELET));
     if place.is_symlink() {
-        // Replace an earlier build's link once that cannot disturb any pod, usually after a reboot.
-        match is_same(root, &place) {
-            true if root.starts_with(&place) || has_volume_mounts(root)? => return Ok(()),
-            false if place.try_exists()? => return Err(in_use(&place)),
-            _ => fs::remove_file(&place)?,
-        }
+        return if is_same(root, &place) { Ok(()) } else { Err(in_use(&place)) };
     }
     let mounted = mount_published(root, &place);
     // Even after a failure, running pods may have their volumes there.
@@ -143,7 +138,7 @@ pub fn withdraw(options: &Options) -> io::Result<()> {
     }
     let place = on_host(host_root, KUBELET);
     if is_same(&options.root_dir, &place) {
-        return if place.is_symlink() && place != options.root_dir { fs::remove_file(place) } else { Ok(()) };
+        return Ok(());
     }
     for (ours, point) in PUBLISHED.map(|name| (options.root_dir.join(name), place.join(name))) {
         if is_same(&ours, &point) && Linux.is_mount_point(&point)? {
@@ -207,6 +202,7 @@ mod tests {
         publish_root(&mut options, host).unwrap();
         assert_eq!(options.pods_dir(), disk, "running pods keep their paths");
 
+        fs::remove_file(&place).unwrap();
         Linux.unmount(&earlier).unwrap();
         publish_root(&mut options, host).unwrap();
         mount(&options.pods_dir().join("token")).unwrap();

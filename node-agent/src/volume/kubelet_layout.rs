@@ -25,27 +25,10 @@ pub(super) fn record(at: &Path, name: &Path) -> io::Result<()> {
     symlink(name, record_path(at))
 }
 
-/// Restores the mount for a claim that is already set up. `ours` is the directory of agent-provisioned
-/// volumes.
-pub(super) fn restore(kernel: &dyn Kernel, at: &Path, ours: &Path) {
-    // Pods started by an older agent have no recorded PersistentVolume name. For a volume that the agent
-    // provisioned, the name can be taken from the volume's directory instead.
-    let provisioned = fs::read_link(at).ok().filter(|target| target.parent() == Some(ours));
-    match provisioned {
-        Some(target) => mount_as(kernel, at, &target),
-        None => mount(kernel, at),
-    }
-}
-
 /// Bind-mounts the claim's path `at` if its PersistentVolume name was recorded. Idempotent. Failures are
 /// logged and do not stop the pod.
 pub(super) fn mount(kernel: &dyn Kernel, at: &Path) {
-    if let Ok(name) = fs::read_link(record_path(at)) {
-        mount_as(kernel, at, &name);
-    }
-}
-
-fn mount_as(kernel: &dyn Kernel, at: &Path, name: &Path) {
+    let Ok(name) = fs::read_link(record_path(at)) else { return };
     let (Some(volumes), Some(name)) = (at.ancestors().nth(2), name.file_name()) else { return };
     let point = volumes.join("kubernetes.io~local-volume").join(name);
     if let Err(error) = bind(kernel, at, &point) {
@@ -83,31 +66,26 @@ mod tests {
         if !rustix::process::geteuid().is_root() {
             return test_support::skip("root");
         }
-        // The second case simulates a pod started by an older agent.
-        for (source, has_record) in [("disk", true), ("volumes/pv", false)] {
-            let dir = tempfile::tempdir().unwrap();
-            let [pod, ours, data] = ["pod", "volumes", source].map(|name| dir.path().join(name));
-            let at = pod.join("volumes/kubernetes.io~persistent-volume-claim/data");
-            fs::create_dir_all(at.parent().unwrap()).unwrap();
-            fs::create_dir_all(&data).unwrap();
-            fs::write(data.join("row"), "1").unwrap();
-            symlink(&data, &at).unwrap();
-            if has_record {
-                record(&at, Path::new("pv")).unwrap();
-            }
-            let point = pod.join("volumes/kubernetes.io~local-volume/pv");
-            restore(&Linux, &at, &ours);
-            // A reboot removes the mount.
-            Linux.unmount(&point).unwrap();
-            restore(&Linux, &at, &ours);
-            restore(&Linux, &at, &ours);
-            assert_eq!(Linux.mounts_below(&pod).unwrap().len(), 1);
-            assert!(point.join("row").exists());
+        let dir = tempfile::tempdir().unwrap();
+        let [pod, data] = ["pod", "disk"].map(|name| dir.path().join(name));
+        let at = pod.join("volumes/kubernetes.io~persistent-volume-claim/data");
+        fs::create_dir_all(at.parent().unwrap()).unwrap();
+        fs::create_dir_all(&data).unwrap();
+        fs::write(data.join("row"), "1").unwrap();
+        symlink(&data, &at).unwrap();
+        record(&at, Path::new("pv")).unwrap();
+        let point = pod.join("volumes/kubernetes.io~local-volume/pv");
+        mount(&Linux, &at);
+        // A reboot removes the mount.
+        Linux.unmount(&point).unwrap();
+        mount(&Linux, &at);
+        mount(&Linux, &at);
+        assert_eq!(Linux.mounts_below(&pod).unwrap().len(), 1);
+        assert!(point.join("row").exists());
 
-            assert!(tree::remove(&pod).is_err());
-            crate::volume::tear_down(Arc::new(Linux), pod.clone()).await.unwrap();
-            tree::remove(&pod).unwrap();
-            assert!(data.join("row").exists());
-        }
+        assert!(tree::remove(&pod).is_err());
+        crate::volume::tear_down(Arc::new(Linux), pod.clone()).await.unwrap();
+        tree::remove(&pod).unwrap();
+        assert!(data.join("row").exists());
     }
 }

@@ -107,7 +107,7 @@ pub async fn resolve_claims(
     let find_settled = move || {
         let settled =
             places.into_iter().filter(|(_, at)| is_settled(&*kernel, at) && !unlink_if_lost(at, &ours));
-        let settled = settled.inspect(|(_, at)| kubelet_layout::restore(&*kernel, at, &ours));
+        let settled = settled.inspect(|(_, at)| kubelet_layout::mount(&*kernel, at));
         settled.map(|(name, _)| name).collect::<BTreeSet<_>>()
     };
     let settled = tokio::task::spawn_blocking(find_settled).await.unwrap_or_default();

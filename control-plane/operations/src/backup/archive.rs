@@ -114,9 +114,6 @@ impl Reader {
     fn after_header(mut input: Box<dyn Read>, key: &Key) -> Result<Self, Error> {
         let mut head = Vec::new();
         input.by_ref().take(HEADER_BYTES_MAX).read_to_end(&mut head).map_err(unreadable)?;
-        if head.starts_with(b"KNTKBAK1") {
-            return Err(Error::OldFormat);
-        }
         // A file shorter than the magic string is reported as truncated below.
         if !iter::zip(&head, b"age-encryption.org/").all(|(found, expected)| found == expected) {
             return Err(Error::NotAnArchive);
@@ -234,7 +231,6 @@ mod tests {
         let whole = write(&key, b"one\ntwo");
         assert_eq!(read(&whole, &key).unwrap(), b"one\ntwo");
         assert!(read(&whole, &Key::generate()).unwrap_err().to_string().contains("another key"));
-        assert!(matches!(read(b"KNTKBAK1...", &key), Err(Error::OldFormat)));
         for index in 0..whole.len() {
             let mut changed = whole.clone();
             changed[index] ^= 1;

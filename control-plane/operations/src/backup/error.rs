@@ -190,11 +190,6 @@ pub enum Error {
     /// The archive decrypts, but lacks proof that its creator held the private key.
     #[error("the file is encrypted to this key, but is forged or in an unknown format")]
     NotAuthentic,
-    /// The archive or key predates the `age` format.
-    #[error(
-        "this backup or backup key is from a development version before 0.1, whose format is not supported"
-    )]
-    OldFormat,
     /// Encryption failed.
     #[error("cannot encrypt the backup")]
     Encrypt(#[source] io::Error),

@@ -70,9 +70,6 @@ impl FromStr for Key {
 
     /// Parses a key, skipping the comment lines that `age-keygen` writes.
     fn from_str(text: &str) -> Result<Self, Error> {
-        if text.starts_with("kontiki-backup-") {
-            return Err(Error::OldFormat);
-        }
         let key: String = text.lines().map(str::trim).filter(|line| !line.starts_with('#')).collect();
         key.parse().map(Self).map_err(|_| Error::InvalidKey)
     }
@@ -95,6 +92,5 @@ mod tests {
         for wrong in ["", "é", &key[..70], &format!("{key}\n{key}")] {
             assert!(matches!(wrong.parse::<Key>(), Err(Error::InvalidKey)), "{wrong}");
         }
-        assert!(matches!("kontiki-backup-00".parse::<Key>(), Err(Error::OldFormat)));
     }
 }

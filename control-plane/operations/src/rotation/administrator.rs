@@ -32,7 +32,7 @@ pub enum Error {
     Cluster(#[from] crate::join::Error),
     #[error(transparent)]
     Request(#[from] crate::http::Error),
-    #[error("this server cannot rotate keys: it runs an earlier version, or its store is external")]
+    #[error("this server cannot rotate keys: its store is external")]
     Unsupported,
     #[error("{0}. The cluster remains operational; run the command again to resume")]
     Interrupted(crate::http::Error),

@@ -72,7 +72,7 @@ pub(super) async fn clean_up(client: &Client, spec: Spec) -> Result<(), Error> {
 pub(super) async fn cancel(shared: &Shared, operation: &VolumeOperation) -> Result<(), Error> {
     for volume in operation.volumes() {
         let tasks = match list(&shared.client, volume).await {
-            // A task of an earlier version, or with a malformed status, cannot be decoded.
+            // A task with a malformed status cannot be decoded.
             Err(Error::Shape { .. }) => shared.tasks.by_index("volume", volume),
             listed => listed?.into_iter().map(Arc::new).collect(),
         };

@@ -49,8 +49,8 @@ pub struct Entry {
     /// The pod's user namespace, if it has one.
     #[serde(default)]
     pub users: Option<Users>,
-    /// The container's OOM score adjustment. Older shims do not send it.
-    pub oom_score_adj: Option<i32>,
+    /// The container's OOM score adjustment.
+    pub oom_score_adj: i32,
 }
 
 /// Maximum size of the exec helper's reply to the shim, which is a PID or an error.
@@ -157,11 +157,9 @@ fn take_descriptor(number: &str) -> Result<File> {
 
 fn enter(document: &Path, container: File) -> Result<u32> {
     let entry: Entry = files::read_json(document)?;
-    if let Some(score) = entry.oom_score_adj {
-        // Set the OOM score before the command starts, or the command's first children would inherit the
-        // shim's OOM protection.
-        adjust_oom_score(std::process::id().cast_signed(), score);
-    }
+    // Set the OOM score before the command starts, or the command's first children would inherit the
+    // shim's OOM protection.
+    adjust_oom_score(std::process::id().cast_signed(), entry.oom_score_adj);
     let process: Process = api::json::from_value(entry.process).map_err(Error::parse("process document"))?;
     process.transition()?.map_or(Ok(()), |transition| transition.request())?;
     // Open host files now, because they are unreachable from the container's mount namespace.

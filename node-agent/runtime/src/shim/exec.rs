@@ -10,7 +10,7 @@ use tokio::net::unix::OwnedReadHalf;
 use tokio::sync::{Mutex, Notify, oneshot};
 
 use super::Shim;
-use super::container::{Container, adjust_oom_score};
+use super::container::Container;
 use super::enter::{Entry, Helper};
 use super::io::{Stream, receive_terminal};
 use super::log::Source;
@@ -49,7 +49,7 @@ impl Shim {
         let cgroup = container.params.cgroup.clone();
         let (filter, users) = (container.filter.clone(), self.config.users.clone());
         let terminal = socket.as_ref().map(|(path, _)| path.clone());
-        let oom_score_adj = Some(container.params.oom_score_adj);
+        let oom_score_adj = container.params.oom_score_adj;
         let entry = Entry { cgroup, terminal, process: params.process, filter, users, oom_score_adj };
         let _starting = self.begin_start();
         let started = self.enter(&container.process(), &entry, file("json"), streams).await;
@@ -64,9 +64,6 @@ impl Shim {
             (None, Some(terminal)) => Ends::terminal(terminal)?,
             (None, None) => return Err(Error::Shim("the process has no terminal".into())),
         };
-        // Set the OOM score here too: after a Kontiki downgrade, the exec helper may be an older version that
-        // does not set it.
-        adjust_oom_score(pid, container.params.oom_score_adj);
         let disconnect_signal = match (params.kill_on_disconnect, params.tty) {
             (true, _) => Some(rustix::process::Signal::KILL),
             (false, true) => Some(rustix::process::Signal::HUP),

@@ -4,7 +4,6 @@
 //! |---|---|
 //! | `NAME/` | the data of a volume |
 //! | `.records/NAME` | the cluster and the claim that last mounted it, as JSON |
-//! | `.records/.epoch-NAME` | the epoch in that record, which an older agent drops when it rewrites the record |
 //! | `.records/.fingerprint-NAME` | a symlink, which needs no disk block, whose target is the fingerprint of a superseded copy |
 //! | `.staging-*/`, `.staged-*/`, `.clone-NAME/` | temporary copies for restores and backups |
 //! | `.trash/NAME/` | the data of a deleted volume |
@@ -98,7 +97,6 @@ pub(super) struct Paths {
     pub(super) live: PathBuf,
     pub(super) record: PathBuf,
     pub(super) trashed: PathBuf,
-    epoch: PathBuf,
     pub(super) fingerprint: PathBuf,
     pub(super) waited: PathBuf,
     erasing: PathBuf,
@@ -321,7 +319,6 @@ impl Directory {
             live: self.volumes.join(name),
             record: self.volumes.join(RECORDS).join(name),
             trashed: trash.join(name),
-            epoch: self.volumes.join(RECORDS).join(format!(".epoch-{name}")),
             fingerprint: self.volumes.join(RECORDS).join(format!(".fingerprint-{name}")),
             waited: trash.join(format!(".waited-{name}")),
             erasing: trash.join(format!("{ERASING}{name}")),
@@ -382,26 +379,14 @@ impl Paths {
 
     pub(super) fn remove_record(&self) -> Result<(), Error> {
         remove_file(&self.fingerprint)?;
-        remove_file(&self.epoch)?;
         remove_file(&self.record)
     }
 
     pub(super) fn read_record(&self) -> Option<Record> {
-        let mut record: Record = api::json::from_slice(&fs::read(&self.record).ok()?).ok()?;
-        if record.epoch == 0 {
-            record.epoch =
-                fs::read_to_string(&self.epoch).ok().and_then(|text| text.parse().ok()).unwrap_or(0);
-        }
-        Some(record)
+        api::json::from_slice(&fs::read(&self.record).ok()?).ok()
     }
 
     pub(super) fn write_record(&self, record: &Record) -> Result<(), Error> {
-        match record.epoch {
-            0 => remove_file(&self.epoch)?,
-            epoch => {
-                durable_file::write(&self.epoch, epoch.to_string()).map_err(failed("write", &self.epoch))?
-            }
-        }
         let json = serde_json::to_vec(record).expect("all keys are strings");
         durable_file::write(&self.record, json).map_err(failed("write", &self.record))
     }

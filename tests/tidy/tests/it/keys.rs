@@ -9,8 +9,6 @@ const PRODUCT: [&str; 3] = ["bins/kontiki", "control-plane/", "node-agent/"];
 
 /// Qualified names that are not the keys of labels or annotations.
 const NOT_KEYS: &[&str] = &[
-    // Annotations of earlier versions, which are only removed.
-    "volumes.kontiki.io/request volumes.kontiki.io/state",
     // Finalizers.
     "kontiki.io/volume-operation",
     "kontiki.io/local-volume kubernetes.io/pv-protection kubernetes.io/pvc-protection",

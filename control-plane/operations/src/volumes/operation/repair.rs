@@ -31,9 +31,6 @@ use crate::volumes::{
     tasks,
 };
 
-/// The annotations in which earlier versions kept operations. They are removed, so that such a version does
-/// not resume an outdated operation after a rollback.
-const OBSOLETE: [&str; 2] = ["volumes.kontiki.io/state", "volumes.kontiki.io/request"];
 /// How long after a switch a scheduler with a stale cache may still bind pods to the old node.
 const SETTLE: Duration = Duration::from_secs(60);
 
@@ -67,11 +64,7 @@ impl Reconcile for Repairer {
             return Ok(After::Delay(POLL));
         }
         let is_held = volume_tasks::hold(&cached) == Some(HOLD_REASON) && volume::is_releasable(&cached);
-        if OBSOLETE.iter().any(|key| annotation(&cached.metadata, key).is_some()) {
-            let patch = json!({"metadata": {"annotations": {OBSOLETE[0]: null, OBSOLETE[1]: null}}});
-            shared.client.merge_if_unchanged(&*cached, patch).await?;
-        } else if is_held && !shared.operations.by_index("volume", &key.name).iter().any(|one| may_hold(one))
-        {
+        if is_held && !shared.operations.by_index("volume", &key.name).iter().any(|one| may_hold(one)) {
             Box::pin(release(shared, &cached)).await?;
         }
         let is_settling = self.is_settling(&cached);
@@ -164,7 +157,7 @@ async fn adopt_catalog(shared: &Arc<Shared>, current: &PersistentVolume) -> Resu
     Ok(())
 }
 
-/// Removes the hold of an earlier version, of an undeleted volume, or of an operation that was deleted by force.
+/// Removes the hold of an undeleted volume, or of an operation that was deleted by force.
 async fn release(shared: &Shared, held: &PersistentVolume) -> Result<(), client::Error> {
     // Otherwise the hold may belong to an operation that has just finished.
     let is_orphaned = !unfinished_operations(shared, refs::name(held)).await?.iter().any(may_hold)

@@ -52,16 +52,12 @@ impl Storage {
         let (text, mac) = file.get("catalog").zip(file.get("mac")).ok_or_else(forged)?;
         // The MAC also covers fields that this version does not know (invariant C10).
         let canonical = api::json::canonical(&api::json::from_str::<Value>(text.get())?);
-        // Earlier versions signed the compact form with the fields in the order of the file.
-        let compact: String = text.get().lines().map(|line| line.trim().replacen("\": ", "\":", 1)).collect();
         let mac = mac.get().trim_matches('"').as_bytes();
         for key in self.keys().await? {
-            for signed in [&canonical, &compact] {
-                if verify_slices_are_equal(key.catalog_mac(volume, signed).as_bytes(), mac).is_ok() {
-                    // An authentic catalog is not damaged, even if this version cannot parse it.
-                    let catalog = api::json::from_str(signed).map_err(|why| Error::Location(why.into()))?;
-                    return Ok(Some((catalog, key)));
-                }
+            if verify_slices_are_equal(key.catalog_mac(volume, &canonical).as_bytes(), mac).is_ok() {
+                // An authentic catalog is not damaged, even if this version cannot parse it.
+                let catalog = api::json::from_str(&canonical).map_err(|why| Error::Location(why.into()))?;
+                return Ok(Some((catalog, key)));
             }
         }
         Err(forged())
@@ -73,9 +69,7 @@ impl Storage {
         catalog: &Catalog,
         key: &Key,
     ) -> Result<(), Error> {
-        let mut catalog = serde_json::to_value(catalog)?;
-        // Earlier versions can verify the file only if it has the canonical order.
-        catalog.sort_all_objects();
+        let catalog = serde_json::to_value(catalog)?;
         let mac = key.catalog_mac(volume, &api::json::canonical(&catalog));
         let file = serde_json::json!({"catalog": catalog, "mac": mac});
         self.write(&format!("{volume}/{}", Catalog::FILE), serde_json::to_vec_pretty(&file)?.into()).await

@@ -244,12 +244,12 @@ async fn an_unreachable_location_does_not_block_a_volume_that_has_switched() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_hold_of_an_earlier_version_is_released() {
+async fn a_hold_without_an_operation_is_released() {
     for (epoch, expected) in [("0", "old on a"), ("5", "staged on a")] {
         let mut cluster = Cluster::new().await;
         cluster.world().staged.insert(("a".into(), "v".into(), 5), "staged".into());
         let hold = "it is being moved or restored";
-        cluster.annotate("v", json!({"volumes.kontiki.io/state": "{}", EPOCH: epoch, HOLD: hold})).await;
+        cluster.annotate("v", json!({EPOCH: epoch, HOLD: hold})).await;
         cluster.settle().await;
         assert_eq!(cluster.read("v").await, expected);
     }

@@ -319,16 +319,15 @@ async fn concurrent_uploads_share_the_room_of_their_namespace() {
 }
 
 #[tokio::test]
-async fn the_mac_ignores_the_order_of_fields_and_earlier_catalogs_still_verify() {
+async fn the_mac_ignores_the_order_of_fields() {
     let dir = tempfile::tempdir().unwrap();
     let storage = open(dir.path(), "a");
     let key = Key::of_cluster(dir.path()).unwrap();
-    for signed in [r#"{"epoch":2,"later":1,"node":"a: b"}"#, r#"{"node":"a: b","later":1,"epoch":2}"#] {
-        let catalog = "{\n    \"node\": \"a: b\",\n    \"later\": 1,\n    \"epoch\": 2\n  }";
-        let file = format!("{{\"catalog\": {catalog}, \"mac\": \"{}\"}}", key.catalog_mac("v", signed));
-        storage.write("v/kontiki.json", file.into()).await.unwrap();
-        assert_eq!(storage.catalog("v").await.unwrap().unwrap().epoch, 2);
-    }
+    let signed = r#"{"epoch":2,"later":1,"node":"a: b"}"#;
+    let catalog = "{\n    \"node\": \"a: b\",\n    \"later\": 1,\n    \"epoch\": 2\n  }";
+    let file = format!("{{\"catalog\": {catalog}, \"mac\": \"{}\"}}", key.catalog_mac("v", signed));
+    storage.write("v/kontiki.json", file.into()).await.unwrap();
+    assert_eq!(storage.catalog("v").await.unwrap().unwrap().epoch, 2);
     storage.set_catalog("v", &Catalog::default()).await.unwrap();
     let file = storage.read("v/kontiki.json").await.unwrap().unwrap();
     let file: serde_json::Value = serde_json::from_slice(&file).unwrap();
