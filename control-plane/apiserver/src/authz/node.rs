@@ -4,7 +4,7 @@
 //! cache, so they are as fresh as the watch that delivered the pod to the node. There are two differences
 //! from upstream. A node may read all Nodes and EndpointSlices, because its agent is also the service proxy
 //! and routes traffic between nodes. And RBAC cannot grant a node more access to the resources that this
-//! authorizer [`bypasses_rbac`].
+//! authorizer [governs](bypasses_rbac).
 
 use api::{GroupVersionResource, pointer::text, selector::FieldSelector};
 use registry::{Encoded, Registry};

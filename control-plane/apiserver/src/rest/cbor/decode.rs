@@ -7,12 +7,13 @@ use base64::{
     Engine as _,
     engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD},
 };
+use ciborium_ll::{Decoder, Header, simple};
 use serde::Serialize;
 
-use super::{
-    ARRAY, BREAK, BYTES, FALSE, FLOAT_16, FLOAT_32, FLOAT_64, MAP, NEGATIVE, NULL, TAG, TEXT, TRUE, UNSIGNED,
-};
 use crate::limits;
+
+/// The byte that ends an item of indefinite length.
+pub(super) const BREAK: u8 = 0xff;
 
 /// An error transcoding CBOR to JSON.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -64,17 +65,24 @@ impl<'a> Transcoder<'a> {
         if depth > limits::CBOR_DEPTH_MAX {
             return Err(Error::TooDeep);
         }
-        let (first, argument) = self.head()?;
         let integer = |n: u64| i64::try_from(n).map_err(|_| Error::Unsupported("an integer beyond 64 bits"));
-        match (first >> 5, argument) {
-            (UNSIGNED, Some(n)) => self.put(&integer(n)?),
-            (NEGATIVE, Some(n)) => self.put(&(-1 - integer(n)?)),
-            (major @ (BYTES | TEXT), length) => self.string(major, length, conversion)?,
-            (ARRAY, length) => self.sequence(*b"[]", length, |this| this.item(depth + 1, conversion))?,
-            (MAP, length) => self.sequence(*b"{}", length, |this| this.field(depth + 1, conversion))?,
-            (TAG, Some(tag)) => self.item(depth + 1, conversion.under(tag)?)?,
-            (_, Some(bits)) => self.simple(first, bits)?,
-            (_, None) => return Err(Error::Malformed),
+        match self.head()? {
+            Header::Positive(n) => self.put(&integer(n)?),
+            Header::Negative(n) => self.put(&(-1 - integer(n)?)),
+            Header::Float(number) if number.is_finite() => self.put(&number),
+            Header::Float(_) => return Err(Error::Unsupported("a number that is not finite")),
+            Header::Simple(value @ (simple::FALSE | simple::TRUE)) => self.put(&(value == simple::TRUE)),
+            Header::Simple(simple::NULL) => self.put(&()),
+            Header::Simple(_) => {
+                return Err(Error::Unsupported("a simple value other than true, false and null"));
+            }
+            header @ (Header::Bytes(_) | Header::Text(_)) => self.string(header, conversion)?,
+            Header::Array(length) => {
+                self.sequence(*b"[]", length, |this| this.item(depth + 1, conversion))?
+            }
+            Header::Map(length) => self.sequence(*b"{}", length, |this| this.field(depth + 1, conversion))?,
+            Header::Tag(tag) => self.item(depth + 1, conversion.under(tag)?)?,
+            Header::Break => return Err(Error::Malformed),
         }
         if self.json.len() > limits::BODY_BYTES_MAX { Err(Error::TooLarge) } else { Ok(()) }
     }
@@ -82,7 +90,7 @@ impl<'a> Transcoder<'a> {
     fn sequence(
         &mut self,
         [open, close]: [u8; 2],
-        length: Option<u64>,
+        length: Option<usize>,
         mut one: impl FnMut(&mut Self) -> Result<(), Error>,
     ) -> Result<(), Error> {
         self.json.push(open);
@@ -99,22 +107,21 @@ impl<'a> Transcoder<'a> {
     }
 
     fn field(&mut self, depth: usize, conversion: Conversion) -> Result<(), Error> {
-        let (first, length) = self.head()?;
-        if !matches!(first >> 5, BYTES | TEXT) {
-            return Err(Error::Unsupported("a non-string key"));
+        match self.head()? {
+            key @ (Header::Bytes(_) | Header::Text(_)) => self.string(key, Conversion::Utf8)?,
+            _ => return Err(Error::Unsupported("a non-string key")),
         }
-        self.string(first >> 5, length, Conversion::Utf8)?;
         self.json.push(b':');
         self.item(depth, conversion)
     }
 
-    fn string(&mut self, major: u8, length: Option<u64>, conversion: Conversion) -> Result<(), Error> {
-        let bytes = match length {
-            Some(length) => Cow::Borrowed(self.take(length)?),
-            None => Cow::Owned(self.chunks(major)?),
+    fn string(&mut self, header: Header, conversion: Conversion) -> Result<(), Error> {
+        let bytes = match header {
+            Header::Bytes(Some(length)) | Header::Text(Some(length)) => Cow::Borrowed(self.take(length)?),
+            _ => Cow::Owned(self.chunks(header)?),
         };
-        match (major, conversion) {
-            (TEXT, _) => self.put(&str::from_utf8(&bytes).map_err(|_| Error::Malformed)?),
+        match (header, conversion) {
+            (Header::Text(_), _) => self.put(&str::from_utf8(&bytes).map_err(|_| Error::Malformed)?),
             (_, Conversion::Utf8) => self.put(&String::from_utf8_lossy(&bytes)),
             (_, Conversion::Base64Url) => self.put(&URL_SAFE_NO_PAD.encode(&bytes)),
             (_, Conversion::Base64) => self.put(&STANDARD.encode(&bytes)),
@@ -126,46 +133,27 @@ impl<'a> Transcoder<'a> {
     }
 
     /// Reads an indefinite-length string.
-    fn chunks(&mut self, major: u8) -> Result<Vec<u8>, Error> {
+    fn chunks(&mut self, header: Header) -> Result<Vec<u8>, Error> {
         let mut all = Vec::new();
         while !self.take_break() {
-            match self.head()? {
-                (first, Some(length)) if first >> 5 == major => all.extend_from_slice(self.take(length)?),
+            match (header, self.head()?) {
+                (Header::Bytes(_), Header::Bytes(Some(length)))
+                | (Header::Text(_), Header::Text(Some(length))) => all.extend_from_slice(self.take(length)?),
                 _ => return Err(Error::Malformed),
             }
         }
         Ok(all)
     }
 
-    fn simple(&mut self, first: u8, bits: u64) -> Result<(), Error> {
-        match first {
-            FALSE | TRUE => self.put(&(first == TRUE)),
-            NULL => self.put(&()),
-            FLOAT_16 => self.put(&finite(half(bits as u16))?),
-            FLOAT_32 => self.put(&finite(f32::from_bits(bits as u32).into())?),
-            FLOAT_64 => self.put(&finite(f64::from_bits(bits))?),
-            _ => return Err(Error::Unsupported("a simple value other than true, false and null")),
-        }
-        Ok(())
+    fn head(&mut self) -> Result<Header, Error> {
+        Decoder::from(&mut self.rest).pull().map_err(|error| match error {
+            ciborium_ll::Error::Io(_) => Error::Truncated,
+            ciborium_ll::Error::Syntax(_) => Error::Malformed,
+        })
     }
 
-    /// Reads an item's initial byte and argument. `None` means indefinite length.
-    fn head(&mut self) -> Result<(u8, Option<u64>), Error> {
-        let first = self.take(1)?[0];
-        let argument = match first & 0x1f {
-            small @ 0..24 => Some(u64::from(small)),
-            width @ 24..28 => {
-                Some(self.take(1 << (width - 24))?.iter().fold(0, |high, low| (high << 8) | u64::from(*low)))
-            }
-            31 => None,
-            _ => return Err(Error::Malformed),
-        };
-        Ok((first, argument))
-    }
-
-    fn take(&mut self, length: u64) -> Result<&'a [u8], Error> {
-        let parts = usize::try_from(length).ok().and_then(|length| self.rest.split_at_checked(length));
-        let (taken, rest) = parts.ok_or(Error::Truncated)?;
+    fn take(&mut self, length: usize) -> Result<&'a [u8], Error> {
+        let (taken, rest) = self.rest.split_at_checked(length).ok_or(Error::Truncated)?;
         self.rest = rest;
         Ok(taken)
     }
@@ -194,20 +182,4 @@ impl Conversion {
             _ => Ok(self),
         }
     }
-}
-
-fn finite(number: f64) -> Result<f64, Error> {
-    if number.is_finite() { Ok(number) } else { Err(Error::Unsupported("a number that is not finite")) }
-}
-
-/// Decodes a half-precision float: one sign bit, five exponent bits and ten fraction bits (RFC 8949, appendix
-/// D).
-fn half(bits: u16) -> f64 {
-    let (exponent, fraction) = (i32::from((bits >> 10) & 0x1f), f64::from(bits & 0x3ff));
-    let magnitude = match exponent {
-        0 => fraction * 2f64.powi(-24),
-        31 => f64::NAN,
-        _ => (fraction + 1024.0) * 2f64.powi(exponent - 25),
-    };
-    if bits >> 15 == 0 { magnitude } else { -magnitude }
 }

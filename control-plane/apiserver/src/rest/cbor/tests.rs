@@ -69,7 +69,7 @@ fn a_hostile_body_costs_no_more_than_one_in_json() {
     for nested in ["81", "9f", "c6", "a140"] {
         assert_eq!(read(&nested.repeat(100_000)), Err(Error::TooDeep), "{nested}");
     }
-    let many = [vec![0x9f], vec![FALSE; limits::BODY_BYTES_MAX / 4], vec![BREAK]].concat();
+    let many = [vec![0x9f], vec![0xf4; limits::BODY_BYTES_MAX / 4], vec![decode::BREAK]].concat();
     assert_eq!(to_json(&many), Err(Error::TooLarge));
 }
 
