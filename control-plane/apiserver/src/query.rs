@@ -1,6 +1,6 @@
 //! URL query parameters.
 
-pub use api::percent::encode;
+pub use api::percent::{decode, encode};
 
 /// Decoded query parameters, in their original order.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -46,35 +46,6 @@ impl Query {
         let pairs: Vec<String> = self.0.iter().map(|(k, v)| format!("{}={}", encode(k), encode(v))).collect();
         pairs.join("&")
     }
-}
-
-/// Decodes `%xx` escapes, and `+` if `plus_is_space` is set. Invalid UTF-8 becomes replacement characters.
-pub fn decode(text: &str, plus_is_space: bool) -> String {
-    let bytes = text.as_bytes();
-    let mut out = Vec::with_capacity(bytes.len());
-    let mut i = 0;
-    while i < bytes.len() {
-        match bytes[i] {
-            b'%' => match hex_pair(bytes.get(i + 1), bytes.get(i + 2)) {
-                Some(byte) => {
-                    out.push(byte);
-                    i += 3;
-                    continue;
-                }
-                None => out.push(b'%'),
-            },
-            b'+' if plus_is_space => out.push(b' '),
-            byte => out.push(byte),
-        }
-        i += 1;
-    }
-    String::from_utf8_lossy(&out).into_owned()
-}
-
-fn hex_pair(high: Option<&u8>, low: Option<&u8>) -> Option<u8> {
-    let digit = |b: &u8| char::from(*b).to_digit(16);
-    let value = digit(high?)? * 16 + digit(low?)?;
-    u8::try_from(value).ok()
 }
 
 #[cfg(test)]

@@ -3,8 +3,6 @@
 //! The attach/detach controller, node agents and CSI sidecars identify volumes and VolumeAttachments by the
 //! names computed here, so the names must match upstream's `pkg/volume/csi`.
 
-use std::fmt::Write as _;
-
 use k8s_openapi::api::{
     core::v1::{CSIPersistentVolumeSource, Node},
     storage::v1::CSIDriver,
@@ -33,11 +31,7 @@ pub fn attachment_name(driver: &str, handle: &str, node: &str) -> String {
 pub fn digest(parts: &[&str]) -> String {
     let mut hash = Sha256::new();
     parts.iter().for_each(|part| hash.update(part));
-    hash.finalize().iter().fold(String::with_capacity(64), |mut text, byte| {
-        // Writing to a string cannot fail.
-        let _ = write!(text, "{byte:02x}");
-        text
-    })
+    format!("{:x}", hash.finalize())
 }
 
 /// Whether a driver's volumes must be attached before use. Defaults to `true`.

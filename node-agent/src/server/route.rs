@@ -50,7 +50,7 @@ impl Query {
         let pairs = query.unwrap_or("").split('&').filter(|p| !p.is_empty());
         let pair = |p: &str| {
             let (name, value) = p.split_once('=').unwrap_or((p, ""));
-            (decode(name), decode(value))
+            (api::percent::decode(name, true), api::percent::decode(value, true))
         };
         Self(pairs.map(pair).collect())
     }
@@ -69,31 +69,6 @@ impl Query {
     pub fn is_set(&self, names: &[&str]) -> bool {
         names.iter().any(|name| matches!(self.get(name), Some("1" | "true" | "True" | "TRUE" | "t")))
     }
-}
-
-/// Percent-decodes `text`, treating `+` as a space.
-fn decode(text: &str) -> String {
-    let bytes = text.as_bytes();
-    let mut out = Vec::with_capacity(bytes.len());
-    let mut at = 0;
-    while let Some(byte) = bytes.get(at) {
-        let hex = bytes.get(at + 1..at + 3).and_then(|h| std::str::from_utf8(h).ok());
-        match (byte, hex.and_then(|h| u8::from_str_radix(h, 16).ok())) {
-            (b'%', Some(code)) => {
-                out.push(code);
-                at += 3;
-            }
-            (b'+', _) => {
-                out.push(b' ');
-                at += 1;
-            }
-            _ => {
-                out.push(*byte);
-                at += 1;
-            }
-        }
-    }
-    String::from_utf8_lossy(&out).into_owned()
 }
 
 impl Routes {
