@@ -41,6 +41,11 @@ impl Pointer for Value {
     }
 }
 
+/// Returns the items of the array at `pointer`, if there is one.
+pub fn items<'a>(value: &'a Value, pointer: &str) -> std::slice::Iter<'a, Value> {
+    value.at(pointer).and_then(Value::as_array).map(Vec::as_slice).unwrap_or_default().iter()
+}
+
 /// Returns the string at `pointer`, or an empty string.
 pub fn text<'a>(value: &'a Value, pointer: &str) -> &'a str {
     value.at(pointer).and_then(Value::as_str).unwrap_or_default()

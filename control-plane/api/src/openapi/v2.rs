@@ -7,10 +7,8 @@ use super::paths::{
     ALL, Body, Operation, Parameter, ResponseBody, discovery, group_names, operations, successes,
 };
 use super::schema::{Dialect, Schemas};
-use super::v3::{WATCH_EVENT, extend, kind_schema, list_schema};
+use super::v3::{DELETE_OPTIONS, STATUS, extend, kind_schema, response_schema};
 
-const STATUS: &str = "io.k8s.apimachinery.pkg.apis.meta.v1.Status";
-const DELETE_OPTIONS: &str = "io.k8s.apimachinery.pkg.apis.meta.v1.DeleteOptions";
 const PATCH: &str = "io.k8s.apimachinery.pkg.apis.meta.v1.Patch";
 
 /// Generates the document for all resources.
@@ -130,15 +128,7 @@ fn consumes(body: Body) -> &'static [&'static str] {
 }
 
 fn responses(operation: &Operation, resource: &ResourceDoc<'_>, schemas: &mut Schemas) -> Value {
-    let name = match operation.response_body {
-        ResponseBody::Text => None,
-        ResponseBody::Status => Some(STATUS.to_owned()),
-        ResponseBody::Object => kind_schema(operation, resource, schemas),
-        ResponseBody::List => list_schema(operation, resource, schemas),
-        ResponseBody::Events => schemas.add_named(WATCH_EVENT),
-        ResponseBody::Discovery(name) => schemas.add_named(name),
-    };
-    let schema = match name {
+    let schema = match response_schema(operation, resource, schemas) {
         Some(name) => json!({"$ref": Dialect::V2.reference(&name)}),
         None => json!({"type": "string"}),
     };

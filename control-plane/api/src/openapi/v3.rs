@@ -10,11 +10,11 @@ use super::schema::{Dialect, Schemas, gvk_value};
 use crate::GroupVersionKind;
 use crate::schema::Table;
 
-const STATUS: &str = "io.k8s.apimachinery.pkg.apis.meta.v1.Status";
-const DELETE_OPTIONS: &str = "io.k8s.apimachinery.pkg.apis.meta.v1.DeleteOptions";
+pub(super) const STATUS: &str = "io.k8s.apimachinery.pkg.apis.meta.v1.Status";
+pub(super) const DELETE_OPTIONS: &str = "io.k8s.apimachinery.pkg.apis.meta.v1.DeleteOptions";
 
 /// Schema name of watch responses.
-pub(super) const WATCH_EVENT: &str = "io.k8s.apimachinery.pkg.apis.meta.v1.WatchEvent";
+const WATCH_EVENT: &str = "io.k8s.apimachinery.pkg.apis.meta.v1.WatchEvent";
 
 /// Generates the document for one group version. `resources` must list all of its resources.
 pub fn group_document(resources: &[ResourceDoc<'_>]) -> Value {
@@ -121,16 +121,24 @@ fn request_body(operation: &Operation, resource: &ResourceDoc<'_>, schemas: &mut
     Some(json!({"content": content(content_types, &name), "required": required}))
 }
 
-fn responses(operation: &Operation, resource: &ResourceDoc<'_>, schemas: &mut Schemas) -> Value {
-    let name = match operation.response_body {
+/// Returns the schema name of a successful response, or `None` for plain text.
+pub(super) fn response_schema(
+    operation: &Operation,
+    resource: &ResourceDoc<'_>,
+    schemas: &mut Schemas,
+) -> Option<String> {
+    match operation.response_body {
         ResponseBody::Text => None,
         ResponseBody::Status => Some(STATUS.to_owned()),
         ResponseBody::Object => kind_schema(operation, resource, schemas),
         ResponseBody::List => list_schema(operation, resource, schemas),
         ResponseBody::Events => schemas.add_named(WATCH_EVENT),
         ResponseBody::Discovery(name) => schemas.add_named(name),
-    };
-    let content = match name {
+    }
+}
+
+fn responses(operation: &Operation, resource: &ResourceDoc<'_>, schemas: &mut Schemas) -> Value {
+    let content = match response_schema(operation, resource, schemas) {
         Some(name) => content(&["application/json", "application/yaml"], &name),
         None => json!({"*/*": {"schema": {"type": "string"}}}),
     };
@@ -159,11 +167,7 @@ pub(super) fn kind_schema(
 }
 
 /// Returns the list schema for the operation's kind.
-pub(super) fn list_schema(
-    operation: &Operation,
-    resource: &ResourceDoc<'_>,
-    schemas: &mut Schemas,
-) -> Option<String> {
+fn list_schema(operation: &Operation, resource: &ResourceDoc<'_>, schemas: &mut Schemas) -> Option<String> {
     let gvk = &operation.gvk;
     if resource.table.is_custom() {
         let item = schemas.add_kind(resource.table, gvk)?;

@@ -25,6 +25,7 @@ pub use self::{
     cost::{Cost, is_counted, is_limited},
     pod::{Basis, ResourceField, is_native, is_pod_level, pod_total},
 };
+use crate::pointer::{items, text};
 use crate::{GroupResource, Invalid, meta};
 
 /// A write to charge against quotas.
@@ -176,12 +177,4 @@ impl Quota {
     fn covers(&self, cost: &Cost) -> bool {
         self.scopes.iter().all(|scope| scope.covers(&cost.attributes))
     }
-}
-
-fn text<'a>(object: &'a Value, pointer: &str) -> &'a str {
-    object.pointer(pointer).and_then(Value::as_str).unwrap_or("")
-}
-
-fn items<'a>(object: &'a Value, pointer: &str) -> impl Iterator<Item = &'a Value> {
-    object.pointer(pointer).and_then(Value::as_array).into_iter().flatten()
 }

@@ -15,7 +15,7 @@ use serde_json::{Value, json};
 
 use super::{
     Authorizer,
-    rbac::{Role, RoleRef, Rule, has},
+    rbac::{Role, RoleRef, Rule, has, url_matches},
 };
 use crate::{authn::Identity, authn::MASTERS, limits, request::Attributes};
 
@@ -275,7 +275,7 @@ const RESOURCES: Dimension = (|rule| &rule.resources, resource_covers);
 const NAMES: Dimension =
     (|rule| &rule.resource_names, |have, name| have.is_empty() || have.iter().any(|have| have == name));
 const URLS: Dimension =
-    (|rule| &rule.non_resource_urls, |have, url| have.iter().any(|have| path_covers(have, url)));
+    (|rule| &rule.non_resource_urls, |have, url| have.iter().any(|have| url_matches(have, url)));
 
 /// Whether the `owned` rules together allow everything that `wanted` allows, or `None` if `steps` run out.
 fn covers(owned: &[Rule], wanted: &Rule, steps: &mut usize) -> Option<bool> {
@@ -313,10 +313,6 @@ fn candidates(
         }
     }
     Some(sets)
-}
-
-fn path_covers(have: &str, wanted: &str) -> bool {
-    have == "*" || have == wanted || have.strip_suffix('*').is_some_and(|prefix| wanted.starts_with(prefix))
 }
 
 fn resource_covers(have: &[String], wanted: &str) -> bool {

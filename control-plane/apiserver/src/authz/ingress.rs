@@ -3,7 +3,12 @@
 //! The rules mirror the `routes` crate: an Ingress or Gateway of the built-in class must reference the Secret
 //! or ConfigMap, and a cross-namespace reference requires a ReferenceGrant in the target namespace.
 
-use api::{GroupVersionResource, meta::annotation, pointer::text, selector::LabelSelector};
+use api::{
+    GroupVersionResource,
+    meta::annotation,
+    pointer::{items, text},
+    selector::LabelSelector,
+};
 use registry::Registry;
 use serde_json::Value;
 
@@ -173,10 +178,6 @@ impl RequestedObject<'_> {
 
 fn find_by_name<'a>(all: &'a [Value], name: &str) -> Option<&'a Value> {
     all.iter().find(|one| text(one, "/metadata/name") == name)
-}
-
-fn items<'a>(value: &'a Value, pointer: &str) -> std::slice::Iter<'a, Value> {
-    value.pointer(pointer).and_then(Value::as_array).map_or(&[][..], Vec::as_slice).iter()
 }
 
 /// Returns a string field, or the given default if it is missing.

@@ -71,7 +71,7 @@ pub(super) fn has(list: &[String], wanted: &str) -> bool {
     list.iter().any(|item| item == "*" || item == wanted)
 }
 
-fn url_matches(rule: &str, path: &str) -> bool {
+pub(super) fn url_matches(rule: &str, path: &str) -> bool {
     rule == "*" || rule == path || rule.strip_suffix('*').is_some_and(|prefix| path.starts_with(prefix))
 }
 

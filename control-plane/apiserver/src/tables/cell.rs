@@ -1,7 +1,7 @@
 //! Cell formatting functions shared by the tables of several kinds.
 
 use api::pointer::Pointer as _;
-pub use api::pointer::text;
+pub use api::pointer::{items, text};
 use jiff::Timestamp;
 use serde_json::Value;
 
@@ -28,11 +28,6 @@ pub fn flag(value: &Value, pointer: &str) -> bool {
 /// Counts the items as an `i64`.
 pub fn count<T>(items: impl Iterator<Item = T>) -> i64 {
     i64::try_from(items.count()).unwrap_or(i64::MAX)
-}
-
-/// Iterates over the array at a JSON pointer, if any.
-pub fn items<'a>(value: &'a Value, pointer: &str) -> impl DoubleEndedIterator<Item = &'a Value> + use<'a> {
-    value.at(pointer).and_then(Value::as_array).map(Vec::as_slice).unwrap_or_default().iter()
 }
 
 /// Iterates over the object at a JSON pointer, if any.

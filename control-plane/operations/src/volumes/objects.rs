@@ -8,12 +8,11 @@ use client::{
     volume_tasks::{SUPPORTED, VERSION},
     volumes::{self, PROVISIONED_BY, annotation},
 };
-use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim, Pod, Taint};
+use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim, Pod};
 
 pub(super) const HOSTNAME: &str = "kubernetes.io/hostname";
 pub(super) const HOUR: i64 = 3600;
 pub(super) const DAY: i64 = 24 * HOUR;
-const OUT_OF_SERVICE: &str = "node.kubernetes.io/out-of-service";
 
 /// Returns the names of `volume` and of the local volumes that share pods with it, directly or through other
 /// volumes. Their pods can only run if all of them are on one node.
@@ -84,10 +83,6 @@ pub(super) fn node_of(pod: &Pod) -> Option<&str> {
     pod.spec.as_ref()?.node_name.as_deref().filter(|name| !name.is_empty())
 }
 
-pub(super) fn is_out_of_service(node: &Node) -> bool {
-    taints_of(node).any(|taint| taint.key == OUT_OF_SERVICE)
-}
-
 /// Whether the node can run VolumeTasks now.
 pub(super) fn is_available(node: &Node) -> bool {
     let hostname = node.metadata.labels.as_ref().and_then(|labels| labels.get(HOSTNAME));
@@ -95,8 +90,4 @@ pub(super) fn is_available(node: &Node) -> bool {
         && hostname == node.metadata.name.as_ref()
         && annotation(&node.metadata, SUPPORTED) == Some(VERSION)
         && local_volumes::directory(node).is_some()
-}
-
-fn taints_of(node: &Node) -> impl Iterator<Item = &Taint> {
-    node.spec.iter().flat_map(|spec| spec.taints.iter().flatten())
 }

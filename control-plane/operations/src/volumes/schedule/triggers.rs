@@ -9,7 +9,7 @@ use client::{
 
 use super::view::{View, Volume};
 use crate::volumes::{
-    objects::{self, DAY},
+    objects::DAY,
     operation,
     resources::{OperationSpec, OperationType, Phase, Trigger, VolumeBackup, VolumeOperation},
 };
@@ -83,7 +83,9 @@ pub(super) fn needs_recovery(view: &View, volume: &Volume) -> bool {
     volume.is_durable()
         && match &volume.node {
             Some(node) if client::nodes::is_ready(node) => is_restored && !volume.is_live(),
-            Some(node) => objects::is_out_of_service(node) && (is_restored || volume.policy.recovers),
+            Some(node) => {
+                client::nodes::has_out_of_service_taint(node) && (is_restored || volume.policy.recovers)
+            }
             // A machine without a Node object may be running, and have the newest data.
             None => false,
         }
