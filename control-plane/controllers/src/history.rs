@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 use crate::{
     claim::{self, Claimant},
     template::{is_same, template_hash},
-    writes::{delete_seen, if_found},
+    writes::if_found,
 };
 
 /// The label on pods and ControllerRevisions that identifies the revision.
@@ -157,7 +157,7 @@ pub(crate) async fn prune(
     let is_live = |r: &Arc<ControllerRevision>| live.contains(hash(r)) || live.contains(refs::name(&**r));
     let idle: Vec<_> = history.older.iter().filter(|r| !is_live(r)).collect();
     for revision in idle.iter().take(idle.len().saturating_sub(limit)) {
-        if_found(delete_seen(client, &***revision).await)?;
+        if_found(client.delete_seen(&***revision).await)?;
     }
     Ok(())
 }

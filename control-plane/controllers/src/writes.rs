@@ -1,15 +1,7 @@
 //! Writes with preconditions on the observed object.
 
-use client::{Client, Error, Object, refs, typed::DeleteParams};
+use client::{Client, Error, Object, refs};
 use serde_json::{Value, json};
-
-/// Deletes an object. Fails with a conflict if another object has taken its name.
-pub(crate) async fn delete_seen<K: Object>(client: &Client, seen: &K) -> Result<(), Error> {
-    client
-        .scoped::<K>(refs::namespace(seen))
-        .delete_with(refs::name(seen), &DeleteParams::of_uid(refs::uid(seen)))
-        .await
-}
 
 /// Merges fields into the status of an object. Fails with a conflict if the object has changed.
 pub(crate) async fn merge_status<K: Object>(client: &Client, seen: &K, status: Value) -> Result<K, Error> {

@@ -185,6 +185,17 @@ impl Client {
         self.scoped(refs::namespace(seen)).merge(refs::name(seen), &patch).await
     }
 
+    /// Deletes an object that was read earlier. Fails with a conflict if another object has taken its name.
+    pub async fn delete_seen<K: Object>(&self, seen: &K) -> Result<(), Error> {
+        self.delete_seen_with(seen, DeleteParams::default()).await
+    }
+
+    /// Like [`Self::delete_seen`], with options.
+    pub async fn delete_seen_with<K: Object>(&self, seen: &K, mut params: DeleteParams) -> Result<(), Error> {
+        params.uid = Some(refs::uid(seen).to_owned());
+        self.scoped::<K>(refs::namespace(seen)).delete_with(refs::name(seen), &params).await
+    }
+
     /// Like [`Self::update_status`], but does not decode the response.
     #[doc(hidden)]
     pub async fn send_status<K: Object>(&self, object: &K) -> Result<(), Error> {

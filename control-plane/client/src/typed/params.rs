@@ -41,7 +41,7 @@ pub enum Propagation {
 #[must_use]
 #[non_exhaustive]
 pub struct DeleteParams {
-    uid: Option<String>,
+    pub(super) uid: Option<String>,
     resource_version: Option<String>,
     propagation: Option<Propagation>,
     grace_seconds: Option<i64>,

@@ -17,11 +17,7 @@ use k8s_openapi::api::core::v1::{ConfigMap, Secret};
 use serde_json::json;
 
 use self::plan::Plan;
-use crate::{
-    Options,
-    catalog::READ,
-    writes::{delete_seen, if_found},
-};
+use crate::{Options, catalog::READ, writes::if_found};
 
 const PUBLIC_NAMESPACE: &str = "kube-public";
 const CLUSTER_INFO: &str = "cluster-info";
@@ -71,7 +67,7 @@ pub(crate) fn start_cleaner(context: &Context, _: &Options) {
         let tokens = [token];
         let plan = Plan::new(&tokens, None, clock::now());
         for token in plan.expired {
-            if_found(delete_seen(&context.client, token).await)?;
+            if_found(context.client.delete_seen(token).await)?;
         }
         Ok(plan.next_expiration.map_or(After::Change, after))
     });

@@ -34,7 +34,7 @@ pub(crate) use self::sign::Authority;
 pub use self::sign::Error as AuthorityError;
 #[cfg(test)]
 pub(crate) use self::sign::tests;
-use crate::{Options, catalog::READ, writes::delete_seen};
+use crate::{Options, catalog::READ};
 
 /// The role of a CSR controller.
 #[derive(Clone, Copy, PartialEq)]
@@ -130,7 +130,7 @@ impl Reconcile for Controller {
         let is_obsolete = obsolete.is_some_and(|at| at < clock::now());
         match (self.role, is_obsolete) {
             (Role::Cleaner, true) => {
-                delete_seen(&self.client, &*object).await?;
+                self.client.delete_seen(&*object).await?;
             }
             (Role::Cleaner, false) => return Ok(obsolete.map_or(After::Change, after)),
             (Role::Approver | Role::Signer, true) => {}

@@ -23,7 +23,7 @@ use k8s_openapi::{
 
 use crate::{
     joining::{CONTROL_PLANE, JOIN_KEY, LEFT_NAMESPACE, NODE_TOKENS, SERVER_TOKENS},
-    writes::{delete_seen, if_found},
+    writes::if_found,
 };
 
 /// Returns the reason to deny an authorized request for a client certificate, or `None` to approve it.
@@ -94,7 +94,7 @@ async fn reserve(client: &Client, node: &Node) -> Result<Option<String>, Error> 
         )));
     }
     let Some(left) = left else { return Ok(None) };
-    if_found(delete_seen(client, &*left).await)?;
+    if_found(client.delete_seen(&*left).await)?;
     Ok(None)
 }
 

@@ -45,7 +45,7 @@ impl Reconcile for Cleaner {
         if let Some(at) = deletion_time(&request, clock::now()) {
             return Ok(after(at));
         }
-        let deletion = DeleteParams::of_uid(client::refs::uid(request));
+        let deletion = DeleteParams::of_uid(request.metadata.uid.as_deref().unwrap_or_default());
         self.client
             .namespaced::<PodCertificateRequest>(&key.namespace)
             .delete_with(&key.name, &deletion)

@@ -12,7 +12,7 @@ use client::{
 use k8s_openapi::api::certificates::v1::ClusterTrustBundle;
 use tokio::sync::watch;
 
-use crate::{ClusterCa, Options, discovery::when_served, writes::delete_seen};
+use crate::{ClusterCa, Options, discovery::when_served};
 
 const SIGNER: &str = "kubernetes.io/kube-apiserver-serving";
 
@@ -81,7 +81,7 @@ impl Reconcile for Publisher {
         }
         for other in self.bundles.list() {
             if refs::name(&*other) != name {
-                delete_seen(&self.client, &*other).await?;
+                self.client.delete_seen(&*other).await?;
             }
         }
         Ok(After::Change)

@@ -1,11 +1,6 @@
 //! Applies a CronJob plan: Jobs, status and events.
 
-use client::{
-    Error, ObjectKey,
-    driver::After,
-    refs,
-    typed::{DeleteParams, Propagation},
-};
+use client::{Error, ObjectKey, driver::After, refs, typed::DeleteParams};
 use k8s_openapi::api::batch::v1::{CronJob, Job};
 
 use super::{
@@ -65,9 +60,7 @@ impl Controller {
     }
 
     async fn delete(&self, cron: &CronJob, job: &Job) -> Result<(), Error> {
-        let deletion = DeleteParams::of_uid(refs::uid(job)).propagation(Propagation::Background);
-        let deleted =
-            self.client.namespaced::<Job>(refs::namespace(job)).delete_with(refs::name(job), &deletion).await;
+        let deleted = self.client.delete_seen_with(job, DeleteParams::background()).await;
         if if_found(deleted)?.is_some() {
             self.recorder.normal(cron, "SuccessfulDelete", format!("Deleted job {}", refs::name(job)));
         }

@@ -18,7 +18,7 @@ use crate::{
     history,
     podcontrol::from_template,
     pods::{number, recheck},
-    writes::{delete_seen, if_found},
+    writes::if_found,
 };
 
 impl Controller {
@@ -66,7 +66,7 @@ impl Controller {
             if_found(self.client.merge_if_unchanged(&**pod, patch).await)?;
         }
         if pods.is_empty() {
-            if_found(delete_seen(&self.client, duplicate).await)?;
+            if_found(self.client.delete_seen(duplicate).await)?;
         }
         Ok(())
     }

@@ -9,10 +9,7 @@ use super::{
     plan::{Action, Plan},
     revision, rolling, status,
 };
-use crate::{
-    podcontrol::error_message,
-    writes::{delete_seen, if_found},
-};
+use crate::{podcontrol::error_message, writes::if_found};
 
 impl Controller {
     pub(super) async fn apply(&self, deployment: &Deployment, plan: Plan) -> Result<After, Error> {
@@ -20,7 +17,7 @@ impl Controller {
             match action {
                 Action::Create(set) => self.create(deployment, set).await?,
                 Action::Change { set, from } => self.change(deployment, set, *from).await?,
-                Action::Delete(set) => if_found(delete_seen(&self.client, &**set).await).map(drop)?,
+                Action::Delete(set) => if_found(self.client.delete_seen(&**set).await).map(drop)?,
                 Action::Revise(revision) => self.set_revision(deployment, *revision).await?,
             }
         }

@@ -21,7 +21,6 @@ use crate::{
     Options,
     catalog::READ,
     pods::{self, Pod},
-    writes::delete_seen,
 };
 
 /// Index of ResourceSlices and ResourceClaims, keyed by `driver/pool`.
@@ -130,7 +129,7 @@ impl Controller {
         let message = "Device Taint manager: deleting due to NoExecute taint";
         let marked = pods::with_disruption_target(pod, "DeletionByDeviceTaintManager", message, clock::now());
         pods::write_state(&self.client, &marked).await?;
-        delete_seen(&self.client, pod).await?;
+        self.client.delete_seen(pod).await?;
         self.recorder.normal(pod, "DeviceTaintManagerEviction", "Marking for deletion");
         Ok(())
     }

@@ -13,7 +13,7 @@ use super::{
 use crate::{
     podcontrol::error_message,
     pods::{Pod, node_name},
-    writes::{delete_seen, if_found},
+    writes::if_found,
 };
 
 impl Controller {
@@ -99,7 +99,7 @@ impl Controller {
             .is_some_and(|endpoints| legacy::is_managed(endpoints) && self.created.lock().contains(key));
         if let Some(endpoints) = known
             && (is_left_over || abandoned.as_deref() == Some(refs::uid(&*endpoints)))
-            && let Err(error) = delete_seen(&self.client, &*endpoints).await
+            && let Err(error) = self.client.delete_seen(&*endpoints).await
             && !error.is_not_found()
             && !error.is_conflict()
         {

@@ -2,12 +2,7 @@
 
 use std::{borrow::Cow, sync::Arc};
 
-use client::{
-    Error, ObjectKey,
-    driver::After,
-    refs,
-    typed::{DeleteParams, Propagation},
-};
+use client::{Error, ObjectKey, driver::After, refs, typed::DeleteParams};
 use futures::future::join_all;
 use k8s_openapi::api::{
     batch::v1::{Job, JobSpec},
@@ -31,11 +26,7 @@ const GENERATED_PREFIX_MAX: usize = 58;
 impl Controller {
     pub(super) async fn apply(&self, job: &Job, mut plan: Plan) -> Result<After, Error> {
         if plan.expire {
-            let deletion = DeleteParams::of_uid(refs::uid(job)).propagation(Propagation::Foreground);
-            self.client
-                .namespaced::<Job>(refs::namespace(job))
-                .delete_with(refs::name(job), &deletion)
-                .await?;
+            self.client.delete_seen_with(job, DeleteParams::foreground()).await?;
             return Ok(After::Change);
         }
         let key = ObjectKey::of(&job.metadata);

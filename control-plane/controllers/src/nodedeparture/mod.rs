@@ -19,7 +19,7 @@ use crate::{
     catalog::READ,
     joining::{JOIN_KEY, LEAVING, LEFT_NAMESPACE},
     limits,
-    writes::{delete_seen, if_found},
+    writes::if_found,
 };
 
 pub(crate) fn permissions() -> Permissions {
@@ -51,7 +51,7 @@ async fn reconcile(node: Arc<Node>, context: Context) -> Result<After, Error> {
     if node.metadata.deletion_timestamp.is_some() {
         return Ok(After::Change);
     }
-    if_found(delete_seen(&context.client, &*node).await)?;
+    if_found(context.client.delete_seen(&*node).await)?;
     Ok(After::Change)
 }
 

@@ -9,7 +9,7 @@ use serde_json::json;
 use super::{Controller, evict, health, health::Liveness, replacement, taints, taints::Eviction};
 use crate::{
     pods::{self, BY_NODE, Pod},
-    writes::{delete_seen, if_found},
+    writes::if_found,
 };
 
 impl Controller {
@@ -69,7 +69,7 @@ impl Controller {
                 return Ok(());
             }
         }
-        match delete_seen(&self.client, &**pod).await {
+        match self.client.delete_seen(&**pod).await {
             Ok(()) => {
                 let message = format!("Marking for deletion Pod {namespace}/{name}");
                 self.recorder.normal(&**pod, "TaintManagerEviction", message);

@@ -20,7 +20,7 @@ use super::plan::{self, Need};
 use crate::{
     claim,
     pods::{self, Pod},
-    writes::{delete_seen, merge_status},
+    writes::merge_status,
 };
 
 /// Requeue delay while waiting for a new claim to appear in the cache. The watch notification usually comes
@@ -169,7 +169,7 @@ impl Reconcile for Release {
             pod.is_some_and(|pod| refs::uid(&*pod) == owner.uid && plan::is_done(&pod))
         });
         if has_ended && remaining.is_empty() && !refs::is_terminating(&*claim) {
-            delete_seen(&self.client, &*claim).await?;
+            self.client.delete_seen(&*claim).await?;
         }
         Ok(after)
     }

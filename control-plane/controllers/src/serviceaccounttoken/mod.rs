@@ -22,7 +22,7 @@ use k8s_openapi::{
 use serde_json::{Value, json};
 use tokio::sync::watch;
 
-use crate::{ClusterCa, Options, catalog::READ, writes::delete_seen};
+use crate::{ClusterCa, Options, catalog::READ};
 
 struct Controller {
     client: Client,
@@ -75,7 +75,7 @@ impl Reconcile for Controller {
         };
         match self.account_uid(&secret).await? {
             Some(uid) => self.fill(&secret, &uid).await?,
-            None => match delete_seen(&self.client, &*secret).await {
+            None => match self.client.delete_seen(&*secret).await {
                 Err(error) if !error.is_not_found() && !error.is_conflict() => return Err(error),
                 Ok(()) | Err(_) => {}
             },

@@ -19,7 +19,7 @@ use crate::{
     history,
     podcontrol::error_message,
     pods::{self, Pod},
-    writes::{delete_seen, if_found},
+    writes::if_found,
 };
 
 impl Controller {
@@ -174,7 +174,7 @@ impl Controller {
     }
 
     async fn delete(&self, set: &StatefulSet, doomed: &Pod) -> Result<(), Error> {
-        if if_found(delete_seen(&self.client, doomed).await)?.is_some() {
+        if if_found(self.client.delete_seen(doomed).await)?.is_some() {
             self.expectations.deleted(&ObjectKey::of(&set.metadata), std::iter::once(doomed));
             let message =
                 format!("Delete Pod {} in StatefulSet {} successful", refs::name(doomed), refs::name(set));

@@ -33,10 +33,7 @@ mod merge;
 mod tests;
 
 use async_trait::async_trait;
-use client::{
-    Client, Context, Object, Permissions, PluginError, refs,
-    typed::{DeleteParams, resource_of},
-};
+use client::{Client, Context, Object, Permissions, PluginError, typed::resource_of};
 use k8s_openapi::api::{
     core::v1::{Namespace, Service},
     discovery::v1::EndpointSlice,
@@ -111,8 +108,5 @@ async fn list<K: Object>(client: &Client, labels: &str) -> Result<Vec<K>, client
 
 /// Deletes an object with a UID precondition, ignoring `NotFound`.
 async fn delete<K: Object>(client: &Client, object: &K) -> Result<(), client::Error> {
-    let deletion = DeleteParams::of_uid(refs::uid(object));
-    crate::ignore_not_found(
-        client.scoped::<K>(refs::namespace(object)).delete_with(refs::name(object), &deletion).await,
-    )
+    crate::ignore_not_found(client.delete_seen(object).await)
 }

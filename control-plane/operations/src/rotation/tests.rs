@@ -87,9 +87,8 @@ async fn scenario() {
     assert_eq!(std::fs::read_to_string(&late.ca).unwrap(), new.ca(), "a new node trusts a retired CA");
     assert!(is_accepted(&crate::http::Client::new(&options.tls().unwrap()).unwrap(), &server).await);
     assert!(!is_accepted(&old_node, &server).await);
-    while admin.namespaced::<ConfigMap>("default").get("kube-root-ca.crt").await.unwrap().data.unwrap()["ca.crt"]
-        != new.ca()
-    {
+    let maps = admin.namespaced::<ConfigMap>("default");
+    while maps.get("kube-root-ca.crt").await.unwrap().data.unwrap()["ca.crt"] != new.ca() {
         tokio::time::sleep(PAUSE).await;
     }
 

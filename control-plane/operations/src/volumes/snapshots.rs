@@ -15,9 +15,7 @@ use client::{
     driver::{After, Reconcile},
     finalizer,
     local_volumes::PROVISIONER,
-    refs,
-    typed::DeleteParams,
-    volumes,
+    refs, volumes,
 };
 use k8s_openapi::{
     ClusterResourceScope, NamespaceResourceScope,
@@ -138,10 +136,7 @@ impl Reconcile for Binder {
                 // Unlike a get, a list distinguishes a missing object from a resource that is not served yet.
                 let all = client.namespaced::<Snapshot>(&key.namespace).list().await?;
                 if all.iter().all(|snapshot| content_name(refs::uid(snapshot)) != refs::name(content)) {
-                    client
-                        .all::<Content>()
-                        .delete_with(refs::name(content), &DeleteParams::of_uid(refs::uid(content)))
-                        .await?;
+                    client.delete_seen(content).await?;
                 }
             }
         }

@@ -52,8 +52,6 @@ pub(super) async fn delete(shared: &Shared, pod: &Pod, force: bool) -> Result<()
     if refs::is_terminating(pod) && !force {
         return Ok(());
     }
-    let deletion = DeleteParams::of_uid(refs::uid(pod)).grace_period(force.then_some(0));
-    tasks::ignore_missing(
-        shared.client.namespaced::<Pod>(refs::namespace(pod)).delete_with(refs::name(pod), &deletion).await,
-    )
+    let deletion = DeleteParams::default().grace_period(force.then_some(0));
+    tasks::ignore_missing(shared.client.delete_seen_with(pod, deletion).await)
 }

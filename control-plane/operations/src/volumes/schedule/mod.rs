@@ -11,7 +11,7 @@ mod view;
 
 use std::{sync::Arc, time::Duration};
 
-use client::{Error, Informer, clock, error::chain, events::EventType, refs, typed::DeleteParams};
+use client::{Error, Informer, clock, error::chain, events::EventType, refs};
 use k8s_openapi::api::{core::v1::PersistentVolume, policy::v1::PodDisruptionBudget};
 use serde_json::json;
 use tokio::{
@@ -129,10 +129,7 @@ impl Schedule {
         let (client, mut new) = (&self.shared.client, old.clone());
         match decision {
             Decision::Delete => {
-                return client
-                    .all::<VolumeOperation>()
-                    .delete_with(refs::name(old), &DeleteParams::of_uid(refs::uid(old)))
-                    .await;
+                return client.delete_seen(old).await;
             }
             Decision::Cancel => {
                 return client.merge_if_unchanged(old, json!({"spec": {"cancel": true}})).await.map(drop);
