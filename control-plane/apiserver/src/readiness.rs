@@ -67,7 +67,7 @@ impl Readiness {
         // These waits cannot fail, because both channels' senders live as long as `self`.
         _ = self.rules_filled.subscribe().wait_for(|filled| *filled >= policy::FILLED).await;
         _ = self.flow_control.is_configured.subscribe().wait_for(|is| *is).await;
-        self.revocations.known().await
+        self.revocations.wait_until_loaded().await
     }
 
     /// Waits until the request may be served, or returns the reason for rejecting it.

@@ -96,7 +96,8 @@ impl Routes {
     /// Authorizes and handles a request.
     pub async fn handle(&self, caller: Option<&Caller>, request: Request<Incoming>) -> Response<Body> {
         let path = request.uri().path().trim_end_matches('/').to_owned();
-        let parts: Vec<String> = path.split('/').skip(1).map(decode).collect();
+        let parts: Vec<String> =
+            path.split('/').skip(1).map(|part| api::percent::decode(part, true)).collect();
         let parts: Vec<&str> = parts.iter().map(String::as_str).collect();
         let is_trusted = match caller {
             Some(caller) => caller.is_allowed() && !caller.is_revoked(&self.revoked).await,

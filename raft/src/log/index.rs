@@ -52,7 +52,7 @@ impl Index {
     }
 
     /// Records the offset of a new entry in the newest segment.
-    pub(super) fn note(&mut self, index: u64, offset: u64) {
+    pub(super) fn record_offset(&mut self, index: u64, offset: u64) {
         let near = self.anchors.back().is_some_and(|anchor| index < anchor.index + ENTRIES_PER_ANCHOR);
         let Some(segment) = self.segments.back() else { return };
         if self.apart || !near {
@@ -128,7 +128,7 @@ mod tests {
             index.add(Segment { number, file: disk.create(Path::new("/f")).unwrap() });
             for entry in 0..100 {
                 let entry = (number - 1) * 100 + entry;
-                index.note(entry, entry * 10);
+                index.record_offset(entry, entry * 10);
             }
         }
         index
@@ -152,7 +152,7 @@ mod tests {
     fn entry_positions_change_after_truncation() {
         let mut index = index(1);
         index.truncate(70);
-        index.note(70, 9999);
+        index.record_offset(70, 9999);
         assert_eq!(place(&index, 69), Some((64, 1, 70)));
         assert_eq!(index.find(71).unwrap().anchor.offset, 9999);
     }

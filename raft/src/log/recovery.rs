@@ -273,7 +273,7 @@ impl Replay {
             let index = sealed.entry.id.index;
             self.entry(sealed)?;
             if std::mem::take(&mut first) {
-                self.index.note(index, record.offset);
+                self.index.record_offset(index, record.offset);
             }
         }
         Ok(())

@@ -98,11 +98,11 @@ impl Metrics {
                 histogram.observe_all(each, *count);
             }
         }
-        self.ranges.more(*ranges);
-        self.txns.more(*txns);
-        self.leases_granted.more(*granted);
-        self.leases_revoked.more(*revoked);
-        self.leases_renewed.more(*renewed);
-        self.leases_expired.more(*expired);
+        self.ranges.inc_by(*ranges);
+        self.txns.inc_by(*txns);
+        self.leases_granted.inc_by(*granted);
+        self.leases_revoked.inc_by(*revoked);
+        self.leases_renewed.inc_by(*renewed);
+        self.leases_expired.inc_by(*expired);
     }
 }

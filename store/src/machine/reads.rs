@@ -52,7 +52,7 @@ impl Machine {
             |permissions| Ok(permissions.read(&range.keys)?),
             || {
                 let (revisions, result) = self.storage.read_within(reach, blocking, run)?;
-                self.metrics.ranges.one();
+                self.metrics.ranges.inc();
                 Ok(RangeResult { revision: Revision(revisions.current), ..result })
             },
         )
@@ -77,7 +77,7 @@ impl Machine {
                     let at = if range.revision.0 > 0 { range.revision.0 } else { revisions.current };
                     Ok((at, scan::page(reader, range, at, RANGE_STREAM_BYTES)?))
                 })?;
-            self.metrics.ranges.one();
+            self.metrics.ranges.inc();
             Ok(RangeResult { revision: Revision(revisions.current), ..result })
         };
         self.read_as(caller, |permissions| Ok(permissions.read(&range.keys)?), read)

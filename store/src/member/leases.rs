@@ -69,7 +69,7 @@ impl<'a> Leases<'a> {
         let machine = self.member.machine();
         let is_alone = self.member.raft().is_whole_group();
         let ttl_s = is_alone.then(|| machine.deadlines().renew(id, Instant::now())).flatten()?;
-        machine.metrics().leases_renewed.one();
+        machine.metrics().leases_renewed.inc();
         Some(ttl_s)
     }
 

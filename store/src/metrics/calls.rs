@@ -48,7 +48,7 @@ impl Method {
 
     /// Records a completed call and its duration.
     pub fn ended(&self, code: Code, took: Duration) {
-        self.handled[i32::from(code).unsigned_abs() as usize % CODES].one();
+        self.handled[i32::from(code).unsigned_abs() as usize % CODES].inc();
         self.handling.observe(took);
     }
 

@@ -25,12 +25,12 @@ pub struct Counter(AtomicU64);
 
 impl Counter {
     /// Increments the counter by one.
-    pub fn one(&self) {
-        self.more(1);
+    pub fn inc(&self) {
+        self.inc_by(1);
     }
 
     /// Increments the counter by `count`.
-    pub fn more(&self, count: u64) {
+    pub fn inc_by(&self, count: u64) {
         self.0.fetch_add(count, Ordering::Relaxed);
     }
 
@@ -133,13 +133,13 @@ impl Metrics {
 
     /// Records a read-only transaction.
     pub fn read(&self, result: &TxnResult) {
-        self.ranges.more(ranges(result));
-        self.txns.more(u64::from(result.results.len() > 1));
+        self.ranges.inc_by(ranges(result));
+        self.txns.inc_by(u64::from(result.results.len() > 1));
     }
 
     /// Records a garbage collection step.
     pub fn record_gc_step(&self, step: &Step, took: Duration) {
-        self.scrubbed_versions.more(step.versions);
+        self.scrubbed_versions.inc_by(step.versions);
         if step.written > 0 {
             let took_ns = u64::try_from(took.as_nanos()).unwrap_or(u64::MAX);
             self.scrubbing_ns.fetch_add(took_ns, Ordering::Relaxed);
@@ -171,9 +171,9 @@ impl Metrics {
                 ChangeKind::Delete => deletes += 1,
             }
         }
-        self.puts.more(puts);
-        self.put_bytes.more(put_bytes);
-        self.deletes.more(deletes);
+        self.puts.inc_by(puts);
+        self.put_bytes.inc_by(put_bytes);
+        self.deletes.inc_by(deletes);
     }
 
     /// Records an applied batch that started at `begin`, and logs a warning if it was slow.
@@ -182,7 +182,7 @@ impl Metrics {
         if took.as_nanos() < u128::from(self.warn_apply_ns.load(Ordering::Relaxed)) {
             return;
         }
-        self.slow_applies.one();
+        self.slow_applies.inc();
         if let Some(left_out) = self.slow_apply_log.pass() {
             let commit_ms = self.commits.recent.within(begin, begin + took).as_millis();
             let took_ms = took.as_millis();

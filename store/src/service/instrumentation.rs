@@ -104,7 +104,7 @@ where
             sent_bytes: AtomicU64::new(0),
             shared: self.shared.clone(),
         });
-        method.started.one();
+        method.started.inc();
         let span = tracing::debug_span!("call", service = method.service, method = method.name);
         let end = CompletionGuard { call: call.clone(), code: None };
         let response =
@@ -240,9 +240,9 @@ impl<B> CountedBody<B> {
         let (MessageStarts { count, longest }, bytes) = (self.messages.feed(data), data.len() as u64);
         match &self.side {
             Side::Request(call, _) => {
-                call.method.received.more(count);
+                call.method.received.inc_by(count);
                 call.received_bytes.fetch_add(bytes, Ordering::Relaxed);
-                call.shared.calls.received_bytes.more(bytes);
+                call.shared.calls.received_bytes.inc_by(bytes);
                 let max = call.shared.message_bytes_max;
                 if longest > max {
                     let words = format!("grpc: received message larger than max ({longest} vs. {max})");
@@ -250,9 +250,9 @@ impl<B> CountedBody<B> {
                 }
             }
             Side::Response(CompletionGuard { call, .. }) => {
-                call.method.sent.more(count);
+                call.method.sent.inc_by(count);
                 call.sent_bytes.fetch_add(bytes, Ordering::Relaxed);
-                call.shared.calls.sent_bytes.more(bytes);
+                call.shared.calls.sent_bytes.inc_by(bytes);
             }
             Side::Uncounted(_) | Side::Unknown => {}
         }

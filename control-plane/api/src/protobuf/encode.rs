@@ -113,7 +113,7 @@ impl Encoder {
 }
 
 /// Returns the prefix and suffix of a list body whose encoded items total `items_bytes`.
-pub fn around_items(
+pub fn list_envelope(
     api_version: &str,
     kind: &str,
     metadata: &serde_json::Value,
@@ -124,7 +124,7 @@ pub fn around_items(
     value(&mut head, &[METADATA], ty).deserialize(metadata)?;
     let mut out = Writer::starting_with(MAGIC);
     type_of_body(&mut out, api_version, kind);
-    out.announce(2, head.len() + items_bytes);
+    out.length_prefix(2, head.len() + items_bytes);
     let mut out = out.finish();
     out.extend_from_slice(&head.finish());
     // Fields 3 and 4: empty content encoding and content type.

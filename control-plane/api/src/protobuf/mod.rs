@@ -28,7 +28,7 @@ mod tests;
 pub mod wire;
 
 pub use decode::{DecodeError, decode};
-pub use encode::{EncodeError, Encoder, around_items, watch_event};
+pub use encode::{EncodeError, Encoder, list_envelope, watch_event};
 pub use items::ItemWriter;
 
 /// Media type for protobuf request and response bodies.

@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 
 use super::wire::{Malformed, Reader, Wire, Writer};
-use super::{DecodeError, EncodeError, Encoder, around_items, decode, watch_event};
+use super::{DecodeError, EncodeError, Encoder, decode, list_envelope, watch_event};
 use crate::GroupVersionKind;
 use crate::schema::{Table, check};
 
@@ -62,7 +62,7 @@ fn a_list_is_a_frame_around_its_items() {
         encoder.item(&mut items, map.to_string().as_bytes()).expect("well typed");
     }
     let metadata = json!({"resourceVersion": "7", "remainingItemCount": 3});
-    let (head, tail) = around_items("v1", "ConfigMapList", &metadata, items.len()).expect("well typed");
+    let (head, tail) = list_envelope("v1", "ConfigMapList", &metadata, items.len()).expect("well typed");
     let list = gvk("v1", "ConfigMapList");
     let back = decode(Table::builtin(), &list, &[&head, items.finish().as_slice(), tail].concat());
     assert_eq!(

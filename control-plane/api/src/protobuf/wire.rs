@@ -45,7 +45,7 @@ impl Writer {
 
     /// Writes a bytes field, even if empty.
     pub fn bytes(&mut self, number: u32, bytes: &[u8]) {
-        self.announce(number, bytes.len());
+        self.length_prefix(number, bytes.len());
         self.out.extend_from_slice(bytes);
     }
 
@@ -131,7 +131,7 @@ impl Writer {
     }
 
     /// Writes the tag and length of a length-delimited field. The caller supplies the payload separately.
-    pub fn announce(&mut self, number: u32, length: usize) {
+    pub fn length_prefix(&mut self, number: u32, length: usize) {
         self.key(number, LENGTH);
         self.varint(length as u64);
     }

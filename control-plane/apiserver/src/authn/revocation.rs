@@ -50,7 +50,7 @@ impl Revocations {
     }
 
     /// Waits until the revocations are loaded. Returns 503 on timeout.
-    pub async fn known(&self) -> Result<(), Status> {
+    pub async fn wait_until_loaded(&self) -> Result<(), Status> {
         let mut changes = self.0.subscribe();
         let read = async { changes.wait_for(is_known).await.is_ok() };
         match tokio::time::timeout(limits::REVOCATIONS_WAIT, read).await {

@@ -238,7 +238,7 @@ async fn in_protobuf(row: &Resource, wanted: Representation, listed: Listed) -> 
     let mut items = Items::encode(encoder, encoding, listed.items).await.map_err(Status::internal)?;
     let length = items.bytes();
     let (head, tail) =
-        protobuf::around_items(&api_version, kind, &metadata, length).map_err(Status::internal)?;
+        protobuf::list_envelope(&api_version, kind, &metadata, length).map_err(Status::internal)?;
     if length <= limits::LIST_FRAME_BYTES {
         let frame = items.next_frame().map_err(Status::internal)?.unwrap_or_default();
         let whole = [head.as_slice(), &frame[..], tail].concat();

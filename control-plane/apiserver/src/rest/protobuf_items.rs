@@ -110,7 +110,7 @@ impl Items {
                 }
                 Source::Metadata(range) => {
                     let mut header = Writer::default();
-                    header.announce((ITEMS_KEY >> 3).into(), range.len());
+                    header.length_prefix((ITEMS_KEY >> 3).into(), range.len());
                     frame.extend_from_slice(&header.finish());
                     json.encoding(CachedEncoding::Protobuf).expect(CACHED).append_to(&mut frame, range);
                 }

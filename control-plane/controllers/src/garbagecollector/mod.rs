@@ -118,7 +118,7 @@ impl Graph {
         // objects would appear to be missing.
         for (resource, cache) in added {
             let (graph, queue) = (self.clone(), queue.clone());
-            cache.subscribe(Box::new(move |old, new| graph.note(&resource, old, new, &queue)));
+            cache.subscribe(Box::new(move |old, new| graph.enqueue_affected(&resource, old, new, &queue)));
         }
     }
 
@@ -134,7 +134,7 @@ impl Graph {
 
     /// Enqueues the objects affected by a change: the object itself if it has owners or is terminating, its
     /// dependents if it is deleted or terminating, and owners that may be waiting for it.
-    fn note(
+    fn enqueue_affected(
         &self,
         resource: &GroupVersionResource,
         old: Option<&ObjectMeta>,

@@ -47,7 +47,7 @@ pub(super) struct Evaluator<'a> {
 type Outcome = Result<Evaluation, String>;
 
 impl Evaluator<'_> {
-    pub(super) async fn judge(&self, metric: &MetricSpec) -> Result<Evaluation, MetricError> {
+    pub(super) async fn evaluate(&self, metric: &MetricSpec) -> Result<Evaluation, MetricError> {
         let refused = |reason, doing: String| move |message| MetricError { reason, doing, message };
         let type_ = metric.type_.clone();
         if let Some(source) = &metric.resource {

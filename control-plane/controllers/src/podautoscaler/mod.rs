@@ -163,7 +163,7 @@ impl Controller {
             Step::Measure => match self.select(key, &size, report) {
                 None => Decision::Unknown,
                 Some(pods) => {
-                    let evaluated = self.judge(&kinds, key, autoscaler, &size, &pods, report).await;
+                    let evaluated = self.evaluate(&kinds, key, autoscaler, &size, &pods, report).await;
                     plan::decide(&autoscaler.spec, size.wanted, evaluated, history, &self.settings, report)
                 }
             },
@@ -228,7 +228,7 @@ impl Controller {
     }
 
     /// Evaluates all of the autoscaler's metrics.
-    async fn judge(
+    async fn evaluate(
         &self,
         kinds: &Discovery,
         key: &ObjectKey,
@@ -257,7 +257,7 @@ impl Controller {
         };
         let mut evaluated = Vec::new();
         for metric in autoscaler.spec.metrics.iter().flatten() {
-            evaluated.push(judge.judge(metric).await);
+            evaluated.push(judge.evaluate(metric).await);
         }
         evaluated
     }

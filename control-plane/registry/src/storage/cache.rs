@@ -99,7 +99,7 @@ pub(crate) struct Subscription {
 
 /// The starting point of a watch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Begin {
+pub(crate) enum WatchStart {
     /// Start with the current objects.
     Present,
     /// Start after this revision.
@@ -197,7 +197,7 @@ impl Cache {
     pub(crate) fn subscribe(
         &self,
         selection: &Selection,
-        begin: Begin,
+        begin: WatchStart,
         reached: i64,
     ) -> Result<Subscription, Status> {
         let mut state = self.state.lock();
@@ -205,8 +205,8 @@ impl Cache {
             return Err(error::replaced());
         }
         let past = match begin {
-            Begin::Present => VecDeque::new(),
-            Begin::After(revision) => match state.history.since(revision, selection) {
+            WatchStart::Present => VecDeque::new(),
+            WatchStart::After(revision) => match state.history.since(revision, selection) {
                 Ok(changes) => changes.filter(|change| selection.event(change).is_some()).cloned().collect(),
                 Err(floor) => return Err(too_old(revision, floor)),
             },
@@ -216,7 +216,7 @@ impl Cache {
         };
         let snapshot = state.snapshot(reached);
         let revision = snapshot.revision;
-        let snapshot = (begin == Begin::Present).then_some(snapshot);
+        let snapshot = (begin == WatchStart::Present).then_some(snapshot);
         Ok(Subscription { snapshot, past, queue, revision })
     }
 

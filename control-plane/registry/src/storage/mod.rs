@@ -34,7 +34,7 @@ mod store;
 pub(crate) mod token;
 mod watchers;
 
-pub(crate) use cache::{Begin, Cache, Subscription, too_old};
+pub(crate) use cache::{Cache, Subscription, WatchStart, too_old};
 pub(crate) use commit::{Commit, Dry, Live, Outcome, TxnExtras};
 pub(crate) use error::{behind, replaced, status as store_status, without_effect};
 pub use freshness::Readiness;

@@ -11,7 +11,7 @@ use super::{Core, convert::is_selected_converted, core::check_scope, list::parse
 use crate::{
     Resource,
     contract::{Encoded, Event, EventKind, WatchOptions, WatchStream},
-    storage::{Begin, Change, Subscription, behind, codec, selection::Selection, too_old},
+    storage::{Change, Subscription, WatchStart, behind, codec, selection::Selection, too_old},
 };
 
 /// See [`crate::Registry::watch`].
@@ -35,10 +35,10 @@ pub(crate) async fn watch(
     }
     core.storage.wait_not_older(&cache, version).await?;
     let begin = match version {
-        Some(revision) if revision > 0 && !options.send_initial_events => Begin::After(revision),
-        _ => Begin::Present,
+        Some(revision) if revision > 0 && !options.send_initial_events => WatchStart::After(revision),
+        _ => WatchStart::Present,
     };
-    if let Begin::After(revision) = begin {
+    if let WatchStart::After(revision) = begin {
         Box::pin(core.storage.backfill(&cache, revision, &selection)).await;
     }
     let converted = is_selected_converted(&row, &selection).then(|| selection.clone());
@@ -51,7 +51,7 @@ pub(crate) async fn watch(
         }
         subscription => subscription?,
     };
-    if let Begin::After(revision) = begin {
+    if let WatchStart::After(revision) = begin {
         let check = withheld::in_replay(core, &row, &cache, &selection, revision, &subscription.past);
         // Clients retry a watch after a 429. After other errors they list again.
         if Box::pin(check).await.map_err(|_| behind())? {

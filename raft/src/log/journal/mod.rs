@@ -151,7 +151,7 @@ impl Journal {
                 together.iter().for_each(|entry| chain = layout::seal_with_length(entry, chain, body));
             });
             self.head.chain = chain;
-            self.index.lock().note(first.id.index, offset);
+            self.index.lock().record_offset(first.id.index, offset);
             rest = others;
         }
     }

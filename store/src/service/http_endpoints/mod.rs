@@ -161,7 +161,7 @@ async fn health(handle: &Handle, calls: &Calls, serializable: bool, excluded: &[
         Ok(()) => (StatusCode::OK, "true", &calls.healthy),
         Err(_) => (StatusCode::SERVICE_UNAVAILABLE, "false", &calls.unhealthy),
     };
-    count.one();
+    count.inc();
     let reason = result.err().unwrap_or_default();
     respond(status, "application/json", json!({ "health": healthy, "reason": reason }).to_string())
 }

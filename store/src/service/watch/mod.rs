@@ -519,7 +519,7 @@ impl Session {
         if let [change] = &revised.changes[..] {
             if entry.matches_change(change) {
                 entry.was_active = true;
-                self.api.handle.machine().metrics().events.one();
+                self.api.handle.machine().metrics().events.inc();
                 let header = || self.api.header(revised.revision).unwrap_or_default();
                 let encoded = revised.encoded(0, |change| single_event(&header(), change)).clone();
                 self.send(EncodedResponse::SingleEvent { watch_id: id, encoded });
@@ -536,7 +536,7 @@ impl Session {
     }
 
     fn send_events(&mut self, id: i64, revision: Revision, events: Vec<Bytes>, fragment: bool) {
-        self.api.handle.machine().metrics().events.more(events.len() as u64);
+        self.api.handle.machine().metrics().events.inc_by(events.len() as u64);
         let whole = pb::WatchResponse { watch_id: id, ..self.response(Some(revision)) };
         if !fragment {
             return self.send(EncodedResponse::with(whole, events));

@@ -33,7 +33,7 @@ use serde_json::json;
 use self::ports::Ports;
 use super::{
     exposed_services,
-    gateway::{Followed, follow},
+    gateway::{GatewayInformers, follow},
     is_exposed, plan,
     pools::Pools,
 };
@@ -57,7 +57,7 @@ struct Controller {
     pods: Informer<Pod>,
     ingresses: Informer<Ingress>,
     classes: Informer<IngressClass>,
-    gateway_api: Followed,
+    gateway_api: GatewayInformers,
     patterns: pattern::Cache,
     has_cloud: bool,
     has_ingress: bool,
@@ -78,7 +78,7 @@ pub(super) fn with_settings(table: Table, map: Option<&Protected<ConfigMap>>) ->
 
 pub(crate) fn permissions() -> Permissions {
     Permissions::new()
-        .and(Followed::permissions())
+        .and(GatewayInformers::permissions())
         .allow(READ, "", &["services", "nodes", "pods"])
         .allow(READ, "networking.k8s.io", &["ingresses", "ingressclasses"])
         .in_namespace(
@@ -102,13 +102,17 @@ pub(crate) fn start(context: &Context, options: &Options) {
         pods: pods::follow(&context.informers),
         ingresses: follow(context, &queue),
         classes: follow(context, &queue),
-        gateway_api: Followed::new(context, &queue),
+        gateway_api: GatewayInformers::new(context, &queue),
         patterns: pattern::Cache::default(),
         has_cloud: options.external_cloud_provider,
         has_ingress: options.built_in_ingress,
         reported: Mutex::default(),
     };
-    fn ring<K: client::Object>(informer: &Informer<K>, queue: &Queue<()>, concerns: fn(&Change<K>) -> bool) {
+    fn enqueue_on<K: client::Object>(
+        informer: &Informer<K>,
+        queue: &Queue<()>,
+        concerns: fn(&Change<K>) -> bool,
+    ) {
         let queue = queue.clone();
         informer.on_change(move |change| {
             if concerns(change) {
@@ -117,15 +121,15 @@ pub(crate) fn start(context: &Context, options: &Options) {
         });
     }
     controller.pods.add_index(HOST_PORT, host_ports);
-    ring(&controller.table, &queue, |_| true);
-    ring(&controller.pools, &queue, |_| true);
-    ring(&controller.services, &queue, |change| {
+    enqueue_on(&controller.table, &queue, |_| true);
+    enqueue_on(&controller.pools, &queue, |_| true);
+    enqueue_on(&controller.services, &queue, |change| {
         [&change.old, &change.new].into_iter().flatten().any(|service| is_exposed(service))
     });
-    ring(&controller.nodes, &queue, |change| {
+    enqueue_on(&controller.nodes, &queue, |change| {
         change.old.as_deref().map(addresses) != change.new.as_deref().map(addresses)
     });
-    ring(&controller.pods, &queue, |change| {
+    enqueue_on(&controller.pods, &queue, |change| {
         let [before, after] =
             [&change.old, &change.new].map(|pod| pod.as_deref().map(host_ports).unwrap_or_default());
         before != after

@@ -14,7 +14,7 @@ use routes::gateway::{
 
 use crate::{bare, catalog::READ, discovery};
 
-pub(crate) struct Followed {
+pub(crate) struct GatewayInformers {
     pub classes: Informer<GatewayClass>,
     pub gateways: Informer<Gateway>,
     listener_sets: Informer<ListenerSet>,
@@ -35,7 +35,7 @@ pub(crate) fn follow<K: Object>(context: &Context, queue: &Queue<()>) -> Informe
     informer
 }
 
-impl Followed {
+impl GatewayInformers {
     pub fn permissions() -> Permissions {
         Permissions::new()
             .allow(

@@ -30,7 +30,7 @@ use routes::{
 };
 use serde_json::{Value, json};
 
-pub(super) use self::informers::{Followed, follow};
+pub(super) use self::informers::{GatewayInformers, follow};
 use self::materials::Materials;
 use super::ingress;
 use crate::{Options, catalog::READ, endpoints::managed};
@@ -38,7 +38,7 @@ use crate::{Options, catalog::READ, endpoints::managed};
 struct Controller {
     client: Client,
     recorder: Recorder,
-    followed: Followed,
+    followed: GatewayInformers,
     services: Informer<Service>,
     slices: Informer<EndpointSlice>,
     nodes: Informer<Node>,
@@ -53,7 +53,7 @@ const ALL: () = ();
 
 pub(crate) fn permissions() -> Permissions {
     Permissions::new()
-        .and(Followed::permissions())
+        .and(GatewayInformers::permissions())
         .allow(READ, "", &["services", "nodes", "secrets", "configmaps"])
         .allow(READ, "discovery.k8s.io", &["endpointslices"])
         .allow(READ, "apiextensions.k8s.io", &["customresourcedefinitions"])
@@ -90,7 +90,7 @@ pub(crate) fn start(context: &Context, _: &Options) {
     let controller = Controller {
         client: context.client.clone(),
         recorder: context.recorder("gateway-controller"),
-        followed: Followed::new(context, &queue),
+        followed: GatewayInformers::new(context, &queue),
         services: follow(context, &queue),
         slices: managed::follow(&context.informers),
         nodes: follow(context, &queue),

@@ -106,7 +106,7 @@ struct State {
 
 impl CompiledCache {
     /// Returns the cached policies, or `None` before the first compilation.
-    pub(crate) fn known(&self) -> Option<Policies> {
+    pub(crate) fn last_compiled(&self) -> Option<Policies> {
         let state = self.0.load();
         state.revisions.map(|_| Arc::clone(&state.policies))
     }

@@ -44,7 +44,7 @@ pub(super) async fn current(request: &Request<'_>, kind: Kind) -> Result<Policie
         Kind::Validating => &compiled.validating,
         Kind::Mutating => &compiled.mutating,
     };
-    let ([policies, bindings], known) = (kind.resources(), configured.known());
+    let ([policies, bindings], known) = (kind.resources(), configured.last_compiled());
     let policies = request.snapshot(GROUP, policies, known.is_none()).await?;
     let bindings = request.snapshot(GROUP, bindings, known.is_none()).await?;
     let (Some(policies), Some(bindings)) = (policies, bindings) else { return Ok(known.unwrap_or_default()) };

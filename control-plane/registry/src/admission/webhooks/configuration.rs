@@ -87,7 +87,7 @@ struct Compiled {
 
 impl CompiledCache {
     /// Returns the cached webhooks, or `None` before the first compilation.
-    pub(crate) fn known(&self) -> Option<Webhooks> {
+    pub(crate) fn last_compiled(&self) -> Option<Webhooks> {
         let compiled = self.0.load();
         (compiled.revision > 0).then(|| Arc::clone(&compiled.webhooks))
     }

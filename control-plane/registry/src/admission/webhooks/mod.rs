@@ -73,7 +73,7 @@ pub(super) async fn current(request: &Request<'_>, phase: Phase) -> Result<Webho
         Phase::Mutating => ("mutatingwebhookconfigurations", &compiled.mutating),
         Phase::Validating => ("validatingwebhookconfigurations", &compiled.validating),
     };
-    let known = configured.known();
+    let known = configured.last_compiled();
     match request.snapshot(GROUP, resource, known.is_none()).await? {
         Some(present) => configured.compile(present.revision(), present.iter()),
         None => Ok(known.unwrap_or_default()),
@@ -142,8 +142,8 @@ impl Mutation {
     }
 
     /// Whether the mutating webhooks need a second round.
-    pub(super) fn again(&mut self) -> bool {
-        self.webhooks.is_some() && self.rounds.again()
+    pub(super) fn begin_second_round(&mut self) -> bool {
+        self.webhooks.is_some() && self.rounds.begin_second_round()
     }
 }
 
@@ -155,7 +155,7 @@ async fn change(
     object: &mut Value,
     recovery_timeout: Duration,
 ) -> Result<bool, Failure> {
-    let versioned = subject.show(resource_index, object).await?;
+    let versioned = subject.convert_objects(resource_index, object).await?;
     let response =
         call::invoke(subject, object, webhook, resource_index, &versioned, Phase::Mutating, recovery_timeout)
             .await?;
@@ -191,7 +191,7 @@ pub(super) async fn validate(request: &Request<'_>, object: &Value) -> Result<()
     for webhook in webhooks.iter() {
         let Some(resource_index) = subject.applies(webhook, object).await? else { continue };
         if let Entry::Vacant(place) = versioned.entry(resource_index) {
-            place.insert(subject.show(resource_index, object).await?);
+            place.insert(subject.convert_objects(resource_index, object).await?);
         }
         concerned.push((webhook, resource_index));
     }
@@ -277,7 +277,7 @@ pub(super) async fn mutate(request: &Request<'_>, object: &mut Value) -> Result<
         None => Mutation::begin(request).await?,
     };
     mutation.round(request, object).await?;
-    if mutation.again() {
+    if mutation.begin_second_round() {
         request.reinvoke();
     }
     *state.lock() = Some(mutation);

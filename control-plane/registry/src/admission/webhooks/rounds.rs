@@ -62,7 +62,7 @@ impl Rounds {
     }
 
     /// Advances to the second round, and returns whether it is needed.
-    pub(crate) fn again(&mut self) -> bool {
+    pub(crate) fn begin_second_round(&mut self) -> bool {
         let again = self.is_changed && !self.is_second;
         self.is_second = true;
         again
@@ -85,12 +85,12 @@ mod tests {
             rounds.record_call(at, *changes, *again);
         }
         rounds.end(&json!(1));
-        if !rounds.again() {
+        if !rounds.begin_second_round() {
             return None;
         }
         rounds.begin(&json!(if changed_between { 2 } else { 1 }));
         let called = (0..webhooks.len()).filter(|at| !rounds.skips(*at)).collect();
-        assert!(!rounds.again(), "there is no third round");
+        assert!(!rounds.begin_second_round(), "there is no third round");
         Some(called)
     }
 

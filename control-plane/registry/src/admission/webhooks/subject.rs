@@ -118,7 +118,7 @@ impl<'a> Subject<'a> {
         named: usize,
         object: &Value,
     ) -> Result<CelVariables, Status> {
-        let versioned = self.show(named, object).await?;
+        let versioned = self.convert_objects(named, object).await?;
         let about = ReviewInput { object: None, old: None, ..self.review_input(named, &versioned) };
         let request = serde_json::to_value(about.request()).map_err(Status::internal)?;
         let namespace = match self.request.namespace() {
@@ -140,7 +140,7 @@ impl<'a> Subject<'a> {
         let request = self.request;
         let found = self.find_match(&webhook.constraints, object).await?;
         let Some(named) = found.filter(|_| !webhook.conditions.is_empty()) else { return Ok(found) };
-        let versioned = self.show(named, object).await?;
+        let versioned = self.convert_objects(named, object).await?;
         // CEL exposes the objects only as `object` and `oldObject`, not inside `request`.
         let about = ReviewInput { object: None, old: None, ..self.review_input(named, &versioned) };
         let variables = Variables {
@@ -155,7 +155,11 @@ impl<'a> Subject<'a> {
     }
 
     /// Converts the new and old objects to the matched version. `object` is null if the request has none.
-    pub(super) async fn show(&self, named: usize, object: &Value) -> Result<VersionedObjects, Status> {
+    pub(super) async fn convert_objects(
+        &self,
+        named: usize,
+        object: &Value,
+    ) -> Result<VersionedObjects, Status> {
         let old = self.request.old_object().unwrap_or(&Value::Null);
         Ok(VersionedObjects { object: self.view(named, object).await?, old: self.view(named, old).await? })
     }

@@ -12,7 +12,7 @@ use super::{
     cross_field, optional, required,
 };
 use crate::strategy::{
-    pod_rules::{container_resource, descending, no_steps_back},
+    pod_rules::{container_resource, descending, no_parent_segments},
     rules::{domain_prefixed_path, kind_name, label_value, one_of, subdomain, text},
 };
 
@@ -72,7 +72,7 @@ pub(super) const TYPES: &[(&str, &[Rule])] = &[
     (
         "core.v1.HostPathVolumeSource",
         &[
-            required("path", |at, v, causes| no_steps_back(at, text(v, ""), causes)),
+            required("path", |at, v, causes| no_parent_segments(at, text(v, ""), causes)),
             optional("type", |at, v, causes| one_of(at, Some(v), &HOST_PATH_TYPES, causes)),
         ],
     ),
@@ -94,7 +94,7 @@ pub(super) const TYPES: &[(&str, &[Rule])] = &[
     ),
     (
         "core.v1.LocalVolumeSource",
-        &[required("path", |at, v, causes| no_steps_back(at, text(v, ""), causes))],
+        &[required("path", |at, v, causes| no_parent_segments(at, text(v, ""), causes))],
     ),
     ("core.v1.NFSVolumeSource", &[required("server", any), required("path", absolute)]),
     ("core.v1.PersistentVolumeClaimTemplate", &[optional("metadata", template_metadata)]),

@@ -6,7 +6,7 @@ use serde_json::Value;
 use super::{
     Pod,
     rules::{self, dns_label, items, quantity, text},
-    volumes::no_steps_back,
+    volumes::no_parent_segments,
 };
 use crate::strategy::NameRule;
 
@@ -126,7 +126,7 @@ fn file_key(path: &str, of: &Value, causes: &mut Vec<Cause>) {
     dns_label(&subpath!(path, ".volumeName"), of.get("volumeName").unwrap_or(&Value::Null), causes);
     match text(of, "/path") {
         "" => causes.push(Cause::required(format!("{path}.path"), "")),
-        target => no_steps_back(&subpath!(path, ".path"), target, causes),
+        target => no_parent_segments(&subpath!(path, ".path"), target, causes),
     }
 }
 

@@ -34,7 +34,7 @@ pub(super) use container::{changed_images, port_name};
 pub(super) use handler::number_or_name;
 pub(super) use placement::{node_selector, tolerations};
 pub(super) use resources::{container_resource, may_overcommit, overhead};
-pub(super) use volumes::{descending, no_steps_back};
+pub(super) use volumes::{descending, no_parent_segments};
 
 /// Pod-wide context for validating the parts of a spec.
 struct Pod<'a> {

@@ -276,11 +276,11 @@ pub(in crate::strategy) fn descending(path: &str, target: &str, causes: &mut Vec
     if target.starts_with('/') {
         causes.push(Cause::invalid(path, &target.into(), "must be a relative path"));
     }
-    no_steps_back(path, target, causes);
+    no_parent_segments(path, target, causes);
 }
 
 /// Validates that a path has no `..` component.
-pub(in crate::strategy) fn no_steps_back(path: &str, target: &str, causes: &mut Vec<Cause>) {
+pub(in crate::strategy) fn no_parent_segments(path: &str, target: &str, causes: &mut Vec<Cause>) {
     if target.split('/').any(|part| part == "..") {
         causes.push(Cause::invalid(path, &target.into(), "must not contain '..'"));
     }
