@@ -136,7 +136,7 @@ containerd() {
 # The root filesystem for tests/e2e/machines/arm64.sh. Its kernel has 16 KiB pages, which x86-64 cannot test.
 arm64_root() {
 	local work=$dir/arm64.part architecture=arm64
-	unpack_debian "$work" '*' base-files busybox-static iproute2 librocksdb9.10 linux-image-arm64-16k nftables tiny-initramfs util-linux &&
+	unpack_debian "$work" '*' base-files busybox-static iproute2 kubectl librocksdb9.10 linux-image-arm64-16k nftables tiny-initramfs util-linux &&
 		(cd "$work/root/usr" && rm -rf share/{doc,man,locale} lib/linux-image-* lib/modules/*/kernel/{sound,drivers/{gpu,media,net/*/}}) &&
 		ln -s librocksdb.so.9.10 "$work/root/usr/lib/aarch64-linux-gnu/librocksdb.so" &&
 		mv "$work/root" "$dir/arm64" && rm -rf "$work"

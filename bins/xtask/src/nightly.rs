@@ -64,7 +64,8 @@ const PARTS: &[(&str, &str, Suite)] = &[
     ("doctests", "", Other(|_| verify::quick("test", "--doc --no-fail-fast"))),
     ("rustdoc", "", Other(verify::rustdoc)),
     ("advisories", "check", Other(verify::advisories)),
-    ("macos", "macos", Other(|_| macos())),
+    ("macos", "macos", Other(|_| run_script("bins/xtask/macos.sh"))),
+    ("arm64", "arm64", Other(|_| run_script("tests/e2e/machines/arm64.sh"))),
     ("external-crate", "", Other(|_| embedder::run().map(|()| true))),
 ];
 
@@ -163,9 +164,10 @@ fn emulated() -> anyhow::Result<bool> {
     Ok(script.env("KONTIKI", quick.join("kontiki")).status().context("running emulated.sh")?.success())
 }
 
-fn macos() -> anyhow::Result<bool> {
-    let mut script = Command::new(source("bins/xtask/macos.sh")?);
-    Ok(script.arg(target_directory()?).status().context("running macos.sh")?.success())
+/// Runs a script whose argument is the target directory.
+fn run_script(path: &str) -> anyhow::Result<bool> {
+    let mut script = Command::new(source(path)?);
+    Ok(script.arg(target_directory()?).status().with_context(|| format!("running {path}"))?.success())
 }
 
 /// Resolves a path relative to the repository.
