@@ -342,6 +342,11 @@ impl View<'_> {
         self.cluster.informer::<K>().find(namespace, name)
     }
 
+    /// Like [`get`](Self::get), for a cluster-scoped object.
+    pub fn by_name<K: Object>(&self, name: &str) -> Option<Arc<K>> {
+        self.get("", name)
+    }
+
     /// All objects of a watched kind. It panics like [`View::get`].
     pub fn list<K: Object>(&self) -> Vec<Arc<K>> {
         self.cluster.informer::<K>().list()

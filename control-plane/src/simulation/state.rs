@@ -20,10 +20,14 @@ impl State {
         self.select(|_| true)
     }
 
-    /// Returns one object. The namespace of a cluster-scoped object is empty. Panics like
-    /// [`list`](Self::list).
+    /// Returns a namespaced object. Panics like [`list`](Self::list).
     pub fn get<K: Object>(&self, namespace: &str, name: &str) -> Option<K> {
         self.select(|object| meta::namespace(object) == namespace && meta::name(object) == name).pop()
+    }
+
+    /// Like [`get`](Self::get), for a cluster-scoped object.
+    pub fn by_name<K: Object>(&self, name: &str) -> Option<K> {
+        self.get("", name)
     }
 
     fn select<K: Object>(&self, is_wanted: impl Fn(&Value) -> bool) -> Vec<K> {
