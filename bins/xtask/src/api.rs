@@ -14,8 +14,11 @@ const SNAPSHOT: &str = "docs/api.txt";
 const CRATES: [&str; 3] = ["kontiki", "kontiki_client", "kontiki_store"];
 
 /// The third-party types in the API that rustdoc has no URL for. An incompatible upgrade of their crates is a
-/// breaking change.
-const FOREIGN: &str = "";
+/// breaking change. `PATH/NAME` allows an ambiguous name in one item only.
+const FOREIGN: &str = "BoxFuture BoxStream Bytes CancellationToken Channel JoinError LabelSelector Layer \
+    LookupSpan Metric NamedService NamespaceResourceScope Node ObjectMeta ObjectReference OwnerReference Pod \
+    Receiver Routes Service SignedDuration Stream Subscriber Taint Timestamp \
+    kontiki_client::grpc::ConnectError/Error";
 
 /// A regular expression that is compiled once.
 macro_rules! regex {
@@ -52,7 +55,8 @@ pub fn run(update: bool) -> anyhow::Result<()> {
     ensure!(leaks.is_empty(), "export these types, hide their users, or add them to FOREIGN:{leaks}");
     let output = if update { snapshot.clone() } else { target.join("api.txt") };
     fs::write(&output, text)?;
-    let diff = std::process::Command::new("diff").args(["-u", "-F^kontiki"]).args([snapshot, output]).status();
+    let diff =
+        std::process::Command::new("diff").args(["-u", "-F^kontiki"]).args([snapshot, output]).status();
     ensure!(diff?.success(), "the public API has changed: if that is intended, run `cargo xtask api`");
     Ok(())
 }
@@ -65,7 +69,9 @@ fn read_module(directory: &Path, module: &str, items: &mut Items) -> anyhow::Res
         let name = line.rsplit([' ', ':']).next().unwrap_or_default();
         items.entry(format!("{module}::{name}")).or_default().push(line);
     }
-    for found in regex!(r#"<dt[^>]*><a class="(\w+)" href="((?:\w+\.)?(\w+)[./][^"]+)""#).captures_iter(&index) {
+    for found in
+        regex!(r#"<dt[^>]*><a class="(\w+)" href="((?:\w+\.)?(\w+)[./][^"]+)""#).captures_iter(&index)
+    {
         let (_, [kind, file, name]) = found.extract();
         let path = format!("{module}::{name}");
         let lines = items.entry(path.clone()).or_default();
@@ -87,7 +93,8 @@ fn declarations(page: &str) -> Vec<String> {
     let definition = definition.map_or("", |found| found.extract::<1>().1[0]);
     let definition = regex!(r"<summary.*?</summary>|\s// [\w ]+|/\*.*?\*/").replace_all(definition, "");
     // Each field, variant and trait method gets its own line.
-    let definition = regex!(r"\n(<span[^>]*></span>)? {4}([^ )}])").replace_all(&definition, "\0$2");
+    let definition = regex!(r"\n(<[^>]*>)* {4}([^ )}])").replace_all(&definition, "\0$2");
+    let definition = definition.replace("\n}", "\0}").replace("</details>", "\0");
     let members = regex!(r#"(?s)<h[34] class="code-header">((?:pub|impl).*?)</h[34]>"#).captures_iter(page);
     let mut members: Vec<_> = members.map(|found| found[1].to_owned()).collect();
     // These marker traits differ between compiler versions, or change with private fields.
@@ -102,7 +109,8 @@ fn declarations(page: &str) -> Vec<String> {
 fn internal_type(html: &str, path: &str, items: &Items) -> Option<String> {
     let public = regex!(r#"<a [^>]*(href="(http|#)|title="\w+ kontiki(_client|_store)?::)[^>]*>\w+</a>"#);
     let text = plain(&public.replace_all(html, "_"));
-    let declared = regex!(r"^(#\[\w+\] ?)?([A-Z]\w*|pub use .*)|(struct|enum|trait|type|const) \w+|\w+ =|::\w+");
+    let declared =
+        regex!(r"^(#\[\w+\] ?)?([A-Z]\w*|pub use .*)|(struct|enum|trait|type|const) \w+|\w+ =|::\w+");
     let (text, own) = (declared.replace_all(&text, ""), path.split("::").next());
     // rustdoc does not know what the other public crates re-export, so only the name can be compared.
     let is_exported = |name: &str| {
@@ -110,13 +118,18 @@ fn internal_type(html: &str, path: &str, items: &Items) -> Option<String> {
         !["Error", "Handle", "Options"].contains(&name) && items.keys().any(matches)
     };
     let mut names = regex!(r"\b[A-Z]\w*[a-z]\w*").find_iter(&text).map(|name| name.as_str());
-    let is_foreign = |name: &str| FOREIGN.split(' ').any(|it| it == name);
-    names.find(|name| *name != "Self" && !is_foreign(name) && !is_exported(name)).map(str::to_owned)
+    let is_foreign =
+        |name: &str| FOREIGN.split(' ').any(|it| it == name || it.split_once('/') == Some((path, name)));
+    names
+        .find(|name| !["Self", "Fut"].contains(name) && !is_foreign(name) && !is_exported(name))
+        .map(str::to_owned)
 }
 
 /// Converts HTML to one line of text.
 fn plain(html: &str) -> String {
-    let text = regex!(r"<[^>]*>|ⓘ").replace_all(&html.replace("<div", " <div"), "").into_owned();
+    let text = regex!(r"<[^>]*>|ⓘ")
+        .replace_all(&html.replace("<div", " <div").replace("</div>", " "), "")
+        .into_owned();
     let text = text.replace("&lt;", "<").replace("&gt;", ">").replace("&#39;", "'").replace("&amp;", "&");
     // The order of these bounds depends on the compiler version.
     let text = text.replace("Sync + Send", "Send + Sync");

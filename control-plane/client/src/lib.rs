@@ -52,6 +52,8 @@
 //!
 //! Items that this documentation omits are internal to Kontiki and can change in any release.
 
+#![doc(html_root_url = "https://docs.rs/kontiki-client/latest")]
+
 k8s_openapi::k8s_if_le_1_36! {
     compile_error!("Kontiki needs the Kubernetes v1.37 types: enable the feature `v1_37` of k8s-openapi instead of an older version");
 }
