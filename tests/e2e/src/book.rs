@@ -94,10 +94,7 @@ fn check(sections: &[Section], script: &str) -> anyhow::Result<bool> {
 mod nightly {
     use std::process::Command;
 
-    use harness::{
-        Need::{Kubectl, Program, Root},
-        missing,
-    };
+    use harness::require;
 
     use crate::{scripts::run, source};
 
@@ -107,9 +104,7 @@ mod nightly {
             $(
                 #[test]
                 fn $test() -> anyhow::Result<()> {
-                    if missing(&[Root, Kubectl, Program("mmdebstrap"), $(Program($program)),*]) {
-                        return Ok(());
-                    }
+                    require!(Root, Kubectl, Program("mmdebstrap") $(, Program($program))*);
                     run(Command::new(source("machines/guides.sh")).arg($page))
                 }
             )*

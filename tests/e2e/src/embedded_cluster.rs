@@ -4,9 +4,9 @@ use std::{collections::BTreeMap, fs, net::IpAddr, path::PathBuf, process::Comman
 
 use anyhow::{Context as _, Result, ensure};
 use harness::{
-    Need, WAIT_TIMEOUT, isolate, missing,
+    WAIT_TIMEOUT, isolate,
     process::{Process, binary, free_ports, output, run, signal},
-    wait_for,
+    require, wait_for,
 };
 use kontiki::{CancellationToken, ControlPlane, Peer, Replicas};
 use operations::join::tokens::Role;
@@ -30,9 +30,7 @@ struct Service {
 
 #[test]
 fn a_replicated_service_keeps_its_data_through_its_life_cycle() -> Result<()> {
-    if missing(&[Need::Root, Need::Kubectl]) {
-        return Ok(());
-    }
+    require!(Root, Kubectl);
     isolate()?;
     let mut service = Service::new()?;
     let steps = [create, kill_leaders, lose_disks, replace_member, upgrade, roll_back_canary, restore];
@@ -146,9 +144,7 @@ fn restore(service: &mut Service) -> Result<()> {
 
 #[test]
 fn servers_join_with_a_token_and_leave() -> Result<()> {
-    if missing(&[Need::Root]) {
-        return Ok(());
-    }
+    require!(Root);
     isolate()?;
     let (dir, runtime) = (tempfile::tempdir()?, tokio::runtime::Runtime::new()?);
     let server = |number: u8| {

@@ -3,7 +3,7 @@
 use std::fs;
 
 use anyhow::ensure;
-use harness::{Cluster, Need, isolate, kontiki, missing, wait_for};
+use harness::{Cluster, isolate, kontiki, require, wait_for};
 use tempfile::TempDir;
 
 use crate::store_faults::space::SmallDisk;
@@ -25,9 +25,7 @@ fn start(size_mib: u64) -> anyhow::Result<(TempDir, SmallDisk, Cluster)> {
 
 #[test]
 fn a_full_disk_rejects_writes_serves_reads_and_recovers() -> anyhow::Result<()> {
-    if missing(&[Need::Root, Need::Kubectl]) {
-        return Ok(());
-    }
+    require!(Root, Kubectl);
     let (_dir, disk, cluster) = start(DISK_MIB)?;
     let kubectl = |arguments: &[&str]| cluster.kubectl(&[&["--request-timeout=10s"], arguments].concat());
     wait_for("writes are taken", || kubectl(&["create", "configmap", "before", "--from-literal=a=b"]))?;
@@ -56,9 +54,7 @@ fn a_full_disk_rejects_writes_serves_reads_and_recovers() -> anyhow::Result<()> 
 
 #[test]
 fn the_reserve_lets_a_server_delete_and_restart_on_a_disk_that_was_filled() -> anyhow::Result<()> {
-    if missing(&[Need::Root, Need::Kubectl]) {
-        return Ok(());
-    }
+    require!(Root, Kubectl);
     let (_dir, disk, cluster) = start(1100)?;
     let kubectl = |arguments: &[&str]| cluster.kubectl(&[&["--request-timeout=10s"], arguments].concat());
     for is_restarted in [false, true] {
@@ -85,9 +81,7 @@ fn the_reserve_lets_a_server_delete_and_restart_on_a_disk_that_was_filled() -> a
 
 #[test]
 fn a_node_starts_on_a_full_disk_and_reports_the_pressure() -> anyhow::Result<()> {
-    if missing(&[Need::Root, Need::Kubectl]) {
-        return Ok(());
-    }
+    require!(Root, Kubectl);
     isolate()?;
     let dir = tempfile::tempdir()?;
     let disk = SmallDisk::mount(&dir.path().join("disk"), DISK_MIB)?;

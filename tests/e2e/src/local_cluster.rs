@@ -3,13 +3,11 @@
 use std::fs;
 
 use anyhow::ensure;
-use harness::{Cluster, Need, missing, process::output, wait_for};
+use harness::{Cluster, process::output, require, wait_for};
 
 #[test]
 fn a_local_cluster_is_diagnosed_and_only_its_own_files_are_deleted() -> anyhow::Result<()> {
-    if missing(&[Need::Root]) {
-        return Ok(());
-    }
+    require!(Root);
     let cluster = Cluster::up(1, 0)?;
     // Check only the output, because the exit status also depends on the speed of this machine's disk.
     let expect = |command: &str, text: &str| -> anyhow::Result<()> {
@@ -35,9 +33,7 @@ fn a_local_cluster_is_diagnosed_and_only_its_own_files_are_deleted() -> anyhow::
 
 #[test]
 fn a_node_without_the_service_proxy_runs_pods() -> anyhow::Result<()> {
-    if missing(&[Need::Root, Need::Kubectl]) {
-        return Ok(());
-    }
+    require!(Root, Kubectl);
     let cluster = Cluster::up_with(1, 1, &["--disable", "service-proxy"])?;
     wait_for("the pod is created", || cluster.kubectl_line("run web --image kontiki-hello:1"))?;
     cluster.kubectl_line("wait --for=condition=Ready --timeout=120s pod/web").map(drop)

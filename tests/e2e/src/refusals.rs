@@ -8,7 +8,7 @@ use std::{
 };
 
 use anyhow::{Context, ensure};
-use harness::{Cluster, Need, isolate, kontiki, missing, process::Process, share, wait_for};
+use harness::{Cluster, isolate, kontiki, process::Process, require, share, wait_for};
 
 /// Runs `kontiki` to completion.
 fn execute(arguments: &[&str]) -> anyhow::Result<Output> {
@@ -86,9 +86,7 @@ fn a_data_directory_has_one_process() -> anyhow::Result<()> {
 
 #[test]
 fn foreign_or_invalid_cluster_data_is_rejected() -> anyhow::Result<()> {
-    if missing(&[Need::Kubectl]) {
-        return Ok(());
-    }
+    require!(Kubectl);
     share(
         &(Cluster::up(1, 0)?, Cluster::up(1, 0)?),
         &[

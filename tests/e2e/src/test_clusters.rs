@@ -11,9 +11,9 @@ use std::{
 use anyhow::{Context as _, ensure};
 use apiserver::pki::{Authority, kubeconfig};
 use harness::{
-    Need, isolate, kontiki, missing,
+    isolate, kontiki,
     process::{Process, free_ports, output},
-    wait_for,
+    require, wait_for,
 };
 use serde_json::Value;
 
@@ -53,9 +53,7 @@ fn check_is_bare(dir: &Path) -> anyhow::Result<()> {
 
 #[test]
 fn envtest_assets_serve_with_its_certificates_and_exit_with_the_runner() -> anyhow::Result<()> {
-    if missing(&[Need::Kubectl]) {
-        return Ok(());
-    }
+    require!(Kubectl);
     isolate()?;
     let directory = tempfile::tempdir()?;
     let dir = directory.path();
@@ -102,9 +100,7 @@ fn envtest_assets_serve_with_its_certificates_and_exit_with_the_runner() -> anyh
 
 #[test]
 fn a_bare_ephemeral_cluster_exits_with_the_runner() -> anyhow::Result<()> {
-    if missing(&[Need::Kubectl]) {
-        return Ok(());
-    }
+    require!(Kubectl);
     isolate()?;
     let dir = tempfile::tempdir()?;
     let flags = "up --ephemeral --kubeconfig config --no-controllers --no-scheduler --disable-admission-plugins ServiceAccount";

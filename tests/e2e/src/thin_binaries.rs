@@ -4,9 +4,9 @@ use std::{fs, net::IpAddr, path::PathBuf, process::Command};
 
 use anyhow::ensure;
 use harness::{
-    Bridge, Need, build_hello, kontiki, missing,
+    Bridge, build_hello, kontiki,
     process::{Process, binary, output},
-    wait_for,
+    require, wait_for,
 };
 use operations::pki::Pki;
 use serde_json::{Value, json};
@@ -19,9 +19,7 @@ const API: &str = "https://192.0.2.250:6443";
 
 #[test]
 fn the_thin_binaries_run_a_deployment() -> anyhow::Result<()> {
-    if missing(&[Need::Root, Need::Kubectl]) {
-        return Ok(());
-    }
+    require!(Root, Kubectl);
     let mut bridge = Bridge::new()?;
     bridge.add(NODE, 1)?;
     let dir = tempfile::Builder::new().prefix("kontiki-test-").tempdir()?;

@@ -3,7 +3,7 @@
 use std::process::Command;
 
 use anyhow::{Result, ensure};
-use harness::{Cluster, Need, missing, process::output, wait_for};
+use harness::{Cluster, process::output, require, wait_for};
 use serde_json::{Value, json};
 
 /// Appends lines to the files `a` and `b`, so that `b` is never ahead of `a` and at most one line behind.
@@ -12,9 +12,7 @@ const WRITER: &str = "trap 'echo stopped >>log; exit' TERM; while :; do echo >>a
 
 #[test]
 fn a_volume_is_backed_up_cloned_moved_and_recovered() -> Result<()> {
-    if missing(&[Need::Root, Need::Kubectl, Need::Program("restic")]) {
-        return Ok(());
-    }
+    require!(Root, Kubectl, Program("restic"));
     let cluster = Cluster::up(1, 2)?;
     let exec = |pod: &str, script: &str| {
         wait_for("the pod runs", || cluster.kubectl(&["exec", pod, "--", "sh", "-c", script]))

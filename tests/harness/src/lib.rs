@@ -8,7 +8,7 @@
 //! | load a store and check its history | [`store_load`], [`check`] |
 //! | load a cluster and check its invariants | [`workloads`] |
 //!
-//! A test that needs root or a tool calls [`missing`] first. Tests poll for conditions with a deadline; see
+//! A test that needs root or a tool calls [`require!`] first. Tests poll for conditions with a deadline; see
 //! [`wait_for`].
 
 pub mod check;

@@ -27,6 +27,16 @@ pub fn peer(path: &str) -> Option<PathBuf> {
     Some(programs.ancestors().nth(2)?.join(path)).filter(|path| path.exists())
 }
 
+/// Skips a test that returns a `Result` unless every [`Need`] is met: `require!(Root, Program("curl"))`.
+#[macro_export]
+macro_rules! require {
+    ($($need:ident $(($name:expr))?),+) => {
+        if $crate::missing(&[$($crate::Need::$need $(($name))?),+]) {
+            return Ok(());
+        }
+    };
+}
+
 /// Reports each unmet prerequisite with [`skip`]. If this returns `true`, the test should return early.
 pub fn missing(needs: &[Need]) -> bool {
     let is_missing = |need: &Need| match need {

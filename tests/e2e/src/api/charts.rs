@@ -1,14 +1,12 @@
 //! Node component metrics, the charts that the server builds from them, and their authorization.
 
 use anyhow::{Context, ensure};
-use harness::{Cluster, Need, missing, wait_for};
+use harness::{Cluster, require, wait_for};
 use serde_json::Value;
 
 #[test]
 fn node_metrics_and_charts_are_served_to_authorized_users() -> anyhow::Result<()> {
-    if missing(&[Need::Root, Need::Kubectl]) {
-        return Ok(());
-    }
+    require!(Root, Kubectl);
     let cluster = Cluster::up(1, 1)?;
     let node = cluster.status()?["agents"][0]["name"].as_str().context("there is no agent")?.to_owned();
     let names = [

@@ -3,7 +3,7 @@
 use std::process::Command;
 
 use anyhow::{Context, ensure};
-use harness::{Cluster, Need, missing, peer, process::output, program, share, wait_for};
+use harness::{Cluster, peer, process::output, program, require, share, wait_for};
 
 use crate::source;
 
@@ -14,27 +14,21 @@ fn run(cluster: &Cluster, command: &mut Command) -> anyhow::Result<String> {
 }
 
 fn python(cluster: &Cluster) -> anyhow::Result<()> {
-    if missing(&[Need::Peer("python")]) {
-        return Ok(());
-    }
+    require!(Peer("python"));
     let packages = peer("python").context("it was there")?;
     run(cluster, Command::new("python3").arg(source("clients/tour.py")).env("PYTHONPATH", packages))?;
     Ok(())
 }
 
 fn javascript(cluster: &Cluster) -> anyhow::Result<()> {
-    if missing(&[Need::Peer("node")]) {
-        return Ok(());
-    }
+    require!(Peer("node"));
     let packages = peer("node/node_modules").context("it was there")?;
     run(cluster, Command::new("node").arg(source("clients/tour.mjs")).env("NODE_PATH", packages))?;
     Ok(())
 }
 
 fn go(cluster: &Cluster) -> anyhow::Result<()> {
-    if missing(&[Need::Peer("go")]) {
-        return Ok(());
-    }
+    require!(Peer("go"));
     let packages = peer("go").context("it was there")?;
     let mut go = Command::new(packages.join("lib/go/bin/go"));
     // Without optimization, client-go compiles in half the time. Later runs use the build cache.
@@ -48,9 +42,7 @@ fn go(cluster: &Cluster) -> anyhow::Result<()> {
 
 #[test]
 fn helm_installs_changes_and_removes_a_chart() -> anyhow::Result<()> {
-    if missing(&[Need::Root, Need::Kubectl, Need::Program("helm")]) {
-        return Ok(());
-    }
+    require!(Root, Kubectl, Program("helm"));
     let (cluster, program) = (&Cluster::up(1, 1)?, program("helm").context("helm is not installed")?);
     let helm = |arguments: &[&str]| {
         run(
@@ -92,9 +84,7 @@ mod nightly {
 
     #[test]
     fn client_libraries_complete_their_tours() -> anyhow::Result<()> {
-        if missing(&[Need::Root, Need::Kubectl]) {
-            return Ok(());
-        }
+        require!(Root, Kubectl);
         share(
             &Cluster::up(1, 1)?,
             &[("the Python client", python), ("the JavaScript client", javascript), ("client-go", go)],

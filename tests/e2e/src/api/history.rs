@@ -3,7 +3,7 @@
 use std::process::Command;
 
 use anyhow::{Context as _, ensure};
-use harness::{Cluster, Need, Shared, missing, share, wait_for};
+use harness::{Cluster, Shared, require, share, wait_for};
 use serde_json::Value;
 
 const DATABASE: &str = include_str!("../../../../examples/database.yaml");
@@ -31,9 +31,7 @@ const TESTS: [Shared<'static, Cluster>; 6] = [
 
 #[test]
 fn changed_and_deleted_objects_can_be_restored() -> anyhow::Result<()> {
-    if missing(&[Need::Root, Need::Kubectl]) {
-        return Ok(());
-    }
+    require!(Root, Kubectl);
     share(&Cluster::up(1, 1)?, &TESTS)
 }
 

@@ -2,7 +2,7 @@
 
 use crate::api::{attacks, past};
 use anyhow::ensure;
-use harness::{Cluster, Need, Shared, missing, share, wait_for};
+use harness::{Cluster, Shared, require, share, wait_for};
 
 const KUBECTL: [Shared<'static, Cluster>; 3] = [
     ("what is there is found", kubectl_finds_everything_where_it_expects_it),
@@ -12,17 +12,13 @@ const KUBECTL: [Shared<'static, Cluster>; 3] = [
 
 #[test]
 fn kubectl_works_and_attacks_are_rejected() -> anyhow::Result<()> {
-    if missing(&[Need::Kubectl]) {
-        return Ok(());
-    }
+    require!(Kubectl);
     share(&Cluster::up(1, 0)?, &[&KUBECTL[..], &past::ON_SERVERS, &attacks::ON_SERVERS].concat())
 }
 
 #[test]
 fn simulated_nodes_run_workloads_and_audit_records_are_logged_on_request() -> anyhow::Result<()> {
-    if missing(&[Need::Kubectl]) {
-        return Ok(());
-    }
+    require!(Kubectl);
     let cluster = Cluster::up_with(1, 0, &["--simulated-nodes", "3"])?;
     workloads_run_on_simulated_nodes(&cluster)?;
     audit_records_are_logged_only_when_enabled(&cluster)

@@ -5,7 +5,7 @@ use std::process::Command;
 
 use crate::api::attacks::pods::IMAGE;
 use anyhow::{Context, ensure};
-use harness::{Cluster, Need, kontiki, missing, wait_for};
+use harness::{Cluster, kontiki, require, wait_for};
 use serde_json::json;
 
 /// Runs `kontiki logs`. Returns whether it succeeded, its stdout and its stderr.
@@ -18,9 +18,7 @@ fn logs(cluster: &Cluster, arguments: &[&str]) -> anyhow::Result<(bool, String, 
 
 #[test]
 fn logs_of_deleted_pods_are_found() -> anyhow::Result<()> {
-    if missing(&[Need::Root, Need::Kubectl]) {
-        return Ok(());
-    }
+    require!(Root, Kubectl);
     let cluster = Cluster::up(1, 2)?;
     let script =
         r"trap 'echo timeout at last; exit' TERM; printf 'ready \033[2J\n'; while :; do sleep 0.1; done";

@@ -7,9 +7,9 @@ use std::{
 
 use anyhow::{Context, ensure};
 use harness::{
-    Cluster, Need, missing,
+    Cluster,
     process::{Signal, signal},
-    wait_for,
+    require, wait_for,
 };
 use serde_json::{Value, json};
 
@@ -22,9 +22,7 @@ fn a_cluster_has_both_families_or_ipv6_alone() -> anyhow::Result<()> {
 }
 
 fn check(cluster_cidr: &str, families: &[&str]) -> anyhow::Result<()> {
-    if missing(&[Need::Root, Need::Kubectl, Need::Ipv6]) {
-        return Ok(());
-    }
+    require!(Root, Kubectl, Ipv6);
     let cluster = Cluster::up_with(1, 2, &["--cluster-cidr", cluster_cidr])?;
     for (name, node) in [("web", "node-1"), ("friend", "node-2"), ("stranger", "node-2")] {
         let container = json!({"name": "c", "image": "docker.io/library/kontiki-hello:1",

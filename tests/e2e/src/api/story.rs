@@ -3,7 +3,7 @@
 
 use crate::api::{attacks, benchmark, registry};
 use anyhow::{Context, ensure};
-use harness::{Cluster, Need, Shared, missing, share, wait_for};
+use harness::{Cluster, Shared, require, share, wait_for};
 use serde_json::Value;
 
 const HELLO: &str = include_str!("../../../../examples/hello.yaml");
@@ -47,9 +47,7 @@ const OWN: [Shared<'static, Cluster>; 4] = [
 
 #[test]
 fn a_node_runs_workloads_and_isolates_them() -> anyhow::Result<()> {
-    if missing(&[Need::Root, Need::Kubectl]) {
-        return Ok(());
-    }
+    require!(Root, Kubectl);
     share(&Cluster::up(1, 1)?, &[&OWN[..], &attacks::ON_NODES].concat())
 }
 
@@ -193,9 +191,7 @@ mod nightly {
     /// Uses a dedicated cluster, because it measures the processes' memory and reads their logs.
     #[test]
     fn no_count_and_no_list_stops_the_cluster() -> anyhow::Result<()> {
-        if missing(&[Need::Root, Need::Kubectl]) {
-            return Ok(());
-        }
+        require!(Root, Kubectl);
         attacks::extremes::no_count_and_no_list_stops_the_cluster(&Cluster::up(1, 1)?)
     }
 }

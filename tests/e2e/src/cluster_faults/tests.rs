@@ -2,15 +2,13 @@
 
 use anyhow::Context;
 use clap::Parser;
-use harness::{Need, missing};
+use harness::require;
 
 use super::{Arguments, run};
 
 #[test]
 fn a_cluster_under_load_keeps_its_invariants_through_faults_and_leaks_nothing() -> anyhow::Result<()> {
-    if missing(&[Need::Root]) {
-        return Ok(());
-    }
+    require!(Root);
     let line = "chaos --faults kill-server,kill-agent,cut-peers,pause-majority --seconds-max 5";
     run(&Arguments::try_parse_from(line.split(' '))?)
         .with_context(|| format!("to repeat it: cargo xtask {line}"))

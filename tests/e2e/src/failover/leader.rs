@@ -3,16 +3,14 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
-use harness::{Cluster, Need, missing, wait_for};
+use harness::{Cluster, require, wait_for};
 use jiff::Timestamp;
 
 const HELLO: &str = include_str!("../../../../examples/hello.yaml");
 
 #[test]
 fn a_killed_leader_stops_no_rollout_and_no_container() -> anyhow::Result<()> {
-    if missing(&[Need::Root, Need::Kubectl]) {
-        return Ok(());
-    }
+    require!(Root, Kubectl);
     let cluster = Cluster::up(3, 2)?;
     cluster.apply(HELLO)?;
     cluster.kubectl(&["-n", "hello", "rollout", "status", "deployment/hello", "--timeout=120s"])?;
@@ -63,9 +61,7 @@ fn a_killed_leader_stops_no_rollout_and_no_container() -> anyhow::Result<()> {
 #[test]
 fn a_paused_server_keeps_its_terms_and_a_killed_one_is_replaced_before_its_lease_expires()
 -> anyhow::Result<()> {
-    if missing(&[Need::Root, Need::Kubectl]) {
-        return Ok(());
-    }
+    require!(Root, Kubectl);
     let cluster = Cluster::up(3, 0)?;
     let before = wait_for("both Leases are held", || {
         LEASES.iter().map(|lease| term(&cluster, lease)).collect::<anyhow::Result<Vec<_>>>()
@@ -92,9 +88,7 @@ fn a_paused_server_keeps_its_terms_and_a_killed_one_is_replaced_before_its_lease
 
 #[test]
 fn a_lone_server_keeps_its_terms_through_a_pause_longer_than_its_leases() -> anyhow::Result<()> {
-    if missing(&[Need::Root, Need::Kubectl]) {
-        return Ok(());
-    }
+    require!(Root, Kubectl);
     let cluster = Cluster::up(1, 0)?;
     let before = wait_for("both Leases are held", || {
         LEASES.iter().map(|lease| term(&cluster, lease)).collect::<anyhow::Result<Vec<_>>>()
@@ -151,9 +145,7 @@ fn expect_controllers_work(cluster: &Cluster, namespace: &str) -> anyhow::Result
 
 #[test]
 fn c7_a_server_without_its_peers_ends_its_watches_and_a_node_leaves_a_frozen_one() -> anyhow::Result<()> {
-    if missing(&[Need::Root, Need::Kubectl]) {
-        return Ok(());
-    }
+    require!(Root, Kubectl);
     let cluster = Cluster::up(3, 1)?;
     let at =
         |server: &str, arguments: &[&str]| cluster.kubectl_at(&format!("kontiki-{server}"), arguments, None);

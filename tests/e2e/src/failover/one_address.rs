@@ -3,7 +3,7 @@
 use std::{net::TcpStream, time::Instant};
 
 use anyhow::{Context, ensure};
-use harness::{Cluster, Need, missing, wait_for};
+use harness::{Cluster, require, wait_for};
 use serde_json::json;
 
 /// Number of test connections. With one of three servers dead, the probability that all of them avoid that
@@ -13,9 +13,7 @@ const CONNECTIONS: usize = 20;
 #[test]
 fn the_kubeconfig_works_whichever_server_is_dead_and_never_leads_to_one_without_a_majority()
 -> anyhow::Result<()> {
-    if missing(&[Need::Kubectl]) {
-        return Ok(());
-    }
+    require!(Kubectl);
     let cluster = Cluster::up(3, 0)?;
     let url = cluster.status()?["url"].as_str().context("no URL")?.to_owned();
     let connect = || TcpStream::connect(url.trim_start_matches("https://"));

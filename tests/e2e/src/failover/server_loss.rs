@@ -4,9 +4,9 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
 use harness::{
-    Cluster, Frozen, Need, missing,
+    Cluster, Frozen,
     process::{Signal, kill, signal},
-    wait_for,
+    require, wait_for,
 };
 
 /// Maximum time for a request to fail without quorum.
@@ -42,9 +42,7 @@ fn count(cluster: &Cluster, context: &str) -> anyhow::Result<usize> {
 
 #[test]
 fn killing_all_servers_at_once_loses_nothing_acknowledged() -> anyhow::Result<()> {
-    if missing(&[Need::Kubectl]) {
-        return Ok(());
-    }
+    require!(Kubectl);
     let cluster = Cluster::up(3, 0)?;
     let created = cluster.kubectl_with(&["create", "-f", "-"], &batch(0..200))?;
     ensure!(created.lines().count() == 200, "{created}");
@@ -62,9 +60,7 @@ fn killing_all_servers_at_once_loses_nothing_acknowledged() -> anyhow::Result<()
 
 #[test]
 fn a_killed_follower_fails_no_write() -> anyhow::Result<()> {
-    if missing(&[Need::Kubectl]) {
-        return Ok(());
-    }
+    require!(Kubectl);
     let cluster = Cluster::up(3, 0)?;
     let all = servers(&cluster)?;
     let (leader, follower) = (&all[0].0, all[1].1);
@@ -81,9 +77,7 @@ fn a_killed_follower_fails_no_write() -> anyhow::Result<()> {
 
 #[test]
 fn a_leader_that_hangs_is_replaced_and_does_no_harm_when_it_wakes() -> anyhow::Result<()> {
-    if missing(&[Need::Kubectl]) {
-        return Ok(());
-    }
+    require!(Kubectl);
     let cluster = Cluster::up(3, 0)?;
     let all = servers(&cluster)?;
     let survivor = all[1].0.as_str();
@@ -111,9 +105,7 @@ fn a_leader_that_hangs_is_replaced_and_does_no_harm_when_it_wakes() -> anyhow::R
 
 #[test]
 fn without_a_majority_a_server_is_not_ready_and_writes_fail_in_time() -> anyhow::Result<()> {
-    if missing(&[Need::Kubectl]) {
-        return Ok(());
-    }
+    require!(Kubectl);
     let cluster = Cluster::up(3, 0)?;
     let all = servers(&cluster)?;
     let alone = all[0].0.as_str();

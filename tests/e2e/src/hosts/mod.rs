@@ -12,7 +12,7 @@ mod nightly {
 use std::{fs, time::Instant};
 
 use anyhow::{Context, ensure};
-use harness::{Need, build_hello, kontiki, missing, wait_for};
+use harness::{build_hello, kontiki, require, wait_for};
 use serde_json::json;
 
 use self::network::{Network, processes_named};
@@ -24,9 +24,7 @@ const IMAGE: &str = "docker.io/library/kontiki-hello:1";
 
 #[test]
 fn machines_join_with_one_line_outlive_any_server_and_leave_with_one_line() -> anyhow::Result<()> {
-    if missing(&[Need::Root, Need::Kubectl]) {
-        return Ok(());
-    }
+    require!(Root, Kubectl);
     let mut network = Network::new(&[SERVERS, NODES].concat())?;
     let story = [
         servers_join,

@@ -3,37 +3,20 @@
 use std::{env, process::Command};
 
 use anyhow::{Context, ensure};
-use harness::{
-    Cluster,
-    Need::{Kubectl, Peer, Program, Root, WireGuard},
-    build_hello, isolate, kontiki, missing, peer,
-    process::output,
-    program, wait_for,
-};
+use harness::{Cluster, build_hello, isolate, kontiki, peer, process::output, program, require, wait_for};
 
 use super::run;
 use crate::source;
 
 #[test]
 fn data_directories_of_all_releases_can_be_opened() -> anyhow::Result<()> {
-    if missing(&[Root, Kubectl]) {
-        return Ok(());
-    }
+    require!(Root, Kubectl);
     run(Command::new(source("release/data-directories.sh")).arg("check"))
 }
 
 #[test]
 fn logs_are_forwarded_to_an_otlp_collector_and_to_opensearch() -> anyhow::Result<()> {
-    if missing(&[
-        Root,
-        Kubectl,
-        Program("jq"),
-        Program("curl"),
-        Program("rotel-agent"),
-        Peer("opensearch/bin"),
-    ]) {
-        return Ok(());
-    }
+    require!(Root, Kubectl, Program("jq"), Program("curl"), Program("rotel-agent"), Peer("opensearch/bin"));
     isolate()?;
     // OpenSearch refuses to run as root, and other users may be unable to enter the target directory.
     let prefix = "/var/log/opensearch-installation";
@@ -47,9 +30,7 @@ fn logs_are_forwarded_to_an_otlp_collector_and_to_opensearch() -> anyhow::Result
 /// Follows the example in docs/multicluster.md.
 #[test]
 fn the_example_cluster_set_fails_over_and_back() -> anyhow::Result<()> {
-    if missing(&[Root, Kubectl, WireGuard]) {
-        return Ok(());
-    }
+    require!(Root, Kubectl, WireGuard);
     isolate()?;
     let temporary = tempfile::tempdir()?;
     let (examples, dir) = (source("../../examples"), temporary.path().join("set"));
@@ -89,25 +70,19 @@ mod lifecycle {
     /// script downloads Debian and then creates its own Linux namespaces.
     #[test]
     fn a_cluster_is_installed_upgraded_repaired_restored_and_removed() -> anyhow::Result<()> {
-        if missing(&[Root, Kubectl, Program("mmdebstrap"), Program("weed")]) {
-            return Ok(());
-        }
+        require!(Root, Kubectl, Program("mmdebstrap"), Program("weed"));
         run(&mut Command::new(source("machines/life.sh")))
     }
 
     #[test]
     fn rebooting_the_servers_in_turn_fails_no_request() -> anyhow::Result<()> {
-        if missing(&[Root, Kubectl, Program("mmdebstrap")]) {
-            return Ok(());
-        }
+        require!(Root, Kubectl, Program("mmdebstrap"));
         run(&mut Command::new(source("machines/reboots.sh")))
     }
 
     #[test]
     fn machines_share_the_cluster_wide_settings() -> anyhow::Result<()> {
-        if missing(&[Root, Kubectl, Program("mmdebstrap")]) {
-            return Ok(());
-        }
+        require!(Root, Kubectl, Program("mmdebstrap"));
         run(&mut Command::new(source("machines/settings.sh")))
     }
 }
@@ -117,9 +92,7 @@ mod disaster_recovery {
 
     #[test]
     fn the_disaster_recovery_page_recovers_from_every_symptom() -> anyhow::Result<()> {
-        if missing(&[Root, Kubectl, Program("mmdebstrap"), Program("cc")]) {
-            return Ok(());
-        }
+        require!(Root, Kubectl, Program("mmdebstrap"), Program("cc"));
         run(Command::new(source("machines/recovery.sh")).env_remove("SEED"))
     }
 }
@@ -129,9 +102,7 @@ mod volume_recovery {
 
     #[test]
     fn postgresql_survives_a_move_and_the_loss_of_one_and_of_all_machines() -> anyhow::Result<()> {
-        if missing(&[Root, Kubectl, Program("mmdebstrap"), Program("weed")]) {
-            return Ok(());
-        }
+        require!(Root, Kubectl, Program("mmdebstrap"), Program("weed"));
         run(&mut Command::new(source("machines/volumes.sh")))
     }
 }
@@ -141,9 +112,7 @@ mod container {
 
     #[test]
     fn the_container_image_runs_a_cluster_that_survives_restarts() -> anyhow::Result<()> {
-        if missing(&[Root, Kubectl, Program("mmdebstrap"), Program("podman")]) {
-            return Ok(());
-        }
+        require!(Root, Kubectl, Program("mmdebstrap"), Program("podman"));
         run(&mut Command::new(source("release/container.sh")))
     }
 }
@@ -153,9 +122,7 @@ mod kubelet {
 
     #[test]
     fn pods_run_as_on_a_kubelet_with_containerd_and_runc() -> anyhow::Result<()> {
-        if missing(&[Root, Program("cc"), Program("kubelet"), Peer("containerd"), Peer("usr/sbin/runc")]) {
-            return Ok(());
-        }
+        require!(Root, Program("cc"), Program("kubelet"), Peer("containerd"), Peer("usr/sbin/runc"));
         run(&mut Command::new(source("differential/run.py")))
     }
 }
@@ -165,9 +132,7 @@ mod controller_manager {
 
     #[test]
     fn controllers_act_as_those_of_kube_controller_manager() -> anyhow::Result<()> {
-        if missing(&[Root, Program("curl"), Program("kube-controller-manager")]) {
-            return Ok(());
-        }
+        require!(Root, Program("curl"), Program("kube-controller-manager"));
         run(&mut Command::new(source("differential/controllers/run.py")))
     }
 }
@@ -178,9 +143,7 @@ mod console {
     /// Saves a screenshot of every view to the directory named by `SHOTS`.
     #[test]
     fn the_console_passes_its_checks_and_its_story_in_a_browser() -> anyhow::Result<()> {
-        if missing(&[Root, Kubectl, Program("chromium"), Program("node"), Program("npm")]) {
-            return Ok(());
-        }
+        require!(Root, Kubectl, Program("chromium"), Program("node"), Program("npm"));
         let mut cluster = Cluster::new(&kontiki()?, &env::temp_dir())?;
         let (web, pages) = (source("../../control-plane/console/web"), cluster.dir().join("pages"));
         // This installs Playwright and the other tools, so it needs the machine's network.
@@ -214,9 +177,7 @@ mod upstream {
     #[test]
     fn the_kubernetes_mixin_rules_have_data_and_alert() -> anyhow::Result<()> {
         const RULES: &str = "kube-prometheus/manifests/kubernetesControlPlane-prometheusRule.yaml";
-        if missing(&[Root, Kubectl, Program("jq"), Program("prometheus"), Peer(RULES)]) {
-            return Ok(());
-        }
+        require!(Root, Kubectl, Program("jq"), Program("prometheus"), Peer(RULES));
         isolate()?;
         run(Command::new(source("monitoring/mixin.sh")).args(peer(RULES)))
     }

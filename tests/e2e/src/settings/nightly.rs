@@ -4,8 +4,8 @@ use std::process::Command;
 
 use anyhow::{Context, ensure};
 use harness::{
-    Need::{Ipv6, Kubectl, Peer, Program, Root, WireGuard},
-    isolate, missing,
+    Need::{Ipv6, Peer, Program, WireGuard},
+    isolate, missing, require,
 };
 
 use super::definitions;
@@ -37,18 +37,14 @@ cases! {
 #[test]
 fn each_component_can_be_disabled_alone() -> anyhow::Result<()> {
     // The package of containerd includes the CNI plugins.
-    if missing(&[Peer("containerd")]) {
-        return Ok(());
-    }
+    require!(Peer("containerd"));
     definitions::components()
         .iter()
         .try_for_each(|name| run("disable", Some(name)).with_context(|| format!("--disable {name}")))
 }
 
 fn run(script: &str, argument: Option<&str>) -> anyhow::Result<()> {
-    if missing(&[Root, Kubectl, Program("curl"), Program("openssl")]) {
-        return Ok(());
-    }
+    require!(Root, Kubectl, Program("curl"), Program("openssl"));
     isolate()?;
     let dir = tempfile::Builder::new().prefix("kontiki-test-").tempdir()?;
     let mut command = Command::new("unshare");

@@ -8,9 +8,9 @@ use std::{collections::BTreeSet, fs, process::Command};
 
 use anyhow::{Context as _, ensure};
 use harness::{
-    Cluster, Need, missing,
+    Cluster,
     process::{Process, run},
-    wait_for,
+    require, wait_for,
 };
 use serde_json::{Value, json};
 
@@ -29,9 +29,7 @@ struct Target {
 
 #[test]
 fn permissions_on_config_maps_and_leases_change_no_trust_route_or_node() -> anyhow::Result<()> {
-    if missing(&[Need::Root, Need::Kubectl]) {
-        return Ok(());
-    }
+    require!(Root, Kubectl);
     let cluster = Cluster::up(1, 1)?;
     let _process = restart_auditing_reads(&cluster)?;
     let targets = wait_for("the components have read their objects", || targets(&cluster))?;

@@ -1,7 +1,7 @@
 //! Runs real third-party software on a two-node cluster. `software/` has a manifest for each.
 
 use anyhow::{Context, ensure};
-use harness::{Cluster, Need, missing, peer, process::output, share, wait_for};
+use harness::{Cluster, peer, process::output, require, share, wait_for};
 use runtime::image::build::{self, Content, Recipe};
 use serde_json::json;
 
@@ -13,9 +13,7 @@ const HELLO: &str = include_str!("../../../../../examples/hello.yaml");
 
 #[test]
 fn real_software_runs() -> anyhow::Result<()> {
-    if missing(&[Need::Root, Need::Kubectl, Need::Peer(DEBIAN)]) {
-        return Ok(());
-    }
+    require!(Root, Kubectl, Peer(DEBIAN));
     let cluster = Cluster::up(1, 2)?;
     import_image(&cluster, &[ARGO_CD, TRAEFIK])?;
     cluster.apply(HELLO)?;
@@ -33,9 +31,7 @@ fn real_software_runs() -> anyhow::Result<()> {
 
 #[test]
 fn kube_proxy_replaces_the_service_proxy() -> anyhow::Result<()> {
-    if missing(&[Need::Root, Need::Kubectl, Need::Peer(DEBIAN), Need::Peer(KUBE_PROXY)]) {
-        return Ok(());
-    }
+    require!(Root, Kubectl, Peer(DEBIAN), Peer(KUBE_PROXY));
     let cluster = Cluster::up_with(1, 2, &["--disable", "service-proxy"])?;
     import_image(&cluster, &[KUBE_PROXY])?;
     cluster.apply(HELLO)?;
@@ -99,9 +95,7 @@ fn exec(cluster: &Cluster, namespace: &str, pod: &str, command: &[&str]) -> anyh
 }
 
 fn traefik(cluster: &Cluster) -> anyhow::Result<()> {
-    if missing(&[Need::Peer(TRAEFIK)]) {
-        return Ok(());
-    }
+    require!(Peer(TRAEFIK));
     cluster.apply(include_str!("../../../software/traefik.yaml"))?;
     roll_out(cluster, "traefik", "deployment/traefik")?;
     wait_for("the site answers at each address that Traefik has published", || {
@@ -147,9 +141,7 @@ fn patroni(cluster: &Cluster) -> anyhow::Result<()> {
 }
 
 fn argo_cd(cluster: &Cluster) -> anyhow::Result<()> {
-    if missing(&[Need::Peer(ARGO_CD)]) {
-        return Ok(());
-    }
+    require!(Peer(ARGO_CD));
     // Argo CD does not depend on the schemas of its own kinds.
     for (kind, plural) in [("Application", "applications"), ("AppProject", "appprojects")] {
         let schema = json!({"type": "object", "x-kubernetes-preserve-unknown-fields": true});

@@ -9,9 +9,9 @@ use std::{
 
 use anyhow::{Context, ensure};
 use harness::{
-    Need, build_hello, kontiki, missing,
+    build_hello, kontiki,
     process::{Signal, signal},
-    wait_for,
+    require, wait_for,
 };
 use serde_json::{Value, json};
 
@@ -45,9 +45,7 @@ struct Request {
 
 #[test]
 fn an_application_outlives_a_cluster_and_the_hub() -> anyhow::Result<()> {
-    if missing(&[Need::Root, Need::Kubectl, Need::WireGuard]) {
-        return Ok(());
-    }
+    require!(Root, Kubectl, WireGuard);
     let network = Network::with_delay(&CLUSTERS, DELAY)?;
     let story = [
         clusters_join,

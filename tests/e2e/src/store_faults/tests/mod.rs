@@ -14,6 +14,16 @@ macro_rules! faults {
     };
 }
 
+/// Skips the test if the argument names a missing requirement.
+macro_rules! skip_if {
+    ($missing:expr) => {
+        if let Some(missing) = $missing {
+            test_support::skip(missing);
+            return Ok(());
+        }
+    };
+}
+
 mod nightly;
 
 faults! {
@@ -32,10 +42,7 @@ fn every_class_is_exercised() {
 }
 
 fn check(fault: Fault) -> anyhow::Result<()> {
-    if let Some(missing) = fault.missing_requirement() {
-        test_support::skip(missing);
-        return Ok(());
-    }
+    skip_if!(fault.missing_requirement());
     let report = isolated(run::run(fault, 1, Reads::Linearizable))?;
     println!("{fault:?}: {report:?}");
     Ok(())
@@ -45,10 +52,7 @@ fn check(fault: Fault) -> anyhow::Result<()> {
 /// may take several seeds, because both of the member's clients can be blocked on writes and never read.
 #[test]
 fn stale_reads_are_noticed() -> anyhow::Result<()> {
-    if let Some(missing) = cluster::missing() {
-        test_support::skip(missing);
-        return Ok(());
-    }
+    skip_if!(cluster::missing());
     for seed in 1..=20 {
         if let Err(error) = isolated(run::run(Fault::CutFollower, seed, Reads::Serializable)) {
             assert!(error.to_string().starts_with("S4"), "{error:#}");

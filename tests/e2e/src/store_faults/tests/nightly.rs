@@ -19,19 +19,13 @@ const LIVES_WITHOUT_POWER: (u32, usize) = (60, 7);
 /// A disk that is full of old revisions recovers without manual repair.
 #[test]
 fn a_compaction_frees_a_full_disk() -> anyhow::Result<()> {
-    if let Some(missing) = cluster::missing() {
-        test_support::skip(missing);
-        return Ok(());
-    }
+    skip_if!(cluster::missing());
     isolated(full::freed_by_compaction(1))
 }
 
 fn check_crashes(left: Durability, (lives, more): (u32, usize)) -> anyhow::Result<()> {
     let power = || (left == Durability::Synced).then(power::missing).flatten();
-    if let Some(missing) = cluster::missing().or_else(power) {
-        test_support::skip(missing);
-        return Ok(());
-    }
+    skip_if!(cluster::missing().or_else(power));
     let ran = isolated(crashes::after_changes(lives, more, left));
     println!("{left:?}: {:?}", ran?);
     Ok(())
@@ -52,18 +46,12 @@ fn a_member_survives_power_loss_during_disk_operations() -> anyhow::Result<()> {
 /// A hanging disk blocks only the requests that read from it.
 #[test]
 fn hanging_reads_do_not_block_other_requests() -> anyhow::Result<()> {
-    if let Some(missing) = cluster::missing() {
-        test_support::skip(missing);
-        return Ok(());
-    }
+    skip_if!(cluster::missing());
     isolated(reads::check_hanging_reads())
 }
 
 fn check_locks(fault: Fault, guards: Guards) -> anyhow::Result<()> {
-    if let Some(missing) = cluster::missing() {
-        test_support::skip(missing);
-        return Ok(());
-    }
+    skip_if!(cluster::missing());
     let seen = isolated(locks::run(fault, 1, guards))?;
     println!("{fault:?}: {seen:?}");
     Ok(())
@@ -81,10 +69,7 @@ fn locks_outlive_a_paused_leader() -> anyhow::Result<()> {
 }
 
 fn check_bank(fault: Fault) -> anyhow::Result<()> {
-    if let Some(missing) = cluster::missing() {
-        test_support::skip(missing);
-        return Ok(());
-    }
+    skip_if!(cluster::missing());
     let seen = isolated(bank::run(fault, 1))?;
     println!("{fault:?}: {seen:?}");
     Ok(())
@@ -103,10 +88,7 @@ fn transfers_survive_a_partition() -> anyhow::Result<()> {
 /// Verifies that the lock checker detects unfenced writes from holders whose lease has expired.
 #[test]
 fn writes_without_a_lock_are_noticed() -> anyhow::Result<()> {
-    if let Some(missing) = cluster::missing() {
-        test_support::skip(missing);
-        return Ok(());
-    }
+    skip_if!(cluster::missing());
     let error =
         check_locks(Fault::KillFollower, Guards::Trusted).expect_err("an unfenced write was not detected");
     assert!(format!("{error:#}").contains("was made while"), "{error:#}");
