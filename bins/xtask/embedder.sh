@@ -1,11 +1,11 @@
 #!/usr/bin/env bash
-# Builds and runs tests/embedder as a user would: `embedder.sh DIRECTORY`.
+# Builds and runs tests/embedder as a user would: `embedder.sh TARGET_DIRECTORY`.
 #
 # The crate is built against the output of `cargo package` and the newest compatible dependencies, without our
 # lock file, profiles or Cargo configuration.
 set -euo pipefail
 root=$(realpath "$(dirname "$0")/../..")
-target=$(realpath -m "$1")
+target=$(realpath -m "$1/embedder")
 staging=$target/package/unpacked
 sources=$target/sources
 

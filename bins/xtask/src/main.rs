@@ -6,7 +6,6 @@ mod cargo;
 mod console;
 mod coverage;
 mod docs;
-mod embedder;
 mod fuzz;
 mod machine;
 mod nextest;
@@ -38,8 +37,6 @@ enum Task {
     Coverage(coverage::Options),
     /// Build the book, including reference pages generated from the code. Requires the `kontiki` binary.
     Docs,
-    /// Build and run tests/embedder, a crate outside the workspace that uses only the public API.
-    Embedder,
     /// Send the same random requests to the store and to etcd, and compare the responses: --calls N --seed S.
     Etcd(program::Options),
     /// Inject random faults into real store processes, and check the client histories: --runs N --seed S.
@@ -68,7 +65,6 @@ fn main() -> anyhow::Result<ExitCode> {
         Task::Bench(options) => bench::run(&options),
         Task::Coverage(options) => return coverage::run(&options),
         Task::Docs => docs::run(),
-        Task::Embedder => embedder::run(),
         Task::Etcd(options) => options.run(&program::ETCD),
         Task::Chaos(options) => options.run(&program::CHAOS),
         Task::Faults(options) => options.run(&program::FAULTS),

@@ -8,9 +8,9 @@ use anyhow::{Context, ensure};
 use clap::builder::PossibleValuesParser;
 
 use crate::cargo::target_directory;
+use crate::nextest;
 use crate::summary::Summary;
 use crate::verify::{self, Step};
-use crate::{embedder, nextest};
 use Suite::{Other, Seeded, SeededTests, Tests};
 
 /// Command-line options of the `nightly` task.
@@ -66,7 +66,7 @@ const PARTS: &[(&str, &str, Suite)] = &[
     ("advisories", "check", Other(verify::advisories)),
     ("macos", "macos", Other(|_| run_script("bins/xtask/macos.sh"))),
     ("arm64", "arm64", Other(|_| run_script("tests/e2e/machines/arm64.sh"))),
-    ("external-crate", "", Other(|_| embedder::run().map(|()| true))),
+    ("external-crate", "", Other(|_| run_script("bins/xtask/embedder.sh"))),
 ];
 
 const SIMULATIONS: &[&str] = &[
