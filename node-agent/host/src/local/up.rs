@@ -405,11 +405,7 @@ fn start_agent(
         .iter()
         .map(|server| format!("https://{}", SocketAddr::new(address, server.api_port)))
         .collect();
-    options.ca = keys.join("ca.crt");
-    options.client_certificate = keys.join("client.crt");
-    options.client_key = keys.join("client.key");
-    options.server_certificate = keys.join("server.crt");
-    options.server_key = keys.join("server.key");
+    options.use_pki_dir(&keys);
     options.network_namespace = agent.namespace.as_ref().map(|name| Path::new("/run/netns").join(name));
     options.image_dirs = vec![layout.images()];
     options.private_registry = Some(layout.registries());
