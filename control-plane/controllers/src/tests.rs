@@ -120,21 +120,20 @@ impl Cluster {
 
     /// Waits until the test namespace has no object of this kind.
     async fn all_gone<K: client::Object>(&self) {
-        let are_gone =
-            async |c: &Self| c.client.scoped::<K>("ns").list().await.unwrap().is_empty().then_some(());
+        let are_gone = async |c: &Self| c.api::<K>().list().await.unwrap().is_empty().then_some(());
         self.wait(&format!("every {} to go", K::kind(&())), are_gone).await;
     }
 
     async fn deployment(&self) -> Deployment {
-        self.client.namespaced::<Deployment>("ns").get("web").await.unwrap()
+        self.api::<Deployment>().get("web").await.unwrap()
     }
 
     async fn patch(&self, patch: Value) {
-        self.client.namespaced::<Deployment>("ns").merge("web", &patch).await.unwrap();
+        self.api::<Deployment>().merge("web", &patch).await.unwrap();
     }
 
     async fn pods(&self) -> Vec<Pod> {
-        self.client.namespaced::<Pod>("ns").list().await.unwrap()
+        self.api::<Pod>().list().await.unwrap()
     }
 
     /// Waits until this image has rolled out, by the criteria of `kubectl rollout status`.
@@ -169,7 +168,7 @@ impl Cluster {
     }
 
     async fn messages(&self, reason: &str) -> Vec<String> {
-        let events = self.client.namespaced::<Event>("ns").list().await.unwrap();
+        let events = self.api::<Event>().list().await.unwrap();
         let mut events: Vec<_> = events.into_iter().filter(|e| e.reason.as_deref() == Some(reason)).collect();
         events.sort_by_key(|e| client::refs::revision(&e.metadata));
         events.into_iter().filter_map(|e| e.message).collect()

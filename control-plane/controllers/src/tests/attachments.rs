@@ -56,7 +56,7 @@ impl Cluster {
 
     async fn end_pod(&self, name: &str) {
         let now = DeleteParams::default().grace_period(0);
-        self.client.namespaced::<Pod>("ns").delete_with(name, &now).await.unwrap();
+        self.api::<Pod>().delete_with(name, &now).await.unwrap();
     }
 }
 

@@ -137,10 +137,10 @@ fn observed(status: &Value) -> Vec<Value> {
 
 /// Patches the spec of `ns/x`, and waits for `conditions` conditions that all report the new generation.
 async fn change<K: client::Object + WithStatus>(cluster: &Cluster, spec: Value, conditions: usize) {
-    let before = cluster.client.scoped::<K>("ns").get("x").await.unwrap().metadata().generation.unwrap();
-    cluster.client.scoped::<K>("ns").merge("x", &json!({"spec": spec})).await.unwrap();
+    let before = cluster.api::<K>().get("x").await.unwrap().metadata().generation.unwrap();
+    cluster.api::<K>().merge("x", &json!({"spec": spec})).await.unwrap();
     let is_seen = async |c: &Cluster| {
-        let object = c.client.scoped::<K>("ns").get("x").await.unwrap();
+        let object = c.api::<K>().get("x").await.unwrap();
         (observed(object.status()) == vec![json!(before + 1); conditions]).then_some(())
     };
     cluster.wait(&format!("generation {} of the {}", before + 1, K::kind(&())), is_seen).await;

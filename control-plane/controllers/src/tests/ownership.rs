@@ -286,7 +286,7 @@ impl Cluster {
     }
 
     async fn has_cargo(&self) -> bool {
-        self.client.namespaced::<ConfigMap>("ns").get_opt("cargo").await.unwrap().is_some()
+        self.api::<ConfigMap>().get_opt("cargo").await.unwrap().is_some()
     }
 }
 

@@ -25,7 +25,7 @@ async fn settle() {
 
 /// Returns the UIDs of all objects of a kind, which must belong to `owner`.
 async fn children<K: Object>(cluster: &Cluster, owner: &str) -> Vec<String> {
-    let all = cluster.client.scoped::<K>("ns").list().await.unwrap();
+    let all = cluster.api::<K>().list().await.unwrap();
     assert!(
         !all.is_empty() && all.iter().all(|child| refs::is_controlled_by(child.metadata(), owner)),
         "{all:?}"
@@ -44,7 +44,7 @@ async fn check_recreation<K: Object>() {
     };
     let before = create().await;
     let orphan = DeleteParams::orphan();
-    cluster.client.scoped::<K>("ns").delete_with("db", &orphan).await.unwrap();
+    cluster.api::<K>().delete_with("db", &orphan).await.unwrap();
     cluster.gone::<K>("ns", "db").await;
     assert_eq!(create().await, before);
 }

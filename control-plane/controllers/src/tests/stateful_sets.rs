@@ -111,7 +111,7 @@ impl Cluster {
 
     async fn db_after_a_second(&self) -> StatefulSetStatus {
         tokio::time::sleep(Duration::from_secs(1)).await;
-        self.client.namespaced::<StatefulSet>("ns").get("db").await.unwrap().status.unwrap()
+        self.api::<StatefulSet>().get("db").await.unwrap().status.unwrap()
     }
 }
 

@@ -29,7 +29,7 @@ impl Cluster {
     /// Simulates the scheduler selecting a node for the claim.
     async fn select_node(&self, claim: &str) {
         let selected = json!({"metadata": {"annotations": {"volume.kubernetes.io/selected-node": "n1"}}});
-        self.client.namespaced::<PersistentVolumeClaim>("ns").merge(claim, &selected).await.unwrap();
+        self.api::<PersistentVolumeClaim>().merge(claim, &selected).await.unwrap();
     }
 
     async fn bound_volume(&self, claim: &str) -> PersistentVolume {

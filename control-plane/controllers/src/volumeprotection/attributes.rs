@@ -1,12 +1,12 @@
 //! Protects VolumeAttributesClasses that volumes or claims reference.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, sync::Arc};
 
-use async_trait::async_trait;
 use client::{
-    Client, Context, Error, Informer, ObjectKey, Permissions,
-    driver::{After, Reconcile},
+    Context, Error, ObjectKey, Permissions,
+    driver::After,
     informer::{Cached, Change},
+    refs,
 };
 use k8s_openapi::api::{
     core::v1::{PersistentVolume, PersistentVolumeClaim},
@@ -17,13 +17,6 @@ use crate::{Options, catalog::READ};
 
 const FINALIZER: &str = "kubernetes.io/vac-protection";
 
-struct Controller {
-    client: Client,
-    classes: Informer<VolumeAttributesClass>,
-    claims: Informer<PersistentVolumeClaim>,
-    volumes: Informer<PersistentVolume>,
-}
-
 pub(crate) fn permissions() -> Permissions {
     Permissions::new()
         .allow(READ, "storage.k8s.io", &["volumeattributesclasses"])
@@ -32,24 +25,19 @@ pub(crate) fn permissions() -> Permissions {
 }
 
 pub(crate) fn start(context: &Context, _: &Options) {
-    let controller = Controller {
-        client: context.client.clone(),
-        classes: context.informers.get(),
-        claims: context.informers.get(),
-        volumes: context.informers.get(),
-    };
     context
         .controller("vac-protection")
-        .reconciles(&controller.classes)
-        .watches(&controller.claims, |change| released_classes(change, of_claim))
-        .watches(&controller.volumes, |change| released_classes(change, of_volume))
-        .run(controller);
+        .reconciles(&context.informers.get::<VolumeAttributesClass>())
+        .watches(&context.informers.get::<PersistentVolumeClaim>(), |change| {
+            released_classes(change, of_claim)
+        })
+        .watches(&context.informers.get::<PersistentVolume>(), |change| released_classes(change, of_volume))
+        .run_fn(reconcile);
 }
 
 /// Returns the classes that the object no longer references after this change.
 fn released_classes<K: Cached>(change: &Change<K>, named: fn(&K) -> BTreeSet<String>) -> Vec<ObjectKey> {
-    let of =
-        |object: &Option<std::sync::Arc<K>>| object.as_ref().map(|object| named(object)).unwrap_or_default();
+    let of = |object: &Option<Arc<K>>| object.as_ref().map(|object| named(object)).unwrap_or_default();
     of(&change.old).difference(&of(&change.new)).map(|name| ObjectKey::cluster(name)).collect()
 }
 
@@ -70,16 +58,15 @@ fn of_volume(volume: &PersistentVolume) -> BTreeSet<String> {
     name.into_iter().filter(|name| !name.is_empty()).collect()
 }
 
-#[async_trait]
-impl Reconcile for Controller {
-    type Key = ObjectKey;
-
-    async fn reconcile(&self, key: &ObjectKey) -> Result<After, Error> {
-        let Some(class) = self.classes.get(key) else { return Ok(After::Change) };
-        let is_used = || {
-            self.claims.list().iter().any(|claim| of_claim(claim).contains(&key.name))
-                || self.volumes.list().iter().any(|volume| of_volume(volume).contains(&key.name))
-        };
-        super::protect(&self.client, &*class, FINALIZER, async { Ok(is_used()) }).await
-    }
+async fn reconcile(class: Arc<VolumeAttributesClass>, context: Context) -> Result<After, Error> {
+    let (name, informers) = (refs::name(&*class), &context.informers);
+    let is_used = || {
+        informers.get::<PersistentVolumeClaim>().list().iter().any(|claim| of_claim(claim).contains(name))
+            || informers
+                .get::<PersistentVolume>()
+                .list()
+                .iter()
+                .any(|volume| of_volume(volume).contains(name))
+    };
+    super::protect(&context.client, &*class, FINALIZER, async { Ok(is_used()) }).await
 }

@@ -1,12 +1,8 @@
 //! Protects PVCs that pods use.
 
-use async_trait::async_trait;
-use client::{
-    Client, Context, Error, Informer, ObjectKey, Permissions,
-    driver::{After, Reconcile},
-    informer::Change,
-    refs,
-};
+use std::sync::Arc;
+
+use client::{Context, Error, ObjectKey, Permissions, driver::After, informer::Change, refs};
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 
 use crate::{
@@ -17,12 +13,6 @@ use crate::{
 
 const FINALIZER: &str = "kubernetes.io/pvc-protection";
 
-struct Controller {
-    client: Client,
-    claims: Informer<PersistentVolumeClaim>,
-    pods: Informer<Pod>,
-}
-
 pub(crate) fn permissions() -> Permissions {
     Permissions::new().allow(READ, "", &["persistentvolumeclaims", "pods"]).allow(
         &["patch"],
@@ -32,17 +22,13 @@ pub(crate) fn permissions() -> Permissions {
 }
 
 pub(crate) fn start(context: &Context, _: &Options) {
-    let controller = Controller {
-        client: context.client.clone(),
-        claims: context.informers.get(),
-        pods: context.informers.get(),
-    };
-    controller.pods.add_index(pods::BY_CLAIM, pods::claims);
+    let pods = context.informers.get::<Pod>();
+    pods.add_index(pods::BY_CLAIM, pods::claims);
     context
         .controller("pvc-protection")
-        .reconciles(&controller.claims)
-        .watches(&controller.pods, released_claims)
-        .run(controller);
+        .reconciles(&context.informers.get::<PersistentVolumeClaim>())
+        .watches(&pods, released_claims)
+        .run_fn(reconcile);
 }
 
 /// Returns the PVCs that the pod may have stopped using with this change.
@@ -75,27 +61,20 @@ fn uses(pod: &Pod, claim: &PersistentVolumeClaim) -> bool {
         )
 }
 
-#[async_trait]
-impl Reconcile for Controller {
-    type Key = ObjectKey;
-
-    async fn reconcile(&self, key: &ObjectKey) -> Result<After, Error> {
-        let Some(claim) = self.claims.get(key) else { return Ok(After::Change) };
-        super::protect(&self.client, &*claim, FINALIZER, Box::pin(self.is_used(&claim))).await
-    }
+async fn reconcile(claim: Arc<PersistentVolumeClaim>, context: Context) -> Result<After, Error> {
+    super::protect(&context.client, &*claim, FINALIZER, Box::pin(is_used(&context, &claim))).await
 }
 
-impl Controller {
-    /// Returns whether any pod uses the claim. Confirms a negative result with the server, because the cache
-    /// may not yet show that a pod was scheduled.
-    async fn is_used(&self, claim: &PersistentVolumeClaim) -> Result<bool, Error> {
-        let known = self.pods.by_index(pods::BY_CLAIM, &ObjectKey::of(&claim.metadata).to_string());
-        if known.iter().any(|pod| uses(pod, claim)) {
-            return Ok(true);
-        }
-        let present = self.client.namespaced::<Pod>(refs::namespace(claim)).list().await?;
-        Ok(present.iter().any(|pod| uses(pod, claim)))
+/// Returns whether any pod uses the claim. Confirms a negative result with the server, because the cache
+/// may not yet show that a pod was scheduled.
+async fn is_used(context: &Context, claim: &PersistentVolumeClaim) -> Result<bool, Error> {
+    let known =
+        context.informers.get::<Pod>().by_index(pods::BY_CLAIM, &ObjectKey::of(&claim.metadata).to_string());
+    if known.iter().any(|pod| uses(pod, claim)) {
+        return Ok(true);
     }
+    let present = context.client.namespaced::<Pod>(refs::namespace(claim)).list().await?;
+    Ok(present.iter().any(|pod| uses(pod, claim)))
 }
 
 #[cfg(test)]
