@@ -87,7 +87,7 @@ pub async fn update(call: &Call, request: wire::UpdateRequest) -> Result<Bytes, 
         }
         let options = WriteOptions { audit, ..options };
         let row = handler.registry.catalog().get(&target.scope.resource).cloned();
-        if row.is_some_and(|row| row.strategy.create_on_update()) {
+        if row.is_some_and(|row| row.create_on_update()) {
             upsert::check(&handler.authorizer, &call.requester, &target).await?;
         }
         let body = Guard::new(&handler.authorizer, &call.requester, &target)

@@ -59,7 +59,7 @@ pub async fn update(handler: &Handler, context: &Context, row: &Resource, incomi
         return Err(Status::bad_request(message));
     }
     let authorizer = &handler.authorizer;
-    if row.strategy.create_on_update() {
+    if row.create_on_update() {
         upsert::check(authorizer, &context.requester, &target).await?;
     }
     let value = Guard::new(authorizer, &context.requester, &target).check_update(decoded.value).await?;

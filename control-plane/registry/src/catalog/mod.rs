@@ -6,6 +6,7 @@ pub(crate) mod conversion_review;
 pub(crate) mod converter;
 pub(crate) mod decode;
 mod rows;
+mod update_rules;
 
 use std::{cmp::Reverse, collections::HashMap, sync::Arc};
 

@@ -96,7 +96,7 @@ const fn row(
         since: KubernetesVersion::OLDEST,
     }
 }
-const fn namespaced_row(
+const fn namespaced(
     group: &'static str,
     version: &'static str,
     kind: &'static str,
@@ -137,12 +137,12 @@ const AUTHZ: &str = "authorization.k8s.io";
 
 /// The built-in resources, in discovery priority order.
 pub(super) static ROWS: &[Row] = &[
-    namespaced_row("", "v1", "Binding", "bindings").verbs(CREATE),
+    namespaced("", "v1", "Binding", "bindings").verbs(CREATE),
     cluster("", "v1", "ComponentStatus", "componentstatuses").short(&["cs"]).verbs(READ),
-    namespaced_row("", "v1", "ConfigMap", "configmaps").short(&["cm"]),
-    namespaced_row("", "v1", "Endpoints", "endpoints").short(&["ep"]),
-    namespaced_row("", "v1", "Event", "events").short(&["ev"]),
-    namespaced_row("", "v1", "LimitRange", "limitranges").short(&["limits"]),
+    namespaced("", "v1", "ConfigMap", "configmaps").short(&["cm"]),
+    namespaced("", "v1", "Endpoints", "endpoints").short(&["ep"]),
+    namespaced("", "v1", "Event", "events").short(&["ev"]),
+    namespaced("", "v1", "LimitRange", "limitranges").short(&["limits"]),
     cluster("", "v1", "Namespace", "namespaces")
         .short(&["ns"])
         .verbs(NO_COLLECTION)
@@ -150,9 +150,9 @@ pub(super) static ROWS: &[Row] = &[
     cluster("", "v1", "Node", "nodes")
         .short(&["no"])
         .subs(&[sub("proxy", "v1", "NodeProxyOptions", PROXY), own("status", WRITE)]),
-    namespaced_row("", "v1", "PersistentVolumeClaim", "persistentvolumeclaims").short(&["pvc"]).subs(STATUS),
+    namespaced("", "v1", "PersistentVolumeClaim", "persistentvolumeclaims").short(&["pvc"]).subs(STATUS),
     cluster("", "v1", "PersistentVolume", "persistentvolumes").short(&["pv"]).subs(STATUS),
-    namespaced_row("", "v1", "Pod", "pods").short(&["po"]).all().subs(&[
+    namespaced("", "v1", "Pod", "pods").short(&["po"]).all().subs(&[
         sub("attach", "v1", "PodAttachOptions", CONNECT),
         sub("binding", "v1", "Binding", CREATE),
         own("ephemeralcontainers", WRITE),
@@ -164,71 +164,66 @@ pub(super) static ROWS: &[Row] = &[
         own("resize", WRITE),
         own("status", WRITE),
     ]),
-    namespaced_row("", "v1", "PodTemplate", "podtemplates"),
-    namespaced_row("", "v1", "ReplicationController", "replicationcontrollers")
-        .short(&["rc"])
-        .all()
-        .subs(SCALED),
-    namespaced_row("", "v1", "ResourceQuota", "resourcequotas").short(&["quota"]).subs(STATUS),
-    namespaced_row("", "v1", "Secret", "secrets"),
-    namespaced_row("", "v1", "ServiceAccount", "serviceaccounts").short(&["sa"]).subs(&[sub(
+    namespaced("", "v1", "PodTemplate", "podtemplates"),
+    namespaced("", "v1", "ReplicationController", "replicationcontrollers").short(&["rc"]).all().subs(SCALED),
+    namespaced("", "v1", "ResourceQuota", "resourcequotas").short(&["quota"]).subs(STATUS),
+    namespaced("", "v1", "Secret", "secrets"),
+    namespaced("", "v1", "ServiceAccount", "serviceaccounts").short(&["sa"]).subs(&[sub(
         "token",
         "authentication.k8s.io/v1",
         "TokenRequest",
         CREATE,
     )]),
-    namespaced_row("", "v1", "Service", "services")
+    namespaced("", "v1", "Service", "services")
         .short(&["svc"])
         .all()
         .subs(&[sub("proxy", "v1", "ServiceProxyOptions", PROXY), own("status", WRITE)]),
     cluster("apiregistration.k8s.io", "v1", "APIService", "apiservices")
         .category(&["api-extensions"])
         .subs(STATUS),
-    namespaced_row("apps", "v1", "ControllerRevision", "controllerrevisions"),
-    namespaced_row("apps", "v1", "DaemonSet", "daemonsets").short(&["ds"]).all().subs(STATUS),
-    namespaced_row("apps", "v1", "Deployment", "deployments").short(&["deploy"]).all().subs(SCALED),
-    namespaced_row("apps", "v1", "ReplicaSet", "replicasets").short(&["rs"]).all().subs(SCALED),
-    namespaced_row("apps", "v1", "StatefulSet", "statefulsets").short(&["sts"]).all().subs(SCALED),
-    namespaced_row("events.k8s.io", "v1", "Event", "events").short(&["ev"]).stored_as("", "v1"),
+    namespaced("apps", "v1", "ControllerRevision", "controllerrevisions"),
+    namespaced("apps", "v1", "DaemonSet", "daemonsets").short(&["ds"]).all().subs(STATUS),
+    namespaced("apps", "v1", "Deployment", "deployments").short(&["deploy"]).all().subs(SCALED),
+    namespaced("apps", "v1", "ReplicaSet", "replicasets").short(&["rs"]).all().subs(SCALED),
+    namespaced("apps", "v1", "StatefulSet", "statefulsets").short(&["sts"]).all().subs(SCALED),
+    namespaced("events.k8s.io", "v1", "Event", "events").short(&["ev"]).stored_as("", "v1"),
     cluster("authentication.k8s.io", "v1", "SelfSubjectReview", "selfsubjectreviews").verbs(CREATE),
     cluster("authentication.k8s.io", "v1", "TokenReview", "tokenreviews").verbs(CREATE),
-    namespaced_row(AUTHZ, "v1", "LocalSubjectAccessReview", "localsubjectaccessreviews").verbs(CREATE),
+    namespaced(AUTHZ, "v1", "LocalSubjectAccessReview", "localsubjectaccessreviews").verbs(CREATE),
     cluster(AUTHZ, "v1", "SelfSubjectAccessReview", "selfsubjectaccessreviews").verbs(CREATE),
     cluster(AUTHZ, "v1", "SelfSubjectRulesReview", "selfsubjectrulesreviews").verbs(CREATE),
     cluster(AUTHZ, "v1", "SubjectAccessReview", "subjectaccessreviews").verbs(CREATE),
-    namespaced_row("autoscaling", "v2", "HorizontalPodAutoscaler", "horizontalpodautoscalers")
+    namespaced("autoscaling", "v2", "HorizontalPodAutoscaler", "horizontalpodautoscalers")
         .short(&["hpa"])
         .all()
         .subs(STATUS),
-    namespaced_row("autoscaling", "v1", "HorizontalPodAutoscaler", "horizontalpodautoscalers")
+    namespaced("autoscaling", "v1", "HorizontalPodAutoscaler", "horizontalpodautoscalers")
         .short(&["hpa"])
         .all()
         .subs(STATUS)
         .stored_as("autoscaling", "v2"),
-    namespaced_row("batch", "v1", "CronJob", "cronjobs").short(&["cj"]).all().subs(STATUS),
-    namespaced_row("batch", "v1", "Job", "jobs").all().subs(STATUS),
+    namespaced("batch", "v1", "CronJob", "cronjobs").short(&["cj"]).all().subs(STATUS),
+    namespaced("batch", "v1", "Job", "jobs").all().subs(STATUS),
     cluster("certificates.k8s.io", "v1", "CertificateSigningRequest", "certificatesigningrequests")
         .short(&["csr"])
         .subs(&[own("approval", WRITE), own("status", WRITE)]),
     cluster("certificates.k8s.io", "v1", "ClusterTrustBundle", "clustertrustbundles").since(V1_37),
-    namespaced_row("certificates.k8s.io", "v1", "PodCertificateRequest", "podcertificaterequests")
+    namespaced("certificates.k8s.io", "v1", "PodCertificateRequest", "podcertificaterequests")
         .subs(STATUS)
         .since(V1_37),
-    namespaced_row(NET, "v1", "Ingress", "ingresses").short(&["ing"]).subs(STATUS),
+    namespaced(NET, "v1", "Ingress", "ingresses").short(&["ing"]).subs(STATUS),
     cluster(NET, "v1", "IngressClass", "ingressclasses"),
     cluster(NET, "v1", "IPAddress", "ipaddresses").short(&["ip"]),
-    namespaced_row(NET, "v1", "NetworkPolicy", "networkpolicies").short(&["netpol"]),
+    namespaced(NET, "v1", "NetworkPolicy", "networkpolicies").short(&["netpol"]),
     cluster(NET, "v1", "ServiceCIDR", "servicecidrs").subs(STATUS),
-    namespaced_row("policy", "v1", "PodDisruptionBudget", "poddisruptionbudgets")
-        .short(&["pdb"])
-        .subs(STATUS),
+    namespaced("policy", "v1", "PodDisruptionBudget", "poddisruptionbudgets").short(&["pdb"]).subs(STATUS),
     cluster(RBAC, "v1", "ClusterRoleBinding", "clusterrolebindings"),
     cluster(RBAC, "v1", "ClusterRole", "clusterroles"),
-    namespaced_row(RBAC, "v1", "RoleBinding", "rolebindings"),
-    namespaced_row(RBAC, "v1", "Role", "roles"),
+    namespaced(RBAC, "v1", "RoleBinding", "rolebindings"),
+    namespaced(RBAC, "v1", "Role", "roles"),
     cluster(STORAGE, "v1", "CSIDriver", "csidrivers"),
     cluster(STORAGE, "v1", "CSINode", "csinodes"),
-    namespaced_row(STORAGE, "v1", "CSIStorageCapacity", "csistoragecapacities"),
+    namespaced(STORAGE, "v1", "CSIStorageCapacity", "csistoragecapacities"),
     cluster(STORAGE, "v1", "StorageClass", "storageclasses").short(&["sc"]),
     cluster(STORAGE, "v1", "VolumeAttachment", "volumeattachments").subs(STATUS),
     cluster(STORAGE, "v1", "VolumeAttributesClass", "volumeattributesclasses").short(&["vac"]),
@@ -249,13 +244,13 @@ pub(super) static ROWS: &[Row] = &[
         .category(&["api-extensions"])
         .subs(STATUS),
     cluster("scheduling.k8s.io", "v1", "PriorityClass", "priorityclasses").short(&["pc"]),
-    namespaced_row("coordination.k8s.io", "v1", "Lease", "leases"),
+    namespaced("coordination.k8s.io", "v1", "Lease", "leases"),
     cluster("node.k8s.io", "v1", "RuntimeClass", "runtimeclasses"),
-    namespaced_row("discovery.k8s.io", "v1", "EndpointSlice", "endpointslices"),
+    namespaced("discovery.k8s.io", "v1", "EndpointSlice", "endpointslices"),
     cluster(DRA, "v1", "DeviceClass", "deviceclasses"),
     cluster(DRA, "v1", "DeviceTaintRule", "devicetaintrules").subs(STATUS).since(V1_37),
-    namespaced_row(DRA, "v1", "ResourceClaim", "resourceclaims").subs(STATUS),
-    namespaced_row(DRA, "v1", "ResourceClaimTemplate", "resourceclaimtemplates"),
+    namespaced(DRA, "v1", "ResourceClaim", "resourceclaims").subs(STATUS),
+    namespaced(DRA, "v1", "ResourceClaimTemplate", "resourceclaimtemplates"),
     cluster(DRA, "v1", "ResourceSlice", "resourceslices"),
     cluster(FLOW, "v1", "FlowSchema", "flowschemas").subs(STATUS),
     cluster(FLOW, "v1", "PriorityLevelConfiguration", "prioritylevelconfigurations").subs(STATUS),
@@ -264,7 +259,7 @@ pub(super) static ROWS: &[Row] = &[
         .since(V1_37),
     // Metrics are collected on request. An extension API server may take over this group.
     cluster("metrics.k8s.io", "v1", "NodeMetrics", "nodes").verbs(READ).since(V1_37),
-    namespaced_row("metrics.k8s.io", "v1", "PodMetrics", "pods").verbs(READ).since(V1_37),
+    namespaced("metrics.k8s.io", "v1", "PodMetrics", "pods").verbs(READ).since(V1_37),
     cluster("metrics.k8s.io", "v1beta1", "NodeMetrics", "nodes").verbs(READ),
-    namespaced_row("metrics.k8s.io", "v1beta1", "PodMetrics", "pods").verbs(READ),
+    namespaced("metrics.k8s.io", "v1beta1", "PodMetrics", "pods").verbs(READ),
 ];

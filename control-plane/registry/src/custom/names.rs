@@ -7,11 +7,12 @@ use std::collections::BTreeSet;
 use serde_json::{Value, json};
 
 use crate::{
+    strategy::pod::set_condition,
     strategy::{
         definition::Approval,
         rules::{items, text},
     },
-    tree::{copy, set, set_default},
+    tree::copy,
 };
 
 /// Names used by other CRDs in the group.
@@ -114,22 +115,7 @@ pub(super) fn condition(
     (reason, message): (&str, &str),
     now: &str,
 ) {
-    set_default(definition, &["status", "conditions"], json!([]));
-    let new = json!({"type": kind, "status": status, "reason": reason, "message": message, "lastTransitionTime": now});
-    let Some(conditions) = definition.pointer_mut("/status/conditions").and_then(Value::as_array_mut) else {
-        return;
-    };
-    match conditions.iter_mut().find(|condition| text(condition, "/type") == kind) {
-        Some(old) => {
-            let since = old["lastTransitionTime"].clone();
-            let is_same = text(old, "/status") == status;
-            *old = new;
-            if is_same && !since.is_null() {
-                set(old, &["lastTransitionTime"], since);
-            }
-        }
-        None => conditions.push(new),
-    }
+    set_condition(definition, kind, status, now, json!({"reason": reason, "message": message}));
 }
 
 #[cfg(test)]

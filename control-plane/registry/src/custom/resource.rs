@@ -23,14 +23,6 @@ pub(super) struct CustomResource {
 }
 
 impl Strategy for CustomResource {
-    fn has_generation(&self) -> bool {
-        true
-    }
-
-    fn unconditional_update(&self) -> bool {
-        false
-    }
-
     fn is_definition_terminating(&self) -> bool {
         self.terminating
     }

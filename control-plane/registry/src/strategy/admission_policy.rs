@@ -9,8 +9,8 @@ use api::status::Cause;
 use serde_json::Value;
 
 use super::{
-    NameRule, Strategy,
-    rules::{self, items, name_faults, one_of, text},
+    Strategy,
+    rules::{self, items, one_of, text},
     webhook,
 };
 use crate::policy;
@@ -28,14 +28,6 @@ pub(super) struct Binding {
 }
 
 impl Strategy for Policy {
-    fn has_generation(&self) -> bool {
-        true
-    }
-
-    fn unconditional_update(&self) -> bool {
-        false
-    }
-
     fn validate(&self, object: &Value, causes: &mut Vec<Cause>) {
         let spec = object.get("spec").unwrap_or(&Value::Null);
         one_of("spec.failurePolicy", spec.get("failurePolicy"), &["Fail", "Ignore"], causes);
@@ -70,24 +62,9 @@ impl Strategy for Policy {
 }
 
 impl Strategy for Binding {
-    fn has_generation(&self) -> bool {
-        true
-    }
-
-    fn unconditional_update(&self) -> bool {
-        false
-    }
-
     fn validate(&self, object: &Value, causes: &mut Vec<Cause>) {
         let spec = object.get("spec").unwrap_or(&Value::Null);
-        let name = text(spec, "/policyName");
-        if name.is_empty() {
-            causes.push(Cause::required("spec.policyName", ""));
-        } else {
-            for fault in name_faults(NameRule::Subdomain, name) {
-                causes.push(Cause::invalid("spec.policyName", &name.into(), fault));
-            }
-        }
+        rules::dns_subdomain("spec.policyName", &spec["policyName"], causes);
         if let Some(reference) = spec.get("paramRef").filter(|reference| reference.is_object()) {
             parameters("spec.paramRef", reference, causes);
         }

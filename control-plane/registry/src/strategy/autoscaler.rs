@@ -26,10 +26,6 @@ const SOURCES: [(&str, &str); 5] = [
 ];
 
 impl Strategy for Autoscaler {
-    fn has_generation(&self) -> bool {
-        true
-    }
-
     fn defaults(&self, object: &mut Value) {
         if items(object.pointer("/spec/metrics")).next().is_none() {
             let target = json!({"type": "Utilization", "averageUtilization": 80});

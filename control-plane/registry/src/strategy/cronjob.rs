@@ -19,10 +19,6 @@ const NAME_MAX: usize = 52;
 pub(super) struct CronJob;
 
 impl Strategy for CronJob {
-    fn has_generation(&self) -> bool {
-        true
-    }
-
     fn defaults(&self, object: &mut Value) {
         set_default(object, &["spec", "concurrencyPolicy"], "Allow");
         set_default(object, &["spec", "suspend"], false);

@@ -6,7 +6,7 @@ use api::status::Cause;
 use serde_json::Value;
 
 use super::{
-    Context, NameRule, Strategy,
+    Context, Strategy,
     rules::{self, ADDRESS, immutable, items, one_of, text},
 };
 use crate::tree::{items_mut, set_default, take};
@@ -38,10 +38,6 @@ pub(super) fn address_error(address: &str) -> Option<&'static str> {
 }
 
 impl Strategy for Endpoints {
-    fn create_on_update(&self) -> bool {
-        true
-    }
-
     fn defaults(&self, object: &mut Value) {
         for subset in items_mut(object, "/subsets") {
             for port in items_mut(subset, "/ports") {
@@ -65,14 +61,6 @@ impl Strategy for Endpoints {
 }
 
 impl Strategy for EndpointSlice {
-    fn has_generation(&self) -> bool {
-        true
-    }
-
-    fn name_rule(&self) -> NameRule {
-        NameRule::Subdomain
-    }
-
     fn defaults(&self, object: &mut Value) {
         for port in items_mut(object, "/ports") {
             set_default(port, &["name"], "");

@@ -43,10 +43,6 @@ impl Strategy for Event {
         FIELDS
     }
 
-    fn create_on_update(&self) -> bool {
-        true
-    }
-
     fn prepare_create(&self, _: Context<'_>, object: &mut Value) {
         set_default(object, &["reportingComponent"], "");
         set_default(object, &["reportingInstance"], "");

@@ -19,10 +19,6 @@ const VERBS: [&str; 9] =
 pub(super) struct FlowSchema;
 
 impl Strategy for FlowSchema {
-    fn has_generation(&self) -> bool {
-        true
-    }
-
     fn validate(&self, object: &Value, causes: &mut Vec<Cause>) {
         let (name, spec) = (meta::name(object), &object["spec"]);
         let precedence = &spec["matchingPrecedence"];
@@ -181,10 +177,6 @@ fn subject(path: &str, subject: &Value, causes: &mut Vec<Cause>) {
 pub(super) struct PriorityLevel;
 
 impl Strategy for PriorityLevel {
-    fn has_generation(&self) -> bool {
-        true
-    }
-
     fn validate(&self, object: &Value, causes: &mut Vec<Cause>) {
         let (name, spec) = (meta::name(object), &object["spec"]);
         let kind = text(spec, "/type");

@@ -404,8 +404,7 @@ fn template_change(old: &Value, new: &Value, causes: &mut Vec<Cause>) {
 
 /// Whether the Job is suspended and has no active pods.
 fn is_idle(job: &Value) -> bool {
-    let suspended = items(job.pointer("/status/conditions"))
-        .any(|c| text(c, "/type") == "Suspended" && text(c, "/status") == "True");
+    let suspended = super::conditions::is_true(job, "Suspended");
     job.pointer("/spec/suspend") == Some(&Value::Bool(true))
         && (suspended || job.pointer("/status/startTime").is_none())
         && job.pointer("/status/active").and_then(Value::as_i64).unwrap_or(0) == 0

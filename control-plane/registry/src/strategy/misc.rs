@@ -13,14 +13,6 @@ use crate::tree::{items_mut, set, set_default};
 pub(super) struct Lease;
 
 impl Strategy for Lease {
-    fn create_on_update(&self) -> bool {
-        true
-    }
-
-    fn unconditional_update(&self) -> bool {
-        false
-    }
-
     fn validate(&self, object: &Value, causes: &mut Vec<Cause>) {
         if let Some(seconds) = object.pointer("/spec/leaseDurationSeconds")
             && seconds.as_i64().is_none_or(|s| s <= 0)
@@ -34,10 +26,6 @@ impl Strategy for Lease {
 pub(super) struct PriorityClass;
 
 impl Strategy for PriorityClass {
-    fn has_generation(&self) -> bool {
-        true
-    }
-
     fn defaults(&self, object: &mut Value) {
         set_default(object, &["preemptionPolicy"], "PreemptLowerPriority");
     }
@@ -79,14 +67,6 @@ pub(super) struct DisruptionBudget;
 impl Strategy for DisruptionBudget {
     fn name_rule(&self) -> NameRule {
         NameRule::Path
-    }
-
-    fn has_generation(&self) -> bool {
-        true
-    }
-
-    fn unconditional_update(&self) -> bool {
-        false
     }
 
     fn prepare_create(&self, _: Context<'_>, object: &mut Value) {
@@ -131,10 +111,6 @@ pub(super) struct IpAddress;
 impl Strategy for IpAddress {
     fn name_rule(&self) -> NameRule {
         NameRule::Address
-    }
-
-    fn has_generation(&self) -> bool {
-        true
     }
 
     fn validate(&self, object: &Value, causes: &mut Vec<Cause>) {

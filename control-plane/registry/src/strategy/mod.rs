@@ -153,24 +153,9 @@ pub trait Strategy: Send + Sync {
         &[]
     }
 
-    /// Whether a PUT may create a missing object.
-    fn create_on_update(&self) -> bool {
-        false
-    }
-
-    /// Whether a PUT may leave out the resource version.
-    fn unconditional_update(&self) -> bool {
-        true
-    }
-
     /// Whether the kind's CRD is being deleted. If so, creates are rejected, but finalizers can still be
     /// removed from existing objects.
     fn is_definition_terminating(&self) -> bool {
-        false
-    }
-
-    /// Whether `metadata.generation` counts changes of the spec.
-    fn has_generation(&self) -> bool {
         false
     }
 
@@ -290,35 +275,12 @@ impl Deref for StrategyRef {
     }
 }
 
-/// A strategy with default behavior and optional generation tracking.
-struct Plain {
-    generation: bool,
-}
-
-impl Strategy for Plain {
-    fn has_generation(&self) -> bool {
-        self.generation
-    }
-}
-
 /// A strategy with default behavior and some immutable fields.
-struct Immutable {
-    generation: bool,
-    unconditional: bool,
-    fields: &'static [&'static str],
-}
+struct Immutable(&'static [&'static str]);
 
 impl Strategy for Immutable {
-    fn unconditional_update(&self) -> bool {
-        self.unconditional
-    }
-
-    fn has_generation(&self) -> bool {
-        self.generation
-    }
-
     fn validate_update(&self, old: &Value, new: &Value, causes: &mut Vec<Cause>) {
-        for field in self.fields {
+        for field in self.0 {
             rules::immutable(field, &format!("/{}", field.replace('.', "/")), old, new, causes);
         }
     }
@@ -347,20 +309,10 @@ pub fn of(group: &str, plural: &str) -> &'static dyn Strategy {
         ("apps", "replicasets") => &workload::REPLICA_SET,
         ("apps", "statefulsets") => &workload::STATEFUL_SET,
         ("apps", "daemonsets") => &workload::DAEMON_SET,
-        ("apps", "controllerrevisions") => {
-            &Immutable { generation: false, unconditional: true, fields: &["data"] }
-        }
-        ("node.k8s.io", "runtimeclasses") => {
-            &Immutable { generation: false, unconditional: false, fields: &["handler"] }
-        }
-        ("networking.k8s.io", "ingressclasses") => {
-            &Immutable { generation: true, unconditional: true, fields: &["spec.controller"] }
-        }
-        ("storage.k8s.io", "csistoragecapacities") => &Immutable {
-            generation: false,
-            unconditional: false,
-            fields: &["nodeTopology", "storageClassName"],
-        },
+        ("apps", "controllerrevisions") => &Immutable(&["data"]),
+        ("node.k8s.io", "runtimeclasses") => &Immutable(&["handler"]),
+        ("networking.k8s.io", "ingressclasses") => &Immutable(&["spec.controller"]),
+        ("storage.k8s.io", "csistoragecapacities") => &Immutable(&["nodeTopology", "storageClassName"]),
         ("autoscaling", "horizontalpodautoscalers") => &autoscaler::Autoscaler,
         ("batch", "jobs") => &workload::JOB,
         ("batch", "cronjobs") => &cronjob::CronJob,
@@ -408,8 +360,7 @@ pub fn of(group: &str, plural: &str) -> &'static dyn Strategy {
         ("admissionregistration.k8s.io", "mutatingadmissionpolicybindings") => {
             &admission_policy::Binding { mutates: true }
         }
-        ("networking.k8s.io" | "flowcontrol.apiserver.k8s.io", _) => &Plain { generation: true },
-        _ => &Plain { generation: false },
+        _ => &Immutable(&[]),
     }
 }
 

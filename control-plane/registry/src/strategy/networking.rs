@@ -21,10 +21,6 @@ pub(super) struct NetworkPolicy;
 const CLASS: &str = "kubernetes.io/ingress.class";
 
 impl Strategy for Ingress {
-    fn has_generation(&self) -> bool {
-        true
-    }
-
     fn prepare_create(&self, _: Context<'_>, object: &mut Value) {
         set(object, &["status"], json!({"loadBalancer": {}}));
     }
@@ -156,10 +152,6 @@ fn backend(path: &str, backend: &Value, causes: &mut Vec<Cause>) {
 const SIDES: [(&str, &str); 2] = [("ingress", "from"), ("egress", "to")];
 
 impl Strategy for NetworkPolicy {
-    fn has_generation(&self) -> bool {
-        true
-    }
-
     fn defaults(&self, object: &mut Value) {
         if items(object.pointer("/spec/policyTypes")).next().is_none()
             && object.get("spec").is_some_and(Value::is_object)

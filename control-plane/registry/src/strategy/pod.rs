@@ -33,10 +33,6 @@ impl Strategy for Pod {
         FIELDS
     }
 
-    fn has_generation(&self) -> bool {
-        true
-    }
-
     fn defaults(&self, object: &mut Value) {
         if let Some(spec) = object.get_mut("spec").filter(|s| s.is_object()) {
             pod_spec::defaults(spec);
@@ -356,7 +352,7 @@ pub(crate) fn set_condition(object: &mut Value, kind: &str, status: &str, now: &
     match conditions.iter_mut().find(|c| text(c, "/type") == kind) {
         Some(old) => {
             if text(old, "/status") == status
-                && let Some(time) = old.get("lastTransitionTime").cloned()
+                && let Some(time) = old.get("lastTransitionTime").filter(|time| !time.is_null()).cloned()
             {
                 set(&mut condition, &["lastTransitionTime"], time);
             }

@@ -9,10 +9,6 @@ use super::{Strategy, pod_rules, pod_spec, warnings};
 pub(super) struct PodTemplate;
 
 impl Strategy for PodTemplate {
-    fn has_generation(&self) -> bool {
-        true
-    }
-
     fn defaults(&self, object: &mut Value) {
         if let Some(template) = object.get_mut("template").filter(|template| template.is_object()) {
             pod_spec::template_defaults(template);

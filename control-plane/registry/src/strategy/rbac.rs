@@ -21,10 +21,6 @@ impl Strategy for Role {
         NameRule::Path
     }
 
-    fn create_on_update(&self) -> bool {
-        true
-    }
-
     fn validate(&self, object: &Value, causes: &mut Vec<Cause>) {
         for (at, rule) in items(object.get("rules")).enumerate() {
             let path = format!("rules[{at}]");
@@ -68,10 +64,6 @@ impl Strategy for Role {
 impl Strategy for Binding {
     fn name_rule(&self) -> NameRule {
         NameRule::Path
-    }
-
-    fn create_on_update(&self) -> bool {
-        true
     }
 
     fn defaults(&self, object: &mut Value) {

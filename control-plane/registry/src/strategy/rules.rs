@@ -56,17 +56,11 @@ fn prefix_faults(rule: NameRule, prefix: &str) -> Vec<&'static str> {
     }
 }
 
-fn too_long(name: &str, max: usize, fault: &'static str) -> Vec<&'static str> {
-    if name.len() > max { vec![fault] } else { Vec::new() }
-}
-
 /// Validates a required DNS label.
 pub(crate) fn dns_label(path: &str, value: &Value, causes: &mut Vec<Cause>) {
     match value.as_str().unwrap_or("") {
         "" => causes.push(Cause::required(path, "")),
-        text => causes.extend(
-            names::dns_label_errors(text).into_iter().map(|fault| Cause::invalid(path, value, fault)),
-        ),
+        _ => validate_name(NameRule::Label, path, value, causes),
     }
 }
 
@@ -74,9 +68,7 @@ pub(crate) fn dns_label(path: &str, value: &Value, causes: &mut Vec<Cause>) {
 pub(crate) fn dns_subdomain(path: &str, value: &Value, causes: &mut Vec<Cause>) {
     match value.as_str().unwrap_or("") {
         "" => causes.push(Cause::required(path, "")),
-        text => causes.extend(
-            names::dns_subdomain_errors(text).into_iter().map(|fault| Cause::invalid(path, value, fault)),
-        ),
+        _ => validate_name(NameRule::Subdomain, path, value, causes),
     }
 }
 
@@ -376,7 +368,7 @@ pub(crate) fn config_key(path: &str, key: &str, causes: &mut Vec<Cause>) {
 /// Returns the validation errors of a ConfigMap or Secret key.
 pub(crate) fn config_key_faults(key: &str) -> Vec<&'static str> {
     const SHAPE: &str = "a valid config key must consist of alphanumeric characters, '-', '_' or '.' (e.g. 'key.name',  or 'KEY_NAME',  or 'key-name', regex used for validation is '[-._a-zA-Z0-9]+')";
-    let mut faults = too_long(key, 253, "must be no more than 253 characters");
+    let mut faults = if key.len() > 253 { vec!["must be no more than 253 characters"] } else { Vec::new() };
     if key.is_empty() || !key.bytes().all(|b| b.is_ascii_alphanumeric() || matches!(b, b'-' | b'_' | b'.')) {
         faults.push(SHAPE);
     }

@@ -17,10 +17,6 @@ const NODE_ID_MAX: usize = 256;
 pub(super) struct CsiDriver;
 
 impl Strategy for CsiDriver {
-    fn unconditional_update(&self) -> bool {
-        false
-    }
-
     fn defaults(&self, object: &mut Value) {
         let defaults = [
             ("attachRequired", json!(true)),
@@ -77,10 +73,6 @@ impl Strategy for CsiDriver {
 pub(super) struct CsiNode;
 
 impl Strategy for CsiNode {
-    fn unconditional_update(&self) -> bool {
-        false
-    }
-
     fn validate(&self, object: &Value, causes: &mut Vec<Cause>) {
         let mut names = HashSet::new();
         for (at, driver) in items(object.pointer("/spec/drivers")).enumerate() {
@@ -126,10 +118,6 @@ impl Strategy for CsiNode {
 pub(super) struct VolumeAttachment;
 
 impl Strategy for VolumeAttachment {
-    fn unconditional_update(&self) -> bool {
-        false
-    }
-
     fn validate(&self, object: &Value, causes: &mut Vec<Cause>) {
         let has = |field: &str| {
             object.pointer(&format!("/spec/source/{field}")).is_some_and(|value| !value.is_null())

@@ -21,14 +21,6 @@ const REVIEW_VERSIONS: [&str; 2] = ["v1", "v1beta1"];
 const FORM: &str = "; desired format: https://host[/path]";
 
 impl Strategy for WebhookConfiguration {
-    fn has_generation(&self) -> bool {
-        true
-    }
-
-    fn unconditional_update(&self) -> bool {
-        false
-    }
-
     fn validate(&self, object: &Value, causes: &mut Vec<Cause>) {
         let mut names = BTreeSet::new();
         for (at, webhook) in items(object.get("webhooks")).enumerate() {

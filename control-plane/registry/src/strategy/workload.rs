@@ -64,10 +64,6 @@ impl Strategy for Workload {
         self.fields
     }
 
-    fn has_generation(&self) -> bool {
-        true
-    }
-
     fn orphans_by_default(&self) -> bool {
         matches!(self.kind, Kind::ReplicationController | Kind::Job)
     }

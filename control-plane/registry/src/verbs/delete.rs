@@ -278,7 +278,7 @@ fn plan_deletion(row: &Resource, parsed_options: &ParsedOptions, old: &Value, no
     } else {
         set(&mut object, &["metadata", "deletionTimestamp"], clock::after(now, grace_s));
         set(&mut object, &["metadata", "deletionGracePeriodSeconds"], grace_s);
-        if row.strategy.has_generation() {
+        if row.has_generation() {
             set(&mut object, &["metadata", "generation"], meta::generation(old) + 1);
         }
         row.strategy.prepare_terminating(&mut object);

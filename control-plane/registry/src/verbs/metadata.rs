@@ -86,7 +86,7 @@ pub(super) fn begin(row: &Resource, now: &str, object: &mut Value) {
     clear_system_fields(object);
     set(object, &["metadata", "uid"], clock::uid());
     set(object, &["metadata", "creationTimestamp"], now);
-    if row.strategy.has_generation() {
+    if row.has_generation() {
         set(object, &["metadata", "generation"], 1);
     }
 }
@@ -132,7 +132,7 @@ pub(super) fn forbid_deletion(row: &Resource, old: &Value, new: &Value) -> Resul
 
 /// Increments the generation if the desired state changed.
 pub(super) fn count_generation(row: &Resource, old: &Value, new: &mut Value) {
-    if row.strategy.has_generation() && is_desired_state_changed(row, old, new) {
+    if row.has_generation() && is_desired_state_changed(row, old, new) {
         set(new, &["metadata", "generation"], generation(old) + 1);
     }
 }

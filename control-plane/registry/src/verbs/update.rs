@@ -26,10 +26,7 @@ pub(crate) async fn update(call: Call<'_>, mut body: Value) -> Result<Written, S
     }
     let modify = call.modify(&row, facet);
     let change = |old: &Value| {
-        if unconditional
-            && matches!(facet, Facet::Main | Facet::Status)
-            && !row.strategy.unconditional_update()
-        {
+        if unconditional && matches!(facet, Facet::Main | Facet::Status) && row.requires_resource_version() {
             let cause = Cause::invalid(
                 "metadata.resourceVersion",
                 &Value::from(0),
@@ -44,7 +41,7 @@ pub(crate) async fn update(call: Call<'_>, mut body: Value) -> Result<Written, S
         if let Some(written) = modify.run(change).await? {
             return Ok(written);
         }
-        if facet != Facet::Main || !row.strategy.create_on_update() || !meta::uid(&body).is_empty() {
+        if facet != Facet::Main || !row.create_on_update() || !meta::uid(&body).is_empty() {
             return Err(Status::not_found(&row.group_resource(), &target.name));
         }
         if !unconditional {

@@ -26,14 +26,6 @@ pub(crate) const CLEANUP: &str = "customresourcecleanup.apiextensions.k8s.io";
 pub(super) struct Definition;
 
 impl Strategy for Definition {
-    fn has_generation(&self) -> bool {
-        true
-    }
-
-    fn unconditional_update(&self) -> bool {
-        false
-    }
-
     fn defaults(&self, object: &mut Value) {
         let kind = text(object, "/spec/names/kind").to_owned();
         if text(object, "/spec/names/singular").is_empty() {

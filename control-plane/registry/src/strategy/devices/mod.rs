@@ -37,10 +37,6 @@ const EFFECTS: [&str; 3] = ["NoExecute", "NoSchedule", "None"];
 pub(super) struct DeviceClass;
 
 impl Strategy for DeviceClass {
-    fn has_generation(&self) -> bool {
-        true
-    }
-
     fn validate(&self, object: &Value, causes: &mut Vec<Cause>) {
         let spec = &object["spec"];
         selectors("spec.selectors", &spec["selectors"], causes);

@@ -38,10 +38,6 @@ impl Strategy for ResourceSlice {
         FIELDS
     }
 
-    fn has_generation(&self) -> bool {
-        true
-    }
-
     fn prepare_create(&self, context: Context<'_>, object: &mut Value) {
         default_taint_times(context.now, &Value::Null, object);
     }

@@ -18,10 +18,6 @@ const TIME_ADDED: [&str; 3] = ["spec", "taint", "timeAdded"];
 pub(in crate::strategy) struct DeviceTaintRule;
 
 impl Strategy for DeviceTaintRule {
-    fn has_generation(&self) -> bool {
-        true
-    }
-
     fn prepare_create(&self, context: Context<'_>, object: &mut Value) {
         set_default(object, &TIME_ADDED, context.now);
     }
