@@ -32,3 +32,11 @@ grep 'leader kill' leader/junit.xml
 # This controller creates duplicate Secrets.
 prints ' 0 failed, 0 unconfirmed' kontiki chaos --apply "$example/config" --workload "$example/steps" --ignore Secret \
 	--random 2 --jobs 4 --budget 1m -- "${controller[@]}" generateName
+
+# Several plans find the duplicate, one after the other, and it is reported once.
+kontiki chaos --apply "$example/config" --workload "$example/steps/1-create.yaml" --keep-going --random 0 --jobs 2 \
+	-- "${controller[@]}" generateName >report || [ $? = 1 ]
+grep ' 0 not run' report
+grep 'plans with this failure: 0, ' report
+[ "$(grep -c 'was created 2 times' report)" = 1 ]
+[ -s chaos-report/0-plan.json ]

@@ -66,6 +66,9 @@ pub struct Chaos {
     /// Number of concurrent plans [default: four for each CPU, at most 32]
     #[arg(short, long, value_name = "N")]
     jobs: Option<NonZeroUsize>,
+    /// Continue after a failure, and report each distinct failure once
+    #[arg(long)]
+    keep_going: bool,
     /// Time after which no further plan starts
     #[arg(long, value_name = "DURATION", default_value = "10m", value_parser = go_duration::parse)]
     budget: Duration,

@@ -26,6 +26,8 @@ pub(super) enum Verdict {
     /// A check failed, but for the given reason the plan is not known to be the cause.
     Unconfirmed(Box<Record>, &'static str),
     Failed(Box<Record>),
+    /// The failure equals one that another plan has confirmed, so it was not replayed.
+    Repeated(Box<Record>),
 }
 
 pub(super) struct Output<'a> {
@@ -68,6 +70,12 @@ impl<'a> Output<'a> {
         }
     }
 
+    pub(super) fn has_confirmed(&self, record: &Record) -> bool {
+        self.plans
+            .iter()
+            .any(|(_, it)| matches!(it, Verdict::Failed(other) if symptom(other) == symptom(record)))
+    }
+
     /// Reports a fault-free run that failed. That is a bug, or a program that this command cannot test.
     pub(super) fn finish_without_faults(self, record: Record) -> Result<u8, Error> {
         let text = self.explain(None, &record)?;
@@ -80,17 +88,9 @@ impl<'a> Output<'a> {
     }
 
     pub(super) fn finish(self) -> Result<u8, Error> {
-        let alarms = (0..).zip(&self.plans).filter_map(|(number, (_, verdict))| match verdict {
-            Verdict::Failed(record) => Some((number, record, None)),
-            Verdict::Unconfirmed(record, why) => Some((number, record, Some(why))),
-            Verdict::NotRun | Verdict::NotTriggered | Verdict::Passed => None,
-        });
-        if let Some((number, record, doubt)) = alarms.min_by_key(|(_, _, doubt)| doubt.is_some()) {
-            let doubt = doubt.map(|why| format!("This failure is unconfirmed: {why}.\n")).unwrap_or_default();
-            _ = write!(io::stdout(), "\n{}{doubt}", self.explain(Some(number), record)?);
-        }
+        self.print_failures()?;
         let passed = self.count(|verdict| matches!(verdict, Verdict::Passed));
-        let failed = self.count(|verdict| matches!(verdict, Verdict::Failed(_)));
+        let failed = self.count(|verdict| matches!(verdict, Verdict::Failed(_) | Verdict::Repeated(_)));
         let unconfirmed = self.count(|verdict| matches!(verdict, Verdict::Unconfirmed(..)));
         _ = writeln!(
             io::stdout(),
@@ -107,7 +107,9 @@ impl<'a> Output<'a> {
                 Verdict::Unconfirmed(record, why) => {
                     TestResult::Error(format!("unconfirmed: {why}\n{}", report(Some(number), record)))
                 }
-                Verdict::Failed(record) => TestResult::Failure(report(Some(number), record).to_string()),
+                Verdict::Failed(record) | Verdict::Repeated(record) => {
+                    TestResult::Failure(report(Some(number), record).to_string())
+                }
             };
             (format!("plan {number}: {name}"), result)
         };
@@ -119,26 +121,52 @@ impl<'a> Output<'a> {
         })
     }
 
+    /// Explains the first failure, or each distinct one with `--keep-going`. Confirmed failures come first.
+    fn print_failures(&self) -> Result<(), Error> {
+        let alarms = (0..).zip(&self.plans).filter_map(|(number, (_, verdict))| match verdict {
+            Verdict::Failed(record) => Some((0, number, record, None)),
+            Verdict::Repeated(record) => Some((1, number, record, None)),
+            Verdict::Unconfirmed(record, why) => Some((2, number, record, Some(why))),
+            Verdict::NotRun | Verdict::NotTriggered | Verdict::Passed => None,
+        });
+        let mut alarms: Vec<_> = alarms.collect();
+        alarms.sort_by_key(|(rank, ..)| *rank);
+        while let Some(&(_, number, record, doubt)) = alarms.first() {
+            let doubt = doubt.map(|why| format!("This failure is unconfirmed: {why}.\n")).unwrap_or_default();
+            _ = write!(io::stdout(), "\n{}{doubt}", self.explain(Some(number), record)?);
+            if !self.options.keep_going {
+                break;
+            }
+            let equal = alarms.extract_if(.., |(_, _, other, _)| symptom(other) == symptom(record));
+            let numbers: Vec<_> = equal.map(|(_, number, ..)| number.to_string()).collect();
+            _ = writeln!(io::stdout(), "plans with this failure: {}", numbers.join(", "));
+        }
+        Ok(())
+    }
+
     /// Writes the files of a failure, and returns its description.
     fn explain(&self, plan: Option<u64>, record: &Record) -> Result<String, Error> {
         let mut report = report(plan, record);
-        let timeline = self.options.output.join(TIMELINE);
+        let prefix =
+            plan.filter(|_| self.options.keep_going).map(|number| format!("{number}-")).unwrap_or_default();
+        let [timeline_name, plan_name] = [TIMELINE, PLAN].map(|name| format!("{prefix}{name}"));
+        let timeline = self.options.output.join(&timeline_name);
         let mut text = format!("{report}\nlog:\n{}\ntimeline: {}\n", log_tail(record), timeline.display());
         if plan.is_some() {
             if self.options.replay.is_none() {
-                self.write(PLAN, &format!("{:#}\n", serde_json::json!(record.outcome.triggered)))?;
+                self.write(&plan_name, &format!("{:#}\n", serde_json::json!(record.outcome.triggered)))?;
             }
-            text += &format!("replay: {}\n", report.replay.insert(self.replay_command()));
+            text += &format!("replay: {}\n", report.replay.insert(self.replay_command(&plan_name)));
         }
-        self.write(TIMELINE, &markup::html(&report, &record.outcome.events, &record.log))?;
+        self.write(&timeline_name, &markup::html(&report, &record.outcome.events, &record.log))?;
         Ok(text)
     }
 
-    fn replay_command(&self) -> String {
+    fn replay_command(&self, plan_name: &str) -> String {
         let mut words: Vec<_> = std::env::args_os().map(|word| word.to_string_lossy().into_owned()).collect();
         if self.options.replay.is_none() {
             let separator = words.len() - self.options.program.len() - 1;
-            words.insert(separator, format!("--replay={}", self.options.output.join(PLAN).display()));
+            words.insert(separator, format!("--replay={}", self.options.output.join(plan_name).display()));
         }
         let is_plain = |c: char| c.is_ascii_alphanumeric() || "-_./=:,".contains(c);
         let quote = |word: String| match !word.is_empty() && word.chars().all(is_plain) {
@@ -163,6 +191,11 @@ pub(super) fn log_tail(record: &Record) -> String {
     let is_indented = |line: &str| line.split_once(": ").is_some_and(|(_, text)| text.starts_with(' '));
     let lines: Vec<_> = record.log.iter().filter(|line| !is_indented(line)).collect();
     lines[lines.len().saturating_sub(LOG_LINES_SHOWN)..].iter().map(|line| format!("{line:.200}\n")).collect()
+}
+
+/// Returns the failure without its numbers, such as counts, which vary between runs with the same bug.
+fn symptom(record: &Record) -> Option<String> {
+    Some(record.outcome.failure.as_ref()?.to_string().replace(char::is_numeric, ""))
 }
 
 fn report(plan: Option<u64>, record: &Record) -> Report {

@@ -1,4 +1,4 @@
-//! Runs plans concurrently until one fails, and then confirms and shrinks the failure.
+//! Runs plans concurrently, and confirms and shrinks their failures.
 
 use std::{num::NonZeroUsize, time::Instant};
 
@@ -55,8 +55,8 @@ pub(super) fn run(options: &Chaos, interrupt: &CancellationToken) -> Result<u8, 
     let output = Mutex::new(output);
     let pending = plans.iter().enumerate().take_while(|_| start.elapsed() < options.budget);
     let searched = search.concurrently(jobs, pending, |(number, plan)| {
-        let verdict = search.try_plan(plan)?;
-        if matches!(verdict, Verdict::Failed(_)) {
+        let verdict = search.try_plan(plan, &output)?;
+        if matches!(verdict, Verdict::Failed(_)) && !options.keep_going {
             search.stop.cancel();
         }
         output.lock().add(number, verdict);
@@ -80,13 +80,16 @@ fn plan(options: &Chaos, profile: &Profile) -> Vec<Vec<Injection>> {
 }
 
 impl Search<'_> {
-    fn try_plan(&self, plan: &[Injection]) -> Result<Verdict, Error> {
+    fn try_plan(&self, plan: &[Injection], output: &Mutex<Output<'_>>) -> Result<Verdict, Error> {
         let first = self.run_plan(plan)?;
         let Some(failure) = first.outcome.failure.clone() else {
             return Ok(if first.outcome.has_faults() { Verdict::Passed } else { Verdict::NotTriggered });
         };
         if !first.outcome.has_faults() {
             return Ok(Verdict::Unconfirmed(Box::new(first), "no fault had been injected"));
+        }
+        if output.lock().has_confirmed(&first) {
+            return Ok(Verdict::Repeated(Box::new(first)));
         }
         let is_same =
             |record: &Record| record.outcome.failure.as_ref().is_some_and(|it| it.check == failure.check);
