@@ -283,8 +283,11 @@ async fn outcome(response: Response<Body>) -> Result<(Response<Body>, Status), S
     };
     let (parts, body) = response.into_parts();
     let bytes = read(body).await?;
-    let message = api::json::from_slice::<api::Status>(&bytes).map(|status| status.message);
-    let status = Status::new(code, message.unwrap_or_else(|_| parts.status.to_string()));
+    let kind = api::GroupVersionKind::from_api_version("v1", "Status");
+    let status: Value = api::json::from_slice(&bytes)
+        .or_else(|_| api::protobuf::decode(api::schema::Table::builtin(), &kind, &bytes))
+        .unwrap_or_default();
+    let status = Status::new(code, status["message"].as_str().unwrap_or(&parts.status.to_string()));
     Ok((Response::from_parts(parts, Body::new(Full::new(bytes))), status))
 }
 
@@ -304,4 +307,21 @@ fn respond(code: StatusCode, json: &Value) -> Response<Body> {
     *response.status_mut() = code;
     response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
     response
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn the_message_of_an_error_is_read_from_json_and_protobuf() {
+        let json = failure(409, "AlreadyExists", "it exists").to_string().into_bytes();
+        let kind = api::GroupVersionKind::from_api_version("v1", "Status");
+        let protobuf = api::protobuf::Encoder::new(&kind).unwrap().body(&json).unwrap();
+        for (body, message) in [(json, "it exists"), (protobuf, "it exists"), (Vec::new(), "409 Conflict")] {
+            let response =
+                Response::builder().status(409).body(Body::new(Full::<Bytes>::from(body))).unwrap();
+            assert_eq!(outcome(response).await.unwrap().1.message(), message);
+        }
+    }
 }
