@@ -9,6 +9,8 @@ use http::request::Parts;
 use proto::objects as wire;
 
 const GRPC_PREFIX: &str = "/kontiki.objects.v1.Objects/";
+/// Marks a ConfigMap or Endpoints that serves as a Lease, as in controller-runtime before version 0.12.
+pub(crate) const LEADER_ANNOTATION: &str = "control-plane.alpha.kubernetes.io/leader";
 
 /// An API request. It is displayed as, for example, `patch jobs backup/status`.
 pub struct Call {
@@ -38,6 +40,20 @@ impl Call {
             call.digest = BuildHasherDefault::<DefaultHasher>::default().hash_one((request.uri.path(), body));
         }
         call
+    }
+
+    /// Treats a request for an object with [`LEADER_ANNOTATION`] as one for a Lease. `lock` remembers the
+    /// object, because a read does not show the annotation.
+    pub(crate) fn detect_lock(mut self, body: &[u8], lock: &mut Option<(String, u64)>) -> Self {
+        if matches!(self.resource.as_str(), "configmaps" | "endpoints") {
+            if String::from_utf8_lossy(body).contains(LEADER_ANNOTATION) {
+                *lock = Some(self.target());
+            }
+            if *lock == Some(self.target()) {
+                self.resource = "leases".to_owned();
+            }
+        }
+        self
     }
 
     /// Whether the request is for leader election, Events, discovery or access reviews. These requests are so

@@ -44,7 +44,10 @@ pub fn forward<'a>(
             (Call::of(&parts, &[]), body)
         } else {
             let bytes = read(body).await?;
-            (Call::of(&parts, &bytes), Body::new(Full::new(bytes)))
+            (
+                Call::of(&parts, &bytes).detect_lock(&bytes, &mut run.lock().leader_lock),
+                Body::new(Full::new(bytes)),
+            )
         };
         let fault = run.lock().before_request(client, &call);
         let exchange = Exchange { run, client, upstream, call, parts };

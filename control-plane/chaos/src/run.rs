@@ -31,6 +31,8 @@ pub struct Run {
     pub(crate) stale_lists: BTreeMap<usize, (i64, u64)>,
     /// The revisions at which an object was created, deleted or given a new spec.
     pub(crate) milestones: Vec<i64>,
+    /// The ConfigMap or Endpoints that the controllers use for leader election.
+    pub(crate) leader_lock: Option<(String, u64)>,
     started: Instant,
     criteria: Criteria,
     controllers: Vec<String>,
@@ -106,6 +108,7 @@ impl Run {
             expired: BTreeMap::new(),
             stale_lists: BTreeMap::new(),
             milestones: Vec::new(),
+            leader_lock: None,
             started: Instant::now(),
             criteria,
             controllers,

@@ -10,7 +10,10 @@ use regex::Regex;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use crate::objects::{self, Change, kind};
+use crate::{
+    call::LEADER_ANNOTATION,
+    objects::{self, Change, kind},
+};
 
 /// Kinds and fields that depend on timing or on the number of attempts, even with a correct controller.
 const IGNORED: &[&str] = &[
@@ -80,6 +83,7 @@ impl Summary {
         let paths: Vec<_> =
             rules.filter_map(|rule| rule.strip_prefix(kind(object)).or(rule.strip_prefix('*'))).collect();
         if paths.contains(&"")
+            || object["metadata"]["annotations"][LEADER_ANNOTATION].is_string()
             || is_derived(object)
             || BUILT_IN.is_match(&objects::describe(object, meta::name(object)))
         {
