@@ -38,22 +38,17 @@ const IGNORED: &[&str] = &[
 /// Field names that are ignored at any depth.
 const IGNORED_NAMES: &[&str] = &["nodePort", "observedGeneration", "resourceVersion"];
 
-/// Matches the objects that the control plane maintains for itself. A run may start before they exist.
-static BUILT_IN: LazyLock<Regex> = LazyLock::new(|| {
-    let names = [
-        "(Cluster)?Role(Binding)? ([^/]+/)?kontiki:.+",
-        "(APIService|FlowSchema|PriorityLevelConfiguration|ServiceCIDR) .+",
-        "ClusterRole (admin|edit|view)",
-        "ClusterTrustBundle kubernetes.io:.+",
-        "ConfigMap [^/]+/kube-root-ca.crt",
-        "ConfigMap kube-public/cluster-info",
-        "ConfigMap kube-system/(extension-apiserver-authentication|traffic-claims)",
-        "Secret kube-system/front-proxy-ca",
-        "Service (default/kubernetes|kube-system/kube-dns)",
-        "ServiceAccount [^/]+/default",
-    ];
-    Regex::new(&format!("^({})$", names.join("|"))).expect("the pattern is valid")
-});
+/// The field managers of the control plane.
+const CONTROL_PLANE: &[&str] = &[
+    "api-priority-and-fairness-config-consumer-v1",
+    "api-priority-and-fairness-config-producer-v1",
+    "kontiki",
+    "kube-apiserver",
+    "kube-controller-manager",
+];
+/// Prefixes of the field managers of workloads.
+const WORKLOAD: &[&str] = &["helm", "kubectl", "workload"];
+
 /// Matches UIDs and RFC 3339 timestamps.
 static UNIQUE: LazyLock<Regex> = LazyLock::new(|| {
     Regex::new(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}|[0-9]{4}-[0-9]{2}-[0-9]{2}T[0-9:.]{8,}")
@@ -68,6 +63,8 @@ pub struct Summary(pub(crate) BTreeMap<String, Group>);
 pub(crate) struct Group {
     pub(crate) creations: usize,
     pub(crate) deletions: usize,
+    /// Whether the workload created it. That is assumed for an object with no fields, which has no manager.
+    by_workload: bool,
     /// The fields of the objects that exist, by UID.
     pub(crate) objects: BTreeMap<String, Fields>,
 }
@@ -85,7 +82,6 @@ impl Summary {
         if paths.contains(&"")
             || object["metadata"]["annotations"][LEADER_ANNOTATION].is_string()
             || is_derived(object)
-            || BUILT_IN.is_match(&objects::describe(object, meta::name(object)))
         {
             return None;
         }
@@ -102,7 +98,14 @@ impl Summary {
             None => objects::describe(object, meta::name(object)),
         };
         let name = UNIQUE.replace_all(&name, "*").into_owned();
+        if is_built_in(object) && !self.0.contains_key(&name) {
+            return None;
+        }
         let group = self.0.entry(name.clone()).or_default();
+        if before.is_none() {
+            let is_workload = |manager: &str| WORKLOAD.iter().any(|prefix| manager.starts_with(prefix));
+            group.by_workload = managers(object).all(is_workload);
+        }
         group.creations += usize::from(before.is_none());
         group.deletions += usize::from(after.is_none());
         match after {
@@ -110,6 +113,25 @@ impl Summary {
             None => group.objects.remove(meta::uid(object)),
         };
         Some(name)
+    }
+
+    /// If the workload has deleted all its objects of some kind, returns the objects without an owner that
+    /// controllers have created since `startup`. A comparison cannot find a leak that occurs in every run.
+    pub fn leftovers(&self, startup: &Self) -> Vec<&str> {
+        let mut remaining = BTreeMap::<_, usize>::new();
+        for (name, group) in self.0.iter().filter(|(_, group)| group.by_workload) {
+            *remaining.entry(name.split(' ').next()).or_default() += group.objects.len();
+        }
+        if remaining.values().all(|count| *count > 0) {
+            return Vec::new();
+        }
+        let left = self.0.iter().filter(|(name, group)| {
+            group.creations > group.deletions
+                && !group.by_workload
+                && !startup.0.contains_key(*name)
+                && group.values(".metadata.ownerReferences.0.uid").is_none()
+        });
+        left.map(|(name, _)| name.as_str()).collect()
     }
 
     /// Describes an object whose deletion waits for a finalizer.
@@ -140,6 +162,23 @@ impl Group {
         values.sort();
         (!values.is_empty()).then(|| values.join(", "))
     }
+}
+
+fn managers(object: &Value) -> impl Iterator<Item = &str> {
+    let entries = object["metadata"]["managedFields"].as_array().into_iter().flatten();
+    entries.map(|entry| entry["manager"].as_str().unwrap_or_default())
+}
+
+/// Whether only the control plane has written the object. A run may start before such an object exists.
+fn is_built_in(object: &Value) -> bool {
+    let is_candidate = match (kind(object), meta::name(object)) {
+        // A StatefulSet's volumes hold the application's data, and operators delete them.
+        ("PersistentVolume" | "PersistentVolumeClaim", _) => false,
+        // It is created with no fields, and therefore with no manager.
+        ("ServiceAccount", "default") => true,
+        _ => managers(object).next().is_some(),
+    };
+    is_candidate && managers(object).all(|manager| CONTROL_PLANE.contains(&manager))
 }
 
 /// Whether a built-in controller derives the object from another, which is compared instead.
@@ -177,5 +216,63 @@ fn flatten(value: &Value, path: String, ignored: &[&str], fields: &mut Fields) {
             }
         }
         scalar => _ = fields.insert(path, scalar.to_string()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::Objects;
+
+    /// Summarizes writes of the form `KIND NAME MANAGER...`. The manager `-` deletes the object.
+    fn summarize(writes: &[&str]) -> Summary {
+        let (mut objects, mut summary) = (Objects::default(), Summary::default());
+        for write in writes {
+            let words: Vec<_> = write.split(' ').collect();
+            let managers: Vec<_> = words[2..].iter().map(|name| json!({"manager": name})).collect();
+            let owners = (words[1] == "owned").then(|| json!([{"uid": "owner"}]));
+            let metadata = json!({"name": words[1], "managedFields": managers, "ownerReferences": owners});
+            let object = json!({"kind": words[0], "metadata": metadata, "data": write});
+            let value = if write.ends_with('-') { String::new() } else { format!("KTJ10000{object}") };
+            summary.record(&objects.apply(&words[..2].concat().into(), value.as_bytes(), 1).unwrap(), &[]);
+        }
+        summary
+    }
+
+    #[test]
+    fn objects_of_the_control_plane_are_compared_once_a_client_writes_them() {
+        for (write, is_compared) in [
+            ("APIService a kontiki", false),
+            ("APIService a operator kube-apiserver", true),
+            ("ServiceAccount default", false),
+            ("ServiceAccount default operator", true),
+            ("ServiceAccount a", true),
+            ("PersistentVolumeClaim a kube-controller-manager", true),
+        ] {
+            assert_eq!(summarize(&[write]).0.len(), usize::from(is_compared), "{write}");
+        }
+        let summary = summarize(&["Namespace a", "Namespace a kube-controller-manager", "Namespace a -"]);
+        assert_eq!(summary.0["Namespace a"].deletions, 1);
+    }
+
+    #[test]
+    fn leftovers_are_reported_after_the_last_deletion() {
+        let writes = [
+            "Secret webhook operator",
+            "Secret input kubectl-create",
+            "App a workload",
+            "App b workload",
+            "Secret leaked operator",
+            "Secret owned operator",
+            "Secret cleaned operator",
+            "Secret cleaned -",
+            "App a -",
+            "App b -",
+        ];
+        let startup = summarize(&writes[..1]);
+        assert!(summarize(&writes[..9]).leftovers(&startup).is_empty());
+        assert_eq!(summarize(&writes).leftovers(&startup), ["Secret leaked"]);
     }
 }
