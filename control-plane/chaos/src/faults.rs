@@ -1,9 +1,6 @@
 //! Plans faults: first one at each request of a fault-free run, and then random combinations.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    fmt,
-};
+use std::{collections::BTreeSet, fmt};
 
 use rand::{Rng as _, SeedableRng as _, rngs::StdRng, seq::IteratorRandom as _};
 use serde::{Deserialize, Serialize};
@@ -49,8 +46,8 @@ enum Kind {
 pub struct Profile {
     /// The workload's writes, and the controllers' reads and writes.
     pub(crate) requests: Vec<Trigger>,
-    /// The resources that controllers watch, and whether the proxy can expire those watches.
-    pub(crate) watched: BTreeMap<String, bool>,
+    /// The resources that controllers watch.
+    pub(crate) watched: BTreeSet<String>,
     /// The number of past states that a lagging server could return.
     pub(crate) milestones: usize,
     pub(crate) accepts_stale_lists: bool,
@@ -226,7 +223,7 @@ impl Faults {
     }
 
     /// Delays the controllers' watch events for one resource, and then expires the watches (status 410), so
-    /// that the controllers list again and never see those events. It does not apply to gRPC watches.
+    /// that the controllers list again and never see those events.
     pub fn expired_watches(self) -> Self {
         self.with(Kind::ExpiredWatch, 2)
     }
@@ -354,10 +351,8 @@ impl Planner<'_> {
                 .collect(),
             Kind::StaleCache | Kind::ExpiredWatch => {
                 let expire = kind == Kind::ExpiredWatch;
-                let watched = self.profile.watched.iter().filter(|(_, can_expire)| **can_expire || !expire);
-                watched
-                    .map(|(resource, _)| Action::HoldWatches { resource: resource.clone(), expire })
-                    .collect()
+                let watched = self.profile.watched.iter();
+                watched.map(|resource| Action::HoldWatches { resource: resource.clone(), expire }).collect()
             }
             Kind::Restart => disrupt(Disruption::Kill, target),
             Kind::Pause => disrupt(Disruption::Pause, target),

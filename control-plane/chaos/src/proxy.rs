@@ -4,12 +4,13 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use futures::{StreamExt as _, future::BoxFuture};
-use http::{HeaderValue, Request, Response, StatusCode, header::CONTENT_TYPE, request::Parts};
+use http::{HeaderMap, HeaderValue, Request, Response, StatusCode, header::CONTENT_TYPE, request::Parts};
 use http_body_util::{BodyExt, BodyStream, Full, Limited, StreamBody};
+use hyper::body::Frame;
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 use tokio::time::sleep;
-use tonic::{Code, Status, body::Body};
+use tonic::{Code, Status, body::Body, metadata::MetadataValue};
 
 use crate::{
     Call, Disruption, Run, Scheduled, Shared, Target, Topic, call,
@@ -165,22 +166,37 @@ impl Exchange<'_> {
         let key = (controller, self.call.resource.clone());
         if is_rest {
             if self.take_expiry(&key) {
-                let status = failure(410, "Expired", "too old resource version");
-                return Ok(respond(StatusCode::OK, &json!({"type": "ERROR", "object": status})));
+                return Ok(respond(StatusCode::OK, &json!({"type": "ERROR", "object": expired()})));
             }
-            add_watch(&run, &watched, key.1.clone(), true);
+            add_watch(&run, &watched, key.1.clone());
         } else {
             let (run, watched) = (run.clone(), watched.clone());
             body = Body::new(body.map_frame(move |frame| {
                 if let Some(resource) = frame.data_ref().and_then(|data| call::watched_resource(data)) {
-                    add_watch(&run, &watched, resource, false);
+                    add_watch(&run, &watched, resource);
                 }
                 frame
             }));
         }
-        let release = move |_: &_| release(run.clone(), watched.clone(), is_rest.then(|| key.clone()));
+        let deliver = move |frame| {
+            let (run, watched, key) = (run.clone(), watched.clone(), key.clone());
+            async move {
+                if release(&run, &watched).await {
+                    return Some(frame);
+                }
+                if !is_rest {
+                    return Some(expired_trailers().map(Frame::trailers));
+                }
+                // The stream may be in any encoding, so the status is sent when the watch is resumed.
+                *run.lock().expired.entry(key).or_default() += 1;
+                None
+            }
+        };
         let response = self.send(&self.parts, body).await?;
-        Ok(response.map(|body| Body::new(StreamBody::new(BodyStream::new(body).take_while(release)))))
+        Ok(response.map(|body| {
+            let frames = BodyStream::new(body).scan((), move |(), frame| deliver(frame));
+            Body::new(StreamBody::new(frames))
+        }))
     }
 
     /// Returns whether this request resumes a watch that has expired.
@@ -243,27 +259,25 @@ fn crash(run: &mut Run, controller: usize, for_ms: u64, stale_at: Option<usize>)
     }
 }
 
-fn add_watch(run: &Shared, watched: &Watched, resource: String, can_expire: bool) {
+fn add_watch(run: &Shared, watched: &Watched, resource: String) {
     if resource != "leases" {
-        *run.lock().outcome.profile.watched.entry(resource.clone()).or_default() |= can_expire;
+        run.lock().outcome.profile.watched.insert(resource.clone());
         watched.lock().insert(resource);
     }
 }
 
-/// Waits until a watch event may be delivered. Returns false if the watch must end instead.
-async fn release(run: Shared, watched: Watched, expirable: Option<(usize, String)>) -> bool {
+/// Waits until a watch event may be delivered. Returns false if the watch must expire instead.
+async fn release(run: &Shared, watched: &Watched) -> bool {
     let mut expires = false;
     loop {
         {
-            let (mut run, mut is_held) = (run.lock(), false);
+            let (run, mut is_held) = (run.lock(), false);
             for fault in watched.lock().iter().filter_map(|resource| run.watch_faults.get(resource)) {
                 is_held |= run.now_ms() < fault.held_until_ms;
                 expires |= run.now_ms() < fault.expiring_until_ms;
             }
             if !is_held {
-                let Some(key) = expirable.filter(|_| expires) else { return true };
-                *run.expired.entry(key).or_default() += 1;
-                return false;
+                return !expires;
             }
         }
         sleep(POLL).await;
@@ -296,6 +310,19 @@ async fn outcome(response: Response<Body>) -> Result<(Response<Body>, Status), S
 
 async fn read(body: Body) -> Result<Bytes, Status> {
     Ok(BodyExt::collect(Limited::new(body, BODY_BYTES_MAX)).await.map_err(Status::from_error)?.to_bytes())
+}
+
+fn expired() -> Value {
+    failure(410, "Expired", "too old resource version")
+}
+
+/// Returns the trailers that end every watch on a gRPC stream with status 410.
+fn expired_trailers() -> Result<HeaderMap, Status> {
+    let (mut status, mut trailers) = (Status::out_of_range("expired"), HeaderMap::new());
+    let json = MetadataValue::from_bytes(expired().to_string().as_bytes());
+    status.metadata_mut().insert_bin("kontiki-status-bin", json);
+    status.add_header(&mut trailers)?;
+    Ok(trailers)
 }
 
 fn failure(code: u16, reason: &str, message: &str) -> Value {
