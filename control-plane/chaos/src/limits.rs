@@ -20,6 +20,8 @@ pub const SINGLE_FAULTS_MAX: usize = 500;
 pub const KIND_BATCH: usize = 16;
 /// Interval between attempts of a workload request that failed because of a fault.
 pub const WORKLOAD_RETRY: Duration = Duration::from_millis(500);
+/// A timestamp that is further in the future is taken for an expiry date, not for the time of a retry.
+pub const ANNOUNCED_RETRY_MS_MAX: u64 = 300_000;
 /// Requests that come this long after the last change are polling, and are not used as triggers.
 pub const POLLING_AFTER_MS: u64 = 1_000;
 /// How often the proxy checks whether a delayed watch event can be released.

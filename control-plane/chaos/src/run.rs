@@ -293,6 +293,7 @@ impl Run {
         self.stay_busy(for_ms);
         self.activity.faults_ms += for_ms;
         self.activity.faults_until_ms = self.activity.faults_until_ms.max(self.now_ms() + for_ms);
+        self.activity.extensions += 1;
         self.exits = 0;
     }
 

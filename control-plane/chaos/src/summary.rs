@@ -6,12 +6,14 @@ use std::{
 };
 
 use api::meta;
+use jiff::Timestamp;
 use regex::Regex;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use crate::{
     call::LEADER_ANNOTATION,
+    limits::ANNOUNCED_RETRY_MS_MAX,
     objects::{self, Change, kind},
 };
 
@@ -132,6 +134,17 @@ impl Summary {
                 && group.values(".metadata.ownerReferences.0.uid").is_none()
         });
         left.map(|(name, _)| name.as_str()).collect()
+    }
+
+    /// Returns the time until the last UTC timestamp in the near future. Kopf, for example, records in an
+    /// annotation that it will retry in a minute.
+    pub(crate) fn announced_retry_ms(&self, now: Timestamp) -> Option<u64> {
+        let values = self.0.values().flat_map(|group| group.objects.values()).flat_map(Fields::values);
+        let waits = values.flat_map(|value| UNIQUE.find_iter(value)).filter_map(|text| {
+            let time: Timestamp = format!("{}Z", text.as_str()).parse().ok()?;
+            u64::try_from(time.as_millisecond() - now.as_millisecond()).ok()
+        });
+        waits.filter(|ms| *ms <= ANNOUNCED_RETRY_MS_MAX).max()
     }
 
     /// Describes an object whose deletion waits for a finalizer.

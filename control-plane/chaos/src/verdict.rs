@@ -33,6 +33,8 @@ pub(crate) struct Activity {
     pub(crate) faults_ms: u64,
     /// The controllers and targets of failed requests that have not been retried.
     pub(crate) awaited_retries: BTreeSet<(usize, (String, u64))>,
+    /// How often an announced retry can still extend the run: once for each fault, since retries may never end.
+    pub(crate) extensions: usize,
     pub(crate) changed_ms: u64,
     /// The number of changes to each object since the last quiet or busy period.
     pub(crate) changes: BTreeMap<String, usize>,
@@ -76,6 +78,15 @@ impl Activity {
             let expected = &criteria.expected;
             [expected.check_counts(summary), stuck.unwrap_or_else(|| expected.check_state(summary))]
         });
+        if is_late
+            && state.is_err()
+            && self.extensions > 0
+            && let Some(wait_ms) = summary.announced_retry_ms(jiff::Timestamp::now())
+        {
+            self.extensions -= 1;
+            self.busy_until_ms = now_ms + wait_ms;
+            return None;
+        }
         match (counts, state) {
             // Counts only grow, so waiting would not help.
             (Err(failure), _) => Some(Err(failure.clone())),

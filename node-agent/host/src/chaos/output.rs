@@ -186,9 +186,10 @@ impl<'a> Output<'a> {
     }
 }
 
-/// Returns the last log lines, without indented ones, which are usually stack traces.
+/// Returns the last log lines, without empty and indented ones, which are usually stack traces.
 pub(super) fn log_tail(record: &Record) -> String {
-    let is_indented = |line: &str| line.split_once(": ").is_some_and(|(_, text)| text.starts_with(' '));
+    let is_indented =
+        |line: &str| line.split_once(": ").is_some_and(|(_, text)| text.is_empty() || text.starts_with(' '));
     let lines: Vec<_> = record.log.iter().filter(|line| !is_indented(line)).collect();
     lines[lines.len().saturating_sub(LOG_LINES_SHOWN)..].iter().map(|line| format!("{line:.200}\n")).collect()
 }
