@@ -42,7 +42,9 @@ fn a_duplicate_is_reported_and_its_plan_passes_after_the_fix() -> Result<()> {
     ensure!(read("timeline.html")?.contains("creating &lt;orders&gt;"));
     let replay =
         report.lines().find_map(|line| line.strip_prefix("replay: ")).context("no replay command")?;
-    ensure!(shell(dir.path(), &replay.replace("generateName", "name"), 0)?.contains("\n1 passed"));
+    // With the second step, which deletes the Database, the Secret is left behind.
+    let fixed = shell(dir.path(), &replay.replace("generateName", "name").replace("/1-create.yaml", ""), 0)?;
+    ensure!(fixed.contains("even without faults: Secret default/orders\n\n1 passed"), "{fixed}");
     Ok(())
 }
 

@@ -33,6 +33,7 @@ pub(super) enum Verdict {
 pub(super) struct Output<'a> {
     options: &'a Chaos,
     started: Instant,
+    leftovers: String,
     plans: Vec<(String, Verdict)>,
 }
 
@@ -44,7 +45,12 @@ impl<'a> Output<'a> {
             _ = fs::remove_file(options.output.join(name));
         }
         _ = writeln!(io::stderr(), "Recording runs without faults");
-        Ok(Self { options, started: Instant::now(), plans: Vec::new() })
+        Ok(Self { options, started: Instant::now(), leftovers: String::new(), plans: Vec::new() })
+    }
+
+    /// Prepares a warning. It is not a failure, because many operators keep data on purpose.
+    pub(super) fn note_leftovers(&mut self, fault_free: &Record) {
+        self.leftovers = fault_free.outcome.summary.leftovers(&fault_free.steps[0].0).join(", ");
     }
 
     pub(super) fn start(&mut self, plans: &[Vec<Injection>], expected: &[Expected]) {
@@ -89,6 +95,13 @@ impl<'a> Output<'a> {
 
     pub(super) fn finish(self) -> Result<u8, Error> {
         self.print_failures()?;
+        if !self.leftovers.is_empty() {
+            _ = writeln!(
+                io::stdout(),
+                "\nwarning: left after a deletion, even without faults: {}",
+                self.leftovers
+            );
+        }
         let passed = self.count(|verdict| matches!(verdict, Verdict::Passed));
         let failed = self.count(|verdict| matches!(verdict, Verdict::Failed(_) | Verdict::Repeated(_)));
         let unconfirmed = self.count(|verdict| matches!(verdict, Verdict::Unconfirmed(..)));

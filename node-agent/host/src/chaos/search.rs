@@ -51,6 +51,7 @@ pub(super) fn run(options: &Chaos, interrupt: &CancellationToken) -> Result<u8, 
     }
 
     let plans = replay.map_or_else(|| plan(options, &records[0].outcome.profile), |plan| vec![plan]);
+    output.note_leftovers(&records[0]);
     output.start(&plans, &search.expected);
     let output = Mutex::new(output);
     let pending = plans.iter().enumerate().take_while(|_| start.elapsed() < options.budget);
