@@ -80,10 +80,12 @@ fn no_process_outlives_the_command() -> Result<()> {
 }
 
 mod nightly {
+    use anyhow::Context as _;
+
     use super::{Program, Result, ensure, fs, missing, shell, source};
 
     /// Runs the commands of the tutorial. The line after each command must appear in its output, from the
-    /// first colon on, because concurrent plans race to find the bug.
+    /// first colon on, because concurrent plans race to find the bug. This is also the benchmark of the search.
     #[test]
     fn the_tutorial_finds_three_bugs_and_passes_the_fix() -> Result<()> {
         if missing(&[Program("go")]) {
@@ -96,8 +98,26 @@ mod nightly {
             let printed = shell(dir.path(), command, command.contains("--bug").into())?;
             ensure!(next.split_once(": ").is_none_or(|(_, bug)| printed.contains(bug)), "{next}: {printed}");
             commands += 1;
+            if command.starts_with("kontiki") {
+                check_speed(printed.lines().last().context("no summary")?)?;
+            }
         }
         ensure!(commands == 5);
+        Ok(())
+    }
+
+    /// A bug must be found within two minutes, and a full search must run at least 20 plans a minute.
+    fn check_speed(summary: &str) -> Result<()> {
+        let numbers: Vec<u64> = summary.split(' ').filter_map(|word| word.parse().ok()).collect();
+        println!("{summary}");
+        match numbers[..] {
+            [passed, 0, .., seconds] => {
+                let rate = passed * 60 / seconds;
+                println!("{rate} plans a minute");
+                ensure!(rate >= 20, "{summary}");
+            }
+            _ => ensure!(numbers.last().is_some_and(|seconds| *seconds <= 120), "{summary}"),
+        }
         Ok(())
     }
 }
