@@ -20,6 +20,21 @@ pub struct Change<'a> {
     pub(crate) revision: i64,
     pub(crate) before: Option<Value>,
     pub(crate) after: Option<&'a Value>,
+    objects: &'a Objects,
+}
+
+impl Change<'_> {
+    /// Whether the object has owners, and all of them are gone or are deleting their dependents.
+    pub(crate) fn is_garbage(&self) -> bool {
+        let is_alive = |reference: &Value| {
+            self.objects.iter().find(|owner| reference["uid"] == meta::uid(owner)).is_some_and(|owner| {
+                let mut finalizers = owner["metadata"]["finalizers"].as_array().into_iter().flatten();
+                !(meta::is_terminating(owner) && finalizers.any(|name| name == "foregroundDeletion"))
+            })
+        };
+        let owners = self.after.and_then(|object| object["metadata"]["ownerReferences"].as_array());
+        owners.is_some_and(|owners| !owners.is_empty() && !owners.iter().any(is_alive))
+    }
 }
 
 impl Objects {
@@ -38,7 +53,7 @@ resources: [{resources: [secrets], providers: [{identity: {}}]}]
             object["metadata"]["resourceVersion"] = revision.to_string().into();
             self.0.insert(key.clone(), object);
         }
-        Ok(Change { revision, before, after: self.0.get(key) })
+        Ok(Change { revision, before, after: self.0.get(key), objects: self })
     }
 
     /// Returns the objects in the order of their store keys.

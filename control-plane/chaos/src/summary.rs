@@ -67,6 +67,9 @@ pub(crate) struct Group {
     pub(crate) deletions: usize,
     /// Whether the workload created it. That is assumed for an object with no fields, which has no manager.
     by_workload: bool,
+    /// The UIDs of objects that were created for a deleted owner. They are not counted: any controller with a
+    /// stale cache creates them, and the garbage collector removes them.
+    garbage: BTreeSet<String>,
     /// The fields of the objects that exist, by UID.
     pub(crate) objects: BTreeMap<String, Fields>,
 }
@@ -107,9 +110,12 @@ impl Summary {
         if before.is_none() {
             let is_workload = |manager: &str| WORKLOAD.iter().any(|prefix| manager.starts_with(prefix));
             group.by_workload = managers(object).all(is_workload);
+            group.garbage.extend(change.is_garbage().then(|| meta::uid(object).to_owned()));
         }
-        group.creations += usize::from(before.is_none());
-        group.deletions += usize::from(after.is_none());
+        if !group.garbage.contains(meta::uid(object)) {
+            group.creations += usize::from(before.is_none());
+            group.deletions += usize::from(after.is_none());
+        }
         match after {
             Some(fields) => group.objects.insert(meta::uid(object).to_owned(), fields),
             None => group.objects.remove(meta::uid(object)),
@@ -245,8 +251,8 @@ mod tests {
         for write in writes {
             let words: Vec<_> = write.split(' ').collect();
             let managers: Vec<_> = words[2..].iter().map(|name| json!({"manager": name})).collect();
-            let owners = (words[1] == "owned").then(|| json!([{"uid": "owner"}]));
-            let metadata = json!({"name": words[1], "managedFields": managers, "ownerReferences": owners});
+            let owners = (words[1] == "owned").then(|| json!([{"uid": "input"}]));
+            let metadata = json!({"name": words[1], "uid": words[1], "managedFields": managers, "ownerReferences": owners});
             let object = json!({"kind": words[0], "metadata": metadata, "data": write});
             let value = if write.ends_with('-') { String::new() } else { format!("KTJ10000{object}") };
             summary.record(&objects.apply(&words[..2].concat().into(), value.as_bytes(), 1).unwrap(), &[]);
@@ -268,6 +274,14 @@ mod tests {
         }
         let summary = summarize(&["Namespace a", "Namespace a kube-controller-manager", "Namespace a -"]);
         assert_eq!(summary.0["Namespace a"].deletions, 1);
+    }
+
+    #[test]
+    fn the_dependents_of_a_deleted_owner_are_not_counted() {
+        for (owner, count) in [("App input workload", 1), ("App input -", 0)] {
+            let group = &summarize(&["App input", owner, "Secret owned", "Secret owned -"]).0["Secret owned"];
+            assert_eq!((group.creations, group.deletions), (count, count));
+        }
     }
 
     #[test]
