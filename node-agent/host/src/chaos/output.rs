@@ -207,9 +207,15 @@ pub(super) fn log_tail(record: &Record) -> String {
     lines[lines.len().saturating_sub(LOG_LINES_SHOWN)..].iter().map(|line| format!("{line:.200}\n")).collect()
 }
 
-/// Returns the failure without its numbers, such as counts, which vary between runs with the same bug.
+/// Returns the failure without the numbers, quoted values and advice that vary between runs with the same bug.
 fn symptom(record: &Record) -> Option<String> {
-    Some(record.outcome.failure.as_ref()?.to_string().replace(char::is_numeric, ""))
+    let text = record.outcome.failure.as_ref()?.to_string().replace(char::is_numeric, "");
+    Some(
+        text.lines()
+            .filter(|line| !line.starts_with("  If "))
+            .filter_map(|line| line.split('"').next())
+            .collect(),
+    )
 }
 
 fn report(plan: Option<u64>, record: &Record) -> Report {
