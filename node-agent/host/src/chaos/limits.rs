@@ -12,6 +12,8 @@ pub(super) const FAULT_FREE_RUNS: u32 = 3;
 pub(super) const STAGGER: Duration = Duration::from_millis(700);
 /// Timeout for the built-in controllers to start. They need a fraction of a second on an idle machine.
 pub(super) const CLUSTER_START_MAX: Duration = Duration::from_secs(60);
+/// Longest wait for writes to stop before a run starts. With many nodes, their Leases never stop changing.
+pub(super) const SETUP_SETTLE_MAX: Duration = Duration::from_secs(3);
 /// Number of attempts to repeat a failure.
 pub(super) const REPLAYS: usize = 2;
 /// Number of faults in a random plan. It is low, because shrinking takes real time.

@@ -21,7 +21,7 @@ use tokio::{
 
 use super::{
     Chaos, Error,
-    limits::{CLUSTER_START_MAX, RETRY, TICK},
+    limits::{CLUSTER_START_MAX, RETRY, SETUP_SETTLE_MAX, STEP_QUIET_MS, TICK},
     listener::Endpoint,
     manifests::Manifest,
     process::{Log, Process},
@@ -114,10 +114,10 @@ impl<'a> Scenario<'a> {
         let cluster = self.start_cluster(directory, webhook_port).await?;
         let leader = cluster.leader().await?;
         let server = cluster.servers().iter().find(|server| server.name() != leader.name()).unwrap_or(leader);
+        // A follower may not have applied the manifests yet.
+        let start = settled_revision(&leader.store().ok_or("the leader has no store")?).await;
         let (run, log) = (Run::start(plan, self.replica_names(), criteria.clone()), Log::start());
         let (store, mut tasks) = (server.store().ok_or("the server has no store")?, JoinSet::new());
-        // A follower may not have applied the manifests yet.
-        let start = leader.store().ok_or("the leader has no store")?.revision();
         tasks.spawn(observe(run.clone(), start, store));
 
         let workload = Endpoint::new(&run, None, server.api().local_channel(caller(None)));
@@ -303,6 +303,18 @@ impl Driver {
             replica.tick(&self.run, &self.log).await?;
         }
         self.run.lock().failure().cloned().map_or(Ok(()), Err)
+    }
+}
+
+/// Waits for the built-in controllers to react to the manifests. Otherwise, only some runs would see that.
+async fn settled_revision(store: &kontiki::store::Handle) -> Revision {
+    let start = Instant::now();
+    loop {
+        let revision = store.revision();
+        sleep(Duration::from_millis(STEP_QUIET_MS)).await;
+        if store.revision() == revision || start.elapsed() > SETUP_SETTLE_MAX {
+            return store.revision();
+        }
     }
 }
 
