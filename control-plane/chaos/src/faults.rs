@@ -46,6 +46,8 @@ enum Kind {
 pub struct Profile {
     /// The workload's writes, and the controllers' reads and writes.
     pub(crate) requests: Vec<Trigger>,
+    /// Further requests, which are tried last. See [`Self::defer_repetitions`].
+    pub(crate) repetitions: Vec<Trigger>,
     /// The resources that controllers watch.
     pub(crate) watched: BTreeSet<String>,
     /// The number of past states that a lagging server could return.
@@ -73,6 +75,8 @@ pub(crate) struct Trigger {
     pub(crate) verb: String,
     pub(crate) resource: String,
     pub(crate) number: usize,
+    /// Each step of the workload counts anew, so that a race in one step does not move later faults.
+    pub(crate) step: usize,
 }
 
 /// A planned fault.
@@ -128,6 +132,16 @@ pub enum Target {
 }
 
 impl Profile {
+    /// Postpones the faults at a controller's repeated reads and updates. Most of those requests change
+    /// nothing, and in real time their number varies between runs.
+    pub fn defer_repetitions(&mut self) {
+        let is_repeated = |it: &mut Trigger| {
+            it.by_controller && it.number > 1 && !matches!(it.verb.as_str(), "create" | "delete")
+        };
+        self.repetitions = self.requests.extract_if(.., is_repeated).collect();
+        self.repetitions.sort_by_key(|request| request.number);
+    }
+
     /// Whether a controller wrote anything other than Leases and Events.
     pub fn has_controller_writes(&self) -> bool {
         self.requests.iter().any(|request| request.by_controller && call::is_write(&request.verb))
@@ -149,12 +163,13 @@ impl fmt::Display for Injection {
             Action::Disrupt { how: Disruption::Pause, .. } => "pause",
             Action::Disrupt { how: Disruption::Partition, .. } => "partition",
         };
-        let Trigger { by_controller, verb, resource, number } = &self.trigger;
+        let Trigger { by_controller, verb, resource, number, step } = &self.trigger;
         write!(
             f,
             "{fault} at {}`{verb} {resource}` #{number}",
             if *by_controller { "" } else { "the workload's " }
-        )
+        )?;
+        if *step > 0 { write!(f, " of step {step}") } else { Ok(()) }
     }
 }
 
@@ -324,7 +339,9 @@ impl Planner<'_> {
     }
 
     fn triggers(&self, kind: Kind) -> impl Iterator<Item = &Trigger> {
-        self.profile.requests.iter().filter(move |request| match kind {
+        // All stale lists use the last trigger, so it must occur in every run.
+        let repetitions = self.profile.repetitions.iter().filter(move |_| kind != Kind::StaleList);
+        self.profile.requests.iter().chain(repetitions).filter(move |request| match kind {
             Kind::Rejection => request.by_controller,
             Kind::LostResponse | Kind::Crash | Kind::StaleList | Kind::Delay => {
                 request.by_controller && call::is_write(&request.verb)

@@ -37,6 +37,7 @@ pub struct Run {
     criteria: Criteria,
     controllers: Vec<String>,
     plan: Vec<Injection>,
+    step: usize,
     counts: BTreeMap<(bool, String), usize>,
     /// The number of requests in the profile, without trailing polling.
     useful_requests: usize,
@@ -113,6 +114,7 @@ impl Run {
             criteria,
             controllers,
             plan: plan.to_vec(),
+            step: 0,
             counts: BTreeMap::new(),
             useful_requests: 0,
             last_writer: 0,
@@ -121,7 +123,9 @@ impl Run {
     }
 
     /// Starts a further step of the workload, which gets its own verdict.
-    pub fn start_step(&mut self, criteria: Criteria) {
+    pub fn start_step(&mut self, step: usize, criteria: Criteria) {
+        self.step = step;
+        self.counts.clear();
         (self.criteria, self.activity.automatic) = (criteria, None);
         self.activity.awaited_retries.clear();
         self.stay_busy(0);
@@ -258,7 +262,8 @@ impl Run {
         let count = self.counts.entry((client.is_some(), call.operation())).or_default();
         *count += 1;
         let (verb, resource) = (call.verb.clone(), call.resource.clone());
-        let trigger = Trigger { by_controller: client.is_some(), verb, resource, number: *count };
+        let trigger =
+            Trigger { by_controller: client.is_some(), verb, resource, number: *count, step: self.step };
         let due: Vec<_> = self.plan.extract_if(.., |injection| injection.trigger == trigger).collect();
         if self.outcome.profile.requests.len() < EVENTS_MAX {
             self.outcome.profile.requests.push(trigger);

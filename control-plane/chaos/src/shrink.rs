@@ -37,8 +37,13 @@ mod tests {
     #[test]
     fn shrinking_keeps_exactly_the_faults_that_the_same_failure_needs() {
         let fault = |number: usize| {
-            let trigger =
-                Trigger { by_controller: true, verb: String::new(), resource: String::new(), number };
+            let trigger = Trigger {
+                by_controller: true,
+                verb: String::new(),
+                resource: String::new(),
+                number,
+                step: 0,
+            };
             Injection { trigger, action: Action::Reject, for_ms: 0 }
         };
         let run = |plan: &[Injection]| {

@@ -15,7 +15,7 @@ webhooks:
     rules: [{apiGroups: [example.com], apiVersions: [v1], operations: [CREATE], resources: [databases]}]
 END
 cat >plan.json <<END
-[{"trigger": {"by_controller": true, "verb": "create", "resource": "secrets", "number": 1},
+[{"trigger": {"by_controller": true, "verb": "create", "resource": "secrets", "number": 1, "step": 1},
   "action": {"Disrupt": {"how": "Kill", "target": "StoreLeader", "delay_ms": 0}}, "for_ms": 3000}]
 END
 kubectl create clusterrolebinding operator --clusterrole cluster-admin --serviceaccount default:operator \

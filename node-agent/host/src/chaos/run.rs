@@ -86,7 +86,8 @@ impl<'a> Scenario<'a> {
         let work = async {
             for (step, criteria) in self.steps.iter().zip(criteria) {
                 let start = Instant::now();
-                let result = driver.step(step, criteria, self.options.timeout).await;
+                driver.run.lock().start_step(steps.len(), criteria);
+                let result = driver.step(step, self.options.timeout).await;
                 steps.push((driver.run.lock().summary().clone(), start.elapsed().as_millis() as u64));
                 result?;
             }
@@ -212,8 +213,7 @@ impl<'a> Scenario<'a> {
 
 impl Driver {
     /// Executes a step, and waits for its verdict.
-    async fn step(&mut self, step: &Step, criteria: Criteria, timeout: Duration) -> Result<(), Failure> {
-        self.run.lock().start_step(criteria);
+    async fn step(&mut self, step: &Step, timeout: Duration) -> Result<(), Failure> {
         let client = self.client.clone();
         let announce = |what: String| self.run.lock().note(Topic::Client("workload".to_owned()), what);
         let work = match step {

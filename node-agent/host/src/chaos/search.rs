@@ -50,6 +50,7 @@ pub(super) fn run(options: &Chaos, interrupt: &CancellationToken) -> Result<u8, 
         search.expected.iter_mut().zip(&record.steps).for_each(|(step, (state, _))| step.add(state.clone()));
     }
 
+    records[0].outcome.profile.defer_repetitions();
     let plans = replay.map_or_else(|| plan(options, &records[0].outcome.profile), |plan| vec![plan]);
     output.note_leftovers(&records[0]);
     output.start(&plans, &search.expected);
