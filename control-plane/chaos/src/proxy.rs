@@ -16,6 +16,7 @@ use crate::{
     Call, Disruption, Run, Scheduled, Shared, Target, Topic, call,
     faults::Action,
     limits::{BODY_BYTES_MAX, POLL, SINGLE_FAULT_MS, WORKLOAD_RETRY},
+    run::Milestone,
 };
 
 /// The result of a proxied request. An error must reset the client's stream or connection.
@@ -150,8 +151,11 @@ impl Exchange<'_> {
         }
         let mut run = self.run.lock();
         run.outcome.profile.accepts_stale_lists = true;
-        let (revision, _) =
+        let (Milestone { revision, resource }, _) =
             run.stale_lists.get(&controller).filter(|(_, until_ms)| run.now_ms() < *until_ms)?;
+        if resource.as_ref().is_some_and(|resource| *resource != self.call.resource) {
+            return None;
+        }
         let others = self.parts.uri.query()?.split('&').filter(|pair| !pair.starts_with("resourceVersion"));
         let (path, others) = (self.parts.uri.path(), others.collect::<Vec<_>>().join("&"));
         let mut parts = self.parts.clone();
@@ -253,9 +257,9 @@ impl Exchange<'_> {
 fn crash(run: &mut Run, controller: usize, for_ms: u64, stale_at: Option<usize>) {
     let (how, target) = (Disruption::Kill, Target::Controller);
     run.scheduled.push(Scheduled { at_ms: 0, for_ms, how, target, controller });
-    if let Some(&revision) = stale_at.and_then(|index| run.milestones.get(index)) {
+    if let Some(milestone) = stale_at.and_then(|index| run.milestones.get(index).cloned()) {
         run.stale_lists
-            .insert(controller, (revision, run.now_ms() + for_ms + run.takeover_ms() + SINGLE_FAULT_MS));
+            .insert(controller, (milestone, run.now_ms() + for_ms + run.takeover_ms() + SINGLE_FAULT_MS));
     }
 }
 

@@ -27,10 +27,12 @@ pub struct Run {
     pub(crate) watch_faults: BTreeMap<String, WatchFault>,
     /// For each controller and resource, the number of watches that expire when they are resumed.
     pub(crate) expired: BTreeMap<(usize, String), usize>,
-    /// The revision that a lagging server returns to each controller, and the time at which it catches up.
-    pub(crate) stale_lists: BTreeMap<usize, (i64, u64)>,
-    /// The revisions at which an object was created, deleted or given a new spec.
-    pub(crate) milestones: Vec<i64>,
+    /// The state that a lagging server returns to each controller, and the time at which it catches up.
+    pub(crate) stale_lists: BTreeMap<usize, (Milestone, u64)>,
+    /// The states after an object was created, deleted or given a new spec, and before the workload's writes.
+    pub(crate) milestones: Vec<Milestone>,
+    /// The revision of the last change that is compared.
+    revision: Option<i64>,
     /// The ConfigMap or Endpoints that the controllers use for leader election.
     pub(crate) leader_lock: Option<(String, u64)>,
     started: Instant,
@@ -79,6 +81,14 @@ pub struct Scheduled {
     pub controller: usize,
 }
 
+/// A past state that a lagging server can return.
+#[derive(Clone)]
+pub(crate) struct Milestone {
+    pub(crate) revision: i64,
+    /// The resource that lags, or `None` for all. A server has a separate watch cache for each resource.
+    pub(crate) resource: Option<String>,
+}
+
 #[derive(Default)]
 pub(crate) struct WatchFault {
     pub(crate) held_until_ms: u64,
@@ -109,6 +119,7 @@ impl Run {
             expired: BTreeMap::new(),
             stale_lists: BTreeMap::new(),
             milestones: Vec::new(),
+            revision: None,
             leader_lock: None,
             started: Instant::now(),
             criteria,
@@ -223,8 +234,9 @@ impl Run {
         *self.activity.changes.entry(group).or_default() += 1;
         (self.activity.changed_ms, self.activity.automatic) = (self.now_ms(), None);
         self.useful_requests = self.outcome.profile.requests.len();
+        self.revision = Some(change.revision);
         if event.is_some() || change.before.as_ref().map(meta::generation) != Some(meta::generation(object)) {
-            self.milestones.push(change.revision);
+            self.milestones.push(Milestone { revision: change.revision, resource: None });
         }
     }
 
@@ -256,7 +268,11 @@ impl Run {
             _ if call.is_housekeeping() || call.verb == "watch" => return None,
             Some(index) if call.is_write() => self.last_writer = index,
             Some(_) => {}
-            None if call.is_write() => self.stay_busy(0),
+            None if call.is_write() => {
+                self.stay_busy(0);
+                let resource = Some(call.resource.clone());
+                self.milestones.extend(self.revision.map(|revision| Milestone { revision, resource }));
+            }
             None => return None,
         }
         let count = self.counts.entry((client.is_some(), call.operation())).or_default();
