@@ -193,6 +193,8 @@ fn is_built_in(object: &Value) -> bool {
     let is_candidate = match (kind(object), meta::name(object)) {
         // A StatefulSet's volumes hold the application's data, and operators delete them.
         ("PersistentVolume" | "PersistentVolumeClaim", _) => false,
+        // Otherwise, it would matter whether the node had already written the status.
+        ("Pod", _) => false,
         // It is created with no fields, and therefore with no manager.
         ("ServiceAccount", "default") => true,
         _ => managers(object).next().is_some(),
@@ -268,6 +270,7 @@ mod tests {
             ("ServiceAccount default", false),
             ("ServiceAccount default operator", true),
             ("ServiceAccount a", true),
+            ("Pod a kube-controller-manager", true),
             ("PersistentVolumeClaim a kube-controller-manager", true),
         ] {
             assert_eq!(summarize(&[write]).0.len(), usize::from(is_compared), "{write}");
