@@ -159,8 +159,9 @@ mod tests {
 
     #[test]
     fn only_what_all_fault_free_runs_agree_on_is_compared() {
-        let [ab, ba] =
-            [["A", "B"], ["B", "A"]].map(|[x, y]| json!({"conditions": [{"type": x}, {"type": y}]}));
+        let [ab, ba] = [["A", "B"], ["B", "A"]].map(
+            |[x, y]| json!({"conditions": [{"type": x}, {"type": y}], "ports": [{"name": x}, {"name": y}]}),
+        );
         let [monday, friday] = ["2027-01-04T10:00:00Z", "2027-01-08T11:00:00Z"];
         let rows = json!([
             [["a", 1], ["a", 1], ["a", 2], "App a .status is 2, but 1 without faults"],

@@ -117,7 +117,11 @@ impl Summary {
             group.deletions += usize::from(after.is_none());
         }
         match after {
-            Some(fields) => group.objects.insert(meta::uid(object).to_owned(), fields),
+            Some(_) => {
+                let mut fields = Fields::new();
+                flatten(&sorted(object), String::new(), &paths, &mut fields);
+                group.objects.insert(meta::uid(object).to_owned(), fields)
+            }
             None => group.objects.remove(meta::uid(object)),
         };
         Some(name)
@@ -211,6 +215,20 @@ fn is_derived(object: &Value) -> bool {
         }
         "Endpoints" | "EndpointSlice" => true,
         _ => false,
+    }
+}
+
+/// Sorts lists by name. A list that is built from a Go map usually has the same order, so the fault-free runs
+/// do not show that it is random. Reordering still counts as a change, because it can cause a write loop.
+fn sorted(value: &Value) -> Value {
+    match value {
+        Value::Object(map) => map.iter().map(|(name, value)| (name.clone(), sorted(value))).collect(),
+        Value::Array(items) => {
+            let mut items: Vec<_> = items.iter().collect();
+            items.sort_by_key(|item| item["name"].as_str());
+            items.into_iter().map(sorted).collect()
+        }
+        scalar => scalar.clone(),
     }
 }
 
