@@ -50,8 +50,8 @@ pub struct Profile {
     pub(crate) repetitions: Vec<Trigger>,
     /// The resources that controllers watch.
     pub(crate) watched: BTreeSet<String>,
-    /// The number of past states that a lagging server could return.
-    pub(crate) milestones: usize,
+    /// The indices of the past states that a lagging server could return, the most promising first.
+    pub(crate) milestones: Vec<usize>,
     pub(crate) accepts_stale_lists: bool,
     pub(crate) has_leases: bool,
 }
@@ -362,7 +362,11 @@ impl Planner<'_> {
             Kind::Rejection => vec![Action::Reject],
             Kind::Delay => vec![Action::Delay],
             Kind::Crash => vec![Action::Crash { stale_at: None }],
-            Kind::StaleList => (0..self.profile.milestones)
+            Kind::StaleList => self
+                .profile
+                .milestones
+                .iter()
+                .copied()
                 .filter(|_| self.profile.accepts_stale_lists)
                 .map(|milestone| Action::Crash { stale_at: Some(milestone) })
                 .collect(),

@@ -151,7 +151,7 @@ impl Exchange<'_> {
         }
         let mut run = self.run.lock();
         run.outcome.profile.accepts_stale_lists = true;
-        let (Milestone { revision, resource }, _) =
+        let (Milestone { revision, resource, .. }, _) =
             run.stale_lists.get(&controller).filter(|(_, until_ms)| run.now_ms() < *until_ms)?;
         if resource.as_ref().is_some_and(|resource| *resource != self.call.resource) {
             return None;

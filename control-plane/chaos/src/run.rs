@@ -87,6 +87,8 @@ pub(crate) struct Milestone {
     pub(crate) revision: i64,
     /// The resource that lags, or `None` for all. A server has a separate watch cache for each resource.
     pub(crate) resource: Option<String>,
+    /// After a creation, a controller usually only repeats further creations, which fail harmlessly.
+    is_creation: bool,
 }
 
 #[derive(Default)]
@@ -236,7 +238,11 @@ impl Run {
         self.useful_requests = self.outcome.profile.requests.len();
         self.revision = Some(change.revision);
         if event.is_some() || change.before.as_ref().map(meta::generation) != Some(meta::generation(object)) {
-            self.milestones.push(Milestone { revision: change.revision, resource: None });
+            self.milestones.push(Milestone {
+                revision: change.revision,
+                resource: None,
+                is_creation: change.before.is_none(),
+            });
         }
     }
 
@@ -258,7 +264,8 @@ impl Run {
         let mut outcome = Outcome { duration_ms: self.now_ms(), ..std::mem::take(&mut self.outcome) };
         outcome.events.push(Event { at_ms: outcome.duration_ms, text: end, topic: Topic::Verdict });
         outcome.profile.requests.truncate(self.useful_requests);
-        outcome.profile.milestones = self.milestones.len();
+        outcome.profile.milestones = (0..self.milestones.len()).collect();
+        outcome.profile.milestones.sort_by_key(|index| self.milestones[*index].is_creation);
         outcome
     }
 
@@ -271,7 +278,11 @@ impl Run {
             None if call.is_write() => {
                 self.stay_busy(0);
                 let resource = Some(call.resource.clone());
-                self.milestones.extend(self.revision.map(|revision| Milestone { revision, resource }));
+                self.milestones.extend(self.revision.map(|revision| Milestone {
+                    revision,
+                    resource,
+                    is_creation: false,
+                }));
             }
             None => return None,
         }
