@@ -8,8 +8,8 @@ use serde::{Deserialize, Serialize};
 use crate::{
     call,
     limits::{
-        DELAYS_MS, FAULT_MS, FAULTS_PER_RUN, KIND_BATCH, RESTART_MS, SINGLE_FAULT_MS, SINGLE_FAULTS_MAX,
-        TAKEOVER_MS,
+        DELAYS_MS, FAULT_MS, FAULTS_PER_RUN, KIND_BATCH, LEASE_MS, RESTART_MS, SINGLE_FAULT_MS,
+        SINGLE_FAULTS_MAX, TAKEOVER_MS,
     },
 };
 
@@ -54,6 +54,7 @@ pub struct Profile {
     pub(crate) milestones: Vec<usize>,
     pub(crate) accepts_stale_lists: bool,
     pub(crate) has_leases: bool,
+    pub(crate) lease_seconds: u64,
 }
 
 /// The numbers of processes that faults can target.
@@ -140,6 +141,11 @@ impl Profile {
         };
         self.repetitions = self.requests.extract_if(.., is_repeated).collect();
         self.repetitions.sort_by_key(|request| request.number);
+    }
+
+    /// Returns the time from a leader's failure until another process leads.
+    pub(crate) fn takeover_ms(&self) -> u64 {
+        self.lease_seconds.saturating_mul(1_000).clamp(LEASE_MS.start, LEASE_MS.end) + TAKEOVER_MS
     }
 
     /// Whether a controller wrote anything other than Leases and Events.
@@ -287,7 +293,7 @@ impl Planner<'_> {
         let mut plans = Vec::new();
         for kind in BTreeSet::from_iter(self.faults.kinds.iter().copied()) {
             let for_ms = match kind {
-                Kind::Pause | Kind::Partition => TAKEOVER_MS,
+                Kind::Pause | Kind::Partition => self.profile.takeover_ms(),
                 Kind::Crash | Kind::StaleList => RESTART_MS,
                 _ => SINGLE_FAULT_MS,
             };
@@ -334,7 +340,7 @@ impl Planner<'_> {
         let outlasts_lease = matches!(action, Action::Disrupt { target: Target::Controller, .. })
             && self.profile.has_leases
             && rng.random();
-        let for_ms = if outlasts_lease { TAKEOVER_MS } else { rng.random_range(FAULT_MS) };
+        let for_ms = if outlasts_lease { self.profile.takeover_ms() } else { rng.random_range(FAULT_MS) };
         Some(Injection { trigger: self.triggers(kind).choose(rng)?.clone(), action, for_ms })
     }
 

@@ -6,8 +6,10 @@ use std::{ops::Range, time::Duration};
 pub const FAULT_MS: Range<u64> = 200..8_000;
 /// The duration of an enumerated fault: long enough for the workload to take its next step.
 pub const SINGLE_FAULT_MS: u64 = 3_000;
-/// Time for a standby to take over: client-go's default Lease of 15 s, two retry periods and a margin.
-pub const TAKEOVER_MS: u64 = 22_000;
+/// Bounds for the duration of a controller's Lease. The lower one is client-go's default.
+pub const LEASE_MS: Range<u64> = 15_000..300_000;
+/// Time for a standby to take over an expired Lease: two retry periods and a margin.
+pub const TAKEOVER_MS: u64 = 7_000;
 /// Upper bounds for the delay between a request and the fault that it triggers. The three values place the
 /// fault during the request, while controllers react to it, or later.
 pub const DELAYS_MS: [u64; 3] = [10, 100, 1_000];

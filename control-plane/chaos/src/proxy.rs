@@ -230,8 +230,10 @@ impl Exchange<'_> {
     fn record(&self, run: &mut Run, status: &Status) {
         let call = &self.call;
         // Plugins, which use gRPC, are given a short Lease.
-        run.outcome.profile.has_leases |=
-            call.resource == "leases" && call::grpc_method(&self.parts).is_none();
+        if call.resource == "leases" && call::grpc_method(&self.parts).is_none() {
+            run.outcome.profile.has_leases = true;
+            run.lease.clone_from(&call.name);
+        }
         if call.is_housekeeping() {
             return;
         }
@@ -346,6 +348,88 @@ fn respond(code: StatusCode, json: &Value) -> Response<Body> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::{Criteria, Faults, Injection, Objects, Planner, Topology};
+
+    struct Server;
+
+    impl Upstream for Server {
+        fn send(&self, _: Request<Body>) -> BoxFuture<'_, Reply> {
+            Box::pin(async { Ok(Response::default()) })
+        }
+    }
+
+    /// Sends a request such as `PUT secrets/a`, and stores its object, if any.
+    async fn send(run: &Shared, client: Option<usize>, line: &str, object: &Value) {
+        let (method, path) = line.split_once(' ').unwrap();
+        let request = Request::builder().method(method).uri(format!("/api/v1/{path}"));
+        forward(run, client, &Server, request.body(Body::new(object.to_string())).unwrap()).await.unwrap();
+        if !object.is_null() {
+            let value = format!("KTJ10000{object}");
+            run.lock().observe(&Objects::default().apply(&Bytes::new(), value.as_bytes(), 1).unwrap());
+        }
+    }
+
+    fn start(plan: &[Injection]) -> Shared {
+        Run::start(plan, vec!["operator".to_owned()], Criteria::default())
+    }
+
+    fn plans(run: &Shared, faults: &Faults) -> Vec<Injection> {
+        let mut profile = run.lock().finish(Ok(())).profile;
+        profile.defer_repetitions();
+        let topology = Topology { servers: 0, nodes: 0, controllers: 1 };
+        Planner { faults, profile: &profile, topology }.enumerate()
+    }
+
+    #[tokio::test]
+    async fn a_pause_outlasts_the_lease() {
+        let lease =
+            |name| json!({"kind": "Lease", "metadata": {"name": name}, "spec": {"leaseDurationSeconds": 45}});
+        let lock = json!({"kind": "ConfigMap", "metadata": {"annotations": {call::LEADER_ANNOTATION: "{}"}}});
+        for (path, object, pause_ms) in [
+            ("leases/a", lease("a"), 52_000),
+            ("leases/a", lease("node"), 22_000),
+            ("configmaps/a", lock, 22_000),
+        ] {
+            let run = start(&[]);
+            send(&run, Some(0), &format!("PUT {path}"), &object).await;
+            send(&run, Some(0), &format!("GET {path}"), &Value::Null).await;
+            assert!(run.lock().summary().0.is_empty() && run.lock().outcome.profile.requests.is_empty());
+            assert_eq!(run.lock().takeover_ms(), pause_ms);
+            send(&run, Some(0), "POST secrets", &json!({"kind": "Secret"})).await;
+
+            let run = start(&plans(&run, &Faults::none().pauses()));
+            send(&run, Some(0), "POST secrets", &Value::Null).await;
+            assert_eq!(run.lock().scheduled[0].for_ms, pause_ms);
+        }
+    }
+
+    #[tokio::test]
+    async fn every_step_is_tried_before_repeated_updates() {
+        let run = start(&[]);
+        for step in [1, 2] {
+            run.lock().start_step(step, Criteria::default());
+            for _ in 0..2 {
+                send(&run, Some(0), "PUT secrets/a", &json!({"kind": "Secret"})).await;
+            }
+        }
+        let plans = plans(&run, &Faults::none().crashes());
+        let order: Vec<_> = plans.iter().map(|plan| (plan.trigger.step, plan.trigger.number)).collect();
+        assert_eq!(order, [(1, 1), (2, 1), (1, 2), (2, 2)]);
+    }
+
+    #[tokio::test]
+    async fn the_resource_of_the_workload_can_be_stale_alone() {
+        let run = start(&[]);
+        for _ in 0..2 {
+            send(&run, None, "POST secrets", &json!({"kind": "Secret"})).await;
+        }
+        crash(&mut run.lock(), 0, 60_000, Some(1));
+        for resource in ["secrets", "pods"] {
+            send(&run, Some(0), &format!("GET {resource}?resourceVersion=0"), &Value::Null).await;
+        }
+        assert!(run.lock().watch_faults.keys().eq(["secrets"]));
+        assert_eq!(run.lock().finish(Ok(())).profile.milestones, [1, 0, 2]);
+    }
 
     #[tokio::test]
     async fn the_message_of_an_error_is_read_from_json_and_protobuf() {

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use crate::{
     Call, Criteria, Disruption, Event, Failure, Injection, Profile, Summary, Target, Topic,
     faults::{Action, Trigger},
-    limits::{EVENTS_MAX, LOOP_EXITS, POLLING_AFTER_MS, RESTART_MS, TAKEOVER_MS},
+    limits::{EVENTS_MAX, LOOP_EXITS, POLLING_AFTER_MS, RESTART_MS},
     objects::{self, Change},
     verdict::Activity,
 };
@@ -35,6 +35,8 @@ pub struct Run {
     revision: Option<i64>,
     /// The ConfigMap or Endpoints that the controllers use for leader election.
     pub(crate) leader_lock: Option<(String, u64)>,
+    /// The name of the Lease that was last requested.
+    pub(crate) lease: String,
     started: Instant,
     criteria: Criteria,
     controllers: Vec<String>,
@@ -123,6 +125,7 @@ impl Run {
             milestones: Vec::new(),
             revision: None,
             leader_lock: None,
+            lease: String::new(),
             started: Instant::now(),
             criteria,
             controllers,
@@ -221,6 +224,10 @@ impl Run {
     /// Records a store change.
     pub fn observe(&mut self, change: &Change<'_>) {
         let Some(object) = change.after.or(change.before.as_ref()) else { return };
+        if objects::kind(object) == "Lease" && meta::name(object) == self.lease {
+            let seconds = object["spec"]["leaseDurationSeconds"].as_u64().unwrap_or_default();
+            self.outcome.profile.lease_seconds = self.outcome.profile.lease_seconds.max(seconds);
+        }
         let event = match (&change.before, change.after) {
             (None, _) => Some("exists"),
             (_, None) => Some("is gone"),
@@ -331,7 +338,7 @@ impl Run {
 
     /// Returns how long a restarted controller may have to wait for its Lease.
     pub(crate) fn takeover_ms(&self) -> u64 {
-        if self.outcome.profile.has_leases { TAKEOVER_MS } else { 0 }
+        if self.outcome.profile.has_leases { self.outcome.profile.takeover_ms() } else { 0 }
     }
 
     fn hold_watches(&mut self, resource: &str, expire: bool, for_ms: u64) {
