@@ -40,3 +40,7 @@ grep ' 0 not run' report
 grep 'plans with this failure: 0, ' report
 [ "$(grep -c 'was created 2 times' report)" = 1 ]
 [ -s chaos-report/0-plan.json ]
+
+# After the three fault-free runs, the program takes longer than --timeout to start, as on a busy machine.
+prints '1 passed, 0 failed' kontiki chaos --apply "$example/config" --workload "$example/steps/1-create.yaml" --timeout 5s \
+	--replay chaos-report/0-plan.json -- sh -c 'echo >>starts; [ "$(wc -l <starts)" -le 3 ] || sleep 8; exec "$@"' - "${controller[@]}" name

@@ -14,6 +14,9 @@ pub(super) const STAGGER: Duration = Duration::from_millis(700);
 pub(super) const CLUSTER_START_MAX: Duration = Duration::from_secs(60);
 /// Longest wait for writes to stop before a run starts. With many nodes, their Leases never stop changing.
 pub(super) const SETUP_SETTLE_MAX: Duration = Duration::from_secs(3);
+/// Additional time for a program to send its first request, once the fault-free runs have shown that it does.
+/// Concurrent plans compete for the CPU when they start.
+pub(super) const START_GRACE_MS: u64 = 60_000;
 /// Number of attempts to repeat a failure.
 pub(super) const REPLAYS: usize = 2;
 /// Number of faults in a random plan. It is low, because shrinking takes real time.

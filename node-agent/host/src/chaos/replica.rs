@@ -27,6 +27,9 @@ pub(super) struct Replica {
     pub(super) process: Option<Process>,
     /// When the process must be started or resumed.
     pub(super) recovers_at_ms: Option<u64>,
+    pub(super) spawned_ms: u64,
+    /// How long the process may be silent after its start before the timeout begins.
+    pub(super) grace_ms: u64,
 }
 
 impl Replica {
@@ -37,6 +40,9 @@ impl Replica {
             let status = process.wait().await.map_err(Failure::setup)?;
             run.lock().exited(self.index, &format!("ended with {status}"));
             self.recovers_at_ms = Some(now_ms + RESTART_MS);
+        }
+        if !self.has_started() && now_ms < self.spawned_ms + self.grace_ms {
+            run.lock().stay_busy(0);
         }
         if self.recovers_at_ms.take_if(|at_ms| *at_ms <= now_ms).is_none() {
             return Ok(());
@@ -49,7 +55,7 @@ impl Replica {
         let name = run.lock().name(Some(self.index)).to_owned();
         let process = Process::spawn(&name, &self.arguments, &self.kubeconfig, log)
             .map_err(|why| Failure::setup(format!("cannot start {}: {why}", self.arguments[0])))?;
-        self.process = Some(process);
+        (self.process, self.spawned_ms) = (Some(process), now_ms);
         Ok(())
     }
 

@@ -21,7 +21,7 @@ use tokio::{
 
 use super::{
     Chaos, Error,
-    limits::{CLUSTER_START_MAX, RETRY, SETUP_SETTLE_MAX, STEP_QUIET_MS, TICK},
+    limits::{CLUSTER_START_MAX, RETRY, SETUP_SETTLE_MAX, START_GRACE_MS, STEP_QUIET_MS, TICK},
     listener::Endpoint,
     manifests::Manifest,
     process::{Log, Process},
@@ -139,6 +139,8 @@ impl<'a> Scenario<'a> {
                 endpoint,
                 process: None,
                 recovers_at_ms: Some(0),
+                spawned_ms: 0,
+                grace_ms: if plan.is_empty() { 0 } else { START_GRACE_MS },
             });
         }
         let (server, client) = (server.name().to_owned(), workload.kube_client());
