@@ -83,7 +83,8 @@ mod tests;
 #[cfg(all(feature = "node", target_os = "linux"))]
 pub mod agent {
     pub use node::{
-        Agent, CpuManagerPolicy, Encapsulation, Error, MemorySwap, Options, clean_up, run_subprocess,
+        Agent, CpuManagerPolicy, Encapsulation, Error, MemorySwap, Options, SwapBehavior, clean_up, join,
+        run_subprocess,
     };
 }
 

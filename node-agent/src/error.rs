@@ -32,6 +32,7 @@ pub enum Error {
     Certificates(String),
     /// The runtime's socket cannot be used.
     #[error("runtime: {0}")]
+    #[doc(hidden)]
     Runtime(#[from] crate::cri::Error),
     /// A long-running task exited unexpectedly.
     #[error("task {0} ended")]

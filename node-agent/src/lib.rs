@@ -93,6 +93,6 @@ pub use agent::{Agent, Handle};
 pub use error::Error;
 pub use log_archive::LogArchive;
 pub use node::neighbors::{Neighbor, Prober, TcpProber};
-pub use options::{MemorySwap, Options, ServerTls};
+pub use options::{MemorySwap, Options, ServerTls, SwapBehavior};
 pub use plugin::AgentPlugin;
 pub use shared::{HealthCheck, Isolate, WriteMetrics};

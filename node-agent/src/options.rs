@@ -136,6 +136,7 @@ pub struct Options {
 /// Swap configuration. Equivalent to the kubelet's `memorySwap`.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase", deny_unknown_fields)]
+#[non_exhaustive]
 pub struct MemorySwap {
     /// Which containers may use swap. Applies only on cgroup v2.
     pub swap_behavior: SwapBehavior,
@@ -143,6 +144,7 @@ pub struct MemorySwap {
 
 /// Which containers may use swap.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
 pub enum SwapBehavior {
     /// No container may use swap.
     #[default]

@@ -84,7 +84,7 @@ pub trait SchedulerPlugin: Send + Sync + 'static {
         Ok(())
     }
 
-    /// How well a feasible node suits the pod, from 0 to [`SCORE_MAX`]. Other values are clamped.
+    /// How well a feasible node suits the pod, from 0 to 100. Other values are clamped.
     fn score(&self, _pod: &Pod, _node: &Node, _view: &View<'_>) -> i64 {
         0
     }
@@ -114,8 +114,7 @@ pub trait SchedulerPlugin: Send + Sync + 'static {
         Ok(())
     }
 
-    /// Whether this plugin replaces the registered plugin of the same name, which it can
-    /// [find](crate::Registry::find) and delegate to.
+    /// Whether this plugin replaces the registered plugin of the same name.
     fn is_replacement(&self) -> bool {
         false
     }
@@ -259,8 +258,7 @@ pub trait SchedulerPlugin: Send + Sync + 'static {
 #[async_trait]
 pub trait Reserved: Send + Sync + 'static {
     /// Runs before the pod, its volumes and its devices are bound, while other pods continue to be scheduled.
-    /// After an error, a panic or [`PRE_BIND_TIMEOUT`](crate::limits::PRE_BIND_TIMEOUT), the pod is retried
-    /// with backoff.
+    /// After an error, a panic or a minute, the pod is retried with backoff.
     async fn pre_bind(&mut self, _client: &Client) -> Result<(), PluginError> {
         Ok(())
     }

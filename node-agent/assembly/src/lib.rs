@@ -26,6 +26,6 @@ pub use agent::{Agent, Error, MOUNT_DIRS, clean_up};
 pub use data_format::check_data_format;
 pub use join::{join, last_options, leave, prepare};
 pub use network::pod::Encapsulation;
-pub use node_agent::{MemorySwap, cpu::Policy as CpuManagerPolicy};
+pub use node_agent::{MemorySwap, SwapBehavior, cpu::Policy as CpuManagerPolicy};
 pub use options::Options;
 pub use subprocess::run_subprocess;
