@@ -122,14 +122,8 @@ impl LabelSelector {
         for expression in selector.get("matchExpressions").and_then(Value::as_array).into_iter().flatten() {
             let key = expression.get("key").and_then(Value::as_str).unwrap_or_default().to_owned();
             let operator = expression.get("operator").and_then(Value::as_str).unwrap_or_default();
-            let values: Vec<String> = expression
-                .get("values")
-                .and_then(Value::as_array)
-                .into_iter()
-                .flatten()
-                .filter_map(Value::as_str)
-                .map(str::to_owned)
-                .collect();
+            let values = crate::pointer::items(expression, "/values").filter_map(Value::as_str);
+            let values: Vec<String> = values.map(str::to_owned).collect();
             requirements.push(Requirement { key, operator: checked_operator(operator, &values)?, values });
         }
         Ok(Self { requirements })
@@ -228,13 +222,9 @@ impl<'a> Parser<'a> {
 
     fn eat(&mut self, token: &str) -> bool {
         self.skip_space();
-        match self.rest.strip_prefix(token) {
-            Some(rest) => {
-                self.rest = rest;
-                true
-            }
-            None => false,
-        }
+        let Some(rest) = self.rest.strip_prefix(token) else { return false };
+        self.rest = rest;
+        true
     }
 
     fn word(&mut self) -> &'a str {
@@ -332,18 +322,10 @@ impl FieldSelector {
         if text.len() > TEXT_BYTES_MAX {
             return Err(Invalid(format!("selector is longer than {TEXT_BYTES_MAX} bytes")));
         }
-        let mut terms = Vec::new();
-        for part in split_unescaped(text) {
-            if part.is_empty() {
-                continue;
-            }
-            terms.push(
-                field_term(part).ok_or_else(|| {
-                    Invalid(format!("invalid selector: '{text}'; can't understand '{part}'"))
-                })?,
-            );
-        }
-        Ok(Self { terms })
+        let invalid = |part: &str| Invalid(format!("invalid selector: '{text}'; can't understand '{part}'"));
+        let parts = split_unescaped(text).into_iter().filter(|part| !part.is_empty());
+        let terms = parts.map(|part| field_term(part).ok_or_else(|| invalid(part)));
+        Ok(Self { terms: terms.collect::<Result<_, _>>()? })
     }
 
     /// Whether the selector has no terms and therefore matches everything.

@@ -250,20 +250,9 @@ impl Status {
     /// A success response without an object, such as for a completed deletion.
     #[doc(hidden)]
     pub fn success(resource: &GroupResource, name: &str, uid: &str) -> Self {
-        let details = Details {
-            name: name.into(),
-            group: resource.group.clone(),
-            kind: resource.resource.clone(),
-            uid: uid.into(),
-            ..Details::default()
-        };
-        Self {
-            status: "Success".into(),
-            reason: None,
-            code: 200,
-            details: Some(Box::new(details)),
-            ..Self::failure(Reason::Unknown, "")
-        }
+        let mut status = Self::failure(Reason::Unknown, "").about(resource, name);
+        status.details.get_or_insert_default().uid = uid.into();
+        Self { status: "Success".into(), reason: None, code: 200, ..status }
     }
 
     fn about(mut self, resource: &GroupResource, name: &str) -> Self {

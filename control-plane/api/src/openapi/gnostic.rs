@@ -32,19 +32,13 @@ pub fn encode(document: &Value) -> Vec<u8> {
     });
     out.message(8, |paths| {
         for (path, item) in entries(&document["paths"]) {
-            paths.message(2, |named| {
-                named.text(1, path);
-                named.message(2, |out| path_item(out, item));
-            });
+            named(paths, 2, path, |out| path_item(out, item));
         }
     });
     out.message(9, |definitions| named_schemas(definitions, &document["definitions"]));
     out.message(10, |parameters| {
         for (name, value) in entries(&document["parameters"]) {
-            parameters.message(1, |named| {
-                named.text(1, name);
-                named.message(2, |out| parameter(out, value));
-            });
+            named(parameters, 1, name, |out| parameter(out, value));
         }
     });
     out.finish()
@@ -75,10 +69,7 @@ fn operation(out: &mut Writer, value: &Value) {
     }
     out.message(9, |out| {
         for (code, response) in entries(&value["responses"]) {
-            out.message(1, |named| {
-                named.text(1, code);
-                named.message(2, |out| out.message(1, |out| self::response(out, response)));
-            });
+            named(out, 1, code, |out| out.message(1, |out| self::response(out, response)));
         }
     });
     extensions(out, 13, value);
@@ -118,10 +109,7 @@ fn parameter(out: &mut Writer, value: &Value) {
 
 fn named_schemas(out: &mut Writer, schemas: &Value) {
     for (name, value) in entries(schemas) {
-        out.message(1, |named| {
-            named.text(1, name);
-            named.message(2, |out| schema(out, value));
-        });
+        named(out, 1, name, |out| schema(out, value));
     }
 }
 
@@ -179,10 +167,7 @@ fn bounds(out: &mut Writer, value: &Value) {
 
 fn extensions(out: &mut Writer, number: u32, value: &Value) {
     for (name, extension) in entries(value).filter(|(name, _)| name.starts_with("x-")) {
-        out.message(number, |named| {
-            named.text(1, name);
-            named.message(2, |out| any(out, extension));
-        });
+        named(out, number, name, |out| any(out, extension));
     }
 }
 
@@ -195,6 +180,14 @@ fn texts(out: &mut Writer, number: u32, list: &Value) {
     for item in list.as_array().into_iter().flatten().filter_map(Value::as_str) {
         out.text(number, item);
     }
+}
+
+/// Writes a name and its value, which is how gnostic represents a map entry.
+fn named(out: &mut Writer, number: u32, name: &str, value: impl FnOnce(&mut Writer)) {
+    out.message(number, |entry| {
+        entry.text(1, name);
+        entry.message(2, value);
+    });
 }
 
 fn text<'a>(value: &'a Value, key: &str) -> &'a str {

@@ -71,10 +71,6 @@ impl ResourceDoc<'_> {
 
     /// The path prefix, such as `/api/v1` or `/apis/apps/v1`.
     fn root(&self) -> String {
-        if self.group.is_empty() {
-            format!("/api/{}", self.version)
-        } else {
-            format!("/apis/{}/{}", self.group, self.version)
-        }
+        format!("/{}", v3::path(self.group, self.version))
     }
 }

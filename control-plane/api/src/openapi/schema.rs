@@ -51,7 +51,7 @@ impl Schemas {
     pub(super) fn add_custom_list(&mut self, gvk: &GroupVersionKind, item: &str) -> String {
         let name = format!("{item}List");
         let meta = "io.k8s.apimachinery.pkg.apis.meta.v1.ListMeta";
-        self.add_native(meta);
+        self.add_named(meta);
         let list_gvk = GroupVersionKind::new(&gvk.group, &gvk.version, &format!("{}List", gvk.kind));
         let schema = json!({
             "description": format!("{} is a list of {}", list_gvk.kind, gvk.kind),
@@ -67,13 +67,6 @@ impl Schemas {
         });
         self.done.insert(name.clone(), schema);
         name
-    }
-
-    /// Adds the built-in type `name`, if it exists.
-    pub(super) fn add_native(&mut self, name: &str) {
-        if let Some(id) = Table::builtin().by_name(name) {
-            self.add(Table::builtin(), id);
-        }
     }
 
     /// Adds the built-in type `name` and returns its schema name, or `None` if it does not exist.

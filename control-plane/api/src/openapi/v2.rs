@@ -16,7 +16,7 @@ pub fn document(resources: &[ResourceDoc<'_>]) -> Value {
     let mut schemas = Schemas::new(Dialect::V2);
     let mut paths: Map<String, Value> = Map::new();
     for native in [STATUS, DELETE_OPTIONS, PATCH] {
-        schemas.add_native(native);
+        schemas.add_named(native);
     }
     for resource in resources {
         for operation in operations(resource).into_iter().chain(about_server(resource)) {

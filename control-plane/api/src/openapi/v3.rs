@@ -20,8 +20,8 @@ const WATCH_EVENT: &str = "io.k8s.apimachinery.pkg.apis.meta.v1.WatchEvent";
 pub fn group_document(resources: &[ResourceDoc<'_>]) -> Value {
     let mut schemas = Schemas::new(Dialect::V3);
     let mut paths: Map<String, Value> = Map::new();
-    schemas.add_native(STATUS);
-    schemas.add_native(DELETE_OPTIONS);
+    schemas.add_named(STATUS);
+    schemas.add_named(DELETE_OPTIONS);
     for resource in resources {
         for operation in operations(resource) {
             let written = write(&operation, resource, &mut schemas);
@@ -107,7 +107,7 @@ fn request_body(operation: &Operation, resource: &ResourceDoc<'_>, schemas: &mut
         Body::Object => (&["*/*"], kind_schema(operation, resource, schemas)?),
         Body::DeleteOptions => (&["*/*"], DELETE_OPTIONS.to_owned()),
         Body::Patch { strategic } => {
-            schemas.add_native(patch);
+            schemas.add_named(patch);
             let all: &[&str] = &[
                 "application/apply-patch+yaml",
                 "application/json-patch+json",

@@ -250,38 +250,22 @@ impl<'de> Visitor<'de> for OnlyMetadata<'_> {
 
     fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<(), A::Error> {
         let ty = Table::builtin().by_name(OBJECT_META).expect("the built-in table defines ObjectMeta");
-        while let Some(is_metadata) = map.next_key_seed(KeyEquals("metadata"))? {
-            if is_metadata {
-                map.next_value_seed(value(&mut *self.0, &[METADATA], ty))?;
-            } else {
-                map.next_value::<IgnoredAny>()?;
+        while let Some(key) = map.next_key::<TopLevelKey>()? {
+            match key {
+                TopLevelKey::Metadata => map.next_value_seed(value(&mut *self.0, &[METADATA], ty))?,
+                TopLevelKey::Other => _ = map.next_value::<IgnoredAny>()?,
             }
         }
         Ok(())
     }
 }
 
-/// Compares a key without allocating.
-struct KeyEquals(&'static str);
-
-impl<'de> DeserializeSeed<'de> for KeyEquals {
-    type Value = bool;
-
-    fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<bool, D::Error> {
-        deserializer.deserialize_str(self)
-    }
-}
-
-impl Visitor<'_> for KeyEquals {
-    type Value = bool;
-
-    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("a key")
-    }
-
-    fn visit_str<E>(self, key: &str) -> Result<bool, E> {
-        Ok(key == self.0)
-    }
+#[derive(serde::Deserialize)]
+#[serde(field_identifier, rename_all = "lowercase")]
+enum TopLevelKey {
+    Metadata,
+    #[serde(other)]
+    Other,
 }
 
 /// Writes the key of a map entry.

@@ -232,6 +232,12 @@ impl Resource {
             })
     }
 
+    /// Fails with 405 unless the resource is stored and supports this verb.
+    pub(crate) fn require_verb(&self, verb: &str) -> Result<(), api::Status> {
+        let is_served = self.location.is_some() && self.serves(verb);
+        if is_served { Ok(()) } else { Err(api::Status::method_not_allowed(&self.group_resource(), verb)) }
+    }
+
     /// Whether the resource supports this verb.
     pub fn serves(&self, verb: &str) -> bool {
         self.verbs.iter().any(|v| v == verb)

@@ -7,9 +7,9 @@ use std::collections::BTreeSet;
 use serde_json::{Value, json};
 
 use crate::{
-    strategy::pod::set_condition,
     strategy::{
         definition::Approval,
+        pod::set_condition,
         rules::{items, text},
     },
     tree::copy,

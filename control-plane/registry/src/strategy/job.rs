@@ -268,19 +268,12 @@ fn failure_rule(path: &str, spec: &Value, rule: &Value, causes: &mut Vec<Cause>)
     }
     let codes = rule.get("onExitCodes");
     let conditions: Vec<&Value> = items(rule.get("onPodConditions")).collect();
-    match (codes.is_some(), !conditions.is_empty()) {
-        (true, true) => causes.push(Cause::invalid(
-            path,
-            rule,
-            "specifying both OnExitCodes and OnPodConditions is not supported",
-        )),
-        (false, false) => causes.push(Cause::invalid(
-            path,
-            rule,
-            "specifying one of OnExitCodes and OnPodConditions is required",
-        )),
-        (true, false) | (false, true) => {}
-    }
+    let why = match (codes.is_some(), !conditions.is_empty()) {
+        (true, true) => Some("specifying both OnExitCodes and OnPodConditions is not supported"),
+        (false, false) => Some("specifying one of OnExitCodes and OnPodConditions is required"),
+        (true, false) | (false, true) => None,
+    };
+    causes.extend(why.map(|why| Cause::invalid(path, rule, why)));
     if let Some(codes) = codes {
         exit_codes(&format!("{path}.onExitCodes"), spec, codes, causes);
     }

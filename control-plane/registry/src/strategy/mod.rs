@@ -53,6 +53,7 @@ pub(crate) mod webhook;
 mod workload;
 
 use claims::Claims;
+use workload::{Kind, Workload};
 
 /// A field that can be used in field selectors.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -298,23 +299,23 @@ pub fn of(group: &str, plural: &str) -> &'static dyn Strategy {
         ("", "events") => &event::Event { is_strict: false },
         ("events.k8s.io", "events") => &event::Event { is_strict: true },
         ("", "endpoints") => &endpoints::Endpoints,
-        ("", "replicationcontrollers") => &workload::REPLICATION_CONTROLLER,
+        ("", "replicationcontrollers") => &Workload { kind: Kind::ReplicationController },
         ("", "persistentvolumes") => &storage::PersistentVolume,
         ("", "persistentvolumeclaims") => &storage::PersistentVolumeClaim,
         ("", "limitranges") => &limit_range::LimitRange,
         ("", "podtemplates") => &pod_template::PodTemplate,
         ("", "resourcequotas") => &resource_quota::ResourceQuota,
         ("", "serviceaccounts") => &misc::ServiceAccount,
-        ("apps", "deployments") => &workload::DEPLOYMENT,
-        ("apps", "replicasets") => &workload::REPLICA_SET,
-        ("apps", "statefulsets") => &workload::STATEFUL_SET,
-        ("apps", "daemonsets") => &workload::DAEMON_SET,
+        ("apps", "deployments") => &Workload { kind: Kind::Deployment },
+        ("apps", "replicasets") => &Workload { kind: Kind::ReplicaSet },
+        ("apps", "statefulsets") => &Workload { kind: Kind::StatefulSet },
+        ("apps", "daemonsets") => &Workload { kind: Kind::DaemonSet },
         ("apps", "controllerrevisions") => &Immutable(&["data"]),
         ("node.k8s.io", "runtimeclasses") => &Immutable(&["handler"]),
         ("networking.k8s.io", "ingressclasses") => &Immutable(&["spec.controller"]),
         ("storage.k8s.io", "csistoragecapacities") => &Immutable(&["nodeTopology", "storageClassName"]),
         ("autoscaling", "horizontalpodautoscalers") => &autoscaler::Autoscaler,
-        ("batch", "jobs") => &workload::JOB,
+        ("batch", "jobs") => &Workload { kind: Kind::Job },
         ("batch", "cronjobs") => &cronjob::CronJob,
         ("discovery.k8s.io", "endpointslices") => &endpoints::EndpointSlice,
         ("coordination.k8s.io", "leases") => &misc::Lease,

@@ -296,19 +296,12 @@ fn validate_amounts(path: &str, old: &Value, new: &Value, causes: &mut Vec<Cause
 
 fn deadline(before: &Value, after: &Value, causes: &mut Vec<Cause>) {
     let at = |spec: &Value| spec.get("activeDeadlineSeconds").and_then(Value::as_i64);
-    match (at(before), at(after)) {
-        (Some(old), Some(new)) if new > old => causes.push(Cause::invalid(
-            "spec.activeDeadlineSeconds",
-            &new.into(),
-            "must be less than or equal to previous value",
-        )),
-        (Some(_), None) => causes.push(Cause::invalid(
-            "spec.activeDeadlineSeconds",
-            &Value::Null,
-            "must not update from a positive integer to nil value",
-        )),
-        _ => {}
-    }
+    let why = match (at(before), at(after)) {
+        (Some(old), Some(new)) if new > old => "must be less than or equal to previous value",
+        (Some(_), None) => "must not update from a positive integer to nil value",
+        _ => return,
+    };
+    causes.push(Cause::invalid("spec.activeDeadlineSeconds", &at(after).into(), why));
 }
 
 fn added_tolerations(before: &Value, after: &Value, causes: &mut Vec<Cause>) {

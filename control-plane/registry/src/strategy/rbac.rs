@@ -45,17 +45,11 @@ impl Strategy for Role {
                 }
                 continue;
             }
-            if !has("apiGroups") {
-                causes.push(Cause::required(
-                    format!("{path}.apiGroups"),
-                    "resource rules must supply at least one api group",
-                ));
-            }
-            if !has("resources") {
-                causes.push(Cause::required(
-                    format!("{path}.resources"),
-                    "resource rules must supply at least one resource",
-                ));
+            for (field, what) in [("apiGroups", "api group"), ("resources", "resource")] {
+                if !has(field) {
+                    let why = format!("resource rules must supply at least one {what}");
+                    causes.push(Cause::required(format!("{path}.{field}"), &why));
+                }
             }
         }
     }

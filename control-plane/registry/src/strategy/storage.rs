@@ -145,10 +145,7 @@ impl Strategy for PersistentVolume {
             let why = "spec.persistentvolumesource is immutable after creation";
             causes.push(Cause::forbidden("spec.persistentvolumesource", why));
         }
-        let mode = |volume: &Value| volume.pointer("/spec/volumeMode").cloned();
-        if !same(mode(old).as_ref(), mode(new).as_ref()) {
-            causes.push(Cause::invalid("volumeMode", &mode(new).unwrap_or_default(), IMMUTABLE));
-        }
+        immutable("volumeMode", "/spec/volumeMode", old, new, causes);
         let class = "/spec/volumeAttributesClassName";
         if old.pointer(class).is_some() && new.pointer(class).is_none() {
             causes.push(Cause::forbidden(

@@ -101,13 +101,9 @@ impl Strategy for CsiNode {
 
     /// An existing driver entry is immutable, except for its allocatable volume count.
     fn validate_update(&self, old: &Value, new: &Value, causes: &mut Vec<Cause>) {
-        let drivers =
-            |object: &'_ Value| -> Vec<Value> { items(object.pointer("/spec/drivers")).cloned().collect() };
-        let present = drivers(new);
-        for before in drivers(old) {
-            let Some(after) = present.iter().find(|driver| driver["name"] == before["name"]) else {
-                continue;
-            };
+        for before in items(old.pointer("/spec/drivers")) {
+            let mut present = items(new.pointer("/spec/drivers"));
+            let Some(after) = present.find(|driver| driver["name"] == before["name"]) else { continue };
             if ["nodeID", "topologyKeys"].iter().any(|field| !same(before.get(field), after.get(field))) {
                 causes.push(Cause::invalid("spec.drivers", after, "field is immutable"));
             }
@@ -122,15 +118,10 @@ impl Strategy for VolumeAttachment {
         let has = |field: &str| {
             object.pointer(&format!("/spec/source/{field}")).is_some_and(|value| !value.is_null())
         };
+        let why = "must specify exactly one of inlineVolumeSpec and persistentVolumeName";
         match (has("inlineVolumeSpec"), has("persistentVolumeName")) {
-            (false, false) => {
-                let why = "must specify exactly one of inlineVolumeSpec and persistentVolumeName";
-                causes.push(Cause::required("spec.source", why));
-            }
-            (true, true) => {
-                let why = "must specify exactly one of inlineVolumeSpec and persistentVolumeName";
-                causes.push(Cause::forbidden("spec.source", why));
-            }
+            (false, false) => causes.push(Cause::required("spec.source", why)),
+            (true, true) => causes.push(Cause::forbidden("spec.source", why)),
             (true, false) if !has("inlineVolumeSpec/csi") => {
                 causes.push(Cause::required(
                     "spec.source.inlineVolumeSpec.csi",

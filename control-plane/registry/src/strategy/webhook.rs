@@ -250,9 +250,7 @@ fn review_versions(path: &str, list: Option<&Value>, causes: &mut Vec<Cause>) {
             causes.push(Cause::invalid(path, version, "duplicate version"));
             continue;
         }
-        for fault in name_faults(NameRule::Label1035, shown) {
-            causes.push(Cause::invalid(path.as_str(), version, fault));
-        }
+        rules::validate_name(NameRule::Label1035, &path, version, causes);
     }
     if !REVIEW_VERSIONS.iter().any(|version| seen.contains(version)) {
         let why = format!("must include at least one of {known}");

@@ -10,23 +10,9 @@ use super::{
 };
 use crate::tree::{set, set_default, take};
 
-/// The selector format of a workload kind.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Selector {
-    /// A plain label map. Defaults to the pod template's labels.
-    Map,
-    /// A label selector, required and immutable.
-    Object,
-    /// A label selector that the server generates.
-    Generated,
-}
-
 /// A kind that owns a pod template.
 pub(super) struct Workload {
-    kind: Kind,
-    selector: Selector,
-    name_rule: NameRule,
-    fields: &'static [Selectable],
+    pub(super) kind: Kind,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -42,26 +28,17 @@ pub(super) enum Kind {
 const REPLICAS: &[Selectable] = &[Selectable::or("status.replicas", &["status", "replicas"], "0")];
 const SUCCESSFUL: &[Selectable] = &[Selectable::or("status.successful", &["status", "succeeded"], "0")];
 
-const fn workload(kind: Kind, selector: Selector, fields: &'static [Selectable]) -> Workload {
-    Workload { kind, selector, name_rule: NameRule::Subdomain, fields }
-}
-
-pub(super) const REPLICATION_CONTROLLER: Workload =
-    workload(Kind::ReplicationController, Selector::Map, REPLICAS);
-pub(super) const REPLICA_SET: Workload = workload(Kind::ReplicaSet, Selector::Object, REPLICAS);
-pub(super) const DEPLOYMENT: Workload = workload(Kind::Deployment, Selector::Object, &[]);
-pub(super) const STATEFUL_SET: Workload =
-    Workload { name_rule: NameRule::Label, ..workload(Kind::StatefulSet, Selector::Object, &[]) };
-pub(super) const DAEMON_SET: Workload = workload(Kind::DaemonSet, Selector::Object, &[]);
-pub(super) const JOB: Workload = workload(Kind::Job, Selector::Generated, SUCCESSFUL);
-
 impl Strategy for Workload {
     fn name_rule(&self) -> NameRule {
-        self.name_rule
+        if self.kind == Kind::StatefulSet { NameRule::Label } else { NameRule::Subdomain }
     }
 
     fn selectable(&self) -> &'static [Selectable] {
-        self.fields
+        match self.kind {
+            Kind::ReplicationController | Kind::ReplicaSet => REPLICAS,
+            Kind::Job => SUCCESSFUL,
+            Kind::Deployment | Kind::StatefulSet | Kind::DaemonSet => &[],
+        }
     }
 
     fn orphans_by_default(&self) -> bool {
@@ -72,7 +49,7 @@ impl Strategy for Workload {
         if let Some(template) = object.pointer_mut("/spec/template").filter(|t| t.is_object()) {
             pod_spec::template_defaults(template);
         }
-        if self.selector == Selector::Map {
+        if self.kind == Kind::ReplicationController {
             let labels = object.at("/spec/template/metadata/labels").cloned();
             if let Some(labels) = labels.filter(|l| l.as_object().is_some_and(|l| !l.is_empty())) {
                 set_default(object, &["spec", "selector"], labels.clone());
@@ -197,7 +174,7 @@ impl Strategy for Workload {
     fn validate_update(&self, old: &Value, new: &Value, causes: &mut Vec<Cause>) {
         // Skip StatefulSets here, because a separate immutability check of their whole spec already covers
         // the selector.
-        if self.selector != Selector::Map && self.kind != Kind::StatefulSet {
+        if self.kind != Kind::ReplicationController && self.kind != Kind::StatefulSet {
             immutable("spec.selector", "/spec/selector", old, new, causes);
         }
         match self.kind {
@@ -229,21 +206,17 @@ impl Workload {
                 causes.push(Cause::required("spec.selector", ""));
             }
             // An absent selector matches nothing, so it does not match the template's labels either.
-            if self.selector == Selector::Object {
+            if !matches!(self.kind, Kind::ReplicationController | Kind::Job) {
                 causes.push(Cause::invalid(LABELS, labels, DIFFERENT));
             }
             return;
         };
-        let parsed = match self.selector {
-            Selector::Map => {
-                let pairs =
-                    rules::entries(Some(selector)).filter_map(|(k, v)| Some((k.as_str(), v.as_str()?)));
-                Ok(LabelSelector::from_map(pairs))
-            }
-            Selector::Object | Selector::Generated => {
-                rules::selector("spec.selector", Some(selector), causes);
-                LabelSelector::from_object(selector)
-            }
+        let parsed = if self.kind == Kind::ReplicationController {
+            let pairs = rules::entries(Some(selector)).filter_map(|(k, v)| Some((k.as_str(), v.as_str()?)));
+            Ok(LabelSelector::from_map(pairs))
+        } else {
+            rules::selector("spec.selector", Some(selector), causes);
+            LabelSelector::from_object(selector)
         };
         match parsed {
             Err(_) => causes.push(Cause::invalid("spec.selector", selector, "invalid label selector")),
@@ -560,13 +533,13 @@ mod tests {
         with_context(|context| {
             let count = |object: &Value| object["metadata"]["annotations"][TEMPLATE_GENERATION].clone();
             let mut first = json!({"spec": {"template": {"a": 1}}});
-            DAEMON_SET.prepare_create(context, &mut first);
+            Workload { kind: Kind::DaemonSet }.prepare_create(context, &mut first);
             assert_eq!(count(&first), "1");
             let mut same = json!({"metadata": {"annotations": {TEMPLATE_GENERATION: "7"}}, "spec": {"template": {"a": 1}}});
-            DAEMON_SET.prepare_update(context, &first, &mut same);
+            Workload { kind: Kind::DaemonSet }.prepare_update(context, &first, &mut same);
             assert_eq!(count(&same), "1");
             let mut changed = json!({"spec": {"template": {"a": 2}}});
-            DAEMON_SET.prepare_update(context, &first, &mut changed);
+            Workload { kind: Kind::DaemonSet }.prepare_update(context, &first, &mut changed);
             assert_eq!(count(&changed), "2");
         });
     }
@@ -575,11 +548,11 @@ mod tests {
     fn a_job_without_labels_has_those_of_its_template() {
         with_context(|context| {
             let mut job = json!({"metadata": {"name": "j", "uid": "u"}, "spec": {"template": {"metadata": {"labels": {"a": "b"}}}}});
-            JOB.prepare_create(context, &mut job);
+            Workload { kind: Kind::Job }.prepare_create(context, &mut job);
             assert_eq!(job["metadata"]["labels"], job["spec"]["template"]["metadata"]["labels"]);
             assert_eq!(job["metadata"]["labels"]["job-name"], "j");
             let mut own = json!({"metadata": {"name": "j", "labels": {"c": "d"}}, "spec": {"template": {}}});
-            JOB.prepare_create(context, &mut own);
+            Workload { kind: Kind::Job }.prepare_create(context, &mut own);
             assert_eq!(own["metadata"]["labels"], json!({"c": "d"}));
         });
     }

@@ -63,12 +63,10 @@ impl Core {
     }
 
     async fn allocations(&self) -> Result<Allocations, Status> {
-        let addresses = self
-            .cache_of("networking.k8s.io", "v1", "ipaddresses")
-            .ok_or_else(|| Status::internal("IP addresses are not served"))?;
-        let cidrs = self
-            .cache_of("networking.k8s.io", "v1", "servicecidrs")
-            .ok_or_else(|| Status::internal("ServiceCIDRs are not served"))?;
+        let cache = |plural: &str| self.cache_of("networking.k8s.io", "v1", plural);
+        let addresses =
+            cache("ipaddresses").ok_or_else(|| Status::internal("IP addresses are not served"))?;
+        let cidrs = cache("servicecidrs").ok_or_else(|| Status::internal("ServiceCIDRs are not served"))?;
         let ports = self.ports();
         cidrs.wait_filled(crate::limits::CACHE_FILL_MAX).await?;
         addresses.wait_filled(crate::limits::CACHE_FILL_MAX).await?;

@@ -181,7 +181,7 @@ impl Core {
         let before = change.before.as_ref().map(|before| codec::at_revision(before, change.revision));
         let objects = [Some(Arc::clone(&change.object)), before].into_iter().flatten().collect();
         let mut served = self.served_to_select(row, objects).await?.into_iter();
-        let object = served.next().ok_or_else(|| Status::internal("conversion returned no object"))?;
+        let object = served.next().ok_or_else(lost)?;
         Ok(Change { revision: change.revision, object, before: served.next(), deleted: change.deleted })
     }
 }

@@ -134,6 +134,5 @@ pub(super) async fn create_object(
 /// Appends a random suffix, truncating the prefix so that the name fits in 63 characters, as upstream.
 fn generate_name(prefix: &str) -> String {
     const PREFIX_MAX: usize = 58;
-    let cut = prefix.char_indices().map(|(at, _)| at).find(|at| *at >= PREFIX_MAX).unwrap_or(prefix.len());
-    format!("{}{}", &prefix[..cut], clock::name_suffix())
+    format!("{}{}", &prefix[..prefix.ceil_char_boundary(PREFIX_MAX)], clock::name_suffix())
 }

@@ -25,9 +25,7 @@ pub(crate) async fn delete_collection(
     write: &WriteOptions,
 ) -> Result<Listed, Status> {
     let row = core.row(scope)?;
-    if row.location.is_none() || !row.serves("deletecollection") {
-        return Err(Status::method_not_allowed(&row.group_resource(), "deletecollection"));
-    }
+    row.require_verb("deletecollection")?;
     let parsed_options = delete::ParsedOptions::parse(&delete_options)?;
     let mut write = write.clone();
     write.dry_run |= items(delete_options.get("dryRun")).any(|stage| stage == "All");
@@ -39,13 +37,8 @@ pub(crate) async fn delete_collection(
     stream::iter(listed.items.iter().cloned())
         .map(|object| async move {
             let target = Target::new(scope.resource.clone(), &object.namespace, &object.name);
-            match delete::delete_object(
-                Call { core, caller, target: &target, options: write },
-                row,
-                parsed_options,
-            )
-            .await
-            {
+            let call = Call { core, caller, target: &target, options: write };
+            match delete::delete_object(call, row, parsed_options).await {
                 Err(status) if !status.is(Reason::NotFound) => Err(status),
                 Ok(_) | Err(_) => Ok(()),
             }

@@ -156,11 +156,10 @@ async fn spend_budget(call: Call<'_>, namespace: &str, pod: &Value) -> Result<bo
     let target = Target::new(resource, namespace, name).subresource("status");
     let modify = Call { target: &target, ..call }.modify(&row, Facet::Status);
     let pod_name = meta::name(pod).to_owned();
-    let spent = modify
+    modify
         .run(|old| Ok(Proposal { object: spend(old, &pod_name)?, warnings: Vec::new(), applied: true }))
         .await?;
     // A concurrently deleted budget does not block the eviction.
-    drop(spent);
     Ok(true)
 }
 

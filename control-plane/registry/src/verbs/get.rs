@@ -12,9 +12,7 @@ use crate::{contract::Encoded, limits, storage::Cache};
 pub(crate) async fn get(core: &Core, target: &Target, resource_version: &str) -> Result<Bytes, Status> {
     let row = core.row(&target.scope)?;
     let facet = Facet::of(&row, &target.subresource)?;
-    if row.location.is_none() || !row.serves("get") {
-        return Err(Status::method_not_allowed(&row.group_resource(), "get"));
-    }
+    row.require_verb("get")?;
     check_scope(&row, &target.scope.namespace, true)?;
     let version = super::list::parse_version(resource_version)?;
     let cache = core.cache_on_demand(&row)?;

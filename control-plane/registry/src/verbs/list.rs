@@ -16,9 +16,7 @@ use crate::{
 /// See [`crate::Registry::list`].
 pub(crate) async fn list(core: &Core, scope: &Scope, options: &ListOptions) -> Result<Listed, Status> {
     let row = core.row(scope)?;
-    if row.location.is_none() || !row.serves("list") {
-        return Err(Status::method_not_allowed(&row.group_resource(), "list"));
-    }
+    row.require_verb("list")?;
     check_scope(&row, &scope.namespace, false)?;
     let selection =
         Selection::parse(&row, &scope.namespace, &options.label_selector, &options.field_selector)?;
@@ -200,33 +198,18 @@ pub(crate) fn parse_version(text: &str) -> Result<Option<i64>, Status> {
 
 fn page(snapshot: &Snapshot, selection: &Selection, position: &Position, limit: usize) -> Listed {
     let mut objects = snapshot.after(&selection.namespace, &position.start);
-    let mut items: Vec<Arc<Encoded>> = Vec::new();
-    if limit == 0 {
-        items.extend(
-            objects.filter(|(_, object)| selection.matches(object)).map(|(_, object)| Arc::clone(object)),
-        );
-        return Listed {
-            revision: snapshot.revision(),
-            continue_token: String::new(),
-            remaining: None,
-            items,
-        };
-    }
+    let (revision, limit) = (snapshot.revision(), if limit == 0 { usize::MAX } else { limit });
     let mut matching = objects.by_ref().filter(|(_, object)| selection.matches(object));
-    items.extend(matching.by_ref().take(limit).map(|(_, object)| Arc::clone(object)));
+    let items: Vec<Arc<Encoded>> =
+        matching.by_ref().take(limit).map(|(_, object)| Arc::clone(object)).collect();
     let next = matching.next().map(|(key, _)| Arc::clone(key));
     let Some(next) = next else {
-        return Listed {
-            revision: snapshot.revision(),
-            continue_token: String::new(),
-            remaining: None,
-            items,
-        };
+        return Listed { revision, continue_token: String::new(), remaining: None, items };
     };
     let known = position.remaining.filter(|before| *before > limit).map(|before| before - limit);
     let remaining = selection.is_everything().then(|| known.unwrap_or_else(|| objects.count() + 1));
-    let continue_token = Token::new(snapshot.revision(), &next).with_remaining(remaining).encode();
-    Listed { revision: snapshot.revision(), continue_token, remaining, items }
+    let continue_token = Token::new(revision, &next).with_remaining(remaining).encode();
+    Listed { revision, continue_token, remaining, items }
 }
 
 /// Returns the error for an expired continue token. It includes a new token that continues at the latest

@@ -35,9 +35,7 @@ pub(crate) async fn patch(call: Call<'_>, mut body: PatchBody) -> Result<Written
     let Call { core, target, options, .. } = call;
     let row = core.row_for_write(&target.scope).await?;
     let facet = Facet::of(&row, &target.subresource)?;
-    if row.location.is_none() || !row.serves("patch") {
-        return Err(Status::method_not_allowed(&row.group_resource(), "patch"));
-    }
+    row.require_verb("patch")?;
     check_scope(&row, &target.scope.namespace, true)?;
     let patcher =
         Patcher { row: &row, target, options, facet, kind: facet.kind(&row), schema: facet.schema(&row) };

@@ -20,28 +20,9 @@ pub(super) async fn admit(
     body: Value,
     warnings: &mut Vec<String>,
 ) -> Result<Value, Status> {
-    let Call { core, caller, target, options } = call;
     let admission_warnings = Warnings::default();
-    let request = Request {
-        cluster: core,
-        options: &core.options,
-        caller,
-        row,
-        namespace: &target.scope.namespace,
-        name: &target.name,
-        subresource: &target.subresource,
-        operation,
-        old: None,
-        write: options,
-        deletion: None,
-        is_admitted: false,
-        is_posted: true,
-        has_partial_spec: false,
-        rounds: Default::default(),
-        webhooks: core.webhooks.get().map(|webhooks| &**webhooks),
-        warnings: &admission_warnings,
-        authorizer: core.authorizer(),
-    };
+    let write = call.write(row, "", &admission_warnings);
+    let request = Request { is_admitted: false, is_posted: true, ..write.request(operation, None) };
     let body = admission::admit(&request, body).await?;
     warnings.extend(admission_warnings.take());
     Ok(body)

@@ -11,9 +11,7 @@ pub(crate) async fn update(call: Call<'_>, mut body: Value) -> Result<Written, S
     let Call { core, target, options, .. } = call;
     let row = core.row_for_write(&target.scope).await?;
     let facet = Facet::of(&row, &target.subresource)?;
-    if row.location.is_none() || !row.serves("update") {
-        return Err(Status::method_not_allowed(&row.group_resource(), "update"));
-    }
+    row.require_verb("update")?;
     check_scope(&row, &target.scope.namespace, true)?;
     let warnings =
         decode::check(&facet.kind(&row), facet.schema(&row).as_ref(), &mut body, options.field_validation)?;

@@ -21,9 +21,7 @@ pub(crate) async fn watch(
     options: &WatchOptions,
 ) -> Result<WatchStream, Status> {
     let row = core.row(scope)?;
-    if row.location.is_none() || !row.serves("watch") {
-        return Err(Status::method_not_allowed(&row.group_resource(), "watch"));
-    }
+    row.require_verb("watch")?;
     check_scope(&row, &scope.namespace, false)?;
     let selection =
         Selection::parse(&row, &scope.namespace, &options.label_selector, &options.field_selector)?;
@@ -183,16 +181,12 @@ impl Watcher {
                     continue;
                 }
             };
-            match change {
-                Some(change) => {
-                    if let Some(event) = self.event_for(&change).await.transpose() {
-                        return Some(event);
-                    }
-                }
-                // The cache disconnected this watcher. End the stream without a 410, which would force a
-                // relist. The client resumes the watch, and gets a 410 only if its resource version is no
-                // longer in the history.
-                None => return None,
+            // Without a change, the cache has disconnected this watcher. End the stream without a 410, which
+            // would force a relist. The client resumes the watch, and gets a 410 only if its resource version
+            // is no longer in the history.
+            let change = change?;
+            if let Some(event) = self.event_for(&change).await.transpose() {
+                return Some(event);
             }
         }
     }

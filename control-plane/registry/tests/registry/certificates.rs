@@ -37,10 +37,8 @@ async fn the_requester_is_set_by_the_server_and_immutable() {
     changed["spec"] = json!({"request": created["spec"]["request"], "signerName": "example.com/own"});
     changed["metadata"]["annotations"] = json!({"note": "x"});
     let updated = world.update_at(&at("r"), changed).await.unwrap();
-    assert_eq!(
-        (&updated["spec"], &updated["metadata"]["annotations"]["note"]),
-        (&created["spec"], &json!("x"))
-    );
+    assert_eq!(updated["spec"], created["spec"]);
+    assert_eq!(updated["metadata"]["annotations"]["note"], json!("x"));
 }
 
 #[tokio::test]

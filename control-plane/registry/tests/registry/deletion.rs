@@ -70,8 +70,7 @@ async fn finalizers_block_deletion_until_all_are_removed() {
     let refused = world.merge(&at("configmaps", "a"), more).await.unwrap_err();
     assert!(
         refused.message.contains("no new finalizers can be added if the object is being deleted"),
-        "{}",
-        refused.message
+        "{refused}"
     );
     world.merge(&at("configmaps", "a"), json!({"metadata": {"finalizers": null}})).await.unwrap();
     assert_eq!(world.get("configmaps", "a").await.unwrap_err().code, 404);
@@ -127,10 +126,8 @@ async fn a_running_pod_gets_a_grace_period_and_an_unscheduled_one_does_not() {
 async fn a_namespace_stays_until_it_is_finalized() {
     let world = world().await;
     let marked = terminating(world.delete("namespaces", "d", Value::Null).await.unwrap());
-    assert_eq!(
-        (&marked["status"]["phase"], &marked["spec"]["finalizers"]),
-        (&json!("Terminating"), &json!(["kubernetes"]))
-    );
+    assert_eq!(marked["status"]["phase"], json!("Terminating"));
+    assert_eq!(marked["spec"]["finalizers"], json!(["kubernetes"]));
     let refused = world.create("configmaps", config_map("a", json!({}))).await.unwrap_err();
     assert_eq!(refused.reason, Some(Reason::Forbidden));
     assert_eq!(

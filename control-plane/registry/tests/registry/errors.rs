@@ -38,14 +38,9 @@ async fn wrong_types_name_the_field() {
     assert_eq!(status.code, 400);
     assert!(
         status.message.starts_with("Deployment in version \"v1\" cannot be handled as a Deployment: "),
-        "{}",
-        status.message
+        "{status}"
     );
-    assert!(
-        status.message.contains("spec.replicas") || status.message.contains("replicas"),
-        "{}",
-        status.message
-    );
+    assert!(status.message.contains("spec.replicas") || status.message.contains("replicas"), "{status}");
 }
 
 #[tokio::test]
@@ -73,8 +68,8 @@ async fn type_errors_are_reported_on_the_patch() {
     }
     let status = refused(PatchBody::Merge(json!({"metadata": {"labels": "x"}}))).await;
     assert_eq!(status.code, 422);
-    assert!(status.message.starts_with(" \"\" is invalid: patch: Invalid value: \"{"), "{}", status.message);
-    assert!(status.message.ends_with("labels of type map[string]string"), "{}", status.message);
+    assert!(status.message.starts_with(" \"\" is invalid: patch: Invalid value: \"{"), "{status}");
+    assert!(status.message.ends_with("labels of type map[string]string"), "{status}");
 }
 
 #[tokio::test]
@@ -92,13 +87,9 @@ async fn names_must_be_dns_names() {
         "ConfigMap \"\" is invalid: metadata.name: Required value: name or generateName is required"
     );
     let status = refused(&world, "namespaces", json!({"metadata": {"name": "a.b"}})).await;
-    assert!(status.message.contains("must not contain dots"), "{}", status.message);
+    assert!(status.message.contains("must not contain dots"), "{status}");
     let status = refused(&world, "configmaps", config_map("a", json!({"k": "no spaces"}))).await;
-    assert!(
-        status.message.contains("a valid label must be an empty string or consist of"),
-        "{}",
-        status.message
-    );
+    assert!(status.message.contains("a valid label must be an empty string or consist of"), "{status}");
 }
 
 #[tokio::test]
@@ -160,8 +151,8 @@ async fn missing_pod_fields_are_reported() {
     ];
     for (spec, message) in cases {
         let status = refused(&world, "pods", json!({"metadata": {"name": "p"}, "spec": spec})).await;
-        assert_eq!(status.code, 422, "{}", status.message);
-        assert!(status.message.contains(message), "{}", status.message);
+        assert_eq!(status.code, 422, "{status}");
+        assert!(status.message.contains(message), "{status}");
     }
 }
 
@@ -181,7 +172,7 @@ async fn immutable_objects_stay() {
     assert_eq!((&created["data"]["k"], &created["type"]), (&json!("dg=="), &json!("Opaque")));
     assert!(created.get("stringData").is_none());
     let status = world.merge(&at("secrets", "s"), json!({"type": "x"})).await.unwrap_err();
-    assert!(status.message.ends_with("field is immutable"), "{}", status.message);
+    assert!(status.message.ends_with("field is immutable"), "{status}");
 }
 
 #[tokio::test]
@@ -190,12 +181,12 @@ async fn an_object_may_not_be_too_large() {
     let big = "x".repeat(1_100_000);
     let status = refused(&world, "configmaps", json!({"metadata": {"name": "a"}, "data": {"k": big}})).await;
     assert_eq!(status.code, 422);
-    assert!(status.message.contains("Too long: may not be more than 1048576 bytes"), "{}", status.message);
+    assert!(status.message.contains("Too long: may not be more than 1048576 bytes"), "{status}");
     let status = refused(&world, "pods", {
         let mut object = pod("p");
         object["spec"]["containers"][0]["args"] = json!(["y".repeat(1_600_000)]);
         object
     })
     .await;
-    assert_eq!(status.code, 413, "{}", status.message);
+    assert_eq!(status.code, 413, "{status}");
 }

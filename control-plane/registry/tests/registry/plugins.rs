@@ -56,13 +56,8 @@ async fn a_claim_gets_the_default_class_and_grows_only_where_that_can() {
     assert!(grow().await.unwrap_err().message.contains("for bound claims"));
     let bound = json!({"status": {"phase": "Bound", "capacity": {"storage": "1Gi"}}});
     world.merge(&at("persistentvolumeclaims", "c").subresource("status"), bound).await.unwrap();
-    assert!(
-        grow()
-            .await
-            .unwrap_err()
-            .message
-            .contains("the storageclass that provisions the pvc must support resize")
-    );
+    let refused = grow().await.unwrap_err();
+    assert!(refused.message.contains("the storageclass that provisions the pvc must support resize"));
     let able = json!({"allowVolumeExpansion": true});
     world.merge(&at("storageclasses", "fast"), able).await.unwrap();
     world.get("storageclasses", "fast").await.unwrap();
@@ -100,12 +95,8 @@ async fn api_server_and_agent_addresses_are_reserved() {
         let world = &world;
         async move { world.create("services", object).await.map_err(|refused| refused.message) }
     };
-    assert!(
-        take("192.0.2.1", 6443)
-            .await
-            .unwrap_err()
-            .contains("the API server listens on port 6443 of 192.0.2.1")
-    );
+    let refused = take("192.0.2.1", 6443).await.unwrap_err();
+    assert!(refused.contains("the API server listens on port 6443 of 192.0.2.1"));
     assert!(take("192.0.2.7", 10250).await.unwrap_err().contains("node \"n\" listens on port 10250"));
     assert!(take("10.96.0.1", 443).await.unwrap_err().contains("cluster's Service CIDR"));
     take("192.0.2.7", 443).await.unwrap();

@@ -34,10 +34,8 @@ async fn a_pod_gets_upstream_defaults() {
     assert_eq!(spec["volumes"][0]["name"], container["volumeMounts"][0]["name"]);
     assert_eq!(spec["volumes"][0]["projected"]["sources"].as_array().unwrap().len(), 3);
     assert_eq!(spec["tolerations"].as_array().unwrap().len(), 2);
-    assert_eq!(
-        (&pod["status"]["phase"], &pod["status"]["qosClass"]),
-        (&json!("Pending"), &json!("Guaranteed"))
-    );
+    assert_eq!(pod["status"]["phase"], json!("Pending"));
+    assert_eq!(pod["status"]["qosClass"], json!("Guaranteed"));
 }
 
 #[tokio::test]
@@ -49,10 +47,8 @@ async fn binding_clears_the_nominated_node() {
     assert_eq!(waiting["status"]["nominatedNodeName"], "n2");
     world.bind("p", "n1").await.unwrap();
     let bound = world.get("pods", "p").await.unwrap();
-    assert_eq!(
-        (&bound["spec"]["nodeName"], &bound["status"]["nominatedNodeName"]),
-        (&json!("n1"), &Value::Null)
-    );
+    assert_eq!(bound["spec"]["nodeName"], json!("n1"));
+    assert_eq!(bound["status"]["nominatedNodeName"], Value::Null);
 }
 
 #[tokio::test]
@@ -69,15 +65,14 @@ async fn only_a_few_fields_of_a_pod_may_change() {
         refused.message.starts_with(
             "Pod \"p\" is invalid: spec: Forbidden: pod updates may not change fields other than"
         ),
-        "{}",
-        refused.message
+        "{refused}"
     );
     let toleration = PatchBody::Json(
         json!([{"op": "add", "path": "/spec/tolerations/-", "value": {"key": "k", "operator": "Exists"}}]),
     );
     world.patch(&target, toleration).await.unwrap();
     let removed = world.merge(&target, json!({"spec": {"tolerations": []}})).await.unwrap_err();
-    assert!(removed.message.contains("existing toleration can not be modified"), "{}", removed.message);
+    assert!(removed.message.contains("existing toleration can not be modified"), "{removed}");
 }
 
 #[tokio::test]
@@ -162,7 +157,7 @@ async fn the_pods_of_a_stateful_set_have_the_volumes_of_its_claims() {
     set["spec"]["template"]["spec"]["containers"][0]["volumeMounts"] =
         json!([{"name": "data", "mountPath": "/data"}]);
     let refused = world.create("statefulsets", set.clone()).await.unwrap_err();
-    assert!(refused.message.contains("volumeMounts[0].name: Not found: \"data\""), "{}", refused.message);
+    assert!(refused.message.contains("volumeMounts[0].name: Not found: \"data\""), "{refused}");
     set["spec"]["volumeClaimTemplates"] = json!([{"metadata": {"name": "data"},
         "spec": {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}}}]);
     world.create("statefulsets", set).await.unwrap();
@@ -174,11 +169,11 @@ async fn a_workload_selects_its_own_template_and_keeps_its_selector() {
     let mut wrong = crate::support::deployment("web");
     wrong["spec"]["template"]["metadata"]["labels"] = json!({"app": "other"});
     let refused = world.create("deployments", wrong).await.unwrap_err();
-    assert!(refused.message.contains("`selector` does not match template `labels`"), "{}", refused.message);
+    assert!(refused.message.contains("`selector` does not match template `labels`"), "{refused}");
     world.create("deployments", crate::support::deployment("web")).await.unwrap();
     let patch = json!({"spec": {"selector": {"matchLabels": {"app": "b"}}, "template": {"metadata": {"labels": {"app": "b"}}}}});
     let refused = world.merge(&at("deployments", "web"), patch).await.unwrap_err();
-    assert!(refused.message.ends_with("field is immutable"), "{}", refused.message);
+    assert!(refused.message.ends_with("field is immutable"), "{refused}");
 }
 
 #[tokio::test]
@@ -212,10 +207,8 @@ async fn a_node_registers_with_its_status_and_a_status_write_keeps_labels() {
     assert_eq!(world.create("nodes", node).await.unwrap()["status"]["capacity"]["cpu"], "2");
     let status = json!({"metadata": {"name": "n1"}, "status": {"capacity": {"cpu": "4"}}});
     let written = world.update_at(&at("nodes", "n1").subresource("status"), status).await.unwrap();
-    assert_eq!(
-        (&written["metadata"]["labels"]["zone"], &written["status"]["allocatable"]["cpu"]),
-        (&json!("a"), &json!("4"))
-    );
+    assert_eq!(written["metadata"]["labels"]["zone"], json!("a"));
+    assert_eq!(written["status"]["allocatable"]["cpu"], json!("4"));
 }
 
 #[tokio::test]

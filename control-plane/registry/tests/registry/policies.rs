@@ -46,7 +46,7 @@ async fn a_validating_policy_refuses_warns_and_explains() {
         .await
         .unwrap_err();
     assert_eq!((refused.code, refused.reason), (403, Some(Reason::Forbidden)));
-    assert!(refused.message.ends_with("denied request: no secrets here"), "{}", refused.message);
+    assert!(refused.message.ends_with("denied request: no secrets here"), "{refused}");
 
     let mut policy = world.get("validatingadmissionpolicybindings", "small").await.unwrap();
     policy["spec"]["validationActions"] = json!(["Warn"]);
@@ -66,7 +66,7 @@ async fn policies_apply_to_no_op_updates() {
     bind(&world, "validating", "never", spec, json!({"validationActions": ["Deny"]})).await;
     let same = world.get("configmaps", "older").await.unwrap();
     let refused = world.update("configmaps", same).await.unwrap_err();
-    assert!(refused.message.ends_with("failed expression: false"), "{}", refused.message);
+    assert!(refused.message.ends_with("failed expression: false"), "{refused}");
 }
 
 #[tokio::test]
@@ -94,7 +94,7 @@ async fn parameters_conditions_and_selectors_scope_a_policy() {
     world.create("configmaps", two("free", json!({}))).await.unwrap();
     let refused = world.create("configmaps", two("c", json!({"limited": "yes"}))).await.unwrap_err();
     let why = "denied request: failed expression: size(object.data) <= int(params.data.max)";
-    assert!(refused.message.ends_with(why), "{}", refused.message);
+    assert!(refused.message.ends_with(why), "{refused}");
     let admin = Caller { user: "admin".into(), ..world.caller.clone() };
     let (target, object) = (at("configmaps", ""), two("c", json!({"limited": "yes"})));
     world.registry.create(&admin, &target, object, &World::strict()).await.unwrap();
@@ -108,7 +108,7 @@ async fn evaluation_errors_follow_the_failure_policy() {
     world.create("configmaps", config_map("a", json!({}))).await.unwrap();
     bind(&world, "validating", "shut", spec("Fail"), json!({"validationActions": ["Deny"]})).await;
     let refused = world.create("configmaps", config_map("b", json!({}))).await.unwrap_err();
-    assert!(refused.message.contains("no such key: missing"), "{}", refused.message);
+    assert!(refused.message.contains("no such key: missing"), "{refused}");
 }
 
 #[tokio::test]
@@ -132,7 +132,7 @@ async fn expressions_that_do_not_compile_are_refused_when_they_are_written() {
         "matchConstraints": config_maps(), "validations": [{"expression": "object.data +"}]}});
     let refused = world.create("validatingadmissionpolicies", policy).await.unwrap_err();
     assert_eq!(refused.code, 422);
-    assert!(refused.message.contains("spec.validations[0].expression"), "{}", refused.message);
+    assert!(refused.message.contains("spec.validations[0].expression"), "{refused}");
 }
 
 #[tokio::test]

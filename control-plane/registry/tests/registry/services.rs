@@ -32,7 +32,7 @@ async fn a_service_address_is_allocated_and_released() {
     let moved = json!({"spec": {"parentRef": {"name": "b"}}});
     assert_eq!(world.merge(&address, moved).await.unwrap_err().code, 422);
     let taken = create_service(&world, "b", json!({"clusterIP": ip, "ports": ports()})).await.unwrap_err();
-    assert!(taken.message.contains("provided IP is already allocated"), "{}", taken.message);
+    assert!(taken.message.contains("provided IP is already allocated"), "{taken}");
     world.delete("services", "a", Value::Null).await.unwrap();
     assert_eq!(world.get("ipaddresses", &ip).await.unwrap_err().code, 404);
     create_service(&world, "b", json!({"clusterIP": ip, "ports": ports()})).await.unwrap();
@@ -131,7 +131,7 @@ async fn type_changes_preserve_compatible_fields() {
     assert_eq!(moved.message, expect);
     let taken = service("b", json!({"type": "NodePort", "ports": [{"port": 80, "nodePort": number}]}));
     let taken = world.create("services", taken).await.unwrap_err();
-    assert!(taken.message.contains("provided port is already allocated"), "{}", taken.message);
+    assert!(taken.message.contains("provided port is already allocated"), "{taken}");
     let closed =
         world.merge(&target, json!({"spec": {"type": "ClusterIP", "ports": ports()}})).await.unwrap();
     assert!(closed["spec"]["ports"][0]["nodePort"].is_null());
@@ -167,10 +167,10 @@ async fn headless_and_external_services_have_no_address() {
             .unwrap();
     assert!(external["spec"]["clusterIP"].is_null());
     let refused = create_service(&world, "a.b", json!({"ports": ports()})).await.unwrap_err();
-    assert!(refused.message.contains("must not contain dots"), "{}", refused.message);
+    assert!(refused.message.contains("must not contain dots"), "{refused}");
     let unnamed =
         create_service(&world, "u", json!({"ports": [{"port": 1}, {"port": 2}]})).await.unwrap_err();
-    assert!(unnamed.message.contains("spec.ports[0].name: Required value"), "{}", unnamed.message);
+    assert!(unnamed.message.contains("spec.ports[0].name: Required value"), "{unnamed}");
 }
 
 #[tokio::test]

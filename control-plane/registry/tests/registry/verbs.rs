@@ -103,10 +103,8 @@ async fn status_and_spec_update_separately_and_generation_tracks_the_spec() {
     let mut object = deployment("web");
     object["status"] = json!({"replicas": 9});
     let created = world.create("deployments", object).await.unwrap();
-    assert_eq!(
-        (&created["status"]["replicas"], &created["metadata"]["generation"]),
-        (&json!(null), &json!(1))
-    );
+    assert_eq!(created["status"]["replicas"], json!(null));
+    assert_eq!(created["metadata"]["generation"], json!(1));
     assert_eq!(created["spec"]["strategy"]["rollingUpdate"]["maxSurge"], "25%");
     assert_eq!(created["spec"]["template"]["spec"]["containers"][0]["imagePullPolicy"], "IfNotPresent");
 
@@ -151,15 +149,8 @@ async fn every_stored_kind_can_be_listed_and_its_row_is_complete() {
         assert!(row.schema.is_some() || row.group == "metrics.k8s.io", "{row:?} has no schema");
         if row.location.is_some() {
             let scope = api::objects::Scope { resource: row.gvr(), namespace: String::new() };
-            assert!(
-                world
-                    .registry
-                    .list(&scope, &registry::ListOptions::default())
-                    .await
-                    .unwrap()
-                    .items
-                    .is_empty()
-            );
+            let listed = world.registry.list(&scope, &registry::ListOptions::default()).await.unwrap();
+            assert!(listed.items.is_empty());
         }
     }
 }
@@ -174,7 +165,7 @@ async fn an_update_without_a_resource_version_is_refused_only_where_there_is_an_
     for subresource in ["", "status"] {
         let refused =
             world.update_at(&boats("v1", "a").subresource(subresource), object()).await.unwrap_err();
-        assert!(refused.message.ends_with("must be specified for an update"), "{}", refused.message);
+        assert!(refused.message.ends_with("must be specified for an update"), "{refused}");
     }
 }
 
@@ -184,11 +175,7 @@ async fn an_update_cannot_set_a_deletion_grace_period() {
     world.create("configmaps", json!({"metadata": {"name": "a"}})).await.unwrap();
     let patch = json!({"metadata": {"deletionGracePeriodSeconds": 1}});
     let refused = world.merge(&at("configmaps", "a"), patch).await.unwrap_err();
-    assert!(
-        refused.message.ends_with("Seconds: Invalid value: 1: field is immutable"),
-        "{}",
-        refused.message
-    );
+    assert!(refused.message.ends_with("Seconds: Invalid value: 1: field is immutable"), "{refused}");
 }
 
 #[tokio::test]

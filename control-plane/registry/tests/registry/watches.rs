@@ -76,7 +76,7 @@ async fn a_watch_from_a_compacted_revision_expires() {
     let mut watch = world.watch("podtemplates", options).await.expect("it begins, and ends with an error");
     let status = watch.next().await.unwrap().unwrap_err();
     assert_eq!((status.reason, status.code), (Some(Reason::Expired), 410));
-    assert!(status.message.starts_with("too old resource version: 1 ("), "{}", status.message);
+    assert!(status.message.starts_with("too old resource version: 1 ("), "{status}");
     assert!(watch.next().await.is_none());
 }
 

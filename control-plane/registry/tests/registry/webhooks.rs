@@ -223,10 +223,8 @@ async fn a_webhook_sees_the_version_that_it_knows() {
     assert_eq!(created["apiVersion"], "autoscaling/v1");
     assert_eq!(created["spec"]["targetCPUUtilizationPercentage"], 7);
     let received = fake.requests().remove(0);
-    assert_eq!(
-        (&received["kind"]["version"], &received["requestKind"]["version"]),
-        (&json!("v2"), &json!("v1"))
-    );
+    assert_eq!(received["kind"]["version"], json!("v2"));
+    assert_eq!(received["requestKind"]["version"], json!("v1"));
     assert_eq!(received["object"]["apiVersion"], "autoscaling/v2");
 }
 
@@ -298,10 +296,8 @@ async fn names_are_generated_after_mutating_webhooks() {
     let object = json!({"metadata": {"generateName": "a-"}});
     let created = world.create("configmaps", object).await.unwrap();
     let received = fake.requests();
-    assert_eq!(
-        (&received[0]["name"], &received[0]["object"]["metadata"]["uid"]),
-        (&Value::Null, &Value::Null)
-    );
+    assert_eq!(received[0]["name"], Value::Null);
+    assert_eq!(received[0]["object"]["metadata"]["uid"], Value::Null);
     assert_eq!(received[1]["name"], created["metadata"]["name"]);
     assert_eq!(received[1]["object"]["metadata"]["uid"], created["metadata"]["uid"]);
 }
