@@ -54,13 +54,7 @@ fn parse_words(program: &Command, words: &[OsString]) -> Result<ArgMatches, clap
 /// for every flag.
 fn with_boolean_values(program: Command) -> Command {
     let with_value = |flag: Arg| match flag.get_action() {
-        ArgAction::SetTrue => flag
-            .action(ArgAction::Set)
-            .num_args(0..=1)
-            .require_equals(true)
-            .default_value("false")
-            .default_missing_value("true")
-            .value_parser(boolean),
+        ArgAction::SetTrue => flag.go_boolean(false),
         _ => flag,
     };
     program.mut_args(with_value).mut_subcommands(with_boolean_values)
@@ -83,8 +77,24 @@ pub fn without_empty_variables(program: Command) -> Command {
         .mut_subcommands(without_empty_variables)
 }
 
+/// Declares a flag that may stand alone or have a value, as in `--flag=false`.
+pub(crate) trait GoBoolean {
+    fn go_boolean(self, default: bool) -> Self;
+}
+
+impl GoBoolean for Arg {
+    fn go_boolean(self, default: bool) -> Self {
+        self.action(ArgAction::Set)
+            .num_args(0..=1)
+            .require_equals(true)
+            .default_value(if default { "true" } else { "false" })
+            .default_missing_value("true")
+            .value_parser(boolean)
+    }
+}
+
 /// Parses a boolean in any spelling that Go accepts.
-pub(crate) fn boolean(text: &str) -> Result<bool, String> {
+fn boolean(text: &str) -> Result<bool, String> {
     match text {
         "1" | "t" | "T" | "true" | "True" | "TRUE" => Ok(true),
         "0" | "f" | "F" | "false" | "False" | "FALSE" => Ok(false),

@@ -25,22 +25,15 @@ pub enum Command {
 /// Runs a command.
 #[boxed]
 pub async fn run(command: Command, out: &mut (dyn Write + Send)) -> Result<(), Error> {
-    match command {
-        Command::List(global) => {
-            let mut client = MaintenanceClient::new(global.connection.connect().await?);
-            let listed = send_alarm(&mut client, AlarmAction::Get, pb::AlarmMember::default()).await?;
-            global.print(&render(&global, listed), out)
-        }
-        Command::Disarm(global) => {
-            let mut client = MaintenanceClient::new(global.connection.connect().await?);
-            let mut listed = send_alarm(&mut client, AlarmAction::Get, pb::AlarmMember::default()).await?;
-            let mut ended = Vec::new();
-            for alarm in std::mem::take(&mut listed.alarms) {
-                ended.extend(send_alarm(&mut client, AlarmAction::Deactivate, alarm).await?.alarms);
-            }
-            global.print(&render(&global, pb::AlarmResponse { alarms: ended, ..listed }), out)
+    let (Command::List(global) | Command::Disarm(global)) = &command;
+    let mut client = MaintenanceClient::new(global.connection.connect().await?);
+    let mut listed = send_alarm(&mut client, AlarmAction::Get, pb::AlarmMember::default()).await?;
+    if matches!(command, Command::Disarm(_)) {
+        for alarm in std::mem::take(&mut listed.alarms) {
+            listed.alarms.extend(send_alarm(&mut client, AlarmAction::Deactivate, alarm).await?.alarms);
         }
     }
+    global.print(&render(global, listed), out)
 }
 
 async fn send_alarm(

@@ -31,15 +31,9 @@ pub struct Endpoint {
 #[derive(Clone, Debug, clap::Subcommand)]
 enum Command {
     /// Print the status of each endpoint
-    Status {
-        #[command(flatten)]
-        global: GlobalFlags,
-    },
+    Status(GlobalFlags),
     /// Check the health of each endpoint with a linearizable read
-    Health {
-        #[command(flatten)]
-        global: GlobalFlags,
-    },
+    Health(GlobalFlags),
     /// Print the hash of each member's content
     Hashkv {
         #[command(flatten)]
@@ -62,8 +56,8 @@ enum Command {
 #[boxed]
 pub async fn run(Endpoint { cluster, command }: Endpoint, out: &mut (dyn Write + Send)) -> Result<(), Error> {
     match command {
-        Command::Status { global } => status(&global, cluster, out).await,
-        Command::Health { global } => health(&global, cluster, out).await,
+        Command::Status(global) => status(&global, cluster, out).await,
+        Command::Health(global) => health(&global, cluster, out).await,
         Command::Hashkv { global, rev } => hash(&global, cluster, rev, out).await,
         Command::MoveLeader { global, id } => {
             let mut client = MaintenanceClient::new(global.connection.connect().await?);
@@ -269,12 +263,10 @@ async fn check(connection: &ConnectionFlags) -> Result<(), Error> {
         Ok(response) if response.get_ref().alarms.is_empty() => Ok(()),
         Ok(response) => {
             let alarms = response.into_inner().alarms.into_iter();
-            let names = alarms.map(|alarm| {
-                pb::AlarmType::try_from(alarm.alarm).map_or("UNKNOWN ", |kind| match kind {
-                    pb::AlarmType::Nospace => "NOSPACE ",
-                    pb::AlarmType::Corrupt => "CORRUPT ",
-                    pb::AlarmType::None => "UNKNOWN ",
-                })
+            let names = alarms.map(|alarm| match alarm.alarm() {
+                pb::AlarmType::Nospace => "NOSPACE ",
+                pb::AlarmType::Corrupt => "CORRUPT ",
+                pb::AlarmType::None => "UNKNOWN ",
             });
             Err(Error::Failed(format!("Active Alarm(s): {}", names.collect::<String>())))
         }

@@ -121,20 +121,15 @@ pub fn base64(bytes: &[u8]) -> Value {
 
 /// Converts a response header to JSON, omitting fields that are zero.
 pub fn header(header: Option<&pb::ResponseHeader>) -> Value {
-    let Some(pb::ResponseHeader { cluster_id, member_id, revision, raft_term }) = header else {
-        return json!({});
-    };
+    let pb::ResponseHeader { cluster_id, member_id, revision, raft_term } =
+        header.copied().unwrap_or_default();
     let fields = [
         ("cluster_id", json!(cluster_id)),
         ("member_id", json!(member_id)),
         ("revision", json!(revision)),
         ("raft_term", json!(raft_term)),
     ];
-    fields
-        .into_iter()
-        .filter(|(_, number)| *number != 0)
-        .map(|(name, number)| (name.to_owned(), number))
-        .collect()
+    fields.into_iter().filter(|(_, number)| *number != 0).collect()
 }
 
 /// Converts a key-value pair to JSON, omitting fields that are zero.

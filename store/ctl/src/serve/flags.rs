@@ -14,7 +14,7 @@ use store::{
 use store_client::limits::{TXN_BYTES_MAX, TXN_OPS_MAX};
 
 use super::{IgnoredFlags, advertised_address, auth_token, config_file, refuse};
-use crate::go_flags::boolean;
+use crate::go_flags::GoBoolean as _;
 
 /// Runs one member of a replicated key-value store that speaks the etcd v3 API.
 #[derive(Clone, Debug, clap::Args)]
@@ -89,16 +89,7 @@ pub struct Flags {
     pub auto_compaction_retention: String,
     /// If this member is found corrupt and the other members agree, rejoin as a new member. The corrupt data
     /// is kept while disk space allows.
-    #[arg(
-        long,
-        env = "ETCD_REPLACE_DAMAGED",
-        default_value_t = true,
-        default_missing_value = "true",
-        value_parser = boolean,
-        num_args = 0..=1,
-        require_equals = true,
-        action = ArgAction::Set
-    )]
+    #[arg(long, env = "ETCD_REPLACE_DAMAGED", go_boolean = true)]
     pub replace_damaged: bool,
     /// Directory for scheduled backups of this member.
     #[arg(long, env = "ETCD_BACKUP_DIR")]
@@ -168,16 +159,7 @@ pub struct Flags {
     #[arg(long, env = "ETCD_UPGRADE_DELAY", default_value = "24h", value_parser = go_duration::parse)]
     pub upgrade_delay: Duration,
     /// Enable the gRPC gateway, which serves the API as JSON over HTTP.
-    #[arg(
-        long,
-        env = "ETCD_ENABLE_GRPC_GATEWAY",
-        default_value_t = true,
-        default_missing_value = "true",
-        value_parser = boolean,
-        num_args = 0..=1,
-        require_equals = true,
-        action = ArgAction::Set
-    )]
+    #[arg(long, env = "ETCD_ENABLE_GRPC_GATEWAY", go_boolean = true)]
     pub enable_grpc_gateway: bool,
     /// Server certificate for client connections (PEM file).
     #[arg(long, env = "ETCD_CERT_FILE", requires = "key_file")]
@@ -189,16 +171,7 @@ pub struct Flags {
     #[arg(long, env = "ETCD_TRUSTED_CA_FILE")]
     pub trusted_ca_file: Option<PathBuf>,
     /// Require a client certificate signed by --trusted-ca-file; its common name is the user.
-    #[arg(
-        long,
-        env = "ETCD_CLIENT_CERT_AUTH",
-        default_value_t = false,
-        default_missing_value = "true",
-        value_parser = boolean,
-        num_args = 0..=1,
-        require_equals = true,
-        action = ArgAction::Set
-    )]
+    #[arg(long, env = "ETCD_CLIENT_CERT_AUTH", go_boolean = false)]
     pub client_cert_auth: bool,
     /// Type of authentication tokens: simple, or
     /// jwt,sign-method=RS256,priv-key=FILE,pub-key=FILE,ttl=10m.
@@ -227,16 +200,7 @@ pub struct Flags {
     #[arg(long, env = "ETCD_PEER_TRUSTED_CA_FILE")]
     pub peer_trusted_ca_file: Option<PathBuf>,
     /// Accepted for compatibility: with --peer-cert-file, members always verify each other.
-    #[arg(
-        long,
-        env = "ETCD_PEER_CLIENT_CERT_AUTH",
-        default_value_t = false,
-        default_missing_value = "true",
-        value_parser = boolean,
-        num_args = 0..=1,
-        require_equals = true,
-        action = ArgAction::Set
-    )]
+    #[arg(long, env = "ETCD_PEER_CLIENT_CERT_AUTH", go_boolean = false)]
     pub peer_client_cert_auth: bool,
     /// Certificate revocation list for peers (PEM file).
     #[arg(long, env = "ETCD_PEER_CRL_FILE")]

@@ -20,12 +20,12 @@ enum Treatment {
 
 use Treatment::{Ignored, Refused};
 
-/// A flag's current and former names, the values that match Kontiki's behavior, and the handling of any other
-/// value.
-type Row = (&'static [&'static str], &'static [&'static str], Treatment);
+/// A flag's name, the values that match Kontiki's behavior, and the handling of any other value.
+type Row = (&'static str, &'static [&'static str], Treatment);
 
 const OFF: &[&str] = &["false", ""];
 const ON: &[&str] = &["true", ""];
+const EITHER: &[&str] = &["true", "false", ""];
 const ANY: &[&str] = &["", "*"];
 const NONE: &[&str] = &[""];
 
@@ -37,123 +37,96 @@ const ONE_CERTIFICATE: Treatment =
 const CERTIFICATES: Treatment = Refused("issue certificates, and give --cert-file or --peer-cert-file");
 
 const ROWS: &[Row] = &[
-    (&["wal-dir"], NONE, Refused("the log is kept under --data-dir")),
-    (&["initial-election-tick-advance"], ON, Ignored("startup does not wait for an election timeout")),
-    (&["listen-client-http-urls"], NONE, Refused("HTTP is served on --listen-client-urls")),
-    (&["max-snapshots"], &["5", ""], Ignored("old snapshots are removed")),
-    (&["max-wals"], &["5", ""], Ignored("old log segments are reused")),
+    ("wal-dir", NONE, Refused("the log is kept under --data-dir")),
+    ("initial-election-tick-advance", ON, Ignored("startup does not wait for an election timeout")),
+    ("listen-client-http-urls", NONE, Refused("HTTP is served on --listen-client-urls")),
+    ("max-snapshots", &["5", ""], Ignored("old snapshots are removed")),
+    ("max-wals", &["5", ""], Ignored("old log segments are reused")),
     (
-        &["quota-backend-bytes"],
+        "quota-backend-bytes",
         &["0", ""],
         Ignored("there is no quota: writes are refused while the disk is nearly full"),
     ),
-    (&["backend-bbolt-freelist-type"], NONE, BOLT),
-    (&["backend-batch-interval"], NONE, BOLT),
-    (&["backend-batch-limit"], NONE, BOLT),
-    (&["grpc-keepalive-min-time"], NONE, Ignored("client keepalive pings are not rate limited")),
-    (&["socket-reuse-port"], OFF, Refused("only one process may listen on a port")),
-    (&["socket-reuse-address"], &["true", "false", ""], Ignored("addresses are reused")),
-    (&["raft-read-timeout"], NONE, Ignored("peer connections use built-in timeouts")),
-    (&["raft-write-timeout"], NONE, Ignored("peer connections use built-in timeouts")),
-    (&["discovery"], NONE, NO_DISCOVERY),
-    (&["discovery-fallback"], &["exit", "proxy", ""], NO_DISCOVERY),
-    (&["discovery-proxy"], NONE, NO_DISCOVERY),
-    (&["discovery-srv"], NONE, NO_DISCOVERY),
-    (&["discovery-srv-name"], NONE, NO_DISCOVERY),
-    (&["discovery-endpoints"], NONE, NO_DISCOVERY),
-    (&["discovery-token"], NONE, NO_DISCOVERY),
-    (&["strict-reconfig-check"], ON, Ignored("membership changes are always checked for quorum loss")),
-    (&["pre-vote"], ON, Ignored("pre-vote is always enabled")),
-    (&["enable-v2"], OFF, Refused("there is no v2 API")),
-    (&["v2-deprecation"], NONE, Ignored("there is no v2 API")),
-    (&["proxy"], &["off", ""], Refused("there is no v2 API")),
-    (&["client-cert-file"], NONE, ONE_CERTIFICATE),
-    (&["client-key-file"], NONE, ONE_CERTIFICATE),
-    (&["peer-client-cert-file"], NONE, ONE_CERTIFICATE),
-    (&["peer-client-key-file"], NONE, ONE_CERTIFICATE),
-    (&["auto-tls"], OFF, CERTIFICATES),
-    (&["peer-auto-tls"], OFF, CERTIFICATES),
-    (&["self-signed-cert-validity"], &["1", ""], Ignored("self-signed certificates are not generated")),
-    (&["cors"], ANY, Refused("cross-origin requests are never allowed")),
-    (&["host-whitelist"], ANY, Refused("host names are not checked")),
-    (&["enable-pprof"], OFF, Ignored("Go profiling is not available")),
-    (&["metrics"], &["basic", "extensive", ""], Ignored("all metrics are always exported")),
-    (&["logger"], &["zap", ""], Ignored("the logger is not configurable")),
-    (&["log-outputs"], &["default", "stderr", "/dev/stderr", ""], Ignored("the log goes to standard error")),
-    (&["enable-log-rotation"], OFF, Ignored("the log goes to standard error")),
-    (&["log-rotation-config-json"], NONE, Ignored("the log goes to standard error")),
-    (&["enable-distributed-tracing", "experimental-enable-distributed-tracing"], OFF, NO_TRACES),
-    (&["distributed-tracing-address", "experimental-distributed-tracing-address"], NONE, NO_TRACES),
-    (&["distributed-tracing-service-name", "experimental-distributed-tracing-service-name"], NONE, NO_TRACES),
-    (&["distributed-tracing-instance-id", "experimental-distributed-tracing-instance-id"], NONE, NO_TRACES),
+    ("backend-bbolt-freelist-type", NONE, BOLT),
+    ("backend-batch-interval", NONE, BOLT),
+    ("backend-batch-limit", NONE, BOLT),
+    ("grpc-keepalive-min-time", NONE, Ignored("client keepalive pings are not rate limited")),
+    ("socket-reuse-port", OFF, Refused("only one process may listen on a port")),
+    ("socket-reuse-address", EITHER, Ignored("addresses are reused")),
+    ("raft-read-timeout", NONE, Ignored("peer connections use built-in timeouts")),
+    ("raft-write-timeout", NONE, Ignored("peer connections use built-in timeouts")),
+    ("discovery", NONE, NO_DISCOVERY),
+    ("discovery-fallback", &["exit", "proxy", ""], NO_DISCOVERY),
+    ("discovery-proxy", NONE, NO_DISCOVERY),
+    ("discovery-srv", NONE, NO_DISCOVERY),
+    ("discovery-srv-name", NONE, NO_DISCOVERY),
+    ("discovery-endpoints", NONE, NO_DISCOVERY),
+    ("discovery-token", NONE, NO_DISCOVERY),
+    ("strict-reconfig-check", ON, Ignored("membership changes are always checked for quorum loss")),
+    ("pre-vote", ON, Ignored("pre-vote is always enabled")),
+    ("enable-v2", OFF, Refused("there is no v2 API")),
+    ("v2-deprecation", NONE, Ignored("there is no v2 API")),
+    ("proxy", &["off", ""], Refused("there is no v2 API")),
+    ("client-cert-file", NONE, ONE_CERTIFICATE),
+    ("client-key-file", NONE, ONE_CERTIFICATE),
+    ("peer-client-cert-file", NONE, ONE_CERTIFICATE),
+    ("peer-client-key-file", NONE, ONE_CERTIFICATE),
+    ("auto-tls", OFF, CERTIFICATES),
+    ("peer-auto-tls", OFF, CERTIFICATES),
+    ("self-signed-cert-validity", &["1", ""], Ignored("self-signed certificates are not generated")),
+    ("cors", ANY, Refused("cross-origin requests are never allowed")),
+    ("host-whitelist", ANY, Refused("host names are not checked")),
+    ("enable-pprof", OFF, Ignored("Go profiling is not available")),
+    ("metrics", &["basic", "extensive", ""], Ignored("all metrics are always exported")),
+    ("logger", &["zap", ""], Ignored("the logger is not configurable")),
+    ("log-outputs", &["default", "stderr", "/dev/stderr", ""], Ignored("the log goes to standard error")),
+    ("enable-log-rotation", OFF, Ignored("the log goes to standard error")),
+    ("log-rotation-config-json", NONE, Ignored("the log goes to standard error")),
+    ("experimental-enable-distributed-tracing", OFF, NO_TRACES),
+    ("experimental-distributed-tracing-address", NONE, NO_TRACES),
+    ("experimental-distributed-tracing-service-name", NONE, NO_TRACES),
+    ("experimental-distributed-tracing-instance-id", NONE, NO_TRACES),
+    ("experimental-distributed-tracing-sampling-rate", NONE, NO_TRACES),
+    ("feature-gates", NONE, Ignored("there are no feature gates")),
     (
-        &["distributed-tracing-sampling-rate", "experimental-distributed-tracing-sampling-rate"],
-        NONE,
-        NO_TRACES,
-    ),
-    (&["feature-gates"], NONE, Ignored("there are no feature gates")),
-    (
-        &["initial-corrupt-check", "experimental-initial-corrupt-check"],
-        &["true", "false", ""],
+        "experimental-initial-corrupt-check",
+        EITHER,
         Ignored("member hashes are compared after startup, and all reads are verified"),
     ),
     (
-        &["compact-hash-check-enabled", "experimental-compact-hash-check-enabled"],
-        &["true", "false", ""],
+        "experimental-compact-hash-check-enabled",
+        EITHER,
         Ignored("member hashes are compared periodically; see --corrupt-check-time"),
     ),
+    ("experimental-compact-hash-check-time", NONE, Ignored("see --corrupt-check-time")),
+    ("experimental-enable-lease-checkpoint", EITHER, Ignored("lease TTLs restart after a leader change")),
     (
-        &["compact-hash-check-time", "experimental-compact-hash-check-time"],
-        NONE,
-        Ignored("see --corrupt-check-time"),
-    ),
-    (
-        &["enable-lease-checkpoint", "experimental-enable-lease-checkpoint"],
-        &["true", "false", ""],
+        "experimental-enable-lease-checkpoint-persist",
+        EITHER,
         Ignored("lease TTLs restart after a leader change"),
     ),
+    ("experimental-compaction-batch-limit", NONE, BOLT),
+    ("experimental-compaction-sleep-interval", NONE, BOLT),
     (
-        &["enable-lease-checkpoint-persist", "experimental-enable-lease-checkpoint-persist"],
-        &["true", "false", ""],
-        Ignored("lease TTLs restart after a leader change"),
-    ),
-    (&["compaction-batch-limit", "experimental-compaction-batch-limit"], NONE, BOLT),
-    (&["compaction-sleep-interval", "experimental-compaction-sleep-interval"], NONE, BOLT),
-    (
-        &["peer-skip-client-san-verification", "experimental-peer-skip-client-san-verification"],
-        &["true", "false", ""],
+        "experimental-peer-skip-client-san-verification",
+        EITHER,
         Ignored("peer addresses are not checked against client certificate SANs"),
     ),
-    (
-        &["downgrade-check-time", "experimental-downgrade-check-time"],
-        NONE,
-        Ignored("there are no downgrades"),
-    ),
-    (&["memory-mlock", "experimental-memory-mlock"], OFF, Ignored("memory does not grow with the data")),
-    (
-        &["txn-mode-write-with-shared-buffer", "experimental-txn-mode-write-with-shared-buffer"],
-        &["true", "false", ""],
-        BOLT,
-    ),
-    (
-        &["bootstrap-defrag-threshold-megabytes", "experimental-bootstrap-defrag-threshold-megabytes"],
-        &["0", ""],
-        BOLT,
-    ),
-    (
-        &["stop-grpc-service-on-defrag", "experimental-stop-grpc-service-on-defrag"],
-        &["true", "false", ""],
-        BOLT,
-    ),
-    (&["max-learners", "experimental-max-learners"], NONE, Ignored("learners are not limited")),
-    (
-        &["snapshot-catchup-entries", "experimental-snapshot-catchup-entries"],
-        NONE,
-        Ignored("the log retains the entries that members need"),
-    ),
-    (&["force-new-cluster"], OFF, Refused("restore a backup: kontiki snapshot restore")),
-    (&["unsafe-no-fsync"], OFF, Refused("acknowledged writes are always synced to disk")),
+    ("experimental-downgrade-check-time", NONE, Ignored("there are no downgrades")),
+    ("experimental-memory-mlock", OFF, Ignored("memory does not grow with the data")),
+    ("experimental-txn-mode-write-with-shared-buffer", EITHER, BOLT),
+    ("experimental-bootstrap-defrag-threshold-megabytes", &["0", ""], BOLT),
+    ("experimental-stop-grpc-service-on-defrag", EITHER, BOLT),
+    ("experimental-max-learners", NONE, Ignored("learners are not limited")),
+    ("experimental-snapshot-catchup-entries", NONE, Ignored("the log retains the entries that members need")),
+    ("force-new-cluster", OFF, Refused("restore a backup: kontiki snapshot restore")),
+    ("unsafe-no-fsync", OFF, Refused("acknowledged writes are always synced to disk")),
 ];
+
+/// A flag's names. etcd also accepts its experimental flags without the prefix.
+fn names(row: &Row) -> impl Iterator<Item = &'static str> + use<> {
+    row.0.strip_prefix("experimental-").into_iter().chain([row.0])
+}
 
 /// The environment variable for a flag.
 fn variable(name: &str) -> String {
@@ -174,7 +147,7 @@ impl IgnoredFlags {
         let unknown = self.unknown_keys.iter().map(|key| format!("{key} is ignored: there is no such key"));
         let mut warnings: Vec<_> = unknown.collect();
         for (name, value) in &self.given {
-            let Some((_, harmless, treatment)) = ROWS.iter().find(|(names, _, _)| names.contains(name))
+            let Some((_, harmless, treatment)) = ROWS.iter().find(|row| names(row).any(|it| it == *name))
             else {
                 continue;
             };
@@ -192,10 +165,9 @@ impl IgnoredFlags {
 
 impl clap::FromArgMatches for IgnoredFlags {
     fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
-        let names = ROWS.iter().flat_map(|(names, _, _)| *names);
-        let given = names.filter_map(|name| {
+        let given = ROWS.iter().flat_map(names).filter_map(|name| {
             let value = matches.try_get_one::<String>(name).ok().flatten().cloned();
-            Some((*name, value.or_else(|| std::env::var(variable(name)).ok())?))
+            Some((name, value.or_else(|| std::env::var(variable(name)).ok())?))
         });
         Ok(Self { given: given.collect(), unknown_keys: Vec::new() })
     }
@@ -208,9 +180,8 @@ impl clap::FromArgMatches for IgnoredFlags {
 
 impl clap::Args for IgnoredFlags {
     fn augment_args(command: Command) -> Command {
-        let names = ROWS.iter().flat_map(|(names, _, _)| *names);
-        names.fold(command, |command, name| {
-            let arg = Arg::new(*name).long(*name).hide(true).num_args(0..=1).default_missing_value("true");
+        ROWS.iter().flat_map(names).fold(command, |command, name| {
+            let arg = Arg::new(name).long(name).hide(true).num_args(0..=1).default_missing_value("true");
             command.arg(arg)
         })
     }
