@@ -5,8 +5,8 @@
 mod support;
 
 use std::collections::BTreeMap;
+use std::iter::repeat_n;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -14,7 +14,7 @@ use futures::FutureExt;
 use kontiki_raft::disk::SimDisk;
 use kontiki_raft::{Environment, Error, LogIndex, MemberId, Node, Options, PeerTls, Status, Work};
 use support::Fault::{Fails, Panics};
-use support::{Cluster, Running, command};
+use support::{Cluster, Running, command, wait_for};
 use tokio::io::AsyncReadExt;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
@@ -30,8 +30,7 @@ async fn a_single_member_commits_and_persists() {
     cluster.stop(1).await;
     cluster.start(1).await;
     cluster.leader().await;
-    cluster.handle(1).read_index().await.unwrap();
-    assert_eq!(cluster.commands(1).len(), 20);
+    assert_eq!(cluster.read(1).await.len(), 20);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -77,16 +76,11 @@ async fn many_clients_share_syncs() {
             }
         });
     }
-    while let Some(joined) = clients.join_next().await {
-        joined.unwrap();
-    }
-    for id in 1..=3 {
-        cluster.handle(id).read_index().await.unwrap();
-    }
-    let expected = cluster.commands(1);
+    clients.join_all().await;
+    let expected = cluster.read(1).await;
     assert_eq!(expected.len(), 1000);
-    assert_eq!(cluster.commands(2), expected, "members disagree (S5)");
-    assert_eq!(cluster.commands(3), expected, "members disagree (S5)");
+    assert_eq!(cluster.read(2).await, expected, "members disagree (S5)");
+    assert_eq!(cluster.read(3).await, expected, "members disagree (S5)");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -120,41 +114,33 @@ async fn use_slow_links() -> (Duration, Duration) {
 async fn entries_written_during_a_snapshot_transfer_are_replicated() {
     let mut cluster = Cluster::far_apart(1, Duration::from_millis(40)).await;
     let leader = cluster.handle(1);
-    for _ in 0..100 {
-        leader.propose(vec![7; 256 << 10].into()).await.unwrap();
-    }
-    support::wait_for("the log to be purged", || leader.status().purged_index > LogIndex(50)).await;
+    cluster.write(1, repeat_n(vec![7; 256 << 10].into(), 100)).await;
+    wait_for("the log to be purged", || leader.status().purged_index > LogIndex(50)).await;
     let member = cluster.prepare(2).await;
     leader.add_learner(MemberId(2), member).await.unwrap();
     let machine = cluster.machine(2);
     // Write more than the log normally retains.
-    for _ in 0..100 {
-        leader.propose(vec![8; 64 << 10].into()).await.unwrap();
-    }
+    cluster.write(1, repeat_n(vec![8; 64 << 10].into(), 100)).await;
     assert_eq!(machine.restored(), 0, "it is still on its way");
     let last = leader.propose(command(0)).await.unwrap().index;
-    support::wait_for("the new member to catch up", || cluster.handle(2).status().applied >= last).await;
+    wait_for("the new member to catch up", || cluster.handle(2).status().applied >= last).await;
     assert_eq!(machine.restored(), 1, "one image was enough");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_lost_leader_is_replaced_and_nothing_acknowledged_is_lost() {
     let mut cluster = Cluster::new(3).await;
-    for number in 0..50 {
-        cluster.handle(1).propose(command(number)).await.unwrap();
-    }
+    cluster.write(1, (0..50).map(command)).await;
     let lost = cluster.leader().await;
     cluster.kill(lost).await;
     let survivor = if lost == 1 { 2 } else { 1 };
     let again = cluster.handle(survivor).propose(command(50)).await.unwrap();
     assert_eq!(again.response, Bytes::from("51"));
-    cluster.handle(survivor).read_index().await.unwrap();
-    assert_eq!(cluster.commands(survivor), (0..=50).map(command).collect::<Vec<_>>());
+    assert_eq!(cluster.read(survivor).await, (0..=50).map(command).collect::<Vec<_>>());
     assert_ne!(cluster.leader().await, lost);
 
     cluster.start(lost).await;
-    cluster.handle(lost).read_index().await.unwrap();
-    assert_eq!(cluster.commands(lost), cluster.commands(survivor));
+    assert_eq!(cluster.read(lost).await, cluster.commands(survivor));
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -170,8 +156,7 @@ async fn everything_acknowledged_survives_the_loss_of_all_members_at_once() {
         cluster.start(id).await;
     }
     for id in 1..=3 {
-        cluster.handle(id).read_index().await.unwrap();
-        assert_eq!(cluster.commands(id), (0..50).map(command).collect::<Vec<_>>(), "member {id} (S2)");
+        assert_eq!(cluster.read(id).await, (0..50).map(command).collect::<Vec<_>>(), "member {id} (S2)");
     }
 }
 
@@ -182,25 +167,19 @@ async fn a_member_that_fell_far_behind_gets_an_image() {
     let behind = leader % 3 + 1;
     cluster.handle(leader).propose(command(0)).await.unwrap();
     cluster.kill(behind).await;
-    for number in 1..200 {
-        cluster.handle(leader).propose(command(number)).await.unwrap();
-    }
+    cluster.write(leader, (1..200).map(command)).await;
     // Report low disk space. Otherwise the leader would retain log entries for the lagging member, which
     // responded recently.
     cluster.handle(leader).set_low_disk_space(true);
     cluster.handle(leader).snapshot().await.unwrap();
-    support::wait_for("the log to be purged", || {
-        cluster.handle(leader).status().purged_index > LogIndex(150)
-    })
-    .await;
-    support::wait_for("the leader to notice", || {
+    wait_for("the log to be purged", || cluster.handle(leader).status().purged_index > LogIndex(150)).await;
+    wait_for("the leader to notice", || {
         !cluster.handle(leader).status().responsive.contains(&MemberId(behind))
     })
     .await;
     assert_eq!(cluster.machine(leader).imaged(), 0, "nobody is there to take one");
     cluster.start(behind).await;
-    cluster.handle(behind).read_index().await.unwrap();
-    assert_eq!(cluster.commands(behind), (0..200).map(command).collect::<Vec<_>>());
+    assert_eq!(cluster.read(behind).await, (0..200).map(command).collect::<Vec<_>>());
     // Allow more than one snapshot, because the leader creates another if the connection breaks during the
     // first transfer.
     assert!(cluster.machine(leader).imaged() >= 1);
@@ -211,19 +190,16 @@ async fn a_member_that_fell_far_behind_gets_an_image() {
     cluster.handle(behind).read_index().await.unwrap();
     cluster.kill(behind).await;
     cluster.start(behind).await;
-    cluster.handle(behind).read_index().await.unwrap();
-    assert_eq!(cluster.commands(behind).len(), 201);
+    assert_eq!(cluster.read(behind).await.len(), 201);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_state_is_made_durable_after_few_large_commands() {
     let cluster = Cluster::new(3).await;
     let leader = cluster.leader().await;
-    for _ in 0..60 {
-        cluster.handle(leader).propose(vec![7; 16 << 10].into()).await.unwrap();
-    }
+    cluster.write(leader, repeat_n(vec![7; 16 << 10].into(), 60)).await;
     for id in 1..=3 {
-        support::wait_for("the log to be purged", || {
+        wait_for("the log to be purged", || {
             let status = cluster.handle(id).status();
             status.snapshot_index > LogIndex(0) && status.purged_index > LogIndex(0)
         })
@@ -237,11 +213,9 @@ async fn the_log_retains_fewer_large_commands() {
     let leader = cluster.leader().await;
     // The size limit retains two log segments, which hold three commands each. Without it, ten commands would
     // be retained.
-    for _ in 0..16 {
-        cluster.handle(leader).propose(vec![7; 4 << 20].into()).await.unwrap();
-    }
+    cluster.write(leader, repeat_n(vec![7; 4 << 20].into(), 16)).await;
     for id in 1..=3 {
-        support::wait_for("the log to be purged by its size", || {
+        wait_for("the log to be purged by its size", || {
             let status = cluster.handle(id).status();
             status.purged_index > LogIndex(0) && status.snapshot_index.0 - status.purged_index.0 < 10
         })
@@ -252,29 +226,22 @@ async fn the_log_retains_fewer_large_commands() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_member_low_on_space_retains_a_short_log() {
     let cluster = Cluster::new(1).await;
-    for _ in 0..5 {
-        cluster.handle(1).propose(vec![7; 4 << 20].into()).await.unwrap();
-    }
+    cluster.write(1, repeat_n(vec![7; 4 << 20].into(), 5)).await;
     // Nothing is purged yet: the log spans two segments, but has fewer entries than `log_keep_entries`.
     assert_eq!(cluster.handle(1).status().purged_index, LogIndex(0));
     cluster.handle(1).set_low_disk_space(true);
-    support::wait_for("the log to be purged", || cluster.handle(1).status().purged_index > LogIndex(1)).await;
+    wait_for("the log to be purged", || cluster.handle(1).status().purged_index > LogIndex(1)).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn members_come_and_go() {
     let mut cluster = Cluster::new(1).await;
-    for number in 0..10 {
-        cluster.handle(1).propose(command(number)).await.unwrap();
-    }
+    cluster.write(1, (0..10).map(command)).await;
     for id in 2..=3 {
-        let member = cluster.prepare(id).await;
-        cluster.handle(1).add_learner(MemberId(id), member).await.unwrap();
-        cluster.handle(1).promote(MemberId(id)).await.unwrap();
+        cluster.add_voter(1, id).await;
         cluster.handle(1).promote(MemberId(id)).await.unwrap();
     }
-    cluster.handle(3).read_index().await.unwrap();
-    assert_eq!(cluster.commands(3).len(), 10);
+    assert_eq!(cluster.read(3).await.len(), 10);
     let status = cluster.handle(1).status();
     assert!(status.members.values().all(|(_, voter)| *voter), "{status:?}");
 
@@ -294,14 +261,12 @@ async fn only_a_sole_member_reads_locally() {
     let mut cluster = Cluster::far_apart(1, delay).await;
     let handle = cluster.handle(1);
     let proposed = handle.propose(command(0)).await.unwrap();
-    support::wait_for("its metrics", || handle.status().applied >= proposed.index).await;
+    wait_for("its metrics", || handle.status().applied >= proposed.index).await;
     let read = handle.read_index().now_or_never().expect("nobody has to be asked");
     assert!(read.unwrap() >= proposed.index);
 
     for id in 2..=3 {
-        let member = cluster.prepare(id).await;
-        handle.add_learner(MemberId(id), member).await.unwrap();
-        handle.promote(MemberId(id)).await.unwrap();
+        cluster.add_voter(1, id).await;
     }
     let begin = std::time::Instant::now();
     assert!(handle.read_index().await.unwrap() >= proposed.index);
@@ -312,7 +277,7 @@ async fn only_a_sole_member_reads_locally() {
     assert!(read.is_err(), "{read:?}");
     // Check that the heartbeat task woke up. It sleeps while the group has a single member, and no other task
     // detects quorum loss.
-    support::wait_for("the loss of the quorum", || handle.leadership().borrow().leader.is_none()).await;
+    wait_for("the loss of the quorum", || handle.leadership().borrow().leader.is_none()).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -345,7 +310,7 @@ async fn a_stopping_follower_waits_for_forwarded_requests() {
         proposals.spawn(async move { handle.propose(command(number)).await });
     }
     // Wait until the leader has the proposals, while its responses are still in transit.
-    support::wait_for("fifty entries", || leading.status().last_index.0 >= before + 50).await;
+    wait_for("fifty entries", || leading.status().last_index.0 >= before + 50).await;
     cluster.stop(follower).await;
     while let Some(proposed) = proposals.join_next().await {
         proposed.unwrap().expect("what was sent is answered");
@@ -362,8 +327,7 @@ async fn a_member_can_move() {
     let member = cluster.relocate(moving).await;
     cluster.handle(leader).update(MemberId(moving), member).await.unwrap();
     let proposed = cluster.handle(leader).propose(command(0)).await.unwrap();
-    support::wait_for("the member that moved", || cluster.handle(moving).status().applied >= proposed.index)
-        .await;
+    wait_for("the member that moved", || cluster.handle(moving).status().applied >= proposed.index).await;
     assert_eq!(cluster.commands(moving), [command(0)]);
 }
 
@@ -438,10 +402,10 @@ async fn hang_the_leaders_disk() -> (Duration, Duration) {
     let lost = cluster.handle(hung);
     let lost = tokio::spawn(async move { lost.propose(command(1)).await });
     let own = cluster.handle(hung);
-    support::wait_for("it to lead no longer", || !own.leadership().borrow().is_self).await;
+    wait_for("it to lead no longer", || !own.leadership().borrow().is_self).await;
     let stepped_down = since.elapsed();
     let other = cluster.handle(hung % 3 + 1);
-    support::wait_for("another leader", || {
+    wait_for("another leader", || {
         let now = *other.leadership().borrow();
         now.leader.is_some_and(|leader| leader != MemberId(hung))
     })
@@ -451,7 +415,7 @@ async fn hang_the_leaders_disk() -> (Duration, Duration) {
     cluster.disk(hung).hang(false);
     drop(lost.await.unwrap());
     let last = other.propose(command(3)).await.unwrap();
-    support::wait_for("the member to catch up", || cluster.handle(hung).status().applied >= last.index).await;
+    wait_for("the member to catch up", || cluster.handle(hung).status().applied >= last.index).await;
     other.read_index().await.unwrap();
     assert_eq!(cluster.commands(hung).last(), Some(&command(3)));
     (stepped_down, replaced)
@@ -542,9 +506,7 @@ async fn a_founder_that_was_reverted_to_before_others_joined_stops() {
     cluster.start(1).await;
     cluster.handle(1).propose(command(1)).await.unwrap();
     for id in 2..=3 {
-        let member = cluster.prepare(id).await;
-        cluster.handle(1).add_learner(MemberId(id), member).await.unwrap();
-        cluster.handle(1).promote(MemberId(id)).await.unwrap();
+        cluster.add_voter(1, id).await;
     }
     cluster.kill(1).await;
     let leader = cluster.leader().await;
@@ -562,22 +524,19 @@ async fn a_candidate_that_never_took_part_does_not_stop_a_sole_voter() {
     cluster.prepare(2).await;
     cluster.handle(2).initialize(cluster.members(2)).await.unwrap();
     let met = cluster.data_dir(1).join("log/incarnations");
-    support::wait_for("its ballot", || std::fs::read_to_string(&met).is_ok_and(|met| met.starts_with("2 ")))
-        .await;
+    wait_for("its ballot", || std::fs::read_to_string(&met).is_ok_and(|met| met.starts_with("2 "))).await;
     cluster.handle(1).propose(command(0)).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn groups_grow_and_shrink_under_load() {
     let mut cluster = Cluster::new(1).await;
-    let acknowledged = Arc::new(AtomicU64::new(0));
     let numbers = Arc::new(parking_lot::Mutex::new(Vec::new()));
     let ended = CancellationToken::new();
     // Propose each number once, sequentially, through a current member.
     let through = Arc::new(parking_lot::Mutex::new(cluster.handle(1)));
     let load = tokio::spawn({
-        let (acknowledged, ended, through) = (Arc::clone(&acknowledged), ended.clone(), Arc::clone(&through));
-        let numbers = Arc::clone(&numbers);
+        let (numbers, ended, through) = (Arc::clone(&numbers), ended.clone(), Arc::clone(&through));
         async move {
             for number in 0.. {
                 if ended.is_cancelled() {
@@ -585,10 +544,7 @@ async fn groups_grow_and_shrink_under_load() {
                 }
                 let handle = through.lock().clone();
                 match handle.propose(command(number)).await {
-                    Ok(_) => {
-                        numbers.lock().push(number);
-                        acknowledged.fetch_add(1, Ordering::Relaxed);
-                    }
+                    Ok(_) => numbers.lock().push(number),
                     // The leader was removed mid-request, so the command may or may not be applied.
                     Err(Error::Unknown { .. }) => {}
                     Err(error) => panic!("proposal {number}: {error}"),
@@ -597,25 +553,21 @@ async fn groups_grow_and_shrink_under_load() {
         }
     });
     for id in 2..=5 {
-        let member = cluster.prepare(id).await;
-        let leader = cluster.handle(id - 1);
-        leader.add_learner(MemberId(id), member).await.unwrap();
-        leader.promote(MemberId(id)).await.unwrap();
+        cluster.add_voter(id - 1, id).await;
     }
     let voters = |status: Status| status.members.values().filter(|(_, voter)| *voter).count();
-    support::wait_for("five voters", || voters(cluster.handle(5).status()) == 5).await;
+    wait_for("five voters", || voters(cluster.handle(5).status()) == 5).await;
     // Always remove the current leader.
     let mut left: Vec<u64> = (1..=5).collect();
     while left.len() > 1 {
         let leader = cluster.leader_among(&left).await;
         let stays = *left.iter().find(|id| **id != leader).unwrap();
         *through.lock() = cluster.handle(stays);
-        let before = acknowledged.load(Ordering::Relaxed);
+        let before = numbers.lock().len();
         cluster.handle(stays).remove(MemberId(leader)).await.unwrap();
         left.retain(|id| *id != leader);
-        support::wait_for("writes after a removal", || acknowledged.load(Ordering::Relaxed) > before + 5)
-            .await;
-        support::wait_for("the removal to be known", || {
+        wait_for("writes after a removal", || numbers.lock().len() > before + 5).await;
+        wait_for("the removal to be known", || {
             let members = cluster.handle(stays).status().members;
             members.keys().map(|id| id.0).eq(left.iter().copied())
         })
@@ -664,9 +616,7 @@ async fn a_failing_state_machine_stops_the_member() {
     // thread. Varying `before` injects the fault into each of the two paths.
     for (fault, before) in [(Fails, 0), (Fails, 1), (Panics, 0), (Panics, 1)] {
         let mut cluster = Cluster::new(1).await;
-        for number in 0..before {
-            cluster.handle(1).propose(command(number)).await.unwrap();
-        }
+        cluster.write(1, (0..before).map(command)).await;
         cluster.machine(1).fault(fault);
         assert!(cluster.handle(1).propose(command(9)).await.is_err());
         let ended = cluster.wait_end(1).await;
@@ -683,8 +633,7 @@ async fn only_members_with_the_same_ca_can_communicate() {
     for number in 0..10 {
         cluster.handle(number % 2 + 1).propose(command(number)).await.unwrap();
     }
-    cluster.handle(2).read_index().await.unwrap();
-    assert_eq!(cluster.commands(2).len(), 10);
+    assert_eq!(cluster.read(2).await.len(), 10);
     assert!(cluster.commands(3).is_empty());
     assert!(!cluster.handle(3).is_initialized());
 }

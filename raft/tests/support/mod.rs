@@ -181,14 +181,8 @@ async fn start_with_retries(
     let deadline = tokio::time::Instant::now() + TIMEOUT;
     loop {
         let machine = Arc::clone(&machine) as Arc<dyn StateMachine>;
-        match Node::start_on(
-            options.clone(),
-            machine,
-            tls.clone().map(|tls| watch::channel(tls).1),
-            environment.clone(),
-        )
-        .await
-        {
+        let tls = tls.clone().map(|tls| watch::channel(tls).1);
+        match Node::start_on(options.clone(), machine, tls, environment.clone()).await {
             Ok(node) => return node,
             Err(error) if tokio::time::Instant::now() > deadline => panic!("{error}"),
             Err(_) => tokio::time::sleep(Duration::from_millis(10)).await,
@@ -424,6 +418,26 @@ impl Cluster {
         self.machines.insert(id, Arc::default());
         self.launch(id, listener).await;
         self.member(id)
+    }
+
+    /// Starts member `id`, and makes it a voter through member `through`.
+    pub async fn add_voter(&mut self, through: u64, id: u64) {
+        let member = self.prepare(id).await;
+        self.handle(through).add_learner(MemberId(id), member).await.unwrap();
+        self.handle(through).promote(MemberId(id)).await.unwrap();
+    }
+
+    /// Commits commands one at a time through a member.
+    pub async fn write(&self, id: u64, commands: impl Iterator<Item = Bytes>) {
+        for command in commands {
+            self.handle(id).propose(command).await.unwrap();
+        }
+    }
+
+    /// Returns a member's commands after a linearizable read.
+    pub async fn read(&self, id: u64) -> Vec<Bytes> {
+        self.handle(id).read_index().await.unwrap();
+        self.commands(id)
     }
 
     async fn launch(&mut self, id: u64, listener: TcpListener) {

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use futures::StreamExt;
+use futures::TryStreamExt;
 use proto::etcd::etcdserverpb::{SnapshotRequest, maintenance_client::MaintenanceClient};
 use store::backup::directory::{Directory, Retention};
 use store::backup::image::{Decoder, Encoder, SizeCounter};
@@ -98,17 +98,9 @@ async fn a_restored_member_serves_the_data_at_unused_revisions() {
     assert_eq!(new.read_revision().await.unwrap(), Revision(restored.revision));
     assert_eq!(list(&new, "", 0).await, before);
     assert_eq!(new.maintenance().hash(Revision(0)).await.unwrap().0, restored.hash);
-    let stale = new.watch(watch_prefix("k", newest.0 + 1)).await.map(drop);
-    let failure = match stale {
+    let failure = match new.watch(watch_prefix("k", newest.0 + 1)).await {
         Err(error) => error,
-        Ok(()) => {
-            let mut stream = new.watch(watch_prefix("k", newest.0 + 1)).await.unwrap();
-            loop {
-                if let Err(error) = stream.next().await.unwrap() {
-                    break error;
-                }
-            }
-        }
+        Ok(stream) => stream.try_collect::<Vec<_>>().await.unwrap_err(),
     };
     assert!(matches!(failure, Refusal::Compacted { .. }), "a watcher of the old cluster is told: {failure}");
     let lease = new.lease_time_to_live(LeaseId(7), true).await.unwrap();
@@ -377,10 +369,7 @@ fn directory_backups_are_incremental_and_each_restores() {
 
     let manifest = directory.manifest(&second.name).unwrap();
     let table = manifest.files.iter().find(|part| part.name.ends_with(".sst")).unwrap();
-    let path = root.join("files").join(&table.sha256);
-    let mut bytes = std::fs::read(&path).unwrap();
-    bytes[10] ^= 1;
-    std::fs::write(&path, bytes).unwrap();
+    crate::damage::flip_bit(&root.join("files").join(&table.sha256), 10);
     let refused = directory.image(&second.name, &image, &scratch.path().join("assembled"));
     assert!(matches!(&refused, Err(Error::Refused(detail)) if detail.contains("damaged")), "{refused:?}");
     let mut wrong = Vec::new();

@@ -28,6 +28,7 @@ pub fn simulated_disk() -> Dependencies {
 
 const NAMES: [&str; 3] = ["a", "b", "c"];
 
+#[derive(Default)]
 pub struct Cluster {
     pub options: BTreeMap<String, Options>,
     pub servers: BTreeMap<String, Server>,
@@ -71,8 +72,7 @@ impl Cluster {
             members.insert(name.to_owned(), url);
             sockets.push((name, peer, bind()));
         }
-        let mut cluster =
-            Self { options: BTreeMap::new(), servers: BTreeMap::new(), client_urls: Vec::new() };
+        let mut cluster = Self::default();
         for (name, peer, (client, client_url)) in sockets {
             let options = adjust(clustered(Options::member(name, directory.join(name), members.clone())))
                 .configure(|it| {
@@ -87,6 +87,14 @@ impl Cluster {
             cluster.client_urls.push(client_url);
         }
         cluster
+    }
+
+    /// Returns the options of a fourth member.
+    fn joining(&self, directory: &Path, peer_url: String) -> Options {
+        let mut members = self.options["a"].members.clone();
+        members.insert("d".to_owned(), peer_url);
+        let options = clustered(Options::member("d", directory.join("d"), members));
+        options.configure(|it| it.cluster_state = store::ClusterState::Existing)
     }
 
     pub fn handle(&self, name: &str) -> Handle {
@@ -355,15 +363,12 @@ async fn promotion_survives_an_unstarted_member_and_loss_of_the_adding_member() 
         }
     };
     add("http://127.0.0.1:1").await;
-    let ((peer, peer_url), directory) = (bind(), scratch.path().join("d"));
+    let (peer, peer_url) = bind();
     let id = raft::MemberId(add(&peer_url).await);
     drop(cluster.servers.remove("a"));
-    let mut names = cluster.options["b"].members.clone();
-    names.insert("d".to_owned(), peer_url);
-    let options = clustered(Options::member("d", directory, names)).configure(|it| {
-        it.cluster_state = store::ClusterState::Existing;
-        it.listen_peer = vec![peer.local_addr().unwrap()];
-    });
+    let options = cluster
+        .joining(scratch.path(), peer_url)
+        .configure(|it| it.listen_peer = vec![peer.local_addr().unwrap()]);
     let _server = Server::start_on(options, Listeners { peer: vec![peer], client: vec![] }).await.unwrap();
     wait_for("the new member to vote", || {
         let members = cluster.handle("b").raft().status().members;
@@ -381,12 +386,8 @@ async fn a_learner_sends_clients_elsewhere() {
     let mut members = pb::cluster_client::ClusterClient::connect(url).await.unwrap();
     let request = pb::MemberAddRequest { peer_ur_ls: vec![peer_url.clone()], is_learner: true };
     members.member_add(request).await.unwrap();
-    let mut names = cluster.options["b"].members.clone();
-    names.insert("d".to_owned(), peer_url);
-    let options = clustered(Options::member("d", scratch.path().join("d"), names)).configure(|it| {
-        it.cluster_state = store::ClusterState::Existing;
-        it.client_urls = vec![client_url.clone()];
-    });
+    let options =
+        cluster.joining(scratch.path(), peer_url).configure(|it| it.client_urls = vec![client_url.clone()]);
     let listeners = Listeners { peer: vec![peer], client: vec![client] };
     let server = Server::start_on(options, listeners).await.unwrap();
     wait_for("it to know what it is", || server.handle().raft().is_learner().then_some(())).await;
@@ -417,11 +418,8 @@ async fn a_snapshot_needs_the_data_but_no_quorum() {
         .member_add(pb::MemberAddRequest { peer_ur_ls: vec![peer_url.clone()], is_learner: false })
         .await
         .unwrap();
-    let mut names = cluster.options["a"].members.clone();
-    names.insert("d".to_owned(), peer_url);
     let backups = scratch.path().join("backups");
-    let options = clustered(Options::member("d", scratch.path().join("d"), names)).configure(|it| {
-        it.cluster_state = store::ClusterState::Existing;
+    let options = cluster.joining(scratch.path(), peer_url).configure(|it| {
         it.backup_dir = Some(backups.clone());
         it.backup_interval_s = 1;
     });

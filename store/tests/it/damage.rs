@@ -21,6 +21,12 @@ fn files(directory: &Path, extension: &str) -> Vec<PathBuf> {
     entries.filter(|path| path.extension().is_some_and(|found| found == extension)).collect()
 }
 
+pub fn flip_bit(path: &Path, at: usize) {
+    let mut bytes = std::fs::read(path).unwrap();
+    bytes[at] ^= 1;
+    std::fs::write(path, bytes).unwrap();
+}
+
 async fn refusal(options: &Options) -> Error {
     loop {
         match Server::start(options.clone()).await {
@@ -84,9 +90,7 @@ async fn a_flipped_bit_is_never_served_and_stops_the_member_permanently() {
     server.stop().await.unwrap();
     let tables = files(&scratch.path().join("state/db-0"), "sst");
     let table = tables.iter().max_by_key(|path| path.metadata().unwrap().len()).unwrap();
-    let mut bytes = std::fs::read(table).unwrap();
-    bytes[2000] ^= 1;
-    std::fs::write(table, bytes).unwrap();
+    flip_bit(table, 2000);
 
     // Startup may already hit the corruption, in which case the member does not serve either.
     let server = match Server::start(options.clone()).await {
@@ -184,10 +188,7 @@ async fn two_of_three_corrupt_members_cause_no_acks_or_wrong_responses() {
         cluster.servers.remove(victim).unwrap().stop().await.unwrap();
     }
     let directory = |name: &str| cluster.options[name].data_dir.clone();
-    let segments = files(&directory(&victims[0]).join("raft/log"), "log");
-    let mut bytes = std::fs::read(&segments[0]).unwrap();
-    bytes[100] ^= 1;
-    std::fs::write(&segments[0], bytes).unwrap();
+    flip_bit(&files(&directory(&victims[0]).join("raft/log"), "log")[0], 100);
     let state = directory(&victims[1]).join("state/db-0");
     let entries = std::fs::read_dir(state).unwrap().map(|entry| entry.unwrap().path());
     for manifest in entries.filter(|path| path.to_string_lossy().contains("MANIFEST")) {
@@ -222,10 +223,7 @@ async fn a_corrupt_member_rejoins_under_a_new_id_if_allowed() {
     let others = options.data_dir.join("others.json");
     wait_for("it to write down where the others are", || others.exists().then_some(())).await;
     cluster.servers.remove(&victim).unwrap().stop().await.unwrap();
-    let segments = files(&options.data_dir.join("raft/log"), "log");
-    let mut bytes = std::fs::read(&segments[0]).unwrap();
-    bytes[100] ^= 1;
-    std::fs::write(&segments[0], bytes).unwrap();
+    flip_bit(&files(&options.data_dir.join("raft/log"), "log")[0], 100);
     let refused = refusal(&options).await;
     assert!(matches!(refused, Error::Raft(raft::Error::Damaged { .. })), "{refused}");
 

@@ -7,11 +7,11 @@ use prost::Message;
 use proto::etcd::etcdserverpb as pb;
 use store::Server;
 use store_client::remote::{self, RemoteKv};
-use tokio_stream::wrappers::ReceiverStream;
 use tonic::Code;
 use tonic::transport::Channel;
 
 use crate::cluster::{Cluster, simulated_disk};
+use crate::progress::Stream;
 use crate::single::serve;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -183,8 +183,7 @@ async fn many_watches_share_a_stream() {
     use pb::watch_request::RequestUnion;
     let mut client = client().await;
     client.put("a", "1").await;
-    let (requests, outgoing) = tokio::sync::mpsc::channel(16);
-    let send = async |union| requests.send(pb::WatchRequest { request_union: Some(union) }).await.unwrap();
+    let mut stream = Stream::open(&mut client).await;
     let create = |key: &'static str, start_revision, watch_id| {
         RequestUnion::CreateRequest(pb::WatchCreateRequest {
             key: key.into(),
@@ -193,35 +192,27 @@ async fn many_watches_share_a_stream() {
             ..Default::default()
         })
     };
-    send(create("a", 2, 0)).await;
-    let mut responses = client.watch.watch(ReceiverStream::new(outgoing)).await.unwrap().into_inner();
-    let mut next = async || {
-        tokio::time::timeout(store_client::testing::DEADLINE, responses.message())
-            .await
-            .unwrap()
-            .unwrap()
-            .unwrap()
-    };
-    let created = next().await;
+    stream.send_request(create("a", 2, 0)).await;
+    let created = stream.next().await;
     assert!(created.created && created.watch_id == 0);
-    let history = next().await;
+    let history = stream.next().await;
     assert_eq!((history.watch_id, history.events.len()), (0, 1));
 
-    send(create("b", 0, 7)).await;
-    assert!(next().await.created);
-    send(create("b", 0, 7)).await;
-    let duplicate = next().await;
+    stream.send_request(create("b", 0, 7)).await;
+    assert!(stream.next().await.created);
+    stream.send_request(create("b", 0, 7)).await;
+    let duplicate = stream.next().await;
     assert!(duplicate.created && duplicate.canceled && duplicate.watch_id == -1, "{duplicate:?}");
 
     client.put("b", "1").await;
-    let change = next().await;
+    let change = stream.next().await;
     assert_eq!((change.watch_id, change.header.unwrap().revision), (7, 3));
-    send(RequestUnion::ProgressRequest(pb::WatchProgressRequest {})).await;
-    let progress = next().await;
+    stream.request_progress().await;
+    let progress = stream.next().await;
     assert_eq!((progress.watch_id, progress.events.len(), progress.header.unwrap().revision), (-1, 0, 3));
 
-    send(RequestUnion::CancelRequest(pb::WatchCancelRequest { watch_id: 7 })).await;
-    let canceled = next().await;
+    stream.send_request(RequestUnion::CancelRequest(pb::WatchCancelRequest { watch_id: 7 })).await;
+    let canceled = stream.next().await;
     assert!(canceled.canceled && canceled.watch_id == 7);
 
     let deletions = pb::WatchCreateRequest {
@@ -230,38 +221,33 @@ async fn many_watches_share_a_stream() {
         prev_kv: true,
         ..Default::default()
     };
-    send(RequestUnion::CreateRequest(deletions)).await;
-    let id = next().await.watch_id;
+    stream.send_request(RequestUnion::CreateRequest(deletions)).await;
+    let id = stream.next().await.watch_id;
     client.put("c", "1").await;
     client.kv.delete_range(pb::DeleteRangeRequest { key: "c".into(), ..Default::default() }).await.unwrap();
-    let deleted = next().await;
+    let deleted = stream.next().await;
     assert_eq!((deleted.watch_id, deleted.events.len()), (id, 1));
     assert_eq!(deleted.events[0].prev_kv.as_ref().unwrap().value, "1");
 
     client.kv.compact(pb::CompactionRequest { revision: 4, physical: false }).await.unwrap();
-    send(create("a", 2, 0)).await;
-    assert!(next().await.created);
-    let compacted = next().await;
+    stream.send_request(create("a", 2, 0)).await;
+    assert!(stream.next().await.created);
+    let compacted = stream.next().await;
     assert!(compacted.canceled && compacted.compact_revision == 4, "{compacted:?}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn past_events_are_batched_and_a_negative_start_revision_is_rejected() {
-    use pb::watch_request::RequestUnion;
     let mut client = client().await;
     for (key, value) in [("a", "1"), ("a", "2"), ("a", "3"), ("b", "1")] {
         client.put(key, value).await;
     }
-    let (requests, outgoing) = tokio::sync::mpsc::channel(4);
-    for start_revision in [2, -1] {
-        let create = pb::WatchCreateRequest { key: "a".into(), start_revision, ..Default::default() };
-        let request_union = Some(RequestUnion::CreateRequest(create));
-        requests.send(pb::WatchRequest { request_union }).await.unwrap();
-    }
-    let mut responses = client.watch.watch(ReceiverStream::new(outgoing)).await.unwrap().into_inner();
+    let mut stream = Stream::open(&mut client).await;
+    stream.create("a", 2, false).await;
+    stream.create("a", -1, false).await;
     let (mut past, mut refused) = (None, None);
     while past.is_none() || refused.is_none() {
-        let response = responses.message().await.unwrap().unwrap();
+        let response = stream.next().await;
         match (response.canceled, response.events.len()) {
             (true, _) => refused = Some(response),
             (false, 0) => assert!(response.created),

@@ -11,34 +11,34 @@ use crate::etcd::{Client, client};
 
 const PUTS: i64 = 600;
 
-struct Stream {
-    requests: mpsc::Sender<pb::WatchRequest>,
-    responses: Streaming<pb::WatchResponse>,
+pub struct Stream {
+    pub requests: mpsc::Sender<pb::WatchRequest>,
+    pub responses: Streaming<pb::WatchResponse>,
 }
 
 impl Stream {
-    async fn open(client: &mut Client) -> Self {
+    pub async fn open(client: &mut Client) -> Self {
         let (requests, outgoing) = mpsc::channel(64);
         let responses = client.watch.watch(ReceiverStream::new(outgoing)).await.unwrap().into_inner();
         Self { requests, responses }
     }
 
-    async fn send_request(&self, union: pb::watch_request::RequestUnion) {
+    pub async fn send_request(&self, union: pb::watch_request::RequestUnion) {
         self.requests.send(pb::WatchRequest { request_union: Some(union) }).await.unwrap();
     }
 
-    async fn request_progress(&self) {
+    pub async fn request_progress(&self) {
         self.send_request(pb::watch_request::RequestUnion::ProgressRequest(pb::WatchProgressRequest {}))
             .await;
     }
 
-    async fn create(&self, key: &'static str, start_revision: i64, prev_kv: bool) {
+    pub async fn create(&self, key: &'static str, start_revision: i64, prev_kv: bool) {
         let create =
             pb::WatchCreateRequest { key: key.into(), start_revision, prev_kv, ..Default::default() };
         self.send_request(pb::watch_request::RequestUnion::CreateRequest(create)).await;
     }
 
-    async fn next(&mut self) -> pb::WatchResponse {
+    pub async fn next(&mut self) -> pb::WatchResponse {
         let next = tokio::time::timeout(store_client::testing::DEADLINE, self.responses.message());
         next.await.unwrap().unwrap().unwrap()
     }

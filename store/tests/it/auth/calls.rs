@@ -51,8 +51,8 @@ async fn anonymous_calls_are_rejected_while_auth_is_enabled() {
         if OPEN.contains(&call.as_str()) || REFUSED_LATER.contains(&call.as_str()) {
             continue;
         }
-        let status = invoke(&store, call).await.expect_err(call);
-        assert_eq!(super::code_and_message(&status), NO_USER, "{call}");
+        let status = invoke(&store, call).await;
+        assert_eq!(super::error_of(&status), NO_USER, "{call}");
         refused += 1;
     }
     assert_eq!(refused, calls.len() - OPEN.len() - REFUSED_LATER.len());

@@ -9,8 +9,7 @@ use tonic::service::interceptor::InterceptedService;
 use tonic::transport::Channel;
 
 use super::{
-    AuthChannel, BOTH, DENIED, NO_USER, Store, Token, add_role, cheap, code_and_message, get, grant_role,
-    login, put,
+    AuthChannel, BOTH, DENIED, NO_USER, Store, Token, add_role, cheap, error_of, get, grant_role, login, put,
 };
 use crate::certificates::{Files, TestCa, client_config};
 
@@ -47,15 +46,12 @@ impl Secure {
 
     async fn enable(&self) {
         let line = self.line("setup", None).await;
-        super::add_user(&line, "root", "root").await;
-        grant_role(&line, "root", "root").await.unwrap();
         let no_password = Some(authpb::UserAddOptions { no_password: true });
         let ann = pb::AuthUserAddRequest { name: "ann".into(), options: no_password, ..Default::default() };
-        let mut auth = AuthClient::new(line.clone());
-        auth.user_add(ann).await.unwrap();
+        AuthClient::new(line.clone()).user_add(ann).await.unwrap();
         add_role(&line, "app", &[(BOTH, "a", "")]).await;
         grant_role(&line, "ann", "app").await.unwrap();
-        auth.auth_enable(pb::AuthEnableRequest {}).await.unwrap();
+        super::enable(&line, &[]).await;
     }
 }
 
@@ -67,9 +63,9 @@ async fn a_certificate_name_identifies_a_user() {
     let ann = store.line("ann", None).await;
     put(&ann, "a", "1").await.unwrap();
     assert_eq!(get(&ann, "a").await.unwrap().as_deref(), Some("1"));
-    assert_eq!(code_and_message(&put(&ann, "b", "1").await.unwrap_err()), DENIED);
+    assert_eq!(error_of(&put(&ann, "b", "1").await), DENIED);
     let stranger = store.line("bob", None).await;
-    assert_eq!(code_and_message(&get(&stranger, "a").await.unwrap_err()), DENIED);
+    assert_eq!(error_of(&get(&stranger, "a").await), DENIED);
     let root = store.line("root", None).await;
     put(&root, "b", "1").await.unwrap();
     // A token takes precedence over the certificate.
@@ -77,12 +73,12 @@ async fn a_certificate_name_identifies_a_user() {
     let both = store.line("ann", Some(token)).await;
     put(&both, "b", "2").await.unwrap();
     let wrong = store.line("root", Some("abc.1".into())).await;
-    assert_eq!(code_and_message(&get(&wrong, "b").await.unwrap_err()), super::BAD_TOKEN);
+    assert_eq!(error_of(&get(&wrong, "b").await), super::BAD_TOKEN);
     // A role change does not affect a user who keeps the permission.
     add_role(&root, "other", &[]).await;
     put(&ann, "a", "2").await.unwrap();
     super::revoke_role(&root, "ann", "app").await.unwrap();
-    assert_eq!(code_and_message(&put(&ann, "a", "3").await.unwrap_err()), DENIED);
+    assert_eq!(error_of(&put(&ann, "a", "3").await), DENIED);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -91,7 +87,7 @@ async fn certificate_names_are_ignored_unless_enabled() {
     let store = Secure::start(scratch.path(), false).await;
     store.enable().await;
     let root = store.line("root", None).await;
-    assert_eq!(code_and_message(&get(&root, "a").await.unwrap_err()), NO_USER);
+    assert_eq!(error_of(&get(&root, "a").await), NO_USER);
     let token = login(root, "root", "root").await.unwrap();
     put(&store.line("nobody", Some(token)).await, "a", "1").await.unwrap();
 }
@@ -107,12 +103,12 @@ async fn a_signed_token_is_valid_until_users_change() {
     let root = store.with_users(&[("ann", &[(BOTH, "a", "")])]).await;
     let ann = store.user("ann").await;
     put(&ann, "a", "1").await.unwrap();
-    assert_eq!(code_and_message(&put(&ann, "b", "1").await.unwrap_err()), DENIED);
+    assert_eq!(error_of(&put(&ann, "b", "1").await), DENIED);
     assert_eq!(store.server.handle().auth().token_count(), 0, "nothing is remembered");
     add_role(&root, "other", &[]).await;
     let old = (tonic::Code::InvalidArgument, "etcdserver: revision of auth store is old");
-    assert_eq!(code_and_message(&put(&ann, "a", "2").await.unwrap_err()), old);
-    assert_eq!(code_and_message(&get(&ann, "a").await.unwrap_err()), old);
+    assert_eq!(error_of(&put(&ann, "a", "2").await), old);
+    assert_eq!(error_of(&get(&ann, "a").await), old);
     put(&store.user("ann").await, "a", "2").await.unwrap();
     // As in etcd, root can manage users without logging in again.
     super::add_user(&root, "bob", "bob").await;
@@ -126,14 +122,14 @@ async fn a_signed_token_is_valid_until_users_change() {
     super::add_user(&root, "eve", "eve").await;
     grant_role(&root, "eve", "root").await.unwrap();
     let refused = AuthClient::new(eve).role_add(pb::AuthRoleAddRequest { name: "again".into() }).await;
-    assert_eq!(code_and_message(&refused.unwrap_err()), old);
+    assert_eq!(error_of(&refused), old);
 
     // Another store rejects the token, because it does not have the signing key.
     let other = Store::start(&scratch.path().join("b")).await;
     other.with_users(&[]).await;
     let token = login(store.anonymous().await, "root", "root").await.unwrap();
     let foreign = super::line(&other.url, Some(token)).await;
-    assert_eq!(code_and_message(&get(&foreign, "a").await.unwrap_err()), super::BAD_TOKEN);
+    assert_eq!(error_of(&get(&foreign, "a").await), super::BAD_TOKEN);
 
     let wrong = TokenKind::Jwt(Settings::new("none", settings.private_pem, 300));
     let options = cheap(Options::single(scratch.path().join("c"))).configure(|it| it.auth_token = wrong);

@@ -10,8 +10,7 @@ use store_client::{Kv, Op, Txn};
 use tonic::Code;
 
 use super::{
-    BAD_TOKEN, NO_USER, Store, add_user, change_password, cheap, code_and_message, get, grant_role, line,
-    login, put,
+    BAD_TOKEN, NO_USER, Store, add_user, change_password, cheap, error_of, get, grant_role, line, login, put,
 };
 use crate::cluster::{simulated_disk, wait_for};
 use crate::single::restart;
@@ -23,34 +22,24 @@ async fn only_root_enables_auth_and_it_requires_a_token() {
     let anonymous = store.anonymous().await;
     let mut auth = AuthClient::new(anonymous.clone());
     put(&anonymous, "a", "1").await.unwrap();
-    let early = login(anonymous.clone(), "root", "root").await.unwrap_err();
-    assert_eq!(
-        code_and_message(&early),
-        (Code::FailedPrecondition, "etcdserver: authentication is not enabled")
-    );
-    let refused = auth.auth_enable(pb::AuthEnableRequest {}).await.unwrap_err();
-    assert_eq!(
-        code_and_message(&refused),
-        (Code::FailedPrecondition, "etcdserver: root user does not exist")
-    );
+    let early = login(anonymous.clone(), "root", "root").await;
+    assert_eq!(error_of(&early), (Code::FailedPrecondition, "etcdserver: authentication is not enabled"));
+    let refused = auth.auth_enable(pb::AuthEnableRequest {}).await;
+    assert_eq!(error_of(&refused), (Code::FailedPrecondition, "etcdserver: root user does not exist"));
     add_user(&anonymous, "root", "secret").await;
-    let refused = auth.auth_enable(pb::AuthEnableRequest {}).await.unwrap_err();
+    let refused = auth.auth_enable(pb::AuthEnableRequest {}).await;
     assert_eq!(
-        code_and_message(&refused),
+        error_of(&refused),
         (Code::FailedPrecondition, "etcdserver: root user does not have root role")
     );
     grant_role(&anonymous, "root", "root").await.unwrap();
     auth.auth_enable(pb::AuthEnableRequest {}).await.unwrap();
 
-    assert_eq!(code_and_message(&put(&anonymous, "a", "2").await.unwrap_err()), NO_USER);
-    assert_eq!(code_and_message(&get(&anonymous, "a").await.unwrap_err()), NO_USER);
+    assert_eq!(error_of(&put(&anonymous, "a", "2").await), NO_USER);
+    assert_eq!(error_of(&get(&anonymous, "a").await), NO_USER);
     let failed = (Code::InvalidArgument, "etcdserver: authentication failed, invalid user ID or password");
     for (name, password) in [("root", "wrong"), ("root", ""), ("nobody", "secret"), ("", "")] {
-        assert_eq!(
-            code_and_message(&login(anonymous.clone(), name, password).await.unwrap_err()),
-            failed,
-            "{name}"
-        );
+        assert_eq!(error_of(&login(anonymous.clone(), name, password).await), failed, "{name}");
     }
     let token = login(anonymous.clone(), "root", "secret").await.unwrap();
     let root = line(&store.url, Some(token.clone())).await;
@@ -65,7 +54,7 @@ async fn only_root_enables_auth_and_it_requires_a_token() {
     let later = format!("{random}.{}", u64::MAX);
     for wrong in [other, later, random.to_owned(), String::new(), "....".to_owned()] {
         let line = line(&store.url, Some(wrong)).await;
-        assert_eq!(code_and_message(&get(&line, "a").await.unwrap_err()), BAD_TOKEN);
+        assert_eq!(error_of(&get(&line, "a").await), BAD_TOKEN);
     }
     // The embedded handle needs no token.
     let kv = store.server.handle();
@@ -86,23 +75,19 @@ async fn a_password_change_invalidates_tokens() {
     put(&ann, "a", "1").await.unwrap();
     let mut auth = AuthClient::new(root.clone());
     change_password(&root, "ann", "other").await;
-    assert_eq!(code_and_message(&put(&ann, "a", "2").await.unwrap_err()), BAD_TOKEN);
+    assert_eq!(error_of(&put(&ann, "a", "2").await), BAD_TOKEN);
     assert!(login(store.anonymous().await, "ann", "ann").await.is_err());
     let token = login(store.anonymous().await, "ann", "other").await.unwrap();
     let ann = line(&store.url, Some(token)).await;
     put(&ann, "a", "2").await.unwrap();
     auth.user_delete(pb::AuthUserDeleteRequest { name: "ann".into() }).await.unwrap();
-    assert_eq!(code_and_message(&put(&ann, "a", "3").await.unwrap_err()), BAD_TOKEN);
+    assert_eq!(error_of(&put(&ann, "a", "3").await), BAD_TOKEN);
     // A new user with the same name does not make the old token valid again.
     add_user(&root, "ann", "other").await;
-    assert_eq!(code_and_message(&put(&ann, "a", "3").await.unwrap_err()), BAD_TOKEN);
+    assert_eq!(error_of(&put(&ann, "a", "3").await), BAD_TOKEN);
     let again = login(store.anonymous().await, "ann", "other").await.unwrap();
     let again = line(&store.url, Some(again)).await;
-    assert_eq!(
-        code_and_message(&put(&again, "a", "3").await.unwrap_err()),
-        super::DENIED,
-        "without the roles of the first"
-    );
+    assert_eq!(error_of(&put(&again, "a", "3").await), super::DENIED, "without the roles of the first");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -136,8 +121,8 @@ async fn users_and_tokens_outlive_a_restart() {
     let store = Store::start_with(options).await;
     let ann = line(&store.url, Some(token)).await;
     put(&ann, "a", "1").await.unwrap();
-    assert_eq!(code_and_message(&put(&ann, "b", "1").await.unwrap_err()), super::DENIED);
-    assert_eq!(code_and_message(&put(&store.anonymous().await, "a", "1").await.unwrap_err()), NO_USER);
+    assert_eq!(error_of(&put(&ann, "b", "1").await), super::DENIED);
+    assert_eq!(error_of(&put(&store.anonymous().await, "a", "1").await), NO_USER);
     store.user("root").await;
 }
 
@@ -159,9 +144,9 @@ async fn an_unused_token_expires() {
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
     put(&used, "a", "2").await.unwrap();
-    assert_eq!(code_and_message(&put(&idle, "a", "3").await.unwrap_err()), BAD_TOKEN);
+    assert_eq!(error_of(&put(&idle, "a", "3").await), BAD_TOKEN);
     wait_for("the last token to end", || (tokens() == 0).then_some(())).await;
-    assert_eq!(code_and_message(&put(&used, "a", "3").await.unwrap_err()), BAD_TOKEN);
+    assert_eq!(error_of(&put(&used, "a", "3").await), BAD_TOKEN);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

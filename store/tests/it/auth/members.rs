@@ -4,7 +4,7 @@ use store::{Options, Server};
 use store_client::Kv;
 
 use super::{
-    BOTH, DENIED, NO_USER, READ, Store, add_role, cheap, code_and_message, get, grant_role, line, login, put,
+    BOTH, DENIED, NO_USER, READ, Store, cheap, enable, error_of, get, grant_role, line, login, put,
     revoke_role,
 };
 use crate::backup::{plan, save};
@@ -17,14 +17,7 @@ async fn cluster(directory: &std::path::Path) -> Cluster {
     let leader = cluster.leader().await;
     // Wait until the cluster accepts writes.
     put_with_retries(&cluster.handle(&leader), "a", "0").await;
-    let anonymous = line(&cluster.client_urls[0], None).await;
-    super::add_user(&anonymous, "root", "root").await;
-    grant_role(&anonymous, "root", "root").await.unwrap();
-    super::add_user(&anonymous, "ann", "ann").await;
-    add_role(&anonymous, "app", &[(BOTH, "a", "")]).await;
-    grant_role(&anonymous, "ann", "app").await.unwrap();
-    let mut auth = proto::etcd::etcdserverpb::auth_client::AuthClient::new(anonymous);
-    auth.auth_enable(proto::etcd::etcdserverpb::AuthEnableRequest {}).await.unwrap();
+    enable(&line(&cluster.client_urls[0], None).await, &[("ann", &[(BOTH, "a", "")])]).await;
     cluster
 }
 
@@ -39,7 +32,7 @@ async fn a_token_is_immediately_valid_on_every_member() {
         for url in &urls {
             let ann = line(url, Some(token.clone())).await;
             put(&ann, "a", "1").await.unwrap();
-            assert_eq!(code_and_message(&get(&ann, "b").await.unwrap_err()), DENIED);
+            assert_eq!(error_of(&get(&ann, "b").await), DENIED);
         }
     }
     let root = login(line(&urls[0], None).await, "root", "root").await.unwrap();
@@ -49,18 +42,10 @@ async fn a_token_is_immediately_valid_on_every_member() {
         let (here, there) = (&urls[round % 3], &urls[(round + 1) % 3]);
         let root = line(here, Some(root.clone())).await;
         let ann = line(there, Some(token.clone())).await;
-        revoke_role(&root, "ann", "app").await.unwrap();
-        assert_eq!(
-            code_and_message(&put(&ann, "a", "no").await.unwrap_err()),
-            DENIED,
-            "written after the right was lost"
-        );
-        assert_eq!(
-            code_and_message(&get(&ann, "a").await.unwrap_err()),
-            DENIED,
-            "read after the right was lost"
-        );
-        grant_role(&root, "ann", "app").await.unwrap();
+        revoke_role(&root, "ann", "ann").await.unwrap();
+        assert_eq!(error_of(&put(&ann, "a", "no").await), DENIED, "written after the right was lost");
+        assert_eq!(error_of(&get(&ann, "a").await), DENIED, "read after the right was lost");
+        grant_role(&root, "ann", "ann").await.unwrap();
         put(&ann, "a", "yes").await.unwrap();
         assert_eq!(get(&ann, "a").await.unwrap().as_deref(), Some("yes"));
     }
@@ -72,10 +57,10 @@ async fn a_token_is_immediately_valid_on_every_member() {
     put_with_retries(&cluster.handle(&next), "a", "2").await;
     let ann = line(&cluster.options[&next].client_urls[0], Some(token)).await;
     put(&ann, "a", "3").await.unwrap();
-    assert_eq!(code_and_message(&put(&ann, "b", "3").await.unwrap_err()), DENIED);
+    assert_eq!(error_of(&put(&ann, "b", "3").await), DENIED);
     let follower = cluster.follower(&next);
     let anonymous = line(&cluster.options[&follower].client_urls[0], None).await;
-    assert_eq!(code_and_message(&get(&anonymous, "a").await.unwrap_err()), NO_USER);
+    assert_eq!(error_of(&get(&anonymous, "a").await), NO_USER);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -93,12 +78,12 @@ async fn a_restored_cluster_has_the_users_and_not_the_tokens() {
 
     let restored = Store::start_with(cheap(Options::single(&target))).await;
     let old = line(&restored.url, Some(token)).await;
-    assert_eq!(code_and_message(&get(&old, "a").await.unwrap_err()), super::BAD_TOKEN);
-    assert_eq!(code_and_message(&get(&restored.anonymous().await, "a").await.unwrap_err()), NO_USER);
+    assert_eq!(error_of(&get(&old, "a").await), super::BAD_TOKEN);
+    assert_eq!(error_of(&get(&restored.anonymous().await, "a").await), NO_USER);
     let ann = restored.user("ann").await;
     assert_eq!(get(&ann, "a").await.unwrap().as_deref(), Some("1"));
     assert_eq!(get(&ann, "b").await.unwrap(), None);
-    assert_eq!(code_and_message(&put(&ann, "b", "1").await.unwrap_err()), DENIED);
+    assert_eq!(error_of(&put(&ann, "b", "1").await), DENIED);
     restored.user("root").await;
 }
 
@@ -120,10 +105,7 @@ async fn a_member_that_gets_an_image_gets_the_users() {
     server.stop().await.unwrap();
     let url = cluster.options[&leader].client_urls[0].clone();
     let anonymous = line(&url, None).await;
-    super::add_user(&anonymous, "root", "root").await;
-    grant_role(&anonymous, "root", "root").await.unwrap();
-    let mut auth = proto::etcd::etcdserverpb::auth_client::AuthClient::new(anonymous.clone());
-    auth.auth_enable(proto::etcd::etcdserverpb::AuthEnableRequest {}).await.unwrap();
+    enable(&anonymous, &[]).await;
     let token = login(anonymous, "root", "root").await.unwrap();
     for number in 0..100 {
         put_with_retries(&cluster.handle(&leader), "a", &number.to_string()).await;
@@ -144,5 +126,5 @@ async fn a_member_that_gets_an_image_gets_the_users() {
     let root = line(&options.client_urls[0], Some(token)).await;
     assert_eq!(get(&root, "a").await.unwrap().as_deref(), Some("99"));
     let anonymous = line(&options.client_urls[0], None).await;
-    assert_eq!(code_and_message(&get(&anonymous, "a").await.unwrap_err()), NO_USER);
+    assert_eq!(error_of(&get(&anonymous, "a").await), NO_USER);
 }

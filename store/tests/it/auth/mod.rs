@@ -27,9 +27,9 @@ pub const DENIED: (Code, &str) = (Code::PermissionDenied, "etcdserver: permissio
 pub const NO_USER: (Code, &str) = (Code::InvalidArgument, "etcdserver: user name is empty");
 pub const BAD_TOKEN: (Code, &str) = (Code::Unauthenticated, "etcdserver: invalid auth token");
 
-/// Returns a status's code and message for comparison.
-pub fn code_and_message(status: &Status) -> (Code, &str) {
-    (status.code(), status.message())
+/// Returns a call's status code and message for comparison.
+pub fn error_of<T>(result: &Result<T, Status>) -> (Code, &str) {
+    result.as_ref().err().map_or((Code::Ok, ""), |status| (status.code(), status.message()))
 }
 
 /// An interceptor that adds an optional auth token.
@@ -84,19 +84,23 @@ impl Store {
         line(&self.url, Some(token)).await
     }
 
-    /// Creates root and the given users with their permissions, and enables authentication.
+    /// Calls [`enable`], and logs in as root.
     pub async fn with_users(&self, users: &[(&'static str, &[Granted])]) -> AuthChannel {
-        let anonymous = self.anonymous().await;
-        add_user(&anonymous, "root", "root").await;
-        grant_role(&anonymous, "root", "root").await.unwrap();
-        for (name, permissions) in users {
-            add_user(&anonymous, name, name).await;
-            add_role(&anonymous, name, permissions).await;
-            grant_role(&anonymous, name, name).await.unwrap();
-        }
-        AuthClient::new(anonymous).auth_enable(pb::AuthEnableRequest {}).await.unwrap();
+        enable(&self.anonymous().await, users).await;
         self.user("root").await
     }
+}
+
+/// Creates root and the given users with their permissions, and enables authentication.
+pub async fn enable(line: &AuthChannel, users: &[(&str, &[Granted])]) {
+    add_user(line, "root", "root").await;
+    grant_role(line, "root", "root").await.unwrap();
+    for (name, permissions) in users {
+        add_user(line, name, name).await;
+        add_role(line, name, permissions).await;
+        grant_role(line, name, name).await.unwrap();
+    }
+    AuthClient::new(line.clone()).auth_enable(pb::AuthEnableRequest {}).await.unwrap();
 }
 
 pub async fn line(url: &str, token: Option<String>) -> AuthChannel {

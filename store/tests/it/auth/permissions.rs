@@ -21,7 +21,7 @@ use store::mvcc::response_memory::Reservation;
 use store_client::{Denial, Error, Kv, Range, Txn};
 use tonic::Status;
 
-use super::{AuthChannel, BOTH, DENIED, READ, Store, WRITE, code_and_message, get, grant_role, put};
+use super::{AuthChannel, BOTH, DENIED, READ, Store, WRITE, error_of, get, grant_role, put};
 use crate::local::Local;
 
 fn bytes(text: &str) -> Bytes {
@@ -119,7 +119,7 @@ async fn a_transaction_is_denied_if_any_part_of_it_would_be() {
         for got in got {
             match allowed {
                 true => got.unwrap_or_else(|status| panic!("{what}: {status}")),
-                false => assert_eq!(code_and_message(&got.expect_err(what)), DENIED, "{what}"),
+                false => assert_eq!(error_of(&got), DENIED, "{what}"),
             }
         }
         let by_root = pb::TxnRequest { failure: ops, ..Default::default() };
@@ -163,17 +163,13 @@ async fn single_requests_are_denied_like_transactions() {
         }
     }
     let counted = pb::RangeRequest { count_only: true, ..range("x/", "x0", false) };
-    assert_eq!(
-        code_and_message(&kv.range(counted).await.unwrap_err()),
-        DENIED,
-        "how many there are is a secret too"
-    );
+    assert_eq!(error_of(&kv.range(counted).await), DENIED, "how many there are is a secret too");
     let past = pb::RangeRequest { revision: 2, ..range("x/1", "", false) };
-    assert_eq!(code_and_message(&kv.range(past).await.unwrap_err()), DENIED);
+    assert_eq!(error_of(&kv.range(past).await), DENIED);
     let mut pages = kv.range_stream(range("a/", "a0", false)).await.unwrap().into_inner();
     assert!(pages.message().await.unwrap().is_some());
     let mut pages = kv.range_stream(range("x/", "x0", false)).await.unwrap().into_inner();
-    assert_eq!(code_and_message(&pages.message().await.unwrap_err()), DENIED);
+    assert_eq!(error_of(&pages.message().await), DENIED);
 
     for (prev_kv, allowed) in [(false, true), (true, false)] {
         let delete = pb::DeleteRangeRequest { key: "w/1".into(), prev_kv, ..Default::default() };
@@ -181,7 +177,7 @@ async fn single_requests_are_denied_like_transactions() {
     }
     // Compaction affects all users, so it requires root.
     let compact = |revision| pb::CompactionRequest { revision, physical: false };
-    assert_eq!(code_and_message(&kv.compact(compact(2)).await.unwrap_err()), DENIED);
+    assert_eq!(error_of(&kv.compact(compact(2)).await), DENIED);
     KvClient::new(root).compact(compact(2)).await.unwrap();
 }
 
@@ -198,12 +194,12 @@ async fn lease_access_requires_permission_for_its_keys() {
         let renewed = leases.lease_keep_alive(renewal).await.unwrap().into_inner().message().await;
         assert_eq!(renewed.is_ok(), writes, "renewal of {id}: {renewed:?}");
         if !writes {
-            assert_eq!(code_and_message(&renewed.unwrap_err()), DENIED);
-            let revoked = leases.lease_revoke(pb::LeaseRevokeRequest { id }).await.unwrap_err();
-            assert_eq!(code_and_message(&revoked), DENIED);
+            assert_eq!(error_of(&renewed), DENIED);
+            let revoked = leases.lease_revoke(pb::LeaseRevokeRequest { id }).await;
+            assert_eq!(error_of(&revoked), DENIED);
         }
     }
-    assert_eq!(code_and_message(&leases.lease_leases(pb::LeaseLeasesRequest {}).await.unwrap_err()), DENIED);
+    assert_eq!(error_of(&leases.lease_leases(pb::LeaseLeasesRequest {}).await), DENIED);
     leases.lease_revoke(pb::LeaseRevokeRequest { id: 1 }).await.unwrap();
     leases.lease_grant(pb::LeaseGrantRequest { id: 9, ttl: 60 }).await.unwrap();
     let all = LeaseClient::new(root).lease_leases(pb::LeaseLeasesRequest {}).await.unwrap().into_inner();
@@ -217,7 +213,7 @@ async fn cluster_wide_operations_require_root() {
     for (line, allowed) in [(&ann, false), (&root, true)] {
         let check = |what: &str, got: Result<(), Status>| match allowed {
             true => got.unwrap_or_else(|status| panic!("{what}: {status}")),
-            false => assert_eq!(code_and_message(&got.expect_err(what)), DENIED, "{what}"),
+            false => assert_eq!(error_of(&got), DENIED, "{what}"),
         };
         let mut cluster = ClusterClient::new(line.clone());
         cluster.member_list(pb::MemberListRequest { linearizable: true }).await.unwrap();
@@ -251,17 +247,14 @@ async fn extension_apis_enforce_the_same_permissions() {
     let (store, _root, ann) = prepared(scratch.path()).await;
     let mut locks = LockClient::new(ann.clone());
     locks.lock(LockRequest { name: "a/lock".into(), lease: 0 }).await.unwrap();
-    let refused = locks.lock(LockRequest { name: "x/lock".into(), lease: 0 }).await.unwrap_err();
-    assert_eq!(code_and_message(&refused), DENIED);
+    let refused = locks.lock(LockRequest { name: "x/lock".into(), lease: 0 }).await;
+    assert_eq!(error_of(&refused), DENIED);
     let mut elections = ElectionClient::new(ann.clone());
     let campaign = |name: &'static str| CampaignRequest { name: name.into(), lease: 0, value: "v".into() };
     elections.campaign(campaign("a/e")).await.unwrap();
-    assert_eq!(code_and_message(&elections.campaign(campaign("x/e")).await.unwrap_err()), DENIED);
+    assert_eq!(error_of(&elections.campaign(campaign("x/e")).await), DENIED);
     elections.leader(LeaderRequest { name: "a/e".into() }).await.unwrap();
-    assert_eq!(
-        code_and_message(&elections.leader(LeaderRequest { name: "x/e".into() }).await.unwrap_err()),
-        DENIED
-    );
+    assert_eq!(error_of(&elections.leader(LeaderRequest { name: "x/e".into() }).await), DENIED);
 
     let mut history = HistoryClient::new(ann.clone());
     let diff = |key: &'static str, end: &'static str| DiffRequest {
@@ -271,7 +264,7 @@ async fn extension_apis_enforce_the_same_permissions() {
     };
     assert!(history.diff(diff("r/", "r0")).await.unwrap().into_inner().message().await.unwrap().is_some());
     for (key, end) in [("x/", "x0"), ("r/", "\0"), ("", "\0"), ("w/", "w0")] {
-        assert_eq!(code_and_message(&history.diff(diff(key, end)).await.unwrap_err()), DENIED, "{key} {end}");
+        assert_eq!(error_of(&history.diff(diff(key, end)).await), DENIED, "{key} {end}");
     }
     let kv = store.server.handle();
     for key in ["a/1", "x/1", "r/1"] {
@@ -281,7 +274,7 @@ async fn extension_apis_enforce_the_same_permissions() {
     let undelete = |key: &'static str| UndeleteRequest { key: key.into(), ..Default::default() };
     history.undelete(undelete("a/1")).await.unwrap();
     for key in ["x/1", "r/1"] {
-        assert_eq!(code_and_message(&history.undelete(undelete(key)).await.unwrap_err()), DENIED, "{key}");
+        assert_eq!(error_of(&history.undelete(undelete(key)).await), DENIED, "{key}");
     }
 }
 

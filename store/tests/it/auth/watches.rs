@@ -4,27 +4,15 @@ use proto::etcd::etcdserverpb as pb;
 use proto::etcd::etcdserverpb::watch_client::WatchClient;
 use proto::etcd::etcdserverpb::watch_request::RequestUnion;
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::Streaming;
 
 use super::{AuthChannel, READ, Store, add_role, change_password, grant_role, put, revoke_role};
+use crate::progress::Stream;
 
-struct Watching {
-    requests: tokio::sync::mpsc::Sender<pb::WatchRequest>,
-    responses: Streaming<pb::WatchResponse>,
-}
-
-impl Watching {
-    async fn start(line: &AuthChannel, key: &str, end: &str) -> Self {
-        let (requests, queue) = tokio::sync::mpsc::channel(4);
-        requests.send(create(key, end)).await.unwrap();
-        let responses = WatchClient::new(line.clone()).watch(ReceiverStream::new(queue)).await.unwrap();
-        Self { requests, responses: responses.into_inner() }
-    }
-
-    async fn next(&mut self) -> pb::WatchResponse {
-        let next = tokio::time::timeout(store_client::testing::DEADLINE, self.responses.message());
-        next.await.expect("something is said in time").unwrap().unwrap()
-    }
+async fn watch(line: &AuthChannel, key: &str, end: &str) -> Stream {
+    let (requests, queue) = tokio::sync::mpsc::channel(4);
+    requests.send(create(key, end)).await.unwrap();
+    let responses = WatchClient::new(line.clone()).watch(ReceiverStream::new(queue)).await.unwrap();
+    Stream { requests, responses: responses.into_inner() }
 }
 
 fn create(key: &str, end: &str) -> pb::WatchRequest {
@@ -56,7 +44,7 @@ async fn a_watch_needs_permission_for_all_its_keys() {
         ("b", "", Some(DENIED)),
     ];
     for (key, end, refused) in table {
-        let response = Watching::start(&ann, key, end).await.next().await;
+        let response = watch(&ann, key, end).await.next().await;
         assert!(response.created);
         match refused {
             None => assert!(!response.canceled, "{key} {end}: {response:?}"),
@@ -66,11 +54,11 @@ async fn a_watch_needs_permission_for_all_its_keys() {
             }
         }
     }
-    let anonymous = Watching::start(&store.anonymous().await, "a/", "a0").await.next().await;
+    let anonymous = watch(&store.anonymous().await, "a/", "a0").await.next().await;
     assert!(anonymous.canceled);
     assert_eq!(anonymous.cancel_reason, NO_USER);
     let stranger = super::line(&store.url, Some("abc.7".into())).await;
-    let stranger = Watching::start(&stranger, "a/", "a0").await.next().await;
+    let stranger = watch(&stranger, "a/", "a0").await.next().await;
     assert_eq!(stranger.cancel_reason, BAD_TOKEN);
 }
 
@@ -83,7 +71,7 @@ async fn a_watch_is_canceled_when_its_permission_is_revoked() {
     add_role(&root, "guest", &[(READ, "k", "")]).await;
     grant_role(&root, "ann", "guest").await.unwrap();
     let ann = store.user("ann").await;
-    let mut watching = Watching::start(&ann, "k", "").await;
+    let mut watching = watch(&ann, "k", "").await;
     assert!(watching.next().await.created);
     watching.requests.send(create("own", "")).await.unwrap();
     assert!(watching.next().await.created);
@@ -108,7 +96,7 @@ async fn anonymous_watches_are_canceled_when_auth_is_enabled() {
     let scratch = tempfile::tempdir().unwrap();
     let store = Store::start(scratch.path()).await;
     let anonymous = store.anonymous().await;
-    let mut watching = Watching::start(&anonymous, "k", "").await;
+    let mut watching = watch(&anonymous, "k", "").await;
     assert!(watching.next().await.created);
     put(&anonymous, "k", "1").await.unwrap();
     assert_eq!(watching.next().await.events.len(), 1);
