@@ -149,6 +149,11 @@ impl Fake {
         Ok(())
     }
 
+    fn container_name(&self, id: &str) -> Result<String> {
+        let state = self.state.lock();
+        state.containers.get(id).map(|c| name_of(c).to_owned()).ok_or_else(|| no_such("container", id))
+    }
+
     fn end(&self, id: &str, code: i32) {
         self.end_because(id, code, if code == 0 { "Completed" } else { "Error" }, "");
     }
@@ -354,13 +359,8 @@ impl Runtime for Fake {
 
     async fn start_container(&self, id: &str) -> Result<()> {
         let now = to_nanos(self.clock.now());
-        let (name, scripted) = {
-            let mut state = self.state.lock();
-            let container = state.containers.get(id).ok_or_else(|| no_such("container", id))?;
-            let name = name_of(container).to_owned();
-            let scripted = state.exits.get_mut(&name).and_then(VecDeque::pop_front);
-            (name, scripted)
-        };
+        let name = self.container_name(id)?;
+        let scripted = self.state.lock().exits.get_mut(&name).and_then(VecDeque::pop_front);
         if let Err(error) = self.begin("start_container", &name) {
             if error.kind != Kind::Timeout {
                 self.end_because(id, 128, "StartError", error.description());
@@ -381,14 +381,14 @@ impl Runtime for Fake {
     }
 
     async fn stop_container(&self, id: &str, grace_s: i64) -> Result<()> {
-        let name = self.state.lock().containers.get(id).map(|c| name_of(c).to_owned()).unwrap_or_default();
+        let name = self.container_name(id).unwrap_or_default();
         self.begin("stop_container", &format!("{name} {grace_s}"))?;
         self.end(id, 137);
         Ok(())
     }
 
     async fn remove_container(&self, id: &str) -> Result<()> {
-        let name = self.state.lock().containers.get(id).map(|c| name_of(c).to_owned()).unwrap_or_default();
+        let name = self.container_name(id).unwrap_or_default();
         self.begin("remove_container", &name)?;
         self.end(id, 137);
         let mut state = self.state.lock();
@@ -409,8 +409,7 @@ impl Runtime for Fake {
     }
 
     async fn update_container(&self, id: &str, limits: v1::LinuxContainerResources) -> Result<()> {
-        let name = self.state.lock().containers.get(id).map(|c| name_of(c).to_owned());
-        let name = name.ok_or_else(|| no_such("container", id))?;
+        let name = self.container_name(id)?;
         let (quota, memory) = (limits.cpu_quota, limits.memory_limit_in_bytes);
         self.begin("update_container", &format!("{name} {quota} {memory}"))
     }
@@ -429,8 +428,7 @@ impl Runtime for Fake {
         command: Vec<String>,
         _timeout_s: i64,
     ) -> Result<v1::ExecSyncResponse> {
-        let name = self.state.lock().containers.get(id).map(|c| name_of(c).to_owned());
-        let name = name.ok_or_else(|| no_such("container", id))?;
+        let name = self.container_name(id)?;
         self.begin("exec_sync", &format!("{name} {}", command.join(" ")))?;
         let exit_code = self.state.lock().execs.get(&name).copied().unwrap_or(0);
         Ok(v1::ExecSyncResponse { exit_code, ..v1::ExecSyncResponse::default() })

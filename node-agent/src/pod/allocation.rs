@@ -63,7 +63,6 @@ pub struct Record {
     /// Resources applied by in-place resizes, by container ID. The pod's cgroup uses the key [`POD_LEVEL`].
     pub applied: BTreeMap<String, ResourceRequirements>,
     /// Whether the pod's cgroup still has to be updated to match the allocation.
-    #[serde(default)]
     pub pod_limits_due: bool,
 }
 
@@ -209,7 +208,7 @@ impl PodAllocation {
 }
 
 /// The resource allocations of all pods on the node.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Allocations {
     capacity: Amount,
     /// Huge page capacity in bytes, by resource name.
@@ -224,13 +223,7 @@ impl Allocations {
     /// Creates an empty set of allocations. A capacity of zero means unknown, and that resource is not
     /// checked.
     pub fn new(capacity: Amount) -> Self {
-        Self {
-            capacity,
-            huge_pages: BTreeMap::new(),
-            own_port: None,
-            pods: Mutex::default(),
-            freed: watch::Sender::new(()),
-        }
+        Self { capacity, ..Self::default() }
     }
 
     /// Sets the huge page capacity, given as page counts by page size in bytes.

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{self, Write};
-use std::os::unix::fs::{FileTypeExt, MetadataExt, PermissionsExt};
+use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
 use flate2::Compression;
@@ -167,14 +167,10 @@ impl Recipe {
                 } else if kind.is_symlink() {
                     let target = fs::read_link(&path).map_err(Error::file("reading link", &path))?;
                     Content::Link(target.to_string_lossy().into_owned())
-                } else if kind.is_char_device()
-                    || kind.is_block_device()
-                    || kind.is_socket()
-                    || kind.is_fifo()
-                {
-                    continue;
-                } else {
+                } else if kind.is_file() {
                     Content::Copy(path)
+                } else {
+                    continue;
                 };
                 self.files.insert(name, (content, metadata.permissions().mode() & 0o7777));
             }

@@ -378,13 +378,12 @@ async fn spdy_copy(stream: UnixStream, streams: &mut SpdyStreams, channels: Chan
         }
         std::future::pending::<Bytes>().await
     };
-    let (stdout, stderr) = (streams.stdout.as_mut(), streams.stderr.as_mut());
+    let (stdout, stderr) = (&streams.stdout, &streams.stderr);
     let output = async {
-        let (stdout, stderr) = (stdout, stderr);
         loop {
             match receive_frame(&mut reader).await.unwrap_or_default() {
                 Some((kind @ (Kind::Stdout | Kind::Stderr), bytes)) if channels.wants(kind) => {
-                    let stream = if kind == Kind::Stdout { &stdout } else { &stderr };
+                    let stream = if kind == Kind::Stdout { stdout } else { stderr };
                     if let Some(stream) = stream {
                         stream.write(bytes).await;
                     }
