@@ -105,6 +105,11 @@ impl Cluster {
         self.client.create(&serde_json::from_value::<K>(object).unwrap()).await.unwrap()
     }
 
+    /// Creates an object in the test namespace.
+    async fn add<K: client::Object>(&self, name: &str, spec: Value) -> K {
+        self.create(json!({"metadata": {"name": name, "namespace": "ns"}, "spec": spec})).await
+    }
+
     async fn merge_status<K: client::Object>(&self, namespace: &str, name: &str, status: Value) {
         let patch = json!({"status": status});
         self.client.scoped::<K>(namespace).merge_status(name, &patch).await.unwrap();

@@ -171,12 +171,11 @@ impl Queue {
     /// Parks an unschedulable pod until the cluster changes.
     pub fn park(&mut self, uid: &str, now: Instant) {
         let Some(waiting) = self.waiting.get_mut(uid) else { return };
+        if waiting.needs_requeue {
+            return self.retry(uid, now);
+        }
         waiting.failures += 1;
-        waiting.place = if waiting.needs_requeue {
-            SubQueue::BackingOff { until: now + self.backoff.after(waiting.failures) }
-        } else {
-            SubQueue::Parked { since: now }
-        };
+        waiting.place = SubQueue::Parked { since: now };
         self.due = earlier(self.due, waiting.place.due());
     }
 
@@ -195,20 +194,16 @@ impl Queue {
 
     /// Like [`Self::requeue`], but only for the pods whose UID matches the predicate.
     pub fn requeue_matching(&mut self, now: Instant, should_requeue: impl Fn(&str) -> bool) {
-        let can_requeue =
-            |waiting: &QueuedPod| matches!(waiting.place, SubQueue::Parked { .. } | SubQueue::Taken);
-        for (_, waiting) in
-            self.waiting.iter_mut().filter(|(uid, waiting)| can_requeue(waiting) && should_requeue(uid))
-        {
+        for (uid, waiting) in &mut self.waiting {
             match waiting.place {
-                SubQueue::Parked { since } => {
+                SubQueue::Parked { since } if should_requeue(uid) => {
                     waiting.place = SubQueue::BackingOff {
                         until: (since + self.backoff.after(waiting.failures)).max(now),
                     };
                     self.due = earlier(self.due, waiting.place.due());
                 }
-                SubQueue::Taken => waiting.needs_requeue = true,
-                SubQueue::Active { .. } | SubQueue::BackingOff { .. } => {}
+                SubQueue::Taken => waiting.needs_requeue |= should_requeue(uid),
+                SubQueue::Parked { .. } | SubQueue::Active { .. } | SubQueue::BackingOff { .. } => {}
             }
         }
     }

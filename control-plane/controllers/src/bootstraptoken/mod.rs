@@ -41,13 +41,9 @@ pub(crate) fn signer_permissions() -> Permissions {
 }
 
 pub(crate) fn start_signer(context: &Context, _: &Options) {
-    let signer = Signer {
-        client: context.client.clone(),
-        tokens: tokens(context),
-        published: context
-            .informers
-            .select(within(PUBLIC_NAMESPACE, format!("metadata.name={CLUSTER_INFO}"))),
-    };
+    let selection = Selection::of_fields(&format!("metadata.name={CLUSTER_INFO}")).within(PUBLIC_NAMESPACE);
+    let (tokens, published) = (tokens(context), context.informers.select(selection));
+    let signer = Signer { client: context.client.clone(), tokens, published };
     context
         .controller("bootstrapsigner")
         .reconciles(&signer.published)
@@ -74,11 +70,7 @@ pub(crate) fn start_cleaner(context: &Context, _: &Options) {
 }
 
 fn tokens(context: &Context) -> Informer<Secret> {
-    context.informers.select(within(NAMESPACE, format!("type={SECRET_TYPE}")))
-}
-
-fn within(namespace: &str, fields: String) -> Selection {
-    Selection::of_fields(&fields).within(namespace)
+    context.informers.select(Selection::of_fields(&format!("type={SECRET_TYPE}")).within(NAMESPACE))
 }
 
 #[async_trait]

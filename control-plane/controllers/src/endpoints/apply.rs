@@ -47,12 +47,8 @@ impl Controller {
             && !error.is_conflict()
             && !error.is_namespace_terminating()
         {
-            let message = format!(
-                "Error updating Endpoint Slices for Service {}/{}: {}",
-                key.namespace,
-                key.name,
-                error_message(error)
-            );
+            let message =
+                format!("Error updating Endpoint Slices for Service {key}: {}", error_message(error));
             self.recorder.warning(service, "FailedToUpdateEndpointSlices", message);
         }
         result
@@ -118,14 +114,9 @@ pub(crate) async fn delete_slices(
     service: &ObjectKey,
     slices: &[Arc<EndpointSlice>],
 ) -> Result<(), Error> {
-    for slice in slices {
-        let deletion = DeleteParams::of_uid(refs::uid(&**slice));
-        if_found(
-            client
-                .namespaced::<EndpointSlice>(&service.namespace)
-                .delete_with(refs::name(&**slice), &deletion)
-                .await,
-        )?;
+    let api = client.namespaced::<EndpointSlice>(&service.namespace);
+    for slice in slices.iter().map(|slice| &**slice) {
+        if_found(api.delete_with(refs::name(slice), &DeleteParams::of_uid(refs::uid(slice))).await)?;
     }
     Ok(())
 }

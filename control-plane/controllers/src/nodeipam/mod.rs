@@ -102,11 +102,9 @@ impl Reconcile for Controller {
             ));
         };
         let patch = json!({"spec": {"podCIDR": cidrs.first(), "podCIDRs": cidrs}});
-        match self.client.merge_if_unchanged(&*node, patch).await {
-            Ok(_) => tracing::info!(node = refs::name(&*node), ?cidrs, "pod CIDR allocated"),
-            // The pod CIDRs stay reserved for this node, so the retry assigns the same ones.
-            Err(error) => return Err(error),
-        }
+        // On failure, the pod CIDRs stay reserved for this node, so the retry assigns the same ones.
+        self.client.merge_if_unchanged(&*node, patch).await?;
+        tracing::info!(node = refs::name(&*node), ?cidrs, "pod CIDR allocated");
         Ok(After::Change)
     }
 }

@@ -24,7 +24,7 @@ use k8s_openapi::api::{
 use crate::{
     Options,
     catalog::READ,
-    claim::{Claimant, affected_owners, selects},
+    claim::{Child, Claimant, affected_owners, selects},
     history, limits,
     pacing::enqueue_pods,
     pods::{self, Pod},
@@ -62,23 +62,11 @@ pub(crate) fn start(context: &Context, _: &Options) {
         expectations: Expectations::default(),
     };
     let queue = Queue::default();
-    enqueue_pods(&controller.pods, &queue, {
-        let sets = controller.sets.clone();
-        move |change| {
-            affected_owners::<StatefulSet, _, _>(&sets, change, |set, l| selects(Some(&set.spec.selector), l))
-        }
-    });
+    enqueue_pods(&controller.pods, &queue, owners(controller.sets.clone()));
     context
         .controller_with_queue("statefulset", queue)
         .reconciles(&controller.sets)
-        .watches(&controller.revisions, {
-            let sets = controller.sets.clone();
-            move |change| {
-                affected_owners::<StatefulSet, _, _>(&sets, change, |set, l| {
-                    selects(Some(&set.spec.selector), l)
-                })
-            }
-        })
+        .watches(&controller.revisions, owners(controller.sets.clone()))
         .watches(&controller.pods, {
             let sets = controller.sets.clone();
             move |change| unblocked_sets(&sets, change)
@@ -88,6 +76,13 @@ pub(crate) fn start(context: &Context, _: &Options) {
             move |change| unblocked_sets(&sets, change)
         })
         .run(controller);
+}
+
+/// Maps a change to the StatefulSets that own the object or could adopt it.
+fn owners<K: Child>(sets: Informer<StatefulSet>) -> impl Fn(&Change<K>) -> Vec<ObjectKey> {
+    move |change| {
+        affected_owners::<StatefulSet, _, _>(&sets, change, |set, l| selects(Some(&set.spec.selector), l))
+    }
 }
 
 /// Returns the StatefulSets that may have been waiting for the name of a deleted pod or claim.

@@ -35,7 +35,7 @@ impl Cluster {
     async fn create_user(&self, name: &str, node: &str) {
         let volumes = json!([{"name": "v", "persistentVolumeClaim": {"claimName": "data"}}]);
         let spec = json!({"nodeName": node, "containers": [{"name": "c"}], "volumes": volumes});
-        self.create::<Pod>(json!({"metadata": {"name": name, "namespace": "ns"}, "spec": spec})).await;
+        self.add::<Pod>(name, spec).await;
     }
 
     async fn attachment(&self, node: &str) -> Option<VolumeAttachment> {

@@ -5,7 +5,7 @@ use k8s_openapi::api::{
     core::v1::{Pod, ReplicationController},
     policy::v1::PodDisruptionBudget,
 };
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::{Cluster, all_run, cached, image, web};
 use crate::pods;
@@ -167,13 +167,7 @@ async fn a_deleted_pod_is_replaced_and_a_relabeled_one_released() {
 #[tokio::test(start_paused = true)]
 async fn a_failed_create_is_reported_and_retried() {
     let cluster = Cluster::start().await;
-    cluster
-        .create::<ReplicaSet>(json!({
-            "metadata": {"name": "set", "namespace": "ns"},
-            "spec": {"replicas": 3, "selector": {"matchLabels": {"a": "b"}},
-                     "template": {"metadata": {"labels": {"a": "b"}}, "spec": {"containers": []}}}
-        }))
-        .await;
+    cluster.add::<ReplicaSet>("set", replicated(3, json!({"matchLabels": {"a": "b"}}))).await;
     cluster.objects.fail_writes(6, api::Status::failure(api::Reason::Forbidden, "exceeded quota"));
     cluster.wait("three pods", async |c| (c.pods().await.len() == 3).then_some(())).await;
     let status = cluster
@@ -188,19 +182,9 @@ async fn a_failed_create_is_reported_and_retried() {
 #[tokio::test(start_paused = true)]
 async fn a_disruption_budget_uses_the_scale_of_a_replication_controller() {
     let cluster = Cluster::start().await.with_kubelet();
-    cluster
-        .create::<ReplicationController>(json!({
-            "metadata": {"name": "rc", "namespace": "ns"},
-            "spec": {"replicas": 3, "selector": {"a": "b"},
-                     "template": {"metadata": {"labels": {"a": "b"}}, "spec": {"containers": []}}}
-        }))
-        .await;
-    cluster
-        .create::<PodDisruptionBudget>(json!({
-            "metadata": {"name": "budget", "namespace": "ns"},
-            "spec": {"maxUnavailable": 1, "selector": {"matchLabels": {"a": "b"}}}
-        }))
-        .await;
+    cluster.add::<ReplicationController>("rc", replicated(3, json!({"a": "b"}))).await;
+    let budget = json!({"maxUnavailable": 1, "selector": {"matchLabels": {"a": "b"}}});
+    cluster.add::<PodDisruptionBudget>("budget", budget).await;
     cluster
         .wait("one disruption to be allowed", async |c| {
             let status = c.api::<PodDisruptionBudget>().get("budget").await.unwrap().status?;
@@ -217,13 +201,7 @@ async fn a_replication_controller_adopts_scales_and_reports_its_pods() {
             "metadata": {"name": "first", "namespace": "ns", "labels": {"a": "b"}}, "spec": {"containers": []}
         }))
         .await;
-    cluster
-        .create::<ReplicationController>(json!({
-            "metadata": {"name": "rc", "namespace": "ns"},
-            "spec": {"replicas": 2, "selector": {"a": "b"},
-                     "template": {"metadata": {"labels": {"a": "b"}}, "spec": {"containers": []}}}
-        }))
-        .await;
+    cluster.add::<ReplicationController>("rc", replicated(2, json!({"a": "b"}))).await;
     for replicas in [2, 3, 1] {
         let patch = json!({"spec": {"replicas": replicas}});
         cluster.api::<ReplicationController>().merge("rc", &patch).await.unwrap();
@@ -253,12 +231,15 @@ async fn a_disruption_budget_reports_a_pod_whose_controller_was_replaced() {
     let metadata =
         json!({"name": "old", "namespace": "ns", "ownerReferences": owners, "finalizers": ["a/b"]});
     cluster.create::<Pod>(json!({"metadata": metadata, "spec": {"containers": []}})).await;
-    let budget =
-        json!({"metadata": {"name": "b", "namespace": "ns"}, "spec": {"maxUnavailable": 1, "selector": {}}});
-    cluster.create::<PodDisruptionBudget>(budget).await;
+    cluster.add::<PodDisruptionBudget>("b", json!({"maxUnavailable": 1, "selector": {}})).await;
     let failed = async |c: &Cluster| {
         let status = c.api::<PodDisruptionBudget>().get("b").await.unwrap().status?;
         (status.conditions?[0].reason == "SyncFailed").then_some(status.disruptions_allowed)
     };
     assert_eq!(cluster.wait("the condition", failed).await, Some(0));
+}
+
+fn replicated(replicas: i32, selector: Value) -> Value {
+    let template = json!({"metadata": {"labels": {"a": "b"}}, "spec": {"containers": []}});
+    json!({"replicas": replicas, "selector": selector, "template": template})
 }

@@ -13,13 +13,9 @@ use crate::pods;
 #[tokio::test(start_paused = true)]
 async fn a_job_counts_its_pods_and_completes() {
     let cluster = Cluster::start().await.with_kubelet();
-    cluster
-        .create::<Job>(json!({
-            "metadata": {"name": "work", "namespace": "ns"},
-            "spec": {"completions": 4, "parallelism": 2, "selector": {"matchLabels": {"job-name": "work"}},
-                     "template": {"spec": {"containers": [], "restartPolicy": "Never"}}}
-        }))
-        .await;
+    let spec = json!({"completions": 4, "parallelism": 2, "selector": {"matchLabels": {"job-name": "work"}},
+        "template": {"spec": {"containers": [], "restartPolicy": "Never"}}});
+    cluster.add::<Job>("work", spec).await;
     let client = cluster.client.clone();
     let mut revisions = cluster.objects.revisions();
     let finisher = tokio::spawn(async move {
@@ -54,13 +50,9 @@ async fn a_job_counts_its_pods_and_completes() {
 #[tokio::test(start_paused = true)]
 async fn a_job_adopts_orphans_and_releases_nonmatching_pods() {
     let cluster = Cluster::start().await.with_kubelet();
-    cluster
-        .create::<Job>(json!({
-            "metadata": {"name": "work", "namespace": "ns"},
-            "spec": {"parallelism": 1, "selector": {"matchLabels": {"job-name": "work"}},
-                     "template": {"spec": {"containers": [], "restartPolicy": "Never"}}}
-        }))
-        .await;
+    let spec = json!({"parallelism": 1, "selector": {"matchLabels": {"job-name": "work"}},
+        "template": {"spec": {"containers": [], "restartPolicy": "Never"}}});
+    cluster.add::<Job>("work", spec).await;
     let pod = cluster.wait("a pod", async |c| c.pods().await.pop()).await;
     let name = client::refs::name(&pod);
     let owned = async |c: &Cluster, wanted: bool| {

@@ -20,7 +20,7 @@ async fn pool_addresses_are_unique_and_reused() {
     cluster.create::<ConfigMap>(pools).await;
     for name in ["a", "b", "c", "d", "e"] {
         let spec = json!({"type": "LoadBalancer", "ports": [{"port": 80}]});
-        cluster.create::<Service>(json!({"metadata": {"namespace": "ns", "name": name}, "spec": spec})).await;
+        cluster.add::<Service>(name, spec).await;
     }
     let four = async |c: &Cluster| {
         let services = c.api::<Service>().list().await.unwrap();
@@ -55,7 +55,7 @@ async fn an_older_service_gets_a_port_only_after_its_release() {
     };
     for (name, port) in [("a", 8001), ("b", 8002)] {
         let spec = json!({"type": "LoadBalancer", "ports": [{"port": port}]});
-        cluster.create::<Service>(json!({"metadata": {"namespace": "ns", "name": name}, "spec": spec})).await;
+        cluster.add::<Service>(name, spec).await;
     }
     served(&["a", "b"]).await;
     cluster.api::<Service>().merge("a", &json!({"spec": {"ports": [{"port": 8002}]}})).await.unwrap();
@@ -81,24 +81,21 @@ async fn wait_for_status<K: client::Object + WithStatus>(
 #[tokio::test(start_paused = true)]
 async fn statuses_track_referenced_objects_and_converge() {
     let cluster = Cluster::start().await;
-    let object = |spec: Value| json!({"metadata": {"namespace": "ns", "name": "x"}, "spec": spec});
     let listeners =
         |port: u16| json!([{"name": "tls", "protocol": "TLS", "port": port, "tls": {"mode": "Passthrough"}}]);
     cluster
         .create::<GatewayClass>(json!({"metadata": {"name": "x"}, "spec": {"controllerName": CONTROLLER}}))
         .await;
     let gateway = json!({"gatewayClassName": "x", "listeners": listeners(443), "allowedListeners": {"namespaces": {"from": "Same"}}});
-    cluster.create::<Gateway>(object(gateway)).await;
-    cluster
-        .create::<ListenerSet>(object(json!({"parentRef": {"name": "x"}, "listeners": listeners(444)})))
-        .await;
+    cluster.add::<Gateway>("x", gateway).await;
+    cluster.add::<ListenerSet>("x", json!({"parentRef": {"name": "x"}, "listeners": listeners(444)})).await;
     let route = json!({"parentRefs": [{"kind": "ListenerSet", "name": "x"}], "rules": [{"backendRefs": [{"name": "x", "port": 80}]}]});
-    cluster.create::<TLSRoute>(object(route)).await;
+    cluster.add::<TLSRoute>("x", route).await;
     let validation =
         json!({"hostname": "x.io", "caCertificateRefs": [{"group": "", "kind": "ConfigMap", "name": "x"}]});
     let policy =
         json!({"targetRefs": [{"group": "", "kind": "Service", "name": "x"}], "validation": validation});
-    cluster.create::<BackendTLSPolicy>(object(policy)).await;
+    cluster.add::<BackendTLSPolicy>("x", policy).await;
 
     wait_for_status::<GatewayClass>(&cluster, "", "/supportedFeatures/0/name", json!("BackendTLSPolicy"))
         .await;
@@ -107,7 +104,7 @@ async fn statuses_track_referenced_objects_and_converge() {
     wait_for_status::<ListenerSet>(&cluster, "ns", "/listeners/0/attachedRoutes", json!(1)).await;
     wait_for_status::<TLSRoute>(&cluster, "ns", "/parents/0/conditions/1/reason", json!("BackendNotFound"))
         .await;
-    cluster.create::<Service>(object(json!({"ports": [{"port": 80}]}))).await;
+    cluster.add::<Service>("x", json!({"ports": [{"port": 80}]})).await;
     wait_for_status::<TLSRoute>(&cluster, "ns", "/parents/0/conditions/1/reason", json!("ResolvedRefs"))
         .await;
 
@@ -149,21 +146,20 @@ async fn change<K: client::Object + WithStatus>(cluster: &Cluster, spec: Value, 
 #[tokio::test(start_paused = true)]
 async fn every_condition_follows_the_generation_of_its_object() {
     let cluster = Cluster::start().await;
-    let object = |spec: Value| json!({"metadata": {"namespace": "ns", "name": "x"}, "spec": spec});
     let listener = |port: u16| json!({"name": format!("p{port}"), "protocol": "HTTP", "port": port});
     let validation = |host: &str| json!({"hostname": host, "wellKnownCACertificates": "System"});
     let class = json!({"metadata": {"name": "x"}, "spec": {"controllerName": CONTROLLER}});
     cluster.create::<GatewayClass>(class).await;
     let gateway = json!({"gatewayClassName": "x", "listeners": [listener(80)], "allowedListeners": {"namespaces": {"from": "Same"}}});
-    cluster.create::<Gateway>(object(gateway)).await;
+    cluster.add::<Gateway>("x", gateway).await;
     let set = json!({"parentRef": {"name": "x"}, "listeners": [listener(90)]});
-    cluster.create::<ListenerSet>(object(set)).await;
-    cluster.create::<Service>(object(json!({"ports": [{"port": 80}]}))).await;
+    cluster.add::<ListenerSet>("x", set).await;
+    cluster.add::<Service>("x", json!({"ports": [{"port": 80}]})).await;
     let route =
         json!({"parentRefs": [{"name": "x"}], "rules": [{"backendRefs": [{"name": "x", "port": 80}]}]});
-    cluster.create::<HTTPRoute>(object(route)).await;
+    cluster.add::<HTTPRoute>("x", route).await;
     let policy = json!({"targetRefs": [{"group": "", "kind": "Service", "name": "x"}], "validation": validation("a.io")});
-    cluster.create::<BackendTLSPolicy>(object(policy)).await;
+    cluster.add::<BackendTLSPolicy>("x", policy).await;
     wait_for_status::<BackendTLSPolicy>(
         &cluster,
         "ns",
@@ -199,7 +195,7 @@ async fn the_second_gateway_on_a_port_gets_a_service_and_then_an_address_of_a_po
     cluster.merge_status::<Node>("", "n", status).await;
     for name in ["first", "x"] {
         let spec = json!({"gatewayClassName": "ours", "listeners": [{"name": "web", "protocol": "HTTP", "port": 80}]});
-        cluster.create::<Gateway>(json!({"metadata": {"namespace": "ns", "name": name}, "spec": spec})).await;
+        cluster.add::<Gateway>(name, spec).await;
     }
     cluster
         .wait("its Service", async |c: &Cluster| c.api::<Service>().get_opt("x-ours").await.unwrap())

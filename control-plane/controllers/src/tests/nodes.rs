@@ -66,12 +66,9 @@ async fn an_unresponsive_node_is_tainted_and_its_pods_are_evicted() {
 #[tokio::test(start_paused = true)]
 async fn a_daemon_set_tracks_added_and_removed_nodes() {
     let cluster = Cluster::start().await;
-    cluster.create::<DaemonSet>(json!({
-        "metadata": {"name": "agent", "namespace": "ns"},
-        "spec": {"selector": {"matchLabels": {"app": "a"}},
-                 "template": {"metadata": {"labels": {"app": "a"}}, "spec": {"containers": [{"name": "c", "image": "one"}]}}}
-    }))
-    .await;
+    let spec = json!({"selector": {"matchLabels": {"app": "a"}},
+        "template": {"metadata": {"labels": {"app": "a"}}, "spec": {"containers": [{"name": "c", "image": "one"}]}}});
+    cluster.add::<DaemonSet>("agent", spec).await;
     for name in ["one", "two"] {
         cluster.create::<Node>(json!({"metadata": {"name": name}})).await;
     }

@@ -147,8 +147,7 @@ async fn deleting_an_owner_deletes_its_dependents() {
 #[tokio::test(start_paused = true)]
 async fn orphaned_children_stay_and_are_adopted_again() {
     let cluster = Cluster::with_web(2).await;
-    let deletion = DeleteParams::orphan();
-    cluster.api::<Deployment>().delete_with("web", &deletion).await.unwrap();
+    cluster.api::<Deployment>().delete_with("web", &DeleteParams::orphan()).await.unwrap();
     cluster.gone::<Deployment>("ns", "web").await;
     let sets = cluster.api::<ReplicaSet>().list().await.unwrap();
     assert!(sets.len() == 1 && client::refs::controller_of(&sets[0].metadata).is_none());
@@ -173,8 +172,7 @@ async fn ownership_cycle_is_deleted() {
         let patch = json!({"metadata": {"ownerReferences": [owner]}});
         cluster.api::<Pod>().merge(name, &patch).await.unwrap();
     }
-    let foreground = DeleteParams::foreground();
-    cluster.api::<Pod>().delete_with("a", &foreground).await.unwrap();
+    cluster.api::<Pod>().delete_with("a", &DeleteParams::foreground()).await.unwrap();
     cluster.wait("all pods to go", async |c| c.pods().await.is_empty().then_some(())).await;
 }
 

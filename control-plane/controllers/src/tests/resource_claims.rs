@@ -58,13 +58,7 @@ async fn a_pod_gets_one_templated_claim_that_is_deleted_on_termination() {
 
 #[tokio::test(start_paused = true)]
 async fn a_shared_claim_keeps_its_devices_until_its_last_pod_is_gone() {
-    let cluster = Cluster::start().await;
-    cluster.create::<ResourceClaim>(json!({"metadata": {"name": "c", "namespace": "ns"}, "spec": {}})).await;
-    allocate(&cluster, "c").await;
-    for name in ["p", "q"] {
-        pod(&cluster, name, json!({"name": "gpu", "resourceClaimName": "c"})).await;
-    }
-    reserved_for(&cluster, "c", 2).await;
+    let cluster = with_consumers(&["p", "q"]).await;
     finish(&cluster, "p").await;
     assert!(reserved_for(&cluster, "c", 1).await.status.unwrap().allocation.is_some());
     let now = client::DeleteParams::default().grace_period(0);
@@ -80,11 +74,7 @@ async fn a_shared_claim_keeps_its_devices_until_its_last_pod_is_gone() {
 
 #[tokio::test(start_paused = true)]
 async fn tainting_a_device_evicts_its_pod() {
-    let cluster = Cluster::start().await;
-    cluster.create::<ResourceClaim>(json!({"metadata": {"name": "c", "namespace": "ns"}, "spec": {}})).await;
-    allocate(&cluster, "c").await;
-    pod(&cluster, "p", json!({"name": "gpu", "resourceClaimName": "c"})).await;
-    reserved_for(&cluster, "c", 1).await;
+    let cluster = with_consumers(&["p"]).await;
     let spec = json!({"driver": "gpu.io", "pool": {"name": "n", "generation": 1, "resourceSliceCount": 1},
         "devices": [{"name": "d", "taints": [{"key": "hot", "effect": "NoExecute"}]}]});
     cluster.create::<ResourceSlice>(json!({"metadata": {"name": "s"}, "spec": spec})).await;
@@ -97,11 +87,7 @@ async fn tainting_a_device_evicts_its_pod() {
 
 #[tokio::test(start_paused = true)]
 async fn taint_rule_reports_a_dry_run_and_then_evicts() {
-    let cluster = Cluster::start().await;
-    cluster.create::<ResourceClaim>(json!({"metadata": {"name": "c", "namespace": "ns"}, "spec": {}})).await;
-    allocate(&cluster, "c").await;
-    pod(&cluster, "p", json!({"name": "gpu", "resourceClaimName": "c"})).await;
-    reserved_for(&cluster, "c", 1).await;
+    let cluster = with_consumers(&["p"]).await;
     for (name, device, effect) in [("other", "e", "NoExecute"), ("this", "d", "None")] {
         let spec = json!({"deviceSelector": {"device": device}, "taint": {"key": "hot", "effect": effect}});
         cluster.create::<DeviceTaintRule>(json!({"metadata": {"name": name}, "spec": spec})).await;
@@ -124,4 +110,16 @@ async fn taint_rule_reports_a_dry_run_and_then_evicts() {
     cluster.client.all::<DeviceTaintRule>().merge("this", &evict).await.unwrap();
     assert_eq!(wait_for_status("this", "Completed").await, "1 pod evicted since starting the controller.");
     assert!(client::refs::is_terminating(&cluster.pods().await[0]));
+}
+
+/// Starts a cluster in which these pods use the allocated claim `c`.
+async fn with_consumers(pods: &[&str]) -> Cluster {
+    let cluster = Cluster::start().await;
+    cluster.add::<ResourceClaim>("c", json!({})).await;
+    allocate(&cluster, "c").await;
+    for name in pods {
+        pod(&cluster, name, json!({"name": "gpu", "resourceClaimName": "c"})).await;
+    }
+    reserved_for(&cluster, "c", pods.len()).await;
+    cluster
 }

@@ -43,8 +43,7 @@ async fn check_recreation<K: Object>() {
         (children::<Pod>(&cluster, uid).await, children::<ControllerRevision>(&cluster, uid).await)
     };
     let before = create().await;
-    let orphan = DeleteParams::orphan();
-    cluster.api::<K>().delete_with("db", &orphan).await.unwrap();
+    cluster.api::<K>().delete_with("db", &DeleteParams::orphan()).await.unwrap();
     cluster.gone::<K>("ns", "db").await;
     assert_eq!(create().await, before);
 }

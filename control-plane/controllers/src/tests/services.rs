@@ -22,11 +22,8 @@ use super::{Cluster, keep, web};
 #[tokio::test(start_paused = true)]
 async fn a_service_follows_its_pods() {
     let cluster = Cluster::start().await.with_kubelet();
-    cluster.create::<Service>(json!({
-        "metadata": {"name": "web", "namespace": "ns"},
-        "spec": {"clusterIP": "10.96.0.9", "selector": {"app": "web"}, "ports": [{"port": 80, "targetPort": 8080}]}
-    }))
-    .await;
+    let spec = json!({"clusterIP": "10.96.0.9", "selector": {"app": "web"}, "ports": [{"port": 80, "targetPort": 8080}]});
+    cluster.add::<Service>("web", spec).await;
     cluster.create::<Deployment>(web(3)).await;
     let ready = |slices: &[EndpointSlice]| {
         let endpoints = slices.iter().flat_map(|s| s.endpoints.iter().flatten());
@@ -38,8 +35,7 @@ async fn a_service_follows_its_pods() {
             .wait("the slices to follow", async |c| {
                 let slices =
                     c.api::<EndpointSlice>().list_labeled("kubernetes.io/service-name=web").await.unwrap();
-                let endpoints =
-                    c.api::<k8s_openapi::api::core::v1::Endpoints>().get_opt("web").await.unwrap()?;
+                let endpoints = c.api::<Endpoints>().get_opt("web").await.unwrap()?;
                 let legacy =
                     endpoints.subsets.iter().flatten().flat_map(|s| s.addresses.iter().flatten()).count();
                 (ready(&slices) == replicas && legacy == replicas && slices.len() == 1).then_some(())
@@ -53,12 +49,8 @@ async fn a_service_follows_its_pods() {
 #[tokio::test(start_paused = true)]
 async fn pods_that_start_together_are_reported_together_and_the_last_at_once() {
     let cluster = Cluster::start().await;
-    cluster
-        .create::<Service>(json!({
-            "metadata": {"name": "web", "namespace": "ns"},
-            "spec": {"clusterIP": "10.96.0.9", "selector": {"app": "web"}, "ports": [{"port": 80}]}
-        }))
-        .await;
+    let spec = json!({"clusterIP": "10.96.0.9", "selector": {"app": "web"}, "ports": [{"port": 80}]});
+    cluster.add::<Service>("web", spec).await;
     cluster.create::<Deployment>(web(40)).await;
     let pods = cluster.wait("the pods", async |c| Some(c.pods().await).filter(|pods| pods.len() == 40)).await;
     for pod in pods {
@@ -115,12 +107,12 @@ async fn services_and_ingresses_are_reached_at_the_nodes() {
         "addresses": [{"type": "InternalIP", "address": "192.0.2.1"}], "conditions": [{"type": "Ready", "status": "True"}]}}))
     .await;
     let spec = json!({"type": "LoadBalancer", "clusterIP": "10.96.0.9", "ports": [{"port": 8000}]});
-    cluster.create::<Service>(json!({"metadata": {"name": "web", "namespace": "ns"}, "spec": spec})).await;
+    cluster.add::<Service>("web", spec).await;
     let class = json!({"metadata": {"name": "k"}, "spec": {"controller": api::INGRESS_CONTROLLER}});
     cluster.create::<IngressClass>(class).await;
     let backend = json!({"service": {"name": "web", "port": {"number": 8000}}});
     let spec = json!({"ingressClassName": "k", "defaultBackend": backend});
-    cluster.create::<Ingress>(json!({"metadata": {"name": "web", "namespace": "ns"}, "spec": spec})).await;
+    cluster.add::<Ingress>("web", spec).await;
     cluster
         .wait("both to have the node's address", async |c| {
             let service = c.api::<Service>().get("web").await.unwrap();

@@ -7,20 +7,14 @@ use k8s_openapi::api::{
     apps::v1::{ControllerRevision, StatefulSet, StatefulSetStatus},
     core::v1::{PersistentVolumeClaim, Pod},
 };
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::{Cluster, all_run, image};
 
 #[tokio::test(start_paused = true)]
 async fn a_stateful_set_rolls_its_numbered_pods_and_keeps_its_claims() {
     let cluster = Cluster::start().await.with_kubelet();
-    cluster.create::<StatefulSet>(json!({
-        "metadata": {"name": "db", "namespace": "ns"},
-        "spec": {"replicas": 3, "serviceName": "db", "selector": {"matchLabels": {"app": "db"}},
-                 "volumeClaimTemplates": [{"metadata": {"name": "data"}, "spec": {}}],
-                 "template": {"metadata": {"labels": {"app": "db"}}, "spec": {"containers": [{"name": "c", "image": "one"}]}}}
-    }))
-    .await;
+    cluster.add::<StatefulSet>("db", db(3, json!([{"name": "c", "image": "one"}]))).await;
     for image_name in ["one", "two"] {
         cluster.api::<StatefulSet>().merge("db", &image(image_name)).await.unwrap();
         cluster
@@ -48,14 +42,9 @@ async fn a_stateful_set_rolls_its_numbered_pods_and_keeps_its_claims() {
 #[tokio::test(start_paused = true)]
 async fn retention_policy_deletes_claims() {
     let cluster = Cluster::start().await.with_kubelet();
-    cluster.create::<StatefulSet>(json!({
-        "metadata": {"name": "db", "namespace": "ns"},
-        "spec": {"replicas": 3, "serviceName": "db", "selector": {"matchLabels": {"app": "db"}},
-                 "persistentVolumeClaimRetentionPolicy": {"whenScaled": "Delete", "whenDeleted": "Delete"},
-                 "volumeClaimTemplates": [{"metadata": {"name": "data"}, "spec": {}}],
-                 "template": {"metadata": {"labels": {"app": "db"}}, "spec": {"containers": []}}}
-    }))
-    .await;
+    let mut spec = db(3, json!([]));
+    spec["persistentVolumeClaimRetentionPolicy"] = json!({"whenScaled": "Delete", "whenDeleted": "Delete"});
+    cluster.add::<StatefulSet>("db", spec).await;
     for replicas in [3, 1, 2] {
         let patch = json!({"spec": {"replicas": replicas}});
         cluster.api::<StatefulSet>().merge("db", &patch).await.unwrap();
@@ -80,14 +69,7 @@ async fn retention_policy_deletes_claims() {
 #[tokio::test(start_paused = true)]
 async fn a_pod_is_scaled_away_although_its_claim_is_being_deleted() {
     let cluster = Cluster::start().await;
-    cluster
-        .create::<StatefulSet>(json!({
-            "metadata": {"name": "db", "namespace": "ns"},
-            "spec": {"replicas": 1, "serviceName": "db", "selector": {"matchLabels": {"app": "db"}},
-                     "volumeClaimTemplates": [{"metadata": {"name": "data"}, "spec": {}}],
-                     "template": {"metadata": {"labels": {"app": "db"}}, "spec": {"containers": []}}}
-        }))
-        .await;
+    cluster.add::<StatefulSet>("db", db(1, json!([]))).await;
     cluster.wait("the pod", async |c| c.pods().await.pop()).await;
     cluster.merge_status::<Pod>("ns", "db-0", json!({"phase": "Pending"})).await;
     let held = json!({"metadata": {"finalizers": ["example.com/hold"]}});
@@ -118,9 +100,7 @@ impl Cluster {
 #[tokio::test(start_paused = true)]
 async fn a_pod_or_claim_is_created_as_soon_as_its_name_is_free() {
     let (cluster, deletion) = (Cluster::start().await, DeleteParams::default().grace_period(0));
-    cluster
-        .create::<Pod>(json!({"metadata": {"name": "db-0", "namespace": "ns"}, "spec": {"containers": []}}))
-        .await;
+    cluster.add::<Pod>("db-0", json!({"containers": []})).await;
     cluster.create_db().await;
     tokio::time::sleep(Duration::from_secs(100)).await;
     cluster.api::<Pod>().delete_with("db-0", &deletion).await.unwrap();
@@ -168,4 +148,10 @@ async fn an_update_waits_while_a_pod_cannot_be_created() {
     cluster.api::<StatefulSet>().merge("web", &image("two")).await.unwrap();
     tokio::time::sleep(Duration::from_secs(10)).await;
     assert_eq!(cluster.pods().await.len(), 2);
+}
+
+fn db(replicas: i32, containers: Value) -> Value {
+    json!({"replicas": replicas, "serviceName": "db", "selector": {"matchLabels": {"app": "db"}},
+        "volumeClaimTemplates": [{"metadata": {"name": "data"}, "spec": {}}],
+        "template": {"metadata": {"labels": {"app": "db"}}, "spec": {"containers": containers}}})
 }

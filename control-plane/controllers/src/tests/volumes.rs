@@ -56,26 +56,16 @@ async fn a_claim_is_bound_and_kept_until_it_is_free() {
                      "hostPath": {"path": "/data"}},
         }))
         .await;
-    cluster
-        .create::<PersistentVolumeClaim>(json!({
-            "metadata": {"name": "data", "namespace": "ns"},
-            "spec": {"accessModes": modes, "resources": {"requests": size}},
-        }))
-        .await;
+    cluster.add::<PersistentVolumeClaim>("data", claim_spec()).await;
     let phase = async |c: &Cluster| {
         let claim = c.api::<PersistentVolumeClaim>().get("data").await.unwrap();
         (claim.status?.phase? == "Bound" && claim.metadata.finalizers.is_some()).then_some(())
     };
     cluster.wait("the claim to be bound", phase).await;
     tokio::time::sleep(std::time::Duration::from_secs(10)).await;
-    cluster
-        .client
-        .all::<PersistentVolume>()
-        .merge("disk", &json!({"spec": {"claimRef": null}}))
-        .await
-        .unwrap();
-    let reference =
-        async |c: &Cluster| c.client.all::<PersistentVolume>().get("disk").await.unwrap().spec?.claim_ref;
+    let volumes = cluster.client.all::<PersistentVolume>();
+    volumes.merge("disk", &json!({"spec": {"claimRef": null}})).await.unwrap();
+    let reference = async |_: &Cluster| volumes.get("disk").await.unwrap().spec?.claim_ref;
     cluster.wait("the binding to be repaired", reference).await;
     let user = json!({
         "metadata": {"name": "user", "namespace": "ns"},
@@ -99,10 +89,7 @@ async fn a_claim_is_bound_and_kept_until_it_is_free() {
 #[tokio::test(start_paused = true)]
 async fn a_claim_gets_a_directory_that_is_deleted_with_it() {
     let cluster = Cluster::with_local_volumes().await;
-    let claim: PersistentVolumeClaim = cluster
-        .create(json!({"metadata": {"name": "data", "namespace": "ns"}, "spec": {
-            "accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}}}))
-        .await;
+    let claim = cluster.add::<PersistentVolumeClaim>("data", claim_spec()).await;
     cluster.select_node("data").await;
     let volume = cluster.bound_volume("data").await;
     let uid = claim.metadata.uid.unwrap();
@@ -119,14 +106,9 @@ async fn a_claim_gets_a_directory_that_is_deleted_with_it() {
 #[tokio::test(start_paused = true)]
 async fn an_ephemeral_volume_has_a_claim_of_its_pod() {
     let cluster = Cluster::with_local_volumes().await;
-    let template = json!({"metadata": {"labels": {"a": "b"}}, "spec": {
-        "accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}}});
-    let pod: Pod = cluster
-        .create(
-            json!({"metadata": {"name": "web", "namespace": "ns"}, "spec": {"containers": [{"name": "c"}],
-            "volumes": [{"name": "scratch", "ephemeral": {"volumeClaimTemplate": template}}]}}),
-        )
-        .await;
+    let template = json!({"metadata": {"labels": {"a": "b"}}, "spec": claim_spec()});
+    let volume = json!({"name": "scratch", "ephemeral": {"volumeClaimTemplate": template}});
+    let pod: Pod = cluster.add("web", json!({"containers": [{"name": "c"}], "volumes": [volume]})).await;
     let claim = cluster
         .wait("the claim", async |c| c.api::<PersistentVolumeClaim>().get_opt("web-scratch").await.unwrap())
         .await;
@@ -146,9 +128,7 @@ async fn an_ephemeral_volume_has_a_claim_of_its_pod() {
 #[tokio::test(start_paused = true)]
 async fn expansion_completes_after_the_node_resize() {
     let cluster = Cluster::with_local_volumes().await;
-    let claim = json!({"metadata": {"name": "data", "namespace": "ns"}, "spec": {
-        "accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}}});
-    cluster.create::<PersistentVolumeClaim>(claim).await;
+    cluster.add::<PersistentVolumeClaim>("data", claim_spec()).await;
     cluster.select_node("data").await;
     let volume = cluster.bound_volume("data").await.metadata.name.unwrap();
     let more = json!({"spec": {"resources": {"requests": {"storage": "3Gi"}}}});
@@ -174,12 +154,8 @@ async fn expansion_completes_after_the_node_resize() {
 
     // Simulate the node agent finishing the resize.
     let key = format!("{}{volume}", client::local_volumes::GROWN);
-    cluster
-        .client
-        .all::<Node>()
-        .merge("n1", &json!({"metadata": {"annotations": {key: null}}}))
-        .await
-        .unwrap();
+    let resized = json!({"metadata": {"annotations": {key: null}}});
+    cluster.client.all::<Node>().merge("n1", &resized).await.unwrap();
     let has_grown = async |c: &Cluster| {
         let status = status(c).await;
         (status["capacity"]["storage"] == "3Gi").then_some(status)
@@ -193,4 +169,8 @@ async fn expansion_completes_after_the_node_resize() {
         client::volumes::annotation(&volume.metadata, key).is_none().then_some(())
     };
     cluster.wait("the old size to be forgotten", is_forgotten).await;
+}
+
+fn claim_spec() -> serde_json::Value {
+    json!({"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}})
 }

@@ -69,21 +69,11 @@ impl Materials {
         if known.as_ref().is_some_and(|known| known.resource_version == seen.bare().resource_version) {
             return Ok(known);
         }
+        let (secrets, maps) =
+            (self.client.namespaced::<Secret>(namespace), self.client.namespaced::<ConfigMap>(namespace));
         let material = match source {
-            Source::Secret(_) => self
-                .client
-                .namespaced::<Secret>(namespace)
-                .get_opt(name)
-                .await?
-                .as_ref()
-                .map(Material::of_secret),
-            Source::ConfigMap(_) => self
-                .client
-                .namespaced::<ConfigMap>(namespace)
-                .get_opt(name)
-                .await?
-                .as_ref()
-                .map(Material::of_config_map),
+            Source::Secret(_) => secrets.get_opt(name).await?.as_ref().map(Material::of_secret),
+            Source::ConfigMap(_) => maps.get_opt(name).await?.as_ref().map(Material::of_config_map),
         };
         Ok(material.map(Arc::new))
     }
