@@ -55,7 +55,9 @@ const CHECKS: [Check; 33] = [
     ("1.2.21", "tokens of deleted service accounts are rejected", lookup),
     ("1.2.22, 1.3.4", "tokens are signed with a key of their own", signing),
     ("1.2.23, 1.2.26, 2.1, 2.2", "the store requires a client certificate", store_port),
-    ("1.2.24, 1.2.25, 1.2.29", "the API requires TLS 1.2 or later", tls_of_api),
+    ("1.2.24, 1.2.25, 1.2.29", "the API requires TLS 1.2 or later", |view| {
+        refuses_old_tls(view.server.address)
+    }),
     ("1.2.27, 1.2.28", "Secrets are encrypted in the store", encryption),
     ("1.2.30", "tokens expire within a day", lifetime),
     ("1.3.5", "the cluster CA is published to pods", root_ca),
@@ -66,9 +68,9 @@ const CHECKS: [Check; 33] = [
     ("4.1.5-4.1.8", "node credentials are owner-only", node_files),
     ("4.2.1", "the agent rejects anonymous requests", agent_anonymous),
     ("4.2.2, 4.2.3", "the agent authorizes requests", agent_authorization),
-    ("4.2.4", "the agent has no read-only port", agent_read_only),
-    ("4.2.9, 4.2.12", "the agent requires TLS 1.2 or later", tls_of_agent),
-    ("4.3.1", "proxy metrics are not exposed", proxy_metrics),
+    ("4.2.4", "the agent has no read-only port", |view| is_shut(view.listeners.agent, 10255)),
+    ("4.2.9, 4.2.12", "the agent requires TLS 1.2 or later", |view| refuses_old_tls(view.listeners.agent)),
+    ("4.3.1", "proxy metrics are not exposed", |view| is_shut(view.listeners.agent, 10249)),
     ("5.1.5, 5.1.6", "the default service account has no permissions", default_account),
     ("5.2.1-5.2.13", "a namespace can refuse pods that are dangerous", pod_security),
 ];
@@ -340,14 +342,6 @@ fn refuses_old_tls(address: SocketAddr) -> CheckResult {
     Ok(format!("TLS 1.1 is met with alert {}", response[6]))
 }
 
-fn tls_of_api(view: &View<'_>) -> CheckResult {
-    refuses_old_tls(view.server.address)
-}
-
-fn tls_of_agent(view: &View<'_>) -> CheckResult {
-    refuses_old_tls(view.listeners.agent)
-}
-
 fn encryption(view: &View<'_>) -> CheckResult {
     let seen = view.admin()?.get("/kontiki/encryption")?.json();
     let key = &seen["keys"][0];
@@ -465,14 +459,6 @@ fn is_shut(address: SocketAddr, port: u16) -> CheckResult {
     let address = SocketAddr::new(address.ip(), port);
     ensure!(TcpStream::connect_timeout(&address, Duration::from_secs(5)).is_err(), "{address} is open");
     Ok(format!("port {port} is shut"))
-}
-
-fn agent_read_only(view: &View<'_>) -> CheckResult {
-    is_shut(view.listeners.agent, 10255)
-}
-
-fn proxy_metrics(view: &View<'_>) -> CheckResult {
-    is_shut(view.listeners.agent, 10249)
 }
 
 fn default_account(view: &View<'_>) -> CheckResult {

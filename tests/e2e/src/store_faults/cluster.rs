@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
 use harness::process::{Process, binary, log_tail, memory_kib};
@@ -228,7 +228,12 @@ impl Cluster {
     /// Sends SIGTERM to a member and waits for it to exit.
     pub async fn end(&mut self, at: usize) -> anyhow::Result<()> {
         kill_process(self.pid(at)?, Signal::TERM)?;
-        let deadline = Instant::now() + READY;
+        self.wait_for_exit(at, READY).await
+    }
+
+    /// Waits for a member to exit.
+    pub async fn wait_for_exit(&mut self, at: usize, timeout: Duration) -> anyhow::Result<()> {
+        let deadline = Instant::now() + timeout;
         while !self.has_ended(at)? {
             ensure!(Instant::now() < deadline, "member {at} does not end: {}", self.member_log_tail(at));
             tokio::time::sleep(POLL).await;

@@ -207,13 +207,7 @@ async fn ends_by_reads(scene: &mut RunState, at: usize) -> anyhow::Result<bool> 
 async fn refuses_to_start(scene: &mut RunState, at: usize) -> anyhow::Result<()> {
     scene.cluster.truncate_log(at)?;
     scene.cluster.spawn(at)?;
-    let begin = Instant::now();
-    while !scene.cluster.has_ended(at)? {
-        if begin.elapsed() > DAMAGE {
-            anyhow::bail!("the corrupted member is still running: {}", scene.cluster.member_log_tail(at));
-        }
-        tokio::time::sleep(POLL).await;
-    }
+    scene.cluster.wait_for_exit(at, DAMAGE).await.context("the corrupted member is still running")?;
     let words = scene.cluster.member_log_tail(at);
     ensure!(words.contains("rror"), "the failed start logged no error: {words}");
     Ok(())

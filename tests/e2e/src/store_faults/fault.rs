@@ -430,13 +430,7 @@ async fn disturb(cluster: &Cluster, member: usize, order: &str) -> anyhow::Resul
 /// Checks that a member exits instead of retrying a failed fsync (invariant S7).
 async fn fail_disk(cluster: &mut Cluster, member: usize, order: &str) -> anyhow::Result<()> {
     cluster.disturb_disk(member, order)?;
-    let ended = async {
-        while !cluster.has_ended(member)? {
-            tokio::time::sleep(POLL).await;
-        }
-        anyhow::Ok(())
-    };
-    tokio::time::timeout(READY, ended).await.context("the member keeps running after an fsync failure")??;
+    cluster.wait_for_exit(member, READY).await.context("the member keeps running after an fsync failure")?;
     cluster.disturb_disk(member, "")?;
     let words = cluster.member_log_tail(member);
     ensure!(words.contains("rror"), "the member exited without logging an error: {words}");

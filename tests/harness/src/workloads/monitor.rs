@@ -32,7 +32,8 @@ use crate::workloads::{
 };
 
 /// An invariant violation.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{check} at {at:.1?}: {detail}")]
 pub struct Finding {
     /// The name of the check, as `docs/testing.md` lists it.
     pub check: &'static str,
@@ -41,14 +42,6 @@ pub struct Finding {
     /// A description of the violation.
     pub detail: String,
 }
-
-impl std::fmt::Display for Finding {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "{} at {:.1?}: {}", self.check, self.at, self.detail)
-    }
-}
-
-impl std::error::Error for Finding {}
 
 /// A handle for reporting faults and node state, and for reading findings. Cheap to clone.
 #[derive(Clone)]
