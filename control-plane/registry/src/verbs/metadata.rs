@@ -91,8 +91,8 @@ pub(super) fn begin(row: &Resource, now: &str, object: &mut Value) {
     }
 }
 
-/// Checks the body's UID and resource version, and copies the immutable metadata from `old`.
-pub(super) fn copy_immutable(row: &Resource, old: &Value, new: &mut Value) -> Result<(), Status> {
+/// Checks the body's UID and resource version.
+pub(super) fn check_current(row: &Resource, old: &Value, new: &Value) -> Result<(), Status> {
     let resource = row.group_resource();
     let claimed = resource_version(new);
     if !claimed.is_empty() && claimed != "0" && claimed != resource_version(old) {
@@ -109,13 +109,17 @@ pub(super) fn copy_immutable(row: &Resource, old: &Value, new: &mut Value) -> Re
             format!("Precondition failed: UID in precondition: {claimed}, UID in object meta: {}", uid(old));
         return Err(Status::conflict(&resource, name(old), &why));
     }
+    Ok(())
+}
+
+/// Copies the immutable metadata from `old`.
+pub(super) fn copy_immutable(old: &Value, new: &mut Value) {
     for field in SERVER_OWNED.into_iter().chain(["name", "namespace", "resourceVersion"]) {
         copy(old, new, &["metadata", field]);
     }
     if new.at("/metadata/generateName").is_none() {
         copy(old, new, &["metadata", "generateName"]);
     }
-    Ok(())
 }
 
 /// Rejects an update that marks the object as deleted.

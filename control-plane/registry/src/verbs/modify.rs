@@ -124,11 +124,12 @@ impl<F: FnMut(&Value) -> Result<Proposal, Status> + Send> attempts::Write for Ch
             propose_on(current, &mut old, &mut apart, &mut self.propose)?;
         let has_partial_spec = apart.as_ref().is_some_and(|unparsed| !unparsed.spec.is_empty());
         let write = Write { applied, has_partial_spec, ..write };
+        metadata::check_current(row, &old, &new)?;
         // Status updates ignore the field, so a client may copy the status of a terminating object.
         if facet != Facet::Status {
             metadata::forbid_deletion(row, &old, &new)?;
         }
-        metadata::copy_immutable(row, &old, &mut new)?;
+        metadata::copy_immutable(&old, &mut new);
         let mut mutated = write.mutate(Operation::Update, Some(&old), new).await?;
         write.prepare(&old, mutated.object_mut());
         write.validate(Some(&old), &mut mutated)?;
