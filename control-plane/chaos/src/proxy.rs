@@ -428,7 +428,7 @@ mod tests {
             send(&run, Some(0), &format!("GET {resource}?resourceVersion=0"), &Value::Null).await;
         }
         assert!(run.lock().watch_faults.keys().eq(["secrets"]));
-        assert_eq!(run.lock().finish(Ok(())).profile.milestones, [1, 0, 2]);
+        assert_eq!(run.lock().finish(Ok(())).profile.milestones, [2, 0, 1, 3, 4]);
     }
 
     #[tokio::test]

@@ -33,6 +33,8 @@ pub struct Run {
     pub(crate) milestones: Vec<Milestone>,
     /// The revision of the last change that is compared.
     revision: Option<i64>,
+    /// The resource that the workload has written since the last milestone.
+    written: Option<String>,
     /// The ConfigMap or Endpoints that the controllers use for leader election.
     pub(crate) leader_lock: Option<(String, u64)>,
     /// The name of the Lease that was last requested.
@@ -124,6 +126,7 @@ impl Run {
             stale_lists: BTreeMap::new(),
             milestones: Vec::new(),
             revision: None,
+            written: None,
             leader_lock: None,
             lease: String::new(),
             started: Instant::now(),
@@ -245,11 +248,10 @@ impl Run {
         self.useful_requests = self.outcome.profile.requests.len();
         self.revision = Some(change.revision);
         if event.is_some() || change.before.as_ref().map(meta::generation) != Some(meta::generation(object)) {
-            self.milestones.push(Milestone {
-                revision: change.revision,
-                resource: None,
-                is_creation: change.before.is_none(),
-            });
+            let (revision, is_creation) = (change.revision, change.before.is_none());
+            for resource in std::iter::once(None).chain(self.written.take().map(Some)) {
+                self.milestones.push(Milestone { revision, resource, is_creation });
+            }
         }
     }
 
@@ -285,6 +287,7 @@ impl Run {
             None if call.is_write() => {
                 self.stay_busy(0);
                 let resource = Some(call.resource.clone());
+                self.written.clone_from(&resource);
                 self.milestones.extend(self.revision.map(|revision| Milestone {
                     revision,
                     resource,
