@@ -20,6 +20,8 @@ pub struct Criteria {
     pub linger_ms: u64,
     /// The longest time that a controller may wait before it retries.
     pub timeout_ms: u64,
+    /// For this long, each change restarts the wait for the expected state, because the machine may be slow.
+    pub progress_ms: u64,
 }
 
 /// The activity that keeps a run from ending.
@@ -87,10 +89,12 @@ impl Activity {
             self.busy_until_ms = now_ms + wait_ms;
             return None;
         }
+        let progress_ms = self.changed_ms.saturating_sub(self.busy_until_ms).min(criteria.progress_ms);
+        let has_stalled = is_late && idle_ms > criteria.timeout_ms.saturating_add(progress_ms);
         match (counts, state) {
             // Counts only grow, so waiting would not help.
             (Err(failure), _) => Some(Err(failure.clone())),
-            (_, Err(failure)) => is_late.then(|| {
+            (_, Err(failure)) => has_stalled.then(|| {
                 let mut failure = failure.clone();
                 if let Some((_, (target, _))) = self.awaited_retries.first() {
                     failure.detail +=
@@ -100,6 +104,23 @@ impl Activity {
             }),
             _ => (idle_ms >= criteria.linger_ms && (is_late || self.awaited_retries.is_empty()))
                 .then_some(Ok(())),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn progress_postpones_a_failure_up_to_a_limit() {
+        let criteria = Criteria { timeout_ms: 20, progress_ms: 60, ..Criteria::default() };
+        for (changed_ms, fails_ms) in [(0, 21), (19, 40), (75, 81)] {
+            let automatic = Some([Ok(()), Err(Failure::new("final state", ""))]);
+            let mut activity = Activity { changed_ms, automatic, ..Activity::default() };
+            let mut verdict = |now_ms| activity.verdict(now_ms, &criteria, &Summary::default(), Ok(()));
+            assert_eq!(verdict(fails_ms - 1), None);
+            assert!(matches!(verdict(fails_ms), Some(Err(_))));
         }
     }
 }

@@ -23,6 +23,8 @@ pub(super) const REPLAYS: usize = 2;
 pub(super) const FAULTS_PER_RUN: usize = 3;
 /// How long the expected state must last before the next step starts.
 pub(super) const STEP_QUIET_MS: u64 = 300;
+/// How long changes can extend a step's timeout. Periodic changes would otherwise keep a failed run going.
+pub(super) const PROGRESS_MS: u64 = 120_000;
 /// Interval at which a run injects process faults and evaluates its checks.
 pub(super) const TICK: Duration = Duration::from_millis(25);
 /// Interval between attempts to apply a manifest or to run a check.

@@ -9,7 +9,9 @@ use tokio_util::sync::CancellationToken;
 
 use super::{
     Chaos, Error,
-    limits::{FAULT_FREE_RUNS, FAULTS_PER_RUN, JOBS_MAX, JOBS_PER_CPU, REPLAYS, STAGGER, STEP_QUIET_MS},
+    limits::{
+        FAULT_FREE_RUNS, FAULTS_PER_RUN, JOBS_MAX, JOBS_PER_CPU, PROGRESS_MS, REPLAYS, STAGGER, STEP_QUIET_MS,
+    },
     output::{self, Output, Verdict},
     run::{Record, Scenario},
 };
@@ -150,7 +152,13 @@ impl Search<'_> {
     ) -> Result<Record, Error> {
         let Chaos { ignore, settle, timeout, .. } = self.scenario.options;
         let [quiet_ms, timeout_ms] = [settle, timeout].map(|duration| duration.as_millis() as u64);
-        let criteria = Criteria { ignored: ignore.clone(), quiet_ms, timeout_ms, ..Criteria::default() };
+        let criteria = Criteria {
+            ignored: ignore.clone(),
+            quiet_ms,
+            timeout_ms,
+            progress_ms: PROGRESS_MS,
+            ..Criteria::default()
+        };
         let criteria = (0..self.expected.len()).map(|step| of_step(step, criteria.clone())).collect();
         let run = self.stop.run_until_cancelled(Box::pin(self.scenario.run(plan, criteria)));
         self.runtime.block_on(run).unwrap_or(Err(Error::Interrupted))
