@@ -114,7 +114,7 @@ fn field_differences(group: &Group, expected: &[Group]) -> Vec<String> {
     let known: BTreeSet<_> = expected.iter().flat_map(Group::paths).collect();
     // If a key is missing from some fault-free runs, its map may have random keys.
     let optional = known.iter().filter(|path| expected.iter().any(|other| other.values(path).is_none()));
-    let open_maps: Vec<_> = optional.filter_map(|path| Some(&path[..=path.rfind('.')?])).collect();
+    let open_maps: Vec<_> = optional.filter_map(|path| enclosing_map(path, expected)).collect();
     let difference = |path: &&str| {
         let (found, wanted) = (group.values(path), expected[0].values(path));
         // A random value may differ, but must not be missing.
@@ -127,6 +127,14 @@ fn field_differences(group: &Group, expected: &[Group]) -> Vec<String> {
             .then(|| format!("{path} is {found:.80}, but {wanted:.80} without faults"))
     };
     known.union(&group.paths()).filter_map(difference).collect()
+}
+
+/// Returns the longest prefix of a path that all runs have, but at least its first field. A key can contain
+/// dots, and its value can be a map.
+fn enclosing_map<'a>(path: &'a str, runs: &[Group]) -> Option<&'a str> {
+    let is_common = |map: &str| runs.iter().all(|run| run.paths().iter().any(|path| path.starts_with(map)));
+    let mut maps = path.rmatch_indices('.').map(|(index, _)| &path[..=index]);
+    maps.find(|map| map.matches('.').count() <= 2 || is_common(map))
 }
 
 fn times(count: usize) -> String {
@@ -174,6 +182,8 @@ mod tests {
             [["x", 1], ["y", 1], ["z", 1], null],
             [["x", 1], ["y", 1], ["v", 1, "w", 1], "App * was created 2 times, but once without faults"],
             [["a", {"x": 1}], ["a", {"y": 1}], ["a", {"z": 1}], null],
+            [["a", {"x.yaml": 1}], ["a", {"y.yaml": 1}], ["a", {"z.yaml": 1}], null],
+            [["a", {"m": {"x": 1}}], ["a", {"m": {"y": 1}}], ["a", {"z": 1}], "App a .status.z is 1, but unset without faults"],
             [["a", {}], ["a", {}], ["a", {"z": 1}], "App a .status.z is 1, but unset without faults"],
             [["a", {}], ["a", {}], ["a", {"attempts": 1}], null],
             [["a", ab], ["a", ab], ["a", ba], null],
