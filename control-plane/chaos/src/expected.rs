@@ -81,6 +81,8 @@ impl Expected {
         for (name, groups) in self.align(run) {
             lines.extend(differences(&groups[0], &groups[1..]).iter().map(|text| format!("{name} {text}")));
         }
+        // A missing object says more than the status fields that result from it.
+        lines.sort_by_key(|line| line.contains(" ."));
         if lines.len() > DIFFERENCES_MAX {
             let omitted = lines.split_off(DIFFERENCES_MAX).len();
             lines.push(format!("and {omitted} more"));
@@ -175,6 +177,7 @@ mod tests {
             [["a", 1], ["a", 1], ["a", 2], "App a .status is 2, but 1 without faults"],
             [["a", 1], ["a", 3], ["a", 2], null],
             [["a", 1], ["a", 3], ["a", {}], "App a .status is unset, but 1 without faults"],
+            [["a", 1, "b", 1], ["a", 1, "b", 1], ["a", 2], "App b is missing\n  App a .status is 2, but 1 without faults"],
             [["a", 1], ["a", 1], [], "App a is missing"],
             [["a", 1, "a", null], ["a", 1, "a", null], ["a", 1], "App a is left over"],
             [["a", 1, "a", null], ["a", 1, "a", null], [], null],
