@@ -13,7 +13,7 @@ mod service_cidrs;
 
 use std::{
     io::{Read, Write},
-    net::{IpAddr, SocketAddr, TcpListener, TcpStream, UdpSocket},
+    net::{IpAddr, SocketAddr, TcpListener, TcpStream, ToSocketAddrs, UdpSocket},
     os::fd::AsFd,
     path::Path,
     process::Command,
@@ -72,11 +72,15 @@ fn nft(namespace: &InNamespace, command: &str) -> String {
     String::from_utf8(done.stdout).unwrap()
 }
 
-fn socket_in(namespace: &InNamespace, family: Family, port: u16) -> UdpSocket {
-    let any = if family == Family::V4 { "0.0.0.0" } else { "::" };
-    let socket = inside(namespace, || UdpSocket::bind((any, port))).unwrap();
+fn bind_in(namespace: &InNamespace, address: impl ToSocketAddrs + Send) -> UdpSocket {
+    let socket = inside(namespace, || UdpSocket::bind(address)).unwrap();
     socket.set_read_timeout(Some(READ_TIMEOUT)).unwrap();
     socket
+}
+
+fn socket_in(namespace: &InNamespace, family: Family, port: u16) -> UdpSocket {
+    let any = if family == Family::V4 { "0.0.0.0" } else { "::" };
+    bind_in(namespace, (any, port))
 }
 
 /// Creates a network namespace and attaches it as a pod.
@@ -141,21 +145,32 @@ impl Node {
         inside(&self.namespace, || block_on(self.network.built_in().unwrap().set_peers(peers))).unwrap();
     }
 
+    fn map_ports(&self, ports: &[PortMapping]) {
+        let map = || block_on(self.network.map_ports("pod", &self.pod_addresses, ports));
+        inside(&self.namespace, map).unwrap();
+    }
+
     fn pod_address(&self, family: Family) -> IpAddr {
         self.pod_addresses[usize::from(family == Family::V6)]
     }
 
     /// Binds a UDP socket in the pod.
     fn socket(&self, family: Family, port: u16) -> UdpSocket {
-        let socket = inside(&self.pod, || UdpSocket::bind((self.pod_address(family), port))).unwrap();
-        socket.set_read_timeout(Some(READ_TIMEOUT)).unwrap();
-        socket
+        bind_in(&self.pod, (self.pod_address(family), port))
     }
 
     /// Returns nft's listing of the service proxy's table; empty if it does not exist yet.
     fn table(&self, family: Family) -> String {
         let list = || Command::new("nft").args(["list", "table", family.nft(), "test"]).output().unwrap();
         String::from_utf8(inside(&self.namespace, list).stdout).unwrap()
+    }
+
+    /// Runs the service proxies against a new API that has the Service of [`create_service`].
+    fn proxy_service(&self, protocol: &str) -> (Client, DropGuard) {
+        let objects = Arc::new(fake::Objects::new());
+        let (client, proxy) = (Client::new(objects.clone()), self.proxy(&objects));
+        create_service(&client, protocol);
+        (client, proxy)
     }
 
     /// Runs the service proxies until the guard is dropped.
@@ -257,9 +272,7 @@ fn pods_talk_by_routes_on_one_link_and_by_vxlan_across_a_router() {
         check_pods_talk(&one, &three, family);
         // The router has no pod routes, so replies to the node itself must also use the tunnel.
         let address = one.peer.addresses[usize::from(family == Family::V6)];
-        let (node, server) =
-            (inside(&one.namespace, || UdpSocket::bind((address, 0))).unwrap(), three.socket(family, 0));
-        node.set_read_timeout(Some(READ_TIMEOUT)).unwrap();
+        let (node, server) = (bind_in(&one.namespace, (address, 0)), three.socket(family, 0));
         round_trip(&node, server.local_addr().unwrap(), &server, 10);
     }
 
@@ -324,20 +337,14 @@ fn create_service(client: &Client, protocol: &str) {
 
 fn set_endpoint(client: &Client, address: IpAddr) {
     let patch: Value = json!({"endpoints": [{"addresses": [address]}]});
-    block_on(
-        client
-            .namespaced::<EndpointSlice>("default")
-            .merge(&Family::of(address).name().to_lowercase(), &patch),
-    )
-    .unwrap();
+    let name = Family::of(address).name().to_lowercase();
+    block_on(client.namespaced::<EndpointSlice>("default").merge(&name, &patch)).unwrap();
 }
 
 #[test]
 fn a_udp_client_that_never_pauses_moves_on_to_the_next_pod() {
     let Some((router, [one, two, three])) = cluster("kontiki-udp") else { return };
-    let objects = Arc::new(fake::Objects::new());
-    let (client, _proxy) = (Client::new(objects.clone()), one.proxy(&objects));
-    create_service(&client, "UDP");
+    let (client, _proxy) = one.proxy_service("UDP");
     for (family, service, node_port) in
         [(Family::V4, "10.96.0.5:53", "192.168.1.1:30053"), (Family::V6, "[fd02::5]:53", "[fd00:1::1]:30053")]
     {
@@ -359,8 +366,7 @@ fn a_udp_client_that_never_pauses_moves_on_to_the_next_pod() {
             host_port: 5300,
             container_port: 53,
         };
-        inside(&two.namespace, || block_on(two.network.map_ports("pod", &two.pod_addresses, &[port])))
-            .unwrap();
+        two.map_ports(&[port]);
         round_trip(&outsider, host_port, &two.socket(family, 53), 10);
     }
 }
@@ -375,9 +381,7 @@ fn only_local_pods_keep_their_address_at_a_node_port() {
         &one.namespace,
         "table inet t { chain c { type filter hook postrouting priority 200; meta mark != 0 drop; }; }",
     );
-    let objects = Arc::new(fake::Objects::new());
-    let (client, _proxy) = (Client::new(objects.clone()), one.proxy(&objects));
-    create_service(&client, "UDP");
+    let (client, _proxy) = one.proxy_service("UDP");
     set_endpoint(&client, three.pod_address(Family::V4));
     for (from, to, is_kept) in
         [(&one, "10.96.0.5:53", true), (&one, "192.168.1.1:30053", true), (&two, "192.168.1.1:30053", false)]
@@ -391,13 +395,11 @@ fn only_local_pods_keep_their_address_at_a_node_port() {
 #[test]
 fn only_unanswered_connections_move_on_from_a_removed_endpoint() {
     let Some((router, [one, two, three])) = cluster("kontiki-syn") else { return };
-    let objects = Arc::new(fake::Objects::new());
-    let (client, _proxy) = (Client::new(objects.clone()), one.proxy(&objects));
+    let (client, _proxy) = one.proxy_service("TCP");
     let [old, _new] =
         [&two, &three].map(|node| inside(&node.pod, || TcpListener::bind("0.0.0.0:5353")).unwrap());
     let connect =
         || inside(&router, || TcpStream::connect_timeout(&([192, 168, 1, 1], 30053).into(), DEADLINE));
-    create_service(&client, "TCP");
     let address = two.pod_address(Family::V4);
     set_endpoint(&client, address);
     wait_for("the endpoint", || one.table(Family::V4).contains(&address.to_string()));
@@ -431,13 +433,10 @@ fn sctp_init(from: u16, to: u16) -> Vec<u8> {
 #[test]
 fn sctp_reaches_pods_by_services_node_ports_and_host_ports() {
     let Some((router, [one, _two, three])) = cluster("kontiki-sctp") else { return };
-    let objects = Arc::new(fake::Objects::new());
-    let (client, _proxy) = (Client::new(objects.clone()), one.proxy(&objects));
-    create_service(&client, "SCTP");
+    let (client, _proxy) = one.proxy_service("SCTP");
     set_endpoint(&client, three.pod_address(Family::V4));
     let port = PortMapping { protocol: "sctp".into(), host_ip: None, host_port: 99, container_port: 5353 };
-    inside(&three.namespace, || block_on(three.network.map_ports("pod", &three.pod_addresses, &[port])))
-        .unwrap();
+    three.map_ports(&[port]);
     // Raw sockets work even if the kernel lacks SCTP sockets. They use the same calls as UDP sockets.
     let raw = |namespace| {
         let open = || rustix::net::socket(AddressFamily::INET, SocketType::RAW, Some(ipproto::SCTP));
@@ -496,9 +495,7 @@ fn the_dns_address_is_not_the_source_on_an_unnumbered_interface() {
 #[test]
 fn a_local_traffic_policy_refuses_only_external_clients_of_a_node_without_endpoints() {
     let Some((router, [one, two, _three])) = cluster("kontiki-local-policy") else { return };
-    let objects = Arc::new(fake::Objects::new());
-    let (client, _proxy) = (Client::new(objects.clone()), one.proxy(&objects));
-    create_service(&client, "UDP");
+    let (client, _proxy) = one.proxy_service("UDP");
     let balanced: [IpAddr; 2] = ["203.0.113.1", "2001:db8::1"].map(|address| address.parse().unwrap());
     let spec = json!({"externalTrafficPolicy": "Local", "type": "LoadBalancer"});
     let status = json!({"loadBalancer": {"ingress": balanced.map(|ip| json!({"ip": ip}))}});

@@ -81,15 +81,13 @@ async fn behind(cluster: &Cluster) {
     let mut admin = cluster.admin().await;
     let service = json!({"apiVersion": "v1", "kind": "Service", "metadata": {"name": "behind"},
         "spec": {"type": "ExternalName", "externalName": "localhost"}});
-    let created = admin.post("/api/v1/namespaces/default/services", &service).await;
-    assert_eq!(created.code, 201, "{:?}", created.body);
+    admin.create("/api/v1/namespaces/default/services", &service).await;
     let to = json!({"name": "behind", "namespace": "default", "port": address.port()});
     let bundle = STANDARD.encode(cluster.authority.certificate());
     let api_service = json!({"apiVersion": "apiregistration.k8s.io/v1", "kind": "APIService",
         "metadata": {"name": "v1.behind.io"}, "spec": {"group": "behind.io", "version": "v1", "service": to,
             "caBundle": bundle, "groupPriorityMinimum": 1000, "versionPriority": 15}});
-    let created = admin.post(SERVICES, &api_service).await;
-    assert_eq!(created.code, 201, "{:?}", created.body);
+    admin.create(SERVICES, &api_service).await;
     wait_for("the extension server to be available", async || {
         let echoed = admin.get(&format!("{SERVICES}/v1.behind.io")).await.json();
         echoed["status"]["conditions"][0]["status"] == "True"

@@ -19,8 +19,7 @@ pub async fn pod(cluster: &Cluster) -> Client {
     admin.post("/api/v1/namespaces/default/serviceaccounts", &named("ServiceAccount", "default")).await;
     let pod = json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "p"}, "spec": {"nodeName": "n1",
         "containers": [{"name": "c", "image": "i"}, {"name": "broken", "image": "i"}]}});
-    let created = admin.post("/api/v1/namespaces/default/pods", &pod).await;
-    assert_eq!(created.code, 201, "{:?}", created.body);
+    admin.create("/api/v1/namespaces/default/pods", &pod).await;
     admin
 }
 

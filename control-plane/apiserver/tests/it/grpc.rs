@@ -9,7 +9,7 @@ use registry::Caller;
 use serde_json::{Value, json};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::transport::{Certificate, ClientTlsConfig, Endpoint, Identity};
+use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint, Identity};
 
 use crate::harness::{Cluster, DEADLINE, named};
 
@@ -34,6 +34,12 @@ fn get(name: &str) -> wire::GetRequest {
         name: name.into(),
         ..wire::GetRequest::default()
     }
+}
+
+async fn connect(cluster: &Cluster, tls: ClientTlsConfig) -> ObjectsClient<Channel> {
+    let tls = tls.ca_certificate(Certificate::from_pem(cluster.authority.certificate()));
+    let endpoint = Endpoint::from_shared(format!("https://{}", cluster.address)).unwrap();
+    ObjectsClient::new(endpoint.tls_config(tls.domain_name("localhost")).unwrap().connect().await.unwrap())
 }
 
 fn status(failure: &tonic::Status) -> Status {
@@ -149,35 +155,22 @@ async fn a_local_channel_is_authorized_like_any_other() {
 async fn a_client_certificate_is_the_identity_over_tls() {
     let cluster = Cluster::start().await;
     let issued = cluster.authority.issue_client("system:node:n1", &["system:nodes"]).unwrap();
-    let tls = ClientTlsConfig::new()
-        .ca_certificate(Certificate::from_pem(cluster.authority.certificate()))
-        .identity(Identity::from_pem(issued.certificate, issued.key))
-        .domain_name("localhost");
-    let endpoint =
-        Endpoint::from_shared(format!("https://{}", cluster.address)).unwrap().tls_config(tls).unwrap();
-    let mut client = ObjectsClient::new(endpoint.connect().await.unwrap());
-    let node = named("Node", "n1");
-    let request = |node: &Value| wire::CreateRequest {
+    let identity = Identity::from_pem(issued.certificate, issued.key);
+    let mut client = connect(&cluster, ClientTlsConfig::new().identity(identity)).await;
+    let request = |name: &str| wire::CreateRequest {
         resource: v1("", "nodes"),
-        body: node.to_string().into(),
+        body: named("Node", name).to_string().into(),
         ..wire::CreateRequest::default()
     };
-    client.create(request(&node)).await.unwrap();
-    let mut other = node.clone();
-    other["metadata"]["name"] = "n2".into();
-    let refused = client.create(request(&other)).await.unwrap_err();
+    client.create(request("n1")).await.unwrap();
+    let refused = client.create(request("n2")).await.unwrap_err();
     assert_eq!(refused.code(), tonic::Code::PermissionDenied, "{refused}");
 }
 
 #[tokio::test]
 async fn unauthenticated_calls_are_rejected() {
     let cluster = Cluster::start().await;
-    let tls = ClientTlsConfig::new()
-        .ca_certificate(Certificate::from_pem(cluster.authority.certificate()))
-        .domain_name("localhost");
-    let endpoint =
-        Endpoint::from_shared(format!("https://{}", cluster.address)).unwrap().tls_config(tls).unwrap();
-    let mut client = ObjectsClient::new(endpoint.connect().await.unwrap());
+    let mut client = connect(&cluster, ClientTlsConfig::new()).await;
     assert_eq!(client.get(get("a")).await.unwrap_err().code(), tonic::Code::Unauthenticated);
 }
 
@@ -191,8 +184,7 @@ async fn pod_addresses_expose_only_network_policy_fields() {
         let container = json!({"name": "hidden", "image": "hidden", "env": [{"name": "A", "value": "hidden"}], "ports": ports});
         let pod = json!({"apiVersion": "v1", "kind": "Pod", "spec": {"nodeName": "n2", "containers": [container]},
             "metadata": {"name": name, "labels": {"app": "shop"}, "annotations": {"a": "hidden"}}});
-        let response = admin.post("/api/v1/namespaces/default/pods", &pod).await;
-        assert_eq!(response.code, 201, "{}", response.message());
+        admin.create("/api/v1/namespaces/default/pods", &pod).await;
     };
     let check = |shown: &[u8], name: &str| {
         let pod: Value = serde_json::from_slice(shown).unwrap();
@@ -237,8 +229,7 @@ async fn pod_addresses_expose_only_network_policy_fields() {
 async fn a_node_address_watch_skips_heartbeats() {
     let cluster = Cluster::start().await;
     let mut admin = cluster.admin().await;
-    let created = admin.post("/api/v1/nodes", &named("Node", "n2")).await;
-    assert_eq!(created.code, 201);
+    admin.create("/api/v1/nodes", &named("Node", "n2")).await;
     let mut node = ObjectsClient::new(cluster.channel_as("system:node:n1", &["system:nodes"]));
     let mut watches = Vec::new();
     for selector in ["!watch.kontiki.io/addresses-only", "!watch.kontiki.io/addresses-and-readiness-only"] {

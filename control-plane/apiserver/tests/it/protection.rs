@@ -9,7 +9,7 @@ use registry::encryption::{Encryption, new_configuration};
 use serde_json::json;
 use tokio::{io::AsyncReadExt as _, net::TcpStream};
 
-use crate::harness::{ANN, Cluster, DEADLINE, named, wait_for};
+use crate::harness::{ACCOUNTS, ANN, Cluster, DEADLINE, named, wait_for};
 
 const SECRETS: &str = "/api/v1/namespaces/default/secrets";
 
@@ -19,24 +19,15 @@ async fn node_removal_revokes_pod_tokens_and_requires_an_administrator() {
     let mut admin = cluster.admin().await;
     let pod = json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "p"},
         "spec": {"nodeName": "n1", "serviceAccountName": "bot", "containers": [{"name": "c", "image": "i"}]}});
-    let editor = json!({"apiVersion": "rbac.authorization.k8s.io/v1", "kind": "ClusterRoleBinding", "metadata": {"name": "ann"},
-        "roleRef": {"apiGroup": "rbac.authorization.k8s.io", "kind": "ClusterRole", "name": "system:aggregate-to-edit"},
-        "subjects": [{"kind": "User", "name": "ann"}]});
-    for (path, object) in [
-        ("/apis/rbac.authorization.k8s.io/v1/clusterrolebindings", editor),
-        ("/api/v1/nodes", named("Node", "n1")),
-        ("/api/v1/namespaces/default/serviceaccounts", named("ServiceAccount", "bot")),
-        ("/api/v1/namespaces/default/pods", pod),
-    ] {
-        assert_eq!(admin.post(path, &object).await.code, 201, "{path}");
-    }
+    admin.bind_cluster_role("system:aggregate-to-edit", json!({"kind": "User", "name": "ann"})).await;
+    admin.create("/api/v1/nodes", &named("Node", "n1")).await;
+    admin.create(ACCOUNTS, &named("ServiceAccount", "bot")).await;
+    admin.create("/api/v1/namespaces/default/pods", &pod).await;
     let request = json!({"apiVersion": "authentication.k8s.io/v1", "kind": "TokenRequest",
         "spec": {"boundObjectRef": {"apiVersion": "v1", "kind": "Pod", "name": "p"}}});
     let issued = admin.post("/api/v1/namespaces/default/serviceaccounts/bot/token", &request).await.json();
-    let bearer = format!("Bearer {}", issued["status"]["token"].as_str().unwrap());
-    let code = || async {
-        cluster.without_certificate().await.with("authorization", &bearer).get("/api").await.code
-    };
+    let token = issued["status"]["token"].as_str().unwrap().to_owned();
+    let code = || async { cluster.with_token(&token).await.get("/api").await.code };
     wait_for("the token to count", async || code().await == 200).await;
 
     let records = "/api/v1/namespaces/kube-node-lease/configmaps";
@@ -59,37 +50,26 @@ async fn node_removal_revokes_pod_tokens_and_requires_an_administrator() {
 
 #[tokio::test]
 async fn revoking_a_token_ends_only_its_watches_without_an_error() {
-    const ACCOUNTS: &str = "/api/v1/namespaces/default/serviceaccounts";
     let cluster = Cluster::start().await;
     let mut admin = cluster.admin().await;
     // Bind the role to the group, so that the permission outlives the service account.
-    let binding = json!({"apiVersion": "rbac.authorization.k8s.io/v1", "kind": "ClusterRoleBinding", "metadata": {"name": "bots"},
-        "roleRef": {"apiGroup": "rbac.authorization.k8s.io", "kind": "ClusterRole", "name": "cluster-admin"},
-        "subjects": [{"kind": "Group", "name": "system:serviceaccounts"}]});
-    assert_eq!(
-        admin.post("/apis/rbac.authorization.k8s.io/v1/clusterrolebindings", &binding).await.code,
-        201
-    );
-    let code = async |bearer: &str| {
-        cluster.without_certificate().await.with("authorization", bearer).get(SECRETS).await.code
-    };
+    let group = json!({"kind": "Group", "name": "system:serviceaccounts"});
+    admin.bind_cluster_role("cluster-admin", group).await;
+    let code = async |token: &str| cluster.with_token(token).await.get(SECRETS).await.code;
     let mut watch_as = async |name: &str| {
-        assert_eq!(admin.post(ACCOUNTS, &named("ServiceAccount", name)).await.code, 201);
-        let request = json!({"apiVersion": "authentication.k8s.io/v1", "kind": "TokenRequest", "spec": {}});
-        let issued = admin.post(&format!("{ACCOUNTS}/{name}/token"), &request).await.json();
-        let bearer = format!("Bearer {}", issued["status"]["token"].as_str().unwrap());
-        wait_for("permission to watch", async || code(&bearer).await == 200).await;
-        let mut client = cluster.without_certificate().await.with("authorization", &bearer);
+        let token = admin.create_service_account(name).await;
+        wait_for("permission to watch", async || code(&token).await == 200).await;
+        let mut client = cluster.with_token(&token).await;
         let path = format!("{SECRETS}?watch=true&timeoutSeconds=3600");
         let response = client.open(Method::GET, &path, "", "").await;
         assert_eq!(response.status(), 200);
-        (client, bearer, response.into_body())
+        (client, token, response.into_body())
     };
-    let (_first, bearer, ended) = watch_as("gone").await;
+    let (_first, token, ended) = watch_as("gone").await;
     let (_second, _, mut open) = watch_as("kept").await;
 
     assert_eq!(admin.delete(&format!("{ACCOUNTS}/gone")).await.code, 200);
-    wait_for("the token to end", async || code(&bearer).await == 401).await;
+    wait_for("the token to end", async || code(&token).await == 401).await;
     tokio::time::pause();
     tokio::time::advance(Duration::from_secs(61)).await;
     tokio::time::resume();

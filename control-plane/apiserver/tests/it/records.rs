@@ -205,8 +205,7 @@ async fn admission_policy_annotations_are_audited() {
     for (plural, object) in
         [("validatingadmissionpolicies", policy), ("validatingadmissionpolicybindings", binding)]
     {
-        let created = admin.post(&format!("{group}/{plural}"), &object).await;
-        assert_eq!(created.code, 201, "{:?}", created.body);
+        admin.create(&format!("{group}/{plural}"), &object).await;
         admin.get(&format!("{group}/{plural}/p")).await;
     }
     assert_eq!(admin.post(SECRETS, &json!({"metadata": {"name": "s"}})).await.code, 201);

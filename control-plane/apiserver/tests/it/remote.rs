@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint};
 use tonic_reflection::pb::{v1, v1alpha};
 
-use crate::harness::{ANN, Cluster, DEADLINE, named, wait_for};
+use crate::harness::{ACCOUNTS, ANN, Cluster, DEADLINE, wait_for};
 
 fn with_token(cluster: &Cluster, token: Token) -> Remote {
     let ca = cluster.authority.certificate().as_bytes().to_vec();
@@ -44,9 +44,7 @@ async fn discovery_is_resent_only_when_changed() {
     let api_service = json!({"apiVersion": "apiregistration.k8s.io/v1", "kind": "APIService",
         "metadata": {"name": "v1.down.io"}, "spec": {"group": "down.io", "version": "v1", "insecureSkipTLSVerify": true,
             "service": {"name": "none", "namespace": "default"}, "groupPriorityMinimum": 1000, "versionPriority": 15}});
-    let created =
-        cluster.admin().await.post("/apis/apiregistration.k8s.io/v1/apiservices", &api_service).await;
-    assert_eq!(created.code, 201, "{}", created.message());
+    cluster.admin().await.create("/apis/apiregistration.k8s.io/v1/apiservices", &api_service).await;
     let after = remote.discover().await.unwrap();
     assert!(after.has_failed("down.io") && after.tag != before.tag);
 }
@@ -75,17 +73,12 @@ async fn a_kubeconfig_and_a_rotated_token_file_name_their_users() {
 
 #[tokio::test]
 async fn a_revoked_token_opens_no_further_watch_on_its_stream() {
-    const ACCOUNTS: &str = "/api/v1/namespaces/default/serviceaccounts";
     let cluster = Cluster::start().await;
     let mut admin = cluster.admin().await;
-    admin.post(ACCOUNTS, &named("ServiceAccount", "robot")).await;
-    let binding = json!({"apiVersion": "rbac.authorization.k8s.io/v1", "kind": "ClusterRoleBinding", "metadata": {"name": "robot"},
-        "roleRef": {"apiGroup": "rbac.authorization.k8s.io", "kind": "ClusterRole", "name": "cluster-admin"},
-        "subjects": [{"kind": "ServiceAccount", "namespace": "default", "name": "robot"}]});
-    admin.post("/apis/rbac.authorization.k8s.io/v1/clusterrolebindings", &binding).await;
-    let request = json!({"apiVersion": "authentication.k8s.io/v1", "kind": "TokenRequest", "spec": {}});
-    let issued = admin.post(&format!("{ACCOUNTS}/robot/token"), &request).await.json();
-    let robot = with_token(&cluster, Token::fixed(issued["status"]["token"].as_str().unwrap()));
+    let token = admin.create_service_account("robot").await;
+    let subject = json!({"kind": "ServiceAccount", "namespace": "default", "name": "robot"});
+    admin.bind_cluster_role("cluster-admin", subject).await;
+    let robot = with_token(&cluster, Token::fixed(token.as_str()));
     let (scope, all) = (config_maps(), ListOptions::default());
     wait_for("the binding", async || robot.list(&scope, &all).await.is_ok()).await;
     // Single-object watches share a stream.

@@ -14,7 +14,7 @@ use tokio_tungstenite::{
 
 use crate::{
     connect,
-    harness::{BufferedResponse, Client, Cluster, DEADLINE, named, wait_for},
+    harness::{ACCOUNTS, BufferedResponse, Client, Cluster, DEADLINE, wait_for},
 };
 
 const CONFIG_MAPS: &str = "/api/v1/namespaces/default/configmaps";
@@ -260,18 +260,14 @@ async fn a_proxy_root_redirects_to_a_trailing_slash() {
 async fn a_token_is_valid_until_its_service_account_is_deleted() {
     let cluster = Cluster::start().await;
     let mut admin = cluster.admin().await;
-    let accounts = "/api/v1/namespaces/default/serviceaccounts";
-    assert_eq!(admin.post(accounts, &named("ServiceAccount", "bot")).await.code, 201);
-    let request = json!({"apiVersion": "authentication.k8s.io/v1", "kind": "TokenRequest", "spec": {}});
-    let token = admin.post(&format!("{accounts}/bot/token"), &request).await.json();
-    let bearer = format!("Bearer {}", token["status"]["token"].as_str().unwrap());
-    let mut bot = cluster.without_certificate().await.with("authorization", &bearer);
+    let token = admin.create_service_account("bot").await;
+    let mut bot = cluster.with_token(&token).await;
     for _ in 0..3 {
         assert_eq!(bot.get("/version").await.code, 200);
     }
     let labels = r#"{"metadata":{"labels":{"a":"b"}}}"#;
-    admin.merge(&format!("{accounts}/bot"), labels).await;
+    admin.merge(&format!("{ACCOUNTS}/bot"), labels).await;
     assert_eq!(bot.get("/version").await.code, 200);
-    admin.delete(&format!("{accounts}/bot")).await;
+    admin.delete(&format!("{ACCOUNTS}/bot")).await;
     wait_for("the token to be refused", async || bot.get("/version").await.code == 401).await;
 }

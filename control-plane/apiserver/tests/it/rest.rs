@@ -4,7 +4,7 @@ use http::Method;
 use http_body_util::BodyExt;
 use serde_json::{Value, json};
 
-use crate::harness::{ANN, Cluster, DEADLINE, named, wait_for};
+use crate::harness::{ACCOUNTS, ANN, Cluster, DEADLINE, named, wait_for};
 
 const CONFIG_MAPS: &str = "/api/v1/namespaces/default/configmaps";
 
@@ -188,8 +188,7 @@ async fn write_checks_run_in_a_fixed_order() {
 #[tokio::test]
 async fn roles_grant_permissions_and_denials_match_upstream() {
     let cluster = Cluster::start().await;
-    let (mut admin, mut ann) = (cluster.admin().await, cluster.without_certificate().await);
-    ann = ann.with("authorization", &format!("Bearer {ANN}"));
+    let (mut admin, mut ann) = (cluster.admin().await, cluster.with_token(ANN).await);
     let refused = ann.get("/api/v1/namespaces/default/pods").await;
     assert_eq!(
         (refused.code.as_u16(), refused.message().as_str()),
@@ -291,10 +290,9 @@ async fn tables_carry_columns_and_metadata() {
 async fn a_service_account_token_lives_as_long_as_its_account() {
     let cluster = Cluster::start().await;
     let mut admin = cluster.admin().await;
-    let accounts = "/api/v1/namespaces/default/serviceaccounts";
-    assert_eq!(admin.post(accounts, &named("ServiceAccount", "bot")).await.code, 201);
+    assert_eq!(admin.post(ACCOUNTS, &named("ServiceAccount", "bot")).await.code, 201);
     let request = json!({"apiVersion": "authentication.k8s.io/v1", "kind": "TokenRequest", "spec": {"expirationSeconds": 600}});
-    let issued = admin.post(&format!("{accounts}/bot/token"), &request).await;
+    let issued = admin.post(&format!("{ACCOUNTS}/bot/token"), &request).await;
     assert_eq!(issued.code, 201, "{:?}", issued.body);
     let token = issued.json()["status"]["token"].as_str().unwrap().to_owned();
     let review =
@@ -304,7 +302,7 @@ async fn a_service_account_token_lives_as_long_as_its_account() {
     assert_eq!(status["user"]["username"], "system:serviceaccount:default:bot", "{status}");
     let mut bot = cluster.with_token(&token).await;
     assert_eq!(bot.get("/api/v1/pods").await.code, 403);
-    admin.delete(&format!("{accounts}/bot")).await;
+    admin.delete(&format!("{ACCOUNTS}/bot")).await;
     wait_for("the token to die", async || bot.get("/api/v1/pods").await.code == 401).await;
 }
 
@@ -322,8 +320,7 @@ async fn a_node_reaches_only_what_its_pods_refer_to() {
     let pod = json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "p"}, "spec": {"nodeName": "n1",
         "containers": [{"name": "c", "image": "i"}], "volumes": [{"name": "v", "secret": {"secretName": "used"}}]}});
     let pods = "/api/v1/namespaces/default/pods";
-    let created = admin.post(pods, &pod).await;
-    assert_eq!(created.code, 201, "{:?}", created.body);
+    admin.create(pods, &pod).await;
     let mut n1 = cluster.as_user("system:node:n1", &["system:nodes"]).await;
     let mut n2 = cluster.as_user("system:node:n2", &["system:nodes"]).await;
     let secret = |name: &str| format!("/api/v1/namespaces/default/secrets/{name}");
@@ -353,8 +350,7 @@ async fn a_node_reaches_only_what_its_pods_refer_to() {
         "capacity": {"storage": "1Gi"}, "accessModes": ["ReadWriteOnce"],
         "claimRef": {"namespace": "default", "name": "data"},
         "csi": {"driver": "d", "volumeHandle": "h", "nodeStageSecretRef": {"namespace": "default", "name": "other"}}}});
-    let created = admin.post("/api/v1/persistentvolumes", &volume).await;
-    assert_eq!(created.code, 201, "{:?}", created.body);
+    admin.create("/api/v1/persistentvolumes", &volume).await;
     assert_eq!(n1.get(&secret("other")).await.code, 403);
     let user = json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "user"}, "spec": {"nodeName": "n1",
         "containers": [{"name": "c", "image": "i"}],
@@ -389,12 +385,8 @@ async fn a_node_reaches_only_what_its_pods_refer_to() {
     let rbac = "rbac.authorization.k8s.io";
     let role = json!({"apiVersion": format!("{rbac}/v1"), "kind": "ClusterRole", "metadata": {"name": "wide"},
         "rules": [{"apiGroups": ["", "apps"], "resources": ["deployments", "pods", "secrets"], "verbs": ["*"]}]});
-    let binding = json!({"apiVersion": format!("{rbac}/v1"), "kind": "ClusterRoleBinding", "metadata": {"name": "wide"},
-        "roleRef": {"apiGroup": rbac, "kind": "ClusterRole", "name": "wide"},
-        "subjects": [{"apiGroup": rbac, "kind": "Group", "name": "system:nodes"}]});
-    for (kind, object) in [("clusterroles", role), ("clusterrolebindings", binding)] {
-        assert_eq!(admin.post(&format!("/apis/{rbac}/v1/{kind}"), &object).await.code, 201);
-    }
+    admin.create(&format!("/apis/{rbac}/v1/clusterroles"), &role).await;
+    admin.bind_cluster_role("wide", json!({"kind": "Group", "name": "system:nodes"})).await;
     let deployments = "/apis/apps/v1/deployments";
     wait_for("the role to count", async || n2.get(deployments).await.code == 200).await;
     for closed in

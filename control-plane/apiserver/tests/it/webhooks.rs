@@ -57,8 +57,7 @@ async fn a_webhook_is_called_over_tls_with_a_timeout() {
     let (address, mut calls) = serve(&cluster.authority).await;
     let mut admin = cluster.admin().await;
     let bundle = cluster.authority.certificate();
-    let created = admin.post(CONFIGURATIONS, &configuration("a", address, Some(bundle))).await;
-    assert_eq!(created.code, 201, "{:?}", created.body);
+    admin.create(CONFIGURATIONS, &configuration("a", address, Some(bundle))).await;
     wait_for("the webhook to refuse", async || {
         admin.post(MAPS, &named("ConfigMap", "bad")).await.code == 400
     })

@@ -26,6 +26,11 @@ async fn start(dir: &Path, name: &str) -> Result<ControlPlane, kontiki::Error> {
         .await
 }
 
+async fn create_cluster(dir: &Path, name: &str) -> ControlPlane {
+    crate::lineage::create(dir).unwrap();
+    start(dir, name).await.unwrap()
+}
+
 pub(crate) async fn restore(archive: &str, key: &Key, dir: &Path) -> Result<Pending, Error> {
     let (archive, key, dir) = (archive.to_owned(), key.clone(), dir.to_owned());
     let restore = move || {
@@ -50,8 +55,7 @@ async fn has_old_lease(server: &ControlPlane) -> bool {
 async fn a_refused_snapshot_reports_the_reason_and_leaves_no_file() {
     let scratch = tempfile::tempdir().unwrap();
     let (dir, file) = (scratch.path().join("server"), scratch.path().join("snapshot"));
-    crate::lineage::create(&dir).unwrap();
-    let server = start(&dir, "server").await.unwrap();
+    let server = create_cluster(&dir, "server").await;
     let store = server.store().unwrap();
     // Write more than an export buffers, so that an unread snapshot stays in progress.
     for key in 0..8 {
@@ -72,8 +76,7 @@ async fn a_refused_snapshot_reports_the_reason_and_leaves_no_file() {
 async fn restore_recovers_secrets_and_keys_without_overwriting() {
     let scratch = tempfile::tempdir().unwrap();
     let (old_dir, new_dir) = (scratch.path().join("old"), scratch.path().join("new"));
-    crate::lineage::create(&old_dir).unwrap();
-    let old = start(&old_dir, "old").await.unwrap();
+    let old = create_cluster(&old_dir, "old").await;
     let secret =
         serde_json::json!({"metadata": {"namespace": "default", "name": "kept"}, "stringData": {"a": "b"}});
     old.client().create(&serde_json::from_value::<Secret>(secret).unwrap()).await.unwrap();
@@ -96,14 +99,8 @@ async fn restore_recovers_secrets_and_keys_without_overwriting() {
     let (key, ca) = (Key::of_cluster(&old_dir.join("pki")).unwrap(), old.pki().ca().to_owned());
     old.stop().await.unwrap();
 
-    assert!(
-        restore(&completed.location, &key, &old_dir)
-            .await
-            .err()
-            .unwrap()
-            .to_string()
-            .contains("overwrites nothing")
-    );
+    let refusal = restore(&completed.location, &key, &old_dir).await.err().unwrap().to_string();
+    assert!(refusal.contains("overwrites nothing"), "{refusal}");
     let (whole, cut) = (fs::read(&completed.location).unwrap(), scratch.path().join("cut"));
     fs::write(&cut, &whole[..whole.len() - 20]).unwrap();
     assert!(matches!(restore(cut.to_str().unwrap(), &key, &new_dir).await, Err(Error::Damaged(_))));
@@ -132,8 +129,7 @@ async fn restore_recovers_secrets_and_keys_without_overwriting() {
     // Force the creation of an empty cluster with the old keys.
     fs::remove_dir_all(old_dir.join(STATE)).unwrap();
     crate::lineage::forget(&old_dir).unwrap();
-    crate::lineage::create(&old_dir).unwrap();
-    let emptied = start(&old_dir, "old").await.unwrap();
+    let emptied = create_cluster(&old_dir, "old").await;
     for _ in 0..2 {
         now(&old_dir).await.unwrap();
     }
@@ -146,8 +142,7 @@ async fn restore_recovers_secrets_and_keys_without_overwriting() {
 async fn a_restore_cancels_pending_erasures_even_if_a_webhook_is_down() {
     let scratch = tempfile::tempdir().unwrap();
     let (old_dir, new_dir) = (scratch.path().join("old"), scratch.path().join("new"));
-    crate::lineage::create(&old_dir).unwrap();
-    let old = start(&old_dir, "old").await.unwrap();
+    let old = create_cluster(&old_dir, "old").await;
     let (client, size, modes) = (old.client(), json!({"storage": "1Gi"}), ["ReadWriteOnce"]);
     let cases = [("bound", "Delete"), ("released", "Retain"), ("ending", "Retain"), ("deleted", "Retain")];
     for (name, _) in cases {
@@ -189,8 +184,7 @@ async fn an_undecryptable_backup_is_kept_but_evicts_no_verified_one_and_is_not_c
     let scratch = tempfile::tempdir().unwrap();
     // Use a path that is too long for a Unix socket address.
     let dir = &scratch.path().join("d".repeat(100));
-    crate::lineage::create(dir).unwrap();
-    let server = start(dir, "old").await.unwrap();
+    let server = create_cluster(dir, "old").await;
     let token = json!({"metadata": {"namespace": "kube-system", "name": "bootstrap-token-abcdef"}});
     server.client().create::<Secret>(&from_value(token).unwrap()).await.unwrap();
     let (good, cut) = (now(dir).await.unwrap(), now(dir).await.unwrap());
@@ -224,8 +218,7 @@ async fn an_undecryptable_backup_is_kept_but_evicts_no_verified_one_and_is_not_c
 async fn an_unverified_backup_outlives_the_next_verified_one_and_then_expires() {
     let scratch = tempfile::tempdir().unwrap();
     let dir = scratch.path();
-    crate::lineage::create(dir).unwrap();
-    let server = start(dir, "old").await.unwrap();
+    let server = create_cluster(dir, "old").await;
     let first = now(dir).await.unwrap();
     let secret = json!({"metadata": {"namespace": "default", "name": "only-copy"}});
     server.client().create::<Secret>(&from_value(secret).unwrap()).await.unwrap();
@@ -247,8 +240,7 @@ async fn an_unverified_backup_outlives_the_next_verified_one_and_then_expires() 
 async fn a_restore_probes_the_servers_of_later_backups_too() {
     let scratch = tempfile::tempdir().unwrap();
     let dir = scratch.path();
-    crate::lineage::create(dir).unwrap();
-    let server = start(dir, "old").await.unwrap();
+    let server = create_cluster(dir, "old").await;
     let before = now(dir).await.unwrap();
     let raft = server.store().unwrap().raft().clone();
     let (mut member, _) = raft.status().members.into_values().next().unwrap();
@@ -279,8 +271,7 @@ async fn a_restore_probes_the_servers_of_later_backups_too() {
 async fn a_restore_ignores_servers_that_left_before_its_backup() {
     let scratch = tempfile::tempdir().unwrap();
     let dir = scratch.path();
-    crate::lineage::create(dir).unwrap();
-    let server = start(dir, "old").await.unwrap();
+    let server = create_cluster(dir, "old").await;
     let (raft, id) = (server.store().unwrap().raft().clone(), store::MemberId(7));
     let (mut member, _) = raft.status().members.into_values().next().unwrap();
     (member.name, member.peer_url) = ("left".to_owned(), "https://127.0.0.1:1".to_owned());

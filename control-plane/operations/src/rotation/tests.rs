@@ -43,6 +43,11 @@ async fn rotate(data: &std::path::Path, server: &ControlPlane, key: Key, is_enou
     }
 }
 
+async fn invite(data: &std::path::Path, server: &ControlPlane) -> Invitation {
+    let token = crate::ClusterAdmin::new(data, None).create_token(Role::Node, None, "").await.unwrap();
+    Invitation { address: server.url(), token }
+}
+
 async fn is_accepted(client: &crate::http::Client, server: &ControlPlane) -> bool {
     client.request_json::<Value>(Method::GET, &server.address().to_string(), "/api").await.is_ok()
 }
@@ -62,9 +67,8 @@ async fn scenario() {
     let data = dir.path().join("server");
     let server = ControlPlane::builder().data_dir(&data).create_cluster().start().await.unwrap();
     let (admin, old) = (server.client(), server.pki().clone());
-    let token = crate::ClusterAdmin::new(&data, None).create_token(Role::Node, None, "").await.unwrap();
     let options = NodeOptions::new("n1", [192, 0, 2, 1].into(), &dir.path().join("n1"));
-    let options = prepare(options, Some(Invitation { address: server.url(), token })).await.unwrap();
+    let options = prepare(options, Some(invite(&data, &server).await)).await.unwrap();
     let old_node = crate::http::Client::new(&options.tls().unwrap()).unwrap();
 
     // An offline node blocks the first phase and is reported.
@@ -81,9 +85,8 @@ async fn scenario() {
     let new = Pki::load(&data.join("pki")).unwrap();
     assert!(new.ca() == new.signer() && new.ca() != old.ca() && new.store_ca() != old.store_ca());
     assert_eq!(std::fs::read_to_string(&options.ca).unwrap(), new.ca());
-    let token = crate::ClusterAdmin::new(&data, None).create_token(Role::Node, None, "").await.unwrap();
     let late = NodeOptions::new("n2", [192, 0, 2, 2].into(), &dir.path().join("n2"));
-    let late = prepare(late, Some(Invitation { address: server.url(), token })).await.unwrap();
+    let late = prepare(late, Some(invite(&data, &server).await)).await.unwrap();
     assert_eq!(std::fs::read_to_string(&late.ca).unwrap(), new.ca(), "a new node trusts a retired CA");
     assert!(is_accepted(&crate::http::Client::new(&options.tls().unwrap()).unwrap(), &server).await);
     assert!(!is_accepted(&old_node, &server).await);
@@ -176,10 +179,6 @@ async fn a_node_rejoins_after_a_restore_from_before_a_rotation_while_a_webhook_i
     let scratch = tempfile::tempdir().unwrap();
     let [old_dir, new_dir, other_dir] = ["old", "new", "other"].map(|name| scratch.path().join(name));
     let builder = |dir: &std::path::Path| ControlPlane::builder().data_dir(dir).without_scheduler();
-    let invite = async |dir: &std::path::Path, server: &ControlPlane| {
-        let token = crate::ClusterAdmin::new(dir, None).create_token(Role::Node, None, "").await.unwrap();
-        Invitation { address: server.url(), token }
-    };
     let old = builder(&old_dir).backups(Default::default()).create_cluster().start().await.unwrap();
     let options = NodeOptions::new("n1", [192, 0, 2, 1].into(), &scratch.path().join("n1"));
     let node = prepare(options.clone(), Some(invite(&old_dir, &old).await)).await.unwrap();

@@ -1,7 +1,7 @@
 //! Admission tests for namespaces, service accounts, priority classes, LimitRanges and nodes.
 
 use api::{Reason, objects::Target};
-use registry::{PatchBody, WriteOptions};
+use registry::PatchBody;
 use serde_json::json;
 
 use crate::support::{World, as_node, at, config_map, gvr, pod, world};
@@ -101,9 +101,8 @@ async fn a_node_writes_only_its_own_objects() {
     world.create("pods", pod("p")).await.unwrap();
     let running = || PatchBody::Merge(json!({"status": {"phase": "Running"}}));
     let status = at("pods", "p").subresource("status");
-    let refused =
-        world.registry.patch(&node, &status, running(), &WriteOptions::default()).await.unwrap_err();
+    let refused = world.patch_as(&node, &status, running()).await.unwrap_err();
     assert!(refused.message.contains("can only update pod status for pods with spec.nodeName set to itself"));
     world.bind("p", "n1").await.unwrap();
-    world.registry.patch(&node, &status, running(), &WriteOptions::default()).await.unwrap();
+    world.patch_as(&node, &status, running()).await.unwrap();
 }

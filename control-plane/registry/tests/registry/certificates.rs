@@ -3,7 +3,7 @@
 use api::{GroupVersionResource, objects::Target};
 use base64::{Engine, engine::general_purpose::STANDARD};
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, KeyPair};
-use registry::{Caller, PatchBody, WriteOptions};
+use registry::{Caller, PatchBody};
 use serde_json::{Value, json};
 
 use crate::support::{self, World, as_node, world};
@@ -51,7 +51,7 @@ async fn approval_requires_permission_for_the_signer() {
     };
     let target = at("r").subresource("approval");
     let ann = Caller { user: "ann".into(), ..Caller::default() };
-    let refused = world.registry.patch(&ann, &target, approve(), &WriteOptions::default()).await.unwrap_err();
+    let refused = world.patch_as(&ann, &target, approve()).await.unwrap_err();
     assert_eq!(
         refused.message,
         "certificatesigningrequests.certificates.k8s.io \"r\" is forbidden: user not permitted to approve requests with signerName \"example.com/own\""
@@ -174,11 +174,7 @@ async fn a_pod_certificate_is_issued_once_by_its_signer_to_the_requested_key() {
     };
     let target = of("podcertificaterequests", "d", "r").subresource("status");
     let ann = Caller { user: "ann".into(), ..Caller::default() };
-    let refused = world
-        .registry
-        .patch(&ann, &target, issued(&key, 3600, 1800), &WriteOptions::default())
-        .await
-        .unwrap_err();
+    let refused = world.patch_as(&ann, &target, issued(&key, 3600, 1800)).await.unwrap_err();
     assert!(refused.message.contains("not permitted to \"sign\""), "{refused}");
     for (status, expect) in [
         (issued(&key_pair::generate().unwrap(), 3600, 1800), "not issued to the requested public key"),
@@ -225,12 +221,7 @@ async fn a_migration_needs_no_right_to_revoke_certificates_or_to_delete_nodes() 
         _ = world.create("namespaces", json!({"metadata": {"name": namespace}})).await;
         let at = |name: &str| Target::new(support::gvr("configmaps"), namespace, name);
         world.create_at(&at(""), json!({"metadata": {"name": name}})).await.unwrap();
-        let patch = async |patch: Value| {
-            world
-                .registry
-                .patch(&migrator, &at(name), PatchBody::Merge(patch), &WriteOptions::default())
-                .await
-        };
+        let patch = async |patch: Value| world.patch_as(&migrator, &at(name), PatchBody::Merge(patch)).await;
         patch(json!({})).await.unwrap();
         let owner = json!({"apiVersion": "v1", "kind": "Node", "name": "gone", "uid": "gone"});
         for change in [json!({"data": {"a": "b"}}), json!({"metadata": {"ownerReferences": [owner]}})] {

@@ -63,21 +63,19 @@ impl World {
 
     async fn establish(&self, name: &str, definition: Value) -> Value {
         self.create_at(&definitions(""), definition).await.unwrap();
-        for _ in 0..500 {
-            let found = self.read(&definitions(name)).await.unwrap();
-            let conditions = found["status"]["conditions"].as_array().cloned().unwrap_or_default();
-            if conditions.iter().any(|c| c["type"] == "Established" && c["status"] == "True") {
-                return found;
-            }
-            tokio::time::sleep(Duration::from_millis(10)).await;
-        }
-        panic!("the definition was not established");
+        let read = async || self.read(&definitions(name)).await.unwrap();
+        let is_established = |c: &Value| c["type"] == "Established" && c["status"] == "True";
+        until("the CRD to be established", async || {
+            read().await["status"]["conditions"].as_array().is_some_and(|all| all.iter().any(is_established))
+        })
+        .await;
+        read().await
     }
 
     async fn undefine(&self, name: &str) {
         let target = definitions(name);
         self.registry.delete(&self.caller, &target, Value::Null, &WriteOptions::default()).await.unwrap();
-        until("the CRD to be removed", async || self.read(&target).await.is_err()).await;
+        until("the CRD to go", async || self.read(&target).await.is_err_and(|why| why.code == 404)).await;
     }
 }
 
@@ -159,10 +157,7 @@ async fn deleting_a_crd_deletes_its_objects() {
     let world = world().await;
     world.define().await;
     world.create_at(&boats("v1", ""), boat("a", json!({"sail": "gaff"}))).await.unwrap();
-    let name = definitions("boats.example.com");
-    world.registry.delete(&world.caller, &name, Value::Null, &WriteOptions::default()).await.unwrap();
-    until("the definition to go", async || world.read(&name).await.is_err_and(|status| status.code == 404))
-        .await;
+    world.undefine("boats.example.com").await;
     let gone = world.registry.list(&boats("v1", "").scope, &ListOptions::default()).await;
     assert_eq!(gone.unwrap_err().code, 404);
     // Recreating the CRD does not bring back old objects.

@@ -68,14 +68,17 @@ struct Cluster {
 }
 
 impl Cluster {
-    fn new(configuration: &str) -> Self {
+    /// Creates a cluster, and starts and populates its first server.
+    async fn start(configuration: &str) -> (Self, World) {
         let cluster = Self {
             kv: MemoryKv::with_retention(&registry::past::Options::default().store_retention()),
             dir: tempfile::tempdir().unwrap(),
             service: Arc::default(),
         };
         std::fs::write(cluster.file(), configuration).unwrap();
-        cluster
+        let world = cluster.server().await;
+        world.populate().await;
+        (cluster, world)
     }
 
     fn file(&self) -> PathBuf {
@@ -118,9 +121,7 @@ async fn keys(world: &World) -> Vec<(String, u64)> {
 
 #[tokio::test]
 async fn a_secret_is_encrypted_in_the_store_and_nowhere_else() {
-    let cluster = Cluster::new(&new_configuration());
-    let world = cluster.server().await;
-    world.populate().await;
+    let (cluster, world) = Cluster::start(&new_configuration()).await;
     let created = world.create("secrets", secret("a")).await.unwrap();
     assert!(!has_plain_text(&cluster.stored("a").await));
     world.create("configmaps", json!({"metadata": {"name": "a"}})).await.unwrap();
@@ -134,11 +135,7 @@ async fn a_secret_is_encrypted_in_the_store_and_nowhere_else() {
     world.update("secrets", changed).await.unwrap();
     for server in [&world, &cluster.server().await] {
         assert_eq!(server.get("secrets", "a").await.unwrap()["data"]["k"], "Yg==");
-        let old = ListOptions {
-            resource_version: created["metadata"]["resourceVersion"].as_str().unwrap().into(),
-            resource_version_match: "Exact".into(),
-            ..ListOptions::default()
-        };
+        let old = crate::past::exactly(api::meta::resource_version(&created).parse().unwrap());
         let listed = server.list("secrets", old).await.unwrap();
         let listed: serde_json::Value = serde_json::from_slice(&listed.items[0].json.bytes()).unwrap();
         assert_eq!(listed["data"]["k"], created["data"]["k"]);
@@ -147,9 +144,7 @@ async fn a_secret_is_encrypted_in_the_store_and_nowhere_else() {
 
 #[tokio::test]
 async fn a_value_moved_to_another_key_is_treated_as_absent() {
-    let cluster = Cluster::new(&new_configuration());
-    let world = cluster.server().await;
-    world.populate().await;
+    let (cluster, world) = Cluster::start(&new_configuration()).await;
     world.create("secrets", secret("a")).await.unwrap();
     cluster.write("b", cluster.stored("a").await).await;
     world.create("secrets", secret("c")).await.unwrap();
@@ -160,9 +155,8 @@ async fn a_value_moved_to_another_key_is_treated_as_absent() {
 #[tokio::test(start_paused = true)]
 async fn keys_rotate_online_and_objects_are_reencrypted() {
     let plain = new_configuration().replace("  - aesgcm:", "  - identity: {}\n  - aesgcm:");
-    let cluster = Cluster::new(&plain);
-    let (world, other) = (cluster.server().await, cluster.server().await);
-    world.populate().await;
+    let (cluster, world) = Cluster::start(&plain).await;
+    let other = cluster.server().await;
     world.create("secrets", secret("old")).await.unwrap();
     assert!(has_plain_text(&cluster.stored("old").await));
 
@@ -197,9 +191,7 @@ async fn keys_rotate_online_and_objects_are_reencrypted() {
 #[tokio::test(start_paused = true)]
 async fn a_no_op_update_encrypts_a_plaintext_secret() {
     let plain = new_configuration().replace("  - aesgcm:", "  - identity: {}\n  - aesgcm:");
-    let cluster = Cluster::new(&plain);
-    let world = cluster.server().await;
-    world.populate().await;
+    let (cluster, world) = Cluster::start(&plain).await;
     let created = world.create("secrets", secret("a")).await.unwrap();
     std::fs::write(cluster.file(), new_configuration()).unwrap();
     tokio::time::sleep(Duration::from_secs(6)).await;
@@ -211,9 +203,7 @@ async fn a_no_op_update_encrypts_a_plaintext_secret() {
 
 #[tokio::test(start_paused = true)]
 async fn without_its_key_a_resource_is_unavailable_and_not_empty() {
-    let cluster = Cluster::new(&new_configuration());
-    let world = cluster.server().await;
-    world.populate().await;
+    let (cluster, world) = Cluster::start(&new_configuration()).await;
     world.create("secrets", secret("a")).await.unwrap();
     let text = std::fs::read_to_string(cluster.file()).unwrap();
     std::fs::write(cluster.file(), new_configuration()).unwrap();
@@ -232,9 +222,7 @@ const WITH_SERVICE: &str = "{apiVersion: apiserver.config.k8s.io/v1, kind: Encry
 
 #[tokio::test(start_paused = true)]
 async fn a_key_service_is_called_once_per_server_and_its_new_keys_are_used() {
-    let cluster = Cluster::new(WITH_SERVICE);
-    let world = cluster.server().await;
-    world.populate().await;
+    let (cluster, world) = Cluster::start(WITH_SERVICE).await;
     for name in ["a", "b", "c"] {
         world.create("secrets", secret(name)).await.unwrap();
     }
@@ -254,9 +242,7 @@ async fn a_key_service_is_called_once_per_server_and_its_new_keys_are_used() {
 
 #[tokio::test(start_paused = true)]
 async fn all_objects_are_readable_after_a_kms_outage() {
-    let cluster = Cluster::new(WITH_SERVICE);
-    let world = cluster.server().await;
-    world.populate().await;
+    let (cluster, world) = Cluster::start(WITH_SERVICE).await;
     world.create("secrets", secret("a")).await.unwrap();
     let other = cluster.server().await;
     assert_eq!(other.list("secrets", ListOptions::default()).await.unwrap().items.len(), 1);
@@ -288,9 +274,7 @@ async fn all_objects_are_readable_after_a_kms_outage() {
 #[tokio::test(start_paused = true)]
 async fn past_secrets_are_kept_encrypted_and_one_without_its_key_fails_alone() {
     let first = new_configuration();
-    let cluster = Cluster::new(&first);
-    let world = cluster.server().await;
-    world.populate().await;
+    let (cluster, world) = Cluster::start(&first).await;
     world.create("secrets", secret("old")).await.unwrap();
     let early = world.now();
     world.set("secrets", "old", "bmV3").await;

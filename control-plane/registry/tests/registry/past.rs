@@ -319,7 +319,7 @@ async fn resume(world: &World, scope: &Scope, revision: i64, labels: &str) -> Re
     first.map(|event| event.kind).map_err(|status| status.code)
 }
 
-fn exactly(revision: i64) -> ListOptions {
+pub fn exactly(revision: i64) -> ListOptions {
     ListOptions {
         resource_version: revision.to_string(),
         resource_version_match: "Exact".into(),

@@ -23,10 +23,7 @@ async fn concurrent_patches_are_all_applied() {
     let world = world().await;
     world.create("configmaps", config_map("a", json!({}))).await.unwrap();
     let target = at("configmaps", "a");
-    let patches = (0..20).map(|n| {
-        let (world, target) = (&world, &target);
-        async move { world.patch(target, PatchBody::Merge(json!({"data": {format!("k{n}"): "v"}}))).await }
-    });
+    let patches = (0..20).map(|n| world.merge(&target, json!({"data": {format!("k{n}"): "v"}})));
     let results = futures::future::join_all(patches).await;
     assert!(results.iter().all(Result::is_ok), "{results:?}");
     assert_eq!(world.get("configmaps", "a").await.unwrap()["data"].as_object().unwrap().len(), 21);
@@ -80,12 +77,8 @@ async fn an_apply_creates_owns_and_conflicts() {
     assert_eq!(refused.reason, Some(Reason::Conflict));
     let (taken, _) = apply(&world, "two", wanted("2"), true).await.unwrap();
     assert_eq!(taken["data"]["k"], "2");
-    let nobody = WriteOptions::default();
     let patch = PatchBody::Apply { object: wanted("3"), force: true };
-    assert_eq!(
-        world.registry.patch(&world.caller, &at("configmaps", "a"), patch, &nobody).await.unwrap_err().code,
-        422
-    );
+    assert_eq!(world.patch_as(&world.caller, &at("configmaps", "a"), patch).await.unwrap_err().code, 422);
 }
 
 #[tokio::test]

@@ -89,11 +89,9 @@ async fn api_server_and_agent_addresses_are_reserved() {
         "daemonEndpoints": {"kubeletEndpoint": {"Port": 10250}}}});
     world.merge(&at("nodes", "n").subresource("status"), status).await.unwrap();
     world.get("nodes", "n").await.unwrap();
-    let take = |address: &str, port: u16| {
+    let take = async |address: &str, port: u16| {
         let spec = json!({"externalIPs": [address], "ports": [{"port": port}]});
-        let object = service("s", spec);
-        let world = &world;
-        async move { world.create("services", object).await.map_err(|refused| refused.message) }
+        world.create("services", service("s", spec)).await.map_err(|refused| refused.message)
     };
     let refused = take("192.0.2.1", 6443).await.unwrap_err();
     assert!(refused.contains("the API server listens on port 6443 of 192.0.2.1"));

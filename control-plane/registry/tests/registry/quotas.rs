@@ -28,10 +28,8 @@ async fn concurrent_writers_on_two_servers_never_exceed_the_quota() {
     let other = World::start(world.kv.clone(), Options::default(), Default::default()).await;
     other.registry.ready().await.unwrap();
     let creations = (0..40).map(|i| {
-        let registry = if i % 2 == 0 { &world.registry } else { &other.registry };
-        let object = config_map(&format!("c{i}"), json!({}));
-        let world = &world;
-        async move { registry.create(&world.caller, &at("configmaps", ""), object, &World::strict()).await }
+        let server = if i % 2 == 0 { &world } else { &other };
+        server.create("configmaps", config_map(&format!("c{i}"), json!({})))
     });
     let (created, refused): (Vec<_>, Vec<_>) = join_all(creations).await.into_iter().partition(Result::is_ok);
     assert_eq!(created.len(), 7);
@@ -83,10 +81,8 @@ async fn dry_runs_consume_no_quota() {
     let world = world().await;
     limit(&world, json!({"configmaps": "1"}), json!({"configmaps": "0"})).await;
     let trial = registry::WriteOptions { dry_run: true, ..World::strict() };
-    let target = at("configmaps", "");
     for name in ["a", "b"] {
-        let object = config_map(name, json!({}));
-        world.registry.create(&world.caller, &target, object, &trial).await.unwrap();
+        world.create_with("configmaps", config_map(name, json!({})), &trial).await.unwrap();
     }
     assert_eq!(used(&world).await, json!({"configmaps": "0"}));
 }

@@ -87,16 +87,10 @@ async fn two_servers_never_allocate_the_same_address() {
     let other = World::start(world.kv.clone(), options, Default::default()).await;
     other.registry.ready().await.unwrap();
     let creates = (0..14).map(|n| {
-        let registry = if n % 2 == 0 { &world.registry } else { &other.registry };
-        let (caller, target) = (&world.caller, at("services", ""));
-        let body = service(&format!("s{n}"), json!({"type": "NodePort", "ports": ports()}));
-        async move { registry.create(caller, &target, body, &World::strict()).await }
+        let server = if n % 2 == 0 { &world } else { &other };
+        server.create("services", service(&format!("s{n}"), json!({"type": "NodePort", "ports": ports()})))
     });
-    let results = futures::future::join_all(creates).await;
-    let objects: Vec<Value> = results
-        .iter()
-        .map(|r| serde_json::from_slice(&r.as_ref().expect("room for 14").json).unwrap())
-        .collect();
+    let objects = futures::future::try_join_all(creates).await.expect("room for 14");
     let addresses: HashSet<_> = objects.iter().map(|o| o["spec"]["clusterIP"].to_string()).collect();
     let node_ports: HashSet<_> =
         objects.iter().map(|o| o["spec"]["ports"][0]["nodePort"].to_string()).collect();

@@ -18,7 +18,7 @@ use crate::{
     custom::{boat, boats, definitions},
     policies::bind,
     quotas::limit,
-    support::{World, at, next, scope, world},
+    support::{World, at, next, scope, until, world},
 };
 
 /// The faults injected between the server and the store.
@@ -176,8 +176,7 @@ async fn a_watch_resumes_without_a_list_at_a_server_that_has_just_started() {
     let position = world.kv.revision().0;
     create(&world, "b").await;
     world.merge(&at("configmaps", "a"), json!({"data": {"k": "v"}})).await.unwrap();
-    let (gone, options) = (at("configmaps", "b"), World::strict());
-    world.registry.delete(&world.caller, &gone, json!(null), &options).await.unwrap();
+    world.delete("configmaps", "b", json!(null)).await.unwrap();
     let (server, _hold) = second(&world).await;
     create(&world, "c").await;
     let versions = [position, 0, world.kv.revision().0];
@@ -354,10 +353,8 @@ async fn a_policy_that_cannot_read_its_parameters_invites_a_retry() {
         hold.send_replace(Faults { ranges: true, ..Faults::default() });
         world.define().await;
         server.get(&definitions("boats.example.com"), "").await.unwrap();
-        let resource = api::GroupVersionResource::new("example.com", "v1", "boats");
-        while server.resource(&resource).await.is_none() {
-            tokio::time::sleep(Duration::from_millis(10)).await;
-        }
+        let resource = boats("v1", "").scope.resource;
+        until("the CRD to be served", async || server.resource(&resource).await.is_some()).await;
         let object = json!({"metadata": {"name": "a"}});
         let refused =
             server.create(&world.caller, &at("configmaps", ""), object, &World::strict()).await.err();

@@ -145,6 +145,11 @@ impl World {
         Ok(serde_json::from_slice(&written.json).unwrap())
     }
 
+    /// Patches with the default write options.
+    pub async fn patch_as(&self, user: &Caller, target: &Target, body: PatchBody) -> Result<Written, Status> {
+        self.registry.patch(user, target, body, &WriteOptions::default()).await
+    }
+
     /// Applies a JSON merge patch.
     pub async fn merge(&self, target: &Target, patch: Value) -> Result<Value, Status> {
         self.patch(target, PatchBody::Merge(patch)).await

@@ -4,7 +4,10 @@ use api::{GroupVersionResource, objects::Target};
 use registry::{WriteOptions, Written};
 use serde_json::{Value, json};
 
-use crate::support::{World, world};
+use crate::{
+    custom::definitions,
+    support::{World, at, world},
+};
 
 /// Sets the value at a JSON pointer, creating missing parents. Decoding treats `null` as absent.
 fn set(object: &mut Value, pointer: &str, value: Value) {
@@ -44,7 +47,6 @@ async fn status_updates_are_validated() {
 
 async fn run(script: &str) {
     let world = world().await;
-    let dry_run = WriteOptions { dry_run: true, ..World::strict() };
     let mut wrong = Vec::new();
     for (number, paragraph) in script.split("\n\n").enumerate().skip(1) {
         let name = format!("stored-{number}");
@@ -66,16 +68,12 @@ async fn run(script: &str) {
             };
             let mut object = if verb == "create" { seed.clone() } else { stored.clone() };
             set(&mut object, pointer, serde_saphyr::from_str(value).unwrap());
+            let subresource = if matches!(verb, "status" | "advance") { "status" } else { "" };
+            let existing = target(&name).subresource(subresource);
+            let options = WriteOptions { dry_run: verb != "advance", ..World::strict() };
             let result = match verb {
-                "create" => world.registry.create(&world.caller, &target(""), object, &dry_run).await,
-                "status" | "advance" => {
-                    let options = WriteOptions { dry_run: verb == "status", ..World::strict() };
-                    world
-                        .registry
-                        .update(&world.caller, &target(&name).subresource("status"), object, &options)
-                        .await
-                }
-                _ => world.registry.update(&world.caller, &target(&name), object, &dry_run).await,
+                "create" => world.registry.create(&world.caller, &target(""), object, &options).await,
+                _ => world.registry.update(&world.caller, &existing, object, &options).await,
             };
             if let ("advance", Ok(written)) = (verb, &result) {
                 stored = serde_json::from_slice(&written.json).unwrap();
@@ -92,10 +90,9 @@ async fn run(script: &str) {
 #[tokio::test]
 async fn a_job_that_shrank_may_discard_completed_indexes() {
     let world = world().await;
-    let job = |name: &str| Target::new(GroupVersionResource::new("batch", "v1", "jobs"), "d", name);
     let pod = json!({"restartPolicy": "Never", "containers": [{"name": "c", "image": "a"}]});
     let spec = json!({"completionMode": "Indexed", "completions": 4, "template": {"spec": pod}});
-    world.create_at(&job(""), json!({"metadata": {"name": "j"}, "spec": spec})).await.unwrap();
+    world.create("jobs", json!({"metadata": {"name": "j"}, "spec": spec})).await.unwrap();
     let fewer = json!({"status": {"succeeded": 2, "completedIndexes": "0,1"}});
     for (subresource, patch, is_accepted) in [
         ("status", json!({"status": {"succeeded": 3, "completedIndexes": "0-2"}}), true),
@@ -104,7 +101,7 @@ async fn a_job_that_shrank_may_discard_completed_indexes() {
         ("", json!({"spec": {"parallelism": 1}}), true),
         ("status", fewer, true),
     ] {
-        let result = world.merge(&job("j").subresource(subresource), patch.clone()).await;
+        let result = world.merge(&at("jobs", "j").subresource(subresource), patch.clone()).await;
         assert_eq!(result.is_ok(), is_accepted, "{patch}: {result:?}");
     }
 }
@@ -112,14 +109,12 @@ async fn a_job_that_shrank_may_discard_completed_indexes() {
 #[tokio::test]
 async fn the_accepted_names_of_a_crd_are_validated() {
     let world = world().await;
-    let resource = GroupVersionResource::new("apiextensions.k8s.io", "v1", "customresourcedefinitions");
-    let target = |name: &str| Target::new(resource.clone(), "", name);
     let version = json!({"name": "v1", "storage": true, "schema": {"openAPIV3Schema": {"type": "object"}}});
     let spec = json!({"group": "b.io", "scope": "Cluster", "names": {"plural": "as", "kind": "A"}, "versions": [version]});
-    world.create_at(&target(""), json!({"metadata": {"name": "as.b.io"}, "spec": spec})).await.unwrap();
+    world.create_at(&definitions(""), json!({"metadata": {"name": "as.b.io"}, "spec": spec})).await.unwrap();
     for (field, value) in [("plural", json!("As")), ("kind", json!("A b")), ("shortNames", json!(["-"]))] {
         let patch = json!({"status": {"acceptedNames": {field: value}}});
-        let refused = world.merge(&target("as.b.io").subresource("status"), patch).await.unwrap_err();
+        let refused = world.merge(&definitions("as.b.io").subresource("status"), patch).await.unwrap_err();
         assert!(refused.message.contains(&format!("status.acceptedNames.{field}")), "{refused}");
     }
 }

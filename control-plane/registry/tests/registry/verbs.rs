@@ -218,26 +218,21 @@ async fn a_fenced_write_needs_the_lease() {
 #[tokio::test]
 async fn bootstrap_gives_every_cluster_its_objects_and_can_be_repeated() {
     let world = bare().await;
+    let servers = ["192.0.2.1:6443".parse().unwrap()];
     for _ in 0..2 {
         registry::bootstrap::ensure(&world.registry).await.unwrap();
         registry::bootstrap::publish_dns(&world.registry, [10, 96, 0, 10].into()).await.unwrap();
-        registry::bootstrap::publish_servers(&world.registry, &["192.0.2.1:6443".parse().unwrap()])
-            .await
-            .unwrap();
+        registry::bootstrap::publish_servers(&world.registry, &servers).await.unwrap();
     }
     let revision = world.kv.revision();
-    registry::bootstrap::publish_servers(&world.registry, &["192.0.2.1:6443".parse().unwrap()])
-        .await
-        .unwrap();
+    registry::bootstrap::publish_servers(&world.registry, &servers).await.unwrap();
     assert_eq!(world.kv.revision(), revision, "nothing changed, so nothing is written");
     let target = api::objects::Target::new(crate::support::gvr("services"), "default", "kubernetes");
     let service = world.read(&target).await.unwrap();
     assert_eq!(service["spec"]["clusterIP"], "10.96.0.1");
     let dns = api::objects::Target::new(crate::support::gvr("services"), "kube-system", "kube-dns");
     world.registry.get(&dns, "").await.expect("software finds cluster DNS by it");
-    let classes = api::GroupVersionResource::new("storage.k8s.io", "v1", "storageclasses");
-    let local = api::objects::Target::new(classes, "", "local");
-    let class = world.read(&local).await.unwrap();
+    let class = world.get("storageclasses", "local").await.unwrap();
     assert_eq!(class["volumeBindingMode"], "WaitForFirstConsumer");
     let roles = api::GroupVersionResource::new("rbac.authorization.k8s.io", "v1", "clusterroles");
     let cached = world.registry.cached(&roles).unwrap();

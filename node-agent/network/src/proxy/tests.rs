@@ -42,10 +42,23 @@ fn web(planner: &mut Planner, extra: Value) {
     put_service(planner, "web", spec);
 }
 
+fn with_web(extra: Value) -> Planner {
+    let mut planner = Planner::new(options());
+    web(&mut planner, extra);
+    planner
+}
+
+fn endpoint(address: &str, node: &str) -> Value {
+    json!({"addresses": [address], "nodeName": node})
+}
+
+fn backends(planner: &Planner) -> Vec<String> {
+    planner.desired().endpoints.values().map(|(ip, port)| format!("{ip}:{port}")).collect()
+}
+
 #[test]
 fn only_ready_endpoints_get_traffic_and_terminating_ones_when_none_is_ready() {
-    let mut planner = Planner::new(options());
-    web(&mut planner, json!({}));
+    let mut planner = with_web(json!({}));
     let terminating = json!({"addresses": ["10.244.1.3"], "conditions": {"ready": false, "serving": true, "terminating": true}});
     let unready = json!({"addresses": ["10.244.1.4"], "conditions": {"ready": false}});
     put_slice(
@@ -54,9 +67,6 @@ fn only_ready_endpoints_get_traffic_and_terminating_ones_when_none_is_ready() {
         8080,
         json!([{"addresses": ["10.244.1.2"], "conditions": {"ready": true}}, terminating, unready]),
     );
-    let backends = |planner: &Planner| {
-        planner.desired().endpoints.values().map(|(ip, port)| format!("{ip}:{port}")).collect::<Vec<_>>()
-    };
     assert_eq!(backends(&planner), ["10.244.1.2:8080"]);
     put_slice(&mut planner, "web", 8080, json!([terminating, unready]));
     assert_eq!(backends(&planner), ["10.244.1.3:8080"]);
@@ -64,8 +74,7 @@ fn only_ready_endpoints_get_traffic_and_terminating_ones_when_none_is_ready() {
 
 #[test]
 fn an_unreachable_endpoint_of_another_cluster_gets_traffic_only_when_no_other_is_left() {
-    let mut planner = Planner::new(options());
-    web(&mut planner, json!({}));
+    let mut planner = with_web(json!({}));
     let (clusters, responsive) =
         (["10.2.0.0/16".parse().unwrap()].into(), ["10.2.1.0/24".parse().unwrap()].into());
     planner.put_reachability(Reachability { clusters, responsive, ..Reachability::default() });
@@ -76,16 +85,13 @@ fn an_unreachable_endpoint_of_another_cluster_gets_traffic_only_when_no_other_is
     ] {
         let other = json!({"addresses": [other], "conditions": {"ready": is_ready}});
         put_slice(&mut planner, "web", 8080, json!([{"addresses": ["10.2.0.2"]}, other]));
-        let backends: Vec<String> =
-            planner.desired().endpoints.values().map(|(ip, _)| ip.to_string()).collect();
-        assert_eq!(backends, [expect]);
+        assert_eq!(backends(&planner), [format!("{expect}:8080")]);
     }
 }
 
 #[test]
 fn an_endpoint_of_a_refused_cluster_never_gets_traffic() {
-    let mut planner = Planner::new(options());
-    web(&mut planner, json!({}));
+    let mut planner = with_web(json!({}));
     let labels = json!({"kubernetes.io/service-name": "web", client::remote_nodes::SOURCE_CLUSTER: "b"});
     let slice = json!({
         "metadata": {"namespace": "default", "labels": labels}, "addressType": "IPv4",
@@ -101,8 +107,7 @@ fn an_endpoint_of_a_refused_cluster_never_gets_traffic() {
 
 #[test]
 fn a_slice_that_gets_the_headless_label_gets_no_more_traffic() {
-    let mut planner = Planner::new(options());
-    web(&mut planner, json!({}));
+    let mut planner = with_web(json!({}));
     let mut slice = json!({"metadata": {"namespace": "default", "labels": {"kubernetes.io/service-name": "web"}},
         "addressType": "IPv4", "ports": [{"port": 80}], "endpoints": [{"addresses": ["10.244.1.2"]}]});
     for count in [1, 0] {
@@ -117,15 +122,10 @@ fn node_ports_without_endpoints_are_refused_and_policies_keep_traffic_local() {
     let mut planner = Planner::new(options());
     let node_port = json!({"ports": [{"port": 80, "nodePort": 30080}], "externalTrafficPolicy": "Local"});
     web(&mut planner, node_port);
-    put_slice(&mut planner, "web", 80, json!([{"addresses": ["10.244.2.2"], "nodeName": "n2"}]));
+    put_slice(&mut planner, "web", 80, json!([endpoint("10.244.2.2", "n2")]));
     let desired = planner.desired();
     assert_eq!((desired.services.len(), desired.node_ports.len(), desired.dead_node_ports.len()), (1, 1, 1));
-    put_slice(
-        &mut planner,
-        "web",
-        80,
-        json!([{"addresses": ["10.244.2.2"], "nodeName": "n2"}, {"addresses": ["10.244.1.2"], "nodeName": "n1"}]),
-    );
+    put_slice(&mut planner, "web", 80, json!([endpoint("10.244.2.2", "n2"), endpoint("10.244.1.2", "n1")]));
     let desired = planner.desired();
     assert_eq!(
         (desired.endpoints.len(), desired.node_endpoints.len(), desired.dead_node_ports.len()),
@@ -143,12 +143,7 @@ async fn external_addresses_have_separate_rules() {
     let service =
         json!({"metadata": {"namespace": "default", "name": "web"}, "spec": spec, "status": status});
     planner.put_service(&key("web"), Some(&serde_json::from_value(service).unwrap()));
-    put_slice(
-        &mut planner,
-        "web",
-        8080,
-        json!([{"addresses": ["10.244.1.2"], "nodeName": "n1"}, {"addresses": ["10.244.2.2"], "nodeName": "n2"}]),
-    );
+    put_slice(&mut planner, "web", 8080, json!([endpoint("10.244.1.2", "n1"), endpoint("10.244.2.2", "n2")]));
     let desired = planner.desired();
     let counts: Vec<_> =
         desired.services.iter().map(|((ip, ..), pick)| (ip.to_string(), pick.count)).collect();
@@ -223,8 +218,7 @@ fn incremental_planning_matches_full_planning() {
 
 #[test]
 fn a_service_address_conflict_triggers_a_full_replan() {
-    let mut planner = Planner::new(options());
-    web(&mut planner, json!({}));
+    let mut planner = with_web(json!({}));
     for (name, pod) in [("web", "10.244.0.2"), ("next", "10.244.0.3")] {
         put_slice(&mut planner, name, 8080, json!([{"addresses": [pod]}]));
     }
@@ -237,8 +231,7 @@ fn a_service_address_conflict_triggers_a_full_replan() {
 
 #[test]
 fn updates_are_incremental() {
-    let mut planner = Planner::new(options());
-    web(&mut planner, json!({}));
+    let mut planner = with_web(json!({}));
     put_slice(&mut planner, "web", 80, json!([{"addresses": ["10.244.1.2"]}]));
     let before = planner.desired();
     assert_eq!(nft::difference(&options(), &before, &before).unwrap(), "");
@@ -254,8 +247,7 @@ add element ip kontiki-test services { 10.96.0.5 . tcp . 80 : goto pick-2 }
 
 #[test]
 fn an_update_resets_affinity_only_for_removed_endpoints() {
-    let mut planner = Planner::new(options());
-    web(&mut planner, json!({"sessionAffinity": "ClientIP"}));
+    let mut planner = with_web(json!({"sessionAffinity": "ClientIP"}));
     put_slice(&mut planner, "web", 80, json!([{"addresses": ["10.244.1.2"]}, {"addresses": ["10.244.1.3"]}]));
     let mut before = planner.desired();
     let mut change = |planner: &Planner| {
@@ -310,10 +302,8 @@ fn hints_keep_traffic_close_when_every_endpoint_has_them() {
             .zip(&hints)
             .map(|(n, hints)| json!({"addresses": [format!("10.244.1.{n}")], "hints": hints}));
         put_slice(&mut planner, "web", 80, endpoints.collect());
-        let backends: Vec<_> =
-            planner.desired().endpoints.into_values().map(|(address, _)| address).collect();
-        let expect: Vec<_> = expect.iter().map(|n| std::net::IpAddr::from([10, 244, 1, *n])).collect();
-        assert_eq!(backends, expect, "{zone:?} {hints:?}");
+        let expect: Vec<_> = expect.iter().map(|n| format!("10.244.1.{n}:80")).collect();
+        assert_eq!(backends(&planner), expect, "{zone:?} {hints:?}");
     };
     let zone = |zone: &str| json!({"forZones": [{"name": zone}]});
     let both = |zone: &str, node: &str| json!({"forZones": [{"name": zone}], "forNodes": [{"name": node}]});
@@ -327,8 +317,7 @@ fn hints_keep_traffic_close_when_every_endpoint_has_them() {
 
 #[test]
 fn a_fallback_slice_gets_traffic_only_while_no_other_endpoint_is_ready() {
-    let mut planner = Planner::new(options());
-    web(&mut planner, json!({}));
+    let mut planner = with_web(json!({}));
     let labels = json!({"kubernetes.io/service-name": "web", "multicluster.kontiki.io/fallback": "true"});
     let far = json!({"metadata": {"namespace": "default", "labels": labels},
         "addressType": "IPv4", "ports": [{"port": 80}], "endpoints": [{"addresses": ["10.9.0.1"]}]});
@@ -340,17 +329,14 @@ fn a_fallback_slice_gets_traffic_only_while_no_other_endpoint_is_ready() {
             80,
             json!([{"addresses": ["10.244.1.2"], "conditions": {"ready": is_ready}}]),
         );
-        let backends: Vec<_> =
-            planner.desired().endpoints.into_values().map(|(ip, _)| ip.to_string()).collect();
-        assert_eq!(backends, [expect]);
+        assert_eq!(backends(&planner), [format!("{expect}:80")]);
     }
 }
 
 #[test]
 fn the_internal_policy_local_falls_back_to_no_other_node() {
-    let mut planner = Planner::new(options());
-    web(&mut planner, json!({"internalTrafficPolicy": "Local"}));
-    let remote = json!({"addresses": ["10.244.2.2"], "nodeName": "n2"});
+    let mut planner = with_web(json!({"internalTrafficPolicy": "Local"}));
+    let remote = endpoint("10.244.2.2", "n2");
     put_slice(&mut planner, "web", 80, json!([remote]));
     assert!(planner.desired().services.is_empty());
     let ending = json!({"addresses": ["10.244.1.2"], "nodeName": "n1",

@@ -1,19 +1,15 @@
 //! Tests that a host port receives only traffic that is addressed to its node.
 
-use std::{
-    net::{IpAddr, SocketAddr, TcpListener, TcpStream, UdpSocket},
-    sync::Arc,
-};
+use std::net::{IpAddr, SocketAddr, TcpListener, TcpStream};
 
-use client::{Client, fake};
 use k8s_openapi::api::core::v1::Service;
 use nix::sys::socket::{setsockopt, sockopt::IpTransparent};
 use serde_json::json;
 use tokio_util::sync::CancellationToken;
 
 use super::{
-    DEADLINE, Node, READ_TIMEOUT, attach, block_on, cluster, create_service, inside, ip, nft, round_trip,
-    set_endpoint, socket_in, wait_for,
+    DEADLINE, Node, attach, bind_in, block_on, cluster, inside, ip, nft, round_trip, set_endpoint, socket_in,
+    wait_for,
 };
 use crate::{
     Family, Outages, address,
@@ -25,9 +21,7 @@ use crate::{
 #[test]
 fn a_host_port_captures_neither_cluster_dns_nor_services_nor_other_pods() {
     let Some((_router, [one, two, _three])) = cluster("kontiki-ports") else { return };
-    let objects = Arc::new(fake::Objects::new());
-    let (client, _proxy) = (Client::new(objects.clone()), one.proxy(&objects));
-    create_service(&client, "UDP");
+    let (client, _proxy) = one.proxy_service("UDP");
     let status = json!({"status": {
         "loadBalancer": {"ingress": [{"ip": "192.168.1.240"}, {"ip": "fd00:1::240"}]},
         "conditions": [{"type": ANNOUNCED, "status": "True", "reason": "", "message": "",
@@ -53,13 +47,13 @@ fn a_host_port_captures_neither_cluster_dns_nor_services_nor_other_pods() {
                 container_port: 7,
             })
         });
-        let (dns_server, _listener) = inside(&one.namespace, || {
+        let _listener = inside(&one.namespace, || {
             block_on(address::add(dns)).unwrap();
             block_on(address::add(pool)).unwrap();
             block_on(one.network.map_ports("thief", &thief_addresses, &mappings.concat())).unwrap();
-            (UdpSocket::bind((dns, 53)).unwrap(), TcpListener::bind((dns, 53)).unwrap())
+            TcpListener::bind((dns, 53)).unwrap()
         });
-        dns_server.set_read_timeout(Some(READ_TIMEOUT)).unwrap();
+        let dns_server = bind_in(&one.namespace, (dns, 53));
 
         // The Service has no endpoints yet.
         let (sender, receiver) = (one.socket(family, 0), socket_in(&thief, family, 7));
@@ -84,8 +78,7 @@ fn a_host_port_captures_neither_cluster_dns_nor_services_nor_other_pods() {
         }
         // The addresses of dnsmasq and systemd-resolved.
         for resolver in ["127.0.0.1:53", "127.0.0.53:53"] {
-            let server = inside(&one.namespace, || UdpSocket::bind(resolver)).unwrap();
-            server.set_read_timeout(Some(READ_TIMEOUT)).unwrap();
+            let server = bind_in(&one.namespace, resolver);
             round_trip(&socket_in(&one.namespace, Family::V4, 0), resolver.parse().unwrap(), &server, 10);
         }
     }
@@ -105,7 +98,7 @@ fn a_pod_reaches_its_own_host_port_and_only_host_ports_survive_a_switch_to_cni()
         let state = ip(&one.namespace, "route") + &nft(&one.namespace, "list ruleset");
         ["proto 177", "unreachable", "/24 masquerade", "tunnel-input"].map(|text| state.contains(text))
     };
-    inside(&one.namespace, || block_on(one.network.map_ports("pod", &one.pod_addresses, &ports))).unwrap();
+    one.map_ports(&ports);
     reach_own_port();
     assert_eq!(leftovers(), [true; 4]);
 
@@ -129,12 +122,10 @@ fn cluster_dns_leaves_port_53_to_the_host() {
         let [node, dns] = [node, dns].map(|address| SocketAddr::new(address.parse().unwrap(), 53));
         let host_server = socket_in(&one.namespace, family, 53);
         setsockopt(&host_server, IpTransparent, &true).unwrap();
-        let (server, _listener) = inside(&one.namespace, || {
-            block_on(address::add(dns.ip())).unwrap();
-            let listen = (dns.ip(), dns_redirect::PORT);
-            (UdpSocket::bind(listen).unwrap(), TcpListener::bind(listen).unwrap())
-        });
-        server.set_read_timeout(Some(READ_TIMEOUT)).unwrap();
+        inside(&one.namespace, || block_on(address::add(dns.ip()))).unwrap();
+        let listen = (dns.ip(), dns_redirect::PORT);
+        let server = bind_in(&one.namespace, listen);
+        let _listener = inside(&one.namespace, || TcpListener::bind(listen)).unwrap();
         let check = || {
             for from in [&one.pod, &one.namespace] {
                 round_trip(&socket_in(from, family, 0), dns, &server, 4000);

@@ -43,12 +43,10 @@ fn a_pod_sends_only_with_its_own_addresses() {
 #[test]
 fn externally_deleted_rules_and_routes_are_restored() {
     let Some((_router, [one, _two, _three])) = cluster("kontiki-restore") else { return };
-    let objects = Arc::new(fake::Objects::new());
-    let (client, _proxy) = (Client::new(objects.clone()), one.proxy(&objects));
-    create_service(&client, "UDP");
+    let (client, _proxy) = one.proxy_service("UDP");
     set_endpoint(&client, one.pod_address(Family::V4));
     let port = PortMapping { protocol: "tcp".into(), host_ip: None, host_port: 99, container_port: 80 };
-    inside(&one.namespace, || block_on(one.network.map_ports("pod", &one.pod_addresses, &[port]))).unwrap();
+    one.map_ports(&[port]);
     let is_whole = || {
         let (rules, routes) = (nft(&one.namespace, "list ruleset"), ip(&one.namespace, "route"));
         ["iif oif missing", "dport 99", "192.168.1.2", "10.96.0.5 . udp . 53 : goto", "table ip6 test"]

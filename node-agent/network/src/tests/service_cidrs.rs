@@ -1,20 +1,17 @@
 //! Tests a ServiceCIDR that is added while the proxy is running.
 
-use std::{io::ErrorKind, net::SocketAddr, sync::Arc};
+use std::{io::ErrorKind, net::SocketAddr};
 
-use client::{Client, fake};
 use k8s_openapi::api::{core::v1::Service, networking::v1::ServiceCIDR};
 use serde_json::json;
 
-use super::{block_on, cluster, create_service, round_trip, set_endpoint, wait_for};
+use super::{block_on, cluster, round_trip, set_endpoint, wait_for};
 use crate::Family;
 
 #[test]
 fn addresses_of_an_added_range_are_served_or_refused_as_long_as_it_is_there() {
     let Some((_router, [one, two, _three])) = cluster("kontiki-cidrs") else { return };
-    let objects = Arc::new(fake::Objects::new());
-    let (client, _proxy) = (Client::new(objects.clone()), one.proxy(&objects));
-    create_service(&client, "UDP");
+    let (client, _proxy) = one.proxy_service("UDP");
     let moved = json!({"spec": {"clusterIPs": ["10.97.0.5", "fd03::5"]}});
     block_on(client.namespaced::<Service>("default").merge("s", &moved)).unwrap();
     let range = json!({"metadata": {"name": "more"}, "spec": {"cidrs": ["10.97.0.0/24", "fd03::/112"]}});

@@ -4,24 +4,20 @@ use std::path::Path;
 
 use proto::cri::*;
 
-use crate::support::{host_mount, on_a_node, shell, with};
+use crate::support::{host_mount, in_a_pod, on_a_node, shell, with};
 
 #[test]
 fn a_non_root_container_can_bind_port_80() {
-    on_a_node("low", async |node| {
-        let pod = node.run_pod(&node.pod("low")).await;
+    in_a_pod("low", async |node, pod| {
         let run_as_user = Some(Int64Value { value: 1000 });
         let security = LinuxContainerSecurityContext { run_as_user, ..Default::default() };
-        let id = node.run_container(&pod, with(shell("main", "httpd -p 80"), security)).await;
-        assert_eq!(node.wait_exited(&id).await.exit_code, 0);
-        node.remove_pod(&pod).await;
+        assert_eq!(node.run_to_exit(pod, with(shell("main", "httpd -p 80"), security)).await.exit_code, 0);
     });
 }
 
 #[test]
 fn a_volume_can_replace_a_device() {
-    on_a_node("over", async |node| {
-        let pod = node.run_pod(&node.pod("over")).await;
+    in_a_pod("over", async |node, pod| {
         let security = LinuxContainerSecurityContext { privileged: true, ..Default::default() };
         let mut config = with(shell("main", "sleep 1000"), security);
         std::fs::write(node.path("file"), "text").unwrap();
@@ -29,27 +25,24 @@ fn a_volume_can_replace_a_device() {
             host_mount("/dev/kmsg", Path::new("/dev/kmsg")),
             host_mount("/dev/random", &node.path("file")),
         ];
-        let id = node.run_container(&pod, config).await;
+        let id = node.run_container(pod, config).await;
         let script = "test -c /dev/kmsg && test -f /dev/random && cat /dev/random";
         assert_eq!(node.exec(&id, &["sh", "-c", script]).await, ("text".into(), 0));
-        node.remove_pod(&pod).await;
     });
 }
 
 #[test]
 fn a_failed_mount_names_its_path_and_cause() {
-    on_a_node("cause", async |node| {
-        let pod = node.run_pod(&node.pod("cause")).await;
+    in_a_pod("cause", async |node, pod| {
         let outer = Mount { readonly: true, ..host_mount("/outer", &node.path("outer")) };
         let mounts = vec![outer, host_mount("/outer/inner", &node.path("inner"))];
-        let error = node.fail_to_start(&pod, ContainerConfig { mounts, ..shell("main", "true") }).await;
+        let error = node.fail_to_start(pod, ContainerConfig { mounts, ..shell("main", "true") }).await;
         assert!(error.contains("/outer/inner: Read-only file system"), "{error}");
         for (name, path) in [("at", "/proc"), ("below", "/proc/sys")] {
             let mounts = vec![host_mount(path, &node.path("inner"))];
-            let error = node.fail_to_start(&pod, ContainerConfig { mounts, ..shell(name, "true") }).await;
+            let error = node.fail_to_start(pod, ContainerConfig { mounts, ..shell(name, "true") }).await;
             assert!(error.contains("not allowed in /proc"), "{error}");
         }
-        node.remove_pod(&pod).await;
     });
 }
 
@@ -83,9 +76,8 @@ fn only_the_nvidia_handler_injects_visible_gpus() {
         for (handler, exit_code) in [("runc", 0), ("nvidia", 7)] {
             let pod = node.run_pod_with_handler(&node.pod(handler), handler).await;
             let envs = vec![KeyValue { key: "NVIDIA_VISIBLE_DEVICES".into(), value: "0".into() }];
-            let id =
-                node.run_container(&pod, ContainerConfig { envs, ..shell("main", "exit ${GPU:-0}") }).await;
-            assert_eq!(node.wait_exited(&id).await.exit_code, exit_code);
+            let config = ContainerConfig { envs, ..shell("main", "exit ${GPU:-0}") };
+            assert_eq!(node.run_to_exit(&pod, config).await.exit_code, exit_code);
             node.remove_pod(&pod).await;
         }
         let request =
@@ -96,50 +88,38 @@ fn only_the_nvidia_handler_injects_visible_gpus() {
 
 #[test]
 fn a_working_directory_is_created_inside_a_volume() {
-    on_a_node("cwd", async |node| {
-        let pod = node.run_pod(&node.pod("cwd")).await;
+    in_a_pod("cwd", async |node, pod| {
         let mounts = vec![host_mount("/volume", &node.path("volume"))];
         let config =
             ContainerConfig { mounts, working_dir: "/volume/a/b".into(), ..shell("main", ": >file") };
-        let id = node.run_container(&pod, config).await;
-        assert_eq!(node.wait_exited(&id).await.exit_code, 0);
+        assert_eq!(node.run_to_exit(pod, config).await.exit_code, 0);
         assert!(node.path("volume/a/b/file").exists());
-        node.remove_pod(&pod).await;
     });
 }
 
 #[test]
 fn a_read_only_root_includes_the_hostname_file() {
-    on_a_node("etc", async |node| {
-        let pod = node.run_pod(&node.pod("etc")).await;
+    in_a_pod("etc", async |node, pod| {
         let security = LinuxContainerSecurityContext { readonly_rootfs: true, ..Default::default() };
         let script = "test -f /etc/hostname && ! (echo >/etc/hostname)";
-        let id = node.run_container(&pod, with(shell("main", script), security)).await;
-        assert_eq!(node.wait_exited(&id).await.exit_code, 0);
-        node.remove_pod(&pod).await;
+        assert_eq!(node.run_to_exit(pod, with(shell("main", script), security)).await.exit_code, 0);
     });
 }
 
 #[test]
 fn the_status_keeps_the_image_name_that_the_pod_specified() {
-    on_a_node("name", async |node| {
-        let pod = node.run_pod(&node.pod("name")).await;
+    in_a_pod("name", async |node, pod| {
         let mut config = shell("main", "true");
         config.image.as_mut().unwrap().user_specified_image = "app:1".into();
-        let id = node.run_container(&pod, config).await;
-        assert_eq!(node.wait_exited(&id).await.image.unwrap().user_specified_image, "app:1");
-        node.remove_pod(&pod).await;
+        assert_eq!(node.run_to_exit(pod, config).await.image.unwrap().user_specified_image, "app:1");
     });
 }
 
 #[test]
 fn a_container_cannot_open_the_console_of_the_host() {
-    on_a_node("console", async |node| {
-        let pod = node.run_pod(&node.pod("console")).await;
+    in_a_pod("console", async |node, pod| {
         let script = "mknod /dev/host c 5 1 && (: >/dev/host) 2>&1 | grep 'not permitted'";
-        let id = node.run_container(&pod, shell("main", script)).await;
-        assert_eq!(node.wait_exited(&id).await.exit_code, 0);
-        node.remove_pod(&pod).await;
+        assert_eq!(node.run_to_exit(pod, shell("main", script)).await.exit_code, 0);
     });
 }
 
@@ -158,19 +138,17 @@ fn containers_share_the_pod_pid_namespace_by_default() {
 
 #[test]
 fn a_container_has_default_signals_and_restricted_device_directories() {
-    on_a_node("clean", async |node| {
-        let pod = node.run_pod(&node.pod("clean")).await;
+    in_a_pod("clean", async |node, pod| {
         let devices = vec![Device {
             container_path: "/dev/a/b".into(),
             host_path: "/dev/null".into(),
             permissions: "rw".into(),
         }];
-        let id = node.run_container(&pod, ContainerConfig { devices, ..shell("main", "sleep 1000") }).await;
+        let id = node.run_container(pod, ContainerConfig { devices, ..shell("main", "sleep 1000") }).await;
         assert_eq!(node.exec(&id, &["stat", "-c", "%a", "/dev/a"]).await, ("755\n".into(), 0));
         for path in ["/proc/1/status", "/proc/self/status"] {
             let (status, _) = node.exec(&id, &["cat", path]).await;
             assert!(status.contains("SigIgn:\t000000000"), "{status}");
         }
-        node.remove_pod(&pod).await;
     });
 }

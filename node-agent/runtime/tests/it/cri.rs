@@ -1,18 +1,17 @@
 //! End-to-end CRI tests with real containers. Skipped unless run as root.
 
-use std::time::Instant;
-
 use proto::cri::*;
 
-use crate::support::{IMAGE, TIMEOUT, host_mount, on_a_node, run, sandbox_with, shell, strings, with};
+use crate::support::{
+    IMAGE, TIMEOUT, host_mount, in_a_pod, on_a_node, run, sandbox_with, shell, strings, until, with,
+};
 
 #[test]
 fn the_container_lifecycle_works_through_cri() {
-    on_a_node("life", async |node| {
+    in_a_pod("life", async |node, pod| {
         let images = node.images.list_images(ListImagesRequest::default()).await.unwrap().into_inner().images;
         assert_eq!(images[0].repo_tags, [IMAGE], "the images directory was imported");
 
-        let pod = node.run_pod(&node.pod("life")).await;
         let mut config = shell(
             "main",
             "echo out $GREETING; echo err >&2; trap 'echo bye; exit 7' TERM; while :; do sleep 0.1; done",
@@ -32,7 +31,7 @@ fn the_container_lifecycle_works_through_cri() {
             ..LinuxContainerResources::default()
         };
         config.linux = Some(LinuxContainerConfig { resources: Some(resources), security_context: None });
-        let id = node.create(&pod, config).await;
+        let id = node.create(pod, config).await;
         assert_eq!(node.status(&id).await.state, ContainerState::ContainerCreated as i32);
         node.start_container(&id).await;
         assert_eq!(node.status(&id).await.state, ContainerState::ContainerRunning as i32);
@@ -77,31 +76,29 @@ fn the_container_lifecycle_works_through_cri() {
         let remove = RemoveContainerRequest { container_id: id.clone() };
         node.runtime.remove_container(remove.clone()).await.unwrap();
         node.runtime.remove_container(remove).await.unwrap();
-        node.remove_pod(&pod).await;
     });
 }
 
 #[test]
 fn killing_the_runtime_stops_no_container() {
-    on_a_node("kill", async |node| {
-        let pod = node.run_pod(&node.pod("kill")).await;
+    in_a_pod("kill", async |node, pod| {
         let counter = node
             .run_container(
-                &pod,
+                pod,
                 shell("counter", "i=0; while :; do echo tick $i; i=$((i+1)); sleep 0.05; done"),
             )
             .await;
         let mortal = node
-            .run_container(&pod, shell("mortal", "while [ ! -e /stop ]; do sleep 0.05; done; exit 42"))
+            .run_container(pod, shell("mortal", "while [ ! -e /stop ]; do sleep 0.05; done; exit 42"))
             .await;
         let before = node.details(&counter).await["pid"].clone();
-        let address = node.addresses(&pod).await;
+        let address = node.addresses(pod).await;
 
         node.kill_and_restart().await;
 
         assert_eq!(node.details(&counter).await["pid"], before);
         assert_eq!(node.status(&counter).await.state, ContainerState::ContainerRunning as i32);
-        assert_eq!(node.addresses(&pod).await, address);
+        assert_eq!(node.addresses(pod).await, address);
         let log = node.path("logs/kill/counter/0.log");
         let lines = std::fs::read_to_string(&log).unwrap().lines().count();
         node.wait_for_text(&log, &format!("tick {}", lines + 5)).await;
@@ -115,24 +112,21 @@ fn killing_the_runtime_stops_no_container() {
         assert_eq!(node.status(&mortal).await.exit_code, 42);
 
         // A container that exits while the runtime is down is reported after the restart.
-        let brief = node.run_container(&pod, shell("brief", "sleep 0.3; exit 5")).await;
+        let brief = node.run_container(pod, shell("brief", "sleep 0.3; exit 5")).await;
         node.kill_and_restart().await;
         assert_eq!(node.wait_exited(&brief).await.exit_code, 5);
-        node.remove_pod(&pod).await;
     });
 }
 
 #[test]
 fn a_lost_shim_is_reported_and_cleaned_up() {
-    on_a_node("lost", async |node| {
-        let pod = node.run_pod(&node.pod("lost")).await;
-        let id = node.run_container(&pod, shell("main", "sleep 1000")).await;
-        let shim = node.shim_pid(&pod).await;
+    in_a_pod("lost", async |node, pod| {
+        let id = node.run_container(pod, shell("main", "sleep 1000")).await;
+        let shim = node.shim_pid(pod).await;
         let shim = rustix::process::Pid::from_raw(shim as i32).unwrap();
         rustix::process::kill_process(shim, rustix::process::Signal::KILL).unwrap();
         let status = node.wait_exited(&id).await;
         assert_eq!(status.exit_code, 255, "nobody knows how it ended");
-        node.remove_pod(&pod).await;
     });
 }
 
@@ -157,13 +151,10 @@ fn shims_share_a_template_and_outlive_it() {
         let runs = || {
             std::fs::read_to_string(format!("/proc/{template}/stat")).is_ok_and(|stat| !stat.contains(") Z "))
         };
-        while runs() {
-            tokio::time::sleep(std::time::Duration::from_millis(10)).await;
-        }
+        until("the template has exited", async || !runs()).await;
 
         let third = node.run_pod(&node.pod("third")).await;
-        let id = node.run_container(&pods[0].0, shell("main", "exit 5")).await;
-        assert_eq!(node.wait_exited(&id).await.exit_code, 5);
+        assert_eq!(node.run_to_exit(&pods[0].0, shell("main", "exit 5")).await.exit_code, 5);
         for pod in [&pods[0].0, &pods[1].0, &third] {
             node.remove_pod(pod).await;
         }
@@ -187,10 +178,9 @@ fn pods_reach_each_other_and_the_node() {
         assert_eq!(node.exec(&client, &["ping", "-c", "1", "-W", "5", "10.77.0.1"]).await.1, 0, "the node");
         node.wait_for_text(&node.path("logs/second/web/0.log"), "listening").await;
         let url = format!("http://{to}:8080/hostname");
-        let deadline = Instant::now() + TIMEOUT;
-        while node.exec(&client, &["wget", "-qO-", &url]).await != ("second\n".into(), 0) {
-            assert!(Instant::now() < deadline, "the web server never responded");
-        }
+        let expected = ("second\n".to_owned(), 0);
+        until("the server responds", async || node.exec(&client, &["wget", "-qO-", &url]).await == expected)
+            .await;
         assert!(run("busybox", &["ping", "-c", "1", "-W", "5", &to]), "from the node");
         let through_host_port = ["wget", "-qO-", "http://10.77.0.1:18080/version"];
         assert!(run("busybox", &through_host_port), "the host port leads to the pod");
@@ -254,16 +244,13 @@ fn pods_share_the_requested_namespaces() {
 
 #[test]
 fn running_out_of_memory_has_a_reason() {
-    on_a_node("oom", async |node| {
-        let pod = node.run_pod(&node.pod("oom")).await;
+    in_a_pod("oom", async |node, pod| {
         let mut config = shell("main", "x=0123456789; while :; do x=$x$x; done");
         let resources =
             LinuxContainerResources { memory_limit_in_bytes: 16 << 20, ..LinuxContainerResources::default() };
         config.linux = Some(LinuxContainerConfig { resources: Some(resources), security_context: None });
-        let id = node.run_container(&pod, config).await;
-        let status = node.wait_exited(&id).await;
+        let status = node.run_to_exit(pod, config).await;
         assert_eq!((status.exit_code, status.reason.as_str()), (137, "OOMKilled"));
-        node.remove_pod(&pod).await;
     });
 }
 
@@ -291,8 +278,7 @@ fn an_exec_failure_is_a_start_error() {
             }
             node.wait_for_text(&node.path(&format!("logs/{name}/missing/0.log")), "/no/such/program").await;
             // A command that itself exits with 128 is not a start error.
-            let id = node.run_container(&pod, container("ran", &["sh", "-c", "exit 128"])).await;
-            let status = node.wait_exited(&id).await;
+            let status = node.run_to_exit(&pod, container("ran", &["sh", "-c", "exit 128"])).await;
             assert_eq!(
                 (status.exit_code, status.reason.as_str(), status.message.as_str()),
                 (128, "Error", "")
@@ -314,8 +300,7 @@ fn invalid_requests_return_descriptive_errors() {
         config.image = Some(ImageSpec { image: "no-such-image".into(), ..ImageSpec::default() });
         assert_eq!(node.try_create(&pod, config).await.unwrap_err().code(), tonic::Code::NotFound);
         // The failed creation released the container name, so the name can be used again.
-        let id = node.run_container(&pod, shell("main", "exit 0")).await;
-        let status = node.wait_exited(&id).await;
+        let status = node.run_to_exit(&pod, shell("main", "exit 0")).await;
         assert_eq!((status.exit_code, status.reason.as_str()), (0, "Completed"));
         let request = PullImageRequest {
             image: Some(ImageSpec { image: "127.0.0.1:1/app:1".into(), ..ImageSpec::default() }),
@@ -342,10 +327,9 @@ fn purging_removes_every_pod_and_the_network() {
 #[test]
 fn removing_an_image_frees_its_layers_unless_a_container_uses_them() {
     for is_used in [false, true] {
-        on_a_node("rmi", async |node| {
-            let pod = node.run_pod(&node.pod("rmi")).await;
+        in_a_pod("rmi", async |node, pod| {
             if is_used {
-                node.create(&pod, shell("main", "true")).await;
+                node.create(pod, shell("main", "true")).await;
             }
             let image = Some(ImageSpec { image: IMAGE.into(), ..ImageSpec::default() });
             // The CRI requires removal to be idempotent.
@@ -357,7 +341,6 @@ fn removing_an_image_frees_its_layers_unless_a_container_uses_them() {
             let usage = node.images.image_fs_info(ImageFsInfoRequest {}).await.unwrap().into_inner();
             let root = &usage.image_filesystems[0].fs_id.as_ref().unwrap().mountpoint;
             assert_eq!(std::fs::read_dir(format!("{root}/layers")).unwrap().next().is_some(), is_used);
-            node.remove_pod(&pod).await;
         });
     }
 }

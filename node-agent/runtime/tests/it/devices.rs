@@ -3,11 +3,11 @@
 use proto::cri::*;
 use serde_json::json;
 
-use crate::support::{on_a_node, shell};
+use crate::support::{in_a_pod, shell};
 
 #[test]
 fn a_container_gets_the_cdi_device_that_it_names() {
-    on_a_node("cdi", async |node| {
+    in_a_pod("cdi", async |node, pod| {
         std::fs::create_dir(node.path("cdi")).unwrap();
         std::fs::write(node.path("library"), "driver\n").unwrap();
         let note = format!("cat > {}", node.path("hook").display());
@@ -22,24 +22,22 @@ fn a_container_gets_the_cdi_device_that_it_names() {
                 {"path": "/dev/log0", "type": "c", "major": 1, "minor": 11, "permissions": "wm"}]}}],
         });
         std::fs::write(node.path("cdi/example.json"), spec.to_string()).unwrap();
-        let pod = node.run_pod(&node.pod("cdi")).await;
         let requesting = |name: &str, device: &str| ContainerConfig {
             cdi_devices: vec![CdiDevice { name: device.into() }],
             ..shell(name, "sleep 1000")
         };
 
-        let with = node.run_container(&pod, requesting("with", "example.com/log=0")).await;
+        let with = node.run_container(pod, requesting("with", "example.com/log=0")).await;
         let script = "echo $LOG; id -G; cat /opt/lib; true > /dev/log0";
         assert_eq!(node.exec(&with, &["sh", "-c", script]).await, ("0\n0 44\ndriver\n".into(), 0));
         assert!(std::fs::read_to_string(node.path("hook")).unwrap().contains(&with), "hooks get the state");
 
-        let without = node.run_container(&pod, shell("without", "sleep 1000")).await;
+        let without = node.run_container(pod, shell("without", "sleep 1000")).await;
         let (output_text, _) =
             node.exec(&without, &["sh", "-c", "mknod /dev/log0 c 1 11; true > /dev/log0"]).await;
         assert!(output_text.contains("not permitted"), "{output_text}");
 
-        let refused = node.try_create(&pod, requesting("other", "example.com/log=1")).await.unwrap_err();
+        let refused = node.try_create(pod, requesting("other", "example.com/log=1")).await.unwrap_err();
         assert!(refused.message().contains("unresolvable CDI device \"example.com/log=1\""), "{refused}");
-        node.remove_pod(&pod).await;
     });
 }

@@ -108,7 +108,7 @@ fn a_full_disk_fails_an_import_but_not_a_removal() {
 
 #[test]
 fn a_running_node_serves_concurrent_imports_and_protects_images_in_use() {
-    on_a_node("imports", async |node| {
+    in_a_pod("imports", async |node, pod| {
         let directory = &node.path("");
         let import = |name| send(directory, Request::Import, &archive(name, name)).unwrap().remove(0);
         let imported = std::thread::scope(|scope| {
@@ -121,14 +121,12 @@ fn a_running_node_serves_concurrent_imports_and_protects_images_in_use() {
         let error = send(directory, Request::Import, &vec![1; 1 << 20]).unwrap_err();
         assert!(error.chain().starts_with("extracting"), "{error}");
 
-        let pod = node.run_pod(&node.pod("user")).await;
-        let container = node.run_container(&pod, shell("main", "sleep 1000")).await;
+        let container = node.run_container(pod, shell("main", "sleep 1000")).await;
         send(directory, Request::CheckUnused("a:1".into()), &[]).unwrap();
         send(directory, Request::CheckUnused(IMAGE.into()), &[]).unwrap_err();
         send(directory, Request::Remove(IMAGE.into()), &[]).unwrap();
         node.kill_and_restart().await;
         assert_eq!(send(directory, Request::List, &[]).unwrap().len(), imported.len());
         assert_eq!(node.exec(&container, &["ls", "/bin/busybox"]).await.1, 0);
-        node.remove_pod(&pod).await;
     });
 }

@@ -6,7 +6,7 @@ use kontiki_runtime::image::build::{Content, Recipe, build};
 use proto::cri::security_profile::ProfileType;
 use proto::cri::*;
 
-use crate::support::{Node, host_mount, on_a_node, sandbox_with, shell, strings, with};
+use crate::support::{Node, host_mount, in_a_pod, on_a_node, sandbox_with, shell, strings, with};
 
 fn adding(capabilities: &[&str]) -> Option<Capability> {
     Some(Capability { add_capabilities: strings(capabilities), ..Capability::default() })
@@ -109,16 +109,14 @@ fn image_symlinks_cannot_escape_to_the_host() {
 
 #[test]
 fn a_device_may_be_anywhere_in_a_container() {
-    on_a_node("anywhere", async |node| {
-        let pod = node.run_pod(&node.pod("anywhere")).await;
+    in_a_pod("anywhere", async |node, pod| {
         let mut config = shell("main", "sleep 1000");
         // `/dev/kmsg` exists on every machine and is denied to containers by default.
         let (host_path, container_path) = ("/dev/kmsg".into(), "/mnt/disk".into());
         config.devices = vec![Device { host_path, container_path, permissions: "w".into() }];
-        let id = node.run_container(&pod, config).await;
+        let id = node.run_container(pod, config).await;
         let script = "test -c /mnt/disk && true > /mnt/disk";
         assert_eq!(node.exec(&id, &["sh", "-c", script]).await, (String::new(), 0));
-        node.remove_pod(&pod).await;
     });
 }
 
@@ -176,7 +174,6 @@ fn mounts_propagate_as_requested() {
         .into();
         let id = node.run_container(&pod, config).await;
         let mount = |at: &str| format!("mkdir -p {at}/x && mount -t tmpfs x {at}/x && touch {at}/x/file");
-        let is_there = |path: &str| ["test", "-e", path].map(String::from);
 
         std::fs::create_dir(shared.join("host")).unwrap();
         rustix::mount::mount("tmpfs", shared.join("host"), "tmpfs", rustix::mount::MountFlags::empty(), None)
@@ -184,8 +181,7 @@ fn mounts_propagate_as_requested() {
         std::fs::write(shared.join("host/file"), "").unwrap();
         let mut seen = Vec::new();
         for at in ["/both", "/in", "/none"] {
-            let path = is_there(&format!("{at}/host/file"));
-            seen.push(node.exec(&id, &path.each_ref().map(String::as_str)).await.1 == 0);
+            seen.push(node.exec(&id, &["test", "-e", &format!("{at}/host/file")]).await.1 == 0);
         }
         assert_eq!(seen, [true, true, false]);
 
@@ -316,20 +312,18 @@ fn a_user_namespace_grants_no_host_privileges() {
 
 #[test]
 fn a_volume_that_lands_on_the_root_writes_nothing_to_the_host() {
-    on_a_node("cover", async |node| {
+    in_a_pod("cover", async |node, pod| {
         let [outer, inner, victim] = ["outer", "inner", "victim"].map(|name| node.path(name));
         [&outer, &inner, &victim].into_iter().for_each(|path| std::fs::create_dir(path).unwrap());
         std::os::unix::fs::symlink("/", outer.join("root")).unwrap();
         std::os::unix::fs::symlink(&victim, inner.join("dev")).unwrap();
-        let pod = node.run_pod(&node.pod("cover")).await;
         let mounts = vec![host_mount("/a/b/c/d", &outer), host_mount("/a/b/c/d/root", &inner)];
         let covered = ContainerConfig { mounts, ..shell("covered", "true") };
-        node.fail_to_start(&pod, covered).await;
+        node.fail_to_start(pod, covered).await;
         assert_eq!(std::fs::read_dir(&victim).unwrap().count(), 0);
 
-        let id = node.run_container(&pod, shell("plain", "sleep 1000")).await;
+        let id = node.run_container(pod, shell("plain", "sleep 1000")).await;
         let (seen, _) = node.exec(&id, &["sh", "-c", "ls -a /; cat /proc/self/mountinfo"]).await;
         assert!(seen.contains("/dev/pts") && !seen.contains("covered"), "{seen}");
-        node.remove_pod(&pod).await;
     });
 }

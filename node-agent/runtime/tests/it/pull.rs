@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Duration;
 
 use kontiki_runtime::Error;
 use kontiki_runtime::image::progress::{Progress, Pulls};
@@ -16,7 +15,7 @@ use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpListener;
 use tokio::sync::Notify;
 
-use crate::support::{Node, TIMEOUT, on_a_node};
+use crate::support::{Node, on_a_node, until};
 
 /// Size of the image's only layer, an empty archive.
 const LAYER_BYTES: usize = 1024;
@@ -56,14 +55,6 @@ fn without_pods(name: &str, test: impl AsyncFnOnce(&mut Node)) {
         std::fs::create_dir(node.path("runtime/sandboxes")).unwrap();
         test(node).await;
     });
-}
-
-async fn until(what: &str, mut holds: impl AsyncFnMut() -> bool) {
-    let deadline = tokio::time::Instant::now() + TIMEOUT;
-    while !holds().await {
-        assert!(tokio::time::Instant::now() < deadline, "{what} never held");
-        tokio::time::sleep(Duration::from_millis(10)).await;
-    }
 }
 
 #[test]

@@ -17,16 +17,13 @@ fn set(node: &Node, pod: &str, alternatives: [(&str, &str, &str); 2]) {
 
 #[test]
 fn a_creation_that_fails_with_eagain_can_be_retried() {
-    on_a_node("again", async |node| {
-        let pod = node.run_pod(&node.pod("p")).await;
-        set(node, "p", ["pids", ""].map(|root| (root, "pids.max", "0")));
-        if let Ok(id) = node.try_create(&pod, shell("main", "true")).await {
+    in_a_pod("again", async |node, pod| {
+        set(node, "again", ["pids", ""].map(|root| (root, "pids.max", "0")));
+        if let Ok(id) = node.try_create(pod, shell("main", "true")).await {
             panic!("the container was created: {:?}", node.status(&id).await);
         }
-        set(node, "p", ["pids", ""].map(|root| (root, "pids.max", "max")));
-        let id = node.run_container(&pod, shell("main", "true")).await;
-        assert_eq!(node.wait_exited(&id).await.exit_code, 0);
-        node.remove_pod(&pod).await;
+        set(node, "again", ["pids", ""].map(|root| (root, "pids.max", "max")));
+        assert_eq!(node.run_to_exit(pod, shell("main", "true")).await.exit_code, 0);
     });
 }
 
@@ -49,11 +46,7 @@ fn the_cleanup_of_a_failed_sandbox_is_retried() {
         let is_pending = || fs::read_dir(node.path("runtime/sandboxes")).unwrap().count() > 1;
         assert!(is_pending());
         fs::remove_file(stray).unwrap();
-        let deadline = Instant::now() + TIMEOUT;
-        while is_pending() {
-            assert!(Instant::now() < deadline, "the sandbox remains");
-            tokio::time::sleep(Duration::from_millis(100)).await;
-        }
+        until("the sandbox is removed", async || !is_pending()).await;
         // This fails if the cleanup has removed the cgroup that both sandboxes share.
         set(node, "second", ["pids", ""].map(|root| (root, "pids.max", "max")));
         node.remove_pod(&replacement).await;
@@ -69,26 +62,23 @@ mod nightly {
 
     #[test]
     fn a_stalled_start_succeeds_late() {
-        on_a_node("frozen", async |node| {
-            let pod = node.run_pod(&node.pod("p")).await;
-            let container_id = node.create(&pod, shell("main", "sleep 1000")).await;
-            set(node, "p", [("freezer", "freezer.state", "FROZEN"), ("", "cgroup.freeze", "1")]);
+        in_a_pod("frozen", async |node, pod| {
+            let container_id = node.create(pod, shell("main", "sleep 1000")).await;
+            set(node, "frozen", [("freezer", "freezer.state", "FROZEN"), ("", "cgroup.freeze", "1")]);
             let mut runtime = node.runtime.clone();
             let thaw = async {
                 tokio::time::sleep(STALL).await;
-                set(node, "p", [("freezer", "freezer.state", "THAWED"), ("", "cgroup.freeze", "0")]);
+                set(node, "frozen", [("freezer", "freezer.state", "THAWED"), ("", "cgroup.freeze", "0")]);
             };
             tokio::join!(runtime.start_container(StartContainerRequest { container_id }), thaw).0.unwrap();
-            node.remove_pod(&pod).await;
         });
     }
 
     #[test]
     fn a_stalled_shim_completes_a_creation_and_drops_an_abandoned_exec() {
-        on_a_node("stalled", async |node| {
-            let pod = node.run_pod(&node.pod("p")).await;
-            let id = node.run_container(&pod, shell("main", "sleep 1000")).await;
-            let (shim, mut runtime) = (node.shim_pid(&pod).await.to_string(), node.runtime.clone());
+        in_a_pod("stalled", async |node, pod| {
+            let id = node.run_container(pod, shell("main", "sleep 1000")).await;
+            let (shim, mut runtime) = (node.shim_pid(pod).await.to_string(), node.runtime.clone());
             assert!(run("kill", &["-STOP", &shim]));
             let exec = async {
                 let request = ExecSyncRequest {
@@ -100,27 +90,24 @@ mod nightly {
                 assert!(run("kill", &["-CONT", &shim]));
                 outcome
             };
-            let (created, exec) = tokio::join!(node.try_create(&pod, shell("late", "true")), exec);
+            let (created, exec) = tokio::join!(node.try_create(pod, shell("late", "true")), exec);
             assert_eq!(exec.unwrap_err().code(), tonic::Code::DeadlineExceeded);
             node.start_container(&created.unwrap()).await;
             assert_eq!(node.exec(&id, &["test", "-e", "/late"]).await.1, 1);
-            node.remove_pod(&pod).await;
         });
     }
 
     #[test]
     fn a_restarted_runtime_keeps_the_containers_of_a_stalled_shim() {
-        on_a_node("adopt", async |node| {
-            let pod = node.run_pod(&node.pod("p")).await;
-            let id = node.run_container(&pod, shell("main", "sleep 1000")).await;
-            let shim = node.shim_pid(&pod).await.to_string();
+        in_a_pod("adopt", async |node, pod| {
+            let id = node.run_container(pod, shell("main", "sleep 1000")).await;
+            let shim = node.shim_pid(pod).await.to_string();
             assert!(run("kill", &["-STOP", &shim]));
             node.kill_and_restart().await;
             let state = node.status(&id).await.state();
             assert!(run("kill", &["-CONT", &shim]));
             assert_eq!(state, ContainerState::ContainerRunning);
             assert_eq!(node.exec(&id, &["true"]).await.1, 0);
-            node.remove_pod(&pod).await;
         });
     }
 

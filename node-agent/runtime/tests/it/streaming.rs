@@ -13,7 +13,7 @@ use tokio_tungstenite::WebSocketStream;
 use tokio_tungstenite::tungstenite::Message;
 use tokio_tungstenite::tungstenite::client::IntoClientRequest;
 
-use crate::support::{Node, TIMEOUT, on_a_node, shell, strings};
+use crate::support::{Node, TIMEOUT, in_a_pod, shell, strings};
 
 /// Splits a URL into its authority and path.
 fn parts(url: &str) -> (String, String) {
@@ -32,12 +32,15 @@ async fn websocket(url: &str, protocol: &str) -> WebSocketStream<TcpStream> {
     socket
 }
 
+async fn receive<S: futures::Stream + Unpin>(socket: &mut S) -> Option<S::Item> {
+    tokio::time::timeout(TIMEOUT, socket.next()).await.unwrap()
+}
+
 /// Reads messages until the final status. Returns stdout, stderr and the status.
 async fn collect(socket: &mut WebSocketStream<TcpStream>) -> (String, String, serde_json::Value) {
     let mut channels = [Vec::new(), Vec::new(), Vec::new(), Vec::new()];
     let mut socket = socket.filter(|message| std::future::ready(!matches!(message, Ok(Message::Pong(_)))));
-    while let Some(Ok(Message::Binary(message))) = tokio::time::timeout(TIMEOUT, socket.next()).await.unwrap()
-    {
+    while let Some(Ok(Message::Binary(message))) = receive(&mut socket).await {
         let (channel, bytes) = message.split_first().unwrap();
         channels[usize::from(*channel)].extend_from_slice(bytes);
     }
@@ -46,15 +49,18 @@ async fn collect(socket: &mut WebSocketStream<TcpStream>) -> (String, String, se
 }
 
 fn channel(number: u8, bytes: &[u8]) -> Message {
-    let mut message = vec![number];
-    message.extend_from_slice(bytes);
-    Message::Binary(message.into())
+    Message::Binary([&[number][..], bytes].concat().into())
 }
 
-async fn exec_url(node: &mut Node, id: &str, command: &[&str], tty: bool, stdin: bool) -> String {
+async fn attach_url(node: &mut Node, id: &str, stdin: bool) -> String {
+    let request = AttachRequest { container_id: id.into(), stdin, tty: false, stdout: true, stderr: true };
+    node.runtime.attach(request).await.unwrap().into_inner().url
+}
+
+async fn exec_url(node: &mut Node, id: &str, script: &str, tty: bool, stdin: bool) -> String {
     let request = ExecRequest {
         container_id: id.into(),
-        cmd: strings(command),
+        cmd: strings(&["sh", "-c", script]),
         tty,
         stdin,
         stdout: true,
@@ -65,11 +71,10 @@ async fn exec_url(node: &mut Node, id: &str, command: &[&str], tty: bool, stdin:
 
 #[test]
 fn exec_over_websocket_has_streams_and_an_exit_code() {
-    on_a_node("wsexec", async |node| {
-        let pod = node.run_pod(&node.pod("ws")).await;
-        let id = node.run_container(&pod, shell("main", "sleep 1000")).await;
+    in_a_pod("wsexec", async |node, pod| {
+        let id = node.run_container(pod, shell("main", "sleep 1000")).await;
 
-        let url = exec_url(node, &id, &["sh", "-c", "cat; echo to-stderr >&2; exit 9"], false, true).await;
+        let url = exec_url(node, &id, "cat; echo to-stderr >&2; exit 9", false, true).await;
         let mut socket = websocket(&url, "v5.channel.k8s.io").await;
         socket.send(channel(0, b"from stdin\n")).await.unwrap();
         socket.send(channel(255, &[0])).await.unwrap();
@@ -77,9 +82,7 @@ fn exec_over_websocket_has_streams_and_an_exit_code() {
         assert_eq!((stdout.as_str(), stderr.as_str()), ("from stdin\n", "to-stderr\n"));
         assert_eq!(outcome["details"]["causes"][0]["message"], "9");
 
-        let url =
-            exec_url(node, &id, &["sh", "-c", "read x; stty size; test -t 0 && echo terminal"], true, true)
-                .await;
+        let url = exec_url(node, &id, "read x; stty size; test -t 0 && echo terminal", true, true).await;
         let mut socket = websocket(&url, "v4.channel.k8s.io").await;
         socket.send(channel(4, br#"{"Width":120,"Height":33}"#)).await.unwrap();
         socket.send(channel(0, b"go\n")).await.unwrap();
@@ -88,28 +91,23 @@ fn exec_over_websocket_has_streams_and_an_exit_code() {
         assert_eq!(outcome["status"], "Success");
 
         // Older subprotocols report nothing on success, and plain text on failure.
-        let url = exec_url(node, &id, &["sh", "-c", "echo out"], false, false).await;
+        let url = exec_url(node, &id, "echo out", false, false).await;
         let mut socket = websocket(&url, "channel.k8s.io").await;
         let mut messages = Vec::new();
-        while let Some(Ok(Message::Binary(message))) =
-            tokio::time::timeout(TIMEOUT, socket.next()).await.unwrap()
-        {
+        while let Some(Ok(Message::Binary(message))) = receive(&mut socket).await {
             messages.push(message);
         }
         assert_eq!(messages.concat(), b"\x01\x01out\n");
-        let url = exec_url(node, &id, &["sh", "-c", "exit 3"], false, false).await;
+        let url = exec_url(node, &id, "exit 3", false, false).await;
         let mut socket = websocket(&url, "base64.channel.k8s.io").await;
         let mut messages = Vec::new();
-        while let Some(Ok(Message::Text(message))) =
-            tokio::time::timeout(TIMEOUT, socket.next()).await.unwrap()
-        {
+        while let Some(Ok(Message::Text(message))) = receive(&mut socket).await {
             messages.push(message.to_string());
         }
         assert_eq!((messages[0].as_str(), &messages[1][..1], messages.len()), ("1", "3", 2));
 
         // Large output is not truncated.
-        let url =
-            exec_url(node, &id, &["sh", "-c", "head -c 3000000 /dev/zero | tr '\\0' x"], false, false).await;
+        let url = exec_url(node, &id, "head -c 3000000 /dev/zero | tr '\\0' x", false, false).await;
         let (stdout, _, _) = collect(&mut websocket(&url, "v5.channel.k8s.io").await).await;
         assert_eq!(stdout.len(), 3_000_000);
 
@@ -120,35 +118,24 @@ fn exec_over_websocket_has_streams_and_an_exit_code() {
         );
         assert!(used.await.is_err());
 
-        let attach =
-            AttachRequest { container_id: id.clone(), stdin: false, tty: false, stdout: true, stderr: true };
-        let url = node.runtime.attach(attach).await.unwrap().into_inner().url;
+        let url = attach_url(node, &id, false).await;
         let mut attached = websocket(&url, "v5.channel.k8s.io").await;
         node.stop_container(&id, 0).await;
         let (_, _, outcome) = collect(&mut attached).await;
         assert_eq!(outcome["details"]["causes"][0]["message"], "137");
-        node.remove_pod(&pod).await;
     });
 }
 
 #[test]
 fn client_eof_closes_container_stdin_or_detaches() {
-    on_a_node("stdin", async |node| {
-        let pod = node.run_pod(&node.pod("stdin")).await;
+    in_a_pod("stdin", async |node, pod| {
         for (name, stdin_once, printed, state) in [
             ("once", true, "hi\nclosed\n", ContainerState::ContainerExited),
             ("open", false, "", ContainerState::ContainerRunning),
         ] {
             let config = ContainerConfig { stdin: true, stdin_once, ..shell(name, "cat && echo closed") };
-            let id = node.run_container(&pod, config).await;
-            let attach = AttachRequest {
-                container_id: id.clone(),
-                stdin: true,
-                tty: false,
-                stdout: true,
-                stderr: true,
-            };
-            let url = node.runtime.attach(attach).await.unwrap().into_inner().url;
+            let id = node.run_container(pod, config).await;
+            let url = attach_url(node, &id, true).await;
             let mut socket = websocket(&url, "v5.channel.k8s.io").await;
             socket.send(channel(0, b"hi\n")).await.unwrap();
             socket.send(channel(255, &[0])).await.unwrap();
@@ -161,7 +148,6 @@ fn client_eof_closes_container_stdin_or_detaches() {
             }
             assert_eq!(node.status(&id).await.state(), state);
         }
-        node.remove_pod(&pod).await;
     });
 }
 
@@ -169,14 +155,13 @@ fn client_eof_closes_container_stdin_or_detaches() {
 fn a_slow_client_that_sends_pings_receives_all_output() {
     const BYTES: usize = 32 << 20;
     let pause = |bytes: usize| tokio::time::sleep(Duration::from_nanos(30 * bytes as u64));
-    on_a_node("slow", async |node| {
-        let pod = node.run_pod(&node.pod("slow")).await;
+    in_a_pod("slow", async |node, pod| {
         let dump = "dd if=/dev/zero bs=1M count=32 2>/dev/null";
         let script = format!("read line; {dump}");
         let config = ContainerConfig { stdin: true, log_path: String::new(), ..shell("main", &script) };
-        let id = node.run_container(&pod, config).await;
+        let id = node.run_container(pod, config).await;
 
-        let url = exec_url(node, &id, &["sh", "-c", dump], false, false).await;
+        let url = exec_url(node, &id, dump, false, false).await;
         let mut client = upgrade(&url, "v4.channel.k8s.io").await;
         client.open(&[("streamtype", "error")]).await;
         let stdout = client.open(&[("streamtype", "stdout")]).await;
@@ -193,14 +178,13 @@ fn a_slow_client_that_sends_pings_receives_all_output() {
         }
         assert_eq!(received, BYTES);
 
-        let exec = exec_url(node, &id, &["sh", "-c", &script], false, true).await;
-        let attach = AttachRequest { container_id: id, stdin: true, tty: false, stdout: true, stderr: true };
-        for url in [exec, node.runtime.attach(attach).await.unwrap().into_inner().url] {
+        let exec = exec_url(node, &id, &script, false, true).await;
+        for url in [exec, attach_url(node, &id, true).await] {
             let mut socket = websocket(&url, "v5.channel.k8s.io").await;
             socket.send(channel(0, b"\n")).await.unwrap();
             let (mut received, mut heartbeats) = (0, 0);
             loop {
-                match tokio::time::timeout(TIMEOUT, socket.next()).await.unwrap().unwrap().unwrap() {
+                match receive(&mut socket).await.unwrap().unwrap() {
                     Message::Pong(payload) => heartbeats += usize::from(payload.is_empty()),
                     Message::Binary(message) if message[0] == 1 => {
                         received += message.len() - 1;
@@ -213,7 +197,6 @@ fn a_slow_client_that_sends_pings_receives_all_output() {
             assert_eq!(received, BYTES, "{url}");
             assert!(heartbeats >= 100, "{heartbeats}");
         }
-        node.remove_pod(&pod).await;
     });
 }
 
@@ -321,18 +304,17 @@ async fn upgrade(url: &str, protocol: &str) -> Spdy<TcpStream> {
 
 #[test]
 fn ports_are_forwarded_over_spdy_plain_and_tunnelled() {
-    on_a_node("fwd", async |node| {
-        let pod = node.run_pod(&node.pod("fwd")).await;
+    in_a_pod("fwd", async |node, pod| {
         let mut web = shell("web", "");
         web.command.clear();
-        node.run_container(&pod, web).await;
+        node.run_container(pod, web).await;
         node.wait_for_text(&node.path("logs/fwd/web/0.log"), "listening").await;
-        let request = PortForwardRequest { pod_sandbox_id: pod.clone(), port: vec![] };
+        let request = PortForwardRequest { pod_sandbox_id: pod.into(), port: vec![] };
 
         let url = node.runtime.port_forward(request.clone()).await.unwrap().into_inner().url;
         // Retry until the port accepts connections, because the server logs that it is listening just before
         // it binds the port.
-        let address = node.addresses(&pod).await;
+        let address = node.addresses(pod).await;
         while TcpStream::connect((address.as_str(), 8080)).await.is_err() {
             tokio::task::yield_now().await;
         }
@@ -343,9 +325,7 @@ fn ports_are_forwarded_over_spdy_plain_and_tunnelled() {
         let mut socket = websocket(&url, "v4.channel.k8s.io").await;
         socket.send(channel(0, b"GET /version HTTP/1.0\r\n\r\n")).await.unwrap();
         let mut data = Vec::new();
-        while let Some(Ok(Message::Binary(message))) =
-            tokio::time::timeout(TIMEOUT, socket.next()).await.unwrap()
-        {
+        while let Some(Ok(Message::Binary(message))) = receive(&mut socket).await {
             if message[0] == 0 {
                 data.extend_from_slice(&message[1..]);
             }
@@ -374,16 +354,14 @@ fn ports_are_forwarded_over_spdy_plain_and_tunnelled() {
         };
         let check = async move { Spdy::new(near).check_port_forward().await };
         tokio::join!(tunnel, check);
-        node.remove_pod(&pod).await;
     });
 }
 
 #[test]
 fn exec_over_spdy_serves_older_clients() {
-    on_a_node("spdy", async |node| {
-        let pod = node.run_pod(&node.pod("spdy")).await;
-        let id = node.run_container(&pod, shell("main", "sleep 1000")).await;
-        let url = exec_url(node, &id, &["sh", "-c", "cat; exit 4"], false, true).await;
+    in_a_pod("spdy", async |node, pod| {
+        let id = node.run_container(pod, shell("main", "sleep 1000")).await;
+        let url = exec_url(node, &id, "cat; exit 4", false, true).await;
         let mut client = upgrade(&url, "v4.channel.k8s.io").await;
         let error = client.open(&[("streamtype", "error")]).await;
         let stdin = client.open(&[("streamtype", "stdin")]).await;
@@ -401,6 +379,5 @@ fn exec_over_spdy_serves_older_clients() {
         assert_eq!(output, b"hello");
         let outcome: serde_json::Value = serde_json::from_slice(&outcome).unwrap();
         assert_eq!(outcome["details"]["causes"][0]["message"], "4");
-        node.remove_pod(&pod).await;
     });
 }

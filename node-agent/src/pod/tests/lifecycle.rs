@@ -269,7 +269,7 @@ async fn a_pod_deleted_before_starting_is_failed() {
     node.stop_agent().await;
     node.create(json!({"restartPolicy": "Never", "containers": [{"name": "web", "image": "web:1"}]})).await;
     let finalizer = json!({"metadata": {"finalizers": ["batch.kubernetes.io/job-tracking"]}});
-    node.client.namespaced::<Pod>("default").merge("p", &finalizer).await.unwrap();
+    node.merge(finalizer).await;
     node.client.namespaced::<Pod>("default").delete("p").await.unwrap();
     node.start_agent();
     node.wait_for_pod("failed", |pod| phase(pod) == "Failed").await;
@@ -392,8 +392,7 @@ async fn a_volume_is_set_up_only_once_a_container_mounts_it() {
 
     let mounts = json!([{"name": "host", "mountPath": "/host"}]);
     let debug = json!({"name": "debug", "image": "web:2", "volumeMounts": mounts});
-    let patch = json!({"spec": {"ephemeralContainers": [debug]}});
-    node.client.namespaced::<Pod>("default").merge("p", &patch).await.unwrap();
+    node.merge(json!({"spec": {"ephemeralContainers": [debug]}})).await;
     node.wait_until("the debugger starts", || node.count("start_container debug") == 1).await;
     assert!(host.exists());
 }
@@ -538,8 +537,7 @@ async fn a_new_image_restarts_its_container() {
     let node = Node::start().await;
     node.create(json!({"containers": [{"name": "web", "image": "web:1"}]})).await;
     node.wait_for_pod("ready", is_ready).await;
-    let patch = json!({"spec": {"containers": [{"name": "web", "image": "web:2"}]}});
-    node.client.namespaced::<Pod>("default").merge("p", &patch).await.unwrap();
+    node.merge(json!({"spec": {"containers": [{"name": "web", "image": "web:2"}]}})).await;
     node.wait_for_event("Killing", "Container web definition changed, will be restarted").await;
     node.wait_for_pod("restarted", |p| is_ready(p) && restarts(p, "web") == 1).await;
 }
@@ -551,7 +549,7 @@ async fn a_pod_stays_ready_for_a_moment_while_its_image_is_replaced() {
     node.wait_for_pod("ready", is_ready).await;
     let patch = json!({"spec": {"containers": [{"name": "web", "image": "nowhere:1"}]}});
     let started = tokio::time::Instant::now();
-    node.client.namespaced::<Pod>("default").merge("p", &patch).await.unwrap();
+    node.merge(patch).await;
     node.wait_for_pod("not ready", |p| !is_ready(p)).await;
     let took = started.elapsed();
     assert!(took >= limits::REPLACEMENT_UNREPORTED && took < 2 * limits::REPLACEMENT_UNREPORTED, "{took:?}");
@@ -616,8 +614,7 @@ async fn a_running_container_is_resized_if_the_node_has_capacity() {
     assert_eq!(row(&pod, "web").unwrap().allocated_resources.as_ref().unwrap()["memory"].0, "100Mi");
 
     let wants = async |cpu: &str| {
-        let patch = json!({"spec": sized(cpu, "200Mi", "NotRequired")});
-        node.client.namespaced::<Pod>("default").merge("p", &patch).await.unwrap();
+        node.merge(json!({"spec": sized(cpu, "200Mi", "NotRequired")})).await;
     };
     wants("1").await;
     node.wait_for_pod("has more", |p| size(p, "PodResizeInProgress") == ("1".into(), None)).await;
@@ -639,8 +636,7 @@ async fn a_resize_restarts_a_container_if_its_policy_requires() {
     let mut node = Node::start().await;
     node.create(sized("500m", "100Mi", "RestartContainer")).await;
     node.wait_for_pod("ready", is_ready).await;
-    let patch = json!({"spec": sized("500m", "200Mi", "RestartContainer")});
-    node.client.namespaced::<Pod>("default").merge("p", &patch).await.unwrap();
+    node.merge(json!({"spec": sized("500m", "200Mi", "RestartContainer")})).await;
     node.wait_for_event("Killing", "Container web resize requires restart").await;
     let pod = node.wait_for_pod("starts again", |p| is_ready(p) && restarts(p, "web") == 1).await;
     assert_eq!(row(&pod, "web").unwrap().resources.clone().unwrap().limits.unwrap()["memory"].0, "200Mi");

@@ -191,11 +191,14 @@ impl Node {
         tasks.wait().await;
     }
 
-    async fn create(&self, spec: Value) -> Pod {
-        let mut spec = spec;
+    async fn create(&self, mut spec: Value) -> Pod {
         spec["nodeName"] = json!("n1");
         let pod = json!({"metadata": {"name": "p", "namespace": "default", "uid": "uid-1"}, "spec": spec});
         self.client.create::<Pod>(&serde_json::from_value(pod).unwrap()).await.unwrap()
+    }
+
+    async fn merge(&self, patch: Value) {
+        self.client.namespaced::<Pod>("default").merge("p", &patch).await.unwrap();
     }
 
     /// Waits until the pod satisfies `check`. Panics with its actual state on timeout.

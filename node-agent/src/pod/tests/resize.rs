@@ -23,7 +23,7 @@ async fn sidecars_and_init_containers_are_resized_while_they_run() {
     };
     node.create(spec("100m")).await;
     node.wait_for_pod("they run", |pod| have(pod, "100m")).await;
-    node.client.namespaced::<Pod>("default").merge("p", &json!({"spec": spec("300m")})).await.unwrap();
+    node.merge(json!({"spec": spec("300m")})).await;
     node.wait_for_pod("they have more", |pod| have(pod, "300m")).await;
     for call in ["update_container side 30000 1048576", "update_container setup 30000 2097152"] {
         assert_eq!(node.count(call), 1, "{call}");
@@ -40,14 +40,7 @@ async fn a_pod_is_resized_as_a_whole_if_the_node_has_room() {
     .await;
     let has = |pod: &Pod| json!(pod.status)["resources"].clone();
     assert_eq!(has(&node.wait_for_pod("ready", is_ready).await), sized("500m", "1Mi"));
-    let client = node.client.clone();
-    let wants = async |cpu: &str| {
-        client
-            .namespaced::<Pod>("default")
-            .merge("p", &json!({"spec": {"resources": sized(cpu, "2Mi")}}))
-            .await
-            .unwrap();
-    };
+    let wants = async |cpu: &str| node.merge(json!({"spec": {"resources": sized(cpu, "2Mi")}})).await;
     wants("1").await;
     node.wait_for_pod("has more", |pod| has(pod) == sized("1", "2Mi")).await;
     assert_eq!(node.runtime.calls().last().unwrap(), "update_sandbox 100000 2097152");
@@ -78,7 +71,7 @@ async fn the_pod_grows_while_its_container_is_stopped_for_a_resize() {
         node.create(spec("1Mi")).await;
         node.wait_for_pod("ready", is_ready).await;
         let before = node.runtime.calls().len();
-        node.client.namespaced::<Pod>("default").merge("p", &json!({"spec": spec("2Mi")})).await.unwrap();
+        node.merge(json!({"spec": spec("2Mi")})).await;
         let pod = node.wait_for_pod("runs again", |pod| is_ready(pod) && restarts(pod, "web") == 1).await;
         assert_eq!(json!(pod.status)["allocatedResources"], json!({"cpu": "1", "memory": "2Mi"}));
         let calls = node.runtime.calls().split_off(before);

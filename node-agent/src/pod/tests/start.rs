@@ -121,8 +121,7 @@ async fn an_imported_image_ends_the_back_off() {
 async fn a_corrected_image_is_pulled_at_once() {
     let node = in_long_back_off().await;
     let begin = Instant::now();
-    let patch = json!({"spec": {"containers": [{"name": "web", "image": "web:1"}]}});
-    node.client.namespaced::<Pod>("default").merge("p", &patch).await.unwrap();
+    node.merge(json!({"spec": {"containers": [{"name": "web", "image": "web:1"}]}})).await;
     node.wait_for_pod("ready", is_ready).await;
     assert!(begin.elapsed() < limits::IMAGE_RECHECK, "{:?}", begin.elapsed());
 }

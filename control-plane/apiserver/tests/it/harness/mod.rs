@@ -23,6 +23,9 @@ use tonic::transport::Channel;
 /// The timeout for any wait in a test.
 pub const DEADLINE: Duration = Duration::from_secs(20);
 
+pub const ACCOUNTS: &str = "/api/v1/namespaces/default/serviceaccounts";
+const RBAC: &str = "rbac.authorization.k8s.io/v1";
+
 pub struct Cluster {
     pub authority: pki::Authority,
     pub address: SocketAddr,
@@ -96,8 +99,7 @@ impl Cluster {
     }
 
     pub fn channel_as(&self, user: &str, groups: &[&str]) -> Channel {
-        let groups = groups.iter().map(ToString::to_string).collect();
-        self.handle.local_channel(registry::Caller { user: user.into(), groups, ..Default::default() })
+        self.handle.local_channel(registry::Caller::new(user, groups))
     }
 
     /// Returns a gRPC client authenticated as the administrator.
@@ -236,13 +238,25 @@ impl Client {
 
     /// Grants cluster-wide RBAC rules to a user. They take effect asynchronously.
     pub async fn grant(&mut self, user: &str, rules: &Value) {
-        const RBAC: &str = "rbac.authorization.k8s.io/v1";
         let role =
             json!({"apiVersion": RBAC, "kind": "ClusterRole", "metadata": {"name": user}, "rules": rules});
         self.create(&format!("/apis/{RBAC}/clusterroles"), &role).await;
-        let binding = json!({"apiVersion": RBAC, "kind": "ClusterRoleBinding", "metadata": {"name": user},
-            "roleRef": {"kind": "ClusterRole", "name": user}, "subjects": [{"kind": "User", "name": user}]});
+        self.bind_cluster_role(user, json!({"kind": "User", "name": user})).await;
+    }
+
+    /// Binds a ClusterRole to a subject. The binding takes effect asynchronously.
+    pub async fn bind_cluster_role(&mut self, role: &str, subject: Value) {
+        let binding = json!({"apiVersion": RBAC, "kind": "ClusterRoleBinding", "metadata": {"name": subject["name"]},
+            "roleRef": {"kind": "ClusterRole", "name": role}, "subjects": [subject]});
         self.create(&format!("/apis/{RBAC}/clusterrolebindings"), &binding).await;
+    }
+
+    /// Creates a service account in the default namespace, and returns a token for it.
+    pub async fn create_service_account(&mut self, name: &str) -> String {
+        self.create(ACCOUNTS, &named("ServiceAccount", name)).await;
+        let request = json!({"apiVersion": "authentication.k8s.io/v1", "kind": "TokenRequest", "spec": {}});
+        let issued = self.create(&format!("{ACCOUNTS}/{name}/token"), &request).await;
+        issued["status"]["token"].as_str().unwrap().to_owned()
     }
 
     pub async fn put(&mut self, path: &str, body: &Value) -> BufferedResponse {

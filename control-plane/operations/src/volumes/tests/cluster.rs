@@ -60,6 +60,14 @@ impl Cluster {
         self.client.create(&*object).await.unwrap();
     }
 
+    pub(super) async fn merge<K: Object>(&self, name: &str, patch: Value) {
+        self.client.all::<K>().merge(name, &patch).await.unwrap();
+    }
+
+    pub(super) async fn merge_pod(&self, patch: Value) {
+        self.client.namespaced::<Pod>("ns").merge("p", &patch).await.unwrap();
+    }
+
     pub(super) async fn set_status<K: Object>(&self, name: &str, status: Value) {
         self.client.all::<K>().merge_status(name, &json!({"status": status})).await.unwrap();
     }
@@ -85,8 +93,7 @@ impl Cluster {
     }
 
     pub(super) async fn annotate(&self, volume: &str, annotations: Value) {
-        let patch = json!({"metadata": {"annotations": annotations}});
-        self.client.all::<PersistentVolume>().merge(volume, &patch).await.unwrap();
+        self.merge::<PersistentVolume>(volume, json!({"metadata": {"annotations": annotations}})).await;
     }
 
     /// Creates pod `p` on node `a`.

@@ -152,8 +152,7 @@ async fn the_repository_of_a_deleted_volume_counts_toward_its_namespace() {
     let catalog = cluster.world().catalogs["v"].clone();
     cluster.world().catalogs.insert("deleted".into(), catalog);
     cluster.world().snapshots.insert("x".into(), ("deleted".into(), String::new()));
-    let limit = json!({"spec": {"bytesPerNamespace": "10"}});
-    cluster.client.all::<BackupLocation>().merge(BackupLocation::NAME, &limit).await.unwrap();
+    cluster.merge::<BackupLocation>(BackupLocation::NAME, json!({"spec": {"bytesPerNamespace": "10"}})).await;
     assert_has(&cluster.run(json!({"type": "Backup"})).await, "namespace ns has no space left");
     cluster.world().catalogs.remove("deleted");
     cluster.back_up("v", "c").await;

@@ -1,7 +1,6 @@
 //! Backups and moves lose no write and cause no outage (invariant D7).
 
 use client::volume_tasks::{Action, EPOCH, HOLD, VolumeTask};
-use k8s_openapi::api::core::v1::Pod;
 use serde_json::{Value, json};
 
 use super::{
@@ -71,8 +70,7 @@ async fn a_large_move_ends_with_a_backup_only_if_its_delta_fails_and_survives_it
 async fn only_backups_are_limited_to_the_cores_of_a_slot() {
     let mut cluster = Cluster::new().await;
     cluster.back_up("v", "one").await;
-    let limit = json!({"spec": {"coresPerSlot": 3}});
-    cluster.client.all::<BackupLocation>().merge(BackupLocation::NAME, &limit).await.unwrap();
+    cluster.merge::<BackupLocation>(BackupLocation::NAME, json!({"spec": {"coresPerSlot": 3}})).await;
     cluster.back_up("v", "two").await;
     cluster.run(move_to_b()).await;
     let cores: Vec<_> = cluster.world().log.iter().map(|task| task.cores).collect();
@@ -88,13 +86,7 @@ async fn an_interrupted_move_returns_to_its_source_and_leaves_nothing_behind() {
             let (client, name) = (cluster.client.clone(), cluster.latest.clone());
             match cause {
                 "failure" => cluster.failing = step,
-                "cancel" => {
-                    _ = client
-                        .all::<VolumeOperation>()
-                        .merge(&name, &json!({"spec": {"cancel": true}}))
-                        .await
-                        .unwrap()
-                }
+                "cancel" => cluster.merge::<VolumeOperation>(&name, json!({"spec": {"cancel": true}})).await,
                 "deletion" => client.all::<VolumeOperation>().delete(&name).await.unwrap(),
                 _ => cluster.set_ready("b", false).await,
             }
@@ -145,12 +137,7 @@ async fn a_move_stops_for_a_new_pod_that_it_would_break() {
         cluster.until(is_download).await;
         cluster.add_pod(claims).await;
         if !is_managed {
-            cluster
-                .client
-                .namespaced::<Pod>("ns")
-                .merge("p", &json!({"metadata": {"ownerReferences": null}}))
-                .await
-                .unwrap();
+            cluster.merge_pod(json!({"metadata": {"ownerReferences": null}})).await;
         }
         assert_has(&cluster.finish().await, refusal);
         assert!(cluster.has_pod().await);
@@ -258,12 +245,7 @@ async fn a_hold_without_an_operation_is_released() {
 #[tokio::test(start_paused = true)]
 async fn a_move_waits_for_the_grace_period_unless_the_source_dies() {
     let mut cluster = moving().await;
-    cluster
-        .client
-        .namespaced::<Pod>("ns")
-        .merge("p", &json!({"spec": {"terminationGracePeriodSeconds": 3600}}))
-        .await
-        .unwrap();
+    cluster.merge_pod(json!({"spec": {"terminationGracePeriodSeconds": 3600}})).await;
     cluster.world().refuses_evictions = (true, true);
     cluster.settle().await;
     cluster.world().refuses_evictions = (false, false);

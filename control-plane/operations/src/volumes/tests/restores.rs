@@ -39,7 +39,7 @@ async fn the_out_of_service_taint_restores_the_newest_backup_if_the_claim_opted_
     // The clock was set back between the backups.
     cluster.world().catalogs.get_mut("v").unwrap().backups[1].time -= 1000;
     let taint = json!({"key": "node.kubernetes.io/out-of-service", "effect": "NoExecute"});
-    cluster.client.all::<Node>().merge("a", &json!({"spec": {"taints": [taint]}})).await.unwrap();
+    cluster.merge::<Node>("a", json!({"spec": {"taints": [taint]}})).await;
     cluster.set_ready("a", false).await;
     cluster.settle().await;
     assert_eq!(cluster.read("v").await, "new on a");
@@ -249,7 +249,7 @@ async fn a_restore_needs_space_for_the_data_but_not_for_holes() {
 #[tokio::test(start_paused = true)]
 async fn a_rollback_on_a_cordoned_node_says_how_to_restart_the_pods() {
     let mut cluster = backed_up().await;
-    cluster.client.all::<Node>().merge("a", &json!({"spec": {"unschedulable": true}})).await.unwrap();
+    cluster.merge::<Node>("a", json!({"spec": {"unschedulable": true}})).await;
     assert_has(&cluster.run(json!({"type": "Restore", "overwrite": true})).await, "lost; uncordon node a");
 }
 

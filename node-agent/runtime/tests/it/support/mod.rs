@@ -48,6 +48,23 @@ pub fn on_a_node<F: AsyncFnOnce(&mut Node)>(name: &str, test: F) {
     });
 }
 
+/// Runs a test with the ID of a pod called `name` on a new node, and then removes the pod.
+pub fn in_a_pod(name: &str, test: impl AsyncFnOnce(&mut Node, &str)) {
+    on_a_node(name, async move |node| {
+        let pod = node.run_pod(&node.pod(name)).await;
+        test(node, &pod).await;
+        node.remove_pod(&pod).await;
+    });
+}
+
+pub async fn until(what: &str, mut holds: impl AsyncFnMut() -> bool) {
+    let deadline = Instant::now() + TIMEOUT;
+    while !holds().await {
+        assert!(Instant::now() < deadline, "{what} never held");
+        tokio::time::sleep(Duration::from_millis(10)).await;
+    }
+}
+
 /// Moves this thread, and the processes that it starts, to a new network namespace. Returns false if the test
 /// must be skipped.
 pub fn isolate() -> bool {
@@ -201,6 +218,11 @@ impl Node {
         let id = self.create(pod, config).await;
         self.start_container(&id).await;
         id
+    }
+
+    pub async fn run_to_exit(&mut self, pod: &str, config: ContainerConfig) -> ContainerStatus {
+        let id = self.run_container(pod, config).await;
+        self.wait_exited(&id).await
     }
 
     /// Creates a container that fails to start, and returns the error message.
