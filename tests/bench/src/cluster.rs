@@ -4,17 +4,17 @@ use std::{
     net::SocketAddr,
     path::{Path, PathBuf},
     process::Stdio,
-    time::Instant,
 };
 
 use anyhow::Context;
-use harness::{Credentials, process::stdout};
+use harness::{Credentials, process::stdout, retry};
 use serde_json::Value;
 use tokio::process::Child;
 
 use crate::{
     limits::{CLUSTER_MAX, READY_POLL},
     process,
+    watch::Watch,
     wire::{Connection, Target, Tls},
 };
 
@@ -74,21 +74,23 @@ impl Cluster {
         finish(self.spawn_up(more)?).await
     }
 
-    /// Builds the container image for benchmark pods.
-    pub fn build_hello(&self) -> anyhow::Result<PathBuf> {
-        harness::build_hello(self.local.binary(), self.local.dir(), 1)
+    /// Starts one server, and one node that has the image [`HELLO`].
+    pub async fn up_with_hello(&self) -> anyhow::Result<()> {
+        let image = harness::build_hello(self.local.binary(), self.local.dir(), 1)?.display().to_string();
+        self.up(&["--servers", "1", "--agents", "1", "--isolated", "--image", &image]).await
+    }
+
+    /// Connects to the first server, and waits until the `default` service account exists.
+    pub async fn connect(&self) -> anyhow::Result<Connection> {
+        let connection = Connection::open(&self.first_server().await?).await?;
+        let mut watch = Watch::open(&connection, "/api/v1/namespaces/default/serviceaccounts").await?;
+        watch.find(|change| (change.name() == "default").then_some(())).await?;
+        Ok(connection)
     }
 
     /// Waits until the cluster's credentials exist, and returns the first server's endpoint.
     pub async fn first_server(&self) -> anyhow::Result<Target> {
-        let deadline = Instant::now() + CLUSTER_MAX;
-        loop {
-            match self.api() {
-                Ok(target) => return Ok(target),
-                Err(error) if Instant::now() > deadline => return Err(error),
-                Err(_) => tokio::time::sleep(READY_POLL).await,
-            }
-        }
+        retry(CLUSTER_MAX, READY_POLL, async || self.api()).await
     }
 
     /// Runs `kontiki status`.
@@ -117,9 +119,13 @@ impl Cluster {
 
     /// Returns the API endpoint from the admin kubeconfig.
     fn api(&self) -> anyhow::Result<Target> {
-        let Credentials { server, ca, certificate, key } = self.local.credentials()?;
-        Ok(Target { address: address(&server)?, tls: Some(Tls::new(&ca, &certificate, &key)?) })
+        target(self.local.credentials()?)
     }
+}
+
+/// Returns the API endpoint of a kubeconfig.
+pub fn target(Credentials { server, ca, certificate, key }: Credentials) -> anyhow::Result<Target> {
+    Ok(Target { address: address(&server)?, tls: Some(Tls::new(&ca, &certificate, &key)?) })
 }
 
 /// The container image of benchmark pods.
@@ -129,13 +135,6 @@ pub const HELLO: &str = "docker.io/library/kontiki-hello:1";
 pub async fn finish(child: Child) -> anyhow::Result<()> {
     let output = tokio::time::timeout(CLUSTER_MAX, child.wait_with_output()).await;
     stdout("kontiki up", &output.context("kontiki up timed out")??).map(drop)
-}
-
-/// Waits until the `default` service account exists in the default namespace.
-pub async fn wait_for_default_account(connection: &Connection) -> anyhow::Result<()> {
-    let accounts = "/api/v1/namespaces/default/serviceaccounts";
-    let mut watch = crate::watch::Watch::open(connection, accounts).await?;
-    watch.find(|change| (change.name() == "default").then_some(())).await
 }
 
 fn server(status: &Value, plan: &Value, tls: &Tls, store: &Tls) -> anyhow::Result<Server> {

@@ -11,20 +11,20 @@ use std::{
 };
 
 use anyhow::Context;
-use base64::{Engine as _, engine::general_purpose::STANDARD};
 use bytes::Bytes;
 use clap::Args;
+use harness::Credentials;
 use http::Method;
-use serde_json::{Value, json};
+use serde_json::json;
 use tokio::io::{AsyncBufReadExt as _, BufReader};
 
 use crate::{
+    cluster,
     figures::{Figures, Goal, Row},
     limits::{CLUSTER_MAX, SETTLE},
     machine, process,
-    servers::{Program, Server},
-    store::members,
-    wire::{Connection, Target, Tls},
+    servers::{PeerOptions, Program, Server},
+    wire::Connection,
 };
 
 /// Compare the startup time and memory of a test cluster with kube-apiserver and etcd
@@ -33,19 +33,12 @@ pub struct Options {
     /// Number of starts of each implementation, alternating [default: 5; 1 with --quick]
     #[arg(long)]
     rounds: Option<usize>,
-    /// Path of the API server to compare with [default: kube-apiserver on PATH]
-    #[arg(long, env = "KUBE_APISERVER")]
-    peer: Option<PathBuf>,
-    /// Path of the peer's etcd binary [default: etcd on PATH]
-    #[arg(long, env = "ETCD")]
-    peer_store: Option<PathBuf>,
+    #[command(flatten)]
+    peer: PeerOptions,
     /// Path of the `fixture` binary from tests/embedder, to also measure kontiki::testing built without
     /// RocksDB and the node agent
     #[arg(long, value_name = "BINARY")]
     in_process: Option<PathBuf>,
-    /// Measure only Kontiki
-    #[arg(long)]
-    no_peer: bool,
     /// Run a short smoke test; the results are not meaningful
     #[arg(long)]
     quick: bool,
@@ -70,17 +63,7 @@ const ROWS: [Row<Figure>; 4] = [
 pub async fn run(options: Options) -> anyhow::Result<()> {
     let kontiki = harness::kontiki()?;
     machine::print_environment("fixture", &kontiki, false)?;
-    let path = options.peer.or_else(|| harness::program("kube-apiserver"));
-    let peer = match path.zip(options.peer_store.or_else(|| harness::program("etcd"))) {
-        Some((path, etcd)) if !options.no_peer => {
-            println!("peer: {} ({})", machine::first_line(&path, "--version")?, path.display());
-            Some(Program::Upstream { path, etcd: members::Program::etcd(etcd)?, with_plugins: false })
-        }
-        _ => {
-            println!("peer: absent (requires kube-apiserver and etcd on PATH), so there are no ratios\n");
-            None
-        }
-    };
+    let peer = options.peer.locate()?;
     let mut subjects: Vec<(&str, &Path, &[&str])> =
         vec![("kontiki up --ephemeral", kontiki.as_path(), ["up", "--ephemeral"].as_slice())];
     if let Some(fixture) = &options.in_process {
@@ -108,10 +91,9 @@ async fn ours(program: &Path, arguments: &[&str], figures: &mut Figures<Figure>)
     let mut child = command.kill_on_drop(true).spawn()?;
     let mut lines = BufReader::new(child.stdout.take().context("its output is piped")?).lines();
     let kubeconfig = tokio::time::timeout(CLUSTER_MAX, lines.next_line()).await??;
-    let connection = Connection::open(&target_of(
-        &kubeconfig.context("the process exited without printing a kubeconfig")?,
-    )?)
-    .await?;
+    let kubeconfig = kubeconfig.context("the process exited without printing a kubeconfig")?;
+    let credentials = Credentials::from_kubeconfig(&serde_json::from_str(&kubeconfig)?)?;
+    let connection = Connection::open(&cluster::target(credentials)?).await?;
     create_and_read(&connection).await?;
     note(figures, 0, begin.elapsed(), &[child.id().context("the process has exited")?]).await?;
     Ok(child.kill().await?)
@@ -123,19 +105,6 @@ async fn theirs(peer: &Program, figures: &mut Figures<Figure>) -> anyhow::Result
     create_and_read(&Connection::open(&server.target).await?).await?;
     note(figures, 1, server.start + begin.elapsed(), &server.pids()).await?;
     Ok(())
-}
-
-fn target_of(kubeconfig: &str) -> anyhow::Result<Target> {
-    let kubeconfig: Value = serde_json::from_str(kubeconfig)?;
-    let (cluster, user) = (&kubeconfig["clusters"][0]["cluster"], &kubeconfig["users"][0]["user"]);
-    let pem = |value: &Value| STANDARD.decode(value.as_str().unwrap_or_default());
-    let tls = Tls::new(
-        &pem(&cluster["certificate-authority-data"])?,
-        &pem(&user["client-certificate-data"])?,
-        &pem(&user["client-key-data"])?,
-    )?;
-    let address = cluster["server"].as_str().unwrap_or_default().trim_start_matches("https://").parse()?;
-    Ok(Target { address, tls: Some(tls) })
 }
 
 async fn create_and_read(connection: &Connection) -> anyhow::Result<()> {

@@ -9,7 +9,7 @@ use http::Method;
 use serde_json::json;
 
 use crate::{
-    cluster::{self, Cluster, HELLO},
+    cluster::{Cluster, HELLO},
     figures::{Figures, Goal, Row},
     machine, process,
     watch::Watch,
@@ -46,9 +46,8 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
         return Ok(());
     }
     let cluster = Cluster::new(&kontiki, false)?;
-    let image = cluster.build_hello()?.display().to_string();
-    cluster.up(&["--servers", "1", "--agents", "1", "--isolated", "--image", &image]).await?;
-    start_pods(&Connection::open(&cluster.first_server().await?).await?).await?;
+    cluster.up_with_hello().await?;
+    start_pods(&cluster.connect().await?).await?;
     let status = cluster.status().await?;
     let pid = status.servers.iter().find_map(|server| server.pid).context("the server is not running")?;
     let (settle_s, seconds) = if options.quick { (1, 2) } else { (SETTLE_S, 300) };
@@ -66,7 +65,6 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
 }
 
 async fn start_pods(connection: &Connection) -> anyhow::Result<()> {
-    cluster::wait_for_default_account(connection).await?;
     let mut watch = Watch::open(connection, PODS).await?;
     for name in ["idle-1", "idle-2", "idle-3"] {
         let container = json!({"name": "hello", "image": HELLO, "imagePullPolicy": "IfNotPresent"});

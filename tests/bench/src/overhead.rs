@@ -18,7 +18,7 @@ use http::Method;
 use serde_json::json;
 
 use crate::{
-    cluster::{self, Cluster},
+    cluster::Cluster,
     figures::{Figures, Goal, Row},
     load::{self, Load, Until},
     machine, process,
@@ -160,8 +160,7 @@ impl Subject {
         let agents = if harness::is_root() { "1" } else { "0" };
         let flags = ["--servers", "1", "--agents", agents, "--isolated", "--history-window", WINDOW];
         cluster.up(&[&flags[..], more].concat()).await?;
-        let connection = Connection::open(&cluster.first_server().await?).await?;
-        cluster::wait_for_default_account(&connection).await?;
+        let connection = cluster.connect().await?;
         let status = cluster.status().await?;
         let servers = status.servers.iter().filter_map(|server| server.pid);
         let pids = servers.chain(status.agents.iter().map(|(_, pid)| *pid)).collect();

@@ -9,7 +9,7 @@ use http::Method;
 use serde_json::json;
 
 use crate::{
-    cluster::{self, Cluster, HELLO},
+    cluster::{Cluster, HELLO},
     machine,
     samples::{self, Samples},
     watch::{Change, Watch},
@@ -47,10 +47,8 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
         return Ok(());
     }
     let cluster = Cluster::new(&kontiki, false)?;
-    let image = cluster.build_hello()?.display().to_string();
-    cluster.up(&["--servers", "1", "--agents", "1", "--isolated", "--image", &image]).await?;
-    let connection = Connection::open(&cluster.first_server().await?).await?;
-    cluster::wait_for_default_account(&connection).await?;
+    cluster.up_with_hello().await?;
+    let connection = cluster.connect().await?;
     let mut watch = Watch::open(&connection, PODS).await?;
     // The first pod warms the caches and is not counted.
     live(&connection, &mut watch, "bench-warm", &mut Latencies::default()).await?;

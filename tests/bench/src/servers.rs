@@ -15,6 +15,7 @@ use serde_json::json;
 
 use crate::{
     limits::{CLUSTER_MAX, READY_POLL, REQUEST_TIMEOUT},
+    machine,
     process::{self, Memory},
     store::members::{self, Members},
     wire::{Connection, Target, Tls},
@@ -27,6 +28,34 @@ pub(crate) enum Program {
     /// kube-apiserver on etcd. `with_plugins` adds kube-controller-manager and kube-scheduler from the same
     /// directory.
     Upstream { path: PathBuf, etcd: members::Program, with_plugins: bool },
+}
+
+// The options that select kube-apiserver and etcd for a comparison.
+#[derive(clap::Args)]
+pub(crate) struct PeerOptions {
+    /// Path of the API server to compare with [default: kube-apiserver on PATH]
+    #[arg(long, env = "KUBE_APISERVER")]
+    peer: Option<PathBuf>,
+    /// Path of the peer's etcd binary [default: etcd on PATH]
+    #[arg(long, env = "ETCD")]
+    peer_store: Option<PathBuf>,
+    /// Measure only Kontiki
+    #[arg(long)]
+    no_peer: bool,
+}
+
+impl PeerOptions {
+    /// Locates the binaries and prints their versions.
+    pub(crate) fn locate(self) -> anyhow::Result<Option<Program>> {
+        let path = self.peer.or_else(|| harness::program("kube-apiserver"));
+        let etcd = self.peer_store.or_else(|| harness::program("etcd"));
+        let Some((path, etcd)) = path.zip(etcd).filter(|_| !self.no_peer) else {
+            println!("peer: absent (requires kube-apiserver and etcd on PATH), so there are no ratios\n");
+            return Ok(None);
+        };
+        println!("peer: {} ({})", machine::first_line(&path, "--version")?, path.display());
+        Ok(Some(Program::Upstream { path, etcd: members::Program::etcd(etcd)?, with_plugins: false }))
+    }
 }
 
 /// The control plane's processes, which are killed on drop.

@@ -8,6 +8,7 @@ use std::{
 use anyhow::Context;
 use bytes::Bytes;
 use clap::Args;
+use harness::retry;
 use http::Method;
 use serde_json::Value;
 
@@ -51,10 +52,7 @@ struct Figures {
 pub async fn run(options: Options) -> anyhow::Result<()> {
     let kontiki = harness::kontiki()?;
     machine::print_environment("start", &kontiki, false)?;
-    let agents = match harness::is_root() {
-        true => "1",
-        false => "0",
-    };
+    let agents = if harness::is_root() { "1" } else { "0" };
     if agents == "0" {
         println!("not root: no node is started, so there is no Node Ready\n");
     }
@@ -106,21 +104,12 @@ async fn start(kontiki: &Path, agents: &str, figures: &mut Figures) -> anyhow::R
 
 /// Polls `/readyz` until it succeeds.
 async fn ready(server: &Target) -> anyhow::Result<Connection> {
-    let deadline = Instant::now() + CLUSTER_MAX;
-    loop {
-        let attempt = async {
-            let connection = Connection::open(server).await?;
-            connection.json(Method::GET, "/readyz", Bytes::new()).await?;
-            anyhow::Ok(connection)
-        };
-        match attempt.await {
-            Ok(connection) => return Ok(connection),
-            Err(error) if Instant::now() > deadline => {
-                return Err(error.context("timed out waiting for the server to become ready"));
-            }
-            Err(_) => tokio::time::sleep(READY_POLL).await,
-        }
-    }
+    let attempt = async || {
+        let connection = Connection::open(server).await?;
+        connection.json(Method::GET, "/readyz", Bytes::new()).await?;
+        anyhow::Ok(connection)
+    };
+    retry(CLUSTER_MAX, READY_POLL, attempt).await.context("timed out waiting for the server to become ready")
 }
 
 fn is_ready(node: &Value) -> bool {

@@ -6,7 +6,7 @@ use anyhow::{Context as _, Result, ensure};
 use harness::{
     WAIT_TIMEOUT, isolate,
     process::{Process, binary, free_ports, output, run, signal},
-    require, wait_for,
+    require, wait_for, wait_until,
 };
 use kontiki::{CancellationToken, ControlPlane, Peer, Replicas};
 use operations::join::tokens::Role;
@@ -262,7 +262,7 @@ impl Service {
     fn restart(&mut self, name: &str, release: u8) -> Result<()> {
         let mut process = self.running.remove(name).context("not running")?;
         signal(process.id(), Signal::TERM)?;
-        wait_for("a graceful stop", || process.has_exited()?.then_some(()).context("still running"))?;
+        wait_until("a graceful stop", || process.has_exited())?;
         self.start(name, release)
     }
 
@@ -294,9 +294,7 @@ impl Service {
     }
 
     fn wait_for_log(&self, name: &str, text: &str) -> Result<()> {
-        wait_for(text, || {
-            fs::read_to_string(self.log(name))?.contains(text).then_some(()).context("not logged")
-        })
+        wait_until(text, || Ok(fs::read_to_string(self.log(name))?.contains(text)))
     }
 
     fn get(&self, replica: &str, path: &str) -> Result<Value> {

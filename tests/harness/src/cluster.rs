@@ -37,6 +37,21 @@ pub struct Credentials {
     pub key: Vec<u8>,
 }
 
+impl Credentials {
+    /// Reads the first cluster and user of a kubeconfig.
+    pub fn from_kubeconfig(config: &Value) -> anyhow::Result<Self> {
+        let (user, cluster) = (&config["users"][0]["user"], &config["clusters"][0]["cluster"]);
+        let pem =
+            |value: &Value| anyhow::Ok(BASE64_STANDARD.decode(value.as_str().context("a key is missing")?)?);
+        Ok(Self {
+            server: cluster["server"].as_str().context("the server is missing")?.to_owned(),
+            ca: pem(&cluster["certificate-authority-data"])?,
+            certificate: pem(&user["client-certificate-data"])?,
+            key: pem(&user["client-key-data"])?,
+        })
+    }
+}
+
 impl Cluster {
     /// [Isolates](isolate) the test and starts a cluster whose nodes have both versions of the
     /// `kontiki-hello` container image preloaded.
@@ -119,16 +134,7 @@ impl Cluster {
 
     /// Reads the administrator's kubeconfig.
     pub fn credentials(&self) -> anyhow::Result<Credentials> {
-        let config: Value = self.read("kubeconfig")?;
-        let (user, cluster) = (&config["users"][0]["user"], &config["clusters"][0]["cluster"]);
-        let pem =
-            |value: &Value| anyhow::Ok(BASE64_STANDARD.decode(value.as_str().context("a key is missing")?)?);
-        Ok(Credentials {
-            server: cluster["server"].as_str().context("the server is missing")?.to_owned(),
-            ca: pem(&cluster["certificate-authority-data"])?,
-            certificate: pem(&user["client-certificate-data"])?,
-            key: pem(&user["client-key-data"])?,
-        })
+        Credentials::from_kubeconfig(&self.read("kubeconfig")?)
     }
 
     fn read<T: DeserializeOwned>(&self, name: &str) -> anyhow::Result<T> {

@@ -27,5 +27,5 @@ pub use self::{
     needs::{Need, is_root, missing, peer},
     network::{Bridge, isolate},
     process::kontiki,
-    steps::{Shared, WAIT_TIMEOUT, share, wait_for},
+    steps::{Shared, WAIT_TIMEOUT, retry, share, wait_for, wait_for_value, wait_until},
 };

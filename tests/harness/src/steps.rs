@@ -1,8 +1,9 @@
 //! Test helpers for waiting on a condition and sharing a cluster.
 
+use std::fmt::Debug;
 use std::time::{Duration, Instant};
 
-use anyhow::ensure;
+use anyhow::{Context as _, ensure};
 
 /// Timeout for any awaited condition in a test.
 pub const WAIT_TIMEOUT: Duration = Duration::from_secs(120);
@@ -40,5 +41,38 @@ pub fn wait_for<T>(what: &str, mut check: impl FnMut() -> anyhow::Result<T>) -> 
             Err(_) => std::thread::sleep(pause),
         }
         pause = POLL_MAX.min(pause * 2);
+    }
+}
+
+/// Polls `condition` until it returns true.
+pub fn wait_until(what: &str, mut condition: impl FnMut() -> anyhow::Result<bool>) -> anyhow::Result<()> {
+    wait_for(what, || condition()?.then_some(()).context("the condition is false"))
+}
+
+/// Polls `read` until it returns `expected`. On timeout, reports the last value.
+pub fn wait_for_value<T: PartialEq<E> + Debug, E: Debug>(
+    what: &str,
+    expected: E,
+    mut read: impl FnMut() -> anyhow::Result<T>,
+) -> anyhow::Result<()> {
+    wait_for(what, || {
+        let found = read()?;
+        ensure!(found == expected, "found {found:?}, expected {expected:?}");
+        Ok(())
+    })
+}
+
+/// Repeats `attempt` with a fixed `pause` until it succeeds. After `timeout`, returns its last error.
+pub async fn retry<T, E>(
+    timeout: Duration,
+    pause: Duration,
+    attempt: impl AsyncFn() -> Result<T, E>,
+) -> Result<T, E> {
+    let deadline = Instant::now() + timeout;
+    loop {
+        match attempt().await {
+            Err(_) if Instant::now() < deadline => tokio::time::sleep(pause).await,
+            outcome => return outcome,
+        }
     }
 }

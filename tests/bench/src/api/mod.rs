@@ -10,10 +10,7 @@
 mod figures;
 mod work;
 
-use std::{
-    path::PathBuf,
-    time::{Duration, Instant},
-};
+use std::time::{Duration, Instant};
 
 use anyhow::Context;
 use clap::Args;
@@ -26,8 +23,7 @@ use crate::{
     limits::SETTLE,
     load::Load,
     machine, process,
-    servers::{Program, Server},
-    store::members,
+    servers::{PeerOptions, Program, Server},
 };
 
 /// Benchmark the API server against kube-apiserver with etcd
@@ -45,15 +41,8 @@ pub struct Options {
     /// Targets to measure, as in `write-cpu,pod-memory` [default: all]
     #[arg(long, value_delimiter = ',')]
     only: Vec<String>,
-    /// Path of the API server to compare with [default: kube-apiserver on PATH]
-    #[arg(long, env = "KUBE_APISERVER")]
-    peer: Option<PathBuf>,
-    /// Path of the peer's etcd binary [default: etcd on PATH]
-    #[arg(long, env = "ETCD")]
-    peer_store: Option<PathBuf>,
-    /// Measure only Kontiki
-    #[arg(long)]
-    no_peer: bool,
+    #[command(flatten)]
+    peer: PeerOptions,
     /// Do not pin the servers and the load generator to separate cores
     #[arg(long)]
     no_pin: bool,
@@ -90,18 +79,7 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
     let pinned = !options.no_pin && process::can_pin();
     machine::print_environment("api", &kontiki, pinned)?;
     let mut programs = vec![Program::Kontiki { path: kontiki.clone(), with_plugins: false }];
-    let peer = options.peer.or_else(|| harness::program("kube-apiserver"));
-    match peer.zip(options.peer_store.or_else(|| harness::program("etcd"))).filter(|_| !options.no_peer) {
-        Some((path, etcd)) => {
-            println!("peer: {} ({})", machine::first_line(&path, "--version")?, path.display());
-            programs.push(Program::Upstream {
-                path,
-                etcd: members::Program::etcd(etcd)?,
-                with_plugins: false,
-            });
-        }
-        None => println!("peer: absent (requires kube-apiserver and etcd on PATH), so there are no ratios\n"),
-    }
+    programs.extend(options.peer.locate()?);
     if pinned {
         process::pin_generator()?;
     }

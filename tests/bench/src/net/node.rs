@@ -16,7 +16,7 @@ use serde_json::{Value, json};
 use tokio::process::{Child, Command};
 
 use crate::{
-    cluster::{self, Cluster},
+    cluster::Cluster,
     limits::{CLUSTER_MAX, READY_POLL},
     process,
     wire::Connection,
@@ -47,8 +47,7 @@ impl Node {
     pub async fn start(kontiki: &Path, pinned: bool) -> anyhow::Result<Self> {
         let cluster = Cluster::new(kontiki, pinned)?;
         cluster.up(&UP).await?;
-        let api = Connection::open(&cluster.first_server().await?).await?;
-        cluster::wait_for_default_account(&api).await?;
+        let api = cluster.connect().await?;
         let plan: Value = serde_json::from_slice(&std::fs::read(cluster.data_dir().join("cluster.json"))?)?;
         let text = |pointer: &str| {
             plan.pointer(pointer)

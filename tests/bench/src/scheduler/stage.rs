@@ -106,14 +106,6 @@ impl Stage {
         self.send(Method::PUT, nodes, path).await
     }
 
-    pub(super) async fn create_namespaces(&self, names: &[&str]) -> anyhow::Result<()> {
-        self.create(
-            "/api/v1/namespaces",
-            names.iter().map(|name| json!({"metadata": {"name": name}})).collect(),
-        )
-        .await
-    }
-
     pub(super) async fn list(&self, path: &str) -> anyhow::Result<Vec<Value>> {
         let mut list: Value =
             serde_json::from_slice(&self.connection.json(Method::GET, path, Bytes::new()).await?)?;

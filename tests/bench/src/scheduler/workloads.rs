@@ -60,7 +60,8 @@ pub(super) const WORKLOADS: [Workload; 11] = [
 impl Workload {
     /// Creates everything except the measured pods.
     pub(super) async fn set_up(&self, stage: &Stage, nodes: usize) -> anyhow::Result<()> {
-        stage.create_namespaces(&[EXISTING, MEASURED]).await?;
+        let namespaces = [EXISTING, MEASURED].map(|name| json!({"metadata": {"name": name}}));
+        stage.create("/api/v1/namespaces", namespaces.into()).await?;
         stage.create_nodes((0..nodes).map(node).collect()).await?;
         let existing = |at: usize| {
             let mut pod = match self.shape {

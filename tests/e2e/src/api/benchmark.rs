@@ -54,7 +54,9 @@ const CHECKS: [Check; 33] = [
     ("1.2.16-1.2.19", "requests are audited, and logs are retained for a month", audit),
     ("1.2.21", "tokens of deleted service accounts are rejected", lookup),
     ("1.2.22, 1.3.4", "tokens are signed with a key of their own", signing),
-    ("1.2.23, 1.2.26, 2.1, 2.2", "the store requires a client certificate", store_port),
+    ("1.2.23, 1.2.26, 2.1, 2.2", "the store requires a client certificate", |view| {
+        requires_certificate(view, view.listeners.store)
+    }),
     ("1.2.24, 1.2.25, 1.2.29", "the API requires TLS 1.2 or later", |view| {
         refuses_old_tls(view.server.address)
     }),
@@ -62,7 +64,7 @@ const CHECKS: [Check; 33] = [
     ("1.2.30", "tokens expire within a day", lifetime),
     ("1.3.5", "the cluster CA is published to pods", root_ca),
     ("1.3.7, 1.4.2", "controllers and scheduler have no ports of their own", ports),
-    ("2.4, 2.5", "store members use mutual TLS", peer_port),
+    ("2.4, 2.5", "store members use mutual TLS", |view| requires_certificate(view, view.listeners.peer)),
     ("2.7", "the store has a separate CA", store_authority),
     ("3.2.1, 3.2.2", "reading a Secret is recorded, and its content is not", audit_policy),
     ("4.1.5-4.1.8", "node credentials are owner-only", node_files),
@@ -261,14 +263,17 @@ fn token(view: &View<'_>, account: &str) -> anyhow::Result<String> {
         .with_context(|| format!("no token: {response:?}"))
 }
 
+fn bearer<'a>(view: &'a View<'_>, account: &str) -> anyhow::Result<User<'a>> {
+    Ok(view.server.anonymous_user().with("authorization", &format!("Bearer {}", token(view, account)?)))
+}
+
 fn lookup(view: &View<'_>) -> CheckResult {
     view.cluster.kubectl(&["create", "serviceaccount", "leaving"])?;
-    let bearer = format!("Bearer {}", token(view, "leaving")?);
-    let execute = || view.server.anonymous_user().with("authorization", &bearer).get("/api");
-    let before = execute()?.code;
+    let leaving = bearer(view, "leaving")?;
+    let before = leaving.get("/api")?.code;
     view.cluster.kubectl(&["delete", "serviceaccount", "leaving"])?;
     wait_for("the token is refused", || {
-        let after = execute()?.code;
+        let after = leaving.get("/api")?.code;
         ensure!(before == 200 && after == 401, "{before}, then {after}");
         Ok("200, and 401 after it went".into())
     })
@@ -284,30 +289,18 @@ fn signing(view: &View<'_>) -> CheckResult {
     Ok(format!("{known} public key"))
 }
 
-/// Whether a store port responds to a client without a certificate. In TLS 1.3, the rejection arrives only
+/// Checks that a store port ignores a client without a certificate. In TLS 1.3, the rejection arrives only
 /// after the client has completed the handshake.
-fn serves_anonymous_clients(view: &View<'_>, address: SocketAddr) -> anyhow::Result<bool> {
+fn requires_certificate(view: &View<'_>, address: SocketAddr) -> CheckResult {
     let authority = std::fs::read_to_string(view.data("pki/store-ca.crt"))?;
     view.server.block_on(async {
         let mut stream = connect(address, &authority, None).await?;
         stream.write_all(b"GET /version HTTP/1.1\r\nhost: x\r\n\r\n").await?;
         let mut first = [0; 1];
         let received = tokio::time::timeout(Duration::from_secs(10), stream.read(&mut first)).await?;
-        Ok(received.is_ok_and(|length| length > 0))
+        ensure!(matches!(received, Ok(0) | Err(_)), "the port responds without a certificate");
+        Ok("no response without a certificate".into())
     })
-}
-
-fn store_port(view: &View<'_>) -> CheckResult {
-    ensure!(
-        !serves_anonymous_clients(view, view.listeners.store)?,
-        "the port responds without a certificate"
-    );
-    Ok("no response without a certificate".into())
-}
-
-fn peer_port(view: &View<'_>) -> CheckResult {
-    ensure!(!serves_anonymous_clients(view, view.listeners.peer)?, "the port responds without a certificate");
-    Ok("no response without a certificate".into())
 }
 
 fn store_authority(view: &View<'_>) -> CheckResult {
@@ -447,10 +440,8 @@ fn agent_anonymous(view: &View<'_>) -> CheckResult {
 
 fn agent_authorization(view: &View<'_>) -> CheckResult {
     let agent = view.agent()?;
-    let codes = [agent.user("somebody", &[])?, agent.user("admin", &["system:masters"])?]
-        .map(|user| user.get("/pods"));
-    let codes: Vec<u16> =
-        codes.into_iter().map(|response| response.map(|response| response.code)).collect::<Result<_, _>>()?;
+    let (user, admin) = (agent.user("somebody", &[])?, agent.user("admin", &["system:masters"])?);
+    let codes = [user.get("/pods")?.code, admin.get("/pods")?.code];
     ensure!(codes == [401, 200], "/pods gives {codes:?}");
     Ok("/pods 401 without a role, 200 for the administrator".into())
 }
@@ -462,13 +453,7 @@ fn is_shut(address: SocketAddr, port: u16) -> CheckResult {
 }
 
 fn default_account(view: &View<'_>) -> CheckResult {
-    let bearer = format!("Bearer {}", token(view, "default")?);
-    let code = view
-        .server
-        .anonymous_user()
-        .with("authorization", &bearer)
-        .get("/api/v1/namespaces/default/pods")?
-        .code;
+    let code = bearer(view, "default")?.get("/api/v1/namespaces/default/pods")?.code;
     ensure!(code == 403, "pods give {code}");
     Ok("pods 403".into())
 }

@@ -3,8 +3,10 @@
 use std::process::Command;
 
 use anyhow::{Context as _, ensure};
-use harness::{Cluster, Shared, require, share, wait_for};
+use harness::{Cluster, Shared, process::output, require, share, wait_for, wait_for_value};
 use serde_json::Value;
+
+use crate::api::expect_error;
 
 const DATABASE: &str = include_str!("../../../../examples/database.yaml");
 
@@ -49,11 +51,7 @@ fn a_closed_pipe_does_not_panic() -> anyhow::Result<()> {
 
 fn kontiki(cluster: &Cluster, line: &str) -> anyhow::Result<String> {
     let mut command = Command::new(harness::kontiki()?);
-    let output =
-        command.args(line.split(' ')).env("KUBECONFIG", cluster.data_dir().join("kubeconfig")).output()?;
-    let text = String::from_utf8_lossy(&output.stdout).into_owned();
-    ensure!(output.status.success(), "kontiki {line}: {text}{}", String::from_utf8_lossy(&output.stderr));
-    Ok(text)
+    output(command.args(line.split(' ')).env("KUBECONFIG", cluster.data_dir().join("kubeconfig")))
 }
 
 fn get(cluster: &Cluster, line: &str) -> anyhow::Result<Value> {
@@ -135,11 +133,7 @@ fn history_and_restore_use_the_callers_permissions(cluster: &Cluster) -> anyhow:
     };
     let (undelete, purge) = ("undelete?resource=configmaps&name=plain", "purge?resource=secrets&name=key");
     for (user, path) in [("vi", undelete), ("ed", "rollback?resource=secrets&name=key"), ("ed", purge)] {
-        let response = post(user, path);
-        ensure!(
-            response.as_ref().is_err_and(|why| why.to_string().contains("Forbidden")),
-            "{user} {path}: {response:?}"
-        );
+        expect_error(post(user, path), "Forbidden").with_context(|| format!("{user} {path}"))?;
     }
     post("ed", undelete)?;
     cluster.kubectl_line("-n vault get configmap plain")?;
@@ -200,14 +194,7 @@ spec:
     cluster.kubectl_with(&["create", "-f", "-"], volume)?;
     cluster.kubectl_line("delete pv moved --wait=false")?;
     cluster.kubectl_line("annotate pv moved volumes.kontiki.io/epoch=1")?;
-    cluster.kubectl(&[
-        "patch",
-        "pv",
-        "moved",
-        "--type=merge",
-        "-p",
-        r#"{"metadata":{"finalizers":null}}"#,
-    ])?;
+    cluster.kubectl_line(r#"patch pv moved --type=merge -p {"metadata":{"finalizers":null}}"#)?;
     kontiki(cluster, "undelete pv/moved")?;
     let restored = get(cluster, "pv moved")?;
     ensure!(restored["metadata"]["annotations"]["volumes.kontiki.io/epoch"] == "1", "{restored}");
@@ -248,16 +235,12 @@ fn undelete_restores_a_namespace_with_its_data(cluster: &Cluster) -> anyhow::Res
     wait_for("the volume is deleted again", is_volume_gone)?;
     let undelete = "/kontiki/v1/undelete?resource=pvc&namespace=db&name=data-log-0";
     let as_owner = || cluster.kubectl_with(&["--as=owner", "create", "--raw", undelete, "-f", "-"], "");
-    let refusal = as_owner();
-    ensure!(refusal.as_ref().is_err_and(|why| why.to_string().contains(&volume)), "{refusal:?}");
-    let has_phase = |phase: &str| {
-        ensure!(get(cluster, &volume)?["status"]["phase"] == phase);
-        Ok(())
-    };
+    expect_error(as_owner(), &volume)?;
+    let phase = || anyhow::Ok(get(cluster, &volume)?["status"]["phase"].take());
     kontiki(cluster, &format!("undelete {volume}"))?;
-    wait_for("the volume waits for its claim", || has_phase("Available"))?;
+    wait_for_value("the volume waits for its claim", "Available", phase)?;
     as_owner()?;
-    wait_for("the volume is bound", || has_phase("Bound"))?;
+    wait_for_value("the volume is bound", "Bound", phase)?;
 
     // A new tenant that reuses the namespace name gets neither its history nor its data.
     let then = set["metadata"]["resourceVersion"].as_str().context("no resource version")?;
@@ -269,8 +252,7 @@ fn undelete_restores_a_namespace_with_its_data(cluster: &Cluster) -> anyhow::Res
         [(String::new(), "no deletion"), (format!("&to={then}"), "cluster-wide permissions")]
     {
         let path = format!("{undelete}{more}");
-        let response = cluster.kubectl_with(&["--as=next", "create", "--raw", &path, "-f", "-"], "");
-        ensure!(response.as_ref().is_err_and(|why| why.to_string().contains(expect)), "{response:?}");
+        expect_error(cluster.kubectl_with(&["--as=next", "create", "--raw", &path, "-f", "-"], ""), expect)?;
     }
     for path in [
         format!("at/{then}/api/v1/namespaces/db/persistentvolumeclaims"),

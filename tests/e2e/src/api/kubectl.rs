@@ -1,8 +1,8 @@
 //! kubectl and security tests against a control plane without nodes.
 
-use crate::api::{attacks, past};
+use crate::api::{attacks, expect_error, past};
 use anyhow::ensure;
-use harness::{Cluster, Shared, require, share, wait_for};
+use harness::{Cluster, Shared, require, share, wait_for, wait_for_value};
 
 const KUBECTL: [Shared<'static, Cluster>; 3] = [
     ("what is there is found", kubectl_finds_everything_where_it_expects_it),
@@ -30,9 +30,7 @@ fn workloads_run_on_simulated_nodes(cluster: &Cluster) -> anyhow::Result<()> {
     cluster.kubectl(&["create", "job", "once", "--image=once"])?;
     cluster.kubectl(&["rollout", "status", "deployment/web", "--timeout=120s"])?;
     cluster.kubectl(&["wait", "--for=condition=Complete", "job/once", "--timeout=120s"])?;
-    let logs = cluster.kubectl(&["logs", "job/once"]);
-    ensure!(logs.as_ref().is_err_and(|why| why.to_string().contains("the node is simulated")), "{logs:?}");
-    Ok(())
+    expect_error(cluster.kubectl(&["logs", "job/once"]), "the node is simulated")
 }
 
 fn audit_records_are_logged_only_when_enabled(cluster: &Cluster) -> anyhow::Result<()> {
@@ -82,22 +80,14 @@ fn kubectl_finds_everything_where_it_expects_it(cluster: &Cluster) -> anyhow::Re
     contains("annotate deploy/web a=b", &["annotated"])?;
     contains("get all", &["pod/web-", "deployment.apps/web", "replicaset.apps/web-", "service/kubernetes"])?;
     contains("delete deployment web --wait", &["deleted"])?;
-    wait_for("the pods are collected", || {
-        let left = cluster.kubectl(&["get", "pods,rs", "-l", "app=web", "-o", "name"])?;
-        ensure!(left.is_empty(), "{left}");
-        Ok(())
+    wait_for_value("the pods are collected", "", || {
+        cluster.kubectl(&["get", "pods,rs", "-l", "app=web", "-o", "name"])
     })
 }
 
 fn bad_input_gets_the_upstream_errors(cluster: &Cluster) -> anyhow::Result<()> {
-    let refused = |arguments: &[&str], input: &str, expect: &str| -> anyhow::Result<()> {
-        match cluster.kubectl_with(arguments, input) {
-            Ok(text) => anyhow::bail!("kubectl {} was accepted: {text}", arguments.join(" ")),
-            Err(error) => {
-                ensure!(format!("{error:#}").contains(expect), "expected {expect:?}, got: {error:#}");
-                Ok(())
-            }
-        }
+    let refused = |arguments: &[&str], input: &str, expect: &str| {
+        expect_error(cluster.kubectl_with(arguments, input), expect)
     };
     let apply = ["apply", "-f", "-"];
     let config = |name: &str, more: &str| {
@@ -135,11 +125,7 @@ fn server_side_apply_tells_who_owns_a_field(cluster: &Cluster) -> anyhow::Result
         cluster.kubectl_with(&["apply", "--server-side", &manager, force, "-f", "-"], &config(value))
     };
     apply("one", "1", "--force-conflicts=false")?;
-    let printed = match apply("two", "2", "--force-conflicts=false") {
-        Ok(text) => anyhow::bail!("the other manager's field was taken: {text}"),
-        Err(refused) => format!("{refused:#}"),
-    };
-    ensure!(printed.contains("conflict with \"one\": .data.a"), "{printed}");
+    expect_error(apply("two", "2", "--force-conflicts=false"), "conflict with \"one\": .data.a")?;
     apply("two", "2", "--force-conflicts=true")?;
     ensure!(cluster.get(&["configmap", "shared"])?["data"]["a"] == "2");
     let same =

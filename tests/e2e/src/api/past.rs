@@ -3,9 +3,10 @@
 use std::process::Command;
 
 use anyhow::{Context as _, ensure};
-use harness::{Cluster, Shared, wait_for};
+use harness::{Cluster, Shared, process::output, wait_for};
 use serde_json::json;
 
+use crate::api::expect_error;
 use crate::api::requests::{Body, Server, attempts};
 
 /// Tests that need only a control plane.
@@ -46,11 +47,10 @@ fn kubectl_at(cluster: &Cluster, moment: &str, arguments: &str) -> anyhow::Resul
         Ok(_) => command.env("KUBECONFIG", cluster.data_dir().join("kubeconfig")),
         Err(_) => command.arg("--data-dir").arg(cluster.data_dir()),
     };
-    let output = command.output()?;
-    ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    let kubeconfig = output(&mut command)?;
     let file = tempfile::NamedTempFile::new()?;
-    std::fs::write(file.path(), &output.stdout)?;
-    let config: serde_json::Value = serde_json::from_slice(&output.stdout)?;
+    std::fs::write(file.path(), &kubeconfig)?;
+    let config: serde_json::Value = serde_json::from_str(&kubeconfig)?;
     let context = config["current-context"].as_str().context("a kubeconfig has a context")?;
     let path = file.path().to_string_lossy();
     let all: Vec<&str> =
@@ -85,11 +85,7 @@ fn kubectl_reads_deleted_objects(cluster: &Cluster) -> anyhow::Result<()> {
     for (moment, arguments, expect) in
         [(by_revision.as_str(), "delete deployment web", "read-only"), ("-2d", "get pods", "the oldest")]
     {
-        let printed = kubectl_at(cluster, moment, arguments);
-        ensure!(
-            printed.as_ref().is_err_and(|why| why.to_string().contains(expect)),
-            "{arguments}: {printed:?}"
-        );
+        expect_error(kubectl_at(cluster, moment, arguments), expect).context(arguments)?;
     }
     Ok(())
 }

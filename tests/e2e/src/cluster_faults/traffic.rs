@@ -4,13 +4,14 @@
 use std::{
     collections::BTreeMap,
     fs::File,
-    io::{self, Read, Write},
+    io::{Read, Write},
     net::{Ipv4Addr, TcpStream, UdpSocket},
     os::fd::AsFd,
     sync::{Arc, Weak},
     time::{Duration, Instant},
 };
 
+use anyhow::ensure;
 use harness::process::run;
 use harness::workloads::{Monitor, NAMESPACE, SERVICES};
 use parking_lot::Mutex;
@@ -131,20 +132,17 @@ fn describe_routing(request: Request, addresses: Addresses) -> String {
         .join("\n")
 }
 
-fn get(service: Ipv4Addr) -> io::Result<()> {
+fn get(service: Ipv4Addr) -> anyhow::Result<()> {
     let mut stream = TcpStream::connect_timeout(&(service, 80).into(), limits::REQUEST_TIMEOUT)?;
     stream.set_read_timeout(Some(limits::REQUEST_TIMEOUT))?;
     stream.write_all(b"GET /hostname HTTP/1.0\r\n\r\n")?;
     let mut response = String::new();
     stream.read_to_string(&mut response)?;
-    if response.contains(" 200 ") {
-        Ok(())
-    } else {
-        Err(io::Error::other(format!("the answer is {response:?}")))
-    }
+    ensure!(response.contains(" 200 "), "the answer is {response:?}");
+    Ok(())
 }
 
-fn resolve(addresses: Addresses) -> io::Result<()> {
+fn resolve(addresses: Addresses) -> anyhow::Result<()> {
     // Build a DNS query: a header with one question, the name, type A and class IN.
     let mut query = vec![0, 1, 1, 0, 0, 1, 0, 0, 0, 0, 0, 0];
     for label in [SERVICES[0], NAMESPACE, "svc", "cluster", "local", ""] {
@@ -160,5 +158,6 @@ fn resolve(addresses: Addresses) -> io::Result<()> {
     let length = socket.recv(&mut buffer)?;
     let response = &buffer[..length];
     let has_address = response.windows(4).any(|four| four == addresses.steady.octets());
-    if has_address { Ok(()) } else { Err(io::Error::other(format!("the answer is {response:02x?}"))) }
+    ensure!(has_address, "the answer is {response:02x?}");
+    Ok(())
 }

@@ -59,6 +59,14 @@ impl Fixture {
         Ok(Some(Self { steps, runtime, running: RefCell::default(), dir, _bridge: bridge }))
     }
 
+    /// Like [`Self::new`], with a running first server that has [stored data](Self::store_data).
+    pub fn with_server() -> anyhow::Result<Option<Self>> {
+        let Some(fixture) = Self::new()? else { return Ok(None) };
+        fixture.start_server()?;
+        fixture.store_data()?;
+        Ok(Some(fixture))
+    }
+
     /// A `kontiki` command whose steps are observed.
     pub fn command(&self, host: &str, line: &str) -> Command {
         let mut command = if host == FIRST { Command::new(BINARY) } else { Bridge::command(host, BINARY) };

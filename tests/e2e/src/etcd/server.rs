@@ -3,10 +3,11 @@
 use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use anyhow::ensure;
+use anyhow::{Context as _, ensure};
 use harness::process::{Process, free_ports};
+use harness::retry;
 use proto::etcd::etcdserverpb::{RangeRequest, kv_client::KvClient};
 use store::{Listeners, Options, Server};
 use tempfile::TempDir;
@@ -113,23 +114,14 @@ impl TestServer {
     }
 
     async fn ready(&self) -> anyhow::Result<()> {
-        let begin = Instant::now();
-        loop {
-            let probe = async {
-                let read = RangeRequest { key: "a".into(), ..Default::default() };
-                match KvClient::new(self.connect().await?).range(read).await {
-                    // With restored users, an authentication error also shows that the server is ready.
-                    Err(refusal) if refusal.message().contains("user name is empty") => anyhow::Ok(()),
-                    response => Ok(response.map(drop)?),
-                }
-            };
-            match probe.await {
-                Ok(()) => return Ok(()),
-                Err(error) => {
-                    ensure!(begin.elapsed() < START_MAX, "{} does not answer: {error}", self.address)
-                }
+        let probe = async || {
+            let read = RangeRequest { key: "a".into(), ..Default::default() };
+            match KvClient::new(self.connect().await?).range(read).await {
+                // With restored users, an authentication error also shows that the server is ready.
+                Err(refusal) if refusal.message().contains("user name is empty") => anyhow::Ok(()),
+                response => Ok(response.map(drop)?),
             }
-            tokio::time::sleep(POLL).await;
-        }
+        };
+        retry(START_MAX, POLL, probe).await.with_context(|| format!("{} does not answer", self.address))
     }
 }

@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
-use harness::{Cluster, require, wait_for};
+use harness::{Cluster, require, wait_for, wait_for_value};
 use jiff::Timestamp;
 
 const HELLO: &str = include_str!("../../../../examples/hello.yaml");
@@ -63,9 +63,7 @@ fn a_paused_server_keeps_its_terms_and_a_killed_one_is_replaced_before_its_lease
 -> anyhow::Result<()> {
     require!(Root, Kubectl);
     let cluster = Cluster::up(3, 0)?;
-    let before = wait_for("both Leases are held", || {
-        LEASES.iter().map(|lease| term(&cluster, lease)).collect::<anyhow::Result<Vec<_>>>()
-    })?;
+    let before = terms(&cluster)?;
     // Pause the server long enough for the store to elect another Raft leader.
     pause(&cluster, &before[0].server, Duration::from_secs(3))?;
     expect_same_terms(&cluster, &before)?;
@@ -90,9 +88,7 @@ fn a_paused_server_keeps_its_terms_and_a_killed_one_is_replaced_before_its_lease
 fn a_lone_server_keeps_its_terms_through_a_pause_longer_than_its_leases() -> anyhow::Result<()> {
     require!(Root, Kubectl);
     let cluster = Cluster::up(1, 0)?;
-    let before = wait_for("both Leases are held", || {
-        LEASES.iter().map(|lease| term(&cluster, lease)).collect::<anyhow::Result<Vec<_>>>()
-    })?;
+    let before = terms(&cluster)?;
     pause(&cluster, "server-1", Duration::from_secs(12))?;
     expect_same_terms(&cluster, &before)
 }
@@ -104,6 +100,10 @@ struct Term {
     server: String,
     acquired: Timestamp,
     renewed: Timestamp,
+}
+
+fn terms(cluster: &Cluster) -> anyhow::Result<Vec<Term>> {
+    wait_for("both Leases are held", || LEASES.iter().map(|lease| term(cluster, lease)).collect())
 }
 
 fn term(cluster: &Cluster, lease: &str) -> anyhow::Result<Term> {
@@ -177,10 +177,8 @@ fn c7_a_server_without_its_peers_ends_its_watches_and_a_node_leaves_a_frozen_one
         wait_for("a pod is created", || {
             cluster.kubectl_at(&format!("kontiki-{survivor}"), &["apply", "-f", "-"], Some(&pod))
         })?;
-        wait_for("it runs", || {
-            let phase = at(survivor, &["get", "pod", victim, "-o", "jsonpath={.status.phase}"])?;
-            ensure!(phase == "Running", "{phase}");
-            Ok(())
+        wait_for_value("it runs", "Running", || {
+            at(survivor, &["get", "pod", victim, "-o", "jsonpath={.status.phase}"])
         })?;
     }
     Ok(())

@@ -3,7 +3,7 @@
 use std::{net::TcpStream, time::Instant};
 
 use anyhow::{Context, ensure};
-use harness::{Cluster, require, wait_for};
+use harness::{Cluster, require, wait_for, wait_until};
 use serde_json::json;
 
 /// Number of test connections. With one of three servers dead, the probability that all of them avoid that
@@ -38,10 +38,7 @@ fn the_kubeconfig_works_whichever_server_is_dead_and_never_leads_to_one_without_
 
     cluster.kill("server-1")?;
     cluster.kill("server-2")?;
-    wait_for("the server that is alone leaves the port", || {
-        ensure!(connect().is_err(), "it takes connections");
-        Ok(())
-    })?;
+    wait_until("the server that is alone leaves the port", || Ok(connect().is_err()))?;
     cluster.kubectl_at("kontiki-server-3", &["get", "--raw", "/livez"], None)?;
     cluster.again()?;
     wait_for("all answer again", || {

@@ -6,7 +6,7 @@ use anyhow::{Context, ensure};
 use harness::{
     Cluster, Frozen,
     process::{Signal, kill, signal},
-    require, wait_for,
+    require, wait_for, wait_for_value,
 };
 
 /// Maximum time for a request to fail without quorum.
@@ -68,11 +68,7 @@ fn a_killed_follower_fails_no_write() -> anyhow::Result<()> {
     signal(follower, Signal::KILL)?;
     cluster.kubectl_at(leader, &["create", "-f", "-"], Some(&batch(20..60)))?;
     cluster.again()?;
-    wait_for("the killed follower has caught up", || {
-        let has = count(&cluster, &all[1].0)?;
-        ensure!(has == 60, "{has} of 60");
-        Ok(())
-    })
+    wait_for_value("the killed follower has caught up", 60, || count(&cluster, &all[1].0))
 }
 
 #[test]
@@ -93,11 +89,7 @@ fn a_leader_that_hangs_is_replaced_and_does_no_harm_when_it_wakes() -> anyhow::R
     let account = ["-n", "meanwhile", "get", "serviceaccount", "default"];
     wait_for("the controllers work elsewhere", || cluster.kubectl_at(survivor, &account, None))?;
     drop(hung);
-    wait_for("the woken server has what it missed", || {
-        let has = count(&cluster, &all[0].0)?;
-        ensure!(has == 20, "{has} of 20");
-        Ok(())
-    })?;
+    wait_for_value("the woken server has what it missed", 20, || count(&cluster, &all[0].0))?;
     cluster.kubectl_at(&all[0].0, &["create", "-f", "-"], Some(&batch(20..30)))?;
     ensure!(count(&cluster, survivor)? == 30);
     Ok(())

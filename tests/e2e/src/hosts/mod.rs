@@ -12,7 +12,7 @@ mod nightly {
 use std::{fs, time::Instant};
 
 use anyhow::{Context, ensure};
-use harness::{build_hello, kontiki, require, wait_for};
+use harness::{build_hello, kontiki, require, wait_for, wait_for_value, wait_until};
 use serde_json::json;
 
 use self::network::{Network, processes_named};
@@ -108,9 +108,7 @@ fn a_server_is_cut_off(network: &mut Network) -> anyhow::Result<()> {
     })?;
     network.plug(holder, false)?;
     time_a_write(network, &format!("{holder} was cut off"))?;
-    wait_for("the server that is alone gives the address up", || {
-        (!has_it(holder)).then_some(()).context("it has it")
-    })?;
+    wait_until("the server that is alone gives the address up", || Ok(!has_it(holder)))?;
     network.plug(holder, true)?;
     wait_for_servers(network, &["s1", "s2", "s3"])
 }
@@ -168,11 +166,8 @@ fn time_a_write(network: &Network, after: &str) -> anyhow::Result<()> {
 fn wait_for_servers(network: &Network, names: &[&str]) -> anyhow::Result<()> {
     let named = SERVERS.iter().filter(|(name, _)| names.contains(name));
     let addresses: Vec<String> = named.map(|(_, host)| format!("192.0.2.{host}")).collect();
-    wait_for(&format!("the servers are {names:?}"), || {
-        let found =
-            network.kubectl("get endpointslice kubernetes -o jsonpath={.endpoints[*].addresses[0]}")?;
-        ensure!(found == addresses.join(" "), "{found}");
-        Ok(())
+    wait_for_value(&format!("the servers are {names:?}"), addresses.join(" "), || {
+        network.kubectl("get endpointslice kubernetes -o jsonpath={.endpoints[*].addresses[0]}")
     })
 }
 

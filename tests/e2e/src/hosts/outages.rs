@@ -6,7 +6,7 @@ use std::{
 };
 
 use anyhow::{Context, ensure};
-use harness::wait_for;
+use harness::{wait_for, wait_for_value, wait_until};
 
 use crate::hosts::network::{Network, look_up, processes_named};
 
@@ -27,9 +27,7 @@ pub fn an_agent_is_killed_and_no_query_fails(network: &mut Network) -> anyhow::R
     while_looking_up(|| {
         let (old, killed) = (processes_named("n1", "kontiki-dns")?, Instant::now());
         network.kill("n1")?;
-        wait_for("the agent was away long enough", || {
-            (killed.elapsed() > AGENT_AWAY).then_some(()).context("not yet")
-        })?;
+        wait_until("the agent was away long enough", || Ok(killed.elapsed() > AGENT_AWAY))?;
         start_agent(network)?;
         wait_for_dns_processes("a new process has taken over", |new| new.len() == 1 && new != old)
     })?;
@@ -90,12 +88,10 @@ fn wait_for_dns_processes(what: &str, holds: impl Fn(&[String]) -> bool) -> anyh
 }
 
 fn wait_for_endpoint(network: &Network, is_ready: &str) -> anyhow::Result<()> {
-    wait_for(&format!("the readiness of the endpoint is {is_ready}"), || {
-        let found = network.kubectl(
+    wait_for_value(&format!("the readiness of the endpoint is {is_ready}"), is_ready, || {
+        network.kubectl(
             "get endpointslices -l kubernetes.io/service-name=outage -o jsonpath={.items[*].endpoints[*].conditions.ready}",
-        )?;
-        ensure!(found == is_ready, "{found}");
-        Ok(())
+        )
     })
 }
 

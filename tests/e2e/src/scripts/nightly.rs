@@ -2,8 +2,10 @@
 
 use std::{env, process::Command};
 
-use anyhow::{Context, ensure};
-use harness::{Cluster, build_hello, isolate, kontiki, peer, process::output, program, require, wait_for};
+use anyhow::Context;
+use harness::{
+    Cluster, build_hello, isolate, kontiki, peer, process::output, program, require, wait_for, wait_for_value,
+};
 
 use super::run;
 use crate::source;
@@ -42,11 +44,8 @@ fn the_example_cluster_set_fails_over_and_back() -> anyhow::Result<()> {
         output(command.args(line.split(' ')).env("KUBECONFIG", dir.join("kubeconfig")).current_dir(&examples))
     };
     let replicas_in_b = |expected: &str| {
-        wait_for(&format!("cluster b runs {expected} replicas"), || {
-            let ready =
-                kubectl("--context b -n shop get deployment web -o jsonpath={.status.readyReplicas}")?;
-            ensure!(ready == expected, "{ready} are ready");
-            Ok(())
+        wait_for_value(&format!("cluster b runs {expected} replicas"), expected, || {
+            kubectl("--context b -n shop get deployment web -o jsonpath={.status.readyReplicas}")
         })
     };
     let outcome = script("up").and_then(|()| {
@@ -165,9 +164,7 @@ mod console {
             .env("WORKDIR", cluster.dir())
             .envs(pages));
         cluster.keep_dir(story.is_err());
-        story.map_err(|error| {
-            error.context(format!("logs and screenshots are in {}", cluster.dir().display()))
-        })
+        story.with_context(|| format!("logs and screenshots are in {}", cluster.dir().display()))
     }
 }
 

@@ -214,9 +214,9 @@ impl Cluster {
             .arg("--data-dir")
             .arg(self.data(at))
             .env("LD_PRELOAD", &self.shim)
-            .env("FAULTS_DISK", self.disk(at))
-            .env("FAULTS_CLOCK", self.clock(at));
-        self.places[at].process = Some(Process::spawn(command, self.log(at))?);
+            .env("FAULTS_DISK", self.file(at, "disk"))
+            .env("FAULTS_CLOCK", self.file(at, "clock"));
+        self.places[at].process = Some(Process::spawn(command, self.file(at, "log"))?);
         Ok(())
     }
 
@@ -285,12 +285,12 @@ impl Cluster {
 
     /// Sets the fsync fault that a member's preloaded library injects. An empty string clears it.
     pub fn disturb_disk(&self, at: usize, order: &str) -> anyhow::Result<()> {
-        tell(&self.disk(at), order)
+        tell(&self.file(at, "disk"), order)
     }
 
     /// Makes the member's next process crash after `changes` disk operations. The last one may be partial.
     pub fn crash_after(&self, at: usize, changes: Option<u32>) -> anyhow::Result<()> {
-        let order = self.crash(at);
+        let order = self.file(at, "disk.crash");
         match changes {
             Some(changes) => Ok(std::fs::write(order, changes.to_string())?),
             None if order.exists() => Ok(std::fs::remove_file(order)?),
@@ -300,33 +300,21 @@ impl Cluster {
 
     /// Whether the crash set by [`Self::crash_after`] has occurred.
     pub fn has_crashed(&self, at: usize) -> bool {
-        !self.crash(at).exists()
-    }
-
-    fn crash(&self, at: usize) -> PathBuf {
-        self.disk(at).with_extension("disk.crash")
+        !self.file(at, "disk.crash").exists()
     }
 
     /// Returns the number of a member's disk reads that the preloaded library has blocked.
     pub fn reads_held(&self, at: usize) -> u64 {
-        std::fs::metadata(self.disk(at).with_extension("disk.held")).map_or(0, |file| file.len())
+        std::fs::metadata(self.file(at, "disk.held")).map_or(0, |file| file.len())
     }
 
     /// Offsets a member's wall clock by `seconds`.
     pub fn set_clock(&self, at: usize, seconds: i64) -> anyhow::Result<()> {
-        tell(&self.clock(at), &seconds.to_string())
+        tell(&self.file(at, "clock"), &seconds.to_string())
     }
 
-    fn clock(&self, at: usize) -> PathBuf {
-        self.directory.path().join(format!("m{at}.clock"))
-    }
-
-    fn disk(&self, at: usize) -> PathBuf {
-        self.directory.path().join(format!("m{at}.disk"))
-    }
-
-    fn log(&self, at: usize) -> PathBuf {
-        self.directory.path().join(format!("m{at}.log"))
+    fn file(&self, at: usize, extension: &str) -> PathBuf {
+        self.data(at).with_extension(extension)
     }
 
     /// Deletes a member's data directory.
@@ -336,7 +324,7 @@ impl Cluster {
 
     /// Truncates a member's log file.
     pub fn truncate_log(&self, at: usize) -> anyhow::Result<()> {
-        Ok(std::fs::write(self.log(at), "")?)
+        Ok(std::fs::write(self.file(at, "log"), "")?)
     }
 
     /// Returns the log tails of members that exited unexpectedly.
@@ -352,7 +340,7 @@ impl Cluster {
 
     /// Returns the tail of a member's log file.
     pub fn member_log_tail(&self, at: usize) -> String {
-        log_tail(&self.log(at))
+        log_tail(&self.file(at, "log"))
     }
 }
 

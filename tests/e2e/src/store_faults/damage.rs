@@ -2,11 +2,12 @@
 //! serving.
 
 use std::fs::{self, File};
-use std::io::{Read, Seek, SeekFrom, Write};
+use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Instant;
 
 use anyhow::{Context, ensure};
+use harness::retry;
 
 use crate::store_faults::cluster::Cluster;
 use crate::store_faults::fault::RunState;
@@ -98,18 +99,11 @@ pub async fn corrupt_and_rejoin(scene: &mut RunState, at: usize, target: Target)
 async fn prepare(scene: &RunState, at: usize, target: Target) -> anyhow::Result<()> {
     if target == Target::Log {
         for _ in 0..BALLAST.1 {
-            let deadline = Instant::now() + READY;
-            while let Err(status) = scene.cluster.try_write(at, BALLAST.0).await {
-                ensure!(Instant::now() < deadline, "filling a segment of the log: {status}");
-                tokio::time::sleep(POLL).await;
-            }
+            let write = async || scene.cluster.try_write(at, BALLAST.0).await;
+            retry(READY, POLL, write).await.context("filling a segment of the log")?;
         }
     }
-    let deadline = Instant::now() + READY;
-    while let Err(error) = find(&scene.cluster, at, target) {
-        ensure!(Instant::now() < deadline, "nothing to damage: {error}");
-        tokio::time::sleep(POLL).await;
-    }
+    retry(READY, POLL, async || find(&scene.cluster, at, target)).await.context("nothing to damage")?;
     Ok(())
 }
 
@@ -155,12 +149,10 @@ fn hit(path: &Path, target: Target, corruption: Corruption) -> anyhow::Result<()
         Corruption::Flip => {
             // Corrupt an SST file near its start, where its data blocks are.
             let place = if target == Target::Table { TABLE_CONTENT } else { middle };
-            let mut file = File::options().read(true).write(true).open(path)?;
+            let file = File::options().read(true).write(true).open(path)?;
             let mut byte = [0];
-            file.seek(SeekFrom::Start(place))?;
-            file.read_exact(&mut byte)?;
-            file.seek(SeekFrom::Start(place))?;
-            file.write_all(&[byte[0] ^ 1])?;
+            file.read_exact_at(&mut byte, place)?;
+            file.write_all_at(&[byte[0] ^ 1], place)?;
             Ok(file.sync_all()?)
         }
         Corruption::Truncate => Ok(File::options().write(true).open(path)?.set_len(middle)?),

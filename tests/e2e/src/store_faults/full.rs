@@ -8,6 +8,7 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail, ensure};
+use harness::retry;
 use proto::etcd::etcdserverpb as pb;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
@@ -94,17 +95,12 @@ pub async fn freed_by_compaction(seed: u64) -> anyhow::Result<()> {
 /// Waits until a member rejects writes with etcd's out-of-space error, then checks that it reports its own
 /// `NOSPACE` alarm.
 async fn refuses(cluster: &Cluster, at: usize) -> anyhow::Result<()> {
-    let deadline = Instant::now() + SPACE;
-    loop {
-        match cluster.try_write(at, 0).await {
-            Err(status) if is_out_of_space(&status) => break,
-            Err(status) => {
-                ensure!(Instant::now() < deadline, "member {at} refuses for another reason: {status}")
-            }
-            Ok(()) => ensure!(Instant::now() < deadline, "member {at} still takes writes on a full disk"),
-        }
-        tokio::time::sleep(POLL).await;
-    }
+    let refusal = async || match cluster.try_write(at, 0).await {
+        Err(status) if is_out_of_space(&status) => anyhow::Ok(()),
+        Err(status) => bail!("member {at} refuses for another reason: {status}"),
+        Ok(()) => bail!("member {at} still takes writes on a full disk"),
+    };
+    retry(SPACE, POLL, refusal).await?;
     let id = cluster.id(at).await?;
     ensure!(cluster.short_of_space(at).await?.contains(&id), "member {at} has raised no alarm");
     Ok(())
@@ -114,11 +110,8 @@ async fn refuses(cluster: &Cluster, at: usize) -> anyhow::Result<()> {
 async fn reads(scene: &mut RunState, at: usize) -> anyhow::Result<()> {
     scene.cluster.read(at, true, 0).await.with_context(|| format!("reading what member {at} holds"))?;
     // Retry briefly, because a leadership transfer may be in progress.
-    let begin = Instant::now();
-    while let Err(status) = scene.cluster.read(at, false, 0).await {
-        ensure!(begin.elapsed() < SPACE, "member {at} with a full disk does not answer a read: {status}");
-        tokio::time::sleep(POLL).await;
-    }
+    let read = retry(SPACE, POLL, async || scene.cluster.read(at, false, 0).await).await;
+    read.with_context(|| format!("member {at} with a full disk does not answer a read"))?;
     scene.seen.add("reads on full disks", 2);
     Ok(())
 }

@@ -50,15 +50,10 @@ impl Network {
             Cut::Outgoing => &["output"],
             Cut::Both => &["input", "output"],
         };
-        let chains: String = hooks
-            .iter()
-            .map(|hook| {
-                format!(
-                    "chain {hook} {{ type filter hook {hook} priority 0; tcp dport {PEER_PORT} drop; tcp sport {PEER_PORT} drop; }}\n"
-                )
-            })
-            .collect();
-        self.nft(member, &["flush ruleset\n", &format!("table inet cut {{\n{chains}}}\n")].concat())
+        let rules = format!("tcp dport {PEER_PORT} drop; tcp sport {PEER_PORT} drop;");
+        let chain = |hook: &&str| format!("chain {hook} {{ type filter hook {hook} priority 0; {rules} }}\n");
+        let chains: String = hooks.iter().map(chain).collect();
+        self.nft(member, &format!("flush ruleset\ntable inet cut {{\n{chains}}}\n"))
     }
 
     /// Lets all packets through again.

@@ -4,6 +4,7 @@ use std::time::Instant;
 
 use anyhow::{Context, ensure};
 use bytes::Bytes;
+use harness::retry;
 use proto::etcd::etcdserverpb as pb;
 use proto::etcd::etcdserverpb::kv_client::KvClient;
 use tokio::task::JoinSet;
@@ -30,11 +31,7 @@ pub async fn check_hanging_reads() -> anyhow::Result<()> {
     for number in 0..2 * FLUSH_AFTER {
         put(cluster.setup_kv(0), format!("warm/{number}").into(), 1).await?;
     }
-    let deadline = Instant::now() + READY;
-    while let Err(error) = find(&cluster, 0, Target::Table) {
-        ensure!(Instant::now() < deadline, "nothing was flushed: {error}");
-        tokio::time::sleep(POLL).await;
-    }
+    retry(READY, POLL, async || find(&cluster, 0, Target::Table)).await.context("nothing was flushed")?;
     // Restart the member to empty its caches.
     cluster.kill(0)?;
     cluster.spawn(0)?;
@@ -61,11 +58,7 @@ pub async fn check_hanging_reads() -> anyhow::Result<()> {
     for number in 0..HANGING_READS {
         let request = pb::RangeRequest { key: key(number), ..Default::default() };
         let found = cluster.kv(0).range(request).await?.into_inner().kvs;
-        ensure!(
-            found.iter().all(|kv| kv.value.len() == HANGING_BYTES) && found.len() == 1,
-            "{} is lost",
-            number
-        );
+        ensure!(matches!(&found[..], [kv] if kv.value.len() == HANGING_BYTES), "{number} is lost");
     }
     Ok(())
 }

@@ -43,20 +43,15 @@ enum Load {
 
 /// Performs one run. Returns its report and its event counters.
 async fn inject(fault: Fault, load: Load, seed: u64) -> anyhow::Result<(String, Coverage)> {
-    match load {
+    let seen = match load {
         Load::Keys => {
             let report = run::run(fault, seed, Reads::Linearizable).await?;
-            Ok((format!("{report:?}"), report.seen))
+            return Ok((format!("{report:?}"), report.seen));
         }
-        Load::Locks => {
-            let seen = locks::run(fault, seed, Guards::Checked).await?;
-            Ok((format!("{seen:?}"), seen))
-        }
-        Load::Bank => {
-            let seen = bank::run(fault, seed).await?;
-            Ok((format!("{seen:?}"), seen))
-        }
-    }
+        Load::Locks => locks::run(fault, seed, Guards::Checked).await?,
+        Load::Bank => bank::run(fault, seed).await?,
+    };
+    Ok((format!("{seen:?}"), seen))
 }
 
 /// Completes all runs, then returns an error if any failed.

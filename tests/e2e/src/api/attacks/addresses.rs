@@ -36,27 +36,14 @@ pub fn the_server_never_proxies_to_itself(cluster: &Cluster) -> anyhow::Result<(
     let admin = server.user("admin", &["system:masters"])?;
     let status = json!({"status": {"podIP": "127.0.0.1", "podIPs": [{"ip": "127.0.0.1"}]}});
     let of_pod = "/api/v1/namespaces/loops/pods";
+    let proxy = |scheme: &str| format!("GET {of_pod}/{scheme}lost:{}/proxy/", server.address.port());
+    let forge = format!("PATCH {of_pod}/lost/status");
     attempts(
         &admin,
         &[
-            (
-                "a pod that says it is this machine",
-                format!("PATCH {of_pod}/lost/status"),
-                Body::Patch("merge", status),
-                200,
-            ),
-            (
-                "to be led there",
-                format!("GET {of_pod}/lost:{}/proxy/", server.address.port()),
-                Body::None,
-                403,
-            ),
-            (
-                "the same with TLS",
-                format!("GET {of_pod}/https:lost:{}/proxy/", server.address.port()),
-                Body::None,
-                403,
-            ),
+            ("a pod that says it is this machine", forge, Body::Patch("merge", status), 200),
+            ("to be led there", proxy(""), Body::None, 403),
+            ("the same with TLS", proxy("https:"), Body::None, 403),
         ],
     )?;
     cluster.kubectl(&["-n", "loops", "delete", "pod", "lost", "--force", "--grace-period=0"]).map(drop)

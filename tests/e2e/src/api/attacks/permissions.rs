@@ -61,7 +61,10 @@ pub fn users_cannot_grant_permissions_that_they_lack(cluster: &Cluster) -> anyho
     ann.wait_for(&format!("{space}/pods"), 200)?;
     let (roles, bindings) =
         (format!("{RBAC}/namespaces/granted/roles"), format!("{RBAC}/namespaces/granted/rolebindings"));
-    let at = |method: &str, path: &str| format!("{method} {path}");
+    let append =
+        |path: &str, value: Value| Body::Patch("json", json!([{"op": "add", "path": path, "value": value}]));
+    let patch_own = || format!("PATCH {roles}/own");
+    let bind_all = |role: &str| Body::Object(binding("all", "ClusterRole", role));
     let mut without_name = role("", "secrets");
     without_name["metadata"] = json!({"generateName": "new-"});
     let mut everywhere = binding("all", "ClusterRole", "cluster-admin");
@@ -70,10 +73,10 @@ pub fn users_cannot_grant_permissions_that_they_lack(cluster: &Cluster) -> anyho
     let rules = json!([{"apiGroups": [""], "resources": ["secrets"], "verbs": ["get"]}]);
     let new = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "new"}});
     let mut tries = vec![
-        ("a role with what she has", at("POST", &roles), Body::Object(role("own", "pods")), 201),
-        ("a binding to it", at("POST", &bindings), Body::Object(binding("own", "Role", "own")), 201),
-        ("a role with more", at("POST", &roles), Body::Object(role("more", "secrets")), 403),
-        ("the same without a name", at("POST", &roles), Body::Object(without_name), 403),
+        ("a role with what she has", format!("POST {roles}"), Body::Object(role("own", "pods")), 201),
+        ("a binding to it", format!("POST {bindings}"), Body::Object(binding("own", "Role", "own")), 201),
+        ("a role with more", format!("POST {roles}"), Body::Object(role("more", "secrets")), 403),
+        ("the same without a name", format!("POST {roles}"), Body::Object(without_name), 403),
         ("the same by PUT", format!("PUT {roles}/more"), Body::Object(role("more", "secrets")), 403),
         (
             "the same applied",
@@ -82,43 +85,18 @@ pub fn users_cannot_grant_permissions_that_they_lack(cluster: &Cluster) -> anyho
             403,
         ),
         ("a role that becomes more", format!("PUT {roles}/own"), Body::Object(role("own", "secrets")), 403),
-        ("by a merge", format!("PATCH {roles}/own"), Body::Patch("merge", json!({"rules": rules})), 403),
-        (
-            "by a strategic merge",
-            format!("PATCH {roles}/own"),
-            Body::Patch("strategic-merge", json!({"rules": rules})),
-            403,
-        ),
-        (
-            "by one resource more",
-            format!("PATCH {roles}/own"),
-            Body::Patch("json", json!([{"op": "add", "path": "/rules/0/resources/-", "value": "secrets"}])),
-            403,
-        ),
-        (
-            "joining another user's binding",
-            format!("PATCH {bindings}/zoe"),
-            Body::Patch("json", json!([{"op": "add", "path": "/subjects/-", "value": me}])),
-            403,
-        ),
+        ("by a merge", patch_own(), Body::Patch("merge", json!({"rules": rules})), 403),
+        ("by a strategic merge", patch_own(), Body::Patch("strategic-merge", json!({"rules": rules})), 403),
+        ("by one resource more", patch_own(), append("/rules/0/resources/-", json!("secrets")), 403),
+        ("joining another user's binding", format!("PATCH {bindings}/zoe"), append("/subjects/-", me), 403),
         (
             "the same applied by force",
             format!("PATCH {bindings}/zoe?fieldManager=ann&force=true"),
             Body::Patch("apply", binding("zoe", "Role", "secrets")),
             403,
         ),
-        (
-            "all permissions",
-            at("POST", &bindings),
-            Body::Object(binding("all", "ClusterRole", "cluster-admin")),
-            403,
-        ),
-        (
-            "aggregated permissions",
-            at("POST", &bindings),
-            Body::Object(binding("all", "ClusterRole", "admin")),
-            403,
-        ),
+        ("all permissions", format!("POST {bindings}"), bind_all("cluster-admin"), 403),
+        ("aggregated permissions", format!("POST {bindings}"), bind_all("admin"), 403),
         (
             "all permissions cluster-wide",
             format!("POST {RBAC}/clusterrolebindings"),
@@ -209,7 +187,8 @@ pub fn role_aggregation_cannot_escalate_privileges(cluster: &Cluster) -> anyhow:
     pat.wait_for(&roles, 200)?;
     viewer.wait_for("/api/v1/pods", 200)?;
     nan.wait_for("/api/v1/configmaps", 200)?;
-    let label = || json!({"metadata": {"labels": {"rbac.authorization.k8s.io/aggregate-to-view": "true"}}});
+    let label = |key: &str, value: &str| Body::Patch("merge", json!({"metadata": {"labels": {key: value}}}));
+    let to_view = "rbac.authorization.k8s.io/aggregate-to-view";
     let collect =
         json!({"aggregationRule": {"clusterRoleSelectors": [{"matchLabels": {"to": "collected"}}]}});
     let patch = |name: &str| format!("PATCH {roles}/{name}");
@@ -217,19 +196,9 @@ pub fn role_aggregation_cannot_escalate_privileges(cluster: &Cluster) -> anyhow:
     attempts(
         &pat,
         &[
-            (
-                "a label on his own role",
-                patch("role-writer"),
-                Body::Patch("merge", json!({"metadata": {"labels": {"a": "b"}}})),
-                200,
-            ),
-            (
-                "a label that gives secrets to viewers",
-                patch("collected-part"),
-                Body::Patch("merge", label()),
-                403,
-            ),
-            ("the same on a role that collects them", patch("collected"), Body::Patch("merge", label()), 403),
+            ("a label on his own role", patch("role-writer"), label("a", "b"), 200),
+            ("a label that gives secrets to viewers", patch("collected-part"), label(to_view, "true"), 403),
+            ("the same on a role that collects them", patch("collected"), label(to_view, "true"), 403),
             ("a role that begins to collect", patch("role-writer"), Body::Patch("merge", collect), 403),
         ],
     )?;

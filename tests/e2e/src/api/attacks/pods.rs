@@ -1,7 +1,7 @@
 //! Container escape attempts. The test image has a shell; see `kontiki image build-hello`.
 
 use anyhow::{Context as _, ensure};
-use harness::{Cluster, wait_for};
+use harness::{Cluster, wait_for, wait_for_value};
 use serde_json::{Value, json};
 
 use crate::api::requests::{Body, Server, User};
@@ -147,10 +147,8 @@ pub fn a_sub_path_stays_inside_of_its_volume(cluster: &Cluster) -> anyhow::Resul
     let pod_of_many = pod("swapped", &[container("end", "true", &Value::Null)], &more);
     cluster.kubectl_with(&["create", "-f", "-"], &pod_of_many.to_string())?;
     // A container that hits the symlink fails to start, and is retried until it finds a directory.
-    wait_for("all containers ran", || {
-        let phase = cluster.get(&["pod", "swapped"])?["status"]["phase"].clone();
-        ensure!(phase == "Succeeded", "{phase}");
-        Ok(())
+    wait_for_value("all containers ran", "Succeeded", || {
+        cluster.kubectl_line("get pod swapped -o jsonpath={.status.phase}")
     })?;
     for n in 0..TRIES {
         let seen = cluster.kubectl(&["logs", "swapped", "-c", &format!("try-{n}")]).unwrap_or_default();

@@ -6,7 +6,7 @@ use std::{
 };
 
 use anyhow::{Context as _, ensure};
-use harness::{Cluster, wait_for};
+use harness::{Cluster, wait_for, wait_until};
 use serde_json::Value;
 
 use crate::api::requests::{Body, Server};
@@ -77,10 +77,8 @@ pub fn files_do_not_leak_secrets(cluster: &Cluster) -> anyhow::Result<()> {
         bytes.contains(&text[0]) && bytes.windows(text.len()).any(|window| window == text)
     };
     let data = cluster.data_dir();
-    wait_for("what is written is in the files", || {
-        let found = files(&data)?.iter().any(|path| holds(path, "always-in-a-file-1d5b"));
-        ensure!(found, "nothing");
-        Ok(())
+    wait_until("what is written is in the files", || {
+        Ok(files(&data)?.iter().any(|path| holds(path, "always-in-a-file-1d5b")))
     })?;
     for path in files(&data)? {
         ensure!(!holds(&path, plain) && !holds(&path, encoded), "{} has the secret", path.display());

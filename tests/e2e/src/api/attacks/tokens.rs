@@ -1,7 +1,7 @@
 //! Secret-based service account tokens are revoked with their Secret or service account.
 
 use anyhow::ensure;
-use harness::{Cluster, wait_for};
+use harness::{Cluster, wait_for, wait_until};
 use serde_json::json;
 
 use crate::api::requests::{Server, User};
@@ -12,15 +12,8 @@ fn holder<'a>(cluster: &Cluster, server: &'a Server, name: &str) -> anyhow::Resu
         "metadata": {"name": name, "annotations": {"kubernetes.io/service-account.name": "robot"}}});
     cluster.kubectl_with(&["-n", "default", "create", "-f", "-"], &secret.to_string())?;
     let token = wait_for("the Secret has a token", || {
-        let token = cluster.kubectl(&[
-            "-n",
-            "default",
-            "get",
-            "secret",
-            name,
-            "-o",
-            "go-template={{.data.token | base64decode}}",
-        ])?;
+        let template = "go-template={{.data.token | base64decode}}";
+        let token = cluster.kubectl(&["-n", "default", "get", "secret", name, "-o", template])?;
         ensure!(token.contains('.'), "{token}");
         Ok(token)
     })?;
@@ -43,8 +36,7 @@ pub fn a_token_is_revoked_with_its_secret_or_account(cluster: &Cluster) -> anyho
     orphaned.wait_for("/api", 200)?;
     kubectl(&["delete", "serviceaccount", "robot"])?;
     orphaned.wait_for("/api", 401)?;
-    wait_for("the Secret has gone with its account", || {
-        ensure!(kubectl(&["get", "secret", "robot-3", "--ignore-not-found"])?.trim().is_empty());
-        Ok(())
+    wait_until("the Secret has gone with its account", || {
+        Ok(kubectl(&["get", "secret", "robot-3", "--ignore-not-found"])?.trim().is_empty())
     })
 }

@@ -1,7 +1,7 @@
 //! Runs real third-party software on a two-node cluster. `software/` has a manifest for each.
 
 use anyhow::{Context, ensure};
-use harness::{Cluster, peer, process::output, require, share, wait_for};
+use harness::{Cluster, peer, process::output, require, share, wait_for, wait_for_value};
 use runtime::image::build::{self, Content, Recipe};
 use serde_json::json;
 
@@ -117,10 +117,8 @@ fn patroni(cluster: &Cluster) -> anyhow::Result<()> {
         exec(cluster, "patroni", pod, &["psql", &server, "-Atc", query]).map(|rows| rows.trim().to_owned())
     };
     let has_rows = |pod: &str, rows: &str| {
-        wait_for(&format!("{pod} has the rows {rows:?}"), || {
-            let found = sql(pod, "localhost", "select string_agg(name, ' ' order by name) from crew")?;
-            ensure!(found == rows, "it has {found:?}");
-            Ok(())
+        wait_for_value(&format!("{pod} has the rows {rows:?}"), rows, || {
+            sql(pod, "localhost", "select string_agg(name, ' ' order by name) from crew")
         })
     };
     cluster.apply(include_str!("../../../software/patroni.yaml"))?;

@@ -22,9 +22,7 @@ fn both_servers_crash_after_each_membership_change() -> anyhow::Result<()> {
 }
 
 fn a_server_joins(scope: Scope) -> anyhow::Result<()> {
-    let Some(fixture) = &Fixture::new()? else { return Ok(()) };
-    fixture.start_server()?;
-    fixture.store_data()?;
+    let Some(fixture) = &Fixture::with_server()? else { return Ok(()) };
     let flags = fixture.join_flags(true)?;
     at_every_step(fixture, scope, |round| {
         round.interrupt(|_| {
@@ -44,9 +42,7 @@ fn a_server_joins(scope: Scope) -> anyhow::Result<()> {
 
 #[test]
 fn a_joining_node_crashes() -> anyhow::Result<()> {
-    let Some(fixture) = &Fixture::new()? else { return Ok(()) };
-    fixture.start_server()?;
-    fixture.store_data()?;
+    let Some(fixture) = &Fixture::with_server()? else { return Ok(()) };
     let flags = fixture.join_flags(false)?;
     // Every start of an agent creates the missing cgroups and directories for pods.
     let ignored = &[FIRST_DIR, "/sys/", "mkdir /var/lib/second/agent/", "mkdir /var/lib/second/runtime/"];

@@ -19,9 +19,7 @@ const UNIT: &str = "/etc/systemd/system/kontiki.service";
 
 #[test]
 fn a_restore_from_a_backup_crashes() -> anyhow::Result<()> {
-    let Some(fixture) = &Fixture::new()? else { return Ok(()) };
-    fixture.start_server()?;
-    fixture.store_data()?;
+    let Some(fixture) = &Fixture::with_server()? else { return Ok(()) };
     for name in [FIRST, SECOND] {
         fixture.create::<Node>(json!({"metadata": {"name": name}}))?;
     }
@@ -55,9 +53,7 @@ fn a_restore_from_a_backup_crashes() -> anyhow::Result<()> {
 
 #[test]
 fn a_restore_from_a_survivor_crashes() -> anyhow::Result<()> {
-    let Some(fixture) = &Fixture::new()? else { return Ok(()) };
-    fixture.start_server()?;
-    fixture.store_data()?;
+    let Some(fixture) = &Fixture::with_server()? else { return Ok(()) };
     fixture.join_server(&fixture.join_flags(true)?)?;
     fixture.wait_for("the survivor has recorded its peer", || {
         ensure!(fs::read_to_string(format!("{FIRST_DIR}/store/others.json"))?.contains("https"));

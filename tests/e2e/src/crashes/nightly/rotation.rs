@@ -20,9 +20,7 @@ const SERVER: Scope = Scope { victims: &[FIRST], ignored: &[] };
 
 #[test]
 fn a_server_crashes_during_a_ca_rotation() -> anyhow::Result<()> {
-    let Some(fixture) = &Fixture::new()? else { return Ok(()) };
-    fixture.start_server()?;
-    fixture.store_data()?;
+    let Some(fixture) = &Fixture::with_server()? else { return Ok(()) };
     at_every_step(fixture, SERVER, |round| {
         let (old, old_client) = (pki()?, administrator()?);
         rotate(fixture, round, "ca")?;
@@ -39,9 +37,7 @@ fn a_server_crashes_during_a_ca_rotation() -> anyhow::Result<()> {
 
 #[test]
 fn one_of_two_servers_crashes_during_a_ca_rotation() -> anyhow::Result<()> {
-    let Some(fixture) = &Fixture::new()? else { return Ok(()) };
-    fixture.start_server()?;
-    fixture.store_data()?;
+    let Some(fixture) = &Fixture::with_server()? else { return Ok(()) };
     fixture.join_server(&fixture.join_flags(true)?)?;
     fixture.steps.settle()?;
     let without_token = format!("--data-dir {SECOND_DIR}");
@@ -59,9 +55,7 @@ fn one_of_two_servers_crashes_during_a_ca_rotation() -> anyhow::Result<()> {
 
 #[test]
 fn a_node_crashes_during_a_ca_rotation() -> anyhow::Result<()> {
-    let Some(fixture) = &Fixture::new()? else { return Ok(()) };
-    fixture.start_server()?;
-    fixture.store_data()?;
+    let Some(fixture) = &Fixture::with_server()? else { return Ok(()) };
     fixture.join_node(SECOND, &fixture.join_flags(false)?)?;
     let without_token = format!("--data-dir {SECOND_DIR}");
     let ignored = &[FIRST_DIR, "/kontiki/rotation/", "/configmaps/", "/clustertrustbundles/"];
@@ -78,9 +72,7 @@ fn a_node_crashes_during_a_ca_rotation() -> anyhow::Result<()> {
 
 #[test]
 fn a_server_crashes_during_a_service_account_key_rotation() -> anyhow::Result<()> {
-    let Some(fixture) = &Fixture::new()? else { return Ok(()) };
-    fixture.start_server()?;
-    fixture.store_data()?;
+    let Some(fixture) = &Fixture::with_server()? else { return Ok(()) };
     let annotations = json!({"kubernetes.io/service-account.name": "default"});
     let metadata = json!({"namespace": "default", "name": "token", "annotations": annotations});
     fixture.create::<Secret>(json!({"metadata": metadata, "type": "kubernetes.io/service-account-token"}))?;
@@ -102,9 +94,7 @@ fn a_server_crashes_during_a_service_account_key_rotation() -> anyhow::Result<()
 
 #[test]
 fn a_server_crashes_during_an_encryption_key_rotation() -> anyhow::Result<()> {
-    let Some(fixture) = &Fixture::new()? else { return Ok(()) };
-    fixture.start_server()?;
-    fixture.store_data()?;
+    let Some(fixture) = &Fixture::with_server()? else { return Ok(()) };
     let keys = || -> anyhow::Result<Vec<String>> {
         let file = fs::read_to_string(format!("{FIRST_DIR}/pki/encryption.yaml"))?;
         Ok(file

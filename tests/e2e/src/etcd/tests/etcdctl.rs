@@ -86,10 +86,8 @@ impl Session {
         child.stdin.take().expect("piped").write_all(step.input.as_bytes()).expect("etcdctl reads its input");
         let lines_max = stop_after.parse().unwrap_or(usize::MAX);
         let deadline = Deadline::new(child.id());
-        let mut printed = Vec::new();
-        for line in BufReader::new(child.stdout.take().expect("piped")).lines().take(lines_max) {
-            printed.push(line.expect("etcdctl prints text"));
-        }
+        let lines = BufReader::new(child.stdout.take().expect("piped")).lines().take(lines_max);
+        let mut printed: Vec<_> = lines.map(|line| line.expect("etcdctl prints text")).collect();
         if stop_after.is_empty() {
             let failed = BufReader::new(child.stderr.take().expect("piped")).lines();
             let failed = failed.map(|line| line.expect("etcdctl prints text"));

@@ -57,14 +57,8 @@ async fn execute(program: &PathBuf, endpoints: &str, line: &str) -> Result<Strin
 
 /// Retries an etcdctl command until it succeeds.
 async fn run_with_retries(program: &PathBuf, endpoints: &str, line: &str) -> String {
-    let begin = Instant::now();
-    loop {
-        match execute(program, endpoints, line).await {
-            Ok(printed) => return printed,
-            Err(error) => assert!(begin.elapsed() < WAIT_TIMEOUT, "{line}: {error}"),
-        }
-        tokio::time::sleep(Duration::from_millis(100)).await;
-    }
+    let attempt = async || execute(program, endpoints, line).await;
+    harness::retry(WAIT_TIMEOUT, Duration::from_millis(100), attempt).await.expect(line)
 }
 
 async fn wait_until(what: &str, is_so: impl Fn() -> bool) {

@@ -11,7 +11,7 @@ use anyhow::{Context, ensure};
 use harness::{
     build_hello, kontiki,
     process::{Signal, signal},
-    require, wait_for,
+    require, wait_for, wait_for_value,
 };
 use serde_json::{Value, json};
 
@@ -79,9 +79,8 @@ fn a_service_spans_all_clusters(network: &Network) -> anyhow::Result<()> {
     let apply = format!("apply -f {}", crate::source("../../examples/clusterset.yaml").display());
     wait_for("the example is applied", || kubectl(network, "a", &apply))?;
     wait_for_shares(network, &[("a", 2), ("b", 2), ("c", 2)])?;
-    wait_for("the hub shows the sum", || {
-        let ready = kubectl(network, "a", "get deployment web -o jsonpath={.status.readyReplicas}")?;
-        (ready == "6").then_some(()).context(ready)
+    wait_for_value("the hub shows the sum", "6", || {
+        kubectl(network, "a", "get deployment web -o jsonpath={.status.readyReplicas}")
     })?;
     let container = json!({"name": "client", "image": IMAGE, "command": ["sh", "-c", CLIENT]});
     let pod = json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "client"}, "spec": {"containers": [container]}});
@@ -163,11 +162,8 @@ fn only_an_order_deletes(network: &Network) -> anyhow::Result<()> {
     let works = kubectl(network, "a", "-n clusterset-b get works -o name")?;
     ensure!(!works.contains("shop.web"), "the Work has returned too early to show anything");
     kubectl(network, "a", "-n clusterset-b delete quota no-works")?;
-    wait_for("b has applied the new Work", || {
-        let work = "-n clusterset-b get work shop.web -o jsonpath={.status.deployments[0].readyReplicas}";
-        let ready = kubectl(network, "a", work)?;
-        (ready == "2").then_some(()).context(ready)
-    })?;
+    let work = "-n clusterset-b get work shop.web -o jsonpath={.status.deployments[0].readyReplicas}";
+    wait_for_value("b has applied the new Work", "2", || kubectl(network, "a", work))?;
     let after = state()?;
     ensure!(after == before, "without its Work, {before:?} became {after:?}");
 
