@@ -79,7 +79,9 @@ impl Table {
         let was_tampered = self.read_notifications() != (0, true);
         let mut outcome = if *has_crashed { Err(Error::Crashed) } else { run(transaction).await };
         if matches!(outcome, Err(Error::Crashed)) {
-            *has_crashed = true;
+            if !std::mem::replace(&mut *has_crashed, true) {
+                warn!(table = self.name, error = %Error::Crashed, "loading rules with a slower workaround");
+            }
             outcome = run(&self.ignoring_other_tables(transaction)).await;
         }
         let (writers, is_complete) = self.read_notifications();

@@ -545,7 +545,7 @@ impl Planner {
     ) {
         let inside = self.backends(key, port, fronts.local_inside);
         // `externalTrafficPolicy: Local` must not cut off clients inside the cluster.
-        let refuses_external = outside.is_empty();
+        let refuses_external = fronts.local_outside && outside.is_empty();
         let outside = if refuses_external { &self.backends(key, port, false) } else { outside };
         let has_affinity = fronts.affinity_seconds.is_some();
         let pick = |backends: &[Backend]| Pick { count: backends.len(), has_affinity };
@@ -586,7 +586,7 @@ impl Planner {
         }
         let Some(node_port) = port.node_port else { return };
         let front = (port.protocol, node_port);
-        if refuses_external {
+        if refuses_external || outside.is_empty() {
             desired.dead_node_ports.insert(front);
         } else if fronts.local_outside {
             desired.keep_source.insert(front);
