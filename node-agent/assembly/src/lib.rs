@@ -2,8 +2,6 @@
 //! ingress proxy.
 //!
 //! **Internal to Kontiki:** this crate may change in any release.
-//!
-//! This crate is internal. Use it through `kontiki::agent`.
 
 mod agent;
 mod data_format;

@@ -56,10 +56,7 @@ impl Nodes for Agents {
         let body = body.map_err(|_| "timed out reading the response".to_owned())??;
         match status.as_u16() {
             200 => api::json::from_slice(&body).map_err(|why| format!("invalid response: {why}")),
-            404 => {
-                Err("the node retains no logs: retention is disabled, or it runs an older agent or a kubelet"
-                    .to_owned())
-            }
+            404 => Err("the node retains no logs: retention is disabled, or it runs a kubelet".to_owned()),
             _ => Err(format!("{status}: {}", String::from_utf8_lossy(&body))),
         }
     }

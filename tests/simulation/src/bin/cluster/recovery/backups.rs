@@ -68,7 +68,7 @@ impl Recovery {
         let engine = self.blocking(server, || {
             let Peer { name, url: peer_url } = peer(server);
             archive.restore(&data_dir, Member { name, peer_url })?.finish()?;
-            let state = data_dir.join("store/state");
+            let state = operations::lineage::store_layout(&data_dir).database();
             let engine = copy(&RocksEngine::open(&state)?)?;
             Tree::default().write(&state)?;
             Ok(engine)
