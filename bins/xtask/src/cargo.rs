@@ -35,3 +35,9 @@ pub fn command() -> anyhow::Result<Command> {
 pub fn target_directory() -> anyhow::Result<PathBuf> {
     Ok(std::env::current_exe()?.ancestors().nth(2).context("xtask is in TARGET/PROFILE")?.to_owned())
 }
+
+/// The root directory of the workspace.
+pub fn root() -> anyhow::Result<PathBuf> {
+    let xtask = std::env::var_os("CARGO_MANIFEST_DIR").context("xtask must be run by cargo")?;
+    PathBuf::from(xtask).join("../..").canonicalize().context("finding the workspace's root")
+}

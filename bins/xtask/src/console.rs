@@ -1,9 +1,6 @@
 //! Builds the console assets that the `kontiki` binary embeds.
 
-use std::{
-    path::{Path, PathBuf},
-    process::Command,
-};
+use std::{path::PathBuf, process::Command};
 
 use anyhow::Context;
 
@@ -25,7 +22,6 @@ pub fn directory() -> anyhow::Result<PathBuf> {
 
 /// Builds the assets and returns whether that succeeded. A missing Node.js is a failure only if `CI` is set.
 pub fn build() -> anyhow::Result<bool> {
-    let xtask = std::env::var_os("CARGO_MANIFEST_DIR").context("xtask must be run by cargo")?;
-    let status = Command::new(Path::new(&xtask).join("console.sh")).arg(directory()?).status();
+    let status = Command::new(crate::cargo::root()?.join("bins/xtask/console.sh")).arg(directory()?).status();
     Ok(status.context("running console.sh")?.success())
 }

@@ -19,8 +19,7 @@ const SETTINGS: &[(&str, &str, &str)] = &[
 
 /// Builds the book into the target directory. Requires a built `kontiki` binary, or its path in `KONTIKI`.
 pub fn run() -> anyhow::Result<()> {
-    let root = std::env::var_os("CARGO_MANIFEST_DIR").context("xtask must be run by cargo")?;
-    let root = Path::new(&root).join("../..");
+    let root = crate::cargo::root()?;
     let target = crate::cargo::target_directory()?;
 
     let mut settings = String::new();

@@ -6,7 +6,7 @@
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-use anyhow::{Context, bail, ensure};
+use anyhow::{Context, ensure};
 
 /// Command-line options of the `fuzz` task.
 #[derive(clap::Args)]
@@ -33,8 +33,7 @@ const INSTRUMENTED: &str = "-Cpasses=sancov-module -Cllvm-args=-sanitizer-covera
 
 /// Runs the targets in sequence. Returns an error if any of them finds a failing input.
 pub fn run(options: &Options) -> anyhow::Result<()> {
-    let here = std::env::var_os("CARGO_MANIFEST_DIR").context("run it as cargo xtask fuzz")?;
-    let root = Path::new(&here).join("../..").canonicalize()?;
+    let root = crate::cargo::root()?;
     let known = seeds(&root, &root.join(&options.corpus))?;
     for name in &options.target {
         ensure!(known.contains(name), "unknown target {name}; valid targets: {}", known.join(", "));
@@ -47,14 +46,13 @@ pub fn run(options: &Options) -> anyhow::Result<()> {
             failed.push(name.as_str());
         }
     }
-    if failed.is_empty() {
-        return Ok(());
-    }
-    bail!(
+    ensure!(
+        failed.is_empty(),
         "failing targets: {}. The inputs are in tests/fuzz/corpus/TARGET; `cargo test -p fuzz-tests` \
          replays them",
         failed.join(", ")
-    )
+    );
+    Ok(())
 }
 
 /// Writes the seeds of all targets into the corpus, and returns the names of the targets.
@@ -70,7 +68,7 @@ fn seeds(root: &Path, corpus: &Path) -> anyhow::Result<Vec<String>> {
 /// Builds the instrumented fuzzer in a separate target directory.
 fn build(root: &Path) -> anyhow::Result<PathBuf> {
     let host = host()?;
-    let target = target_directory(root)?;
+    let target = root.join(std::env::var_os("CARGO_TARGET_DIR").unwrap_or_else(|| "target".into()));
     let mut cargo = Command::new(env!("CARGO"));
     cargo.current_dir(root).env("RUSTFLAGS", INSTRUMENTED).env("CARGO_TARGET_DIR", target.join("fuzz"));
     cargo.args(["build", "--release", "--package", "fuzz-tests", "--features", "coverage"]);
@@ -96,11 +94,6 @@ fn host() -> anyhow::Result<String> {
     let text = String::from_utf8(output.stdout)?;
     let host = text.lines().find_map(|line| line.strip_prefix("host: "));
     Ok(host.context("rustc did not report a host triple")?.to_owned())
-}
-
-fn target_directory(root: &Path) -> anyhow::Result<PathBuf> {
-    let configured = std::env::var_os("CARGO_TARGET_DIR").map(PathBuf::from);
-    Ok(root.join(configured.unwrap_or_else(|| "target".into())))
 }
 
 /// Runs one target and returns whether it passed.

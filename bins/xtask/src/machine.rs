@@ -3,11 +3,6 @@
 use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
 
-/// Whether each of these binaries is in `PATH`, or among the third-party binaries in `KONTIKI_PEERS`.
-pub fn has(programs: &[&str]) -> bool {
-    programs.iter().all(|program| find(program).is_some())
-}
-
 /// Searches `PATH` and `KONTIKI_PEERS` for a binary.
 pub fn find(program: &str) -> Option<PathBuf> {
     let mut lists = ["PATH", "KONTIKI_PEERS"].into_iter().filter_map(std::env::var_os);

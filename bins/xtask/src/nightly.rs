@@ -1,13 +1,12 @@
 //! `cargo xtask nightly`: every test that `make test` omits, in named parts.
 
-use std::path::PathBuf;
 use std::process::{Command, ExitCode};
 use std::time::SystemTime;
 
 use anyhow::{Context, ensure};
 use clap::builder::PossibleValuesParser;
 
-use crate::cargo::target_directory;
+use crate::cargo::{root, target_directory};
 use crate::nextest;
 use crate::summary::Summary;
 use crate::verify::{self, Step};
@@ -39,7 +38,8 @@ enum Suite {
 
 /// Each part's name, the groups of `setup.sh` that it needs in addition to `test`, and its tests.
 const PARTS: &[(&str, &str, Suite)] = &[
-    ("known-bugs", "", Other(|_| known_bugs())),
+    // Requires the simulations to detect each bug in tests/bugs.
+    ("known-bugs", "", Other(|_| run_script("tests/bugs/run.sh"))),
     ("fixed-seeds", "", Tests("package(simulation-tests)")),
     ("fresh-seeds", "", Seeded(SIMULATIONS)),
     ("randomized", "", SeededTests),
@@ -111,7 +111,7 @@ pub fn instrumented_parts() -> impl Iterator<Item = (&'static str, usize)> {
 /// Installs the tools of the part at this position, and runs it.
 pub fn run_part(at: usize, seed: &str, summary: &mut Summary) -> anyhow::Result<bool> {
     let (_, tools, suite) = &PARTS[at];
-    let mut setup = Command::new(source("bins/xtask/setup.sh")?);
+    let mut setup = Command::new(root()?.join("bins/xtask/setup.sh"));
     setup.arg(target_directory()?.join("peers")).arg("test").args(tools.split_whitespace());
     ensure!(setup.status().context("running setup.sh")?.success(), "setup.sh failed");
     match suite {
@@ -144,12 +144,6 @@ fn run_seeded(lines: &[&str], seed: &str, summary: &mut Summary) -> anyhow::Resu
     Ok(!summary.has_failures())
 }
 
-/// Requires the simulations to detect each bug in tests/bugs.
-fn known_bugs() -> anyhow::Result<bool> {
-    let status = Command::new(source("tests/bugs/run.sh")?).arg(target_directory()?).status();
-    Ok(status.context("running tests/bugs/run.sh")?.success())
-}
-
 /// Runs `emulated.sh`, which repeats the node's tests on Debian's kernel and therefore needs their binaries.
 fn emulated() -> anyhow::Result<bool> {
     const PACKAGES: [&str; 3] = ["kontiki-runtime", "kontiki-network", "kontiki-node-agent"];
@@ -160,18 +154,12 @@ fn emulated() -> anyhow::Result<bool> {
     ensure!(!tests.is_empty(), "nextest listed no test binary of {PACKAGES:?}");
     let quick = target_directory()?.join("quick");
     let mut script = nextest::privileged_env()?;
-    script.arg(source("tests/e2e/machines/emulated.sh")?).args(tests).arg(quick.join("kontiki-cri"));
+    script.arg(root()?.join("tests/e2e/machines/emulated.sh")).args(tests).arg(quick.join("kontiki-cri"));
     Ok(script.env("KONTIKI", quick.join("kontiki")).status().context("running emulated.sh")?.success())
 }
 
 /// Runs a script whose argument is the target directory.
 fn run_script(path: &str) -> anyhow::Result<bool> {
-    let mut script = Command::new(source(path)?);
+    let mut script = Command::new(root()?.join(path));
     Ok(script.arg(target_directory()?).status().with_context(|| format!("running {path}"))?.success())
-}
-
-/// Resolves a path relative to the repository.
-fn source(path: &str) -> anyhow::Result<PathBuf> {
-    let xtask = std::env::var_os("CARGO_MANIFEST_DIR").context("xtask must be run by cargo")?;
-    Ok(PathBuf::from(xtask).join("../..").join(path))
 }

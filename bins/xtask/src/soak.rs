@@ -2,12 +2,12 @@
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::time::{Duration, Instant, SystemTime};
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
 
-use crate::cargo::{cargo, passes_with, target_directory};
-use crate::machine::{has, is_root};
+use crate::cargo::{cargo, passes_with, root, target_directory};
+use crate::machine::{find, is_root};
 use crate::program::{self, CHAOS, ETCD, FAULTS, Program, SIMULATE, SIMULATE_CLUSTER};
 use crate::verify::WORKSPACE;
 
@@ -30,8 +30,8 @@ struct Part {
     name: &'static str,
     /// Approximate duration on two cores.
     minutes: u64,
-    /// Returns a prerequisite that this machine lacks, if any.
-    lacks: fn() -> Option<&'static str>,
+    /// The required binaries, and `root` if the part needs privileges.
+    needs: &'static [&'static str],
     suite: Suite,
 }
 
@@ -48,52 +48,49 @@ const PARTS: &[Part] = &[
     Part {
         name: "simulated stores",
         minutes: 5,
-        lacks: || None,
+        needs: &[],
         suite: Suite::Program(SIMULATE, "--seeds 1000"),
     },
     Part {
         name: "simulated clusters",
         minutes: 5,
-        lacks: || None,
+        needs: &[],
         suite: Suite::Program(SIMULATE_CLUSTER, "--seeds 200"),
     },
     Part {
         name: "recovery commands on machines with systemd",
         minutes: 15,
-        lacks: || {
-            let tool = ["mmdebstrap", "kubectl"].into_iter().find(|tool| !has(&[tool]));
-            tool.or((!is_root()).then_some("root"))
-        },
+        needs: &["mmdebstrap", "kubectl", "root"],
         suite: Suite::Recovery,
     },
     Part {
         name: "faults in real processes",
         minutes: 8,
-        lacks: || (!is_root()).then_some("root"),
+        needs: &["root"],
         suite: Suite::Program(FAULTS, "--runs 50"),
     },
     Part {
         name: "faults in a whole cluster of real processes",
         minutes: 17,
-        lacks: || (!is_root()).then_some("root"),
+        needs: &["root"],
         suite: Suite::Program(CHAOS, "--minutes 15"),
     },
     Part {
         name: "differential test against etcd",
         minutes: 2,
-        lacks: || (!has(&["etcd"])).then_some("etcd"),
+        needs: &["etcd"],
         suite: Suite::Program(ETCD, "--calls 100000"),
     },
     Part {
         name: "differential test against etcd, with changing users",
         minutes: 2,
-        lacks: || (!has(&["etcd"])).then_some("etcd"),
+        needs: &["etcd"],
         suite: Suite::Program(ETCD, "--users --calls 40000"),
     },
     Part {
         name: "randomized tests",
         minutes: 5,
-        lacks: || None,
+        needs: &[],
         suite: Suite::Tests(
             "-p kontiki-store -p fuzz-tests -p kontiki-apiserver -p kontiki-runtime -p kontiki-ingress",
         ),
@@ -112,8 +109,7 @@ pub fn run(options: &Options) -> anyhow::Result<()> {
     let longest = parts.iter().map(|part| part.minutes).max().unwrap_or_default();
     let round: u64 = parts.iter().map(|part| part.minutes).sum();
     println!("takes {} minutes, and up to {longest} more; a round takes {round}", options.minutes);
-    let now = || SystemTime::UNIX_EPOCH.elapsed().map_or(0, |since| since.as_secs());
-    let first = options.seed.unwrap_or_else(now);
+    let first = options.seed.unwrap_or(crate::nightly::fresh_seed()?);
     let (begin, mut failed) = (Instant::now(), Vec::new());
     let rounds = (first..).step_by(SEEDS).flat_map(|seed| parts.iter().map(move |part| (seed, part)));
     for (seed, part) in rounds {
@@ -132,7 +128,8 @@ pub fn run(options: &Options) -> anyhow::Result<()> {
 }
 
 fn is_possible(part: &Part) -> bool {
-    let lacks = (part.lacks)();
+    let lacks =
+        part.needs.iter().find(|&&need| if need == "root" { !is_root() } else { find(need).is_none() });
     lacks.iter().for_each(|what| println!("skipped, requires {what}: {}", part.name));
     lacks.is_none()
 }
@@ -181,8 +178,7 @@ impl Suite {
                     cargo(&["build", "--release", "--package", "kontiki-cli"])?;
                 }
                 let kontiki = staged.unwrap_or(&target_directory()?.join("release")).join("kontiki");
-                let xtask = std::env::var("CARGO_MANIFEST_DIR")?;
-                let mut script = Command::new(format!("{xtask}/../../tests/e2e/machines/recovery.sh"));
+                let mut script = Command::new(root()?.join("tests/e2e/machines/recovery.sh"));
                 script.env("KONTIKI", kontiki).env("SEED", seed).status()?.success()
             }
             Self::Tests(selection) => {

@@ -82,6 +82,21 @@ fn texts(seeds: &[&str]) -> Vec<Vec<u8>> {
     seeds.iter().map(|seed| seed.as_bytes().to_vec()).collect()
 }
 
+/// Prefixes a record with its length in two bytes.
+fn frame(record: &[u8]) -> Vec<u8> {
+    [&u16::try_from(record.len()).expect("seeds are small").to_le_bytes()[..], record].concat()
+}
+
+/// Splits the input into the records that [`frame`] writes. Stops at an incomplete record.
+fn frames(mut bytes: &[u8]) -> impl Iterator<Item = &[u8]> {
+    std::iter::from_fn(move || {
+        let (length, rest) = bytes.split_first_chunk::<2>()?;
+        let (record, rest) = rest.split_at_checked(usize::from(u16::from_le_bytes(*length)))?;
+        bytes = rest;
+        Some(record)
+    })
+}
+
 /// Looks up a target by name.
 pub fn target(name: &str) -> Option<&'static Target> {
     TARGETS.iter().find(|target| target.name == name)

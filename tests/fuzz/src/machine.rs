@@ -23,29 +23,17 @@ pub fn apply(machine: &Machine, commands: &[Bytes], first: u64) -> Result<Vec<By
     machine.apply(&Batch { commands: committed.collect(), position })
 }
 
-fn commands(mut bytes: &[u8]) -> Vec<Bytes> {
-    let mut commands = Vec::new();
-    while let Some((length, rest)) = bytes.split_first_chunk::<2>() {
-        let Some((command, rest)) = rest.split_at_checked(usize::from(u16::from_le_bytes(*length))) else {
-            break;
-        };
-        bytes = rest;
-        let command = Bytes::copy_from_slice(command);
-        // Skip undecodable commands, which stop a member by design. Another target covers decoding.
-        match Command::decode(&command) {
-            // Skip commands that raise the cluster to an unknown feature level, because they stop a member by
-            // design.
-            Ok(Command::RaiseLevel(level)) if level > Level::KNOWN => {}
-            Ok(_) => commands.push(command),
-            Err(_) => {}
-        }
+/// Undecodable commands and unknown feature levels stop a member by design. Another target covers decoding.
+fn is_applicable(command: &Bytes) -> bool {
+    match Command::decode(command) {
+        Ok(Command::RaiseLevel(level)) => level <= Level::KNOWN,
+        decoded => decoded.is_ok(),
     }
-    commands
 }
 
 /// Applies the commands both individually and as a single batch.
 pub fn run(bytes: &[u8]) {
-    let commands = commands(bytes);
+    let commands: Vec<_> = crate::frames(bytes).map(Bytes::copy_from_slice).filter(is_applicable).collect();
     let machine = || Machine::open(Arc::new(MemoryEngine::new())).expect("an empty engine opens");
     let (single, whole) = (machine(), machine());
     let mut responses = Vec::new();
@@ -68,11 +56,7 @@ pub fn run(bytes: &[u8]) {
 pub fn seeds() -> Vec<Vec<u8>> {
     let commands: Vec<Vec<u8>> = crate::records::commands()
         .into_iter()
-        .map(|command| {
-            let command = command.encode().expect("seeds are small");
-            let length = u16::try_from(command.len()).expect("seeds are small");
-            [&length.to_le_bytes()[..], &command].concat()
-        })
+        .map(|command| crate::frame(&command.encode().expect("seeds are small")))
         .collect();
     vec![commands.concat(), commands[..3].concat(), commands[3..].concat()]
 }

@@ -7,8 +7,7 @@ use store::machine::{command::Command, response::Response};
 use store::mvcc::layout::{self, ChangeLogRecord, LeaseRecord, LoggedOperation, PreviousVersion, Version};
 use store_client::past::Author;
 use store_client::{
-    Compare, KeyRange, KeyValue, LeaseId, Op, OpResult, Order, Range, RangeResult, Revision, Target, Txn,
-    TxnResult,
+    Compare, KeyRange, KeyValue, LeaseId, Op, OpResult, Range, RangeResult, Revision, Txn, TxnResult,
 };
 
 /// Decodes the input as a log command and as a command response, and checks that each round-trips.
@@ -110,11 +109,7 @@ fn put(key: &'static str, lease: i64) -> Op {
 }
 
 fn txn() -> Txn {
-    let compare = Compare {
-        keys: KeyRange::Key("a".into()),
-        target: Target::ModRevision(Revision(0)),
-        order: Order::Equal,
-    };
+    let compare = Compare::mod_revision("a", Revision(0));
     let nested = Txn { compare: vec![compare.clone()], success: vec![put("c", 0)], failure: vec![] };
     let delete = Op::Delete { keys: KeyRange::prefix(Bytes::from_static(b"b")), prev_kv: true };
     let read = Op::Range(Range::new(KeyRange::From(Bytes::new())));
@@ -167,19 +162,16 @@ pub fn state_record(bytes: &[u8]) {
 pub fn state_record_seeds() -> Vec<Vec<u8>> {
     let version = Version::Written { age: 0, version: 1, lease: 7, value: b"value" };
     let before = PreviousVersion { ago: 300, value_bytes: 5 };
+    let logged = |done, before| ChangeLogRecord { done, before, key: b"key" }.encode().to_vec();
     vec![
         Version::Written { age: 300, version: 2, lease: -1, value: b"value" }.encode().to_vec(),
         Version::Deleted.encode().to_vec(),
         LeaseRecord { granted_ttl_s: 60, renewed: 1000 }.encode().to_vec(),
         layout::version_key(b"a\0b", 77).to_vec(),
         layout::log_key(5, 1).to_vec(),
-        ChangeLogRecord { done: LoggedOperation::Written, before: None, key: b"key" }.encode().to_vec(),
-        ChangeLogRecord { done: LoggedOperation::Deleted, before: Some(before), key: b"key" }
-            .encode()
-            .to_vec(),
-        ChangeLogRecord { done: LoggedOperation::PutThenDeleted(version), before: Some(before), key: b"key" }
-            .encode()
-            .to_vec(),
+        logged(LoggedOperation::Written, None),
+        logged(LoggedOperation::Deleted, Some(before)),
+        logged(LoggedOperation::PutThenDeleted(version), Some(before)),
         layout::lease_key(-7).to_vec(),
         layout::attachment_key(7, b"key").to_vec(),
     ]

@@ -8,18 +8,10 @@ use prost::Message;
 use proto::raft::SnapshotChunk;
 
 /// Receives the input as a snapshot stream.
-pub fn stream(mut bytes: &[u8]) {
+pub fn stream(bytes: &[u8]) {
     let directory = tempfile::tempdir().expect("there is a place for temporary files");
     let image = directory.path().join("image");
-    let mut chunks = Vec::new();
-    while let Some((length, rest)) = bytes.split_first_chunk::<2>() {
-        let Some((chunk, rest)) = rest.split_at_checked(usize::from(u16::from_le_bytes(*length))) else {
-            break;
-        };
-        bytes = rest;
-        let Ok(chunk) = SnapshotChunk::decode(chunk) else { break };
-        chunks.push(chunk);
-    }
+    let chunks: Vec<_> = crate::frames(bytes).map_while(|chunk| SnapshotChunk::decode(chunk).ok()).collect();
     raft::fuzzing::snapshot(&image, &chunks);
     let around = std::fs::read_dir(directory.path()).expect("it is there").count();
     assert!(around <= 1, "something was written beside the image");
@@ -44,9 +36,6 @@ pub fn seeds() -> Vec<Vec<u8>> {
         vec![file("../outside", true), end(1)],
         vec![file("/tmp/outside", true), end(1)],
     ];
-    let framed = |chunk: &SnapshotChunk| {
-        let bytes = chunk.encode_to_vec();
-        [&u16::try_from(bytes.len()).expect("seeds are small").to_le_bytes()[..], &bytes].concat()
-    };
+    let framed = |chunk: &SnapshotChunk| crate::frame(&chunk.encode_to_vec());
     lists.iter().map(|list| list.iter().flat_map(framed).collect()).collect()
 }

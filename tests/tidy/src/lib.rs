@@ -145,6 +145,17 @@ pub fn sources() -> anyhow::Result<Vec<Source>> {
     Ok(sources)
 }
 
+/// All Rust files of the packages, except integration tests and test modules.
+pub fn sources_without_tests() -> anyhow::Result<Vec<Source>> {
+    let mut sources = sources()?;
+    let test_modules: Vec<String> = sources.iter().flat_map(|source| source.tokens().1).collect();
+    sources.retain(|source| {
+        let module = Path::new(&source.path).with_extension("");
+        module.iter().all(|part| part != "tests") && !test_modules.iter().any(|of| module.starts_with(of))
+    });
+    Ok(sources)
+}
+
 fn collect(root: &Path, path: &Path, out: &mut Vec<Source>) -> anyhow::Result<()> {
     if path.is_dir() {
         for entry in std::fs::read_dir(path)? {

@@ -71,7 +71,6 @@ impl Image {
                         println!("imported {name} {digest}");
                     }
                 }
-                Ok(())
             }
             Self::Rm { names, force, data_dir } => {
                 let nodes = service::find_nodes(data_dir)?;
@@ -79,7 +78,6 @@ impl Image {
                     images::remove(&nodes, &name, force)?;
                     println!("removed {name}");
                 }
-                Ok(())
             }
             Self::List { data_dir } => {
                 let mut table = Table::new(&["NODE", "ID", "SIZE", "IMAGE"]);
@@ -88,7 +86,6 @@ impl Image {
                     table.row(&[&node, &id, &image.size, &Vec::from_iter(image.tags).join(", ")]);
                 }
                 println!("{table}");
-                Ok(())
             }
             Self::BuildHello { file, name, version, busybox } => {
                 anyhow::ensure!(
@@ -97,8 +94,9 @@ impl Image {
                     busybox.display()
                 );
                 build::build(&Recipe::hello(&name, &version, &busybox), &file)
-                    .with_context(|| format!("building {}", file.display()))
+                    .with_context(|| format!("building {}", file.display()))?;
             }
         }
+        Ok(())
     }
 }

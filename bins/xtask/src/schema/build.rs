@@ -59,10 +59,9 @@ fn write_type(
     docs: &mut Docs,
 ) -> anyhow::Result<()> {
     let doc = docs.id(definition);
-    let shape = special(name).map_or_else(|| "object".to_owned(), str::to_owned);
-    let atomic = definition["x-kubernetes-map-type"] == "atomic";
-    let shape = if atomic { format!("{shape}!") } else { shape };
-    write!(out, "{name}\t{shape}\t{doc}\t{}", kinds(definition)?)?;
+    let shape = special(name).unwrap_or("object");
+    let atomic = if definition["x-kubernetes-map-type"] == "atomic" { "!" } else { "" };
+    write!(out, "{name}\t{shape}{atomic}\t{doc}\t{}", kinds(definition)?)?;
     end_line(out);
     if special(name).is_some() {
         return Ok(());

@@ -34,7 +34,7 @@ pub struct Options {
 
 /// Generates the table and writes it or, with `--check`, compares it with the committed files.
 pub fn run(options: &Options) -> anyhow::Result<()> {
-    let root = root()?;
+    let root = crate::cargo::root()?;
     let definitions = source::definitions(source::MINOR, options.wheel.as_deref(), &root)?;
     let previous = source::definitions(source::MINOR - 1, options.wheel.as_deref(), &root)?;
     let facts = facts::Facts::parse(include_str!("../../data/fields.txt"))?;
@@ -53,10 +53,4 @@ pub fn run(options: &Options) -> anyhow::Result<()> {
         println!("{}: {} bytes", path.display(), bytes.len());
     }
     Ok(())
-}
-
-/// The workspace's root.
-fn root() -> anyhow::Result<PathBuf> {
-    let here = PathBuf::from(std::env::var_os("CARGO_MANIFEST_DIR").context("run it as cargo xtask schema")?);
-    here.join("../..").canonicalize().context("finding the workspace's root")
 }

@@ -10,6 +10,7 @@ use proto::etcd::etcdserverpb::{
 use tonic::{Code, transport::Channel};
 
 use super::{
+    Plan,
     figures::{Figure, Figures},
     members::{Members, Program},
     work,
@@ -38,23 +39,16 @@ const COMPACT_EVERY: Duration = Duration::from_secs(60);
 /// Bytes per megabyte, the table's unit of memory.
 const MB: f64 = 1e6;
 
-/// Populates a fresh store with `keys` keys and runs all measurements that need existing data.
-pub async fn measure(
-    program: &Program,
-    at: usize,
-    pinned: bool,
-    keys: u64,
-    overwrite: Duration,
-    figures: &mut Figures,
-) -> anyhow::Result<()> {
-    let mut cluster = Members::start(program, 1, pinned).await?;
+/// Populates a fresh store with `plan.keys` keys and runs all measurements that need existing data.
+pub async fn measure(program: &Program, at: usize, plan: &Plan, figures: &mut Figures) -> anyhow::Result<()> {
+    let mut cluster = Members::start(program, 1, plan.pinned).await?;
     figures.note(Figure::FirstRead, at, cluster.first_read.as_secs_f64() * 1e3);
     tokio::time::sleep(SETTLE).await;
     let pid = cluster.pids()[0];
     figures.note(Figure::IdleMemory, at, process::memory(pid)?.resident as f64 / MB);
 
     let whole = |number: u64| Bytes::copy_from_slice(&number.to_be_bytes());
-    let until = Until::Count(keys);
+    let until = Until::Count(plan.keys);
     work::fill(&cluster.targets, &[pid], CLIENTS, until, VALUE_BYTES, whole).await.context("loading")?;
     compact(&cluster.targets[0]).await?;
     tokio::time::sleep(SETTLE).await;
@@ -64,8 +58,8 @@ pub async fn measure(
     figures.note(Figure::RangeMemory, at, grown as f64 / MB);
 
     let written = process::written(pid)?;
-    let anywhere = |number: u64| whole(number.wrapping_mul(2_654_435_761) % keys);
-    let until = Until::Elapsed(overwrite);
+    let anywhere = |number: u64| whole(number.wrapping_mul(2_654_435_761) % plan.keys);
+    let until = Until::Elapsed(plan.overwrite);
     let load = work::fill(&cluster.targets, &[pid], CLIENTS, until, VALUE_BYTES, anywhere).await;
     let load = load.context("overwriting")?;
     let user = load.latencies.len() as f64 * (VALUE_BYTES + size_of::<u64>()) as f64;
@@ -133,7 +127,6 @@ pub async fn large(
         let cluster = Members::start(program, 1, pinned).await?;
         *p99 = overwrite(&cluster, keys, limit).await?;
         memory = process::memory(cluster.pids()[0])?.resident;
-        drop(cluster);
     }
     figures.note(Figure::LargeData, at, p99[1] / p99[0]);
     figures.note(Figure::LargeMemory, at, memory as f64 / MB);

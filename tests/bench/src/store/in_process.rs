@@ -9,7 +9,7 @@ use std::{
 
 use anyhow::Context;
 use bytes::Bytes;
-use store_client::{Compare, KeyRange, Kv as _, LeaseId, Op, Order, Range, Revision, Target, Txn};
+use store_client::{Compare, Kv as _, Op, Revision, Txn};
 
 use super::work;
 use crate::process;
@@ -61,21 +61,9 @@ pub async fn serve(limit: Duration) -> anyhow::Result<()> {
 
 fn create(number: u64) -> Txn {
     let key = Bytes::from([b"k".as_slice(), &(number / 2).to_be_bytes()].concat());
-    let keys = KeyRange::Key(key.clone());
     Txn {
-        compare: vec![Compare {
-            keys: keys.clone(),
-            target: Target::ModRevision(Revision(0)),
-            order: Order::Equal,
-        }],
-        success: vec![Op::Put {
-            key,
-            value: work::value(number, work::VALUE_BYTES),
-            lease: LeaseId(0),
-            prev_kv: false,
-            ignore_value: false,
-            ignore_lease: false,
-        }],
-        failure: vec![Op::Range(Range::new(keys))],
+        compare: vec![Compare::mod_revision(key.clone(), Revision(0))],
+        success: vec![Op::put(key.clone(), work::value(number, work::VALUE_BYTES))],
+        failure: vec![Op::get(key)],
     }
 }

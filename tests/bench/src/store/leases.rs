@@ -11,11 +11,7 @@ use tokio::sync::{Mutex, mpsc};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Streaming, transport::Channel};
 
-use super::{
-    figures::{Figure, Figures},
-    members::Members,
-    work,
-};
+use super::{members::Members, work};
 use crate::{
     grpc,
     limits::REQUEST_TIMEOUT,
@@ -65,14 +61,8 @@ async fn open(target: &Target) -> anyhow::Result<Stream> {
     Ok(Stream { requests, responses, lease: granted.id })
 }
 
-/// Compares put latency before and while `leases` leases expire.
-pub async fn expiry(
-    cluster: &Members,
-    at: usize,
-    leases: u64,
-    limit: Duration,
-    figures: &mut Figures,
-) -> anyhow::Result<()> {
+/// Returns the ratio of the p99 put latency while `leases` leases expire to that before.
+pub async fn expiry(cluster: &Members, leases: u64, limit: Duration) -> anyhow::Result<f64> {
     let before = work::put(&cluster.targets, &cluster.pids(), PUT_CLIENTS, limit).await?;
     // At 2,000 or more grants per second, all leases are granted well before the first expires.
     let ttl_s = 3 + i64::try_from(leases / 2000)?;
@@ -91,6 +81,5 @@ pub async fn expiry(
     tokio::time::sleep(first_end.saturating_sub(spread)).await;
     let during = work::put(&cluster.targets, &cluster.pids(), PUT_CLIENTS, spread + limit).await?;
     let p99 = |load: &Load| load.latencies.quantile(0.99).as_secs_f64();
-    figures.note(Figure::Expiry, at, p99(&during) / p99(&before));
-    Ok(())
+    Ok(p99(&during) / p99(&before))
 }

@@ -76,7 +76,7 @@ pub struct Options {
 }
 
 /// The workload sizes and durations of a run.
-struct Plan {
+pub struct Plan {
     rounds: usize,
     limit: Duration,
     /// Duration of the phase that overwrites the data set.
@@ -180,18 +180,13 @@ fn evaluate(busy: bool, before: &floor::Floor, after: &floor::Floor) {
     // Skip the baseline for watch events. It is the difference of two measurements, so it is too noisy to
     // show drift.
     let moved: [f64; 5] = std::array::from_fn(|at| after[at] / before[at] - 1.0);
-    let [call, read, message, alone, sync] = moved;
+    let [call, read, message, alone, sync] = moved.map(|moved| moved * 100.0);
     println!("\n  medians of the rounds; the ratio is the median of the rounds' ratios, with their range");
     println!(
         "  CPU: user and system time of the server per operation; /floor: ratio to a no-op server (plus an fsync for put-latency)"
     );
     println!(
-        "  during the run, the floors moved by {:+.0} % (call), {:+.0} % (read), {:+.0} % (stream message), {:+.0} % (single-client call) and {:+.0} % (sync)",
-        call * 100.0,
-        read * 100.0,
-        message * 100.0,
-        alone * 100.0,
-        sync * 100.0
+        "  during the run, the floors moved by {call:+.0} % (call), {read:+.0} % (read), {message:+.0} % (stream message), {alone:+.0} % (single-client call) and {sync:+.0} % (sync)"
     );
     let steady = moved.iter().all(|moved| moved.abs() <= FLOOR_DRIFT_MAX);
     if busy || !steady {
@@ -228,14 +223,10 @@ async fn one_round(program: &Program, at: usize, plan: &Plan, figures: &mut Figu
         durability(program, at, plan, figures).await.context("durability")?;
     }
     if plan.wants(&["events", "watchers"]) {
-        watches::measure(program, at, plan.pinned, plan.limit, plan.watchers, figures)
-            .await
-            .context("watches")?;
+        watches::measure(program, at, plan, figures).await.context("watches")?;
     }
     if plan.wants(&["data-memory", "startup", "amplification", "full-range"]) {
-        data::measure(program, at, plan.pinned, plan.keys, plan.overwrite, figures)
-            .await
-            .context("data set")?;
+        data::measure(program, at, plan, figures).await.context("data set")?;
     }
     if plan.wants(&["large-data"]) {
         match plan.data_gib {
@@ -249,7 +240,6 @@ async fn one_round(program: &Program, at: usize, plan: &Plan, figures: &mut Figu
             work::put(&cluster.targets, &cluster.pids(), CLIENTS, plan.limit).await.context("3 members")?;
         figures.note(Figure::ThreePutRate, at, load.rate());
         figures.note(Figure::ThreePutCpu, at, load.server_us());
-        drop(cluster);
     }
     Ok(())
 }
@@ -282,7 +272,8 @@ async fn calls(program: &Program, at: usize, plan: &Plan, figures: &mut Figures)
     if plan.wants(&["leases"]) {
         let kept = leases::keep_alive(&targets[0], &pids, limit).await.context("keep-alives")?;
         figures.note(Figure::KeepAliveCpu, at, kept.server_us());
-        leases::expiry(&cluster, at, plan.leases, limit, figures).await.context("expiry")?;
+        let slowdown = leases::expiry(&cluster, plan.leases, limit).await.context("expiry")?;
+        figures.note(Figure::Expiry, at, slowdown);
     }
     if plan.wants(&["overload"]) {
         // Measure throughput at the normal client count again, because the store was empty the first time and
@@ -313,7 +304,6 @@ async fn durability(program: &Program, at: usize, plan: &Plan, figures: &mut Fig
     for (parent, rate) in [std::env::temp_dir().as_path(), parent].into_iter().zip(&mut rates) {
         let cluster = Members::start_in(parent, program, 1, plan.pinned).await?;
         *rate = work::put(&cluster.targets, &cluster.pids(), CLIENTS, plan.limit).await?.rate();
-        drop(cluster);
     }
     figures.note(Figure::Durability, at, rates[0] / rates[1]);
     Ok(())
@@ -366,15 +356,8 @@ async fn foreign_tool(
     };
     let mut command = tokio::process::Command::new(tool);
     command.arg(format!("--endpoints={}", cluster.targets[0].address));
-    command.args([
-        "--conns=100",
-        "--clients=1000",
-        "put",
-        "--key-size=8",
-        "--val-size=256",
-        "--total=100000",
-    ]);
-    command.args(["--key-space-size=100000"]).stdin(Stdio::null()).kill_on_drop(true);
+    command.args(["--conns=100", "--clients=1000", "put", "--key-size=8", "--val-size=256"]);
+    command.args(["--total=100000", "--key-space-size=100000"]).stdin(Stdio::null()).kill_on_drop(true);
     let output = command.output().await?;
     let text = String::from_utf8_lossy(&output.stdout);
     let rate = text.lines().find_map(|line| line.trim().strip_prefix("Requests/sec:"));

@@ -18,6 +18,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Streaming, transport::Channel};
 
 use super::{
+    Plan,
     figures::{Figure, Figures},
     members::{Members, Program},
     work,
@@ -43,22 +44,16 @@ struct Watched {
 }
 
 /// Measures event delivery and memory per watcher on freshly started members.
-pub async fn measure(
-    program: &Program,
-    at: usize,
-    pinned: bool,
-    limit: Duration,
-    sizes: [usize; 2],
-    figures: &mut Figures,
-) -> anyhow::Result<()> {
-    let cluster = Members::start(program, 1, pinned).await?;
+pub async fn measure(program: &Program, at: usize, plan: &Plan, figures: &mut Figures) -> anyhow::Result<()> {
+    let cluster = Members::start(program, 1, plan.pinned).await?;
     let events =
-        deliveries(&cluster.targets[0], &cluster.pids(), limit).await.context("delivering events")?;
+        deliveries(&cluster.targets[0], &cluster.pids(), plan.limit).await.context("delivering events")?;
     figures.note(Figure::WatchCpu, at, events.cpu_us);
     figures.note(Figure::WatchDelay, at, events.delays.quantile(0.99).as_secs_f64() * 1e3);
     drop(cluster);
-    let cluster = Members::start(program, 1, pinned).await?;
-    memory(&cluster, at, sizes, figures).await.context("many watchers")?;
+    let cluster = Members::start(program, 1, plan.pinned).await?;
+    let bytes = bytes_per_watcher(&cluster, plan.watchers).await.context("many watchers")?;
+    figures.note(Figure::WatcherBytes, at, bytes);
     Ok(())
 }
 
@@ -155,12 +150,7 @@ async fn puts_at_a_rate(
     Ok(process::cpu_of(servers)?.saturating_sub(before))
 }
 
-async fn memory(
-    cluster: &Members,
-    at: usize,
-    sizes: [usize; 2],
-    figures: &mut Figures,
-) -> anyhow::Result<()> {
+async fn bytes_per_watcher(cluster: &Members, sizes: [usize; 2]) -> anyhow::Result<f64> {
     let pid = cluster.pids()[0];
     let mut channels = Vec::new();
     for _ in 0..STORE_CONNECTIONS_MAX {
@@ -180,9 +170,7 @@ async fn memory(
         tokio::time::sleep(SETTLE).await;
         *anonymous = process::memory(pid)?.anonymous;
     }
-    let slope = (anonymous[1] as f64 - anonymous[0] as f64) / (sizes[1] - sizes[0]) as f64;
-    figures.note(Figure::WatcherBytes, at, slope);
-    Ok(())
+    Ok((anonymous[1] as f64 - anonymous[0] as f64) / (sizes[1] - sizes[0]) as f64)
 }
 
 async fn channel(target: &Target) -> anyhow::Result<Channel> {

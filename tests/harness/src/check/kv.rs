@@ -87,7 +87,7 @@ pub struct Store {
 }
 
 impl Action {
-    fn key(&self) -> usize {
+    pub(super) fn key(&self) -> usize {
         match self {
             Self::Put { key, .. } | Self::Delete { key } | Self::Swap { key, .. } | Self::Get { key } => *key,
         }

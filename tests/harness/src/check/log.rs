@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, HashMap};
 
-use crate::check::kv::{Action, Call, Cell, Reply};
+use crate::check::kv::{Call, Cell, Reply};
 use crate::check::linear::Timed;
 
 /// A change of one key.
@@ -97,11 +97,7 @@ impl ChangeLog {
 
     /// Returns the changes with revisions in `from..=upto`.
     pub fn between(&self, from: i64, upto: i64) -> impl Iterator<Item = &Change> {
-        let upto = upto.max(from.saturating_sub(1));
-        self.changes
-            .range(from..)
-            .take_while(move |(revision, _)| **revision <= upto)
-            .map(|(_, change)| change)
+        self.changes.range(from..).map(|(_, change)| change).take_while(move |change| change.revision <= upto)
     }
 
     /// Returns the revision that wrote `value`.
@@ -120,10 +116,7 @@ impl ChangeLog {
     pub fn holds_all(&self, history: &[Timed<Call>]) -> Result<(), Fault> {
         for timed in history {
             let Some(Reply::Changed { revision }) = timed.call.reply else { continue };
-            let (key, value) = match timed.call.action {
-                Action::Put { key, value } | Action::Swap { key, value, .. } => (key, Some(value)),
-                Action::Delete { key } | Action::Get { key } => (key, None),
-            };
+            let (key, value) = (timed.call.action.key(), timed.call.action.value());
             let found = self.at(revision);
             if !found.is_some_and(|change| change.key == key && change.value == value) {
                 return Err(Fault::Lost { call: Box::new(timed.call.clone()), found: found.copied() });

@@ -113,7 +113,7 @@ pub fn watch(lines: &[&str]) -> Result<(ChangeLog, Watcher, bool), ParseError> {
     let changes = log.strip_prefix("log").ok_or_else(|| unreadable(log))?.split_whitespace().zip(2..);
     let changes = changes.map(|(text, revision)| change(revision, text).ok_or_else(|| unreadable(text)));
     let log = ChangeLog::new(1, changes.collect::<Result<Vec<_>, _>>()?).map_err(|_| unreadable(log))?;
-    let mut watcher = Watcher::of_all(Vec::new());
+    let mut watcher = Watcher { keys: None, kinds: Kinds::Both, messages: Vec::new() };
     let mut complete = true;
     for word in watch.strip_prefix("watch").ok_or_else(|| unreadable(watch))?.split_whitespace() {
         match word {

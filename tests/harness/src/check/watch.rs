@@ -104,11 +104,6 @@ pub enum Fault {
 }
 
 impl Watcher {
-    /// Creates a watch without filters.
-    pub fn of_all(messages: Vec<Message>) -> Self {
-        Self { keys: None, kinds: Kinds::Both, messages }
-    }
-
     fn wants(&self, change: &Change) -> bool {
         let key = self.keys.as_ref().is_none_or(|keys| keys.contains(&change.key));
         let kind = match self.kinds {
@@ -166,13 +161,8 @@ pub fn check(watcher: &Watcher, log: &ChangeLog, complete: bool) -> Result<(), F
             }
         }
     }
-    match next {
-        Some(from) if complete => match watcher.first_wanted(log, from, log.newest()) {
-            Some(revision) => Err(Fault::Missing { revision }),
-            None => Ok(()),
-        },
-        Some(_) | None => Ok(()),
-    }
+    let missing = next.filter(|_| complete).and_then(|from| watcher.first_wanted(log, from, log.newest()));
+    missing.map_or(Ok(()), |revision| Err(Fault::Missing { revision }))
 }
 
 /// Checks one delivered change, given the lowest expected revision `from`. Returns the next expected
@@ -194,12 +184,8 @@ fn delivered(
     }
     let truth = log.at(revision).copied();
     let same = truth.is_some_and(|truth| truth.key == change.key && truth.value == change.value);
-    if !same {
-        return Err(Fault::Untrue { delivered: *change, truth });
-    }
-    if let Some(before) = change.before
-        && before != log.held(change.key, revision - 1).map(|cell| cell.value)
-    {
+    let previous = || log.held(change.key, revision - 1).map(|cell| cell.value);
+    if !same || change.before.is_some_and(|before| before != previous()) {
         return Err(Fault::Untrue { delivered: *change, truth });
     }
     if !watcher.wants(change) {

@@ -47,6 +47,7 @@ pub fn is_out_of_space(status: &tonic::Status) -> bool {
 #[derive(Clone, Default)]
 pub struct Record {
     calls: Arc<Mutex<Vec<Timed<Call>>>>,
+    /// The requests that were rejected as out of space, and so must never take effect.
     refused: Arc<Mutex<Vec<Action>>>,
     completed: Arc<AtomicUsize>,
     changed: Arc<AtomicUsize>,
@@ -80,11 +81,6 @@ impl Record {
         self.completed.fetch_add(usize::from(call.call.reply.is_some()), Ordering::Relaxed);
         self.changed.fetch_add(usize::from(changed), Ordering::Relaxed);
         self.calls.lock().push(call);
-    }
-
-    /// Records a request that was rejected as out of space, and so must never take effect.
-    fn note_refused(&self, action: Action) {
-        self.refused.lock().push(action);
     }
 
     /// Returns the requests that were rejected as out of space.
@@ -142,7 +138,7 @@ impl Client {
             let attempt = tokio::time::timeout(CALL, self.execute(&action)).await;
             let pause = if matches!(attempt, Ok(Ok(_))) { THINK } else { AFTER_FAILURE };
             match attempt {
-                Ok(Err(status)) if is_out_of_space(&status) => record.note_refused(action),
+                Ok(Err(status)) if is_out_of_space(&status) => record.refused.lock().push(action),
                 Ok(Ok(reply)) => {
                     let returned = Some(self.now());
                     record.note(Timed { invoked, returned, call: Call { action, reply: Some(reply) } });
@@ -175,7 +171,9 @@ impl Client {
     async fn execute(&mut self, action: &Action) -> Result<Reply, tonic::Status> {
         match *action {
             Action::Put { key: number, value } => {
-                let reply = self.members[self.at].put(put(number, value)).await?.into_inner();
+                let value = value.to_string().into();
+                let request = pb::PutRequest { key: key(number), value, ..Default::default() };
+                let reply = self.members[self.at].put(request).await?.into_inner();
                 self.changed(number, reply.header)
             }
             Action::Delete { key: number } => {
@@ -233,8 +231,4 @@ impl Client {
 /// The revision in the header of a response.
 pub fn revision(header: Option<pb::ResponseHeader>) -> Result<i64, tonic::Status> {
     header.map(|header| header.revision).ok_or_else(|| tonic::Status::internal("the response has no header"))
-}
-
-fn put(number: usize, value: u64) -> pb::PutRequest {
-    pb::PutRequest { key: key(number), value: value.to_string().into(), ..Default::default() }
 }

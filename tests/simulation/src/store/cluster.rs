@@ -149,10 +149,7 @@ impl Cluster {
     pub fn step(&mut self) -> Result<(), String> {
         let now = self.now_ms();
         self.ledger.books().now_ms = now;
-        while let Some(entry) = self.agenda.first_entry() {
-            if entry.key().0 > now {
-                break;
-            }
+        while let Some(entry) = self.agenda.first_entry().filter(|entry| entry.key().0 <= now) {
             let later = entry.remove();
             self.happen(later);
         }
@@ -215,11 +212,7 @@ impl Cluster {
             .into_values()
             .filter(|later| !matches!(later, ScheduledEvent::Hold(..) | ScheduledEvent::Crash(_)));
         repairs.for_each(|later| self.happen(later));
-        for at in 0..self.sites.len() {
-            if self.member_states[at] == MemberState::Down {
-                self.up(at);
-            }
-        }
+        (0..self.sites.len()).for_each(|at| self.up(at));
     }
 
     /// Crashes a host. `crash` determines which unsynced writes survive.
@@ -237,7 +230,7 @@ impl Cluster {
         books.note(format_args!("m{} is down, {kept} batches of its state survive, {crash:?}", site.number));
     }
 
-    /// Brings a host up.
+    /// Brings a host up if it is down.
     pub fn up(&mut self, at: usize) {
         if self.member_states[at] == MemberState::Down {
             self.member_states[at] = MemberState::Up;
@@ -322,12 +315,8 @@ impl Cluster {
     /// Returns the current members, running or not, whose durable state is intact.
     pub fn sound(&self) -> impl Iterator<Item = usize> {
         let sound = |fate: &MemberState| matches!(fate, MemberState::Up | MemberState::Down);
-        let silence: Vec<bool> = {
-            let books = self.ledger.books();
-            self.sites.iter().map(|site| books.silence.is_demanded(site.number)).collect()
-        };
-        let member_states = self.member_states.clone();
-        (0..self.sites.len()).filter(move |at| sound(&member_states[*at]) && !silence[*at])
+        let is_barred = move |at: usize| self.ledger.books().silence.is_demanded(self.sites[at].number);
+        (0..self.sites.len()).filter(move |at| sound(&self.member_states[*at]) && !is_barred(*at))
     }
 
     /// Returns the member that considers itself leader, preferring the highest term.

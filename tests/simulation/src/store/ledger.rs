@@ -90,20 +90,16 @@ pub struct LedgerState {
 impl LedgerState {
     /// Records the result of a check. Only the first violation is kept.
     pub fn hold<T: Default>(&mut self, invariant: &str, outcome: Result<T, String>) -> T {
-        match outcome {
-            Ok(value) => value,
-            Err(detail) => {
-                self.note(format_args!("BROKEN {invariant}: {detail}"));
-                self.broken.get_or_insert_with(|| format!("{invariant}: {detail}"));
-                T::default()
-            }
-        }
+        outcome.unwrap_or_else(|detail| {
+            self.note(format_args!("BROKEN {invariant}: {detail}"));
+            self.broken.get_or_insert_with(|| format!("{invariant}: {detail}"));
+            T::default()
+        })
     }
 
     /// Adds an event to the trace.
     pub fn note(&mut self, event: std::fmt::Arguments<'_>) {
-        let now = self.now_ms;
-        self.trace.note(now, event);
+        self.trace.note(self.now_ms, event);
     }
 
     /// Records a crash: the member's log may lose its tail, and its state reverts to the last durable one.

@@ -9,6 +9,7 @@ use harness::check::kv::{Action, Call, Cell, Reply};
 use harness::check::linear::Timed;
 use harness::check::watch::Kinds;
 use harness::store_load::limits::{CALL, KEYS};
+use harness::store_load::requests;
 use harness::store_load::watcher::{self, Plan, WatchLog};
 use harness::store_load::workload::{self, Client, PREFIX, Reads, Record, value_number};
 use parking_lot::Mutex;
@@ -94,10 +95,6 @@ impl ClientState {
 
     fn any(&self, rng: &mut StdRng) -> Channel {
         channel(&self.any_name(rng))
-    }
-
-    fn now_ms(&self) -> u64 {
-        self.ledger.now_ms()
     }
 }
 
@@ -268,12 +265,9 @@ async fn historian(desk: Arc<ClientState>, begin: Instant) {
 }
 
 fn remember(key: usize, value: u64, revision: i64) -> pb::TxnRequest {
-    use pb::request_op::Request;
-    let put =
-        pb::PutRequest { key: workload::key(key), value: value.to_string().into(), ..Default::default() };
+    let put = requests::put(workload::key(key), value.to_string().into());
     let past = pb::RangeRequest { key: workload::key(key), revision, ..Default::default() };
-    let op = |request| pb::RequestOp { request: Some(request) };
-    let success = vec![op(Request::RequestPut(put)), op(Request::RequestRange(past))];
+    let success = vec![put, pb::RequestOp { request: Some(pb::request_op::Request::RequestRange(past)) }];
     pb::TxnRequest { success, ..Default::default() }
 }
 
@@ -311,7 +305,7 @@ async fn tenancy(
             change(lease);
         }
     };
-    let requested = desk.now_ms();
+    let requested = desk.ledger.now_ms();
     let grant = pb::LeaseGrantRequest { ttl: ttl_s, id };
     response(leases.lease_grant(grant)).await?;
     change(&|lease| lease.renewed_ms.push(requested));
@@ -327,7 +321,7 @@ async fn tenancy(
         if desk.stop.is_cancelled() {
             break;
         }
-        let requested = desk.now_ms();
+        let requested = desk.ledger.now_ms();
         match timeout(CALL, renew(&mut leases, id)).await {
             Ok(Ok(0)) => {
                 desk.ledger.note(format_args!("lease {id} was gone"));
@@ -341,7 +335,7 @@ async fn tenancy(
         }
     }
     if rng.random_range(0..3) == 0 {
-        let now = desk.now_ms();
+        let now = desk.ledger.now_ms();
         change(&|lease| lease.given_up_ms = Some(now));
         response(leases.lease_revoke(pb::LeaseRevokeRequest { id })).await?;
         desk.ledger.books().coverage.hit("leases revoked");

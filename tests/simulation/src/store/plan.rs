@@ -182,13 +182,10 @@ pub fn plan(seed: u64) -> Plan {
     };
     // Draw these random values last, so that adding them did not change the rest of the plan for existing
     // seeds.
-    if rng.random_range(0..4) == 0 {
-        let at = rng.random_range(100..load_ms - 300);
-        plan.strikes.push((at, jump(Fault::ClockJump, &mut rng)));
-    }
-    if rng.random_range(0..4) == 0 {
-        let at = rng.random_range(100..load_ms - 300);
-        plan.strikes.push((at, jump(Fault::ClockSet, &mut rng)));
+    for fault in [Fault::ClockJump, Fault::ClockSet] {
+        if rng.random_range(0..4) == 0 {
+            plan.strikes.push((rng.random_range(100..load_ms - 300), jump(fault, &mut rng)));
+        }
     }
     if rng.random_range(0..4) == 0 {
         let gain = |(ahead_ms, _)| (ahead_ms, rng.random_range(-300..=300));

@@ -59,7 +59,7 @@ impl Cluster {
     }
 
     fn struck(&mut self, fault: Fault) -> anyhow::Result<bool> {
-        match fault {
+        let target = match fault {
             Fault::CrashAll => return Ok(self.crash_some(usize::MAX)),
             Fault::CrashMajority => return Ok(self.crash_some(self.sound().count() / 2 + 1)),
             Fault::Add => return self.expect().map(|_| true),
@@ -70,9 +70,30 @@ impl Cluster {
                 }
                 return Ok(true);
             }
-            _ => {}
-        }
-        let Some(at) = self.target(fault).and_then(|who| self.who(who)) else { return Ok(false) };
+            Fault::Crash(who)
+            | Fault::Cut(who)
+            | Fault::CutFromAll(who)
+            | Fault::Partition(who)
+            | Fault::Mute(who)
+            | Fault::Deafen(who)
+            | Fault::Flap(who)
+            | Fault::Delay(who)
+            | Fault::Lose(who)
+            | Fault::DiskHang(who)
+            | Fault::DiskSlow(who)
+            | Fault::DiskError(who)
+            | Fault::DiskFull(who)
+            | Fault::Stall(who)
+            | Fault::ClockJump(who, _)
+            | Fault::ClockSet(who, _)
+            | Fault::BitFlip(who)
+            | Fault::Wipe(who)
+            | Fault::Remove(who)
+            | Fault::Transfer(who) => who,
+            Fault::Depose => FaultTarget::Leader,
+            Fault::DeafTransfer(number) => FaultTarget::Follower(number),
+        };
+        let Some(at) = self.who(target) else { return Ok(false) };
         let mut ms = self.rng.random_range(200..1600);
         if self.rng.random_range(0..3) == 0 {
             // Extend the fault so that leases expire during it.
@@ -153,34 +174,6 @@ impl Cluster {
             Fault::CrashAll | Fault::CrashMajority | Fault::Upgrade(_) | Fault::Add => {}
         }
         Ok(true)
-    }
-
-    fn target(&self, fault: Fault) -> Option<FaultTarget> {
-        match fault {
-            Fault::Crash(who)
-            | Fault::Cut(who)
-            | Fault::CutFromAll(who)
-            | Fault::Partition(who)
-            | Fault::Mute(who)
-            | Fault::Deafen(who)
-            | Fault::Flap(who)
-            | Fault::Delay(who)
-            | Fault::Lose(who)
-            | Fault::DiskHang(who)
-            | Fault::DiskSlow(who)
-            | Fault::DiskError(who)
-            | Fault::DiskFull(who)
-            | Fault::Stall(who)
-            | Fault::ClockJump(who, _)
-            | Fault::ClockSet(who, _)
-            | Fault::BitFlip(who)
-            | Fault::Wipe(who)
-            | Fault::Remove(who)
-            | Fault::Transfer(who) => Some(who),
-            Fault::Depose => Some(FaultTarget::Leader),
-            Fault::DeafTransfer(number) => Some(FaultTarget::Follower(number)),
-            Fault::CrashMajority | Fault::CrashAll | Fault::Upgrade(_) | Fault::Add => None,
-        }
     }
 
     /// Crashes a machine, either now or during one of its next disk operations.

@@ -1,9 +1,7 @@
 //! Errors are types: `Result<_, String>` appears in no public signature.
 
-use std::path::Path;
-
 use tidy::{
-    sources,
+    sources_without_tests,
     tokens::{Token, begins, tokens},
 };
 
@@ -66,14 +64,9 @@ fn nesting(tokens: &[Token<'_>], at: usize) -> i32 {
 
 #[test]
 fn errors_are_not_strings() {
-    let sources = sources().unwrap();
-    let test_modules: Vec<String> = sources.iter().flat_map(|source| source.tokens().1).collect();
+    let sources = sources_without_tests().unwrap();
     let mut faults = Vec::new();
     for source in &sources {
-        let module = Path::new(&source.path).with_extension("");
-        if module.iter().any(|part| part == "tests") || test_modules.iter().any(|of| module.starts_with(of)) {
-            continue;
-        }
         let is_strict = STRICT.iter().any(|directory| source.path.starts_with(directory));
         let found =
             string_errors(&source.tokens().0).into_iter().filter(|(_, is_public)| *is_public || is_strict);

@@ -1,8 +1,6 @@
 //! Invariant C13: every label and annotation in the product's source is declared with its writers.
 
-use std::path::Path;
-
-use tidy::{Source, sources, tokens::tokens};
+use tidy::{Source, sources_without_tests, tokens::tokens};
 
 const TABLE: &str = "control-plane/api/src/protected/key_table.rs";
 const PRODUCT: [&str; 3] = ["bins/kontiki", "control-plane/", "node-agent/"];
@@ -91,18 +89,13 @@ fn declares(pattern: &str, key: &str) -> bool {
 
 #[test]
 fn every_label_and_annotation_is_declared() {
-    let sources = sources().unwrap();
+    let sources = sources_without_tests().unwrap();
     let table = literals(sources.iter().find(|source| source.path == TABLE).unwrap());
     let declared = table.iter().map(|(_, literal)| literal.trim_matches('"')).filter(|key| *key != "*");
     let known: Vec<&str> = declared.chain(NOT_KEYS.iter().flat_map(|line| line.split(' '))).collect();
-    let product = || sources.iter().filter(|source| PRODUCT.iter().any(|at| source.path.starts_with(at)));
-    let test_modules: Vec<String> = product().flat_map(|source| source.tokens().1).collect();
+    let product = sources.iter().filter(|source| PRODUCT.iter().any(|at| source.path.starts_with(at)));
     let mut faults = Vec::new();
-    for source in product().filter(|source| source.path != TABLE) {
-        let module = Path::new(&source.path).with_extension("");
-        if module.iter().any(|part| part == "tests") || test_modules.iter().any(|of| module.starts_with(of)) {
-            continue;
-        }
+    for source in product.filter(|source| source.path != TABLE) {
         let unknown = keys(source).into_iter().filter(|key| !known.iter().any(|known| declares(known, key)));
         faults.extend(unknown.map(|key| format!("{}: {key}", source.path)));
     }

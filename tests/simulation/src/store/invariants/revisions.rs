@@ -14,17 +14,12 @@ pub struct Revisions {
 impl Revisions {
     /// Records a change that a member reported. Returns whether it is new, or an error if it conflicts.
     pub fn reported(&mut self, member: usize, change: Change, at_ms: u64) -> Result<bool, String> {
-        let known = self.reported.get(&change.revision).map(|(known, _)| *known);
-        match known {
-            None => {
-                self.reported.insert(change.revision, (change, at_ms));
-                Ok(true)
-            }
-            Some(known) if known == change => Ok(false),
-            Some(known) => {
-                Err(format!("m{member} reports {change:?}, but another member reported {known:?}"))
-            }
+        let is_new = !self.reported.contains_key(&change.revision);
+        let (known, _) = *self.reported.entry(change.revision).or_insert((change, at_ms));
+        if known != change {
+            return Err(format!("m{member} reports {change:?}, but another member reported {known:?}"));
         }
+        Ok(is_new)
     }
 
     /// Returns when a revision was first reported, in milliseconds.
