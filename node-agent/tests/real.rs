@@ -216,7 +216,7 @@ async fn a_crash_is_restarted(stage: &mut Stage) {
 }
 
 async fn a_restarted_agent_adopts_it(stage: &mut Stage) {
-    let before = stage.client.namespaced::<Pod>("default").get("web").await.unwrap();
+    let before = stage.api::<Pod>().get("web").await.unwrap();
     stage.stop_agent().await;
     let ip = before.status.as_ref().unwrap().pod_ip.clone().unwrap();
     assert!(stage.get_page(&ip).await.contains("version: 1"), "it serves without an agent");
@@ -227,18 +227,13 @@ async fn a_restarted_agent_adopts_it(stage: &mut Stage) {
     let (code, _) = stage.fetch("/containerLogs/default/web/web?tailLines=1", &[]).await;
     assert_eq!(code, 200);
     tokio::time::sleep(Duration::from_secs(2)).await;
-    let after = stage.client.namespaced::<Pod>("default").get("web").await.unwrap();
+    let after = stage.api::<Pod>().get("web").await.unwrap();
     assert_eq!(row(&before, "web"), row(&after, "web"));
     assert!(ready(&after));
 }
 
 async fn a_changed_config_map_arrives(stage: &mut Stage) {
-    stage
-        .client
-        .namespaced::<ConfigMap>("default")
-        .merge("settings", &json!({"data": {"colour": "red"}}))
-        .await
-        .unwrap();
+    stage.api::<ConfigMap>().merge("settings", &json!({"data": {"colour": "red"}})).await.unwrap();
     let red = async |stage: &Stage| {
         (stage.exec("web", "web", "cat /etc/settings/colour").await == "red").then_some(())
     };
@@ -246,16 +241,12 @@ async fn a_changed_config_map_arrives(stage: &mut Stage) {
 }
 
 async fn a_deleted_pod_leaves_nothing(stage: &mut Stage) {
-    stage.client.namespaced::<Pod>("default").delete("web").await.unwrap();
-    let gone = async |stage: &Stage| {
-        stage.client.namespaced::<Pod>("default").get_opt("web").await.unwrap().is_none().then_some(())
-    };
-    stage.wait_for("gone from the API", gone).await;
+    devices::remove(stage, &["web"]).await;
     let empty = async |stage: &Stage| stage.is_empty().await.then_some(());
     stage.wait_for("gone from the node", empty).await;
     for reason in ["Pulled", "Created", "Started", "Killing"] {
         let reported = async |stage: &Stage| {
-            let events = stage.client.namespaced::<Event>("default").list().await.unwrap();
+            let events = stage.api::<Event>().list().await.unwrap();
             events.iter().any(|e| e.reason.as_deref() == Some(reason)).then_some(())
         };
         stage.wait_for(reason, reported).await;

@@ -64,6 +64,20 @@ fn sh(dir: &Path, script: &str) -> String {
     String::from_utf8(output.stdout).unwrap()
 }
 
+/// Mounts a new file system at `disk` in a private mount namespace. Returns whether that is possible.
+fn mount_disk(dir: &Path, kind: &str, size: &str) -> bool {
+    // Threads and processes that the test starts inherit the namespace.
+    nix::sched::unshare(nix::sched::CloneFlags::CLONE_NEWNS).unwrap();
+    sh(dir, &format!("mount --make-rprivate /; mkdir disk; truncate -s {size} image"));
+    let mount = format!("PATH=$PATH:/sbin; mkfs.{kind} -q image && mount -o loop image disk || echo no");
+    !sh(dir, &mount).contains("no")
+}
+
+fn snapshots_then_unmount(binary: &Path, dir: &Path) -> String {
+    let restic = format!("RESTIC_PASSWORD=secret {}", binary.display());
+    sh(dir, &format!("{restic} -r disk/repository --no-cache snapshots; umount -l disk"))
+}
+
 /// Returns the restic binaries to test. `make test` installs the distribution's version and a recent one.
 fn binaries() -> BTreeSet<PathBuf> {
     let dirs = env::var_os("KONTIKI_PEERS").map(PathBuf::from).into_iter().chain(["/usr/bin".into()]);
@@ -196,10 +210,7 @@ async fn a_delta_has_the_writes_to_a_mapped_file_whose_time_was_set_back() {
         return test_support::skip("root");
     }
     let dir = tempfile::tempdir().unwrap();
-    nix::sched::unshare(nix::sched::CloneFlags::CLONE_NEWNS).unwrap();
-    sh(dir.path(), "mount --make-rprivate /; mkdir disk; truncate -s 16M image");
-    if sh(dir.path(), "PATH=$PATH:/sbin; mkfs.ext4 -q image && mount -o loop image disk || echo no") == "no\n"
-    {
+    if !mount_disk(dir.path(), "ext4", "16M") {
         return test_support::skip("loop devices");
     }
     let (disk, file) = (dir.path().join("disk"), || tempfile::tempfile().unwrap());
@@ -355,33 +366,21 @@ fn only_a_busy_volume_that_fits_is_copied() {
 async fn a_busy_volume_is_backed_up_from_a_copy_without_reflinks() {
     let Some(binary) = binaries().pop_first() else { return };
     let dir = tempfile::tempdir().unwrap();
-    nix::sched::unshare(nix::sched::CloneFlags::CLONE_NEWNS).unwrap();
-    sh(dir.path(), "mount --make-rprivate /; mkdir disk; truncate -s 600M image");
-    if sh(dir.path(), "PATH=$PATH:/sbin; mkfs.ext4 -q image && mount -o loop image disk || echo no") == "no\n"
-    {
+    if !mount_disk(dir.path(), "ext4", "600M") {
         return test_support::skip("loop devices");
     }
     let node = Fixture::new(binary.clone(), &dir.path().join("disk"));
     sh(&node.source.path, "fallocate -l 64M table");
     node.copy(Mode::Consistent).await;
     assert!(!snapshot::clone_path(&node.source.path).exists());
-    let list = format!(
-        "RESTIC_PASSWORD=secret {} -r disk/repository --no-cache snapshots; umount -l disk",
-        binary.display()
-    );
-    assert!(sh(dir.path(), &list).contains("copy"));
+    assert!(snapshots_then_unmount(&binary, dir.path()).contains("copy"));
 }
 
 #[tokio::test]
 async fn a_clone_is_backed_up_where_the_file_system_has_reflinks() {
     let Some(binary) = binaries().pop_first() else { return };
     let dir = tempfile::tempdir().unwrap();
-    // Threads and processes that the test starts inherit the namespace.
-    nix::sched::unshare(nix::sched::CloneFlags::CLONE_NEWNS).unwrap();
-    sh(dir.path(), "mount --make-rprivate /; mkdir disk; truncate -s 300M image");
-    if sh(dir.path(), "PATH=$PATH:/sbin; mkfs.xfs -q image && mount -o loop image disk || echo no")
-        .contains("no")
-    {
+    if !mount_disk(dir.path(), "xfs", "300M") {
         return test_support::skip("XFS");
     }
     let node = Fixture::new(binary.clone(), &dir.path().join("disk"));
@@ -389,11 +388,7 @@ async fn a_clone_is_backed_up_where_the_file_system_has_reflinks() {
     sh(&node.source.path, EDIT);
     node.copy(Mode::Consistent).await;
     assert!(!snapshot::clone_path(&node.source.path).exists());
-    let list = format!(
-        "RESTIC_PASSWORD=secret {} -r disk/repository --no-cache snapshots; umount -l disk",
-        binary.display()
-    );
-    assert_eq!(sh(dir.path(), &list).matches("clone-0").count(), 2);
+    assert_eq!(snapshots_then_unmount(&binary, dir.path()).matches("clone-0").count(), 2);
 }
 
 #[tokio::test]

@@ -21,8 +21,7 @@ impl Sources for Fixed {
     }
 }
 
-fn resolve(container: Value) -> Result<Vec<(String, String)>, String> {
-    let mut container = container;
+fn resolve(mut container: Value) -> Result<Vec<(String, String)>, String> {
     container["name"] = json!("web");
     let pod: Pod = serde_json::from_value(json!({
         "metadata": {"name": "web-0", "namespace": "shop", "labels": {"app": "web"}},

@@ -24,8 +24,7 @@ pub async fn a_plugin_gives_each_device_to_one_pod(stage: &mut Stage) {
     wait_for_devices(stage, "3", "3").await;
     let requesting = |count: &str| pod(json!({"limits": {RESOURCE: count}}));
     let devices = "echo $ZEROS /dev/zero-*; head -c 2 /dev/zero-* | wc -c";
-    stage.create_pod("first", requesting("1")).await;
-    stage.wait_for_pod("first", "ready", ready).await;
+    stage.run_pod("first", requesting("1")).await;
     assert_eq!(stage.exec("first", "c", devices).await, "c /dev/zero-c\n2\n");
     assert_eq!(*plugin.calls.lock(), ["allocate c", "reset c"]);
     assert_eq!(resources_of(stage, "first").await.devices[0].device_ids, ["c"]);
@@ -53,8 +52,7 @@ pub async fn a_plugin_gives_each_device_to_one_pod(stage: &mut Stage) {
     stage.wait_for_pod("second", "unhealthy", |pod| health(pod) == unhealthy).await;
 
     remove(stage, &["first", "greedy"]).await;
-    stage.create_pod("third", requesting("2")).await;
-    stage.wait_for_pod("third", "ready", ready).await;
+    stage.run_pod("third", requesting("2")).await;
     assert_eq!(stage.exec("third", "c", "echo $ZEROS").await, "a,c\n");
     drop(running);
     wait_for_devices(stage, "3", "0").await;
@@ -79,10 +77,10 @@ pub async fn a_claim_is_prepared_for_as_long_as_pods_use_it(stage: &mut Stage) {
             name == "two",
             "only a pod that the claim is reserved for gets it"
         );
-        let uid = stage.client.namespaced::<Pod>("default").get(name).await.unwrap().metadata.uid;
+        let uid = stage.api::<Pod>().get(name).await.unwrap().metadata.uid;
         consumers.push(json!({"resource": "pods", "name": name, "uid": uid}));
         let reserved = json!({"status": {"reservedFor": consumers}});
-        stage.client.namespaced::<ResourceClaim>("default").merge_status("gpu", &reserved).await.unwrap();
+        stage.api::<ResourceClaim>().merge_status("gpu", &reserved).await.unwrap();
         stage.wait_for_pod(name, "ready", ready).await;
         assert_eq!(stage.exec(name, "c", "echo $CLAIM; head -c 2 /dev/gpu | wc -c").await, "gpu\n2\n");
     }
@@ -92,7 +90,7 @@ pub async fn a_claim_is_prepared_for_as_long_as_pods_use_it(stage: &mut Stage) {
     // A restarted agent knows that the other pod still uses the claim, and can unprepare the claim even after
     // the ResourceClaim is deleted.
     stage.stop_agent().await;
-    stage.client.namespaced::<ResourceClaim>("default").delete("gpu").await.unwrap();
+    stage.api::<ResourceClaim>().delete("gpu").await.unwrap();
     stage.start_agent();
     remove(stage, &["one"]).await;
     assert!(driver.is_prepared("gpu"));
@@ -118,12 +116,11 @@ pub fn pod(resources: Value) -> Value {
 
 pub async fn remove(stage: &Stage, pods: &[&str]) {
     for name in pods {
-        stage.client.namespaced::<Pod>("default").delete(name).await.unwrap();
+        stage.api::<Pod>().delete(name).await.unwrap();
     }
     for name in pods {
-        let gone = async |stage: &Stage| {
-            stage.client.namespaced::<Pod>("default").get_opt(name).await.unwrap().is_none().then_some(())
-        };
+        let gone =
+            async |stage: &Stage| stage.api::<Pod>().get_opt(name).await.unwrap().is_none().then_some(());
         stage.wait_for(&format!("{name} is gone"), gone).await;
     }
 }
@@ -156,7 +153,7 @@ async fn wait_for_devices(stage: &Stage, capacity: &str, allocatable: &str) {
 
 async fn wait_for_event(stage: &Stage, part: &str) {
     let find = async |stage: &Stage| {
-        let events = stage.client.namespaced::<Event>("default").list().await.unwrap();
+        let events = stage.api::<Event>().list().await.unwrap();
         events.into_iter().filter_map(|event| event.message).find(|message| message.contains(part))
     };
     stage.wait_for(part, find).await;

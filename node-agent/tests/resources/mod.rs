@@ -9,7 +9,7 @@ use serde_json::json;
 
 use crate::{
     devices::{pod, remove, resources_of},
-    support::{Stage, ready, row},
+    support::{Stage, row},
 };
 
 pub async fn a_guaranteed_pod_has_a_cpu_to_itself(stage: &mut Stage) {
@@ -30,12 +30,10 @@ pub async fn a_guaranteed_pod_has_a_cpu_to_itself(stage: &mut Stage) {
         let line = stage.exec(name, "c", "grep Cpus_allowed_list /proc/1/status").await;
         set::parse(line.split_once(':').unwrap().1).unwrap()
     };
-    stage.create_pod("shared", pod(json!({}))).await;
-    stage.wait_for_pod("shared", "ready", ready).await;
+    stage.run_pod("shared", pod(json!({}))).await;
     assert_eq!(cpus_of(stage, "shared").await, all);
 
-    stage.create_pod("alone", pod(json!({"limits": {"cpu": "1", "memory": "64Mi"}}))).await;
-    stage.wait_for_pod("alone", "ready", ready).await;
+    stage.run_pod("alone", pod(json!({"limits": {"cpu": "1", "memory": "64Mi"}}))).await;
     let own = cpus_of(stage, "alone").await;
     assert!(own.len() == 1 && !own.contains(&reserved), "{own:?}");
     assert_eq!(
@@ -59,8 +57,7 @@ pub async fn a_soft_threshold_evicts_with_grace(stage: &mut Stage) {
     let script = "trap 'sleep 2; exit 7' TERM; httpd -p 8080; while true; do sleep 0.1; done";
     spec["containers"][0]["command"] = json!(["sh", "-c", script]);
     spec["terminationGracePeriodSeconds"] = json!(60);
-    stage.create_pod("slow", spec).await;
-    stage.wait_for_pod("slow", "ready", ready).await;
+    stage.run_pod("slow", spec).await;
     stage.stop_agent().await;
     stage.start_agent_with(Options {
         eviction_soft: [("memory.available".into(), "1Ei".into())].into(),

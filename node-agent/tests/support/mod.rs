@@ -13,7 +13,8 @@ use bytes::Bytes;
 use client::{fake, typed::Client};
 use http_body_util::{BodyExt, Empty};
 use hyper_util::rt::TokioIo;
-use k8s_openapi::api::core::v1::{ContainerStatus, Namespace, Pod};
+use k8s_openapi::NamespaceResourceScope;
+use k8s_openapi::api::core::v1::{ContainerStatus, Event, Namespace, Pod};
 use kontiki_node_agent::{
     Agent, Handle, Options, ServerTls,
     cri::{Remote, Runtime, Selector},
@@ -155,6 +156,16 @@ impl Stage {
         self.client.create::<Pod>(&serde_json::from_value(pod).unwrap()).await.unwrap();
     }
 
+    /// Creates a pod and waits until it is ready.
+    pub async fn run_pod(&self, name: &str, spec: Value) {
+        self.create_pod(name, spec).await;
+        self.wait_for_pod(name, "ready", ready).await;
+    }
+
+    pub fn api<K: client::Object<Scope = NamespaceResourceScope>>(&self) -> client::Api<'_, K> {
+        self.client.namespaced("default")
+    }
+
     /// Polls `find` until it returns a value.
     pub async fn wait_for<T>(&self, what: &str, find: impl AsyncFn(&Stage) -> Option<T>) -> T {
         let deadline = Instant::now() + WAIT_TIMEOUT;
@@ -170,17 +181,12 @@ impl Stage {
     pub async fn wait_for_pod(&self, name: &str, what: &str, check: impl Fn(&Pod) -> bool) -> Pod {
         let deadline = Instant::now() + WAIT_TIMEOUT;
         loop {
-            let pod = self.client.namespaced::<Pod>("default").get_opt(name).await.unwrap();
+            let pod = self.api::<Pod>().get_opt(name).await.unwrap();
             if let Some(pod) = pod.as_ref().filter(|p| check(p)) {
                 return pod.clone();
             }
             if Instant::now() > deadline {
-                let events = self
-                    .client
-                    .namespaced::<k8s_openapi::api::core::v1::Event>("default")
-                    .list()
-                    .await
-                    .unwrap();
+                let events = self.api::<Event>().list().await.unwrap();
                 let events: Vec<_> = events.iter().map(|e| (&e.reason, &e.message)).collect();
                 panic!("{what}: not in time: {:#?} {events:#?}", pod.map(|p| p.status));
             }

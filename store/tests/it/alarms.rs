@@ -3,11 +3,11 @@
 use proto::etcd::etcdserverpb as pb;
 use proto::etcd::etcdserverpb::alarm_request::AlarmAction;
 use store::{Handle, Options};
-use store_client::{Kv, Op, Txn};
+use store_client::Kv;
 use tonic::Code;
 use tonic::transport::Channel;
 
-use crate::cluster::{Cluster, put_with_retries, wait_for};
+use crate::cluster::{Cluster, put_with_retries, wait_for, wait_until};
 use crate::single::{listen, quick, restart};
 
 const NO_SPACE: i32 = pb::AlarmType::Nospace as i32;
@@ -66,36 +66,26 @@ async fn a_manual_alarm_rejects_writes_until_manually_disarmed() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_full_disk_alarm_is_cluster_wide_until_space_is_freed() {
-    let scratch = tempfile::tempdir().unwrap();
     let needy = |options: Options| match options.name.as_str() {
         "c" => options.configure(|it| it.free_bytes_min = u64::MAX),
         _ => options,
     };
-    let mut cluster = Cluster::start_with(scratch.path(), needy).await;
+    let mut cluster = Cluster::start_with(needy).await;
     put_with_retries(&cluster.handle("a"), "k", "1").await;
     let full = cluster.handle("c").member_id().0;
     let channel = connect(&cluster.client_urls[0]).await;
-    let until = tokio::time::Instant::now() + store_client::testing::DEADLINE;
-    while alarm(&channel, AlarmAction::Get, 0, 0).await != [(full, NO_SPACE)] {
-        assert!(tokio::time::Instant::now() < until, "nobody is told");
-        tokio::task::yield_now().await;
-    }
-    let refuses = |handle: Handle| async move {
-        let put = Txn { success: vec![Op::put("k", "2")], ..Txn::default() };
-        handle.txn(put).await.is_err()
-    };
+    let alarms = async || alarm(&channel, AlarmAction::Get, 0, 0).await;
+    wait_until("the alarm", async || alarms().await == [(full, NO_SPACE)]).await;
+    let refuses = async |handle: Handle| handle.put("k", "2").await.is_err();
     assert!(refuses(cluster.handle("c")).await);
     assert!(!refuses(cluster.handle("a")).await, "those with space go on");
     assert!(cluster.handle("c").is_full() && !cluster.handle("a").is_full());
 
-    cluster.servers.remove("c").unwrap().stop().await.unwrap();
+    cluster.stop("c").await;
     let options = cluster.options["c"].clone().configure(|it| it.free_bytes_min = 0);
     cluster.servers.insert("c".to_owned(), restart(options).await);
     let handle = cluster.handle("c");
     wait_for("space", || (!handle.maintenance().no_space()).then_some(())).await;
-    while !alarm(&channel, AlarmAction::Get, 0, 0).await.is_empty() {
-        assert!(tokio::time::Instant::now() < until, "the alarm stays");
-        tokio::task::yield_now().await;
-    }
+    wait_until("the alarm to end", async || alarms().await.is_empty()).await;
     assert!(!refuses(handle).await);
 }

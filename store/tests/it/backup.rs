@@ -13,11 +13,10 @@ use store::backup::restore::{BUMP_DEFAULT, Plan, PointInTime, Restored, run};
 use store::backup::{Error, Header, WANTS_IMAGE, etcd, file, stopped};
 use store::engine::{Batch, Engine, rocks::RocksEngine};
 use store::limits::RECORD_BYTES_MAX;
-use store::machine::command::Command;
 use store::mvcc::{self, meta::FORMAT};
 use store::{Handle, Listeners, Options, Server};
 use store_client::testing::{delete, list, put, watch_prefix};
-use store_client::{Error as Refusal, Kv, LeaseId, Op, Revision, Txn};
+use store_client::{Error as Refusal, Kv, LeaseId, Revision};
 
 use crate::cluster::{Cluster, assert_same_hash, bind, put_leased, put_with_retries, retry, wait_for};
 use crate::local::Local;
@@ -283,7 +282,7 @@ async fn etcd_clients_get_the_etcd_format_unless_they_request_an_image() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_stopped_member_can_be_backed_up() {
     let scratch = tempfile::tempdir().unwrap();
-    let mut cluster = Cluster::start(scratch.path()).await;
+    let mut cluster = Cluster::start().await;
     let leader = cluster.leader().await;
     let kv = cluster.handle(&leader);
     for number in 0..50 {
@@ -318,8 +317,7 @@ fn put_bulk(local: &Local, prefix: &str) {
         // Use values that do not compress away, so that the files have a meaningful size.
         let value: String =
             (0..50).map(|at| format!("{:x}", (number * 7919 + at * 104_729) % 65_536)).collect();
-        let put = Op::put(format!("{prefix}{number}"), value);
-        local.run(Command::Txn(Txn { success: vec![put], ..Txn::default() })).unwrap();
+        local.put(&format!("{prefix}{number}"), value);
     }
 }
 

@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::net::TcpListener;
-use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -16,7 +15,7 @@ use store_client::{Kv, LeaseId, Op, Revision, Txn};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use crate::single::quick;
+use crate::single::{quick, restart};
 
 /// Stores logs on a simulated disk, because a real one can stall beyond the election timeout and make members
 /// appear failed.
@@ -28,11 +27,11 @@ pub fn simulated_disk() -> Dependencies {
 
 const NAMES: [&str; 3] = ["a", "b", "c"];
 
-#[derive(Default)]
 pub struct Cluster {
     pub options: BTreeMap<String, Options>,
     pub servers: BTreeMap<String, Server>,
     pub client_urls: Vec<String>,
+    scratch: tempfile::TempDir,
 }
 
 pub fn bind() -> (TcpListener, String) {
@@ -52,19 +51,21 @@ fn clustered(options: Options) -> Options {
 }
 
 impl Cluster {
-    pub async fn start(directory: &Path) -> Self {
-        Self::start_with(directory, |options| options).await
+    pub async fn start() -> Self {
+        Self::start_with(|options| options).await
     }
 
-    pub async fn start_with(directory: &Path, adjust: impl Fn(Options) -> Options) -> Self {
-        Self::start_on(directory, adjust, Dependencies::default()).await
+    pub async fn on_simulated_disk() -> Self {
+        Self::start_on(|options| options, simulated_disk()).await
     }
 
-    pub async fn start_on(
-        directory: &Path,
-        adjust: impl Fn(Options) -> Options,
-        dependencies: Dependencies,
-    ) -> Self {
+    pub async fn start_with(adjust: impl Fn(Options) -> Options) -> Self {
+        Self::start_on(adjust, Dependencies::default()).await
+    }
+
+    pub async fn start_on(adjust: impl Fn(Options) -> Options, dependencies: Dependencies) -> Self {
+        let scratch = tempfile::tempdir().unwrap();
+        let directory = scratch.path().to_owned();
         let mut members = BTreeMap::new();
         let mut sockets = Vec::new();
         for name in NAMES {
@@ -72,7 +73,7 @@ impl Cluster {
             members.insert(name.to_owned(), url);
             sockets.push((name, peer, bind()));
         }
-        let mut cluster = Self::default();
+        let mut cluster = Self { options: [].into(), servers: [].into(), client_urls: Vec::new(), scratch };
         for (name, peer, (client, client_url)) in sockets {
             let options = adjust(clustered(Options::member(name, directory.join(name), members.clone())))
                 .configure(|it| {
@@ -90,11 +91,20 @@ impl Cluster {
     }
 
     /// Returns the options of a fourth member.
-    fn joining(&self, directory: &Path, peer_url: String) -> Options {
+    fn joining(&self, peer_url: String) -> Options {
         let mut members = self.options["a"].members.clone();
         members.insert("d".to_owned(), peer_url);
-        let options = clustered(Options::member("d", directory.join("d"), members));
+        let options = clustered(Options::member("d", self.scratch.path().join("d"), members));
         options.configure(|it| it.cluster_state = store::ClusterState::Existing)
+    }
+
+    pub async fn stop(&mut self, name: &str) {
+        self.servers.remove(name).unwrap().stop().await.unwrap();
+    }
+
+    /// Starts a member again after it was stopped or dropped.
+    pub async fn restart(&mut self, name: &str) {
+        self.servers.insert(name.to_owned(), restart(self.options[name].clone()).await);
     }
 
     pub fn handle(&self, name: &str) -> Handle {
@@ -103,9 +113,8 @@ impl Cluster {
 
     pub async fn leader(&self) -> String {
         wait_for("a leader", || {
-            let leads = |server: &&Server| server.handle().leadership_now().is_self;
-            let mut leaders = self.servers.iter().filter(|(_, server)| leads(server));
-            leaders.next().map(|(name, _)| name.clone())
+            let leader = self.servers.iter().find(|(_, server)| server.handle().leadership_now().is_self);
+            leader.map(|(name, _)| name.clone())
         })
         .await
     }
@@ -140,6 +149,16 @@ pub async fn wait_for<T>(what: &str, mut condition: impl FnMut() -> Option<T>) -
         assert!(Instant::now() < until, "waited in vain for {what}");
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
+}
+
+/// Like [`wait_for`], for an asynchronous condition.
+pub async fn wait_until(what: &str, mut condition: impl AsyncFnMut() -> bool) {
+    let poll = async {
+        while !condition().await {
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+    };
+    assert!(tokio::time::timeout(DEADLINE, poll).await.is_ok(), "waited in vain for {what}");
 }
 
 /// Retries an idempotent operation until it succeeds. Retries are needed because a response can be lost
@@ -182,8 +201,7 @@ pub async fn put_leased(kv: &impl Kv, key: &str, lease: i64) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_member_reads_and_writes() {
-    let scratch = tempfile::tempdir().unwrap();
-    let cluster = Cluster::start(scratch.path()).await;
+    let cluster = Cluster::start().await;
     for round in 0..5 {
         for name in NAMES {
             put_with_retries(&cluster.handle(name), &format!("k/{name}"), &round.to_string()).await;
@@ -206,8 +224,7 @@ async fn every_member_reads_and_writes() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_watch_on_a_follower_outlives_the_leader_without_a_gap() {
-    let scratch = tempfile::tempdir().unwrap();
-    let mut cluster = Cluster::start(scratch.path()).await;
+    let mut cluster = Cluster::start().await;
     let leader = cluster.leader().await;
     let follower = cluster.handle(&cluster.follower(&leader));
     let mut stream = follower.watch(watch_prefix("k", 1)).await.unwrap();
@@ -234,17 +251,15 @@ async fn a_watch_on_a_follower_outlives_the_leader_without_a_gap() {
     assert!(acknowledged.iter().all(|change| seen.contains(change)), "S2: nothing acknowledged is lost");
 
     // The lost member comes back and catches up.
-    let options = cluster.options[&leader].clone();
-    cluster.servers.insert(leader.clone(), crate::single::restart(options).await);
+    cluster.restart(&leader).await;
     put_with_retries(&cluster.handle(&leader), "back", "1").await;
     cluster.agree().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_member_that_moved_does_not_put_its_old_address_back() {
-    let scratch = tempfile::tempdir().unwrap();
     let dependencies = simulated_disk();
-    let mut cluster = Cluster::start_on(scratch.path(), |options| options, dependencies.clone()).await;
+    let mut cluster = Cluster::start_on(|options| options, dependencies.clone()).await;
     put_with_retries(&cluster.handle("a"), "k", "1").await;
     wait_for("all members to announce their client URLs", || {
         let members = cluster.handle("a").raft().status().members;
@@ -254,7 +269,7 @@ async fn a_member_that_moved_does_not_put_its_old_address_back() {
     // Follow etcd's procedure: stop the member, update its peer URL, and restart it there. Its stored
     // membership still has the old URL.
     let id = cluster.handle("c").member_id();
-    cluster.servers.remove("c").unwrap().stop().await.unwrap();
+    cluster.stop("c").await;
     let ((peer, peer_url), (client, client_url)) = (bind(), bind());
     let (mut moved, _) = cluster.handle("a").raft().status().members[&id].clone();
     moved.peer_url.clone_from(&peer_url);
@@ -282,8 +297,7 @@ async fn a_member_that_moved_does_not_put_its_old_address_back() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_member_required_for_quorum_is_not_removed() {
-    let scratch = tempfile::tempdir().unwrap();
-    let mut cluster = Cluster::start_on(scratch.path(), |options| options, simulated_disk()).await;
+    let mut cluster = Cluster::on_simulated_disk().await;
     put_with_retries(&cluster.handle("a"), "k", "1").await;
     let leader = cluster.leader().await;
     let gone = cluster.follower(&leader);
@@ -306,8 +320,7 @@ async fn a_member_required_for_quorum_is_not_removed() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_removed_member_stops() {
-    let scratch = tempfile::tempdir().unwrap();
-    let mut cluster = Cluster::start_on(scratch.path(), |options| options, simulated_disk()).await;
+    let mut cluster = Cluster::on_simulated_disk().await;
     put_with_retries(&cluster.handle("a"), "k", "1").await;
     let removed = cluster.servers.remove("c").unwrap();
     let id = removed.handle().member_id();
@@ -320,8 +333,7 @@ async fn a_removed_member_stops() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_member_without_a_quorum_reports_no_leader() {
-    let scratch = tempfile::tempdir().unwrap();
-    let mut cluster = Cluster::start(scratch.path()).await;
+    let mut cluster = Cluster::start().await;
     let leader = cluster.leader().await;
     let followers: Vec<String> = cluster.servers.keys().filter(|name| **name != leader).cloned().collect();
     // A leader without a quorum also reports no leader, because another one may have been elected.
@@ -340,8 +352,7 @@ async fn a_member_without_a_quorum_reports_no_leader() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn promotion_survives_an_unstarted_member_and_loss_of_the_adding_member() {
-    let scratch = tempfile::tempdir().unwrap();
-    let mut cluster = Cluster::start_on(scratch.path(), |options| options, simulated_disk()).await;
+    let mut cluster = Cluster::on_simulated_disk().await;
     let mut members =
         pb::cluster_client::ClusterClient::connect(cluster.client_urls[0].clone()).await.unwrap();
     let mut add = async |url: &str| {
@@ -366,9 +377,7 @@ async fn promotion_survives_an_unstarted_member_and_loss_of_the_adding_member() 
     let (peer, peer_url) = bind();
     let id = raft::MemberId(add(&peer_url).await);
     drop(cluster.servers.remove("a"));
-    let options = cluster
-        .joining(scratch.path(), peer_url)
-        .configure(|it| it.listen_peer = vec![peer.local_addr().unwrap()]);
+    let options = cluster.joining(peer_url).configure(|it| it.listen_peer = vec![peer.local_addr().unwrap()]);
     let _server = Server::start_on(options, Listeners { peer: vec![peer], client: vec![] }).await.unwrap();
     wait_for("the new member to vote", || {
         let members = cluster.handle("b").raft().status().members;
@@ -379,15 +388,13 @@ async fn promotion_survives_an_unstarted_member_and_loss_of_the_adding_member() 
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_learner_sends_clients_elsewhere() {
-    let scratch = tempfile::tempdir().unwrap();
-    let cluster = Cluster::start_on(scratch.path(), |options| options, simulated_disk()).await;
+    let cluster = Cluster::on_simulated_disk().await;
     let ((peer, peer_url), (client, client_url)) = (bind(), bind());
     let url = cluster.client_urls[0].clone();
     let mut members = pb::cluster_client::ClusterClient::connect(url).await.unwrap();
     let request = pb::MemberAddRequest { peer_ur_ls: vec![peer_url.clone()], is_learner: true };
     members.member_add(request).await.unwrap();
-    let options =
-        cluster.joining(scratch.path(), peer_url).configure(|it| it.client_urls = vec![client_url.clone()]);
+    let options = cluster.joining(peer_url).configure(|it| it.client_urls = vec![client_url.clone()]);
     let listeners = Listeners { peer: vec![peer], client: vec![client] };
     let server = Server::start_on(options, listeners).await.unwrap();
     wait_for("it to know what it is", || server.handle().raft().is_learner().then_some(())).await;
@@ -408,7 +415,7 @@ async fn request_snapshot(url: &str) -> Result<(), tonic::Status> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_snapshot_needs_the_data_but_no_quorum() {
     let scratch = tempfile::tempdir().unwrap();
-    let mut cluster = Cluster::start_on(scratch.path(), |options| options, simulated_disk()).await;
+    let mut cluster = Cluster::on_simulated_disk().await;
     put_with_retries(&cluster.handle("a"), "k", "v").await;
     // The new member does not serve its peer URL, so it never receives any data.
     let ((_unserved, peer_url), (client, client_url)) = (bind(), bind());
@@ -419,7 +426,7 @@ async fn a_snapshot_needs_the_data_but_no_quorum() {
         .await
         .unwrap();
     let backups = scratch.path().join("backups");
-    let options = cluster.joining(scratch.path(), peer_url).configure(|it| {
+    let options = cluster.joining(peer_url).configure(|it| {
         it.backup_dir = Some(backups.clone());
         it.backup_interval_s = 1;
     });
@@ -432,7 +439,7 @@ async fn a_snapshot_needs_the_data_but_no_quorum() {
     }
 
     for name in ["b", "c"] {
-        cluster.servers.remove(name).unwrap().stop().await.unwrap();
+        cluster.stop(name).await;
     }
     request_snapshot(&cluster.client_urls[0]).await.unwrap();
     assert_eq!(std::fs::read_dir(backups.join("backups")).unwrap().count(), 0, "scheduled backups");
@@ -440,8 +447,7 @@ async fn a_snapshot_needs_the_data_but_no_quorum() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn leases_outlive_the_leader_and_then_expire() {
-    let scratch = tempfile::tempdir().unwrap();
-    let mut cluster = Cluster::start_on(scratch.path(), |options| options, simulated_disk()).await;
+    let mut cluster = Cluster::on_simulated_disk().await;
     let leader = cluster.leader().await;
     let kv = cluster.handle(&cluster.follower(&leader));
     kv.lease_grant(LeaseId(3), 2).await.unwrap();
@@ -455,8 +461,7 @@ async fn leases_outlive_the_leader_and_then_expire() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_remote_watch_resumes_on_another_member() {
-    let scratch = tempfile::tempdir().unwrap();
-    let mut cluster = Cluster::start(scratch.path()).await;
+    let mut cluster = Cluster::start().await;
     let leader = cluster.leader().await;
     let kv = RemoteKv::new(remote::Options { endpoints: cluster.client_urls.clone(), ..Default::default() })
         .unwrap();

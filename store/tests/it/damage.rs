@@ -70,8 +70,7 @@ async fn a_corrupt_identity_blocks_startup_and_a_missing_one_is_rebuilt() {
     let server = restart(options).await;
     let kv = server.handle();
     assert_eq!(kv.member_id(), id);
-    let read = kv.range(Range::new(KeyRange::Key("k".into()))).await.unwrap();
-    assert_eq!(read.kvs[0].value, "v");
+    assert_eq!(kv.get("k").await.unwrap().unwrap().value, "v");
     assert_eq!(std::fs::read_to_string(&file).unwrap(), whole);
     drop(kv);
     server.stop().await.unwrap();
@@ -130,22 +129,20 @@ async fn a_directory_of_another_version_is_refused_and_stays_as_it_is() {
     }
     set_format(FORMAT);
     let server = restart(options.clone()).await;
-    let found = server.handle().range(Range::new(KeyRange::Key("k".into()))).await.unwrap();
-    assert_eq!(found.kvs[0].value, "v");
+    assert_eq!(server.handle().get("k").await.unwrap().unwrap().value, "v");
     server.stop().await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_member_with_another_state_is_found_by_its_hash_and_stops() {
-    let scratch = tempfile::tempdir().unwrap();
     let check = |options: Options| options.configure(|it| it.hash_check_interval_s = 1);
-    let mut cluster = Cluster::start_with(scratch.path(), check).await;
+    let mut cluster = Cluster::start_with(check).await;
     let leader = cluster.leader().await;
     put_with_retries(&cluster.handle(&leader), "k", "right").await;
     cluster.agree().await;
     let victim = cluster.follower(&leader);
     let revision = cluster.handle(&victim).revision().0;
-    cluster.servers.remove(&victim).unwrap().stop().await.unwrap();
+    cluster.stop(&victim).await;
     let options = cluster.options[&victim].clone();
     {
         // Background work of the stopped member may still have the database open.
@@ -176,8 +173,7 @@ async fn a_member_with_another_state_is_found_by_its_hash_and_stops() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn two_of_three_corrupt_members_cause_no_acks_or_wrong_responses() {
-    let scratch = tempfile::tempdir().unwrap();
-    let mut cluster = Cluster::start(scratch.path()).await;
+    let mut cluster = Cluster::start().await;
     let leader = cluster.leader().await;
     for number in 0..50 {
         put_with_retries(&cluster.handle(&leader), &format!("k{number:02}"), "right").await;
@@ -185,7 +181,7 @@ async fn two_of_three_corrupt_members_cause_no_acks_or_wrong_responses() {
     cluster.agree().await;
     let victims: Vec<_> = cluster.servers.keys().filter(|name| **name != leader).cloned().collect();
     for victim in &victims {
-        cluster.servers.remove(victim).unwrap().stop().await.unwrap();
+        cluster.stop(victim).await;
     }
     let directory = |name: &str| cluster.options[name].data_dir.clone();
     flip_bit(&files(&directory(&victims[0]).join("raft/log"), "log")[0], 100);
@@ -213,8 +209,7 @@ async fn two_of_three_corrupt_members_cause_no_acks_or_wrong_responses() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_corrupt_member_rejoins_under_a_new_id_if_allowed() {
-    let scratch = tempfile::tempdir().unwrap();
-    let mut cluster = Cluster::start(scratch.path()).await;
+    let mut cluster = Cluster::start().await;
     let leader = cluster.leader().await;
     put_with_retries(&cluster.handle(&leader), "k", "right").await;
     let victim = cluster.follower(&leader);
@@ -222,7 +217,7 @@ async fn a_corrupt_member_rejoins_under_a_new_id_if_allowed() {
     let options = cluster.options[&victim].clone();
     let others = options.data_dir.join("others.json");
     wait_for("it to write down where the others are", || others.exists().then_some(())).await;
-    cluster.servers.remove(&victim).unwrap().stop().await.unwrap();
+    cluster.stop(&victim).await;
     flip_bit(&files(&options.data_dir.join("raft/log"), "log")[0], 100);
     let refused = refusal(&options).await;
     assert!(matches!(refused, Error::Raft(raft::Error::Damaged { .. })), "{refused}");
@@ -243,7 +238,7 @@ async fn a_corrupt_member_rejoins_under_a_new_id_if_allowed() {
     let options = options.configure(|it| it.members = founders);
     let mut last = new;
     for takes_itself_for_the_founder in [false, true] {
-        cluster.servers.remove(&victim).unwrap().stop().await.unwrap();
+        cluster.stop(&victim).await;
         let path = options.data_dir.join("member.json");
         let record = std::fs::read_to_string(&path).unwrap();
         std::fs::remove_dir_all(&options.data_dir).unwrap();
@@ -283,12 +278,12 @@ async fn begins_anew(cluster: &mut Cluster, name: &str, options: &Options, old: 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_member_whose_disk_was_reverted_catches_up() {
     let scratch = tempfile::tempdir().unwrap();
-    let mut cluster = Cluster::start(scratch.path()).await;
+    let mut cluster = Cluster::start().await;
     let leader = cluster.leader().await;
     let victim = cluster.follower(&leader);
     let (options, image) = (cluster.options[&victim].clone(), scratch.path().join("image"));
     for reverts in [false, true] {
-        cluster.servers.remove(&victim).unwrap().stop().await.unwrap();
+        cluster.stop(&victim).await;
         if reverts {
             std::fs::remove_dir_all(&options.data_dir).unwrap();
             std::fs::rename(&image, &options.data_dir).unwrap();
@@ -297,7 +292,7 @@ async fn a_member_whose_disk_was_reverted_catches_up() {
                 std::process::Command::new("cp").arg("-a").args([&options.data_dir, &image]).status();
             assert!(copied.unwrap().success());
         }
-        cluster.servers.insert(victim.clone(), restart(options.clone()).await);
+        cluster.restart(&victim).await;
         for value in ["a", "b"] {
             put_with_retries(&cluster.handle(&leader), "k", value).await;
             let written = cluster.handle(&leader).revision();

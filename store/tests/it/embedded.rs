@@ -10,7 +10,7 @@ use store_client::testing::DEADLINE;
 use store_client::{Compare, Error, KeyRange, Kv, Op, Outage, Range, Revision, Txn};
 use tokio::time::{sleep, timeout};
 
-use crate::cluster::{Cluster, retry, simulated_disk};
+use crate::cluster::{Cluster, retry};
 use crate::single::{quick, serve};
 
 /// The session TTL. It exceeds [`DEADLINE`], so that lease expiry cannot mask a lock that was never released.
@@ -118,8 +118,7 @@ async fn sessions_and_etcd_clients_share_a_lock() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_session_without_a_quorum_reports_its_loss() {
-    let directory = tempfile::tempdir().unwrap();
-    let mut cluster = Cluster::start_on(directory.path(), |options| options, simulated_disk()).await;
+    let mut cluster = Cluster::on_simulated_disk().await;
     let leader = cluster.leader().await;
     let store = cluster.handle(&leader);
     let session = retry(|| store.session(Duration::from_secs(2))).await;

@@ -274,8 +274,7 @@ async fn the_first_member_list_includes_the_local_client_urls() {
         let (_server, url) = serve(directory.path()).await;
         assert_eq!(listed_by(&url).await[0].client_ur_ls, [url]);
     }
-    let directory = tempfile::tempdir().unwrap();
-    let cluster = Cluster::start_on(directory.path(), crate::single::quick, simulated_disk()).await;
+    let cluster = Cluster::start_on(crate::single::quick, simulated_disk()).await;
     for url in &cluster.client_urls {
         let listed = listed_by(url).await;
         assert!(listed.iter().any(|member| member.client_ur_ls.contains(url)), "{url} is not in {listed:?}");

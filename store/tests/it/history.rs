@@ -20,9 +20,9 @@ use store::{Dependencies, Handle, Options, Server};
 use store_client::testing::{DEADLINE, list, put};
 use store_client::{KeyRange, Kv, Op, Range, Revision, Txn};
 
-use crate::cluster::{Cluster, put_with_retries, wait_for};
+use crate::cluster::{Cluster, put_with_retries, wait_for, wait_until};
 use crate::local::Local;
-use crate::single::{listen, quick, restart_with};
+use crate::single::{listen, lone_member, quick, restart_with};
 
 type Content = BTreeMap<Bytes, Bytes>;
 
@@ -131,19 +131,13 @@ async fn delete(kv: &impl Kv, keys: KeyRange) {
     kv.txn(Txn { success: vec![Op::Delete { keys, prev_kv: false }], ..Txn::default() }).await.unwrap();
 }
 
-async fn single(directory: &Path) -> Server {
-    Server::start(quick(Options::single(directory))).await.unwrap()
-}
-
 fn undelete(keys: KeyRange, at: Option<PointInTime>, force: bool) -> Undelete {
     Undelete { keys, at, force }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn undelete_restores_keys_without_overwriting_newer_ones() {
-    let scratch = tempfile::tempdir().unwrap();
-    let server = single(scratch.path()).await;
-    let kv = server.handle();
+    let (_scratch, _server, kv) = lone_member().await;
     for key in ["p/1", "p/2", "p/3", "q"] {
         put(&kv, key, "old").await;
     }
@@ -181,9 +175,7 @@ async fn undelete_restores_keys_without_overwriting_newer_ones() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn many_keys_are_restored_and_compared_in_batches() {
-    let scratch = tempfile::tempdir().unwrap();
-    let server = single(scratch.path()).await;
-    let kv = server.handle();
+    let (_scratch, _server, kv) = lone_member().await;
     let empty = kv.revision();
     for batch in 0..5 {
         let puts = (0..500).map(|number| Op::put(format!("k{batch}{number:03}"), "v".repeat(200)));
@@ -194,18 +186,15 @@ async fn many_keys_are_restored_and_compared_in_batches() {
     let done = kv.history().undelete(undelete(KeyRange::prefix("k"), None, false)).await.unwrap();
     assert_eq!((done.keys, done.transactions), (2500, 3));
 
-    let diff = |from: Revision, to: Revision| {
-        let kv = kv.clone();
-        async move {
-            let (from, to) = (PointInTime::Revision(from.0), PointInTime::Revision(to.0));
-            let mut diff = kv.history().diff(KeyRange::From(Bytes::new()), from, to).await.unwrap();
-            let (mut count, mut pieces) = (0, 0);
-            while let Some(piece) = diff.pieces.recv().await {
-                count += piece.unwrap().len();
-                pieces += 1;
-            }
-            (count, pieces)
+    let diff = async |from: Revision, to: Revision| {
+        let (from, to) = (PointInTime::Revision(from.0), PointInTime::Revision(to.0));
+        let mut diff = kv.history().diff(KeyRange::From(Bytes::new()), from, to).await.unwrap();
+        let (mut count, mut pieces) = (0, 0);
+        while let Some(piece) = diff.pieces.recv().await {
+            count += piece.unwrap().len();
+            pieces += 1;
         }
+        (count, pieces)
     };
     assert_eq!(diff(full, done.revision).await, (0, 0), "everything is as it was");
     let (count, pieces) = diff(empty, full).await;
@@ -215,8 +204,7 @@ async fn many_keys_are_restored_and_compared_in_batches() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn time_lookups_work_on_every_member_across_leaders() {
-    let scratch = tempfile::tempdir().unwrap();
-    let mut cluster = Cluster::start(scratch.path()).await;
+    let mut cluster = Cluster::start().await;
     let leader = cluster.leader().await;
     let first = put_with_retries(&cluster.handle(&leader), "k", "first").await;
     let noted = noted(&cluster.handle(&leader), first).await;
@@ -225,8 +213,7 @@ async fn time_lookups_work_on_every_member_across_leaders() {
     let second = put_with_retries(&cluster.handle(&other), "k", "second").await;
     let later = self::noted(&cluster.handle(&other), second).await;
     assert!(later > noted);
-    let options = cluster.options[&leader].clone();
-    cluster.servers.insert(leader.clone(), crate::single::restart(options).await);
+    cluster.restart(&leader).await;
     for server in cluster.servers.values() {
         let handle = server.handle();
         for (time, expect) in [(noted, first), (later - 1, first), (later, second)] {
@@ -243,13 +230,12 @@ async fn time_lookups_work_on_every_member_across_leaders() {
 
 /// Waits until a time is recorded for `revision`, and returns it.
 async fn noted(handle: &Handle, revision: Revision) -> u64 {
-    let machine = handle.clone();
     let until = tokio::time::Instant::now() + store_client::testing::DEADLINE;
     loop {
         // Query a time just before now, because a query for the current time succeeds even if no revision
         // timestamp has been recorded.
         let now = store::clock::now_unix_ms() - 1;
-        if let Ok(found) = machine.history().revision_at(now).await
+        if let Ok(found) = handle.history().revision_at(now).await
             && found.revision == revision.0
         {
             return found.unix_ms;
@@ -388,16 +374,13 @@ fn clock_from(start_unix_ms: u64) -> Dependencies {
 /// `started_unix_ms`.
 async fn wait_until_noted(kv: &Handle, started_unix_ms: u64, revision: Revision) {
     let started = tokio::time::Instant::now();
-    loop {
+    let is_noted = async || {
         // Query a time slightly behind the member's clock, because a query for the current time succeeds even
         // if no revision timestamp has been recorded.
         let time = started_unix_ms + started.elapsed().as_millis() as u64;
-        if kv.history().revision_at(time).await.ok().map(|noted| noted.revision) == Some(revision.0) {
-            return;
-        }
-        assert!(started.elapsed() < store_client::testing::DEADLINE, "revision {} is not noted", revision.0);
-        tokio::time::sleep(std::time::Duration::from_millis(50)).await;
-    }
+        kv.history().revision_at(time).await.is_ok_and(|noted| noted.revision == revision.0)
+    };
+    wait_until(&format!("the time of revision {}", revision.0), is_noted).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -442,8 +425,7 @@ async fn disk_use_is_bounded_by_live_data_and_the_window() {
     for number in 0..400 {
         let mut value = vec![0; VALUE_BYTES];
         chance.fill(&mut value[..]);
-        let success = vec![Op::put(KEYS[number % 4], value)];
-        kv.txn(Txn { success, ..Txn::default() }).await.unwrap();
+        kv.put(KEYS[number % 4], value).await.unwrap();
         // The peak grows with the write rate, so limit the rate to 20 MiB/s on any machine.
         tokio::time::sleep(std::time::Duration::from_millis(50)).await;
         peak = peak.max(bytes_of(&scratch.path().join("state")));
@@ -482,8 +464,7 @@ async fn history_space_is_reclaimed_without_writes() {
     for number in 0..64 {
         let mut value = vec![0; 1 << 20];
         chance.fill(&mut value[..]);
-        let success = vec![Op::put(KEYS[number % 4], value)];
-        local.run(Command::Txn(Txn { success, ..Txn::default() })).unwrap();
+        local.put(KEYS[number % 4], value);
         if number % 16 == 15 {
             assert!(engine.flush().unwrap(), "there is space");
         }
@@ -529,20 +510,19 @@ impl Engine for SmallDisk {
 fn garbage_collection_pauses_while_its_tombstones_cannot_be_flushed() {
     let engine = Arc::new(SmallDisk { inner: MemoryEngine::new(), full: true.into() });
     let local = Local::new(engine.clone());
-    let overwrite = |key: &[u8], times| {
+    let overwrite = |key: &str, times| {
         for _ in 0..=times {
-            let success = vec![Op::put(key.to_vec(), "v")];
-            local.run(Command::Txn(Txn { success, ..Txn::default() })).unwrap();
+            local.put(key, "v");
         }
         local.run(Command::Compact(Revision(local.machine.revisions().current))).unwrap();
     };
     let step = || local.machine.gc().step(i64::MAX).unwrap();
     let collect = || std::iter::repeat_with(step).find(|step| *step != GcStep::More).unwrap();
     // A tombstone is as large as its key.
-    overwrite(&vec![b'k'; 1 << 20], (GC_BYTES_PER_FLUSH >> 20) + 1);
+    overwrite(&"k".repeat(1 << 20), (GC_BYTES_PER_FLUSH >> 20) + 1);
     assert_eq!(collect(), GcStep::NoSpace);
 
-    overwrite(b"other", 100);
+    overwrite("other", 100);
     let before = engine.size_bytes();
     assert_eq!((collect(), engine.size_bytes()), (GcStep::NoSpace, before));
     engine.full.store(false, Ordering::Relaxed);

@@ -15,7 +15,7 @@ use store::mvcc::Failure;
 use store::mvcc::response_memory::Reservation;
 use store::watch::Subscription;
 use store_client::{
-    Error, Kv, Lease, LeaseId, Range, RangeResult, Revision, Txn, TxnResult, Watch, WatchStream, validate,
+    Error, Kv, Lease, LeaseId, Op, Range, RangeResult, Revision, Txn, TxnResult, Watch, WatchStream, validate,
 };
 use tokio::time::Instant;
 
@@ -74,6 +74,13 @@ impl Local {
             Response::Refused(refusal) => Err(refusal),
             response => Ok(response),
         }
+    }
+
+    /// Writes a key and returns the new revision.
+    pub fn put(&self, key: &str, value: impl Into<Bytes>) -> i64 {
+        let success = vec![Op::put(key.to_owned(), value)];
+        self.run(Command::Txn(Txn { success, ..Txn::default() })).unwrap();
+        self.machine.revisions().current
     }
 
     fn done(&self, command: Command) -> Result<Revision, Error> {

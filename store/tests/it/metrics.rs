@@ -1,18 +1,18 @@
 //! Tests a member's metrics and slow request logging.
 
 use std::collections::BTreeMap;
-use std::io::{Read, Write};
-use std::net::{SocketAddr, TcpStream};
+use std::io::Write;
+use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
 
 use proto::etcd::etcdserverpb as pb;
 use store::{Options, Server};
-use store_client::testing::DEADLINE;
 use store_client::{KeyRange, Kv, Op, Range, Txn};
 use tonic::transport::Channel;
 use tracing_subscriber::fmt::format::FmtSpan;
 
-use crate::cluster::{Cluster, put_with_retries, simulated_disk, wait_for};
+use crate::cluster::{Cluster, put_with_retries, wait_for, wait_until};
+use crate::plain::exchange;
 use crate::single::{listen, quick};
 
 async fn start(adjust: impl FnOnce(Options) -> Options) -> (Server, SocketAddr, tempfile::TempDir) {
@@ -24,16 +24,7 @@ async fn start(adjust: impl FnOnce(Options) -> Options) -> (Server, SocketAddr, 
 
 /// Fetches `/metrics` with the given `Accept` header line, and returns the response head and body.
 async fn fetch(address: SocketAddr, accept: &'static str) -> (String, String) {
-    let task = tokio::task::spawn_blocking(move || {
-        let mut stream = TcpStream::connect(address).unwrap();
-        write!(stream, "GET /metrics HTTP/1.0\r\n{accept}\r\n").unwrap();
-        let mut response = String::new();
-        stream.read_to_string(&mut response).unwrap();
-        response
-    });
-    let response = task.await.unwrap();
-    let (head, body) = response.split_once("\r\n\r\n").unwrap();
-    (head.to_owned(), body.to_owned())
+    exchange(address, format!("GET /metrics HTTP/1.0\r\n{accept}\r\n")).await
 }
 
 /// Returns all series and their values, asserting that there are no duplicates.
@@ -197,9 +188,8 @@ const MIXIN: &[(&str, &[&str])] = &[
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn etcd_alert_and_dashboard_metrics_exist_and_report_a_lost_member() {
-    let scratch = tempfile::tempdir().unwrap();
     // Use a simulated disk, so that a stall on a busy machine does not make a peer appear unreachable.
-    let mut cluster = Cluster::start_on(scratch.path(), |options| options, simulated_disk()).await;
+    let mut cluster = Cluster::on_simulated_disk().await;
     let leader = cluster.leader().await;
     let address = cluster.options[&leader].listen_client[0];
     let mut kv = pb::kv_client::KvClient::connect(format!("http://{address}")).await.unwrap();
@@ -215,18 +205,14 @@ async fn etcd_alert_and_dashboard_metrics_exist_and_report_a_lost_member() {
     let follower = cluster.follower(&leader);
     let (own, other) = (cluster.handle(&leader).member_id(), cluster.handle(&follower).member_id());
     let active = format!(r#"etcd_network_active_peers{{Local="{own}",Remote="{other}"}}"#);
-    let becomes = async |value: f64| {
-        while metrics(address).await.get(&active) != Some(&value) {
-            tokio::time::sleep(std::time::Duration::from_millis(20)).await;
-        }
-    };
-    tokio::time::timeout(DEADLINE, becomes(1.0)).await.expect("it answers");
+    let is_active = async |value: f64| metrics(address).await.get(&active) == Some(&value);
+    wait_until("the peer to answer", async || is_active(1.0).await).await;
     assert!(metrics(address).await[&format!(r#"etcd_network_peer_sent_bytes_total{{To="{other}"}}"#)] > 0.0);
     assert!(
         metrics(address).await[&format!(r#"etcd_network_peer_received_bytes_total{{From="{other}"}}"#)] > 0.0
     );
-    cluster.servers.remove(&follower).unwrap().stop().await.unwrap();
-    tokio::time::timeout(DEADLINE, becomes(0.0)).await.expect("it does not answer");
+    cluster.stop(&follower).await;
+    wait_until("the peer to be lost", async || is_active(0.0).await).await;
     let found = metrics(address).await;
     let lost = format!(r#"etcd_network_disconnected_peers_total{{Local="{own}",Remote="{other}"}}"#);
     assert!(found[&lost] >= 1.0);
@@ -235,8 +221,7 @@ async fn etcd_alert_and_dashboard_metrics_exist_and_report_a_lost_member() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_leader_measures_peer_round_trip_time() {
-    let scratch = tempfile::tempdir().unwrap();
-    let cluster = Cluster::start(scratch.path()).await;
+    let cluster = Cluster::start().await;
     let leader = cluster.leader().await;
     put_with_retries(&cluster.handle(&leader), "k", "1").await;
     let metrics = cluster.handle(&leader).raft().metrics().clone();
@@ -266,8 +251,7 @@ async fn a_slow_request_is_logged_without_its_payload() {
     let _here = tracing::subscriber::set_default(subscriber);
     let (server, address, _scratch) =
         start(|options| options.configure(|it| it.warning_unary_request_duration_ms = 0)).await;
-    let channel = Channel::from_shared(format!("http://{address}")).unwrap().connect().await.unwrap();
-    let mut kv = pb::kv_client::KvClient::new(channel);
+    let mut kv = pb::kv_client::KvClient::connect(format!("http://{address}")).await.unwrap();
     for _ in 0..5 {
         let put = pb::PutRequest { key: "whose".into(), value: "secret".into(), ..Default::default() };
         kv.put(put).await.unwrap();

@@ -1,28 +1,32 @@
 //! Tests the plain HTTP endpoints (health, version and metrics) and request deadlines.
 
-use std::io::{Read, Write};
-use std::net::TcpStream;
-
 use hyper_util::client::legacy::Client;
 use hyper_util::rt::TokioExecutor;
 use proto::etcd::etcdserverpb as pb;
 use store::{Dependencies, Options, Server};
 use store_client::Kv;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
 
 use crate::single::{advertise, listen, quick};
 
-/// Sends an HTTP/1.1 request and returns the status line and body.
-async fn http_request(address: std::net::SocketAddr, request: &'static str) -> (String, String) {
-    let task = tokio::task::spawn_blocking(move || {
-        let mut stream = TcpStream::connect(address)?;
-        write!(stream, "{request} HTTP/1.1\r\nhost: store\r\nconnection: close\r\n\r\n")?;
-        let mut response = String::new();
-        stream.read_to_string(&mut response)?;
-        Ok::<_, std::io::Error>(response)
-    });
-    let response = task.await.unwrap().unwrap();
+const OK: &str = "HTTP/1.1 200 OK";
+
+/// Sends a raw HTTP request and returns the response head and body.
+pub async fn exchange(address: std::net::SocketAddr, request: String) -> (String, String) {
+    let mut stream = TcpStream::connect(address).await.unwrap();
+    stream.write_all(request.as_bytes()).await.unwrap();
+    let mut response = String::new();
+    stream.read_to_string(&mut response).await.unwrap();
     let (head, body) = response.split_once("\r\n\r\n").unwrap();
-    (head.lines().next().unwrap().to_owned(), body.to_owned())
+    (head.to_owned(), body.to_owned())
+}
+
+/// Sends an HTTP/1.1 request and returns the status line and body.
+async fn http_request(address: std::net::SocketAddr, request: &str) -> (String, String) {
+    let request = format!("{request} HTTP/1.1\r\nhost: store\r\nconnection: close\r\n\r\n");
+    let (head, body) = exchange(address, request).await;
+    (head.lines().next().unwrap().to_owned(), body)
 }
 
 /// Starts only one member of a three-member cluster.
@@ -38,18 +42,17 @@ async fn a_member_reports_its_health() {
     let (server, address) = advertise(quick(Options::single(scratch.path())), Dependencies::default()).await;
     server.handle().txn(store_client::Txn::default()).await.unwrap();
 
-    let ok = "HTTP/1.1 200 OK";
     assert_eq!(
         http_request(address, "GET /health").await,
-        (ok.to_owned(), r#"{"health":"true","reason":""}"#.to_owned())
+        (OK.to_owned(), r#"{"health":"true","reason":""}"#.to_owned())
     );
-    assert_eq!(http_request(address, "GET /livez").await, (ok.to_owned(), "ok\n".to_owned()));
+    assert_eq!(http_request(address, "GET /livez").await, (OK.to_owned(), "ok\n".to_owned()));
     let (status, body) = http_request(address, "GET /readyz?verbose").await;
     let all = ["data_corruption", "serializable_read", "linearizable_read", "non_learner"];
     let lines: String = all.iter().map(|check| format!("[+]{check} ok\n")).collect();
-    assert_eq!((status.as_str(), body), (ok, lines + "ok\n"));
-    assert_eq!(http_request(address, "GET /readyz/data_corruption").await.0, ok);
-    assert_eq!(http_request(address, "GET /health?exclude=NOSPACE").await.0, ok);
+    assert_eq!((status.as_str(), body), (OK, lines + "ok\n"));
+    assert_eq!(http_request(address, "GET /readyz/data_corruption").await.0, OK);
+    assert_eq!(http_request(address, "GET /health?exclude=NOSPACE").await.0, OK);
     for nowhere in ["GET /readyz/nonsense", "GET /v2/keys", "GET /nonsense"] {
         assert_eq!(http_request(address, nowhere).await.0, "HTTP/1.1 404 Not Found", "{nowhere}");
     }
@@ -74,16 +77,12 @@ async fn a_member_without_a_quorum_is_unhealthy() {
     let (status, body) = http_request(address, "GET /health").await;
     assert_eq!(status, "HTTP/1.1 503 Service Unavailable");
     assert_eq!(body, r#"{"health":"false","reason":"RAFT NO LEADER"}"#);
-    assert_eq!(
-        http_request(address, "GET /health?serializable=true").await.0,
-        "HTTP/1.1 200 OK",
-        "it can still read"
-    );
-    assert_eq!(http_request(address, "GET /livez").await.0, "HTTP/1.1 200 OK");
+    assert_eq!(http_request(address, "GET /health?serializable=true").await.0, OK, "it can still read");
+    assert_eq!(http_request(address, "GET /livez").await.0, OK);
     let (status, body) = http_request(address, "GET /readyz").await;
     assert_eq!(status, "HTTP/1.1 503 Service Unavailable");
     assert!(body.contains("[-]linearizable_read failed"), "{body}");
-    assert_eq!(http_request(address, "GET /readyz?exclude=linearizable_read").await.0, "HTTP/1.1 200 OK");
+    assert_eq!(http_request(address, "GET /readyz?exclude=linearizable_read").await.0, OK);
     server.stop().await.unwrap();
 }
 
@@ -121,7 +120,7 @@ async fn metrics_have_a_listener_of_their_own() {
     let options = quick(Options::single(scratch.path()).configure(|it| it.listen_metrics = vec![address]));
     let server = Server::start(options).await.unwrap();
     server.handle().read_revision().await.unwrap();
-    assert_eq!(http_request(address, "GET /health").await.0, "HTTP/1.1 200 OK");
+    assert_eq!(http_request(address, "GET /health").await.0, OK);
     assert!(http_request(address, "GET /metrics").await.1.contains("etcd_server_has_leader 1\n"));
     assert_eq!(
         http_request(address, "POST /v3/kv/range").await.0,

@@ -7,6 +7,7 @@ use store_client::{KeyRange, Kv, LeaseId, Range};
 use tonic::Code;
 use tonic::transport::Channel;
 
+use crate::cluster::wait_until;
 use crate::single::serve;
 
 struct Store {
@@ -35,14 +36,7 @@ impl Store {
     }
 
     async fn wait_queued(&self, name: &str, count: i64) {
-        let wait = async {
-            while self.queued(name).await != count {
-                tokio::task::yield_now().await;
-            }
-        };
-        tokio::time::timeout(std::time::Duration::from_secs(10), wait)
-            .await
-            .expect("the queue has that length");
+        wait_until("the queue to have that length", async || self.queued(name).await == count).await;
     }
 
     fn lock(

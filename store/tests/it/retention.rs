@@ -17,9 +17,10 @@ use store::mvcc::{Failure, layout};
 use store::{Handle, Options, Server};
 use store_client::memory::MemoryKv;
 use store_client::past::{Author, Changes, Past, Record, Retention, Rule};
-use store_client::testing::{DEADLINE, list, put};
+use store_client::testing::{list, put};
 use store_client::{Error, KeyRange, Kv, Op, Range, Revision, Txn};
 
+use crate::cluster::wait_until;
 use crate::history::skip;
 use crate::local::Local;
 use crate::single::quick;
@@ -43,11 +44,6 @@ fn of(success: Vec<Op>) -> Txn {
     Txn { success, ..Txn::default() }
 }
 
-fn write(local: &Local, key: &str, value: impl Into<Bytes>) -> i64 {
-    local.run(Command::Txn(of(vec![Op::put(key.to_owned(), value)]))).unwrap();
-    local.machine.revisions().current
-}
-
 /// Compacts all revisions and runs garbage collection to completion.
 fn collect(local: &Local, retention: &Retention) {
     let revisions = local.machine.revisions();
@@ -55,6 +51,10 @@ fn collect(local: &Local, retention: &Retention) {
         local.run(Command::Compact(Revision(revisions.current))).unwrap();
     }
     while local.machine.gc().step_by(&plan(local, retention)).unwrap() == GcStep::More {}
+}
+
+async fn retaining(retention: Retention) -> Server {
+    Server::start(quick(Options::in_memory()).configure(|it| it.history_retention = retention)).await.unwrap()
 }
 
 fn floor(local: &Local, prefix: &'static str) -> i64 {
@@ -203,7 +203,7 @@ async fn run_against_the_model(seed: u64) {
         let hash = |local: &Local| local.machine.hash(Revision(0)).unwrap();
         assert_eq!(hash(&local), hash(&twin), "{context}: S5");
     }
-    write(&local, "last", "");
+    local.put("last", "");
     collect(&local, &Retention::default());
     let left = (entries(engine.as_ref(), layout::VERSIONS), entries(engine.as_ref(), layout::LOG));
     assert_eq!(
@@ -230,10 +230,10 @@ fn a_flood_shortens_the_history_of_its_own_group() {
     });
     for round in 0..4 {
         for _ in 0..10 {
-            write(&local, "r/quiet/k", vec![7; 1000]);
+            local.put("r/quiet/k", vec![7; 1000]);
         }
         for _ in 0..1500 {
-            write(&local, "r/loud/k", vec![7; 1000]);
+            local.put("r/loud/k", vec![7; 1000]);
         }
         collect(&local, &retention);
         let kept = local.machine.revisions().current - floor(&local, "r/loud/");
@@ -267,10 +267,10 @@ fn a_tenant_that_floods_many_groups_shortens_only_its_own_history() {
     // The quiet tenant writes more history to its one key group than the flooding tenant writes to any single
     // group.
     for _ in 0..100 {
-        write(&local, "0/quiet/k", vec![7; 1000]);
+        local.put("0/quiet/k", vec![7; 1000]);
     }
     for number in 0..1000 {
-        write(&local, &format!("{}/loud/{}", number % 20, number % 3), vec![7; 1000]);
+        local.put(&format!("{}/loud/{}", number % 20, number % 3), vec![7; 1000]);
     }
     collect(&local, &retention);
     let local = local.reopen();
@@ -282,10 +282,10 @@ fn a_tenant_that_floods_many_groups_shortens_only_its_own_history() {
 #[test]
 fn a_page_of_changes_limits_scanning_of_other_keys() {
     let local = Local::in_memory();
-    let rare = write(&local, "rare", "");
+    let rare = local.put("rare", "");
     let long = "k".repeat(60_000);
     for _ in 0..500 {
-        write(&local, &long, "");
+        local.put(&long, "");
     }
     let first = |keys| {
         let request = Changes { keys, after: Revision(0), until: Revision(0), limit: 10 };
@@ -317,7 +317,7 @@ fn a_time_resolves_to_a_revision_between_leader_timestamps() {
         assert_eq!(local.machine.time_of(revision).unwrap(), Some(time));
         before = Some(revision);
     }
-    let nameless = Revision(write(&local, "k", ""));
+    let nameless = Revision(local.put("k", ""));
     assert_eq!(local.machine.time_of(nameless).unwrap(), None);
     local.run(Command::RecordTime { unix_ms: 200_000 }).unwrap();
     assert_eq!(local.machine.time_of(nameless).unwrap(), Some(200_000_000));
@@ -344,7 +344,7 @@ fn a_lagging_clock_is_distinguished_from_a_corrected_one() {
     let local = Local::in_memory();
     // The last five timestamps come from a clock that is ahead.
     for second in (100..110).chain(9000..9005) {
-        write(&local, "k", "");
+        local.put("k", "");
         local.run(Command::RecordTime { unix_ms: second * 1000 }).unwrap();
     }
     for (second, is_behind) in [(5, true), (103, true), (115, false), (9001, true), (9005, false)] {
@@ -363,7 +363,7 @@ fn a_purge_erases_the_old_values_of_one_key_once_it_is_compacted() {
     let local = Local::new(engine.clone());
     let retention = retention(&[("", 1000)]).configure(|it| it.purge_prefix = Some("purged:".to_owned()));
     let written = [("s", 5000), ("s2", 3), ("s", 4), ("s2", 5), ("s", 6), ("purged:s", 0), ("s", 7)];
-    let revisions = written.map(|(key, bytes)| write(&local, key, vec![7; bytes]));
+    let revisions = written.map(|(key, bytes)| local.put(key, vec![7; bytes]));
     let values = |local: &Local| {
         let found = written.iter().zip(revisions).map(|((key, _), revision)| {
             let page = local.machine.past_page(&Caller::Trusted, &at(KeyRange::Key((*key).into()), revision));
@@ -394,10 +394,7 @@ async fn a_fast_writer_loses_its_own_history_within_the_window() {
         it.bytes_max = 4 << 20;
         it.has_tenants = true;
     });
-    let server =
-        Server::start(quick(Options::in_memory()).configure(|it| it.history_retention = history_retention))
-            .await
-            .unwrap();
+    let server = retaining(history_retention).await;
     let kv = server.handle();
     let old = put(&kv, "quiet/k", "old").await;
     put(&kv, "quiet/k", "new").await;
@@ -413,10 +410,7 @@ async fn a_fast_writer_loses_its_own_history_within_the_window() {
 #[tokio::test]
 async fn a_retention_of_zero_ends_at_the_compaction_even_if_the_member_still_has_the_versions() {
     let history_retention = retention(&[("", 86_400), ("brief/", 0), ("brief/kept/", 86_400)]);
-    let server =
-        Server::start(quick(Options::in_memory()).configure(|it| it.history_retention = history_retention))
-            .await
-            .unwrap();
+    let server = retaining(history_retention).await;
     let kv = server.handle();
     let old = put(&kv, "brief/k", "old").await;
     let new = put(&kv, "brief/k", "new").await;
@@ -471,11 +465,8 @@ async fn a_member_keeps_a_prefix_beyond_its_window_and_a_restore_goes_to_the_hig
     let old = put_by_ann(&kv, "kept/k", "1").await;
     put_by_ann(&kv, "kept/k", "2").await;
     let newest = put(&kv, "brief", "2").await;
-    let until = tokio::time::Instant::now() + DEADLINE;
-    while kv.oldest(KeyRange::prefix("")).await.unwrap().all < newest {
-        assert!(tokio::time::Instant::now() < until, "the window does not end");
-        tokio::time::sleep(std::time::Duration::from_millis(50)).await;
-    }
+    let oldest = async || kv.oldest(KeyRange::prefix("")).await.unwrap().all;
+    wait_until("the window to end", async || oldest().await >= newest).await;
     assert_eq!(kv.page_at(at(KeyRange::prefix("kept/"), old.0)).await.unwrap().kvs[0].value, "1");
     assert_eq!(authors(&kv, "kept/k").await, [Some("ann".into()), Some("ann".into())]);
     for refused in [

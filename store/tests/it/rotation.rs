@@ -10,7 +10,7 @@ use tonic::transport::{Channel, Endpoint};
 
 use crate::certificates::{Files, TestCa, client_config, der, shown};
 use crate::cluster::{Cluster, put_with_retries, wait_for};
-use crate::single::{listen, quick, restart};
+use crate::single::{listen, quick};
 
 /// Sends puts until `stop` is set, counting them in `done`.
 async fn put_on(channel: Channel, done: Arc<AtomicU64>, stop: Arc<AtomicBool>) -> Result<(), tonic::Status> {
@@ -90,7 +90,7 @@ async fn members_rotate_to_a_new_ca() {
             it.peer_tls = Some(files.tls());
         })
     };
-    let mut cluster = Cluster::start_with(scratch.path(), secure).await;
+    let mut cluster = Cluster::start_with(secure).await;
     put_with_retries(&cluster.handle("a"), "k", "1").await;
 
     files.trust(&[&old, &new]);
@@ -99,17 +99,15 @@ async fn members_rotate_to_a_new_ca() {
     let follower = cluster.follower(&leader);
     // A restarted member presents the new certificate, and it must complete mutual TLS with its peers.
     for name in [&follower, &leader] {
-        cluster.servers.remove(name).unwrap().stop().await.unwrap();
-        let server = restart(cluster.options[name].clone()).await;
-        cluster.servers.insert(name.clone(), server);
+        cluster.stop(name).await;
+        cluster.restart(name).await;
         put_with_retries(&cluster.handle(name), "k", "2").await;
     }
     files.trust(&[&new]);
     let last = cluster.follower(&follower);
     for name in [&follower, &last] {
-        cluster.servers.remove(name).unwrap().stop().await.unwrap();
-        let server = restart(cluster.options[name].clone()).await;
-        cluster.servers.insert(name.clone(), server);
+        cluster.stop(name).await;
+        cluster.restart(name).await;
         put_with_retries(&cluster.handle(name), "k", "3").await;
     }
     cluster.agree().await;

@@ -4,14 +4,13 @@ use std::fs::Permissions;
 use std::net::{SocketAddr, TcpListener};
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
-use std::time::Duration;
 
 use futures::StreamExt as _;
-use store::{Dependencies, Error, Listeners, Options, Server};
+use store::{Dependencies, Error, Handle, Listeners, Options, Server};
 use store_client::testing::{list, put};
 use store_client::{KeyRange, Kv, LeaseId, Range, Revision, Watch, WatchMessage};
 
-use crate::cluster::retry;
+use crate::cluster::{retry, wait_until};
 
 /// Shortens timeouts and intervals for tests.
 pub fn quick(options: Options) -> Options {
@@ -22,6 +21,14 @@ pub fn quick(options: Options) -> Options {
         it.free_bytes_min = 0;
         it.replace_damaged = false;
     })
+}
+
+/// Starts a member in a temporary directory.
+pub async fn lone_member() -> (tempfile::TempDir, Server, Handle) {
+    let scratch = tempfile::tempdir().unwrap();
+    let server = Server::start(quick(Options::single(scratch.path()))).await.unwrap();
+    let handle = server.handle();
+    (scratch, server, handle)
 }
 
 /// Starts a member and returns it with its client URL.
@@ -112,17 +119,10 @@ async fn the_configured_number_of_revisions_is_retained() {
         put(&kv, "k", &number.to_string()).await;
     }
     let newest = kv.revision().0;
-    let forgotten = async {
-        loop {
-            let (_, Revision(compacted), _) = kv.maintenance().hash(Revision(0)).await.unwrap();
-            // Up to 10% more revisions may be retained temporarily.
-            if compacted >= newest - 55 {
-                break compacted;
-            }
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
-    };
-    let forgotten = tokio::time::timeout(store_client::testing::DEADLINE, forgotten).await.unwrap();
+    let compacted = async || kv.maintenance().hash(Revision(0)).await.unwrap().1;
+    // Up to 10% more revisions may be retained temporarily.
+    wait_until("the compaction", async || compacted().await.0 >= newest - 55).await;
+    let Revision(forgotten) = compacted().await;
     assert!(forgotten <= newest - 50, "{forgotten} of {newest}");
     server.stop().await.unwrap();
 }
@@ -223,9 +223,7 @@ async fn the_data_directory_is_private() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_lone_member_renews_leases_without_writing() {
-    let scratch = tempfile::tempdir().unwrap();
-    let server = Server::start(quick(Options::single(scratch.path()))).await.unwrap();
-    let kv = server.handle();
+    let (_scratch, _server, kv) = lone_member().await;
     kv.lease_grant(LeaseId(5), 500).await.unwrap();
     let before = kv.raft().status().applied.0;
     for _ in 0..200 {
@@ -240,9 +238,7 @@ async fn a_lone_member_renews_leases_without_writing() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_page_does_not_visit_the_keys_behind_it() {
-    let scratch = tempfile::tempdir().unwrap();
-    let server = Server::start(quick(Options::single(scratch.path()))).await.unwrap();
-    let kv = server.handle();
+    let (_scratch, _server, kv) = lone_member().await;
     for key in ["k1", "k2", "k3"] {
         put(&kv, key, "old").await;
     }
@@ -256,9 +252,7 @@ async fn a_page_does_not_visit_the_keys_behind_it() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn history_with_previous_values_comes_one_revision_at_a_time() {
-    let scratch = tempfile::tempdir().unwrap();
-    let server = Server::start(quick(Options::single(scratch.path()))).await.unwrap();
-    let kv = server.handle();
+    let (_scratch, _server, kv) = lone_member().await;
     put(&kv, "k", "0").await;
     let revisions = [put(&kv, "k", "1").await, put(&kv, "k", "2").await, put(&kv, "k", "3").await];
     let watch = Watch { keys: KeyRange::prefix("k"), start: revisions[0], prev_kv: true, progress: false };

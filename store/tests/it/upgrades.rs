@@ -1,13 +1,10 @@
 //! Tests mixed-version clusters. A member whose highest supported feature level is one lower simulates the
 //! previous release.
 
-use std::time::Duration;
-
 use store::level::Level;
 use store::{Dependencies, Listeners, Options, Server};
-use store_client::testing::DEADLINE;
 
-use crate::cluster::{Cluster, put_with_retries, simulated_disk, wait_for};
+use crate::cluster::{Cluster, put_with_retries, wait_for, wait_until};
 use crate::single::restart_with;
 
 const BEFORE: Level = Level(Level::KNOWN.0 - 1);
@@ -18,7 +15,7 @@ fn knowing(level: Level) -> Dependencies {
 
 impl Cluster {
     async fn run(&mut self, name: &str, program: Level) {
-        self.servers.remove(name).unwrap().stop().await.unwrap();
+        self.stop(name).await;
         let server = restart_with(self.options[name].clone(), knowing(program)).await;
         self.servers.insert(name.to_owned(), server);
         put_with_retries(&self.handle(name), name, &program.to_string()).await;
@@ -31,9 +28,8 @@ impl Cluster {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_rolling_upgrade_can_be_rolled_back_before_the_last_member() {
-    let scratch = tempfile::tempdir().unwrap();
     let adjust = |options: Options| options.configure(|it| it.upgrade_delay_s = 0);
-    let mut cluster = Cluster::start_on(scratch.path(), adjust, knowing(BEFORE)).await;
+    let mut cluster = Cluster::start_on(adjust, knowing(BEFORE)).await;
     put_with_retries(&cluster.handle("a"), "first", "1").await;
     wait_for("the level before", || (cluster.levels() == [BEFORE; 3]).then_some(())).await;
     for (name, program) in
@@ -46,31 +42,25 @@ async fn a_rolling_upgrade_can_be_rolled_back_before_the_last_member() {
     cluster.run("c", Level::KNOWN).await;
     wait_for("the cluster to rise", || (cluster.levels() == [Level::KNOWN; 3]).then_some(())).await;
 
-    cluster.servers.remove("c").unwrap().stop().await.unwrap();
+    cluster.stop("c").await;
     let options = cluster.options["c"].clone();
     let expected = format!("the cluster is at level {}", Level::KNOWN);
-    let refused = async {
-        let start =
-            async || Server::start_with(options.clone(), Listeners::bind(&options)?, knowing(BEFORE)).await;
-        // Retry, because the data directory may still be locked at first.
-        while !start().await.unwrap_err().to_string().contains(&expected) {
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
-    };
-    tokio::time::timeout(DEADLINE, refused).await.expect("it is refused for its level");
-    let newest = restart_with(cluster.options["c"].clone(), Dependencies::default()).await;
-    cluster.servers.insert("c".to_owned(), newest);
+    let start =
+        async || Server::start_with(options.clone(), Listeners::bind(&options)?, knowing(BEFORE)).await;
+    // Retry, because the data directory may still be locked at first.
+    let is_refused = async || Box::pin(start()).await.unwrap_err().to_string().contains(&expected);
+    wait_until("it to be refused for its level", is_refused).await;
+    cluster.restart("c").await;
     cluster.agree().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_delay_applies_to_upgraded_clusters_but_not_new_ones() {
-    let scratch = tempfile::tempdir().unwrap();
-    let cluster = Cluster::start_on(&scratch.path().join("new"), |options| options, simulated_disk()).await;
+    let cluster = Cluster::on_simulated_disk().await;
     wait_for("the cluster to rise", || (cluster.levels() == [Level::KNOWN; 3]).then_some(())).await;
 
     let adjust = |options: Options| options.configure(|it| it.upgrade_delay_s = 3);
-    let mut cluster = Cluster::start_on(&scratch.path().join("old"), adjust, knowing(BEFORE)).await;
+    let mut cluster = Cluster::start_on(adjust, knowing(BEFORE)).await;
     cluster.run("a", Level::KNOWN).await;
     cluster.run("b", Level::KNOWN).await;
     let before = tokio::time::Instant::now();
@@ -85,7 +75,7 @@ async fn a_held_upgrade_skips_its_delay_when_released() {
     let hold = scratch.path().join("pending");
     std::fs::write(&hold, "").unwrap();
     let adjust = |options: Options| options.configure(|it| it.upgrade_hold_file = Some(hold.clone()));
-    let mut cluster = Cluster::start_on(scratch.path(), adjust, knowing(BEFORE)).await;
+    let mut cluster = Cluster::start_on(adjust, knowing(BEFORE)).await;
     let before = cluster.levels();
     for name in ["a", "b", "c"] {
         cluster.run(name, Level::KNOWN).await;

@@ -9,9 +9,8 @@ use store_client::{Error, KeyRange, Kv, Op, Revision, Txn};
 use crate::local::Local;
 
 fn put(local: &Local, times: usize) {
-    let put = Command::Txn(Txn { success: vec![Op::put("k", "v")], ..Txn::default() });
     for _ in 0..times {
-        local.apply(std::slice::from_ref(&put));
+        local.put("k", "v");
     }
 }
 

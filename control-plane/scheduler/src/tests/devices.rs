@@ -1,7 +1,7 @@
 //! Tests for ResourceClaim allocation and pod binding against the fake API server.
 
 use k8s_openapi::api::{
-    core::v1::{Node, Pod},
+    core::v1::Node,
     resource::v1::{DeviceClass, DeviceTaintRule, ResourceClaim, ResourceSlice},
 };
 use serde_json::{Value, json};
@@ -111,8 +111,7 @@ async fn a_class_provides_an_extended_resource_through_a_claim_of_the_pod() {
     let named = json!({"spec": {"extendedResourceName": "gpu.io/gpu"}});
     api.client.all::<DeviceClass>().merge("gpu", &named).await.unwrap();
     assert_eq!(api.bound("p").await, "n");
-    let pod: Pod = api.client.namespaced("ns").get("p").await.unwrap();
-    let status = pod.status.unwrap().extended_resource_claim_status.unwrap();
+    let status = api.get_pod("p").await.status.unwrap().extended_resource_claim_status.unwrap();
     let claim: ResourceClaim = api.client.namespaced("ns").get(&status.resource_claim_name).await.unwrap();
     let result = &allocation::results(allocation::of(&claim).unwrap())[0];
     assert_eq!((&*result.device, &result.request), ("d", &status.request_mappings[0].request_name));

@@ -196,8 +196,7 @@ async fn large_responses_are_accepted_unless_limited() {
     for key in ["k1", "k2", "k3", "k4", "k5"] {
         assert_eq!(store.run_ctl_with(&["kv", "put", key], &value).await.as_deref(), Ok("OK\n"));
     }
-    let refused = store.run_ctl("kv get --prefix k --max-recv-bytes 4194304").await.unwrap_err();
-    assert!(refused.contains("the limit is: 4194304 bytes"), "{refused}");
+    store.refuse("kv get --prefix k --max-recv-bytes 4194304", "the limit is: 4194304 bytes").await;
     let refused = store.run_ctl_with(&["kv", "put", "k6", "--max-request-bytes", "1000"], &value).await;
     assert_eq!(refused.unwrap_err(), "trying to send message larger than max (1048584 vs. 1000)");
     let deleted = store.run_ctl("kv del --prefix k --prev-kv").await.unwrap();
@@ -235,24 +234,22 @@ async fn output_matches_etcdctl() {
     store.check(&format!("kv put k v --lease {lease}"), "OK\n").await;
     let renewed = store.run_ctl(&format!("lease keep-alive {lease} --once")).await;
     assert_eq!(renewed, Ok(format!("lease {lease} keepalived with TTL(600)\n")));
-    let same = [
-        ("kv get k".to_owned(), "get k".to_owned()),
-        ("lease list".to_owned(), "lease list".to_owned()),
-        (format!("lease timetolive {lease} --keys"), format!("lease timetolive {lease} --keys")),
-        ("member list".to_owned(), "member list".to_owned()),
-        ("member list -w table".to_owned(), "member list -w table".to_owned()),
-        ("endpoint hashkv".to_owned(), "endpoint hashkv".to_owned()),
-        ("endpoint hashkv --rev 2".to_owned(), "endpoint hashkv --rev 2".to_owned()),
-        ("kv put k w --prev-kv".to_owned(), "put k w --prev-kv".to_owned()),
-        ("kv put k w --prev-kv".to_owned(), "put k w --prev-kv".to_owned()),
-        ("kv del none".to_owned(), "del none".to_owned()),
-    ];
-    for (ours, theirs) in same {
-        let Some(expected) = store.etcdctl(&theirs).await else {
-            test_support::skip("etcdctl");
-            return;
-        };
-        let output = store.run_ctl(&ours).await.unwrap();
+    let time_to_live = format!("lease timetolive {lease} --keys");
+    for ours in [
+        "kv get k",
+        "lease list",
+        &time_to_live,
+        "member list",
+        "member list -w table",
+        "endpoint hashkv",
+        "endpoint hashkv --rev 2",
+        "kv put k w --prev-kv",
+        "kv put k w --prev-kv",
+        "kv del none",
+    ] {
+        let theirs = ours.trim_start_matches("kv ");
+        let Some(expected) = store.etcdctl(theirs).await else { return test_support::skip("etcdctl") };
+        let output = store.run_ctl(ours).await.unwrap();
         // Ignore whitespace because etcdctl aligns table cells differently. Each put changes the store, so
         // only the first line of its output is compared.
         let plain = |text: &str| text.replace("http://", "").split_whitespace().collect::<Vec<_>>().join(" ");
@@ -278,10 +275,7 @@ async fn alarms_are_listed_and_disarmed() {
     store.raise_alarm().await;
     let line = "memberID:7 alarm:NOSPACE \n";
     store.check("alarm list", line).await;
-    let Some(theirs) = store.etcdctl("alarm list").await else {
-        test_support::skip("etcdctl");
-        return;
-    };
+    let Some(theirs) = store.etcdctl("alarm list").await else { return test_support::skip("etcdctl") };
     assert_eq!(theirs, line);
     store.check("alarm disarm", line).await;
     store.check("alarm disarm", "").await;
@@ -330,10 +324,7 @@ async fn keys_are_printed_as_etcdctl_prints_them() {
     for line in lines {
         for format in ["simple", "json", "fields"] {
             let line = format!("{line} -w {format}");
-            let Some(expected) = store.etcdctl(&line).await else {
-                test_support::skip("etcdctl");
-                return;
-            };
+            let Some(expected) = store.etcdctl(&line).await else { return test_support::skip("etcdctl") };
             let output = store.run_ctl(&format!("kv {line}")).await.unwrap();
             // etcdctl before 3.5 prints decimal IDs in `fields` despite `--hex`.
             let hex = line.contains("--hex -w fields");

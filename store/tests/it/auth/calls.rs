@@ -40,8 +40,7 @@ fn calls() -> BTreeSet<String> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn anonymous_calls_are_rejected_while_auth_is_enabled() {
-    let scratch = tempfile::tempdir().unwrap();
-    let store = Store::start(scratch.path()).await;
+    let store = Store::start().await;
     store.with_users(&[]).await;
     // Skip peer-only RPCs, which are not served to clients.
     let calls: Vec<String> = calls().into_iter().filter(|call| !call.contains(".Members/")).collect();

@@ -125,7 +125,7 @@ async fn a_signed_token_is_valid_until_users_change() {
     assert_eq!(error_of(&refused), old);
 
     // Another store rejects the token, because it does not have the signing key.
-    let other = Store::start(&scratch.path().join("b")).await;
+    let other = Store::start().await;
     other.with_users(&[]).await;
     let token = login(store.anonymous().await, "root", "root").await.unwrap();
     let foreign = super::line(&other.url, Some(token)).await;

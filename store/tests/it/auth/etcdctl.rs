@@ -38,8 +38,7 @@ async fn etcdctl_manages_users_and_roles() {
         test_support::skip("etcdctl");
         return;
     }
-    let scratch = tempfile::tempdir().unwrap();
-    let store = Store::start(scratch.path()).await;
+    let store = Store::start().await;
     let ctl = Etcdctl { endpoint: store.url.trim_start_matches("http://").to_owned() };
     let root = "root:secret";
     ctl.assert_output("", "user add root:secret", "User root created\n").await;

@@ -17,8 +17,7 @@ use crate::single::restart;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn only_root_enables_auth_and_it_requires_a_token() {
-    let scratch = tempfile::tempdir().unwrap();
-    let store = Store::start(scratch.path()).await;
+    let store = Store::start().await;
     let anonymous = store.anonymous().await;
     let mut auth = AuthClient::new(anonymous.clone());
     put(&anonymous, "a", "1").await.unwrap();
@@ -68,8 +67,7 @@ async fn only_root_enables_auth_and_it_requires_a_token() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_password_change_invalidates_tokens() {
-    let scratch = tempfile::tempdir().unwrap();
-    let store = Store::start(scratch.path()).await;
+    let store = Store::start().await;
     let root = store.with_users(&[("ann", &[(super::BOTH, "a", "b")])]).await;
     let ann = store.user("ann").await;
     put(&ann, "a", "1").await.unwrap();
@@ -92,8 +90,7 @@ async fn a_password_change_invalidates_tokens() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_user_without_password_cannot_log_in() {
-    let scratch = tempfile::tempdir().unwrap();
-    let store = Store::start(scratch.path()).await;
+    let store = Store::start().await;
     let root = store.with_users(&[]).await;
     let request = pb::AuthUserAddRequest {
         name: "cert".into(),

@@ -1,6 +1,6 @@
 //! Tests users and tokens across members, snapshots and restored clusters.
 
-use store::{Options, Server};
+use store::Options;
 use store_client::Kv;
 
 use super::{
@@ -11,9 +11,9 @@ use crate::backup::{plan, save};
 use crate::cluster::{Cluster, put_with_retries, simulated_disk, wait_for};
 
 /// Starts a cluster with authentication enabled, in which user `ann` can read and write key `a`.
-async fn cluster(directory: &std::path::Path) -> Cluster {
+async fn cluster() -> Cluster {
     let adjust = |options: Options| options.configure(|it| it.bcrypt_cost = 4);
-    let cluster = Cluster::start_on(directory, adjust, simulated_disk()).await;
+    let cluster = Cluster::start_on(adjust, simulated_disk()).await;
     let leader = cluster.leader().await;
     // Wait until the cluster accepts writes.
     put_with_retries(&cluster.handle(&leader), "a", "0").await;
@@ -23,8 +23,7 @@ async fn cluster(directory: &std::path::Path) -> Cluster {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_token_is_immediately_valid_on_every_member() {
-    let scratch = tempfile::tempdir().unwrap();
-    let mut cluster = cluster(scratch.path()).await;
+    let mut cluster = cluster().await;
     let urls = cluster.client_urls.clone();
     for round in 0..5 {
         let issuer = line(&urls[round % 3], None).await;
@@ -66,7 +65,7 @@ async fn a_token_is_immediately_valid_on_every_member() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_restored_cluster_has_the_users_and_not_the_tokens() {
     let scratch = tempfile::tempdir().unwrap();
-    let store = Store::start(&scratch.path().join("old")).await;
+    let store = Store::start().await;
     store.with_users(&[("ann", &[(BOTH, "a", ""), (READ, "b", "c")])]).await;
     let token = login(store.anonymous().await, "ann", "ann").await.unwrap();
     let ann = line(&store.url, Some(token.clone())).await;
@@ -89,7 +88,6 @@ async fn a_restored_cluster_has_the_users_and_not_the_tokens() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_member_that_gets_an_image_gets_the_users() {
-    let scratch = tempfile::tempdir().unwrap();
     // Snapshot frequently, so that a member that was offline needs a snapshot.
     let adjust = |options: Options| {
         options.configure(|it| {
@@ -97,12 +95,11 @@ async fn a_member_that_gets_an_image_gets_the_users() {
             it.snapshot_entries = 20;
         })
     };
-    let mut cluster = Cluster::start_with(scratch.path(), adjust).await;
+    let mut cluster = Cluster::start_with(adjust).await;
     let leader = cluster.leader().await;
     put_with_retries(&cluster.handle(&leader), "a", "0").await;
     let away = cluster.follower(&leader);
-    let server: Server = cluster.servers.remove(&away).unwrap();
-    server.stop().await.unwrap();
+    cluster.stop(&away).await;
     let url = cluster.options[&leader].client_urls[0].clone();
     let anonymous = line(&url, None).await;
     enable(&anonymous, &[]).await;

@@ -9,8 +9,6 @@ mod permissions;
 mod remote;
 mod watches;
 
-use std::path::Path;
-
 use proto::etcd::authpb;
 use proto::etcd::etcdserverpb as pb;
 use proto::etcd::etcdserverpb::auth_client::AuthClient;
@@ -56,11 +54,14 @@ pub fn cheap(options: Options) -> Options {
 pub struct Store {
     pub server: Server,
     pub url: String,
+    _scratch: Option<tempfile::TempDir>,
 }
 
 impl Store {
-    pub async fn start(directory: &Path) -> Self {
-        Self::start_with(cheap(Options::single(directory))).await
+    pub async fn start() -> Self {
+        let scratch = tempfile::tempdir().unwrap();
+        let store = Self::start_with(cheap(Options::single(scratch.path()))).await;
+        Self { _scratch: Some(scratch), ..store }
     }
 
     pub async fn start_with(options: Options) -> Self {
@@ -70,7 +71,7 @@ impl Store {
     /// Starts a store with injected dependencies, such as a simulated disk.
     pub async fn start_on(options: Options, dependencies: Dependencies) -> Self {
         let (server, address) = advertise(options, dependencies).await;
-        Self { server, url: format!("http://{address}") }
+        Self { server, url: format!("http://{address}"), _scratch: None }
     }
 
     /// Opens an anonymous connection.

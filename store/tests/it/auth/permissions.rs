@@ -61,8 +61,8 @@ async fn txn(line: &AuthChannel, success: Vec<pb::RequestOp>) -> Result<(), Stat
 /// Sets up user `ann` with read-write access to `a/`, read access to `r/` and write access to `w/`. All three
 /// prefixes and `x/` have keys. Lease 1 holds only `a/` keys, lease 2 also an `x/` key, and lease 3 an `r/`
 /// key.
-async fn prepared(directory: &std::path::Path) -> (Store, AuthChannel, AuthChannel) {
-    let store = Store::start(directory).await;
+async fn prepared() -> (Store, AuthChannel, AuthChannel) {
+    let store = Store::start().await;
     let root =
         store.with_users(&[("ann", &[(BOTH, "a/", "a0"), (READ, "r/", "r0"), (WRITE, "w/", "w0")])]).await;
     for key in ["a/1", "r/1", "w/1", "x/1"] {
@@ -78,8 +78,7 @@ async fn prepared(directory: &std::path::Path) -> (Store, AuthChannel, AuthChann
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_transaction_is_denied_if_any_part_of_it_would_be() {
-    let scratch = tempfile::tempdir().unwrap();
-    let (_store, root, ann) = prepared(scratch.path()).await;
+    let (_store, root, ann) = prepared().await;
     let table: Vec<(&str, Vec<pb::RequestOp>, bool)> = vec![
         ("read", vec![range_op("r/1", "")], true),
         ("read what may only be written", vec![range_op("w/1", "")], false),
@@ -138,8 +137,7 @@ async fn a_transaction_is_denied_if_any_part_of_it_would_be() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn single_requests_are_denied_like_transactions() {
-    let scratch = tempfile::tempdir().unwrap();
-    let (_store, root, ann) = prepared(scratch.path()).await;
+    let (_store, root, ann) = prepared().await;
     let mut kv = KvClient::new(ann.clone());
     let range = |key: &str, end: &str, serializable| pb::RangeRequest {
         key: bytes(key),
@@ -183,8 +181,7 @@ async fn single_requests_are_denied_like_transactions() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn lease_access_requires_permission_for_its_keys() {
-    let scratch = tempfile::tempdir().unwrap();
-    let (_store, root, ann) = prepared(scratch.path()).await;
+    let (_store, root, ann) = prepared().await;
     let mut leases = LeaseClient::new(ann.clone());
     for (id, reads, writes) in [(1, true, true), (2, false, false), (3, true, false)] {
         let keys = leases.lease_time_to_live(pb::LeaseTimeToLiveRequest { id, keys: true }).await;
@@ -208,8 +205,7 @@ async fn lease_access_requires_permission_for_its_keys() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn cluster_wide_operations_require_root() {
-    let scratch = tempfile::tempdir().unwrap();
-    let (store, root, ann) = prepared(scratch.path()).await;
+    let (store, root, ann) = prepared().await;
     for (line, allowed) in [(&ann, false), (&root, true)] {
         let check = |what: &str, got: Result<(), Status>| match allowed {
             true => got.unwrap_or_else(|status| panic!("{what}: {status}")),
@@ -243,8 +239,7 @@ async fn cluster_wide_operations_require_root() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn extension_apis_enforce_the_same_permissions() {
-    let scratch = tempfile::tempdir().unwrap();
-    let (store, _root, ann) = prepared(scratch.path()).await;
+    let (store, _root, ann) = prepared().await;
     let mut locks = LockClient::new(ann.clone());
     locks.lock(LockRequest { name: "a/lock".into(), lease: 0 }).await.unwrap();
     let refused = locks.lock(LockRequest { name: "x/lock".into(), lease: 0 }).await;

@@ -38,8 +38,7 @@ async fn switch_off_and_on(root: &AuthChannel) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_client_reauthenticates_when_its_token_expires() {
-    let scratch = tempfile::tempdir().unwrap();
-    let store = Store::start(scratch.path()).await;
+    let store = Store::start().await;
     // This client connects before authentication is enabled.
     let early = client(&store, "ann", "ann");
     let first = put(&early, "a/0").await.unwrap();
@@ -75,8 +74,7 @@ async fn a_client_reauthenticates_when_its_token_expires() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn authentication_failures_are_reported() {
-    let scratch = tempfile::tempdir().unwrap();
-    let store = Store::start(scratch.path()).await;
+    let store = Store::start().await;
     let root = store.with_users(&[("ann", &[(BOTH, "a/", "a0")])]).await;
     let login = Login { name: "ann".to_owned(), password: "secret".to_owned() };
     assert!(!format!("{login:?}").contains("secret"), "passwords are not logged");

@@ -31,8 +31,7 @@ const BAD_TOKEN: &str = "rpc error: code = Unauthenticated desc = etcdserver: in
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_watch_needs_permission_for_all_its_keys() {
-    let scratch = tempfile::tempdir().unwrap();
-    let store = Store::start(scratch.path()).await;
+    let store = Store::start().await;
     store.with_users(&[("ann", &[(READ, "a/", "a0"), (READ, "z", "\0")])]).await;
     let ann = store.user("ann").await;
     let table = [
@@ -65,8 +64,7 @@ async fn a_watch_needs_permission_for_all_its_keys() {
 /// Revoking a permission cancels the watches that depend on it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_watch_is_canceled_when_its_permission_is_revoked() {
-    let scratch = tempfile::tempdir().unwrap();
-    let store = Store::start(scratch.path()).await;
+    let store = Store::start().await;
     let root = store.with_users(&[("ann", &[(READ, "own", "")])]).await;
     add_role(&root, "guest", &[(READ, "k", "")]).await;
     grant_role(&root, "ann", "guest").await.unwrap();
@@ -93,8 +91,7 @@ async fn a_watch_is_canceled_when_its_permission_is_revoked() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn anonymous_watches_are_canceled_when_auth_is_enabled() {
-    let scratch = tempfile::tempdir().unwrap();
-    let store = Store::start(scratch.path()).await;
+    let store = Store::start().await;
     let anonymous = store.anonymous().await;
     let mut watching = watch(&anonymous, "k", "").await;
     assert!(watching.next().await.created);

@@ -127,10 +127,8 @@ impl Node {
         self.create::<PersistentVolume>(json!({"metadata": {"name": name}, "spec": spec})).await;
     }
 
-    async fn create_pod(&self, name: &str, volume: Value, container: Value) -> String {
-        let mut volume = volume;
+    async fn create_pod(&self, name: &str, mut volume: Value, mut container: Value) -> String {
         volume["name"] = json!("v");
-        let mut container = container;
         (container["name"], container["image"]) = (json!(name), json!("web:1"));
         let spec = json!({"nodeName": "n1", "containers": [container], "volumes": [volume],
             "serviceAccountName": "robot", "terminationGracePeriodSeconds": 1});
@@ -146,6 +144,11 @@ impl Node {
 
     async fn delete_pod(&self, name: &str) {
         self.client.namespaced::<Pod>("default").delete(name).await.unwrap();
+    }
+
+    async fn remove_pod(&self, name: &str) {
+        self.delete_pod(name).await;
+        self.wait_gone(name).await;
     }
 
     async fn wait<T>(&self, what: &str, mut check: impl AsyncFnMut(&Self) -> Option<T>) -> T {
@@ -223,15 +226,13 @@ async fn pods_share_a_volume_and_the_last_one_releases_it() {
     node.wait_running("two").await;
     assert_eq!(node.calls(), ["publish disk"]);
     assert_eq!(fs::read_to_string(node.mounted("two").join("row")).unwrap(), "kept");
-    node.delete_pod("one").await;
-    node.wait_gone("one").await;
+    node.remove_pod("one").await;
     assert_eq!(node.calls(), ["unpublish disk"]);
 
     // A restarted agent must tear down the volumes using only their metadata records on disk.
     node.stop_agent().await;
     node.start_agent();
-    node.delete_pod("two").await;
-    node.wait_gone("two").await;
+    node.remove_pod("two").await;
     assert_eq!(node.calls(), ["unpublish disk", "unstage disk"]);
     assert!(Linux.mounts_below(&node.root()).unwrap().is_empty());
     assert_eq!(fs::read_to_string(node.dir.path().join("data/disk/row")).unwrap(), "kept");
@@ -254,8 +255,7 @@ async fn a_single_pod_volume_is_reusable_after_its_pod_is_gone() {
     .await;
     node.delete_pod("one").await;
     node.wait_running("two").await;
-    node.delete_pod("two").await;
-    node.wait_gone("two").await;
+    node.remove_pod("two").await;
 }
 
 #[tokio::test]
@@ -291,8 +291,7 @@ async fn a_volume_is_used_only_once_attached_and_reported_in_use() {
     node.client.all::<ApiNode>().merge_status("n1", &kubelet_path).await.unwrap();
     node.wait_running("web").await;
     assert_eq!(node.memory.published.lock()["disk"].publish_context["device"], "/dev/x");
-    node.delete_pod("web").await;
-    node.wait_gone("web").await;
+    node.remove_pod("web").await;
     node.wait("the volume is free", async |node| node.in_use().await.is_empty().then_some(())).await;
 }
 
@@ -344,8 +343,7 @@ async fn block_and_inline_volumes_are_published() {
     let (handle, request) = node.memory.published.lock().pop_first().unwrap();
     assert_eq!(node.calls(), [format!("publish {handle}")], "it is neither attached nor staged");
     assert_eq!((request.secrets["word"].as_str(), request.readonly), ("open", true));
-    node.delete_pod("inline").await;
-    node.wait_gone("inline").await;
+    node.remove_pod("inline").await;
     assert_eq!(node.calls(), [format!("unpublish {handle}")]);
 
     let patch = json!({"spec": {"attachRequired": false}});
@@ -359,8 +357,7 @@ async fn block_and_inline_volumes_are_published() {
     let kind =
         std::os::unix::fs::FileTypeExt::is_block_device(&fs::metadata(device.host_path).unwrap().file_type());
     assert!(kind);
-    node.delete_pod("raw").await;
-    node.wait_gone("raw").await;
+    node.remove_pod("raw").await;
     assert_eq!(node.calls(), ["stage raw", "publish raw", "unpublish raw", "unstage raw"]);
 }
 
