@@ -143,8 +143,7 @@ async fn a_restarted_plugin_waits_until_its_cache_shows_its_earlier_writes() {
     objects.refuse_watches(true);
     objects.break_watches();
     let first = probe.runs.lock()[0].clone();
-    let written = json!({"metadata": {"name": "one", "namespace": "ns"}});
-    first.client.create(&serde_json::from_value::<ConfigMap>(written).unwrap()).await.unwrap();
+    first.client.create(&config_map("one")).await.unwrap();
     first.spawn(async { panic!("a bug in a task") });
     sleep(MINUTE).await;
     let second = probe.runs.lock()[1].clone();
@@ -166,8 +165,7 @@ async fn a_standby_is_not_run_until_it_leads_and_the_former_leader_cannot_write(
     assert_eq!((first.runs(), second.runs(), everywhere.runs()), (1, 0, 2));
     leader.cancel();
     sleep(MINUTE).await;
-    let map: ConfigMap =
-        serde_json::from_value(json!({"metadata": {"name": "a", "namespace": "ns"}})).unwrap();
+    let map = config_map("a");
     let old = first.runs.lock()[0].client.clone();
     let new = second.runs.lock()[0].client.clone();
     assert!(old.create(&map).await.unwrap_err().is_conflict());

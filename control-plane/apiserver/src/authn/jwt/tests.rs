@@ -53,11 +53,8 @@ impl Provider {
                         } else {
                             json!({"issuer": url, "jwks_uri": format!("{url}/keys")})
                         };
-                        async move {
-                            Ok::<_, std::convert::Infallible>(http::Response::new(Full::new(Bytes::from(
-                                body.to_string(),
-                            ))))
-                        }
+                        let response = http::Response::new(Full::new(Bytes::from(body.to_string())));
+                        std::future::ready(Ok::<_, std::convert::Infallible>(response))
                     });
                     _ = hyper::server::conn::http1::Builder::new()
                         .serve_connection(TokioIo::new(stream), response)
@@ -78,12 +75,7 @@ impl Provider {
         let mut claims = json!({"iss": self.url, "aud": "kontiki", "sub": "42", "exp": now + 600, "email": "ann@example.com", "jti": "7"});
         claims.as_object_mut().unwrap().extend(more.as_object().unwrap().clone());
         let header = Header { kid: Some(id), ..Header::new(Algorithm::ES256) };
-        jsonwebtoken::encode(
-            &header,
-            &claims,
-            &EncodingKey::from_ec_der(key_pair::from_pem(&pem).unwrap().serialized_der()),
-        )
-        .unwrap()
+        jsonwebtoken::encode(&header, &claims, &encoding_key(&pem)).unwrap()
     }
 
     fn trusted(&self, more: Value) -> Issuers {
@@ -96,8 +88,12 @@ impl Provider {
     }
 }
 
+fn encoding_key(pem: &str) -> EncodingKey {
+    EncodingKey::from_ec_der(key_pair::from_pem(pem).unwrap().serialized_der())
+}
+
 fn public((id, pem): &(String, String)) -> Value {
-    let key = EncodingKey::from_ec_der(key_pair::from_pem(pem).unwrap().serialized_der());
+    let key = encoding_key(pem);
     let mut jwk = serde_json::to_value(Jwk::from_encoding_key(&key, Algorithm::ES256).unwrap()).unwrap();
     jwk["kid"] = id.clone().into();
     jwk
@@ -108,8 +104,9 @@ fn configuration(jwt: Value) -> String {
         .to_string()
 }
 
-async fn refusal(issuers: &Issuers, token: &str) -> String {
-    issuers.authenticate(token).await.expect("one of ours").unwrap_err().to_string()
+async fn assert_refused(issuers: &Issuers, token: &str, why: &str) {
+    let error = issuers.authenticate(token).await.expect("one of ours").unwrap_err().to_string();
+    assert!(error.contains(why), "{error}");
 }
 
 #[tokio::test]
@@ -133,8 +130,7 @@ async fn claims_are_mapped_to_a_user() {
         (json!({"email": 1}), "username claim must be a string"),
         (json!({"groups": {"a": 1}}), "group must be a string or a list of strings"),
     ] {
-        let configured = refusal(&issuers, &provider.token(claims)).await;
-        assert!(configured.contains(why), "{configured}");
+        assert_refused(&issuers, &provider.token(claims), why).await;
     }
     assert!(issuers.authenticate(&provider.token(json!({"iss": "https://other"}))).await.is_none());
     assert!(issuers.authenticate("no token").await.is_none());
@@ -146,7 +142,7 @@ async fn a_new_key_is_fetched_and_a_foreign_one_refused() {
     let (provider, other) = (Provider::start().await, Provider::start().await);
     let issuers = provider.trusted(json!({}));
     let forged = other.token(json!({"iss": provider.url}));
-    assert!(refusal(&issuers, &forged).await.contains("failed to verify id token signature"));
+    assert_refused(&issuers, &forged, "failed to verify id token signature").await;
     assert!(issuers.authenticate(&provider.token(json!({}))).await.unwrap().is_ok());
     provider.renew("second");
     let token = provider.token(json!({}));
@@ -188,8 +184,7 @@ async fn expressions_map_and_validate_users() {
     ] {
         let mut claims = claims.clone();
         claims[field] = value;
-        let configured = refusal(&issuers, &provider.token(claims)).await;
-        assert!(configured.contains(why), "{configured}");
+        assert_refused(&issuers, &provider.token(claims), why).await;
     }
 }
 
