@@ -11,4 +11,5 @@ pub(crate) const RENEWAL_CHECK: Duration = Duration::from_secs(10);
 /// working for this many CA rotations. rustls limits chains to six.
 pub(crate) const CROSS_CERTIFICATES_MAX: usize = 4;
 /// Poll interval while the local member catches up with the leader.
+#[cfg(feature = "backups")]
 pub(crate) const CATCH_UP_POLL: Duration = Duration::from_millis(50);
