@@ -1,6 +1,6 @@
 //! Applies a Deployment plan: writes ReplicaSets, the revision and the status, and records events.
 
-use client::{Client, Error, clock, driver::After, refs};
+use client::{Client, Error, ObjectKey, clock, driver::After, refs};
 use k8s_openapi::api::apps::v1::{Deployment, DeploymentStatus, ReplicaSet};
 use serde_json::json;
 
@@ -29,6 +29,7 @@ impl Controller {
     async fn create(&self, deployment: &Deployment, set: &ReplicaSet) -> Result<(), Error> {
         let error = match self.client.create(set).await {
             Ok(created) => {
+                self.await_cached(deployment, &created);
                 if rolling::size(&created) > 0 {
                     self.report_scaling(deployment, &created, 0);
                 }
@@ -61,6 +62,7 @@ impl Controller {
         let ours = refs::is_controlled_by(&found.metadata, refs::uid(deployment));
         if ours && revision::has_template(&found, &deployment.spec.template) {
             // The next reconcile continues once the cache has the ReplicaSet.
+            self.await_cached(deployment, &found);
             return Ok(());
         }
         let mut status = deployment.status.clone().unwrap_or_default();
@@ -74,11 +76,16 @@ impl Controller {
             "metadata": {"annotations": set.metadata.annotations},
             "spec": {"replicas": rolling::size(set), "minReadySeconds": set.spec.min_ready_seconds},
         });
-        self.client.merge_if_unchanged(set, patch).await?;
+        let changed = self.client.merge_if_unchanged(set, patch).await?;
+        self.await_cached(deployment, &changed);
         if rolling::size(set) != from {
             self.report_scaling(deployment, set, from);
         }
         Ok(())
+    }
+
+    fn await_cached(&self, deployment: &Deployment, set: &ReplicaSet) {
+        self.expectations.created(&ObjectKey::of(&deployment.metadata), std::iter::once(set));
     }
 
     fn report_scaling(&self, deployment: &Deployment, set: &ReplicaSet, from: i32) {

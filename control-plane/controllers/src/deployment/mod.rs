@@ -23,7 +23,7 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use client::{
-    Client, Context, Error, Informer, ObjectKey, Permissions, Queue, clock,
+    Client, Context, Error, Expectations, Informer, ObjectKey, Permissions, Queue, clock,
     driver::{After, Reconcile},
     events::Recorder,
     informer::Change,
@@ -35,6 +35,7 @@ use crate::{
     Options,
     catalog::READ,
     claim::{self, Claimant},
+    limits,
     pacing::enqueue_pods,
     packed::{self, Packed},
     pods::{self, Pod},
@@ -43,6 +44,7 @@ use crate::{
 struct Controller {
     client: Client,
     recorder: Recorder,
+    expectations: Expectations,
     deployments: Informer<Packed<Deployment>>,
     sets: Informer<Packed<ReplicaSet>>,
     pods: Informer<Pod>,
@@ -61,6 +63,7 @@ pub(crate) fn start(context: &Context, _: &Options) {
     let controller = Controller {
         client: context.client.clone(),
         recorder: context.recorder("deployment-controller"),
+        expectations: Expectations::default(),
         deployments: packed::follow(&context.informers),
         sets: packed::follow(&context.informers),
         pods: pods::follow(&context.informers),
@@ -125,7 +128,14 @@ impl Reconcile for Controller {
     }
 
     async fn reconcile(&self, key: &ObjectKey) -> Result<After, Error> {
-        let Some(deployment) = self.deployments.get(key) else { return Ok(After::Change) };
+        let Some(deployment) = self.deployments.get(key) else {
+            self.expectations.forget(key);
+            return Ok(After::Change);
+        };
+        // A plan that misses a new or enlarged ReplicaSet would exceed `maxSurge`.
+        if !self.expectations.satisfied(key, &self.sets) {
+            return Ok(After::Delay(limits::EXPECTATION_RECHECK));
+        }
         let deployment = deployment.unpack()?;
         let spec = &deployment.spec;
         if labels::is_empty(&spec.selector) {
