@@ -15,7 +15,12 @@ impl Controller {
     pub(super) async fn apply(&self, deployment: &Deployment, plan: Plan) -> Result<After, Error> {
         for action in &plan.actions {
             match action {
-                Action::Create(set) => self.create(deployment, set).await?,
+                Action::Create(set) => {
+                    if self.is_deleted(deployment).await? {
+                        return Ok(After::Change);
+                    }
+                    self.create(deployment, set).await?;
+                }
                 Action::Change { set, from } => self.change(deployment, set, *from).await?,
                 Action::Delete(set) => if_found(self.client.delete_seen(&**set).await).map(drop)?,
                 Action::Revise(revision) => self.set_revision(deployment, *revision).await?,
@@ -24,6 +29,14 @@ impl Controller {
         let is_revised = plan.actions.iter().any(|action| matches!(action, Action::Revise(_)));
         write_status(&self.client, deployment, plan.status, is_revised).await?;
         Ok(plan.recheck.map_or(After::Change, After::Delay))
+    }
+
+    /// Asks the server. While the cache lags, the garbage collector would delete each new ReplicaSet, and each
+    /// deletion would cause another creation.
+    async fn is_deleted(&self, cached: &Deployment) -> Result<bool, Error> {
+        let deployments = self.client.namespaced::<Deployment>(refs::namespace(cached));
+        let live = deployments.get_opt(refs::name(cached)).await?;
+        Ok(live.is_none_or(|live| refs::uid(&live) != refs::uid(cached) || refs::is_terminating(&live)))
     }
 
     async fn create(&self, deployment: &Deployment, set: &ReplicaSet) -> Result<(), Error> {
