@@ -6,6 +6,7 @@ use simulation_tests::Report;
 
 mod builder;
 mod cluster;
+mod controllers;
 mod recovery;
 mod simulator;
 mod store;
