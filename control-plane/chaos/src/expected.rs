@@ -41,8 +41,10 @@ impl Expected {
     pub(crate) fn check_counts(&self, run: &Summary) -> Result<(), Failure> {
         self.compare(COUNTS, run, |group, expected| {
             let excess = |verb: &str, count: fn(&Group) -> usize| {
-                let (found, most) = (count(group), expected.iter().map(count).max()?);
-                (found > most && expected.iter().all(|other| count(other) == most))
+                // A fault can let a creation precede the deletion of its owner.
+                let allowed = |other: &Group| count(other) + other.garbage.len();
+                let (found, most) = (count(group), expected.iter().map(allowed).max()?);
+                (found > most && expected.iter().all(|other| count(other) == count(&expected[0])))
                     .then(|| format!("was {verb} {}, but {} without faults", times(found), times(most)))
             };
             let deletions = excess("deleted", |group| group.deletions);
@@ -105,6 +107,7 @@ impl Expected {
                 let groups = aligned.entry(name).or_insert_with(|| vec![Group::default(); self.0.len() + 1]);
                 groups[index].creations += group.creations;
                 groups[index].deletions += group.deletions;
+                groups[index].garbage.extend(group.garbage.clone());
                 groups[index].objects.extend(group.objects.clone());
             }
         }
@@ -136,7 +139,9 @@ fn field_differences(group: &Group, expected: &[Group]) -> Vec<String> {
 fn enclosing_map<'a>(path: &'a str, runs: &[Group]) -> Option<&'a str> {
     let is_common = |map: &str| runs.iter().all(|run| run.paths().iter().any(|path| path.starts_with(map)));
     let mut maps = path.rmatch_indices('.').map(|(index, _)| &path[..=index]);
-    maps.find(|map| map.matches('.').count() <= 2 || is_common(map))
+    // The fields of the metadata are unrelated to each other.
+    let dots_min = if path.starts_with(".metadata.") { 3 } else { 2 };
+    maps.find(|map| map.matches('.').count() <= dots_min || is_common(map)).filter(|map| *map != ".metadata.")
 }
 
 fn times(count: usize) -> String {

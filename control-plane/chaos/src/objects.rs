@@ -1,6 +1,6 @@
 //! The API objects of a cluster, reconstructed from its store's changes.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use api::meta;
 use bytes::Bytes;
@@ -13,7 +13,11 @@ const OBJECT_TAG: &[u8] = b"KTJ1";
 
 /// All objects at one revision, in their storage versions.
 #[derive(Default)]
-pub struct Objects(BTreeMap<Bytes, Value>);
+pub struct Objects {
+    by_key: BTreeMap<Bytes, Value>,
+    /// The UIDs of the objects that are gone or are deleting their dependents.
+    deleted: BTreeSet<String>,
+}
 
 /// An object before and after a store change. Both are `None` for the store's internal records.
 pub struct Change<'a> {
@@ -26,14 +30,23 @@ pub struct Change<'a> {
 impl Change<'_> {
     /// Whether the object has owners, and all of them are gone or are deleting their dependents.
     pub(crate) fn is_garbage(&self) -> bool {
-        let is_alive = |reference: &Value| {
-            self.objects.iter().find(|owner| reference["uid"] == meta::uid(owner)).is_some_and(|owner| {
-                let mut finalizers = owner["metadata"]["finalizers"].as_array().into_iter().flatten();
-                !(meta::is_terminating(owner) && finalizers.any(|name| name == "foregroundDeletion"))
-            })
-        };
+        let is_deleted =
+            |owner: &Value| owner["uid"].as_str().is_some_and(|uid| self.objects.deleted.contains(uid));
         let owners = self.after.and_then(|object| object["metadata"]["ownerReferences"].as_array());
-        owners.is_some_and(|owners| !owners.is_empty() && !owners.iter().any(is_alive))
+        owners.is_some_and(|owners| !owners.is_empty() && owners.iter().all(is_deleted))
+    }
+
+    /// Whether a namespaced object was deleted, and neither an owner nor its namespace can be the reason.
+    pub(crate) fn is_direct_deletion(&self) -> bool {
+        let (Some(object), None) = (&self.before, self.after) else { return false };
+        let is_its_namespace =
+            |other: &&Value| kind(other) == "Namespace" && meta::name(other) == meta::namespace(object);
+        object["metadata"]["ownerReferences"].is_null()
+            && self
+                .objects
+                .iter()
+                .find(is_its_namespace)
+                .is_some_and(|namespace| !meta::is_terminating(namespace))
     }
 }
 
@@ -46,19 +59,25 @@ resources: [{resources: [secrets], providers: [{identity: {}}]}]
 
     /// Applies a store change. A deletion has an empty value.
     pub fn apply(&mut self, key: &Bytes, value: &[u8], revision: i64) -> Result<Change<'_>, Failure> {
-        let before = self.0.remove(key);
+        let before = self.by_key.remove(key);
         if let Some(json) = value.strip_prefix(OBJECT_TAG).and_then(|rest| rest.get(4..)) {
             let mut object: Value =
                 api::json::trusted::from_slice(json).map_err(|why| Failure::new("observer", why))?;
             object["metadata"]["resourceVersion"] = revision.to_string().into();
-            self.0.insert(key.clone(), object);
+            let mut finalizers = object["metadata"]["finalizers"].as_array().into_iter().flatten();
+            if meta::is_terminating(&object) && finalizers.any(|name| name == "foregroundDeletion") {
+                self.deleted.insert(meta::uid(&object).to_owned());
+            }
+            self.by_key.insert(key.clone(), object);
+        } else if let Some(object) = &before {
+            self.deleted.insert(meta::uid(object).to_owned());
         }
-        Ok(Change { revision, before, after: self.0.get(key), objects: self })
+        Ok(Change { revision, before, after: self.by_key.get(key), objects: self })
     }
 
     /// Returns the objects in the order of their store keys.
     pub fn iter(&self) -> impl Iterator<Item = &Value> {
-        self.0.values()
+        self.by_key.values()
     }
 }
 

@@ -118,8 +118,12 @@ impl Exchange<'_> {
             sleep(Duration::from_millis(for_ms)).await;
             return self.send(parts, body).await;
         }
-        self.send(parts, body).await?;
+        let response = self.send(parts, body).await?;
         if let Action::Crash { stale_at } = action {
+            // A plain crash would pass without testing the stale list.
+            if stale_at.is_some_and(|index| index >= run.lock().milestones.len()) {
+                return Ok(response);
+            }
             crash(&mut run.lock(), controller, for_ms, stale_at);
             return std::future::pending().await;
         }

@@ -48,12 +48,10 @@ const CONTROL_PLANE: &[&str] = &[
     "kube-apiserver",
     "kube-controller-manager",
 ];
-/// Prefixes of the field managers of workloads.
-const WORKLOAD: &[&str] = &["helm", "kubectl", "workload"];
 
 /// Matches UIDs and RFC 3339 timestamps.
 static UNIQUE: LazyLock<Regex> = LazyLock::new(|| {
-    Regex::new(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}|[0-9]{4}-[0-9]{2}-[0-9]{2}T[0-9:.]{8,}")
+    Regex::new(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}|[0-9]{4}-[0-9]{2}-[0-9]{2}T[0-9:.]{8,}([+-][0-9]{2}:[0-9]{2})?")
         .expect("the pattern is valid")
 });
 
@@ -69,7 +67,7 @@ pub(crate) struct Group {
     by_workload: bool,
     /// The UIDs of objects that were created for a deleted owner. They are not counted: any controller with a
     /// stale cache creates them, and the garbage collector removes them.
-    garbage: BTreeSet<String>,
+    pub(crate) garbage: BTreeSet<String>,
     /// The fields of the objects that exist, by UID.
     pub(crate) objects: BTreeMap<String, Fields>,
 }
@@ -103,14 +101,17 @@ impl Summary {
             None => objects::describe(object, meta::name(object)),
         };
         let name = UNIQUE.replace_all(&name, "*").into_owned();
-        if is_built_in(object) && !self.0.contains_key(&name) {
+        if is_built_in(object) && !self.0.contains_key(&name) && !change.is_direct_deletion() {
             return None;
         }
         let group = self.0.entry(name.clone()).or_default();
         if before.is_none() {
-            let is_workload = |manager: &str| WORKLOAD.iter().any(|prefix| manager.starts_with(prefix));
+            let is_workload =
+                |manager: &str| matches!(manager, "helm" | "workload") || manager.starts_with("kubectl");
             group.by_workload = managers(object).all(is_workload);
             group.garbage.extend(change.is_garbage().then(|| meta::uid(object).to_owned()));
+        } else if after.is_some() && !change.is_garbage() && group.garbage.remove(meta::uid(object)) {
+            group.creations += 1;
         }
         if !group.garbage.contains(meta::uid(object)) {
             group.creations += usize::from(before.is_none());
@@ -146,12 +147,13 @@ impl Summary {
         left.map(|(name, _)| name.as_str()).collect()
     }
 
-    /// Returns the time until the last UTC timestamp in the near future. Kopf, for example, records in an
+    /// Returns the time until the last timestamp in the near future. Kopf, for example, records in an
     /// annotation that it will retry in a minute.
     pub(crate) fn announced_retry_ms(&self, now: Timestamp) -> Option<u64> {
         let values = self.0.values().flat_map(|group| group.objects.values()).flat_map(Fields::values);
         let waits = values.flat_map(|value| UNIQUE.find_iter(value)).filter_map(|text| {
-            let time: Timestamp = format!("{}Z", text.as_str()).parse().ok()?;
+            let time: Timestamp =
+                text.as_str().parse().or_else(|_| format!("{}Z", text.as_str()).parse()).ok()?;
             u64::try_from(time.as_millisecond() - now.as_millisecond()).ok()
         });
         waits.filter(|ms| *ms <= ANNOUNCED_RETRY_MS_MAX).max()
@@ -222,7 +224,16 @@ fn is_derived(object: &Value) -> bool {
 /// do not show that it is random. Reordering still counts as a change, because it can cause a write loop.
 fn sorted(value: &Value) -> Value {
     match value {
-        Value::Object(map) => map.iter().map(|(name, value)| (name.clone(), sorted(value))).collect(),
+        Value::Object(map) => map
+            .iter()
+            .map(|(name, value)| match value {
+                // Init containers run in this order.
+                Value::Array(items) if name == "initContainers" => {
+                    (name.clone(), items.iter().map(sorted).collect())
+                }
+                _ => (name.clone(), sorted(value)),
+            })
+            .collect(),
         Value::Array(items) => {
             let mut items: Vec<_> = items.iter().collect();
             items.sort_by_key(|item| item["name"].as_str());
@@ -305,6 +316,76 @@ mod tests {
         }
     }
 
+    fn summarize_objects(writes: &[(&str, Value)]) -> Summary {
+        let (mut objects, mut summary) = (Objects::default(), Summary::default());
+        for (key, object) in writes {
+            let value = if object.is_null() { String::new() } else { format!("KTJ10000{object}") };
+            summary.record(&objects.apply(&key.to_string().into(), value.as_bytes(), 1).unwrap(), &[]);
+        }
+        summary
+    }
+
+    #[test]
+    fn a_dependent_counts_if_its_owner_is_unknown_or_replaced() {
+        assert_eq!(summarize(&["Secret owned"]).0["Secret owned"].creations, 1);
+        let owned =
+            |uid| json!({"kind": "Job", "metadata": {"name": "b", "ownerReferences": [{"uid": uid}]}});
+        let old = json!({"metadata": {"uid": "old"}});
+        let writes = [("a", old), ("a", Value::Null), ("b", owned("old")), ("b", owned("new"))];
+        assert_eq!(summarize_objects(&writes).0["Job b"].creations, 1);
+    }
+
+    #[test]
+    fn a_creation_may_win_the_race_with_the_deletion_of_its_owner() {
+        let mut expected = crate::Expected::default();
+        expected.add(summarize(&["App input", "App input -", "Secret owned", "Secret owned -"]));
+        let run = summarize(&["App input", "Secret owned", "App input -", "Secret owned -"]);
+        assert_eq!(expected.check(&run), Ok(()));
+    }
+
+    #[test]
+    fn the_deletion_of_a_built_in_object_counts_unless_its_namespace_terminates() {
+        for time in [None, Some("2027-01-01T00:00:00Z")] {
+            let namespace =
+                json!({"kind": "Namespace", "metadata": {"name": "a", "deletionTimestamp": time}});
+            let account =
+                json!({"kind": "ServiceAccount", "metadata": {"namespace": "a", "name": "default"}});
+            let summary = summarize_objects(&[("a", namespace), ("b", account), ("b", Value::Null)]);
+            assert_eq!(summary.0.contains_key("ServiceAccount a/default"), time.is_none());
+        }
+    }
+
+    #[test]
+    fn an_optional_annotation_masks_no_other_metadata() {
+        let run = |metadata: Value| summarize_objects(&[("a", json!({"kind": "App", "metadata": metadata}))]);
+        let mut expected = crate::Expected::default();
+        expected.add(run(json!({})));
+        expected.add(run(json!({"annotations": {"a": "b"}})));
+        assert!(expected.check(&run(json!({"annotations": {"c": "d"}}))).is_ok());
+        assert!(expected.check(&run(json!({"finalizers": ["a"]}))).is_err());
+    }
+
+    #[test]
+    fn an_announced_retry_has_any_offset_and_postpones_a_failing_check() {
+        for time in ["00:01:00", "00:01:00Z", "02:01:00+02:00"] {
+            let summary = summarize(&[&format!("App a 1970-01-01T{time}")]);
+            assert_eq!(summary.announced_retry_ms(Timestamp::UNIX_EPOCH), Some(60_000), "{time}");
+        }
+        let summary =
+            summarize(&[&format!("App a {}", Timestamp::now() + jiff::SignedDuration::from_mins(4))]);
+        let mut activity = crate::verdict::Activity::default();
+        activity.extensions = 1;
+        let mut verdict =
+            |ms| activity.verdict(ms, &Default::default(), &summary, Err(crate::Failure::new("check", "")));
+        assert!(verdict(1).is_none() && verdict(ANNOUNCED_RETRY_MS_MAX).is_some());
+    }
+
+    #[test]
+    fn init_containers_keep_their_order() {
+        let spec = json!({"initContainers": [{"name": "b"}, {"name": "a"}]});
+        assert_eq!(sorted(&spec), spec);
+    }
+
     #[test]
     fn leftovers_are_reported_after_the_last_deletion() {
         let writes = [
@@ -312,7 +393,7 @@ mod tests {
             "Secret input kubectl-create",
             "App a workload",
             "App b workload",
-            "Secret leaked operator",
+            "Secret leaked helm-controller",
             "Secret owned operator",
             "Secret cleaned operator",
             "Secret cleaned -",

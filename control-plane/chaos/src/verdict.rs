@@ -63,7 +63,7 @@ impl Activity {
         }
         if checks.is_err() {
             self.failed_ms = now_ms;
-            return is_late.then_some(checks);
+            return (is_late && !self.extend(now_ms, summary)).then_some(checks);
         }
         if let Some((name, count)) = self.changes.iter().max_by_key(|(_, count)| **count) {
             let is_overdue = self.changed_ms.saturating_sub(self.busy_until_ms) > timeout_ms;
@@ -80,22 +80,16 @@ impl Activity {
             let expected = &criteria.expected;
             [expected.check_counts(summary), stuck.unwrap_or_else(|| expected.check_state(summary))]
         });
-        if is_late
-            && state.is_err()
-            && self.extensions > 0
-            && let Some(wait_ms) = summary.announced_retry_ms(jiff::Timestamp::now())
-        {
-            self.extensions -= 1;
-            self.busy_until_ms = now_ms + wait_ms;
+        let (counts, state) = (counts.clone(), state.clone());
+        if is_late && state.is_err() && self.extend(now_ms, summary) {
             return None;
         }
         let progress_ms = self.changed_ms.saturating_sub(self.busy_until_ms).min(criteria.progress_ms);
         let has_stalled = is_late && idle_ms > criteria.timeout_ms.saturating_add(progress_ms);
         match (counts, state) {
             // Counts only grow, so waiting would not help.
-            (Err(failure), _) => Some(Err(failure.clone())),
-            (_, Err(failure)) => has_stalled.then(|| {
-                let mut failure = failure.clone();
+            (Err(failure), _) => Some(Err(failure)),
+            (_, Err(mut failure)) => has_stalled.then(|| {
                 if let Some((_, (target, _))) = self.awaited_retries.first() {
                     failure.detail +=
                         &format!("\n  If the retry of `{target}` was still pending, raise the timeout.");
@@ -105,6 +99,17 @@ impl Activity {
             _ => (idle_ms >= criteria.linger_ms && (is_late || self.awaited_retries.is_empty()))
                 .then_some(Ok(())),
         }
+    }
+
+    /// Postpones the timeout until an announced retry. Returns false if there is none.
+    fn extend(&mut self, now_ms: u64, summary: &Summary) -> bool {
+        if self.extensions == 0 {
+            return false;
+        }
+        let Some(wait_ms) = summary.announced_retry_ms(jiff::Timestamp::now()) else { return false };
+        self.extensions -= 1;
+        self.busy_until_ms = now_ms + wait_ms;
+        true
     }
 }
 

@@ -209,11 +209,13 @@ pub(super) fn log_tail(record: &Record) -> String {
 
 /// Returns the failure without the numbers, quoted values and advice that vary between runs with the same bug.
 fn symptom(record: &Record) -> Option<String> {
-    let text = record.outcome.failure.as_ref()?.to_string().replace(char::is_numeric, "");
+    let text = record.outcome.failure.as_ref()?.to_string();
     Some(
         text.lines()
             .filter(|line| !line.starts_with("  If "))
             .filter_map(|line| line.split('"').next())
+            .flat_map(str::split_whitespace)
+            .filter(|word| word.contains(char::is_alphabetic))
             .collect(),
     )
 }
