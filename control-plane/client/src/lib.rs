@@ -68,6 +68,7 @@ pub mod grpc;
 pub mod informer;
 mod kind;
 pub mod labels;
+mod object;
 mod plugin;
 pub mod queue;
 pub mod refs;

@@ -25,7 +25,7 @@ use super::{
 use crate::{
     Client,
     events::Recorder,
-    typed::{Object, resource_of},
+    object::{Object, resource_of},
 };
 
 /// Restricts the objects that an informer watches. The default matches all objects.

@@ -45,7 +45,7 @@ use self::{
     store::{AnyChange, Store, Stored},
     term::Barrier,
 };
-use crate::{isolation::isolated, refs, typed::Object};
+use crate::{isolation::isolated, object::Object, refs};
 
 /// The namespace and name of an object.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]

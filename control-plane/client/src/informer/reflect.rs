@@ -32,14 +32,14 @@ use crate::{
     error::chain,
     events::{EventType, Recorder},
     isolation::isolated,
-    limits, typed,
+    limits, object,
 };
 
 /// Decodes an object into the informer's object type.
 pub(super) type Decode = fn(&[u8]) -> Result<Arc<dyn Stored>, Error>;
 
 pub(super) fn decode_as<K: Cached>(body: &[u8]) -> Result<Arc<dyn Stored>, Error> {
-    let mut object = typed::decode::<K>(body)?;
+    let mut object = object::decode::<K>(body)?;
     object.meta_mut().managed_fields = None;
     Ok(Arc::new(object.compacted()))
 }
