@@ -336,6 +336,7 @@ impl Run {
         self.activity.faults_ms += for_ms;
         self.activity.faults_until_ms = self.activity.faults_until_ms.max(self.now_ms() + for_ms);
         self.activity.extensions += 1;
+        self.criteria.quiet_ms = self.criteria.quiet_ms.max(self.criteria.quiet_after_fault_ms);
         self.exits = 0;
     }
 

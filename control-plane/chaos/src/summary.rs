@@ -88,11 +88,8 @@ impl Summary {
         {
             return None;
         }
-        let [before, after] = [change.before.as_ref(), change.after].map(|object| {
-            let mut fields = Fields::new();
-            flatten(object?, String::new(), &paths, &mut fields);
-            Some(fields)
-        });
+        let [before, after] =
+            [change.before.as_ref(), change.after].map(|object| Some(fields(object?, &paths)));
         if before == after {
             return None;
         }
@@ -118,11 +115,7 @@ impl Summary {
             group.deletions += usize::from(after.is_none());
         }
         match after {
-            Some(_) => {
-                let mut fields = Fields::new();
-                flatten(&sorted(object), String::new(), &paths, &mut fields);
-                group.objects.insert(meta::uid(object).to_owned(), fields)
-            }
+            Some(_) => group.objects.insert(meta::uid(object).to_owned(), fields(&sorted(object), &paths)),
             None => group.objects.remove(meta::uid(object)),
         };
         Some(name)
@@ -241,6 +234,19 @@ fn sorted(value: &Value) -> Value {
         }
         scalar => scalar.clone(),
     }
+}
+
+/// Returns the fields that are compared.
+fn fields(object: &Value, ignored: &[&str]) -> Fields {
+    let mut fields = Fields::new();
+    flatten(object, String::new(), ignored, &mut fields);
+    // Generations depend on the number of attempts, but the status must catch up with the last one.
+    let observed = &object["status"]["observedGeneration"];
+    if observed.is_number() && !ignored.contains(&".status") && !meta::is_terminating(object) {
+        let state = if *observed == object["metadata"]["generation"] { "current" } else { "outdated" };
+        flatten(&state.into(), ".status.observedGeneration".to_owned(), ignored, &mut fields);
+    }
+    fields
 }
 
 fn flatten(value: &Value, path: String, ignored: &[&str], fields: &mut Fields) {
@@ -384,6 +390,18 @@ mod tests {
     fn init_containers_keep_their_order() {
         let spec = json!({"initContainers": [{"name": "b"}, {"name": "a"}]});
         assert_eq!(sorted(&spec), spec);
+    }
+
+    #[test]
+    fn only_an_outdated_observed_generation_is_a_difference() {
+        let of = |last: u8, seen: u8| {
+            fields(
+                &json!({"metadata": {"generation": last}, "status": {"observedGeneration": seen}}),
+                &[".metadata"],
+            )
+        };
+        assert_eq!(of(2, 2), of(3, 3));
+        assert_ne!(of(2, 2), of(2, 1));
     }
 
     #[test]

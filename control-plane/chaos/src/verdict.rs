@@ -16,6 +16,8 @@ pub struct Criteria {
     pub ignored: Vec<String>,
     /// How long the checks must hold without a change to any object.
     pub quiet_ms: u64,
+    /// A fault raises `quiet_ms` to this value, so that a slow write loop shows before the next step ends it.
+    pub quiet_after_fault_ms: u64,
     /// The minimum time that the run continues after the workload and the faults.
     pub linger_ms: u64,
     /// The longest time that a controller may wait before it retries.
@@ -116,6 +118,15 @@ impl Activity {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_step_with_a_fault_must_stay_quiet_for_longer() {
+        let criteria = Criteria { quiet_after_fault_ms: 600_000, ..Criteria::default() };
+        let run = crate::Run::start(&[], Vec::new(), criteria);
+        assert_eq!(run.lock().verdict(Ok(())), Some(Ok(())));
+        run.lock().fault("a rejection".to_owned(), 0);
+        assert_eq!(run.lock().verdict(Ok(())), None);
+    }
 
     #[test]
     fn progress_postpones_a_failure_up_to_a_limit() {

@@ -155,6 +155,7 @@ impl Search<'_> {
         let criteria = Criteria {
             ignored: ignore.clone(),
             quiet_ms,
+            quiet_after_fault_ms: quiet_ms,
             timeout_ms,
             progress_ms: PROGRESS_MS,
             ..Criteria::default()
