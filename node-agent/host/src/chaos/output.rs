@@ -120,9 +120,11 @@ impl<'a> Output<'a> {
                 Verdict::Unconfirmed(record, why) => {
                     TestResult::Error(format!("unconfirmed: {why}\n{}", report(Some(number), record)))
                 }
-                Verdict::Failed(record) | Verdict::Repeated(record) => {
-                    TestResult::Failure(report(Some(number), record).to_string())
-                }
+                Verdict::Failed(record) | Verdict::Repeated(record) => TestResult::Failure(format!(
+                    "{}\nlog:\n{}",
+                    report(Some(number), record),
+                    log_tail(record)
+                )),
             };
             (format!("plan {number}: {name}"), result)
         };

@@ -84,6 +84,8 @@ impl Process {
             // In a pod, some clients would prefer the surrounding cluster.
             .env_remove("KUBERNETES_SERVICE_HOST")
             .env("NO_COLOR", "1")
+            // Buffered output would be lost when the process is killed.
+            .env("PYTHONUNBUFFERED", "1")
             .stdin(Stdio::null())
             .stdout(writer.try_clone()?)
             .stderr(writer)
