@@ -86,8 +86,12 @@ impl Permissions {
         self.with("", Rule { verbs: strings(verbs), paths: strings(paths), ..Rule::default() })
     }
 
-    /// Adds the rules of `other`, restricted to `namespace`. The namespace is not created automatically.
+    /// Adds the rules of `other`, restricted to `namespace`. The namespace is not created automatically. An
+    /// empty name, such as that of an unset variable, grants nothing.
     pub fn in_namespace(self, namespace: &str, other: Self) -> Self {
+        if namespace.is_empty() {
+            return self;
+        }
         other.iter().fold(self, |all, (place, rule)| {
             let is_confined = place.is_empty() && rule.paths.is_empty();
             all.with(if is_confined { namespace } else { place }, rule.clone())
@@ -96,7 +100,7 @@ impl Permissions {
 
     /// Adds the rules of `other`.
     pub fn and(self, other: Self) -> Self {
-        self.in_namespace("", other)
+        other.iter().fold(self, |all, (place, rule)| all.with(place, rule.clone()))
     }
 
     /// Whether any rule allows the request. `resource` may include a subresource, as in `pods/status`.

@@ -325,6 +325,12 @@ fn names_that_clash_or_cannot_name_a_lease_are_refused() {
 }
 
 #[test]
+fn an_empty_namespace_grants_nothing() {
+    let permissions = Permissions::new().in_namespace("", Permissions::new().read::<Secret>());
+    assert!(!permissions.allows("get", "", "secrets", "kube-system", "a"));
+}
+
+#[test]
 fn informers_get_only_the_reads() {
     let permissions = Permissions::new().write::<Pod>().read::<Pod>().allow(&["get"], "", &["secrets"]);
     let reads =

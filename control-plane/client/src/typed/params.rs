@@ -63,7 +63,7 @@ impl DeleteParams {
         Self::default().propagation(Propagation::Orphan)
     }
 
-    /// Requires the object to have this UID.
+    /// Requires the object to have this UID, unless it is empty.
     pub fn of_uid(uid: &str) -> Self {
         Self { uid: Some(uid.to_owned()), ..Self::default() }
     }
