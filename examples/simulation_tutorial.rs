@@ -105,7 +105,8 @@ async fn reconcile(cached: Arc<Backup>, context: Context, bug: Option<Bug>) -> R
         backup.status = Some(BackupStatus { job: start_job(client, &backup, bug).await? });
         client.update_status(&backup).await?;
     }
-    Ok(After::Change)
+    // A cache that missed the creation of a Database may also miss its deletion, so look again later.
+    Ok(After::Delay(Duration::from_secs(20)))
 }
 // ANCHOR_END: reconcile
 
