@@ -8,14 +8,14 @@ repository=$(realpath "$(dirname "$0")/../../..")
 target=$(realpath "$1")
 rust=$target/peers/rust-src/bin debian=$target/peers/arm64 work=$target/arm64
 
-# Cargo runs outside the repository, so that .cargo/config.toml does not apply. RocksDB's own dependencies are
-# resolved in the guest. jemalloc gets the page size of `make dist`.
+# Cargo runs outside the repository, so that .cargo/config.toml does not apply. RocksDB may need a newer libc
+# than the cross compiler has. jemalloc gets the page size of `make dist`. GNU ld would take minutes.
 cd /
 RUSTC=$rust/rustc RUSTC_BOOTSTRAP=1 CARGO_PROFILE_RELEASE_OPT_LEVEL=0 EXTRA_CFLAGS=-g0 JEMALLOC_SYS_WITH_LG_PAGE=16 \
-	ROCKSDB_LIB_DIR=$debian/usr/lib/aarch64-linux-gnu RUSTFLAGS=-Clink-arg=-Wl,--allow-shlib-undefined \
-	CARGO_TARGET_AARCH64_UNKNOWN_LINUX_GNU_LINKER=aarch64-linux-gnu-gcc \
-	"$rust/cargo" build -Zbuild-std --locked --release --target aarch64-unknown-linux-gnu \
-	--manifest-path "$repository/Cargo.toml" --target-dir "$work" --package kontiki-cli
+	ROCKSDB_LIB_DIR=$debian/usr/lib/aarch64-linux-gnu CARGO_TARGET_AARCH64_UNKNOWN_LINUX_GNU_LINKER=aarch64-linux-gnu-gcc \
+	"$rust/cargo" rustc -Zbuild-std --locked --release --target aarch64-unknown-linux-gnu \
+	--manifest-path "$repository/Cargo.toml" --target-dir "$work" --package kontiki-cli --bin kontiki \
+	-- -Clink-arg=-fuse-ld=lld "-Clink-arg=-B$("$rust/rustc" --print target-libdir)/../bin/gcc-ld" -Clink-arg=-Wl,--allow-shlib-undefined
 
 cd "$work"
 rm -rf root
@@ -24,6 +24,13 @@ cp -al "$debian" root
 depmod --basedir root "$(ls root/lib/modules)"
 ln aarch64-unknown-linux-gnu/release/kontiki root/usr/bin/
 cp "$repository/examples/hello.yaml" root/
+# Debian has RocksDB 9, in which this function has one more parameter than in version 11: the unused `in_range`.
+aarch64-linux-gnu-gcc -shared -fPIC -D_GNU_SOURCE -include dlfcn.h -o root/rocksdb-9.so -xc - <<'END'
+void *rocksdb_slicetransform_create(void *state, void *destructor, void *transform, void *in_domain, void *name) {
+	void *(*create)(void *, void *, void *, void *, void *, void *) = dlsym(RTLD_NEXT, __func__);
+	return create(state, destructor, transform, in_domain, 0, name);
+}
+END
 install /dev/stdin root/init <<'END'
 #!/bin/busybox sh
 set -ex
@@ -33,7 +40,7 @@ if [ ! -e /bin/sh ]; then
 	mount --bind / /root && cd /root && mount --move . / && exec chroot . /init
 fi
 export PATH=/usr/sbin:/usr/bin KUBECONFIG=/cluster/kubeconfig
-trap '[ $? = 0 ] || find /cluster -name "*.log" -exec tail -n 40 {} + || true; poweroff -f' EXIT
+trap '[ $? = 0 ] || find /cluster -name "*log" ! -name audit.log -type f -exec tail -n 40 {} + || true; poweroff -f' EXIT
 mount -t proc proc /proc
 mount -t sysfs sysfs /sys
 mount -t cgroup2 cgroup2 /sys/fs/cgroup
@@ -42,7 +49,7 @@ hostname arm64
 ip link set lo up
 
 kontiki image build-hello hello.tar
-kontiki up --data-dir /cluster --image hello.tar
+LD_PRELOAD=/rocksdb-9.so kontiki up --data-dir /cluster --image hello.tar
 kubectl get nodes --selector kubernetes.io/arch=arm64 --output wide | grep -w Ready
 sed 's/^      containers:/      securityContext: {seccompProfile: {type: RuntimeDefault}}\n&/' hello.yaml | kubectl apply --filename -
 kubectl --namespace hello rollout status deployment/hello --timeout 120s
@@ -58,5 +65,5 @@ END
 
 # With -icount, the guest's clock counts instructions, so that a slow host causes no timeouts in the guest.
 timeout 3600 qemu-system-aarch64 -nodefaults -display none -no-reboot -serial stdio -machine virt -cpu neoverse-n1 -m 4096 \
-	-icount shift=0,sleep=off -kernel root/boot/vmlinuz-* -initrd initrd -append 'quiet panic=-1 mitigations=off' </dev/null | tee console
+	-icount shift=0,sleep=off -kernel root/boot/vmlinuz-* -initrd initrd -append 'loglevel=5 print-fatal-signals=1 panic=-1 mitigations=off' </dev/null | tee console
 grep -q ^PASSED console
