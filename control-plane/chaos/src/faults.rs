@@ -76,7 +76,7 @@ pub(crate) struct Trigger {
     pub(crate) verb: String,
     pub(crate) resource: String,
     pub(crate) number: usize,
-    /// Each step of the workload counts anew, so that a race in one step does not move later faults.
+    /// The workload step. Request numbers restart in each step, so that a race does not shift later faults.
     pub(crate) step: usize,
 }
 
