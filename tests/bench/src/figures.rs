@@ -10,6 +10,8 @@ use crate::{
 /// The goal for a metric.
 #[derive(Clone, Copy, Debug)]
 pub enum Goal {
+    /// The metric has no goal. Lower values are better.
+    None,
     /// The maximum ratio of Kontiki's value to the reference implementation's.
     AtMost(f64),
     /// The minimum ratio of Kontiki's value to the reference implementation's.
@@ -145,6 +147,7 @@ impl Goal {
     fn evaluate(self, own: f64, ratio: f64) -> (Option<bool>, String) {
         let reported = |value: f64, met: bool| (!value.is_nan()).then_some(met);
         match self {
+            Self::None => (None, String::new()),
             Self::AtMost(goal) => (reported(ratio, ratio <= goal), format!("<= {goal}")),
             Self::AtLeast(goal) => (reported(ratio, ratio >= goal), format!(">= {goal}")),
             Self::OwnAtMost(goal) => (reported(own, own <= goal), format!("own <= {goal}")),

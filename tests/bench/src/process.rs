@@ -27,6 +27,8 @@ pub struct Memory {
     /// Anonymous resident memory. Excludes file-backed pages such as code, which the kernel loads and evicts
     /// on demand.
     pub anonymous: u64,
+    /// File-backed resident memory.
+    pub file: u64,
     /// The peak resident set size.
     pub peak: u64,
 }
@@ -38,16 +40,35 @@ pub fn memory(pid: u32) -> anyhow::Result<Memory> {
     parse_memory(&text).with_context(|| format!("{path} has no VmRSS"))
 }
 
+/// Sums the memory of several processes. Uses proportional set sizes, so that pages which they share count
+/// once. Shared memory counts as anonymous, because the kernel cannot drop it.
+pub fn memory_of(pids: &[u32]) -> anyhow::Result<Memory> {
+    let mut sum = Memory::default();
+    for &pid in pids {
+        let path = format!("/proc/{pid}/smaps_rollup");
+        let text = std::fs::read_to_string(&path).with_context(|| format!("reading {path}"))?;
+        let field = |name| bytes(&text, name).with_context(|| format!("{path} has no {name}"));
+        sum.resident += field("Pss:")?;
+        sum.anonymous += field("Pss_Anon:")? + field("Pss_Shmem:")?;
+        sum.file += field("Pss_File:")?;
+        sum.peak += memory(pid)?.peak;
+    }
+    Ok(sum)
+}
+
 fn parse_memory(status: &str) -> Option<Memory> {
-    let kib = |name: &str| {
-        let line = status.lines().find_map(|line| line.strip_prefix(name))?;
-        line.split_ascii_whitespace().next()?.parse::<u64>().ok()
-    };
     Some(Memory {
-        resident: kib("VmRSS:")? * 1024,
-        anonymous: kib("RssAnon:")? * 1024,
-        peak: kib("VmHWM:")? * 1024,
+        resident: bytes(status, "VmRSS:")?,
+        anonymous: bytes(status, "RssAnon:")?,
+        file: bytes(status, "RssFile:")?,
+        peak: bytes(status, "VmHWM:")?,
     })
+}
+
+/// Reads a line such as `VmRSS: 10 kB` from a file in `/proc`.
+pub(crate) fn bytes(text: &str, name: &str) -> Option<u64> {
+    let line = text.lines().find_map(|line| line.strip_prefix(name))?;
+    Some(line.split_ascii_whitespace().next()?.parse::<u64>().ok()? * 1024)
 }
 
 /// Whether the servers and the load generator can be pinned to separate cores.
@@ -107,8 +128,8 @@ mod tests {
 
     #[test]
     fn memory_is_in_bytes() {
-        let status = "Name:\tx\nVmHWM:\t  20 kB\nVmRSS:\t  10 kB\nRssAnon:\t  5 kB\n";
-        let expected = Memory { resident: 10240, anonymous: 5120, peak: 20480 };
+        let status = "Name:\tx\nVmHWM:\t  20 kB\nVmRSS:\t  10 kB\nRssAnon:\t  5 kB\nRssFile:\t  4 kB\n";
+        let expected = Memory { resident: 10240, anonymous: 5120, file: 4096, peak: 20480 };
         assert_eq!(parse_memory(status), Some(expected));
         assert_eq!(parse_memory("Name:\tkthreadd\n"), None);
     }
