@@ -23,6 +23,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_recursion::async_recursion as boxed;
+use futures::future::{FutureExt as _, join};
 use proto::raft::peer_server::PeerServer;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -195,12 +196,14 @@ impl Node {
         tasks.spawn(compaction);
         let silence_max = Duration::from_millis(options.election_timeout_max_ms);
         let interval = Duration::from_millis(options.heartbeat_interval_ms);
-        tasks.spawn(heartbeat::send(Arc::clone(&group), interval, silence_max, metrics.clone()));
+        let heartbeats = heartbeat::send(Arc::clone(&group), interval, silence_max, metrics.clone());
         tasks.spawn(joint_configuration::complete(Arc::clone(&group)));
         // Use the minimum election timeout as the stall threshold. A stall can be detected one heartbeat
         // interval late, which is still within the maximum election timeout.
         let stall_max = Duration::from_millis(options.election_timeout_min_ms);
-        tasks.spawn(disk_watchdog::watch(Arc::clone(&group), log.clone(), stall_max, interval));
+        let watchdog = disk_watchdog::watch(Arc::clone(&group), log.clone(), stall_max, interval);
+        // Both timers fire together, so two tasks would wake two threads.
+        tasks.spawn(join(heartbeats, watchdog).map(drop));
         let inbound = Arc::new(Inbound { group: Arc::clone(&group) });
         let service = Service::new(identity, peers_known, suspicion, failure.clone(), metrics, inbound);
         Ok(Self { handle, service, group, machine, log, failure, stopped, forwarded, tasks })

@@ -60,9 +60,9 @@ impl Consensus {
 
     /// Waits until openraft stops and returns the reason. Cancel-safe.
     pub(crate) async fn wait_until_stopped(&self) -> Error {
-        // The server metrics channel closes when openraft stops. The full metrics change more often.
-        let mut server_metrics = self.server_metrics.clone();
-        while server_metrics.changed().await.is_ok() {}
+        // This channel closes when openraft stops. The metrics would wake the caller for every append.
+        let mut vote = self.raft.watch_vote_progress();
+        while vote.changed().await.is_ok() {}
         match &self.metrics.borrow_watched().running_state {
             Err(fatal) => self.fatal(fatal),
             Ok(()) => Error::Stopped,
