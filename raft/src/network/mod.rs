@@ -12,7 +12,7 @@ pub(crate) use identity::Identity;
 pub(crate) use incarnations::Incarnations;
 pub(crate) use peers::{CallError, Lane, Peers};
 pub use service::Service;
-pub(crate) use service::{Chunks, Frames, PeerHandler, Replies};
+pub(crate) use service::{Chunks, Frames, OMIT_REPEATS, PeerHandler, Replies};
 pub(crate) use suspicion::{Suspect, Suspicion};
 
 /// PEM-encoded TLS credentials for peer connections.

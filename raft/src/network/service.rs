@@ -6,7 +6,7 @@ use std::task::{Poll, ready};
 
 use bytes::Bytes;
 use futures::stream::BoxStream;
-use futures::{Stream, StreamExt};
+use futures::{Stream, StreamExt, TryStreamExt};
 use proto::raft::peer_server::Peer;
 use proto::raft::{ForwardRequest, ForwardResponse, Frame, SnapshotChunk};
 use tonic::{Request, Response, Status, Streaming};
@@ -19,6 +19,9 @@ use crate::limits;
 use crate::member::MemberId;
 use crate::metrics::Metrics;
 use crate::metrics::PeerMetrics;
+
+/// Request metadata that asks an append stream to omit each response that equals the previous one.
+pub(crate) const OMIT_REPEATS: &str = "kontiki-omit-repeats";
 
 /// A stream of append responses to a peer.
 pub(crate) type AppendResponses = Pin<Box<dyn Stream<Item = Result<Frame, Status>> + Send>>;
@@ -169,6 +172,7 @@ impl Peer for Service {
         request: Request<Streaming<Frame>>,
     ) -> Result<Response<Self::AppendStream>, Status> {
         let (from, peer_metrics) = self.admit(&request)?;
+        let omits_repeats = request.metadata().contains_key(OMIT_REPEATS);
         let (sender, receiver) = (peer_metrics.clone(), peer_metrics);
         let payload = move |frame: Frame| {
             sender.received(frame.payload.len());
@@ -184,6 +188,7 @@ impl Peer for Service {
             Frame { payload }
         };
         let responses = self.handler.append(from, frames);
+        let responses = if omits_repeats { without_repeats(responses) } else { responses };
         let responses: AppendResponses = responses.map(move |response| response.map(&frame)).boxed();
         Ok(self.with_incarnation(Response::new(responses)))
     }
@@ -238,6 +243,13 @@ impl Peer for Service {
         self.suspicion.attach(response.metadata_mut());
         Ok(response)
     }
+}
+
+fn without_repeats(responses: Frames) -> Frames {
+    let mut last = None;
+    let is_new =
+        move |response: &Bytes| std::future::ready(last.replace(response.clone()).as_ref() != Some(response));
+    responses.try_filter(is_new).boxed()
 }
 
 /// Batches ready responses into as few messages as the size limit allows.

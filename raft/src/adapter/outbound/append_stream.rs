@@ -14,6 +14,7 @@ use openraft::{OptionalSend, RPCTypes};
 use parking_lot::Mutex;
 use proto::raft::Frame;
 use tokio_util::sync::{CancellationToken, DropGuard};
+use tonic::metadata::MetadataValue;
 use tonic::{Status, Streaming};
 
 use super::in_flight::InFlight;
@@ -22,7 +23,7 @@ use crate::adapter::{Types, convert};
 use crate::codec;
 use crate::limits;
 use crate::metrics::PeerMetrics;
-use crate::network::{CallError, Lane};
+use crate::network::{CallError, Lane, OMIT_REPEATS};
 
 type BoxFuture<'s, T> = futures::future::BoxFuture<'s, T>;
 
@@ -51,7 +52,15 @@ impl Connection {
         let mut client = self.peers.client(self.target, self.lane).map_err(rpc_error)?;
         let in_flight = InFlight::default();
         let sent = in_flight.clone();
-        let input = input.inspect(move |_| sent.record_request());
+        // A later request without entries only announces a commit. Its response would repeat the previous
+        // one, and openraft does not count it as contact.
+        let omits_repeats = self.lane == Lane::Log;
+        let mut is_first = true;
+        let input = input.inspect(move |request| {
+            if std::mem::take(&mut is_first) || !omits_repeats || !request.entries.is_empty() {
+                sent.record_request();
+            }
+        });
         let too_far_behind = match self.lane {
             Lane::Log => self.lagging.register_stream(self.target),
             Lane::Heartbeat | Lane::Snapshot | Lane::Forward => CancellationToken::new(),
@@ -65,7 +74,11 @@ impl Connection {
             peer_metrics.sent(frame.payload.len());
             frame
         });
-        let call = client.append(self.peers.request(self.target, frames));
+        let mut request = self.peers.request(self.target, frames);
+        if omits_repeats {
+            request.metadata_mut().insert(OMIT_REPEATS, MetadataValue::from(1_u32));
+        }
+        let call = client.append(request);
         let within = limits::CONNECT_TIMEOUT * 2;
         let stream = match tokio::time::timeout(within, call).await {
             Ok(Ok(response)) => {
