@@ -239,7 +239,10 @@ impl Peer for Service {
             return Err(Status::invalid_argument(format!("{count} requests in one message exceed {limit}")));
         }
         let replies = self.handler.forward(payloads)?.inspect(move |reply| from.sent(reply.len()));
-        let mut response = Response::new(batch_responses(replies.boxed()));
+        let mut messages = batch_responses(replies.boxed()).peekable();
+        // Wait for the first message, so that the headers share its packet and wake the peer only once.
+        Pin::new(&mut messages).peek().await;
+        let mut response = Response::new(messages.boxed());
         self.suspicion.attach(response.metadata_mut());
         Ok(response)
     }
