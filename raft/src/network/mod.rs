@@ -10,7 +10,7 @@ mod suspicion;
 
 pub(crate) use identity::Identity;
 pub(crate) use incarnations::Incarnations;
-pub(crate) use peers::{CallError, Lane, Peers};
+pub(crate) use peers::{CallContext, CallError, Lane, Peers};
 pub use service::Service;
 pub(crate) use service::{Chunks, Frames, OMIT_REPEATS, PeerHandler, Replies};
 pub(crate) use suspicion::{Suspect, Suspicion};

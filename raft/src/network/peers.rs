@@ -64,6 +64,13 @@ impl From<Status> for CallError {
     }
 }
 
+/// The settings that a call keeps from its start.
+#[derive(PartialEq, Eq)]
+pub(crate) struct CallContext {
+    keys: Option<PeerTls>,
+    incarnations: String,
+}
+
 /// The pool of peer connections. Clones share the same connections.
 #[derive(Clone)]
 pub(crate) struct Peers {
@@ -170,6 +177,16 @@ impl Peers {
         let selector = |id| known.peers.contains_key(&id);
         identity::attach_incarnations(request.metadata_mut(), &self.shared.incarnations, selector);
         request
+    }
+
+    /// Returns the context that a new call would have.
+    pub(crate) fn call_context(&self) -> CallContext {
+        let keys = self.shared.keys.as_ref().map(|keys| keys.borrow().clone());
+        let known = self.shared.known.lock();
+        CallContext {
+            keys,
+            incarnations: self.shared.incarnations.as_text(|id| known.peers.contains_key(&id)),
+        }
     }
 
     /// Forwards an empty batch, to which any member responds. Returns the leader that the member suspects.

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::task::Poll;
 use std::time::{Duration, Instant};
 
+use futures::channel::mpsc;
 use futures::stream::BoxStream;
 use futures::{Stream, StreamExt};
 use openraft::errors::Unreachable;
@@ -23,26 +24,52 @@ use crate::adapter::{Types, convert};
 use crate::codec;
 use crate::limits;
 use crate::metrics::PeerMetrics;
-use crate::network::{CallError, Lane, OMIT_REPEATS};
+use crate::network::{CallContext, CallError, Lane, OMIT_REPEATS};
 
 type BoxFuture<'s, T> = futures::future::BoxFuture<'s, T>;
+
+/// An open stream for heartbeats, without a request in flight.
+pub(super) struct HeartbeatStream {
+    requests: mpsc::Sender<AppendEntriesRequest<Types>>,
+    responses: AppendResponses,
+    /// A change needs a new stream, which uses renewed credentials and tells the follower of other members'
+    /// incarnations (invariant S7).
+    context: CallContext,
+}
 
 impl Connection {
     /// Sends a heartbeat. openraft sends the next one only after this returns, so without a timeout, one slow
     /// response would make the follower start an election.
-    async fn heartbeat<S>(&self, input: S, within: Duration) -> Result<Option<AppendResult<Types>>, RpcError>
-    where
-        S: Stream<Item = AppendEntriesRequest<Types>> + Send + Unpin + 'static,
-    {
-        let reply = async {
-            let mut responses = self.open_stream(input).await?;
-            let reply = responses.next(self).await.transpose()?;
-            // Read the end of the stream, because dropping it earlier would reset it.
-            responses.next(self).await;
-            Ok(reply)
-        };
-        let reply = tokio::time::timeout(within, reply).await;
+    async fn heartbeat(
+        &mut self,
+        request: AppendEntriesRequest<Types>,
+        within: Duration,
+    ) -> Result<Option<AppendResult<Types>>, RpcError> {
+        let reply = tokio::time::timeout(within, self.exchange_heartbeat(request)).await;
         reply.unwrap_or_else(|_| Err(self.timeout(RPCTypes::AppendEntries, within)))
+    }
+
+    /// Keeps the stream only after its one request was acknowledged. An error or a cancellation drops it, so
+    /// a late response never acknowledges a later heartbeat (invariant S4).
+    async fn exchange_heartbeat(
+        &mut self,
+        request: AppendEntriesRequest<Types>,
+    ) -> Result<Option<AppendResult<Types>>, RpcError> {
+        let context = self.peers.call_context();
+        // If the stream broke while it was idle, repeat the heartbeat on a new one.
+        if let Some(mut stream) = self.heartbeats.take().filter(|stream| stream.context == context)
+            && stream.requests.try_send(request.clone()).is_ok()
+            && let Some(Ok(reply)) = stream.responses.next(self).await
+        {
+            self.heartbeats = reply.is_ok().then_some(stream);
+            return Ok(Some(reply));
+        }
+        let (requests, later) = mpsc::channel(1);
+        let responses = self.open_stream(futures::stream::iter([request]).chain(later)).await?;
+        let mut stream = HeartbeatStream { requests, responses, context };
+        let reply = stream.responses.next(self).await.transpose()?;
+        self.heartbeats = matches!(reply, Some(Ok(_))).then_some(stream);
+        Ok(reply)
     }
 
     async fn open_stream<S>(&self, input: S) -> Result<AppendResponses, RpcError>
@@ -206,12 +233,12 @@ impl NetStreamAppend<Types> for Connection {
             // requests, so a peer that closes every stream would be retried in a busy loop.
             let mut input = input;
             let Some(first) = input.next().await else { return Ok(futures::stream::empty().boxed()) };
-            let input = futures::stream::iter([first]).chain(input);
             if self.lane == Lane::Heartbeat {
-                let reply = self.heartbeat(input, option.hard_ttl()).await;
+                let reply = self.heartbeat(first, option.hard_ttl()).await;
                 let reply = reply.inspect_err(|_| self.peer_metrics.failed())?;
                 return Ok(futures::stream::iter(reply.map(Ok)).boxed());
             }
+            let input = futures::stream::iter([first]).chain(input);
             let responses = self.open_stream(input).await.inspect_err(|_| self.peer_metrics.failed())?;
             let connection = &*self;
             let responses = futures::stream::unfold(Some(responses), move |state| async move {
@@ -235,7 +262,7 @@ mod tests {
 
     #[tokio::test]
     async fn requests_are_dropped_even_if_the_transport_does_not_poll_them() {
-        let (sender, stream) = futures::channel::mpsc::channel::<()>(1);
+        let (sender, stream) = mpsc::channel::<()>(1);
         let (requests, reader) = Requests::new(stream, CancellationToken::new());
         assert!(!sender.is_closed());
         drop(requests);

@@ -4,6 +4,8 @@
 mod append_stream;
 mod in_flight;
 mod send_snapshot;
+#[cfg(test)]
+mod tests;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,6 +17,7 @@ use openraft::network::{Backoff, NetBackoff, NetTransferLeader, NetVote, RPCOpti
 use openraft::raft::{TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse};
 use proto::raft::Frame;
 
+use self::append_stream::HeartbeatStream;
 use super::lagging_peers::LaggingPeers;
 use super::{Types, convert};
 use crate::codec;
@@ -46,6 +49,7 @@ impl NetworkFactory {
             peer_metrics: self.peers.metrics().peer(target),
             target,
             lane,
+            heartbeats: None,
         }
     }
 }
@@ -73,6 +77,7 @@ pub(crate) struct Connection {
     peer_metrics: Arc<PeerMetrics>,
     target: MemberId,
     lane: Lane,
+    heartbeats: Option<HeartbeatStream>,
 }
 
 fn rpc_error(error: CallError) -> RpcError {

@@ -1,0 +1,152 @@
+//! Tests of the messages between a connection and the peer service, with a scripted peer.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _, stream};
+use openraft::network::NetStreamAppend as _;
+use openraft::raft::AppendEntriesRequest;
+use proto::raft::ForwardRequest;
+use proto::raft::peer_server::{Peer as _, PeerServer};
+use tokio::net::TcpListener;
+use tokio::sync::Notify;
+use tokio_stream::wrappers::TcpListenerStream;
+use tonic::Status;
+
+use super::*;
+use crate::environment::Environment;
+use crate::failure::StorageFailure;
+use crate::metrics::Metrics;
+use crate::network::{Chunks, Frames, Identity, Incarnations, PeerHandler, Replies, Service, Suspicion};
+use crate::record::{Appended, LogId, Vote};
+
+const LEADER: Identity = Identity { cluster: 7, member: MemberId(1) };
+const PEER: Identity = Identity { cluster: 7, member: MemberId(2) };
+
+/// Acknowledges the previous entry of each append, and never completes a forwarded request.
+#[derive(Default)]
+struct Echo {
+    streams: AtomicUsize,
+    received: Arc<Notify>,
+    close: Arc<Notify>,
+}
+
+#[tonic::async_trait]
+impl PeerHandler for Echo {
+    fn is_sole_voter_without(&self, _: MemberId) -> bool {
+        false
+    }
+
+    fn has_followed_leader(&self, _: &Bytes) -> bool {
+        true
+    }
+
+    fn append(&self, _: MemberId, frames: Frames) -> Frames {
+        self.streams.fetch_add(1, Ordering::Relaxed);
+        let received = Arc::clone(&self.received);
+        let respond = move |payload: Bytes| {
+            received.notify_waiters();
+            let request = convert::append(codec::decode(&payload).unwrap(), &payload).unwrap();
+            frame(&Appended::Matched(convert::log_id_option_record(&request.prev_log_id))).payload
+        };
+        frames.take_until(Arc::clone(&self.close).notified_owned()).map_ok(respond).boxed()
+    }
+
+    async fn vote(&self, frame: Bytes) -> Result<Bytes, Status> {
+        Ok(frame)
+    }
+
+    async fn pre_vote(&self, frame: Bytes) -> Result<Bytes, Status> {
+        Ok(frame)
+    }
+
+    async fn transfer_leader(&self, frame: Bytes) -> Result<Bytes, Status> {
+        Ok(frame)
+    }
+
+    async fn snapshot(&self, _: Chunks) -> Result<Bytes, Status> {
+        Ok(Bytes::new())
+    }
+
+    fn forward(&self, requests: Vec<Bytes>) -> Result<Replies, Status> {
+        Ok(stream::pending().take(requests.len()).boxed())
+    }
+}
+
+fn service(echo: Arc<Echo>) -> Service {
+    let incarnations = Incarnations::new(PEER.member);
+    Service::new(PEER, incarnations, Suspicion::default(), StorageFailure::new(), Metrics::default(), echo)
+}
+
+async fn connect(lane: Lane) -> (Connection, Arc<Echo>) {
+    let (listener, echo) = (TcpListener::bind("127.0.0.1:0").await.unwrap(), Arc::<Echo>::default());
+    let peer_url = format!("http://{}", listener.local_addr().unwrap());
+    let server = tonic::transport::Server::builder().add_service(PeerServer::new(service(Arc::clone(&echo))));
+    tokio::spawn(server.serve_with_incoming(TcpListenerStream::new(listener)));
+    let peers = Peers::new(LEADER, None, Environment::default().dial, Metrics::default());
+    let member = Member { name: "peer".into(), peer_url, client_urls: Vec::new() };
+    (NetworkFactory::new(peers, LaggingPeers::default()).connection(PEER.member.0, &member, lane), echo)
+}
+
+/// Sends an append that follows each index, and returns the acknowledged indexes.
+async fn append(connection: &mut Connection, indexes: &'static [u64]) -> Vec<u64> {
+    let requests = stream::iter(indexes.iter().copied()).map(|index| AppendEntriesRequest {
+        vote: convert::vote(Vote { term: 1, member: LEADER.member.0, committed: true }),
+        prev_log_id: Some(convert::log_id(LogId { term: 1, index })),
+        leader_commit: None,
+        entries: Vec::new(),
+    });
+    let responses = connection.stream_append(requests, RPCOption::new(Duration::from_secs(60))).await;
+    responses.unwrap().map(|response| response.unwrap().unwrap().unwrap().index()).collect().await
+}
+
+#[tokio::test]
+async fn replication_acknowledges_each_index_once() {
+    let (mut connection, _) = connect(Lane::Log).await;
+    assert_eq!(append(&mut connection, &[1, 1, 2, 2, 2, 3, 3]).await, [1, 2, 3]);
+    assert_eq!(append(&mut connection, &[3]).await, [3], "the first request of a stream is answered");
+}
+
+#[tokio::test]
+async fn heartbeats_share_a_stream_until_an_incarnation_is_learned() {
+    let (mut connection, echo) = connect(Lane::Heartbeat).await;
+    for streams in 1..=2 {
+        for _ in 0..3 {
+            assert_eq!(append(&mut connection, &[1]).await, [1]);
+        }
+        assert_eq!(echo.streams.load(Ordering::Relaxed), streams);
+        connection.peers.set_url(MemberId(3), "http://third");
+        connection.peers.incarnations().load(1, BTreeMap::from([(MemberId(3), 3)]));
+    }
+}
+
+#[tokio::test]
+async fn a_heartbeat_is_not_lost_on_a_stream_that_the_peer_has_closed() {
+    let (mut connection, echo) = connect(Lane::Heartbeat).await;
+    append(&mut connection, &[1]).await;
+    echo.close.notify_waiters();
+    assert_eq!(append(&mut connection, &[2]).await, [2]);
+    assert_eq!(echo.streams.load(Ordering::Relaxed), 2);
+}
+
+#[tokio::test]
+async fn a_late_response_does_not_acknowledge_the_next_heartbeat() {
+    let (mut connection, echo) = connect(Lane::Heartbeat).await;
+    append(&mut connection, &[1]).await;
+    tokio::select! {
+        biased;
+        () = echo.received.notified() => {}
+        _ = append(&mut connection, &[2]) => panic!("the peer responded before it received the request"),
+    }
+    assert_eq!(append(&mut connection, &[3]).await, [3], "S4");
+}
+
+#[tokio::test]
+async fn response_headers_wait_for_the_first_forwarded_request_but_a_probe_does_not_wait() {
+    let service = service(Arc::default());
+    let responds = |payloads| {
+        let request = LEADER.request(PEER.member, ForwardRequest { cluster_id: PEER.cluster, payloads });
+        service.forward(request).now_or_never().map(|response| response.is_ok())
+    };
+    assert_eq!((responds(vec![Bytes::new()]), responds(Vec::new())), (None, Some(true)));
+}
