@@ -15,7 +15,8 @@ pub(super) async fn send(group: Arc<Group>, interval: Duration, silence_max: Dur
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let (mut reachability, mut sent) = (reachability::Tracker::new(silence_max), None::<Instant>);
     let mut changes = group.leadership.changes();
-    while let Ok(leads) = group.leadership.heartbeat().await {
+    // With a whole interval, each heartbeat could suppress the next one.
+    while let Ok(leads) = group.leadership.heartbeat(interval / 2).await {
         if leads && sent.is_some_and(|sent| sent.elapsed() > interval * 2) {
             metrics.heartbeat_late();
         }

@@ -3,14 +3,15 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use openraft::alias::WatchReceiverOf;
 use openraft::async_runtime::watch::WatchReceiver as _;
 use openraft::metrics::RaftServerMetrics;
-use openraft::{Instant as _, ServerState};
+use openraft::{Instant as _, RaftMetrics, ServerState};
 use tokio::sync::watch;
 
-use super::consensus::{Consensus, next_index};
+use super::consensus::{Consensus, next_index, responded_within};
 use super::quorum_contact::QuorumContact;
 use crate::adapter::Types;
 use crate::error::Error;
@@ -108,9 +109,10 @@ impl Leadership {
         leads && own_term && only_voter
     }
 
-    /// Updates the quorum contact state and, if this member is the leader, sends a heartbeat to all members.
-    /// Returns whether it sent one.
-    pub(crate) async fn heartbeat(&self) -> Result<bool, Error> {
+    /// Updates the quorum contact state and, if this member is the leader, sends a heartbeat to all members,
+    /// unless each has acknowledged a message that was sent within `recent`. Returns whether this member
+    /// leads.
+    pub(crate) async fn heartbeat(&self, recent: Duration) -> Result<bool, Error> {
         let only_voter = self.leads_as_only_voter();
         let leads = {
             let metrics = self.consensus.metrics.borrow_watched();
@@ -131,8 +133,10 @@ impl Leadership {
         if !leads || self.is_aside() {
             return Ok(false);
         }
-        let sent = self.consensus.raft.trigger().heartbeat().await;
-        sent.map_err(|fatal| self.consensus.fatal(&fatal))?;
+        if needs_heartbeat(&self.consensus.metrics.borrow_watched(), recent) {
+            let sent = self.consensus.raft.trigger().heartbeat().await;
+            sent.map_err(|fatal| self.consensus.fatal(&fatal))?;
+        }
         Ok(true)
     }
 
@@ -229,5 +233,32 @@ impl Leadership {
         config.elect(true);
         config.heartbeat(true);
         self.aside.store(false, Ordering::Relaxed);
+    }
+}
+
+/// Whether a peer has acknowledged no message that was sent within `recent`. Appends count as heartbeats.
+fn needs_heartbeat(metrics: &RaftMetrics<Types>, recent: Duration) -> bool {
+    metrics
+        .heartbeat
+        .iter()
+        .flatten()
+        .any(|(id, _)| *id != metrics.id && !responded_within(metrics, *id, recent))
+}
+
+#[cfg(test)]
+mod tests {
+    use openraft::type_config::TypeConfigExt as _;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_heartbeat_is_skipped_only_if_every_peer_has_just_responded() {
+        let (recent, old) = (Duration::from_millis(50), Some(Types::now().into()));
+        tokio::time::advance(recent).await;
+        let (mut metrics, new) = (RaftMetrics::<Types>::new_initial(1), Some(Types::now().into()));
+        for (third, is_needed) in [(new, false), (old, true), (None, true)] {
+            metrics.heartbeat = Some([(1, None), (2, new), (3, third)].into());
+            assert_eq!(needs_heartbeat(&metrics, recent), is_needed);
+        }
     }
 }
