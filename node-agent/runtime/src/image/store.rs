@@ -128,6 +128,8 @@ pub struct Store {
     /// Held while layers and documents are committed or garbage-collected, but not during unpacking.
     layers: Arc<Mutex<()>>,
     leases: Mutex<Vec<Weak<Lease>>>,
+    /// The bytes and inodes of the layer directories, as of the last call to [`Self::usage`].
+    layer_usage: Mutex<BTreeMap<PathBuf, (u64, u64)>>,
 }
 
 /// A reader for a layer archive.
@@ -149,8 +151,13 @@ impl Store {
         };
         let catalogue =
             images.into_iter().filter(is_complete).map(|image| (image.id.clone(), image)).collect();
-        let store =
-            Self { root, catalogue: Mutex::new(catalogue), layers: Arc::default(), leases: Mutex::default() };
+        let store = Self {
+            root,
+            catalogue: Mutex::new(catalogue),
+            layers: Arc::default(),
+            leases: Mutex::default(),
+            layer_usage: Mutex::default(),
+        };
         store.empty_work()?;
         store.forget_unflushed()?;
         Ok(store)
@@ -489,9 +496,18 @@ impl Store {
         Ok(())
     }
 
-    /// Returns the bytes and inodes that the store uses.
+    /// Returns the bytes and inodes of the layers, documents and imports in progress. Every eviction check
+    /// calls this, so a complete layer, which never changes, is walked only once.
     pub fn usage(&self) -> (u64, u64) {
-        files::usage(&self.root)
+        let mut layers = self.layer_usage.lock();
+        let measured = files::subdirectories(&self.layers_dir()).filter_map(|path| {
+            let usage = layers.get(&path).copied().unwrap_or_else(|| files::usage(&path));
+            // A removal starts with the record, so this excludes a layer that shrank during the walk.
+            path.with_extension("json").exists().then_some((path, usage))
+        });
+        *layers = measured.collect();
+        let others = ["documents", "work"].map(|name| files::usage(&self.root.join(name)));
+        layers.values().chain(&others).fold((0, 0), |sum, usage| (sum.0 + usage.0, sum.1 + usage.1))
     }
 
     /// Reads a stored document: the manifest or configuration with this digest.
@@ -597,4 +613,25 @@ fn records(directory: &Path) -> Result<Vec<PathBuf>> {
 /// Returns the kernel's boot ID, which changes on every reboot.
 fn boot_id() -> String {
     fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default().trim().to_string()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn usage_walks_a_layer_once_and_forgets_it_when_it_is_removed() {
+        let root = tempfile::tempdir().unwrap();
+        let store = Store::open(root.path().into()).unwrap();
+        let (empty, layer) = (store.usage().1, store.layers_dir().join("layer"));
+        fs::create_dir(&layer).unwrap();
+        assert_eq!(store.usage().1, empty, "the layer is incomplete");
+        fs::write(layer.join("file"), "").unwrap();
+        fs::write(layer.with_extension("json"), "").unwrap();
+        assert_eq!(store.usage().1, empty + 2);
+        fs::write(layer.join("found-only-by-a-second-walk"), "").unwrap();
+        assert_eq!(store.usage().1, empty + 2);
+        store.sweep(&BTreeSet::new()).unwrap();
+        assert_eq!(store.usage().1, empty);
+    }
 }

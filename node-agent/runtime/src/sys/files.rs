@@ -131,7 +131,7 @@ pub fn usage(path: &Path) -> (u64, u64) {
 }
 
 /// The directories in `directory`; none if it cannot be read.
-pub fn subdirectories(directory: &Path) -> impl Iterator<Item = PathBuf> {
+pub fn subdirectories(directory: &Path) -> impl Iterator<Item = PathBuf> + use<> {
     let entries = fs::read_dir(directory).into_iter().flatten().flatten();
     entries.filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir())).map(|entry| entry.path())
 }
