@@ -233,7 +233,8 @@ impl Shim {
         let log = params.log.clone().map(Log::open).transpose()?;
         let stdio = Stdio::prepare(params.tty, params.stdin, params.bundle.join("console.sock"))?;
         let plan = self.plan(&params)?;
-        let (filter, Plan { first, mut document, outcome, has_successor }) = (plan.filter(), plan);
+        let (filter, Plan { first, mut document, outcome, has_successor, may_trace }) = (plan.filter(), plan);
+        self.has_tracer.set(self.has_tracer.get() || may_trace);
         let outcome = Stream::new(outcome)?;
         procfs::check_mounts(&params.overlay.target, &document)?;
         let guard = RootGuard::add(&params.overlay.target, &mut document)?;

@@ -8,26 +8,36 @@
 //! invisible:
 //!
 //! ```text
-//! shim ──starts──▶ helper: empty environment, only the standard streams ──▶ joins the cgroup and all namespaces
+//! shim ──starts──▶ helper: no open files except the standard streams ─────▶ joins the cgroup and all namespaces
 //!                  (never visible inside)                                   drops groups, IDs, capabilities
 //!                                    └──starts──▶ the command: visible, with only the container's privileges
 //! ```
 //!
 //! The helper reports the command's PID or an error to the shim, and exits. The command is then reparented to
 //! the shim.
+//!
+//! The helper is normally a fork of the shim, because loading the binary costs more than most probes. Until
+//! its exec, the command then holds a copy of the shim's memory, which includes the environment of the pod's
+//! other containers. The process is non-dumpable, so reading that memory requires `CAP_SYS_PTRACE`. Once any
+//! container of the pod has been given that capability, each helper therefore loads the binary again. This
+//! does not cover a command that was stopped before that container started, or init processes, which are always
+//! forks of the shim.
 
 use std::fs::File;
 use std::io::{Read, Write};
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, FromRawFd, OwnedFd};
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 
+use nix::sys::signal::{SigHandler, Signal, signal};
+use nix::unistd::{ForkResult, dup2_stderr, dup2_stdin, dup2_stdout, fork};
 use rustix::thread::ThreadNameSpaceType;
 use serde::{Deserialize, Serialize};
 
 use super::container::adjust_oom_score;
 use super::io::pipe;
-use super::process::{Process, own};
+use super::process::{Process, close_all_but, own};
 use super::users::UserNamespaceHandle;
 use crate::error::{Error, Result};
 use crate::seccomp::Filter;
@@ -35,9 +45,11 @@ use crate::sys::cgroup::Layout;
 use crate::sys::namespaces::Users;
 use crate::sys::{self, files, sockets};
 
-/// The parameters of the exec helper process, passed in a file that only root can read.
+/// The parameters of the exec helper process.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct Entry {
+    /// The host's cgroup layout. Detecting it would read the mount table, which grows with each pod.
+    pub cgroups: Layout,
     /// The container's cgroup.
     pub cgroup: String,
     /// The socket to which the terminal is sent, if one is requested.
@@ -60,12 +72,33 @@ const MESSAGE_BYTES_MAX: u64 = 16 << 10;
 pub struct Helper {
     pid: i32,
     message: File,
-    document: PathBuf,
+    document: Option<PathBuf>,
 }
 
 impl Helper {
-    /// Starts a helper. `command` is the shim command, `container` is a pidfd for the container's init
-    /// process, and `document` is an unused path that only root can read.
+    /// Forks a helper from the shim. `container` is a pidfd for the container's init process.
+    #[expect(unsafe_code, reason = "forking a process without threads")]
+    pub fn fork(container: BorrowedFd<'_>, entry: Entry, streams: Option<[OwnedFd; 3]>) -> Result<Self> {
+        let (read, write) = pipe()?;
+        let container = container.try_clone_to_owned().map_err(Error::system("duplicating a pidfd"))?;
+        // SAFETY: the shim has one thread, and holds no lock.
+        let forked = unsafe { fork() }.map_err(Error::system("starting a process for a container"))?;
+        if let ForkResult::Parent { child } = forked {
+            return Ok(Self { pid: child.as_raw(), message: File::from(read), document: None });
+        }
+        // The shim's log is about to be closed, and its descriptor may be reused.
+        let _silenced = tracing::dispatcher::set_default(&tracing::Dispatch::none());
+        // Even after a panic, the helper must not return to the shim's event loop.
+        let _ = catch_unwind(AssertUnwindSafe(|| {
+            let left = leave_shim(streams, &[write.as_fd(), container.as_fd()]);
+            reply(write.into(), left.and_then(|()| enter(entry, container.into())))
+        }));
+        // SAFETY: the process exits without running the destructors of the closed descriptors.
+        unsafe { nix::libc::_exit(0) }
+    }
+
+    /// Starts a helper that has none of the shim's memory. `command` is the shim command, and `document` is an
+    /// unused path that only root can read.
     pub fn start(
         command: &[String],
         container: BorrowedFd<'_>,
@@ -101,7 +134,7 @@ impl Helper {
             // The shim reaps the helper along with its other children.
             pid: started.as_ref().map_or(0, |child| child.id().cast_signed()),
             message: File::from(read),
-            document,
+            document: Some(document),
         };
         started.map(|_| helper)
     }
@@ -129,16 +162,38 @@ impl Helper {
 
 impl Drop for Helper {
     fn drop(&mut self) {
-        if let Err(error) = files::remove_all(&self.document) {
+        if let Some(Err(error)) = self.document.as_deref().map(files::remove_all) {
             tracing::warn!(error = error.chain(), "cannot remove the exec process file");
         }
     }
 }
 
-/// The entry point of the exec helper.
+/// Discards the signal handlers and descriptors that a forked helper inherited, except for `kept`.
+#[expect(unsafe_code, reason = "restores default signal actions")]
+fn leave_shim(streams: Option<[OwnedFd; 3]>, kept: &[BorrowedFd<'_>]) -> Result<()> {
+    for handled in [Signal::SIGCHLD, Signal::SIGHUP, Signal::SIGINT, Signal::SIGTERM] {
+        // SAFETY: the default disposition installs no handler.
+        unsafe { signal(handled, SigHandler::SigDfl) }.map_err(Error::system("resetting signal actions"))?;
+    }
+    let redirected = match streams {
+        Some([stdin, stdout, stderr]) => {
+            dup2_stdin(stdin).and_then(|()| dup2_stdout(stdout)).and_then(|()| dup2_stderr(stderr))
+        }
+        // The shim's stdin and stdout are `/dev/null`, but its stderr is a host file.
+        None => dup2_stderr(std::io::stdout()),
+    };
+    redirected.map_err(Error::system("redirecting the standard streams"))?;
+    close_all_but(kept)
+}
+
+/// The entry point of a helper that [`Helper::start`] started.
 pub fn main(document: &str, reply_pipe: &str, container: &str) -> Result<()> {
-    let (mut reply_pipe, container) = (take_descriptor(reply_pipe)?, take_descriptor(container)?);
-    let text = match enter(Path::new(document), container) {
+    let (reply_pipe, container) = (take_descriptor(reply_pipe)?, take_descriptor(container)?);
+    reply(reply_pipe, files::read_json(Path::new(document)).and_then(|entry| enter(entry, container)))
+}
+
+fn reply(mut reply_pipe: File, started: Result<u32>) -> Result<()> {
+    let text = match started {
         Ok(pid) => format!("pid {pid}"),
         Err(error) => error.chain().to_string(),
     };
@@ -155,8 +210,7 @@ fn take_descriptor(number: &str) -> Result<File> {
     Ok(File::from(descriptor))
 }
 
-fn enter(document: &Path, container: File) -> Result<u32> {
-    let entry: Entry = files::read_json(document)?;
+fn enter(entry: Entry, container: File) -> Result<u32> {
     // Set the OOM score before the command starts, or the command's first children would inherit the
     // shim's OOM protection.
     adjust_oom_score(std::process::id().cast_signed(), entry.oom_score_adj);
@@ -165,7 +219,7 @@ fn enter(document: &Path, container: File) -> Result<u32> {
     // Open host files now, because they are unreachable from the container's mount namespace.
     let terminal = entry.terminal.as_deref().map(connect).transpose()?;
     let users = entry.users.as_ref().map(|users| UserNamespaceHandle::open(users, false)).transpose()?;
-    Layout::detect()?.join_container(&entry.cgroup, container.as_fd(), std::process::id())?;
+    entry.cgroups.join_container(&entry.cgroup, container.as_fd(), std::process::id())?;
     enter_namespaces(container)?;
     let terminal = terminal.map(open_terminal).transpose()?;
     if let Some(terminal) = &terminal {

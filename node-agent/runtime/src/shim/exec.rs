@@ -50,9 +50,10 @@ impl Shim {
         let (filter, users) = (container.filter.clone(), self.config.users.clone());
         let terminal = socket.as_ref().map(|(path, _)| path.clone());
         let oom_score_adj = container.params.oom_score_adj;
-        let entry = Entry { cgroup, terminal, process: params.process, filter, users, oom_score_adj };
+        let (cgroups, process) = (self.cgroups.clone(), params.process);
+        let entry = Entry { cgroups, cgroup, terminal, process, filter, users, oom_score_adj };
         let _starting = self.begin_start();
-        let started = self.enter(&container.process(), &entry, file("json"), streams).await;
+        let started = self.enter(&container.process(), entry, file("json"), streams).await;
         let terminal = socket.map(|(path, listener)| {
             let terminal = started.is_ok().then(|| receive_terminal(&listener)).transpose();
             files::remove_all(&path)?;
@@ -77,11 +78,15 @@ impl Shim {
     async fn enter(
         &self,
         container: &OwnedFd,
-        entry: &Entry,
+        entry: Entry,
         document: PathBuf,
         streams: Option<[OwnedFd; 3]>,
     ) -> Result<i32> {
-        let helper = Helper::start(&self.config.command, container.as_fd(), entry, document, streams)?;
+        let helper = if self.has_tracer.get() {
+            Helper::start(&self.config.command, container.as_fd(), &entry, document, streams)?
+        } else {
+            Helper::fork(container.as_fd(), entry, streams)?
+        };
         let exited = tokio::time::timeout(EXEC_START_TIMEOUT, self.exit_of(helper.pid())).await;
         if exited.is_err() {
             if let Some(pid) = rustix::process::Pid::from_raw(helper.pid()) {

@@ -75,6 +75,8 @@ pub struct Plan {
     pub outcome: OwnedFd,
     /// Whether the command will run in a child of libcontainer's init process.
     pub has_successor: bool,
+    /// Whether the container can have `CAP_SYS_PTRACE`.
+    pub may_trace: bool,
 }
 
 impl Plan {
@@ -104,6 +106,7 @@ impl Plan {
         };
         let (read, write) = pipe()?;
         Ok(Self {
+            may_trace: process.may_trace(),
             first: InitExecutor {
                 process,
                 transition,

@@ -84,6 +84,8 @@ struct Shim {
     cgroups: Layout,
     pause_pid: Option<i32>,
     containers: RefCell<BTreeMap<String, Rc<Container>>>,
+    /// Whether any container of the pod was ever given `CAP_SYS_PTRACE`. See [`enter`].
+    has_tracer: Cell<bool>,
     /// The waiters for exit codes, by PID.
     waiting: RefCell<HashMap<i32, oneshot::Sender<i32>>>,
     /// Number of process starts in progress. A process can exit before the shim learns its PID, so during a
@@ -125,6 +127,7 @@ fn run(path: &Path, cgroups: Layout) -> Result<()> {
         cgroups,
         pause_pid,
         containers: RefCell::default(),
+        has_tracer: Cell::default(),
         waiting: RefCell::default(),
         starting: Cell::default(),
         early: RefCell::default(),

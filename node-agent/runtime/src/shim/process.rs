@@ -82,6 +82,14 @@ impl Process {
         self.labels.open(Path::new("/proc"))
     }
 
+    /// Whether the process has or can gain `CAP_SYS_PTRACE`, with which it can read the memory of a
+    /// non-dumpable process.
+    pub fn may_trace(&self) -> bool {
+        let Capabilities { bounding, effective, inheritable, permitted, ambient } = &self.capabilities;
+        let sets = [bounding, effective, inheritable, permitted, ambient];
+        sets.into_iter().any(|names| capability_set(names).contains(CapabilitySet::SYS_PTRACE))
+    }
+
     /// Drops this process's privileges to those of the container. `users` is the pod's user namespace, if it
     /// has one.
     ///
@@ -97,9 +105,7 @@ impl Process {
             Error::system("switching to the container's user")(error)
         }
         let Self { user, capabilities: given, .. } = self;
-        // Until exec, this process holds host memory and the host binary. Make it non-dumpable, so that
-        // container processes with the same UID cannot inspect it.
-        nix::sys::prctl::set_dumpable(false).map_err(Error::system("making the process non-dumpable"))?;
+        make_non_dumpable()?;
         new_session_keyring()?;
         reset_internal_signals()?;
         let (uid, gid) = (Uid::from_raw(user.uid), Gid::from_raw(user.gid));
@@ -121,6 +127,8 @@ impl Process {
         rustix::thread::set_thread_res_uid(uid, uid, uid).map_err(failed)?;
         rustix::thread::set_keep_capabilities(false).map_err(failed)?;
         user.verify()?;
+        // Changing IDs resets the flag to the host's `fs.suid_dumpable`.
+        make_non_dumpable()?;
         if let Some(filter) = filter.filter(|_| !self.no_new_privileges) {
             let kept = rustix::thread::capabilities(None).map_err(failed)?;
             let raised = CapabilitySets { effective: kept.permitted, ..kept };
@@ -192,6 +200,12 @@ impl Process {
             _ => format!("exec: {program:?}: {error}"),
         })
     }
+}
+
+/// Keeps container processes with the same UID from inspecting this process, which holds host memory and the
+/// host binary until exec.
+fn make_non_dumpable() -> Result<()> {
+    nix::sys::prctl::set_dumpable(false).map_err(Error::system("making the process non-dumpable"))
 }
 
 /// Restores the default action of signals 32 and 33, which glibc's `posix_spawn` leaves ignored.

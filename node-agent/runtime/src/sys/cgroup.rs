@@ -12,6 +12,7 @@ use std::path::{Path, PathBuf};
 
 use proto::cri::LinuxContainerResources as Resources;
 use rustix::io::Errno;
+use serde::{Deserialize, Serialize};
 
 use super::files::subdirectories;
 use crate::error::{Error, Result};
@@ -21,7 +22,7 @@ use crate::limits::CGROUP_CREATE_ATTEMPTS_MAX;
 const MOUNT: &str = "/sys/fs/cgroup";
 
 /// How control groups are mounted on this machine.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum Layout {
     /// cgroup v2: all controllers in one hierarchy.
     Unified(PathBuf),

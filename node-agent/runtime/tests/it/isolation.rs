@@ -6,7 +6,7 @@ use kontiki_runtime::image::build::{Content, Recipe, build};
 use proto::cri::security_profile::ProfileType;
 use proto::cri::*;
 
-use crate::support::{Node, host_mount, in_a_pod, on_a_node, sandbox_with, shell, strings, with};
+use crate::support::{Node, host_mount, in_a_pod, on_a_node, sandbox_with, shell, strings, until, with};
 
 fn adding(capabilities: &[&str]) -> Option<Capability> {
     Some(Capability { add_capabilities: strings(capabilities), ..Capability::default() })
@@ -68,6 +68,58 @@ fn a_shared_pid_namespace_does_not_expose_the_host() {
             node.wait_for_text(&log, "is outside of the container").await;
         }
         node.remove_pod(&pod).await;
+    });
+}
+
+/// Freezes the pod during an exec, which stops the helper when it joins the container's cgroup. Checks what
+/// the helper holds, and returns whether it is a fork of the shim.
+async fn is_exec_helper_forked(node: &mut Node, name: &str, pod: &str, id: &str) -> bool {
+    let (shim, init) = (node.shim_pid(pod).await.to_string(), node.details(id).await["pid"].to_string());
+    let read =
+        |pid: &str, file: &str| std::fs::read_to_string(format!("/proc/{pid}/{file}")).unwrap_or_default();
+    let freezer = |pid: &str| {
+        let groups = read(pid, "cgroup");
+        groups.lines().find(|line| line.contains(":freezer:")).or(groups.lines().last()).map(str::to_owned)
+    };
+    let find_helper = || {
+        let names = std::fs::read_dir("/proc").unwrap().flatten().map(|entry| entry.file_name());
+        let group = freezer(&init);
+        names.filter_map(|name| name.into_string().ok()).find(|pid| *pid != init && freezer(pid) == group)
+    };
+    let freeze = |v1, v2| {
+        crate::stalls::set(node, name, [("freezer", "freezer.state", v1), ("", "cgroup.freeze", v2)])
+    };
+    freeze("FROZEN", "1");
+    let inspect = async {
+        until("the helper is frozen", async || find_helper().is_some()).await;
+        let helper = find_helper().unwrap();
+        let files = std::fs::read_dir(format!("/proc/{helper}/fd")).unwrap().flatten();
+        let files: Vec<_> = files.filter_map(|file| file.path().read_link().ok()).collect();
+        let seen = (files, read(&helper, "status"), read(&helper, "cmdline"));
+        freeze("THAWED", "0");
+        seen
+    };
+    let mut runtime = node.runtime.clone();
+    let request = ExecSyncRequest { container_id: id.into(), cmd: strings(&["true"]), timeout: 0 };
+    let (reply, (mut files, status, arguments)) = tokio::join!(runtime.exec_sync(request), inspect);
+    assert_eq!(reply.unwrap().into_inner().exit_code, 0);
+    files.retain(|file| !file.starts_with("/sys/fs/cgroup"));
+    assert_eq!(files.len(), 5, "the standard streams, the reply pipe and the pidfd: {files:?}");
+    let caught = status.lines().find_map(|line| line.strip_prefix("SigCgt:\t")).unwrap();
+    let stack_overflow = 1 << (nix::libc::SIGSEGV - 1) | 1 << (nix::libc::SIGBUS - 1);
+    assert_eq!(u64::from_str_radix(caught, 16).unwrap() & 0x7fff_ffff & !stack_overflow, 0, "{status}");
+    arguments == read(&shim, "cmdline")
+}
+
+#[test]
+fn an_exec_inherits_no_files_and_no_memory_that_the_pod_could_read() {
+    in_a_pod("helper", async |node, pod| {
+        let id = node.run_container(pod, shell("main", "exec sleep 1000")).await;
+        assert!(is_exec_helper_forked(node, "helper", pod, &id).await);
+        let security =
+            LinuxContainerSecurityContext { capabilities: adding(&["SYS_PTRACE"]), ..Default::default() };
+        node.run_container(pod, with(shell("debugger", "exec sleep 1000"), security)).await;
+        assert!(!is_exec_helper_forked(node, "helper", pod, &id).await);
     });
 }
 

@@ -9,7 +9,7 @@ use proto::cri::*;
 use crate::support::*;
 
 /// Writes to a pod's cgroup. Each alternative is a cgroup root, a file and a value.
-fn set(node: &Node, pod: &str, alternatives: [(&str, &str, &str); 2]) {
+pub fn set(node: &Node, pod: &str, alternatives: [(&str, &str, &str); 2]) {
     let (root, file, value) =
         alternatives[usize::from(Path::new("/sys/fs/cgroup/cgroup.controllers").exists())];
     fs::write(format!("/sys/fs/cgroup/{root}{}/kubepods/{pod}/{file}", node.cgroup()), value).unwrap();
