@@ -4,7 +4,7 @@
 //! fresh depth limit. Nested documents therefore overflow the stack, which aborts the process. This affects
 //! every type that contains a `Value`, including all Kubernetes objects through their managed fields.
 
-use std::ops::Range;
+use std::{ops::Range, sync::LazyLock};
 
 use memchr::{memchr2, memmem};
 use serde::{
@@ -51,9 +51,9 @@ pub fn from_tree<'a, T: Deserialize<'a>>(tree: &'a Value) -> serde_json::Result<
 /// Reserved keys get the prefix `_`, and containers that are nested too deeply become `null`.
 pub fn repaired(json: &[u8]) -> Option<Vec<u8>> {
     let checks_keys = may_have_reserved_key(json);
-    // Counting is vectorized, and spares most objects the scan below.
+    // Counting is vectorized, and spares small objects both scans.
     let brackets = memchr::memchr_iter(b'{', json).count() + memchr::memchr_iter(b'[', json).count();
-    if !checks_keys && brackets <= STORED_DEPTH_MAX {
+    if !checks_keys && (brackets <= STORED_DEPTH_MAX || is_clearly_shallow(json)) {
         return None;
     }
     let (mut out, mut copied) = (Vec::new(), 0);
@@ -86,6 +86,41 @@ pub fn repaired(json: &[u8]) -> Option<Vec<u8>> {
     (copied > 0).then(|| [out.as_slice(), &json[copied..]].concat())
 }
 
+/// Checks the depth of a well-formed document eight bytes at a time, which is many times faster than visiting
+/// its tokens. Returns `false` if the document is nested too deeply or nearly so.
+fn is_clearly_shallow(json: &[u8]) -> bool {
+    // Each byte of a word holds one flag. Multiplying by `ONES` turns the flags into their running totals.
+    const ONES: u64 = u64::from_le_bytes([1; 8]);
+    const LOW_BITS: u64 = ONES * 0x7f;
+    let find = |word: u64, byte: u8| {
+        let difference = word ^ (ONES * u64::from(byte));
+        (!(((difference & LOW_BITS) + LOW_BITS) | difference) >> 7) & ONES
+    };
+    let last = |flags: u64| flags >> 56;
+    let count = |flags: u64| last(flags.wrapping_mul(ONES)) as usize;
+    let (mut depth, mut in_string, mut escapes) = (0_usize, 0_u64, 0_u64);
+    for bytes in json.as_chunks::<8>().0 {
+        let word = u64::from_le_bytes(*bytes);
+        let carried = last(escapes);
+        escapes = find(word, b'\\') & !carried;
+        // In a run of backslashes, every second one is escaped and starts no escape sequence.
+        while let repeated @ 1.. = escapes & (escapes << 8) {
+            escapes ^= 1 << repeated.trailing_zeros();
+        }
+        let quotes = find(word, b'"') & !((escapes << 8) | carried);
+        in_string = (quotes + last(in_string)).wrapping_mul(ONES) & ONES;
+        // Setting this bit turns square brackets into braces.
+        let folded = word | (ONES * 0x20);
+        depth += count(find(folded, b'{') & !in_string);
+        // The margin covers the bytes after the last full word.
+        if depth + bytes.len() > STORED_DEPTH_MAX {
+            return false;
+        }
+        depth = depth.saturating_sub(count(find(folded, b'}') & !in_string));
+    }
+    true
+}
+
 /// Rejects a key that `serde_json` reserves.
 pub(crate) fn check_key(key: &str) -> serde_json::Result<()> {
     if key == RAW_VALUE_KEY || key == NUMBER_KEY {
@@ -114,7 +149,9 @@ fn check_text(json: &[u8]) -> serde_json::Result<()> {
 
 /// The characters of the reserved keys can be escaped only as `\u00XX`.
 fn may_have_reserved_key(json: &[u8]) -> bool {
-    memmem::find(json, b"$serde_json::").is_some() || memmem::find(json, br"\u00").is_some()
+    static FINDERS: LazyLock<[memmem::Finder<'static>; 2]> =
+        LazyLock::new(|| ["$serde_json::", r"\u00"].map(memmem::Finder::new));
+    FINDERS.iter().any(|finder| finder.find(json).is_some())
 }
 
 /// Rejects a token that is a reserved key. The same text is harmless as a value.
@@ -183,6 +220,20 @@ mod tests {
         assert_eq!(repaired(nested("1],[2").as_bytes()), None);
         let deep = nested(&format!("[[]],1,{}", json!({RAW_VALUE_KEY: "1"})));
         assert_eq!(repaired(deep.as_bytes()), Some(nested("null,1,null").into()));
+    }
+
+    #[test]
+    fn the_fast_depth_check_ignores_brackets_in_strings_at_any_alignment() {
+        let alphabet = ["[", "}", "\"", "\\", "\u{6e2}"];
+        for number in 0..5_usize.pow(4) {
+            let string: String = (0..4).map(|place| alphabet[number / 5_usize.pow(place) % 5]).collect();
+            for padding in ["", " "] {
+                let level = format!("[{},{padding}{{\"a\":", json!(string));
+                let nested = |depth: usize| level.repeat(depth / 2) + "[]" + &"}]".repeat(depth / 2);
+                assert!(is_clearly_shallow(format!("[{0},{0}]", nested(100)).as_bytes()), "{level}");
+                assert!(!is_clearly_shallow(nested(STORED_DEPTH_MAX).as_bytes()), "{level}");
+            }
+        }
     }
 
     #[test]

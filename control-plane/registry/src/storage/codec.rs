@@ -167,11 +167,18 @@ pub(crate) fn wire(stored: &[u8], revision: i64) -> Result<Bytes, Error> {
         return Err(Error::Forged);
     }
     let (header, text) = stored.split_at_checked(HEADER).ok_or(Error::Layout)?;
+    // The store may hold an object that `encode` rejects. It must be readable so that it can be deleted.
+    match api::json::repaired(text) {
+        Some(repaired) => wire_of_encoded(&[header, &repaired].concat(), revision),
+        None => wire_of_encoded(stored, revision),
+    }
+}
+
+/// Like [`wire`], for the result of [`encode`], which needs no repair.
+pub(crate) fn wire_of_encoded(stored: &[u8], revision: i64) -> Result<Bytes, Error> {
+    let (header, text) = stored.split_at_checked(HEADER).ok_or(Error::Layout)?;
     let (magic, offset) = header.split_at(4);
     let offset = u32::from_le_bytes(offset.try_into().map_err(|_| Error::Layout)?) as usize;
-    // The store may hold an object that `encode` rejects. It must be readable so that it can be deleted.
-    let repaired = api::json::repaired(text);
-    let text = repaired.as_deref().unwrap_or(text);
     if magic != MAGIC || offset == 0 || offset >= text.len() {
         return Err(Error::Layout);
     }

@@ -364,9 +364,9 @@ impl Write<'_> {
         Ok(self.core.storage.key(location, meta::namespace(object), meta::name(object)))
     }
 
-    /// Builds the response body from the stored value.
+    /// Builds the response body from the value that this write encoded.
     pub(super) async fn response_body(&self, stored: &[u8], revision: i64) -> Result<Bytes, Status> {
-        let wire = codec::wire(stored, revision).map_err(Status::internal)?;
+        let wire = codec::wire_of_encoded(stored, revision).map_err(Status::internal)?;
         self.core.show(self.row, self.facet, wire).await
     }
 }
