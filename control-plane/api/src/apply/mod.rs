@@ -83,16 +83,22 @@ pub fn apply(
     let mut named = walk::fields(table, ty, applied);
     named.strip_identity();
     let before = managers.take_apply(manager);
-    let mut merged = walk::merge(table, ty, live, applied);
-    if let Some(before) = &before {
-        let stale = before.minus(&named).minus(&managers.union());
+    let mut merged = walk::merge(table, ty, without_managed_fields(live), applied);
+    let mut stale = before.unwrap_or_default();
+    stale.subtract(&named);
+    if !stale.is_empty() {
+        let mut kept = managers.union();
+        stale.subtract(&kept);
         // Keep all applied fields, including those that identify the object, so that their parents are not
         // pruned.
-        let mut kept = managers.union();
         kept.add(walk::fields(table, ty, applied));
         walk::remove(table, ty, &mut merged, &stale, &kept);
     }
-    let difference = walk::compare(table, ty, live, &as_stored(table, ty, &merged));
+    // The difference only affects other managers.
+    let difference = match managers.is_empty() {
+        true => walk::Difference::default(),
+        false => walk::compare(table, ty, live, &as_stored(table, ty, &merged)),
+    };
     // If the diff reports an applied field as removed, the field was set to its zero value. Zero values are
     // omitted in storage, but setting one still counts as a change.
     let mut changed = difference.changed();
@@ -121,7 +127,20 @@ pub fn apply(
 
 /// Merges `applied` into `live` with server-side apply semantics, without tracking ownership.
 pub fn merge(table: &Table, ty: TypeId, live: &Value, applied: &Value) -> Value {
-    walk::merge(table, ty, live, applied)
+    walk::merge(table, ty, live.clone(), applied)
+}
+
+/// Clones an object except for its `managedFields`, which are about half of it.
+fn without_managed_fields(object: &Value) -> Value {
+    let Value::Object(fields) = object else { return object.clone() };
+    let clone = |name: &str, value: &Value| match value {
+        Value::Object(metadata) if name == "metadata" => {
+            let kept = metadata.iter().filter(|(key, _)| *key != "managedFields");
+            kept.map(|(key, value)| (key.clone(), value.clone())).collect()
+        }
+        _ => value.clone(),
+    };
+    fields.iter().map(|(name, value)| (name.clone(), clone(name, value))).collect()
 }
 
 /// Upstream's manager name for the existing fields of an object without `managedFields`.

@@ -43,6 +43,7 @@ impl Element {
         };
         match kind {
             "f" => Some(Self::Field(rest.to_owned())),
+            "k" if is_plain_key(rest) => Some(Self::Key(rest.to_owned())),
             "k" => canonical(rest).map(Self::Key),
             "v" => canonical(rest).map(Self::Item),
             "i" => rest.parse().ok().map(Self::Index),
@@ -63,6 +64,15 @@ impl Element {
             Self::Index(at) => format!("[{at}]"),
         }
     }
+}
+
+/// Whether `key` has one string field and no escapes, as in `{"name":"a"}`. Such a key is already canonical.
+fn is_plain_key(key: &str) -> bool {
+    let mut parts = key.as_bytes().split(|byte| *byte == b'"');
+    let parts: [_; 6] = std::array::from_fn(|_| parts.next());
+    // The keys that `serde_json` reserves contain a dollar sign.
+    !key.bytes().any(|byte| matches!(byte, b'\\' | b'$' | 0..=0x1f))
+        && matches!(parts, [Some(b"{"), _, Some(b":"), _, Some(b"}"), None])
 }
 
 /// Maximum nesting depth of `fieldsV1`. The decoder limits the depth of objects; this limit guards against

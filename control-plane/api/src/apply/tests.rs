@@ -328,3 +328,14 @@ fn subtracting_a_large_set_from_many_small_ones_is_not_quadratic() {
         assert_eq!(of(0..2).minus(&large), of(0..1));
     }
 }
+
+#[test]
+fn list_keys_in_managed_fields_are_validated_and_canonicalized() {
+    let read = |key: &str| Set::read(&json!({format!("k:{key}"): {}})).map(|set| set.write());
+    for key in [r#"{"a":"b"}"#, r#"{"a": "b"}"#, r#"{"a":"\u0062"}"#, r#"{"a":"c","a":"b"}"#] {
+        assert_eq!(read(key), Some(json!({r#"k:{"a":"b"}"#: {}})), "{key}");
+    }
+    for key in [r#"{"a":"b"}"}"#, "{\"a\":\"\n\"}", r#"{"$serde_json::private::RawValue":"1"}"#] {
+        assert_eq!(read(key), None, "{key}");
+    }
+}

@@ -170,9 +170,9 @@ fn differ(
         (Some(old), None) => into.removed.add(subtree_fields(table, ty, old)),
         (Some(old), Some(new)) => match (walk(table, ty), old, new) {
             (Walk::Fields(id), Value::Object(old), Value::Object(new)) => {
-                let names = old.keys().chain(new.keys().filter(|name| !old.contains_key(*name)));
-                for name in names {
-                    let (old, new) = (old.get(name), new.get(name));
+                let existing = old.iter().map(|(name, old)| (name, Some(old), new.get(name)));
+                let added = new.iter().filter(|(name, _)| !old.contains_key(*name));
+                for (name, old, new) in existing.chain(added.map(|(name, new)| (name, None, Some(new)))) {
                     if old != new {
                         step(
                             table,
@@ -234,7 +234,9 @@ fn items(
     let (old_index, new_index) = (index(old), index(new));
     for (id, at) in &old_index {
         let new = new_index.get(id).map(|at| &new[*at]);
-        step(table, Some(item), id.clone(), Some(&old[*at]), new, into);
+        if new != Some(&old[*at]) {
+            step(table, Some(item), id.clone(), Some(&old[*at]), new, into);
+        }
     }
     for (id, at) in new_index.iter().filter(|(id, _)| !old_index.contains_key(*id)) {
         step(table, Some(item), id.clone(), None, Some(&new[*at]), into);
@@ -259,7 +261,7 @@ fn mark_maps(table: &Table, ty: Option<TypeId>, value: &Value, set: &mut Set) {
     if id.is_none_or(|id| matches!(table.get(id).shape, Shape::Map { .. })) {
         set.here = true;
     }
-    for (name, value) in map {
+    for (name, value) in map.iter().filter(|(_, value)| value.is_object()) {
         if let Some(below) = set.below.get_mut(&Element::Field(name.clone())) {
             mark_maps(table, field_type(table, id, name).0, value, below);
         }
@@ -267,28 +269,27 @@ fn mark_maps(table: &Table, ty: Option<TypeId>, value: &Value, set: &mut Set) {
 }
 
 /// Merges `applied` into `live`. Applied fields take precedence, and other fields are preserved.
-pub fn merge(table: &Table, ty: TypeId, live: &Value, applied: &Value) -> Value {
-    merge_value(table, Some(ty), Some(live), applied)
+pub fn merge(table: &Table, ty: TypeId, live: Value, applied: &Value) -> Value {
+    merge_value(table, Some(ty), live, applied)
 }
 
-fn merge_value(table: &Table, ty: Option<TypeId>, live: Option<&Value>, applied: &Value) -> Value {
+fn merge_value(table: &Table, ty: Option<TypeId>, live: Value, applied: &Value) -> Value {
     match (walk(table, ty), live, applied) {
-        (Walk::Fields(id), Some(Value::Object(live)), Value::Object(applied)) => {
-            let mut result = live.clone();
+        (Walk::Fields(id), Value::Object(mut live), Value::Object(applied)) => {
             for (name, value) in applied {
-                let ty = field_type(table, id, name).0;
                 // In a custom resource, null is an ordinary value. Nulls that the schema forbids are pruned
                 // later.
                 if value.is_null() && !table.is_custom() {
-                    result.remove(name);
-                    continue;
+                    live.remove(name);
+                } else if let Some(field) = live.get_mut(name) {
+                    *field = merge_value(table, field_type(table, id, name).0, field.take(), value);
+                } else {
+                    live.insert(name.clone(), value.clone());
                 }
-                let value = merge_value(table, ty, live.get(name), value);
-                result.insert(name.clone(), value);
             }
-            Value::Object(result)
+            Value::Object(live)
         }
-        (Walk::Items { item, keys }, Some(Value::Array(live)), Value::Array(applied)) => {
+        (Walk::Items { item, keys }, Value::Array(live), Value::Array(applied)) => {
             Value::Array(merged_items(table, item, keys, live, applied))
         }
         _ => applied.clone(),
@@ -301,13 +302,13 @@ fn merged_items(
     table: &Table,
     item: TypeId,
     keys: Option<&[String]>,
-    live: &[Value],
+    mut live: Vec<Value>,
     applied: &[Value],
 ) -> Vec<Value> {
     let ids = |list: &[Value]| -> Vec<Option<Element>> {
         list.iter().map(|v| identity(table, item, keys, v)).collect()
     };
-    let (live_ids, applied_ids) = (ids(live), ids(applied));
+    let (live_ids, applied_ids) = (ids(&live), ids(applied));
     // Among items with the same key, the first one wins.
     let places: BTreeMap<_, _> = live_ids.iter().enumerate().rev().map(|(at, id)| (id, at)).collect();
     let is_applied: BTreeSet<_> = applied_ids.iter().collect();
@@ -318,16 +319,22 @@ fn merged_items(
         if let Some(at) = at {
             while next_live < at {
                 if !is_applied.contains(&live_ids[next_live]) {
-                    result.push(live[next_live].clone());
+                    result.push(live[next_live].take());
                 }
                 next_live += 1;
             }
         }
-        result.push(merge_value(table, Some(item), at.map(|at| &live[at]), value));
+        let base = match at {
+            // An admission policy may apply the same key twice.
+            Some(at) if is_applied.len() < applied.len() => live[at].clone(),
+            Some(at) => live[at].take(),
+            None => Value::Null,
+        };
+        result.push(merge_value(table, Some(item), base, value));
     }
     for at in next_live..live.len() {
         if !is_applied.contains(&live_ids[at]) {
-            result.push(live[at].clone());
+            result.push(live[at].take());
         }
     }
     result

@@ -249,13 +249,14 @@ fn is_same_metadata(old: Option<&Value>, new: Option<&Value>) -> bool {
 }
 
 fn is_same_record(a: &Value, b: &Value) -> bool {
-    let timeless = |record: &Value| -> Vec<Value> {
-        let mut entries: Vec<Value> = items(Some(record)).cloned().collect();
-        entries.iter_mut().for_each(|entry| _ = take(entry, &["time"]));
+    fn timeless(record: &Value) -> Vec<[&Value; 6]> {
+        let fields = ["manager", "operation", "apiVersion", "subresource", "fieldsType", "fieldsV1"];
+        let mut entries: Vec<_> =
+            items(Some(record)).map(|entry| fields.map(|field| &entry[field])).collect();
         // Ignore the order of `managedFields`, because an apply moves its manager's entry to the end even if
         // nothing changed.
-        entries.sort_by_cached_key(Value::to_string);
+        entries.sort_by_key(|entry| entry.map(Value::as_str));
         entries
-    };
+    }
     timeless(a) == timeless(b)
 }
