@@ -14,8 +14,12 @@ use super::table::{Table, TypeId};
 ///
 /// Does not apply computed defaults, such as a selector from labels, a pull policy from an image tag, or
 /// requests from limits.
-pub fn apply_defaults(table: &Table, ty: TypeId, value: &mut Value) {
-    fill(table, ty, None, value, &mut 0);
+///
+/// Returns the number of bytes added to a custom resource. They are not counted for built-in kinds.
+pub fn apply_defaults(table: &Table, ty: TypeId, value: &mut Value) -> usize {
+    let mut added = 0;
+    fill(table, ty, None, value, &mut added);
+    added
 }
 
 fn fill(table: &Table, ty: TypeId, within: Option<TypeId>, value: &mut Value, added: &mut usize) {

@@ -14,7 +14,6 @@ use std::{
 
 use api::{Status, schema};
 use parking_lot::Mutex;
-use serde_json::Value;
 use store_client::{Change as StoreChange, ChangeKind, KeyValue};
 use tokio::{
     sync::{mpsc, watch},
@@ -300,16 +299,15 @@ impl Cache {
         if self.location.declared.is_empty() {
             return Ok(object);
         }
-        let stored: Value = api::json::trusted::from_slice(&object.json.bytes())?;
-        let version = stored["apiVersion"].as_str().unwrap_or_default();
+        let failed = |why: Status| codec::Error::Complete(why.message);
+        let (mut tree, unparsed) = super::split::split(&object.json.bytes(), &[]).map_err(failed)?;
+        let version = tree["apiVersion"].as_str().unwrap_or_default();
         let Some(schema) = self.location.declared.get(version) else { return Ok(object) };
-        let mut tree = stored.clone();
-        schema::apply_defaults(schema.table(), schema.ty, &mut tree);
-        if tree == stored {
+        if schema::apply_defaults(schema.table(), schema.ty, &mut tree) == 0 {
             return Ok(object);
         }
         // Re-encode canonically, because deletion events expect the resource version first in the metadata.
-        let encoded = codec::encode(&tree).map_err(|why| codec::Error::Complete(why.message))?;
+        let encoded = codec::encode_with(&tree, &unparsed).map_err(failed)?;
         codec::decode(&encoded, object.revision, &self.location.selectable)
     }
 

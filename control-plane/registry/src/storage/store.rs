@@ -208,7 +208,9 @@ impl Storage {
     ) -> Result<Option<Arc<Encoded>>, Status> {
         let read = Range::new(KeyRange::Key(self.key(&cache.location, namespace, name)));
         let found = self.query(self.kv.range(read)).await?;
-        Ok(found.kvs.first().and_then(|kv| cache.object(kv)))
+        let Some(kv) = found.kvs.first() else { return Ok(None) };
+        let decoded = cache.get(namespace, name).filter(|cached| cached.revision == kv.mod_revision.0);
+        Ok(decoded.or_else(|| cache.object(kv)))
     }
 
     /// Whether any key in the store has this prefix.

@@ -144,7 +144,9 @@ impl Write<'_> {
     pub(super) async fn can_split(&self, operation: Operation) -> Result<bool, Status> {
         // Conversion webhooks need complete custom resources, and NodeRestriction measures the size of
         // complete Nodes.
-        let is_seen = self.row.is_custom() || self.row.group.is_empty() && self.row.plural == "nodes";
+        let is_converted = self.row.location.as_ref().is_some_and(|at| at.kind.version != self.row.version);
+        let is_seen =
+            self.row.is_custom() && is_converted || self.row.group.is_empty() && self.row.plural == "nodes";
         Ok(!is_seen && !self.is_restore() && !admission::is_inspected(&self.request(operation, None)).await?)
     }
 

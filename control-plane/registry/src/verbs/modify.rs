@@ -113,13 +113,17 @@ impl<F: FnMut(&Value) -> Result<Proposal, Status> + Send> attempts::Write for Ch
         }
         let (now, admission_warnings) = (clock::now(), &self.admission_warnings);
         let write = Write { facet, ..self.of.call.write(row, &now, admission_warnings) };
-        let (mut old, mut apart) =
-            if self.reads != Reads::Everything && write.can_split(Operation::Update).await? {
-                let unused = if self.reads == Reads::Facet { write.unused_spec_fields() } else { &[] };
-                split(&current.json.bytes(), unused).map(|(tree, unparsed)| (tree, Some(unparsed)))?
-            } else {
-                (core.parse_in_request_version(row, current).await?, None)
-            };
+        let json = current.json.bytes();
+        let is_other_version = row.is_custom() && !codec::has_api_version(&json, &row.api_version());
+        let (mut old, mut apart) = if self.reads != Reads::Everything
+            && !is_other_version
+            && write.can_split(Operation::Update).await?
+        {
+            let unused = if self.reads == Reads::Facet { write.unused_spec_fields() } else { &[] };
+            split(&json, unused).map(|(tree, unparsed)| (tree, Some(unparsed)))?
+        } else {
+            (core.parse_in_request_version(row, current).await?, None)
+        };
         let Proposal { object: mut new, mut warnings, applied } =
             propose_on(current, &mut old, &mut apart, &mut self.propose)?;
         let has_partial_spec = apart.as_ref().is_some_and(|unparsed| !unparsed.spec.is_empty());
@@ -142,7 +146,7 @@ impl<F: FnMut(&Value) -> Result<Proposal, Status> + Send> attempts::Write for Ch
             // existing objects.
             write.admit_validating(Some(&old), mutated).await?;
             warnings.extend(self.admission_warnings.take());
-            let json = core.show(row, facet, current.json.bytes()).await?;
+            let json = core.show(row, facet, json).await?;
             return Ok(Attempt::Unchanged(Written { json, warnings, created: false }));
         }
         write.track(Some(&old), mutated.object_mut(), apart.as_mut())?;

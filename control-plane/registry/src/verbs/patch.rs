@@ -108,7 +108,7 @@ impl Patcher<'_> {
     /// Applies the patch to the stored object.
     fn change(&self, old: &Value, body: &PatchBody) -> Result<Proposal, Status> {
         let mut view = Cow::Borrowed(old);
-        if self.row.is_converted() || self.facet == Facet::Scale {
+        if self.row.is_converted() && !self.row.is_custom() || self.facet == Facet::Scale {
             let mut served = old.clone();
             conversion::to_served(self.row, &mut served);
             view = Cow::Owned(self.facet.view(self.row, served));

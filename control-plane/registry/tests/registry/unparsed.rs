@@ -9,7 +9,10 @@ use registry::{
 };
 use serde_json::{Value, json};
 
-use crate::support::{World, as_node, at, deployment, pod, with_options, world};
+use crate::{
+    custom::{boat, boats},
+    support::{World, as_node, at, deployment, pod, with_options, world},
+};
 
 /// An admission plugin that rejects pods whose containers were left unparsed. If the flag is `true`, it also
 /// forces writes to parse `managedFields`.
@@ -44,7 +47,7 @@ fn remove_volatile_fields(value: &mut Value) {
     value.as_array_mut().into_iter().flatten().for_each(remove_volatile_fields);
 }
 
-/// Returns the response to each write in the life of a pod and of a Deployment.
+/// Returns the response to each write in the life of a pod, a Deployment and a custom resource.
 async fn responses(world: &World) -> Value {
     let mut object = pod("p");
     object["spec"]["automountServiceAccountToken"] = json!(false);
@@ -82,8 +85,27 @@ async fn responses(world: &World) -> Value {
     all.push(world.merge(&status, json!({"status": {"replicas": 2}})).await.unwrap());
     let refused = world.merge(&status, json!({"status": {"replicas": "x"}})).await.unwrap_err();
     all.push(json!(refused.code));
+    all.extend(Box::pin(custom_responses(world)).await);
     all.iter_mut().for_each(remove_volatile_fields);
     Value::Array(all)
+}
+
+async fn custom_responses(world: &World) -> Vec<Value> {
+    world.define().await;
+    let object = boat("b", json!({"sail": "gaff", "cargo": {"a": {"b": [1], "c": {}}, "d": null}}));
+    let mut object = world.create_at(&boats("v1", ""), object).await.unwrap();
+    let mut all = vec![object.clone()];
+    object["spec"]["crew"] = json!(2);
+    all.push(world.update_at(&boats("v1", "b"), object).await.unwrap());
+    for (version, subresource, patch) in [
+        ("v1", "status", json!({"status": {"speed": 1}, "spec": {"crew": 3}})),
+        ("v1beta1", "", json!({"spec": {"cargo": {"a": 1}, "replicas": 1}})),
+        ("v1", "scale", json!({"spec": {"replicas": 2}})),
+        ("v1", "", json!({"spec": {"cargo": null}})),
+    ] {
+        all.push(world.merge(&boats(version, "b").subresource(subresource), patch).await.unwrap());
+    }
+    all
 }
 
 #[tokio::test]
