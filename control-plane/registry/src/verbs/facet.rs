@@ -1,14 +1,14 @@
 //! Facets: the part of an object that a request reads and writes, as determined by its subresource.
 
 use api::{GroupVersionKind, Status, pointer::Pointer as _, status::Cause};
-use serde_json::Value;
+use serde_json::{Map, Value};
 
 use super::scale;
 use crate::{
     Resource,
     catalog::{Schema, conversion, decode},
     strategy::rules::{entries, items, text},
-    tree::{copy, items_mut, set, take},
+    tree::{copy, items_mut, take},
 };
 
 /// Metadata fields in a request body that act as preconditions.
@@ -131,16 +131,26 @@ pub(super) fn with_claims(old: &Value, body: &Value, paths: &[&[&str]]) -> Value
     new
 }
 
-/// Replaces the status. This is the most common write, so it clones neither the old status nor the new one.
+/// Replaces the status. This is the most common write, and its body usually repeats the rest of `old`, so
+/// only the fields that differ are cloned.
 fn with_status(old: &Value, mut body: Value) -> Value {
-    let kept = entries(Some(old)).filter(|(key, _)| *key != "status");
-    let mut new = Value::Object(kept.map(|(key, value)| (key.clone(), value.clone())).collect());
-    if let Some(status) = take(&mut body, &["status"]) {
-        set(&mut new, &["status"], status);
+    revert(old, &mut body, |key, _| matches!(key, "status" | "metadata"));
+    let is_written = |key: &str| CLAIMS.contains(&key) || WRITTEN_WITH_STATUS.contains(&key);
+    revert(&old["metadata"], &mut body["metadata"], |key, is_given| is_given && is_written(key));
+    body
+}
+
+/// Resets the fields of `new` to those of `old`. `is_exempt` receives each key and whether `new` has it.
+fn revert(old: &Value, new: &mut Value, is_exempt: impl Fn(&str, bool) -> bool) {
+    let mut fields = if let Value::Object(fields) = new.take() { fields } else { Map::new() };
+    fields.retain(|key, _| is_exempt(key, true) || old.get(key).is_some());
+    for (key, value) in entries(Some(old)) {
+        let given = fields.get(key);
+        if !is_exempt(key, given.is_some()) && given != Some(value) {
+            fields.insert(key.clone(), value.clone());
+        }
     }
-    copy_given(&body, &mut new, &CLAIMS);
-    copy_given(&body, &mut new, &WRITTEN_WITH_STATUS);
-    new
+    *new = Value::Object(fields);
 }
 
 fn with_metadata(old: &Value, body: &Value, paths: &[&[&str]]) -> Value {
@@ -190,4 +200,28 @@ fn apply_resize(old: &Value, body: &Value) -> Value {
         }
     }
     new
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_status_write_changes_only_the_status_and_the_metadata_that_it_may_write() {
+        let old =
+            json!({"metadata": {"name": "a", "uid": "1", "labels": 1}, "kind": "K", "spec": 1, "status": 1});
+        let metadata = json!({"name": "b", "uid": "2", "generateName": "b", "annotations": 2});
+        let body = json!({"metadata": metadata, "spec": 2, "data": 2, "status": 2});
+        let metadata = json!({"name": "a", "uid": "2", "labels": 1, "annotations": 2});
+        assert_eq!(
+            with_status(&old, body),
+            json!({"metadata": metadata, "kind": "K", "spec": 1, "status": 2})
+        );
+        assert_eq!(
+            with_status(&old, json!({})),
+            json!({"metadata": old["metadata"], "kind": "K", "spec": 1})
+        );
+    }
 }
