@@ -2,7 +2,10 @@
 
 use std::sync::LazyLock;
 
-use api::{GroupVersionResource, Status, identity, meta, objects::Target, scan::Selection, status::Cause};
+use api::{
+    GroupVersionResource, Status, identity, meta, objects::Target, pointer::items, scan::Selection,
+    status::Cause,
+};
 use registry::{Registry, references};
 use serde_json::{Value, json};
 
@@ -42,7 +45,7 @@ pub async fn issue(
     body: Value,
 ) -> Result<Value, Status> {
     let (namespace, name) = (target.scope.namespace.as_str(), target.name.as_str());
-    let account = read(registry, "serviceaccounts", namespace, name).await?;
+    let account = read(registry, "serviceaccounts", namespace, name, "").await?;
     let spec = body.get("spec").cloned().unwrap_or_default();
     let ttl_s = lifetime_s(name, &spec)?;
     let mut about = Kubernetes {
@@ -107,7 +110,7 @@ async fn for_secret(
     for verb in ["get", "update"] {
         authorizer.require(requester, &Attributes::of(verb, &target)).await?;
     }
-    let stored = read(registry, "secrets", &about.namespace, &secret.name).await?;
+    let stored = read(registry, "secrets", &about.namespace, &secret.name, "").await?;
     let account = meta::annotation(&stored, identity::ACCOUNT_NAME);
     if stored["type"] != identity::TOKEN_SECRET_TYPE || account != Some(about.serviceaccount.name.as_str()) {
         return Err(Status::bad_request(format!(
@@ -146,9 +149,15 @@ fn audiences(spec: &Value, issuer: &Issuer) -> Vec<String> {
 }
 
 /// Reads the [`FIELDS`] of an object.
-async fn read(registry: &Registry, resource: &str, namespace: &str, name: &str) -> Result<Value, Status> {
+async fn read(
+    registry: &Registry,
+    resource: &str,
+    namespace: &str,
+    name: &str,
+    resource_version: &str,
+) -> Result<Value, Status> {
     let target = Target::new(GroupVersionResource::new("", "v1", resource), namespace, name);
-    let json = registry.get(&target, "").await?;
+    let json = registry.get(&target, resource_version).await?;
     let json = std::str::from_utf8(&json).map_err(Status::internal)?;
     FIELDS.parse(json).map_or_else(|| api::json::trusted::from_str(json).map_err(Status::internal), Ok)
 }
@@ -170,7 +179,9 @@ async fn bind(
             return Err(Status::bad_request(format!("cannot bind token to object of type v1, Kind={other}")));
         }
     };
-    let object = read(registry, resource, &about.namespace, &name).await?;
+    // The consistent read of the service account waited for all watch caches to catch up with the store, so
+    // the bound object and its Node need no second quorum round.
+    let object = read(registry, resource, &about.namespace, &name, "0").await?;
     if !uid.is_empty() && uid != meta::uid(&object) {
         let what = api::GroupResource { group: String::new(), resource: resource.into() };
         let why = format!(
@@ -192,12 +203,10 @@ async fn bind(
     about.pod = Some(reference);
     let node = object.pointer("/spec/nodeName").and_then(Value::as_str).unwrap_or_default();
     if !node.is_empty() {
-        // The Node can be read from the watch cache, because the consistent read of the pod above waited for
-        // all watch caches to catch up with the store.
         let nodes = registry.cached(&GroupVersionResource::new("", "v1", "nodes"));
         let uid = match nodes {
             Some(nodes) => nodes.get("", node).map(|node| node.uid.clone()),
-            None => read(registry, "nodes", "", node).await.ok().map(|node| meta::uid(&node).to_owned()),
+            None => read(registry, "nodes", "", node, "").await.ok().map(|node| meta::uid(&node).to_owned()),
         };
         let uid = uid.unwrap_or_default();
         about.node = Some(Reference { name: node.into(), uid });
@@ -251,17 +260,14 @@ async fn refusal_of_node(
 /// Whether a volume of the pod needs a token for the audience, through a projection or a CSI driver's
 /// `tokenRequests`.
 fn uses_audience(registry: &Registry, pod: &Value, audience: &str) -> bool {
-    let items = |of: &'_ Value, pointer: &str| {
-        of.pointer(pointer).and_then(Value::as_array).cloned().unwrap_or_default()
-    };
     let is_for =
         |token: &Value| token.get("audience").and_then(Value::as_str).unwrap_or_default() == audience;
-    items(pod, "/spec/volumes").iter().any(|volume| {
-        items(volume, "/projected/sources").iter().any(|source| {
+    items(pod, "/spec/volumes").any(|volume| {
+        items(volume, "/projected/sources").any(|source| {
             source.get("serviceAccountToken").is_some_and(|token| !token.is_null() && is_for(token))
         }) || driver_of(registry, pod, volume)
             .and_then(|driver| cached_object(registry, "storage.k8s.io", "csidrivers", "", &driver))
-            .is_some_and(|driver| items(&driver, "/spec/tokenRequests").iter().any(is_for))
+            .is_some_and(|driver| items(&driver, "/spec/tokenRequests").any(is_for))
     })
 }
 
