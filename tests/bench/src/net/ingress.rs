@@ -68,7 +68,8 @@ pub async fn measure(node: &Node, run_config: RunConfig) -> anyhow::Result<[Row;
     Ok(rows)
 }
 
-/// Starts nginx with one worker, and with the same forwarded headers and logging as Kontiki.
+/// Starts nginx with one worker. It sets the same headers as Kontiki and ingress-nginx, and writes no access
+/// log. Unlike Kontiki, it keeps no metrics and no per-client memory accounts.
 fn nginx(node: &Node, origin: u16, certificate: &str, key: &str) -> anyhow::Result<Option<Peer>> {
     let Some(program) = find_peer("nginx", "-v") else { return Ok(None) };
     let (certificate, key, [plain, secure]) =
@@ -86,18 +87,23 @@ fn nginx(node: &Node, origin: u16, certificate: &str, key: &str) -> anyhow::Resu
         "X-Forwarded-Proto $scheme",
         "X-Forwarded-Scheme $scheme",
         "X-Scheme $scheme",
+        "X-Request-ID $request_id",
     ];
     let (headers, outside) =
         (headers.map(|header| format!("proxy_set_header {header};")).concat(), node.outside);
+    let site = format!(
+        "server_name {HOST}; location / {{ proxy_pass http://origin; proxy_http_version 1.1; {headers} }}"
+    );
     let config = format!(
         "daemon off; master_process off; pid nginx.pid; events {{}}
         http {{
             access_log off; keepalive_requests 100000000; {directories}
             upstream origin {{ server {outside}:{origin}; keepalive 320; keepalive_requests 100000000; }}
+            server {{ listen {plain}; {site} }}
             server {{
-                listen {plain}; listen {secure} ssl;
+                listen {secure} ssl; {site}
                 ssl_protocols TLSv1.3; ssl_certificate {certificate}; ssl_certificate_key {key};
-                location / {{ proxy_pass http://origin; proxy_http_version 1.1; {headers} }}
+                add_header Strict-Transport-Security 'max-age=31536000; includeSubDomains' always;
             }}
         }}"
     );
