@@ -22,7 +22,8 @@ use crate::{
     wire::Connection,
 };
 
-const UP: [&str; 5] = ["--servers", "1", "--agents", "1", "--isolated"];
+/// The name that `kontiki up` gives to the first node.
+pub const NAME: &str = "node-1";
 
 pub struct Node {
     cluster: Cluster,
@@ -46,7 +47,7 @@ pub struct Peer {
 impl Node {
     pub async fn start(kontiki: &Path, pinned: bool) -> anyhow::Result<Self> {
         let cluster = Cluster::new(kontiki, pinned)?;
-        cluster.up(&UP).await?;
+        cluster.up(&["--servers", "1", "--agents", "1", "--isolated"]).await?;
         let api = cluster.connect().await?;
         let plan: Value = serde_json::from_slice(&std::fs::read(cluster.data_dir().join("cluster.json"))?)?;
         let text = |pointer: &str| {
@@ -102,9 +103,18 @@ impl Node {
         Ok(())
     }
 
-    /// Starts the agent again, and does not wait for it.
+    /// Starts the agent as a service manager would, and does not wait for it. `kontiki up` would first check
+    /// the host's network and firewalls and issue certificates, which is no part of a node's startup.
     pub fn restart(&self) -> anyhow::Result<Child> {
-        self.cluster.spawn_up(&UP)
+        let directory = self.cluster.data_dir().join("agents").join(NAME);
+        let log = std::fs::File::options().append(true).open(directory.join("log"))?;
+        let mut command = Command::from(process::command(&harness::kontiki()?, self.pinned));
+        command.args(["agent", "--config"]).arg(directory.join("config.json"));
+        let agent =
+            command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log).kill_on_drop(true).spawn()?;
+        // `kontiki status` and `kontiki down` find the agent through this file.
+        std::fs::write(directory.join("pid"), agent.id().context("the agent has exited")?.to_string())?;
+        Ok(agent)
     }
 
     /// Creates an object in the namespace `default`.

@@ -14,10 +14,10 @@ use tokio::{net::TcpStream, time::timeout};
 use super::{
     Row, RunConfig,
     ingress::origin,
-    node::{Node, find_peer, until},
+    node::{NAME, Node, find_peer, until},
 };
 use crate::{
-    cluster::{self, HELLO},
+    cluster::HELLO,
     limits::CHANGES_MAX,
     load::{self, Until},
     samples::Samples,
@@ -65,16 +65,15 @@ pub async fn measure(node: &Node, run_config: RunConfig) -> anyhow::Result<[Row;
             .for_each(|(row, figure)| row.sides[side].push(figure.as_secs_f64() * 1e3));
     };
     node.reset().await?;
-    let up = node.restart()?;
+    let _agent = node.restart()?;
     note(0, turn(node, OF_POD, origin, run_config).await?);
-    cluster::finish(up).await?;
     node.reset().await?;
     if let Some(program) = find_peer("kube-proxy", "--version") {
         // Configure kube-proxy to sync without delay and to leave the machine's settings unchanged.
         let config = json!({
             "apiVersion": "kubeproxy.config.k8s.io/v1alpha1", "kind": "KubeProxyConfiguration",
             "mode": "nftables", "nftables": {"minSyncPeriod": "1ms", "masqueradeAll": true}, "nodePortAddresses": ["primary"],
-            "hostnameOverride": "node-1", "clientConnection": {"kubeconfig": node.kubeconfig()?.0}, "oomScoreAdj": 0,
+            "hostnameOverride": NAME, "clientConnection": {"kubeconfig": node.kubeconfig()?.0}, "oomScoreAdj": 0,
             "conntrack": {"maxPerCore": 0, "tcpEstablishedTimeout": "0s", "tcpCloseWaitTimeout": "0s"},
         });
         let _peer =
