@@ -95,4 +95,5 @@ pub use log_archive::LogArchive;
 pub use node::neighbors::{Neighbor, Prober, TcpProber};
 pub use options::{MemorySwap, Options, ServerTls, SwapBehavior};
 pub use plugin::AgentPlugin;
+pub use server::{LocalListener, StreamHandler};
 pub use shared::{HealthCheck, Isolate, WriteMetrics};

@@ -303,6 +303,9 @@ pub const NODE_IMAGE_NAMES_MAX: usize = 5;
 /// Maximum concurrent connections to the agent's server. Enough for five API servers, each of which admits up
 /// to 640 user streams.
 pub const SERVER_CONNECTIONS_MAX: usize = 4096;
+/// Maximum tunneled connections that wait for the agent's server. Fits an API server's user streams, and
+/// leaves room in its tunnel for webhooks while the agent restarts.
+pub const SERVER_LOCAL_BACKLOG_MAX: usize = 768;
 /// Maximum connections without an authorized client certificate. A single client IP may hold 768 of them, so
 /// that an API server can open all its streams at once.
 pub const SERVER_UNVERIFIED_CONNECTIONS_MAX: usize = SERVER_CONNECTIONS_MAX / 2;

@@ -281,8 +281,16 @@ pub const TUNNEL_WAIT: Duration = Duration::from_secs(5);
 /// additional tunnel closes the oldest.
 pub const TUNNELS_PER_NODE_MAX: usize = 4;
 
-/// The flow control window of one tunnel stream: 5 MB/s at a 50 ms round trip.
-pub const TUNNEL_STREAM_WINDOW_BYTES: u32 = 256 * 1024;
+/// The flow control window of one tunnel stream: 10 MB/s at a 50 ms round trip.
+pub const TUNNEL_STREAM_WINDOW_BYTES: u32 = 512 * 1024;
+
+/// Maximum HTTP/2 frame size in a tunnel. Each frame costs a system call and wakes the peer, so it fits
+/// [`TUNNEL_BUFFER_BYTES`] with its TLS headers.
+pub const TUNNEL_FRAME_BYTES_MAX: u32 = 132 * 1024;
+
+/// Maximum encrypted output that an HTTP/1.1 connection buffers. Fits a tunnel frame, so that writing one
+/// takes one system call.
+pub const HTTP1_TLS_BUFFER_BYTES_MAX: usize = 136 * 1024;
 
 /// The flow control window of a whole tunnel. It covers the windows of all 1,024 streams that an agent
 /// accepts, so a stream that is not being read never blocks other streams.
@@ -306,8 +314,9 @@ pub const TUNNEL_AGE_MAX: Duration = Duration::from_secs(365 * 24 * 3600);
 /// Maximum size of a proxied HTML page for link rewriting. Larger pages pass through unchanged.
 pub const PAGE_BYTES_MAX: usize = 8 * 1024 * 1024;
 
-/// Buffer size for copying between the two ends of a tunnel.
-pub const TUNNEL_BUFFER_BYTES: usize = 32 * 1024;
+/// Buffer size for copying between the two ends of an upgraded connection. Fits the 128 KiB that a node
+/// sends at once, with its WebSocket headers.
+pub const TUNNEL_BUFFER_BYTES: usize = 130 * 1024;
 
 /// Buffer size of an in-memory channel, per direction.
 pub const LOCAL_CHANNEL_BYTES: usize = 1024 * 1024;

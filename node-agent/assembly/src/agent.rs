@@ -124,17 +124,17 @@ impl Agent {
         let stop = CancellationToken::new();
         let mut parts = Parts::new();
 
-        let (socket, pod_network) = match &options.container_runtime_endpoint {
-            Some(socket) => (socket.clone(), None),
+        let (socket, pod_network, stream_handler) = match &options.container_runtime_endpoint {
+            Some(socket) => (socket.clone(), None, None),
             None => {
                 let (of, ending) = (options.runtime()?, stop.clone());
                 let socket = of.socket.clone();
                 let server = runtime::Server::start(of).await?;
-                let network = server.pod_network();
+                let (network, stream_handler) = (server.pod_network(), server.stream_handler());
                 parts.spawn(async move {
                     ("the container runtime", server.serve(ending).await.map_err(Error::from))
                 });
-                (socket, Some(network))
+                (socket, Some(network), Some(stream_handler))
             }
         };
 
@@ -271,7 +271,7 @@ impl Agent {
         let runtime = Arc::new(runtime);
         let tunnels = Arc::new(tunnel::Tunnels::new(&options, &informers, runtime.clone()));
         let volume_engine = volumes::engine(&options, &informers);
-        let counted = tunnels.clone();
+        let (counted, tunneled) = (tunnels.clone(), tunnels.agent.clone());
         let supervisor = Supervisor::new(&options.name, objects.clone()).informers(informers);
         let monitor = supervisor.monitor();
         let isolate: node_agent::Isolate = Arc::new(move |pod, addresses| {
@@ -313,6 +313,7 @@ impl Agent {
             };
             let agent = agent.isolated_by(isolate.clone()).with_prober(prober.clone());
             Ok(agent
+                .with_local_streams(tunneled.clone(), stream_handler.clone())
                 .with_volume_engine(volume_engine.clone())
                 .with_health_check(health.clone())
                 .with_readiness_check(readiness.clone())
@@ -322,9 +323,9 @@ impl Agent {
                 .with_metrics_at("proxy", of_proxy.clone()))
         }))?;
         let handle = agent.handle();
-        let (port, ending) = (handle.server_port(), stop.clone());
+        let ending = stop.clone();
         spawn(&mut parts, "the tunnels to the servers", async move {
-            ending.run_until_cancelled(tunnels.run(port)).await
+            ending.run_until_cancelled(tunnels.run()).await
         });
         let running = supervisor.plugin(agent).prepare(stop.clone()).map_err(Error::options)?;
         spawn(&mut parts, "the node agent", running);

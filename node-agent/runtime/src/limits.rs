@@ -33,8 +33,16 @@ pub const ATTACH_TAIL_BYTES: usize = 4 << 20;
 /// replies to its pings queue behind megabytes of output. Suffices for a client that reads 6 kB/s.
 pub const HEARTBEAT_INTERVAL_BYTES: usize = 256 << 10;
 
-/// A shim's buffer size per direction of a forwarded connection, in bytes. Small, because clients open many.
-pub const PORT_FORWARD_BUFFER_BYTES: usize = 8 << 10;
+/// Maximum bytes of a stream that are read or written at once. A batch wakes every process on its way to the
+/// client, which costs more than copying it. Batches contain only data that is already available.
+pub const STREAM_BATCH_BYTES_MAX: usize = 128 << 10;
+
+/// A shim's buffer size per direction of a forwarded connection, in bytes. Fits one loopback TCP segment, and
+/// no more, because clients open many connections.
+pub const PORT_FORWARD_BUFFER_BYTES: usize = 64 << 10;
+
+/// Size of a WebSocket read, in bytes: one TLS record. The library zeroes this much whenever it is polled.
+pub const WEBSOCKET_READ_BYTES: usize = 16 << 10;
 
 /// Maximum container events queued for a subscriber. A slow subscriber's stream is closed, which forces it to
 /// relist.

@@ -41,7 +41,7 @@ use crate::{
     pod_resources,
     pull_records::PullRecords,
     references::References,
-    server::Server,
+    server::{LocalListener, Server, StreamHandler},
     shared::{HealthCheck, Isolate, Shared, WriteMetrics},
     sys::{Clock, Kernel, kernel},
 };
@@ -169,6 +169,15 @@ impl Agent {
     /// Probes the neighbor nodes that the control plane assigns to this node, and lets them probe this node.
     pub fn with_prober(mut self, prober: Arc<dyn Prober>) -> Self {
         self.prober = Some(prober);
+        self
+    }
+
+    /// Also serves the connections of `listener`. With a `handler`, passes exec, attach and port-forward
+    /// requests to it instead of connecting to the runtime's URL.
+    pub fn with_local_streams(mut self, listener: LocalListener, handler: Option<StreamHandler>) -> Self {
+        if let Some(server) = &mut self.server {
+            (server.local, server.stream_handler) = (listener, handler);
+        }
         self
     }
 

@@ -14,6 +14,7 @@
 
 mod bearer;
 mod cadvisor;
+mod in_process;
 pub mod logs;
 mod lookup;
 mod machine;
@@ -24,20 +25,23 @@ pub mod stats;
 mod stream;
 mod tls;
 
-use std::{net::SocketAddr, sync::Arc};
+use std::{
+    io,
+    net::{Ipv4Addr, SocketAddr},
+    sync::Arc,
+};
 
 use client::Informer;
 use fair_share::{Budget, Permit, Tenant};
+use http_client::Stream;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use k8s_openapi::api::core::v1::Pod;
-use tokio::{
-    net::{TcpListener, TcpStream},
-    sync::Semaphore,
-};
+use tokio::{io::AsyncWriteExt as _, net::TcpListener, sync::Semaphore};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use tracing::{debug, warn};
 
+pub use self::in_process::{LocalListener, StreamHandler};
 use self::{route::Routes, tls::Identity};
 use crate::{Error, limits, options::ServerTls, shared::Shared};
 
@@ -46,6 +50,8 @@ pub struct Server {
     listener: std::net::TcpListener,
     addr: SocketAddr,
     identity: Identity,
+    pub(crate) local: LocalListener,
+    pub(crate) stream_handler: Option<StreamHandler>,
 }
 
 impl Server {
@@ -55,7 +61,8 @@ impl Server {
         let listener = std::net::TcpListener::bind(addr).map_err(listen)?;
         listener.set_nonblocking(true).map_err(listen)?;
         let addr = listener.local_addr().map_err(listen)?;
-        Ok(Self { listener, addr, identity: Identity::load(tls)? })
+        let identity = Identity::load(tls)?;
+        Ok(Self { listener, addr, identity, local: LocalListener::default(), stream_handler: None })
     }
 
     /// Returns the bound port.
@@ -73,14 +80,15 @@ impl Server {
             }
         };
         let tasks = TaskTracker::new();
-        let routes = Arc::new(Routes::new(shared, pods, tasks.clone(), shutdown.clone()));
+        let routes =
+            Arc::new(Routes::new(shared, pods, self.stream_handler, tasks.clone(), shutdown.clone()));
         let slots = Arc::new(Semaphore::new(limits::SERVER_CONNECTIONS_MAX));
         let unverified = Budget::fair(limits::SERVER_UNVERIFIED_CONNECTIONS_MAX);
         let identity = Arc::new(self.identity);
         let accept = async {
             loop {
                 let Ok(permit) = Arc::clone(&slots).acquire_owned().await else { return };
-                match listener.accept().await {
+                match next_connection(&listener, &self.local).await {
                     Ok((stream, peer)) => {
                         let Some(share) = unverified.try_acquire(&Tenant::Address(peer.ip())) else {
                             debug!(%peer, "the client has too many unverified connections");
@@ -106,18 +114,37 @@ impl Server {
     }
 }
 
-/// Serves one connection. The permit `share` counts it toward the connection limit per client IP until the
-/// peer presents an authorized certificate.
-async fn serve(stream: TcpStream, peer: SocketAddr, share: Permit, identity: &Identity, routes: Arc<Routes>) {
+async fn next_connection(
+    listener: &TcpListener,
+    local: &LocalListener,
+) -> io::Result<(Box<dyn Stream>, SocketAddr)> {
+    let (stream, peer) = tokio::select! {
+        accepted = listener.accept() => accepted?,
+        stream = local.accept() => return Ok((stream, (Ipv4Addr::LOCALHOST, 0).into())),
+    };
     // Disable Nagle's algorithm, which would delay the small frames of interactive sessions.
     if let Err(e) = stream.set_nodelay(true) {
         debug!(%peer, error = %e, "cannot set TCP_NODELAY");
     }
-    let handshake = identity.acceptor().accept(stream);
+    Ok((Box::new(stream), peer))
+}
+
+/// Serves one connection. The permit `share` counts it toward the connection limit per client IP until the
+/// peer presents an authorized certificate.
+async fn serve(
+    stream: Box<dyn Stream>,
+    peer: SocketAddr,
+    share: Permit,
+    identity: &Identity,
+    routes: Arc<Routes>,
+) {
+    let handshake = identity.acceptor().accept(stream).into_fallible();
     let stream = match tokio::time::timeout(limits::HANDSHAKE_TIMEOUT, handshake).await {
         Ok(Ok(stream)) => stream,
-        Ok(Err(e)) => {
+        Ok(Err((e, mut stream))) => {
             debug!(%peer, error = %e, "a handshake failed");
+            // A tunneled stream buffers the TLS alert that tells the client why.
+            _ = tokio::time::timeout(limits::HANDSHAKE_TIMEOUT, stream.flush()).await;
             return;
         }
         Err(_) => {

@@ -18,6 +18,7 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use super::{
     bearer::Reviews,
     cadvisor,
+    in_process::StreamHandler,
     logs::{self, LogOptions},
     lookup::{self, Fault},
     machine, metrics, node_logs,
@@ -34,6 +35,7 @@ pub type Body = UnsyncBoxBody<Bytes, std::io::Error>;
 pub struct Routes {
     shared: Arc<Shared>,
     pods: Informer<Pod>,
+    stream_handler: Option<StreamHandler>,
     tasks: TaskTracker,
     shutdown: CancellationToken,
     sampler: Sampler,
@@ -76,6 +78,7 @@ impl Routes {
     pub fn new(
         shared: Arc<Shared>,
         pods: Informer<Pod>,
+        stream_handler: Option<StreamHandler>,
         tasks: TaskTracker,
         shutdown: CancellationToken,
     ) -> Self {
@@ -85,6 +88,7 @@ impl Routes {
         Self {
             shared,
             pods,
+            stream_handler,
             tasks,
             shutdown,
             sampler: Sampler::default(),
@@ -238,7 +242,7 @@ impl Routes {
             let why = "you must specify at least 1 of stdin, stdout, stderr";
             return Err(Fault::new(StatusCode::BAD_REQUEST, why));
         };
-        stream::proxy(request, &url.map_err(Fault::of_runtime)?, &self.tasks, &self.shutdown).await
+        self.open_stream(request, &url.map_err(Fault::of_runtime)?).await
     }
 
     async fn port_forward(
@@ -258,7 +262,14 @@ impl Routes {
             .collect();
         let cri_request = v1::PortForwardRequest { pod_sandbox_id, port };
         let url = self.shared.runtime.port_forward(cri_request).await.map_err(Fault::of_runtime)?;
-        stream::proxy(request, &url, &self.tasks, &self.shutdown).await
+        self.open_stream(request, &url).await
+    }
+
+    async fn open_stream(&self, request: Request<Incoming>, url: &str) -> Result<Response<Body>, Fault> {
+        match &self.stream_handler {
+            Some(handler) => stream::hand_over(request, url, handler),
+            None => stream::proxy(request, url, &self.tasks, &self.shutdown).await,
+        }
     }
 }
 

@@ -11,10 +11,22 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use tracing::debug;
 
 use super::{
+    in_process::StreamHandler,
     lookup::Fault,
     route::{Body, full},
 };
 use crate::limits;
+
+/// Passes a request to a runtime in this process, which takes over the client's connection.
+pub fn hand_over(
+    mut request: Request<Incoming>,
+    url: &str,
+    handler: &StreamHandler,
+) -> Result<Response<Body>, Fault> {
+    *request.uri_mut() =
+        url.parse().map_err(|e| Fault::new(StatusCode::BAD_GATEWAY, format!("stream {url}: {e}")))?;
+    Ok(handler(request).map(|body| body.map_err(|never| match never {}).boxed_unsync()))
+}
 
 /// Proxies a client connection to the runtime's streaming URL.
 pub async fn proxy(

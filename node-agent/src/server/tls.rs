@@ -8,7 +8,6 @@ use k8s_openapi::api::core::v1::ConfigMap;
 use parking_lot::Mutex;
 use rustls::{RootCertStore, ServerConfig, server::WebPkiClientVerifier};
 use rustls_pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject};
-use tokio::net::TcpStream;
 use tokio_rustls::{TlsAcceptor, server::TlsStream};
 use tracing::{info, warn};
 
@@ -116,6 +115,6 @@ impl Caller {
 
 /// Returns the client identified by the verified certificate, or `None` if there is none or its subject is
 /// ambiguous.
-pub fn caller(stream: &TlsStream<TcpStream>) -> Option<Caller> {
+pub fn caller<S>(stream: &TlsStream<S>) -> Option<Caller> {
     Certificate::read(stream.get_ref().1.peer_certificates()?.first()?).ok().map(Caller)
 }

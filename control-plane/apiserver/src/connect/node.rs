@@ -17,6 +17,7 @@ use registry::{Caller, Registry};
 use rustls::{ClientConfig, RootCertStore, client::verify_server_name, server::ParsedCertificate};
 use rustls_pki_types::{CertificateDer, ServerName};
 use serde_json::Value;
+use tokio::io::BufWriter;
 use tokio_rustls::TlsConnector;
 use tokio_util::{io::InspectReader, task::TaskTracker};
 
@@ -87,6 +88,8 @@ impl NodeClient {
         let failed = |why: String| unreachable(&to, &why);
         let open = async {
             let stream = self.dialer.dial(&to).await?;
+            // Without the buffer, each TLS record would become a tunnel frame.
+            let stream = BufWriter::with_capacity(limits::TUNNEL_FRAME_BYTES_MAX as usize, stream);
             let name = ServerName::IpAddress(address.ip.into());
             TlsConnector::from(tls).connect(name, stream).await
         };

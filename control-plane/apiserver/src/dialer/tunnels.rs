@@ -2,7 +2,7 @@
 //!
 //! An agent requests [`PATH`] with `Upgrade: kontiki-tunnel`. On the upgraded connection the roles are
 //! reversed: this server is only an HTTP/2 client. Each TCP connection is one `CONNECT` stream. The
-//! `kontiki-pod` header names the target pod; without it, the stream goes to the agent's own port.
+//! `kontiki-pod` header names the target pod; without it, the stream goes to the agent's own server.
 //!
 //! | agent's response | meaning |
 //! |---|---|
@@ -146,6 +146,7 @@ impl Tunnels {
                 .timer(TokioTimer::new())
                 .initial_stream_window_size(limits::TUNNEL_STREAM_WINDOW_BYTES)
                 .initial_connection_window_size(limits::TUNNEL_WINDOW_BYTES)
+                .max_frame_size(limits::TUNNEL_FRAME_BYTES_MAX)
                 .max_send_buf_size(limits::TUNNEL_BUFFER_BYTES)
                 .keep_alive_interval(limits::TUNNEL_PING_INTERVAL)
                 .keep_alive_timeout(limits::TUNNEL_PING_TIMEOUT);

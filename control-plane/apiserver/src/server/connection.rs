@@ -110,7 +110,7 @@ pub async fn serve_tls(
         () = permit.lost() => return,
         () = chain.lifecycle.closing.cancelled() => return,
     };
-    let stream = match shaken {
+    let mut stream = match shaken {
         Ok(Ok(stream)) => stream,
         Ok(Err(error)) => return tracing::debug!(%remote, %error, "the TLS handshake failed"),
         Err(_) => return tracing::debug!(%remote, "the TLS handshake timed out"),
@@ -125,6 +125,9 @@ pub async fn serve_tls(
         None => std::future::pending().boxed(),
     };
     let is_http2 = stream.get_ref().1.alpn_protocol() == Some(b"h2".as_slice());
+    if !is_http2 {
+        stream.get_mut().1.set_buffer_limit(Some(limits::HTTP1_TLS_BUFFER_BYTES_MAX));
+    }
     let not_after = expiry(stream.get_ref().1.peer_certificates());
     let node = if is_http2 { None } else { node_certificate(&peer, not_after) };
     let connection = Connection {

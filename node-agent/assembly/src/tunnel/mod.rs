@@ -20,7 +20,7 @@ use client::{Informer, Informers, backoff::Backoff, error::chain};
 use http::{Request, StatusCode, header};
 use hyper::upgrade::Upgraded;
 use k8s_openapi::api::discovery::v1::EndpointSlice;
-use node_agent::cri;
+use node_agent::{LocalListener, cri};
 use operations::join::maintenance;
 use parking_lot::Mutex;
 use prometheus_text::{Format, Kind, Page};
@@ -50,6 +50,8 @@ const FAILURES_BEFORE_WARNING: u32 = 12;
 
 /// The tunnels of one node.
 pub(crate) struct Tunnels {
+    /// The streams for the node agent's server.
+    pub(crate) agent: LocalListener,
     options: Options,
     slices: Informer<EndpointSlice>,
     runtime: Arc<dyn cri::Runtime>,
@@ -77,7 +79,13 @@ enum Failure {
 
 impl Tunnels {
     pub(crate) fn new(options: &Options, informers: &Informers, runtime: Arc<dyn cri::Runtime>) -> Self {
-        Self { options: options.clone(), slices: informers.get(), runtime, state: Mutex::default() }
+        Self {
+            agent: LocalListener::default(),
+            options: options.clone(),
+            slices: informers.get(),
+            runtime,
+            state: Mutex::default(),
+        }
     }
 
     pub(crate) fn write_metrics(&self, text: &mut String) {
@@ -86,9 +94,10 @@ impl Tunnels {
         text.push_str(&page.end());
     }
 
-    /// Maintains the tunnels and never returns. `port` is the agent's HTTPS port.
-    pub(crate) async fn run(self: Arc<Self>, port: u16) {
-        let destinations = Arc::new(Destinations::new(&self.options, port, self.runtime.clone()));
+    /// Maintains the tunnels and never returns.
+    pub(crate) async fn run(self: Arc<Self>) {
+        let destinations =
+            Arc::new(Destinations::new(&self.options, self.agent.clone(), self.runtime.clone()));
         let given =
             self.options.servers.iter().map(|url| url.trim_start_matches("https://").trim_end_matches('/'));
         let given: BTreeSet<String> = given.map(str::to_owned).collect();
@@ -178,7 +187,9 @@ impl Tunnels {
     async fn open(&self, address: &str) -> Result<Upgraded, Failure> {
         let tls = self.options.tls().map_err(broken)?;
         let client = operations::http::Client::new(&tls).map_err(broken)?;
-        let stream = client.connect(address).await.map_err(broken)?;
+        let mut stream = client.connect(address).await.map_err(broken)?;
+        // Fit a whole frame, so that it takes one system call.
+        stream.get_mut().1.set_buffer_limit(Some(2 * streams::FRAME_BYTES_MAX as usize));
         let (mut sender, connection) = http_client::handshake(Box::new(stream)).await.map_err(broken)?;
         let request = Request::get(PATH)
             .header(header::HOST, "localhost")

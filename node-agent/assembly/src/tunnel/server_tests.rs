@@ -23,7 +23,6 @@ async fn a_server_reaches_a_node_through_its_tunnel_until_its_certificate_is_rev
     let (address, data_dir) = ([192, 0, 2, 1].into(), dir.path().join("n1"));
     let options = crate::Options { name: "n1".to_owned(), address, data_dir, ..Default::default() };
     let options = crate::prepare(options, Some(Invitation { address: server.url(), token })).await.unwrap();
-    let agent = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let status = serde_json::json!({"status": {"addresses": [{"type": "InternalIP", "address": "192.0.2.1"}],
         "daemonEndpoints": {"kubeletEndpoint": {"Port": 10250}}}});
     let remote = Arc::new(Remote::connect(&options.servers, &options.tls().unwrap()).unwrap());
@@ -31,7 +30,7 @@ async fn a_server_reaches_a_node_through_its_tunnel_until_its_certificate_is_rev
     let informers = client::Informers::new(remote, Default::default());
     let runtime = Arc::new(node_agent::cri::fake::Fake::new(node_agent::sys::Clock::System, &[]));
     let tunnels = Arc::new(crate::tunnel::Tunnels::new(&options, &informers, runtime));
-    tokio::spawn(tunnels.clone().run(agent.local_addr().unwrap().port()));
+    tokio::spawn(tunnels.clone().run());
 
     let (pki, address) = (server.pki(), server.address());
     let tls = pki.client_tls("admin", &["system:masters"]).unwrap();
@@ -41,7 +40,7 @@ async fn a_server_reaches_a_node_through_its_tunnel_until_its_certificate_is_rev
         403,
         "only a node opens a tunnel"
     );
-    let first_byte = async { agent.accept().await.unwrap().0.read_u8().await.unwrap() };
+    let first_byte = async { tunnels.agent.accept().await.read_u8().await.unwrap() };
     let proxied = Box::pin(admin.get(address.port(), "/api/v1/nodes/n1/proxy/healthz"));
     let deadline = std::time::Duration::from_secs(30);
     let (first_byte, _) = tokio::join!(tokio::time::timeout(deadline, first_byte), proxied);

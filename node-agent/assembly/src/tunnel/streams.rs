@@ -1,9 +1,9 @@
-//! Tunnel streams. Each carries one TCP connection from a server to this agent or to a pod on this node.
+//! Tunnel streams. Each carries one connection from a server to this agent or to a pod on this node.
 
 use std::{
     convert::Infallible,
     io::ErrorKind,
-    net::{IpAddr, Ipv4Addr, SocketAddr},
+    net::{IpAddr, SocketAddr},
     sync::Arc,
     time::Duration,
 };
@@ -17,9 +17,17 @@ use hyper::{
     upgrade::{OnUpgrade, Upgraded},
 };
 use hyper_util::rt::{TokioExecutor, TokioIo};
-use node_agent::cri::{self, labels, v1};
-use tokio::{net::TcpStream, sync::Semaphore, time::timeout};
-use tokio_util::sync::CancellationToken;
+use node_agent::{
+    LocalListener,
+    cri::{self, labels, v1},
+};
+use tokio::{
+    io::BufWriter,
+    net::TcpStream,
+    sync::{OwnedSemaphorePermit, Semaphore},
+    time::timeout,
+};
+use tokio_util::{io::InspectReader, sync::CancellationToken};
 
 use crate::Options;
 
@@ -29,7 +37,10 @@ const POD_HEADER: &str = "kontiki-pod";
 const STREAMS_MAX: u32 = 1024;
 /// Flow control window per stream. The connection window covers all streams, so a slow one does not block the
 /// others.
-const STREAM_WINDOW_BYTES: u32 = 256 * 1024;
+const STREAM_WINDOW_BYTES: u32 = 512 * 1024;
+/// Maximum HTTP/2 frame size. Each frame costs a system call and wakes the peer, so it fits a batch of
+/// 128 KiB with its WebSocket and TLS headers.
+pub(super) const FRAME_BYTES_MAX: u32 = 132 * 1024;
 /// Send buffer size per stream.
 const SEND_BUFFER_BYTES: usize = 32 * 1024;
 /// Relay buffer size per direction. Small, because a tunnel can have many streams.
@@ -47,26 +58,20 @@ const HALF_CLOSED_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The destinations that a server may reach through the tunnel.
 pub(super) struct Destinations {
-    /// The node agent's server port.
-    port: u16,
+    agent: LocalListener,
     node_addresses: Vec<IpAddr>,
     runtime: Arc<dyn cri::Runtime>,
 }
 
 impl Destinations {
-    pub(super) fn new(options: &Options, port: u16, runtime: Arc<dyn cri::Runtime>) -> Self {
-        Self { port, node_addresses: options.addresses(), runtime }
+    pub(super) fn new(options: &Options, agent: LocalListener, runtime: Arc<dyn cri::Runtime>) -> Self {
+        Self { agent, node_addresses: options.addresses(), runtime }
     }
 
-    async fn connect(
-        &self,
-        pod: Option<&str>,
-        requested: Option<SocketAddr>,
-    ) -> Result<TcpStream, StatusCode> {
-        let to = match (pod, requested) {
-            (None, _) => SocketAddr::from((Ipv4Addr::LOCALHOST, self.port)),
-            (Some(pod), Some(to)) if self.runs(pod, to.ip()).await == Some(true) => to,
-            (Some(_), _) => return Err(StatusCode::FORBIDDEN),
+    async fn connect(&self, pod: &str, requested: Option<SocketAddr>) -> Result<TcpStream, StatusCode> {
+        let to = match requested {
+            Some(to) if self.runs(pod, to.ip()).await == Some(true) => to,
+            _ => return Err(StatusCode::FORBIDDEN),
         };
         let stream = TcpStream::connect(to).await.map_err(|why| match why.kind() {
             ErrorKind::ConnectionRefused => StatusCode::BAD_GATEWAY,
@@ -131,6 +136,7 @@ pub(super) async fn serve(
         .http2()
         .initial_stream_window_size(STREAM_WINDOW_BYTES)
         .initial_connection_window_size(STREAM_WINDOW_BYTES * STREAMS_MAX)
+        .max_frame_size(FRAME_BYTES_MAX)
         .max_send_buf_size(SEND_BUFFER_BYTES)
         .keep_alive_interval(PING_INTERVAL)
         .keep_alive_timeout(PING_TIMEOUT);
@@ -156,11 +162,24 @@ async fn open(
     let requested: Option<SocketAddr> =
         request.uri().authority().and_then(|authority| authority.as_str().parse().ok());
     let upgrade = hyper::upgrade::on(request);
-    let connected = timeout(CONNECT_TIMEOUT, destinations.connect(pod.as_deref(), requested)).await;
+    // The tasks need no handles, because they cannot outlive the tunnel.
+    let Some(pod) = pod else {
+        tokio::spawn(pass_to_agent(upgrade, destinations.agent.clone(), place));
+        return Ok(());
+    };
+    let connected = timeout(CONNECT_TIMEOUT, destinations.connect(&pod, requested)).await;
     let stream = connected.map_err(|_| StatusCode::GATEWAY_TIMEOUT)??;
-    // The task needs no handle, because it cannot outlive the tunnel.
     tokio::spawn(join(upgrade, stream).map(move |()| drop(place)));
     Ok(())
+}
+
+async fn pass_to_agent(upgrade: OnUpgrade, agent: LocalListener, place: OwnedSemaphorePermit) {
+    let Ok(upgraded) = upgrade.await else { return };
+    let stream = InspectReader::new(TokioIo::new(upgraded), move |_: &[u8]| {
+        let _held = &place;
+    });
+    // Without the buffer, each TLS record would become a frame.
+    agent.push(Box::new(BufWriter::with_capacity(FRAME_BYTES_MAX as usize, stream)));
 }
 
 async fn join(upgrade: OnUpgrade, mut stream: TcpStream) {

@@ -132,6 +132,11 @@ impl Server {
         Ok(Self { importer, admin_listener, runtime, listener })
     }
 
+    /// Returns a handler for the streaming URLs, so that an agent in this process need not connect to them.
+    pub fn stream_handler(&self) -> streaming::Handler {
+        streaming::handler(self.runtime.clone(), self.runtime.stopping.clone())
+    }
+
     /// Serves CRI until `shutdown` is canceled. Pods keep running afterwards.
     #[boxed]
     pub async fn serve(self, shutdown: CancellationToken) -> Result<()> {

@@ -296,11 +296,9 @@ pub async fn send_frame(
     payload: &[u8],
 ) -> std::io::Result<()> {
     let length = u32::try_from(payload.len()).map_err(|_| too_large("frame", payload.len()))?;
-    let mut buffer = BytesMut::with_capacity(5 + payload.len());
-    buffer.put_u8(kind as u8);
-    buffer.put_u32(length);
-    buffer.put_slice(payload);
-    to.write_all(&buffer).await
+    let mut header = [kind as u8; 5];
+    header[1..].copy_from_slice(&length.to_be_bytes());
+    to.write_all_buf(&mut Buf::chain(&header[..], payload)).await
 }
 
 /// Receives a frame, or `None` at EOF. Not cancel-safe.
@@ -315,9 +313,13 @@ pub async fn receive_frame(from: &mut (impl AsyncRead + Unpin)) -> std::io::Resu
     if length > STREAM_FRAME_BYTES_MAX {
         return Err(too_large("frame", length));
     }
-    let mut payload = vec![0; length];
-    from.read_exact(&mut payload).await?;
-    Ok(Some((kind, payload.into())))
+    let mut payload = Vec::with_capacity(length).limit(length);
+    while payload.has_remaining_mut() {
+        if from.read_buf(&mut payload).await? == 0 {
+            return Err(std::io::ErrorKind::UnexpectedEof.into());
+        }
+    }
+    Ok(Some((kind, payload.into_inner().into())))
 }
 
 fn too_large(what: &str, length: usize) -> std::io::Error {

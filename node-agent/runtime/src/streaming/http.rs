@@ -8,7 +8,7 @@ use http::header::{CONNECTION, SEC_WEBSOCKET_ACCEPT, SEC_WEBSOCKET_KEY, SEC_WEBS
 use http::{HeaderMap, HeaderName, HeaderValue, Request, Response, StatusCode};
 use http_body_util::Full;
 use hyper::body::Incoming;
-use hyper::upgrade::{OnUpgrade, Upgraded};
+use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::TokioIo;
 use tokio::net::TcpStream;
 use tokio_tungstenite::WebSocketStream;
@@ -18,7 +18,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::channels::{self, Protocol};
 use super::{Backend, Session, portforward, remotecommand, websocket};
-use crate::limits::WEBSOCKET_MESSAGE_BYTES_MAX;
+use crate::limits::{WEBSOCKET_MESSAGE_BYTES_MAX, WEBSOCKET_READ_BYTES};
 
 /// Stream protocols for exec and attach over SPDY.
 const REMOTE_COMMAND_SPDY: &[&str] = &["v4.channel.k8s.io"];
@@ -30,6 +30,9 @@ const PORT_FORWARD_SPDY: &[&str] = &["portforward.k8s.io"];
 const STREAM_PROTOCOL: HeaderName = HeaderName::from_static("x-stream-protocol-version");
 
 type Reply = Response<Full<Bytes>>;
+
+/// Responds to a request for a streaming URL, and serves the session on the upgraded connection.
+pub type Handler = Arc<dyn Fn(Request<Incoming>) -> Response<Full<Bytes>> + Send + Sync>;
 
 /// The protocol negotiated for an upgraded connection.
 #[derive(Clone, Copy, Debug)]
@@ -63,6 +66,11 @@ impl Transport {
             (false, true) => spdy(PORT_FORWARD_SPDY),
         }
     }
+}
+
+/// Returns a handler whose sessions end when `shutdown` is canceled.
+pub(crate) fn handler(backend: Arc<dyn Backend>, shutdown: CancellationToken) -> Handler {
+    Arc::new(move |request| handle(backend.clone(), request, shutdown.clone()))
 }
 
 /// Serves one connection.
@@ -170,8 +178,8 @@ async fn run(backend: Arc<dyn Backend>, session: Session, upgraded: OnUpgrade, t
             return portforward::serve(&*backend, &sandbox, upgraded).await;
         }
         (Session::PortForward { sandbox, .. }, Transport::Tunnel) => {
-            let (inner, pump) = websocket::tunnel(websocket_of(&mut upgraded).await);
-            tokio::join!(portforward::serve(&*backend, &sandbox, inner), pump);
+            let inner = websocket::tunnel(websocket_of(upgraded).await);
+            return portforward::serve(&*backend, &sandbox, inner).await;
         }
         (Session::PortForward { sandbox, ports }, Transport::Channels(protocol)) => {
             let socket = websocket_of(&mut upgraded).await;
@@ -188,8 +196,9 @@ async fn run(backend: Arc<dyn Backend>, session: Session, upgraded: OnUpgrade, t
     http_client::relay::close(&mut upgraded).await;
 }
 
-async fn websocket_of(upgraded: &mut TokioIo<Upgraded>) -> WebSocketStream<&mut TokioIo<Upgraded>> {
+async fn websocket_of<S: http_client::Stream>(upgraded: S) -> WebSocketStream<S> {
     let config = WebSocketConfig::default()
+        .read_buffer_size(WEBSOCKET_READ_BYTES)
         .max_message_size(Some(WEBSOCKET_MESSAGE_BYTES_MAX))
         .max_frame_size(Some(WEBSOCKET_MESSAGE_BYTES_MAX));
     WebSocketStream::from_raw_socket(upgraded, Role::Server, Some(config)).await

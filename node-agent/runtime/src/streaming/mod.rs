@@ -11,6 +11,8 @@
 //! 3. Forward the response. After `101 Switching Protocols`, copy bytes in both directions until either side
 //!    closes. Any other response is a plain text error.
 //!
+//! An agent in the same process instead passes the request to a [`Handler`], with the URL as its URI.
+//!
 //! | session | `Upgrade: websocket`, subprotocol | `Upgrade: SPDY/3.1`, stream protocol |
 //! |---|---|---|
 //! | exec, attach | all of `channels` | `v4.channel.k8s.io` |
@@ -38,6 +40,8 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
+pub use self::http::Handler;
+pub(crate) use self::http::handler;
 use crate::error::{Error, Result};
 use crate::limits::{STREAM_TOKEN_TTL, STREAM_TOKENS_MAX};
 use crate::shim::client::Client;

@@ -18,7 +18,7 @@ use super::Backend;
 use super::channels::{Protocol, closing};
 use super::spdy::{self, Stream};
 use crate::error::{Error, Result};
-use crate::limits::{SPDY_STREAMS_MAX, STREAM_FRAME_BYTES_MAX};
+use crate::limits::{SPDY_STREAMS_MAX, STREAM_BATCH_BYTES_MAX, STREAM_FRAME_BYTES_MAX};
 use crate::shim::client::Client;
 use crate::shim::protocol::Request;
 
@@ -180,9 +180,10 @@ async fn copy(shim: &Client, port: &str, data: &mut Stream) -> Result<()> {
         std::future::pending::<()>().await;
     };
     let outward = async {
-        let mut buffer = vec![0; STREAM_FRAME_BYTES_MAX];
-        while let Some(Ok(count @ 1..)) = reset_token.run_until_cancelled(reader.read(&mut buffer)).await {
-            to_client.write(bytes::Bytes::copy_from_slice(&buffer[..count])).await;
+        let mut buffer = bytes::BytesMut::with_capacity(STREAM_BATCH_BYTES_MAX);
+        while let Some(Ok(1..)) = reset_token.run_until_cancelled(reader.read_buf(&mut buffer)).await {
+            to_client.write(buffer.split().freeze()).await;
+            buffer.reserve(STREAM_BATCH_BYTES_MAX);
         }
     };
     tokio::select! {

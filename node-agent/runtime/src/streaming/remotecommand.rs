@@ -9,13 +9,16 @@
 //! | terminal size: `{"Width":80,"Height":24}` | 4 | `resize` |
 //! | end of a channel (v5 only): the channel's number follows | 255 | end of the stream |
 
+use std::pin::pin;
+use std::task::Poll;
+
 use bytes::Bytes;
 use futures::{SinkExt, StreamExt};
 use serde::Deserialize;
 use serde_json::json;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::UnixStream;
-use tokio::net::unix::{OwnedReadHalf, OwnedWriteHalf};
+use tokio::net::unix::OwnedWriteHalf;
 use tokio_tungstenite::WebSocketStream;
 use tokio_tungstenite::tungstenite::Message;
 
@@ -196,8 +199,9 @@ async fn send_outcome<K: futures::Sink<Message> + Unpin>(
     }
 }
 
+/// Forwards the shim's frames. Flushes only before it waits, so that available output shares one write.
 async fn websocket_output<K>(
-    mut reader: OwnedReadHalf,
+    mut reader: impl AsyncRead + Unpin,
     to_client: &mut K,
     channels: Channels,
     protocol: Protocol,
@@ -209,16 +213,23 @@ async fn websocket_output<K>(
         // Only kubectl needs heartbeats, and it always uses the newest subprotocol.
         if protocol.can_half_close && bytes_since_heartbeat >= HEARTBEAT_INTERVAL_BYTES {
             bytes_since_heartbeat = 0;
-            if to_client.send(Message::Pong(Bytes::new())).await.is_err() {
+            if to_client.feed(Message::Pong(Bytes::new())).await.is_err() {
                 return;
             }
         }
-        let frame = receive_frame(&mut reader).await.unwrap_or_default();
-        let sent = match frame {
+        let mut next = pin!(receive_frame(&mut reader));
+        let frame = match futures::poll!(&mut next) {
+            Poll::Ready(frame) => frame,
+            Poll::Pending => match to_client.flush().await {
+                Ok(()) => next.await,
+                Err(_) => return,
+            },
+        };
+        let sent = match frame.unwrap_or_default() {
             Some((kind @ (Kind::Stdout | Kind::Stderr), bytes)) if channels.wants(kind) => {
                 let channel = if kind == Kind::Stdout { STDOUT } else { STDERR };
                 bytes_since_heartbeat += bytes.len();
-                to_client.send(protocol.message(channel, &bytes)).await
+                to_client.feed(protocol.message(channel, &bytes)).await
             }
             Some((Kind::Exit, code)) => {
                 return send_outcome(to_client, protocol, outcome_of(Some(&code))).await;
@@ -429,6 +440,26 @@ mod tests {
         assert_eq!(position(&missing(true), "resize"), Some(2));
         assert_eq!(position(&missing(true), "stdin"), None);
         assert_eq!(position(&missing(false), "stderr"), None);
+    }
+
+    #[tokio::test]
+    async fn available_output_is_sent_at_once_in_one_write() {
+        use tokio_tungstenite::tungstenite::protocol::Role;
+        let (mut shim, reader) = tokio::io::duplex(1 << 10);
+        for _ in 0..3 {
+            send_frame(&mut shim, Kind::Stdout, b"x").await.unwrap();
+        }
+        let mut writes = Vec::new();
+        let io = tokio_util::io::InspectWriter::new(tokio::io::empty(), |bytes: &[u8]| {
+            writes.push(bytes.to_vec())
+        });
+        let mut socket = WebSocketStream::from_raw_socket(io, Role::Server, None).await;
+        let channels = Channels { tty: false, stdin: false, stdout: true, stderr: false };
+        let output =
+            websocket_output(reader, &mut socket, channels, super::super::channels::REMOTE_COMMAND[0]);
+        assert!(futures::FutureExt::now_or_never(output).is_none());
+        drop(socket);
+        assert_eq!(writes, [b"\x82\x02\x01x".repeat(3)]);
     }
 
     #[test]

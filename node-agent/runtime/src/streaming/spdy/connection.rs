@@ -19,7 +19,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::frame::{CANCEL, Frame, REFUSED_STREAM};
 use super::headers::{Decoder, Encoder, Pairs};
-use crate::limits::{SPDY_STREAMS_MAX, STREAM_FRAME_BYTES_MAX};
+use crate::limits::{SPDY_STREAMS_MAX, STREAM_BATCH_BYTES_MAX};
 
 /// Maximum data frames queued for a stream's reader.
 const INBOX_FRAMES: usize = 32;
@@ -50,9 +50,10 @@ struct Writer {
 }
 
 impl Writer {
-    async fn send(&mut self, frame: &Frame) {
+    /// Sends frames in one write.
+    async fn send(&mut self, frames: &[Frame]) {
         if !self.failed {
-            self.unsent.extend_from_slice(&frame.to_bytes());
+            frames.iter().for_each(|frame| frame.encode(&mut self.unsent));
             self.failed =
                 self.io.write_all_buf(&mut self.unsent).await.is_err() || self.io.flush().await.is_err();
         }
@@ -63,14 +64,14 @@ impl Shared {
     /// Sends a frame. After a write error, frames are discarded, and the reader ends the session when it
     /// detects the closed connection.
     async fn send(&self, frame: &Frame) {
-        self.writer.lock().await.send(frame).await;
+        self.writer.lock().await.send(std::slice::from_ref(frame)).await;
     }
 
     async fn reply(&self, stream: u32) {
         let mut writer = self.writer.lock().await;
         // Header compression is stateful, so encode and send under the same lock.
         let headers = writer.encoder.encode(&[]);
-        writer.send(&Frame::SynReply { stream, fin: false, headers }).await;
+        writer.send(&[Frame::SynReply { stream, fin: false, headers }]).await;
     }
 
     async fn close(&self) {
@@ -130,8 +131,8 @@ impl Receiving<'_> {
     pub async fn read(&mut self) -> Option<Bytes> {
         let bytes = self.inbox.recv().await?;
         if let Ok(delta @ 1..) = u32::try_from(bytes.len()) {
-            self.shared.send(&Frame::WindowUpdate { stream: self.id, delta }).await;
-            self.shared.send(&Frame::WindowUpdate { stream: 0, delta }).await;
+            let updates = [self.id, 0].map(|stream| Frame::WindowUpdate { stream, delta });
+            self.shared.writer.lock().await.send(&updates).await;
         }
         Some(bytes)
     }
@@ -141,7 +142,7 @@ impl Sending<'_> {
     /// Sends data, or discards it if the client has disconnected.
     pub async fn write(&self, mut bytes: Bytes) {
         while !bytes.is_empty() {
-            let payload = bytes.split_to(bytes.len().min(STREAM_FRAME_BYTES_MAX));
+            let payload = bytes.split_to(bytes.len().min(STREAM_BATCH_BYTES_MAX));
             self.shared.send(&Frame::Data { stream: self.id, fin: false, payload }).await;
         }
     }

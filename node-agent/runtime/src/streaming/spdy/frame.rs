@@ -111,7 +111,7 @@ impl Frame {
     }
 
     /// Appends the frame to a buffer.
-    fn encode(&self, to: &mut BytesMut) {
+    pub(super) fn encode(&self, to: &mut BytesMut) {
         match self {
             Self::SynStream { stream, fin, headers } => {
                 control(to, SYN_STREAM, *fin, 10 + headers.len());
