@@ -36,6 +36,7 @@ pub mod limits;
 pub mod load;
 pub mod machine;
 pub mod net;
+pub mod node;
 pub mod overhead;
 pub mod pod;
 pub mod process;

@@ -9,6 +9,8 @@ pub const PROGRAM_MAX: Duration = Duration::from_secs(8 * 60 * 60);
 pub const CLUSTER_MAX: Duration = Duration::from_secs(120);
 /// Timeout for one step of the `net` benchmark. The longest step takes two minutes.
 pub const NET_STEP_MAX: Duration = Duration::from_secs(10 * 60);
+/// Timeout for one round of the `node` benchmark. The kubelet takes four minutes.
+pub const NODE_ROUND_MAX: Duration = Duration::from_secs(20 * 60);
 /// Time limit for a series of Service updates. With 10,000 Services, kube-proxy takes seconds per update.
 pub const CHANGES_MAX: Duration = Duration::from_secs(30);
 /// Timeout for a request to a running cluster.

@@ -28,6 +28,7 @@ fn every_benchmark_has_help() {
         "scheduler",
         "store",
         "net",
+        "node",
         "scale",
         "idle",
         "overhead",
@@ -61,6 +62,22 @@ fn an_api_server_is_benchmarked_and_cleaned_up() {
             text.lines().any(|line| line.trim_start().split(':').next() == Some(row)),
             "no {row:?} in: {text}"
         );
+    }
+    assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 0, "something is left behind");
+}
+
+#[test]
+fn a_node_is_benchmarked_and_cleaned_up() {
+    use harness::Need::{Kubectl, Program, Root};
+    if harness::missing(&[Root, Kubectl, Program("python3"), Program("busybox")]) {
+        return;
+    }
+    let dir = tempfile::tempdir().unwrap();
+    let text = measure(dir.path(), &["node", "--quick", "--no-peer"]);
+    for (target, rows) in
+        [("streams:", 3), ("execs:", 1), ("pull:", 1), ("logs:", 1), ("job:", 1), ("pods:", 5)]
+    {
+        assert_eq!(text.lines().filter(|line| line.trim_start().starts_with(target)).count(), rows, "{text}");
     }
     assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 0, "something is left behind");
 }

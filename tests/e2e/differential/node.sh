@@ -121,9 +121,14 @@ if [ "$side" = reference ]; then
 		enable_unprivileged_icmp = true
 		cni.bin_dir = "$tools/containerd/usr/lib/cni"
 	END
+	"$KONTIKI" kubeconfig --data-dir /var/lib/cluster --node node --address 192.0.2.1 --out /run/keys >/dev/null
 	cat >/run/kubelet.yaml <<-END
 		apiVersion: kubelet.config.k8s.io/v1beta1
 		kind: KubeletConfiguration
+		tlsCertFile: /run/keys/server.crt
+		tlsPrivateKeyFile: /run/keys/server.key
+		authentication: {x509: {clientCAFile: /run/keys/ca.crt}}
+		authorization: {mode: AlwaysAllow}
 		clusterDNS: [10.96.0.10]
 		clusterDomain: cluster.local
 		failSwapOn: false
