@@ -8,6 +8,3 @@ pub const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 /// A startup failure is attributed to a full disk if fewer bytes than this are free. The threshold allows for
 /// the few files that a member writes before it starts serving.
 pub const START_BYTES_MIN: u64 = 16 << 20;
-
-/// The time after which a member is assumed to have finished running its startup code.
-pub const STARTUP_DURATION: Duration = Duration::from_secs(1);

@@ -5,19 +5,15 @@
 
 mod advertised_address;
 mod auth_token;
-mod code_pages;
 mod config_file;
 mod disk_space;
 mod flags;
 mod ignored_flags;
 
-use std::convert::Infallible;
-
 use async_recursion::async_recursion as boxed;
 use store::Error;
 use tokio_util::sync::CancellationToken;
 
-use crate::limits::STARTUP_DURATION;
 pub use flags::Flags;
 pub use ignored_flags::IgnoredFlags;
 
@@ -41,20 +37,7 @@ pub async fn run(flags: Flags, shutdown: CancellationToken) -> Result<(), Error>
     if let Err(error) = sd_notify::notify(&[sd_notify::NotifyState::Ready]) {
         tracing::warn!(%error, "cannot notify systemd");
     }
-    tokio::select! {
-        ended = server.run(shutdown) => ended,
-        never = release_startup_code() => match never {},
-    }
-}
-
-/// Releases the startup code pages once startup is over. Never returns.
-async fn release_startup_code() -> Infallible {
-    tokio::time::sleep(STARTUP_DURATION).await;
-    match code_pages::release() {
-        Ok(bytes) => tracing::debug!(bytes, "released startup code pages"),
-        Err(error) => tracing::debug!(%error, "failed to release startup code pages"),
-    }
-    std::future::pending().await
+    server.run(shutdown).await
 }
 
 /// Creates the error for an invalid flag.
