@@ -74,10 +74,11 @@ impl Cluster {
         finish(self.spawn_up(more)?).await
     }
 
-    /// Starts one server, and one node that has the image [`HELLO`].
-    pub async fn up_with_hello(&self) -> anyhow::Result<()> {
+    /// Starts `machines` servers, and as many nodes that have the image [`HELLO`].
+    pub async fn up_with_hello(&self, machines: u16) -> anyhow::Result<()> {
         let image = harness::build_hello(self.local.binary(), self.local.dir(), 1)?.display().to_string();
-        self.up(&["--servers", "1", "--agents", "1", "--isolated", "--image", &image]).await
+        let count = machines.to_string();
+        self.up(&["--servers", &count, "--agents", &count, "--isolated", "--image", &image]).await
     }
 
     /// Connects to the first server, and waits until the `default` service account exists.

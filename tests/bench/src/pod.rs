@@ -47,7 +47,7 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
         return Ok(());
     }
     let cluster = Cluster::new(&kontiki, false)?;
-    cluster.up_with_hello().await?;
+    cluster.up_with_hello(1).await?;
     let connection = cluster.connect().await?;
     let mut watch = Watch::open(&connection, PODS).await?;
     // The first pod warms the caches and is not counted.
