@@ -46,6 +46,9 @@ pub const MESSAGE_SEND_BYTES_MAX: usize = 16 << 20;
 pub const LIST_PAGE: u32 = 500;
 /// Number of objects that an informer decodes before yielding: about 2 ms for pods.
 pub const DECODE_OBJECTS: usize = 50;
+/// Maximum bytes of undecoded events per informer on a standby: about 1,000 pods, which a new leader decodes in
+/// a tenth of a second.
+pub(crate) const DEFERRED_BYTES_MAX: usize = 8 << 20;
 /// Initial informer backoff after a failed list or watch.
 pub const WATCH_RETRY_FIRST: Duration = Duration::from_millis(100);
 /// Maximum informer backoff, starting from [`WATCH_RETRY_FIRST`]. Short, so that caches recover quickly from

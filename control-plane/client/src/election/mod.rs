@@ -183,6 +183,7 @@ impl Elector {
         let shutdown = self.context.shutdown.clone();
         while let Some(won) = shutdown.run_until_cancelled(self.campaign()).await {
             let term = shutdown.child_token();
+            self.context.informers.set_standby(won.is_none());
             let Some(lease) = won else {
                 term.cancel();
                 lead(self.context.for_term(self.lock.fence(-1), 0, term)).await;
@@ -223,6 +224,7 @@ impl Elector {
             }
             renewals.shutdown().await;
             self.context.informers.drop_ended_handlers();
+            self.context.informers.set_standby(true);
             match ended {
                 Ended::Finished | Ended::Shutdown => return self.lock.release(&fence).boxed().await,
                 Ended::Lost => warn!(lease = name, term = fence.transitions, "leadership lost"),

@@ -15,6 +15,7 @@ use api::{
 };
 use async_recursion::async_recursion as boxed;
 use parking_lot::Mutex;
+use tokio::sync::watch;
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use super::{
@@ -72,6 +73,7 @@ struct Factory {
     poll_period: Option<Duration>,
     tasks: TaskTracker,
     recorder: Arc<LazyRecorder>,
+    is_standby: watch::Sender<bool>,
     running: Mutex<HashMap<InformerKey, Arc<Shared>>>,
 }
 
@@ -132,6 +134,7 @@ impl Informers {
             poll_period,
             tasks,
             recorder: Arc::new(recorder),
+            is_standby: watch::Sender::new(false),
             running: Mutex::default(),
         };
         Self { shared: Arc::new(shared), term: None, handed_out: Arc::default() }
@@ -172,6 +175,12 @@ impl Informers {
         let informer_key = (TypeId::of::<K>(), resource.clone(), Selection::default());
         let Some(informer) = self.shared.running.lock().remove(&informer_key) else { return };
         informer.stop.cancel();
+    }
+
+    /// Sets whether this process is waiting to be elected. If so, the informers [defer](super::deferred)
+    /// decoding.
+    pub(crate) fn set_standby(&self, is_standby: bool) {
+        self.shared.is_standby.send_replace(is_standby);
     }
 
     /// Drops handlers from ended leadership terms, freeing the state they captured.
@@ -286,6 +295,7 @@ impl Informers {
             decoder,
             recorder: self.shared.recorder.clone(),
             poll_period: self.shared.poll_period,
+            is_standby: self.shared.is_standby.subscribe(),
         };
         let (guard, shutdown) = (HandlersGuard(informer.clone()), self.shared.shutdown.clone());
         self.shared.tasks.spawn(async move {

@@ -11,6 +11,7 @@
 //! event, and treated as deleted until it can be decoded. If a handler or an index function panics on one
 //! object, processing continues with the next.
 
+mod deferred;
 mod factory;
 mod interner;
 pub(crate) mod managed_fields;

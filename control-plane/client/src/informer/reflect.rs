@@ -10,21 +10,23 @@ use std::{
 
 use api::{
     Reason, Status,
-    objects::{ListOptions, Objects, Scope, WatchEvent, WatchOptions},
+    objects::{ListOptions, Objects, Scope, WatchEvent, WatchOptions, WatchStream},
     status::CauseType,
 };
 use bytes::Bytes;
 use futures::StreamExt;
 use k8s_openapi::api::core::v1::ObjectReference;
 use serde::Deserialize;
+use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, info, warn};
 
 use super::{
     Cached, ObjectKey, Selection, Shared,
+    deferred::{Deferred, name_of},
     factory::LazyRecorder,
     managed_fields,
-    store::{Stored, share_unique},
+    store::{AnyChange, Store, Stored, share_unique},
 };
 use crate::{
     Error,
@@ -52,6 +54,35 @@ pub(super) struct Reflector {
     pub(super) decoder: Decode,
     pub(super) recorder: Arc<LazyRecorder>,
     pub(super) poll_period: Option<Duration>,
+    pub(super) is_standby: watch::Receiver<bool>,
+}
+
+/// A decoded watch event.
+enum Update {
+    Put(Arc<dyn Stored>),
+    /// A deletion, and its resource version.
+    Remove(ObjectKey, String),
+    Bookmark(String),
+}
+
+impl Update {
+    fn resource_version(&self) -> &str {
+        match self {
+            Self::Put(object) => object.stored_meta().resource_version.as_deref().unwrap_or_default(),
+            Self::Remove(_, version) | Self::Bookmark(version) => version,
+        }
+    }
+
+    fn apply(self, store: &mut Store) -> Option<AnyChange> {
+        match self {
+            Self::Put(object) => store.put(object),
+            Self::Remove(key, version) => store.remove(&key, version.parse().unwrap_or(0)),
+            Self::Bookmark(version) => {
+                store.advance(version.parse().unwrap_or(0));
+                None
+            }
+        }
+    }
 }
 
 const BACKOFF: Backoff = Backoff { first: limits::WATCH_RETRY_FIRST, max: limits::WATCH_RETRY_MAX };
@@ -126,19 +157,45 @@ impl Reflector {
             bookmarks: true,
             send_initial_events: false,
         };
-        let mut events = self.informer.until_behind(self.objects.watch(&self.scope, &options).await?);
-        while let Some(event) = events.next().await {
-            let event = event?;
+        let events = self.objects.watch(&self.scope, &options).await?;
+        Err(self.consume(events, position, failures).await)
+    }
+
+    /// Applies events until the watch ends, and returns the reason.
+    async fn consume(
+        &self,
+        events: WatchStream,
+        position: &mut Option<String>,
+        failures: &mut u32,
+    ) -> Status {
+        let mut events = self.informer.until_behind(events);
+        let (mut deferred, mut is_standby) = (Deferred::default(), self.is_standby.clone());
+        loop {
+            let next = tokio::select! {
+                biased;
+                Ok(()) = is_standby.changed(), if !deferred.is_empty() => {
+                    self.apply(deferred.take(), position).await;
+                    continue;
+                }
+                next = events.next() => next.unwrap_or_else(|| Err(ended())),
+            };
+            let event = match next {
+                Ok(event) => event,
+                Err(status) => {
+                    self.apply(deferred.take(), position).await;
+                    return status;
+                }
+            };
             // Clear the authorization error only when an event arrives, because over gRPC even a forbidden
             // watch opens successfully before it fails. An authorized watch always starts with a bookmark
             // event.
             *self.informer.denial.lock() = None;
-            if let Some(seen) = self.take(event) {
-                *position = Some(seen);
-                *failures = 0;
+            *failures = 0;
+            let due = if *is_standby.borrow_and_update() { deferred.push(event) } else { Some(event) };
+            if let Some(event) = due {
+                self.apply(deferred.take().chain([event]), position).await;
             }
         }
-        Err(Status::unavailable("the watch ended"))
     }
 
     async fn list(&self) -> Result<String, Status> {
@@ -183,34 +240,37 @@ impl Reflector {
         }
     }
 
-    /// Applies one event and returns the resource version to resume from.
-    fn take(&self, event: WatchEvent) -> Option<String> {
-        match event {
-            WatchEvent::Added(body) | WatchEvent::Modified(body) => {
-                // If the object cannot be decoded, do not keep its stale copy.
-                let Some(object) = self.decode(&body) else { return self.remove(&body) };
-                let seen = object.stored_meta().resource_version.clone();
-                self.informer.apply(|store| store.put(object).into_iter().collect());
-                seen
-            }
-            WatchEvent::Deleted(body) => self.remove(&body),
-            WatchEvent::Bookmark { resource_version, .. } => {
-                let revision = resource_version.parse().unwrap_or(0);
-                self.informer.apply(|store| {
-                    store.advance(revision);
-                    Vec::new()
-                });
-                (!resource_version.is_empty()).then_some(resource_version)
+    /// Applies events atomically, and advances `position`. Deferred events have gaps, so the store is complete
+    /// only at the revision of the last one.
+    async fn apply(&self, events: impl Iterator<Item = WatchEvent>, position: &mut Option<String>) {
+        let mut updates = Vec::new();
+        for (count, event) in (1_usize..).zip(events) {
+            updates.extend(self.decode_event(event));
+            if count.is_multiple_of(limits::DECODE_OBJECTS) {
+                tokio::task::yield_now().await;
             }
         }
+        let Some(last) = updates.last().map(Update::resource_version) else { return };
+        if !last.is_empty() {
+            *position = Some(last.to_owned());
+        }
+        self.informer.apply(|store| updates.into_iter().filter_map(|update| update.apply(store)).collect());
     }
 
-    fn remove(&self, body: &[u8]) -> Option<String> {
-        let Identity { namespace, name, resource_version, .. } = Head::of(body).metadata;
-        let key = ObjectKey { namespace: namespace.unwrap_or_default(), name: name? };
-        let revision = resource_version.as_deref().and_then(|text| text.parse().ok()).unwrap_or(0);
-        self.informer.apply(|store| store.remove(&key, revision).into_iter().collect());
-        resource_version
+    fn decode_event(&self, event: WatchEvent) -> Option<Update> {
+        let remove = |body: &[u8]| {
+            let Identity { namespace, name, resource_version, .. } = Head::of(body).metadata;
+            let key = ObjectKey { namespace: namespace.unwrap_or_default(), name: name? };
+            Some(Update::Remove(key, resource_version.unwrap_or_default()))
+        };
+        match event {
+            // If the object cannot be decoded, do not keep its stale copy.
+            WatchEvent::Added(body) | WatchEvent::Modified(body) => {
+                self.decode(&body).map(Update::Put).or_else(|| remove(&body))
+            }
+            WatchEvent::Deleted(body) => remove(&body),
+            WatchEvent::Bookmark { resource_version, .. } => Some(Update::Bookmark(resource_version)),
+        }
     }
 
     /// Decodes an object. Failures are reported and skipped, so that one bad object cannot block the
@@ -232,15 +292,14 @@ impl Reflector {
     fn fast_decode(&self, body: &[u8]) -> Option<Arc<dyn Stored>> {
         let decode = self.informer.store.read().fast_decode.clone()?;
         let json = std::str::from_utf8(body).ok()?;
-        let (mut namespace, mut name) = ("", "");
-        api::scan::metadata(json, |key, text| match key {
-            "namespace" => namespace = text.trim_matches('"'),
-            "name" => name = text.trim_matches('"'),
-            _ => {}
-        })?;
+        let (namespace, name) = name_of(json)?;
         let previous = self.informer.store.read().find(namespace, name);
         decode(json, previous)
     }
+}
+
+fn ended() -> Status {
+    Status::unavailable("the watch ended")
 }
 
 fn is_absent(status: &Status) -> bool {

@@ -209,3 +209,31 @@ async fn a_custom_decoder_receives_the_cached_object_and_may_fall_back() {
     let all = rig.informer.list();
     assert_eq!((all[0].immutable, all[0].data.is_some()), (Some(true), false));
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_standby_applies_only_the_last_state_of_each_object_and_does_so_atomically() {
+    for trigger in ["election", "failure", "bookmark"] {
+        let (rig, seen) = (rig().await, Arc::new(Mutex::new(Vec::new())));
+        let settle = || tokio::time::sleep(std::time::Duration::from_secs(1));
+        let (log, informer) = (seen.clone(), rig.informer.clone());
+        rig.informer.on_later_change(move |change| log.lock().push((change.key().name, informer.revision())));
+        rig.informers.set_standby(true);
+        let maps = rig.client.namespaced::<ConfigMap>("ns");
+        rig.client.create(&config("b")).await.unwrap();
+        maps.delete("a").await.unwrap();
+        maps.merge("b", &json!({"immutable": true})).await.unwrap();
+        settle().await;
+        assert!(seen.lock().is_empty());
+        match trigger {
+            "election" => rig.informers.set_standby(false),
+            "failure" => rig.objects.break_watches(),
+            _ => {
+                let unrelated = Service { metadata: config("s").metadata, ..Service::default() };
+                rig.client.create(&unrelated).await.unwrap();
+            }
+        }
+        settle().await;
+        assert_eq!(*seen.lock(), ["a", "b"].map(|name| (name.to_owned(), rig.objects.revision())));
+        assert_eq!(Vec::from_iter(rig.informer.list().iter().map(|map| map.immutable)), [Some(true)]);
+    }
+}

@@ -95,6 +95,8 @@ pub trait Plugin: Send + Sync + 'static {
     ///
     /// The context is already canceled: it starts no tasks, registers no handlers, and its writes are
     /// rejected.
+    ///
+    /// Until this process is elected, the caches can be a minute behind.
     fn warm_up(&self, _context: &Context) {}
 
     /// Runs the plugin. Called once per leadership term, and again with backoff if the call fails or panics,
