@@ -200,7 +200,7 @@ impl Shared {
         let objects: Arc<dyn Objects> = source.clone();
         let informers = match &slot {
             None => Informers::polling(objects, stop.clone(), limits::REFERENCE_POLL_PERIOD),
-            Some(_) => Informers::new(objects, stop.clone()),
+            Some(_) => Informers::streaming(objects, stop.clone()),
         };
         let field = if reference.kind == Kind::Signer { "spec.signerName" } else { "metadata.name" };
         let fields = format!("{field}={}", reference.name);

@@ -27,16 +27,15 @@ use super::{convert, status, stream};
 use crate::limits;
 
 /// Whether a watch can use a shared stream. It must select one object or one node, because wider watches need
-/// their own flow control. It must also resume from a resource version and request bookmarks, so that the
-/// server acknowledges its start with a bookmark.
+/// their own flow control. It must also request bookmarks, and either resume from a resource version or
+/// request initial events, so that the server acknowledges its start with a bookmark.
 pub(super) fn is_suitable(options: &WatchOptions) -> bool {
     let is_narrow = |term: &str| match term.split_once('=') {
         Some(("metadata.name" | "spec.nodeName", value)) => !value.trim_start_matches('=').is_empty(),
         _ => false,
     };
     options.bookmarks
-        && !options.send_initial_events
-        && !matches!(options.resource_version.as_str(), "" | "0")
+        && (options.send_initial_events || !matches!(options.resource_version.as_str(), "" | "0"))
         && options.field_selector.split(',').any(is_narrow)
 }
 

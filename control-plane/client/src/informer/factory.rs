@@ -20,7 +20,7 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use super::{
     Cached, Informer, PartialObject, Shared,
-    reflect::{Decode, Reflector, decode_as},
+    reflect::{Decode, Mode, Reflector, decode_as},
     term::{Progress, Term},
 };
 use crate::{
@@ -69,8 +69,7 @@ pub struct Informers {
 struct Factory {
     objects: Arc<dyn Objects>,
     shutdown: CancellationToken,
-    /// The relist interval for informers that poll instead of watching.
-    poll_period: Option<Duration>,
+    mode: Mode,
     tasks: TaskTracker,
     recorder: Arc<LazyRecorder>,
     is_standby: watch::Sender<bool>,
@@ -110,17 +109,24 @@ impl Drop for HandlersGuard {
 impl Informers {
     /// Creates a factory whose informers run until `shutdown`.
     pub fn new(objects: Arc<dyn Objects>, shutdown: CancellationToken) -> Self {
-        Self::with(objects, shutdown, None)
+        Self::with(objects, shutdown, Mode::ListAndWatch)
+    }
+
+    /// Creates a factory whose informers receive the existing objects through their watch, which saves a
+    /// request. Intended for informers of single objects.
+    #[doc(hidden)]
+    pub fn streaming(objects: Arc<dyn Objects>, shutdown: CancellationToken) -> Self {
+        Self::with(objects, shutdown, Mode::WatchList)
     }
 
     /// Creates a factory whose informers relist every `period` instead of watching. This avoids occupying one
     /// of the connection's limited streams.
     #[doc(hidden)]
     pub fn polling(objects: Arc<dyn Objects>, shutdown: CancellationToken, period: Duration) -> Self {
-        Self::with(objects, shutdown, Some(period))
+        Self::with(objects, shutdown, Mode::Poll(period))
     }
 
-    fn with(objects: Arc<dyn Objects>, shutdown: CancellationToken, poll_period: Option<Duration>) -> Self {
+    fn with(objects: Arc<dyn Objects>, shutdown: CancellationToken, mode: Mode) -> Self {
         let tasks = TaskTracker::new();
         let recorder = LazyRecorder {
             objects: objects.clone(),
@@ -131,7 +137,7 @@ impl Informers {
         let shared = Factory {
             objects,
             shutdown,
-            poll_period,
+            mode,
             tasks,
             recorder: Arc::new(recorder),
             is_standby: watch::Sender::new(false),
@@ -294,7 +300,7 @@ impl Informers {
             informer: informer.clone(),
             decoder,
             recorder: self.shared.recorder.clone(),
-            poll_period: self.shared.poll_period,
+            mode: self.shared.mode,
             is_standby: self.shared.is_standby.subscribe(),
         };
         let (guard, shutdown) = (HandlersGuard(informer.clone()), self.shared.shutdown.clone());

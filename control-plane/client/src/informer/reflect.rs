@@ -46,6 +46,16 @@ pub(super) fn decode_as<K: Cached>(body: &[u8]) -> Result<Arc<dyn Stored>, Error
     Ok(Arc::new(object.compacted()))
 }
 
+/// How an informer obtains its objects.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Mode {
+    ListAndWatch,
+    /// The first watch also delivers the existing objects. After a failure, the informer lists them.
+    WatchList,
+    /// Relists at this interval instead of watching.
+    Poll(Duration),
+}
+
 pub(super) struct Reflector {
     pub(super) objects: Arc<dyn Objects>,
     pub(super) scope: Scope,
@@ -53,7 +63,7 @@ pub(super) struct Reflector {
     pub(super) informer: Arc<Shared>,
     pub(super) decoder: Decode,
     pub(super) recorder: Arc<LazyRecorder>,
-    pub(super) poll_period: Option<Duration>,
+    pub(super) mode: Mode,
     pub(super) is_standby: watch::Receiver<bool>,
 }
 
@@ -135,15 +145,17 @@ impl Reflector {
 
     /// Lists if there is no resource version to resume from, then watches until the stream ends.
     async fn step(&self, position: &mut Option<String>, failures: &mut u32) -> Result<(), Status> {
+        let streams_list = self.mode == Mode::WatchList && position.is_none() && *failures == 0;
         let from = match position {
             Some(from) => from.clone(),
+            None if streams_list => String::new(),
             None => {
                 let from = self.list().await?;
                 *failures = 0;
                 position.insert(from).clone()
             }
         };
-        if let Some(period) = self.poll_period {
+        if let Mode::Poll(period) = self.mode {
             *position = None;
             *self.informer.denial.lock() = None;
             tokio::time::sleep(period).await;
@@ -155,9 +167,13 @@ impl Reflector {
             field_selector: self.selection.fields.clone(),
             resource_version: from,
             bookmarks: true,
-            send_initial_events: false,
+            send_initial_events: streams_list,
         };
-        let events = self.objects.watch(&self.scope, &options).await?;
+        let mut events = self.objects.watch(&self.scope, &options).await?;
+        if streams_list {
+            let listed = tokio::time::timeout(limits::CALL_TIMEOUT, self.initial_events(&mut events)).await;
+            *position = Some(listed.map_err(|_| Status::timeout("the watch sent no initial events"))??);
+        }
         Err(self.consume(events, position, failures).await)
     }
 
@@ -223,11 +239,30 @@ impl Reflector {
             page = next?;
         }
         self.decode_into(&mut objects, &page.items);
-        let position = page.resource_version;
-        let revision = position.parse().unwrap_or(0);
-        self.informer.apply(|store| store.replace(objects, revision));
+        self.replace(objects, &page.resource_version);
+        Ok(page.resource_version)
+    }
+
+    /// Like [`Self::list`], from the start of a watch.
+    async fn initial_events(&self, events: &mut WatchStream) -> Result<String, Status> {
+        let mut objects = Vec::new();
+        loop {
+            match events.next().await.ok_or_else(ended)?? {
+                WatchEvent::Added(body) => objects.extend(self.decode(&body)),
+                WatchEvent::Bookmark { resource_version, initial_events_end: true } => {
+                    self.replace(objects, &resource_version);
+                    return Ok(resource_version);
+                }
+                WatchEvent::Modified(_) | WatchEvent::Deleted(_) | WatchEvent::Bookmark { .. } => {
+                    return Err(Status::internal("the watch did not mark the end of its initial events"));
+                }
+            }
+        }
+    }
+
+    fn replace(&self, objects: Vec<Arc<dyn Stored>>, resource_version: &str) {
+        self.informer.apply(|store| store.replace(objects, resource_version.parse().unwrap_or(0)));
         self.informer.synced.send_replace(true);
-        Ok(position)
     }
 
     fn decode_into(&self, objects: &mut Vec<Arc<dyn Stored>>, bodies: &[Bytes]) {

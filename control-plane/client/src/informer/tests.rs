@@ -237,3 +237,20 @@ async fn a_standby_applies_only_the_last_state_of_each_object_and_does_so_atomic
         assert_eq!(Vec::from_iter(rig.informer.list().iter().map(|map| map.immutable)), [Some(true)]);
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_streaming_informer_lists_only_if_its_watch_fails() {
+    for refuses_watches in [false, true] {
+        let rig = rig().await;
+        rig.objects.refuse_watches(refuses_watches);
+        // This makes lists fail.
+        rig.objects.fail_conversion(&crate::typed::resource_of::<ConfigMap>(), !refuses_watches);
+        let maps =
+            Informers::streaming(Arc::new(rig.objects.clone()), rig.shutdown.clone()).get::<ConfigMap>();
+        tokio::time::timeout(std::time::Duration::from_secs(1), maps.wait_synced()).await.unwrap();
+        assert_eq!((maps.len(), maps.revision()), (1, rig.objects.revision()));
+        rig.objects.refuse_watches(false);
+        rig.client.create(&config("b")).await.unwrap();
+        wait_until(&mut maps.changes(), &maps, &["a", "b"]).await;
+    }
+}
