@@ -7,10 +7,11 @@ use std::{
 };
 
 use client::labels::Labels;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 
 /// An index key: the hash of a namespace and an optional label. A collision is harmless, because it only adds
 /// candidates to match against the selector.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub(crate) struct Entry(u64);
 
 impl Entry {
@@ -23,6 +24,23 @@ impl Entry {
     /// Returns an object's index keys: one per label, plus one for its namespace.
     pub(crate) fn all(namespace: &str, labels: Option<&Labels>) -> impl Iterator<Item = Self> {
         labels.into_iter().flatten().map(Some).chain([None]).map(move |label| Self::new(namespace, label))
+    }
+
+    /// Returns the requirements of a selector as sets of keys. A matching object has exactly one key of each set.
+    /// The last set is the namespace alone.
+    pub(crate) fn required(
+        namespace: &str,
+        selector: &LabelSelector,
+    ) -> impl Iterator<Item = BTreeSet<Self>> {
+        let sets =
+            selector.match_expressions.iter().flatten().filter(|one| one.operator == "In").map(move |one| {
+                one.values
+                    .iter()
+                    .flatten()
+                    .map(|value| Self::new(namespace, Some((&one.key, value))))
+                    .collect()
+            });
+        sets.chain(Self::all(namespace, selector.match_labels.as_ref()).map(|entry| BTreeSet::from([entry])))
     }
 }
 
@@ -53,13 +71,17 @@ impl<T: Ord> LabelIndex<T> {
         self.0.get(&entry).into_iter().flatten()
     }
 
-    /// Returns the values indexed under the least common of these labels.
+    /// Returns the values that meet the most selective requirement of `selector`.
     pub(crate) fn rarest<'a>(
         &'a self,
         namespace: &str,
-        labels: Option<&Labels>,
+        selector: &LabelSelector,
     ) -> impl Iterator<Item = &'a T> + use<'a, T> {
-        let sets = Entry::all(namespace, labels).map(|entry| self.0.get(&entry));
-        sets.min_by_key(|values| values.map_or(0, BTreeSet::len)).flatten().into_iter().flatten()
+        let rarest = Entry::required(namespace, selector).min_by_key(|entries| self.count(entries));
+        rarest.into_iter().flatten().flat_map(|entry| self.get(entry))
+    }
+
+    pub(crate) fn count(&self, entries: &BTreeSet<Entry>) -> usize {
+        entries.iter().filter_map(|entry| self.0.get(entry)).map(BTreeSet::len).sum()
     }
 }

@@ -32,6 +32,7 @@
 //!
 //! Not yet implemented: preemption for gangs.
 
+mod affinity_terms;
 mod bind;
 mod cached_pod;
 mod caches;

@@ -10,6 +10,7 @@ use client::labels::Labels;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 
 use crate::{
+    affinity_terms::terms,
     cluster::Slot,
     label_index::{Entry, LabelIndex},
     pod::Requirements,
@@ -19,6 +20,9 @@ use crate::{
 const HOSTNAME: &str = "kubernetes.io/hostname";
 /// The node zone label.
 const ZONE: &str = "topology.kubernetes.io/zone";
+
+/// The namespace under which terms that can select pods of other namespaces are indexed.
+const ANY_NAMESPACE: &str = "";
 
 /// A node's topology.
 #[derive(Clone, Copy, Debug, Default)]
@@ -36,6 +40,8 @@ pub struct Group {
     pub example: Arc<Requirements>,
     /// Pod count per node. Nodes with no such pods are omitted.
     pub counts: HashMap<Slot, u32>,
+    /// The group's keys in [`PodCounts::by_term`].
+    term_entries: Box<[Entry]>,
 }
 
 /// Pod counts by equivalence class and node.
@@ -44,8 +50,8 @@ pub struct PodCounts {
     /// The groups of pods with identical scheduling requirements, keyed by the hash of those requirements.
     groups: HashMap<u64, Group>,
     by_label: LabelIndex<u64>,
-    /// The keys of the pod groups that have pod affinity or anti-affinity.
-    affine: BTreeSet<u64>,
+    /// The keys of the pod groups that have pod affinity or anti-affinity, by the labels that their terms select.
+    by_term: LabelIndex<u64>,
     /// Each node's zone and whether it has a hostname label, by node index.
     locations: Vec<Location>,
     /// Each zone's name and node count. Indexes of empty zones are reused.
@@ -58,21 +64,22 @@ impl PodCounts {
         let group = self.groups.entry(pod.class).or_insert_with(|| {
             Entry::all(&pod.namespace, Some(&pod.labels))
                 .for_each(|entry| self.by_label.insert(entry, pod.class));
-            self.affine.extend(pod.is_affine().then_some(pod.class));
-            Group { example: Arc::clone(pod), counts: HashMap::new() }
+            let term_entries = term_entries(pod, &self.by_label);
+            term_entries.iter().for_each(|entry| self.by_term.insert(*entry, pod.class));
+            Group { example: Arc::clone(pod), counts: HashMap::new(), term_entries }
         });
         *group.counts.entry(slot).or_default() += 1;
     }
 
     /// Stops counting a pod that was removed from a node.
     pub(crate) fn remove(&mut self, pod: &Requirements, slot: Slot) {
-        let Some(Group { counts, .. }) = self.groups.get_mut(&pod.class) else { return };
+        let Some(Group { counts, term_entries, .. }) = self.groups.get_mut(&pod.class) else { return };
         if let Some(count @ 2..) = counts.remove(&slot) {
             counts.insert(slot, count - 1);
         }
         if counts.is_empty() {
+            term_entries.iter().for_each(|entry| self.by_term.remove(*entry, &pod.class));
             self.groups.remove(&pod.class);
-            self.affine.remove(&pod.class);
             Entry::all(&pod.namespace, Some(&pod.labels))
                 .for_each(|entry| self.by_label.remove(entry, &pod.class));
         }
@@ -109,9 +116,13 @@ impl PodCounts {
         self.zones.len()
     }
 
-    /// Iterates over the groups of equivalent pods that have pod affinity or anti-affinity.
-    pub fn affine(&self) -> impl Iterator<Item = &Group> {
-        self.affine.iter().filter_map(|class| self.groups.get(class))
+    /// Returns a superset of the groups that have an affinity or anti-affinity term that matches `pod`.
+    pub fn affine_to(&self, pod: &Requirements) -> impl Iterator<Item = &Group> {
+        let entries =
+            [&pod.namespace, ANY_NAMESPACE].map(|namespace| Entry::all(namespace, Some(&pod.labels)));
+        let classes: BTreeSet<_> =
+            entries.into_iter().flatten().flat_map(|entry| self.by_term.get(entry)).collect();
+        classes.into_iter().filter_map(|class| self.groups.get(class))
     }
 
     /// Returns the groups of equivalent pods in `namespace` that match `selector`.
@@ -120,7 +131,7 @@ impl PodCounts {
         namespace: &'a str,
         selector: &'a LabelSelector,
     ) -> impl Iterator<Item = &'a Group> {
-        let classes = self.by_label.rarest(namespace, selector.match_labels.as_ref());
+        let classes = self.by_label.rarest(namespace, selector);
         classes.filter_map(|class| self.groups.get(class)).filter(move |Group { example, .. }| {
             example.namespace == namespace && client::labels::matches(selector, Some(&example.labels))
         })
@@ -139,5 +150,56 @@ impl PodCounts {
             group.counts.iter().for_each(|(slot, count)| counts[*slot] += count);
         }
         counts
+    }
+}
+
+/// Returns the index keys of a pod's affinity terms: for each term, the requirement that the fewest pods meet.
+fn term_entries(pod: &Requirements, by_label: &LabelIndex<u64>) -> Box<[Entry]> {
+    let entries = terms(pod).filter_map(|term| {
+        let mut named = term.namespaces.iter().flatten();
+        let is_local = term.namespace_selector.is_none() && named.all(|name| *name == pod.namespace);
+        let namespace = if is_local { &pod.namespace } else { ANY_NAMESPACE };
+        Entry::required(namespace, term.label_selector.as_ref()?)
+            .min_by_key(|entries| by_label.count(entries))
+    });
+    entries.flatten().collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::*;
+    use crate::pod::Pod;
+
+    fn pod(namespace: &str, app: &str, terms: Value) -> Arc<Requirements> {
+        let affinity = json!({"podAntiAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": terms}});
+        let pod = json!({
+            "metadata": {"namespace": namespace, "name": app, "labels": {"app": app}},
+            "spec": {"containers": [], "affinity": affinity},
+        });
+        Pod::read(&serde_json::from_value(pod).unwrap()).unwrap().requirements
+    }
+
+    #[test]
+    fn a_pod_is_compared_only_with_the_affinity_terms_that_can_match_it() {
+        let web = json!({"matchLabels": {"app": "web"}});
+        let set = |operator: &str| json!({"matchExpressions": [{"key": "app", "operator": operator, "values": ["db", "web"]}]});
+        let incoming = [("a", "web"), ("a", "other"), ("b", "web")]
+            .map(|(namespace, app)| pod(namespace, app, json!([])));
+        for (term, expected) in [
+            (json!({"labelSelector": web}), [1, 0, 0]),
+            (json!({"labelSelector": set("In")}), [1, 0, 0]),
+            (json!({"labelSelector": set("NotIn")}), [1, 1, 0]),
+            (json!({"labelSelector": web, "namespaces": ["b"]}), [1, 0, 1]),
+            (json!({"labelSelector": {}, "namespaceSelector": {}}), [1, 1, 1]),
+        ] {
+            let (mut counts, placed) = (PodCounts::default(), pod("a", "web", json!([term])));
+            counts.add(&placed, 0);
+            assert_eq!(incoming.each_ref().map(|pod| counts.affine_to(pod).count()), expected, "{term}");
+            let entries = counts.groups[&placed.class].term_entries.iter().copied().collect();
+            counts.remove(&placed, 0);
+            assert_eq!(counts.by_term.count(&entries), 0);
+        }
     }
 }

@@ -6,6 +6,7 @@ use k8s_openapi::api::core::v1::PodAffinityTerm;
 
 use super::{Move, Prepared, Reason, SCORE_MAX};
 use crate::{
+    affinity_terms::{preferred_terms, required_affinity, required_anti_affinity, terms},
     cluster::{Cluster, Namespaces, Node, Slot},
     pod::Requirements,
     pod_counts::Group,
@@ -90,39 +91,6 @@ fn term_matches(
     in_namespace && labels_match(term.label_selector.as_ref(), &other.labels)
 }
 
-fn required_affinity(pod: &Requirements) -> &[PodAffinityTerm] {
-    pod.affinity
-        .pod_affinity
-        .as_ref()
-        .and_then(|a| a.required_during_scheduling_ignored_during_execution.as_deref())
-        .unwrap_or_default()
-}
-
-fn required_anti_affinity(pod: &Requirements) -> &[PodAffinityTerm] {
-    pod.affinity
-        .pod_anti_affinity
-        .as_ref()
-        .and_then(|a| a.required_during_scheduling_ignored_during_execution.as_deref())
-        .unwrap_or_default()
-}
-
-/// Returns the preferred terms and their weights, which are negative for anti-affinity.
-fn preferred_terms(pod: &Requirements) -> impl Iterator<Item = (i64, &PodAffinityTerm)> {
-    let near = pod.affinity.pod_affinity.iter();
-    let near = near.flat_map(|a| a.preferred_during_scheduling_ignored_during_execution.iter().flatten());
-    let far = pod.affinity.pod_anti_affinity.iter();
-    let far = far.flat_map(|a| a.preferred_during_scheduling_ignored_during_execution.iter().flatten());
-    near.map(|w| (i64::from(w.weight), &w.pod_affinity_term))
-        .chain(far.map(|w| (-i64::from(w.weight), &w.pod_affinity_term)))
-}
-
-fn terms(pod: &Requirements) -> impl Iterator<Item = &PodAffinityTerm> {
-    required_affinity(pod)
-        .iter()
-        .chain(required_anti_affinity(pod))
-        .chain(preferred_terms(pod).map(|(_, term)| term))
-}
-
 /// Returns the groups of equivalent pods that match one of this pod's affinity terms, or that have a term
 /// that matches this pod. They are keyed by equivalence class.
 fn related_groups<'a>(pod: &'a Requirements, cluster: &'a Cluster) -> BTreeMap<u64, &'a Group> {
@@ -131,7 +99,7 @@ fn related_groups<'a>(pod: &'a Requirements, cluster: &'a Cluster) -> BTreeMap<u
         terms(&group.example).any(|term| term_matches(term, &group.example, pod, namespaces))
     };
     let keyed = |group: &'a Group| (group.example.class, group);
-    let mut groups: BTreeMap<_, _> = pod_counts.affine().filter(matches_incoming).map(keyed).collect();
+    let mut groups: BTreeMap<_, _> = pod_counts.affine_to(pod).filter(matches_incoming).map(keyed).collect();
     for term in terms(pod) {
         let Some(selector) = &term.label_selector else { continue };
         match term.namespaces.as_deref().unwrap_or_default() {
@@ -169,7 +137,7 @@ impl InterPodAffinity {
             preferred: Domains::default(),
             matches_own_affinity: is_wanted(pod, pod, &cluster.namespaces),
         };
-        for Group { example: other, counts } in related_groups(pod, cluster).into_values() {
+        for Group { example: other, counts, .. } in related_groups(pod, cluster).into_values() {
             for (slot, count) in counts {
                 let (node, namespaces) = (&cluster.nodes[*slot], &cluster.namespaces);
                 let moved = Move { incoming: pod, other, node, namespaces, by: i64::from(*count) };
