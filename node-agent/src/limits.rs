@@ -417,8 +417,8 @@ pub const PROBE_PERMIT_HOLD_MAX: Duration = Duration::from_secs(1);
 /// Delay before restarting a pod worker that panicked.
 pub const WORKER_PANIC_PAUSE: Duration = Duration::from_secs(10);
 /// Lease renewals are aligned to wall-clock multiples of this interval, so that many nodes share one store
-/// commit. With 5,000 nodes, each batch has 50 renewals.
-pub const LEASE_SLOT: Duration = Duration::from_millis(100);
+/// commit. With 5,000 nodes, each batch has 250 renewals.
+pub const LEASE_SLOT: Duration = Duration::from_millis(500);
 /// Period over which a node staggers resuming its interrupted ConfigMap and Secret watches. A 5,000-node
 /// cluster has about 100,000 such watches.
 pub const REFERENCE_RESUME_SPREAD: Duration = Duration::from_secs(40);

@@ -160,6 +160,6 @@ mod tests {
     fn a_renewal_is_moved_to_the_start_of_its_slot() {
         let now = jiff::Timestamp::from_millisecond(1_700_000_000_030).unwrap();
         let pause = |ms| align_to_slot(Duration::from_millis(ms), now).as_millis();
-        assert_eq!([10_000, 9_970, 20].map(pause), [9_970, 9_970, 20]);
+        assert_eq!([10_400, 10_000, 9_970, 20].map(pause), [9_970, 9_970, 9_970, 20]);
     }
 }
