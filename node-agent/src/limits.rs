@@ -297,6 +297,9 @@ pub const IMAGE_DISK_PERCENT_HIGH: u64 = 85;
 pub const IMAGE_DISK_PERCENT_LOW: u64 = 80;
 /// Maximum images listed in Node status, as upstream.
 pub const NODE_IMAGES_MAX: usize = 50;
+/// Minimum age of the last Node status before a change to its images alone is written. Images affect only a
+/// scheduler score, and during a rollout most pods would otherwise cause a write of their Node.
+pub const NODE_IMAGES_INTERVAL: Duration = Duration::from_secs(60);
 /// Maximum names per image in Node status, as upstream.
 pub const NODE_IMAGE_NAMES_MAX: usize = 5;
 

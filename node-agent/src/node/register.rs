@@ -16,11 +16,7 @@ use super::{
     cloud,
     status::{self, Inputs},
 };
-use crate::{
-    limits,
-    shared::Shared,
-    sys::{Facts, clock},
-};
+use crate::{limits, shared::Shared, sys::Facts};
 
 /// Registers the Node and updates its status.
 pub struct Registrar {
@@ -155,10 +151,10 @@ impl Registrar {
         let status = status::of(options, &inputs, &before);
         let ready = status::is_ready(&status);
         let in_use = status.volumes_in_use.clone().unwrap_or_default();
-        let written_at = last.as_ref().map(|(_, at)| at).filter(|at| **at <= inputs.now);
-        let quiet_until = written_at.map(|at| clock::after(*at, options.status_report_interval));
-        let due = quiet_until.is_none_or(|until| inputs.now >= until) || status::differs(&before, &status);
-        if due {
+        let age = last.as_ref().and_then(|(_, at)| Duration::try_from(inputs.now.duration_since(*at)).ok());
+        if age
+            .is_none_or(|age| age >= options.status_report_interval || status::differs(&before, &status, age))
+        {
             let patch = json!({"status": diff(&before, &status)});
             let written: Node =
                 self.shared.client.all().patch_status(&name, PatchType::Strategic, &patch).await?;

@@ -2,7 +2,10 @@
 //!
 //! Computes Node status as a pure function of the machine, the runtime and the previous status.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use client::{attachments, clock::whole_seconds, local_volumes};
 use jiff::Timestamp;
@@ -166,9 +169,11 @@ pub fn extended_resource_changes(
 }
 
 /// Whether two statuses differ, ignoring heartbeat timestamps.
-pub fn differs(before: &NodeStatus, after: &NodeStatus) -> bool {
+/// Images count only once the `age` of `before` reaches [`limits::NODE_IMAGES_INTERVAL`].
+pub fn differs(before: &NodeStatus, after: &NodeStatus, age: Duration) -> bool {
     let still = |status: &NodeStatus| {
         let mut status = status.clone();
+        status.images.take_if(|_| age < limits::NODE_IMAGES_INTERVAL);
         for condition in status.conditions.iter_mut().flatten() {
             condition.last_heartbeat_time = None;
         }
@@ -328,7 +333,8 @@ fn ready(inputs: &Inputs) -> Verdict {
 #[cfg(test)]
 mod tests {
     use super::{
-        Facts, Inputs, NodeStatus, Options, Pressure, Timestamp, differs, is_ready, of, registration, v1,
+        Duration, Facts, Inputs, NodeStatus, Options, Pressure, Timestamp, differs, is_ready, limits, of,
+        registration, v1,
     };
 
     fn inputs(network: bool) -> Inputs {
@@ -387,9 +393,9 @@ mod tests {
         let first = of(&options, &inputs(true), &NodeStatus::default());
         let later = Inputs { now: Timestamp::MAX, ..inputs(true) };
         let second = of(&options, &later, &first);
-        assert!(!differs(&first, &second));
+        assert!(!differs(&first, &second, Duration::MAX));
         let third = of(&options, &Inputs { now: Timestamp::MAX, ..inputs(false) }, &second);
-        assert!(differs(&second, &third));
+        assert!(differs(&second, &third, Duration::ZERO));
     }
 
     #[test]
@@ -447,5 +453,14 @@ mod tests {
         });
         assert_eq!(capacity, ["8", "1048576Ki", "256Mi", "0"]);
         assert_eq!(allocatable, ["6", "524288Ki", "256Mi", "0"]);
+    }
+
+    #[test]
+    fn a_new_image_alone_is_not_reported_right_after_another_write() {
+        let before = of(&Options::default(), &inputs(true), &NodeStatus::default());
+        let images = vec![v1::Image { repo_tags: vec!["web:1".into()], ..v1::Image::default() }];
+        let after = of(&Options::default(), &Inputs { images, ..inputs(true) }, &before);
+        let ages = [Duration::ZERO, limits::NODE_IMAGES_INTERVAL];
+        assert_eq!(ages.map(|age| differs(&before, &after, age)), [false, true]);
     }
 }
