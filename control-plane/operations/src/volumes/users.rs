@@ -31,6 +31,7 @@ struct Entry {
 impl Users {
     pub(super) fn new(informers: &Informers) -> Self {
         let pods = informers.custom::<Entry>(&resource_of::<Pod>(), Selection::default());
+        pods.decode_with(|json, _| Entry::without_claims(json));
         pods.add_index("claim", |entry| entry.pod.as_deref().map(claims).unwrap_or_default());
         Self(pods)
     }
@@ -38,6 +39,17 @@ impl Users {
     pub(super) fn of(&self, claim: &PersistentVolumeClaim) -> Vec<Arc<Pod>> {
         let key = format!("{}/{}", refs::namespace(claim), refs::name(claim));
         self.0.by_index("claim", &key).iter().filter_map(|entry| entry.pod.clone()).collect()
+    }
+}
+
+impl Entry {
+    /// Decodes only the metadata of a pod that certainly has no claims.
+    fn without_claims(json: &str) -> Option<Self> {
+        if json.contains(r#""persistentVolumeClaim""#) || json.contains(r#""ephemeral""#) {
+            return None;
+        }
+        let metadata = api::json::trusted::from_str(api::scan::metadata(json, |_, _| ())?).ok()?;
+        Some(Pod { metadata, ..Pod::default() }.into())
     }
 }
 
@@ -68,4 +80,18 @@ fn claims(pod: &Pod) -> Vec<String> {
     let names =
         declared.filter_map(|volume| volumes::claim_of(pod, volume)).filter(|name| objects::uses(pod, name));
     names.map(|name| format!("{}/{name}", refs::namespace(pod))).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_pods_with_claims_are_decoded_in_full() {
+        let names = ["emptyDir", "ephemeral", "persistentVolumeClaim"].map(|source| {
+            let pod = serde_json::json!({"metadata": {"name": "p"}, "spec": {"volumes": [{source: {}}]}});
+            Entry::without_claims(&pod.to_string())?.metadata.name
+        });
+        assert_eq!(names, [Some("p".to_owned()), None, None]);
+    }
 }
