@@ -8,8 +8,7 @@ pub struct Options {
     /// Use the profile for published binaries (`make dist`) instead of the release profile.
     #[arg(long)]
     dist: bool,
-    /// The benchmark to run: start, fixture, pod, failover, api, scheduler, store, console, net, scale, idle,
-    /// overhead or timing.
+    /// A benchmark from tests/bench/README.md, `timing`, or `report` to generate docs/performance.md.
     name: String,
     /// Arguments for the benchmark, such as --quick or --help.
     #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
@@ -29,7 +28,7 @@ pub fn run(options: &Options) -> anyhow::Result<()> {
     if options.name == "scheduler" {
         packages.extend(["--package", "kontiki-scheduler-bin"]);
     }
-    if ["console", "idle", "overhead"].contains(&options.name.as_str()) {
+    if ["console", "idle", "overhead", "report"].contains(&options.name.as_str()) {
         anyhow::ensure!(crate::console::build()?, "failed to build the console assets");
     }
     cargo(&[&["build"], &profile[..], &packages].concat())?;

@@ -31,7 +31,7 @@ struct Arguments {
 enum Task {
     /// Update docs/api.txt, the snapshot of the public API.
     Api,
-    /// Run a benchmark and print a table: start, pod, failover, api, store, console.
+    /// Run a benchmark and print a table, or generate the performance page with `report`.
     Bench(bench::Options),
     /// Run the tests and report which lines they execute. `make coverage` sets up the instrumented build.
     Coverage(coverage::Options),

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use crate::{
+    results::{Metric, Results},
     samples::{median, number},
     table::Table,
 };
@@ -83,6 +84,22 @@ impl<F: Copy + Ord> Figures<F> {
 
     fn of(&self, figure: F, program: usize) -> &[f64] {
         self.measured.get(&(figure, program)).map_or(&[], Vec::as_slice)
+    }
+
+    /// Prints the table, and returns its values. `peer` has the names and versions of the peer's programs.
+    pub fn publish(&self, peer: Option<String>, rows: &[Row<F>]) -> Results {
+        println!("  peer      {}\n\n{}", peer.as_deref().unwrap_or("none"), self.table_of(None, rows));
+        let metric = |row: &Row<F>| {
+            let measured = |value: &f64| value.is_finite().then_some(*value);
+            let [kontiki, peer] =
+                [0, 1].map(|program| self.of(row.figure, program).iter().map(measured).collect());
+            let higher_is_better = matches!(row.goal, Goal::AtLeast(_) | Goal::OwnAtLeast(_));
+            Metric { what: row.what.into(), unit: row.unit.into(), higher_is_better, kontiki, peer }
+        };
+        Results {
+            peer,
+            metrics: rows.iter().map(metric).filter(|metric| !metric.kontiki.is_empty()).collect(),
+        }
     }
 
     /// Builds a table of the rows that have measurements.

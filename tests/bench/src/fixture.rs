@@ -23,6 +23,7 @@ use crate::{
     figures::{Figures, Goal, Row},
     limits::{CLUSTER_MAX, SETTLE},
     machine, process,
+    results::Results,
     servers::{PeerOptions, Program, Server},
     wire::Connection,
 };
@@ -47,23 +48,21 @@ pub struct Options {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Figure {
     Start,
-    Resident,
-    Settled,
     Anonymous,
+    File,
 }
 
-const ROWS: [Row<Figure>; 4] = [
+const ROWS: [Row<Figure>; 3] = [
     Row::new(Figure::Start, "", "start until an object is created and read", "ms", Goal::AtMost(0.1)),
-    Row::new(Figure::Resident, "", "resident memory then", "MB", Goal::AtMost(0.2)),
-    Row::new(Figure::Settled, "", "resident memory 2 s later", "MB", Goal::AtMost(0.2)),
-    Row::new(Figure::Anonymous, "", "of which anonymous", "MB", Goal::AtMost(0.2)),
+    Row::new(Figure::Anonymous, "", "anonymous memory 2 s later", "MB", Goal::AtMost(0.2)),
+    Row::new(Figure::File, "", "file-backed memory 2 s later", "MB", Goal::None),
 ];
 
 /// Runs the benchmark.
-pub async fn run(options: Options) -> anyhow::Result<()> {
+pub async fn run(options: Options) -> anyhow::Result<Results> {
     let kontiki = harness::kontiki()?;
     machine::print_environment("fixture", &kontiki, false)?;
-    let peer = options.peer.locate()?;
+    let peer = options.peer.locate(false)?;
     let mut subjects: Vec<(&str, &Path, &[&str])> =
         vec![("kontiki up --ephemeral", kontiki.as_path(), ["up", "--ephemeral"].as_slice())];
     if let Some(fixture) = &options.in_process {
@@ -78,10 +77,11 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
             }
         }
     }
-    for ((name, ..), figures) in subjects.iter().zip(&tables) {
+    for ((name, ..), figures) in subjects.iter().zip(&tables).skip(1) {
         println!("{name}\n{}", figures.table_of(peer.is_some().then_some("peer"), &ROWS));
     }
-    Ok(())
+    println!("{}", subjects[0].0);
+    Ok(tables[0].publish(peer.as_ref().map(Program::describe).transpose()?, &ROWS))
 }
 
 async fn ours(program: &Path, arguments: &[&str], figures: &mut Figures<Figure>) -> anyhow::Result<()> {
@@ -119,9 +119,8 @@ async fn note(figures: &mut Figures<Figure>, at: usize, start: Duration, pids: &
         pids.iter().map(|pid| anyhow::Ok(which(process::memory(*pid)?) as f64 / 1e6)).sum()
     };
     figures.note(Figure::Start, at, start.as_secs_f64() * 1e3);
-    figures.note(Figure::Resident, at, megabytes(|memory| memory.resident)?);
     tokio::time::sleep(SETTLE).await;
-    figures.note(Figure::Settled, at, megabytes(|memory| memory.resident)?);
+    figures.note(Figure::File, at, megabytes(|memory| memory.file)?);
     figures.note(Figure::Anonymous, at, megabytes(|memory| memory.anonymous)?);
     Ok(())
 }

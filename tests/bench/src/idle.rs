@@ -24,6 +24,7 @@ use crate::{
     cluster::{Cluster, HELLO},
     figures::{Figures, Goal, Row},
     machine, process,
+    results::Results,
     watch::Watch,
     wire::Connection,
 };
@@ -89,12 +90,12 @@ const ROWS: [Row<Figure>; 17] = [
 ];
 
 /// Runs the benchmark.
-pub async fn run(options: Options) -> anyhow::Result<()> {
+pub async fn run(options: Options) -> anyhow::Result<Results> {
     let kontiki = harness::kontiki()?;
     machine::print_environment("idle", &kontiki, false)?;
     if !harness::is_root() {
         println!("not root: containers cannot run, so nothing is measured");
-        return Ok(());
+        return Ok(Results::default());
     }
     let clusters = [(1, start(&kontiki, 1).await?), (3, start(&kontiki, 3).await?)];
     let (settle_s, seconds) = if options.quick { (1, 2) } else { (SETTLE_S, 300) };
@@ -111,8 +112,7 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
     for meter in meters {
         meter.finish(&mut figures)?;
     }
-    println!("{}", figures.table_of(None, &ROWS));
-    Ok(())
+    Ok(figures.publish(None, &ROWS))
 }
 
 async fn start(kontiki: &Path, machines: u16) -> anyhow::Result<Cluster> {

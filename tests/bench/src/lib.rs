@@ -14,6 +14,8 @@
 //!                       load: closed-loop clients      samples, figures, table: output
 //! ```
 //!
+//! [`report`] runs several of them and generates the book's performance page.
+//!
 //! All benchmarks follow these rules:
 //!
 //! 1. The primary metric is server CPU time per operation ([`process::cpu`]). Throughput is also printed, but
@@ -41,6 +43,8 @@ pub mod overhead;
 pub mod pod;
 pub mod process;
 mod real_pods;
+pub mod report;
+pub mod results;
 pub mod samples;
 pub mod scale;
 pub mod scheduler;

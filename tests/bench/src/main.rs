@@ -1,6 +1,9 @@
 //! `kontiki-bench`: runs a benchmark by name.
 
-use bench::{api, failover, limits::PROGRAM_MAX, net, pod, scale, start, store};
+use std::path::PathBuf;
+
+use anyhow::Context;
+use bench::{api, failover, limits::PROGRAM_MAX, net, pod, results::Results, scale, start, store};
 use clap::{Parser, Subcommand};
 use tokio::{
     runtime::Builder,
@@ -17,12 +20,16 @@ static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 #[derive(Parser)]
 #[command(version)]
 struct Arguments {
+    /// Save the values of each round to this file; only for the benchmarks of `report`
+    #[arg(long, value_name = "FILE")]
+    json: Option<PathBuf>,
     #[command(subcommand)]
     program: Program,
 }
 
 #[derive(Subcommand)]
 enum Program {
+    Report(bench::report::Options),
     Start(start::Options),
     Fixture(bench::fixture::Options),
     Pod(pod::Options),
@@ -34,6 +41,7 @@ enum Program {
     Net(net::Options),
     Node(bench::node::Options),
     Scale(scale::Options),
+    ThreeServers(scale::three_servers::Options),
     Idle(bench::idle::Options),
     Overhead(bench::overhead::Options),
     /// Run simulated nodes for the `scale` benchmark
@@ -51,7 +59,7 @@ enum Program {
 }
 
 fn main() -> anyhow::Result<()> {
-    let program = Arguments::parse().program;
+    let Arguments { json, program } = Arguments::parse();
     // Use the same runtime as store members, so that the results are comparable.
     if matches!(program, Program::NoOpServer) {
         return ::store::runtime()?.block_on(store::serve_no_op());
@@ -61,11 +69,14 @@ fn main() -> anyhow::Result<()> {
         return ::store::runtime()?.block_on(store::serve_in_process(limit));
     }
     // Use a single thread so that the load generator occupies one core and needs no locks.
-    Builder::new_current_thread().enable_all().build()?.block_on(bounded(program))
+    let results = Builder::new_current_thread().enable_all().build()?.block_on(bounded(program))?;
+    let Some(path) = json else { return Ok(()) };
+    let text = serde_json::to_string(&results.context("this benchmark does not support --json")?)?;
+    std::fs::write(&path, text).with_context(|| format!("writing {}", path.display()))
 }
 
 /// Runs a benchmark until it completes, times out or is signaled. Its processes are stopped in every case.
-async fn bounded(program: Program) -> anyhow::Result<()> {
+async fn bounded(program: Program) -> anyhow::Result<Option<Results>> {
     let (mut interrupt, mut terminate) = (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
     tokio::select! {
         result = tokio::time::timeout(PROGRAM_MAX, run(program)) => match result {
@@ -77,22 +88,24 @@ async fn bounded(program: Program) -> anyhow::Result<()> {
     }
 }
 
-async fn run(program: Program) -> anyhow::Result<()> {
+async fn run(program: Program) -> anyhow::Result<Option<Results>> {
     match program {
-        Program::Start(options) => start::run(options).await,
-        Program::Fixture(options) => bench::fixture::run(options).await,
-        Program::Pod(options) => pod::run(options).await,
-        Program::Failover(options) => failover::run(options).await,
-        Program::Api(options) => api::run(options).await,
-        Program::Store(options) => store::run(options).await,
-        Program::Scheduler(options) => bench::scheduler::run(options).await,
-        Program::Console(options) => bench::console::run(options).await,
-        Program::Net(options) => net::run(options).await,
-        Program::Node(options) => bench::node::run(options).await,
-        Program::Scale(options) => scale::run(options).await,
-        Program::Idle(options) => bench::idle::run(options).await,
-        Program::Overhead(options) => bench::overhead::run(options).await,
-        Program::SimulatedNodes(options) => scale::nodes::run(options).await,
+        Program::Report(options) => bench::report::run(options).await.map(|()| None),
+        Program::ThreeServers(options) => scale::three_servers::run(options).await.map(Some),
+        Program::Start(options) => start::run(options).await.map(|()| None),
+        Program::Fixture(options) => bench::fixture::run(options).await.map(Some),
+        Program::Pod(options) => pod::run(options).await.map(|()| None),
+        Program::Failover(options) => failover::run(options).await.map(|()| None),
+        Program::Api(options) => api::run(options).await.map(Some),
+        Program::Store(options) => store::run(options).await.map(Some),
+        Program::Scheduler(options) => bench::scheduler::run(options).await.map(|()| None),
+        Program::Console(options) => bench::console::run(options).await.map(|()| None),
+        Program::Net(options) => net::run(options).await.map(Some),
+        Program::Node(options) => bench::node::run(options).await.map(Some),
+        Program::Scale(options) => scale::run(options).await.map(|()| None),
+        Program::Idle(options) => bench::idle::run(options).await.map(Some),
+        Program::Overhead(options) => bench::overhead::run(options).await.map(|()| None),
+        Program::SimulatedNodes(options) => scale::nodes::run(options).await.map(|()| None),
         Program::NoOpServer | Program::InProcessTxns { .. } => unreachable!("handled in main"),
     }
 }

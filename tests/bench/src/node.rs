@@ -23,6 +23,7 @@ use crate::{
     figures::{Figures, Goal, Row},
     limits::{CONVERGE_POLL, NODE_ROUND_MAX},
     machine,
+    results::Results,
 };
 
 const SCRIPTS: [(&str, &str); 3] = [
@@ -83,12 +84,12 @@ pub struct Options {
 }
 
 /// Runs the benchmark.
-pub async fn run(options: Options) -> anyhow::Result<()> {
+pub async fn run(options: Options) -> anyhow::Result<Results> {
     let kontiki = harness::kontiki()?;
     machine::print_environment("node", &kontiki, false)?;
     if !harness::is_root() {
         println!("not root: cannot run containers, so nothing is measured");
-        return Ok(());
+        return Ok(Results::default());
     }
     let peer = if options.no_peer { None } else { peer() };
     let dir = tempfile::tempdir()?;
@@ -109,8 +110,7 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
             }
         }
     }
-    println!("\n{}", figures.table_of(peer.as_deref(), &rows));
-    Ok(())
+    Ok(figures.publish(peer, &rows))
 }
 
 /// Returns the rows. Each figure is a key in the results of `node.py`.
@@ -136,9 +136,7 @@ fn rows(pods: u32) -> [Row<&'static str>; 12] {
 /// Returns the names and versions of the peer's programs, or reports that one is missing.
 fn peer() -> Option<String> {
     let describe = |(name, path): (&str, &str)| {
-        let line = machine::first_line(&harness::peer(path)?, "--version").ok()?;
-        let mut words = line.split([' ', '~', '+', '-']).map(|word| word.trim_start_matches('v'));
-        Some(format!("{name} {}", words.find(|word| word.starts_with(char::is_numeric))?))
+        Some(format!("{name} {}", machine::version(&harness::peer(path)?, "--version").ok()?))
     };
     let found: Option<Vec<String>> = PEERS.into_iter().map(describe).collect();
     if found.is_none() {

@@ -92,6 +92,11 @@ impl Connection {
         Ok(Self { sender, base: base.into() })
     }
 
+    /// Whether the connection has failed or the server has closed it.
+    pub fn is_closed(&self) -> bool {
+        self.sender.is_closed()
+    }
+
     /// Sends a request and returns when the response headers arrive.
     pub async fn send(&self, request: Request<Full<Bytes>>) -> anyhow::Result<Response<Incoming>> {
         Ok(self.sender.clone().send_request(request).await?)

@@ -30,6 +30,7 @@ fn every_benchmark_has_help() {
         "net",
         "node",
         "scale",
+        "three-servers",
         "idle",
         "overhead",
         "console",
@@ -43,7 +44,7 @@ fn every_benchmark_has_help() {
 #[test]
 fn a_store_is_benchmarked_and_cleaned_up() {
     let dir = tempfile::tempdir().unwrap();
-    let only = "put-cpu,syncs,reads,txn,events,watchers,full-range,replication";
+    let only = "put-cpu,syncs,reads,txn,in-process,events,watchers,full-range,replication";
     let text = measure(dir.path(), &["store", "--quick", "--seconds", "0.1", "--no-peer", "--only", only]);
     for row in ["fdatasync of", "a call, 1 client"].into_iter().chain(only.split(',')) {
         assert!(text.lines().any(|line| line.trim_start().starts_with(row)), "no {row:?} in: {text}");
@@ -54,7 +55,7 @@ fn a_store_is_benchmarked_and_cleaned_up() {
 #[test]
 fn an_api_server_is_benchmarked_and_cleaned_up() {
     let dir = tempfile::tempdir().unwrap();
-    let only = "write-cpu,get,list,list-memory,events,fresh-list,delete,restart,leases";
+    let only = "write-cpu,apply,get,list,list-memory,events,fresh-list,delete,restart,leases";
     let text =
         measure(dir.path(), &["api", "--quick", "--pods", "50", "--no-peer", "--no-pin", "--only", only]);
     for row in only.split(',') {
@@ -97,4 +98,17 @@ fn a_small_cluster_is_measured_and_drawn() {
     );
     assert!(std::fs::read_to_string(picture).unwrap().contains("<circle"));
     assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 1, "something is left behind");
+}
+
+#[test]
+fn three_servers_are_measured_for_the_report() {
+    harness::isolate().unwrap();
+    let root = tempfile::tempdir().unwrap();
+    let template = "\n## Servers\n{{bench three-servers --quick --no-peer}}\n";
+    std::fs::create_dir_all(root.path().join("tests/bench")).unwrap();
+    std::fs::write(root.path().join("tests/bench/page.md"), template).unwrap();
+    std::fs::write(root.path().join("README.md"), "").unwrap();
+    harness::process::output(bench().args(["report", "--commit=test"]).current_dir(&root)).unwrap();
+    let page = std::fs::read_to_string(root.path().join("docs/performance.md")).unwrap();
+    assert!(page.contains("| CPU per pod until Ready |") && page.contains("| failover "), "{page}");
 }

@@ -17,12 +17,13 @@ use clap::Args;
 
 use self::{
     figures::{Figure, Figures},
-    work::{Clients, JSON, Kind, METADATA, PROTOBUF, TABLE},
+    work::{Clients, JSON, Kind, Lists, METADATA, PROTOBUF, TABLE},
 };
 use crate::{
     limits::SETTLE,
     load::Load,
     machine, process,
+    results::Results,
     servers::{PeerOptions, Program, Server},
 };
 
@@ -38,6 +39,12 @@ pub struct Options {
     /// Number of pods to create, all of which a LIST returns [default: 10000; 500 with --quick]
     #[arg(long)]
     pods: Option<u64>,
+    /// Number of concurrent requests
+    #[arg(long, default_value_t = 100)]
+    clients: usize,
+    /// Also run Kontiki's scheduler and controllers. The peer runs without them in any case
+    #[arg(long)]
+    with_plugins: bool,
     /// Targets to measure, as in `write-cpu,pod-memory` [default: all]
     #[arg(long, value_delimiter = ',')]
     only: Vec<String>,
@@ -55,6 +62,7 @@ pub struct Options {
 struct Plan {
     limit: Duration,
     pods: u64,
+    clients: usize,
     watchers: usize,
     /// Number of writes in the watch and list-after-write measurements.
     writes: u64,
@@ -74,12 +82,12 @@ const LISTS_AT_ONCE: usize = 16;
 const MB: f64 = 1e6;
 
 /// Runs the benchmark.
-pub async fn run(options: Options) -> anyhow::Result<()> {
+pub async fn run(options: Options) -> anyhow::Result<Results> {
     let kontiki = harness::kontiki()?;
     let pinned = !options.no_pin && process::can_pin();
     machine::print_environment("api", &kontiki, pinned)?;
-    let mut programs = vec![Program::Kontiki { path: kontiki.clone(), with_plugins: false }];
-    programs.extend(options.peer.locate()?);
+    let mut programs = vec![Program::Kontiki { path: kontiki.clone(), with_plugins: options.with_plugins }];
+    programs.extend(options.peer.locate(false)?);
     if pinned {
         process::pin_generator()?;
     }
@@ -89,6 +97,7 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
     let plan = Plan {
         limit,
         pods: options.pods.unwrap_or(pods).max(10),
+        clients: options.clients.max(1),
         watchers,
         writes,
         only: options.only,
@@ -107,7 +116,8 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
             let whole =
                 Server::start(&Program::Kontiki { path: kontiki.clone(), with_plugins: true }, pinned)
                     .await?;
-            let (_, bytes) = fill(&whole, &Clients::connect(&whole).await?, Kind::Pod, &plan).await?;
+            let (_, bytes) =
+                fill(&whole, &Clients::connect(&whole, plan.clients).await?, Kind::Pod, &plan).await?;
             figures.note(Figure::PodMemoryWithPlugins, 0, bytes / 1e3);
             if let Some(alone) = figures.last(Figure::PodMemory, 1) {
                 figures.note(Figure::PodMemoryWithPlugins, 1, alone);
@@ -116,15 +126,9 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
         }
         eprintln!("round {} of {rounds} is done", round + 1);
     }
-    println!("{}", figures.table_of(programs.get(1).map(|_| "peer"), &figures::ROWS));
-    println!(
-        "  {} realistic Pods, {} watchers, 10 connections with 10 requests each; medians of the rounds",
-        plan.pods, plan.watchers
-    );
-    println!(
-        "  CPU and memory: of API server and store together, without scheduler and controllers unless a row says so"
-    );
-    Ok(())
+    println!("  {} realistic Pods, {} watchers, {} clients", plan.pods, plan.watchers, plan.clients);
+    println!("  CPU and memory: of API server and store together; medians of the rounds\n");
+    Ok(figures.publish(programs.get(1).map(Program::describe).transpose()?, &figures::ROWS))
 }
 
 fn millis(time: Duration) -> f64 {
@@ -141,6 +145,7 @@ async fn one_round(program: &Program, at: usize, plan: &Plan, figures: &mut Figu
     }
     if plan.wants(&[
         "write-cpu",
+        "apply",
         "create-rate",
         "get",
         "list",
@@ -152,6 +157,9 @@ async fn one_round(program: &Program, at: usize, plan: &Plan, figures: &mut Figu
     ]) {
         let mut server = Server::start(program, plan.pinned).await?;
         let of_pods = pods(&mut server, plan, &mut note).await?;
+        if plan.wants(&["apply"]) {
+            apply(&mut server, plan, &mut note).await.context("applying")?;
+        }
         drop(server);
         if plan.wants(&["custom"]) {
             let custom = custom_resources(program, plan).await.context("custom resources")?;
@@ -172,7 +180,7 @@ async fn small_objects(
         tokio::time::sleep(SETTLE).await;
         note(Figure::IdleMemory, server.memory(|memory| memory.resident)? / MB);
     }
-    let clients = Clients::connect(server).await?;
+    let clients = Clients::connect(server, plan.clients).await?;
     if plan.wants(&["fresh-list"]) {
         note(Figure::ListWait, millis(clients.list_wait(plan.writes).await.context("lists after writes")?));
     }
@@ -197,9 +205,9 @@ struct PerByte {
 }
 
 impl PerByte {
-    fn new(plan: &Plan, memory_per_object: f64, (list, list_bytes): &(Load, usize)) -> Self {
-        let bytes = *list_bytes as f64;
-        Self { memory: memory_per_object * plan.pods as f64 / bytes, list_cpu: list.server_us() / bytes }
+    fn new(plan: &Plan, memory_per_object: f64, lists: &Lists) -> Self {
+        let bytes = lists.bytes as f64;
+        Self { memory: memory_per_object * plan.pods as f64 / bytes, list_cpu: lists.repeated_ms / bytes }
     }
 }
 
@@ -224,7 +232,7 @@ async fn pods(
     plan: &Plan,
     note: &mut impl FnMut(Figure, f64),
 ) -> anyhow::Result<PerByte> {
-    let mut clients = Clients::connect(server).await?;
+    let mut clients = Clients::connect(server, plan.clients).await?;
     let (created, memory) = fill(server, &clients, Kind::Pod, plan).await?;
     note(Figure::CreateCpu, created.server_us());
     note(Figure::CreateRate, created.rate());
@@ -242,23 +250,27 @@ async fn pods(
         clients.list_at_once(LISTS_AT_ONCE).await.context("concurrent lists")?;
         note(Figure::ListMemory, (server.memory(|memory| memory.peak)? - before).max(0.0) / MB);
     }
+    let listed = clients.list(Kind::Pod, JSON, plan.limit).await?;
+    if plan.wants(&["list"]) {
+        if !plan.wants(&["list-memory"]) {
+            note(Figure::FirstList(JSON), listed.first_ms);
+        }
+        note(Figure::RepeatedList(JSON), listed.repeated_ms);
+        // The first list of metadata has no row, because it reuses the protobuf encodings.
+        for accept in [TABLE, PROTOBUF, METADATA] {
+            let lists = clients.list(Kind::Pod, accept, plan.limit).await?;
+            note(Figure::FirstList(accept), lists.first_ms);
+            note(Figure::RepeatedList(accept), lists.repeated_ms);
+        }
+        note(Figure::Anonymous, server.memory(|memory| memory.anonymous)? / MB);
+        note(Figure::File, server.memory(|memory| memory.file)? / MB);
+    }
     if plan.wants(&["get"]) {
         note(Figure::GetCpu, clients.get(plan.pods, false, plan.limit).await?.server_us());
         note(
             Figure::GetAlone,
             millis(clients.get(plan.pods, true, plan.limit).await?.latencies.quantile(0.5)),
         );
-    }
-    let listed = clients.list(Kind::Pod, JSON, plan.limit).await?;
-    if plan.wants(&["list"]) {
-        note(Figure::JsonListCpu, listed.0.server_us() / 1e3);
-        for (figure, accept) in [
-            (Figure::ProtobufListCpu, PROTOBUF),
-            (Figure::TableCpu, TABLE),
-            (Figure::MetadataListCpu, METADATA),
-        ] {
-            note(figure, clients.list(Kind::Pod, accept, plan.limit).await?.0.server_us() / 1e3);
-        }
     }
     if plan.wants(&["restart"]) {
         let begin = Instant::now();
@@ -268,7 +280,7 @@ async fn pods(
         let from_cache = format!("{}?resourceVersion=0&labelSelector=app%3Dnone", Kind::Pod.collection());
         server.wait_for(&server.target.clone(), &["/readyz", &from_cache]).await?;
         note(Figure::Restart, millis(begin.elapsed()));
-        clients = Clients::connect(server).await?;
+        clients = Clients::connect(server, plan.clients).await?;
     }
     if plan.wants(&["delete"]) {
         let deleted = clients.delete_all().await.context("deleting")?;
@@ -278,9 +290,23 @@ async fn pods(
     Ok(PerByte::new(plan, memory, &listed))
 }
 
+/// Applies one custom resource for every five pods, twice.
+async fn apply(server: &mut Server, plan: &Plan, note: &mut impl FnMut(Figure, f64)) -> anyhow::Result<()> {
+    let (clients, count) = (Clients::connect(server, plan.clients).await?, plan.pods / 5);
+    clients.define_databases().await?;
+    server.wait_for(&server.target.clone(), &[work::DATABASES]).await?;
+    // Both servers compile and publish a new schema, which must not count toward the requests.
+    clients.apply(count..count + 1).await?;
+    tokio::time::sleep(SETTLE).await;
+    for figure in [Figure::ApplyCpu, Figure::ReapplyCpu] {
+        note(figure, millis(clients.apply(0..count).await?.server_cpu) * 1e3 / count as f64);
+    }
+    Ok(())
+}
+
 async fn custom_resources(program: &Program, plan: &Plan) -> anyhow::Result<PerByte> {
     let mut server = Server::start(program, plan.pinned).await?;
-    let clients = Clients::connect(&server).await?;
+    let clients = Clients::connect(&server, plan.clients).await?;
     clients.define().await?;
     server.wait_for(&server.target.clone(), &[Kind::Custom.collection()]).await?;
     let (_, memory) = fill(&server, &clients, Kind::Custom, plan).await?;

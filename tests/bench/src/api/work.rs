@@ -32,10 +32,14 @@ const REPLICAS: u64 = 5;
 
 const MAPS: &str = "/api/v1/namespaces/default/configmaps";
 const LEASES: &str = "/apis/coordination.k8s.io/v1/namespaces/default/leases";
+const DEFINITIONS: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
+pub(super) const DATABASES: &str = "/apis/postgresql.cnpg.io/v1/namespaces/default/clusters";
+/// The Cluster CRD of CloudNativePG 1.30.0 (Apache-2.0) without its descriptions. It has a large schema with
+/// defaults and CEL rules.
+const DATABASE_CRD: &str = include_str!("database_crd.json");
 
-/// Number of connections. Each has `STREAMS` requests in flight.
+/// Number of connections, which the clients share.
 const CONNECTIONS: usize = 10;
-const STREAMS: usize = 10;
 /// Number of watches per connection. Stays below kube-apiserver's limit on concurrent HTTP/2 streams.
 const WATCHES_PER_CONNECTION: usize = 50;
 
@@ -58,8 +62,17 @@ impl Kind {
 
 /// The clients of one server.
 pub(super) struct Clients {
+    count: usize,
     pids: Vec<u32>,
     connections: Vec<Connection>,
+}
+
+/// The server CPU time and response size of identical LIST requests.
+pub(super) struct Lists {
+    pub(super) first_ms: f64,
+    /// The mean of the later requests.
+    pub(super) repeated_ms: f64,
+    pub(super) bytes: usize,
 }
 
 fn name(number: u64) -> String {
@@ -78,9 +91,9 @@ fn pod(application: u64) -> Value {
 }
 
 impl Clients {
-    pub(super) async fn connect(server: &Server) -> anyhow::Result<Self> {
+    pub(super) async fn connect(server: &Server, count: usize) -> anyhow::Result<Self> {
         let connections = try_join_all((0..CONNECTIONS).map(|_| Connection::open(&server.target))).await?;
-        Ok(Self { pids: server.pids(), connections })
+        Ok(Self { count, pids: server.pids(), connections })
     }
 
     fn of(&self, client: usize) -> &Connection {
@@ -99,9 +112,7 @@ impl Clients {
             "metadata": {"name": "widgets.bench.example.com"},
             "spec": {"group": "bench.example.com", "scope": "Namespaced", "names": {"plural": "widgets", "kind": "Widget"},
                 "versions": [{"name": "v1", "served": true, "storage": true, "schema": schema}]}});
-        self.send(0, Method::POST, "/apis/apiextensions.k8s.io/v1/customresourcedefinitions", &definition)
-            .await
-            .map(drop)
+        self.send(0, Method::POST, DEFINITIONS, &definition).await.map(drop)
     }
 
     /// Creates one object for each index in `numbers`.
@@ -121,7 +132,7 @@ impl Clients {
                 .await
                 .map(drop)
         };
-        load::run(&self.pids, CONNECTIONS * STREAMS, Until::Count(bodies.len() as u64), create).await
+        load::run(&self.pids, self.count, Until::Count(bodies.len() as u64), create).await
     }
 
     async fn template(&self, kind: Kind, application: u64) -> anyhow::Result<Value> {
@@ -142,15 +153,35 @@ impl Clients {
             r#"{"status":{"conditions":[{"type":"Ready","status":"False","reason":"Starting"}]}}"#;
         let patch = |client: usize, number: u64| async move {
             let path = format!("{}/{}/status", Kind::Pod.collection(), name(number));
-            let request = self.of(client).request(Method::PATCH, &path);
-            let request =
-                request.header(http::header::CONTENT_TYPE, "application/strategic-merge-patch+json");
-            let response = self.of(client).send(request.body(PATCH.into())?).await?;
-            anyhow::ensure!(response.status().is_success(), "{path}: {}", response.status());
-            response.into_body().collect().await?;
-            Ok(())
+            self.patch(client, &path, "application/strategic-merge-patch+json", PATCH.into()).await
         };
-        load::run(&self.pids, CONNECTIONS * STREAMS, Until::Count(pods), patch).await
+        load::run(&self.pids, self.count, Until::Count(pods), patch).await
+    }
+
+    /// Creates the CRD of [`DATABASES`]. Does not wait until it is served.
+    pub(super) async fn define_databases(&self) -> anyhow::Result<()> {
+        self.of(0).json(Method::POST, DEFINITIONS, DATABASE_CRD.into()).await.map(drop)
+    }
+
+    /// Sends a server-side apply of a database for each index in `numbers`.
+    pub(super) async fn apply(&self, numbers: std::ops::Range<u64>) -> anyhow::Result<Load> {
+        let apply = async |client: usize, offset: u64| {
+            let name = name(numbers.start + offset);
+            let database = json!({"apiVersion": "postgresql.cnpg.io/v1", "kind": "Cluster", "metadata": {"name": name},
+                "spec": {"instances": 1, "storage": {"size": "10Gi"}, "bootstrap": {"initdb": {"database": "app"}},
+                    "postgresql": {"parameters": {"max_connections": "200"}}}});
+            let path = format!("{DATABASES}/{name}?fieldManager=bench");
+            self.patch(client, &path, "application/apply-patch+yaml", database.to_string().into()).await
+        };
+        load::run(&self.pids, self.count, Until::Count(numbers.end - numbers.start), apply).await
+    }
+
+    async fn patch(&self, client: usize, path: &str, media: &str, body: Bytes) -> anyhow::Result<()> {
+        let request = self.of(client).request(Method::PATCH, path).header(http::header::CONTENT_TYPE, media);
+        let (head, body) = self.of(client).send(request.body(body.into())?).await?.into_parts();
+        let body = body.collect().await?.to_bytes();
+        anyhow::ensure!(head.status.is_success(), "{path}: {}", String::from_utf8_lossy(&body));
+        Ok(())
     }
 
     /// GETs `pods` pods round-robin, with one client if `alone` and otherwise with all.
@@ -160,19 +191,17 @@ impl Clients {
         let get = |client: usize, number: u64| async move {
             self.of(client).drain(JSON, &paths[(number % pods) as usize]).await.map(drop)
         };
-        load::run(&self.pids, if alone { 1 } else { CONNECTIONS * STREAMS }, Until::Elapsed(limit), get).await
+        load::run(&self.pids, if alone { 1 } else { self.count }, Until::Elapsed(limit), get).await
     }
 
-    /// Sends sequential LIST requests. Also returns the response size in bytes.
-    pub(super) async fn list(
-        &self,
-        kind: Kind,
-        accept: &str,
-        limit: Duration,
-    ) -> anyhow::Result<(Load, usize)> {
+    /// Sends sequential LIST requests.
+    pub(super) async fn list(&self, kind: Kind, accept: &str, limit: Duration) -> anyhow::Result<Lists> {
+        let before = process::cpu_of(&self.pids)?;
         let bytes = self.of(0).drain(accept, kind.collection()).await?;
+        let first_ms = (process::cpu_of(&self.pids)? - before).as_secs_f64() * 1e3;
         let list = |_, _| async move { self.of(0).drain(accept, kind.collection()).await.map(drop) };
-        Ok((load::run(&self.pids, 1, Until::Elapsed(limit), list).await?, bytes))
+        let repeated_ms = load::run(&self.pids, 1, Until::Elapsed(limit), list).await?.server_us() / 1e3;
+        Ok(Lists { first_ms, repeated_ms, bytes })
     }
 
     /// Sends `lists` concurrent LIST requests for all pods.
@@ -243,7 +272,7 @@ impl Clients {
 
     /// Renews one Lease per client, using the resource version that the client last read.
     pub(super) async fn renew(&self, limit: Duration) -> anyhow::Result<Load> {
-        let made = (0..CONNECTIONS * STREAMS).map(|client| async move {
+        let made = (0..self.count).map(|client| async move {
             self.send(client, Method::POST, LEASES, &lease(&name(client as u64))).await.map(RefCell::new)
         });
         let leases = &try_join_all(made).await?;

@@ -6,7 +6,7 @@ use anyhow::{Context, ensure};
 use tokio::{net::UdpSocket, process::Command, time::timeout};
 
 use super::{
-    Row, RunConfig,
+    Figure, Figures, RunConfig,
     node::{Node, Peer, find_peer, until},
     services,
 };
@@ -18,7 +18,7 @@ use crate::{
 const CLIENTS: usize = 16;
 const COREDNS_PORT: u16 = 1053;
 
-pub async fn measure(node: &Node, run_config: RunConfig) -> anyhow::Result<Row> {
+pub async fn measure(node: &Node, run_config: RunConfig, figures: &mut Figures) -> anyhow::Result<()> {
     // The route needs no cleanup, because it is removed together with the cluster's bridge.
     let route = ["route", "replace", &node.dns.to_string(), "via", &node.address.to_string()];
     ensure!(Command::new("ip").args(route).status().await?.success(), "no route to cluster DNS");
@@ -27,7 +27,6 @@ pub async fn measure(node: &Node, run_config: RunConfig) -> anyhow::Result<Row> 
     sides.extend(coredns.as_ref().map(|peer| (peer.pid, SocketAddr::from((node.address, COREDNS_PORT)))));
     let queries: Vec<Vec<u8>> = (0..run_config.services).map(query).collect();
     let (queries, last) = (&queries, queries.last().context("there are no Services")?);
-    let mut row = Row::new("dns", "CPU us per query", "0.25");
     for _ in 0..run_config.rounds {
         for (side, (pid, address)) in sides.iter().enumerate() {
             let answers = async || execute(&connect(*address).await?, last, Duration::from_secs(1)).await;
@@ -36,16 +35,15 @@ pub async fn measure(node: &Node, run_config: RunConfig) -> anyhow::Result<Row> 
             let one = |client: usize, number: u64| {
                 execute(&sockets[client], &queries[number as usize % queries.len()], REQUEST_TIMEOUT)
             };
-            row.sides[side].push(
-                load::run(&[*pid], CLIENTS, Until::Elapsed(run_config.duration), one).await?.server_us(),
-            );
+            let load = load::run(&[*pid], CLIENTS, Until::Elapsed(run_config.duration), one).await?;
+            figures.note(Figure::Query, side, load.server_us());
         }
     }
-    Ok(row)
+    Ok(())
 }
 
 fn coredns(node: &Node) -> anyhow::Result<Option<Peer>> {
-    let Some(program) = find_peer("coredns", "-version") else { return Ok(None) };
+    let Some(program) = find_peer("coredns") else { return Ok(None) };
     let (kubeconfig, context) = node.kubeconfig()?;
     let config = format!(
         ".:{COREDNS_PORT} {{\nkubernetes cluster.local {{\nkubeconfig {kubeconfig} {context}\nttl 30\n}}\ncache 30\n}}\n"

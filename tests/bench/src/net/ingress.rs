@@ -15,7 +15,7 @@ use tokio::{
 use tokio_rustls::TlsConnector;
 
 use super::{
-    Row, RunConfig,
+    Figure, Figures, RunConfig,
     node::{Node, Peer, find_peer, until},
 };
 use crate::load::{self, Until};
@@ -30,7 +30,7 @@ trait Stream: AsyncRead + AsyncWrite + Unpin {}
 
 impl<S: AsyncRead + AsyncWrite + Unpin> Stream for S {}
 
-pub async fn measure(node: &Node, run_config: RunConfig) -> anyhow::Result<[Row; 2]> {
+pub async fn measure(node: &Node, run_config: RunConfig, figures: &mut Figures) -> anyhow::Result<()> {
     let origin = origin(node.outside).await?;
     let generated = key_pair::self_signed(HOST)?;
     let (certificate, key) = (generated.cert.pem(), generated.signing_key.serialize_pem());
@@ -53,25 +53,26 @@ pub async fn measure(node: &Node, run_config: RunConfig) -> anyhow::Result<[Row;
     let config = ClientConfig::builder_with_provider(Arc::new(default_provider()))
         .with_protocol_versions(&[&rustls::version::TLS13])?;
     let tls = TlsConnector::from(Arc::new(config.with_root_certificates(roots).with_no_client_auth()));
-    let mut rows = [
-        Row::new("ingress", "CPU us per request, plain", "1.0"),
-        Row::new("ingress", "CPU us per request, TLS", "1.0"),
-    ];
     for _ in 0..run_config.rounds {
-        for (kind, tls) in [None, Some(&tls)].into_iter().enumerate() {
+        for (kind, (figure, tls)) in
+            [(Figure::Plain, None), (Figure::Tls, Some(&tls))].into_iter().enumerate()
+        {
             for (side, pid) in pids.iter().enumerate() {
-                rows[kind].sides[side]
-                    .push(turn(*pid, (node.address, PORTS[side][kind]), tls, run_config).await?);
+                figures.note(
+                    figure,
+                    side,
+                    turn(*pid, (node.address, PORTS[side][kind]), tls, run_config).await?,
+                );
             }
         }
     }
-    Ok(rows)
+    Ok(())
 }
 
 /// Starts nginx with one worker. It sets the same headers as Kontiki and ingress-nginx, and writes no access
 /// log. Unlike Kontiki, it keeps no metrics and no per-client memory accounts.
 fn nginx(node: &Node, origin: u16, certificate: &str, key: &str) -> anyhow::Result<Option<Peer>> {
-    let Some(program) = find_peer("nginx", "-v") else { return Ok(None) };
+    let Some(program) = find_peer("nginx") else { return Ok(None) };
     let (certificate, key, [plain, secure]) =
         (node.file("tls.crt", certificate)?, node.file("tls.key", key)?, PORTS[1]);
     let directories = ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"]

@@ -15,12 +15,12 @@ use std::time::Duration;
 use anyhow::Context;
 use clap::Args;
 
-use self::node::Node;
+use self::node::{Node, find_peer};
 use crate::{
+    figures::{Goal, Row},
     limits::NET_STEP_MAX,
     machine, process,
-    samples::{median, number},
-    table::Table,
+    results::Results,
 };
 
 /// Measure ingress and DNS CPU per request, and how fast Service updates reach the kernel
@@ -29,9 +29,18 @@ use crate::{
 /// variables.
 #[derive(Args)]
 pub struct Options {
-    /// Services in the cluster [default: 10000; 200 with --quick]
-    #[arg(long)]
-    services: Option<u16>,
+    /// Number of Services in the cluster
+    #[arg(long, default_value = "10000", default_value_if("quick", "true", "200"))]
+    services: u16,
+    /// Number of rounds, alternating between Kontiki and the peers
+    #[arg(long, default_value = "3", default_value_if("quick", "true", "1"))]
+    rounds: u16,
+    /// Duration of each ingress and DNS measurement, in seconds
+    #[arg(long, default_value = "3", default_value_if("quick", "true", "1"))]
+    seconds: f64,
+    /// Number of Service updates in each round
+    #[arg(long, default_value = "100", default_value_if("quick", "true", "5"))]
+    changes: usize,
     /// Targets to measure, such as ingress,dns
     #[arg(long, value_delimiter = ',', default_value = "ingress,dns,services,readiness", value_parser = ["ingress", "dns", "services", "readiness"])]
     only: Vec<String>,
@@ -45,78 +54,78 @@ pub struct Options {
 struct RunConfig {
     services: u16,
     /// Number of rounds per implementation.
-    rounds: usize,
+    rounds: u16,
     /// Duration of one round.
     duration: Duration,
     /// Number of Service updates whose latency is measured.
     changes: usize,
 }
 
-/// A table row with one value per round, for Kontiki and for the reference implementation if it ran.
-struct Row {
-    id: &'static str,
-    what: &'static str,
-    goal: &'static str,
-    sides: [Vec<f64>; 2],
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Figure {
+    Plain,
+    Tls,
+    Query,
+    Start,
+    Change,
+    Readiness,
 }
 
-impl Row {
-    fn new(id: &'static str, what: &'static str, goal: &'static str) -> Self {
-        Self { id, what, goal, sides: Default::default() }
-    }
+type Figures = crate::figures::Figures<Figure>;
 
-    fn cells(&self) -> [String; 5] {
-        let [ours, theirs] = &self.sides;
-        let ratios: Vec<f64> = ours.iter().zip(theirs).map(|(ours, theirs)| ours / theirs).collect();
-        let render = |values: &[f64]| if values.is_empty() { "-".into() } else { number(median(values)) };
-        [
-            format!("{}: {}", self.id, self.what),
-            render(ours),
-            render(theirs),
-            render(&ratios),
-            self.goal.into(),
-        ]
-    }
-}
+const ROWS: [Row<Figure>; 6] = [
+    Row::new(Figure::Plain, "ingress", "CPU per ingress request, HTTP", "us", Goal::AtMost(1.0)),
+    Row::new(Figure::Tls, "ingress", "CPU per ingress request, HTTPS", "us", Goal::AtMost(1.0)),
+    Row::new(Figure::Query, "dns", "CPU per DNS query", "us", Goal::AtMost(0.25)),
+    Row::new(Figure::Start, "services", "start until all Services work", "ms", Goal::AtMost(0.05)),
+    Row::new(Figure::Change, "services", "p99 from an endpoint change to traffic", "ms", Goal::AtMost(0.15)),
+    Row::new(Figure::Readiness, "readiness", "p99 from Pod Ready to traffic", "ms", Goal::OwnAtMost(100.0)),
+];
+
+/// The peers, and the flags that print their versions.
+const PEERS: [(&str, &str); 3] = [("nginx", "-v"), ("CoreDNS", "-version"), ("kube-proxy", "--version")];
 
 /// Runs the benchmark.
-pub async fn run(options: Options) -> anyhow::Result<()> {
+pub async fn run(options: Options) -> anyhow::Result<Results> {
     let kontiki = harness::kontiki()?;
     let pinned = process::can_pin();
     machine::print_environment("net", &kontiki, pinned)?;
     if !harness::is_root() {
         println!("not root: cannot create a network namespace, so nothing is measured");
-        return Ok(());
+        return Ok(Results::default());
     }
-    let run_config = match options.quick {
-        true => RunConfig { services: 200, rounds: 2, duration: Duration::from_secs(1), changes: 5 },
-        false => RunConfig { services: 10_000, rounds: 7, duration: Duration::from_secs(3), changes: 100 },
-    };
-    let run_config =
-        RunConfig { services: options.services.unwrap_or(run_config.services).max(1), ..run_config };
+    let Options { services, rounds, seconds, changes, .. } = options;
+    let run_config = RunConfig { services, rounds, duration: Duration::from_secs_f64(seconds), changes };
+    let mut peers = Vec::new();
+    for (name, flag) in PEERS {
+        match find_peer(&name.to_lowercase()) {
+            Some(program) => peers.push(format!("{name} {}", machine::version(&program, flag)?)),
+            None => println!("  peer      {name} is missing; see --help"),
+        }
+    }
     let wants = |id: &str| options.only.iter().any(|wanted| wanted == id);
     let node = Node::start(&kontiki, pinned).await?;
     if pinned {
         process::pin_generator()?;
     }
-    let mut rows = Vec::new();
+    let mut figures = Figures::default();
     if wants("ingress") {
-        rows.extend(step("ingress", ingress::measure(&node, run_config)).await?);
+        step("ingress", ingress::measure(&node, run_config, &mut figures)).await?;
     }
     if wants("dns") || wants("services") || wants("readiness") {
         step("creating Services", services::fill(&node, run_config.services)).await?;
     }
     if wants("dns") {
-        rows.push(step("dns", dns::measure(&node, run_config)).await?);
+        step("dns", dns::measure(&node, run_config, &mut figures)).await?;
     }
     if wants("services") || wants("readiness") {
-        rows.extend(step("services and readiness", services::measure(&node, run_config)).await?);
+        let origin = services::prepare(&node).await?;
+        for round in 0..rounds {
+            step("services and readiness", services::measure(&node, origin, round, run_config, &mut figures))
+                .await?;
+        }
     }
-    let mut table =
-        Table::new([&format!("with {} Services", run_config.services), "ours", "peer", "ratio", "goal"]);
-    rows.iter().filter(|row| wants(row.id)).for_each(|row| table.row(row.cells()));
-    println!("\n{table}");
-    Ok(())
+    Ok(figures.publish((!peers.is_empty()).then(|| peers.join(", ")), &ROWS))
 }
 
 /// Prints a benchmark step's name and runs the step with a timeout, because its individual requests have no

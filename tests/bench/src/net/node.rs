@@ -41,7 +41,7 @@ pub struct Node {
 /// A running reference implementation, such as nginx. The process is killed on drop.
 pub struct Peer {
     pub pid: u32,
-    _child: Child,
+    pub child: Child,
 }
 
 impl Node {
@@ -95,6 +95,11 @@ impl Node {
     pub async fn reset(&self) -> anyhow::Result<()> {
         signal(self.agent().await?, Signal::KILL)?;
         until("the agent to exit", async || self.agent().await.is_err()).await?;
+        self.flush().await
+    }
+
+    /// Removes all nftables rules of the node.
+    pub async fn flush(&self) -> anyhow::Result<()> {
         let flushed = Command::new("ip")
             .args(["netns", "exec", &self.namespace, "nft", "flush", "ruleset"])
             .status()
@@ -174,7 +179,7 @@ impl Node {
         // nginx would interpret this variable as a list of inherited sockets.
         command.env_remove("NGINX");
         let child = command.stdin(Stdio::null()).stdout(Stdio::null()).kill_on_drop(true).spawn()?;
-        Ok(Peer { pid: child.id().context("the peer has exited")?, _child: child })
+        Ok(Peer { pid: child.id().context("the peer has exited")?, child })
     }
 }
 
@@ -185,21 +190,10 @@ fn collection(version: &str, kind: &str) -> String {
     format!("/{root}/{version}{scope}/{}{plural}", kind.to_lowercase())
 }
 
-/// Locates a reference implementation's binary and prints its version, or a notice that it is missing.
-pub fn find_peer(name: &str, version_flag: &str) -> Option<PathBuf> {
+/// Locates a reference implementation's binary, through a variable such as `KUBE_PROXY` or on `PATH`.
+pub fn find_peer(name: &str) -> Option<PathBuf> {
     let variable = name.to_uppercase().replace('-', "_");
-    let Some(program) = std::env::var_os(&variable).map(PathBuf::from).or_else(|| harness::program(name))
-    else {
-        println!("  peer      skipped: {name} is not on PATH, and {variable} is not set");
-        return None;
-    };
-    let printed = std::process::Command::new(&program)
-        .arg(version_flag)
-        .output()
-        .map(|printed| [printed.stdout, printed.stderr].concat());
-    let printed = String::from_utf8_lossy(&printed.unwrap_or_default()).into_owned();
-    println!("  peer      {} ({})", printed.lines().next().unwrap_or(name), program.display());
-    Some(program)
+    std::env::var_os(variable).map(PathBuf::from).or_else(|| harness::program(name))
 }
 
 /// Polls until the condition holds, and returns the elapsed time.

@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use tokio::{net::TcpStream, time::timeout};
 
 use super::{
-    Row, RunConfig,
+    Figure, Figures, RunConfig,
     ingress::origin,
     node::{NAME, Node, find_peer, until},
 };
@@ -44,8 +44,8 @@ pub async fn fill(node: &Node, count: u16) -> anyhow::Result<()> {
     load::run(&[], 16, Until::Count(count.into()), create).await.map(drop)
 }
 
-/// Measures Kontiki, then kube-proxy. Leaves the agent stopped.
-pub async fn measure(node: &Node, run_config: RunConfig) -> anyhow::Result<[Row; 3]> {
+/// Creates the probed Service, stops the agent, and returns the port of the Service's backend.
+pub async fn prepare(node: &Node) -> anyhow::Result<u16> {
     let origin = origin(node.outside).await?;
     node.service(
         "changed",
@@ -54,21 +54,28 @@ pub async fn measure(node: &Node, run_config: RunConfig) -> anyhow::Result<[Row;
         origin,
     )
     .await?;
-    let mut rows = [
-        Row::new("services", "ms from the start until all is programmed", "0.05"),
-        Row::new("services", "ms for a change of one endpoint, p99", "0.15"),
-        Row::new("readiness", "ms from Pod Ready to traffic, p99", "100 ms"),
-    ];
-    let mut note = |side: usize, figures: [Duration; 3]| {
-        rows.iter_mut()
-            .zip(figures)
-            .for_each(|(row, figure)| row.sides[side].push(figure.as_secs_f64() * 1e3));
+    node.reset().await?;
+    Ok(origin)
+}
+
+/// Measures Kontiki, then kube-proxy. Leaves both stopped, and the node without rules.
+pub async fn measure(
+    node: &Node,
+    origin: u16,
+    round: u16,
+    run_config: RunConfig,
+    figures: &mut Figures,
+) -> anyhow::Result<()> {
+    let mut note = |side: usize, times: [Duration; 3]| {
+        for (figure, time) in [Figure::Start, Figure::Change, Figure::Readiness].into_iter().zip(times) {
+            figures.note(figure, side, time.as_secs_f64() * 1e3);
+        }
     };
-    node.reset().await?;
+    let pod_port = OF_POD + 2 * round;
     let _agent = node.restart()?;
-    note(0, turn(node, OF_POD, origin, run_config).await?);
+    note(0, turn(node, pod_port, origin, run_config).await?);
     node.reset().await?;
-    if let Some(program) = find_peer("kube-proxy", "--version") {
+    if let Some(program) = find_peer("kube-proxy") {
         // Configure kube-proxy to sync without delay and to leave the machine's settings unchanged.
         let config = json!({
             "apiVersion": "kubeproxy.config.k8s.io/v1alpha1", "kind": "KubeProxyConfiguration",
@@ -76,15 +83,17 @@ pub async fn measure(node: &Node, run_config: RunConfig) -> anyhow::Result<[Row;
             "hostnameOverride": NAME, "clientConnection": {"kubeconfig": node.kubeconfig()?.0}, "oomScoreAdj": 0,
             "conntrack": {"maxPerCore": 0, "tcpEstablishedTimeout": "0s", "tcpCloseWaitTimeout": "0s"},
         });
-        let _peer =
+        let mut peer =
             node.spawn(&program, &["--config", &node.file("kube-proxy.json", &config.to_string())?])?;
         // kube-proxy's initial sync can take minutes. If it times out, keep the other results.
-        match turn(node, OF_POD + 1, origin, run_config).await {
+        match turn(node, pod_port + 1, origin, run_config).await {
             Ok(figures) => note(1, figures),
             Err(error) => println!("  peer      no results for kube-proxy: {error:#}"),
         }
+        peer.child.kill().await?;
+        node.flush().await?;
     }
-    Ok(rows)
+    Ok(())
 }
 
 /// Measures a freshly started proxy: initial sync, endpoint update and pod readiness latency.

@@ -22,10 +22,9 @@ use super::{
     workloads::{Kind, Workload},
 };
 use crate::{
-    limits::{CONVERGE_MAX, CONVERGE_POLL},
+    limits::{CLUSTER_MAX, CONVERGE_MAX, CONVERGE_POLL},
     process,
     servers::{Program, Server},
-    wire::Connection,
 };
 
 /// The cluster's processes, which are killed on drop.
@@ -48,7 +47,7 @@ impl Cluster {
         watchers: usize,
     ) -> anyhow::Result<Self> {
         let server = Server::start_replicated(program, servers, false).await?;
-        let rest = matches!(program, Program::Upstream { .. });
+        let rest = !matches!(program, Program::Kontiki { .. });
         let fleet = |first, count| {
             nodes::Options {
                 servers: server.addresses.clone(),
@@ -62,7 +61,7 @@ impl Cluster {
         };
         let most = nodes - nodes / 10;
         let fleets = [fleet(0, most)?, fleet(most, nodes - most)?];
-        let api = Rest(Connection::open(&server.target).await?);
+        let api = Rest::new(&server.addresses, server.target.tls.as_ref());
         let cluster = Self { nodes, fleets, server, api, serial: Cell::new(0) };
         cluster.all_nodes_ready().await?;
         Ok(cluster)
@@ -76,12 +75,11 @@ impl Cluster {
         Ok(())
     }
 
-    /// Kills the server, starts it again and connects.
+    /// Kills the server, starts it again and waits until it is ready.
     pub(super) async fn restart(&mut self) -> anyhow::Result<()> {
         self.server.restart()?;
         let target = self.server.target.clone();
-        self.api = Rest(self.server.wait_for(&target, &["/readyz"]).await?);
-        Ok(())
+        self.server.wait_for(&target, &["/readyz"]).await.map(drop)
     }
 
     /// CPU time of the control plane so far.
@@ -94,6 +92,19 @@ impl Cluster {
         let (before, begin) = (self.cpu()?, Instant::now());
         sleep(period).await;
         Ok((self.cpu()? - before).div_duration_f64(begin.elapsed()))
+    }
+
+    /// Waits until the CPU usage stops falling from one `period` to the next.
+    pub(super) async fn settle(&self, period: Duration) -> anyhow::Result<()> {
+        let (mut before, begin) = (f64::INFINITY, Instant::now());
+        while begin.elapsed() < CLUSTER_MAX {
+            let now = self.cores(period).await?;
+            if now > before * 0.8 {
+                break;
+            }
+            before = now;
+        }
+        Ok(())
     }
 
     /// Counts the nodes that are ready and untainted.

@@ -12,6 +12,7 @@ pub mod nodes;
 mod report;
 mod rest;
 mod steps;
+pub mod three_servers;
 mod workloads;
 
 use std::{
@@ -29,8 +30,7 @@ use self::{
 };
 use crate::{
     machine,
-    servers::{Program, UPSTREAM_PLUGINS},
-    store::members,
+    servers::{PeerOptions, Program},
 };
 
 /// Compare control plane CPU, memory and latency with upstream, at up to 5,000 nodes and 150,000 pods
@@ -39,7 +39,7 @@ pub struct Options {
     /// Cluster sizes in nodes, with 30 pods per node [default: 100,500,1000,5000; 10 with --quick]
     #[arg(long, value_delimiter = ',', value_parser = clap::value_parser!(u16).range(10..=8000))]
     nodes: Vec<u16>,
-    /// Number of servers. With more than one, results are summed, faults hit the first, and no peer runs
+    /// Number of servers. With more than one, results are summed, and faults hit the first
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u8).range(1..=7))]
     servers: u8,
     /// Maximum cluster size for the peer
@@ -58,16 +58,8 @@ pub struct Options {
     /// Write an SVG chart of cost by cluster size to this file
     #[arg(long)]
     picture: Option<PathBuf>,
-    /// The peer's API server, with kube-controller-manager and kube-scheduler in the same directory [default:
-    /// kube-apiserver on PATH]
-    #[arg(long, env = "KUBE_APISERVER")]
-    peer: Option<PathBuf>,
-    /// Path of the peer's etcd binary [default: etcd on PATH]
-    #[arg(long, env = "ETCD")]
-    peer_store: Option<PathBuf>,
-    /// Measure only Kontiki
-    #[arg(long)]
-    no_peer: bool,
+    #[command(flatten)]
+    peer: PeerOptions,
     /// Shorten every wait and pause; the results are not meaningful
     #[arg(long)]
     quick: bool,
@@ -81,7 +73,7 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
     // Each node needs a connection. Child processes inherit the raised file descriptor limit.
     host::program::raise_file_limit();
     let mut programs = vec![(Program::Kontiki { path: kontiki, with_plugins: true }, u16::MAX)];
-    programs.extend(options.peer()?.map(|peer| (peer, options.peer_nodes_max)));
+    programs.extend(options.peer.locate(true)?.map(|peer| (peer, options.peer_nodes_max)));
     let (mut clusters, mut failure) = (options.earlier_results()?, Ok(()));
     for size in options.sizes() {
         for (program, _) in programs.iter().filter(|(_, largest)| size <= *largest) {
@@ -137,25 +129,5 @@ impl Options {
         let [idle, latency, loss, churn, short, long] = seconds.map(Duration::from_secs);
         let churn = self.churn.map_or(churn, Duration::from_secs);
         RunConfig { idle, latency, loss, churn, repeats, pauses: [short, long] }
-    }
-
-    /// Locates the upstream components and prints their version.
-    fn peer(&self) -> anyhow::Result<Option<Program>> {
-        if self.servers > 1 {
-            println!("  servers   {}; CPU and memory are their sum\n", self.servers);
-            return Ok(None);
-        }
-        let has_plugins =
-            |path: &PathBuf| UPSTREAM_PLUGINS.iter().all(|name| path.with_file_name(name).is_file());
-        let apiserver = self.peer.clone().or_else(|| harness::program("kube-apiserver")).filter(has_plugins);
-        let etcd = self.peer_store.clone().or_else(|| harness::program("etcd"));
-        let Some((path, etcd)) = apiserver.zip(etcd).filter(|_| !self.no_peer) else {
-            println!(
-                "  peer      none: requires kube-apiserver, kube-controller-manager, kube-scheduler and etcd on PATH\n"
-            );
-            return Ok(None);
-        };
-        println!("  peer      {}, without limits on its requests", machine::first_line(&path, "--version")?);
-        Ok(Some(Program::Upstream { path, etcd: members::Program::etcd(etcd)?, with_plugins: true }))
     }
 }

@@ -25,7 +25,7 @@ use tokio::{process::Child, task::JoinSet};
 use tokio_util::sync::CancellationToken;
 
 use super::rest::Rest;
-use crate::wire::{Connection, Target, Tls};
+use crate::wire::Tls;
 
 /// Interval between node starts.
 const START_EVERY: Duration = Duration::from_millis(4);
@@ -69,17 +69,17 @@ impl Options {
         command.stdin(Stdio::null()).kill_on_drop(true).spawn().context("starting simulated nodes")
     }
 
-    async fn connect(&self, pki: &Pki, node: &str, number: usize) -> anyhow::Result<Arc<dyn Objects>> {
+    fn connect(&self, pki: &Pki, node: &str, number: usize) -> anyhow::Result<Arc<dyn Objects>> {
         let issued = pki.client(&format!("system:node:{node}"), &["system:nodes"])?;
         let tls = ClientTls::new(pki.ca().into(), issued.certificate.into(), issued.key.into());
-        if !self.rest {
-            // Spreads the nodes over the servers.
-            let mut urls: Vec<_> = self.servers.iter().map(|server| format!("https://{server}")).collect();
-            urls.rotate_left(number % self.servers.len());
-            return Ok(Arc::new(Remote::connect(&urls, &tls)?));
+        // Spread the nodes over the servers.
+        let mut servers = self.servers.clone();
+        servers.rotate_left(number % self.servers.len());
+        if self.rest {
+            return Ok(Arc::new(Rest::new(&servers, Some(&Tls::new(&tls.ca, &tls.cert, &tls.key)?))));
         }
-        let target = Target { address: self.servers[0], tls: Some(Tls::new(&tls.ca, &tls.cert, &tls.key)?) };
-        Ok(Arc::new(Rest(Connection::open(&target).await?)))
+        let urls: Vec<_> = servers.iter().map(|server| format!("https://{server}")).collect();
+        Ok(Arc::new(Remote::connect(&urls, &tls)?))
     }
 }
 
@@ -89,7 +89,7 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
     let (mut agents, mut shared) = (JoinSet::new(), None);
     for number in options.first..options.first + options.count {
         let name = format!("node-{number:04}");
-        let objects = options.connect(&pki, &name, number).await?;
+        let objects = options.connect(&pki, &name, number)?;
         let watches = match number < options.watchers {
             true => Watches::Own,
             false => {

@@ -1,6 +1,6 @@
 //! A JSON REST client, so that the same simulated nodes and load can run against kube-apiserver.
 
-use std::{fmt::Write as _, sync::Arc};
+use std::{fmt::Write as _, net::SocketAddr, sync::Arc};
 
 use api::{
     Reason, Status,
@@ -18,23 +18,52 @@ use http_body_util::{BodyExt as _, Full};
 use hyper::body::Incoming;
 use serde::Deserialize;
 use serde_json::{Value, value::RawValue};
+use tokio::sync::Mutex;
 use tokio_util::{
     codec::{FramedRead, LinesCodec},
     io::StreamReader,
 };
 
-use crate::{limits::CHANGE_BYTES_MAX, wire::Connection};
+use crate::{
+    limits::CHANGE_BYTES_MAX,
+    wire::{self, Connection, Tls},
+};
 
 const JSON: &str = "application/json";
 
-/// An API client on a single connection. It does not reconnect.
-pub(super) struct Rest(pub(super) Connection);
+/// An API client on a single connection, to the first of its servers that is reachable.
+pub(super) struct Rest {
+    servers: Vec<wire::Target>,
+    connection: Mutex<Option<Connection>>,
+}
 
 impl Rest {
+    pub(super) fn new(servers: &[SocketAddr], tls: Option<&Tls>) -> Self {
+        let servers = servers.iter().map(|&address| wire::Target { address, tls: tls.cloned() }).collect();
+        Self { servers, connection: Mutex::default() }
+    }
+
+    /// Returns the current connection, or replaces it if it is closed.
+    pub(super) async fn connection(&self) -> Result<Connection, Status> {
+        let mut current = self.connection.lock().await;
+        if let Some(connection) = current.as_ref().filter(|connection| !connection.is_closed()) {
+            return Ok(connection.clone());
+        }
+        let mut errors = Vec::new();
+        for server in &self.servers {
+            match Connection::open(server).await {
+                Ok(connection) => return Ok(current.insert(connection).clone()),
+                Err(error) => errors.push(format!("{error:#}")),
+            }
+        }
+        Err(Status::unavailable(errors.join("; ")))
+    }
+
     async fn open(&self, method: Method, path: &str, media: &str, body: Bytes) -> Result<Incoming, Status> {
-        let request = self.0.request(method, path).header(header::ACCEPT, JSON);
+        let connection = self.connection().await?;
+        let request = connection.request(method, path).header(header::ACCEPT, JSON);
         let request = request.header(header::CONTENT_TYPE, media).body(Full::new(body));
-        let response = self.0.send(request.map_err(Status::internal)?).await;
+        let response = connection.send(request.map_err(Status::internal)?).await;
         let response = response.map_err(|error| Status::unavailable(format!("{path}: {error}")))?;
         let code = response.status();
         if code.is_success() {

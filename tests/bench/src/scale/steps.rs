@@ -283,8 +283,8 @@ impl<'a> Steps<'a> {
         let marked =
             before.iter().filter(|&(node, since)| after.get(node) != Some(since) || is_silent(node)).count();
         self.measured.note(Figure::MarkedInRestart, marked as f64);
-        let metrics =
-            self.cluster.api.0.accepting("text/plain", Method::GET, "/metrics", Bytes::new()).await?;
+        let connection = self.cluster.api.connection().await?;
+        let metrics = connection.accepting("text/plain", Method::GET, "/metrics", Bytes::new()).await?;
         let metrics = String::from_utf8_lossy(&metrics);
         self.measured.note(Figure::RefusedInRestart, requests(&metrics, &[r#"code="429""#]));
         self.measured
@@ -335,14 +335,7 @@ impl<'a> Steps<'a> {
 
     /// Waits until CPU usage stops falling, then records it as the idle level.
     async fn measure_idle(&mut self) -> anyhow::Result<()> {
-        let (mut before, period) = (f64::INFINITY, self.run_config.idle / 4);
-        for _ in 0..CALM.1 {
-            let now = self.cluster.cores(period).await?;
-            if now > before * 0.8 {
-                break;
-            }
-            before = now;
-        }
+        self.cluster.settle(self.run_config.idle / 4).await?;
         self.idle = self.cluster.cores(self.run_config.idle).await?;
         Ok(())
     }
@@ -396,7 +389,7 @@ async fn latencies(cluster: &Cluster, period: Duration, usable: usize) -> anyhow
         cluster.create(Kind::Pod.object(&namespace, &name, pod)).await?;
         writes.borrow_mut().push(begin.elapsed());
         let path = format!("/api/v1/namespaces/{namespace}/pods?fieldSelector=metadata.name%3D{name}");
-        let mut watch = Watch::open(&cluster.api.0, &path).await?;
+        let mut watch = Watch::open(&cluster.api.connection().await?, &path).await?;
         watch
             .find(|change| (change.object["status"]["containerStatuses"][0]["ready"] == true).then_some(()))
             .await?;

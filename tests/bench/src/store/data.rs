@@ -45,14 +45,18 @@ pub async fn measure(program: &Program, at: usize, plan: &Plan, figures: &mut Fi
     figures.note(Figure::FirstRead, at, cluster.first_read.as_secs_f64() * 1e3);
     tokio::time::sleep(SETTLE).await;
     let pid = cluster.pids()[0];
-    figures.note(Figure::IdleMemory, at, process::memory(pid)?.resident as f64 / MB);
+    let memory = process::memory(pid)?;
+    figures.note(Figure::IdleAnonymous, at, memory.anonymous as f64 / MB);
+    figures.note(Figure::IdleFile, at, memory.file as f64 / MB);
 
     let whole = |number: u64| Bytes::copy_from_slice(&number.to_be_bytes());
     let until = Until::Count(plan.keys);
     work::fill(&cluster.targets, &[pid], CLIENTS, until, VALUE_BYTES, whole).await.context("loading")?;
     compact(&cluster.targets[0]).await?;
     tokio::time::sleep(SETTLE).await;
-    figures.note(Figure::DataMemory, at, process::memory(pid)?.resident as f64 / MB);
+    let memory = process::memory(pid)?;
+    figures.note(Figure::DataAnonymous, at, memory.anonymous as f64 / MB);
+    figures.note(Figure::DataFile, at, memory.file as f64 / MB);
 
     let grown = range_everything(&cluster.targets[0], pid).await.context("reading everything")?;
     figures.note(Figure::RangeMemory, at, grown as f64 / MB);

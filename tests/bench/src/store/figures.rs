@@ -1,9 +1,6 @@
 //! The metrics of the store benchmark, with their goals and floors (hardware and gRPC baselines).
 
-use crate::{
-    figures::{Goal, Row},
-    table::Table,
-};
+use crate::figures::{Goal, Row};
 
 /// A metric in the store benchmark's result table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -36,10 +33,14 @@ pub enum Figure {
     WatchDelay,
     /// Bytes per watcher.
     WatcherBytes,
-    /// Memory usage with the data set loaded.
-    DataMemory,
-    /// Memory of a freshly started member.
-    IdleMemory,
+    /// Anonymous memory with the data set loaded.
+    DataAnonymous,
+    /// File-backed memory with the data set loaded.
+    DataFile,
+    /// Anonymous memory of a freshly started member.
+    IdleAnonymous,
+    /// File-backed memory of a freshly started member.
+    IdleFile,
     /// Time from startup to the first successful read.
     FirstRead,
     /// Time from kill -9 to the first successful read, with a data set.
@@ -80,7 +81,7 @@ pub struct Floors {
 }
 
 /// Returns the table rows in order: metric, target ID, description, unit, goal and floor.
-fn rows(floors: Floors) -> [Row<Figure>; 27] {
+pub fn rows(floors: Floors) -> [Row<Figure>; 29] {
     use Goal::{AtLeast, AtMost, OwnAtLeast, OwnAtMost};
     let Floors { call_us, read_us, keep_alive_us, event_us, alone_ms } = floors;
     [
@@ -92,16 +93,18 @@ fn rows(floors: Floors) -> [Row<Figure>; 27] {
         (Figure::Durability, "syncs", "puts on disk / puts in memory", "", OwnAtLeast(0.8), None),
         (Figure::LinearizableCpu, "reads", "CPU per linearizable read", "us", AtMost(0.6), Some(read_us)),
         (Figure::SerializableCpu, "reads", "CPU per serializable read", "us", AtMost(0.6), Some(read_us)),
-        (Figure::ReadParity, "reads", "linearizable / serializable", "", OwnAtLeast(0.85), None),
+        (Figure::ReadParity, "read-parity", "linearizable / serializable", "", OwnAtLeast(0.85), None),
         (Figure::TxnCpu, "txn", "CPU per Kubernetes-shaped txn", "us", AtMost(0.4), Some(call_us)),
-        (Figure::InProcessTxnCpu, "txn", "CPU per in-process txn", "us", AtMost(0.15), None),
+        (Figure::InProcessTxnCpu, "in-process", "CPU per in-process txn", "us", AtMost(0.15), None),
         (Figure::WatchCpu, "events", "CPU per delivered event", "us", AtMost(0.3), Some(event_us)),
         (Figure::WatchDelay, "events", "p99 from put to delivery", "ms", AtMost(0.5), None),
         (Figure::WatcherBytes, "watchers", "memory per watcher", "B", AtMost(0.25), None),
-        (Figure::DataMemory, "data-memory", "memory with the data set", "MB", AtMost(0.6), None),
-        (Figure::IdleMemory, "startup", "memory when idle", "MB", AtMost(0.5), None),
+        (Figure::DataAnonymous, "data-memory", "anonymous memory with data", "MB", AtMost(0.6), None),
+        (Figure::DataFile, "data-memory", "file-backed memory with data", "MB", AtMost(0.6), None),
+        (Figure::IdleAnonymous, "startup", "anonymous memory when empty", "MB", AtMost(1.0), None),
+        (Figure::IdleFile, "startup", "file-backed memory when empty", "MB", AtMost(1.0), None),
         (Figure::FirstRead, "startup", "start to first read", "ms", AtMost(0.1), None),
-        (Figure::Restart, "startup", "kill -9 to first read, data set", "ms", AtMost(0.3), None),
+        (Figure::Restart, "startup", "kill -9 to first read, with data", "ms", AtMost(0.3), None),
         (Figure::KeepAliveCpu, "leases", "CPU per keep-alive", "us", AtMost(0.4), Some(keep_alive_us)),
         (Figure::Expiry, "leases", "put p99 while leases expire/before", "", OwnAtMost(2.0), None),
         (Figure::LargeData, "large-data", "put p99 large/small data set", "", OwnAtMost(1.5), None),
@@ -109,7 +112,7 @@ fn rows(floors: Floors) -> [Row<Figure>; 27] {
         (Figure::WriteAmplification, "amplification", "bytes written per user byte", "", AtMost(0.6), None),
         (Figure::RangeMemory, "full-range", "memory for a full range read", "MB", AtMost(0.1), None),
         (Figure::ThreePutRate, "replication", "puts on 3 members", "/s", AtLeast(2.0), None),
-        (Figure::ThreePutCpu, "replication", "CPU per put, sum of 3", "us", AtMost(0.45), Some(call_us)),
+        (Figure::ThreePutCpu, "replication", "CPU per put, 3 members", "us", AtMost(0.45), Some(call_us)),
         (Figure::Overload, "overload", "puts, 16000 / 1000 clients", "", OwnAtLeast(0.8), None),
     ]
     .map(|(figure, target, what, unit, goal, floor)| Row { figure, target, what, unit, goal, floor })
@@ -117,13 +120,6 @@ fn rows(floors: Floors) -> [Row<Figure>; 27] {
 
 /// The results of the store benchmark.
 pub type Figures = crate::figures::Figures<Figure>;
-
-impl Figures {
-    /// Builds the result table, including etcd's results if `peer` is set.
-    pub fn table(&self, peer: Option<&str>, floors: Floors) -> Table {
-        self.table_of(peer, &rows(floors))
-    }
-}
 
 #[cfg(test)]
 mod tests {
@@ -139,7 +135,7 @@ mod tests {
             figures.note(Figure::PutCpu, 0, ours);
             figures.note(Figure::PutCpu, 1, theirs);
         }
-        let text = figures.table(Some("etcd"), FLOORS).to_string();
+        let text = figures.table_of(Some("etcd"), &rows(FLOORS)).to_string();
         let row = text.lines().nth(1).unwrap();
         for part in ["put-cpu", "30.0 us", "100 us", "3.00", "0.40 (0.30-0.50)", "<= 0.45", "yes"] {
             assert!(row.contains(part), "no {part:?} in {row}");
@@ -151,7 +147,7 @@ mod tests {
         let mut figures = Figures::default();
         figures.note(Figure::PutCpu, 0, 20.0);
         figures.note(Figure::Syncs, 0, 21.0);
-        let text = figures.table(None, FLOORS).to_string();
+        let text = figures.table_of(None, &rows(FLOORS)).to_string();
         let ends = |line: usize| text.lines().nth(line).unwrap().trim_end().to_owned();
         assert!(ends(1).ends_with("<= 0.45"), "{text}");
         assert!(ends(2).ends_with("no"), "{text}");

@@ -44,6 +44,11 @@ impl Program {
         // With the default quota, etcd rejects writes partway through the long measurements.
         Ok(Self { name: "etcd", path, before: &["--quota-backend-bytes", "34359738368"] })
     }
+
+    /// Returns the name and version.
+    pub fn describe(&self) -> anyhow::Result<String> {
+        Ok(format!("{} {}", self.name, machine::version(&self.path, "--version")?))
+    }
 }
 
 /// Running members; killed when dropped.
@@ -100,9 +105,14 @@ impl Members {
         Ok(cluster)
     }
 
+    /// Kills a member.
+    pub fn kill(&mut self, at: usize) -> anyhow::Result<()> {
+        self.children[at].kill()
+    }
+
     /// Kills and restarts a member, and waits until it serves a linearizable read.
     pub async fn restart(&mut self, at: usize) -> anyhow::Result<()> {
-        self.children[at].kill()?;
+        self.kill(at)?;
         let begin = Instant::now();
         self.children[at].restart()?;
         self.ready(at).await?;

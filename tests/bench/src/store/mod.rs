@@ -30,6 +30,7 @@ use harness::process::{Signal, signal};
 use crate::{
     limits::{FLOOR_DRIFT_MAX, REQUEST_TIMEOUT},
     machine, process,
+    results::Results,
     samples::number,
 };
 use figures::{Figure, Figures};
@@ -132,7 +133,7 @@ const READ_CLIENTS: usize = 100;
 const IN_MEMORY: &str = "/dev/shm";
 
 /// Runs the benchmark.
-pub async fn run(options: Options) -> anyhow::Result<()> {
+pub async fn run(options: Options) -> anyhow::Result<Results> {
     let kontiki = process::store()?;
     let pinned = !options.no_pin && process::can_pin();
     machine::print_environment("store", &kontiki, pinned)?;
@@ -161,12 +162,14 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
         eprintln!("round {} of {} is done", round + 1, plan.rounds);
     }
     let again = floor::measure(plan.limit, pinned).await?;
-    println!("{}", figures.table(programs.get(1).map(|peer| peer.name), floor.floors));
+    let rows: Vec<_> =
+        figures::rows(floor.floors).into_iter().filter(|row| plan.wants(&[row.target])).collect();
+    let results = figures.publish(programs.get(1).map(Program::describe).transpose()?, &rows);
     for (target, reason) in figures.absent() {
         println!("  {target} is incomplete: {reason}");
     }
     evaluate(busy, &floor, &again);
-    Ok(())
+    Ok(results)
 }
 
 /// Prints how much the hardware and gRPC baselines changed during the run, and warns if the results are
@@ -206,13 +209,15 @@ async fn one_round(program: &Program, at: usize, plan: &Plan, figures: &mut Figu
         "put-latency",
         "syncs",
         "reads",
+        "read-parity",
         "txn",
+        "in-process",
         "leases",
         "overload",
     ]) {
         calls(program, at, plan, figures).await.context("calls")?;
     }
-    if at == 0 && plan.wants(&["txn"]) {
+    if at == 0 && plan.wants(&["in-process"]) {
         let us = in_process::measure(plan.limit, plan.pinned).await.context("in-process transactions")?;
         figures.note(Figure::InProcessTxnCpu, at, us);
     } else if let Some(over_grpc) = figures.last(Figure::TxnCpu, at) {
@@ -259,14 +264,14 @@ async fn calls(program: &Program, at: usize, plan: &Plan, figures: &mut Figures)
     if plan.wants(&["syncs"]) {
         syncs(&cluster, at, limit, figures).await.context("counting syncs")?;
     }
-    if plan.wants(&["reads"]) {
+    if plan.wants(&["reads", "read-parity"]) {
         let linearizable = work::range(targets, &pids, READ_CLIENTS, false, limit).await?;
         let serializable = work::range(targets, &pids, READ_CLIENTS, true, limit).await?;
         figures.note(Figure::LinearizableCpu, at, linearizable.server_us());
         figures.note(Figure::SerializableCpu, at, serializable.server_us());
         figures.note(Figure::ReadParity, at, linearizable.rate() / serializable.rate());
     }
-    if plan.wants(&["txn"]) {
+    if plan.wants(&["txn", "in-process"]) {
         figures.note(Figure::TxnCpu, at, work::txn(targets, &pids, CLIENTS, limit).await?.server_us());
     }
     if plan.wants(&["leases"]) {

@@ -51,6 +51,9 @@ pub async fn measure(program: &Program, at: usize, plan: &Plan, figures: &mut Fi
     figures.note(Figure::WatchCpu, at, events.cpu_us);
     figures.note(Figure::WatchDelay, at, events.delays.quantile(0.99).as_secs_f64() * 1e3);
     drop(cluster);
+    if !plan.wants(&["watchers"]) {
+        return Ok(());
+    }
     let cluster = Members::start(program, 1, plan.pinned).await?;
     let bytes = bytes_per_watcher(&cluster, plan.watchers).await.context("many watchers")?;
     figures.note(Figure::WatcherBytes, at, bytes);
