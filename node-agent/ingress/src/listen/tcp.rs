@@ -174,17 +174,21 @@ impl Socket {
             .max_header_list_size(limits::HEAD_BYTES_MAX)
             .keep_alive_interval(limits::PING_INTERVAL);
         let (client, has_request) = (Arc::new(client), AtomicBool::new(false));
+        // Checking a token locks it, so connections on different threads must not share one.
+        let stop = self.stop.child_token();
         let serve_http = service_fn(|request: http::Request<hyper::body::Incoming>| {
             has_request.store(true, Ordering::Relaxed);
             let (port, proxy, client) = (self.port.load_full(), Arc::clone(&self.proxy), Arc::clone(&client));
-            let is_last = request.version() < Version::HTTP_2 && self.stop.is_cancelled();
-            async move {
+            let is_last = request.version() < Version::HTTP_2 && stop.is_cancelled();
+            let request = Box::new(request);
+            // Box the future, because hyper copies it twice and keeps its space while the connection is idle.
+            Box::pin(async move {
                 let mut response = proxy.serve_http(&port, &client, request).await;
                 if is_last && response.status() != StatusCode::SWITCHING_PROTOCOLS {
                     response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
                 }
                 Ok::<_, Infallible>(response)
-            }
+            })
         });
         let mut connection =
             Box::pin(builder.serve_connection_with_upgrades(TokioIo::new(Lenient::new(stream)), serve_http));
@@ -197,7 +201,7 @@ impl Socket {
             }
         };
         let stopped = async {
-            self.stop.cancelled().await;
+            stop.cancelled().await;
             tokio::time::sleep(limits::CLOSE_DELAY).await;
         };
         tokio::select! {

@@ -59,7 +59,7 @@ struct BackendResponse {
 }
 
 impl Exchange<'_> {
-    pub async fn run(&self, mut head: Parts, body: Incoming) -> Reply {
+    pub async fn run(&self, head: &mut Parts, body: Incoming) -> Reply {
         let access = &self.behavior.access;
         if let Some(code) = self.behavior.refusal {
             return reply::status(StatusCode::from_u16(code).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR));
@@ -72,12 +72,12 @@ impl Exchange<'_> {
         else {
             return reply::status(StatusCode::SERVICE_UNAVAILABLE);
         };
-        if let Some(reply) = self.local_response(&head) {
+        if let Some(reply) = self.local_response(head) {
             return reply;
         }
         let mut cookies = Vec::new();
         if (access.basic.is_some() || access.external.is_some())
-            && let Some(refusal) = Box::pin(self.authenticate(&mut head, &mut cookies)).await
+            && let Some(refusal) = Box::pin(self.authenticate(head, &mut cookies)).await
         {
             return refusal;
         }
@@ -166,7 +166,7 @@ impl Exchange<'_> {
 
     async fn send_request(
         &self,
-        mut head: Parts,
+        head: &mut Parts,
         body: Incoming,
         permit: Option<Permit>,
     ) -> Result<Reply, StatusCode> {
@@ -195,15 +195,16 @@ impl Exchange<'_> {
         let affinity = self.behavior.affinity.as_ref();
         let session = affinity.and_then(|affinity| affinity.pod(&head.headers, &target.backend));
         let ours = head.extensions.remove::<OnUpgrade>().filter(|_| self.upgrade.is_some());
-        self.prepare(&mut head)?;
+        self.prepare(head)?;
         let mut body = self.body(body).await?;
-        self.mirror(&head, &mut body);
+        self.mirror(head, &mut body);
         if let Some(protocol) = self.upgrade.clone().filter(|_| ours.is_some()) {
             head.headers.insert(header::CONNECTION, HeaderValue::from_static("upgrade"));
             head.headers.insert(header::UPGRADE, protocol);
         }
+        let request = take_request(head, body);
         let BackendResponse { mut backend_response, pod, deadline } =
-            self.send(target, session, Request::from_parts(head, body)).await?;
+            self.send(target, session, request).await?;
         if let Some(affinity) = affinity.filter(|_| session != Some(pod))
             && let Some(cookie) = affinity.set_cookie(pod, self.sender.is_secure)
         {
@@ -267,7 +268,7 @@ impl Exchange<'_> {
                     certificate: certificate.as_ref(),
                     timeout: connect,
                 };
-                match pool.send(pod, dialer, request).await {
+                match pool.send(pod, dialer, Box::new(request)).await {
                     // Drain the body so that the connection can be reused.
                     Ok(mut backend_response) => {
                         while let Some(Ok(_)) = backend_response.body_mut().frame().await {}
@@ -284,7 +285,7 @@ impl Exchange<'_> {
         &self,
         target: &Target,
         session: Option<SocketAddr>,
-        mut request: Request<RequestBody>,
+        mut request: Box<Request<RequestBody>>,
     ) -> Result<BackendResponse, StatusCode> {
         let (timeouts, count) = (self.behavior.timeouts, target.backend.pods.len());
         let end = timeouts.request.map(|limit| self.started + limit);
@@ -303,7 +304,7 @@ impl Exchange<'_> {
                 Err((why, back)) => {
                     tracing::debug!(%pod, host = self.host.name, %why, "backend request failed");
                     let (code, outcome) = failure(&why, back.is_some());
-                    (Err(code), outcome, back.map(|back| *back).or(spare))
+                    (Err(code), outcome, back.or(spare))
                 }
             };
             let wait = tries.next(outcome).filter(|wait| end.is_none_or(|end| Instant::now() + *wait < end));
@@ -322,7 +323,7 @@ impl Exchange<'_> {
         target: &Target,
         pod: SocketAddr,
         deadline: Option<Instant>,
-        request: Request<RequestBody>,
+        request: Box<Request<RequestBody>>,
     ) -> Result<Response<BackendBody>, Failed> {
         let counter = request.body().progress();
         let progress = || counter.as_ref().map(|counter| counter.frames.load(Ordering::Relaxed));
@@ -350,9 +351,15 @@ impl Exchange<'_> {
     }
 }
 
+/// Builds the request for the pod, and leaves `head` empty.
+fn take_request(head: &mut Parts, body: RequestBody) -> Box<Request<RequestBody>> {
+    let (empty, ()) = Request::new(()).into_parts();
+    Box::new(Request::from_parts(std::mem::replace(head, empty), body))
+}
+
 /// Clones the request if its body is fully buffered.
-fn try_clone(request: &Request<RequestBody>) -> Option<Request<RequestBody>> {
-    let mut copy = Request::new(request.body().try_clone()?);
+fn try_clone(request: &Request<RequestBody>) -> Option<Box<Request<RequestBody>>> {
+    let mut copy = Box::new(Request::new(request.body().try_clone()?));
     (*copy.method_mut(), *copy.uri_mut()) = (request.method().clone(), request.uri().clone());
     *copy.headers_mut() = request.headers().clone();
     Some(copy)

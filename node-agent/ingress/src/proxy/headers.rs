@@ -6,6 +6,9 @@ use http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
 use super::sender::Sender;
 use crate::limits;
 
+/// The header that names the scheme that the client used.
+pub const X_FORWARDED_PROTO: HeaderName = HeaderName::from_static("x-forwarded-proto");
+
 /// Hop-by-hop headers, which apply to a single connection.
 const HOP_BY_HOP: [&str; 8] = [
     "connection",
@@ -52,13 +55,13 @@ fn connection_options(headers: &HeaderMap) -> impl Iterator<Item = &str> {
 
 /// Removes hop-by-hop headers.
 pub fn strip(headers: &mut HeaderMap) {
-    // gRPC servers require `TE: trailers`.
-    let reads_trailers = headers.get(header::TE).is_some_and(|te| te == "trailers");
     let is_hop_by_hop = |name: &&HeaderName| HOP_BY_HOP.contains(&name.as_str());
     let mut names: Vec<HeaderName> = headers.keys().filter(is_hop_by_hop).cloned().collect();
     if names.is_empty() {
         return;
     }
+    // gRPC servers require `TE: trailers`.
+    let reads_trailers = headers.get(header::TE).is_some_and(|te| te == "trailers");
     names.extend(connection_options(headers).filter_map(|name| name.parse::<HeaderName>().ok()));
     names.iter().for_each(|name| drop(headers.remove(name)));
     if reads_trailers {
@@ -89,7 +92,7 @@ pub fn forward(headers: &mut HeaderMap, client: &Sender, authority: &HeaderValue
         (const { HeaderName::from_static("x-real-ip") }, &client.address_header),
         (const { HeaderName::from_static("x-forwarded-host") }, authority),
         (const { HeaderName::from_static("x-forwarded-port") }, &client.port_header),
-        (const { HeaderName::from_static("x-forwarded-proto") }, &scheme),
+        (X_FORWARDED_PROTO, &scheme),
         (const { HeaderName::from_static("x-forwarded-scheme") }, &scheme),
         (const { HeaderName::from_static("x-scheme") }, &scheme),
         (header::HOST, authority),
@@ -104,7 +107,9 @@ pub fn forward(headers: &mut HeaderMap, client: &Sender, authority: &HeaderValue
 /// Adds `X-Request-ID` unless the client or a preceding proxy has set it, as in ingress-nginx.
 pub fn add_request_id(headers: &mut HeaderMap) {
     headers.entry(const { HeaderName::from_static("x-request-id") }).or_insert_with(|| {
-        HeaderValue::try_from(format!("{:032x}", rand::random::<u128>())).expect("digits are a header value")
+        let id = rand::random::<u128>();
+        let digits: [u8; 32] = std::array::from_fn(|at| b"0123456789abcdef"[(id >> (4 * at)) as usize & 0xf]);
+        HeaderValue::from_bytes(&digits).expect("digits are a header value")
     });
 }
 

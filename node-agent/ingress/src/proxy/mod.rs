@@ -85,7 +85,15 @@ impl Proxy {
     }
 
     /// Handles a request according to the port's rules. Errors are returned as HTTP responses.
-    pub async fn serve_http(&self, port: &Port, client: &Arc<Client>, request: Request<Incoming>) -> Reply {
+    ///
+    /// From here to the pool, the request is boxed or borrowed. Each async function that took it by value
+    /// would add two copies to the future.
+    pub async fn serve_http(
+        &self,
+        port: &Port,
+        client: &Arc<Client>,
+        request: Box<Request<Incoming>>,
+    ) -> Reply {
         let forwarded = self.trusted.forwarded_client(&client.peer, request.headers());
         let sender = forwarded.as_ref().unwrap_or(&client.peer);
         let Some(capacity_permit) = self.capacity.admit_request(&client.permit, sender.address, &request)
@@ -111,7 +119,7 @@ impl Proxy {
         port: &Port,
         client: &Arc<Client>,
         sender: &Sender,
-        request: Request<Incoming>,
+        request: Box<Request<Incoming>>,
     ) -> Reply {
         let started = Instant::now();
         let (mut head, body) = request.into_parts();
@@ -122,7 +130,7 @@ impl Proxy {
         let upgrade = headers::upgrade_of(&head.headers);
         // `X-Forwarded-Proto` is accepted from any client here. Forging it only skips that client's own
         // redirect to HTTPS.
-        let claims_tls = head.headers.get("x-forwarded-proto").is_some_and(|by| by == "https");
+        let claims_tls = head.headers.get(headers::X_FORWARDED_PROTO).is_some_and(|by| by == "https");
         headers::forward(&mut head.headers, sender, &host.authority);
         let (listener, rule) = match find(port, client, &host, &head) {
             Ok(found) => found,
@@ -152,7 +160,7 @@ impl Proxy {
             upgrade,
             claims_tls,
         };
-        let mut reply = exchange.run(head, body).await;
+        let mut reply = exchange.run(&mut head, body).await;
         if let Some(granted) = granted {
             cors::apply(granted, reply.headers_mut());
         }
@@ -208,5 +216,19 @@ fn find<'a>(
         Err(StatusCode::BAD_REQUEST)
     } else {
         Ok((listener, rule))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_future_of_a_request_fits_into_a_page() {
+        fn output_bytes<A, B, C, D, Output>(_: impl Fn(A, B, C, D) -> Output) -> usize {
+            size_of::<Output>()
+        }
+        let bytes = output_bytes(Proxy::serve_http);
+        assert!(bytes <= 4096, "{bytes} bytes: box or borrow large arguments");
     }
 }

@@ -89,7 +89,7 @@ impl Pool {
         &self,
         to: SocketAddr,
         by: Dialer<'_>,
-        mut request: Request<RequestBody>,
+        mut request: Box<Request<RequestBody>>,
     ) -> Result<Response<BackendBody>, Failed> {
         let tls = by.target.tls.as_ref().map(|tls| Arc::clone(&tls.version));
         let certificate = by.certificate.filter(|_| tls.is_some()).map(|own| Arc::clone(&own.version));
@@ -107,7 +107,7 @@ impl Pool {
         &self,
         to: Peer,
         by: Dialer<'_>,
-        mut request: Request<RequestBody>,
+        mut request: Box<Request<RequestBody>>,
     ) -> Result<Response<BackendBody>, Failed> {
         loop {
             let kept = self.take(&to);
@@ -116,7 +116,7 @@ impl Pool {
                 Some(sender) => sender,
                 None => match Box::pin(connect(to.address, by)).await {
                     Ok(sender) => sender,
-                    Err(why) => return Err((why, Some(request.into()))),
+                    Err(why) => return Err((why, Some(request))),
                 },
             };
             // A pooled connection becomes ready when its previous response completes, or fails if it was
@@ -124,7 +124,7 @@ impl Pool {
             if sender.ready().await.is_err() && !is_new {
                 continue;
             }
-            match sender.try_send_request(request).await {
+            match sender.try_send_request(*request).await {
                 Ok(response) => {
                     let is_changed = response.status() == StatusCode::SWITCHING_PROTOCOLS;
                     let pooled = (!is_changed).then(|| (self.clone(), to, sender));
@@ -136,7 +136,7 @@ impl Pool {
                 }
                 Err(mut failed) => match failed.take_message() {
                     // The pod closed the pooled connection before the request was sent.
-                    Some(back) if !is_new => request = back,
+                    Some(back) if !is_new => request = Box::new(back),
                     back => return Err((Error::Broken(failed.into_error()), back.map(Box::new))),
                 },
             }
@@ -147,7 +147,7 @@ impl Pool {
         &self,
         to: Peer,
         by: Dialer<'_>,
-        request: Request<RequestBody>,
+        request: Box<Request<RequestBody>>,
     ) -> Result<Response<BackendBody>, Failed> {
         let known = self.0.shared.lock().get(&to).filter(|sender| !sender.is_closed()).cloned();
         let mut sender = match known {
@@ -157,10 +157,10 @@ impl Pool {
                     self.0.shared.lock().insert(to, sender.clone());
                     sender
                 }
-                Err(why) => return Err((why, Some(request.into()))),
+                Err(why) => return Err((why, Some(request))),
             },
         };
-        match sender.try_send_request(request).await {
+        match sender.try_send_request(*request).await {
             Ok(response) => Ok(response.map(|body| BackendBody { body, pooled: None })),
             Err(mut failed) => {
                 let back = failed.take_message().map(Box::new);
