@@ -15,6 +15,13 @@ use tracing_subscriber::fmt::format::FmtSpan;
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
+/// Default jemalloc options, which `MALLOC_CONF` overrides. If the kernel always uses transparent huge pages,
+/// each arena grows in steps of 2 MiB, and there are four arenas per core.
+#[cfg(all(feature = "jemalloc", target_os = "linux"))]
+#[expect(unsafe_code, reason = "jemalloc reads this symbol as a pointer to a C string")]
+#[unsafe(export_name = "malloc_conf")]
+static ALLOCATOR_OPTIONS: &[u8; 10] = b"thp:never\0";
+
 /// The binary name. The package has a different name, because `kontiki-store` is taken by the library
 /// package.
 const NAME: &str = "kontiki-store";

@@ -250,3 +250,11 @@ async fn shells_complete_commands() {
         assert!(script.contains(part), "{shell}");
     }
 }
+
+#[cfg(all(feature = "jemalloc", target_os = "linux"))]
+#[test]
+fn the_allocator_avoids_transparent_huge_pages() {
+    let output = program().arg("version").env("MALLOC_CONF", "confirm_conf:true").output().unwrap();
+    let options = String::from_utf8_lossy(&output.stderr);
+    assert!(options.contains("Set conf value: thp:never"), "{options}");
+}

@@ -25,6 +25,13 @@ mod up;
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
+/// Default jemalloc options, which `MALLOC_CONF` overrides. If the kernel always uses transparent huge pages,
+/// each arena grows in steps of 2 MiB, and there are four arenas per core.
+#[cfg(all(feature = "jemalloc", target_os = "linux"))]
+#[expect(unsafe_code, reason = "jemalloc reads this symbol as a pointer to a C string")]
+#[unsafe(export_name = "malloc_conf")]
+static ALLOCATOR_OPTIONS: &[u8; 10] = b"thp:never\0";
+
 /// A Kubernetes-compatible cluster in one binary.
 ///
 /// To get started, run `kontiki up`, then use kubectl with the kubeconfig path it prints.
