@@ -4,6 +4,7 @@ use std::{
     future::Future,
     io,
     path::{Path, PathBuf},
+    time::Duration,
 };
 
 use kontiki::store::{self, stderr};
@@ -19,6 +20,9 @@ use tracing_subscriber::fmt::format::FmtSpan;
 
 /// Maximum size of a configuration file, in bytes.
 const CONFIG_BYTES_MAX: u64 = 1024 * 1024;
+/// How long an idle thread of the blocking pool lives. The threads take turns, so with tokio's default of
+/// 10 s, a few tasks per second keep dozens alive after a burst, each with its stack and allocator cache.
+const BLOCKING_THREAD_KEEP_ALIVE: Duration = Duration::from_secs(2);
 
 /// Why a binary could not start.
 #[derive(Debug, thiserror::Error)]
@@ -111,7 +115,10 @@ pub fn print_error(text: &str) {
 
 /// Runs a future on a multi-threaded runtime.
 pub fn block_on<T>(future: impl Future<Output = T>) -> Result<T, Error> {
-    run_on(Builder::new_multi_thread().enable_all().build(), future)
+    run_on(
+        Builder::new_multi_thread().enable_all().thread_keep_alive(BLOCKING_THREAD_KEEP_ALIVE).build(),
+        future,
+    )
 }
 
 /// Runs a future on a runtime tuned for a store member.
