@@ -108,7 +108,7 @@ impl Services {
         let options = self.handle.options();
         let mut router = services.into_axum_router().layer(self.instrumentation());
         if options.gateway {
-            router = http_endpoints::add_gateway(router, &protocol(), options.request_bytes_max);
+            router = http_endpoints::add_gateway(router, options.request_bytes_max);
         }
         Routes::from(http_endpoints::add(router, &self.handle, &self.calls))
     }

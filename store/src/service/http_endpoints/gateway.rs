@@ -10,7 +10,7 @@
 //! support WebSocket.
 
 use std::convert::Infallible;
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
 use bytes::BytesMut;
 use futures::{Stream, StreamExt, stream};
@@ -111,13 +111,13 @@ pub fn json_paths() -> &'static [Row] {
 const METADATA_PREFIX: &str = "grpc-metadata-";
 
 /// Adds the gateway routes to a router that already serves the gRPC services.
-pub fn add(router: AxumRouter, pool: &DescriptorPool, request_bytes_max: usize) -> AxumRouter {
+pub fn add(router: AxumRouter, request_bytes_max: usize) -> AxumRouter {
     let services = Routes::from(router.clone());
     let not_found_service = service_fn(|_: Request<AxumBody>| async { Ok::<_, Infallible>(not_found()) });
     let router = router.route_service("/v3/{*path}", not_found_service);
     ROWS.iter().fold(router, |router, row| {
         let endpoint = Endpoint {
-            method: method(pool, row),
+            row,
             services: services.clone(),
             // Allow for base64 expansion (4/3) and field names.
             body_bytes_max: 2 * request_bytes_max + GRPC_OVERHEAD_BYTES,
@@ -133,14 +133,16 @@ pub fn add(router: AxumRouter, pool: &DescriptorPool, request_bytes_max: usize) 
     })
 }
 
-fn method(pool: &DescriptorPool, (_, service, name): &Row) -> MethodDescriptor {
-    let service = pool.get_service_by_name(service).expect("the table names services of the protocol");
+fn method((_, service, name): &Row) -> MethodDescriptor {
+    // The descriptors take a megabyte, and most members never receive a JSON request.
+    static POOL: LazyLock<DescriptorPool> = LazyLock::new(crate::service::protocol);
+    let service = POOL.get_service_by_name(service).expect("the table names services of the protocol");
     service.methods().find(|method| method.name() == *name).expect("the table names methods of the protocol")
 }
 
 /// The HTTP endpoint for one gRPC method.
 struct Endpoint {
-    method: MethodDescriptor,
+    row: &'static Row,
     services: Routes,
     body_bytes_max: usize,
 }
@@ -158,34 +160,35 @@ impl Endpoint {
 
     async fn call(&self, request: Request<AxumBody>) -> Result<Response<AxumBody>, Status> {
         let (parts, body) = request.into_parts();
-        let mut reader = MessageReader::new(body, self.method.input(), self.body_bytes_max);
+        let method = method(self.row);
+        let mut reader = MessageReader::new(body, method.input(), self.body_bytes_max);
         let deadline = Instant::now() + GATEWAY_BODY_TIMEOUT;
         let first = timeout_at(deadline, reader.next());
         let first =
             first.await.map_err(|_| Status::deadline_exceeded("timed out reading the request body"))??;
-        if self.method.is_client_streaming() {
+        if method.is_client_streaming() {
             let messages = stream::iter(first).chain(reader.rest());
-            return self.call_with(parts, messages).await;
+            return self.call_with(&method, parts, messages).await;
         }
         // An empty body is an empty message.
-        let message = first.unwrap_or_else(|| DynamicMessage::new(self.method.input()));
-        self.call_with(parts, stream::iter([message])).await
+        let message = first.unwrap_or_else(|| DynamicMessage::new(method.input()));
+        self.call_with(&method, parts, stream::iter([message])).await
     }
 
     async fn call_with(
         &self,
+        method: &MethodDescriptor,
         parts: Parts,
         messages: impl Stream<Item = DynamicMessage> + Send + 'static,
     ) -> Result<Response<AxumBody>, Status> {
-        let path = format!("/{}/{}", self.method.parent_service().full_name(), self.method.name());
+        let path = format!("/{}/{}", method.parent_service().full_name(), method.name());
         let path = path.parse().map_err(|_| Status::internal("the method has no path"))?;
         let mut client =
             Grpc::new(self.services.clone()).max_decoding_message_size(GATEWAY_RESPONSE_BYTES_MAX);
         client.ready().await.map_err(|_: Infallible| Status::internal("the services are unavailable"))?;
-        let call =
-            client.streaming(with_metadata(parts, messages), path, Dynamic(self.method.output())).await?;
+        let call = client.streaming(with_metadata(parts, messages), path, Dynamic(method.output())).await?;
         let mut responses = call.into_inner();
-        if self.method.is_server_streaming() {
+        if method.is_server_streaming() {
             return Ok(stream_response(responses).await);
         }
         let reply = responses.message().await?;
@@ -505,7 +508,7 @@ mod tests {
     #[test]
     fn every_row_names_a_method() {
         let pool = crate::service::protocol();
-        let mut named: Vec<_> = ROWS.iter().map(|row| method(&pool, row).full_name().to_owned()).collect();
+        let mut named: Vec<_> = ROWS.iter().map(|row| method(row).full_name().to_owned()).collect();
         named.sort();
         named.dedup();
         let etcds = pool.services().flat_map(|service| service.methods().collect::<Vec<_>>());
