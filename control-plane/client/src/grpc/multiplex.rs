@@ -106,7 +106,7 @@ impl SharedStream {
         }
         let id = state.last_id + 1;
         let action = Some(Action::Start(start.clone()));
-        self.table.requests.try_send(wire::WatchRequest { watch_id: id, action }).ok()?;
+        self.table.requests.try_send(Box::new(wire::WatchRequest { watch_id: id, action })).ok()?;
         state.last_id = id;
         state.open += 1;
         state.inboxes.insert(id, Inbox::new());
@@ -243,7 +243,8 @@ impl Table {
             let action = Some(Action::Stop(wire::WatchStop {}));
             // If the stop request cannot be sent because the server is not reading, accept no new watches on
             // this stream. The watch then ends when the stream closes.
-            state.is_retired |= self.requests.try_send(wire::WatchRequest { watch_id, action }).is_err();
+            state.is_retired |=
+                self.requests.try_send(Box::new(wire::WatchRequest { watch_id, action })).is_err();
         }
     }
 

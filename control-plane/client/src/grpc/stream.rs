@@ -6,7 +6,7 @@ use api::{
     Status,
     objects::{List, WatchEvent, WatchStream},
 };
-use futures::StreamExt;
+use futures::{Stream, StreamExt};
 use proto::objects as wire;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
@@ -24,8 +24,9 @@ pub(super) const FIRST_WATCH_ID: u64 = 1;
 /// Maximum queued requests per stream: one start and one stop for each watch.
 const REQUESTS_MAX: usize = 2 * limits::STREAM_WATCHES_MAX;
 
-/// The sending half of a watch stream. Dropping it ends the watch.
-pub(super) type Requests = mpsc::Sender<wire::WatchRequest>;
+/// The sending half of a watch stream. Dropping it ends the watch. Requests are boxed because a channel
+/// allocates room for 32 at once, and most streams send only one.
+pub(super) type Requests = mpsc::Sender<Box<wire::WatchRequest>>;
 
 /// Assembles a list page from its chunks. The first chunk carries the resource version, and the last carries
 /// the continue token.
@@ -44,13 +45,13 @@ pub(super) async fn collect_page(mut chunks: Streaming<wire::ListChunk>) -> Resu
 }
 
 /// A request stream that starts one watch and stays open.
-pub(super) fn requests(start: wire::WatchStart) -> (Requests, ReceiverStream<wire::WatchRequest>) {
+pub(super) fn requests(start: wire::WatchStart) -> (Requests, impl Stream<Item = wire::WatchRequest>) {
     let (sender, receiver) = mpsc::channel(REQUESTS_MAX);
     let action = Some(wire::watch_request::Action::Start(start));
     sender
-        .try_send(wire::WatchRequest { watch_id: FIRST_WATCH_ID, action })
+        .try_send(Box::new(wire::WatchRequest { watch_id: FIRST_WATCH_ID, action }))
         .expect("a new channel has room for the first request");
-    (sender, ReceiverStream::new(receiver))
+    (sender, ReceiverStream::new(receiver).map(|request| *request))
 }
 
 /// An open watch stream to one server.

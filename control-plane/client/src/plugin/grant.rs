@@ -47,13 +47,12 @@ pub(super) struct Granter {
     /// removed.
     client: Client,
     owner: String,
-    wanted: BTreeMap<Key, Value>,
+    grants: Vec<Arc<Grant>>,
 }
 
 impl Granter {
-    pub(super) fn new(client: Client, owner: &str, grants: &[&Grant]) -> Self {
-        let wanted = grants.iter().flat_map(|grant| objects(owner, grant)).collect();
-        Self { client, owner: owner.to_owned(), wanted }
+    pub(super) fn new(client: Client, owner: &str, grants: Vec<Arc<Grant>>) -> Self {
+        Self { client, owner: owner.to_owned(), grants }
     }
 
     /// Retries until the roles and bindings are stored. Cancels `tried` after the first attempt, even if it
@@ -88,21 +87,24 @@ impl Granter {
 
     /// Reconciles the roles and bindings once. Writes nothing if they are up to date.
     pub(super) async fn attempt(&self) -> Result<(), Status> {
+        // The controllers' objects take almost a megabyte, so they are not kept between attempts.
+        let desired: BTreeMap<Key, Value> =
+            self.grants.iter().flat_map(|grant| objects(&self.owner, grant)).collect();
         let (roles, bindings, in_namespaces) = tokio::try_join!(
             self.list("ClusterRole"),
             self.list("ClusterRoleBinding"),
-            self.role_bindings()
+            self.role_bindings(&desired)
         )?;
         let mut stored: BTreeMap<Key, Value> =
             [roles, bindings, in_namespaces].into_iter().flatten().collect();
-        for (key, wanted) in &self.wanted {
+        for (key, wanted) in &desired {
             // A binding's `roleRef` is immutable, so delete and recreate the binding to change it.
             if stored.get(key).is_some_and(|old| old["roleRef"] != wanted["roleRef"]) {
                 self.write(&[Write::Delete(target(key), Bytes::new())]).await?;
                 stored.remove(key);
             }
         }
-        self.write(&self.plan(stored)).await
+        self.write(&self.plan(&desired, stored)).await
     }
 
     async fn write(&self, writes: &[Write]) -> Result<(), Status> {
@@ -119,9 +121,9 @@ impl Granter {
     }
 
     /// Reads the desired RoleBindings, skipping any that do not exist yet.
-    async fn role_bindings(&self) -> Result<Vec<(Key, Value)>, Status> {
+    async fn role_bindings(&self, desired: &BTreeMap<Key, Value>) -> Result<Vec<(Key, Value)>, Status> {
         let mut reads = Vec::new();
-        for key in self.wanted.keys().filter(|key| key.0 == "RoleBinding") {
+        for key in desired.keys().filter(|key| key.0 == "RoleBinding") {
             reads.push(self.find(key.clone()));
         }
         Ok(futures::future::try_join_all(reads).await?.into_iter().flatten().collect())
@@ -150,10 +152,10 @@ impl Granter {
         items.iter().map(keyed).collect()
     }
 
-    fn plan(&self, mut stored: BTreeMap<Key, Value>) -> Vec<Write> {
+    fn plan(&self, desired: &BTreeMap<Key, Value>, mut stored: BTreeMap<Key, Value>) -> Vec<Write> {
         let is_leader = self.client.write_options().fence.is_some();
         let mut writes = Vec::new();
-        for (key, wanted) in &self.wanted {
+        for (key, wanted) in desired {
             let Some(old) = stored.remove(key) else {
                 writes.push(Write::Create(target(key), wanted.to_string().into()));
                 continue;

@@ -376,7 +376,7 @@ impl Unit {
         let mut granting = JoinSet::new();
         if let Some(administrator) = self.administrator.clone() {
             let (granter, tried) =
-                (Granter::new(administrator, &self.name, &[&*self.grant]), CancellationToken::new());
+                (Granter::new(administrator, &self.name, vec![self.grant.clone()]), CancellationToken::new());
             let is_tried = tried.clone().cancelled_owned();
             // Standbys also maintain the RBAC roles for the informers and the election. If only the leader
             // did, losing permission to access the Lease would leave no leader to restore it.
@@ -422,9 +422,9 @@ impl Unit {
             }
             let (mut granting, mut members, mut tried) = (JoinSet::new(), JoinSet::new(), None);
             if let Some(administrator) = self.administrator.clone() {
-                let grants: Vec<&Grant> =
-                    self.members.iter().map(|member| &*member.grant).chain([&*self.grant]).collect();
-                let granter = Granter::new(administrator.fenced(term.fence().cloned()), &self.name, &grants);
+                let grants =
+                    self.members.iter().map(|member| &member.grant).chain([&self.grant]).cloned().collect();
+                let granter = Granter::new(administrator.fenced(term.fence().cloned()), &self.name, grants);
                 let token = CancellationToken::new();
                 tried = Some(token.clone());
                 granting.spawn(async move { granter.maintain(&token).await });

@@ -357,7 +357,7 @@ async fn only_a_leader_revokes_permissions_and_unchanged_ones_are_not_written() 
             holder: "me".into(),
             transitions,
         });
-        Granter::new(client.clone().fenced(fence), "p", &[&grant])
+        Granter::new(client.clone().fenced(fence), "p", vec![grant.into()])
     };
     let old = Permissions::new().read::<Pod>().in_namespace("ns", Permissions::new().read::<Secret>());
     let new = Permissions::new().read::<ConfigMap>();
@@ -387,7 +387,7 @@ async fn the_administrator_of_a_namespace_gains_nothing_by_taking_the_name_of_a_
     client.create(&serde_json::from_value::<RoleBinding>(binding).unwrap()).await.unwrap();
     let permissions = Permissions::new().in_namespace("ns", Permissions::new().read::<Secret>());
     let grant = Grant { name: "r".into(), identity: Identity::plugin("p"), permissions };
-    Granter::new(client.clone(), "p", &[&grant]).attempt().await.unwrap();
+    Granter::new(client.clone(), "p", vec![grant.into()]).attempt().await.unwrap();
     assert_eq!(client.namespaced::<Role>("ns").get("r:ns").await.unwrap().rules, None);
     let binding = client.namespaced::<RoleBinding>("ns").get("r:ns").await.unwrap();
     assert_eq!(binding.role_ref.kind, "ClusterRole");
