@@ -56,6 +56,9 @@ pub const WATCH_RETRY_FIRST: Duration = Duration::from_millis(100);
 pub const WATCH_RETRY_MAX: Duration = Duration::from_secs(5);
 /// Maximum informer backoff for a custom resource that every node watches but that is usually not installed.
 pub const ABSENT_RETRY_MAX: Duration = Duration::from_secs(30);
+/// Maximum informer backoff for a missing custom resource if CRD changes also trigger a retry, so that polling
+/// is only a fallback.
+pub const ON_DEMAND_RETRY_MAX: Duration = Duration::from_secs(600);
 /// Poll interval while waiting for a resource to be served. Polling may continue for days, but should still
 /// detect the resource soon after it appears.
 pub const SERVED_POLL: Duration = Duration::from_secs(5);

@@ -26,10 +26,8 @@ use std::{
     collections::BTreeSet,
     fmt,
     marker::PhantomData,
-    sync::{
-        Arc, Weak,
-        atomic::{AtomicBool, Ordering},
-    },
+    sync::{Arc, Weak},
+    time::Duration,
 };
 
 use k8s_openapi::{ClusterResourceScope, apimachinery::pkg::apis::meta::v1::ObjectMeta};
@@ -46,7 +44,7 @@ use self::{
     store::{AnyChange, Store, Stored},
     term::Barrier,
 };
-use crate::{isolation::isolated, object::Object, refs};
+use crate::{isolation::isolated, limits, object::Object, refs};
 
 /// The namespace and name of an object.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -205,7 +203,8 @@ struct Shared {
     listeners: Mutex<Vec<Listener>>,
     synced: watch::Sender<bool>,
     barrier: Barrier,
-    is_usually_absent: AtomicBool,
+    /// The maximum backoff while the resource is not installed, if it differs from that of other errors.
+    absent_retry_max: Mutex<Option<Duration>>,
     /// Interrupts the retry backoff when a missing resource may have been installed.
     maybe_installed: tokio::sync::Notify,
     /// The server's error message, set while list or watch requests are forbidden.
@@ -328,15 +327,17 @@ impl<K: Cached> Informer<K> {
     /// every node watches but most clusters lack.
     #[doc(hidden)]
     pub fn usually_absent(self) -> Self {
-        self.shared.is_usually_absent.store(true, Ordering::Relaxed);
+        *self.shared.absent_retry_max.lock() = Some(limits::ABSENT_RETRY_MAX);
         self
     }
 
-    /// If the resource was not installed, retries immediately and resets the backoff. Call this when CRDs
-    /// change.
+    /// Polls only rarely while the resource is not installed. Call the returned function whenever CRDs change:
+    /// if the resource was missing, it retries immediately and resets the backoff.
     #[doc(hidden)]
-    pub fn retry_if_absent(&self) {
-        self.shared.maybe_installed.notify_one();
+    pub fn retry_on_demand(&self) -> Box<dyn Fn() + Send + Sync> {
+        let shared = self.shared.clone();
+        *shared.absent_retry_max.lock() = Some(limits::ON_DEMAND_RETRY_MAX);
+        Box::new(move || shared.maybe_installed.notify_one())
     }
 
     /// Returns the number of cached objects.

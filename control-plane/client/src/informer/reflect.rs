@@ -3,10 +3,7 @@
 //! The reflector, which keeps an informer's store up to date by listing and watching, and resumes with
 //! backoff after failures.
 
-use std::{
-    sync::{Arc, atomic::Ordering},
-    time::Duration,
-};
+use std::{sync::Arc, time::Duration};
 
 use api::{
     Reason, Status,
@@ -133,8 +130,7 @@ impl Reflector {
             } else if failures == 5 {
                 info!(%resource, error = %status, "failed to list or watch the resource; retrying");
             }
-            let is_usually_absent = self.informer.is_usually_absent.load(Ordering::Relaxed);
-            let delay = retry_delay(&status, failures, is_usually_absent);
+            let delay = retry_delay(&status, failures, *self.informer.absent_retry_max.lock());
             tokio::select! {
                 biased;
                 _ = tokio::time::timeout(delay, self.informer.barrier_raised()) => {}
@@ -342,9 +338,9 @@ fn is_absent(status: &Status) -> bool {
 }
 
 /// Returns the retry delay after `failures` consecutive failures, the last of which was `status`.
-pub(super) fn retry_delay(status: &Status, failures: u32, is_usually_absent: bool) -> Duration {
-    if is_usually_absent && is_absent(status) {
-        return Backoff { max: limits::ABSENT_RETRY_MAX, ..BACKOFF }.jittered(failures);
+pub(super) fn retry_delay(status: &Status, failures: u32, absent_max: Option<Duration>) -> Duration {
+    if let Some(max) = absent_max.filter(|_| is_absent(status)) {
+        return Backoff { max, ..BACKOFF }.jittered(failures);
     }
     // Ignore `retryAfterSeconds` on a 503: the next server may be ready, and the transport paces attempts
     // during an outage.

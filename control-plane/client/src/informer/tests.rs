@@ -177,13 +177,25 @@ async fn a_polling_informer_sees_a_change_with_its_next_list() {
 
 #[test]
 fn retries_honor_the_server_delay_and_wait_longest_for_a_missing_resource() {
-    let seconds = |status: api::Status, failures| reflect::retry_delay(&status, failures, true).as_secs_f64();
+    let seconds = |status: api::Status, failures| {
+        reflect::retry_delay(&status, failures, Some(limits::ABSENT_RETRY_MAX)).as_secs_f64()
+    };
     assert!((4.0..=8.0).contains(&seconds(api::Status::too_many_requests("busy", 4), 1)));
     assert!(seconds(api::Status::too_many_requests("busy", u32::MAX), 1) <= 30.0);
     assert!(seconds(api::Status::unavailable("gone"), 100) <= 5.0);
     assert!(seconds(api::Status::no_such_resource(), 1) <= 0.1);
     assert!(seconds(api::Status::no_such_resource(), 100) >= 15.0);
-    assert!(reflect::retry_delay(&api::Status::no_such_resource(), 100, false).as_secs() <= 5);
+    assert!(reflect::retry_delay(&api::Status::no_such_resource(), 100, None).as_secs() <= 5);
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_informer_that_retries_on_demand_rarely_polls() {
+    let informer = rig().await.informer;
+    let (retry, shared) = (informer.retry_on_demand(), &informer.shared);
+    let delay = reflect::retry_delay(&api::Status::no_such_resource(), 100, *shared.absent_retry_max.lock());
+    assert!(delay.as_secs() >= 300);
+    retry();
+    assert!(tokio::time::timeout(delay, shared.maybe_installed.notified()).await.is_ok());
 }
 
 #[tokio::test(start_paused = true)]

@@ -66,21 +66,17 @@ impl GatewayInformers {
     /// Polls rarely while the Gateway API is not installed, and retries as soon as a CustomResourceDefinition
     /// changes.
     pub fn retry_on_install(&self, context: &Context) {
-        fn retry<K: Object>(informer: &Informer<K>) -> Box<dyn Fn() + Send + Sync> {
-            let informer = informer.clone().usually_absent();
-            Box::new(move || informer.retry_if_absent())
-        }
         let retries = [
-            retry(&self.classes),
-            retry(&self.gateways),
-            retry(&self.listener_sets),
-            retry(&self.http_routes),
-            retry(&self.grpc_routes),
-            retry(&self.tls_routes),
-            retry(&self.tcp_routes),
-            retry(&self.udp_routes),
-            retry(&self.backend_tls_policies),
-            retry(&self.grants),
+            self.classes.retry_on_demand(),
+            self.gateways.retry_on_demand(),
+            self.listener_sets.retry_on_demand(),
+            self.http_routes.retry_on_demand(),
+            self.grpc_routes.retry_on_demand(),
+            self.tls_routes.retry_on_demand(),
+            self.tcp_routes.retry_on_demand(),
+            self.udp_routes.retry_on_demand(),
+            self.backend_tls_policies.retry_on_demand(),
+            self.grants.retry_on_demand(),
         ];
         bare::follow(&context.informers.separate(), &discovery::definitions())
             .subscribe(Box::new(move |_, _| retries.iter().for_each(|retry| retry())));
