@@ -103,12 +103,13 @@ impl Entry {
 /// Whether a status reports only that containers are being created. False once there is a pod IP: network
 /// policies depend on it, so its write must not be delayed.
 fn is_starting(status: &PodStatus) -> bool {
-    let mut containers = status.container_statuses.iter().flatten();
+    let mut containers = status.init_container_statuses.iter().chain(&status.container_statuses).flatten();
     status.phase.as_deref() == Some("Pending")
         && status.pod_ip.is_none()
         && containers.all(|container| {
             let waiting = container.state.as_ref().and_then(|state| state.waiting.as_ref());
-            waiting.and_then(|waiting| waiting.reason.as_deref()) == Some("ContainerCreating")
+            let reason = waiting.and_then(|waiting| waiting.reason.as_deref());
+            matches!(reason, Some("ContainerCreating" | "PodInitializing"))
         })
 }
 
@@ -412,6 +413,11 @@ mod tests {
             let container = json!({"name": "c", "state": {"waiting": {"reason": reason}}});
             serde_json::from_value(json!({"phase": "Pending", "containerStatuses": [container]})).unwrap()
         };
+        let with_init = |reason: &str| PodStatus {
+            init_container_statuses: waiting(reason).container_statuses,
+            ..waiting("PodInitializing")
+        };
+        assert!(is_starting(&with_init("PodInitializing")) && !is_starting(&with_init("ErrImagePull")));
         let starting = waiting("ContainerCreating");
         let with_address = PodStatus { pod_ip: Some("10.0.0.1".into()), ..starting.clone() };
         for next in [Some(with_address), Some(waiting("ErrImagePull")), None] {
