@@ -189,6 +189,8 @@ fn leave_shim(streams: Option<[OwnedFd; 3]>, kept: &[BorrowedFd<'_>]) -> Result<
 /// The entry point of a helper that [`Helper::start`] started.
 pub fn main(document: &str, reply_pipe: &str, container: &str) -> Result<()> {
     let (reply_pipe, container) = (take_descriptor(reply_pipe)?, take_descriptor(container)?);
+    // The process that started the agent may have left descriptors open.
+    close_all_but(&[reply_pipe.as_fd(), container.as_fd()])?;
     reply(reply_pipe, files::read_json(Path::new(document)).and_then(|entry| enter(entry, container)))
 }
 
@@ -276,7 +278,8 @@ fn open_terminal(shim: std::os::unix::net::UnixStream) -> Result<OwnedFd> {
     let name = [rustix::io::IoSlice::new(b"/dev/ptmx")];
     rustix::net::sendmsg(&shim, &name, &mut ancillary, SendFlags::empty())
         .map_err(Error::system("sending the terminal"))?;
-    Ok(pair.slave)
+    // Unlike the original, a copy is closed on exec.
+    pair.slave.try_clone().map_err(Error::system("copying a terminal"))
 }
 
 /// Device number of the terminal multiplexer.

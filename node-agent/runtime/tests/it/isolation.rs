@@ -113,6 +113,7 @@ async fn is_exec_helper_forked(node: &mut Node, name: &str, pod: &str, id: &str)
 
 #[test]
 fn an_exec_inherits_no_files_and_no_memory_that_the_pod_could_read() {
+    let _inheritable = rustix::io::dup(std::fs::File::open("/dev/null").unwrap()).unwrap();
     in_a_pod("helper", async |node, pod| {
         let id = node.run_container(pod, shell("main", "exec sleep 1000")).await;
         assert!(is_exec_helper_forked(node, "helper", pod, &id).await);
