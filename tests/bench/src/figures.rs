@@ -11,7 +11,7 @@ use crate::{
 /// The goal for a metric.
 #[derive(Clone, Copy, Debug)]
 pub enum Goal {
-    /// The metric has no goal. Lower values are better.
+    /// The metric has no goal.
     None,
     /// The maximum ratio of Kontiki's value to the reference implementation's.
     AtMost(f64),
@@ -93,7 +93,8 @@ impl<F: Copy + Ord> Figures<F> {
             let measured = |value: &f64| value.is_finite().then_some(*value);
             let [kontiki, peer] =
                 [0, 1].map(|program| self.of(row.figure, program).iter().map(measured).collect());
-            let higher_is_better = matches!(row.goal, Goal::AtLeast(_) | Goal::OwnAtLeast(_));
+            let higher_is_better =
+                row.unit == "/s" || matches!(row.goal, Goal::AtLeast(_) | Goal::OwnAtLeast(_));
             Metric { what: row.what.into(), unit: row.unit.into(), higher_is_better, kontiki, peer }
         };
         Results {

@@ -215,7 +215,7 @@ impl PerByte {
 /// per object in bytes.
 async fn fill(server: &Server, clients: &Clients, kind: Kind, plan: &Plan) -> anyhow::Result<(Load, f64)> {
     let settled = async || {
-        if plan.wants(&["pod-memory", "custom"]) {
+        if plan.wants(&["write-cpu", "pod-memory", "custom"]) {
             tokio::time::sleep(SETTLE).await;
         }
         server.memory(|memory| memory.resident)

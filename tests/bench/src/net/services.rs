@@ -66,9 +66,9 @@ pub async fn measure(
     run_config: RunConfig,
     figures: &mut Figures,
 ) -> anyhow::Result<()> {
-    let mut note = |side: usize, times: [Duration; 3]| {
-        for (figure, time) in [Figure::Start, Figure::Change, Figure::Readiness].into_iter().zip(times) {
-            figures.note(figure, side, time.as_secs_f64() * 1e3);
+    let mut note = |side: usize, times_ms: [f64; 3]| {
+        for (figure, time) in [Figure::Start, Figure::Change, Figure::Readiness].into_iter().zip(times_ms) {
+            figures.note(figure, side, time);
         }
     };
     let pod_port = OF_POD + 2 * round;
@@ -88,7 +88,10 @@ pub async fn measure(
         // kube-proxy's initial sync can take minutes. If it times out, keep the other results.
         match turn(node, pod_port + 1, origin, run_config).await {
             Ok(figures) => note(1, figures),
-            Err(error) => println!("  peer      no results for kube-proxy: {error:#}"),
+            Err(error) => {
+                println!("  peer      no results for kube-proxy: {error:#}");
+                note(1, [f64::NAN; 3]);
+            }
         }
         peer.child.kill().await?;
         node.flush().await?;
@@ -96,13 +99,8 @@ pub async fn measure(
     Ok(())
 }
 
-/// Measures a freshly started proxy: initial sync, endpoint update and pod readiness latency.
-async fn turn(
-    node: &Node,
-    pod_port: u16,
-    origin: u16,
-    run_config: RunConfig,
-) -> anyhow::Result<[Duration; 3]> {
+/// Measures a freshly started proxy: initial sync, endpoint update and pod readiness latency, in ms.
+async fn turn(node: &Node, pod_port: u16, origin: u16, run_config: RunConfig) -> anyhow::Result<[f64; 3]> {
     let cold = reached(node, OF_SLICE, true).await?;
     let set_endpoint = async |ready: bool| {
         let patch = json!({"endpoints": [{"addresses": [node.outside], "conditions": {"ready": ready, "serving": ready}}]});
@@ -132,7 +130,8 @@ async fn turn(
         let status = json!({"phase": "Running", "podIP": node.outside, "podIPs": [{"ip": node.outside}], "conditions": conditions});
         node.patch("v1", "Pod", &format!("{name}/status"), &json!({"status": status})).await
     };
-    Ok([cold, change, delays(node, pod_port, run_config, set_pod).await?])
+    Ok([cold, change, delays(node, pod_port, run_config, set_pod).await?]
+        .map(|time| time.as_secs_f64() * 1e3))
 }
 
 /// Returns the p99 latency from marking an endpoint ready until it is reachable.

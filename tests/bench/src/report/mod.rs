@@ -85,11 +85,11 @@ type Runs<'a> = BTreeMap<&'a str, Run>;
 pub async fn run(options: Options) -> anyhow::Result<()> {
     let (root, template, readme) = (options.output.clone(), read(&options.template)?, read(README.as_ref())?);
     let failed = if options.render { Vec::new() } else { measure_all(&template, options).await? };
+    ensure!(failed.is_empty(), "the page is unchanged; run again with --only {}", failed.join(","));
     for (path, text) in render(&root, &template, &readme)? {
         write(&root.join(path), &text)?;
     }
     println!("wrote {}", root.join(PAGE).display());
-    ensure!(failed.is_empty(), "the page is incomplete; run again with --only {}", failed.join(","));
     Ok(())
 }
 
@@ -130,9 +130,19 @@ async fn measure(command: &str, subject: &Subject) -> anyhow::Result<Run> {
     let status = Terminating(process.spawn()?).0.wait().await?;
     ensure!(status.success(), "the benchmark failed with {status}");
     let results: Results = serde_json::from_str(&read(file.path())?)?;
-    ensure!(!results.metrics.is_empty(), "the benchmark measured nothing");
+    check_complete(command, &results)?;
     ensure!(sha256(&harness::kontiki()?)? == subject.sha256, "the binary has changed during the run");
     Ok(Run { subject: subject.clone(), command: command.to_owned(), busy_cores, results })
+}
+
+/// Rejects results without a peer, because a missing peer would hide the rows that it wins.
+fn check_complete(command: &str, results: &Results) -> anyhow::Result<()> {
+    ensure!(!results.metrics.is_empty(), "the benchmark measured nothing");
+    let has_no_peer = command.split(' ').any(|word| ["idle", "--no-peer"].contains(&word));
+    for metric in &results.metrics {
+        ensure!(has_no_peer || !metric.peer.is_empty(), "the peer for {:?} is not installed", metric.what);
+    }
+    Ok(())
 }
 
 /// A process that gets SIGTERM on drop. SIGKILL would leave a benchmark's servers running.
@@ -183,9 +193,10 @@ fn load<'a>(root: &Path, benchmarks: impl IntoIterator<Item = Benchmark<'a>>) ->
 impl Subject {
     fn current(commit: Option<String>) -> anyhow::Result<Self> {
         let kontiki = harness::kontiki()?;
+        ensure!(commit.is_some() || std::env::var_os("KONTIKI").is_none(), "KONTIKI requires --commit");
         let commit = commit.map_or_else(|| harness::process::run("git describe --always --dirty"), Ok)?;
         Ok(Self {
-            version: machine::version(&kontiki, "version")?,
+            version: machine::first_line(&kontiki, "version")?,
             commit: commit.trim().to_owned(),
             sha256: sha256(&kontiki)?,
             bytes: fs::metadata(&kontiki)?.len(),

@@ -31,23 +31,30 @@ pub(super) fn render(template: &str, runs: &Runs) -> String {
 fn subject(Subject { version, commit, sha256, bytes, machine }: &Subject) -> String {
     let megabytes = bytes / 1_000_000;
     format!(
-        "- **Binary:** Kontiki {version}, commit `{commit}`, {megabytes} MB, SHA-256 `{sha256:.16}…`\n- **Machine:** {machine}"
+        "- **Binary:** {version}, commit `{commit}`, {megabytes} MB, SHA-256 `{sha256:.16}…`\n- **Machine:** {machine}"
     )
 }
 
 /// Lists the rows in which the peer won at least one round.
 fn losses(template: &str, runs: &Runs) -> String {
-    let mut rows = String::new();
+    let (mut rows, mut uncompared) = (String::new(), Vec::new());
     for Benchmark { title, name, .. } in template::benchmarks(template) {
         let metrics = runs.get(name).into_iter().flat_map(|run| &run.results.metrics);
+        if !runs.contains_key(name) || metrics.clone().any(|metric| metric.ratio().is_none()) {
+            uncompared.push(title);
+        }
         for metric in metrics.filter(|metric| metric.ratio().is_some_and(|ratio| ratio.max > 1.0)) {
             rows += &comparison(&format!("{title}: {}", metric.what), metric);
         }
     }
-    match rows.is_empty() {
-        true => "No peer was ahead in any round of the measurements below.".to_owned(),
+    let mut text = match rows.is_empty() {
+        true => "No peer was ahead in any round of the comparisons below.\n".to_owned(),
         false => format!("In these rows, the peer was ahead in at least one round:\n\n{COMPARISON}{rows}"),
+    };
+    if !uncompared.is_empty() {
+        text += &format!("\nNot compared, or only in part: {}.", uncompared.join("; "));
     }
+    text
 }
 
 fn results(Benchmark { title, name, command }: &Benchmark, run: &Run) -> String {

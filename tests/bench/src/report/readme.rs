@@ -26,5 +26,7 @@ pub(super) fn update(readme: &str, runs: &Runs) -> String {
 fn figure(runs: &Runs, name: &str, what: &str) -> Option<String> {
     let results = &runs.get(name)?.results;
     let [ours, theirs] = medians(results.metrics.iter().find(|metric| metric.what == what)?);
-    Some(format!("**{ours}**, against {theirs} for {}", results.peer.as_ref()?))
+    let peer = results.peer.as_ref()?;
+    let remark = if peer.starts_with("upstream") { "; k3s itself has not been measured" } else { "" };
+    Some(format!("**{ours}**, against {theirs} for {peer}{remark}"))
 }

@@ -37,8 +37,19 @@ fn every_lost_round_is_listed() {
         "| Store: slow | 5.00 /s | 10.0 /s | 2.00 | 2.00–2.00 (2 of 3 rounds) |",
     ];
     assert_eq!(losses, expected);
+    assert!(files[PAGE].contains("Not compared, or only in part: API."));
     assert!(files[PAGE].contains("\n5 keys\n") && files[PAGE].ends_with("## API\nNot measured\n"));
     assert_eq!(files["docs/images/performance-store.svg"].matches(r#"class="behind""#).count(), 1);
+}
+
+#[test]
+fn a_missing_peer_fails_its_section() {
+    let metrics = [metric("dns", "us", [1.0; 3]), metric("ingress", "us", [1.0; 3])];
+    let mut results: Results =
+        serde_json::from_value(json!({"peer": "CoreDNS", "metrics": metrics})).unwrap();
+    assert!(check_complete("net", &results).is_ok());
+    results.metrics[1].peer.clear();
+    assert!(check_complete("net", &results).is_err() && check_complete("idle", &results).is_ok());
 }
 
 #[test]

@@ -34,8 +34,9 @@ pub struct Options {
     /// Number of pods, rounded up to Deployments of ten
     #[arg(long, default_value = "3000", default_value_if("quick", "true", "10"))]
     pods: usize,
-    /// Seconds to measure the idle cluster for, in multiples of the nodes' Lease renewal interval of 10
-    #[arg(long, default_value = "20", default_value_if("quick", "true", "1"))]
+    /// Seconds to wait before and after the load, and to measure the idle cluster for. Some background work
+    /// runs only once a minute
+    #[arg(long, default_value = "60", default_value_if("quick", "true", "1"))]
     idle_seconds: u64,
     /// Path of the k3s binary, which needs root [default: k3s on PATH]
     #[arg(long, env = "K3S")]
@@ -112,8 +113,10 @@ async fn measure(
 ) -> anyhow::Result<()> {
     let mut cluster = Cluster::start(program, SERVERS, options.nodes.into(), WATCHERS).await?;
     cluster.create_namespace(NAMESPACE).await?;
-    // Warm up, so that the startup of the controllers does not count toward the pods.
+    // Warm up, so that the startup of the controllers and the first backup do not count toward the pods.
     cluster.deploy(&deployment(0)).await?;
+    let idle_period = Duration::from_secs(options.idle_seconds);
+    tokio::time::sleep(idle_period).await;
     cluster.settle(SETTLE_PERIOD).await?;
 
     let load: Vec<_> = (1..=options.pods.div_ceil(REPLICAS)).map(deployment).collect();
@@ -121,9 +124,10 @@ async fn measure(
     let rollouts = stream::iter(&load).map(|workload| cluster.deploy(workload));
     rollouts.buffer_unordered(ROLLOUTS_AT_ONCE).try_collect::<()>().await?;
     note(Figure::Rollout, begin.elapsed().as_secs_f64());
-    cluster.settle(SETTLE_PERIOD).await?;
+    // Deferred work must count toward the pods rather than be subtracted as idle usage.
+    tokio::time::sleep(idle_period).await;
     let (used, elapsed) = (cluster.cpu()? - before, begin.elapsed());
-    let idle = cluster.cores(Duration::from_secs(options.idle_seconds)).await?;
+    let idle = cluster.cores(idle_period).await?;
     let cost_ms = (used.as_secs_f64() - idle * elapsed.as_secs_f64()) * 1e3;
     note(Figure::PodCpu, cost_ms / (load.len() * REPLICAS) as f64);
     note(Figure::Idle, idle * 1e3);
