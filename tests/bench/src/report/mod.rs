@@ -86,6 +86,8 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
     let (root, template, readme) = (options.output.clone(), read(&options.template)?, read(README.as_ref())?);
     let failed = if options.render { Vec::new() } else { measure_all(&template, options).await? };
     ensure!(failed.is_empty(), "the page is unchanged; run again with --only {}", failed.join(","));
+    let has_results = !load(&root, template::benchmarks(&template))?.is_empty();
+    ensure!(has_results, "the page is unchanged, because there are no saved results");
     for (path, text) in render(&root, &template, &readme)? {
         write(&root.join(path), &text)?;
     }

@@ -42,6 +42,16 @@ fn every_lost_round_is_listed() {
     assert_eq!(files["docs/images/performance-store.svg"].matches(r#"class="behind""#).count(), 1);
 }
 
+#[tokio::test]
+async fn the_page_is_not_replaced_without_results() {
+    let root = tempfile::tempdir().unwrap();
+    let (template, output) = ("page.md".into(), root.path().into());
+    let options = Options { only: Vec::new(), render: true, commit: None, template, output };
+    let error = run(options).await.unwrap_err();
+    assert!(error.to_string().contains("no saved results"), "{error}");
+    assert!(!root.path().join(PAGE).exists());
+}
+
 #[test]
 fn a_missing_peer_fails_its_section() {
     let metrics = [metric("dns", "us", [1.0; 3]), metric("ingress", "us", [1.0; 3])];
