@@ -55,29 +55,12 @@ impl<T> Hosts<T> {
     /// Like [`Self::matching`], without the catch-all. A host such as `*.example.com` matches the wildcards
     /// that cover it.
     pub fn named(&self, host: &str) -> impl Iterator<Item = &T> {
-        let (mut previous, mut name) = (None, host);
-        std::iter::from_fn(move || {
-            loop {
-                let form;
-                (form, name) = match previous {
-                    None => (Form::Exact, name),
-                    Some(Form::Exact) if !self.has_wildcards() => return None,
-                    Some(Form::Exact) => (Form::OneLabel, name.split_once('.')?.1),
-                    Some(Form::OneLabel) => (Form::AnyLabels, name),
-                    Some(Form::AnyLabels) => (Form::AnyLabels, name.split_once('.')?.1),
-                };
-                previous = Some(form);
-                if !name.is_empty()
-                    && let Some(value) = self.maps[form as usize].get(name)
-                {
-                    return Some(value);
-                }
-            }
-        })
-    }
-
-    fn has_wildcards(&self) -> bool {
-        !self.maps[Form::OneLabel as usize].is_empty() || !self.maps[Form::AnyLabels as usize].is_empty()
+        let parents = host.match_indices('.').map(move |(at, _)| &host[at + 1..]);
+        let keys = std::iter::once((Form::Exact, host))
+            .chain(parents.clone().take(1).map(|parent| (Form::OneLabel, parent)))
+            .chain(parents.map(|parent| (Form::AnyLabels, parent)));
+        keys.filter(|(_, name)| !name.is_empty())
+            .filter_map(|(form, name)| self.maps[form as usize].get(name))
     }
 
     /// Iterates over all values in arbitrary order.

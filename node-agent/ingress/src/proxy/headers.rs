@@ -107,9 +107,7 @@ pub fn forward(headers: &mut HeaderMap, client: &Sender, authority: &HeaderValue
 /// Adds `X-Request-ID` unless the client or a preceding proxy has set it, as in ingress-nginx.
 pub fn add_request_id(headers: &mut HeaderMap) {
     headers.entry(const { HeaderName::from_static("x-request-id") }).or_insert_with(|| {
-        let id = rand::random::<u128>();
-        let digits: [u8; 32] = std::array::from_fn(|at| b"0123456789abcdef"[(id >> (4 * at)) as usize & 0xf]);
-        HeaderValue::from_bytes(&digits).expect("digits are a header value")
+        HeaderValue::try_from(format!("{:032x}", rand::random::<u128>())).expect("digits are a header value")
     });
 }
 
