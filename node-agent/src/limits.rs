@@ -120,6 +120,8 @@ pub const PROBES_AT_ONCE_MAX: usize = 64;
 
 /// Timeout for the initial sync of a ConfigMap or Secret that a pod references.
 pub const REFERENCE_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a request for logs or a stream waits for the initial list of the node's pods.
+pub const POD_LOOKUP_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// How long admission waits for the Node's current labels. On timeout, the pod is admitted.
 pub const ADMISSION_READ_TIMEOUT: Duration = Duration::from_secs(5);

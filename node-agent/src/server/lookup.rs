@@ -7,7 +7,7 @@ use http::StatusCode;
 use k8s_openapi::api::core::v1::Pod;
 
 use crate::{
-    cri,
+    cri, limits,
     manifest::mirror,
     pod::observed::{Observed, State},
     shared::Shared,
@@ -53,13 +53,17 @@ pub struct Log {
 
 /// Finds a pod on this node. An empty `uid` matches any UID. A mirror pod resolves to its static pod, with
 /// the mirror's status.
-pub fn pod(
+pub async fn pod(
     shared: &Shared,
     pods: &Informer<Pod>,
     namespace: &str,
     name: &str,
     uid: &str,
 ) -> Result<Arc<Pod>, Fault> {
+    // Just after a restart, a running pod is missing from the cache.
+    if tokio::time::timeout(limits::POD_LOOKUP_TIMEOUT, pods.wait_synced()).await.is_err() {
+        return Err(Fault::new(StatusCode::SERVICE_UNAVAILABLE, "the node has not listed its pods yet"));
+    }
     let found = pods.find(namespace, name).filter(|pod| uid.is_empty() || spec::uid(pod) == uid);
     let found = match found {
         Some(pod) if mirror::hash(&pod).is_some() => {

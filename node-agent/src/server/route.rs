@@ -188,7 +188,7 @@ impl Routes {
         query: &Query,
     ) -> Result<Response<Body>, Fault> {
         let options = LogOptions::parse(query, self.shared.clock.now())?;
-        let pod = lookup::pod(&self.shared, &self.pods, namespace, pod, "")?;
+        let pod = lookup::pod(&self.shared, &self.pods, namespace, pod, "").await?;
         let log = lookup::log(&self.shared, &pod, container, options.previous).await?;
         let (sender, receiver) = mpsc::channel::<std::io::Result<Bytes>>(limits::LOG_CHUNKS_MAX);
         let (runtime, shutdown) = (Arc::clone(&self.shared.runtime), self.shutdown.clone());
@@ -227,7 +227,7 @@ impl Routes {
         container: &str,
     ) -> Result<Response<Body>, Fault> {
         let query = Query::of(request.uri().query());
-        let pod = lookup::pod(&self.shared, &self.pods, namespace, pod, uid)?;
+        let pod = lookup::pod(&self.shared, &self.pods, namespace, pod, uid).await?;
         let container_id = lookup::running(&self.shared, &pod, container).await?;
         let tty = query.is_set(&["tty"]);
         let stdin = query.is_set(&["input", "stdin"]);
@@ -253,7 +253,7 @@ impl Routes {
         uid: &str,
     ) -> Result<Response<Body>, Fault> {
         let query = Query::of(request.uri().query());
-        let pod = lookup::pod(&self.shared, &self.pods, namespace, pod, uid)?;
+        let pod = lookup::pod(&self.shared, &self.pods, namespace, pod, uid).await?;
         let pod_sandbox_id = lookup::sandbox(&self.shared, &pod).await?;
         let named = query.all("port").into_iter().chain(query.all("ports"));
         let port: Vec<i32> = named

@@ -1,11 +1,12 @@
 //! Probes the health of a local cluster through its client APIs.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{collections::BTreeMap, io::ErrorKind, net::SocketAddr, time::Duration};
 
 use client::grpc::{ClientTls, Remote};
 use k8s_openapi::api::core::v1::Node;
 use operations::pki::Pki;
 use proto::etcd::etcdserverpb::{StatusRequest, maintenance_client::MaintenanceClient};
+use tokio::net::TcpStream;
 use tonic::transport::{Certificate, ClientTlsConfig, Endpoint, Identity};
 
 use super::{
@@ -77,7 +78,8 @@ impl Probe {
         self.nodes(cluster, client::nodes::is_ready).await
     }
 
-    /// Like [`Self::ready_nodes`], but includes nodes that lack only a CNI plugin.
+    /// Like [`Self::ready_nodes`], but includes nodes that lack only a CNI plugin, and excludes those whose
+    /// agent does not listen yet. After a restart, a Node is still ready from the previous process.
     pub(super) async fn started_nodes(
         &self,
         layout: &Layout,
@@ -89,10 +91,16 @@ impl Probe {
                 awaiting_cni.push(Some(agent.name.clone()));
             }
         }
-        self.nodes(cluster, |node| {
-            client::nodes::is_ready(node) || awaiting_cni.contains(&node.metadata.name)
-        })
-        .await
+        let is_started =
+            |node: &Node| client::nodes::is_ready(node) || awaiting_cni.contains(&node.metadata.name);
+        let mut started = self.nodes(cluster, is_started).await;
+        for agent in &cluster.agents {
+            let address = SocketAddr::new(cluster.addresses(agent.address)[0], agent.port);
+            if started.contains_key(&agent.name) && refuses_connections(address).await {
+                started.remove(&agent.name);
+            }
+        }
+        started
     }
 
     async fn nodes(
@@ -113,6 +121,12 @@ impl Probe {
             .filter_map(|node| Some((node.metadata.name.clone()?, ranges(&node).unwrap_or_default())))
             .collect()
     }
+}
+
+/// Other errors do not count: if a firewall drops the connection, the servers still have the agent's tunnel.
+async fn refuses_connections(address: SocketAddr) -> bool {
+    let connected = tokio::time::timeout(RESPONSE_TIMEOUT, TcpStream::connect(address)).await;
+    matches!(connected, Ok(Err(error)) if error.kind() == ErrorKind::ConnectionRefused)
 }
 
 /// Counts the cluster's simulated nodes that are in `ready`.

@@ -123,6 +123,8 @@ fn a_workload_completes_its_lifecycle(cluster: &Cluster) -> anyhow::Result<()> {
     let agent = cluster.status()?["agents"][0]["name"].as_str().unwrap_or_default().to_owned();
     cluster.kill(&agent)?;
     cluster.again()?;
+    // No retry: the node must be usable as soon as `up` returns.
+    ensure!(cluster.kubectl(&["-n", "hello", "exec", &victim, "--", "hostname"])?.trim() == victim);
     wait_for("the pods are taken over", || {
         let pod = cluster.get(&["-n", "hello", "pod", &victim])?;
         let status = &pod["status"]["containerStatuses"][0];
@@ -132,7 +134,6 @@ fn a_workload_completes_its_lifecycle(cluster: &Cluster) -> anyhow::Result<()> {
         );
         Ok(())
     })?;
-    ensure!(cluster.kubectl(&["-n", "hello", "exec", &victim, "--", "hostname"])?.trim() == victim);
 
     runs_under_the_restricted_standard(cluster)?;
 
