@@ -554,6 +554,6 @@ pub const REVOCATIONS_RETRY: Duration = Duration::from_millis(50);
 pub const TOKEN_USE_RECORD_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Maximum number of verb, resource, scope and code combinations in request metrics. A busy cluster has a few
-/// hundred, but deleted custom resources leave series behind. Beyond the limit, requests are counted without
-/// a resource label.
+/// hundred, and the series of a deleted CRD remain until the next scrape. Beyond the limit, requests are
+/// counted without a resource label.
 pub const METRIC_SERIES_MAX: usize = 4096;

@@ -2,13 +2,14 @@
 
 use std::{collections::HashMap, time::Duration};
 
+use api::GroupVersionResource;
 use parking_lot::RwLock;
 use prometheus_client::{
     encoding::{EncodeLabelSet, text},
     metrics::{counter::Counter, family::Family, gauge::Gauge, histogram::Histogram},
     registry::{Registry as Metered, Unit},
 };
-use registry::Registry;
+use registry::{Catalog, Registry};
 
 use crate::{flow_control, limits, request::Attributes};
 
@@ -187,8 +188,9 @@ impl Metrics {
             }
         }
         drop(known);
-        let series = self.series_of(&labels, took.is_some());
-        self.series.write().entry(labels).or_insert(series).count(took);
+        // Register under the lock, so that a concurrent removal cannot leave a series that is not exported.
+        let register = |labels: &RequestLabels| self.series_of(labels, took.is_some());
+        self.series.write().entry(labels).or_insert_with_key(register).count(took);
     }
 
     fn series_of(&self, labels: &RequestLabels, is_timed: bool) -> Series {
@@ -197,6 +199,23 @@ impl Metrics {
             requests: self.requests.get_or_create_owned(labels),
             durations: is_timed.then(|| self.durations.each_ref().map(timed)),
         }
+    }
+
+    /// Removes the series of resources that are no longer served, such as those of a deleted CRD.
+    pub fn retain_served(&self, catalog: &Catalog) {
+        self.series.write().retain(|labels, _| {
+            let Operation { group, version, resource, .. } = &labels.operation;
+            if resource.is_empty()
+                || catalog.get(&GroupVersionResource::new(group, version, resource)).is_some()
+            {
+                return true;
+            }
+            self.requests.remove(labels);
+            for family in &self.durations {
+                family.remove(&labels.operation);
+            }
+            false
+        });
     }
 
     /// Records the remaining lifetime of a request's client certificate.

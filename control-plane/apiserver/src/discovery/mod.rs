@@ -94,7 +94,7 @@ pub async fn serve(handler: &Handler, context: &Context) -> Reply {
         ["healthz", "plugins", name @ ..] => Ok(health::plugins(handler, context, &name.join("/")).await),
         ["healthz" | "livez" | "readyz", ..] => Ok(health::serve(&handler.readiness, context).await),
         ["version"] => Ok(reply::json(200, &version(context.registry.catalog().version()))),
-        ["metrics"] => Ok(metrics(handler)),
+        ["metrics"] => Ok(metrics(handler, &context.registry.catalog())),
         ["metrics", "slis"] => Ok(health::indicators(&handler.readiness).await),
         ["metrics", component] => component_metrics(handler, component).await,
         ["api"] => aggregated::or(&handler.aggregator, context, groups::core_versions, true),
@@ -191,7 +191,8 @@ fn platform() -> &'static str {
     }
 }
 
-fn metrics(handler: &Handler) -> Response {
+fn metrics(handler: &Handler, catalog: &registry::Catalog) -> Response {
+    handler.metrics.retain_served(catalog);
     let mut text = handler.metrics.text();
     handler.aggregator.write_metrics(&mut text);
     for report in handler.reports.read().iter() {

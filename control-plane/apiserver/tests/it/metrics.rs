@@ -1,4 +1,4 @@
-//! Tests the `metrics.k8s.io` API with samples scraped from a node agent.
+//! Tests `/metrics`, and the `metrics.k8s.io` API with samples scraped from a node agent.
 
 use proto::objects::{ReadRequest, objects_client::ObjectsClient};
 use serde_json::{Value, json};
@@ -58,4 +58,30 @@ async fn an_extension_server_takes_the_metrics_over() {
     // The APIService has no backend, so a 503 shows that requests are routed to the APIService instead of the
     // built-in metrics API.
     wait_for("routing to the extension server", async || admin.get(&nodes).await.code == 503).await;
+}
+
+#[tokio::test]
+async fn the_series_of_a_custom_resource_last_as_long_as_its_definition() {
+    const DEFINITIONS: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
+    let cluster = Cluster::start().await;
+    let mut admin = cluster.admin().await;
+    let has_series = async |resource: &str| {
+        let page = cluster.admin().await.get("/metrics").await;
+        String::from_utf8_lossy(&page.body).contains(&format!(r#"resource="{resource}""#))
+    };
+    let schema = json!({"openAPIV3Schema": {"type": "object"}});
+    let definition = json!({"apiVersion": "apiextensions.k8s.io/v1", "kind": "CustomResourceDefinition",
+        "metadata": {"name": "boats.example.com"},
+        "spec": {"group": "example.com", "scope": "Cluster", "names": {"plural": "boats", "kind": "Boat"},
+            "versions": [{"name": "v1", "served": true, "storage": true, "schema": schema}]}});
+    for _ in 0..2 {
+        admin.create(DEFINITIONS, &definition).await;
+        wait_for("the resource", async || admin.get("/apis/example.com/v1/boats").await.code == 200).await;
+        wait_for("its series", async || has_series("boats").await).await;
+        let path = format!("{DEFINITIONS}/boats.example.com");
+        admin.delete(&path).await;
+        wait_for("the deletion", async || admin.get(&path).await.code == 404).await;
+        wait_for("the removal of its series", async || !has_series("boats").await).await;
+        assert!(has_series("customresourcedefinitions").await);
+    }
 }
