@@ -24,10 +24,14 @@ pub const JOB_EXIT_CODES_MAX: usize = 255;
 pub const JOB_MANAGER_BYTES_MAX: usize = 63;
 
 /// Maximum changes retained per resource for resumed watches. 5,000 nodes heartbeating every 10 s produce 500
-/// changes per second, so this covers several seconds for the busiest resource and hours for most.
+/// changes per second, so this covers several seconds for the busiest resource.
 pub const HISTORY_CHANGES_MAX: usize = 8_192;
 /// Maximum object bytes retained by one resource's watch history.
 pub const HISTORY_BYTES_MAX: usize = 32 * 1024 * 1024;
+/// A change leaves the watch history after one to two of these periods. Otherwise a server would grow for
+/// weeks, until every resource had reached the size limits. This must exceed [`PAGES_AGE_MAX`], because a
+/// watch follows a list.
+pub const HISTORY_EXPIRY_PERIOD: Duration = Duration::from_secs(600);
 /// Maximum changes queued for one watcher. A slower watcher is disconnected and resumes from its last
 /// resource version.
 pub const WATCHER_QUEUE_MAX: usize = 4_096;

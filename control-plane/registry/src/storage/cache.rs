@@ -235,6 +235,16 @@ impl Cache {
         self.state.lock().history.prepend(floor, older);
     }
 
+    /// Frees old changes and pinned snapshots. Called every [`limits::HISTORY_EXPIRY_PERIOD`].
+    pub(super) fn expire(&self) {
+        let mut state = self.state.lock();
+        state.forget_old_pins(Instant::now());
+        let expired = state.history.expire();
+        // Freeing thousands of objects must not delay readers.
+        drop(state);
+        drop(expired);
+    }
+
     /// Applies store changes in order. If any change could not be decrypted, applies nothing and returns
     /// `false`.
     pub(super) fn apply(&self, changes: Vec<StoreChange>) -> bool {

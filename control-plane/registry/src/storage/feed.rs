@@ -23,6 +23,15 @@ pub(super) struct Caches {
 }
 
 impl Caches {
+    /// Periodically expires the watch history of every cache. Never returns.
+    pub(super) async fn expire(self: Arc<Self>) {
+        loop {
+            tokio::time::sleep(limits::HISTORY_EXPIRY_PERIOD).await;
+            let all: Vec<_> = self.by_prefix.read().values().cloned().collect();
+            all.iter().for_each(|cache| cache.expire());
+        }
+    }
+
     /// The cache that a key belongs to.
     fn of(&self, key: &[u8]) -> Option<Arc<Cache>> {
         self.by_prefix.read().get(prefix(key)?).cloned()

@@ -1,4 +1,4 @@
-//! The recent changes of one resource, bounded in count and bytes.
+//! The recent changes of one resource, bounded in count, bytes and age.
 
 use std::{
     collections::{HashMap, VecDeque},
@@ -47,6 +47,8 @@ pub(super) struct History {
     dropped_by_node: HashMap<Box<str>, i64>,
     nodes_floor: i64,
     has_dropped: bool,
+    /// The revision of the newest change at the previous call to [`Self::expire`].
+    expiring: i64,
 }
 
 impl History {
@@ -65,11 +67,23 @@ impl History {
         ]);
         self.changes.push_back(change);
         while self.changes.len() > limits::HISTORY_CHANGES_MAX || self.bytes > limits::HISTORY_BYTES_MAX {
-            let Some(oldest) = self.changes.pop_front() else { break };
-            self.hashes.pop_front();
-            self.bytes -= oldest.bytes();
-            self.note_dropped(&oldest);
+            let Some(_) = self.pop() else { break };
         }
+    }
+
+    /// Removes and returns the changes that were already present at the previous call.
+    pub(super) fn expire(&mut self) -> Vec<Arc<Change>> {
+        let count = self.changes.partition_point(|change| change.revision <= self.expiring);
+        self.expiring = self.changes.back().map_or(0, |newest| newest.revision);
+        (0..count).filter_map(|_| self.pop()).collect()
+    }
+
+    fn pop(&mut self) -> Option<Arc<Change>> {
+        let oldest = self.changes.pop_front()?;
+        self.hashes.pop_front();
+        self.bytes -= oldest.bytes();
+        self.note_dropped(&oldest);
+        Some(oldest)
     }
 
     fn note_dropped(&mut self, change: &Change) {
@@ -190,6 +204,24 @@ mod tests {
         assert_eq!((count("spec.nodeName=quiet"), count("metadata.name=b")), (0, 0));
         assert_eq!((floor("spec.nodeName=empty", 10), floor("spec.nodeName=empty", 9)), (None, Some(10)));
         assert_eq!((floor("spec.nodeName=busy", 11), floor("", 11)), (Some(15), Some(15)));
+    }
+
+    #[test]
+    fn a_change_expires_after_a_full_period_and_only_watches_that_missed_it_fail() {
+        let catalog = Catalog::builtin();
+        let pods = catalog.get(&api::GroupVersionResource::new("", "v1", "pods")).unwrap();
+        let (all, mut history) = (Selection::parse(pods, "", "", "").unwrap(), History::default());
+        history.begin(10);
+        for (revision, expired) in [(11, 0), (12, 1)] {
+            let json = r#"{"metadata":{"name":"a"}}"#.to_owned();
+            let selectable = &pods.location.as_ref().unwrap().selectable;
+            let object = codec::with_facts(json.into(), revision, selectable).unwrap();
+            history.push(Arc::new(Change { revision, object, before: None, deleted: false }));
+            assert_eq!(history.expire().len(), expired);
+        }
+        assert_eq!([10, 11].map(|at| history.since(at, &all).map(Iterator::count)), [Err(11), Ok(1)]);
+        assert_eq!((history.expire().len(), history.bytes), (1, 0));
+        assert_eq!([11, 12].map(|at| history.since(at, &all).map(Iterator::count)), [Err(12), Ok(0)]);
     }
 
     #[test]

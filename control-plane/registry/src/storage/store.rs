@@ -72,6 +72,7 @@ impl Storage {
             freshness: Arc::clone(&freshness),
         };
         storage.spawn(freshness.monitor(Arc::clone(&storage.kv), storage.reached.clone()));
+        storage.spawn(Arc::clone(&storage.caches).expire());
         let refiller = storage.clone();
         tasks.spawn(async move {
             while let Some(Some(())) = shutdown.run_until_cancelled(refills.recv()).await {
