@@ -52,6 +52,8 @@ impl Reconcile for Controller {
 
     async fn reconcile(&self, key: &ObjectKey) -> Result<After, Error> {
         let Some(cron) = self.crons.get(key).filter(|c| !refs::is_terminating(&**c)) else {
+            self.written.forget(key);
+            self.created.forget(key);
             return Ok(After::Change);
         };
         let seen = self.written.is_seen(key, self.crons.revision())
