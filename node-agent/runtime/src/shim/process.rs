@@ -9,7 +9,7 @@ use std::process::Command;
 
 use nix::errno::Errno;
 use nix::libc;
-use nix::sys::signal::{SigHandler, Signal, signal};
+use nix::sys::signal::SigSet;
 use nix::unistd::{getgroups, getresgid, getresuid};
 use rustix::process::{Gid, Uid};
 use rustix::thread::{CapabilitySet, CapabilitySets};
@@ -107,7 +107,7 @@ impl Process {
         let Self { user, capabilities: given, .. } = self;
         make_non_dumpable()?;
         new_session_keyring()?;
-        reset_internal_signals()?;
+        reset_signals()?;
         let (uid, gid) = (Uid::from_raw(user.uid), Gid::from_raw(user.gid));
         let (stdin, stdout, stderr) = (std::io::stdin(), std::io::stdout(), std::io::stderr());
         for stream in [stdin.as_fd(), stdout.as_fd(), stderr.as_fd()] {
@@ -181,8 +181,6 @@ impl Process {
                 // SAFETY: the standard input was opened just before, and stays open.
                 rustix::process::ioctl_tiocsctty(unsafe { BorrowedFd::borrow_raw(0) })?;
             }
-            // SAFETY: the default disposition installs no handler.
-            unsafe { signal(Signal::SIGHUP, SigHandler::SigDfl) }?;
             Ok(())
         };
         // SAFETY: all are plain system calls; nothing is allocated and no lock is taken.
@@ -208,11 +206,15 @@ fn make_non_dumpable() -> Result<()> {
     nix::sys::prctl::set_dumpable(false).map_err(Error::system("making the process non-dumpable"))
 }
 
-/// Restores the default action of signals 32 and 33, which glibc's `posix_spawn` leaves ignored.
+/// Unblocks all signals and restores their default actions, because exec preserves ignored and blocked
+/// signals. For example, a shell ignores SIGQUIT in background jobs, and glibc's `posix_spawn` leaves signals
+/// 32 and 33 ignored.
 #[expect(unsafe_code, reason = "glibc's sigaction refuses its internal signals")]
-fn reset_internal_signals() -> Result<()> {
+fn reset_signals() -> Result<()> {
+    SigSet::empty().thread_set_mask().map_err(Error::system("unblocking signals"))?;
     let (action, old) = ([0_u64; 4], std::ptr::null_mut::<u64>());
-    for number in [32_usize, 33] {
+    let numbers = (1..=64).filter(|number| ![libc::SIGKILL, libc::SIGSTOP].contains(number));
+    for number in numbers.map(libc::c_long::from) {
         // SAFETY: `action` is as large as the kernel's `sigaction`, in which zeros mean SIG_DFL. No other
         // thread needs these signals.
         let result =

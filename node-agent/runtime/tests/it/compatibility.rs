@@ -2,6 +2,7 @@
 
 use std::path::Path;
 
+use nix::sys::signal::{SigHandler, SigSet, Signal, signal};
 use proto::cri::*;
 
 use crate::support::{host_mount, in_a_pod, on_a_node, shell, with};
@@ -137,7 +138,11 @@ fn containers_share_the_pod_pid_namespace_by_default() {
 }
 
 #[test]
+#[expect(unsafe_code, reason = "the runtime must inherit an ignored signal")]
 fn a_container_has_default_signals_and_restricted_device_directories() {
+    // SAFETY: ignoring a signal installs no handler.
+    unsafe { signal(Signal::SIGXFSZ, SigHandler::SigIgn) }.unwrap();
+    SigSet::from(Signal::SIGXCPU).thread_block().unwrap();
     in_a_pod("clean", async |node, pod| {
         let devices = vec![Device {
             container_path: "/dev/a/b".into(),
@@ -148,7 +153,10 @@ fn a_container_has_default_signals_and_restricted_device_directories() {
         assert_eq!(node.exec(&id, &["stat", "-c", "%a", "/dev/a"]).await, ("755\n".into(), 0));
         for path in ["/proc/1/status", "/proc/self/status"] {
             let (status, _) = node.exec(&id, &["cat", path]).await;
-            assert!(status.contains("SigIgn:\t000000000"), "{status}");
+            // The shell itself may change the first 20 signals.
+            for set in ["SigIgn", "SigBlk"] {
+                assert!(status.contains(&format!("{set}:\t00000000000")), "{status}");
+            }
         }
     });
 }
