@@ -4,8 +4,10 @@ use std::io;
 use std::os::fd::{AsFd, OwnedFd};
 
 use rustix::fs::OFlags;
+use rustix::io::Errno;
 use rustix::net::{RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags};
 use rustix::termios::Winsize;
+use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 
 use crate::error::{Error, Result};
@@ -27,14 +29,8 @@ impl Stream {
 
     /// Reads into `buffer`, returning 0 at EOF. `EIO` from a closed terminal is treated as EOF.
     pub async fn read(&self, buffer: &mut [u8]) -> io::Result<usize> {
-        let read = self
-            .inner
-            .async_io(tokio::io::Interest::READABLE, |descriptor| {
-                Ok(rustix::io::read(descriptor, &mut *buffer)?)
-            })
-            .await;
-        match read {
-            Err(error) if error.raw_os_error() == Some(rustix::io::Errno::IO.raw_os_error()) => Ok(0),
+        match self.transfer(Interest::READABLE, |from| rustix::io::read(from, &mut *buffer)).await {
+            Err(error) if error.raw_os_error() == Some(Errno::IO.raw_os_error()) => Ok(0),
             result => result,
         }
     }
@@ -42,15 +38,31 @@ impl Stream {
     /// Writes all bytes.
     pub async fn write_all(&self, mut bytes: &[u8]) -> io::Result<()> {
         while !bytes.is_empty() {
-            let count = self
-                .inner
-                .async_io(tokio::io::Interest::WRITABLE, |descriptor| {
-                    Ok(rustix::io::write(descriptor, bytes)?)
-                })
-                .await?;
+            let count = self.transfer(Interest::WRITABLE, |to| rustix::io::write(to, bytes)).await?;
             bytes = &bytes[count..];
         }
         Ok(())
+    }
+
+    /// Retries a read or write until it does not block. Fails with `EIO` if it would block after a hangup.
+    ///
+    /// A terminal can return `EAGAIN` after a hangup, but tokio considers it ready from then on, so
+    /// `AsyncFd::async_io` would loop forever without yielding.
+    async fn transfer(
+        &self,
+        interest: Interest,
+        mut call: impl FnMut(&OwnedFd) -> rustix::io::Result<usize>,
+    ) -> io::Result<usize> {
+        loop {
+            tokio::task::coop::consume_budget().await;
+            let mut guard = self.inner.ready(interest).await?;
+            let is_closed = guard.ready().is_read_closed() || guard.ready().is_write_closed();
+            match call(self.inner.get_ref()) {
+                Err(Errno::AGAIN) if is_closed => return Err(Errno::IO.into()),
+                Err(Errno::AGAIN) => guard.clear_ready(),
+                result => return Ok(result?),
+            }
+        }
     }
 
     /// Changes the size of a terminal; on a pipe this does nothing.

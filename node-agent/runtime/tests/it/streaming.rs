@@ -70,6 +70,21 @@ async fn exec_url(node: &mut Node, id: &str, script: &str, tty: bool, stdin: boo
 }
 
 #[test]
+fn unread_input_does_not_block_the_shim() {
+    in_a_pod("unread", async |node, pod| {
+        let id = node.run_container(pod, shell("main", "sleep 1000")).await;
+        for tty in [true, false] {
+            // The process outlives its streams, so that the shim sees the hangup before the exit.
+            let script = "read x; exec <&- >&- 2>&-; sleep 1";
+            let url = exec_url(node, &id, script, tty, true).await;
+            let mut socket = websocket(&url, "v5.channel.k8s.io").await;
+            socket.send(channel(0, &b"pasted\n".repeat(30_000))).await.unwrap();
+            assert_eq!(collect(&mut socket).await.2["status"], "Success");
+        }
+    });
+}
+
+#[test]
 fn exec_over_websocket_has_streams_and_an_exit_code() {
     in_a_pod("wsexec", async |node, pod| {
         let id = node.run_container(pod, shell("main", "sleep 1000")).await;
