@@ -81,6 +81,10 @@ pub const SHIM_REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 /// process group may keep the pipe open indefinitely.
 pub const OUTPUT_DRAIN_TIMEOUT: Duration = Duration::from_millis(1500);
 
+/// Maximum finished exec commands per pod whose background children can keep writing output. Each holds two
+/// buffers, and a probe can leave a child behind every time it runs.
+pub const BACKGROUND_OUTPUTS_MAX: usize = 32;
+
 /// Timeout for processes to exit after SIGKILL. A process that takes longer is stuck in the kernel.
 pub const KILL_TIMEOUT: Duration = Duration::from_secs(30);
 

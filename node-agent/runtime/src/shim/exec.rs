@@ -4,10 +4,11 @@ use std::os::fd::{AsFd, OwnedFd};
 use std::path::PathBuf;
 use std::rc::Rc;
 
+use futures::future::{FusedFuture, FutureExt};
 use nix::sys::socket::{setsockopt, sockopt::SndBufForce};
-use tokio::io::AsyncWrite;
+use tokio::io::{AsyncWrite, AsyncWriteExt};
 use tokio::net::unix::OwnedReadHalf;
-use tokio::sync::{Mutex, Notify, oneshot};
+use tokio::sync::{Mutex, Notify, Semaphore, oneshot};
 
 use super::Shim;
 use super::container::Container;
@@ -18,9 +19,13 @@ use super::protocol::{Exec, Kind, Phase, UNKNOWN_EXIT_CODE, receive_frame, send_
 use super::stdio::{Ends, Stdio};
 use crate::error::{Error, Result};
 use crate::limits::{
-    ATTACH_STALL_TIMEOUT, ATTACH_TAIL_BYTES, EXEC_START_TIMEOUT, OUTPUT_DRAIN_TIMEOUT, STREAM_FRAME_BYTES_MAX,
+    ATTACH_STALL_TIMEOUT, ATTACH_TAIL_BYTES, BACKGROUND_OUTPUTS_MAX, EXEC_START_TIMEOUT,
+    OUTPUT_DRAIN_TIMEOUT, STREAM_FRAME_BYTES_MAX,
 };
 use crate::sys::files;
+
+/// Limits the finished commands whose pipes this shim still reads.
+static BACKGROUND_OUTPUTS: Semaphore = Semaphore::const_new(BACKGROUND_OUTPUTS_MAX);
 
 /// A process started by an exec request.
 pub struct Running {
@@ -28,6 +33,7 @@ pub struct Running {
     process: Option<OwnedFd>,
     exit: oneshot::Receiver<i32>,
     ends: Ends,
+    has_terminal: bool,
     /// The signal to send when the client disconnects: SIGKILL if requested, SIGHUP with a terminal, and
     /// otherwise none.
     disconnect_signal: Option<rustix::process::Signal>,
@@ -70,7 +76,13 @@ impl Shim {
             (false, true) => Some(rustix::process::Signal::HUP),
             (false, false) => None,
         };
-        Ok(Running { process: self.open_pidfd(pid), exit: self.exit_of(pid), ends, disconnect_signal })
+        Ok(Running {
+            process: self.open_pidfd(pid),
+            exit: self.exit_of(pid),
+            ends,
+            has_terminal: params.tty,
+            disconnect_signal,
+        })
     }
 
     /// Starts the process through a helper. Waits asynchronously and with a timeout, so that a frozen
@@ -108,12 +120,12 @@ impl Shim {
 impl Running {
     /// Relays frames between a client and the process until the process exits.
     pub async fn stream(self, mut reader: OwnedReadHalf, writer: impl AsyncWrite + Unpin) {
-        let Self { process, exit, ends, disconnect_signal } = self;
+        let Self { process, exit, ends, has_terminal, disconnect_signal } = self;
         let writer = Rc::new(Mutex::new(writer));
         let terminal = ends.outputs.first().map(|(_, stream)| stream.clone());
         let outputs =
             ends.outputs.into_iter().map(|(source, stream)| copy_output(source, stream, writer.clone()));
-        let mut outputs = Box::pin(futures::future::join_all(outputs));
+        let mut outputs = Box::pin(futures::future::join_all(outputs).fuse());
         let input = async {
             feed(&mut reader, ends.stdin, terminal, || {}).await;
             if let (Some(signal), Some(process)) = (disconnect_signal, &process) {
@@ -143,6 +155,14 @@ impl Running {
                 let _ = send_frame(&mut *writer.lock().await, Kind::Exit, &code.to_be_bytes()).await;
             }
             () = input => {}
+        }
+        // Discard the output of background children, because closing the pipes would kill them with SIGPIPE.
+        if !has_terminal
+            && !outputs.is_terminated()
+            && let Ok(_permit) = BACKGROUND_OUTPUTS.try_acquire()
+        {
+            let _ = writer.lock().await.shutdown().await;
+            outputs.await;
         }
     }
 }

@@ -160,3 +160,15 @@ fn a_container_has_default_signals_and_restricted_device_directories() {
         }
     });
 }
+
+#[test]
+fn a_background_process_of_a_hook_survives_writing_output() {
+    in_a_pod("hook", async |node, pod| {
+        let id = node.run_container(pod, shell("main", "sleep 1000")).await;
+        let hook = "(until test -e /dev/shm/go; do sleep 1; done; echo late && echo >/dev/shm/done) &";
+        let check = "echo >/dev/shm/go; until test -e /dev/shm/done; do sleep 1; done";
+        for script in [hook, check] {
+            assert_eq!(node.exec(&id, &["sh", "-c", script]).await, (String::new(), 0));
+        }
+    });
+}
