@@ -106,6 +106,8 @@ async fn forward(mut stream: UnixStream, port: u16) -> std::io::Result<()> {
     };
     match connected {
         Ok(mut connection) => {
+            // Nagle's algorithm would delay the second part of a request by 40 ms.
+            let _ = connection.set_nodelay(true);
             send(&mut stream, &Reply::Done).await?;
             Relay::new(PORT_FORWARD_BUFFER_BYTES).run(&mut stream, &mut connection).await;
             Ok(())
