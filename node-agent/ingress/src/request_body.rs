@@ -30,7 +30,7 @@ pub enum RequestBody {
         copies: Vec<mpsc::Sender<Option<Bytes>>>,
     },
     /// A mirror's copy of a streamed body.
-    Copy(mpsc::Receiver<Option<Bytes>>),
+    Copy(mpsc::Receiver<Option<Bytes>>, Arc<Progress>),
 }
 
 /// The progress of a streamed body.
@@ -40,6 +40,8 @@ pub struct Progress {
     pub frames: AtomicU64,
     /// Whether the body exceeded its limit, which the resulting HTTP/2 error does not reveal.
     pub is_too_long: AtomicBool,
+    /// Whether the client has sent the whole body.
+    pub is_complete: AtomicBool,
 }
 
 impl RequestBody {
@@ -61,23 +63,23 @@ impl RequestBody {
     pub fn try_clone(&self) -> Option<Self> {
         match self {
             Self::Whole(bytes) => Some(Self::Whole(bytes.clone())),
-            Self::Streamed { .. } | Self::Copy(_) => None,
+            Self::Streamed { .. } | Self::Copy(..) => None,
         }
     }
 
     /// Returns a copy for a mirror. The copy fails if it is read too slowly.
     pub fn copy(&mut self) -> Option<Self> {
-        let Self::Streamed { copies, .. } = self else { return self.try_clone() };
+        let Self::Streamed { copies, progress, .. } = self else { return self.try_clone() };
         let (sender, receiver) = mpsc::channel(limits::MIRROR_FRAMES_MAX);
         copies.push(sender);
-        Some(Self::Copy(receiver))
+        Some(Self::Copy(receiver, Arc::clone(progress)))
     }
 
     /// Returns the progress tracker of a streamed body.
     pub fn progress(&self) -> Option<Arc<Progress>> {
         match self {
-            Self::Streamed { progress, .. } => Some(Arc::clone(progress)),
-            Self::Whole(_) | Self::Copy(_) => None,
+            Self::Streamed { progress, .. } | Self::Copy(_, progress) => Some(Arc::clone(progress)),
+            Self::Whole(_) => None,
         }
     }
 }
@@ -109,11 +111,12 @@ impl Body for RequestBody {
                     None => true,
                 };
                 if is_complete {
+                    progress.is_complete.store(true, Ordering::Relaxed);
                     copies.drain(..).for_each(|copy| drop(copy.try_send(None)));
                 }
                 Poll::Ready(frame)
             }
-            Self::Copy(pieces) => Poll::Ready(match ready!(pieces.poll_recv(context)) {
+            Self::Copy(pieces, _) => Poll::Ready(match ready!(pieces.poll_recv(context)) {
                 Some(piece) => piece.map(|bytes| Ok(Frame::data(bytes))),
                 None => Some(Err("the copy of the body is not complete".into())),
             }),
@@ -124,7 +127,7 @@ impl Body for RequestBody {
         match self {
             Self::Whole(bytes) => bytes.is_end_stream(),
             Self::Streamed { body, .. } => body.is_end_stream(),
-            Self::Copy(_) => false,
+            Self::Copy(..) => false,
         }
     }
 
@@ -133,7 +136,7 @@ impl Body for RequestBody {
             Self::Whole(bytes) => bytes.size_hint(),
             // Report no size, because only an exact size is useful. A size hint capped at the body size limit
             // would make an oversized body appear to be exactly as large as the limit.
-            Self::Streamed { .. } | Self::Copy(_) => SizeHint::default(),
+            Self::Streamed { .. } | Self::Copy(..) => SizeHint::default(),
         }
     }
 }

@@ -5,6 +5,7 @@ mod http_routes;
 mod ingress;
 mod listeners;
 mod peers;
+mod pool;
 mod protocols;
 mod streams;
 mod tls;

@@ -1,7 +1,8 @@
 //! The upstream connection pool.
 //!
-//! Connections to pods are reused. An HTTP/1.1 connection carries one request at a time; HTTP/2 connections
-//! are multiplexed.
+//! Connections to pods are reused. As in nginx, each carries one request at a time, even with HTTP/2.
+//! Multiplexed requests would share a flow control window and the pod's stream limit, so a few slow or
+//! long-lived requests could block all other clients.
 
 mod connect;
 mod destination;
@@ -12,7 +13,7 @@ use std::{
     collections::HashMap,
     net::SocketAddr,
     pin::Pin,
-    sync::Arc,
+    sync::{Arc, atomic::Ordering},
     task::{Context, Poll},
 };
 
@@ -21,7 +22,7 @@ use http::{Request, Response, StatusCode, Uri, Version, header};
 use http_body::{Body, Frame, SizeHint};
 use hyper::{
     body::Incoming,
-    client::conn::{http1, http2},
+    client::conn::{TrySendError, http1, http2},
 };
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use parking_lot::Mutex;
@@ -33,7 +34,10 @@ pub use self::{
     destination::{Destinations, IDENTITY_PRIORITY, Topology},
     resolve::Resolver,
 };
-use crate::{limits, request_body::RequestBody};
+use crate::{
+    limits,
+    request_body::{Progress, RequestBody},
+};
 
 /// An error from sending a request to a pod.
 #[derive(Debug, thiserror::Error)]
@@ -55,7 +59,7 @@ pub enum Error {
 /// An error, together with the request if none of it was sent.
 pub type Failed = (Error, Option<Box<Request<RequestBody>>>);
 
-/// The pool key. Connections with equal keys are interchangeable: they have the same pod and the same TLS
+/// The pool key. Connections with equal keys are interchangeable: they have the same pod, protocol and TLS
 /// identities.
 #[derive(Clone, PartialEq, Eq, Hash)]
 struct Peer {
@@ -63,24 +67,49 @@ struct Peer {
     /// Where the address came from. This determines whether the destination is allowed, so connections must
     /// not be shared between origins.
     origin: Origin,
+    speaks_http2: bool,
     tls: Option<Arc<str>>,
     certificate: Option<Arc<str>>,
 }
 
+/// A connection to a pod.
+enum Sender {
+    Http1(http1::SendRequest<RequestBody>),
+    Http2(http2::SendRequest<RequestBody>),
+}
+
+impl Sender {
+    fn is_closed(&self) -> bool {
+        match self {
+            Self::Http1(sender) => sender.is_closed(),
+            Self::Http2(sender) => sender.is_closed(),
+        }
+    }
+
+    async fn send(
+        &mut self,
+        request: Box<Request<RequestBody>>,
+    ) -> Result<Response<Incoming>, TrySendError<Request<RequestBody>>> {
+        match self {
+            Self::Http1(sender) => {
+                // A pooled connection becomes ready when its previous response completes. If it closes
+                // instead, sending fails and returns the request.
+                _ = sender.ready().await;
+                sender.try_send_request(*request).await
+            }
+            Self::Http2(sender) => sender.try_send_request(*request).await,
+        }
+    }
+}
+
 struct Idle {
-    sender: http1::SendRequest<RequestBody>,
+    sender: Sender,
     since: Instant,
 }
 
 /// A pool of reusable backend connections. Cheap to clone.
 #[derive(Clone, Default)]
-pub struct Pool(Arc<Connections>);
-
-#[derive(Default)]
-struct Connections {
-    idle: Mutex<HashMap<Peer, Vec<Idle>>>,
-    shared: Mutex<HashMap<Peer, http2::SendRequest<RequestBody>>>,
-}
+pub struct Pool(Arc<Mutex<HashMap<Peer, Vec<Idle>>>>);
 
 impl Pool {
     /// Sends a request to a pod. The request must have a `Host` header and a path, or have been returned by a
@@ -93,22 +122,14 @@ impl Pool {
     ) -> Result<Response<BackendBody>, Failed> {
         let tls = by.target.tls.as_ref().map(|tls| Arc::clone(&tls.version));
         let certificate = by.certificate.filter(|_| tls.is_some()).map(|own| Arc::clone(&own.version));
-        let peer = Peer { address: to, origin: by.target.backend.origin, tls, certificate };
-        if by.target.speaks_http2 {
-            move_host_to_uri(&mut request, peer.tls.is_some());
-            Box::pin(self.send_shared(peer, by, request)).await
+        let speaks_http2 = by.target.speaks_http2;
+        let to = Peer { address: to, origin: by.target.backend.origin, speaks_http2, tls, certificate };
+        let upload = request.body().progress();
+        if speaks_http2 {
+            move_host_to_uri(&mut request, to.tls.is_some());
         } else {
             *request.version_mut() = Version::HTTP_11;
-            self.send_alone(peer, by, request).await
         }
-    }
-
-    async fn send_alone(
-        &self,
-        to: Peer,
-        by: Dialer<'_>,
-        mut request: Box<Request<RequestBody>>,
-    ) -> Result<Response<BackendBody>, Failed> {
         loop {
             let kept = self.take(&to);
             let is_new = kept.is_none();
@@ -119,16 +140,11 @@ impl Pool {
                     Err(why) => return Err((why, Some(request))),
                 },
             };
-            // A pooled connection becomes ready when its previous response completes, or fails if it was
-            // closed.
-            if sender.ready().await.is_err() && !is_new {
-                continue;
-            }
-            match sender.try_send_request(*request).await {
+            match sender.send(request).await {
                 Ok(response) => {
                     let is_changed = response.status() == StatusCode::SWITCHING_PROTOCOLS;
                     let pooled = (!is_changed).then(|| (self.clone(), to, sender));
-                    let mut response = response.map(|body| BackendBody { body, pooled });
+                    let mut response = response.map(|body| BackendBody { body, pooled, upload });
                     if response.body().body.is_end_stream() {
                         response.body_mut().return_to_pool();
                     }
@@ -143,34 +159,8 @@ impl Pool {
         }
     }
 
-    async fn send_shared(
-        &self,
-        to: Peer,
-        by: Dialer<'_>,
-        request: Box<Request<RequestBody>>,
-    ) -> Result<Response<BackendBody>, Failed> {
-        let known = self.0.shared.lock().get(&to).filter(|sender| !sender.is_closed()).cloned();
-        let mut sender = match known {
-            Some(sender) => sender,
-            None => match connect_shared(to.address, by).await {
-                Ok(sender) => {
-                    self.0.shared.lock().insert(to, sender.clone());
-                    sender
-                }
-                Err(why) => return Err((why, Some(request))),
-            },
-        };
-        match sender.try_send_request(*request).await {
-            Ok(response) => Ok(response.map(|body| BackendBody { body, pooled: None })),
-            Err(mut failed) => {
-                let back = failed.take_message().map(Box::new);
-                Err((Error::Broken(failed.into_error()), back))
-            }
-        }
-    }
-
-    fn take(&self, to: &Peer) -> Option<http1::SendRequest<RequestBody>> {
-        let mut idle = self.0.idle.lock();
+    fn take(&self, to: &Peer) -> Option<Sender> {
+        let mut idle = self.0.lock();
         let kept = idle.get_mut(to)?;
         // Reuse the most recent connection, so that surplus connections expire.
         while let Some(last) = kept.pop() {
@@ -184,11 +174,10 @@ impl Pool {
 
     /// Evicts closed and expired connections.
     pub fn sweep(&self) {
-        self.0.idle.lock().retain(|_, kept| {
+        self.0.lock().retain(|_, kept| {
             kept.retain(|one| !one.sender.is_closed() && one.since.elapsed() < limits::IDLE_TIMEOUT);
             !kept.is_empty()
         });
-        self.0.shared.lock().retain(|_, sender| !sender.is_closed());
     }
 }
 
@@ -204,7 +193,10 @@ fn move_host_to_uri(request: &mut Request<RequestBody>, is_secure: bool) {
     }
 }
 
-async fn connect(to: SocketAddr, by: Dialer<'_>) -> Result<http1::SendRequest<RequestBody>, Error> {
+async fn connect(to: SocketAddr, by: Dialer<'_>) -> Result<Sender, Error> {
+    if by.target.speaks_http2 {
+        return Box::pin(connect_http2(to, by)).await;
+    }
     let stream = TokioIo::new(by.dial(to, Some(b"http/1.1")).await?);
     let mut builder = http1::Builder::new();
     builder.max_buf_size(limits::HEAD_BYTES_MAX as usize);
@@ -214,14 +206,15 @@ async fn connect(to: SocketAddr, by: Dialer<'_>) -> Result<http1::SendRequest<Re
             tracing::debug!(%to, %why, "backend connection failed");
         }
     });
-    Ok(sender)
+    Ok(Sender::Http1(sender))
 }
 
-async fn connect_shared(to: SocketAddr, by: Dialer<'_>) -> Result<http2::SendRequest<RequestBody>, Error> {
+async fn connect_http2(to: SocketAddr, by: Dialer<'_>) -> Result<Sender, Error> {
     let stream = TokioIo::new(by.dial(to, Some(b"h2")).await?);
     let mut builder = http2::Builder::new(TokioExecutor::new());
     let (sender, connection) = builder
         .timer(TokioTimer::new())
+        .initial_stream_window_size(limits::HTTP2_WINDOW_BYTES)
         .max_send_buf_size(limits::HTTP2_SEND_BUFFER_BYTES)
         .max_header_list_size(limits::HEAD_BYTES_MAX)
         .handshake(stream)
@@ -232,20 +225,25 @@ async fn connect_shared(to: SocketAddr, by: Dialer<'_>) -> Result<http2::SendReq
             tracing::debug!(%to, %why, "backend connection failed");
         }
     });
-    Ok(sender)
+    Ok(Sender::Http2(sender))
 }
 
 /// A backend response body. Reading it to the end returns the connection to the pool; dropping it earlier
 /// closes the connection.
 pub struct BackendBody {
     body: Incoming,
-    pooled: Option<(Pool, Peer, http1::SendRequest<RequestBody>)>,
+    pooled: Option<(Pool, Peer, Sender)>,
+    upload: Option<Arc<Progress>>,
 }
 
 impl BackendBody {
     fn return_to_pool(&mut self) {
         let Some((pool, to, sender)) = self.pooled.take() else { return };
-        let mut idle = pool.0.idle.lock();
+        // A pod can respond before the upload ends. The next request would then wait for this client.
+        if self.upload.as_ref().is_some_and(|upload| !upload.is_complete.load(Ordering::Relaxed)) {
+            return;
+        }
+        let mut idle = pool.0.lock();
         let kept = idle.entry(to).or_default();
         if kept.len() < limits::IDLE_PER_POD_MAX {
             kept.push(Idle { sender, since: Instant::now() });
@@ -264,7 +262,9 @@ impl Body for BackendBody {
         let frame = Pin::new(&mut self.body).poll_frame(context);
         match &frame {
             Poll::Ready(None) => self.return_to_pool(),
-            Poll::Ready(Some(Ok(_))) if self.body.is_end_stream() => self.return_to_pool(),
+            Poll::Ready(Some(Ok(frame))) if frame.is_trailers() || self.body.is_end_stream() => {
+                self.return_to_pool()
+            }
             Poll::Ready(Some(Err(_))) => self.pooled = None,
             _ => {}
         }

@@ -1,0 +1,67 @@
+//! Tests the reuse of backend connections, and the framing of the messages on them.
+
+use std::convert::Infallible;
+
+use bytes::Bytes;
+use http_body_util::{BodyExt, Full};
+use hyper::{body::Incoming, service::service_fn};
+use hyper_util::{
+    rt::{TokioExecutor, TokioIo},
+    server::conn::auto,
+};
+use tokio::{
+    io::{AsyncReadExt, AsyncWriteExt},
+    net::{TcpListener, TcpStream},
+    time::timeout,
+};
+
+use super::*;
+
+/// Starts a pod that responds without waiting for the request body, and names the connection in `x-peer`.
+async fn eager_pod(streams_max: u32) -> u16 {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let port = listener.local_addr().unwrap().port();
+    tokio::spawn(async move {
+        while let Ok((stream, peer)) = listener.accept().await {
+            let service = service_fn(move |request: http::Request<Incoming>| async move {
+                let body = Bytes::from(vec![0; if request.uri().path() == "/large" { 16 << 20 } else { 1 }]);
+                tokio::spawn(request.into_body().collect());
+                let response = http::Response::builder().header("x-peer", peer.port());
+                Ok::<_, Infallible>(response.body(Full::new(body)).unwrap())
+            });
+            tokio::spawn(async move {
+                let mut builder = auto::Builder::new(TokioExecutor::new());
+                builder.http2().max_concurrent_streams(streams_max);
+                builder.serve_connection(TokioIo::new(stream), service).await
+            });
+        }
+    });
+    port
+}
+
+#[tokio::test]
+async fn stalled_clients_do_not_block_others_and_idle_connections_are_reused() {
+    for (protocol, streams_max) in [("HTTP", 1), ("GRPC", 1), ("GRPC", 100)] {
+        let site = Site::start().await;
+        site.service("web", &[eager_pod(streams_max).await]).await;
+        site.ingress("web", "a.io/", "web", &[("backend-protocol", protocol)]).await;
+        site.until("a.io/", 200).await;
+        let upload = "POST / HTTP/1.1\r\nHost: a.io\r\nContent-Length: 9\r\n\r\nx";
+        let download = "GET /large HTTP/1.1\r\nHost: a.io\r\n\r\n";
+        let mut stalled = Vec::new();
+        for request in [upload, download].repeat(4) {
+            let mut stream = TcpStream::connect(site.at(PLAIN)).await.unwrap();
+            stream.write_all(request.as_bytes()).await.unwrap();
+            timeout(WAIT_TIMEOUT, stream.read_u8()).await.unwrap().unwrap();
+            stalled.push(stream);
+            let other = timeout(WAIT_TIMEOUT, site.fetch(get("a.io/"), "")).await.unwrap();
+            assert_eq!(other.code, 200, "{protocol} after {request}");
+        }
+        let peer = async || site.fetch(get("a.io/").method("PUT"), "x").await.headers["x-peer"].clone();
+        eventually("a reused connection", async || {
+            let first = peer().await;
+            (first == peer().await).then_some(())
+        })
+        .await;
+    }
+}
