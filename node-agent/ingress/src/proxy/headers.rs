@@ -60,6 +60,10 @@ pub fn strip(headers: &mut HeaderMap) {
     if names.is_empty() {
         return;
     }
+    // `Transfer-Encoding` overrides the length, which would otherwise truncate the forwarded body.
+    if names.contains(&header::TRANSFER_ENCODING) {
+        names.push(header::CONTENT_LENGTH);
+    }
     // gRPC servers require `TE: trailers`.
     let reads_trailers = headers.get(header::TE).is_some_and(|te| te == "trailers");
     names.extend(connection_options(headers).filter_map(|name| name.parse::<HeaderName>().ok()));

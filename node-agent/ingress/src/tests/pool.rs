@@ -65,3 +65,29 @@ async fn stalled_clients_do_not_block_others_and_idle_connections_are_reused() {
         .await;
     }
 }
+
+#[tokio::test]
+async fn a_chunked_request_keeps_its_body_with_any_method() {
+    let site = Site::with_ingress(&[]).await;
+    site.until("a.io/", 200).await;
+    for method in ["GET", "POST", "DELETE"] {
+        let request = get("a.io/").method(method).header("transfer-encoding", "chunked");
+        assert_eq!(site.fetch(request, "query").await.pod["length"], 5, "{method}");
+    }
+}
+
+#[tokio::test]
+async fn a_chunked_response_is_not_cut_at_its_content_length() {
+    let site = Site::start().await;
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    site.service("web", &[listener.local_addr().unwrap().port()]).await;
+    site.ingress("web", "a.io/", "web", &[]).await;
+    tokio::spawn(async move {
+        let (mut stream, _) = listener.accept().await?;
+        stream.read_u8().await?;
+        let head = "HTTP/1.1 200 OK\r\nContent-Length: 1\r\nTransfer-Encoding: chunked\r\n\r\n";
+        stream.write_all(format!("{head}3\r\n123\r\n0\r\n\r\n").as_bytes()).await?;
+        stream.read_to_end(&mut Vec::new()).await
+    });
+    assert_eq!(site.until("a.io/", 200).await.pod, 123);
+}

@@ -18,7 +18,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use http::{Request, Response, StatusCode, Uri, Version, header};
+use http::{HeaderValue, Request, Response, StatusCode, Uri, Version, header};
 use http_body::{Body, Frame, SizeHint};
 use hyper::{
     body::Incoming,
@@ -129,6 +129,10 @@ impl Pool {
             move_host_to_uri(&mut request, to.tls.is_some());
         } else {
             *request.version_mut() = Version::HTTP_11;
+            // Without this header, hyper drops a GET request's body if its length is unknown.
+            if upload.is_some() && !request.headers().contains_key(header::CONTENT_LENGTH) {
+                request.headers_mut().insert(header::TRANSFER_ENCODING, HeaderValue::from_static("chunked"));
+            }
         }
         loop {
             let kept = self.take(&to);
