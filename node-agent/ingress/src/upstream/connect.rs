@@ -65,7 +65,13 @@ impl<'a> Dialer<'a> {
 
     fn config(&self, tls: &Arc<BackendTls>, protocol: Option<&[u8]>) -> ClientConfig {
         let tls = Arc::clone(tls);
-        let builder = Trust::custom(move |presented| verify(&tls, presented)).builder();
+        // A signature proves nothing if any certificate is accepted, and checking it would reject X.509 v1
+        // certificates and short RSA keys.
+        let builder = if matches!(tls.trust, routes::tls::Trust::Insecure) {
+            Trust::insecure_unparsed().builder()
+        } else {
+            Trust::custom(move |presented| verify(&tls, presented)).builder()
+        };
         let mut config = match self.certificate {
             Some(own) => {
                 builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(Arc::clone(&own.key))))
