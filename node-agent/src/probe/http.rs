@@ -118,7 +118,7 @@ pub fn authority(host: &str, port: u16) -> String {
 
 /// Returns the redirected request, if it stays on the same host.
 fn redirected(get: &Get, location: &str) -> Option<Get> {
-    let uri: Uri = location.parse().ok()?;
+    let uri: Uri = escape(&resolve(get, location)).parse().ok()?;
     let same = uri.host().is_none_or(|host| host.trim_matches(['[', ']']) == get.host);
     let path = uri.path_and_query()?.as_str().to_owned();
     if !same || !path.starts_with('/') {
@@ -137,6 +137,40 @@ fn redirected(get: &Get, location: &str) -> Option<Get> {
         }
     };
     Some(Get { scheme, port, path, ..get.clone() })
+}
+
+/// Resolves a `Location` to a URL or an absolute path (RFC 3986, section 5.2).
+fn resolve(get: &Get, location: &str) -> String {
+    let (path, query) = location.split_at(location.find(['?', '#']).unwrap_or(location.len()));
+    let base = get.path.split(['?', '#']).next().unwrap_or_default();
+    if path.starts_with("//") {
+        return format!("{}:{location}", get.scheme);
+    }
+    if location.is_empty() || path.starts_with('/') || path.contains(':') {
+        return location.to_owned();
+    }
+    if path.is_empty() {
+        return format!("{base}{query}");
+    }
+    let mut segments: Vec<&str> = base.split('/').skip(1).collect();
+    segments.pop();
+    for segment in path.split('/') {
+        match segment {
+            "." => {}
+            ".." => _ = segments.pop(),
+            name => segments.push(name),
+        }
+    }
+    if matches!(path.rsplit('/').next(), Some("." | "..")) {
+        segments.push("");
+    }
+    format!("/{}{query}", segments.join("/"))
+}
+
+/// Percent-encodes the characters that the kubelet accepts in a URL, but [`Uri`] does not.
+fn escape(url: &str) -> String {
+    let escape_one = |url: String, byte: &u8| url.replace(char::from(*byte), &format!("%{byte:02X}"));
+    b" \"<>`".iter().fold(url.to_owned(), escape_one)
 }
 
 async fn send_once(get: &Get, agent: &str) -> Result<(HttpResponse, Option<String>), Error> {
@@ -162,7 +196,7 @@ async fn send_once(get: &Get, agent: &str) -> Result<(HttpResponse, Option<Strin
 }
 
 fn request(get: &Get, agent: &str) -> http::Result<Request<Bytes>> {
-    let mut request = Request::get(&get.path);
+    let mut request = Request::get(escape(&get.path));
     let named = |name: &str| get.headers.iter().any(|(n, _)| n.eq_ignore_ascii_case(name));
     if !named("host") {
         request = request.header(header::HOST, authority(&get.host, get.port));
@@ -184,7 +218,7 @@ fn request(get: &Get, agent: &str) -> http::Result<Request<Bytes>> {
 mod tests {
     use k8s_openapi::{api::core::v1::Container, apimachinery::pkg::util::intstr::IntOrString};
 
-    use super::{Get, port, redirected};
+    use super::{Get, port, redirected, request};
 
     #[test]
     fn ports_may_be_named() {
@@ -208,5 +242,19 @@ mod tests {
         assert_eq!(redirected(&get, "/login").unwrap().path, "/login");
         assert_eq!(redirected(&get, "https://10.0.0.2/x").unwrap().port, 443);
         assert!(redirected(&get, "http://example.com/").is_none());
+        assert!(redirected(&get, "//example.com/").is_none());
+
+        let get = Get { path: "/a/b?c=/d".into(), ..get };
+        for (location, expected) in [
+            ("login", "/a/login"),
+            ("./x/?to=http://y", "/a/x/?to=http://y"),
+            ("../../x y", "/x%20y"),
+            (".", "/a/"),
+            ("?e", "/a/b?e"),
+        ] {
+            assert_eq!(redirected(&get, location).unwrap().path, expected);
+        }
+        let get = Get { path: "/a b%20?q=\"<\"".into(), ..get };
+        assert_eq!(request(&get, "probe").unwrap().uri(), "/a%20b%20?q=%22%3C%22");
     }
 }
