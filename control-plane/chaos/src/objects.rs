@@ -85,6 +85,13 @@ pub(crate) fn kind(object: &Value) -> &str {
     object["kind"].as_str().unwrap_or_default()
 }
 
+/// Returns the kind, or nothing for a custom resource. Cluster API has an `IPAddress`, and Longhorn a `Node`.
+pub(crate) fn built_in_kind(object: &Value) -> &str {
+    let version = object["apiVersion"].as_str().unwrap_or("v1");
+    let name = api::GroupVersionKind::from_api_version(version, kind(object));
+    if api::schema::Table::builtin().kind(&name).is_some() { kind(object) } else { "" }
+}
+
 /// Returns a description such as `Job default/backup`.
 pub(crate) fn describe(object: &Value, name: &str) -> String {
     match meta::namespace(object) {

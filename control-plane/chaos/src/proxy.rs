@@ -386,8 +386,12 @@ mod tests {
 
     #[tokio::test]
     async fn a_pause_outlasts_the_lease() {
-        let lease =
-            |name| json!({"kind": "Lease", "metadata": {"name": name}, "spec": {"leaseDurationSeconds": 45}});
+        let lease = |name| {
+            json!({
+                "apiVersion": "coordination.k8s.io/v1", "kind": "Lease",
+                "metadata": {"name": name}, "spec": {"leaseDurationSeconds": 45},
+            })
+        };
         let lock = json!({"kind": "ConfigMap", "metadata": {"annotations": {call::LEADER_ANNOTATION: "{}"}}});
         for (path, object, pause_ms) in [
             ("leases/a", lease("a"), 52_000),

@@ -14,7 +14,7 @@ use serde_json::Value;
 use crate::{
     call::LEADER_ANNOTATION,
     limits::ANNOUNCED_RETRY_MS_MAX,
-    objects::{self, Change, kind},
+    objects::{self, Change, built_in_kind, kind},
 };
 
 /// Kinds and fields that depend on timing or on the number of attempts, even with a correct controller.
@@ -79,9 +79,9 @@ impl Summary {
     /// Records a change and returns its group's name, unless it affects only ignored kinds or fields.
     pub(crate) fn record(&mut self, change: &Change<'_>, ignored: &[String]) -> Option<String> {
         let object = change.after.or(change.before.as_ref())?;
-        let rules = IGNORED.iter().copied().chain(ignored.iter().map(String::as_str));
-        let paths: Vec<_> =
-            rules.filter_map(|rule| rule.strip_prefix(kind(object)).or(rule.strip_prefix('*'))).collect();
+        let built_in = built_in_kind(object);
+        let mut paths: Vec<_> = IGNORED.iter().filter_map(|rule| ignored_path(rule, built_in)).collect();
+        paths.extend(ignored.iter().filter_map(|rule| ignored_path(rule, kind(object))));
         if paths.contains(&"")
             || object["metadata"]["annotations"][LEADER_ANNOTATION].is_string()
             || is_derived(object)
@@ -182,6 +182,12 @@ impl Group {
     }
 }
 
+/// Returns the field that a rule ignores in objects of a kind. An empty path stands for the whole object.
+fn ignored_path<'a>(rule: &'a str, kind: &str) -> Option<&'a str> {
+    let (selected, path) = rule.split_at(rule.find('.').unwrap_or(rule.len()));
+    (selected == kind || selected == "*").then_some(path)
+}
+
 fn managers(object: &Value) -> impl Iterator<Item = &str> {
     let entries = object["metadata"]["managedFields"].as_array().into_iter().flatten();
     entries.map(|entry| entry["manager"].as_str().unwrap_or_default())
@@ -189,7 +195,7 @@ fn managers(object: &Value) -> impl Iterator<Item = &str> {
 
 /// Whether only the control plane has written the object. A run may start before such an object exists.
 fn is_built_in(object: &Value) -> bool {
-    let is_candidate = match (kind(object), meta::name(object)) {
+    let is_candidate = match (built_in_kind(object), meta::name(object)) {
         // A StatefulSet's volumes hold the application's data, and operators delete them.
         ("PersistentVolume" | "PersistentVolumeClaim", _) => false,
         // Otherwise, it would matter whether the node had already written the status.
@@ -204,7 +210,7 @@ fn is_built_in(object: &Value) -> bool {
 /// Whether a built-in controller derives the object from another, which is compared instead.
 fn is_derived(object: &Value) -> bool {
     let mut owners = object["metadata"]["ownerReferences"].as_array().into_iter().flatten();
-    match kind(object) {
+    match built_in_kind(object) {
         "Pod" | "ReplicaSet" | "Job" => {
             owners.any(|owner| owner["apiVersion"] == "apps/v1" || owner["apiVersion"] == "batch/v1")
         }
@@ -421,5 +427,17 @@ mod tests {
         let startup = summarize(&writes[..1]);
         assert!(summarize(&writes[..9]).leftovers(&startup).is_empty());
         assert_eq!(summarize(&writes).leftovers(&startup), ["Secret leaked"]);
+    }
+
+    #[test]
+    fn no_exception_for_a_built_in_kind_applies_to_a_custom_resource() {
+        let summary = |version: &str, kind: &str| {
+            summarize_objects(&[("a", json!({"apiVersion": version, "kind": kind, "status": 1}))])
+        };
+        for kind in IGNORED.iter().filter_map(|rule| rule.split('.').next()).chain(["Endpoints"]) {
+            let custom = summary("example.com/v1", kind);
+            assert!(custom.0.values().any(|group| group.values(".status").is_some()), "{kind}");
+        }
+        assert!(summary("networking.k8s.io/v1", "IPAddress").0.is_empty());
     }
 }
