@@ -83,28 +83,35 @@ impl Call {
     fn grpc(method: &str, body: &[u8]) -> Self {
         let head = if method == "Batch" { first_of_batch(body) } else { decode::<Head>(body) };
         let Head { resource, name } = head.unwrap_or_default();
-        Self { verb: method.to_lowercase(), resource: resource.unwrap_or_default().resource, name, digest: 0 }
+        let resource = resource.map(|it| resource_name(&it.group, &it.resource)).unwrap_or_default();
+        Self { verb: method.to_lowercase(), resource, name, digest: 0 }
     }
 
     fn rest(request: &Parts) -> Self {
-        let segments: Vec<&str> = request.uri.path().split('/').collect();
-        let (resource, rest) = match segments.as_slice() {
-            ["", "api", _, "namespaces", _, resource, rest @ ..]
-            | ["", "apis", _, _, "namespaces", _, resource, rest @ ..]
-            | ["", "api", _, resource, rest @ ..]
-            | ["", "apis", _, _, resource, rest @ ..] => (*resource, rest.join("/")),
-            _ => (request.uri.path(), String::new()),
+        let segments: Vec<&str> = request.uri.path().split_terminator('/').collect();
+        let (group, path) = match segments.as_slice() {
+            ["", "api", _, path @ ..] => ("", path),
+            ["", "apis", group, _, path @ ..] => (*group, path),
+            _ => ("", &[][..]),
+        };
+        // Some clients, such as Ruby's, still use the deprecated watch paths.
+        let watched = path.strip_prefix(&["watch"]);
+        let (resource, rest) = match watched.unwrap_or(path) {
+            ["namespaces", name, part @ ("status" | "finalize")] => ("namespaces", format!("{name}/{part}")),
+            ["namespaces", _, resource, rest @ ..] | [resource, rest @ ..] => (*resource, rest.join("/")),
+            [] => (request.uri.path(), String::new()),
         };
         let verb = match request.method.as_str() {
             "POST" => "create",
             "PUT" => "update",
             "PATCH" => "patch",
             "DELETE" => "delete",
+            _ if watched.is_some() => "watch",
             _ if matches!(parameter(request, "watch"), Some("true" | "True" | "1")) => "watch",
             _ if rest.is_empty() => "list",
             _ => "get",
         };
-        Self { verb: verb.to_owned(), resource: resource.to_owned(), name: rest, digest: 0 }
+        Self { verb: verb.to_owned(), resource: resource_name(group, resource), name: rest, digest: 0 }
     }
 }
 
@@ -130,8 +137,19 @@ pub(crate) fn grpc_method(request: &Parts) -> Option<&str> {
 /// Returns the watched resource if this gRPC frame starts a watch.
 pub(crate) fn watched_resource(frame: &[u8]) -> Option<String> {
     match decode::<wire::WatchRequest>(frame)?.action? {
-        wire::watch_request::Action::Start(start) => Some(start.resource?.resource),
+        wire::watch_request::Action::Start(start) => {
+            start.resource.map(|it| resource_name(&it.group, &it.resource))
+        }
         wire::watch_request::Action::Stop(_) => None,
+    }
+}
+
+/// Adds the group to the name of a custom resource that would otherwise count as housekeeping.
+fn resource_name(group: &str, resource: &str) -> String {
+    let is_custom = !matches!(group, "" | "coordination.k8s.io" | "events.k8s.io");
+    match resource {
+        "leases" | "events" if is_custom => format!("{resource}.{group}"),
+        _ => resource.to_owned(),
     }
 }
 
@@ -149,4 +167,28 @@ fn first_of_batch(body: &[u8]) -> Option<Head> {
 fn decode<M: prost::Message + Default>(frame: &[u8]) -> Option<M> {
     let (length, rest) = frame.get(1..)?.split_first_chunk::<4>()?;
     M::decode(rest.get(..u32::from_be_bytes(*length) as usize)?).ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_form_of_a_path_is_recognized() {
+        for (path, expected) in [
+            ("/api/v1/namespaces/a/pods?watch=1", Some("watch pods")),
+            ("/api/v1/watch/namespaces/a/pods", Some("watch pods")),
+            ("/apis/apps/v1/watch/deployments", Some("watch deployments")),
+            ("/api/v1/namespaces/a/pods/b/status", Some("get pods b/status")),
+            ("/api/v1/namespaces/a/status", Some("get namespaces a/status")),
+            ("/api/v1/namespaces/a", Some("get namespaces a")),
+            ("/apis/example.com/v1/leases", Some("list leases.example.com")),
+            ("/apis/coordination.k8s.io/v1/leases", None),
+            ("/api/v1/", None),
+            ("/version", None),
+        ] {
+            let call = Call::of(&http::Request::get(path).body(()).unwrap().into_parts().0, &[]);
+            assert_eq!((!call.is_housekeeping()).then(|| call.to_string()).as_deref(), expected, "{path}");
+        }
+    }
 }
