@@ -155,9 +155,11 @@ impl Exchange<'_> {
         }
         let mut run = self.run.lock();
         run.outcome.profile.accepts_stale_lists = true;
-        let (Milestone { revision, resource, .. }, _) =
-            run.stale_lists.get(&controller).filter(|(_, until_ms)| run.now_ms() < *until_ms)?;
-        if resource.as_ref().is_some_and(|resource| *resource != self.call.resource) {
+        let (now_ms, lag_ms) = (run.now_ms(), run.takeover_ms() + SINGLE_FAULT_MS);
+        let (Milestone { revision, resource, .. }, until_ms) = run.stale_lists.get_mut(&controller)?;
+        if now_ms >= *until_ms.get_or_insert(now_ms + lag_ms)
+            || resource.as_ref().is_some_and(|resource| *resource != self.call.resource)
+        {
             return None;
         }
         let others = self.parts.uri.query()?.split('&').filter(|pair| !pair.starts_with("resourceVersion"));
@@ -264,8 +266,7 @@ fn crash(run: &mut Run, controller: usize, for_ms: u64, stale_at: Option<usize>)
     let (how, target) = (Disruption::Kill, Target::Controller);
     run.scheduled.push(Scheduled { at_ms: 0, for_ms, how, target, controller });
     if let Some(milestone) = stale_at.and_then(|index| run.milestones.get(index).cloned()) {
-        run.stale_lists
-            .insert(controller, (milestone, run.now_ms() + for_ms + run.takeover_ms() + SINGLE_FAULT_MS));
+        run.stale_lists.insert(controller, (milestone, None));
     }
 }
 
@@ -449,5 +450,17 @@ mod tests {
                 Response::builder().status(409).body(Body::new(Full::<Bytes>::from(body))).unwrap();
             assert_eq!(outcome(response).await.unwrap().1.message(), message);
         }
+    }
+
+    #[tokio::test]
+    async fn a_list_is_stale_after_a_slow_restart() {
+        let run = start(&[]);
+        send(&run, None, "POST secrets", &json!({"kind": "Secret"})).await;
+        crash(&mut run.lock(), 0, 0, Some(0));
+        for resource in ["secrets", "pods"] {
+            run.lock().started -= Duration::from_millis(SINGLE_FAULT_MS);
+            send(&run, Some(0), &format!("GET {resource}?resourceVersion=0"), &Value::Null).await;
+        }
+        assert!(run.lock().watch_faults.keys().eq(["secrets"]));
     }
 }

@@ -28,7 +28,8 @@ pub struct Run {
     /// For each controller and resource, the number of watches that expire when they are resumed.
     pub(crate) expired: BTreeMap<(usize, String), usize>,
     /// The state that a lagging server returns to each controller, and the time at which it catches up.
-    pub(crate) stale_lists: BTreeMap<usize, (Milestone, u64)>,
+    /// The first list sets that time, because a restart can take arbitrarily long.
+    pub(crate) stale_lists: BTreeMap<usize, (Milestone, Option<u64>)>,
     /// The states after an object was created, deleted or given a new spec, and before the workload's writes.
     pub(crate) milestones: Vec<Milestone>,
     /// The revision of the last change that is compared.
@@ -39,7 +40,7 @@ pub struct Run {
     pub(crate) leader_lock: Option<(String, u64)>,
     /// The name of the Lease that was last requested.
     pub(crate) lease: String,
-    started: Instant,
+    pub(crate) started: Instant,
     criteria: Criteria,
     controllers: Vec<String>,
     plan: Vec<Injection>,
