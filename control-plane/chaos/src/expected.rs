@@ -55,6 +55,7 @@ impl Expected {
     pub(crate) fn check_state(&self, run: &Summary) -> Result<(), Failure> {
         self.compare(FINAL_STATE, run, |group, expected| {
             match (group.objects.len(), expected[0].objects.len()) {
+                _ if group.is_unchanged() && expected.iter().all(Group::is_unchanged) => Vec::new(),
                 (_, wanted) if expected.iter().any(|other| other.objects.len() != wanted) => Vec::new(),
                 (0, 0) if !group.removed_existing() && expected.iter().all(Group::removed_existing) => {
                     vec!["is left over".to_owned()]
@@ -109,6 +110,7 @@ impl Expected {
                 groups[index].deletions += group.deletions;
                 groups[index].garbage.extend(group.garbage.clone());
                 groups[index].objects.extend(group.objects.clone());
+                groups[index].originals.extend(group.originals.clone());
             }
         }
         aligned
@@ -202,6 +204,26 @@ mod tests {
                 (Expected(vec![summarize(&row[0]), summarize(&row[1])]), summarize(&row[2]));
             let failure = expected.check(&run).err();
             assert_eq!(failure.map(|failure| failure.detail).as_deref(), row[3].as_str(), "{row}");
+        }
+    }
+
+    #[test]
+    fn only_the_last_value_of_an_existing_object_matters() {
+        let run = |values: &[u8]| {
+            let (mut objects, mut summary) = (Objects::default(), Summary::default());
+            for (index, value) in values.iter().enumerate() {
+                let stored = format!("KTJ10000{}", json!({"kind": "App", "status": value}));
+                let change = objects.apply(&"a".into(), stored.as_bytes(), 1).unwrap();
+                if index > 0 {
+                    summary.record(&change, &[]);
+                }
+            }
+            summary
+        };
+        let histories: [&[u8]; 5] = [&[0], &[0, 1], &[0, 1, 0], &[0, 2], &[0, 2, 1]];
+        for (wanted, found) in histories.iter().flat_map(|a| histories.map(|b| (a, b))) {
+            let result = Expected(vec![run(wanted)]).check(&run(found));
+            assert_eq!(result.is_ok(), wanted.last() == found.last(), "{wanted:?} {found:?}");
         }
     }
 }

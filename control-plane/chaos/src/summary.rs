@@ -70,6 +70,8 @@ pub(crate) struct Group {
     pub(crate) garbage: BTreeSet<String>,
     /// The fields of the objects that exist, by UID.
     pub(crate) objects: BTreeMap<String, Fields>,
+    /// The initial fields of the objects that predate the run, by UID.
+    pub(crate) originals: BTreeMap<String, Fields>,
 }
 
 /// Scalar values as JSON, by a path such as `.spec.replicas`.
@@ -113,6 +115,11 @@ impl Summary {
         if !group.garbage.contains(meta::uid(object)) {
             group.creations += usize::from(before.is_none());
             group.deletions += usize::from(after.is_none());
+        }
+        if let Some(original) = &change.before
+            && !group.objects.contains_key(meta::uid(object))
+        {
+            group.originals.insert(meta::uid(object).to_owned(), fields(&sorted(original), &paths));
         }
         match after {
             Some(_) => group.objects.insert(meta::uid(object).to_owned(), fields(&sorted(object), &paths)),
@@ -167,6 +174,11 @@ impl Group {
     /// Whether an object that predates the run was deleted.
     pub(crate) fn removed_existing(&self) -> bool {
         self.deletions > self.creations
+    }
+
+    /// Whether the objects are as they were before the run.
+    pub(crate) fn is_unchanged(&self) -> bool {
+        self.objects == self.originals
     }
 
     pub(crate) fn paths(&self) -> BTreeSet<&str> {
