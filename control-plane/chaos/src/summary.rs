@@ -273,6 +273,9 @@ fn flatten(value: &Value, path: String, ignored: &[&str], fields: &mut Fields) {
     }
     match value {
         Value::Null => {}
+        Value::Object(map) if map.is_empty() && matters_if_empty(&path) => {
+            _ = fields.insert(path, value.to_string())
+        }
         Value::Object(map) => {
             for (name, value) in map.iter().filter(|(name, _)| !IGNORED_NAMES.contains(&name.as_str())) {
                 flatten(value, format!("{path}.{name}"), ignored, fields);
@@ -291,6 +294,12 @@ fn flatten(value: &Value, path: String, ignored: &[&str], fields: &mut Fields) {
         }
         scalar => _ = fields.insert(path, scalar.to_string()),
     }
+}
+
+/// Whether `{}` differs from an absent value. An empty NetworkPolicy rule or selector matches everything.
+fn matters_if_empty(path: &str) -> bool {
+    let name = path.rsplit('.').next().unwrap_or_default();
+    name.parse::<usize>().is_ok() || matches!(name, "namespaceSelector" | "podSelector")
 }
 
 #[cfg(test)]
@@ -451,5 +460,11 @@ mod tests {
             assert!(custom.0.values().any(|group| group.values(".status").is_some()), "{kind}");
         }
         assert!(summary("networking.k8s.io/v1", "IPAddress").0.is_empty());
+    }
+
+    #[test]
+    fn empty_list_items_and_selectors_are_compared() {
+        let spec = json!({"egress": [{}], "from": [{"podSelector": {}}], "labels": {}});
+        assert!(fields(&spec, &[]).keys().eq([".egress.0", ".from.0.podSelector"]));
     }
 }
