@@ -11,6 +11,7 @@ use crate::{
     faults::{Action, Trigger},
     limits::{EVENTS_MAX, LOOP_EXITS, POLLING_AFTER_MS, RESTART_MS},
     objects::{self, Change},
+    summary,
     verdict::Activity,
 };
 
@@ -65,6 +66,8 @@ pub struct Outcome {
     pub profile: Profile,
     /// The objects that changed.
     pub summary: Summary,
+    /// The rules in [`Criteria::ignored`] that have matched an object.
+    pub matched_rules: Vec<String>,
     /// The length of the run.
     pub duration_ms: u64,
     /// In a simulation, a hash of every packet's timestamp and connection.
@@ -239,6 +242,11 @@ impl Run {
                 (meta::is_terminating(object) && !meta::is_terminating(before)).then_some("is terminating")
             }
         };
+        for rule in &self.criteria.ignored {
+            if !self.outcome.matched_rules.contains(rule) && summary::is_matched(rule, object) {
+                self.outcome.matched_rules.push(rule.clone());
+            }
+        }
         let group = self.outcome.summary.record(change, &self.criteria.ignored);
         if let Some(event) = event.filter(|_| group.is_some() || objects::kind(object) == "Pod") {
             self.note(Topic::Store, format!("{} {event}", objects::describe(object, meta::name(object))));

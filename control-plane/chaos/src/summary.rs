@@ -194,6 +194,14 @@ impl Group {
     }
 }
 
+/// Whether a rule ignores the object or any of its fields.
+pub(crate) fn is_matched(rule: &str, object: &Value) -> bool {
+    ignored_path(rule, kind(object)).is_some_and(|path| {
+        let object = sorted(object);
+        fields(&object, &[path]) != fields(&object, &[])
+    })
+}
+
 /// Returns the field that a rule ignores in objects of a kind. An empty path stands for the whole object.
 fn ignored_path<'a>(rule: &'a str, kind: &str) -> Option<&'a str> {
     let (selected, path) = rule.split_at(rule.find('.').unwrap_or(rule.len()));
@@ -466,5 +474,12 @@ mod tests {
     fn empty_list_items_and_selectors_are_compared() {
         let spec = json!({"egress": [{}], "from": [{"podSelector": {}}], "labels": {}});
         assert!(fields(&spec, &[]).keys().eq([".egress.0", ".from.0.podSelector"]));
+    }
+
+    #[test]
+    fn a_misspelled_rule_matches_nothing() {
+        let matches = |rule: &str| is_matched(rule, &json!({"kind": "App", "status": {"attempts": 1}}));
+        assert!(["App", "*.status", "App.status.attempts"].into_iter().all(matches));
+        assert!(!["app", "Apps", "App a", "App.status.attempt", ".status"].into_iter().any(matches));
     }
 }

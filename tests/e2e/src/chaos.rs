@@ -55,11 +55,17 @@ fn a_program_that_cannot_be_tested_does_not_pass() -> Result<()> {
     }
     isolate()?;
     let dir = tempfile::tempdir()?;
+    let account = "apiVersion: v1\nkind: ServiceAccount\nmetadata: {name: nobody}\n";
+    fs::write(dir.path().join("account.yaml"), account)?;
     for (arguments, text) in [
         ("--apply missing -- true", "cannot use missing"),
         ("-- ./missing", "cannot start ./missing"),
         ("--timeout 1s -- sleep 100", "Does it read $KUBECONFIG?"),
-        (r#"--service-account default/nobody -- python3 "$CONTROLLER" name"#, "cannot list resource"),
+        ("--apply account.yaml --service-account other/nobody -- true", "creates or binds"),
+        (
+            r#"--apply account.yaml --service-account default/nobody -- python3 "$CONTROLLER" name"#,
+            "cannot list resource",
+        ),
     ] {
         let printed = shell(dir.path(), &format!("$CHAOS {arguments}"), 2)?;
         ensure!(printed.contains(text), "{arguments}: {printed}");

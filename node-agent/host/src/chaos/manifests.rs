@@ -50,6 +50,21 @@ impl Manifest {
         }
     }
 
+    /// Whether an object is this service account, or has it as a subject.
+    pub(super) fn has_service_account(&self, namespace: &str, name: &str) -> bool {
+        self.objects.iter().any(|object| {
+            let own_namespace = object["metadata"]["namespace"].as_str().unwrap_or("default");
+            let is_account = |kind: &Value, names: &Value| {
+                kind == "ServiceAccount"
+                    && names["name"] == name
+                    && names["namespace"].as_str().unwrap_or(own_namespace) == namespace
+            };
+            let mut subjects = object["subjects"].as_array().into_iter().flatten();
+            is_account(&object["kind"], &object["metadata"])
+                || subjects.any(|subject| is_account(&subject["kind"], subject))
+        })
+    }
+
     /// Applies or deletes the objects. Errors that a fault or a starting webhook can cause are retried.
     pub(super) async fn submit(&self, client: &kube::Client, timeout: Duration) -> Result<(), Failure> {
         let deletes = self.path.file_stem().is_some_and(|stem| stem.to_string_lossy().ends_with("-delete"));

@@ -102,6 +102,8 @@ enum Error {
          the workload's objects, or raise --settle. Its log:\n{0}"
     )]
     NoWrites(String),
+    #[error("no manifest in --apply creates or binds the service account {0}/{1}")]
+    UnknownServiceAccount(String, String),
     #[error("interrupted")]
     Interrupted,
     #[error(transparent)]

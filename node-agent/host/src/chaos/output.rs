@@ -48,6 +48,15 @@ impl<'a> Output<'a> {
         Ok(Self { options, started: Instant::now(), leftovers: String::new(), plans: Vec::new() })
     }
 
+    /// Points out likely typos. They are not errors, because a field may appear only after a fault.
+    pub(super) fn warn_about_unused_rules(&self, fault_free: &[Record]) {
+        for rule in &self.options.ignore {
+            if !fault_free.iter().any(|record| record.outcome.matched_rules.contains(rule)) {
+                _ = writeln!(io::stderr(), "warning: --ignore {rule} matches nothing in those runs");
+            }
+        }
+    }
+
     /// Prepares a warning. It is not a failure, because many operators keep data on purpose.
     pub(super) fn note_leftovers(&mut self, fault_free: &Record) {
         self.leftovers = fault_free.outcome.summary.leftovers(&fault_free.steps[0].0).join(", ");

@@ -69,6 +69,11 @@ impl<'a> Scenario<'a> {
         for path in &options.apply {
             setup.extend(Manifest::read(path)?);
         }
+        if let Some((namespace, name)) = &options.service_account
+            && !setup.iter().any(|manifest: &Manifest| manifest.has_service_account(namespace, name))
+        {
+            return Err(Error::UnknownServiceAccount(namespace.clone(), name.clone()));
+        }
         if let Some(path) = &options.workload {
             steps.extend(Manifest::read(path)?.into_iter().map(Step::Manifest));
         }

@@ -54,6 +54,7 @@ pub(super) fn run(options: &Chaos, interrupt: &CancellationToken) -> Result<u8, 
 
     records[0].outcome.profile.defer_repetitions();
     let plans = replay.map_or_else(|| plan(options, &records[0].outcome.profile), |plan| vec![plan]);
+    output.warn_about_unused_rules(&records);
     output.note_leftovers(&records[0]);
     output.start(&plans, &search.expected);
     let output = Mutex::new(output);
