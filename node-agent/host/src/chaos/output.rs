@@ -41,8 +41,10 @@ impl<'a> Output<'a> {
     pub(super) fn new(options: &'a Chaos) -> Result<Self, Error> {
         fs::create_dir_all(&options.output).map_err(|why| Error::File(options.output.clone(), why.into()))?;
         // The results of an earlier search must not be mistaken for this one's.
-        for name in [JUNIT, TIMELINE] {
-            _ = fs::remove_file(options.output.join(name));
+        for entry in fs::read_dir(&options.output).into_iter().flatten().flatten() {
+            if is_outdated(&entry.file_name().to_string_lossy(), options.replay.is_some()) {
+                _ = fs::remove_file(entry.path());
+            }
         }
         _ = writeln!(io::stderr(), "Recording runs without faults");
         Ok(Self { options, started: Instant::now(), leftovers: String::new(), plans: Vec::new() })
@@ -171,8 +173,8 @@ impl<'a> Output<'a> {
     /// Writes the files of a failure, and returns its description.
     fn explain(&self, plan: Option<u64>, record: &Record) -> Result<String, Error> {
         let mut report = report(plan, record);
-        let prefix =
-            plan.filter(|_| self.options.keep_going).map(|number| format!("{number}-")).unwrap_or_default();
+        let is_numbered = self.options.keep_going && self.options.replay.is_none();
+        let prefix = plan.filter(|_| is_numbered).map(|number| format!("{number}-")).unwrap_or_default();
         let [timeline_name, plan_name] = [TIMELINE, PLAN].map(|name| format!("{prefix}{name}"));
         let timeline = self.options.output.join(&timeline_name);
         let mut text = format!("{report}\nlog:\n{}\ntimeline: {}\n", log_tail(record), timeline.display());
@@ -210,6 +212,13 @@ impl<'a> Output<'a> {
     }
 }
 
+/// Whether a file is an earlier result. A replay keeps the plans and the numbered timelines of its search.
+fn is_outdated(name: &str, is_replay: bool) -> bool {
+    let numbered = name.split_once('-').filter(|(number, _)| number.parse::<u64>().is_ok());
+    matches!(name, JUNIT | TIMELINE)
+        || !is_replay && matches!(numbered.map_or(name, |(_, rest)| rest), PLAN | TIMELINE)
+}
+
 /// Returns the last log lines, without empty and indented ones, which are usually stack traces.
 pub(super) fn log_tail(record: &Record) -> String {
     let is_indented =
@@ -236,4 +245,17 @@ fn report(plan: Option<u64>, record: &Record) -> Report {
     let mut report = Report::new(failure, &record.outcome.events);
     report.plan = plan;
     report
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_search_removes_earlier_reports_and_a_replay_keeps_them() {
+        for name in [PLAN, "12-plan.json", "0-timeline.html"] {
+            assert!(is_outdated(name, false) && !is_outdated(name, true), "{name}");
+        }
+        assert!(is_outdated(JUNIT, true) && !is_outdated("my-plan.json", false));
+    }
 }
