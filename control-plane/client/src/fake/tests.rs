@@ -134,3 +134,10 @@ async fn a_watch_resumes_and_selectors_turn_updates_into_adds_and_deletes() {
     let old = WatchOptions { resource_version: "1".into(), ..WatchOptions::default() };
     assert!(objects.watch(&scope, &old).await.is_err_and(|s| s.is(Reason::Expired)));
 }
+
+#[tokio::test]
+async fn an_empty_namespace_does_not_select_all_namespaces() {
+    let (_, client) = client();
+    assert!(client.namespaced::<Pod>("").list().await.unwrap_err().is(Reason::BadRequest));
+    assert!(client.all::<Pod>().list().await.is_ok());
+}

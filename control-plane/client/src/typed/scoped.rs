@@ -34,6 +34,7 @@ use crate::Error;
 pub struct Api<'a, K> {
     client: &'a Client,
     namespace: &'a str,
+    needs_namespace: bool,
     kind: PhantomData<fn() -> K>,
 }
 
@@ -46,19 +47,20 @@ impl Client {
         self.scoped("")
     }
 
-    /// Selects the objects in one namespace. Does not compile for a cluster-scoped type.
+    /// Selects the objects in one namespace. Does not compile for a cluster-scoped type. Requests fail if
+    /// `namespace` is empty.
     pub fn namespaced<'a, K: Object<Scope = NamespaceResourceScope>>(
         &'a self,
         namespace: &'a str,
     ) -> Api<'a, K> {
-        self.scoped(namespace)
+        Api { needs_namespace: true, ..self.scoped(namespace) }
     }
 
     /// Selects the scope of an object, for code that is generic over cluster-scoped and namespaced types.
     /// Take `namespace` from [`refs::namespace`](crate::refs::namespace) or an
     /// [`ObjectKey`](crate::ObjectKey).
     pub fn scoped<'a, K: Object>(&'a self, namespace: &'a str) -> Api<'a, K> {
-        Api { client: self, namespace, kind: PhantomData }
+        Api { client: self, namespace, needs_namespace: false, kind: PhantomData }
     }
 }
 
@@ -92,6 +94,9 @@ impl<K: Object> Api<'_, K> {
         let ListParams { labels: label_selector, fields: field_selector } = params.clone();
         let options = ListOptions { label_selector, field_selector, ..ListOptions::default() };
         let target = self.target("");
+        if self.needs_namespace && self.namespace.is_empty() {
+            return Err(failed("list", &target, api::Status::bad_request("the namespace is empty")));
+        }
         let listed = list_all(&*self.client.objects, &target.scope, &options).await;
         let (items, _) = listed.map_err(|s| failed("list", &target, s))?;
         items.iter().map(|body| decode(body)).collect()
