@@ -63,7 +63,7 @@ impl DeleteParams {
         Self::default().propagation(Propagation::Orphan)
     }
 
-    /// Requires the object to have this UID, unless it is empty.
+    /// Requires the object to have this UID. On a server, an empty UID matches no object.
     pub fn of_uid(uid: &str) -> Self {
         Self { uid: Some(uid.to_owned()), ..Self::default() }
     }

@@ -55,9 +55,9 @@ const RETURNS_DELETED_OBJECT: [(&str, &str); 18] = [
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct ParsedOptions {
     grace_s: Option<i64>,
-    uid: String,
-    /// The precondition on the resource version, or empty.
-    pub(super) resource_version: String,
+    uid: Option<String>,
+    /// The precondition on the resource version.
+    pub(super) resource_version: Option<String>,
     propagation: Option<Propagation>,
     /// The original `DeleteOptions` from the client.
     options: Value,
@@ -105,8 +105,8 @@ impl ParsedOptions {
         };
         Ok(Self {
             grace_s,
-            uid: text(options, "/preconditions/uid").to_owned(),
-            resource_version: text(options, "/preconditions/resourceVersion").to_owned(),
+            uid: options["preconditions"]["uid"].as_str().map(str::to_owned),
+            resource_version: options["preconditions"]["resourceVersion"].as_str().map(str::to_owned),
             propagation,
             options: options.clone(),
             is_admitted: false,
@@ -121,11 +121,15 @@ impl ParsedOptions {
             );
             Status::conflict(&row.group_resource(), meta::name(object), &why)
         };
-        if !self.uid.is_empty() && self.uid != meta::uid(object) {
-            return Err(differs("UID", &self.uid, meta::uid(object)));
+        if let Some(uid) = &self.uid
+            && uid != meta::uid(object)
+        {
+            return Err(differs("UID", uid, meta::uid(object)));
         }
-        if !self.resource_version.is_empty() && self.resource_version != meta::resource_version(object) {
-            return Err(differs("ResourceVersion", &self.resource_version, meta::resource_version(object)));
+        if let Some(version) = &self.resource_version
+            && version != meta::resource_version(object)
+        {
+            return Err(differs("ResourceVersion", version, meta::resource_version(object)));
         }
         Ok(())
     }

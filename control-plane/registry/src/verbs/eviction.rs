@@ -54,11 +54,11 @@ pub(super) async fn evict(call: Call<'_>, mut body: Value) -> Result<Written, St
         let costs_nothing =
             is_pending || needs_budget(&tree) && !spend_budget(call, &target.scope.namespace, &tree).await?;
         let mut parsed_options = wanted.clone();
-        let is_exact = costs_nothing && parsed_options.resource_version.is_empty();
+        let is_exact = costs_nothing && parsed_options.resource_version.is_none();
         if is_exact {
             // Make the deletion conditional on the resource version, so that a pod that has just become ready
             // is not deleted without a check of its PodDisruptionBudget.
-            parsed_options.resource_version = pod.revision.to_string();
+            parsed_options.resource_version = Some(pod.revision.to_string());
         }
         let deletion = async {
             if !options.dry_run {
@@ -99,9 +99,9 @@ async fn mark(
             Ok(Proposal { object, warnings: Vec::new(), applied: true })
         })
         .await?;
-    if let Some(written) = written.filter(|_| !parsed_options.resource_version.is_empty()) {
+    if let Some(written) = written.filter(|_| parsed_options.resource_version.is_some()) {
         let pod: Value = api::json::trusted::from_slice(&written.json).map_err(Status::internal)?;
-        meta::resource_version(&pod).clone_into(&mut parsed_options.resource_version);
+        parsed_options.resource_version = Some(meta::resource_version(&pod).to_owned());
     }
     Ok(())
 }

@@ -101,7 +101,12 @@ async fn propagation_is_written_as_a_finalizer() {
 async fn preconditions_protect_a_recreated_object() {
     let world = world().await;
     world.create("configmaps", config_map("a", json!({}))).await.unwrap();
-    for preconditions in [json!({"uid": "other"}), json!({"resourceVersion": "1"})] {
+    for preconditions in [
+        json!({"uid": "other"}),
+        json!({"uid": ""}),
+        json!({"resourceVersion": "1"}),
+        json!({"resourceVersion": ""}),
+    ] {
         let refused =
             world.delete("configmaps", "a", json!({"preconditions": preconditions})).await.unwrap_err();
         assert_eq!(refused.reason, Some(Reason::Conflict));
