@@ -290,3 +290,25 @@ async fn a_restore_ignores_servers_that_left_before_its_backup() {
         assert_eq!(archive.old_servers.contains(&member.peer_url), is_probed);
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_running_server_without_a_raft_port_prevents_a_restore() {
+    let (old, new) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    // No other test uses this IP address, so the port stays free.
+    let listen = std::net::TcpListener::bind("127.0.78.1:0").unwrap().local_addr().unwrap();
+    let builder = ControlPlane::builder()
+        .generic()
+        .without_controllers()
+        .backups(kontiki::backup::Options::default())
+        .configure(|options| options.listen = listen);
+    let server = builder.clone().data_dir(old.path()).create_cluster().start().await.unwrap();
+    while !is_served(old.path()) {
+        tokio::task::yield_now().await;
+    }
+    let (backup, key) = (now(old.path()).await.unwrap(), server.admin().unwrap().backup_key().unwrap());
+    let builder = builder.data_dir(new.path());
+    let refusal = client::error::chain(&builder.restore(&backup.location, &key, false).await.unwrap_err());
+    assert!(refusal.contains(&format!("{listen} is still running")), "{refusal}");
+    server.stop().await.unwrap();
+    builder.restore(&backup.location, &key, false).await.unwrap();
+}
