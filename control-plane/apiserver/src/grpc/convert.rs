@@ -16,8 +16,12 @@ use tonic::{
 /// Name of the metadata entry that holds the Kubernetes Status.
 const STATUS: &str = "kontiki-status-bin";
 
-/// Maximum size of a Status in gRPC metadata. A larger one is sent without its details.
-const STATUS_BYTES_MAX: usize = 6 * 1024;
+/// Maximum size of a Status in gRPC metadata. A larger one is sent without its details. gRPC's C and Java
+/// libraries accept 8 KiB of metadata, which must hold the Status in Base64 and the gRPC message.
+const STATUS_BYTES_MAX: usize = 4 * 1024;
+
+/// Maximum size of a gRPC status message. Percent-encoding can triple it.
+const MESSAGE_BYTES_MAX: usize = 600;
 
 /// Converts a [`Status`] to a gRPC status. All such conversions go through this function.
 pub fn failure(status: &Status) -> tonic::Status {
@@ -39,7 +43,7 @@ pub fn failure(status: &Status) -> tonic::Status {
     };
     let mut metadata = MetadataMap::new();
     metadata.insert_bin(STATUS, MetadataValue::from_bytes(&encode(status)));
-    let message: String = status.message.chars().take(1024).collect();
+    let message = &status.message[..status.message.floor_char_boundary(MESSAGE_BYTES_MAX)];
     tonic::Status::with_metadata(code, message, metadata)
 }
 
@@ -49,7 +53,7 @@ fn encode(status: &Status) -> Vec<u8> {
         return whole;
     }
     let mut short = status.clone();
-    short.message = short.message.chars().take(1024).collect();
+    short.message.truncate(status.message.floor_char_boundary(1024));
     short.details = None;
     json(&short)
 }
@@ -140,5 +144,14 @@ mod tests {
         let bytes = sent.metadata().get_bin(STATUS).unwrap().to_bytes().unwrap();
         let back: Status = serde_json::from_slice(&bytes).unwrap();
         assert_eq!(back, Status::not_found(&pods, "p"));
+    }
+
+    #[test]
+    fn an_error_of_any_size_fits_the_default_metadata_limit() {
+        for message in (0..80).flat_map(|n| [" ", "€"].map(|text| text.repeat(100 * n))) {
+            let response = failure(&Status::bad_request(message)).into_http::<()>();
+            let sizes = response.headers().iter().map(|(name, value)| name.as_str().len() + value.len() + 32);
+            assert!(sizes.sum::<usize>() < 7_800);
+        }
     }
 }
