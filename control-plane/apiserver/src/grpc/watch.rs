@@ -212,7 +212,8 @@ async fn open(
         label_selector: start.label_selector,
         field_selector: start.field_selector,
         resource_version: start.resource_version,
-        bookmarks: start.bookmarks,
+        // The protocol promises a bookmark after the initial events.
+        bookmarks: start.bookmarks || start.send_initial_events,
         send_initial_events: start.send_initial_events,
         // The initial bookmark tells a controller that has just won leader election that its informers are up
         // to date.

@@ -101,7 +101,7 @@ async fn many_watches_share_one_stream() {
             namespace: "default".into(),
             field_selector: selector.into(),
             send_initial_events: true,
-            bookmarks: true,
+            bookmarks: selector.ends_with("old"),
             ..wire::WatchStart::default()
         })),
     };
