@@ -156,6 +156,21 @@ pub(crate) const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(2);
 /// because slow disks are common.
 pub(crate) const APPEND_RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// Timeout for a keep-alive ping on the snapshot connection. The ping waits behind the socket's send buffer,
+/// which takes several round trips to drain on a saturated link.
+pub(crate) const BULK_KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Timeout for an append response on the snapshot connection. Fits [`APPEND_BYTES_MAX`] at 140 kbit/s.
+pub(crate) const BULK_APPEND_RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Size in bytes from which an append may time out only because the link is slow. A smaller one arrives
+/// within [`KEEPALIVE_TIMEOUT`] at about 256 kbit/s.
+pub(crate) const BULK_APPEND_BYTES_MIN: usize = 64 << 10;
+
+/// How long new replication streams use the snapshot connection after a large append has timed out. Covers
+/// the attempts that fail while the link is still draining.
+pub(crate) const BULK_RETRY_PERIOD: Duration = Duration::from_secs(10);
+
 /// HTTP/2 stream window size in bytes. Allows a few append messages in flight.
 pub(crate) const STREAM_WINDOW_BYTES: u32 = 4 << 20;
 

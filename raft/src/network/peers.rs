@@ -26,7 +26,7 @@ pub(crate) enum Lane {
     Log,
     /// Heartbeats, votes and leadership transfers.
     Heartbeat,
-    /// Snapshots.
+    /// Snapshots, and log replication over a link that is too slow for the timeouts of `Log`.
     Snapshot,
     /// Requests that are forwarded to the leader.
     Forward,
@@ -162,7 +162,7 @@ impl Peers {
         let slot = &mut peer.channels[lane as usize];
         let channel = match slot {
             Some(channel) => channel.clone(),
-            None => slot.insert(self.connect(&peer.url)?).clone(),
+            None => slot.insert(self.connect(&peer.url, lane)?).clone(),
         };
         Ok(PeerClient::new(channel)
             .max_decoding_message_size(limits::MESSAGE_BYTES_MAX)
@@ -231,7 +231,11 @@ impl Peers {
         Some(ClientTlsConfig::new().ca_certificate(Certificate::from_pem(&tls.ca_pem)).identity(identity))
     }
 
-    fn connect(&self, url: &str) -> Result<Channel, CallError> {
+    fn connect(&self, url: &str, lane: Lane) -> Result<Channel, CallError> {
+        let ping_timeout = match lane {
+            Lane::Snapshot => limits::BULK_KEEPALIVE_TIMEOUT,
+            Lane::Log | Lane::Heartbeat | Lane::Forward => limits::KEEPALIVE_TIMEOUT,
+        };
         let unusable =
             |error: tonic::transport::Error| CallError::NotSent(format!("url {url}: {}", full(&error)));
         let mut endpoint = Endpoint::from_shared(url.to_owned())
@@ -239,7 +243,7 @@ impl Peers {
             .connect_timeout(limits::CONNECT_TIMEOUT)
             .tcp_nodelay(true)
             .http2_keep_alive_interval(limits::KEEPALIVE_INTERVAL)
-            .keep_alive_timeout(limits::KEEPALIVE_TIMEOUT)
+            .keep_alive_timeout(ping_timeout)
             .keep_alive_while_idle(true)
             .initial_stream_window_size(limits::STREAM_WINDOW_BYTES)
             .initial_connection_window_size(limits::CONNECTION_WINDOW_BYTES);

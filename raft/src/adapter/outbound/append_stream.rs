@@ -72,13 +72,24 @@ impl Connection {
         Ok(reply)
     }
 
+    /// Returns the connection and the response timeout for a new stream. Short timeouts detect a partition
+    /// quickly, but on a slow link they would abort every attempt to send the same large append.
+    fn next_lane(&self) -> (Lane, Duration) {
+        if self.bulk_failed_at.lock().is_some_and(|at| at.elapsed() < limits::BULK_RETRY_PERIOD) {
+            (Lane::Snapshot, limits::BULK_APPEND_RESPONSE_TIMEOUT)
+        } else {
+            (self.lane, limits::APPEND_RESPONSE_TIMEOUT)
+        }
+    }
+
     async fn open_stream<S>(&self, input: S) -> Result<AppendResponses, RpcError>
     where
         S: Stream<Item = AppendEntriesRequest<Types>> + Send + Unpin + 'static,
     {
-        let mut client = self.peers.client(self.target, self.lane).map_err(rpc_error)?;
-        let in_flight = InFlight::default();
-        let sent = in_flight.clone();
+        let (lane, timeout) = self.next_lane();
+        let mut client = self.peers.client(self.target, lane).map_err(rpc_error)?;
+        let in_flight = InFlight::new(timeout);
+        let (sent, encoded) = (in_flight.clone(), in_flight.clone());
         // A later request without entries only announces a commit. Its response would repeat the previous
         // one, and openraft does not count it as contact.
         let omits_repeats = self.lane == Lane::Log;
@@ -99,6 +110,7 @@ impl Connection {
             begun.iter().for_each(RoundTrip::begin);
             let frame = frame(&convert::append_record(&request));
             peer_metrics.sent(frame.payload.len());
+            encoded.record_size(frame.payload.len());
             frame
         });
         let mut request = self.peers.request(self.target, frames);
@@ -181,16 +193,18 @@ struct AppendResponses {
 impl AppendResponses {
     /// Returns the next response for openraft, or `None` if the peer closed the stream.
     async fn next(&mut self, connection: &Connection) -> Option<Result<AppendResult<Types>, RpcError>> {
-        let frame = loop {
-            match tokio::time::timeout(limits::APPEND_RESPONSE_TIMEOUT, self.stream.message()).await {
-                Ok(frame) => break frame,
-                Err(_) if self.in_flight.is_overdue(limits::APPEND_RESPONSE_TIMEOUT) => {
-                    return Some(Err(
-                        connection.timeout(RPCTypes::AppendEntries, limits::APPEND_RESPONSE_TIMEOUT)
-                    ));
-                }
-                Err(_) => {}
+        let within = self.in_flight.timeout;
+        let received = loop {
+            let received = tokio::time::timeout(limits::APPEND_RESPONSE_TIMEOUT, self.stream.message()).await;
+            if received.is_ok() || self.in_flight.is_overdue(within) {
+                break received;
             }
+        };
+        if !matches!(received, Ok(Ok(Some(_)))) && self.in_flight.is_bulk_overdue() {
+            *connection.bulk_failed_at.lock() = Some(tokio::time::Instant::now());
+        }
+        let Ok(frame) = received else {
+            return Some(Err(connection.timeout(RPCTypes::AppendEntries, within)));
         };
         self.in_flight.record_response();
         self.round_trip.iter().for_each(RoundTrip::end);

@@ -15,7 +15,9 @@ use openraft::RPCTypes;
 use openraft::errors::{NetworkError, RPCError, Timeout, Unreachable};
 use openraft::network::{Backoff, NetBackoff, NetTransferLeader, NetVote, RPCOption, RaftNetworkFactory};
 use openraft::raft::{TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse};
+use parking_lot::Mutex;
 use proto::raft::Frame;
+use tokio::time::Instant;
 
 use self::append_stream::HeartbeatStream;
 use super::lagging_peers::LaggingPeers;
@@ -50,6 +52,7 @@ impl NetworkFactory {
             target,
             lane,
             heartbeats: None,
+            bulk_failed_at: Mutex::default(),
         }
     }
 }
@@ -78,6 +81,8 @@ pub(crate) struct Connection {
     target: MemberId,
     lane: Lane,
     heartbeats: Option<HeartbeatStream>,
+    /// When a stream last failed while a large append was overdue.
+    bulk_failed_at: Mutex<Option<Instant>>,
 }
 
 fn rpc_error(error: CallError) -> RpcError {

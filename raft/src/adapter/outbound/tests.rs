@@ -1,6 +1,7 @@
 //! Tests of the messages between a connection and the peer service, with a scripted peer.
 
 use std::collections::BTreeMap;
+use std::net::SocketAddr;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _, stream};
@@ -8,7 +9,8 @@ use openraft::network::NetStreamAppend as _;
 use openraft::raft::AppendEntriesRequest;
 use proto::raft::ForwardRequest;
 use proto::raft::peer_server::{Peer as _, PeerServer};
-use tokio::net::TcpListener;
+use tokio::io::{self, AsyncReadExt as _};
+use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Notify;
 use tokio_stream::wrappers::TcpListenerStream;
 use tonic::Status;
@@ -16,6 +18,7 @@ use tonic::Status;
 use super::*;
 use crate::environment::Environment;
 use crate::failure::StorageFailure;
+use crate::log::entry::{Entry, Payload};
 use crate::metrics::Metrics;
 use crate::network::{Chunks, Frames, Identity, Incarnations, PeerHandler, Replies, Service, Suspicion};
 use crate::record::{Appended, LogId, Vote};
@@ -78,14 +81,24 @@ fn service(echo: Arc<Echo>) -> Service {
     Service::new(PEER, incarnations, Suspicion::default(), StorageFailure::new(), Metrics::default(), echo)
 }
 
-async fn connect(lane: Lane) -> (Connection, Arc<Echo>) {
+async fn listen() -> (SocketAddr, Arc<Echo>) {
     let (listener, echo) = (TcpListener::bind("127.0.0.1:0").await.unwrap(), Arc::<Echo>::default());
-    let peer_url = format!("http://{}", listener.local_addr().unwrap());
+    let address = listener.local_addr().unwrap();
     let server = tonic::transport::Server::builder().add_service(PeerServer::new(service(Arc::clone(&echo))));
     tokio::spawn(server.serve_with_incoming(TcpListenerStream::new(listener)));
+    (address, echo)
+}
+
+fn connection_to(address: SocketAddr, lane: Lane) -> Connection {
+    let peer_url = format!("http://{address}");
     let peers = Peers::new(LEADER, None, Environment::default().dial, Metrics::default());
     let member = Member { name: "peer".into(), peer_url, client_urls: Vec::new() };
-    (NetworkFactory::new(peers, LaggingPeers::default()).connection(PEER.member.0, &member, lane), echo)
+    NetworkFactory::new(peers, LaggingPeers::default()).connection(PEER.member.0, &member, lane)
+}
+
+async fn connect(lane: Lane) -> (Connection, Arc<Echo>) {
+    let (address, echo) = listen().await;
+    (connection_to(address, lane), echo)
 }
 
 /// Sends an append that follows each index, and returns the acknowledged indexes.
@@ -149,4 +162,41 @@ async fn response_headers_wait_for_the_first_forwarded_request_but_a_probe_does_
         service.forward(request).now_or_never().map(|response| response.is_ok())
     };
     assert_eq!((responds(vec![Bytes::new()]), responds(Vec::new())), (None, Some(true)));
+}
+
+/// Proxies connections, and holds a large message on each for longer than a ping may normally take.
+async fn congest(listener: TcpListener, to: SocketAddr) {
+    while let Ok((near, _)) = listener.accept().await {
+        let (mut from_near, mut to_near) = near.into_split();
+        let (mut from_far, mut to_far) = TcpStream::connect(to).await.unwrap().into_split();
+        tokio::spawn(async move { io::copy(&mut from_far, &mut to_near).await });
+        tokio::spawn(async move {
+            io::copy(&mut (&mut from_near).take(32 << 10), &mut to_far).await?;
+            tokio::time::sleep(limits::KEEPALIVE_TIMEOUT * 2).await;
+            io::copy(&mut from_near, &mut to_far).await
+        });
+    }
+}
+
+#[tokio::test]
+async fn a_large_append_crosses_a_link_that_delays_pings() {
+    let proxy = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let mut connection = connection_to(proxy.local_addr().unwrap(), Lane::Log);
+    tokio::spawn(congest(proxy, listen().await.0));
+    let payload = Payload::Command(vec![0; limits::BULK_APPEND_BYTES_MIN].into());
+    let request = AppendEntriesRequest::<Types> {
+        vote: convert::vote(Vote { term: 1, member: LEADER.member.0, committed: true }),
+        prev_log_id: None,
+        leader_commit: None,
+        entries: vec![convert::entry(Entry { id: LogId { term: 1, index: 0 }, payload }).unwrap()],
+    };
+    for _ in 0..10 {
+        let option = RPCOption::new(Duration::from_secs(60));
+        if let Ok(mut responses) = connection.stream_append(stream::iter([request.clone()]), option).await
+            && let Some(Ok(_)) = responses.next().await
+        {
+            return;
+        }
+    }
+    panic!("every attempt timed out");
 }
