@@ -303,9 +303,9 @@ pub const TUNNEL_PING_INTERVAL: Duration = Duration::from_secs(5);
 /// often.
 pub const TUNNEL_PROBE_INTERVAL: Duration = Duration::from_secs(60);
 
-/// Timeout for a node agent to acknowledge a tunnel ping. It is long enough that a busy node does not lose
-/// its tunnel and the sessions in it.
-pub const TUNNEL_PING_TIMEOUT: Duration = Duration::from_secs(10);
+/// Timeout for a node agent to acknowledge a tunnel ping. A ping can wait behind a megabyte of data, which
+/// takes this long at 70 kbit/s. The agent replaces a dead tunnel sooner, and new streams use the newest one.
+pub const TUNNEL_PING_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Maximum tunnel lifetime, even if its certificate is valid for longer. Matches the lifetime of node
 /// certificates.

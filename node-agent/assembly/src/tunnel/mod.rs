@@ -24,6 +24,7 @@ use node_agent::{LocalListener, cri};
 use operations::join::maintenance;
 use parking_lot::Mutex;
 use prometheus_text::{Format, Kind, Page};
+use rustix::net::sockopt::set_tcp_user_timeout;
 use tokio::{
     task::{AbortHandle, JoinSet},
     time::{Instant, sleep, timeout},
@@ -40,6 +41,9 @@ const PROTOCOL: &str = "kontiki-tunnel";
 const CHECK: Duration = Duration::from_secs(1);
 /// Timeout for the HTTP upgrade. A starting server holds requests for up to 20 s.
 const UPGRADE_TIMEOUT: Duration = Duration::from_secs(25);
+/// How long the server's kernel may leave data, such as a ping, unacknowledged. Unlike a ping timeout, this
+/// tells a dead link from a slow one.
+const TCP_USER_TIMEOUT_MS: u32 = 10_000;
 /// Reconnect backoff. Stays below the 5 s that a server waits for a tunnel.
 const RETRY: Backoff = Backoff { first: Duration::from_millis(200), max: Duration::from_secs(4) };
 /// Backoff after a server rejects the tunnel, as servers of older versions do. The backoff is long because
@@ -188,6 +192,9 @@ impl Tunnels {
         let tls = self.options.tls().map_err(broken)?;
         let client = operations::http::Client::new(&tls).map_err(broken)?;
         let mut stream = client.connect(address).await.map_err(broken)?;
+        if let Err(error) = set_tcp_user_timeout(stream.get_ref().0, TCP_USER_TIMEOUT_MS) {
+            debug!(server = address, %error, "cannot set TCP_USER_TIMEOUT");
+        }
         // Fit a whole frame, so that it takes one system call.
         stream.get_mut().1.set_buffer_limit(Some(2 * streams::FRAME_BYTES_MAX as usize));
         let (mut sender, connection) = http_client::handshake(Box::new(stream)).await.map_err(broken)?;

@@ -11,11 +11,7 @@ use std::{
 use futures::FutureExt as _;
 use http::{Method, Request, Response, StatusCode};
 use http_client::relay::Relay;
-use hyper::{
-    body::Incoming,
-    service::service_fn,
-    upgrade::{OnUpgrade, Upgraded},
-};
+use hyper::{body::Incoming, service::service_fn, upgrade::OnUpgrade};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use node_agent::{
     LocalListener,
@@ -48,8 +44,9 @@ const RELAY_BUFFER_BYTES: usize = 8 * 1024;
 /// Idle time before the node pings the server. Pings also keep NAT mappings alive. With 5,000 nodes, each
 /// server receives 500 pings per second.
 const PING_INTERVAL: Duration = Duration::from_secs(10);
-/// Ping timeout. Generous, so that a busy server does not lose all its tunnels.
-const PING_TIMEOUT: Duration = Duration::from_secs(10);
+/// Ping timeout. A ping can wait behind a megabyte of data, which takes this long at 70 kbit/s. TCP detects a
+/// dead link sooner.
+const PING_TIMEOUT: Duration = Duration::from_secs(120);
 /// Timeout for looking up a pod and connecting to it. Shorter than the server's timeout.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(8);
 /// How long a half-closed stream may be silent. Otherwise, a pod that never closes would hold its stream
@@ -115,7 +112,7 @@ fn has_address(sandbox: &v1::PodSandboxStatus, node_addresses: &[IpAddr], addres
 
 /// Serves one tunnel until it breaks, or until `retire` is canceled and the last stream has ended.
 pub(super) async fn serve(
-    connection: Upgraded,
+    connection: impl hyper::rt::Read + hyper::rt::Write + Unpin + Send + 'static,
     destinations: Arc<Destinations>,
     retire: &CancellationToken,
 ) -> Result<(), http_client::BoxError> {
@@ -190,7 +187,23 @@ async fn join(upgrade: OnUpgrade, mut stream: TcpStream) {
 
 #[cfg(test)]
 mod tests {
+    use tokio::io::AsyncWriteExt as _;
+
     use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_tunnel_outlasts_a_ping_that_waits_behind_a_full_window() {
+        let runtime = Arc::new(cri::fake::Fake::new(node_agent::sys::Clock::System, &[]));
+        let destinations =
+            Destinations { agent: LocalListener::default(), node_addresses: Vec::new(), runtime };
+        let ((mut server, agent), retire) = (tokio::io::duplex(4096), CancellationToken::new());
+        // The HTTP/2 preface and an empty SETTINGS frame.
+        server.write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0").await.unwrap();
+        let mut serving = Box::pin(serve(TokioIo::new(agent), Arc::new(destinations), &retire));
+        let window_at_64_kbit = Duration::from_secs(u64::from(STREAM_WINDOW_BYTES) / 8000);
+        assert!(timeout(PING_INTERVAL + window_at_64_kbit, &mut serving).await.is_err());
+        assert!(timeout(PING_TIMEOUT, serving).await.is_ok(), "a silent server loses its tunnel");
+    }
 
     #[test]
     fn only_the_addresses_of_a_running_pod_are_connected_to() {
