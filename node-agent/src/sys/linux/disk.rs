@@ -24,12 +24,18 @@ pub(super) fn mount(device: &Path, fs_type: Option<&str>, options: &[String], at
             format(device, fs_type.unwrap_or(DEFAULT_FILE_SYSTEM))?;
         }
     }
+    run_command(&mut mount_command(fs_type.unwrap_or("auto"), options, device, at))
+}
+
+/// Builds a `mount` command in which `source` cannot act as an option.
+pub(super) fn mount_command(fs_type: &str, options: &[String], source: &Path, at: &Path) -> Command {
     let mut mount = Command::new("mount");
-    mount.args(["-t", fs_type.unwrap_or("auto")]);
+    mount.args(["-t", fs_type]);
     if !options.is_empty() {
         mount.args(["-o", &options.join(",")]);
     }
-    run_command(mount.arg("--").arg(device).arg(at))
+    mount.arg("--").arg(source).arg(at);
+    mount
 }
 
 fn is_blank(device: &Path) -> io::Result<bool> {

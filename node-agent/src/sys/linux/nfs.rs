@@ -5,7 +5,6 @@ use std::{
     io,
     net::{IpAddr, ToSocketAddrs, UdpSocket},
     path::Path,
-    process::Command,
 };
 
 use rustix::mount::MountFlags;
@@ -30,8 +29,12 @@ const NO_OPTIONS: [&str; 5] = ["rw", "defaults", "_netdev", "auto", "noauto"];
 
 /// Mounts `server:/path`, blocking while it waits for the server.
 pub(super) fn mount(share: &str, options: &[String], at: &Path) -> io::Result<()> {
+    // A pod chooses the server, and `mount` passes it on to `mount.nfs` without `--`.
+    if share.starts_with('-') {
+        return Err(io::Error::new(io::ErrorKind::InvalidInput, "an NFS server name cannot start with '-'"));
+    }
     if TOOLS.iter().any(|tool| Path::new(tool).exists()) {
-        return mount_with_helper(share, options, at);
+        return super::disk::run_command(&mut super::disk::mount_command("nfs", options, share.as_ref(), at));
     }
     let (server, _) =
         split(share).ok_or_else(|| io::Error::other("expected an NFS share as server:/path"))?;
@@ -40,15 +43,6 @@ pub(super) fn mount(share: &str, options: &[String], at: &Path) -> io::Result<()
     let (flags, text) = kernel_options(options, address, own_address(address)?);
     let text = std::ffi::CString::new(text).map_err(io::Error::other)?;
     Ok(rustix::mount::mount(share, at, "nfs4", flags, Some(&*text))?)
-}
-
-fn mount_with_helper(share: &str, options: &[String], at: &Path) -> io::Result<()> {
-    let mut command = Command::new("mount");
-    command.args(["-t", "nfs"]);
-    if !options.is_empty() {
-        command.args(["-o", &options.join(",")]);
-    }
-    super::disk::run_command(command.arg(share).arg(at))
 }
 
 /// Splits a share into server and path. The server may be a bracketed IPv6 address.
@@ -102,5 +96,11 @@ mod tests {
             of(&["ro,hard", "nfsvers=4.2", "rw"]),
             (MountFlags::RDONLY, format!("{addresses},hard,nfsvers=4.2"))
         );
+    }
+
+    #[test]
+    fn a_server_name_is_never_taken_for_an_option() {
+        let error = mount("--fstab=/volume/a:/fstab", &[], Path::new("/nonexistent")).unwrap_err();
+        assert_eq!(error.kind(), io::ErrorKind::InvalidInput);
     }
 }
