@@ -3,8 +3,9 @@
 
 use std::{
     collections::HashMap,
-    fs, io,
-    os::unix::fs::PermissionsExt,
+    fs,
+    io::{self, Write},
+    os::unix::fs::{OpenOptionsExt, PermissionsExt},
     path::{Path, PathBuf},
     sync::Arc,
 };
@@ -293,7 +294,8 @@ impl Start {
         let message_path = termination_path(container);
         if !taken(&mounts, &message_path) {
             let path = termination_file(&pod_dir, &self.name, self.restarts);
-            create_termination_file(&path).map_err(ConfigError::TerminationFile)?;
+            // The file must be writable by any container user.
+            write_mounted_file(&path, "", 0o666).map_err(ConfigError::TerminationFile)?;
             mounts.push(file_mount(&message_path, &path));
         }
         Ok(mounts)
@@ -304,9 +306,7 @@ impl Start {
         // Treat a missing hosts file as empty.
         let host = fs::read_to_string("/etc/hosts").unwrap_or_default();
         let text = hosts::file(&self.pod, &self.pod_ips, &self.shared.options.cluster_domain, &host);
-        fs::create_dir_all(pod_dir)?;
-        fs::write(&path, text)?;
-        fs::set_permissions(&path, fs::Permissions::from_mode(0o644))?;
+        write_mounted_file(&path, &text, 0o644)?;
         Ok(path)
     }
 
@@ -377,13 +377,21 @@ fn termination_path(container: &Container) -> String {
         .unwrap_or_else(|| "/dev/termination-log".into())
 }
 
-fn create_termination_file(path: &Path) -> io::Result<()> {
+/// Returns the options for opening a file that is mounted in a container. The container can hold an `fcntl`
+/// lease on it, for which a blocking open waits 45 seconds.
+pub(super) fn mounted_file_options() -> fs::OpenOptions {
+    let mut options = fs::File::options();
+    options.custom_flags(nix::libc::O_NONBLOCK);
+    options
+}
+
+fn write_mounted_file(path: &Path, text: &str, mode: u32) -> io::Result<()> {
     if let Some(parent) = path.parent() {
         fs::create_dir_all(parent)?;
     }
-    fs::write(path, b"")?;
-    // The file must be writable by any container user.
-    fs::set_permissions(path, fs::Permissions::from_mode(0o666))
+    let mut file = mounted_file_options().write(true).create(true).truncate(true).open(path)?;
+    file.write_all(text.as_bytes())?;
+    file.set_permissions(fs::Permissions::from_mode(mode))
 }
 
 fn file_mount(container_path: &str, host: &Path) -> v1::Mount {
@@ -392,5 +400,22 @@ fn file_mount(container_path: &str, host: &Path) -> v1::Mount {
         host_path: host.to_string_lossy().into_owned(),
         selinux_relabel: true,
         ..v1::Mount::default()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use rustix::fs::{CWD, FileType, Mode, mknodat};
+
+    use super::*;
+
+    #[test]
+    fn opening_a_mounted_file_never_waits() {
+        // A FIFO blocks an open as a lease does, but sends no signal to this process.
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("etc-hosts");
+        mknodat(CWD, &path, FileType::Fifo, Mode::RWXU, 0).unwrap();
+        write_mounted_file(&path, "", 0o644).unwrap_err();
+        mounted_file_options().read(true).open(&path).unwrap();
     }
 }

@@ -1,7 +1,6 @@
 //! Container termination messages.
 
 use std::{
-    fs::File,
     io::{self, Read, Seek, SeekFrom},
     path::Path,
 };
@@ -34,7 +33,7 @@ fn content(line: &str) -> Option<String> {
 }
 
 fn tail(path: &Path, bytes_max: usize) -> io::Result<String> {
-    let mut file = File::open(path)?;
+    let mut file = super::start::mounted_file_options().read(true).open(path)?;
     let length = file.metadata()?.len();
     let max = u64::try_from(bytes_max).unwrap_or(u64::MAX);
     file.seek(SeekFrom::Start(length.saturating_sub(max)))?;

@@ -209,7 +209,7 @@ pub fn is_read_only(volume: &Volume) -> bool {
 }
 
 /// Whether the agent generates the files of the volume from API objects.
-fn is_generated(volume: &Volume) -> bool {
+pub(crate) fn is_generated(volume: &Volume) -> bool {
     volume.config_map.is_some()
         || volume.secret.is_some()
         || volume.projected.is_some()
