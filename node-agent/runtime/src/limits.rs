@@ -200,6 +200,13 @@ pub const LAYER_BYTES_ALWAYS: u64 = 256 << 20;
 /// Maximum entries per layer. Large images have hundreds of thousands of files, and each uses an inode.
 pub const LAYER_ENTRIES_MAX: u64 = 4_000_000;
 
+/// Maximum size of an entry's long names, extended attributes and sparse map. Go's reader allows 1 MiB each.
+pub const LAYER_HEADER_BYTES_MAX: usize = 4 << 20;
+
+/// Maximum total length of the paths that are held in memory to restore a layer's directory times. Further
+/// directories keep the time of unpacking.
+pub const LAYER_DIRECTORY_PATH_BYTES_MAX: usize = 32 << 20;
+
 /// Maximum directory depth in a layer.
 pub const LAYER_DEPTH_MAX: usize = 256;
 

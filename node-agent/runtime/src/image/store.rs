@@ -541,7 +541,7 @@ impl WorkDir {
 impl Drop for WorkDir {
     fn drop(&mut self) {
         // Leftovers are removed the next time the store is opened.
-        let _ = fs::remove_dir_all(&self.path);
+        let _ = files::remove_tree(&self.path);
     }
 }
 

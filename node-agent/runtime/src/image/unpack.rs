@@ -23,7 +23,7 @@ use tar::{Archive, Entry, EntryType};
 use super::implicit_directories::ImplicitDirectories;
 use crate::error::{Error, Result};
 use crate::limits;
-use crate::sys::files::fd_path;
+use crate::sys::files::{fd_path, remove_tree};
 
 /// Number of bytes read to detect the compression format.
 const MAGIC_BYTES: usize = 4;
@@ -51,7 +51,8 @@ pub fn unpack(archive: impl Read, directory: &Path) -> Result<Unpacked> {
     let layer = Layer { root, budget: &budget, implicit: RefCell::default() };
     let mut archive = Archive::new(&mut reader);
     let mut directories = Vec::new();
-    for entry in archive.entries().map_err(failed)? {
+    let mut entries = archive.entries().map_err(failed)?;
+    while let Some(entry) = budget.read_headers(|| entries.next()) {
         let mut entry = entry.map_err(failed)?;
         layer
             .add(&mut entry, &mut directories)
@@ -72,7 +73,7 @@ pub fn unpack(archive: impl Read, directory: &Path) -> Result<Unpacked> {
 }
 
 fn with_entry_path(entry: &Entry<'_, impl Read>, error: io::Error) -> io::Error {
-    io::Error::new(error.kind(), format!("{}: {error}", String::from_utf8_lossy(&entry.path_bytes())))
+    io::Error::new(error.kind(), format!("{:.1024}: {error}", String::from_utf8_lossy(&entry.path_bytes())))
 }
 
 /// Wraps a gzip, zstd or uncompressed stream, detecting the format by its magic number.
@@ -101,9 +102,26 @@ struct Budget {
     /// Bytes written to files, including holes in sparse files.
     written: Cell<u64>,
     entries: Cell<u64>,
+    /// Bytes read of the next entry's headers, or `None` within an entry.
+    header_bytes: Cell<Option<usize>>,
+    /// Total length of the paths of directory entries.
+    directory_bytes: Cell<usize>,
 }
 
 impl Budget {
+    /// Limits the bytes that `read` consumes, because the tar reader holds an entry's headers in memory.
+    fn read_headers<T>(&self, read: impl FnOnce() -> T) -> T {
+        self.header_bytes.set(Some(0));
+        let entry = read();
+        self.header_bytes.set(None);
+        entry
+    }
+
+    fn charge(&self, bytes: u64) -> io::Result<()> {
+        self.written.set(self.written.get() + bytes);
+        self.check(self.written.get())
+    }
+
     fn enter(&self, path: &Path) -> io::Result<()> {
         self.entries.set(self.entries.get() + 1);
         if self.entries.get() > limits::LAYER_ENTRIES_MAX {
@@ -131,8 +149,7 @@ impl Budget {
             if count == 0 {
                 return Ok(());
             }
-            self.written.set(self.written.get() + count as u64);
-            self.check(self.written.get())?;
+            self.charge(count as u64)?;
             to.write_all(&buffer[..count])?;
         }
     }
@@ -191,6 +208,11 @@ impl<R: Read> Read for Hashing<'_, R> {
         self.hash.update(&buffer[..count]);
         self.bytes += count as u64;
         self.budget.check(self.bytes)?;
+        let headers = &self.budget.header_bytes;
+        headers.set(headers.get().map(|bytes| bytes + count));
+        if headers.get() > Some(limits::LAYER_HEADER_BYTES_MAX) {
+            return Err(refused("the headers of an entry are too large".into()));
+        }
         Ok(count)
     }
 }
@@ -229,7 +251,11 @@ impl Layer<'_> {
         self.create(&parent, &name, entry)?;
         if entry.header().entry_type() == EntryType::Directory {
             self.implicit.borrow_mut().remove(&path);
-            directories.push((path, seconds));
+            let bytes = &self.budget.directory_bytes;
+            bytes.set(bytes.get() + path.as_os_str().len());
+            if bytes.get() <= limits::LAYER_DIRECTORY_PATH_BYTES_MAX {
+                directories.push((path, seconds));
+            }
         } else if entry.header().entry_type() != EntryType::Link {
             touch(&parent, &name, seconds)?;
         }
@@ -295,7 +321,12 @@ impl Layer<'_> {
         for part in path.components() {
             walked.push(part);
             match rustix::fs::mkdirat(&current, part.as_os_str(), Mode::from_raw_mode(0o755)) {
-                Ok(()) => self.implicit.borrow_mut().insert(&walked),
+                Ok(()) => {
+                    // One short entry can imply hundreds of directories, each with an inode and a block.
+                    self.budget.enter(&walked)?;
+                    self.budget.charge(4096)?;
+                    self.implicit.borrow_mut().insert(&walked);
+                }
                 Err(rustix::io::Errno::EXIST) => {}
                 Err(error) => return Err(error.into()),
             }
@@ -354,8 +385,8 @@ fn clean(path: &Path) -> io::Result<PathBuf> {
 fn remove(parent: &OwnedFd, name: &Name) -> io::Result<()> {
     match rustix::fs::unlinkat(parent, name.as_path(), AtFlags::empty()) {
         Ok(()) | Err(rustix::io::Errno::NOENT) => Ok(()),
-        // A file replaces a directory. The same archive created the directory, so it is small.
-        Err(rustix::io::Errno::ISDIR) => std::fs::remove_dir_all(fd_path(parent).join(name.as_path())),
+        // A file replaces a directory, which symlinks let an archive nest to any depth.
+        Err(rustix::io::Errno::ISDIR) => remove_tree(&fd_path(parent).join(name.as_path())),
         Err(error) => Err(error.into()),
     }
 }

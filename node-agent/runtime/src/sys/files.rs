@@ -73,7 +73,7 @@ pub fn remove_all(path: &Path) -> Result<()> {
 ///
 /// Traversal uses directory descriptors instead of paths. Another container in the pod may hold an exited
 /// container's root open and swap a directory for a symlink to host files.
-fn remove_tree(top: &Path) -> std::io::Result<()> {
+pub fn remove_tree(top: &Path) -> std::io::Result<()> {
     const DIRECTORY: OFlags = OFlags::DIRECTORY.union(OFlags::NOFOLLOW).union(OFlags::CLOEXEC);
     fn empty(top: &OwnedFd, directory: &OwnedFd, depth: usize) -> rustix::io::Result<()> {
         for entry in Dir::read_from(directory)? {

@@ -242,6 +242,34 @@ fn a_small_archive_cannot_fill_the_disk() {
     assert!(written < 1 << 30, "{written} bytes were written");
 }
 
+#[test]
+fn an_extension_header_cannot_fill_the_memory() {
+    for kind in [tar::EntryType::XHeader, tar::EntryType::GNULongName, tar::EntryType::GNULongLink] {
+        let archive = tar_of(&[("header", kind, &"a".repeat(5 << 20))]);
+        let error = unpack::unpack(&archive[..], tempfile::tempdir().unwrap().path()).unwrap_err();
+        assert!(format!("{error:?}").contains("too large"), "{error:?}");
+    }
+}
+
+#[test]
+fn a_file_replaces_a_directory_of_any_depth() {
+    use rustix::fs::{Mode, OFlags, mkdirat, open, openat};
+    if !is_root() {
+        return;
+    }
+    // An archive can build this tree through symlinks, but far more slowly.
+    let layer = tempfile::tempdir_in("/dev/shm").unwrap();
+    let flags = OFlags::DIRECTORY | OFlags::CLOEXEC;
+    let mut here = open(layer.path(), flags, Mode::empty()).unwrap();
+    for _ in 0..20_000 {
+        mkdirat(&here, "d", Mode::RWXU).unwrap();
+        here = openat(&here, "d", flags, Mode::empty()).unwrap();
+    }
+    drop(here);
+    unpack::unpack(&tar_of(&[("d", tar::EntryType::Regular, "")])[..], layer.path()).unwrap();
+    assert!(layer.path().join("d").is_file());
+}
+
 fn small(name: &str, text: &str) -> Recipe {
     Recipe::new(name).file("etc/text", 0o600, Content::Bytes(text.into())).file(
         "bin/sh",
