@@ -340,7 +340,7 @@ impl Watchdog {
         self.orders.send(StopRequest { uid: spec::uid(pod).to_owned(), stop }).await.ok()
     }
 
-    /// Evicts a pod that exceeds its ephemeral storage limit, regardless of free space.
+    /// Evicts the pods that exceed their ephemeral storage limits, regardless of free space.
     async fn check_storage(&mut self, now: Timestamp) -> Option<Evicted> {
         if now < self.storage_due {
             return None;
@@ -351,16 +351,16 @@ impl Watchdog {
         if pods.is_empty() {
             return None;
         }
-        let layers = self.usage().await;
+        let (layers, mut evicted) = (self.usage().await, Vec::new());
         for pod in pods {
             let layers = layers.get(spec::uid(&pod)).cloned().unwrap_or_default();
             if let Some(message) = storage::excess(&self.shared.options, &pod, layers).await {
                 self.order(&pod, message, limits::EVICTION_GRACE_S, true).await?;
                 self.shared.measurements.count(&EVICTIONS, &[OWN_LIMIT], 1);
-                return Some(Evicted { pods: vec![pod], discards_files: true });
+                evicted.push(pod);
             }
         }
-        None
+        (!evicted.is_empty()).then_some(Evicted { pods: evicted, discards_files: true })
     }
 
     /// Returns the resource usage reported by the runtime, by pod UID.

@@ -10,6 +10,7 @@ use k8s_openapi::api::core::v1::{Pod, Volume};
 use super::rank::{self, Usage};
 use crate::{
     options::Options,
+    pod::start::WRITABLE_ENTRIES,
     spec,
     sys::tree,
     volume::{self, scratch},
@@ -57,9 +58,11 @@ pub async fn excess(options: &Options, pod: &Pod, layers: Usage) -> Option<Strin
     let containers: Vec<_> = spec::containers(pod).map(|(_, container)| container).collect();
     let paths = volumes.iter().map(|volume| volume::path(&pod_dir, volume));
     let paths = paths.chain(containers.iter().map(|c| options.log_dir_of(pod).join(&c.name)));
+    let paths = paths.chain(WRITABLE_ENTRIES.map(|name| pod_dir.join(name)));
     let sizes = measure_paths(paths.collect()).await;
     let size = |at: usize| rank::bytes(sizes.get(at).map_or(0, |(bytes, _)| *bytes));
-    let mut total = Quantity::default();
+    let others = sizes.iter().skip(volumes.len() + containers.len());
+    let mut total = rank::bytes(others.map(|(bytes, _)| *bytes).sum());
     for (at, volume) in volumes.iter().enumerate() {
         total = total.plus(size(at));
         if let Some(limit) = size_limit(volume).filter(|limit| size(at) > *limit) {
@@ -110,6 +113,12 @@ mod tests {
         fs::create_dir_all(&path).unwrap();
         assert!(is_limited(&of));
         assert_eq!(excess(&options, &of, Usage::default()).await, None);
+        for file in ["etc-hosts", "containers/c/0"].map(|name| options.pod_dir("u").join(name)) {
+            fs::create_dir_all(file.parent().unwrap()).unwrap();
+            fs::write(&file, vec![7; 2 << 20]).unwrap();
+            assert!(excess(&options, &pod("5Mi", "1Mi"), Usage::default()).await.is_some(), "{file:?}");
+            fs::remove_file(file).unwrap();
+        }
         fs::write(path.join("data"), vec![7; 2 << 20]).unwrap();
         let message = excess(&options, &of, Usage::default()).await;
         assert_eq!(message.as_deref(), Some("Usage of EmptyDir volume \"v\" exceeds the limit \"1Mi\". "));

@@ -189,7 +189,7 @@ pub(super) async fn discard(shared: Arc<Shared>, pod: Arc<Pod>, containers: Vec<
     let pod_dir = options.pod_dir(uid);
     let scratch = volume::scratch(&pod).map(|volume| volume::path(&pod_dir, volume));
     // Also remove the termination message files and the hosts file, because containers can write to them too.
-    let written = scratch.chain(["containers", "etc-hosts"].map(|name| pod_dir.join(name))).collect();
+    let written = scratch.chain(super::start::WRITABLE_ENTRIES.map(|name| pod_dir.join(name))).collect();
     shared.host.remove_dirs(written).await;
     for id in containers {
         if let Err(error) = shared.runtime.remove_container(&id).await {

@@ -65,6 +65,10 @@ pub struct Target {
     pub id: Option<String>,
 }
 
+/// The entries of a pod's directory, other than volumes, that containers can write: the termination messages
+/// and the hosts file.
+pub(crate) const WRITABLE_ENTRIES: [&str; 2] = ["containers", "etc-hosts"];
+
 /// The parameters for starting a container.
 pub struct Start {
     /// State shared by all workers.

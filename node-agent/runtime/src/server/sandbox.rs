@@ -53,6 +53,14 @@ pub struct Sandbox {
 }
 
 impl Sandbox {
+    /// Returns the writable files that the pod's containers share, and their mount paths.
+    pub(super) fn etc_files(&self) -> [(PathBuf, &'static str); 2] {
+        [
+            (self.directory.join("hostname"), "/etc/hostname"),
+            (self.directory.join("resolv.conf"), "/etc/resolv.conf"),
+        ]
+    }
+
     fn options(&self) -> NamespaceOption {
         namespace_options(&self.config)
     }
@@ -101,10 +109,7 @@ impl Sandbox {
             host_pid: mode == NamespaceMode::Node,
             users: self.users()?.map(|users| users.ids),
             shm: if own_ipc { self.directory.join("shm") } else { "/dev/shm".into() },
-            etc_files: vec![
-                (self.directory.join("hostname"), "/etc/hostname"),
-                (self.directory.join("resolv.conf"), "/etc/resolv.conf"),
-            ],
+            etc_files: self.etc_files().into(),
             hostname: hostname(&self.config),
             cgroup,
             unified_cgroups: runtime.cgroups.is_unified(),
@@ -402,6 +407,10 @@ impl Runtime {
         let (gone, group) = (sandbox.clone(), sandbox.record.lock().cgroup.clone());
         blocking(move || {
             mounts::unmount_below(&gone.directory)?;
+            // Evicting a pod must free what it wrote to these files. Leftovers are removed with the sandbox.
+            for (path, _) in gone.etc_files() {
+                let _ = fs::remove_file(path);
+            }
             gone.pins.remove()
         })
         .await?;

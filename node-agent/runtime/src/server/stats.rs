@@ -71,7 +71,13 @@ impl Runtime {
     pub async fn container_stats(&self, container: &Arc<Container>) -> Result<ContainerStats> {
         let upper = container.directory.join("upper");
         let walked = Arc::clone(container);
-        let Walk { bytes, inodes, .. } = blocking(move || Ok(walked.walk())).await?;
+        // The sandbox's files are writable too. Their first block holds the generated content.
+        let shared = self.sandbox(&container.sandbox).ok().map(|sandbox| sandbox.etc_files());
+        let (Walk { bytes, inodes, .. }, added) = blocking(move || {
+            let added = shared.iter().flatten().map(|(path, _)| files::usage(path).0.saturating_sub(4096));
+            Ok((walked.walk(), added.sum::<u64>()))
+        })
+        .await?;
         let now = now_ns();
         let usage = self.cgroups.usage(&container.record.cgroup);
         Ok(ContainerStats {
@@ -86,7 +92,7 @@ impl Runtime {
             writable_layer: Some(FilesystemUsage {
                 timestamp: now,
                 fs_id: Some(FilesystemIdentifier { mountpoint: upper.display().to_string() }),
-                used_bytes: value(bytes),
+                used_bytes: value(bytes + added),
                 inodes_used: value(inodes),
             }),
             swap: None,

@@ -6,13 +6,15 @@ use std::os::fd::{AsRawFd, OwnedFd};
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
-use rustix::fs::{AtFlags, Dir, Mode, OFlags, open, openat, renameat, unlinkat};
+use rustix::fs::{AtFlags, Dir, FileType, Mode, OFlags, fstat, open, openat, renameat, statat, unlinkat};
 use rustix::io::Errno;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use crate::error::{Error, Result};
 use crate::limits::REMOVAL_DEPTH_MAX;
+
+const DIRECTORY: OFlags = OFlags::DIRECTORY.union(OFlags::NOFOLLOW).union(OFlags::CLOEXEC);
 
 /// Creates a directory and its parents, readable by root only.
 pub fn create_private_dir(path: &Path) -> Result<()> {
@@ -74,7 +76,6 @@ pub fn remove_all(path: &Path) -> Result<()> {
 /// Traversal uses directory descriptors instead of paths. Another container in the pod may hold an exited
 /// container's root open and swap a directory for a symlink to host files.
 pub fn remove_tree(top: &Path) -> std::io::Result<()> {
-    const DIRECTORY: OFlags = OFlags::DIRECTORY.union(OFlags::NOFOLLOW).union(OFlags::CLOEXEC);
     fn empty(top: &OwnedFd, directory: &OwnedFd, depth: usize) -> rustix::io::Result<()> {
         for entry in Dir::read_from(directory)? {
             let entry = entry?;
@@ -110,24 +111,46 @@ pub fn remove_tree(top: &Path) -> std::io::Result<()> {
 pub fn usage(path: &Path) -> (u64, u64) {
     use std::os::unix::fs::MetadataExt;
     let Ok(root) = fs::symlink_metadata(path) else { return (0, 0) };
-    let device = root.dev();
-    let (mut bytes, mut inodes) = (root.blocks() * 512, 1);
-    let mut pending = vec![path.to_path_buf()];
-    while let Some(directory) = pending.pop() {
-        let Ok(entries) = fs::read_dir(&directory) else { continue };
-        for entry in entries.flatten() {
-            let Ok(metadata) = entry.metadata() else { continue };
-            if metadata.dev() != device {
-                continue;
+    let mut total = (root.blocks() * 512, 1);
+    // On error, return the partial count.
+    let _ = add_usage(path, &mut total);
+    total
+}
+
+/// Walks by descriptor, because a container could hide files at a path that is too long to open.
+fn add_usage(top: &Path, (bytes, inodes): &mut (u64, u64)) -> rustix::io::Result<()> {
+    let mut here = open(top, DIRECTORY, Mode::empty())?;
+    let device = fstat(&here)?.st_dev;
+    let mut scan = |directory: &OwnedFd| {
+        let mut below = Vec::<std::ffi::CString>::new();
+        for entry in Dir::read_from(directory).into_iter().flatten().flatten() {
+            let name = entry.file_name();
+            if !matches!(name.to_bytes(), b"." | b"..")
+                && let Ok(found) = statat(directory, name, AtFlags::SYMLINK_NOFOLLOW)
+                && found.st_dev == device
+            {
+                *bytes += u64::try_from(found.st_blocks).unwrap_or(0) * 512;
+                *inodes += 1;
+                below.extend(FileType::from_raw_mode(found.st_mode).is_dir().then(|| name.to_owned()));
             }
-            bytes += metadata.blocks() * 512;
-            inodes += 1;
-            if metadata.is_dir() {
-                pending.push(entry.path());
+        }
+        below
+    };
+    let (mut left, mut above) = (scan(&here), Vec::new());
+    loop {
+        if let Some(name) = left.pop() {
+            let Ok(next) = openat(&here, &name, DIRECTORY, Mode::empty()) else { continue };
+            above.push((fstat(&here)?.st_ino, left));
+            (left, here) = (scan(&next), next);
+        } else {
+            let Some((parent, names)) = above.pop() else { return Ok(()) };
+            (left, here) = (names, openat(&here, c"..", DIRECTORY, Mode::empty())?);
+            // After a concurrent rename, `..` could lead out of the tree.
+            if fstat(&here)?.st_ino != parent {
+                return Err(Errno::STALE);
             }
         }
     }
-    (bytes, inodes)
 }
 
 /// The directories in `directory`; none if it cannot be read.
@@ -175,6 +198,8 @@ mod tests {
             here = openat(&here, "d", OFlags::DIRECTORY, Mode::empty()).unwrap();
         }
         drop(here);
+        fs::create_dir_all(top.join("d/e/f")).unwrap();
+        assert_eq!(usage(&top).1, 20_003, "every level counts toward the storage limit");
         remove_all(&top).unwrap();
         assert!(!top.exists());
     }

@@ -380,3 +380,15 @@ fn a_volume_that_lands_on_the_root_writes_nothing_to_the_host() {
         assert!(seen.contains("/dev/pts") && !seen.contains("covered"), "{seen}");
     });
 }
+
+#[test]
+fn writes_to_the_sandbox_files_count_as_disk_usage() {
+    in_a_pod("etc-usage", async |node, pod| {
+        let id = node.run_container(pod, shell("main", "exec sleep 1000")).await;
+        let fill = "for f in hostname resolv.conf; do printf %1000000s x >>/etc/$f; done";
+        assert_eq!(node.exec(&id, &["sh", "-c", fill]).await.1, 0);
+        let request = ContainerStatsRequest { container_id: id };
+        let stats = node.runtime.container_stats(request).await.unwrap().into_inner().stats.unwrap();
+        assert!(stats.writable_layer.unwrap().used_bytes.unwrap().value > 1_900_000);
+    });
+}

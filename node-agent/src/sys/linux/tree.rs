@@ -129,10 +129,14 @@ fn apply_group(file: &OwnedFd, group: u32, read_only: bool) -> rustix::io::Resul
     chmod(open, Mode::from_raw_mode(before & 0o7777 | shared))
 }
 
-/// Returns the bytes and inodes used below a directory. Concurrent changes may be missed.
+/// Returns the bytes and inodes used by a file or below a directory. Concurrent changes may be missed.
 pub fn measure(path: &Path) -> (u64, u64) {
-    let Ok(top) = openat(CWD, path, DIRECTORY, Mode::empty()) else { return (0, 0) };
     let size = |found: &Stat| u64::try_from(found.st_blocks).unwrap_or(0) * 512;
+    let Ok(top) = openat(CWD, path, DIRECTORY, Mode::empty()) else {
+        let found = statat(CWD, path, AtFlags::SYMLINK_NOFOLLOW).ok();
+        let file = found.filter(|found| FileType::from_raw_mode(found.st_mode).is_file());
+        return file.map_or((0, 0), |file| (size(&file), 1));
+    };
     let (mut bytes, mut inodes) = (fstat(&top).as_ref().map_or(0, size), 1);
     // On error, return the partial count.
     drop(walk(&top, |at, name| {
