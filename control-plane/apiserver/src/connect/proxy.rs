@@ -44,9 +44,8 @@ fn parse(text: &str) -> Result<ProxyTarget<'_>, Status> {
 pub async fn pod(nodes: &NodeClient, context: &Context, request: Request<RequestBody>) -> Reply {
     let named = parse(&context.what.name)?;
     let pod = get(context, "pods", named.name).await?;
-    let ip = pod.pointer("/status/podIP").and_then(Value::as_str).unwrap_or_default();
-    let ip: IpAddr =
-        ip.parse().map_err(|_| Status::bad_request(format!("pod {} has no address", named.name)))?;
+    let ip = current_address(&pod)
+        .ok_or_else(|| Status::bad_request(format!("pod {} has no address", named.name)))?;
     let port = match named.port {
         "" => first_container_port(&pod).unwrap_or(80),
         text => text.parse().map_err(|_| Status::bad_request(format!("invalid port {text:?}")))?,
@@ -55,6 +54,12 @@ pub async fn pod(nodes: &NodeClient, context: &Context, request: Request<Request
     let pod = Some(format!("{}/{}", context.what.namespace, named.name));
     let placement = node.map(|node| Placement { node: node.to_owned(), pod });
     to_pod(nodes, context, request, &named, dialer::Target { host: ip.to_string(), port, placement }).await
+}
+
+/// A finished pod still reports its last address, which may now belong to a pod in another namespace.
+fn current_address(pod: &Value) -> Option<IpAddr> {
+    let is_finished = matches!(pod["status"]["phase"].as_str(), Some("Succeeded" | "Failed"));
+    pod["status"]["podIP"].as_str().filter(|_| !is_finished)?.parse().ok()
 }
 
 fn first_container_port(pod: &Value) -> Option<u16> {
@@ -253,5 +258,15 @@ mod tests {
             assert!(is_local(ip.parse().unwrap()), "{ip}");
         }
         assert!(!is_local("10.244.0.7".parse().unwrap()));
+    }
+
+    #[test]
+    fn a_finished_pod_has_no_address() {
+        for (phase, has_address) in
+            [("Pending", true), ("Running", true), ("Succeeded", false), ("Failed", false)]
+        {
+            let pod = serde_json::json!({"status": {"phase": phase, "podIP": "10.244.0.7"}});
+            assert_eq!(current_address(&pod).is_some(), has_address, "{phase}");
+        }
     }
 }
