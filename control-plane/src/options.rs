@@ -160,6 +160,8 @@ pub struct Options {
     pub deny_service_external_ips: bool,
     /// Admission plugins to disable, by upstream's names. None by default.
     pub disabled_admission_plugins: Vec<String>,
+    /// Admission plugins to enable in addition to the default ones, such as `AlwaysPullImages`.
+    pub enabled_admission_plugins: Vec<String>,
     /// Directory of manifests that are applied server-side and pruned. None by default.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub manifests_dir: Option<PathBuf>,
@@ -252,6 +254,7 @@ impl Default for Options {
             pod_encryption: None,
             deny_service_external_ips: false,
             disabled_admission_plugins: Vec::new(),
+            enabled_admission_plugins: Vec::new(),
             manifests_dir: None,
             history_window: None,
             history_retention: Vec::new(),

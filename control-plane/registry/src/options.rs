@@ -121,6 +121,8 @@ pub struct Options {
     pub default_ingress_class: bool,
     /// Names of admission plugins that do not run, such as `ServiceAccount`; default none.
     pub disabled_admission_plugins: Vec<String>,
+    /// Names of admission plugins that run in addition to the default ones; default none.
+    pub enabled_admission_plugins: Vec<String>,
     /// The admission plugins. Defaults to the built-in plugins.
     #[serde(skip)]
     pub admission: admission::Registry,
@@ -158,6 +160,7 @@ impl Default for Options {
             default_storage_class: true,
             default_ingress_class: true,
             disabled_admission_plugins: Vec::new(),
+            enabled_admission_plugins: Vec::new(),
             admission: admission::Registry::default(),
             converters: BTreeMap::new(),
             apis: Apis::default(),
@@ -189,6 +192,17 @@ impl Options {
         }
         for name in &self.disabled_admission_plugins {
             self.admission.can_disable(name).map_err(|why| invalid("disabledAdmissionPlugins", &why))?;
+        }
+        for name in &self.enabled_admission_plugins {
+            // Quotas are always enforced, although not by a plugin.
+            let why = if name != "ResourceQuota" && !self.admission.names().any(|known| known == name) {
+                format!("there is no admission plugin named {name:?}")
+            } else if self.disabled_admission_plugins.contains(name) {
+                format!("{name} is also disabled")
+            } else {
+                continue;
+            };
+            return Err(invalid("enabledAdmissionPlugins", &why));
         }
         self.pod_security.validate().map_err(|why| invalid("podSecurity", &why))
     }

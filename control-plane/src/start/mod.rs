@@ -414,6 +414,7 @@ fn registry_options(plan: &Plan) -> Result<registry::Options, Error> {
         pod_security: options.pod_security.clone(),
         deny_service_external_ips: options.deny_service_external_ips,
         disabled_admission_plugins: options.disabled_admission_plugins.clone(),
+        enabled_admission_plugins: options.enabled_admission_plugins.clone(),
         default_storage_class: !options.disable.contains(&Component::LocalStorage),
         default_ingress_class: !options.disable.contains(&Component::Ingress),
         ..registry::Options::default()

@@ -23,6 +23,16 @@ await_api generic https://127.0.0.1:6444
 lacks garbagecollector kubectl get --raw /healthz/plugins
 stop generic
 
+settings server admission.json <<END
+{"dataDir": "admission", "listen": "127.0.0.1:6445", "enabledAdmissionPlugins": ["DenyServiceExternalIPs"]}
+END
+start admission kontiki server --config admission.json --enable-admission-plugins NodeRestriction,AlwaysPullImages
+await_api admission https://127.0.0.1:6445
+await kubectl run pulled --image a:1
+prints Always field pod/pulled '.spec.containers[0].imagePullPolicy'
+refuses 'external IPs' kubectl expose pod pulled --port 80 --external-ip 192.0.2.77
+stop admission
+
 start store kontiki store --listen-client-urls http://127.0.0.1:2379,http://192.0.2.1:2379
 settings server server.json <<END
 {"dataDir": "server", "advertise": "192.0.2.1", "etcdServers": ["http://127.0.0.1:2379"], "scheduler": false, "controllers": false}

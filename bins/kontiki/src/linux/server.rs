@@ -126,6 +126,9 @@ pub struct Server {
     /// restarted
     #[arg(long, value_name = "FILE")]
     token_auth_file: Option<PathBuf>,
+    /// Admission plugins to enable in addition to the default ones: AlwaysPullImages, DenyServiceExternalIPs
+    #[arg(long, value_name = "NAMES", value_delimiter = ',')]
+    enable_admission_plugins: Vec<String>,
     #[command(flatten)]
     console: ConsoleFlags,
     #[command(flatten)]
@@ -333,6 +336,7 @@ impl Server {
         options.manifests_dir = self.manifests_dir.or(options.manifests_dir);
         options.tls_san.extend(self.tls_san);
         options.disable.extend(self.disable);
+        options.enabled_admission_plugins.extend(self.enable_admission_plugins);
         options.history_window = self.history_window.or(options.history_window);
         options.history_retention.extend(self.history_retention);
         options.history_size_mb = self.history_size_mb.or(options.history_size_mb);

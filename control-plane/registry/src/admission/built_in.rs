@@ -5,10 +5,10 @@ use async_trait::async_trait;
 use serde_json::Value;
 
 use super::{
-    AdmissionPlugin, Operation, Request, certificates, claim_resize, default_class, external_ips,
-    limit_ranger, namespace, node_restriction, pod_ips, pod_resize, pod_security, policies, priority,
-    reserved_addresses, resource_claims, runtime_class, service_account, storage_protection, taints,
-    tolerations, topology_labels, webhooks,
+    AdmissionPlugin, Operation, Request, always_pull_images, certificates, claim_resize, default_class,
+    external_ips, limit_ranger, namespace, node_restriction, pod_ips, pod_resize, pod_security, policies,
+    priority, reserved_addresses, resource_claims, runtime_class, service_account, storage_protection,
+    taints, tolerations, topology_labels, webhooks,
 };
 use crate::Apis;
 
@@ -39,6 +39,7 @@ built_in! {
     ServiceAccount,
     NodeRestriction,
     TaintNodesByCondition,
+    AlwaysPullImages,
     PodSecurity,
     Priority,
     DefaultTolerationSeconds,
@@ -97,6 +98,8 @@ impl AdmissionPlugin for BuiltIn {
         let stores = request.stores_object();
         let creates = request.operation() == Operation::Create;
         let writes = |resource: &str| stores && request.is_for("", resource);
+        let is_enabled =
+            || request.server_options().enabled_admission_plugins.iter().any(|name| name == self.as_str());
         let writes_signing_request = |subresource: &str| {
             stores
                 && request.is_for("certificates.k8s.io", "certificatesigningrequests")
@@ -111,6 +114,9 @@ impl AdmissionPlugin for BuiltIn {
                 identity::node_of(&user.user, &user.groups).is_some()
             }
             Self::TaintNodesByCondition => creates && writes("nodes"),
+            Self::AlwaysPullImages => {
+                is_enabled() && writes("pods") && matches!(request.subresource(), "" | "ephemeralcontainers")
+            }
             Self::PodSecurity => stores && request.server_options().apis == Apis::Kubernetes,
             Self::Priority => {
                 writes("pods") || stores && request.is_for("scheduling.k8s.io", "priorityclasses")
@@ -128,7 +134,9 @@ impl AdmissionPlugin for BuiltIn {
             }
             Self::CertificateSubjectRestriction => writes_signing_request(""),
             Self::DefaultIngressClass => stores && request.is_for("networking.k8s.io", "ingresses"),
-            Self::DenyServiceExternalIPs => writes("services"),
+            Self::DenyServiceExternalIPs => {
+                writes("services") && (is_enabled() || request.server_options().deny_service_external_ips)
+            }
             Self::PodTopologyLabels => creates && request.is_for("", "pods"),
             Self::PodResizeValidator => writes("pods") && request.subresource() == "resize",
             Self::ResourceClaimAuthorization => stores && request.resource().group == "resource.k8s.io",
@@ -151,6 +159,7 @@ impl AdmissionPlugin for BuiltIn {
             Self::LimitRanger => limit_ranger::apply(request, object)?,
             Self::ServiceAccount => service_account::apply(request, object).await?,
             Self::TaintNodesByCondition => taints::apply(request, object),
+            Self::AlwaysPullImages => always_pull_images::apply(request, object),
             Self::Priority => priority::apply(request, object).await?,
             Self::DefaultTolerationSeconds => tolerations::apply(request, object),
             Self::DefaultStorageClass | Self::DefaultIngressClass => default_class::apply(request, object)?,
@@ -169,6 +178,7 @@ impl AdmissionPlugin for BuiltIn {
         match self {
             Self::LimitRanger => limit_ranger::check(request, object),
             Self::NodeRestriction => restrict_node(request, object).await,
+            Self::AlwaysPullImages => always_pull_images::check(request, object),
             Self::PodSecurity => pod_security::check(request, object).await,
             Self::Priority => priority::check(request, object),
             Self::PersistentVolumeClaimResize => claim_resize::check(request, object).await,

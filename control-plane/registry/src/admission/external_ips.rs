@@ -9,11 +9,10 @@ use serde_json::Value;
 use super::Request;
 use crate::strategy::rules::items;
 
-/// Rejects newly added external IPs if `deny_service_external_ips` is set.
+/// Rejects newly added external IPs.
 pub(super) fn check(request: &Request<'_>, service: &Value) -> Result<(), Status> {
     let applies = request.is_for("", "services") && request.subresource().is_empty();
-    if !applies || !request.server_options().deny_service_external_ips || !adds(request.old_object(), service)
-    {
+    if !applies || !adds(request.old_object(), service) {
         return Ok(());
     }
     Err(request.forbid("Use of external IPs is denied by admission control"))

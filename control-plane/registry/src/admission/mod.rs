@@ -16,6 +16,7 @@
 //! result of `mutate`, so a write that skips or repeats a phase does not compile. An assertion checks that
 //! object validation ran between the two.
 
+mod always_pull_images;
 mod built_in;
 mod certificates;
 mod claim_resize;

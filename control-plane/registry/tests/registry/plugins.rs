@@ -3,7 +3,7 @@
 use registry::Options;
 use serde_json::json;
 
-use crate::support::{at, pod, service, with_options, world};
+use crate::support::{World, at, pod, service, with_options, world};
 
 #[tokio::test]
 async fn replacing_a_pod_with_its_manifest_keeps_admission_defaults() {
@@ -139,4 +139,50 @@ async fn a_standalone_server_does_not_mutate_pods() {
     let mut again = pod("p");
     again["metadata"]["labels"]["new"] = json!("label");
     world.update_at(&at("pods", "p"), again).await.unwrap();
+}
+
+fn enabling(name: &str) -> Options {
+    Options { enabled_admission_plugins: vec![name.to_owned()], ..Options::default() }
+}
+
+#[test]
+fn an_enabled_plugin_must_exist_and_not_be_disabled() {
+    for name in ["AlwaysPullImages", "NodeRestriction", "ResourceQuota"] {
+        enabling(name).validate().unwrap();
+    }
+    let both = Options { disabled_admission_plugins: vec!["Priority".to_owned()], ..enabling("Priority") };
+    for options in [enabling("AlwaysPullImage"), both] {
+        assert_eq!(options.validate().unwrap_err().field, "enabledAdmissionPlugins");
+    }
+}
+
+#[tokio::test]
+async fn always_pull_images_covers_containers_and_image_volumes() {
+    let world = with_options(enabling("AlwaysPullImages")).await;
+    world.populate().await;
+    let mut object = pod("p");
+    object["spec"]["initContainers"] = json!([{"name": "i", "image": "a:1", "imagePullPolicy": "Never"}]);
+    object["spec"]["volumes"] =
+        json!([{"name": "v", "image": {"reference": "a:1"}}, {"name": "e", "emptyDir": {}}]);
+    let spec = world.create("pods", object).await.unwrap()["spec"].take();
+    assert_eq!(spec["containers"][0]["imagePullPolicy"], "Always");
+    assert_eq!(spec["initContainers"][0]["imagePullPolicy"], "Always");
+    assert_eq!(spec["volumes"][0]["image"]["pullPolicy"], "Always");
+    assert_eq!(spec["volumes"][1].get("image"), None);
+}
+
+#[tokio::test]
+async fn a_pod_that_predates_always_pull_images_gets_no_other_cached_image() {
+    let before = world().await;
+    before.create("pods", pod("p")).await.unwrap();
+    let world = World::start(before.kv.clone(), enabling("AlwaysPullImages"), Default::default()).await;
+    world.registry.ready().await.unwrap();
+    world.merge(&at("pods", "p"), json!({"metadata": {"labels": {"a": "b"}}})).await.unwrap();
+    let debugger = json!({"spec": {"ephemeralContainers": [{"name": "debug", "image": "private:1"}]}});
+    let mut stored =
+        world.merge(&at("pods", "p").subresource("ephemeralcontainers"), debugger).await.unwrap();
+    assert_eq!(stored["spec"]["ephemeralContainers"][0]["imagePullPolicy"], "Always");
+    assert_eq!(stored["spec"]["containers"][0]["imagePullPolicy"], "IfNotPresent");
+    stored["spec"]["containers"][0]["image"] = json!("private:1");
+    assert_eq!(world.update("pods", stored).await.unwrap_err().code, 422);
 }

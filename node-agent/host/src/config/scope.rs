@@ -28,9 +28,9 @@ const TABLE: &[(Scope, &[&str])] = &[
         "audit-log-maxage", "audit-log-maxbackup", "audit-log-maxsize",
         "authentication-token-webhook-version", "backup-interval", "backup-retention", "backup-s3-endpoint",
         "backup-s3-region", "concurrency-limit", "console-address", "console-oidc-client-id",
-        "console-oidc-scopes", "controllers", "history-retention", "history-size-mb", "history-window",
-        "prometheus", "requestheader-allowed-names", "service-account-issuer", "tls-san", "upgrade-delay",
-        "virtual-ip",
+        "console-oidc-scopes", "controllers", "enable-admission-plugins", "history-retention",
+        "history-size-mb", "history-window", "prometheus", "requestheader-allowed-names",
+        "service-account-issuer", "tls-san", "upgrade-delay", "virtual-ip",
     ]),
     (Scope::File, &[
         "audit-policy-file", "authentication-config", "authorization-config", "backup-s3-ca-file", "config",

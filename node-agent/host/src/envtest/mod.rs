@@ -130,6 +130,12 @@ fn server_options(flags: &mut Flags, has_controllers: bool) -> Result<kontiki::O
     ];
     options.etcd_servers = flags.take_list("etcd-servers");
     options.disabled_admission_plugins = flags.take_list("disable-admission-plugins");
+    for name in flags.take_list("enable-admission-plugins") {
+        match name.as_str() {
+            "AlwaysPullImages" | "DenyServiceExternalIPs" => options.enabled_admission_plugins.push(name),
+            _ => tracing::warn!("the admission plugin {name} is enabled by default, or not implemented"),
+        }
+    }
     if let Some(services) = flags.take::<Cidrs>("service-cluster-ip-range")? {
         options.service_cidr = services;
         if services.iter().count() > 1 {
