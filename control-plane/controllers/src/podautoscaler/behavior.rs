@@ -127,7 +127,7 @@ impl Rules {
             }
             let scaled = f64::from(before) * (1.0 + f64::from(sign * policy.value) / 100.0);
             // Round in the direction of scaling, so that the count can always change.
-            if sign > 0 { scaled.ceil() as i32 } else { scaled as i32 }
+            if sign > 0 { (scaled.ceil() as i32).max(1) } else { scaled as i32 }
         });
         let farthest = match self.select.as_str() {
             "Disabled" => None,

@@ -27,7 +27,7 @@ use std::{
     time::Duration,
 };
 
-use api::{discovery::Discovery, selector::LabelSelector};
+use api::{discovery::Discovery, objects::Target, selector::LabelSelector};
 use async_trait::async_trait;
 use client::{
     Client, Context, Error, Informer, ObjectKey, Permissions, clock,
@@ -114,16 +114,17 @@ impl Reconcile for Controller {
             self.selectors.lock().remove(key);
             return Ok(After::Change);
         };
+        let mut autoscaler = (*autoscaler).clone();
         let mut history = self.histories.lock().remove(key).unwrap_or_default();
         let mut report = Report::new(&autoscaler, clock::now());
-        self.pass(key, &autoscaler, &mut history, &mut report).await;
+        self.pass(key, &mut autoscaler, &mut history, &mut report).await;
         self.histories.lock().insert(key.clone(), history);
-        let about = client::refs::object_reference(&*autoscaler);
+        let about = client::refs::object_reference(&autoscaler);
         for (kind, reason, message) in report.events {
             self.recorder.event(&about, kind, reason, message);
         }
         if autoscaler.status.as_ref() != Some(&report.status) {
-            let changed = HorizontalPodAutoscaler { status: Some(report.status), ..(*autoscaler).clone() };
+            let changed = HorizontalPodAutoscaler { status: Some(report.status), ..autoscaler };
             self.client.update_status(&changed).await?;
         }
         Ok(After::Delay(self.period))
@@ -134,7 +135,7 @@ impl Controller {
     async fn pass(
         &self,
         key: &ObjectKey,
-        autoscaler: &HorizontalPodAutoscaler,
+        autoscaler: &mut HorizontalPodAutoscaler,
         history: &mut History,
         report: &mut Report,
     ) {
@@ -154,7 +155,10 @@ impl Controller {
         };
         report.has_scale();
         history.begin(size.wanted, report.now);
-        let decision = match plan::step(&autoscaler.spec, size.wanted) {
+        if size.wanted > 0 && report.is_scaled_to_zero() {
+            report.set_scaled_to_zero(false);
+        }
+        let decision = match plan::step(&autoscaler.spec, size.wanted, report.is_scaled_to_zero()) {
             Step::Disabled => {
                 report.disabled();
                 Decision::Stay
@@ -169,6 +173,7 @@ impl Controller {
             },
         };
         let outcome = match &decision {
+            Decision::Scale(0, _) => self.scale_to_zero(autoscaler, &target, report).await,
             Decision::Scale(to, _) => target::resize(&self.client, &target, *to).await,
             Decision::Stay | Decision::Unknown => Ok(()),
         };
@@ -176,6 +181,21 @@ impl Controller {
             history.record_scale_event(size.wanted, *to, report.now);
         }
         report.settle(size.wanted, &decision, outcome);
+    }
+
+    /// Stores the `ScaledToZero` condition, and then removes all replicas. In the other order, a failure
+    /// between the two writes would leave the target at zero with autoscaling disabled.
+    async fn scale_to_zero(
+        &self,
+        autoscaler: &mut HorizontalPodAutoscaler,
+        target: &Target,
+        report: &mut Report,
+    ) -> Result<(), String> {
+        report.set_scaled_to_zero(true);
+        let marked = HorizontalPodAutoscaler { status: Some(report.status.clone()), ..autoscaler.clone() };
+        *autoscaler =
+            self.client.update_status(&marked).await.map_err(|error| client::error::chain(&error))?;
+        target::resize(&self.client, target, 0).await
     }
 
     /// Returns the target's pods, or `None` if the selector is invalid or another autoscaler also selects

@@ -24,7 +24,7 @@ pub(super) struct Settings {
 /// The result of checking the replica bounds, before any metric is read.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Step {
-    /// The target was scaled to zero, which disables autoscaling.
+    /// A user scaled the target to zero, which disables autoscaling.
     Disabled,
     /// The replica count is out of bounds. Scale to this count, for the given reason.
     Scale(i32, String),
@@ -73,9 +73,10 @@ fn replicas_min(spec: &HorizontalPodAutoscalerSpec) -> i32 {
     spec.min_replicas.unwrap_or(1)
 }
 
-/// Checks the current replica count against the bounds.
-pub(super) fn step(spec: &HorizontalPodAutoscalerSpec, current: i32) -> Step {
-    if current == 0 {
+/// Checks the current replica count against the bounds. `is_scaled_to_zero` is whether the autoscaler itself
+/// removed the last replica.
+pub(super) fn step(spec: &HorizontalPodAutoscalerSpec, current: i32, is_scaled_to_zero: bool) -> Step {
+    if current == 0 && !is_scaled_to_zero {
         Step::Disabled
     } else if current > spec.max_replicas {
         Step::Scale(spec.max_replicas, "Current number of replicas above Spec.MaxReplicas".into())

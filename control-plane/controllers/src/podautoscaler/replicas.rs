@@ -154,6 +154,9 @@ impl Calculator<'_> {
     /// Computes the replica count for a `Value` target.
     pub(super) fn by_value(&self, value: i64, goal: i64) -> Result<i32, String> {
         let ratio = value as f64 / goal as f64;
+        if self.wanted == 0 {
+            return Ok(ceil(ratio));
+        }
         if self.tolerances.allow(ratio) {
             return Ok(self.wanted);
         }
@@ -162,7 +165,9 @@ impl Calculator<'_> {
             return Err(format!("unable to calculate ready pods: {why}"));
         }
         let is_ready = |pod: &&Arc<Pod>| pods::phase(pod) == "Running" && pods::is_ready(pod);
-        Ok(ceil(ratio * self.pods.iter().filter(is_ready).count() as f64 * self.weight))
+        let replicas = ceil(ratio * self.pods.iter().filter(is_ready).count() as f64 * self.weight);
+        // A target with pending work must not return to zero while its first pod starts.
+        Ok(replicas.max(i32::from(value > 0)))
     }
 
     /// Computes the replica count for an `AverageValue` target. Also returns the current value per pod.

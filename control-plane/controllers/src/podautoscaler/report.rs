@@ -8,6 +8,9 @@ use k8s_openapi::api::autoscaling::v2::{
 
 use super::plan::Decision;
 
+/// The condition that distinguishes an idle target from one that a user scaled to zero.
+const SCALED_TO_ZERO: &str = "ScaledToZero";
+
 /// The status and events produced by one reconcile.
 pub(super) struct Report {
     pub(super) now: Timestamp,
@@ -21,7 +24,8 @@ pub(super) struct Report {
 impl Report {
     /// Creates a report that is initialized with the autoscaler's current status.
     pub(super) fn new(autoscaler: &HorizontalPodAutoscaler, now: Timestamp) -> Self {
-        let status = autoscaler.status.clone().unwrap_or_default();
+        let mut status = autoscaler.status.clone().unwrap_or_default();
+        status.observed_generation = autoscaler.metadata.generation;
         Self { now, status, events: Vec::new(), metrics: Vec::new() }
     }
 
@@ -67,6 +71,21 @@ impl Report {
         self.condition("ScalingActive", false, "ScalingDisabled", message);
     }
 
+    /// Returns whether the autoscaler scaled its target to zero.
+    pub(super) fn is_scaled_to_zero(&self) -> bool {
+        let mut conditions = self.status.conditions.iter().flatten();
+        conditions.any(|condition| condition.type_ == SCALED_TO_ZERO && condition.status == "True")
+    }
+
+    /// Records whether the autoscaler scaled its target to zero.
+    pub(super) fn set_scaled_to_zero(&mut self, holds: bool) {
+        let (reason, message) = match holds {
+            true => (SCALED_TO_ZERO, "the HPA controller scaled the workload to zero"),
+            false => ("NotScaledToZero", "the HPA controller did not scale the workload to zero"),
+        };
+        self.condition(SCALED_TO_ZERO, holds, reason, message);
+    }
+
     /// Reports a missing, invalid or ambiguous pod selector.
     pub(super) fn bad_selector(&mut self, event: &'static str, why: &str, reason: &str, message: &str) {
         self.warning(event, why);
@@ -83,6 +102,7 @@ impl Report {
             (Decision::Stay, _) => self.status.desired_replicas = current,
             (Decision::Scale(to, reason), Ok(())) => {
                 self.status.desired_replicas = *to;
+                self.set_scaled_to_zero(*to == 0);
                 self.status.last_scale_time = Some(whole_seconds(self.now));
                 let message = format!("the HPA controller was able to update the target scale to {to}");
                 self.condition("AbleToScale", true, "SucceededRescale", message);

@@ -152,3 +152,30 @@ async fn a_target_of_zero_replicas_is_left_alone() {
     cluster.status("ScalingActive", "ScalingDisabled").await;
     assert_eq!(cluster.replicas().await, Some(0));
 }
+
+#[tokio::test(start_paused = true)]
+async fn an_idle_target_scales_to_zero_and_back_unless_a_user_stopped_it() {
+    let queue = json!({"type": "External", "external": {"metric": {"name": "queue"},
+        "target": {"type": "Value", "value": "10"}}});
+    // Windows and periods are zero because they use the wall clock, which this test does not advance.
+    let doubling = json!({"scaleUp": {"policies": [{"type": "Percent", "value": 100, "periodSeconds": 0}]},
+        "scaleDown": {"stabilizationWindowSeconds": 0}});
+    let spec = json!({"minReplicas": 0, "maxReplicas": 9, "metrics": [queue], "behavior": doubling});
+    let cluster = Cluster::start(spec).await;
+    let replicas_at = async |length: &str| {
+        let response = json!({"items": [{"value": length}]});
+        cluster.objects.set_response("/apis/external.metrics.k8s.io/v1beta1/namespaces/ns/queue", response);
+        tokio::time::sleep(Duration::from_secs(60)).await;
+        cluster.replicas().await
+    };
+    assert_eq!(replicas_at("0").await, Some(0));
+    cluster.status("ScaledToZero", "ScaledToZero").await;
+    assert_eq!(replicas_at("10").await, Some(1));
+    let status = cluster.status("ScaledToZero", "NotScaledToZero").await;
+    let autoscaler = cluster.client.namespaced::<HorizontalPodAutoscaler>("ns").get("web").await.unwrap();
+    assert_eq!(status["observedGeneration"].as_i64(), autoscaler.metadata.generation);
+
+    let zero = json!({"spec": {"replicas": 0}});
+    cluster.client.namespaced::<Deployment>("ns").merge("web", &zero).await.unwrap();
+    assert_eq!(replicas_at("10").await, Some(0));
+}

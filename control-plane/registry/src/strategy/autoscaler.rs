@@ -48,12 +48,18 @@ impl Strategy for Autoscaler {
     fn validate(&self, object: &Value, causes: &mut Vec<Cause>) {
         let number = |field: &str| object.pointer(&format!("/spec/{field}")).and_then(Value::as_i64);
         let (min, max) = (number("minReplicas").unwrap_or(1), number("maxReplicas").unwrap_or(0));
-        if min < 1 {
+        if min < 0 {
             causes.push(Cause::invalid(
                 "spec.minReplicas",
                 &min.into(),
-                "must be greater than or equal to 1",
+                "must be greater than or equal to 0",
             ));
+        }
+        let needs_no_pods = |metric: &Value| matches!(text(metric, "/type"), "Object" | "External");
+        if min == 0 && !items(object.pointer("/spec/metrics")).any(needs_no_pods) {
+            let why =
+                "must specify at least one Object or External metric to support scaling to zero replicas";
+            causes.push(Cause::forbidden("spec.metrics", why));
         }
         match max {
             0 => causes.push(Cause::required("spec.maxReplicas", "must be set and greater than 0")),
@@ -211,11 +217,14 @@ mod tests {
     fn invalid_targets_are_rejected() {
         let resource = |target: Value| json!({"metrics": [{"type": "Resource", "resource": {"name": "cpu", "target": target}}]});
         let percent = |n: i64| json!({"type": "Utilization", "averageUtilization": n});
+        let queue = json!({"type": "External", "external": {"target": {"type": "Value", "value": "1"}}});
         let table = [
             (json!({}), vec![]),
             (json!({"maxReplicas": 0}), vec!["spec.maxReplicas", "spec.maxReplicas"]),
             (json!({"minReplicas": 4}), vec!["spec.maxReplicas"]),
-            (json!({"minReplicas": 0}), vec!["spec.minReplicas"]),
+            (json!({"minReplicas": -1}), vec!["spec.minReplicas"]),
+            (json!({"minReplicas": 0}), vec!["spec.metrics"]),
+            (json!({"minReplicas": 0, "metrics": [queue]}), vec![]),
             (resource(percent(50)), vec![]),
             (resource(percent(0)), vec!["spec.metrics[0].resource.target.averageUtilization"]),
             (
