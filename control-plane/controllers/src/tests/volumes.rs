@@ -146,7 +146,11 @@ async fn expansion_completes_after_the_node_resize() {
         (&pending["capacity"]["storage"], &pending["allocatedResources"]["storage"]),
         (&json!("1Gi"), &json!("3Gi"))
     );
-    assert_eq!(pending["conditions"][0]["type"], "FileSystemResizePending");
+    let resize_conditions = |status: &serde_json::Value| -> Vec<serde_json::Value> {
+        let all = status["conditions"].as_array().into_iter().flatten();
+        all.map(|condition| condition["type"].clone()).filter(|kind| *kind != "Unused").collect()
+    };
+    assert_eq!(resize_conditions(&pending), ["FileSystemResizePending"]);
     let node = cluster.client.all::<Node>().get("n1").await.unwrap();
     assert_eq!(client::local_volumes::grown(&node).collect::<Vec<_>>(), [(volume.as_str(), "3Gi")]);
     tokio::time::sleep(std::time::Duration::from_secs(60)).await;
@@ -162,7 +166,7 @@ async fn expansion_completes_after_the_node_resize() {
     };
     let grown = cluster.wait("the claim to have its size", has_grown).await;
     assert!(grown.get("allocatedResourceStatuses").is_none_or(|all| all.get("storage").is_none()), "{grown}");
-    assert!(grown.get("conditions").is_none_or(|all| all.as_array().unwrap().is_empty()), "{grown}");
+    assert!(resize_conditions(&grown).is_empty(), "{grown}");
     let is_forgotten = async |c: &Cluster| {
         let volume = c.client.all::<PersistentVolume>().get(&volume).await.unwrap();
         let key = client::volumes::PRE_RESIZE_CAPACITY;
@@ -173,4 +177,24 @@ async fn expansion_completes_after_the_node_resize() {
 
 fn claim_spec() -> serde_json::Value {
     json!({"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}})
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_bound_claim_reports_whether_it_is_unused() {
+    let cluster = Cluster::with_local_volumes().await;
+    cluster.add::<PersistentVolumeClaim>("data", claim_spec()).await;
+    cluster.select_node("data").await;
+    let unused_becomes = async |wanted: &str| {
+        let is_reported = async |c: &Cluster| {
+            let claim = c.api::<PersistentVolumeClaim>().get("data").await.unwrap();
+            claim.status?.conditions?.into_iter().find(|one| one.type_ == "Unused" && one.status == wanted)
+        };
+        cluster.wait("the Unused condition", is_reported).await;
+    };
+    unused_becomes("True").await;
+    let volume = json!({"name": "v", "persistentVolumeClaim": {"claimName": "data"}});
+    cluster.add::<Pod>("user", json!({"containers": [{"name": "c"}], "volumes": [volume]})).await;
+    unused_becomes("False").await;
+    cluster.api::<Pod>().merge_status("user", &json!({"status": {"phase": "Succeeded"}})).await.unwrap();
+    unused_becomes("True").await;
 }
