@@ -48,6 +48,9 @@ impl Relocation {
         cluster.storage.volumes = by_name(&caches.volumes);
         cluster.storage.classes = by_name(&caches.classes);
         cluster.storage.drivers = by_name(&caches.drivers);
+        cluster.storage.provisioners = by_name(&caches.provisioners);
+        cluster.storage.capacities =
+            caches.capacities.list().into_iter().map(|one| (ObjectKey::of(&one.metadata), one)).collect();
         for (name, class) in by_name(&caches.device_classes) {
             cluster.devices.put_class(&name, Some(class));
         }

@@ -28,7 +28,7 @@ pub struct Storage {
     pub classes: HashMap<String, Arc<StorageClass>>,
     /// CSINodes by node name.
     pub drivers: HashMap<String, Arc<CSINode>>,
-    /// CSIDrivers by name, used to check whether a driver reports storage capacity.
+    /// CSIDrivers by name.
     pub provisioners: HashMap<String, Arc<CSIDriver>>,
     /// CSIStorageCapacity objects by namespace and name.
     pub capacities: HashMap<ObjectKey, Arc<CSIStorageCapacity>>,

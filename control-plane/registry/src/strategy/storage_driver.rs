@@ -26,6 +26,7 @@ impl Strategy for CsiDriver {
             ("volumeLifecycleModes", json!(["Persistent"])),
             ("requiresRepublish", json!(false)),
             ("seLinuxMount", json!(false)),
+            ("preventPodSchedulingIfMissing", json!(false)),
         ];
         for (field, value) in defaults {
             set_default(object, &["spec", field], value);

@@ -1,4 +1,5 @@
-//! NodeVolumeLimits: enforces the per-driver volume limits in each CSINode.
+//! NodeVolumeLimits: enforces the per-driver volume limits in each CSINode, and a CSIDriver's
+//! `preventPodSchedulingIfMissing`.
 
 use std::collections::{HashMap, HashSet};
 
@@ -41,14 +42,30 @@ fn limits(node: &Node, storage: &Storage) -> HashMap<String, usize> {
     drivers.into_iter().flatten().filter_map(limit).collect()
 }
 
-/// Prepares the filter, or returns `None` if no volume limit can apply to the pod.
+/// Whether pods with this driver's volumes may run only on nodes where it is registered.
+fn is_required(driver: &str, storage: &Storage) -> bool {
+    storage
+        .provisioners
+        .get(driver)
+        .is_some_and(|driver| driver.spec.prevent_pod_scheduling_if_missing == Some(true))
+}
+
+/// Prepares the filter, or returns `None` if it cannot reject any node.
 pub fn prepare(pod: &Requirements, storage: &Storage) -> Option<Box<dyn Prepared>> {
     let wanted = of_pod(pod, storage);
     let has_limits = !wanted.is_empty() && !storage.drivers.is_empty();
-    has_limits.then(|| Box::new(PodVolumes(wanted)) as Box<dyn Prepared>)
+    let applies = has_limits || wanted.iter().any(|(driver, _)| is_required(driver, storage));
+    applies.then(|| Box::new(PodVolumes(wanted)) as Box<dyn Prepared>)
 }
 
 impl PodVolumes {
+    fn missing_driver(&self, node: &Node, storage: &Storage) -> Option<&str> {
+        let registered = storage.drivers.get(&node.name).map(|drivers| &drivers.spec.drivers);
+        let is_registered = |name: &str| registered.into_iter().flatten().any(|driver| driver.name == name);
+        let drivers = self.0.iter().map(|(driver, _)| driver.as_str());
+        drivers.filter(|driver| is_required(driver, storage) && !is_registered(driver)).min()
+    }
+
     fn exceeds_limit(&self, node: &Node, storage: &Storage) -> bool {
         let limits = limits(node, storage);
         if !self.0.iter().any(|(driver, _)| limits.contains_key(driver)) {
@@ -66,6 +83,9 @@ impl PodVolumes {
 
 impl Prepared for PodVolumes {
     fn filter(&self, node: &Node, cluster: &Cluster) -> Option<Reason> {
+        if let Some(driver) = self.missing_driver(node, &cluster.storage) {
+            return Some(Reason::resolvable(format!("{driver} CSI driver is not installed on the node")));
+        }
         self.exceeds_limit(node, &cluster.storage)
             .then(|| Reason::resolvable("node(s) exceed max volume count"))
     }

@@ -229,3 +229,20 @@ fn volume_zone_labels_are_enforced() {
     assert_eq!(place(vec![zone("a", new)], new, "b"), none);
     assert_eq!(place(vec![node("a", json!({}))], new, "b").as_deref(), Ok("a"), "it is in no zone");
 }
+
+#[test]
+fn a_driver_can_keep_pods_off_the_nodes_that_lack_it() {
+    let (mut cluster, mut scheduler) = (two_nodes(), Scheduler::default());
+    claim(&mut cluster.storage, "data", bound_to("v"));
+    volume(&mut cluster.storage, "v", "a", json!({"spec": {"csi": {"driver": "disk", "volumeHandle": "v"}}}));
+    assert_eq!(choose(&mut scheduler, &mut cluster, &with_claims("p", &["data"])).as_deref(), Ok("a"));
+
+    let driver = json!({"metadata": {"name": "disk"}, "spec": {"preventPodSchedulingIfMissing": true}});
+    cluster.storage.provisioners.insert("disk".to_owned(), Arc::new(serde_json::from_value(driver).unwrap()));
+    let why = choose(&mut scheduler, &mut cluster, &with_claims("q", &["data"])).unwrap_err();
+    assert!(why.contains("disk CSI driver is not installed on the node"), "{why}");
+
+    let drivers = json!({"metadata": {"name": "a"}, "spec": {"drivers": [{"name": "disk", "nodeID": "a"}]}});
+    cluster.storage.drivers.insert("a".to_owned(), Arc::new(serde_json::from_value(drivers).unwrap()));
+    assert_eq!(choose(&mut scheduler, &mut cluster, &with_claims("r", &["data"])).as_deref(), Ok("a"));
+}
