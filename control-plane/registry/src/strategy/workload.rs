@@ -302,6 +302,7 @@ fn stateful_set_defaults(object: &mut Value) {
     {
         set_default(object, &["spec", "updateStrategy", "type"], "RollingUpdate");
         set_default(object, &["spec", "updateStrategy", "rollingUpdate", "partition"], 0);
+        set_default(object, &["spec", "updateStrategy", "rollingUpdate", "maxUnavailable"], 1);
     }
     set_default(object, &["spec", "persistentVolumeClaimRetentionPolicy", "whenDeleted"], "Retain");
     set_default(object, &["spec", "persistentVolumeClaimRetentionPolicy", "whenScaled"], "Retain");
