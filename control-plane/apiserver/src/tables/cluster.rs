@@ -15,7 +15,7 @@ pub(super) const TABLES: Tables = &[
     ("", "events", EVENTS),
     ("events.k8s.io", "events", EVENTS),
     ("coordination.k8s.io", "leases", LEASES),
-    ("apiextensions.k8s.io", "customresourcedefinitions", &[NAME, CREATED_AT]),
+    ("apiextensions.k8s.io", "customresourcedefinitions", DEFINITIONS),
     ("node.k8s.io", "runtimeclasses", RUNTIME_CLASSES),
     ("apiregistration.k8s.io", "apiservices", API_SERVICES),
     ("", "componentstatuses", COMPONENTS),
@@ -26,6 +26,36 @@ pub(super) const TABLES: Tables = &[
     ("metrics.k8s.io", "nodes", USAGE),
     ("metrics.k8s.io", "pods", USAGE),
 ];
+
+const DEFINITIONS: &[Column] = &[
+    NAME,
+    column("Scope", "Cluster or Namespaced.", |row| text(row.object, "/spec/scope").into()),
+    column("Versions", "The served versions.", served_versions),
+    CREATED_AT,
+    wide("Group", "The API group.", |row| text(row.object, "/spec/group").into()),
+    wide("Kind", "The kind of the custom resources.", |row| text(row.object, "/spec/names/kind").into()),
+    wide("ShortNames", "The short names.", |row| {
+        let names: Vec<_> = items(row.object, "/spec/names/shortNames").filter_map(Value::as_str).collect();
+        names.join(",").into()
+    }),
+    Column {
+        kind: "boolean",
+        ..wide("Established", "Whether the resource is served.", |row| {
+            cell::condition(row.object, "Established").into()
+        })
+    },
+];
+
+fn served_versions(row: Row<'_>) -> Value {
+    let label = |version: &Value| {
+        let suffix = if cell::flag(version, "/storage") { "(storage)" } else { "" };
+        format!("{}{suffix}", text(version, "/name"))
+    };
+    let served = items(row.object, "/spec/versions").filter(|version| cell::flag(version, "/served"));
+    let mut labels: Vec<String> = served.map(label).collect();
+    labels.sort();
+    labels.join(",").into()
+}
 
 const TAINT_RULES: &[Column] = &[
     NAME,

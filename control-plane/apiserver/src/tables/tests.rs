@@ -284,3 +284,17 @@ fn an_external_metric_shows_whether_its_target_is_per_pod() {
     let row = cells("autoscaling", "horizontalpodautoscalers", autoscaler);
     assert_eq!(row[2], "<unknown>/5 (avg), <unknown>/5");
 }
+
+#[test]
+fn a_definition_shows_its_scope_and_served_versions() {
+    let versions = json!([{"name": "v2", "served": true}, {"name": "v3", "served": false},
+        {"name": "v1", "served": true, "storage": true}]);
+    let names = json!({"kind": "Widget", "shortNames": ["w", "wd"]});
+    let object = json!({"metadata": meta("widgets.a.test"),
+        "spec": {"scope": "Cluster", "group": "a.test", "names": names, "versions": versions},
+        "status": {"conditions": [{"type": "Established", "status": "True"}]}});
+    assert_eq!(
+        cells("apiextensions.k8s.io", "customresourcedefinitions", object).join(" "),
+        "widgets.a.test Cluster v1(storage),v2 2026-01-01T23:54:57Z a.test Widget w,wd true"
+    );
+}
