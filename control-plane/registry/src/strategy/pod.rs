@@ -139,7 +139,8 @@ pub(crate) fn qos_class(pod: &Value) -> &'static str {
     let mut any = false;
     let mut guaranteed = true;
     // Pod-level resources take precedence over container resources.
-    let own = pod.get("spec").filter(|spec| spec.get("resources").is_some());
+    let is_set = |kind: &str| pod["spec"]["resources"][kind].as_object().is_some_and(|all| !all.is_empty());
+    let own = pod.get("spec").filter(|_| is_set("requests") || is_set("limits"));
     let lists = ["/spec/containers", "/spec/initContainers"];
     let containers = lists.iter().filter(|_| own.is_none()).flat_map(|list| items(pod.at(list)));
     for container in own.into_iter().chain(containers) {
@@ -392,6 +393,10 @@ mod tests {
         }
         let all = json!({"limits": {"cpu": "1", "memory": "1Gi"}, "requests": {"cpu": "1", "memory": "1Gi"}});
         assert_eq!(qos_class(&json!({"spec": {"resources": all, "containers": [{}]}})), "Guaranteed");
+        for empty in [json!({}), json!({"requests": {}})] {
+            let pod = json!({"spec": {"resources": empty, "containers": [{"resources": all}]}});
+            assert_eq!(qos_class(&pod), "Guaranteed");
+        }
     }
 
     #[test]
