@@ -112,6 +112,7 @@ fn attributes(body: &Value) -> Result<Attributes, Status> {
             subresource: text(r, "subresource"),
             namespace: text(r, "namespace"),
             name: text(r, "name"),
+            field_selector: field_selector(&r["fieldSelector"]),
             ..Attributes::default()
         }),
         (None, Some(p)) => {
@@ -122,6 +123,26 @@ fn attributes(body: &Value) -> Result<Attributes, Status> {
             Err(invalid(body, Cause::invalid("spec.resourceAttributes", &Value::Null, why)))
         }
     }
+}
+
+/// Converts a review's field selector to text. As in kube-apiserver, requirements that a request could not
+/// express are dropped, which can only widen the access that is checked.
+fn field_selector(selector: &Value) -> String {
+    if let Some(raw) = selector["rawSelector"].as_str().filter(|raw| !raw.is_empty()) {
+        return raw.to_owned();
+    }
+    let term = |requirement: &Value| {
+        let key = requirement["key"].as_str().filter(|key| !key.contains(['\\', ',', '=', '!']))?;
+        let operator = match requirement["operator"].as_str()? {
+            "In" => "=",
+            "NotIn" => "!=",
+            _ => return None,
+        };
+        let [Value::String(value)] = requirement["values"].as_array()?.as_slice() else { return None };
+        let value = value.replace('\\', r"\\").replace(',', r"\,").replace('=', r"\=");
+        Some(format!("{key}{operator}{value}"))
+    };
+    selector["requirements"].as_array().into_iter().flatten().filter_map(term).collect::<Vec<_>>().join(",")
 }
 
 fn invalid(body: &Value, cause: Cause) -> Status {

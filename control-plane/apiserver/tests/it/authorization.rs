@@ -135,6 +135,30 @@ async fn an_access_review_needs_empty_metadata_and_unambiguous_selectors() {
     }
 }
 
+#[tokio::test]
+async fn an_access_review_applies_its_field_selector() {
+    let cluster = Cluster::start().await;
+    let mut admin = cluster.admin().await;
+    let requiring = |key: &str, operator: &str, values: &[&str]| {
+        let requirement = json!({"key": key, "operator": operator, "values": values});
+        json!({"requirements": [requirement]})
+    };
+    for (selector, is_allowed) in [
+        (json!({"rawSelector": "spec.nodeName=n1"}), true),
+        (json!({"rawSelector": "spec.nodeName=n2"}), false),
+        (requiring("spec.nodeName", "In", &["n1"]), true),
+        (requiring("spec.nodeName", "NotIn", &["n1"]), false),
+        (requiring("spec.nodeName", "In", &["n1", "n2"]), false),
+        (requiring("a", "In", &["b,spec.nodeName=n1"]), false),
+        (requiring("a=b,spec.nodeName", "In", &["n1"]), false),
+    ] {
+        let pods = json!({"verb": "list", "version": "v1", "resource": "pods", "fieldSelector": selector});
+        let spec = json!({"user": "system:node:n1", "groups": ["system:nodes"], "resourceAttributes": pods});
+        let review = admin.create(&format!("{REVIEWS}/subjectaccessreviews"), &json!({"spec": spec})).await;
+        assert_eq!(review["status"]["allowed"] == true, is_allowed, "{selector}");
+    }
+}
+
 async fn has_rule(client: &mut Client, list: &str, rule: &Value) -> bool {
     let review = json!({"spec": {"namespace": "default"}});
     let review = client.create(&format!("{REVIEWS}/selfsubjectrulesreviews"), &review).await;
