@@ -14,7 +14,7 @@ const DEVICES_OF_ALL: i64 = 32;
 /// Separates the storage class from the resource in a quota resource name.
 const STORAGE_CLASS: &str = ".storageclass.storage.k8s.io/";
 /// The suffix that follows the device class in a quota resource name.
-const DEVICE_CLASS: &str = ".deviceclass.resource.k8s.io/devices";
+pub(super) const DEVICE_CLASS: &str = ".deviceclass.resource.k8s.io/devices";
 
 /// The quota usage and scope attributes of an object.
 #[derive(Clone, Debug, Default, PartialEq)]

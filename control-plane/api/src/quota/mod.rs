@@ -11,6 +11,7 @@
 
 mod amounts;
 mod cost;
+mod extended;
 mod pod;
 mod scope;
 #[cfg(test)]
@@ -23,6 +24,7 @@ use self::scope::Scope;
 pub use self::{
     amounts::Amounts,
     cost::{Cost, is_counted, is_limited},
+    extended::{EXTENDED_CLAIM, ExtendedResources, is_extended, requesting_pod},
     pod::{Basis, ResourceField, is_native, is_pod_level, pod_total},
 };
 use crate::pointer::{items, text};
@@ -103,9 +105,10 @@ impl Quota {
     }
 
     /// Returns `status.used` after the write, or `None` if the write does not consume this quota. Returns an
-    /// error if the write must be rejected.
-    pub fn charge(&self, charge: &Charge<'_>) -> Result<Option<Amounts>, Invalid> {
-        let limited = self.hard.filtered(|name| is_limited(charge.resource, name));
+    /// error if the write must be rejected. `extended` is a new claim's usage of [`ExtendedResources`].
+    pub fn charge(&self, charge: &Charge<'_>, extended: &Amounts) -> Result<Option<Amounts>, Invalid> {
+        let limited =
+            self.hard.filtered(|name| is_limited(charge.resource, name) || extended.get(name).is_some());
         let cost = Cost::of(charge.resource, charge.new);
         if limited.is_empty() || !self.covers(&cost) {
             return Ok(None);
@@ -124,7 +127,8 @@ impl Quota {
                 names.join(",")
             )));
         }
-        let taken = cost.at(charge.now);
+        let mut taken = cost.at(charge.now);
+        taken.add(extended);
         let negative: Vec<&str> =
             taken.iter().filter(|(_, a)| a.is_negative()).map(|(name, _)| name).collect();
         if !negative.is_empty() {

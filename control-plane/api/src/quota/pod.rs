@@ -22,7 +22,7 @@ const REQUIRED_RESOURCES: [&str; 6] =
 /// Resources that quotas count under both their plain name and the `requests.` and `limits.` prefixes.
 const COMPUTE: [&str; 3] = ["cpu", "memory", "ephemeral-storage"];
 const HUGE_PAGES: &str = "hugepages-";
-const DEVICE_CLASS: &str = "deviceclass.resource.kubernetes.io/";
+pub(super) const DEVICE_CLASS: &str = "deviceclass.resource.kubernetes.io/";
 
 /// Selects the requests or the limits of a `resources` field.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

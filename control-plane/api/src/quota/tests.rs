@@ -141,7 +141,7 @@ fn quota(spec: Value, used: Value) -> Quota {
 fn charge(quota: &Quota, of: &str, old: Option<&Value>, new: &Value) -> Result<String, String> {
     let charge = Charge { resource: &resource(of), subresource: "", old, new, now: NOW };
     quota
-        .charge(&charge)
+        .charge(&charge, &Amounts::default())
         .map(|used| used.map_or("free".to_owned(), |used| used.to_string()))
         .map_err(|why| why.0)
 }

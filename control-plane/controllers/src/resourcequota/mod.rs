@@ -10,7 +10,7 @@ mod sources;
 use api::{
     GroupVersionResource,
     objects::{ListOptions, Scope},
-    quota::{Amounts, Quota},
+    quota::{Amounts, ExtendedResources, Quota, is_extended},
 };
 use async_trait::async_trait;
 use client::{
@@ -26,7 +26,7 @@ use k8s_openapi::{
 use serde_json::Value;
 
 use self::sources::{MeasuredUsage, Source, Sources};
-use crate::{Options, catalog::READ, limits};
+use crate::{Options, catalog::READ, limits, writes::if_found};
 
 /// A quota recalculation to perform.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -139,6 +139,10 @@ impl Controller {
             measured.amounts.iter().for_each(|(name, amount)| used.set(name, amount));
             ends = ends.into_iter().chain(measured.ends).min();
         }
+        if quota.spec_hard().names().any(is_extended) {
+            let extended = self.measure_extended(&quota, refs::namespace(object)).await?;
+            extended.iter().for_each(|(name, amount)| used.set(name, amount));
+        }
         let differs = !quota.is_settled() || used != *quota.used();
         if differs {
             self.client.update_status(&with_status(object, &used)).await?;
@@ -175,6 +179,25 @@ impl Controller {
         }
         // The cache is older than the quota, either because it lags or because the resource has not changed
         // recently. List the objects from the server.
+        let objects = self.list(resource, namespace).await?;
+        Ok(sources::measure(quota, &resource.group_resource(), &objects, clock::now()))
+    }
+
+    /// Measures the extended resources that DeviceClasses provide, which both pods and claims consume.
+    async fn measure_extended(&self, quota: &Quota, namespace: &str) -> Result<Amounts, Error> {
+        let devices = |plural: &str| GroupVersionResource::new("resource.k8s.io", "v1", plural);
+        // A generic control plane serves no DeviceClasses.
+        let classes = if_found(self.list(&devices("deviceclasses"), "").await)?.unwrap_or_default();
+        let resources = ExtendedResources::limited_by(std::slice::from_ref(quota), &classes);
+        if resources.is_empty() {
+            return Ok(Amounts::default());
+        }
+        let claims = self.list(&devices("resourceclaims"), namespace).await?;
+        let pods = self.list(&GroupVersionResource::new("", "v1", "pods"), namespace).await?;
+        Ok(resources.measure(&pods, &claims, clock::now()))
+    }
+
+    async fn list(&self, resource: &GroupVersionResource, namespace: &str) -> Result<Vec<Value>, Error> {
         let scope = Scope { resource: resource.clone(), namespace: namespace.to_owned() };
         let listed = typed::list_all(&**self.client.objects(), &scope, &ListOptions::default()).await;
         let (bodies, _) = listed.map_err(|source| Error::Api {
@@ -182,8 +205,7 @@ impl Controller {
             what: format!("{} {namespace}", resource.group_resource()),
             source: Box::new(source),
         })?;
-        let objects = bodies.iter().map(|body| typed::decode(body)).collect::<Result<Vec<Value>, Error>>()?;
-        Ok(sources::measure(quota, &resource.group_resource(), &objects, clock::now()))
+        bodies.iter().map(|body| typed::decode(body)).collect()
     }
 }
 

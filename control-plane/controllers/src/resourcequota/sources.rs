@@ -296,7 +296,10 @@ impl Sources {
         let group_resource = resource.group_resource();
         let hard = quota.spec.as_ref().and_then(|spec| spec.hard.as_ref());
         let mut names = hard.into_iter().flatten().map(|(name, _)| name);
-        if names.any(|name| quota::is_limited(&group_resource, name) && matters(name)) {
+        let is_claims = *resource == resource_of::<ResourceClaim>();
+        let counts =
+            |name: &str| quota::is_limited(&group_resource, name) || is_claims && quota::is_extended(name);
+        if names.any(|name| counts(name) && matters(name)) {
             let quota = ObjectKey::of(&quota.metadata);
             self.shared.queue.add(Item { quota, resource: Some(resource.clone()) });
         }

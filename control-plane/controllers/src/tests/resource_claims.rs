@@ -1,8 +1,8 @@
 //! Tests of the ResourceClaim lifecycle.
 
 use k8s_openapi::api::{
-    core::v1::{Node, Pod},
-    resource::v1::{DeviceTaintRule, ResourceClaim, ResourceClaimTemplate, ResourceSlice},
+    core::v1::{Node, Pod, ResourceQuota},
+    resource::v1::{DeviceClass, DeviceTaintRule, ResourceClaim, ResourceClaimTemplate, ResourceSlice},
 };
 use serde_json::{Value, json};
 
@@ -122,4 +122,30 @@ async fn with_consumers(pods: &[&str]) -> Cluster {
     }
     reserved_for(&cluster, "c", pods.len()).await;
     cluster
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_quota_for_an_extended_resource_counts_pods_and_claims() {
+    let cluster = Cluster::start().await;
+    let class = json!({"metadata": {"name": "gpu"}, "spec": {"extendedResourceName": "a.test/gpu"}});
+    cluster.create::<DeviceClass>(class).await;
+    let container = json!({"name": "c", "resources": {"requests": {"a.test/gpu": "1"}}});
+    cluster.add::<Pod>("p", json!({"containers": [container]})).await;
+    let two = json!({"deviceClassName": "gpu", "allocationMode": "ExactCount", "count": 2});
+    cluster
+        .add::<ResourceClaim>("c", json!({"devices": {"requests": [{"name": "r", "exactly": two}]}}))
+        .await;
+    cluster.add::<ResourceQuota>("q", json!({"hard": {"requests.a.test/gpu": "9"}})).await;
+    let usage_becomes = async |wanted: &str| {
+        let is_reported = async |c: &Cluster| {
+            let used = c.api::<ResourceQuota>().get("q").await.unwrap().status?.used?;
+            (used.get("requests.a.test/gpu")?.0 == wanted).then_some(())
+        };
+        cluster.wait("the quota's usage", is_reported).await;
+    };
+    usage_becomes("3").await;
+    // Let the controller become idle, so that only the deletion can trigger the next measurement.
+    tokio::time::sleep(std::time::Duration::from_secs(10)).await;
+    cluster.api::<ResourceClaim>().delete("c").await.unwrap();
+    usage_becomes("1").await;
 }

@@ -8,18 +8,24 @@
 use std::{collections::HashMap, sync::Arc};
 
 use api::{
-    Status,
-    quota::{Amounts, Charge, Quota},
+    Status, meta,
+    pointer::text,
+    quota::{Amounts, Charge, ExtendedResources, Quota, requesting_pod},
 };
 use serde_json::Value;
 use store_client::{Compare, Op, Revision};
 
 use super::Core;
 use crate::{
+    admission::Lookup,
     limits,
     storage::{Cache, Outcome, TxnExtras, codec},
     tree::set,
 };
+
+const DEVICES: &str = "resource.k8s.io";
+const CLASSES: &str = "deviceclasses";
+const CLAIMS: &str = "resourceclaims";
 
 /// The quotas most recently written by this server, which its cache may not reflect yet.
 #[derive(Default)]
@@ -80,7 +86,14 @@ where
             // The ResourceQuotas are unchanged, so the transaction failed on one of its other conditions.
             return Ok(Outcome::SideConflict);
         }
-        let costs = match costs(&quotas, charge) {
+        let extended = match charge.resource.group == DEVICES
+            && charge.resource.resource == CLAIMS
+            && charge.old.is_none()
+        {
+            true => Box::pin(extended_usage(core, namespace, &quotas, charge)).await?,
+            false => Amounts::default(),
+        };
+        let costs = match costs(&quotas, charge, &extended) {
             Ok(costs) => costs,
             // Cached usage may be outdated. Retry with a fresh read before rejecting.
             Err(_) if attempt == 0 => continue,
@@ -102,9 +115,49 @@ where
     Ok(Outcome::SideConflict)
 }
 
+/// Returns how much a new ResourceClaim adds to the usage of extended resources.
+async fn extended_usage(
+    core: &Core,
+    namespace: &str,
+    quotas: &[CachedQuota],
+    charge: &Charge<'_>,
+) -> Result<Amounts, Status> {
+    let quotas: Vec<Quota> = quotas.iter().map(|quota| Quota::of(&quota.object)).collect();
+    // These caches are loaded on first use, and are empty until then.
+    for plural in [CLASSES, CLAIMS] {
+        let cache = core.cache_of(DEVICES, "v1", plural).ok_or_else(Status::no_such_resource)?;
+        cache.wait_filled(limits::CACHE_FILL_MAX).await?;
+    }
+    let classes = Lookup::list(core, DEVICES, CLASSES, "");
+    let classes = classes.iter().map(|class| class.tree()).collect::<Result<Vec<_>, _>>()?;
+    let resources = ExtendedResources::limited_by(&quotas, &classes);
+    let (mut pods, mut claims) = (Vec::new(), Vec::new());
+    if !resources.is_empty()
+        && let Some(owner) = requesting_pod(charge.new)
+        && let Some(pod) = Lookup::find(core, "", "pods", namespace, text(owner, "/name")).await?
+    {
+        pods.push(pod.tree()?);
+        // Any user can mark a claim as a pod's, so all such claims share the amount that the pod was charged.
+        for other in Lookup::list(core, DEVICES, CLAIMS, namespace) {
+            let other = other.tree()?;
+            let is_sibling = requesting_pod(&other).is_some_and(|of| of["uid"] == owner["uid"]);
+            if is_sibling && meta::name(&other) != meta::name(charge.new) {
+                claims.push(other);
+            }
+        }
+    }
+    let before = resources.measure(&pods, &claims, charge.now);
+    claims.push(charge.new.clone());
+    Ok(resources.measure(&pods, &claims, charge.now).saturating_sub(&before))
+}
+
 /// Returns each quota's usage after the write, or `None` for quotas that it does not affect.
-fn costs(quotas: &[CachedQuota], charge: &Charge<'_>) -> Result<Vec<Option<Amounts>>, api::Invalid> {
-    quotas.iter().map(|quota| Quota::of(&quota.object).charge(charge)).collect()
+fn costs(
+    quotas: &[CachedQuota],
+    charge: &Charge<'_>,
+    extended: &Amounts,
+) -> Result<Vec<Option<Amounts>>, api::Invalid> {
+    quotas.iter().map(|quota| Quota::of(&quota.object).charge(charge, extended)).collect()
 }
 
 /// Reads a namespace's quotas from the cache and this server's newer writes, or from the store if `fresh` is
@@ -147,7 +200,7 @@ fn txn_extras(
 ) -> Result<(TxnExtras, Vec<(String, Value)>), Status> {
     let (mut side, mut changed) = (TxnExtras::default(), Vec::new());
     for (CachedQuota { revision, mut object }, used) in quotas.into_iter().zip(costs) {
-        let name = api::meta::name(&object).to_owned();
+        let name = meta::name(&object).to_owned();
         let key = core.storage.key(&cache.location, namespace, &name);
         side.compare.push(Compare::mod_revision(key.clone(), Revision(revision)));
         let Some(used) = used else { continue };

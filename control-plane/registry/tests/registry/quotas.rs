@@ -86,3 +86,34 @@ async fn dry_runs_consume_no_quota() {
     }
     assert_eq!(used(&world).await, json!({"configmaps": "0"}));
 }
+
+#[tokio::test]
+async fn claimed_devices_count_once_toward_their_extended_resource() {
+    const GPU: &str = "requests.a.test/gpu";
+    let world = world().await;
+    let class = json!({"metadata": {"name": "gpu"}, "spec": {"extendedResourceName": "a.test/gpu"}});
+    world.create("deviceclasses", class).await.unwrap();
+    world.list("deviceclasses", Default::default()).await.unwrap();
+    limit(&world, json!({GPU: "3"}), json!({GPU: "0"})).await;
+    let mut user = pod("p");
+    user["spec"]["containers"][0]["resources"] = json!({"limits": {"a.test/gpu": "1"}});
+    let uid = world.create("pods", user).await.unwrap()["metadata"]["uid"].take();
+    let owner = json!({"apiVersion": "v1", "kind": "Pod", "name": "p", "uid": uid, "controller": true});
+    let claim = |name: &str, is_for_pod: &str| {
+        let annotations = json!({api::quota::EXTENDED_CLAIM: is_for_pod});
+        json!({"metadata": {"name": name, "annotations": annotations, "ownerReferences": [owner]},
+            "spec": {"devices": {"requests": [{"name": "r", "exactly": {"deviceClassName": "gpu"}}]}}})
+    };
+    for (name, is_for_pod, total) in [("plain", "false", "2"), ("own", "true", "2"), ("forged", "true", "3")]
+    {
+        world.create("resourceclaims", claim(name, is_for_pod)).await.unwrap();
+        // Wait until the claim is in the cache.
+        world.list("resourceclaims", Default::default()).await.unwrap();
+        assert_eq!(used(&world).await[GPU], total, "{name}");
+    }
+    // A server that has just started has not cached any DeviceClass yet.
+    let other = World::start(world.kv.clone(), Options::default(), Default::default()).await;
+    other.registry.ready().await.unwrap();
+    let refused = other.create("resourceclaims", claim("more", "false")).await.unwrap_err();
+    assert!(refused.message.contains("exceeded quota"), "{refused}");
+}

@@ -52,6 +52,7 @@ pub fn gvr(plural: &str) -> GroupVersionResource {
         "jobs" | "cronjobs" => ("batch", "v1"),
         "leases" => ("coordination.k8s.io", "v1"),
         "ipaddresses" | "servicecidrs" => ("networking.k8s.io", "v1"),
+        "deviceclasses" | "resourceclaims" => ("resource.k8s.io", "v1"),
         "runtimeclasses" => ("node.k8s.io", "v1"),
         "storageclasses" => ("storage.k8s.io", "v1"),
         "poddisruptionbudgets" => ("policy", "v1"),
@@ -67,7 +68,8 @@ fn is_admission(plural: &str) -> bool {
 }
 
 pub fn at(plural: &str, name: &str) -> Target {
-    const CLUSTER: [&str; 7] = [
+    const CLUSTER: [&str; 8] = [
+        "deviceclasses",
         "namespaces",
         "nodes",
         "ipaddresses",

@@ -25,8 +25,6 @@ use crate::{cluster::Node, pod::Pod, resources::Resources};
 
 /// Prefix of the implicit extended resource name of every DeviceClass.
 const IMPLICIT_PREFIX: &str = "deviceclass.resource.kubernetes.io/";
-/// Marks claims created for extended resources.
-const ANNOTATION: &str = "resource.kubernetes.io/extended-resource-claim";
 /// Maximum length of the pod name prefix in a claim's name, to stay within the name length limit.
 const POD_NAME_BYTES_MAX: usize = 200;
 
@@ -143,7 +141,7 @@ fn claim(pod: &Pod, hash: u64, requests: Vec<DeviceRequest>) -> ResourceClaim {
         metadata: ObjectMeta {
             name: Some(format!("{prefix}-extended-resources-{:08x}", hash >> 32)),
             namespace: Some(pod.namespace.clone()),
-            annotations: Some([(ANNOTATION.to_owned(), "true".to_owned())].into()),
+            annotations: Some([(api::quota::EXTENDED_CLAIM.to_owned(), "true".to_owned())].into()),
             owner_references: Some(vec![owner]),
             ..ObjectMeta::default()
         },
