@@ -118,6 +118,9 @@ invalid_changes_are_reverted() {
 	prints 'not a cluster-wide' on s2 'kontiki config set upgrade-key=a'
 	prints 'must keep' on s2 'cat >/shared/new.json; kontiki config set config=/shared/new.json' <<<'{"domain": "other"}'
 	prints 'failed on s1: the server has exited' on s2 'kontiki config set authentication-config=/etc/passwd'
+	on s2 'cat >/shared/rbac.yaml' <<<'{apiVersion: apiserver.config.k8s.io/v1, kind: AuthorizationConfiguration,
+  authorizers: [{type: RBAC, name: rbac}]}'
+	prints 'failed on s1: .* requests of nodes' on s2 'kontiki config set authorization-config=/shared/rbac.yaml'
 	prints 'failed on s2: .* need files' on s1 'echo new,bob,2 >/etc/new.csv; kontiki config set token-auth-file=/etc/new.csv'
 	prints NamespaceList request s1 static /api/v1/namespaces
 	expect "the second server's process" "$untouched" server_pid s2

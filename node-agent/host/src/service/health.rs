@@ -93,14 +93,28 @@ pub fn node_client(options: &node::Options) -> Result<Client, ProbeError> {
     Ok(Client::new(&ClientTls::new(ca, cert, key))?)
 }
 
+/// Whether this machine's server forbids a request that every node may make. The agent's health does not show
+/// this, because the agent can use another server, and the machine may have no agent.
+#[boxed]
+pub(super) async fn forbids_nodes(config: &Config) -> bool {
+    let path = "/api/v1/namespaces/default/services/kubernetes";
+    let probe = get_as(config, "system:node:kontiki-run", api::identity::NODES, path);
+    matches!(tokio::time::timeout(PROBE_TIMEOUT, Box::pin(probe)).await, Ok(Ok(403)))
+}
+
 async fn server(config: &Config) -> Result<(), ProbeError> {
-    let pki = Pki::load(&config.data_dir(Role::Server).join("pki"))?;
-    let tls = pki.client_tls("kontiki-run", &["system:monitoring"])?;
-    let client = Client::new(&tls)?;
-    match client.get(config.api_port(), crate::status::SERVING_PATH).await? {
+    match get_as(config, "kontiki-run", "system:monitoring", crate::status::SERVING_PATH).await? {
         200 => Ok(()),
         code => Err(ProbeError::Readyz(code)),
     }
+}
+
+/// Sends a request to this machine's server, and returns the status code.
+async fn get_as(config: &Config, user: &str, group: &str, path: &str) -> Result<u16, ProbeError> {
+    let pki = Pki::load(&config.data_dir(Role::Server).join("pki"))?;
+    let tls = pki.client_tls(user, &[group])?;
+    let client = Client::new(&tls)?;
+    Ok(client.get(config.api_port(), path).await?)
 }
 
 async fn agent(config: &Config) -> Result<(), ProbeError> {

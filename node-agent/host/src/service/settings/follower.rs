@@ -17,7 +17,7 @@ use super::{
 };
 use crate::{
     config::{self, Config, Role},
-    service::{self, ProbeError, Supervisor, Unhealthy},
+    service::{self, ProbeError, Supervisor, Unhealthy, health::forbids_nodes},
     status,
 };
 
@@ -141,13 +141,18 @@ impl Follower {
     /// Restarts `roles` with `overlay`, and saves it if they stay healthy. Otherwise restarts them as before.
     #[boxed]
     async fn try_overlay(&self, overlay: &Overlay, roles: &[Role]) -> Result<(), Error> {
+        let own = self.supervisor.config();
+        let must_allow_nodes = roles.contains(&Role::Server) && !forbids_nodes(own).await;
         write_json(&trial_path(), overlay)?;
         let trial = async {
             for role in roles {
                 info!(%role, "restarting with new cluster settings");
                 self.restart(*role).await?;
             }
-            Ok::<(), Error>(overlay.write(self.supervisor.config())?)
+            if must_allow_nodes && forbids_nodes(own).await {
+                return Err(Error::NodesForbidden);
+            }
+            Ok::<(), Error>(overlay.write(own)?)
         };
         let outcome = trial.await.inspect_err(|why| warn!(why = chain(why), "the new settings failed"));
         self.end_trial(if outcome.is_ok() { &[] } else { roles }).await;

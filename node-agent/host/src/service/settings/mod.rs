@@ -71,6 +71,8 @@ pub enum Error {
     Key { key: String, reason: &'static str },
     #[error("every server must be ready, and any upgrade finalized: see `kontiki status`")]
     Busy,
+    #[error("the server denies the requests of nodes: keep Node in the list of authorizers")]
+    NodesForbidden,
     #[error("the change was reverted, because it failed on {0}")]
     Reverted(String),
     #[error("the change has not finished, and continues in the background: see `kontiki status`")]
