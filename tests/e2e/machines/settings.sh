@@ -116,6 +116,7 @@ invalid_changes_are_reverted() {
 	untouched=$(server_pid s2)
 	prints 'invalid value' on s2 'kontiki config set backup-retention=0'
 	prints 'not a cluster-wide' on s2 'kontiki config set upgrade-key=a'
+	prints 'tls-san is repeated' on s2 'kontiki config set tls-san=a.test tls-san=b.test'
 	prints 'must keep' on s2 'cat >/shared/new.json; kontiki config set config=/shared/new.json' <<<'{"domain": "other"}'
 	prints 'failed on s1: the server has exited' on s2 'kontiki config set authentication-config=/etc/passwd'
 	on s2 'cat >/shared/rbac.yaml' <<<'{apiVersion: apiserver.config.k8s.io/v1, kind: AuthorizationConfiguration,

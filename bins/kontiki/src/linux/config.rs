@@ -45,7 +45,11 @@ impl Config {
                 }
             }
             Self::Set { settings } => {
-                let (own, change) = (installed()?, settings.into_iter().collect());
+                let (own, mut change) = (installed()?, settings::Values::new());
+                for (key, value) in settings {
+                    let is_new = change.insert(key.clone(), value).is_none();
+                    anyhow::ensure!(is_new, "{key} is repeated: separate list items with commas");
+                }
                 check(&settings::preview(&own, &change)?)?;
                 program::block_on(settings::set(&own, &change, &|step| println!("{step}")))??;
                 println!("all servers use the new settings");
