@@ -107,6 +107,9 @@ pub async fn set(own: &Config, change: &Values, progress: &(dyn Fn(&str) + Sync)
     if change.keys().any(|key| Scope::of(key) == Scope::Machines) {
         progress("nodes follow unless they set their own value; to verify, run `kontiki status` on each");
     }
+    if change.keys().any(|key| key == "backup-location" || key.starts_with("backup-s3-")) {
+        progress("no backup was tried; to verify, run `kontiki backup now` and `kontiki status`");
+    }
     if let Some(file) = state.settings.get("config").filter(|_| change.values().any(String::is_empty)) {
         progress(&format!("a removed setting still applies if {file} has it too"));
     }
