@@ -2,7 +2,7 @@
 //!
 //! The authorizers and their order: upstream's `AuthorizationConfiguration` (`apiserver.config.k8s.io`).
 
-use std::{path::PathBuf, time::Duration};
+use std::{mem::discriminant, path::PathBuf, time::Duration};
 
 use expressions::{Environment, Expression, Type};
 use serde::Deserialize;
@@ -36,6 +36,19 @@ impl Chain {
     /// Whether the chain includes the Node authorizer.
     pub(super) fn has_node(&self) -> bool {
         self.0.iter().any(|step| matches!(step, Step::Node))
+    }
+
+    /// Parses an edited configuration. Only webhooks may be removed, because all servers can share the file,
+    /// and nodes and controllers depend on the other authorizers.
+    pub(super) fn reread(&self, text: &str) -> Result<Self, String> {
+        let new = read(text)?;
+        let is_kept = |old: &Step| new.0.iter().any(|step| discriminant(step) == discriminant(old));
+        if !self.0.iter().all(|old| matches!(old, Step::Webhook(_)) || is_kept(old)) {
+            return Err("authorizers: only webhooks can be removed without a restart; \
+                        restore the file before this server restarts"
+                .into());
+        }
+        Ok(new)
     }
 }
 
@@ -189,9 +202,29 @@ mod tests {
 
     use super::*;
 
-    fn fault(authorizers: Value) -> String {
+    fn file(authorizers: Value) -> String {
         let text = json!({"apiVersion": "apiserver.config.k8s.io/v1", "kind": "AuthorizationConfiguration", "authorizers": authorizers});
-        read(&text.to_string()).err().unwrap_or_default()
+        text.to_string()
+    }
+
+    fn fault(authorizers: Value) -> String {
+        read(&file(authorizers)).err().unwrap_or_default()
+    }
+
+    #[test]
+    fn a_reload_cannot_remove_the_authorizers_of_nodes_and_controllers() {
+        let of = |types: &[&str]| {
+            file(types.iter().map(|kind| json!({"type": kind, "name": kind.to_lowercase()})).collect())
+        };
+        for (old, new, is_accepted) in [
+            (of(&["Node", "RBAC"]), of(&["RBAC"]), false),
+            (of(&["Node", "RBAC"]), of(&["Node"]), false),
+            (of(&["AlwaysAllow"]), of(&["RBAC"]), false),
+            (of(&["Node", "RBAC"]), of(&["RBAC", "Node"]), true),
+            (of(&["RBAC"]), of(&["Node", "RBAC"]), true),
+        ] {
+            assert_eq!(read(&old).unwrap().reread(&new).is_ok(), is_accepted, "{old} to {new}");
+        }
     }
 
     #[test]

@@ -118,6 +118,11 @@ impl Authorizer {
         self.changes.send_replace(());
     }
 
+    /// Applies an edited configuration file. On error, the current chain stays in effect.
+    pub(crate) fn reload(&self, text: &str) -> Result<(), String> {
+        self.chain.load_full().reread(text).map(|chain| self.set_chain(chain))
+    }
+
     /// Returns an authorizer for admission policy expressions that shares this RBAC policy.
     pub fn for_expressions(&self) -> expressions::ByRoles {
         expressions::ByRoles(Arc::clone(&self.policy))

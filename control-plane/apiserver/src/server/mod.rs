@@ -35,7 +35,7 @@ use self::{connection::Connection, connection_limits::Connections, shared_port::
 use crate::{
     aggregation,
     authn::{Identity, custom::Authenticator, jwt, token, token_file},
-    authz::{chain as authorizers, policy},
+    authz::policy,
     endpoint::Endpoint,
     flow_control,
     lifecycle::STOPPED,
@@ -225,7 +225,7 @@ impl Server {
         }
         if let Some(path) = handle.options.authorization_config.clone() {
             let authorizer = readiness.authorizer.clone();
-            let apply = move |text: &str| authorizers::read(text).map(|steps| authorizer.set_chain(steps));
+            let apply = move |text: &str| authorizer.reload(text);
             lifecycle.tasks.spawn(reload::follow(path, shutdown.clone(), apply));
         }
         let admission = Admission {
