@@ -45,6 +45,8 @@ pub struct Behavior {
     pub mirrors: Vec<(Fraction, Target)>,
     /// The maximum request body size in bytes.
     pub body_max: Option<u64>,
+    /// Whether to buffer a request body of unknown length, so that the backend receives a `Content-Length`.
+    pub buffers_requests: bool,
     /// The request timeouts.
     pub timeouts: Timeouts,
     /// The retry policy for requests that have already reached a backend.

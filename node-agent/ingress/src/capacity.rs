@@ -42,6 +42,12 @@ struct ChargedData {
     _permit: Arc<Permit>,
 }
 
+/// A buffer whose memory is charged to a client until it is dropped.
+pub struct Buffer {
+    data: Vec<u8>,
+    permit: Permit,
+}
+
 /// Creates a budget in which one address may use most of the capacity, since it may be a load balancer or NAT
 /// gateway.
 pub fn client_budget(capacity: usize) -> Budget {
@@ -86,6 +92,12 @@ impl Capacity {
         let connection = self.connections.try_acquire(&client)?;
         let bytes = self.bytes.try_acquire_many(&client, limits::CONNECTION_BYTES)?;
         Some(ConnectionPermit { client, _permits: [connection, bytes], window: OnceLock::new() })
+    }
+
+    /// Returns an empty buffer, or `None` if the client has used up its share.
+    pub fn admit_buffer(&self, client: IpAddr) -> Option<Buffer> {
+        let permit = self.bytes.try_acquire_many(&tenant(client), limits::SMALL_FRAME_BYTES)?;
+        Some(Buffer { data: Vec::with_capacity(limits::SMALL_FRAME_BYTES), permit })
     }
 
     /// Reserves memory for a request's head and body buffers.
@@ -135,6 +147,22 @@ impl RequestPermit {
             self.frame_bytes = data.len();
         }
         Some(Bytes::from_owner(ChargedData { data, _permit: Arc::clone(&self.bytes) }))
+    }
+}
+
+impl Buffer {
+    /// Appends data. Returns false if the client has used up its share.
+    #[must_use]
+    pub fn push(&mut self, data: &[u8]) -> bool {
+        let before = self.data.capacity();
+        self.data.extend_from_slice(data);
+        self.data.capacity() == before || self.permit.try_grow(self.data.capacity() - before)
+    }
+}
+
+impl AsRef<[u8]> for Buffer {
+    fn as_ref(&self) -> &[u8] {
+        &self.data
     }
 }
 

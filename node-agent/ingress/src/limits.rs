@@ -118,8 +118,12 @@ pub const PING_INTERVAL: Duration = Duration::from_secs(60);
 /// Maximum body size buffered for retries. Larger requests are not retried.
 pub const RETRY_BODY_BYTES_MAX: u64 = 64 * 1024;
 
-/// Timeout for receiving a body that is buffered for retries.
-pub const RETRY_BODY_TIMEOUT: Duration = Duration::from_secs(60);
+/// Maximum size of a body that is buffered to determine its length: the default body size limit of nginx.
+/// Larger bodies are streamed.
+pub const BUFFERED_BODY_BYTES_MAX: usize = 1024 * 1024;
+
+/// Timeout for buffering a request body.
+pub const BUFFERED_BODY_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Maximum mirrored requests in flight. Further requests are not mirrored.
 pub const MIRRORS_MAX: usize = 256;

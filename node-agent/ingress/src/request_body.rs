@@ -10,13 +10,17 @@ use std::{
 };
 
 use bytes::Bytes;
+use http::StatusCode;
 use http_body::{Body, Frame, SizeHint};
-use http_body_util::{Full, LengthLimitError, Limited};
+use http_body_util::{BodyExt, Full, LengthLimitError, Limited};
 use http_client::BoxError;
 use hyper::body::Incoming;
-use tokio::sync::mpsc;
+use tokio::{
+    sync::mpsc,
+    time::{Instant, timeout_at},
+};
 
-use crate::limits;
+use crate::{capacity::Buffer, limits};
 
 /// A request body sent to a pod.
 pub enum RequestBody {
@@ -24,6 +28,8 @@ pub enum RequestBody {
     Whole(Full<Bytes>),
     /// A body streamed from the client.
     Streamed {
+        /// The start of the body, if it was read in advance.
+        buffered: Option<Bytes>,
         body: Limited<Incoming>,
         progress: Arc<Progress>,
         /// Channels to the mirrors. Sending `None` marks the end of the body.
@@ -56,7 +62,34 @@ impl RequestBody {
             return Self::empty();
         }
         let bytes_max = bytes_max.and_then(|max| usize::try_from(max).ok()).unwrap_or(usize::MAX);
-        Self::Streamed { body: Limited::new(body, bytes_max), progress: Arc::default(), copies: Vec::new() }
+        let body = Limited::new(body, bytes_max);
+        Self::Streamed { buffered: None, body, progress: Arc::default(), copies: Vec::new() }
+    }
+
+    /// Reads the whole body into memory. A body that is too large or too slow for that remains streamed.
+    pub async fn buffer(&mut self, mut buffer: Buffer) -> Result<(), StatusCode> {
+        let Self::Streamed { buffered, body, .. } = self else { return Ok(()) };
+        let deadline = Instant::now() + limits::BUFFERED_BODY_TIMEOUT;
+        while buffer.as_ref().len() <= limits::BUFFERED_BODY_BYTES_MAX {
+            match timeout_at(deadline, body.frame()).await {
+                Ok(Some(Ok(frame))) => {
+                    if frame.data_ref().is_some_and(|data| !buffer.push(data)) {
+                        return Err(StatusCode::SERVICE_UNAVAILABLE);
+                    }
+                }
+                Ok(Some(Err(why))) if why.is::<LengthLimitError>() => {
+                    return Err(StatusCode::PAYLOAD_TOO_LARGE);
+                }
+                Ok(Some(Err(_))) => return Err(StatusCode::BAD_REQUEST),
+                Ok(None) => {
+                    *self = Self::Whole(Full::new(Bytes::from_owner(buffer)));
+                    return Ok(());
+                }
+                Err(_) => break,
+            }
+        }
+        *buffered = Some(Bytes::from_owner(buffer)).filter(|bytes| !bytes.is_empty());
+        Ok(())
     }
 
     /// Clones the body if it is fully buffered.
@@ -94,8 +127,11 @@ impl Body for RequestBody {
     ) -> Poll<Option<Result<Frame<Bytes>, BoxError>>> {
         match self.get_mut() {
             Self::Whole(bytes) => Pin::new(bytes).poll_frame(context).map_err(|never| match never {}),
-            Self::Streamed { body, progress, copies } => {
-                let frame = ready!(Pin::new(&mut *body).poll_frame(context));
+            Self::Streamed { buffered, body, progress, copies } => {
+                let frame = match buffered.take() {
+                    Some(bytes) => Some(Ok(Frame::data(bytes))),
+                    None => ready!(Pin::new(&mut *body).poll_frame(context)),
+                };
                 progress.frames.fetch_add(1, Ordering::Relaxed);
                 let is_complete = match &frame {
                     Some(Ok(frame)) => {
@@ -126,7 +162,7 @@ impl Body for RequestBody {
     fn is_end_stream(&self) -> bool {
         match self {
             Self::Whole(bytes) => bytes.is_end_stream(),
-            Self::Streamed { body, .. } => body.is_end_stream(),
+            Self::Streamed { buffered, body, .. } => buffered.is_none() && body.is_end_stream(),
             Self::Copy(..) => false,
         }
     }

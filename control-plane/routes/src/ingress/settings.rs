@@ -96,6 +96,7 @@ fn behavior(of: &mut Annotations<'_>) -> Behavior {
         cors: cors(of),
         affinity: affinity(of),
         body_max: of.read("proxy-body-size", bytes).filter(|bytes| *bytes > 0),
+        buffers_requests: of.read("proxy-request-buffering", is_on).unwrap_or(true),
         timeouts: Timeouts {
             connect: of.read("proxy-connect-timeout", seconds).unwrap_or(usual.connect),
             response: of
@@ -109,6 +110,10 @@ fn behavior(of: &mut Annotations<'_>) -> Behavior {
         logs_access: of.flag("enable-access-log").unwrap_or_default(),
         ..Behavior::default()
     }
+}
+
+fn is_on(value: &str) -> Option<bool> {
+    matches!(value, "on" | "off").then_some(value == "on")
 }
 
 /// Parses `rewrite-target` as a path rewrite or, as in nginx, as a redirect if it is a URL.

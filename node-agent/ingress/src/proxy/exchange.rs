@@ -196,7 +196,7 @@ impl Exchange<'_> {
         let session = affinity.and_then(|affinity| affinity.pod(&head.headers, &target.backend));
         let ours = head.extensions.remove::<OnUpgrade>().filter(|_| self.upgrade.is_some());
         self.prepare(head)?;
-        let mut body = self.body(body).await?;
+        let mut body = self.body(head, target, body).await?;
         self.mirror(head, &mut body);
         if let Some(protocol) = self.upgrade.clone().filter(|_| ours.is_some()) {
             head.headers.insert(header::CONNECTION, HeaderValue::from_static("upgrade"));
@@ -236,15 +236,35 @@ impl Exchange<'_> {
         Ok(())
     }
 
-    /// Wraps the request body, buffering it if it is small and the rule enables retries.
-    async fn body(&self, body: Incoming) -> Result<RequestBody, StatusCode> {
+    /// Wraps the request body. Buffers a small body if the pod may need its length, or the rule enables
+    /// retries.
+    async fn body(
+        &self,
+        head: &mut Parts,
+        target: &Target,
+        body: Incoming,
+    ) -> Result<RequestBody, StatusCode> {
+        // HTTP/1.1 can carry trailers only after a chunked body.
+        let needs_length = self.behavior.buffers_requests
+            && !target.speaks_http2
+            && !body.is_end_stream()
+            && !head.headers.contains_key(header::CONTENT_LENGTH)
+            && !head.headers.contains_key(header::TRAILER);
         let is_small =
             body.size_hint().exact().is_some_and(|bytes| (1..=limits::RETRY_BODY_BYTES_MAX).contains(&bytes));
-        let body = RequestBody::new(body, self.behavior.body_max);
+        let mut body = RequestBody::new(body, self.behavior.body_max);
+        if needs_length {
+            let buffer = self.proxy.capacity.admit_buffer(self.sender.address);
+            Box::pin(body.buffer(buffer.ok_or(StatusCode::SERVICE_UNAVAILABLE)?)).await?;
+            if let Some(length) = body.size_hint().exact() {
+                head.headers.insert(header::CONTENT_LENGTH, length.into());
+            }
+            return Ok(body);
+        }
         if !is_small || self.behavior.retry.is_none() {
             return Ok(body);
         }
-        let whole = timeout(limits::RETRY_BODY_TIMEOUT, Box::pin(body.collect()))
+        let whole = timeout(limits::BUFFERED_BODY_TIMEOUT, Box::pin(body.collect()))
             .await
             .map_err(|_| StatusCode::REQUEST_TIMEOUT)?;
         Ok(RequestBody::Whole(Full::new(whole.map_err(|_| StatusCode::BAD_REQUEST)?.to_bytes())))

@@ -68,11 +68,25 @@ async fn stalled_clients_do_not_block_others_and_idle_connections_are_reused() {
 
 #[tokio::test]
 async fn a_chunked_request_keeps_its_body_with_any_method() {
-    let site = Site::with_ingress(&[]).await;
+    let site = Site::with_ingress(&[("proxy-request-buffering", "off")]).await;
     site.until("a.io/", 200).await;
     for method in ["GET", "POST", "DELETE"] {
         let request = get("a.io/").method(method).header("transfer-encoding", "chunked");
-        assert_eq!(site.fetch(request, "query").await.pod["length"], 5, "{method}");
+        let pod = site.fetch(request, "query").await.pod;
+        assert_eq!((&pod["length"], &pod["transfer-encoding"]), (&json!(5), &json!("chunked")), "{method}");
+    }
+}
+
+#[tokio::test]
+async fn a_small_chunked_request_reaches_the_pod_with_its_length() {
+    const MAX: usize = crate::limits::BUFFERED_BODY_BYTES_MAX;
+    let site = Site::with_ingress(&[]).await;
+    site.until("a.io/", 200).await;
+    for length in [5, MAX, MAX + 1, 3 * MAX] {
+        let request = get("a.io/").method("POST").header("transfer-encoding", "chunked");
+        let pod = site.fetch(request, &"x".repeat(length)).await.pod;
+        assert_eq!(pod["length"], length);
+        assert_eq!(pod["content-length"], json!((length <= MAX).then(|| length.to_string())));
     }
 }
 
