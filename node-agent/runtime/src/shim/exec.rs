@@ -34,6 +34,7 @@ pub struct Running {
     exit: oneshot::Receiver<i32>,
     ends: Ends,
     has_terminal: bool,
+    waits_for_output: bool,
     /// The signal to send when the client disconnects: SIGKILL if requested, SIGHUP with a terminal, and
     /// otherwise none.
     disconnect_signal: Option<rustix::process::Signal>,
@@ -81,6 +82,7 @@ impl Shim {
             exit: self.exit_of(pid),
             ends,
             has_terminal: params.tty,
+            waits_for_output: !params.tty && !params.kill_on_disconnect,
             disconnect_signal,
         })
     }
@@ -118,16 +120,19 @@ impl Shim {
 }
 
 impl Running {
-    /// Relays frames between a client and the process until the process exits.
+    /// Relays frames between a client and the process until the process exits. As in containerd, a session
+    /// without a terminal also waits for the output of background children. Probes and hooks do not.
     pub async fn stream(self, mut reader: OwnedReadHalf, writer: impl AsyncWrite + Unpin) {
-        let Self { process, exit, ends, has_terminal, disconnect_signal } = self;
+        let Self { process, exit, ends, has_terminal, waits_for_output, disconnect_signal } = self;
         let writer = Rc::new(Mutex::new(writer));
         let terminal = ends.outputs.first().map(|(_, stream)| stream.clone());
         let outputs =
             ends.outputs.into_iter().map(|(source, stream)| copy_output(source, stream, writer.clone()));
         let mut outputs = Box::pin(futures::future::join_all(outputs).fuse());
+        let disconnected = Notify::new();
         let input = async {
             feed(&mut reader, ends.stdin, terminal, || {}).await;
+            disconnected.notify_one();
             if let (Some(signal), Some(process)) = (disconnect_signal, &process) {
                 // The process may have exited already.
                 let _ = rustix::process::pidfd_send_signal(process, signal);
@@ -140,6 +145,12 @@ impl Running {
                 code = &mut exit => code,
                 _ = &mut outputs => return exit.await.unwrap_or(UNKNOWN_EXIT_CODE),
             };
+            if waits_for_output {
+                tokio::select! {
+                    _ = &mut outputs => return code.unwrap_or(UNKNOWN_EXIT_CODE),
+                    () = disconnected.notified() => {}
+                }
+            }
             // Background children may keep the pipes open, so stop after a timeout, unless a slow client is
             // still reading.
             while tokio::time::timeout(OUTPUT_DRAIN_TIMEOUT, &mut outputs).await.is_err() {

@@ -85,6 +85,19 @@ fn unread_input_does_not_block_the_shim() {
 }
 
 #[test]
+fn exec_delivers_the_late_output_of_a_background_process() {
+    in_a_pod("late", async |node, pod| {
+        let id = node.run_container(pod, shell("main", "sleep 1000")).await;
+        // The second child does not hold the pipes, and must not keep the session open.
+        let script = "(sleep 3; echo late) & sleep 1000 >/dev/null 2>&1 & exit 4";
+        let url = exec_url(node, &id, script, false, false).await;
+        let (stdout, _, outcome) = collect(&mut websocket(&url, "v5.channel.k8s.io").await).await;
+        assert_eq!(stdout, "late\n");
+        assert_eq!(outcome["details"]["causes"][0]["message"], "4");
+    });
+}
+
+#[test]
 fn exec_over_websocket_has_streams_and_an_exit_code() {
     in_a_pod("wsexec", async |node, pod| {
         let id = node.run_container(pod, shell("main", "sleep 1000")).await;
