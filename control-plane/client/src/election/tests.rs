@@ -184,6 +184,19 @@ async fn a_killed_leader_is_replaced_at_once_and_a_silent_one_when_its_lease_exp
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_paused_leader_is_replaced_within_its_lease_and_two_polls() {
+    // A standby needs up to one poll to see the last renewal, and another to see the expiry.
+    let Options { lease, retry, .. } = Options::new("", "", "");
+    for tenths in 0..20 {
+        let (mut rig, _, (_, leader)) = Rig::with_standby().await;
+        sleep(retry * tenths / 10).await;
+        leader.abort();
+        assert!(rig.term_within(lease - retry).await.is_none());
+        assert_eq!(rig.term_within(retry * 3).await.unwrap().port, 2);
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn an_unreachable_leader_is_replaced_after_one_missed_renewal() {
     let (mut rig, _, (_, leader)) = Rig::with_standby().await;
     rig.unreachable.lock().insert(1);
