@@ -61,6 +61,9 @@ pub struct Fake {
     pub limits: parking_lot::Mutex<std::collections::BTreeMap<PathBuf, u64>>,
     /// The limits of cgroups.
     pub cgroups: parking_lot::Mutex<std::collections::BTreeMap<String, cgroup::Limits>>,
+    /// Makes `bind` send one message and then hang until the receiver is dropped.
+    #[cfg(test)]
+    pub hung_bind: std::sync::OnceLock<std::sync::mpsc::SyncSender<()>>,
 }
 
 impl Kernel for Fake {
@@ -85,6 +88,8 @@ impl Kernel for Fake {
     }
 
     fn bind(&self, _open: BorrowedFd<'_>, path: &Path) -> io::Result<()> {
+        #[cfg(test)]
+        while self.hung_bind.get().is_some_and(|sender| sender.send(()).is_ok()) {}
         self.mounts.lock().insert(path.to_owned());
         Ok(())
     }

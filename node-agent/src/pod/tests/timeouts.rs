@@ -1,4 +1,4 @@
-//! Tests for runtime calls with an unknown outcome.
+//! Tests for calls that time out or hang.
 
 use std::time::Duration;
 
@@ -27,4 +27,24 @@ async fn a_container_whose_start_timed_out_runs_exactly_once() {
         tokio::time::sleep(Duration::from_secs(60)).await;
         assert_eq!(node.runtime.running(), ["web"]);
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn a_hung_share_does_not_stall_the_agent() {
+    // This test waits without Tokio's timers, which a blocked worker would stop.
+    const TIMEOUT: Duration = Duration::from_secs(30);
+    let node = Node::start().await;
+    let (sender, hung) = std::sync::mpsc::sync_channel(0);
+    node.kernel.hung_bind.set(sender).unwrap();
+    let share = tempfile::tempdir().unwrap();
+    let mount = json!({"name": "share", "mountPath": "/part", "subPath": "part"});
+    node.create(json!({"containers": [{"name": "web", "image": "web:1", "volumeMounts": [mount]}],
+        "volumes": [{"name": "share", "hostPath": {"path": share.path()}}]}))
+        .await;
+    hung.recv_timeout(TIMEOUT).expect("the agent mounts the subPath");
+    let (sender, ran) = std::sync::mpsc::channel();
+    tokio::spawn(async move { sender.send(()) });
+    ran.recv_timeout(TIMEOUT).expect("other tasks run while the share hangs");
+    drop(hung);
+    node.wait_for_pod("ready", is_ready).await;
 }
