@@ -184,6 +184,7 @@ impl Controller {
         match target::size(&self.client, &scale).await {
             Ok(size) => Some(size.wanted),
             Err(error) => {
+                let error = client::error::chain(&error);
                 tracing::warn!(namespace, kind, name, %error, "cannot read the scale for a disruption budget");
                 None
             }

@@ -151,7 +151,7 @@ impl Controller {
         };
         let (target, size) = match found {
             Ok(found) => found,
-            Err(why) => return report.no_scale(&why),
+            Err(why) => return report.no_scale(&client::error::chain(&why)),
         };
         report.has_scale();
         history.begin(size.wanted, report.now);
@@ -190,11 +190,10 @@ impl Controller {
         autoscaler: &mut HorizontalPodAutoscaler,
         target: &Target,
         report: &mut Report,
-    ) -> Result<(), String> {
+    ) -> Result<(), target::Error> {
         report.set_scaled_to_zero(true);
         let marked = HorizontalPodAutoscaler { status: Some(report.status.clone()), ..autoscaler.clone() };
-        *autoscaler =
-            self.client.update_status(&marked).await.map_err(|error| client::error::chain(&error))?;
+        *autoscaler = self.client.update_status(&marked).await?;
         target::resize(&self.client, target, 0).await
     }
 

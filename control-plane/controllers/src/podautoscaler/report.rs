@@ -6,7 +6,7 @@ use k8s_openapi::api::autoscaling::v2::{
     HorizontalPodAutoscaler, HorizontalPodAutoscalerCondition, HorizontalPodAutoscalerStatus, MetricStatus,
 };
 
-use super::plan::Decision;
+use super::{plan::Decision, target};
 
 /// The condition that distinguishes an idle target from one that a user scaled to zero.
 const SCALED_TO_ZERO: &str = "ScaledToZero";
@@ -94,7 +94,7 @@ impl Report {
     }
 
     /// Reports the outcome of a scaling decision.
-    pub(super) fn settle(&mut self, current: i32, decision: &Decision, outcome: Result<(), String>) {
+    pub(super) fn settle(&mut self, current: i32, decision: &Decision, outcome: Result<(), target::Error>) {
         self.status.current_replicas = Some(current);
         self.status.current_metrics = Some(std::mem::take(&mut self.metrics)).filter(|all| !all.is_empty());
         match (decision, outcome) {
@@ -110,6 +110,7 @@ impl Report {
                 self.events.push((EventType::Normal, "SuccessfulRescale", message));
             }
             (Decision::Scale(to, reason), Err(why)) => {
+                let why = client::error::chain(&why);
                 self.warning("FailedRescale", format!("New size: {to}; reason: {reason}; error: {why}"));
                 let message = format!("the HPA controller was unable to update the target scale: {why}");
                 self.condition("AbleToScale", false, "FailedUpdateScale", message);

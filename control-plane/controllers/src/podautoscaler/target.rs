@@ -10,6 +10,17 @@ use serde_json::json;
 
 use crate::discovery::group_of;
 
+/// Why a target cannot be read or scaled.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum Error {
+    #[error("no matches for kind {kind:?} in group {group:?}")]
+    UnknownKind { group: String, kind: String },
+    #[error("{}", .0.message)]
+    Api(api::Status),
+    #[error(transparent)]
+    Client(#[from] client::Error),
+}
+
 /// The content of a target's `scale` subresource.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Size {
@@ -26,17 +37,18 @@ pub(super) fn find(
     kinds: &Discovery,
     namespace: &str,
     reference: &CrossVersionObjectReference,
-) -> Result<Target, String> {
+) -> Result<Target, Error> {
     let group = group_of(reference.api_version.as_deref().unwrap_or_default());
     let kind = kinds.find_kind(group, &reference.kind);
-    let kind = kind.ok_or_else(|| format!("no matches for kind {:?} in group {group:?}", reference.kind))?;
+    let kind =
+        kind.ok_or_else(|| Error::UnknownKind { group: group.into(), kind: reference.kind.clone() })?;
     Ok(Target::new(kind.resource.clone(), namespace, &reference.name).subresource("scale"))
 }
 
 /// Reads the target's scale.
-pub(crate) async fn size(client: &Client, scale: &Target) -> Result<Size, String> {
-    let body = client.objects().get(scale).await.map_err(|status| status.message)?;
-    let scale: Scale = decode(&body).map_err(|why| client::error::chain(&why))?;
+pub(crate) async fn size(client: &Client, scale: &Target) -> Result<Size, Error> {
+    let body = client.objects().get(scale).await.map_err(Error::Api)?;
+    let scale: Scale = decode(&body)?;
     let status = scale.status.unwrap_or_default();
     Ok(Size {
         wanted: scale.spec.and_then(|spec| spec.replicas).unwrap_or(0),
@@ -46,8 +58,8 @@ pub(crate) async fn size(client: &Client, scale: &Target) -> Result<Size, String
 }
 
 /// Sets the replica count without a resource version precondition.
-pub(super) async fn resize(client: &Client, scale: &Target, replicas: i32) -> Result<(), String> {
+pub(super) async fn resize(client: &Client, scale: &Target, replicas: i32) -> Result<(), Error> {
     let patch = json!({"spec": {"replicas": replicas}}).to_string().into();
     let patched = client.objects().patch(scale, PatchType::Merge, patch, client.write_options()).await;
-    patched.map(|_| ()).map_err(|status| status.message)
+    patched.map(|_| ()).map_err(Error::Api)
 }
