@@ -197,6 +197,10 @@ pub const LAYER_EXPANSION_MAX: u64 = 100;
 /// harmless.
 pub const LAYER_BYTES_ALWAYS: u64 = 256 << 20;
 
+/// CPU time that unpacking any layer may use. A large layer also gets the time that it needs at
+/// [`IMPORT_BYTES_PER_SECOND_MIN`]. Waiting does not count, so that a slow disk fails no pull.
+pub const LAYER_CPU_TIME_ALWAYS: Duration = Duration::from_secs(300);
+
 /// Maximum entries per layer. Large images have hundreds of thousands of files, and each uses an inode.
 pub const LAYER_ENTRIES_MAX: u64 = 4_000_000;
 

@@ -15,8 +15,10 @@ use std::io::{self, BufReader, Read, Write};
 use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Component, Path, PathBuf};
+use std::time::Duration;
 
 use rustix::fs::{AtFlags, FileType, Gid, Mode, OFlags, ResolveFlags, Timespec, Timestamps, Uid, XattrFlags};
+use rustix::time::{ClockId, clock_gettime};
 use sha2::{Digest, Sha256};
 use tar::{Archive, Entry, EntryType};
 
@@ -41,8 +43,12 @@ pub struct Unpacked {
 
 /// Unpacks an archive (plain, gzip or zstd) into an empty directory.
 pub fn unpack(archive: impl Read, directory: &Path) -> Result<Unpacked> {
+    unpack_within(archive, directory, limits::LAYER_CPU_TIME_ALWAYS)
+}
+
+fn unpack_within(archive: impl Read, directory: &Path, cpu_time: Duration) -> Result<Unpacked> {
     let failed = |source| Error::File { action: "unpacking a layer into", path: directory.into(), source };
-    let budget = Budget::default();
+    let budget = Budget { cpu_deadline: thread_cpu_time() + cpu_time, ..Budget::default() };
     let packed = Metered { inner: archive, bytes: &budget.packed };
     let inner = decompress(packed).map_err(failed)?;
     let mut reader = Hashing { inner, hash: Sha256::new(), bytes: 0, budget: &budget };
@@ -61,7 +67,7 @@ pub fn unpack(archive: impl Read, directory: &Path) -> Result<Unpacked> {
     }
     // Adding files changes a directory's mtime, so set directory times last, deepest first.
     for (path, seconds) in directories.iter().rev() {
-        layer.set_time(path, *seconds).map_err(failed)?;
+        budget.check_time().and_then(|()| layer.set_time(path, *seconds)).map_err(failed)?;
     }
     // Data after the end-of-archive blocks is part of the digest.
     io::copy(&mut reader, &mut io::sink()).map_err(failed)?;
@@ -106,6 +112,8 @@ struct Budget {
     header_bytes: Cell<Option<usize>>,
     /// Total length of the paths of directory entries.
     directory_bytes: Cell<usize>,
+    /// The thread's CPU time at which unpacking fails, excluding the allowance for the layer's size.
+    cpu_deadline: Duration,
 }
 
 impl Budget {
@@ -130,6 +138,15 @@ impl Budget {
         if path.components().count() > limits::LAYER_DEPTH_MAX {
             return Err(refused(format!("more than {} directories deep", limits::LAYER_DEPTH_MAX)));
         }
+        self.check_time()
+    }
+
+    /// Limits the CPU time, because chains of symlinks can make each entry's path very slow to resolve.
+    fn check_time(&self) -> io::Result<()> {
+        let for_size = Duration::from_secs(self.packed.get() / limits::IMPORT_BYTES_PER_SECOND_MIN);
+        if thread_cpu_time() >= self.cpu_deadline + for_size {
+            return Err(refused("the layer takes too long to unpack".into()));
+        }
         Ok(())
     }
 
@@ -153,6 +170,10 @@ impl Budget {
             to.write_all(&buffer[..count])?;
         }
     }
+}
+
+fn thread_cpu_time() -> Duration {
+    clock_gettime(ClockId::ThreadCPUTime).try_into().unwrap_or_default()
 }
 
 fn refused(why: String) -> io::Error {
@@ -445,4 +466,20 @@ fn set_xattrs(parent: &OwnedFd, name: &Path, entry: &mut Entry<'_, impl Read>) -
         }
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_layer_fails_when_its_cpu_time_is_used_up() {
+        let mut archive = tar::Builder::new(Vec::new());
+        let mut header = tar::Header::new_gnu();
+        header.set_size(0);
+        archive.append_data(&mut header, "file", io::empty()).unwrap();
+        let (archive, directory) = (archive.into_inner().unwrap(), tempfile::tempdir().unwrap());
+        let error = unpack_within(&archive[..], directory.path(), Duration::ZERO).unwrap_err();
+        assert!(error.chain().contains("too long to unpack"), "{error:?}");
+    }
 }
