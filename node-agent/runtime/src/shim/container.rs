@@ -50,6 +50,9 @@ pub struct Container {
     process: RefCell<Rc<OwnedFd>>,
     /// The container's stdin: a pipe or the terminal.
     stdin: RefCell<Option<Rc<Stream>>>,
+    /// Keeps the terminal open until the container exits. Otherwise, its output would end as soon as the
+    /// container closed the terminal, even to reopen it.
+    terminal_peer: RefCell<Option<OwnedFd>>,
     log: RefCell<Option<Log>>,
     clients: RefCell<Vec<mpsc::Sender<Frame>>>,
     outputs: Cell<usize>,
@@ -265,10 +268,12 @@ impl Shim {
             self.open_pidfd(pid).ok_or_else(|| Error::Shim("the init process has exited".into()))?;
         adjust_oom_score(pid, params.oom_score_adj);
         let state = State::new(params.id.clone(), Phase::Created, pid);
+        let terminal_peer = ends.stdin.as_ref().filter(|_| params.tty).and_then(|stream| stream.open_peer());
         let container = Rc::new(Container {
             state: RefCell::new(state),
             process: RefCell::new(Rc::new(process)),
             stdin: RefCell::new(ends.stdin),
+            terminal_peer: RefCell::new(terminal_peer),
             log: RefCell::new(log),
             clients: RefCell::default(),
             outputs: Cell::new(ends.outputs.len()),
@@ -365,6 +370,7 @@ impl Shim {
         if let Err(error) = self.cgroups.lift_quota(&container.params.cgroup) {
             tracing::warn!(%error, "cannot remove the CPU quota of an exited container");
         }
+        container.terminal_peer.take();
         container.draining.notify_waiters();
         if container.outputs.get() > 0 {
             // Stop waiting for output after a timeout. The container's processes were killed, so any process

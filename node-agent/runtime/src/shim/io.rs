@@ -1,8 +1,9 @@
 //! Async I/O for pipes and terminals.
 
 use std::io;
-use std::os::fd::{AsFd, OwnedFd};
+use std::os::fd::{AsFd, AsRawFd, FromRawFd, OwnedFd};
 
+use nix::libc;
 use rustix::fs::OFlags;
 use rustix::io::Errno;
 use rustix::net::{RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags};
@@ -63,6 +64,16 @@ impl Stream {
                 result => return Ok(result?),
             }
         }
+    }
+
+    /// Opens the process's side of a terminal. Returns `None` for a pipe.
+    #[expect(unsafe_code, reason = "nix has no TIOCGPTPEER")]
+    pub fn open_peer(&self) -> Option<OwnedFd> {
+        let flags = libc::O_RDWR | libc::O_NOCTTY | libc::O_CLOEXEC;
+        // SAFETY: this request takes an integer, and accesses no memory.
+        let peer = unsafe { libc::ioctl(self.inner.as_raw_fd(), libc::TIOCGPTPEER, flags) };
+        // SAFETY: the descriptor is new, so it has no other owner.
+        (peer >= 0).then(|| unsafe { OwnedFd::from_raw_fd(peer) })
     }
 
     /// Changes the size of a terminal; on a pipe this does nothing.

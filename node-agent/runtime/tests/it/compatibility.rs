@@ -172,3 +172,13 @@ fn a_background_process_of_a_hook_survives_writing_output() {
         }
     });
 }
+
+#[test]
+fn a_container_that_reopens_its_terminal_keeps_its_output() {
+    in_a_pod("reopen", async |node, pod| {
+        let script = "exec </dev/null >/dev/null 2>&1; sleep 1; echo reopened >/dev/pts/0";
+        let status = node.run_to_exit(pod, ContainerConfig { tty: true, ..shell("main", script) }).await;
+        assert_eq!(status.exit_code, 0);
+        node.wait_for_text(&node.path("logs/reopen/main/0.log"), "reopened").await;
+    });
+}
