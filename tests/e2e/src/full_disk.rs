@@ -3,7 +3,7 @@
 use std::fs;
 
 use anyhow::ensure;
-use harness::{Cluster, isolate, kontiki, require, wait_for};
+use harness::{Cluster, isolate, kontiki, require, wait_for, workloads::IMAGE};
 use tempfile::TempDir;
 
 use crate::store_faults::space::SmallDisk;
@@ -79,17 +79,38 @@ fn the_reserve_lets_a_server_delete_and_restart_on_a_disk_that_was_filled() -> a
     Ok(())
 }
 
-#[test]
-fn a_node_starts_on_a_full_disk_and_reports_the_pressure() -> anyhow::Result<()> {
-    require!(Root, Kubectl);
+/// Starts a cluster whose node has its own small disk.
+fn start_node() -> anyhow::Result<(TempDir, SmallDisk, Cluster)> {
     isolate()?;
     let dir = tempfile::tempdir()?;
     let disk = SmallDisk::mount(&dir.path().join("disk"), DISK_MIB)?;
     let cluster = Cluster::new(&kontiki()?, dir.path())?;
-    let agents = cluster.data_dir().join("agents");
     fs::create_dir(cluster.data_dir())?;
-    std::os::unix::fs::symlink(dir.path().join("disk"), &agents)?;
-    harness::process::output(&mut cluster.command(&["up", "--isolated"]))?;
+    std::os::unix::fs::symlink(dir.path().join("disk"), cluster.data_dir().join("agents"))?;
+    cluster.start(1, 1, &[])?;
+    Ok((dir, disk, cluster))
+}
+
+#[test]
+fn a_node_recovers_from_a_file_that_is_deleted_but_still_open() -> anyhow::Result<()> {
+    require!(Root, Kubectl);
+    let (dir, _disk, cluster) = start_node()?;
+    let script = "exec 3>/file; rm /file; head -c 200000000 /dev/zero >&3; sleep 1000";
+    let run = ["run", "filler", "--image", IMAGE, "--command", "--", "sh", "-c", script];
+    wait_for("the pod is created", || cluster.kubectl(&run))?;
+    cluster.kubectl_line("wait --for=jsonpath={.status.reason}=Evicted pod/filler --timeout=120s")?;
+    wait_for("the space is free again", || {
+        let disk = rustix::fs::statvfs(dir.path().join("disk"))?;
+        ensure!(disk.f_bavail * disk.f_frsize > 400 << 20, "still below the eviction threshold");
+        Ok(())
+    })
+}
+
+#[test]
+fn a_node_starts_on_a_full_disk_and_reports_the_pressure() -> anyhow::Result<()> {
+    require!(Root, Kubectl);
+    let (_dir, disk, cluster) = start_node()?;
+    let agents = cluster.data_dir().join("agents");
     wait_for("the reserve is held", || Ok(fs::metadata(agents.join("node-1/data/start-reserve/64"))?))?;
     cluster.down()?;
     disk.fill()?;
