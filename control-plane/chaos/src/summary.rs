@@ -39,6 +39,8 @@ const IGNORED: &[&str] = &[
 ];
 /// Field names that are ignored at any depth.
 const IGNORED_NAMES: &[&str] = &["nodePort", "observedGeneration", "resourceVersion"];
+/// The fields of a pod's endpoint that depend on the order in which pods were scheduled.
+const POD_PLACEMENT: &[&str] = &["addresses", "ip", "nodeName"];
 
 /// The field managers of the control plane.
 const CONTROL_PLANE: &[&str] = &[
@@ -234,13 +236,13 @@ fn is_derived(object: &Value) -> bool {
         "Pod" | "ReplicaSet" | "Job" => {
             owners.any(|owner| owner["apiVersion"] == "apps/v1" || owner["apiVersion"] == "batch/v1")
         }
-        "Endpoints" | "EndpointSlice" => true,
+        "Endpoints" | "EndpointSlice" => managers(object).any(|manager| CONTROL_PLANE.contains(&manager)),
         _ => false,
     }
 }
 
-/// Sorts lists by name. A list that is built from a Go map usually has the same order, so the fault-free runs
-/// do not show that it is random. Reordering still counts as a change, because it can cause a write loop.
+/// Sorts lists by name or address. A list that is built from a Go map usually has the same order, so the
+/// fault-free runs do not show that it is random. Reordering still counts as a change: it can cause a write loop.
 fn sorted(value: &Value) -> Value {
     match value {
         Value::Object(map) => map
@@ -255,7 +257,9 @@ fn sorted(value: &Value) -> Value {
             .collect(),
         Value::Array(items) => {
             let mut items: Vec<_> = items.iter().collect();
-            items.sort_by_key(|item| item["name"].as_str());
+            items.sort_by_key(|item| {
+                ["/name", "/targetRef/name", "/ip", "/addresses/0"].map(|key| item.pointer(key)?.as_str())
+            });
             items.into_iter().map(sorted).collect()
         }
         scalar => scalar.clone(),
@@ -285,7 +289,10 @@ fn flatten(value: &Value, path: String, ignored: &[&str], fields: &mut Fields) {
             _ = fields.insert(path, value.to_string())
         }
         Value::Object(map) => {
-            for (name, value) in map.iter().filter(|(name, _)| !IGNORED_NAMES.contains(&name.as_str())) {
+            let is_pod = value["targetRef"]["kind"] == "Pod";
+            let is_ignored =
+                |name: &str| IGNORED_NAMES.contains(&name) || is_pod && POD_PLACEMENT.contains(&name);
+            for (name, value) in map.iter().filter(|(name, _)| !is_ignored(name)) {
                 flatten(value, format!("{path}.{name}"), ignored, fields);
             }
         }
@@ -341,6 +348,8 @@ mod tests {
             ("ServiceAccount default operator", true),
             ("ServiceAccount a", true),
             ("Pod a kube-controller-manager", true),
+            ("Endpoints a operator", true),
+            ("Endpoints a operator kube-controller-manager", false),
             ("PersistentVolumeClaim a kube-controller-manager", true),
         ] {
             assert_eq!(summarize(&[write]).0.len(), usize::from(is_compared), "{write}");
@@ -481,5 +490,30 @@ mod tests {
         let matches = |rule: &str| is_matched(rule, &json!({"kind": "App", "status": {"attempts": 1}}));
         assert!(["App", "*.status", "App.status.attempts"].into_iter().all(matches));
         assert!(!["app", "Apps", "App a", "App.status.attempt", ".status"].into_iter().any(matches));
+    }
+
+    /// Checks the writes of a run against two fault-free runs. Each write has a key and an object.
+    fn check(fault_free: [&[(&str, Value)]; 2], run: &[(&str, Value)]) -> Option<String> {
+        let mut expected = crate::Expected::default();
+        for writes in fault_free {
+            expected.add(summarize_objects(writes));
+        }
+        expected.check(&summarize_objects(run)).err().map(|failure| failure.detail)
+    }
+
+    fn passes(wanted: &Value, found: &Value) -> bool {
+        let wanted = [("a", wanted.clone())];
+        check([&wanted, &wanted], &[("a", found.clone())]).is_none()
+    }
+
+    #[test]
+    fn endpoints_are_compared_without_their_order_and_the_addresses_of_pods() {
+        let of = |addresses: Value| json!({"kind": "Endpoints", "subsets": [{"addresses": addresses}]});
+        let pod = |name: &str, ip: &str| json!({"ip": ip, "targetRef": {"kind": "Pod", "name": name}});
+        let external = of(json!([{"ip": "a"}, {"ip": "b"}]));
+        assert!(passes(&external, &of(json!([{"ip": "b"}, {"ip": "a"}]))));
+        assert!(!passes(&external, &of(json!([{"ip": "a"}, {"ip": "c"}]))));
+        assert!(passes(&of(json!([pod("x", "a")])), &of(json!([pod("x", "b")]))));
+        assert!(!passes(&of(json!([pod("x", "a")])), &of(json!([pod("y", "a")]))));
     }
 }

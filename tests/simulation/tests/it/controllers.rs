@@ -185,7 +185,9 @@ mod nightly {
 
     #[test]
     fn the_endpointslice_controller_survives_faults() {
-        simulation("endpointslice").eventually("endpoints", endpoints_match_pods).run(|client| async move {
+        // How often endpoints are created depends on the cache, so only the result is checked.
+        let simulation = simulation("endpointslice").ignore("Endpoints").ignore("EndpointSlice");
+        simulation.eventually("endpoints", endpoints_match_pods).run(|client| async move {
             let (service, set) =
                 (Object::new(&client, "", "Service"), Object::new(&client, "apps", "ReplicaSet"));
             let spec = json!({"selector": {"app": "web"}, "ports": [{"port": 80}]});
