@@ -6,6 +6,7 @@ use crate::{Failure, Summary, limits::DIFFERENCES_MAX, summary::Group};
 
 const FINAL_STATE: &str = "final state";
 const COUNTS: &str = "creations and deletions";
+const GENERATED: &str = "generated values";
 
 /// The results of fault-free runs. While there are none, every run matches.
 #[derive(Clone, Default)]
@@ -19,7 +20,7 @@ impl Expected {
 
     /// Whether a failure is a difference from the fault-free runs, which a further such run may explain.
     pub fn is_difference(failure: &Failure) -> bool {
-        [FINAL_STATE, COUNTS].contains(&failure.check.as_str())
+        [FINAL_STATE, COUNTS, GENERATED].contains(&failure.check.as_str())
     }
 
     /// Compares the result of a run.
@@ -36,8 +37,8 @@ impl Expected {
         aligned.into_keys().collect()
     }
 
-    /// Fails if an object was created or deleted more often than in any fault-free run. Fewer times is
-    /// correct, because a controller may skip intermediate states.
+    /// Fails if an object was created or deleted, or a value was generated, more often than in any fault-free
+    /// run. Fewer times is correct, because a controller may skip intermediate states.
     pub(crate) fn check_counts(&self, run: &Summary) -> Result<(), Failure> {
         self.compare(COUNTS, run, |group, expected| {
             let excess = |verb: &str, count: fn(&Group) -> usize| {
@@ -49,7 +50,8 @@ impl Expected {
             };
             let deletions = excess("deleted", |group| group.deletions);
             deletions.or_else(|| excess("created", |group| group.creations)).into_iter().collect()
-        })
+        })?;
+        self.compare(GENERATED, run, regenerated_values)
     }
 
     pub(crate) fn check_state(&self, run: &Summary) -> Result<(), Failure> {
@@ -68,7 +70,29 @@ impl Expected {
                 (_, 0) => vec!["is left over".to_owned()],
                 (found, wanted) => vec![format!("matches {found} objects, but {wanted} without faults")],
             }
-        })
+        })?;
+        self.check_copies(run)
+    }
+
+    /// Fails if two random values in Secrets differ, although they are equal in each fault-free run.
+    fn check_copies(&self, run: &Summary) -> Result<(), Failure> {
+        let mut originals = BTreeMap::new();
+        for (name, groups) in self.align(run).iter().filter(|(name, _)| name.starts_with("Secret ")) {
+            for path in groups[0].paths().into_iter().filter(|path| path.starts_with(".data.")) {
+                let wanted: Vec<_> = groups[1..].iter().map(|other| other.values(path)).collect();
+                if wanted.contains(&None) || wanted.iter().all(|value| *value == wanted[0]) {
+                    continue;
+                }
+                let found = groups[0].values(path);
+                let (original, value) =
+                    originals.entry(wanted).or_insert((format!("{name} {path}"), found.clone()));
+                if *value != found {
+                    let detail = format!("{name} {path} differs from {original}, but not without faults");
+                    return Err(Failure::new(FINAL_STATE, detail));
+                }
+            }
+        }
+        Ok(())
     }
 
     fn compare(
@@ -111,10 +135,27 @@ impl Expected {
                 groups[index].garbage.extend(group.garbage.clone());
                 groups[index].objects.extend(group.objects.clone());
                 groups[index].originals.extend(group.originals.clone());
+                for (path, values) in &group.history {
+                    groups[index].history.entry(path.clone()).or_default().extend(values.clone());
+                }
             }
         }
         aligned
     }
+}
+
+/// Describes the fields with random values that had more values than in the fault-free runs.
+fn regenerated_values(group: &Group, expected: &[Group]) -> Vec<String> {
+    let excess = |(path, found): (&String, &BTreeSet<String>)| {
+        let wanted: Vec<_> = expected.iter().map(|other| other.history.get(path)).collect::<Option<_>>()?;
+        let (found, usual) = (found.len(), wanted[0].len());
+        let is_random = wanted.iter().any(|values| *values != wanted[0]);
+        let is_regular = wanted.iter().all(|values| values.len() == usual);
+        let garbage = expected.iter().map(|other| other.garbage.len()).max()?;
+        (is_random && is_regular && found > usual + garbage)
+            .then(|| format!("{path} was generated {}, but {} without faults", times(found), times(usual)))
+    };
+    group.history.iter().filter_map(excess).collect()
 }
 
 fn field_differences(group: &Group, expected: &[Group]) -> Vec<String> {

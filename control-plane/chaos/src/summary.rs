@@ -74,6 +74,8 @@ pub(crate) struct Group {
     pub(crate) objects: BTreeMap<String, Fields>,
     /// The initial fields of the objects that predate the run, by UID.
     pub(crate) originals: BTreeMap<String, Fields>,
+    /// Every value of the fields that must not be generated again, by path. See [`is_costly_to_change`].
+    pub(crate) history: BTreeMap<String, BTreeSet<String>>,
 }
 
 /// Scalar values as JSON, by a path such as `.spec.replicas`.
@@ -117,6 +119,11 @@ impl Summary {
         if !group.garbage.contains(meta::uid(object)) {
             group.creations += usize::from(before.is_none());
             group.deletions += usize::from(after.is_none());
+            for (path, value) in
+                after.iter().flatten().filter(|(path, _)| is_costly_to_change(built_in, path))
+            {
+                group.history.entry(path.clone()).or_default().insert(value.clone());
+            }
         }
         if let Some(original) = &change.before
             && !group.objects.contains_key(meta::uid(object))
@@ -239,6 +246,11 @@ fn is_derived(object: &Value) -> bool {
         "Endpoints" | "EndpointSlice" => managers(object).any(|manager| CONTROL_PLANE.contains(&manager)),
         _ => false,
     }
+}
+
+/// Whether a field holds a credential, which may be in use once it has been stored.
+fn is_costly_to_change(built_in_kind: &str, path: &str) -> bool {
+    built_in_kind == "Secret" && path.starts_with(".data.")
 }
 
 /// Sorts lists by name or address. A list that is built from a Go map usually has the same order, so the
@@ -515,5 +527,31 @@ mod tests {
         assert!(!passes(&external, &of(json!([{"ip": "a"}, {"ip": "c"}]))));
         assert!(passes(&of(json!([pod("x", "a")])), &of(json!([pod("x", "b")]))));
         assert!(!passes(&of(json!([pod("x", "a")])), &of(json!([pod("y", "a")]))));
+    }
+
+    /// Returns writes of the form `NAME=PASSWORD`.
+    fn secrets(writes: &str) -> Vec<(&str, Value)> {
+        let secret = |name: &str, password: &str| json!({"kind": "Secret", "metadata": {"name": name}, "data": {"password": password}});
+        let writes = writes.split(' ').map(|write| write.split_once('=').unwrap());
+        writes.map(|(name, password)| (name, secret(name, password))).collect()
+    }
+
+    #[test]
+    fn a_password_is_generated_once_and_equals_its_copies() {
+        let again = "Secret a .data.password was generated 2 times, but once without faults";
+        let differs = "Secret b .data.password differs from Secret a .data.password, but not without faults";
+        for (first, second, run, failure) in [
+            ("a=1", "a=2", "a=3 a=3", None),
+            ("a=1", "a=2", "a=3 a=4", Some(again)),
+            ("a=1", "a=1", "a=0 a=1", None),
+            ("a=1 a=2", "a=3 a=4", "a=5", None),
+            ("a=1", "a=2 a=3", "a=4 a=5 a=6", None),
+            ("a=1 b=1", "a=2 b=2", "a=3 b=3", None),
+            ("a=1 b=1", "a=2 b=2", "a=3 b=4", Some(differs)),
+            ("a=1 b=2", "a=3 b=4", "a=5 b=6", None),
+        ] {
+            let found = check([&secrets(first), &secrets(second)], &secrets(run));
+            assert_eq!(found.as_deref(), failure, "{first}, {second}, {run}");
+        }
     }
 }
