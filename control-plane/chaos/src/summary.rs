@@ -248,9 +248,13 @@ fn is_derived(object: &Value) -> bool {
     }
 }
 
-/// Whether a field holds a credential, which may be in use once it has been stored.
+/// Whether a field holds a credential, which may already be in use, or restarts pods when it changes.
 fn is_costly_to_change(built_in_kind: &str, path: &str) -> bool {
-    built_in_kind == "Secret" && path.starts_with(".data.")
+    match built_in_kind {
+        "Secret" => path.starts_with(".data."),
+        "DaemonSet" | "Deployment" | "StatefulSet" => path.starts_with(".spec.template."),
+        _ => false,
+    }
 }
 
 /// Sorts lists by name or address. A list that is built from a Go map usually has the same order, so the
@@ -553,5 +557,16 @@ mod tests {
             let found = check([&secrets(first), &secrets(second)], &secrets(run));
             assert_eq!(found.as_deref(), failure, "{first}, {second}, {run}");
         }
+    }
+
+    #[test]
+    fn a_timestamp_in_a_pod_template_is_an_additional_restart() {
+        let [a, b, c, d] = [1, 2, 3, 4].map(|day| {
+            let template = json!({"restartedAt": format!("2027-01-0{day}T00:00:00Z")});
+            ("a", json!({"apiVersion": "apps/v1", "kind": "Deployment", "spec": {"template": template}}))
+        });
+        let (first, second, run) = ([a], [b], [c, d]);
+        assert_eq!(check([&first, &second], &run[..1]), None);
+        assert!(check([&first, &second], &run).is_some());
     }
 }
