@@ -287,9 +287,14 @@ fn fields(object: &Value, ignored: &[&str]) -> Fields {
     let mut fields = Fields::new();
     flatten(object, String::new(), ignored, &mut fields);
     // Generations depend on the number of attempts, but the status must catch up with the last one.
-    let observed = &object["status"]["observedGeneration"];
-    if observed.is_number() && !ignored.contains(&".status") && !meta::is_terminating(object) {
-        let state = if *observed == object["metadata"]["generation"] { "current" } else { "outdated" };
+    let conditions = object["status"]["conditions"].as_array();
+    let conditions = conditions.filter(|_| !ignored.contains(&".status.conditions")).into_iter().flatten();
+    let observed = |it: &Value| it["observedGeneration"].as_i64();
+    if let Some(observed) = observed(&object["status"]).or_else(|| conditions.filter_map(observed).max())
+        && !ignored.contains(&".status")
+        && !meta::is_terminating(object)
+    {
+        let state = if object["metadata"]["generation"] == observed { "current" } else { "outdated" };
         flatten(&state.into(), ".status.observedGeneration".to_owned(), ignored, &mut fields);
     }
     fields
@@ -568,5 +573,20 @@ mod tests {
         let (first, second, run) = ([a], [b], [c, d]);
         assert_eq!(check([&first, &second], &run[..1]), None);
         assert!(check([&first, &second], &run).is_some());
+    }
+
+    #[test]
+    fn the_newest_condition_stands_in_for_the_observed_generation() {
+        let of = |last: u8, seen: u8| {
+            let conditions = json!([{"observedGeneration": 1}, {"observedGeneration": seen}]);
+            fields(
+                &json!({"metadata": {"generation": last}, "status": {"conditions": conditions}}),
+                &[".metadata"],
+            )
+        };
+        assert_eq!(of(2, 2), of(3, 3));
+        assert_ne!(of(3, 3), of(3, 2));
+        let ignored = json!({"status": {"conditions": [{"observedGeneration": 1}]}});
+        assert!(fields(&ignored, &[".status.conditions"]).is_empty());
     }
 }
