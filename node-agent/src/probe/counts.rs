@@ -54,7 +54,8 @@ impl PodCounts {
     pub(crate) fn count(&self, container: &str, kind: ProbeKind, result: &ProbeResult) {
         let result = match result {
             ProbeResult::Success | ProbeResult::Warning(_) => "successful",
-            ProbeResult::Failure(_) | ProbeResult::Error(_) => "failed",
+            ProbeResult::Failure(_) => "failed",
+            ProbeResult::Error(_) => "unknown",
         };
         *self.0.lock().entry((container.to_owned(), kind, result)).or_default() += 1;
     }

@@ -268,7 +268,10 @@ impl Task {
 
     fn take(&self, tally: &mut Tally, result: &ProbeResult) {
         (self.context.report)(&self.subject.container.name, self.probe_kind, result);
-        // As in upstream, a probe that could not be run counts as a failure.
+        // As upstream, a probe that could not be run says nothing about the container.
+        if matches!(result, ProbeResult::Error(_)) {
+            return;
+        }
         let Some(verdict) = tally.count(matches!(result, ProbeResult::Success | ProbeResult::Warning(_)))
         else {
             return;

@@ -349,6 +349,23 @@ async fn probes_gate_readiness_and_restart_hung_containers() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_probe_that_cannot_run_changes_nothing() {
+    let node = Node::start().await;
+    let exec = json!({"exec": {"command": ["check"]}, "periodSeconds": 1});
+    node.create(json!({"containers": [
+        {"name": "web", "image": "web:1", "livenessProbe": exec, "readinessProbe": exec},
+        {"name": "side", "image": "side:1", "livenessProbe": {"httpGet": {"port": "undeclared"}}},
+    ]}))
+    .await;
+    node.wait_for_pod("ready", is_ready).await;
+    node.runtime.refuse("exec_sync", u32::MAX, Error::new(Kind::Failed, "executable file not found"));
+    node.wait_for_event("Unhealthy", "Liveness probe errored").await;
+    tokio::time::sleep(Duration::from_secs(60)).await;
+    assert_eq!(node.count("stop_container"), 0);
+    assert!(is_ready(&node.pod().await.unwrap()));
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_frozen_pod_is_not_restarted_by_its_liveness_probe() {
     let node = Node::start().await;
     node.create(json!({"containers": [{"name": "web", "image": "web:1",
