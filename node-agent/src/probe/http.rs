@@ -60,8 +60,10 @@ impl Get {
     /// Builds the request for an `httpGet` action. The host defaults to `pod_ip`.
     pub fn of(action: &HTTPGetAction, container: &Container, pod_ip: &str) -> Result<Self, Error> {
         let host = action.host.clone().filter(|h| !h.is_empty()).unwrap_or_else(|| pod_ip.to_owned());
-        let path = action.path.clone().unwrap_or_default();
+        let path = without_origin(action.path.as_deref().unwrap_or_default()).to_owned();
         let headers = action.http_headers.iter().flatten().map(|h| (h.name.clone(), h.value.clone()));
+        // As in the kubelet, an empty `Host` selects the default.
+        let headers = headers.filter(|(name, value)| !value.is_empty() || !name.eq_ignore_ascii_case("host"));
         Ok(Self {
             scheme: action.scheme.as_deref().unwrap_or("HTTP").to_lowercase(),
             host,
@@ -93,6 +95,15 @@ impl Get {
             }
         }
         Err(Error::Redirects(self.url()))
+    }
+}
+
+/// Removes the scheme and authority from a path that is a whole URL, because the kubelet ignores them.
+fn without_origin(path: &str) -> &str {
+    let is_scheme = |text: &str| text.bytes().all(|byte| byte.is_ascii_alphabetic());
+    match path.split_once("://") {
+        Some((scheme, rest)) if is_scheme(scheme) => &rest[rest.find(['/', '?']).unwrap_or(rest.len())..],
+        _ => path,
     }
 }
 
@@ -228,6 +239,20 @@ mod tests {
         assert_eq!(port(&IntOrString::Int(1), &container).unwrap(), 1);
         assert!(port(&IntOrString::String("none".into()), &container).is_err());
         assert!(port(&IntOrString::Int(70_000), &container).is_err());
+    }
+
+    #[test]
+    fn requests_are_built_as_in_the_kubelet() {
+        for (path, expected) in
+            [("http://localhost:1/ok?a", "/ok?a"), ("https://x", "/"), ("ok?to=http://y", "/ok?to=http://y")]
+        {
+            let action =
+                serde_json::json!({"port": 80, "path": path, "httpHeaders": [{"name": "Host", "value": ""}]});
+            let get = Get::of(&serde_json::from_value(action).unwrap(), &Container::default(), "10.0.0.2");
+            let request = request(&get.unwrap(), "probe").unwrap();
+            assert_eq!(request.uri(), expected);
+            assert_eq!(request.headers()["host"], "10.0.0.2:80");
+        }
     }
 
     #[test]
