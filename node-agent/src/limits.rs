@@ -113,8 +113,6 @@ pub const TERMINATION_LOG_LINES_MAX: usize = 80;
 pub const HTTP_BODY_BYTES_MAX: usize = 10 << 10;
 /// Maximum redirects that an HTTP probe follows, as upstream.
 pub const HTTP_REDIRECTS_MAX: usize = 10;
-/// Timeout for an HTTP lifecycle hook.
-pub const HTTP_HOOK_TIMEOUT: Duration = Duration::from_secs(60);
 /// Maximum concurrent liveness, readiness and startup probes per node.
 pub const PROBES_AT_ONCE_MAX: usize = 64;
 

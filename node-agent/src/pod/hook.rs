@@ -5,7 +5,7 @@ use std::time::Duration;
 use k8s_openapi::api::core::v1::{Container, LifecycleHandler};
 
 use crate::{
-    cri, limits,
+    cri,
     probe::http::{self, Get},
 };
 
@@ -49,8 +49,8 @@ pub async fn run(target: &Target<'_>, hook: &LifecycleHandler) -> Result<(), Err
     }
     if let Some(action) = &hook.http_get {
         let get = Get::of(action, target.container, target.pod_ip)?;
-        // As upstream, any HTTP response counts as success.
-        get.send("kube-lifecycle/1.37", limits::HTTP_HOOK_TIMEOUT).await?;
+        // As upstream, any HTTP response counts as success, however long it takes.
+        get.send("kube-lifecycle/1.37", Duration::MAX).await?;
         return Ok(());
     }
     if let Some(action) = &hook.sleep {

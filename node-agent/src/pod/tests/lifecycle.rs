@@ -238,6 +238,16 @@ async fn a_deleted_pod_gets_its_grace_period_and_is_cleaned_up() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn an_http_hook_can_use_the_whole_grace_period() {
+    let (node, silent) = (Node::start().await, std::net::TcpListener::bind("127.0.0.1:0").unwrap());
+    let get = json!({"host": "127.0.0.1", "port": silent.local_addr().unwrap().port()});
+    node.create(json!({"activeDeadlineSeconds": 10, "terminationGracePeriodSeconds": 300, "containers": [
+        {"name": "web", "image": "web:1", "lifecycle": {"preStop": {"httpGet": get}}}]}))
+        .await;
+    node.wait_for_event("FailedPreStopHook", "within the grace period of 300s").await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_worker_makes_way_for_another_when_the_deletion_of_its_pod_is_undone() {
     let mut node = Node::start().await;
     node.stop_agent().await;
