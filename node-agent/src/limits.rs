@@ -74,6 +74,8 @@ pub const OBSERVE_RETRY: Duration = Duration::from_secs(1);
 pub const CLOCK_STEP_IGNORED: Duration = Duration::from_secs(1);
 /// Minimum termination grace period in seconds, so that a container can always handle the signal.
 pub const GRACE_S_MIN: i64 = 1;
+/// Interval at which a terminating sidecar checks whether the containers that stop before it have exited.
+pub const SIDECAR_TURN_POLL: Duration = Duration::from_millis(250);
 /// Default termination grace period in seconds.
 pub const GRACE_S_DEFAULT: i64 = 30;
 

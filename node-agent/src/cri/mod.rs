@@ -9,3 +9,11 @@ pub use cri_client::{
     Error, Events, Kind, PullProgress, Reference, Remote, Result, Runtime, Selector, exec_output, image_name,
     reference::canonical_registry, v1,
 };
+
+/// Whether a container is running, or may be because the runtime does not respond.
+pub(crate) async fn is_running(runtime: &dyn Runtime, id: &str) -> bool {
+    match runtime.container_status(id).await {
+        Ok(status) => status.state == v1::ContainerState::ContainerRunning as i32,
+        Err(e) => e.kind != Kind::NotFound,
+    }
+}

@@ -7,7 +7,7 @@ use k8s_openapi::api::core::v1::Pod;
 use super::{events::Events, hook};
 use crate::{cri, limits, shared::Shared, spec};
 
-/// Extra seconds granted when the preStop hook uses up the grace period, as upstream.
+/// Extra seconds granted when the grace period ends before the stop signal, as upstream.
 const AFTER_HOOK_S: i64 = 2;
 
 /// The parameters for stopping a container.
@@ -28,6 +28,8 @@ pub struct Kill {
     pub pod_ip: String,
     /// Whether to run the preStop hook. False if an earlier stop with a longer grace period already ran it.
     pub first: bool,
+    /// The IDs of the containers that must exit before the stop signal is sent.
+    pub waits_for: Vec<String>,
 }
 
 impl Kill {
@@ -39,7 +41,18 @@ impl Kill {
             events.container(&self.name, "Killing", self.message.clone());
             left_s = self.pre_stop(left_s, &events).await;
         }
+        if !self.waits_for.is_empty() {
+            left_s = within(left_s, self.wait_for_turn()).await.1;
+        }
         self.shared.runtime.stop_container(&self.id, left_s).await
+    }
+
+    async fn wait_for_turn(&self) {
+        for id in &self.waits_for {
+            while cri::is_running(&*self.shared.runtime, id).await {
+                tokio::time::sleep(limits::SIDECAR_TURN_POLL).await;
+            }
+        }
     }
 
     /// Runs the preStop hook and returns the remaining grace period in seconds.
@@ -53,16 +66,23 @@ impl Kill {
             container_id: &self.id,
             pod_ip: &self.pod_ip,
         };
-        let begun = tokio::time::Instant::now();
-        let limit = Duration::from_secs(u64::try_from(grace_s).unwrap_or(0));
-        let failure = match tokio::time::timeout(limit, self.shared.host.hook(&target, hook)).await {
-            Ok(outcome) => outcome.err().map(|why| format!("PreStopHook failed: {why}")),
-            Err(_) => Some(format!("PreStopHook did not complete within the grace period of {grace_s}s")),
+        let (outcome, left_s) = within(grace_s, self.shared.host.hook(&target, hook)).await;
+        let failure = match outcome {
+            Some(outcome) => outcome.err().map(|why| format!("PreStopHook failed: {why}")),
+            None => Some(format!("PreStopHook did not complete within the grace period of {grace_s}s")),
         };
         if let Some(text) = failure {
             events.container_warning(&self.name, "FailedPreStopHook", text);
         }
-        let used = i64::try_from(begun.elapsed().as_secs()).unwrap_or(grace_s);
-        (grace_s - used).max(AFTER_HOOK_S).max(limits::GRACE_S_MIN)
+        left_s
     }
+}
+
+/// Runs a step that precedes the stop signal. Returns its result, unless the grace period ended first, and the
+/// remaining grace period in seconds.
+async fn within<T>(grace_s: i64, step: impl Future<Output = T>) -> (Option<T>, i64) {
+    let begun = tokio::time::Instant::now();
+    let result = tokio::time::timeout(Duration::from_secs(u64::try_from(grace_s).unwrap_or(0)), step).await;
+    let used = i64::try_from(begun.elapsed().as_secs()).unwrap_or(grace_s);
+    (result.ok(), (grace_s - used).max(AFTER_HOOK_S))
 }

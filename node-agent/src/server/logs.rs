@@ -18,7 +18,7 @@ use super::{
     route::Query,
 };
 use crate::{
-    cri::{Kind, Runtime, v1},
+    cri::{Runtime, is_running},
     limits,
 };
 
@@ -148,13 +148,6 @@ async fn read_block(file: &mut tokio::io::Take<File>, pending: &mut Vec<u8>) -> 
 async fn reopen_if_rotated(file: &File, path: &Path) -> Option<File> {
     let (open, present) = (file.metadata().await.ok()?, tokio::fs::metadata(path).await.ok()?);
     if open.ino() == present.ino() { None } else { File::open(path).await.ok() }
-}
-
-async fn is_running(runtime: &dyn Runtime, id: &str) -> bool {
-    match runtime.container_status(id).await {
-        Ok(status) => status.state == v1::ContainerState::ContainerRunning as i32,
-        Err(e) => e.kind != Kind::NotFound,
-    }
 }
 
 /// Returns the offset of the last `lines` lines before `end`.

@@ -67,6 +67,8 @@ pub enum Action {
         message: String,
         /// Whether to restart the container regardless of its restart policy.
         again: bool,
+        /// The IDs of the containers that must exit between the hook and the stop signal.
+        waits_for: Vec<String>,
     },
     /// Update the limits of running containers.
     Resize {

@@ -3,7 +3,7 @@
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Container as ContainerSpec, Pod};
 
-use super::{Action, Context, Key, Plan, StartFailure, restart};
+use super::{Action, Context, Key, Plan, StartFailure, restart, stop};
 use crate::{
     limits,
     pod::{
@@ -218,7 +218,8 @@ pub(super) fn end(
         return;
     }
     let (id, name) = (container.id.clone(), container.name.clone());
-    plan.actions.push(Action::Kill { id, name, grace_s, message, again });
+    let waits_for = if plan.stopping { stop::predecessors(context, container) } else { Vec::new() };
+    plan.actions.push(Action::Kill { id, name, grace_s, message, again, waits_for });
 }
 
 /// Plans a container start, unless a backoff or prerequisite delays it.

@@ -8,7 +8,8 @@ use crate::{
     spec::{self, Role},
 };
 
-/// Stops regular containers, then sidecars in reverse order, then sandboxes, and finally tears the pod down.
+/// Stops the containers, then the sandboxes, and finally tears the pod down. As upstream, all preStop hooks
+/// start at once, and all containers share one grace period.
 pub(super) fn stop(context: Context<'_>, plan: &mut Plan) {
     let Context { pod, observed, memory, .. } = context;
     plan.stopping = true;
@@ -18,18 +19,8 @@ pub(super) fn stop(context: Context<'_>, plan: &mut Plan) {
     }
     let hurry = memory.stopped.as_ref().and_then(|stop| stop.grace_s);
     let grace_s = hurry.map_or_else(|| spec::grace_s(pod), |hurry| hurry.min(spec::grace_s(pod)));
-    let is_sidecar =
-        |c: &Container| spec::container(pod, &c.name).is_some_and(|(role, _)| role == Role::Sidecar);
-    let message = |name: &str| format!("Stopping container {name}");
-    let others: Vec<&Container> = observed.running().filter(|c| !is_sidecar(c)).collect();
-    if others.is_empty() {
-        let last = spec::init(pod).iter().rev().find_map(|c| observed.running().find(|r| r.name == c.name));
-        if let Some(container) = last {
-            kill(context, plan, container, grace_s, message(&container.name));
-        }
-    }
-    for container in others {
-        kill(context, plan, container, grace_s, message(&container.name));
+    for container in observed.running() {
+        kill(context, plan, container, grace_s, format!("Stopping container {}", container.name));
     }
     let starting = memory.busy.iter().any(|k| matches!(k, Key::Start(_) | Key::Sandbox | Key::Volumes));
     if observed.running().next().is_some() || starting {
@@ -47,6 +38,17 @@ pub(super) fn stop(context: Context<'_>, plan: &mut Plan) {
         return delete(context, plan);
     }
     plan.act_when_due(context, memory.teardown_due, Action::TearDown);
+}
+
+/// Returns the IDs of the running containers that get their stop signal before this one. Sidecars stop last,
+/// in reverse order.
+pub(super) fn predecessors(context: Context<'_>, container: &Container) -> Vec<String> {
+    let rank = |container: &Container| {
+        let mut init = spec::init(context.pod).iter();
+        init.position(|c| c.name == container.name && spec::is_sidecar(c)).unwrap_or(usize::MAX)
+    };
+    let own = rank(container);
+    context.observed.running().filter(|other| rank(other) > own).map(|other| other.id.clone()).collect()
 }
 
 /// Plans the final deletion of a pod that has been torn down.

@@ -238,6 +238,26 @@ async fn a_deleted_pod_gets_its_grace_period_and_is_cleaned_up() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn sidecars_run_their_hooks_at_once_and_share_the_grace_period() {
+    let node = Node::start().await;
+    let sidecar = |name: &str| {
+        json!({"name": name, "image": "side:1", "restartPolicy": "Always",
+            "lifecycle": {"preStop": {"exec": {"command": ["drain"]}}}})
+    };
+    node.create(json!({"initContainers": [sidecar("s1"), sidecar("s2")], "containers": [
+        {"name": "web", "image": "web:1", "lifecycle": {"preStop": {"sleep": {"seconds": 20}}}}]}))
+        .await;
+    node.wait_for_pod("ready", is_ready).await;
+    node.client.namespaced::<Pod>("default").delete("p").await.unwrap();
+    node.wait_until("the hooks have run", || node.count("exec_sync") == 2).await;
+    assert_eq!(node.runtime.running().len(), 3);
+    node.wait_for_no_pod().await;
+    let mut stops = node.runtime.calls();
+    stops.retain(|call| call.starts_with("stop_container"));
+    assert_eq!(stops, ["stop_container web 10", "stop_container s2 10", "stop_container s1 10"]);
+}
+
+#[tokio::test(start_paused = true)]
 async fn an_http_hook_can_use_the_whole_grace_period() {
     let (node, silent) = (Node::start().await, std::net::TcpListener::bind("127.0.0.1:0").unwrap());
     let get = json!({"host": "127.0.0.1", "port": silent.local_addr().unwrap().port()});

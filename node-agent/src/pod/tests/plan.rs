@@ -60,7 +60,12 @@ fn decide(pod: &Pod, observed: &Observed, memory: &Memory) -> Plan {
 fn names(plan: &Plan) -> Vec<String> {
     let name = |action: &Action| match action {
         Action::Start { name, restarts, .. } => format!("start {name} {restarts}"),
-        Action::Kill { name, grace_s, .. } => format!("kill {name} {grace_s}"),
+        Action::Kill { name, grace_s, waits_for, .. } if waits_for.is_empty() => {
+            format!("kill {name} {grace_s}")
+        }
+        Action::Kill { name, grace_s, waits_for, .. } => {
+            format!("kill {name} {grace_s} after {}", waits_for.join(" "))
+        }
         Action::CreateSandbox { attempt } => format!("sandbox {attempt}"),
         Action::StopSandbox { .. } => "stop sandbox".into(),
         Action::RemoveContainer { id, .. } => format!("remove {id}"),
@@ -132,10 +137,9 @@ fn a_pod_terminates_in_order_and_a_shorter_grace_period_overrides() {
     let all = ["a", "s2", "s1"].map(|name| container(&pod, name, State::Running, 0)).to_vec();
     let mut observed = Observed { sandboxes: vec![sandbox(true)], containers: all };
     let mut memory = ready();
-    for expected in ["kill a 9", "kill s2 9", "kill s1 9"] {
-        assert_eq!(names(&decide(&pod, &observed, &memory)), [expected]);
-        observed.containers.remove(0);
-    }
+    let expected = ["kill a 9", "kill s2 9 after a-0", "kill s1 9 after a-0 s2-0"];
+    assert_eq!(names(&decide(&pod, &observed, &memory)), expected);
+    observed.containers.clear();
     assert_eq!(names(&decide(&pod, &observed, &memory)), ["stop sandbox"]);
     memory.sandboxes_stopped.insert("s".into());
     assert_eq!(names(&decide(&pod, &observed, &memory)), ["tear down"]);

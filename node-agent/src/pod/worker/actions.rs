@@ -62,13 +62,13 @@ impl Worker {
                 };
                 self.actions.spawn(async move { Outcome::Started(name, Box::pin(start.run()).await) })
             }
-            Action::Kill { id, name, grace_s, message, again } => {
+            Action::Kill { id, name, grace_s, message, again, waits_for } => {
                 if again {
                     self.memory.again.insert(id.clone());
                 }
                 self.memory.kills.insert(id.clone(), grace_s);
                 let pod_ip = self.pod_ips(observed).into_iter().next().unwrap_or_default();
-                let kill = kill::Kill { shared, pod, id, name, grace_s, message, pod_ip, first };
+                let kill = kill::Kill { shared, pod, id, name, grace_s, message, pod_ip, first, waits_for };
                 self.actions.spawn(async move { Outcome::Killed(kill.run().await) })
             }
             Action::Resize { sandbox_id, ids } => {
