@@ -121,6 +121,7 @@ pub fn usage(path: &Path) -> (u64, u64) {
 fn add_usage(top: &Path, (bytes, inodes): &mut (u64, u64)) -> rustix::io::Result<()> {
     let mut here = open(top, DIRECTORY, Mode::empty())?;
     let device = fstat(&here)?.st_dev;
+    let mut linked = std::collections::BTreeSet::new();
     let mut scan = |directory: &OwnedFd| {
         let mut below = Vec::<std::ffi::CString>::new();
         for entry in Dir::read_from(directory).into_iter().flatten().flatten() {
@@ -128,6 +129,7 @@ fn add_usage(top: &Path, (bytes, inodes): &mut (u64, u64)) -> rustix::io::Result
             if !matches!(name.to_bytes(), b"." | b"..")
                 && let Ok(found) = statat(directory, name, AtFlags::SYMLINK_NOFOLLOW)
                 && found.st_dev == device
+                && (found.st_nlink == 1 || linked.insert(found.st_ino))
             {
                 *bytes += u64::try_from(found.st_blocks).unwrap_or(0) * 512;
                 *inodes += 1;
@@ -202,6 +204,14 @@ mod tests {
         assert_eq!(usage(&top).1, 20_003, "every level counts toward the storage limit");
         remove_all(&top).unwrap();
         assert!(!top.exists());
+    }
+
+    #[test]
+    fn a_file_with_hard_links_is_measured_once() {
+        let top = tempfile::tempdir().unwrap();
+        fs::write(top.path().join("file"), vec![7; 1 << 20]).unwrap();
+        fs::hard_link(top.path().join("file"), top.path().join("link")).unwrap();
+        assert!(matches!(usage(top.path()), (..0x20_0000, 2)));
     }
 
     #[test]

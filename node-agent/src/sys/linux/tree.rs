@@ -5,6 +5,7 @@
 //! container can nest directories arbitrarily deep.
 
 use std::{
+    collections::BTreeSet,
     ffi::{CStr, CString},
     io,
     os::{
@@ -129,7 +130,8 @@ fn apply_group(file: &OwnedFd, group: u32, read_only: bool) -> rustix::io::Resul
     chmod(open, Mode::from_raw_mode(before & 0o7777 | shared))
 }
 
-/// Returns the bytes and inodes used by a file or below a directory. Concurrent changes may be missed.
+/// Returns the bytes and inodes used by a file or below a directory. A file with hard links counts once.
+/// Concurrent changes may be missed.
 pub fn measure(path: &Path) -> (u64, u64) {
     let size = |found: &Stat| u64::try_from(found.st_blocks).unwrap_or(0) * 512;
     let Ok(top) = openat(CWD, path, DIRECTORY, Mode::empty()) else {
@@ -138,9 +140,12 @@ pub fn measure(path: &Path) -> (u64, u64) {
         return file.map_or((0, 0), |file| (size(&file), 1));
     };
     let (mut bytes, mut inodes) = (fstat(&top).as_ref().map_or(0, size), 1);
+    let mut linked = BTreeSet::new();
     // On error, return the partial count.
     drop(walk(&top, |at, name| {
-        if let Ok(found) = statat(at, name, AtFlags::SYMLINK_NOFOLLOW) {
+        if let Ok(found) = statat(at, name, AtFlags::SYMLINK_NOFOLLOW)
+            && (found.st_nlink == 1 || linked.insert((found.st_dev, found.st_ino)))
+        {
             bytes += size(&found);
             inodes += 1;
         }
@@ -257,6 +262,14 @@ mod tests {
         remove(&top).unwrap();
         assert!(!top.exists());
         remove(&top).unwrap();
+    }
+
+    #[test]
+    fn a_file_with_hard_links_is_measured_once() {
+        let dir = tempfile::tempdir().unwrap();
+        fs::write(dir.path().join("file"), vec![7; 1 << 20]).unwrap();
+        fs::hard_link(dir.path().join("file"), dir.path().join("link")).unwrap();
+        assert!(matches!(measure(dir.path()), (..0x20_0000, 2)));
     }
 
     #[test]
