@@ -11,7 +11,7 @@ use super::rank::{self, Usage};
 use crate::{
     options::Options,
     pod::start::WRITABLE_ENTRIES,
-    spec,
+    resources, spec,
     sys::tree,
     volume::{self, scratch},
 };
@@ -44,10 +44,11 @@ fn size_limit(volume: &Volume) -> Option<Quantity> {
     Some(limit).filter(|limit| !limit.is_zero())
 }
 
-/// Whether a pod has an ephemeral storage limit or an emptyDir size limit.
+/// Whether a pod can be evicted for exceeding an ephemeral storage limit or an emptyDir size limit.
 pub fn is_limited(pod: &Pod) -> bool {
-    scratch(pod).any(|volume| size_limit(volume).is_some())
-        || spec::containers(pod).any(|(_, container)| spec::limit(container, STORAGE).is_some())
+    let has_limit = scratch(pod).any(|volume| size_limit(volume).is_some())
+        || spec::containers(pod).any(|(_, container)| spec::limit(container, STORAGE).is_some());
+    has_limit && !spec::is_critical(pod)
 }
 
 /// Returns upstream's eviction message if the pod exceeds a storage limit. `layers` is the usage reported by
@@ -72,20 +73,19 @@ pub async fn excess(options: &Options, pod: &Pod, layers: Usage) -> Option<Strin
             ));
         }
     }
-    let mut allowed = Some(Quantity::default());
     for (at, container) in containers.iter().enumerate() {
         let layer = layers.containers.get(&container.name).map_or(0, |(_, disk)| *disk);
         let used = size(volumes.len() + at).plus(rank::bytes(layer));
         total = total.plus(used);
-        let limit = spec::limit(container, STORAGE);
-        allowed = allowed.and_then(|sum| Some(sum.plus(limit?)));
-        if let Some(limit) = limit.filter(|limit| used > *limit) {
+        if let Some(limit) = spec::limit(container, STORAGE).filter(|limit| used > *limit) {
             let name = &container.name;
             return Some(format!(
                 "Container {name} exceeded its local ephemeral storage limit \"{limit}\". "
             ));
         }
     }
+    // As upstream, a container without a limit adds nothing to the pod's.
+    let allowed = resources::peak_total(pod, |c| Some(spec::limit(c, STORAGE).unwrap_or_default()));
     let allowed = allowed.filter(|allowed| !allowed.is_zero() && total > *allowed)?;
     Some(format!("Pod ephemeral local storage usage exceeds the total limit of containers {allowed}. "))
 }
@@ -104,6 +104,7 @@ mod tests {
         let options = Options { root_dir: directory.path().into(), ..Options::default() };
         let pod = |volume_limit: &str, container_limit: &str| -> Pod {
             let json = json!({"metadata": {"uid": "u", "name": "p", "namespace": "ns"}, "spec": {
+                "initContainers": [{"name": "unlimited"}],
                 "containers": [{"name": "c", "resources": {"limits": {"ephemeral-storage": container_limit}}}],
                 "volumes": [{"name": "v", "emptyDir": {"sizeLimit": volume_limit}}]}});
             serde_json::from_value(json).unwrap()
@@ -112,6 +113,9 @@ mod tests {
         let path = volume::path(&options.pod_dir("u"), scratch(&of).next().unwrap());
         fs::create_dir_all(&path).unwrap();
         assert!(is_limited(&of));
+        let mut critical = of.clone();
+        critical.spec.as_mut().unwrap().priority = Some(2_000_000_000);
+        assert!(!is_limited(&critical));
         assert_eq!(excess(&options, &of, Usage::default()).await, None);
         for file in ["etc-hosts", "containers/c/0"].map(|name| options.pod_dir("u").join(name)) {
             fs::create_dir_all(file.parent().unwrap()).unwrap();
