@@ -75,11 +75,11 @@ async fn check(shared: &Shared) -> cri::Result<()> {
     Ok(())
 }
 
-/// Rotates a log that has reached `bytes_max` and removes the oldest rotated files. Returns whether it was
-/// rotated.
+/// Rotates a log that has reached `bytes_max` and removes the oldest rotated files. Returns whether the
+/// runtime must reopen the log, which is also the case after an interrupted rotation or a manual deletion.
 fn rotate(path: &Path, now: Timestamp, bytes_max: u64) -> io::Result<bool> {
     let length = match fs::metadata(path) {
-        Err(e) if e.kind() == io::ErrorKind::NotFound => return Ok(false),
+        Err(e) if e.kind() == io::ErrorKind::NotFound => return Ok(path.is_absolute()),
         other => other?.len(),
     };
     if length < bytes_max {
@@ -139,6 +139,8 @@ mod tests {
     fn large_logs_are_rotated_and_the_oldest_removed() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("0.log");
+        assert!(rotate(&path, Timestamp::UNIX_EPOCH, 4).unwrap(), "a missing log is reopened");
+        fs::write(&path, "").unwrap();
         assert!(!rotate(&path, Timestamp::UNIX_EPOCH, 4).unwrap());
         for second in 0..10 {
             fs::write(&path, "long enough").unwrap();

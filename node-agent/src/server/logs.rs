@@ -99,7 +99,7 @@ pub async fn copy(
     let mut file = file.take(if options.follow { u64::MAX } else { end - start });
     let mut writer = Writer::new(options);
     let mut pending = Vec::new();
-    let mut is_last_read = false;
+    let (mut is_last_read, mut rotated) = (false, None::<File>);
     let mut polls = 0u32;
     loop {
         let read = read_block(&mut file, &mut pending).await?;
@@ -114,12 +114,20 @@ pub async fn copy(
         if read > 0 {
             continue;
         }
-        if !options.follow || is_last_read {
+        if !options.follow {
             return Ok(());
         }
-        if let Some(next) = reopen_if_rotated(file.get_ref(), &log.path).await {
+        if let Some(next) = rotated.take() {
             *file.get_mut() = next;
             continue;
+        }
+        rotated = reopen_if_rotated(file.get_ref(), &log.path).await;
+        if rotated.is_some() {
+            // The old file may have grown since the last read.
+            continue;
+        }
+        if is_last_read {
+            return Ok(());
         }
         polls += 1;
         if polls.is_multiple_of(POLLS_PER_STATUS_CHECK) {
