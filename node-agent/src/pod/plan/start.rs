@@ -39,7 +39,9 @@ fn replace_sandbox(context: Context<'_>, plan: &mut Plan) {
     let grace_s = spec::grace_s(pod);
     for container in observed.running() {
         let message = "Pod sandbox changed, it will be killed and re-created.".to_owned();
-        kill(context, plan, container, grace_s, message);
+        let again = spec::container(pod, &container.name)
+            .is_some_and(|(_, wanted)| spec::restart_policy(pod, &wanted) == RestartPolicy::OnFailure);
+        end(context, plan, container, grace_s, message, again);
     }
     if observed.running().next().is_some() {
         return;
@@ -160,9 +162,12 @@ fn check_running(context: Context<'_>, plan: &mut Plan, container: &ContainerSpe
     let Context { pod, memory, .. } = context;
     let name = &container.name;
     let health = memory.health.get(&running.id).copied().unwrap_or_default();
-    let again =
-        if spec::restart_policy(pod, container) == RestartPolicy::Never { "" } else { ", will be restarted" };
-    let (why, probe) = if !running.hash.is_empty() && running.hash != spec::hash(container) {
+    let policy = spec::restart_policy(pod, container);
+    let is_changed = !running.hash.is_empty() && running.hash != spec::hash(container);
+    // As upstream, the exit code does not matter. Many programs exit with 0 on their stop signal.
+    let restarts = is_changed || policy != RestartPolicy::Never;
+    let again = if restarts { ", will be restarted" } else { "" };
+    let (why, probe) = if is_changed {
         (format!("Container {name} definition changed{again}"), None)
     } else if health.liveness_failed {
         (format!("Container {name} failed liveness probe{again}"), container.liveness_probe.as_ref())
@@ -172,7 +177,8 @@ fn check_running(context: Context<'_>, plan: &mut Plan, container: &ContainerSpe
         return keep_size(context, plan, container, running);
     };
     let own = probe.and_then(|p| p.termination_grace_period_seconds);
-    kill(context, plan, running, own.unwrap_or_else(|| spec::grace_s(pod)), why);
+    let grace_s = own.unwrap_or_else(|| spec::grace_s(pod));
+    end(context, plan, running, grace_s, why, restarts && policy != RestartPolicy::Always);
 }
 
 /// Plans a resize or restart if a container's resources differ from its allocation.

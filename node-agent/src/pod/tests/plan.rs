@@ -116,6 +116,33 @@ fn exited_containers_follow_the_restart_policy() {
 }
 
 #[test]
+fn a_killed_container_restarts_whatever_its_exit_code() {
+    for (policy, is_changed, expected) in [
+        ("OnFailure", false, true),
+        ("OnFailure", true, true),
+        ("Never", false, false),
+        ("Never", true, true),
+    ] {
+        let (pod, mut memory) =
+            (pod(json!({"restartPolicy": policy, "containers": [{"name": "a"}]})), ready());
+        let mut running = container(&pod, "a", State::Running, 0);
+        if is_changed {
+            running.hash = "other".into();
+        }
+        memory.health.entry(running.id.clone()).or_default().liveness_failed = !is_changed;
+        let observed = Observed { sandboxes: vec![sandbox(true)], containers: vec![running] };
+        let actions = decide(&pod, &observed, &memory).actions;
+        assert!(
+            matches!(actions[..], [Action::Kill { again, .. }] if again == expected),
+            "{policy} {actions:?}"
+        );
+        let observed = Observed { sandboxes: vec![sandbox(false)], ..observed };
+        let actions = decide(&pod, &observed, &memory).actions;
+        assert!(matches!(actions[..], [Action::Kill { again, .. }] if again == (policy == "OnFailure")));
+    }
+}
+
+#[test]
 fn an_adopted_pod_needs_nothing_but_its_volumes() {
     let pod = two_containers("Always");
     let containers = vec![container(&pod, "a", State::Running, 0), container(&pod, "b", State::Running, 0)];
