@@ -191,7 +191,8 @@ fn sub_path(variables: &[(String, String)], mount: &VolumeMount) -> Result<Optio
     let missing = std::cell::RefCell::new(None);
     let known = crate::env::by_name(variables);
     let lookup = |name: &str| {
-        let found = known.get(name).copied();
+        // An empty value would select the parent directory, which holds the data of other pods.
+        let found = known.get(name).copied().filter(|value| !value.is_empty());
         if found.is_none() {
             *missing.borrow_mut() = Some(name.to_owned());
         }
@@ -285,6 +286,14 @@ mod tests {
         let (container, pod_dir) = (&spec::regular(&pod)[0], Path::new("/agent/pods/u"));
         let mounts = of(&pod, container, pod_dir, &[], &Images::new(), &Fake::default()).unwrap();
         assert_eq!(mounts.iter().map(|mount| mount.selinux_relabel).collect::<Vec<_>>(), [true, false]);
+    }
+
+    #[test]
+    fn an_empty_variable_is_missing_from_a_sub_path() {
+        let mount = VolumeMount { sub_path_expr: Some("a/$(B)".into()), ..VolumeMount::default() };
+        let expand = |value: &str| sub_path(&[("B".to_owned(), value.to_owned())], &mount);
+        assert_eq!(expand("b").unwrap().as_deref(), Some("a/b"));
+        assert!(matches!(expand(""), Err(Error::MissingVariable(_))));
     }
 
     #[test]
