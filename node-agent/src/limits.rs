@@ -4,9 +4,6 @@ use std::time::Duration;
 
 /// Default maximum pods per node, as upstream. Fits a /24 pod CIDR with headroom for churn.
 pub const PODS_MAX: u32 = 110;
-/// Maximum number of pod workers, including those of terminating pods. Several times the pod count of a full
-/// node.
-pub const WORKERS_MAX: usize = 2_048;
 /// Delay before rechecking that a pod's network policies are enforced. The check itself blocks for a few
 /// seconds.
 pub const ISOLATION_RETRY: Duration = Duration::from_millis(200);

@@ -230,11 +230,9 @@ impl Supervisor {
         }
     }
 
+    /// Starts a worker. Admission limits the running pods. A limit on workers would also count finished pods,
+    /// which keep theirs until they are deleted.
     fn spawn_worker(&mut self, uid: String, pod: Arc<Pod>, shutdown: &CancellationToken) {
-        if self.workers.len() >= limits::WORKERS_MAX {
-            warn!(pod = spec::full_name(&pod), "too many pods; waiting for another pod to be removed");
-            return;
-        }
         let node = spec::of(&pod).node_name.as_deref();
         assert_eq!(node, Some(self.shared.options.node_name.as_str()), "N2: only the pod's own node runs it");
         assert!(!self.workers.contains_key(&uid), "N2: a pod has one worker at most");
@@ -261,11 +259,6 @@ impl Supervisor {
             self.on_pod_change(&key, shutdown);
         }
         self.spawn_static_workers(shutdown);
-        if self.workers.len() + 1 == limits::WORKERS_MAX {
-            for pod in self.pods.list() {
-                self.on_pod_change(&ObjectKey::of(&pod.metadata), shutdown);
-            }
-        }
     }
 
     fn relist_timer(&self) -> Interval {

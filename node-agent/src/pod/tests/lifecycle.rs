@@ -721,3 +721,18 @@ async fn a_pod_that_the_node_cannot_take_fails_with_the_reason() {
         assert_eq!(node.count("run_sandbox"), 0);
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn finished_pods_do_not_keep_new_pods_from_starting() {
+    let node = Node::start().await;
+    let container = json!({"name": "web", "image": "web:1"});
+    let spec = json!({"nodeName": "n1", "containers": [container], "os": {"name": "windows"}});
+    for number in 0..2_100 {
+        let pod =
+            json!({"metadata": {"name": format!("done-{number}"), "namespace": "default"}, "spec": spec});
+        node.client.create::<Pod>(&serde_json::from_value(pod).unwrap()).await.unwrap();
+    }
+    tokio::time::sleep(Duration::from_secs(5)).await;
+    node.create(json!({"containers": [container]})).await;
+    node.wait_for_pod("ready", is_ready).await;
+}
