@@ -736,3 +736,17 @@ async fn finished_pods_do_not_keep_new_pods_from_starting() {
     node.create(json!({"containers": [container]})).await;
     node.wait_for_pod("ready", is_ready).await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn only_unfinished_pods_have_their_references_watched() {
+    let mut node = Node::start().await;
+    node.stop_agent().await;
+    let shared = node.start_agent();
+    let container =
+        json!({"name": "web", "image": "web:1", "envFrom": [{"secretRef": {"name": "s", "optional": true}}]});
+    node.create(json!({"containers": [container], "activeDeadlineSeconds": 100})).await;
+    node.wait_for_pod("ready", is_ready).await;
+    assert_eq!(shared.references.len(), 1);
+    node.wait_for_pod("failed", |pod| phase(pod) == "Failed").await;
+    node.wait_until("the watch stops", || shared.references.is_empty()).await;
+}

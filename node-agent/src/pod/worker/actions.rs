@@ -30,7 +30,7 @@ impl Worker {
         let (shared, pod) = (Arc::clone(&self.shared), Arc::clone(&self.pod));
         let handle = match action {
             Action::MountVolumes => {
-                let (hold, credentials) = (Arc::clone(&self.hold), Arc::clone(&self.credentials));
+                let (hold, credentials) = (self.hold(), Arc::clone(&self.credentials));
                 self.memory.volumes_due = None;
                 self.memory.volumes_added = false;
                 let ips = self.pod_ips(observed);
@@ -49,7 +49,7 @@ impl Worker {
                 });
                 let start = start::Start {
                     shared,
-                    hold: Arc::clone(&self.hold),
+                    hold: self.hold(),
                     pod,
                     name: name.clone(),
                     sandbox_id,

@@ -105,7 +105,8 @@ pub struct Worker {
     actions: JoinSet<Outcome>,
     keys: HashMap<Id, Key>,
     cancel: CancellationToken,
-    hold: Arc<PodReferences>,
+    /// The objects that the pod references, from their first use until the pod has finished.
+    hold: Option<Arc<PodReferences>>,
     sources_changed: Arc<Notify>,
     probes: probe::Set,
     credentials: Arc<tokio::sync::Mutex<Credentials>>,
@@ -119,8 +120,6 @@ pub struct Worker {
 impl Worker {
     /// Creates a worker that adopts the pod's existing sandboxes and containers.
     pub fn new(shared: Arc<Shared>, pod: Arc<Pod>, input: watch::Receiver<Input>, wake: Arc<Notify>) -> Self {
-        let sources_changed = Arc::new(Notify::new());
-        let hold = Arc::new(shared.references.hold(&pod, &sources_changed));
         let events = shared.events(&pod);
         let counts = shared.probe_counts.register(&pod);
         let report: probe::Report = Arc::new(move |name, probe_kind, result| {
@@ -155,8 +154,8 @@ impl Worker {
             input,
             wake,
             order: Order::default(),
-            hold,
-            sources_changed,
+            hold: None,
+            sources_changed: Arc::default(),
             probes,
         };
         worker.admit();
@@ -211,6 +210,7 @@ impl Worker {
             }
             if plan.finished {
                 self.shared.release(&self.uid);
+                self.hold = None;
             }
             if plan.finished && self.memory.removed && self.keys.is_empty() && self.clean_up(&observed).await
             {
@@ -225,6 +225,11 @@ impl Worker {
             drop((observed, pod));
             self.wait(plan.wake.map_or(resync, |wake| wake.min(resync))).await;
         }
+    }
+
+    fn hold(&mut self) -> Arc<PodReferences> {
+        let watch = || Arc::new(self.shared.references.hold(&self.pod, &self.sources_changed));
+        Arc::clone(self.hold.get_or_insert_with(watch))
     }
 
     fn is_pending(&self) -> bool {
@@ -254,8 +259,8 @@ impl Worker {
                     (self.memory.volumes_added, self.memory.volumes_ready) = (true, false);
                     self.memory.volumes_due = Some(self.shared.clock.now());
                 }
-                if references::of(&pod) != references::of(&self.pod) {
-                    self.hold = Arc::new(self.shared.references.hold(&pod, &self.sources_changed));
+                if self.hold.is_some() && references::of(&pod) != references::of(&self.pod) {
+                    self.hold = Some(Arc::new(self.shared.references.hold(&pod, &self.sources_changed)));
                 }
                 self.shared.reporter.observed(&self.uid, &pod);
                 self.forget_failures_of_replaced_images(&pod);
