@@ -8,7 +8,7 @@ pub mod resources;
 mod seccomp;
 pub mod user;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, HashMap};
 use std::path::{Path, PathBuf};
 
 use proto::cri::{ContainerConfig, LinuxContainerSecurityContext, NamespaceMode};
@@ -167,20 +167,22 @@ impl Request<'_> {
     }
 
     fn environment(&self) -> Vec<String> {
-        let mut all: Vec<String> = vec![DEFAULT_PATH.into()];
+        let mut defaults: Vec<String> = vec![DEFAULT_PATH.into()];
         if !self.sandbox_context.hostname.is_empty() {
-            all.push(format!("HOSTNAME={}", self.sandbox_context.hostname));
+            defaults.push(format!("HOSTNAME={}", self.sandbox_context.hostname));
         }
         if self.config.tty {
-            all.push("TERM=xterm".into());
+            defaults.push("TERM=xterm".into());
         }
         let home = if self.user.home.is_empty() { "/" } else { self.user.home.as_str() };
-        all.push(format!("HOME={home}"));
+        defaults.push(format!("HOME={home}"));
         let given = self.config.envs.iter().map(|env| format!("{}={}", env.key, env.value));
-        for entry in self.image.env.iter().cloned().chain(given) {
+        let (mut all, mut positions) = (Vec::new(), HashMap::new());
+        for entry in defaults.into_iter().chain(self.image.env.iter().cloned()).chain(given) {
             let entry = if entry == "HOME=" { format!("HOME={home}") } else { entry };
-            let key = entry.split('=').next().unwrap_or_default();
-            match all.iter_mut().find(|old| old.split('=').next() == Some(key)) {
+            let key = entry.split('=').next().unwrap_or_default().to_owned();
+            let position = *positions.entry(key).or_insert(all.len());
+            match all.get_mut(position) {
                 Some(old) => *old = entry,
                 None => all.push(entry),
             }
@@ -340,6 +342,21 @@ mod tests {
         assert!(readonly.contains(&json!("/sys/fs/cgroup/memory")), "its limits are not its own to change");
         let exec = exec_process(&document, &strings(&["ls"]), false).unwrap();
         assert_eq!(exec["args"], json!(["ls"]));
+    }
+
+    #[test]
+    fn a_huge_environment_is_merged_in_linear_time() {
+        let env = (0..400_000).map(|number| format!("V{}={number}", number % 399_999)).collect();
+        let request = Request {
+            config: &ContainerConfig::default(),
+            image: &Defaults { env, ..Default::default() },
+            user: &User::default(),
+            rootfs: Path::new("/rootfs"),
+            apparmor: None,
+            selinux: None,
+            sandbox_context: &sandbox_context(),
+        };
+        assert_eq!(request.environment()[2..5], ["HOME=/", "V0=399999", "V1=1"]);
     }
 
     #[test]
