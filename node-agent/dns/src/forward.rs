@@ -3,8 +3,14 @@
 //! Queries for external names go to the servers of the matching stub domain, or else to the upstream servers.
 //! Their responses are relayed with all flags and records.
 
-use std::{fs::File, io::Read, net::SocketAddr, path::Path};
+use std::{
+    fs::File,
+    io::Read,
+    net::{IpAddr, SocketAddr},
+    path::Path,
+};
 
+use fair_share::{Budget, Tenant};
 use hickory_server::{
     proto::{
         op::{Message, MessageType, OpCode, ResponseCode},
@@ -12,7 +18,6 @@ use hickory_server::{
     },
     resolver::system_conf::parse_resolv_conf,
 };
-use tokio::sync::Semaphore;
 
 use crate::{
     cache::Cache,
@@ -49,7 +54,7 @@ pub struct Forwarder {
     /// Name servers by domain, longest first and the root last.
     domains: Vec<(Name, Upstream)>,
     cache: Cache,
-    in_flight: Semaphore,
+    in_flight: Budget,
 }
 
 impl Forwarder {
@@ -66,7 +71,7 @@ impl Forwarder {
         let mut domains: Vec<_> =
             all.map(|(domain, servers)| (domain.clone(), Upstream::new(others(servers)))).collect();
         domains.sort_by_key(|(domain, _)| std::cmp::Reverse(domain.num_labels()));
-        Self { domains, cache: Cache::default(), in_flight: Semaphore::new(FORWARDS_MAX) }
+        Self { domains, cache: Cache::default(), in_flight: Budget::fair(FORWARDS_MAX) }
     }
 
     /// Whether `name` belongs to a stub domain within `zone`.
@@ -75,11 +80,11 @@ impl Forwarder {
     }
 
     /// Queries the servers responsible for `name`, with the type, class and flags of `request`.
-    pub async fn lookup(&self, name: &Name, request: &Message) -> Reply {
-        self.relay(name, request).await.unwrap_or_else(|| Reply::empty(ResponseCode::ServFail))
+    pub async fn lookup(&self, client: IpAddr, name: &Name, request: &Message) -> Reply {
+        self.relay(client, name, request).await.unwrap_or_else(|| Reply::empty(ResponseCode::ServFail))
     }
 
-    async fn relay(&self, name: &Name, request: &Message) -> Option<Reply> {
+    async fn relay(&self, client: IpAddr, name: &Name, request: &Message) -> Option<Reply> {
         let (_, upstream) = self.domains.iter().find(|(domain, _)| domain.zone_of(name))?;
         // Copy only these fields, so that a client cannot influence the response that others get.
         let mut query = Message::new(0, MessageType::Query, OpCode::Query);
@@ -93,7 +98,7 @@ impl Forwarder {
         if let Some(cached) = self.cache.get(&key) {
             return Some(Reply::relayed(cached));
         }
-        let Ok(_permit) = self.in_flight.try_acquire() else {
+        let Some(_permit) = self.in_flight.try_acquire(&Tenant::Address(client)) else {
             return Some(Reply::empty(ResponseCode::Refused));
         };
         self.cache.fetch(&key, Box::pin(upstream.exchange(&query))).await.map(Reply::relayed)

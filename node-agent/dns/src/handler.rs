@@ -97,7 +97,7 @@ impl Handler {
 
     async fn reply(&self, client: IpAddr, name: &Name, kind: RecordType, request: &Message) -> Reply {
         let configured = Arc::clone(&self.configured.borrow());
-        let reply = self.resolve(&configured.forwarder, name, kind, request).await;
+        let reply = self.resolve(&configured.forwarder, client, name, kind, request).await;
         if !configured.config.autopath || reply.code != ResponseCode::NXDomain {
             return reply;
         }
@@ -105,7 +105,7 @@ impl Handler {
             autopath::next_names(name, namespace, &self.zone.domain, &configured.host.search)
         });
         for next in next_names.unwrap_or_default() {
-            let mut found = self.resolve(&configured.forwarder, &next, kind, request).await;
+            let mut found = self.resolve(&configured.forwarder, client, &next, kind, request).await;
             match found.code {
                 ResponseCode::NXDomain => {}
                 ResponseCode::NoError => {
@@ -128,6 +128,7 @@ impl Handler {
     async fn resolve(
         &self,
         forwarder: &Forwarder,
+        client: IpAddr,
         name: &Name,
         kind: RecordType,
         request: &Message,
@@ -142,8 +143,8 @@ impl Handler {
         }
         let zone = if is_imported { &*cluster_set::ZONE } else { &self.zone };
         match self.look_up(forwarder, name, kind) {
-            Some(answer) => self.reply_from_zone(forwarder, zone, answer, kind, request).await,
-            None => forwarder.lookup(name, request).await,
+            Some(answer) => self.reply_from_zone(forwarder, client, zone, answer, kind, request).await,
+            None => forwarder.lookup(client, name, request).await,
         }
     }
 
@@ -169,6 +170,7 @@ impl Handler {
     async fn reply_from_zone(
         &self,
         forwarder: &Forwarder,
+        client: IpAddr,
         zone: &Zone,
         answer: Answer,
         kind: RecordType,
@@ -186,7 +188,7 @@ impl Handler {
                         alias = inside.resolve;
                         inside.answers
                     }
-                    None => forwarder.lookup(&target, request).await.answers,
+                    None => forwarder.lookup(client, &target, request).await.answers,
                 });
             }
         } else if kind.is_ip_addr() && answers.len() > 1 {

@@ -217,6 +217,26 @@ async fn an_answer_that_is_too_long_for_udp_comes_whole_over_tcp() {
 }
 
 #[tokio::test]
+async fn one_client_cannot_hold_all_forwarded_queries() {
+    let silent = UdpSocket::bind("127.0.0.1:0").await.unwrap();
+    let dns = Running::start().await;
+    let stubs =
+        json!({"slow": [silent.local_addr().unwrap()], "fast": [other_server([198, 51, 100, 1]).await.0]});
+    dns.configure(json!({"stubDomains": stubs.to_string()})).await;
+    dns.wait_for("www.ready.fast.", RecordType::A, &["198.51.100.1"]).await;
+    let (greedy, query) = (UdpSocket::bind("127.0.0.2:0").await.unwrap(), question("a.slow.", RecordType::A));
+    // Repeat the query until the server refuses it.
+    for _ in 0..limits::UDP_QUERIES_MAX {
+        greedy.send_to(&query, dns.address).await.unwrap();
+        tokio::task::yield_now().await;
+        if greedy.try_recv(&mut [0; 512]).is_ok() {
+            break;
+        }
+    }
+    assert_eq!(dns.lookup("www.other.fast.", RecordType::A).await.0, ResponseCode::NoError);
+}
+
+#[tokio::test]
 async fn one_client_cannot_hold_all_tcp_connections() {
     let dns = Running::start().await;
     let query = question("dns-version.cluster.local.", RecordType::TXT);
