@@ -7,6 +7,7 @@ use aws_lc_rs::{
     digest::{SHA1_FOR_LEGACY_USE_ONLY, SHA256, digest},
 };
 use base64::{Engine as _, prelude::BASE64_STANDARD};
+use fair_share::{Budget, Limits, Tenant};
 use http::{HeaderMap, header};
 use parking_lot::Mutex;
 use routes::access::BasicAuthentication;
@@ -19,18 +20,24 @@ use crate::limits;
 pub struct Passwords {
     /// Cache of successful checks, as digests of the hash and the password.
     known: Mutex<HashSet<Vec<u8>>>,
+    /// Lets each namespace have one check running or waiting for `permits`, so that namespaces take turns.
+    turns: Budget,
     permits: Arc<Semaphore>,
 }
 
 impl Default for Passwords {
     fn default() -> Self {
-        Self { known: Mutex::default(), permits: Arc::new(Semaphore::new(limits::PASSWORD_CHECKS_MAX)) }
+        Self {
+            known: Mutex::default(),
+            turns: Budget::new(Limits::fixed(usize::MAX, 1)),
+            permits: Arc::new(Semaphore::new(limits::PASSWORD_CHECKS_MAX)),
+        }
     }
 }
 
 impl Passwords {
     /// Whether the request carries a valid user name and password.
-    pub async fn check(&self, of: &BasicAuthentication, headers: &HeaderMap) -> bool {
+    pub async fn check(&self, namespace: &str, of: &BasicAuthentication, headers: &HeaderMap) -> bool {
         let Some((user, password)) = credentials(headers) else { return false };
         let Some(hash) = of.users.get(&user).cloned() else { return false };
         let pair = [&hash.len().to_be_bytes()[..], hash.as_bytes(), &password].concat();
@@ -38,9 +45,13 @@ impl Passwords {
         if self.known.lock().contains(&pair) {
             return true;
         }
-        // Move the permit into the blocking task, which keeps running if the client disconnects.
+        let turn = self.turns.acquire(&Tenant::Named(namespace.into())).await;
         let permit = Arc::clone(&self.permits).acquire_owned().await;
-        let check = move || permit.is_ok() && fits(&hash, &password);
+        let check = move || {
+            // Move the permits into the blocking task, which keeps running if the client disconnects.
+            let _held = (turn, permit);
+            fits(&hash, &password)
+        };
         let is_right = tokio::task::spawn_blocking(check).await.unwrap_or(false);
         if is_right {
             let mut known = self.known.lock();
@@ -103,5 +114,20 @@ mod tests {
         for useless in ["", "secret", "$6$salt$hash", &bcrypt.replace("$04$", "$31$")] {
             assert!(!fits(useless, b"secret") && !fits(useless, b""), "{useless}");
         }
+    }
+
+    #[tokio::test]
+    async fn a_backlog_does_not_delay_other_namespaces() {
+        let users = [("u".to_owned(), bcrypt::hash("secret", 6).unwrap())].into();
+        let site = BasicAuthentication { challenge: "Basic".parse().unwrap(), users: Arc::new(users) };
+        let headers = HeaderMap::from_iter([(header::AUTHORIZATION, "Basic dTp5".parse().unwrap())]);
+        let passwords = Passwords::default();
+        let mut backlog = std::pin::pin!(futures::future::join_all(
+            (0..30).map(|_| passwords.check("busy", &site, &headers))
+        ));
+        assert!(futures::poll!(&mut backlog).is_pending());
+        // The backlog is not polled again, so it keeps its place in any queue that it has entered.
+        let other = passwords.check("other", &site, &headers);
+        assert_eq!(tokio::time::timeout(std::time::Duration::from_secs(60), other).await, Ok(false));
     }
 }

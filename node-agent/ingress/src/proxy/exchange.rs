@@ -132,7 +132,7 @@ impl Exchange<'_> {
     async fn authenticate(&self, head: &mut Parts, cookies: &mut Vec<HeaderValue>) -> Option<Reply> {
         let access = &self.behavior.access;
         if let Some(basic) = &access.basic
-            && !self.proxy.passwords.check(basic, &head.headers).await
+            && !self.proxy.passwords.check(&self.rule.owner.key.0, basic, &head.headers).await
         {
             let mut reply = reply::status(StatusCode::UNAUTHORIZED);
             reply.headers_mut().insert(header::WWW_AUTHENTICATE, basic.challenge.clone());
