@@ -102,7 +102,11 @@ pub const MATERIAL_TIMEOUT: Duration = Duration::from_secs(2);
 /// because a proxy left by the previous agent may already be serving with all its certificates.
 pub const FIRST_MATERIAL_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// Maximum bytes of Secrets and ConfigMaps per namespace: enough for thousands of certificates. Further
+/// Maximum Secrets and ConfigMaps that are watched. Further objects are treated as missing. An API server
+/// allows a node 4,096 watches, and its pods need up to 500 of them. One namespace can use 1,125.
+pub const MATERIALS_MAX: usize = 3_000;
+
+/// Maximum bytes of Secrets and ConfigMaps per namespace: enough for a thousand certificates. Further
 /// objects are treated as missing, so that one namespace cannot exhaust the proxy's memory.
 pub const MATERIAL_BYTES_PER_NAMESPACE_MAX: usize = 16 * 1024 * 1024;
 

@@ -1,13 +1,19 @@
 //! Watches the Secrets and ConfigMaps that the routing plan references. Each is watched by name, because a
 //! node is not authorized to read unreferenced ones.
 
-use std::{cell::RefCell, collections::BTreeMap, sync::Arc, time::Duration};
+use std::{
+    cell::RefCell,
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
 
 use api::objects::Objects;
 use client::{
     Informer, Object,
     informer::{Informers, Selection},
 };
+use fair_share::{Budget, Permit, Tenant};
 use k8s_openapi::api::core::v1::{ConfigMap, Secret};
 use routes::{
     Key, Plan,
@@ -24,6 +30,16 @@ pub struct Materials {
     shutdown: CancellationToken,
     changed: Arc<Notify>,
     watched: BTreeMap<Source, Watched>,
+    /// The namespaces whose references the most recent plan did not all watch.
+    over_limit: BTreeSet<String>,
+}
+
+/// One namespace's watched objects in a plan.
+#[derive(Default)]
+struct Usage {
+    permits: Vec<Permit>,
+    bytes: usize,
+    has_omissions: bool,
 }
 
 struct Watched {
@@ -45,7 +61,7 @@ enum Watch {
 impl Materials {
     /// Creates an empty set. Notifies `changed` whenever a watched object changes.
     pub fn new(objects: Arc<dyn Objects>, changed: Arc<Notify>, shutdown: CancellationToken) -> Self {
-        Self { objects, shutdown, changed, watched: BTreeMap::new() }
+        Self { objects, shutdown, changed, watched: BTreeMap::new(), over_limit: BTreeSet::new() }
     }
 
     /// Builds a routing plan and watches exactly the Secrets and ConfigMaps that it reads. If any are newly
@@ -78,25 +94,40 @@ impl Materials {
 
     fn plan_once(&mut self, build: &mut impl FnMut(Lookup<'_>) -> Plan) -> (Plan, Vec<Informers>) {
         // The previous watches, the watches that this plan uses, and the newly started informers.
-        let state = RefCell::new((std::mem::take(&mut self.watched), BTreeMap::new(), Vec::new()));
-        let bytes_by_namespace = RefCell::new(BTreeMap::<String, usize>::new());
+        let state =
+            RefCell::new((std::mem::take(&mut self.watched), BTreeMap::<Source, Watched>::new(), Vec::new()));
+        let usage = RefCell::new(BTreeMap::<String, Usage>::new());
+        let budget = Budget::fair(limits::MATERIALS_MAX);
         let plan = build(&|source| {
             let (before, used, new) = &mut *state.borrow_mut();
-            let watched: &mut Watched = used.entry(source.clone()).or_insert_with(|| {
+            if !used.contains_key(source) {
+                let (Source::Secret((namespace, _)) | Source::ConfigMap((namespace, _))) = source;
+                let mut all = usage.borrow_mut();
+                let usage = all.entry(namespace.clone()).or_default();
+                let permit = budget.try_acquire(&Tenant::Named(namespace.as_str().into()));
+                let Some(permit) = permit.filter(|_| usage.bytes <= limits::MATERIAL_BYTES_PER_NAMESPACE_MAX)
+                else {
+                    usage.has_omissions = true;
+                    return None;
+                };
                 let mut watched = before.remove(source).unwrap_or_else(|| {
                     let watched = self.watch(source);
                     new.push(watched.informers.clone());
                     watched
                 });
-                let (Source::Secret((namespace, _)) | Source::ConfigMap((namespace, _))) = source;
-                let mut all = bytes_by_namespace.borrow_mut();
-                let bytes = all.entry(namespace.clone()).or_default();
-                *bytes += watched.bytes();
-                watched.is_in_budget = *bytes <= limits::MATERIAL_BYTES_PER_NAMESPACE_MAX;
-                watched
-            });
-            if watched.is_in_budget { watched.material() } else { None }
+                usage.permits.push(permit);
+                usage.bytes += watched.bytes();
+                watched.is_in_budget = usage.bytes <= limits::MATERIAL_BYTES_PER_NAMESPACE_MAX;
+                used.insert(source.clone(), watched);
+            }
+            used.get_mut(source).filter(|watched| watched.is_in_budget)?.material()
         });
+        let over_limit = usage.into_inner().into_iter().filter(|(_, usage)| usage.has_omissions);
+        let over_limit: BTreeSet<String> = over_limit.map(|(namespace, _)| namespace).collect();
+        for namespace in over_limit.difference(&self.over_limit) {
+            tracing::warn!(%namespace, "Ingresses and Gateways reference too many Secrets and ConfigMaps; the newest count as missing");
+        }
+        self.over_limit = over_limit;
         let (_, used, new) = state.into_inner();
         self.watched = used;
         (plan, new)
@@ -155,5 +186,29 @@ impl Watched {
             Watch::ConfigMap(map) => current(map, self.material.take(), Material::of_config_map),
         };
         self.material.clone()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn namespaces_with_many_references_leave_room_for_others() {
+        let objects = Arc::new(client::fake::Objects::new());
+        let mut materials = Materials::new(objects, Arc::default(), CancellationToken::new());
+        let patterns = routes::pattern::Cache::default();
+        materials.plan_once(&mut |lookup: Lookup<'_>| {
+            for namespace in ["a", "b", "c", "d"] {
+                for number in 0..1_200 {
+                    lookup(&Source::Secret((namespace.to_owned(), number.to_string())));
+                }
+            }
+            Plan::new(routes::claims::Claims::default(), &patterns)
+        });
+        assert!(materials.watched.len() <= limits::MATERIALS_MAX);
+        for (namespace, name) in [("a", "999"), ("d", "99")] {
+            assert!(materials.watched.contains_key(&Source::Secret((namespace.to_owned(), name.to_owned()))));
+        }
     }
 }
