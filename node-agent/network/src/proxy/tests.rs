@@ -423,6 +423,15 @@ fn host_ports_are_never_captured_regardless_of_status_and_table() {
 }
 
 #[test]
+fn a_pod_ip_that_a_node_reports_as_its_address_is_not_captured() {
+    let mut planner = on_a_node(Some("TCP/8080 evil/Service/web"));
+    let node = json!({"status": {"addresses": [{"type": "ExternalIP", "address": "10.244.0.9"}]}});
+    planner.put_nodes(&[Arc::new(serde_json::from_value(node).unwrap())]);
+    expose(&mut planner, "evil", 1, 8080, &["10.244.0.9"], json!({}));
+    assert_eq!(answers(&planner, "10.244.0.9", 8080), None);
+}
+
+#[test]
 fn port_80_is_served_without_the_built_in_ingress() {
     let mut planner =
         on_a_node_with(Options { has_ingress: false, ..options() }, Some("TCP/80 shop/Service/web"));

@@ -77,7 +77,9 @@ impl<'a> Ownership<'a> {
             return Ok(false);
         }
         let refused = |why: &str| Err(Some(format!("port {} of {address} is not served: {why}", port.port)));
-        let pods = is_external.then_some(&options.cluster_cidr);
+        // Another node can report any address, which then becomes a load balancer address.
+        let is_untrusted = is_external || nodes.contains(&address) && !machine.addresses.contains(&address);
+        let pods = is_untrusted.then_some(&options.cluster_cidr);
         if added_cidrs.iter().chain([&options.service_cidr]).chain(pods).any(|range| range.contains(&address))
         {
             return refused("the address is in a service CIDR or in the pod CIDR");
