@@ -2,8 +2,8 @@
 //!
 //! The node authorizer sees only object names, not content, so it cannot restrict which pods a node creates
 //! or how a node updates its Node. This plugin checks the object as it would be stored, regardless of the
-//! verb. It follows k8s.io/kubernetes plugin/pkg/admission/noderestriction (v1.36), except that a mirror pod
-//! needs no owner, and a node cannot set its own pod CIDR or finalizers.
+//! verb. It follows k8s.io/kubernetes plugin/pkg/admission/noderestriction (v1.36), except that a node cannot
+//! set its own pod CIDR or finalizers.
 
 use std::sync::Arc;
 
@@ -203,10 +203,11 @@ fn mirror_pod(request: &Request<'_>, node: &str, pod: &Value) -> Option<String> 
 }
 
 fn owned_by_node(request: &Request<'_>, node: &str, owners: &[&Value]) -> Option<String> {
+    // A ReplicaSet would adopt a pod without an owner, and could then delete its real pods as surplus.
     let [owner] = owners else {
-        return (owners.len() > 1).then(|| {
-            format!("node {node:?} can only create pods with a single owner reference set to itself")
-        });
+        return Some(format!(
+            "node {node:?} can only create pods with a single owner reference set to itself"
+        ));
     };
     let is = |field: &str| owner.get(field).and_then(Value::as_bool).unwrap_or(false);
     if text(owner, "/apiVersion") != "v1" || text(owner, "/kind") != "Node" || text(owner, "/name") != node {

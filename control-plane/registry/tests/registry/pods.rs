@@ -263,3 +263,23 @@ async fn a_node_cannot_claim_foreign_pod_ips() {
         assert_eq!(written.err().map(|status| status.code), expected, "{node} {host_network} {ip}");
     }
 }
+
+#[tokio::test]
+async fn a_mirror_pod_must_belong_to_its_node() {
+    let world = world().await;
+    let uid =
+        world.create("nodes", json!({"metadata": {"name": "n1"}})).await.unwrap()["metadata"]["uid"].clone();
+    crate::support::until("the cache", async || {
+        world.registry.cached(&crate::support::gvr("nodes")).is_some_and(|all| all.get("", "n1").is_some())
+    })
+    .await;
+    let owner = json!({"apiVersion": "v1", "kind": "Node", "name": "n1", "uid": uid, "controller": true});
+    for (owners, expected) in [(json!([]), Some(403)), (json!([owner]), None)] {
+        let mut object = pod("p");
+        object["spec"]["nodeName"] = json!("n1");
+        object["metadata"]["annotations"] = json!({"kubernetes.io/config.mirror": "x"});
+        object["metadata"]["ownerReferences"] = owners;
+        let written = world.registry.create(&as_node("n1"), &at("pods", ""), object, &World::strict()).await;
+        assert_eq!(written.err().map(|status| status.code), expected);
+    }
+}

@@ -18,9 +18,10 @@ fn pod(name: &str, node: &str, more: &Value) -> Value {
 
 /// Builds a mirror pod. If the pod were admitted, its node would gain read access to every object that the
 /// pod references.
-fn mirror(name: &str, more: &Value) -> Body {
+fn owned_mirror(owners: &Value, name: &str, more: &Value) -> Body {
     let mut pod = pod(name, "n1", more);
     pod["metadata"]["annotations"] = json!({"kubernetes.io/config.mirror": "x"});
+    pod["metadata"]["ownerReferences"] = owners.clone();
     Body::Object(pod)
 }
 
@@ -62,7 +63,7 @@ pub fn a_node_can_access_only_its_own_objects(cluster: &Cluster) -> anyhow::Resu
     node.wait_for(&format!("{SPACE}/secrets/here"), 200)?;
     reads(&node)?;
     writes(&node)?;
-    mirrors(&node)?;
+    mirrors(cluster, &node)?;
     tokens(cluster, &node)?;
     let nameless = server.user("somebody", &["system:nodes"])?;
     let boss = format!("POST {SPACE}/serviceaccounts/boss/token");
@@ -156,13 +157,17 @@ fn writes(node: &User<'_>) -> anyhow::Result<()> {
     )
 }
 
-fn mirrors(node: &User<'_>) -> anyhow::Result<()> {
+fn mirrors(cluster: &Cluster, node: &User<'_>) -> anyhow::Result<()> {
+    let uid = cluster.get(&["node", "n1"])?["metadata"]["uid"].clone();
+    let owners = json!([{"apiVersion": "v1", "kind": "Node", "name": "n1", "uid": uid, "controller": true}]);
+    let mirror = |name: &str, more: &Value| owned_mirror(&owners, name, more);
     let pods = || format!("POST {SPACE}/pods");
     let driver = json!({"name": "v", "csi": {"driver": "x", "nodePublishSecretRef": {"name": "unused"}}});
     attempts(
         node,
         &[
             ("a pod that it runs by itself", pods(), mirror("m0", &Value::Null), 201),
+            ("one without an owner", pods(), owned_mirror(&json!([]), "m5", &Value::Null), 403),
             ("one with a secret", pods(), mirror("m1", &uses("unused")), 403),
             ("one with a secret for a driver", pods(), mirror("m2", &json!({"volumes": [driver]})), 403),
             ("one with an account", pods(), mirror("m3", &json!({"serviceAccountName": "boss"})), 403),
