@@ -204,6 +204,7 @@ async fn restrict_node(request: &Request<'_>, object: &Value) -> Result<(), Stat
     }
     node_restriction::check(request, request.stores_object().then_some(object))?;
     pod_ips::check(request, object).await?;
+    node_restriction::check_addresses(request, object)?;
     node_restriction::check_registration(request).await?;
     node_restriction::check_pod_certificate(request, object).await
 }

@@ -5,7 +5,7 @@
 //! verb. It follows k8s.io/kubernetes plugin/pkg/admission/noderestriction (v1.36), except that a node cannot
 //! set its own pod CIDR or finalizers.
 
-use std::sync::Arc;
+use std::{collections::BTreeSet, net::IpAddr, sync::Arc};
 
 use api::{
     Status,
@@ -28,6 +28,9 @@ use crate::{
 const LEASES: &str = "kube-node-lease";
 /// The annotation by which a node records that it has created the directory of a local volume.
 const DATA_CREATED_ON: &str = "kontiki.io/data-created-on";
+
+/// The condition of a Service whose addresses come from a pool.
+const ANNOUNCED: &str = "kontiki.io/Announced";
 
 /// Reserved Kubernetes labels that a node may set on itself.
 const OWN_LABELS: &[&str] = &[
@@ -103,6 +106,35 @@ pub(super) async fn check_registration(request: &Request<'_>) -> Result<(), Stat
     Err(request.forbid(&format!(
         "node {node:?} has left the cluster: join it with a token, or delete the ConfigMap {LEASES}/{node}"
     )))
+}
+
+/// Prevents a node from reporting an address that a pool has assigned to a Service, which would lose it.
+pub(super) fn check_addresses(request: &Request<'_>, new: &Value) -> Result<(), Status> {
+    let Some(node) = node_of(request).filter(|_| request.is_for("", "nodes")) else { return Ok(()) };
+    let ips = |object: &Value, list: &str, field: &str| -> BTreeSet<IpAddr> {
+        items(object.at(list)).filter_map(|entry| text(entry, field).parse().ok()).collect()
+    };
+    let known = request.old_object().map(|old| ips(old, "/status/addresses", "/address")).unwrap_or_default();
+    let added = &ips(new, "/status/addresses", "/address") - &known;
+    if added.is_empty() {
+        return Ok(());
+    }
+    for stored in request.list_cached("", "services", "") {
+        if stored.fields.get("spec.type") != Some("LoadBalancer") {
+            continue;
+        }
+        let service = stored.tree()?;
+        let is_announced =
+            |condition: &Value| condition["type"] == ANNOUNCED && condition["status"] == "True";
+        if items(service.at("/status/conditions")).any(is_announced)
+            && let Some(ip) = ips(&service, "/status/loadBalancer/ingress", "/ip").intersection(&added).next()
+        {
+            return Err(request.forbid(&format!(
+                "node {node:?} cannot report {ip}: a Service has it from an address pool"
+            )));
+        }
+    }
+    Ok(())
 }
 
 /// Restricts a node to requesting certificates for its own pods, and only from the signers that the pod

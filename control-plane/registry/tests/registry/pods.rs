@@ -283,3 +283,23 @@ async fn a_mirror_pod_must_belong_to_its_node() {
         assert_eq!(written.err().map(|status| status.code), expected);
     }
 }
+
+#[tokio::test]
+async fn a_node_cannot_report_the_pool_address_of_a_service() {
+    let world = world().await;
+    world.create("nodes", json!({"metadata": {"name": "n1"}})).await.unwrap();
+    let spec = json!({"type": "LoadBalancer", "ports": [{"port": 80}]});
+    world.create("services", crate::support::service("web", spec)).await.unwrap();
+    let announced = json!({"type": "kontiki.io/Announced", "status": "True", "reason": "AddressPool", "message": "",
+        "lastTransitionTime": "2026-01-01T00:00:00Z"});
+    let status = json!({"conditions": [announced], "loadBalancer": {"ingress": [{"ip": "192.0.2.240"}]}});
+    world.merge(&at("services", "web").subresource("status"), json!({"status": status})).await.unwrap();
+    // A consistent read waits for the cache.
+    world.get("services", "web").await.unwrap();
+    for (address, expected) in [("192.0.2.240", Some(403)), ("192.0.2.1", None)] {
+        let patch = json!({"status": {"addresses": [{"type": "ExternalIP", "address": address}]}});
+        let target = at("nodes", "n1").subresource("status");
+        let written = world.patch_as(&as_node("n1"), &target, PatchBody::Merge(patch)).await;
+        assert_eq!(written.err().map(|status| status.code), expected, "{address}");
+    }
+}
