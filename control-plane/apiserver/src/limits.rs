@@ -311,8 +311,9 @@ pub const TUNNEL_PING_TIMEOUT: Duration = Duration::from_secs(120);
 /// certificates.
 pub const TUNNEL_AGE_MAX: Duration = Duration::from_secs(365 * 24 * 3600);
 
-/// Maximum size of a proxied HTML page for link rewriting. Larger pages pass through unchanged.
-pub const PAGE_BYTES_MAX: usize = 8 * 1024 * 1024;
+/// Maximum size of a proxied HTML page, before and after its links are rewritten. Larger pages pass through
+/// unchanged. A slow reader pins the page, so it is no larger than the window of a proxied stream.
+pub const PAGE_BYTES_MAX: usize = 512 * 1024;
 
 /// Buffer size for copying between the two ends of an upgraded connection. Fits the 128 KiB that a node
 /// sends at once, with its WebSocket headers.

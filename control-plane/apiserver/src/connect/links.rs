@@ -66,18 +66,15 @@ pub(super) async fn rewritten(response: Response, prefix: &str) -> Reply {
             return Ok(Response::from_parts(parts, StreamBody::new(all).boxed_unsync()));
         }
     }
-    let page = match parts.headers.contains_key(header::CONTENT_ENCODING) {
-        false => page.freeze(),
-        true => match decompress(&page) {
-            Some(plain) => {
-                parts.headers.remove(header::CONTENT_ENCODING);
-                plain
-            }
-            None => return Ok(buffered_response(parts, page.freeze())),
-        },
+    let page = page.freeze();
+    let is_compressed = parts.headers.contains_key(header::CONTENT_ENCODING);
+    let plain = if is_compressed { decompress(&page) } else { Some(page.clone()) };
+    let Some(rewritten) = plain.and_then(|plain| rewrite(&plain, prefix)) else {
+        return Ok(buffered_response(parts, page));
     };
+    parts.headers.remove(header::CONTENT_ENCODING);
     parts.headers.remove(header::CONTENT_LENGTH);
-    Ok(buffered_response(parts, rewrite(&page, prefix).into()))
+    Ok(buffered_response(parts, rewritten.into()))
 }
 
 fn buffered_response(parts: http::response::Parts, page: Bytes) -> Response {
@@ -92,8 +89,8 @@ fn decompress(page: &[u8]) -> Option<Bytes> {
     (plain.len() <= limits::PAGE_BYTES_MAX).then(|| plain.into())
 }
 
-/// Adds `prefix` to every root-relative URL.
-fn rewrite(page: &[u8], prefix: &str) -> Vec<u8> {
+/// Adds `prefix` to every root-relative URL. Returns `None` if that makes the page too large.
+fn rewrite(page: &[u8], prefix: &str) -> Option<Vec<u8>> {
     let mut out = Vec::with_capacity(page.len() + 256);
     let mut rest = page;
     while let Some(at) = rest.iter().position(|byte| *byte == b'<') {
@@ -102,7 +99,7 @@ fn rewrite(page: &[u8], prefix: &str) -> Vec<u8> {
         let passed = if tag.starts_with(b"<!--") {
             end_of(tag, b"-->")
         } else if tag.get(1).is_some_and(u8::is_ascii_alphabetic) {
-            let (length, name) = element(tag, prefix, &mut out);
+            let (length, name) = element(tag, prefix, &mut out)?;
             rest = &tag[length..];
             if let Some(name) = TEXT.iter().find(|text| name.eq_ignore_ascii_case(text.as_bytes())) {
                 let text = rest.len() - after_text(rest, name).len();
@@ -117,7 +114,7 @@ fn rewrite(page: &[u8], prefix: &str) -> Vec<u8> {
         rest = &tag[passed..];
     }
     out.extend_from_slice(rest);
-    out
+    Some(out)
 }
 
 fn end_of(text: &[u8], end: &[u8]) -> usize {
@@ -135,7 +132,7 @@ fn after_text<'a>(text: &'a [u8], name: &str) -> &'a [u8] {
 }
 
 /// Copies an opening tag to `out`, rewriting its URLs. Returns the tag's input length and the element name.
-fn element<'a>(tag: &'a [u8], prefix: &str, out: &mut Vec<u8>) -> (usize, &'a [u8]) {
+fn element<'a>(tag: &'a [u8], prefix: &str, out: &mut Vec<u8>) -> Option<(usize, &'a [u8])> {
     let ends = |byte: &u8| byte.is_ascii_whitespace() || matches!(byte, b'>' | b'/');
     let name_end = tag.iter().skip(1).position(ends).map_or(tag.len(), |at| at + 1);
     let name = &tag[1..name_end];
@@ -173,6 +170,10 @@ fn element<'a>(tag: &'a [u8], prefix: &str, out: &mut Vec<u8>) -> (usize, &'a [u
         out.extend_from_slice(&tag[start..value]);
         let is_address = addresses.iter().any(|known| attribute.eq_ignore_ascii_case(known.as_bytes()));
         if is_address && begins_at_root(&tag[value..at], prefix) {
+            // The client chooses the length of the prefix, and the backend the number of links.
+            if out.len() + prefix.len() > limits::PAGE_BYTES_MAX {
+                return None;
+            }
             out.extend_from_slice(prefix.as_bytes());
         }
         out.extend_from_slice(&tag[value..at]);
@@ -185,7 +186,7 @@ fn element<'a>(tag: &'a [u8], prefix: &str, out: &mut Vec<u8>) -> (usize, &'a [u
         out.push(b'>');
         at += 1;
     }
-    (at, name)
+    Some((at, name))
 }
 
 /// Whether a URL is root-relative and does not have the prefix yet.
@@ -218,7 +219,7 @@ mod tests {
             ("<script>", "<script>"),
         ];
         for (page, expect) in table {
-            let got = rewrite(page.as_bytes(), "/p");
+            let got = rewrite(page.as_bytes(), "/p").unwrap();
             assert_eq!(std::str::from_utf8(&got).unwrap(), expect);
         }
     }
@@ -227,7 +228,13 @@ mod tests {
     fn truncated_pages_are_preserved() {
         let page = br#"<a href="/x" b = 'c' d><!-- x --><script>1</script></a>"#;
         for end in 0..page.len() {
-            assert!(rewrite(&page[..end], "").len() == end, "only prefixes are added");
+            assert!(rewrite(&page[..end], "").unwrap().len() == end, "only prefixes are added");
         }
+    }
+
+    #[test]
+    fn prefixes_cannot_inflate_a_page() {
+        let page = format!("<a {}>", "href=/ ".repeat(1_000));
+        assert!(rewrite(page.as_bytes(), &"/0".repeat(10_000)).is_none());
     }
 }
