@@ -62,17 +62,19 @@ impl Inflight {
         wait(&self.past_reads, &requester.caller).await
     }
 
-    /// Acquires a permit to hold while a watch is open.
-    pub fn enter_watch(&self, requester: &Identity) -> Result<Option<Permit>, Status> {
+    /// Acquires a permit to hold while a watch is open. A watch with many bytes of selectors and other options
+    /// counts as several, except for a node, whose selectors contain names that tenants choose.
+    pub fn enter_watch(&self, requester: &Identity, option_bytes: usize) -> Result<Option<Permit>, Status> {
         if is_trusted(requester) {
             return Ok(None);
         }
-        let budget = match identity::service_account_of(&requester.caller.user) {
-            Some(("kube-system", _)) => &self.system_watches,
-            None if requester.node().is_some() => &self.node_watches,
-            Some(_) | None => &self.tenant_watches,
+        let weight = 1 + option_bytes / limits::WATCH_OPTION_BYTES;
+        let (budget, weight) = match identity::service_account_of(&requester.caller.user) {
+            Some(("kube-system", _)) => (&self.system_watches, weight),
+            None if requester.node().is_some() => (&self.node_watches, 1),
+            Some(_) | None => (&self.tenant_watches, weight),
         };
-        let permit = budget.try_acquire(&tenant(&requester.caller));
+        let permit = budget.try_acquire_many(&tenant(&requester.caller), weight);
         permit.map(Some).ok_or_else(|| Status::too_many_requests("too many watches", limits::RETRY_AFTER_S))
     }
 }
@@ -120,11 +122,11 @@ mod tests {
         let account = |name: &str| Identity::new(&format!("system:serviceaccount:{name}"), &[]);
         let node = |name: &str| Identity::new(&format!("system:node:{name}"), &["system:nodes"]);
         let fill = |requester: Identity| -> Vec<_> {
-            (0..limits::WATCHES_MAX).map_while(|_| inflight.enter_watch(&requester).ok()).collect()
+            (0..limits::WATCHES_MAX).map_while(|_| inflight.enter_watch(&requester, 0).ok()).collect()
         };
         let first = fill(account("a:one"));
         assert_eq!(first.len(), limits::WATCHES_MAX / 2);
-        assert_eq!(inflight.enter_watch(&account("a:two")).unwrap_err().code, 429);
+        assert_eq!(inflight.enter_watch(&account("a:two"), 0).unwrap_err().code, 429);
         let second = fill(Identity::new("ann", &[]));
         assert_eq!(second.len(), first.len() / 2);
         let crowd: Vec<_> = (0..100).map(|number| fill(account(&format!("ns{number}:one")))).collect();
@@ -133,10 +135,17 @@ mod tests {
         let third = fill(node("n1"));
         assert_eq!(third.len(), limits::WATCHES_PER_NODE_MAX);
         for requester in [node("n2"), account("kube-system:dns"), Identity::new("root", &[MASTERS])] {
-            assert!(inflight.enter_watch(&requester).is_ok());
+            assert!(inflight.enter_watch(&requester, 0).is_ok());
         }
         drop(first);
-        assert!(inflight.enter_watch(&account("a:two")).is_ok());
+        assert!(inflight.enter_watch(&account("a:two"), 0).is_ok());
+    }
+
+    #[test]
+    fn a_watch_with_large_selectors_counts_as_many() {
+        let (inflight, user) = (Inflight::default(), Identity::new("ann", &[]));
+        let held: Vec<_> = std::iter::from_fn(|| inflight.enter_watch(&user, 64 << 10).ok()).collect();
+        assert!((100..1_000).contains(&held.len()), "{}", held.len());
     }
 
     #[test]

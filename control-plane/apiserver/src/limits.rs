@@ -79,6 +79,9 @@ pub const GRPC_WATCHES_MAX: usize = 512;
 /// watches on each of 5,000 nodes.
 pub const WATCHES_MAX: usize = 200_000;
 
+/// Bytes of a watch's options that count as another watch. A parsed selector takes up to 30 times its length.
+pub const WATCH_OPTION_BYTES: usize = 256;
+
 /// Watches guaranteed to each tenant, regardless of other tenants' use: enough for a few operators.
 pub const WATCHES_GUARANTEED: usize = 200;
 

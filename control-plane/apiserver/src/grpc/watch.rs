@@ -228,7 +228,8 @@ async fn open(
     let watch = {
         let (call, what, scope, options) = (&*call, &what, &scope, &options);
         move |server: Option<ExtensionServer>| async move {
-            let slot = call.handler.inflight.enter_watch(&call.requester)?;
+            let bytes = options.label_selector.len() + options.field_selector.len() + what.namespace.len();
+            let slot = call.handler.inflight.enter_watch(&call.requester, bytes)?;
             let source = match server {
                 Some(server) => {
                     Source::Aggregated(aggregated::watch(call, server, what, options, metadata_only).await?)
@@ -275,7 +276,7 @@ async fn wait_for_turn<'a>(call: &'a Call, resource: &str, version: &str) -> Opt
     }
     // Count a throttled watch toward the node's limit on open watches, so that one node cannot fill the
     // throttling queue.
-    let _slot = call.handler.inflight.enter_watch(&call.requester).ok()?;
+    let _slot = call.handler.inflight.enter_watch(&call.requester, 0).ok()?;
     call.handler.watch_pacing.acquire_permit(resource).await
 }
 

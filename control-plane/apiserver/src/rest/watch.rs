@@ -46,7 +46,7 @@ pub async fn watch(
     let lifetime = lifetime(context)?;
     let mut writer =
         Writer::new(Arc::clone(&handler.frames), context, row, wanted, options.send_initial_events)?;
-    let slot = handler.inflight.enter_watch(&context.requester)?;
+    let slot = handler.inflight.enter_watch(&context.requester, context.query.encode().len())?;
     let review = Review::new(handler.authorizer.clone(), context.requester.clone(), context.what.clone());
     if from_now {
         let one =
