@@ -1,6 +1,7 @@
 //! Integration tests with an in-memory API, loopback servers as pods, and real TCP and UDP clients.
 
 mod attacks;
+mod framing;
 mod http_routes;
 mod ingress;
 mod listeners;
