@@ -6,10 +6,10 @@ use crate::{Denial, Revision};
 ///
 /// # Unknown outcomes
 ///
-/// After [`Timeout`](Self::Timeout), [`Unavailable`](Self::Unavailable), [`Internal`](Self::Internal) or
-/// [`Outage::Stopped`], a write may have been applied, or may be applied later. A read that finds the old value
-/// therefore proves nothing. To retry safely, guard both attempts with the same
-/// [`Compare::mod_revision`](crate::Compare::mod_revision), so that at most one succeeds.
+/// If [`is_outcome_unknown`](Self::is_outcome_unknown) is true, a write may have been applied, or may be
+/// applied later. A read that finds the old value therefore proves nothing. To retry safely, guard both
+/// attempts with the same [`Compare::mod_revision`](crate::Compare::mod_revision), so that at most one
+/// succeeds.
 #[derive(Clone, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
@@ -92,6 +92,25 @@ impl Error {
             | Self::TooLarge(_)
             | Self::NoSpace(_)
             | Self::Internal(_) => false,
+        }
+    }
+
+    /// Whether a write that failed with this error may have been applied, or may be applied later.
+    pub fn is_outcome_unknown(&self) -> bool {
+        match self {
+            Self::Outage(Outage::Stopped) | Self::Unavailable(_) | Self::Timeout(_) | Self::Internal(_) => {
+                true
+            }
+            Self::Outage(Outage::NoLeader | Outage::Busy | Outage::Learner)
+            | Self::Compacted { .. }
+            | Self::FutureRevision { .. }
+            | Self::LeaseNotFound
+            | Self::LeaseExists
+            | Self::Denied(_)
+            | Self::Invalid(_)
+            | Self::TooLarge(_)
+            | Self::Slow
+            | Self::NoSpace(_) => false,
         }
     }
 }

@@ -173,6 +173,14 @@ async fn stop_releases_the_directory_while_it_is_in_use() {
 }
 
 #[tokio::test]
+async fn a_rejected_write_has_a_known_outcome_and_a_write_to_a_stopped_member_does_not() {
+    let (server, store) = in_memory().await;
+    assert!(!store.put("key", vec![0; 16 << 20]).await.unwrap_err().is_outcome_unknown());
+    server.stop().await.unwrap();
+    assert!(store.put("key", "value").await.unwrap_err().is_outcome_unknown());
+}
+
+#[tokio::test]
 async fn a_handle_to_a_stopped_or_dropped_server_fails_and_does_not_lead() {
     for is_graceful in [true, false] {
         let (server, store) = in_memory().await;
