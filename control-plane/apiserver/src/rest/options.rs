@@ -125,7 +125,7 @@ fn invalid(kind: &str, cause: Cause) -> Status {
 /// Parses and validates write options. The field manager defaults to the user agent up to the first slash.
 pub fn write(query: &Query, headers: &HeaderMap, kind: &str) -> Result<WriteOptions, Status> {
     let dry_run = match query.all("dryRun").collect::<Vec<_>>().as_slice() {
-        [] | [""] => false,
+        [] => false,
         all if all.iter().all(|v| *v == "All") => true,
         all => return Err(invalid(kind, Cause::not_supported("dryRun", &json!(all), &["All"]))),
     };

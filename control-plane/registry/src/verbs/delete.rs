@@ -51,6 +51,19 @@ const RETURNS_DELETED_OBJECT: [(&str, &str); 18] = [
     ("storage.k8s.io", "volumeattributesclasses"),
 ];
 
+type TypeCheck = fn(&Value) -> bool;
+
+/// The types of the options. Each limits a deletion, so a malformed one must not be ignored.
+const OPTION_TYPES: [(&str, TypeCheck); 7] = [
+    ("/dryRun", Value::is_array),
+    ("/gracePeriodSeconds", Value::is_i64),
+    ("/orphanDependents", Value::is_boolean),
+    ("/preconditions", Value::is_object),
+    ("/preconditions/resourceVersion", Value::is_string),
+    ("/preconditions/uid", Value::is_string),
+    ("/propagationPolicy", Value::is_string),
+];
+
 /// `DeleteOptions`, parsed.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct ParsedOptions {
@@ -78,7 +91,16 @@ impl ParsedOptions {
         if !options.is_object() && !options.is_null() {
             return Err(Status::bad_request("DeleteOptions must be a JSON object"));
         }
+        for (path, has_type) in OPTION_TYPES {
+            if options.pointer(path).is_some_and(|value| !value.is_null() && !has_type(value)) {
+                let field = path[1..].replace('/', ".");
+                return Err(Status::bad_request(format!("DeleteOptions.{field} has the wrong type")));
+            }
+        }
         let invalid = |cause| Status::invalid("meta.k8s.io", "DeleteOptions", "", vec![cause]);
+        if items(options.get("dryRun")).any(|stage| stage != "All") {
+            return Err(invalid(Cause::not_supported("dryRun", &options["dryRun"], &["All"])));
+        }
         let orphan = options.get("orphanDependents").and_then(Value::as_bool);
         let policy = text(options, "/propagationPolicy");
         if orphan.is_some() && !policy.is_empty() {
@@ -95,16 +117,8 @@ impl ParsedOptions {
                 return Err(invalid(Cause::not_supported("propagationPolicy", &other.into(), &supported)));
             }
         };
-        let grace_s = match options.get("gracePeriodSeconds") {
-            None | Some(Value::Null) => None,
-            Some(value) => Some(
-                value
-                    .as_i64()
-                    .ok_or_else(|| Status::bad_request("gracePeriodSeconds must be a whole number"))?,
-            ),
-        };
         Ok(Self {
-            grace_s,
+            grace_s: options["gracePeriodSeconds"].as_i64(),
             uid: options["preconditions"]["uid"].as_str().map(str::to_owned),
             resource_version: options["preconditions"]["resourceVersion"].as_str().map(str::to_owned),
             propagation,

@@ -46,6 +46,27 @@ async fn an_object_without_finalizers_is_deleted_immediately() {
 }
 
 #[tokio::test]
+async fn malformed_options_delete_nothing() {
+    let world = world().await;
+    world.create("configmaps", config_map("a", json!({}))).await.unwrap();
+    for (options, code) in [
+        (json!({"dryRun": ["all"]}), 422),
+        (json!({"dryRun": "All"}), 400),
+        (json!({"gracePeriodSeconds": "60"}), 400),
+        (json!({"orphanDependents": "true"}), 400),
+        (json!({"preconditions": "a"}), 400),
+        (json!({"preconditions": {"resourceVersion": 1}}), 400),
+        (json!({"preconditions": {"uid": 1}}), 400),
+        (json!({"propagationPolicy": ["Orphan"]}), 400),
+    ] {
+        let result = world.delete("configmaps", "a", options.clone()).await;
+        assert_eq!(result.unwrap_err().code, code, "{options}");
+    }
+    let unset = json!({"dryRun": [], "preconditions": {"uid": null}, "propagationPolicy": null});
+    assert!(is_gone(&world.delete("configmaps", "a", unset).await.unwrap()));
+}
+
+#[tokio::test]
 async fn a_claim_stays_until_the_controller_finds_it_free() {
     let world = world().await;
     let claim = json!({"metadata": {"name": "c"},
