@@ -141,8 +141,8 @@ pub const ACCOUNT_LOOKUP_PAUSE: Duration = Duration::from_millis(100);
 /// Maximum pods checked when a namespace's Pod Security level is tightened, as upstream.
 pub const NAMESPACE_PODS_CHECKED_MAX: usize = 3_000;
 
-/// Maximum attempts of a write without a resource version before it fails with 409. Upstream's patch uses 5;
-/// more are affordable here because conflicts are detected without a round trip.
+/// Maximum attempts of a write without a resource version before it fails with 409. As upstream, attempts that
+/// lose a race with another write to the object do not count.
 pub const WRITE_ATTEMPTS_MAX: usize = 16;
 /// Maximum number of attempts for an apply or PUT that may create the object. More than two attempts are
 /// needed only if the object is deleted concurrently.

@@ -54,7 +54,9 @@ pub(super) async fn until_written<W: Write>(
     // An attempt that failed with a server error may still have been committed. Retry only if the object's
     // revision is unchanged, because a new revision could be the result of that attempt.
     let mut unanswered: Option<(Option<i64>, Status)> = None;
-    for _ in 0..limits::WRITE_ATTEMPTS_MAX {
+    let mut attempts = 0;
+    while attempts < limits::WRITE_ATTEMPTS_MAX {
+        attempts += 1;
         if let Some((_, status)) = unanswered.take_if(|(tried, _)| *tried != revision(&current)) {
             return Err(status);
         }
@@ -67,7 +69,11 @@ pub(super) async fn until_written<W: Write>(
         match result {
             Ok(Attempt::Done(output)) => return Ok(Some(output)),
             Ok(Attempt::Unchanged(output)) if fresh => return Ok(Some(output)),
-            Ok(Attempt::LostRace(found)) => current = found,
+            Ok(Attempt::LostRace(found)) => {
+                // Another writer has made progress, so only the request's timeout limits these retries.
+                attempts -= usize::from(revision(&found) > revision(&current));
+                current = found;
+            }
             Err(status) if fresh => return Err(final_error(unanswered, status)),
             result => {
                 if let Err(status @ Status { code: 500.., .. }) = &result {

@@ -39,6 +39,7 @@ impl AdmissionPlugin for Scripted {
             "invalid" => object["metadata"]["labels"]["not a key"] = json!("x"),
             "panics" => panic!("on purpose"),
             "hangs" => std::future::pending::<()>().await,
+            "slow" => tokio::time::sleep(std::time::Duration::from_millis(1)).await,
             _ => {}
         }
         Ok(())
@@ -97,6 +98,16 @@ async fn a_plugin_sees_the_user_the_old_object_and_other_objects() {
     world.create("configmaps", config_map("lock", json!({}))).await.unwrap();
     let refused = world.delete("configmaps", "second", Value::Null).await.unwrap_err();
     assert_eq!(refused.message, "configmaps \"second\" is forbidden: alice may not delete \"v\"");
+}
+
+#[tokio::test(start_paused = true)]
+async fn patches_that_race_during_admission_are_all_applied() {
+    let world = scripted(&[]).await;
+    world.create("configmaps", config_map("slow", json!({}))).await.unwrap();
+    let target = at("configmaps", "slow");
+    let patches = (0..40).map(|n| world.merge(&target, json!({"data": {format!("k{n}"): "v"}})));
+    futures::future::try_join_all(patches).await.unwrap();
+    assert_eq!(world.get("configmaps", "slow").await.unwrap()["data"].as_object().unwrap().len(), 41);
 }
 
 #[tokio::test(start_paused = true)]
