@@ -4,7 +4,7 @@
 use std::borrow::Cow;
 
 use api::{
-    GroupVersionKind, Status, apply,
+    GroupVersionKind, Status, apply, meta,
     objects::Target,
     patch,
     schema::{self, TypeError},
@@ -66,6 +66,14 @@ pub(crate) async fn patch(call: Call<'_>, mut body: PatchBody) -> Result<Written
         let (PatchBody::Apply { object, force }, Facet::Main) = (&body, facet) else {
             return Err(Status::not_found(&row.group_resource(), &target.name));
         };
+        // Controllers include the UID so that they do not recreate an object that has been deleted.
+        let uid = meta::uid(object);
+        if !uid.is_empty() {
+            let why = format!(
+                "uid mismatch: the provided object specified UID {uid}, and no existing object was found"
+            );
+            return Err(Status::conflict(&row.group_resource(), &target.name, &why));
+        }
         let mut object = patcher.applied(None, object, *force)?;
         decode::check(&patcher.kind, patcher.schema.as_ref(), &mut object, FieldValidation::Ignore)?;
         decode::to_stored(&row, &mut object);
@@ -136,7 +144,7 @@ impl Patcher<'_> {
             let (schema, validation) = (self.schema.as_ref(), self.options.field_validation);
             decode::check_patched(&self.kind, schema, &mut patched, validation, refuse)?
         };
-        if api::meta::name(&patched).is_empty() {
+        if meta::name(&patched).is_empty() {
             let name = &self.target.name;
             return Err(Status::bad_request(format!(
                 "the name of the object ({name} based on URL) was undeterminable: name must be provided"

@@ -63,6 +63,17 @@ async fn apply(
 }
 
 #[tokio::test]
+async fn an_apply_with_a_uid_does_not_recreate_a_deleted_object() {
+    let world = world().await;
+    let created = world.create("configmaps", config_map("a", json!({}))).await.unwrap();
+    let metadata = json!({"name": "a", "uid": created["metadata"]["uid"]});
+    let wanted = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": metadata});
+    apply(&world, "one", wanted.clone(), true).await.unwrap();
+    world.delete("configmaps", "a", Value::Null).await.unwrap();
+    assert_eq!(apply(&world, "one", wanted, true).await.unwrap_err().reason, Some(Reason::Conflict));
+}
+
+#[tokio::test]
 async fn an_apply_creates_owns_and_conflicts() {
     let world = world().await;
     let wanted = |value: &str| json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "a"}, "data": {"k": value}});
