@@ -35,6 +35,9 @@ pub const HISTORY_EXPIRY_PERIOD: Duration = Duration::from_secs(600);
 /// Maximum changes queued for one watcher. A slower watcher is disconnected and resumes from its last
 /// resource version.
 pub const WATCHER_QUEUE_MAX: usize = 4_096;
+/// Maximum object bytes in the queues of all watchers of one resource. A watcher that is further behind is
+/// disconnected and must relist, so this leaves room for a burst that exceeds the history.
+pub const WATCHER_BACKLOG_BYTES_MAX: usize = 2 * HISTORY_BYTES_MAX;
 /// Maximum number of watchers per resource; further clients must retry. The limit is sized for 5,000 nodes
 /// that each open a watch for every ConfigMap that their pods use.
 pub const WATCHERS_MAX: usize = 500_000;

@@ -29,7 +29,7 @@ use super::{
     objects::Objects,
     selection::Selection,
     snapshot::{Snapshot, key},
-    watchers::Watchers,
+    watchers::{Queued, Watchers},
 };
 use crate::{catalog::StorageLocation, contract::Encoded, limits};
 
@@ -91,7 +91,7 @@ pub(crate) struct Subscription {
     /// Past changes to deliver first.
     pub(crate) past: VecDeque<Arc<Change>>,
     /// Receives future changes.
-    pub(crate) queue: mpsc::Receiver<Arc<Change>>,
+    pub(crate) queue: mpsc::Receiver<Arc<Queued>>,
     /// The revision at which the watcher was registered.
     pub(crate) revision: i64,
 }

@@ -23,7 +23,7 @@ pub(crate) struct Change {
 }
 
 impl Change {
-    fn bytes(&self) -> usize {
+    pub(super) fn bytes(&self) -> usize {
         // Count delta-compressed objects at their uncompressed size, because the history may be all that
         // keeps their delta bases in memory.
         self.before.as_ref().map_or(0, |before| before.json.len()).max(self.object.json.len())

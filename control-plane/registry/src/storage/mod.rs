@@ -43,3 +43,4 @@ pub(crate) use nulls::{with_nulls, without_nulls};
 pub use snapshot::Snapshot;
 pub(crate) use split::split;
 pub(crate) use store::Storage;
+pub(crate) use watchers::Queued;

@@ -3,8 +3,12 @@
 //! Watchers are bucketed by their narrowest filter, so a pod change wakes the watchers of its node, namespace
 //! and name, but not those of other nodes.
 
-use std::{collections::HashMap, sync::Arc};
+use std::{
+    collections::{HashMap, VecDeque},
+    sync::{Arc, Weak},
+};
 
+use parking_lot::Mutex;
 use tokio::sync::mpsc;
 
 use super::{aspect::Aspect, history::Change, objects::NODE_NAME, selection::Selection};
@@ -42,10 +46,25 @@ fn node(object: &Encoded) -> Option<&str> {
     object.fields.get(NODE_NAME)
 }
 
+/// A change in the queues of its watchers. It can be discarded, because a watcher whose client has stopped
+/// reading never drains its queue.
+#[derive(Debug)]
+pub(crate) struct Queued(Mutex<Option<Arc<Change>>>);
+
+impl Queued {
+    /// Returns the change, or `None` if the watcher has fallen too far behind and must end.
+    pub(crate) fn change(&self) -> Option<Arc<Change>> {
+        self.0.lock().clone()
+    }
+}
+
 /// The event queues of a resource's watchers.
 #[derive(Debug, Default)]
 pub(super) struct Watchers {
-    buckets: HashMap<Bucket, Vec<mpsc::Sender<Arc<Change>>>>,
+    buckets: HashMap<Bucket, Vec<mpsc::Sender<Arc<Queued>>>>,
+    /// The queued changes and their sizes, starting with the oldest unread one.
+    backlog: VecDeque<(Weak<Queued>, usize)>,
+    backlog_bytes: usize,
     count: usize,
     /// The number of watchers that can be added before all buckets are scanned to remove closed watchers.
     until_sweep: usize,
@@ -53,7 +72,7 @@ pub(super) struct Watchers {
 
 impl Watchers {
     /// Adds a watcher; `None` when there are too many.
-    pub(super) fn add(&mut self, selection: &Selection) -> Option<mpsc::Receiver<Arc<Change>>> {
+    pub(super) fn add(&mut self, selection: &Selection) -> Option<mpsc::Receiver<Arc<Queued>>> {
         match self.until_sweep.checked_sub(1) {
             Some(left) => self.until_sweep = left,
             None => self.sweep(),
@@ -73,33 +92,51 @@ impl Watchers {
         if self.count == 0 {
             return;
         }
-        let object = &change.object;
-        self.notify_bucket(&Bucket::All, change);
+        let (object, queued) = (&change.object, &Arc::new(Queued(Mutex::new(Some(Arc::clone(change))))));
+        self.notify_bucket(&Bucket::All, queued);
         for aspect in Aspect::ALL {
             let differs = |before: &Arc<Encoded>| aspect.differs(&before.json.bytes(), &object.json.bytes());
             let bucket = Bucket::Aspect(aspect);
             if self.buckets.contains_key(&bucket)
                 && (change.deleted || change.before.as_ref().is_none_or(differs))
             {
-                self.notify_bucket(&bucket, change);
+                self.notify_bucket(&bucket, queued);
             }
         }
         if !object.namespace.is_empty() {
-            self.notify_bucket(&Bucket::Namespace(object.namespace.clone()), change);
-            self.notify_bucket(&Bucket::Name(object.namespace.clone(), object.name.clone()), change);
+            self.notify_bucket(&Bucket::Namespace(object.namespace.clone()), queued);
+            self.notify_bucket(&Bucket::Name(object.namespace.clone(), object.name.clone()), queued);
         }
-        self.notify_bucket(&Bucket::Name(String::new(), object.name.clone()), change);
+        self.notify_bucket(&Bucket::Name(String::new(), object.name.clone()), queued);
         let before = change.before.as_deref().and_then(node);
         let after = node(object);
         if let Some(node) = after {
-            self.notify_bucket(&Bucket::Node(node.to_owned()), change);
+            self.notify_bucket(&Bucket::Node(node.to_owned()), queued);
         }
         if let Some(node) = before.filter(|before| after != Some(before)) {
-            self.notify_bucket(&Bucket::Node(node.to_owned()), change);
+            self.notify_bucket(&Bucket::Node(node.to_owned()), queued);
+        }
+        if Arc::strong_count(queued) > 1 {
+            self.backlog.push_back((Arc::downgrade(queued), change.bytes()));
+            self.backlog_bytes += change.bytes();
+            self.trim_backlog();
         }
     }
 
-    fn notify_bucket(&mut self, bucket: &Bucket, change: &Arc<Change>) {
+    /// Forgets the changes that every watcher has read, and discards the oldest ones beyond the size limit.
+    fn trim_backlog(&mut self) {
+        while let Some((oldest, bytes)) = self.backlog.front() {
+            match oldest.upgrade() {
+                Some(_) if self.backlog_bytes <= limits::WATCHER_BACKLOG_BYTES_MAX => return,
+                Some(unread) => *unread.0.lock() = None,
+                None => {}
+            }
+            self.backlog_bytes -= bytes;
+            self.backlog.pop_front();
+        }
+    }
+
+    fn notify_bucket(&mut self, bucket: &Bucket, change: &Arc<Queued>) {
         let Some(senders) = self.buckets.get_mut(bucket) else { return };
         let before = senders.len();
         senders.retain(|sender| sender.try_send(Arc::clone(change)).is_ok());

@@ -11,7 +11,7 @@ use super::{Core, convert::is_selected_converted, core::check_scope, list::parse
 use crate::{
     Resource,
     contract::{Encoded, Event, EventKind, WatchOptions, WatchStream},
-    storage::{Change, Subscription, WatchStart, behind, codec, selection::Selection, too_old},
+    storage::{Change, Queued, Subscription, WatchStart, behind, codec, selection::Selection, too_old},
 };
 
 /// See [`crate::Registry::watch`].
@@ -77,7 +77,7 @@ struct Watcher {
     present: VecDeque<Arc<Encoded>>,
     end_of_present: Option<i64>,
     past: VecDeque<Arc<Change>>,
-    queue: tokio::sync::mpsc::Receiver<Arc<Change>>,
+    queue: tokio::sync::mpsc::Receiver<Arc<Queued>>,
     bookmarks: Option<Interval>,
     /// The revision of a pending bookmark, which is sent once all events up to that revision have been
     /// delivered.
@@ -149,7 +149,9 @@ impl Watcher {
             return Some(Ok(Event { kind: EventKind::InitialEventsEnd, object: None, revision }));
         }
         loop {
-            if let Some(change) = self.past.pop_front().or_else(|| self.queue.try_recv().ok()) {
+            let ready = self.past.pop_front().map(Some);
+            if let Some(change) = ready.or_else(|| self.queue.try_recv().ok().map(|queued| queued.change())) {
+                let change = change?;
                 if let Some(event) = self.event_for(&change).await.transpose() {
                     return Some(event);
                 }
@@ -166,7 +168,7 @@ impl Watcher {
             }
             let change = tokio::select! {
                 biased;
-                change = self.queue.recv() => change,
+                queued = self.queue.recv() => queued.and_then(|queued| queued.change()),
                 () = tick(&mut self.bookmarks) => {
                     // All changes up to this revision are already queued, and the queue is drained before the
                     // bookmark is sent.

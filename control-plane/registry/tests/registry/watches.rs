@@ -159,6 +159,23 @@ async fn a_watcher_that_does_not_keep_up_is_cut_off_and_resumes() {
     assert_eq!(next(&mut world.watch("configmaps", options).await.unwrap()).await.2, last + 1);
 }
 
+#[tokio::test]
+async fn a_stalled_watcher_of_large_objects_is_cut_off_without_skipping_a_change() {
+    const BYTES: usize = 1_000_000;
+    let world = world().await;
+    let mut stalled = world.watch("configmaps", WatchOptions::default()).await.unwrap();
+    let mut reading = world.watch("configmaps", WatchOptions::default()).await.unwrap();
+    for n in 0..=registry::limits::WATCHER_BACKLOG_BYTES_MAX / BYTES + 1 {
+        let name = format!("large-{n}");
+        world.create("configmaps", config_map(&name, json!({}))).await.unwrap();
+        world.merge(&at("configmaps", &name), json!({"data": {"k": "x".repeat(BYTES)}})).await.unwrap();
+        for _ in 0..2 {
+            assert_eq!(next(&mut reading).await.1, name);
+        }
+    }
+    assert!(stalled.next().await.is_none());
+}
+
 #[tokio::test(start_paused = true)]
 async fn watches_of_one_client_get_their_bookmarks_together() {
     let (world, period) = (world().await, registry::limits::BOOKMARK_PERIOD);
