@@ -1,12 +1,16 @@
 //! HTTP response construction: bodies, content types, and the only mapping from [`Status`] to HTTP.
 
+use std::{pin::Pin, sync::Arc, task::Poll};
+
 use api::Status;
 use bytes::Bytes;
 use futures::{Stream, StreamExt};
 use http::{HeaderValue, StatusCode, header};
 use http_body::{Body as _, Frame};
 use http_body_util::{BodyExt, Empty, Full, StreamBody, combinators::UnsyncBoxBody};
+use parking_lot::Mutex;
 use tokio::time::Instant;
+use tokio_util::task::AbortOnDropHandle;
 
 use crate::deadline::Timed;
 
@@ -69,13 +73,29 @@ pub fn only_head(response: Response) -> Response {
     Response::from_parts(parts, Empty::new().map_err(|never| match never {}).boxed_unsync())
 }
 
-/// Applies a deadline to a streaming response, which holds the concurrency permit until it ends. A buffered
-/// response is returned unchanged.
-pub fn until(deadline: Instant, permit: impl Send + Unpin + 'static, response: Response) -> Response {
+/// Applies a deadline to a streaming response, which holds the concurrency permit until it ends or times
+/// out. A buffered response is returned unchanged.
+pub fn until(deadline: Instant, permit: impl Send + 'static, response: Response) -> Response {
     if response.body().size_hint().exact().is_some() {
         return response;
     }
-    response.map(|body| Timed::new(deadline, permit, body).boxed_unsync())
+    response.map(|body| {
+        // The body is not polled while the client does not read, so a task drops it with the permit. Otherwise
+        // nothing would limit the objects that unread lists keep in memory.
+        let held = Arc::new(Mutex::new(Some((body, permit))));
+        let expiring = Arc::downgrade(&held);
+        let timer = AbortOnDropHandle::new(tokio::spawn(async move {
+            tokio::time::sleep_until(deadline).await;
+            if let Some(held) = expiring.upgrade() {
+                *held.lock() = None;
+            }
+        }));
+        let frames = futures::stream::poll_fn(move |context| match &mut *held.lock() {
+            Some((body, _)) => Pin::new(body).poll_frame(context),
+            None => Poll::Ready(Some(Err("the response has timed out".into()))),
+        });
+        Timed::new(deadline, timer, StreamBody::new(frames)).boxed_unsync()
+    })
 }
 
 /// Builds a response from a `Status`: an error, or a success without an object.
@@ -140,5 +160,14 @@ mod tests {
             (response.status().as_u16(), &response.headers()[header::RETRY_AFTER]),
             (429, &HeaderValue::from(7))
         );
+    }
+
+    #[tokio::test]
+    async fn a_response_that_is_never_read_releases_its_permit_and_content_at_the_deadline() {
+        let (permit, mut released) = tokio::sync::mpsc::channel::<()>(1);
+        let frames = futures::stream::iter([permit.clone()]).map(|_| Ok::<_, BoxError>(Bytes::new()));
+        let unread = until(Instant::now(), permit, stream(JSON, frames));
+        assert!(tokio::time::timeout(crate::limits::REQUEST_TIMEOUT, released.recv()).await.is_ok());
+        assert!(unread.into_body().collect().await.is_err());
     }
 }
