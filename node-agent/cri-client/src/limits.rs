@@ -4,8 +4,11 @@ use std::time::Duration;
 
 /// Timeout for short unary CRI calls. Matches upstream's `runtimeRequestTimeout`.
 pub const CRI_TIMEOUT: Duration = Duration::from_secs(120);
-/// Timeout for an image pull. Allows for large images on slow links.
-pub const PULL_TIMEOUT: Duration = Duration::from_secs(30 * 60);
+/// Timeout for an image pull: 10 GB at 1 Mbit/s. A retry downloads the unfinished layers again, so it would
+/// time out too. Runtimes abort a pull that makes no progress.
+pub const PULL_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
+/// Timeout for a synchronous exec that specifies none.
+pub const EXEC_TIMEOUT: Duration = Duration::from_secs(30 * 60);
 /// Time allowed beyond the grace period before a stop call times out and is retried.
 pub const STOP_MARGIN: Duration = Duration::from_secs(60);
 /// Maximum size of a CRI response: the most that gRPC can frame. Pods and images determine the size of a list,

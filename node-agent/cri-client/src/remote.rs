@@ -225,7 +225,7 @@ impl Runtime for Remote {
         let request = v1::ExecSyncRequest { container_id: id.into(), cmd: command, timeout: timeout_s };
         let limit = match u64::try_from(timeout_s) {
             Ok(seconds) if seconds > 0 => Duration::from_secs(seconds) + limits::CRI_TIMEOUT,
-            _ => limits::PULL_TIMEOUT,
+            _ => limits::EXEC_TIMEOUT,
         };
         let call = async { self.runtime.clone().exec_sync(request).await };
         bounded(limit, call).await

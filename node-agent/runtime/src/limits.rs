@@ -152,6 +152,10 @@ pub const REGISTRY_DOCUMENT_TIMEOUT: Duration = Duration::from_secs(30);
 /// byte.
 pub const REGISTRY_SILENCE_TIMEOUT: Duration = Duration::from_secs(120);
 
+/// Bytes that a connection must deliver for its interrupted download to be resumed. Bounds the number of
+/// requests for a layer.
+pub const REGISTRY_RESUME_BYTES_MIN: u64 = 64 << 10;
+
 /// Maximum size of a registry's token or error response, in bytes.
 pub const REGISTRY_MESSAGE_BYTES_MAX: u64 = 64 << 10;
 

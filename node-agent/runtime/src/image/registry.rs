@@ -10,7 +10,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use parking_lot::Mutex;
 use proto::cri::AuthConfig;
-use reqwest::header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE, LOCATION, WWW_AUTHENTICATE};
+use reqwest::header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE, LOCATION, RANGE, WWW_AUTHENTICATE};
 use reqwest::{Client, Method, NoProxy, Proxy, RequestBuilder, Response, StatusCode, Url};
 use serde_json::Value;
 use sha2::{Digest, Sha256};
@@ -23,7 +23,7 @@ use super::store::digest_of;
 use crate::error::{Error, Result, chain};
 use crate::limits::{
     IMAGE_DOCUMENT_BYTES_MAX, REGISTRY_CONNECT_TIMEOUT, REGISTRY_DOCUMENT_TIMEOUT,
-    REGISTRY_MESSAGE_BYTES_MAX, REGISTRY_REDIRECTS_MAX, REGISTRY_SILENCE_TIMEOUT,
+    REGISTRY_MESSAGE_BYTES_MAX, REGISTRY_REDIRECTS_MAX, REGISTRY_RESUME_BYTES_MIN, REGISTRY_SILENCE_TIMEOUT,
 };
 
 const ACCEPTED: [&str; 5] = [
@@ -88,17 +88,32 @@ impl Repository {
     /// Checks with a HEAD request whether this client may fetch a blob.
     pub async fn has(&self, digest: &str) -> bool {
         let Ok(digest) = validate_digest(digest) else { return false };
-        let head_request = Box::pin(self.request(Method::HEAD, "blobs", digest));
+        let head_request = Box::pin(self.request(Method::HEAD, "blobs", digest, 0));
         matches!(tokio::time::timeout(REGISTRY_DOCUMENT_TIMEOUT, head_request).await, Ok(Ok(_)))
     }
 
-    /// Downloads a blob to a file and verifies it. Calls `count` with the size of each chunk.
+    /// Downloads a blob to a file and verifies it. Calls `count` with the size of each chunk. Resumes after
+    /// a broken connection, if the registry supports ranges.
     pub async fn download(&self, blob: &Descriptor, path: &Path, count: impl Fn(u64)) -> Result<()> {
-        let mut response =
-            Box::pin(self.request(Method::GET, "blobs", validate_digest(&blob.digest)?)).await?;
+        let digest = validate_digest(&blob.digest)?;
+        let get = |offset| Box::pin(self.request(Method::GET, "blobs", digest, offset));
+        let mut response = get(0).await?;
         let mut file = tokio::fs::File::create(path).await.map_err(Error::file("creating", path))?;
-        let (mut hash, mut left) = (Sha256::new(), blob.size);
-        while let Some(chunk) = response.chunk().await.map_err(unavailable)? {
+        let (mut hash, mut left, mut start) = (Sha256::new(), blob.size, 0);
+        loop {
+            let offset = blob.size - left;
+            let chunk = match response.chunk().await {
+                Ok(Some(chunk)) => chunk,
+                Ok(None) => break,
+                Err(error) if offset - start >= REGISTRY_RESUME_BYTES_MIN => {
+                    (response, start) = (get(offset).await?, offset);
+                    if response.status() != StatusCode::PARTIAL_CONTENT {
+                        return Err(unavailable(error));
+                    }
+                    continue;
+                }
+                Err(error) => return Err(unavailable(error)),
+            };
             left = left.checked_sub(chunk.len() as u64).ok_or_else(|| digest_mismatch(&blob.digest))?;
             hash.update(&chunk);
             file.write_all(&chunk).await.map_err(Error::file("writing", path))?;
@@ -113,8 +128,9 @@ impl Repository {
     }
 
     async fn document(&self, kind: &str, reference: &str) -> Result<Vec<u8>> {
-        let fetch =
-            async { body(self.request(Method::GET, kind, reference).await?, IMAGE_DOCUMENT_BYTES_MAX).await };
+        let fetch = async {
+            body(self.request(Method::GET, kind, reference, 0).await?, IMAGE_DOCUMENT_BYTES_MAX).await
+        };
         let bytes =
             tokio::time::timeout(REGISTRY_DOCUMENT_TIMEOUT, Box::pin(fetch)).await.map_err(|_| {
                 Error::RegistryUnavailable(format!("no response within {REGISTRY_DOCUMENT_TIMEOUT:?}"))
@@ -127,7 +143,7 @@ impl Repository {
 
     /// Sends a request and, if challenged, tries each credential in turn. This also refreshes a token that
     /// expired during the pull.
-    async fn request(&self, method: Method, kind: &str, reference: &str) -> Result<Response> {
+    async fn request(&self, method: Method, kind: &str, reference: &str, offset: u64) -> Result<Response> {
         let Endpoint { url: root, repository, mirror_of, credentials, .. } = &self.endpoint;
         let mut url = root.clone();
         url.set_path(&format!("{}/{repository}/{kind}/{reference}", root.path()));
@@ -137,6 +153,8 @@ impl Repository {
         let send = |url: &Url, authorization: Option<String>| {
             let request =
                 self.client.request(method.clone(), url.clone()).header(ACCEPT, ACCEPTED.join(", "));
+            let request =
+                if offset > 0 { request.header(RANGE, format!("bytes={offset}-")) } else { request };
             self.follow(authorization.into_iter().fold(request, |it, value| it.header(AUTHORIZATION, value)))
         };
         let known = self.authorization.lock().clone();

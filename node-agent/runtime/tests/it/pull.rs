@@ -199,3 +199,38 @@ async fn a_layer_is_downloaded_once_and_reused_only_by_authorized_pulls() {
         () = test => {}
     }
 }
+
+/// Serves an image with one layer, and breaks every connection after `bytes_max` bytes of the body.
+async fn serve_in_pieces(listener: TcpListener, layer_bytes: usize, bytes_max: usize) {
+    let (manifest, blobs) = image(&[layer_bytes]);
+    loop {
+        let mut stream = BufReader::new(listener.accept().await.unwrap().0);
+        if stream.fill_buf().await.unwrap().first() != Some(&b'G') {
+            continue;
+        }
+        let mut request = String::new();
+        while !request.ends_with("\r\n\r\n") && stream.read_line(&mut request).await.unwrap() > 0 {}
+        let blob = blobs.iter().find(|(digest, _)| request.contains(digest.as_str()));
+        let body = blob.map_or(manifest.as_bytes(), |(_, blob)| blob.as_slice());
+        let range = request.lines().find_map(|line| line.strip_prefix("range: bytes=")?.strip_suffix('-'));
+        let (status, body) =
+            range.map_or((200, body), |start| (206, &body[start.parse::<usize>().unwrap()..]));
+        let head =
+            format!("HTTP/1.1 {status} X\r\nConnection: close\r\nContent-Length: {}\r\n\r\n", body.len());
+        stream.write_all(&[head.as_bytes(), &body[..body.len().min(bytes_max)]].concat()).await.unwrap();
+    }
+}
+
+#[tokio::test]
+async fn an_interrupted_download_resumes_only_while_it_makes_progress() {
+    for (bytes_max, is_pulled) in [(300_000, true), (1000, false)] {
+        let directory = tempfile::tempdir().unwrap();
+        let store = Arc::new(Store::open(directory.path().to_path_buf()).unwrap());
+        let puller = Puller::new(store, Vec::new(), Default::default());
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let name = Reference::parse(&format!("{}/app:1", listener.local_addr().unwrap())).unwrap();
+        tokio::spawn(serve_in_pieces(listener, 1 << 20, bytes_max));
+        let pulled = puller.pull(&name, None, &Mutex::default()).await.map(drop);
+        assert_eq!(pulled.is_ok(), is_pulled, "{pulled:?}");
+    }
+}
