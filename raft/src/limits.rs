@@ -163,8 +163,8 @@ pub(crate) const BULK_KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Timeout for an append response on the snapshot connection. Fits [`APPEND_BYTES_MAX`] at 140 kbit/s.
 pub(crate) const BULK_APPEND_RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Size in bytes from which an append may time out only because the link is slow. A smaller one arrives
-/// within [`KEEPALIVE_TIMEOUT`] at about 256 kbit/s.
+/// Size in bytes from which an append or a forwarded message may time out only because the link is slow. A
+/// smaller one arrives within [`KEEPALIVE_TIMEOUT`] at about 256 kbit/s.
 pub(crate) const BULK_APPEND_BYTES_MIN: usize = 64 << 10;
 
 /// How long new replication streams use the snapshot connection after a large append has timed out. Covers

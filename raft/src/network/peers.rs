@@ -26,7 +26,8 @@ pub(crate) enum Lane {
     Log,
     /// Heartbeats, votes and leadership transfers.
     Heartbeat,
-    /// Snapshots, and log replication over a link that is too slow for the timeouts of `Log`.
+    /// Snapshots, large forwarded requests, and log replication over a link that is too slow for the timeouts
+    /// of `Log`.
     Snapshot,
     /// Requests that are forwarded to the leader.
     Forward,

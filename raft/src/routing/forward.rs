@@ -195,11 +195,15 @@ impl LeaderClient {
         requests: &mut VecDeque<Forwarded>,
         completed: &mut VecDeque<(Forwarded, Bytes)>,
     ) -> Result<(), CallError> {
-        let mut client = self.peers.client(leader, Lane::Forward)?;
         let cluster_id = self.peers.identity().cluster;
         let payloads: Vec<_> = requests.iter().map(|forwarded| forwarded.request.clone()).collect();
+        let bytes: usize = payloads.iter().map(Bytes::len).sum();
+        // On a slow link, a large message would delay a ping until the connection is closed, which also fails
+        // every other forwarded request.
+        let lane = if bytes < limits::BULK_APPEND_BYTES_MIN { Lane::Forward } else { Lane::Snapshot };
+        let mut client = self.peers.client(leader, lane)?;
         let peer_metrics = self.peers.metrics().peer(leader);
-        peer_metrics.sent(payloads.iter().map(Bytes::len).sum());
+        peer_metrics.sent(bytes);
         let request = self.peers.request(leader, ForwardRequest { cluster_id, payloads });
         let mut responses = client.forward(request).await?.into_inner();
         // The leader has received the requests, so any later failure leaves their outcome unknown.

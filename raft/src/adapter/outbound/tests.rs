@@ -11,8 +11,9 @@ use proto::raft::ForwardRequest;
 use proto::raft::peer_server::{Peer as _, PeerServer};
 use tokio::io::{self, AsyncReadExt as _};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::Notify;
+use tokio::sync::{Notify, watch};
 use tokio_stream::wrappers::TcpListenerStream;
+use tokio_util::sync::CancellationToken;
 use tonic::Status;
 
 use super::*;
@@ -22,11 +23,12 @@ use crate::log::entry::{Entry, Payload};
 use crate::metrics::Metrics;
 use crate::network::{Chunks, Frames, Identity, Incarnations, PeerHandler, Replies, Service, Suspicion};
 use crate::record::{Appended, LogId, Vote};
+use crate::routing::forward::forwarding;
 
 const LEADER: Identity = Identity { cluster: 7, member: MemberId(1) };
 const PEER: Identity = Identity { cluster: 7, member: MemberId(2) };
 
-/// Acknowledges the previous entry of each append, and never completes a forwarded request.
+/// Acknowledges the previous entry of each append, and completes only nonempty forwarded requests.
 #[derive(Default)]
 struct Echo {
     streams: AtomicUsize,
@@ -72,7 +74,10 @@ impl PeerHandler for Echo {
     }
 
     fn forward(&self, requests: Vec<Bytes>) -> Result<Replies, Status> {
-        Ok(stream::pending().take(requests.len()).boxed())
+        if requests.iter().any(Bytes::is_empty) {
+            return Ok(stream::pending().boxed());
+        }
+        Ok(stream::iter(requests).map(|_| Bytes::new()).boxed())
     }
 }
 
@@ -199,4 +204,16 @@ async fn a_large_append_crosses_a_link_that_delays_pings() {
         }
     }
     panic!("every attempt timed out");
+}
+
+#[tokio::test]
+async fn a_large_forwarded_command_crosses_a_link_that_delays_pings() {
+    let proxy = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let peers = connection_to(proxy.local_addr().unwrap(), Lane::Forward).peers.clone();
+    tokio::spawn(congest(proxy, listen().await.0));
+    let (leadership, applied) = (watch::Sender::new(crate::Leadership::default()), watch::Sender::new(0));
+    let (forwarder, worker) = forwarding(peers, leadership.subscribe(), applied.subscribe());
+    tokio::spawn(worker.run(CancellationToken::new()));
+    let command = crate::request::Request::Propose(vec![0; limits::BULK_APPEND_BYTES_MIN].into());
+    forwarder.forward(PEER.member, &command, Instant::now() + Duration::from_secs(60)).await.unwrap();
 }
