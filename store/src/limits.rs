@@ -465,8 +465,11 @@ pub const GATEWAY_RESPONSE_BYTES_MAX: usize = 64 << 20;
 /// Maximum size of a watch or lease request, which contains at most two keys.
 pub const LEASE_REQUEST_BYTES_MAX: usize = 256 << 10;
 
-/// Timeout for receiving one request message.
+/// How far a request message may fall behind [`REQUEST_BODY_BYTES_PER_S_MIN`].
 pub const REQUEST_BODY_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Minimum rate at which a request message must arrive: 64 kbit/s.
+pub const REQUEST_BODY_BYTES_PER_S_MIN: u32 = 8_000;
 
 /// PBKDF2-HMAC-SHA-512 iterations at the default cost. Slightly above OWASP's recommended 210,000; takes
 /// about 100 ms.

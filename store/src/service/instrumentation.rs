@@ -22,7 +22,9 @@ use tonic::{Code, Status};
 use tower::{Layer, Service};
 use tracing::Instrument;
 
-use crate::limits::{REQUEST_BODY_TIMEOUT, RESPONSE_CHUNK_BYTES, RESPONSE_STEP_BYTES};
+use crate::limits::{
+    REQUEST_BODY_BYTES_PER_S_MIN, REQUEST_BODY_TIMEOUT, RESPONSE_CHUNK_BYTES, RESPONSE_STEP_BYTES,
+};
 use crate::member::Handle;
 use crate::metrics::calls::{Calls, Method};
 use crate::metrics::request_context::{RequestContext, in_context};
@@ -259,6 +261,16 @@ impl<B> CountedBody<B> {
         Ok(())
     }
 
+    /// Extends a running timeout by the time that these bytes may take on a slow link.
+    fn extend_timeout(&mut self, bytes: usize) {
+        if let Side::Request(_, Some(timeout)) | Side::Uncounted(Some(timeout)) = &mut self.side {
+            let earned = Duration::from_secs(bytes as u64) / REQUEST_BODY_BYTES_PER_S_MIN;
+            let deadline =
+                (timeout.deadline() + earned).min(tokio::time::Instant::now() + REQUEST_BODY_TIMEOUT);
+            timeout.as_mut().reset(deadline);
+        }
+    }
+
     /// Fails if a request, or the rest of a partially received stream message, does not arrive in time.
     /// Without a timeout, the partial data could stay in memory indefinitely.
     fn check_timeout(&mut self, context: &mut Context<'_>) -> Result<(), Status> {
@@ -302,6 +314,7 @@ where
             },
             Poll::Ready(Some(Ok(frame))) => {
                 if let Some(data) = frame.data_ref() {
+                    self.extend_timeout(data.len());
                     if let Err(refusal) = self.count(data) {
                         return Poll::Ready(Some(Err(refusal)));
                     }
@@ -386,6 +399,9 @@ impl Messages {
 
 #[cfg(test)]
 mod tests {
+    use futures::{StreamExt as _, TryStreamExt as _};
+    use tonic::service::AxumBody;
+
     use super::*;
 
     #[test]
@@ -404,6 +420,20 @@ mod tests {
                 longest: all.longest.max(some.longest),
             });
             assert_eq!(begun, Some(MessageStarts { count: 4, longest: 70_000 }), "in pieces of {size}");
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_request_times_out_only_below_the_minimum_rate() {
+        let rate = REQUEST_BODY_BYTES_PER_S_MIN as usize;
+        for (bytes_per_s, is_received) in [(rate, true), (rate / 2, false)] {
+            let chunks = futures::stream::iter(0..60).then(move |_| async move {
+                tokio::time::sleep(Duration::from_secs(1)).await;
+                Ok::<_, Status>(Bytes::from(vec![0; bytes_per_s]))
+            });
+            let body = CountedBody::new(AxumBody::from_stream(chunks), Side::Uncounted(None));
+            let received = AxumBody::new(body).into_data_stream().try_collect::<Vec<_>>().await;
+            assert_eq!(received.is_ok(), is_received, "{bytes_per_s}");
         }
     }
 }
