@@ -105,7 +105,8 @@ fn killing_the_runtime_stops_no_container() {
 
         // The restarted runtime receives container exit events from the shim that it reconnected to.
         let mut events = node.runtime.get_container_events(GetEventsRequest {}).await.unwrap().into_inner();
-        assert_eq!(node.exec(&mortal, &["touch", "/stop"]).await.1, 0);
+        // The container can see the file and exit first, which kills `touch`.
+        assert!(matches!(node.exec(&mortal, &["touch", "/stop"]).await.1, 0 | 137));
         let event = tokio::time::timeout(TIMEOUT, events.message()).await.unwrap().unwrap().unwrap();
         assert_eq!(event.container_id, mortal);
         assert_eq!(event.container_event_type, ContainerEventType::ContainerStoppedEvent as i32);
