@@ -13,6 +13,7 @@
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
+use futures::{Sink, SinkExt};
 use tokio_tungstenite::tungstenite::Message;
 use tokio_tungstenite::tungstenite::protocol::CloseFrame;
 use tokio_tungstenite::tungstenite::protocol::frame::coding::CloseCode;
@@ -78,9 +79,12 @@ impl Protocol {
     }
 }
 
-/// Returns a normal WebSocket close message.
-pub fn closing() -> Message {
-    Message::Close(Some(CloseFrame { code: CloseCode::Normal, reason: "".into() }))
+/// Closes a WebSocket normally. Ignores errors, because the client may have disconnected.
+pub async fn close(to_client: &mut (impl Sink<Message> + Unpin)) {
+    let frame = CloseFrame { code: CloseCode::Normal, reason: "".into() };
+    let _ = to_client.send(Message::Close(Some(frame))).await;
+    // If the client closed first, sending fails, and the reply to its frame is still queued.
+    let _ = to_client.flush().await;
 }
 
 #[cfg(test)]

@@ -15,7 +15,7 @@ use tokio::sync::Mutex;
 use tokio_tungstenite::WebSocketStream;
 
 use super::Backend;
-use super::channels::{Protocol, closing};
+use super::channels::{Protocol, close};
 use super::spdy::{self, Stream};
 use crate::error::{Error, Result};
 use crate::limits::{SPDY_STREAMS_MAX, STREAM_BATCH_BYTES_MAX, STREAM_FRAME_BYTES_MAX};
@@ -114,8 +114,9 @@ pub async fn serve_channels<S: AsyncRead + AsyncWrite + Unpin>(
         () = inward => {}
         () = outward => {}
     }
-    // Ignore a send error, because the client may have disconnected.
-    let _ = to_client.lock().await.send(closing()).await;
+    // A pending forward may hold the lock.
+    drop(running);
+    close(&mut *to_client.lock().await).await;
 }
 
 fn refusal(port: impl std::fmt::Display, sandbox: &str, problem: &Error) -> String {

@@ -22,7 +22,7 @@ use tokio::net::unix::OwnedWriteHalf;
 use tokio_tungstenite::WebSocketStream;
 use tokio_tungstenite::tungstenite::Message;
 
-use super::channels::{Protocol, closing};
+use super::channels::{Protocol, close};
 use super::{Backend, Session, spdy};
 use crate::error::{Error, Result};
 use crate::limits::{HEARTBEAT_INTERVAL_BYTES, STREAM_CREATION_TIMEOUT, STREAM_FRAME_BYTES_MAX};
@@ -174,8 +174,7 @@ pub async fn serve_websocket<S>(
         Ok(stream) => stream.into_split(),
         Err(error) => {
             send_outcome(&mut to_client, protocol, failure(&error.chain())).await;
-            let _ = to_client.send(closing()).await;
-            return;
+            return close(&mut to_client).await;
         }
     };
     let outward = websocket_output(reader, &mut to_client, channels, protocol);
@@ -184,8 +183,7 @@ pub async fn serve_websocket<S>(
         () = outward => {}
         () = inward => {}
     }
-    // Best effort: the client may have disconnected.
-    let _ = to_client.send(closing()).await;
+    close(&mut to_client).await;
 }
 
 /// Sends the final status, ignoring a disconnected client.

@@ -118,6 +118,13 @@ fn exec_over_websocket_has_streams_and_an_exit_code() {
         assert!(stdout.contains("33 120") && stdout.contains("terminal"), "{stdout:?}");
         assert_eq!(outcome["status"], "Success");
 
+        // A client that closes first gets a reply. Without one, it reports an abnormal closure.
+        let url = exec_url(node, &id, "cat", false, true).await;
+        let mut socket = websocket(&url, "v4.channel.k8s.io").await;
+        receive(&mut socket).await.unwrap().unwrap();
+        socket.close(None).await.unwrap();
+        assert!(matches!(receive(&mut socket).await, Some(Ok(Message::Close(_)))));
+
         // Older subprotocols report nothing on success, and plain text on failure.
         let url = exec_url(node, &id, "echo out", false, false).await;
         let mut socket = websocket(&url, "channel.k8s.io").await;
