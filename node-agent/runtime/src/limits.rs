@@ -12,6 +12,10 @@ pub const SHIM_MESSAGE_BYTES_MAX: usize = 4 << 20;
 /// Maximum size of a data frame on an exec or attach stream, in bytes. Matches the largest pipe read.
 pub const STREAM_FRAME_BYTES_MAX: usize = 64 << 10;
 
+/// Maximum output in one WebSocket message, in bytes. Matches the kubelet. Some clients disconnect if a
+/// message, including its channel number, exceeds 64 KiB.
+pub const WEBSOCKET_OUTPUT_BYTES_MAX: usize = 32 << 10;
+
 /// Maximum length of a log line before it is split into partial entries, in bytes. Matches containerd, for
 /// which log readers are tuned.
 pub const LOG_LINE_BYTES_MAX: usize = 16 << 10;

@@ -18,7 +18,7 @@ use super::Backend;
 use super::channels::{Protocol, close};
 use super::spdy::{self, Stream};
 use crate::error::{Error, Result};
-use crate::limits::{SPDY_STREAMS_MAX, STREAM_BATCH_BYTES_MAX, STREAM_FRAME_BYTES_MAX};
+use crate::limits::{SPDY_STREAMS_MAX, STREAM_BATCH_BYTES_MAX, WEBSOCKET_OUTPUT_BYTES_MAX};
 use crate::shim::client::Client;
 use crate::shim::protocol::Request;
 
@@ -74,7 +74,7 @@ pub async fn serve_channels<S: AsyncRead + AsyncWrite + Unpin>(
                 writers.push(Some(writer));
                 let to_client = &to_client;
                 running.push(async move {
-                    let mut buffer = vec![0; STREAM_FRAME_BYTES_MAX];
+                    let mut buffer = vec![0; WEBSOCKET_OUTPUT_BYTES_MAX];
                     while let Ok(count @ 1..) = reader.read(&mut buffer).await {
                         let message = protocol.message(data, &buffer[..count]);
                         if to_client.lock().await.send(message).await.is_err() {

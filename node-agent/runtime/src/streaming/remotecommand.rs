@@ -25,7 +25,9 @@ use tokio_tungstenite::tungstenite::Message;
 use super::channels::{Protocol, close};
 use super::{Backend, Session, spdy};
 use crate::error::{Error, Result};
-use crate::limits::{HEARTBEAT_INTERVAL_BYTES, STREAM_CREATION_TIMEOUT, STREAM_FRAME_BYTES_MAX};
+use crate::limits::{
+    HEARTBEAT_INTERVAL_BYTES, STREAM_CREATION_TIMEOUT, STREAM_FRAME_BYTES_MAX, WEBSOCKET_OUTPUT_BYTES_MAX,
+};
 use crate::shim::protocol::{Frame, Kind, Request, receive_frame, send_frame};
 
 const STDIN: u8 = 0;
@@ -223,20 +225,21 @@ async fn websocket_output<K>(
                 Err(_) => return,
             },
         };
-        let sent = match frame.unwrap_or_default() {
+        match frame.unwrap_or_default() {
             Some((kind @ (Kind::Stdout | Kind::Stderr), bytes)) if channels.wants(kind) => {
                 let channel = if kind == Kind::Stdout { STDOUT } else { STDERR };
                 bytes_since_heartbeat += bytes.len();
-                to_client.feed(protocol.message(channel, &bytes)).await
+                for piece in bytes.chunks(WEBSOCKET_OUTPUT_BYTES_MAX) {
+                    if to_client.feed(protocol.message(channel, piece)).await.is_err() {
+                        return;
+                    }
+                }
             }
             Some((Kind::Exit, code)) => {
                 return send_outcome(to_client, protocol, outcome_of(Some(&code))).await;
             }
-            Some(_) => Ok(()),
+            Some(_) => {}
             None => return send_outcome(to_client, protocol, outcome_of(None)).await,
-        };
-        if sent.is_err() {
-            return;
         }
     }
 }

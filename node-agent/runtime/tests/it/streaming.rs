@@ -41,6 +41,7 @@ async fn collect(socket: &mut WebSocketStream<TcpStream>) -> (String, String, se
     let mut channels = [Vec::new(), Vec::new(), Vec::new(), Vec::new()];
     let mut socket = socket.filter(|message| std::future::ready(!matches!(message, Ok(Message::Pong(_)))));
     while let Some(Ok(Message::Binary(message))) = receive(&mut socket).await {
+        assert!(message.len() <= 64 << 10, "some clients refuse larger messages");
         let (channel, bytes) = message.split_first().unwrap();
         channels[usize::from(*channel)].extend_from_slice(bytes);
     }
@@ -117,6 +118,9 @@ fn exec_over_websocket_has_streams_and_an_exit_code() {
         let (stdout, _, outcome) = collect(&mut socket).await;
         assert!(stdout.contains("33 120") && stdout.contains("terminal"), "{stdout:?}");
         assert_eq!(outcome["status"], "Success");
+
+        let url = exec_url(node, &id, "dd if=/dev/zero bs=65536 count=16", false, false).await;
+        assert_eq!(collect(&mut websocket(&url, "v4.channel.k8s.io").await).await.0.len(), 1 << 20);
 
         // A client that closes first gets a reply. Without one, it reports an abnormal closure.
         let url = exec_url(node, &id, "cat", false, true).await;
