@@ -103,7 +103,7 @@ impl Terminator {
         }
         config.cert_resolver = cert_resolver;
         if listener.mode == Mode::Http {
-            config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
+            config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec(), b"http/1.0".to_vec()];
         }
         StartHandshake::from_parts(hello.accepted, stream).into_stream(Arc::new(config)).await
     }

@@ -103,12 +103,12 @@ impl Proxy {
                 .no_route_reply(StatusCode::SERVICE_UNAVAILABLE, Instant::now())
                 .map(|_| ReplyBody::text(""));
         };
-        let is_grpc = headers::is_grpc(request.headers());
+        // Omit the proxy's error text. Some gRPC clients parse any body as gRPC messages, and then report a
+        // malformed message instead of the status. Over HTTP/2, hyper would even send it in response to HEAD.
+        let wants_no_text = headers::is_grpc(request.headers()) || request.method() == http::Method::HEAD;
         let mut reply = self.route(port, client, sender, request).await;
         reply.body_mut().capacity_permit = Some(capacity_permit);
-        // Omit the proxy's error text. Some gRPC clients parse any body as gRPC messages, and then report a
-        // malformed message instead of the status.
-        if is_grpc {
+        if wants_no_text {
             reply.body_mut().drop_text();
         }
         reply

@@ -23,6 +23,16 @@ async fn connected(site: &Site, authority: &Authority, name: &str, own: Option<&
 }
 
 #[tokio::test]
+async fn an_error_response_to_head_has_no_body() {
+    let (site, authority) = (Site::with_ingress(&[]).await, Authority::new("ca"));
+    site.certificate("cert", &authority.issue(&["a.io"])).await;
+    let mut connection = connected(&site, &authority, "a.io", None).await;
+    let response = connection.send(get("unknown.io/").method("HEAD"), "").await.unwrap();
+    assert!(response.code >= 400);
+    assert!(response.headers.get("content-length").is_none_or(|length| length == "0"));
+}
+
+#[tokio::test]
 async fn an_ingress_certificate_rotates_under_traffic() {
     let site = Site::with_ingress(&[]).await;
     site.until("a.io/", 200).await;
