@@ -186,6 +186,11 @@ pub fn delete(query: &Query, body: Option<Value>) -> Result<Value, Status> {
         let seconds: i64 = text.parse().map_err(|_| bad_number("gracePeriodSeconds", text))?;
         options.insert("gracePeriodSeconds".into(), seconds.into());
     }
+    for name in ["resourceVersion", "uid"] {
+        if let Some(value) = query.get(name).filter(|value| !value.is_empty()) {
+            options.entry("preconditions").or_insert(Value::Null)[name] = value.into();
+        }
+    }
     for flag in ["orphanDependents", "ignoreStoreReadErrorWithClusterBreakingPotential"] {
         if query.get(flag).is_some() {
             options.insert(flag.into(), query.flag(flag).into());
@@ -229,7 +234,7 @@ mod tests {
 
     #[test]
     fn values_outside_the_enumerations_are_invalid() {
-        for bad in ["dryRun=Some", "fieldValidation=Maybe", "fieldManager=a%07b"] {
+        for bad in ["dryRun=Some", "dryRun", "fieldValidation=Maybe", "fieldManager=a%07b"] {
             assert_eq!(
                 write(&Query::parse(bad), &HeaderMap::new(), "CreateOptions").unwrap_err().code,
                 422,
@@ -278,5 +283,11 @@ mod tests {
         );
         let body = json!({"kind": "DeleteOptions", "apiVersion": "v1"});
         assert_eq!(delete(&query, Some(body.clone())).unwrap(), body);
+    }
+
+    #[test]
+    fn the_query_of_a_deletion_can_have_preconditions() {
+        let options = delete(&Query::parse("uid=a&resourceVersion=1"), None).unwrap();
+        assert_eq!(options, json!({"preconditions": {"resourceVersion": "1", "uid": "a"}}));
     }
 }

@@ -285,7 +285,8 @@ fn rest_probes(collection: &str, everywhere: &str, &Revisions { empty, old }: &R
         rest(Method::PATCH, &dry_run, &invalid),
         rest(Method::PUT, &dry_run, &json!({"metadata": {"name": NAME}}).to_string()),
         rest(Method::DELETE, &dry_run, ""),
-        rest(Method::DELETE, &format!("{collection}?dryRun=All&{exact}"), ""),
+        // Without a body, the resource version would also be a precondition for each object.
+        rest(Method::DELETE, &format!("{collection}?{exact}"), r#"{"dryRun":["All"]}"#),
     ];
     for path in [collection, everywhere] {
         probes.extend([
