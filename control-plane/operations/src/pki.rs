@@ -27,7 +27,12 @@ use std::{
 };
 
 use apiserver::pki::{self, Authority, Issued};
+use aws_lc_rs::{
+    encoding::{AsDer, EcPrivateKeyRfc5915Der},
+    signature::{ECDSA_P256_SHA256_ASN1_SIGNING, EcdsaKeyPair},
+};
 use client::grpc::ClientTls;
+use rustls::pki_types::{PrivateKeyDer, pem::PemObject as _};
 
 use crate::{
     files::{FileError, read_text, write_private},
@@ -307,9 +312,37 @@ pub fn kubeconfig(ca: &str, client: &Issued, servers: &[(String, String)]) -> St
         "current-context": servers.first().map(|(name, _)| name.as_str()).unwrap_or_default(),
         "users": [{"name": "kontiki", "user": {
             "client-certificate-data": encoded(&client.certificate),
-            "client-key-data": encoded(&client.key),
+            "client-key-data": encoded(&to_sec1(&client.key).unwrap_or_else(|| client.key.clone())),
         }}],
     });
     // JSON is valid YAML, so every client can parse it.
     serde_json::to_string_pretty(&config).expect("a kubeconfig is plain data") + "\n"
+}
+
+/// Converts a P-256 key to the format that Go programs write. The Fabric8 client for Java derives the algorithm
+/// from the PEM label, and takes a PKCS #8 key for RSA.
+fn to_sec1(pem: &str) -> Option<String> {
+    let pkcs8 = PrivateKeyDer::from_pem_slice(pem.as_bytes()).ok()?;
+    let pair = EcdsaKeyPair::from_pkcs8(&ECDSA_P256_SHA256_ASN1_SIGNING, pkcs8.secret_der()).ok()?;
+    let sec1: EcPrivateKeyRfc5915Der<'static> = AsDer::as_der(&pair.private_key()).ok()?;
+    Some(api::pem::encode("EC PRIVATE KEY", sec1.as_ref()))
+}
+
+#[cfg(test)]
+mod tests {
+    use base64::{Engine as _, engine::general_purpose::STANDARD};
+
+    use super::*;
+
+    #[test]
+    fn the_key_of_a_kubeconfig_names_its_algorithm_and_its_curve() {
+        const P256_OID: &[u8] = b"\x06\x08\x2a\x86\x48\xce\x3d\x03\x01\x07";
+        let pki = Pki::create().unwrap();
+        let text = kubeconfig(pki.ca(), &pki.client("ann", &[]).unwrap(), &[]);
+        let config: serde_json::Value = serde_json::from_str(&text).unwrap();
+        let pem = STANDARD.decode(config["users"][0]["user"]["client-key-data"].as_str().unwrap()).unwrap();
+        let key = PrivateKeyDer::from_pem_slice(&pem).unwrap();
+        assert!(matches!(key, PrivateKeyDer::Sec1(_)));
+        assert!(key.secret_der().windows(P256_OID.len()).any(|bytes| bytes == P256_OID));
+    }
 }
