@@ -3,16 +3,19 @@
 //! The rules mirror the `routes` crate: an Ingress or Gateway of the built-in class must reference the Secret
 //! or ConfigMap, and a cross-namespace reference requires a ReferenceGrant in the target namespace.
 
+use std::collections::{HashMap, HashSet};
+
 use api::{
     GroupVersionResource,
     meta::annotation,
     pointer::{items, text},
     selector::LabelSelector,
 };
+use parking_lot::Mutex;
 use registry::Registry;
 use serde_json::Value;
 
-use crate::request::Attributes;
+use crate::{limits, request::Attributes};
 
 const NETWORKING: &str = "networking.k8s.io";
 const GATEWAY_API: &str = "gateway.networking.k8s.io";
@@ -33,10 +36,65 @@ struct RequestedObject<'a> {
     namespace: &'a str,
     name: &'a str,
     list: List<'a>,
+    /// The classes of the Ingresses that reference a Secret with this namespace and name.
+    ingress_classes: Vec<String>,
+}
+
+/// The class of an Ingress and the Secrets that it references.
+#[derive(Default)]
+struct References {
+    class: String,
+    secrets: HashSet<String>,
+}
+
+impl References {
+    fn of(ingress: &Value) -> Self {
+        let class = match text(ingress, "/spec/ingressClassName") {
+            "" => annotation(ingress, "kubernetes.io/ingress.class").unwrap_or_default(),
+            name => name,
+        };
+        let own = text(ingress, "/metadata/namespace");
+        let passwords =
+            AUTH_SECRET.iter().find_map(|key| annotation(ingress, key)).unwrap_or_default().trim();
+        let (namespace, passwords) = passwords.split_once('/').unwrap_or((own, passwords));
+        let certificates = items(ingress, "/spec/tls").map(|one| text(one, "/secretName"));
+        let secrets = certificates.chain((namespace == own).then_some(passwords));
+        Self { class: class.to_owned(), secrets: secrets.map(str::to_owned).collect() }
+    }
+}
+
+/// The references of each Ingress at a revision, by UID. Every node asks about every Secret, so parsing the
+/// Ingresses for each decision would let one namespace occupy the server.
+#[derive(Default)]
+pub(super) struct Cache(Mutex<HashMap<Box<str>, (i64, References)>>);
+
+impl Cache {
+    /// Returns the classes of the Ingresses that reference a Secret.
+    fn classes(&self, registry: &Registry, namespace: &str, name: &str) -> Vec<String> {
+        let Some(all) = registry.cached(&GroupVersionResource::new(NETWORKING, "v1", "ingresses")) else {
+            return Vec::new();
+        };
+        let mut known = self.0.lock();
+        if known.len() > 2 * all.len() + limits::NODE_GRAPH_SLACK_PODS {
+            known.clear();
+        }
+        let mut classes = Vec::new();
+        for ingress in all.in_namespace(namespace) {
+            let (revision, references) = known.entry(Box::from(&*ingress.uid)).or_default();
+            if *revision != ingress.revision {
+                let tree: Value = api::json::trusted::from_slice(&ingress.json.bytes()).unwrap_or_default();
+                (*revision, *references) = (ingress.revision, References::of(&tree));
+            }
+            if references.secrets.contains(name) {
+                classes.push(references.class.clone());
+            }
+        }
+        classes
+    }
 }
 
 /// Whether nodes need the requested Secret or ConfigMap to serve an Ingress or Gateway.
-pub(super) fn is_served(registry: &Registry, what: &Attributes) -> bool {
+pub(super) fn is_served(registry: &Registry, cache: &Cache, what: &Attributes) -> bool {
     let list = |group: &str, resource: &str, namespace: Option<&str>| {
         let Some(all) = registry.cached(&GroupVersionResource::new(group, "v1", resource)) else {
             return Vec::new();
@@ -46,7 +104,9 @@ pub(super) fn is_served(registry: &Registry, what: &Attributes) -> bool {
         found.iter().filter_map(|object| api::json::trusted::from_slice(&object.json.bytes()).ok()).collect()
     };
     let kind = if what.resource == "secrets" { "Secret" } else { "ConfigMap" };
-    RequestedObject { kind, namespace: &what.namespace, name: &what.name, list: &list }.is_served()
+    let ingress_classes = cache.classes(registry, &what.namespace, &what.name);
+    RequestedObject { kind, namespace: &what.namespace, name: &what.name, list: &list, ingress_classes }
+        .is_served()
 }
 
 impl RequestedObject<'_> {
@@ -69,23 +129,8 @@ impl RequestedObject<'_> {
 
     fn is_of_ingress(&self) -> bool {
         let classes = (self.list)(NETWORKING, "ingressclasses", None);
-        let is_ours = |ingress: &Value| {
-            let class = match text(ingress, "/spec/ingressClassName") {
-                "" => annotation(ingress, "kubernetes.io/ingress.class").unwrap_or_default(),
-                name => name,
-            };
-            find_by_name(&classes, class)
-                .is_some_and(|class| text(class, "/spec/controller") == api::INGRESS_CONTROLLER)
-        };
-        let names_it = |ingress: &Value| {
-            let passwords =
-                AUTH_SECRET.iter().find_map(|key| annotation(ingress, key)).unwrap_or_default().trim();
-            passwords.split_once('/').unwrap_or((self.namespace, passwords)) == (self.namespace, self.name)
-                || items(ingress, "/spec/tls").any(|one| text(one, "/secretName") == self.name)
-        };
-        (self.list)(NETWORKING, "ingresses", Some(self.namespace))
-            .iter()
-            .any(|one| names_it(one) && is_ours(one))
+        let mut named = self.ingress_classes.iter().filter_map(|class| find_by_name(&classes, class));
+        named.any(|class| text(class, "/spec/controller") == api::INGRESS_CONTROLLER)
     }
 
     /// Whether the object is a listener's serving certificate or a Gateway's client certificate for backends.
@@ -223,7 +268,10 @@ mod tests {
                 .collect()
         };
         let (namespace, name) = key.split_once('/').unwrap();
-        RequestedObject { kind, namespace, name, list: &list }.is_served()
+        let ingresses: Vec<Value> = list(NETWORKING, "ingresses", Some(namespace));
+        let referring = ingresses.iter().map(References::of).filter(|one| one.secrets.contains(name));
+        let ingress_classes = referring.map(|one| one.class).collect();
+        RequestedObject { kind, namespace, name, list: &list, ingress_classes }.is_served()
     }
 
     fn listeners(certificate: Value) -> Value {

@@ -239,7 +239,7 @@ fn authorize_referenced(registry: &Registry, graph: &Graph, name: &str, what: &A
         return refuse("can only read namespaced object of this type");
     }
     let found = graph.connects(registry, name, &what.resource, &what.namespace, &what.name)
-        || ingress::is_served(registry, what)
+        || ingress::is_served(registry, &graph.ingresses, what)
         || what.resource == "secrets" && of_volume(registry, graph, name, what);
     if found { allow() } else { refuse(no_relationship(name)) }
 }

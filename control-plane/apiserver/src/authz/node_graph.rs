@@ -30,9 +30,13 @@ static FIELDS: LazyLock<Selection> = LazyLock::new(|| {
     Selection::only(paths.map(|path| path.split('.')))
 });
 
-/// A lazily populated cache of the objects that each pod references, keyed by pod UID.
+/// A lazily populated cache of the objects that pods and Ingresses reference.
 #[derive(Default)]
-pub(super) struct Graph(RwLock<HashMap<Box<str>, Edges>>);
+pub(super) struct Graph {
+    /// Keyed by pod UID.
+    pods: RwLock<HashMap<Box<str>, Edges>>,
+    pub(super) ingresses: super::ingress::Cache,
+}
 
 /// The objects that a pod references at a given revision, as (resource, name) pairs.
 struct Edges {
@@ -63,7 +67,7 @@ impl Graph {
         name: &str,
     ) -> bool {
         let mut unread = Vec::new();
-        let cached = self.0.read();
+        let cached = self.pods.read();
         for pod in pods {
             let edges = cached.get(&*pod.uid);
             // If a pod has changed since its references were cached, it must be parsed again. References
@@ -81,17 +85,17 @@ impl Graph {
         unread.into_iter().any(|(_, pod)| {
             let edges = Edges::of(pod);
             let found = edges.contains(resource, name);
-            self.0.write().insert(Box::from(&*pod.uid), edges);
+            self.pods.write().insert(Box::from(&*pod.uid), edges);
             found
         })
     }
 
     /// Removes entries for deleted pods once enough have accumulated to amortize a scan of all pods.
     fn prune<'a>(&self, pods: usize, uids: impl FnOnce() -> HashSet<&'a str>) {
-        let entries = self.0.read().len();
+        let entries = self.pods.read().len();
         if entries > pods + pods / 4 + limits::NODE_GRAPH_SLACK_PODS {
             let live = uids();
-            self.0.write().retain(|uid, _| live.contains(&**uid));
+            self.pods.write().retain(|uid, _| live.contains(&**uid));
         }
     }
 }
@@ -171,6 +175,6 @@ mod tests {
         let pods: Vec<_> = uids.map(|uid| pod(&uid.to_string(), 1, "s", json!({}))).collect();
         assert!(!graph.any_references(pods.iter(), "secrets", "other"));
         graph.prune(1, || HashSet::from(["0"]));
-        assert_eq!(graph.0.read().len(), 1);
+        assert_eq!(graph.pods.read().len(), 1);
     }
 }
