@@ -85,6 +85,13 @@ pub fn holds_data(resource: &GroupResource, object: &Value) -> bool {
         || (resource.group.ends_with("snapshot.storage.k8s.io") && !resource.resource.ends_with("classes"))
 }
 
+/// Whether creating the object takes a volume snapshot, as opposed to importing an existing one.
+pub fn takes_snapshot(resource: &GroupResource, object: &Value) -> bool {
+    let sources = ["persistentVolumeClaimName", "selector", "volumeHandle", "volumeHandles"];
+    resource.group.ends_with("snapshot.storage.k8s.io")
+        && sources.iter().any(|source| !object["spec"]["source"][source].is_null())
+}
+
 /// Whether a controller routinely creates and replaces the object. Reports omit such objects.
 pub fn is_derived(resource: &GroupResource, object: &Value) -> bool {
     controller(object)

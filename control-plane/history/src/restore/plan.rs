@@ -269,6 +269,10 @@ fn creation<'a>(mut task: Task<'a>, then: &Value, items: &Items, is_named: bool)
         } else {
             task.skip(&why);
         }
+    } else if content::takes_snapshot(resource, then) {
+        task.refuse(
+            "it would be a new snapshot of the current data: look for a backup of the volume instead",
+        );
     } else if !is_named && is_container(resource) {
         task.refuse("undelete it by name to also restore its contents");
     } else if !is_named && (run == Run::Finished || content::has_finished(resource, then)) {

@@ -213,6 +213,22 @@ fn an_undeleted_volume_is_retained_unless_it_has_a_trash() {
 }
 
 #[test]
+fn a_snapshot_is_not_taken_again() {
+    let resource = crate::selection::resource("snapshot.storage.k8s.io", "volumesnapshots");
+    for (source, expected) in
+        [("persistentVolumeClaimName", "Skip s!"), ("volumeSnapshotContentName", "Create s")]
+    {
+        let mut all =
+            namespace(vec![("pods", Some(object("s", "", json!({"source": {source: "x"}}))), None)]);
+        let (key, item) = all.pop_last().unwrap();
+        all.insert(Key { resource: resource.clone(), ..key }, item);
+        for named in ["a", "s"] {
+            assert_eq!(steps(&all, Mode::Undelete, false, named), [expected]);
+        }
+    }
+}
+
+#[test]
 fn a_job_runs_again_only_if_it_is_known_not_to_have_finished() {
     for (run, expected) in
         [(Run::Unfinished, "Create j"), (Run::Finished, "Skip j"), (Run::Unknown, "Skip j!")]
