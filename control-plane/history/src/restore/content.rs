@@ -49,6 +49,9 @@ const PROVISIONING: [&[&str]; 4] = [
     &["metadata", "annotations", "volume.beta.kubernetes.io/storage-provisioner"],
 ];
 
+/// Fields of a local volume that follow its data through moves and expansions.
+const LOCAL_DATA: [&[&str]; 3] = [&["spec", "nodeAffinity"], &["spec", "local"], &["spec", "capacity"]];
+
 const ADDRESSES: [&[&str]; 2] = [&["spec", "clusterIP"], &["spec", "clusterIPs"]];
 
 const DERIVED: [&str; 5] =
@@ -178,7 +181,12 @@ pub fn for_update(resource: &GroupResource, then: &Value, now: &Value) -> Value 
             kept.extend(PROVISIONING);
             kept.push(&["spec"]);
         }
-        "persistentvolumes" => kept.push(&["spec", "claimRef"]),
+        "persistentvolumes" => {
+            kept.push(&["spec", "claimRef"]);
+            if is_local_volume(now) {
+                kept.extend(LOCAL_DATA);
+            }
+        }
         _ => {}
     }
     let mut object = then.clone();
@@ -351,6 +359,16 @@ mod tests {
             &service("new", "10.0.0.2", 81),
         );
         assert_eq!(updated, service("new", "10.0.0.2", 80));
+    }
+
+    #[test]
+    fn an_update_keeps_the_node_and_size_of_a_local_volume() {
+        let volume = |place: &str, policy: &str| {
+            json!({"metadata": {"annotations": {"pv.kubernetes.io/provisioned-by": "kontiki.io/local"}},
+                "spec": {"nodeAffinity": place, "local": place, "capacity": place, "persistentVolumeReclaimPolicy": policy}})
+        };
+        let (then, now) = (volume("old", "Retain"), volume("new", "Delete"));
+        assert_eq!(for_update(&resource("", "persistentvolumes"), &then, &now), volume("new", "Retain"));
     }
 
     #[test]
