@@ -6,7 +6,7 @@
 
 use std::{ops::Range, sync::Arc, time::Duration};
 
-use api::{Reason, Status, identity};
+use api::{Reason, Status, identity, objects::Target};
 use apiserver::endpoint::{Access, Call, Service, ServiceResponse};
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -14,7 +14,7 @@ use client::{
     error::chain,
     protected::{self, VOLUME_TASKS},
     refs,
-    typed::resource_of,
+    typed::{decode, resource_of},
     volume_tasks::{Action, VolumeTask},
 };
 use futures::TryStreamExt as _;
@@ -22,8 +22,9 @@ use http::{HeaderValue, header};
 use registry::Caller;
 
 use super::{
-    Error,
+    Error, Repositories as _,
     quota::Quotas,
+    resources::BackupLocation,
     storage::{FILE_BYTES_MAX, NODE_LOCKS, Part, Storage, hash, is_id},
 };
 
@@ -65,6 +66,9 @@ impl Service for Endpoint {
         let mut waits = CACHE_WAITS_MS.into_iter();
         loop {
             if let Some(grant) = self.find_grant(node, volume)? {
+                if path == "password" {
+                    return password(&self.storage, volume, &self.location_id().await?).await;
+                }
                 return execute(&self.storage, &self.quotas, &grant, volume, path, &call).await;
             }
             let wait = waits.next().ok_or_else(|| forbidden("the node has no task for this repository"))?;
@@ -86,6 +90,15 @@ impl Service for Endpoint {
 }
 
 impl Endpoint {
+    /// Returns the identity of the location that the controller uses, or an empty string.
+    async fn location_id(&self) -> Result<String, Status> {
+        let target = Target::new(resource_of::<BackupLocation>(), "", BackupLocation::NAME);
+        match self.access.registry().get(&target, "").await {
+            Err(status) if status.is(Reason::NotFound) => Ok(String::new()),
+            found => Ok(decode::<BackupLocation>(&found?).map_err(Status::internal)?.status.id),
+        }
+    }
+
     fn find_grant(&self, node: &str, repository: &str) -> Result<Option<Grant>, Status> {
         let tasks = self.access.registry().cached(&resource_of::<VolumeTask>());
         let tasks = tasks.ok_or_else(|| Status::unavailable("the VolumeTask cache is not synced"))?;
@@ -125,6 +138,20 @@ pub(super) fn grant(task: &VolumeTask, node: &str, wanted: &str) -> Option<Grant
     (task.spec.node_name == node && repository == wanted && !task.is_finished()).then_some(grant)
 }
 
+/// Serves the request with which a node chooses its server, so it fails unless this server uses the
+/// controller's location. Without a shared location, every former leader has a repository of its own.
+pub(super) async fn password(
+    storage: &Storage,
+    volume: &str,
+    location_id: &str,
+) -> Result<ServiceResponse, Status> {
+    if !location_id.is_empty() && storage.id().await?.as_deref() != Some(location_id) {
+        return Err(Error::NoCatalog.into());
+    }
+    let (_, key) = storage.read_catalog(volume).await?.ok_or(Error::NoCatalog)?;
+    Ok(ServiceResponse::bytes("text/plain", key.volume_password(volume)))
+}
+
 pub(super) async fn execute(
     storage: &Storage,
     quotas: &Quotas,
@@ -142,12 +169,6 @@ pub(super) async fn execute(
     };
     let empty = || ServiceResponse::bytes(BINARY, Bytes::new());
     match (call.method.as_str(), grant) {
-        ("GET", _) if path == "password" => {
-            // The controller has already written the volume's catalog. If it is missing here, this server
-            // uses a different backup location, so fail the VolumeTask on its first request.
-            let (_, key) = storage.read_catalog(volume).await?.ok_or(Error::NoCatalog)?;
-            Ok(ServiceResponse::bytes("text/plain", key.volume_password(volume)))
-        }
         ("GET", Grant::Append(task)) if path == "refusal" => {
             Ok(ServiceResponse::bytes("text/plain", quotas.refusal(volume, task)))
         }

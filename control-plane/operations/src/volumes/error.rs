@@ -28,8 +28,8 @@ pub enum Error {
     )]
     LostCatalog(String),
     #[error(
-        "this server finds no kontiki.json in the volume's repository; the share must be mounted, and all \
-         servers must share one --backup-location"
+        "this server does not have the volume's current repository; the share must be mounted, and all servers \
+         must share one --backup-location"
     )]
     NoCatalog,
     #[error(

@@ -102,6 +102,17 @@ async fn a_node_can_neither_change_nor_delete_a_backup() {
 }
 
 #[tokio::test]
+async fn a_former_leader_does_not_offer_the_repository_on_its_own_disk() {
+    let dir = tempfile::tempdir().unwrap();
+    let storage = open(dir.path(), "a");
+    storage.set_catalog("v", &Catalog::default()).await.unwrap();
+    let own = storage.create_id().await.unwrap();
+    for (current, is_offered) in [(own.as_str(), true), ("", true), ("other", false)] {
+        assert_eq!(endpoint::password(&storage, "v", current).await.is_ok(), is_offered, "{current}");
+    }
+}
+
+#[tokio::test]
 async fn a_range_of_a_file_is_read_in_chunks() {
     let dir = tempfile::tempdir().unwrap();
     let (storage, content) = (open(dir.path(), "a"), b"1234567".repeat(100_000));
