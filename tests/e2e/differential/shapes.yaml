@@ -229,11 +229,14 @@ ephemeral: {then: {subresource: /ephemeralcontainers, spec: {ephemeralContainers
 ready-exec: {readinessProbe: {periodSeconds: 1, timeoutSeconds: 30, exec: {command: [sh, -c, "[ $(A) = a ]"]}}, env: [{name: A, value: a}]}
 ready-tcp: {sh: &server httpd -p 81; exec /probe, readinessProbe: {periodSeconds: 1, successThreshold: 2, tcpSocket: {port: 81}}}
 ready-http: {sh: *server, ports: [{name: web, containerPort: 81}], readinessProbe: {periodSeconds: 1, httpGet: {port: web, path: "etc/group?a", httpHeaders: [{name: Host, value: a}]}}}
+ready-http-url: {sh: *server, readinessProbe: {periodSeconds: 1, httpGet: {port: 81, path: "http://a:1/etc/group", httpHeaders: [{name: Host, value: ""}]}}}
 unready-http: {sh: *server, readinessProbe: {periodSeconds: 1, httpGet: {port: 81, path: /missing}}, until: Unhealthy}
 unready-grpc: {readinessProbe: {periodSeconds: 1, grpc: {port: 81}}, until: Unhealthy}
 startup: {sh: *server, startupProbe: {periodSeconds: 1, failureThreshold: 60, tcpSocket: {port: 81}}}
 startup-fails: {startupProbe: {initialDelaySeconds: 3, periodSeconds: 1, tcpSocket: {port: 81}}, until: exit}
 liveness-fails: {livenessProbe: {initialDelaySeconds: 5, periodSeconds: 1, failureThreshold: 1, terminationGracePeriodSeconds: 5, tcpSocket: {port: 81}}, until: exit}
+liveness-cannot-run: {volumes: [emptyDir: {}], sh: sleep 6; touch /v/b; exec /probe, readinessProbe: &has-b {periodSeconds: 1, timeoutSeconds: 30, exec: {command: [sh, -c, "[ -e /v/b ]"]}}, livenessProbe: {periodSeconds: 1, failureThreshold: 1, terminationGracePeriodSeconds: 1, exec: {command: [/missing]}}}
+liveness-fails-exit-zero: {spec: {restartPolicy: OnFailure}, volumes: [emptyDir: {}], sh: "[ -e /v/a ] && touch /v/b && exec /probe; trap 'exit 0' TERM; touch /v/a; while sleep 0.2; do :; done", readinessProbe: *has-b, livenessProbe: {<<: *has-b, initialDelaySeconds: 3, failureThreshold: 1}}
 
 # Volumes
 token: {spec: {automountServiceAccountToken: true}}
@@ -287,6 +290,7 @@ claim-read-only: {claim: {readOnly: true}, podSecurity: {fsGroup: 5}}
 claim-fs-group: {claim: {}, podSecurity: {fsGroup: 5, fsGroupChangePolicy: OnRootMismatch}}
 claim-sub-path: {claim: {}, podSecurity: {fsGroup: 5}, mounts: [subPath: a/b]}
 sub-path-expression: {volumes: [*empty], env: [{name: A, value: a}], mounts: [subPathExpr: $(A)/b]}
+sub-path-expression-empty: {volumes: [*empty], env: [{name: A, value: ""}], mounts: [subPathExpr: a/$(A)]}
 sub-path-expression-missing: {volumes: [*empty], mounts: [subPathExpr: $(A)]}
 sub-path-missing-key: {volumes: [*config], mounts: [subPath: missing]}
 sub-path-dot: {volumes: [*empty], mounts: [subPath: .]}
