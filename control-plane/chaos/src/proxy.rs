@@ -4,7 +4,11 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use futures::{StreamExt as _, future::BoxFuture};
-use http::{HeaderMap, HeaderValue, Request, Response, StatusCode, header::CONTENT_TYPE, request::Parts};
+use http::{
+    HeaderMap, HeaderValue, Request, Response, StatusCode,
+    header::{CONTENT_TYPE, UPGRADE},
+    request::Parts,
+};
 use http_body::Frame;
 use http_body_util::{BodyExt, BodyStream, Full, Limited, StreamBody};
 use parking_lot::Mutex;
@@ -51,6 +55,12 @@ pub fn forward<'a>(
                 Body::new(Full::new(bytes)),
             )
         };
+        // Faults apply to HTTP streams. Fabric8 repeats a watch over HTTP if its WebSocket handshake gets status
+        // 200, but only once that response has ended.
+        let upgrade = parts.headers.get(UPGRADE).map(HeaderValue::as_bytes);
+        if call.verb == "watch" && upgrade.is_some_and(|to| to.eq_ignore_ascii_case(b"websocket")) {
+            return Ok(Response::default());
+        }
         let fault = run.lock().before_request(client, &call);
         let exchange = Exchange { run, client, upstream, call, parts };
         match (client, fault) {
@@ -383,6 +393,17 @@ mod tests {
         profile.defer_repetitions();
         let topology = Topology { servers: 0, nodes: 0, controllers: 1 };
         Planner { faults, profile: &profile, topology }.enumerate()
+    }
+
+    #[tokio::test]
+    async fn a_watch_over_websocket_is_declined() {
+        let run = start(&[]);
+        for (resource, protocol) in [("secrets", "websocket"), ("pods", "h2c")] {
+            let request = Request::get(format!("/api/v1/{resource}?watch=true")).header(UPGRADE, protocol);
+            let response = forward(&run, Some(0), &Server, request.body(Body::empty()).unwrap()).await;
+            assert_eq!(response.unwrap().status(), StatusCode::OK);
+        }
+        assert!(run.lock().outcome.profile.watched.iter().eq(["pods"]));
     }
 
     #[tokio::test]
