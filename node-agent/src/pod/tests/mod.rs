@@ -4,11 +4,14 @@ mod certificates;
 mod crash;
 mod lifecycle;
 mod plan;
+mod probes;
 mod resize;
 mod restart;
 mod start;
 mod statics;
+mod termination;
 mod timeouts;
+mod volumes;
 
 use std::{sync::Arc, time::Duration};
 

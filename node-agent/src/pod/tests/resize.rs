@@ -1,4 +1,6 @@
-//! Resize tests for sidecars, init containers and pod-level resources.
+//! Tests of in-place resizes.
+
+use std::time::Duration;
 
 use k8s_openapi::api::core::v1::Pod;
 use serde_json::{Value, json};
@@ -51,7 +53,7 @@ async fn a_pod_is_resized_as_a_whole_if_the_node_has_room() {
     node.wait_for_event("ResizeInfeasible", "enough capacity: cpu").await;
     node.stop_agent().await;
     node.start_agent();
-    tokio::time::sleep(std::time::Duration::from_secs(300)).await;
+    tokio::time::sleep(Duration::from_secs(300)).await;
     assert_eq!((has(&node.pod().await.unwrap()), node.count("update_container")), (sized("1", "2Mi"), 1));
 }
 
@@ -79,4 +81,62 @@ async fn the_pod_grows_while_its_container_is_stopped_for_a_resize() {
         let at = order.map(|call| calls.iter().position(|recorded| recorded.starts_with(call)));
         assert!(at[0].is_some() && at.is_sorted(), "{calls:?}");
     }
+}
+
+fn spec_with(cpu: &str, memory: &str, policy: &str) -> Value {
+    json!({"restartPolicy": "OnFailure", "nodeName": "n1", "containers": [{"name": "web", "image": "web:1",
+        "resources": {"limits": {"cpu": cpu, "memory": memory}, "requests": {"cpu": cpu, "memory": memory}},
+        "resizePolicy": [{"resourceName": "memory", "restartPolicy": policy}]}]})
+}
+
+/// Returns the container's CPU limit and the reason of a pod condition.
+fn size(pod: &Pod, condition: &str) -> (String, Option<String>) {
+    let cpu = row(pod, "web").and_then(|s| s.resources.clone()?.limits?.remove("cpu")).map(|q| q.0);
+    let conditions = pod.status.clone().and_then(|s| s.conditions).unwrap_or_default();
+    let found = conditions.into_iter().find(|c| c.type_ == condition && c.status == "True");
+    (cpu.unwrap_or_default(), found.map(|c| c.reason.unwrap_or_default()))
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_running_container_is_resized_if_the_node_has_capacity() {
+    let node = Node::start().await;
+    node.create(spec_with("500m", "100Mi", "NotRequired")).await;
+    let pod = node.wait_for_pod("ready", is_ready).await;
+    assert_eq!(size(&pod, "PodResizeInProgress"), ("500m".into(), None));
+    assert_eq!(row(&pod, "web").unwrap().allocated_resources.as_ref().unwrap()["memory"].0, "100Mi");
+
+    let wants = async |cpu: &str| {
+        node.merge(json!({"spec": spec_with(cpu, "200Mi", "NotRequired")})).await;
+    };
+    wants("1").await;
+    node.wait_for_pod("has more", |p| size(p, "PodResizeInProgress") == ("1".into(), None)).await;
+    assert_eq!(node.runtime.calls().last().unwrap(), "update_sandbox 100000 209715200");
+    assert!(node.runtime.calls().contains(&"update_container web 100000 209715200".to_owned()));
+    node.wait_for_event("ResizeCompleted", "Pod resize completed: {").await;
+
+    wants("3").await;
+    let infeasible = ("1".to_owned(), Some("Infeasible".to_owned()));
+    node.wait_for_pod("cannot have it", |p| size(p, "PodResizePending") == infeasible).await;
+    wants("1500m").await;
+    let pod = node.wait_for_pod("has what there is", |p| size(p, "PodResizePending").0 == "1500m").await;
+    assert_eq!(size(&pod, "PodResizePending").1, None);
+    assert_eq!((restarts(&pod, "web"), node.count("update_container")), (0, 2));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_resize_restarts_a_container_if_its_policy_requires() {
+    let mut node = Node::start().await;
+    node.create(spec_with("500m", "100Mi", "RestartContainer")).await;
+    node.wait_for_pod("ready", is_ready).await;
+    node.merge(json!({"spec": spec_with("500m", "200Mi", "RestartContainer")})).await;
+    node.wait_for_event("Killing", "Container web resize requires restart").await;
+    let pod = node.wait_for_pod("starts again", |p| is_ready(p) && restarts(p, "web") == 1).await;
+    assert_eq!(row(&pod, "web").unwrap().resources.clone().unwrap().limits.unwrap()["memory"].0, "200Mi");
+    assert_eq!(node.count("update_container"), 0);
+
+    // A restarted agent recovers the container's applied resources.
+    node.stop_agent().await;
+    node.start_agent();
+    tokio::time::sleep(Duration::from_secs(300)).await;
+    assert_eq!((node.count("start_container"), node.count("update_container")), (2, 0));
 }

@@ -1,0 +1,82 @@
+//! Tests of liveness, readiness and startup probes.
+
+use std::time::Duration;
+
+use serde_json::json;
+
+use super::{Node, is_ready, phase, restarts};
+use crate::cri::{Error, Kind};
+
+#[tokio::test(start_paused = true)]
+async fn probes_gate_readiness_and_restart_hung_containers() {
+    let node = Node::start().await;
+    node.runtime.script_exec("web", 1);
+    let exec = |more: serde_json::Value| {
+        let mut probe = json!({"exec": {"command": ["check"]}, "periodSeconds": 1, "failureThreshold": 2});
+        probe.as_object_mut().unwrap().extend(more.as_object().unwrap().clone());
+        probe
+    };
+    let spec = json!({"containers": [{"name": "web", "image": "web:1",
+        "readinessProbe": exec(json!({"periodSeconds": 5})),
+        "livenessProbe": exec(json!({"initialDelaySeconds": 30, "terminationGracePeriodSeconds": 3})),
+    }]});
+    node.create(spec).await;
+    let pod = node.wait_for_pod("runs", |p| phase(p) == "Running").await;
+    assert!(!is_ready(&pod));
+    node.wait_for_event("Unhealthy", "Readiness probe failed: ").await;
+    node.runtime.script_exec("web", 0);
+    node.wait_for_pod("ready", is_ready).await;
+    node.runtime.script_exec("web", 1);
+    node.wait_for_event("Unhealthy", "Liveness probe failed: ").await;
+    node.wait_for_event("Killing", "Container web failed liveness probe, will be restarted").await;
+    node.wait_until("it is killed", || node.runtime.calls().contains(&"stop_container web 3".to_owned()))
+        .await;
+    node.runtime.script_exec("web", 0);
+    node.wait_for_pod("ready again", |p| is_ready(p) && restarts(p, "web") >= 1).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_probe_that_cannot_run_changes_nothing() {
+    let node = Node::start().await;
+    let exec = json!({"exec": {"command": ["check"]}, "periodSeconds": 1});
+    node.create(json!({"containers": [
+        {"name": "web", "image": "web:1", "livenessProbe": exec, "readinessProbe": exec},
+        {"name": "side", "image": "side:1", "livenessProbe": {"httpGet": {"port": "undeclared"}}},
+    ]}))
+    .await;
+    node.wait_for_pod("ready", is_ready).await;
+    node.runtime.refuse("exec_sync", u32::MAX, Error::new(Kind::Failed, "executable file not found"));
+    node.wait_for_event("Unhealthy", "Liveness probe errored").await;
+    tokio::time::sleep(Duration::from_secs(60)).await;
+    assert_eq!(node.count("stop_container"), 0);
+    assert!(is_ready(&node.pod().await.unwrap()));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_frozen_pod_is_not_restarted_by_its_liveness_probe() {
+    let node = Node::start().await;
+    node.create(json!({"containers": [{"name": "web", "image": "web:1",
+        "livenessProbe": {"exec": {"command": ["check"]}, "periodSeconds": 1, "failureThreshold": 1}}]}))
+        .await;
+    let pod = node.wait_for_pod("ready", is_ready).await;
+    let is_killed = || node.runtime.calls().iter().any(|call| call.starts_with("stop_container"));
+    let pause = node.probe_pauses.pause(crate::spec::uid(&pod));
+    node.runtime.script_exec("web", 1);
+    tokio::time::sleep(crate::limits::FREEZE_TIMEOUT).await;
+    assert!(!is_killed());
+    drop(pause);
+    node.wait_until("it is killed", is_killed).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn readiness_is_probed_as_soon_as_the_startup_probe_succeeds() {
+    let node = Node::start().await;
+    let started = tokio::time::Instant::now();
+    node.create(json!({"containers": [{"name": "web", "image": "web:1",
+        "startupProbe": {"exec": {"command": ["check"]}, "initialDelaySeconds": 5},
+        "readinessProbe": {"exec": {"command": ["check"]}, "periodSeconds": 600},
+    }]}))
+    .await;
+    node.wait_for_pod("ready", is_ready).await;
+    assert!((5..10).contains(&started.elapsed().as_secs()), "{:?}", started.elapsed());
+}

@@ -1,0 +1,169 @@
+//! Tests of pod deletion, deadlines and finished pods.
+
+use std::time::Duration;
+
+use k8s_openapi::api::core::v1::Pod;
+use serde_json::json;
+use tokio_util::sync::CancellationToken;
+
+use super::{Node, is_ready, phase};
+use crate::{
+    limits,
+    pod::worker::{Handle, Input},
+};
+
+#[tokio::test(start_paused = true)]
+async fn a_deleted_pod_gets_its_grace_period_and_is_cleaned_up() {
+    let node = Node::start().await;
+    let spec = json!({
+        "terminationGracePeriodSeconds": 7,
+        "containers": [{"name": "web", "image": "web:1",
+            "lifecycle": {"preStop": {"exec": {"command": ["drain"]}}}}],
+        "volumes": [{"name": "scratch", "emptyDir": {"medium": "Memory"}}],
+    });
+    node.create(spec).await;
+    let pod = node.wait_for_pod("ready", is_ready).await;
+    let pod_dir = node.dir.path().join("pods").join(pod.metadata.uid.as_deref().unwrap());
+    assert!(pod_dir.exists());
+    node.client.namespaced::<Pod>("default").delete("p").await.unwrap();
+    node.wait_for_no_pod().await;
+    node.wait_until("the runtime is empty", || node.runtime.counts() == (0, 0)).await;
+    node.wait_until("the directory is gone", || !pod_dir.exists()).await;
+    let calls = node.runtime.calls();
+    let at = |call: &str| {
+        calls.iter().position(|c| c.starts_with(call)).unwrap_or_else(|| panic!("{call}: {calls:?}"))
+    };
+    assert!(at("exec_sync web drain") < at("stop_container web"));
+    assert!(at("stop_container web") < at("stop_sandbox"));
+    assert!(at("stop_sandbox") < at("remove_sandbox"));
+    assert!(calls.iter().any(|c| c == "stop_container web 7" || c == "stop_container web 30"), "{calls:?}");
+    node.wait_for_event("Killing", "Stopping container web").await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn sidecars_run_their_hooks_at_once_and_share_the_grace_period() {
+    let node = Node::start().await;
+    let sidecar = |name: &str| {
+        json!({"name": name, "image": "side:1", "restartPolicy": "Always",
+            "lifecycle": {"preStop": {"exec": {"command": ["drain"]}}}})
+    };
+    node.create(json!({"initContainers": [sidecar("s1"), sidecar("s2")], "containers": [
+        {"name": "web", "image": "web:1", "lifecycle": {"preStop": {"sleep": {"seconds": 20}}}}]}))
+        .await;
+    node.wait_for_pod("ready", is_ready).await;
+    node.client.namespaced::<Pod>("default").delete("p").await.unwrap();
+    node.wait_until("the hooks have run", || node.count("exec_sync") == 2).await;
+    assert_eq!(node.runtime.running().len(), 3);
+    node.wait_for_no_pod().await;
+    let mut stops = node.runtime.calls();
+    stops.retain(|call| call.starts_with("stop_container"));
+    assert_eq!(stops, ["stop_container web 10", "stop_container s2 10", "stop_container s1 10"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_http_hook_can_use_the_whole_grace_period() {
+    let (node, silent) = (Node::start().await, std::net::TcpListener::bind("127.0.0.1:0").unwrap());
+    let get = json!({"host": "127.0.0.1", "port": silent.local_addr().unwrap().port()});
+    node.create(json!({"activeDeadlineSeconds": 10, "terminationGracePeriodSeconds": 300, "containers": [
+        {"name": "web", "image": "web:1", "lifecycle": {"preStop": {"httpGet": get}}}]}))
+        .await;
+    node.wait_for_event("FailedPreStopHook", "within the grace period of 300s").await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_worker_makes_way_for_another_when_the_deletion_of_its_pod_is_undone() {
+    let mut node = Node::start().await;
+    node.stop_agent().await;
+    let shared = node.start_agent();
+    node.create(json!({"containers": [{"name": "web", "image": "web:1"}]})).await;
+    let pod = node.wait_for_pod("ready", is_ready).await;
+    // No API request can undo a deletion, so the test takes the supervisor's place.
+    node.stop_agent().await;
+    node.objects.fail_writes(u32::MAX, api::Status::bad_request("the cluster is down"));
+    let mut deleted = pod.clone();
+    deleted.metadata.deletion_timestamp = Some(client::clock::time());
+    let (handle, worker) = Handle::new(shared, deleted.into());
+    let restore = async {
+        node.wait_until("the pod has stopped", || node.runtime.running().is_empty()).await;
+        handle.send_input(Input::Desired(pod.into()));
+    };
+    let work = tokio::time::timeout(Duration::from_secs(600), worker.run(CancellationToken::new()));
+    tokio::join!(work, restore).0.expect("the worker exits");
+    assert_eq!(node.runtime.counts(), (0, 0));
+
+    node.objects.fail_writes(0, api::Status::bad_request(""));
+    node.start_agent();
+    node.wait_until("the pod runs again", || node.runtime.running() == ["web"]).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_pod_deleted_before_starting_is_failed() {
+    let mut node = Node::start().await;
+    node.stop_agent().await;
+    node.create(json!({"restartPolicy": "Never", "containers": [{"name": "web", "image": "web:1"}]})).await;
+    let finalizer = json!({"metadata": {"finalizers": ["batch.kubernetes.io/job-tracking"]}});
+    node.merge(finalizer).await;
+    node.client.namespaced::<Pod>("default").delete("p").await.unwrap();
+    node.start_agent();
+    node.wait_for_pod("failed", |pod| phase(pod) == "Failed").await;
+    assert_eq!(node.runtime.counts(), (0, 0));
+}
+
+#[tokio::test(start_paused = true)]
+async fn logs_are_removed_even_if_nothing_else_is_left_of_their_pod() {
+    let mut node = Node::start().await;
+    let pod = node.create(json!({"containers": [{"name": "web", "image": "web:1"}]})).await;
+    node.wait_for_pod("ready", is_ready).await;
+    node.stop_agent().await;
+    let logs = node.dir.path().join("logs/pods");
+    let foreign = ["lost+found", "a_b_", "a_b_.", "a_b_.."].map(|name| logs.join(name));
+    let leaked = logs.join("default_deleted_uid-0");
+    for dir in foreign.iter().chain([&leaked]) {
+        std::fs::create_dir_all(dir.join("web")).unwrap();
+    }
+    node.start_agent();
+    node.wait_until("the logs are gone", || !leaked.exists()).await;
+    tokio::time::sleep(limits::VOLUME_GC).await;
+    assert!(logs.join(format!("default_p_{}", crate::spec::uid(&pod))).exists());
+    assert!(foreign.iter().all(|dir| dir.exists()));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_deadline_terminates_a_pod() {
+    let node = Node::start().await;
+    node.create(json!({"activeDeadlineSeconds": 20, "containers": [{"name": "web", "image": "web:1"}]}))
+        .await;
+    node.wait_for_pod("ready", is_ready).await;
+    let pod = node.wait_for_pod("failed", |p| phase(p) == "Failed").await;
+    assert_eq!(pod.status.unwrap().reason.as_deref(), Some("DeadlineExceeded"));
+    node.wait_until("nothing runs", || node.runtime.running().is_empty()).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn finished_pods_do_not_keep_new_pods_from_starting() {
+    let node = Node::start().await;
+    let container = json!({"name": "web", "image": "web:1"});
+    let spec = json!({"nodeName": "n1", "containers": [container], "os": {"name": "windows"}});
+    for number in 0..2_100 {
+        let pod =
+            json!({"metadata": {"name": format!("done-{number}"), "namespace": "default"}, "spec": spec});
+        node.client.create::<Pod>(&serde_json::from_value(pod).unwrap()).await.unwrap();
+    }
+    tokio::time::sleep(Duration::from_secs(5)).await;
+    node.create(json!({"containers": [container]})).await;
+    node.wait_for_pod("ready", is_ready).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_unfinished_pods_have_their_references_watched() {
+    let mut node = Node::start().await;
+    node.stop_agent().await;
+    let shared = node.start_agent();
+    let container =
+        json!({"name": "web", "image": "web:1", "envFrom": [{"secretRef": {"name": "s", "optional": true}}]});
+    node.create(json!({"containers": [container], "activeDeadlineSeconds": 100})).await;
+    node.wait_for_pod("ready", is_ready).await;
+    assert_eq!(shared.references.len(), 1);
+    node.wait_for_pod("failed", |pod| phase(pod) == "Failed").await;
+    node.wait_until("the watch stops", || shared.references.is_empty()).await;
+}

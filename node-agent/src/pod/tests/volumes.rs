@@ -1,0 +1,128 @@
+//! Tests of volume setup and refresh.
+
+use k8s_openapi::api::core::v1::{ConfigMap, PersistentVolume, PersistentVolumeClaim, Pod};
+use serde_json::json;
+
+use super::{Node, is_ready, restarts, row};
+
+#[tokio::test(start_paused = true)]
+async fn an_image_can_be_a_volume() {
+    let node = Node::start().await;
+    let mount = json!({"name": "files", "mountPath": "/files", "subPath": "etc"});
+    let spec = json!({
+        "volumes": [
+            {"name": "files", "image": {"reference": "side:1", "pullPolicy": "Always"}},
+            {"name": "unused", "image": {"reference": "none:1"}},
+        ],
+        "containers": [{"name": "web", "image": "web:1", "volumeMounts": [mount]}],
+    });
+    node.create(spec).await;
+    let pod = node.wait_for_pod("ready", is_ready).await;
+    let config = node.runtime.config("web").unwrap();
+    let mount = config.mounts.iter().find(|m| m.container_path == "/files").unwrap();
+    assert_eq!(mount.image.as_ref().unwrap().user_specified_image, "side:1");
+    assert_eq!((mount.image_sub_path.as_str(), mount.host_path.as_str(), mount.readonly), ("etc", "", true));
+    let mounts = row(&pod, "web").unwrap().volume_mounts.clone().unwrap();
+    assert_eq!((mounts[0].name.as_str(), mounts[0].mount_path.as_str()), ("files", "/files"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_volume_is_set_up_only_once_a_container_mounts_it() {
+    let node = Node::start().await;
+    let host = node.dir.path().join("host");
+    let volumes = json!([
+        {"name": "secret", "secret": {"secretName": "missing"}},
+        {"name": "claim", "persistentVolumeClaim": {"claimName": "missing"}},
+        {"name": "host", "hostPath": {"path": host, "type": "DirectoryOrCreate"}},
+    ]);
+    node.create(json!({"containers": [{"name": "web", "image": "web:1"}], "volumes": volumes})).await;
+    node.wait_for_pod("ready", is_ready).await;
+    assert!(!host.exists());
+
+    let mounts = json!([{"name": "host", "mountPath": "/host"}]);
+    let debug = json!({"name": "debug", "image": "web:2", "volumeMounts": mounts});
+    node.merge(json!({"spec": {"ephemeralContainers": [debug]}})).await;
+    node.wait_until("the debugger starts", || node.count("start_container debug") == 1).await;
+    assert!(host.exists());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_changed_config_map_shows_in_its_files() {
+    let node = Node::start().await;
+    let map = |text: &str| -> ConfigMap {
+        serde_json::from_value(json!({"metadata": {"name": "settings", "namespace": "default"},
+            "data": {"colour": text}}))
+        .unwrap()
+    };
+    let spec = json!({
+        "containers": [{"name": "web", "image": "web:1",
+            "volumeMounts": [{"name": "settings", "mountPath": "/etc/settings"}]}],
+        "volumes": [{"name": "settings", "configMap": {"name": "settings"}}],
+    });
+    node.create(spec).await;
+    node.wait_for_event(
+        "FailedMount",
+        "MountVolume.SetUp failed for volume \"settings\" : configmap \"settings\" not found",
+    )
+    .await;
+    node.client.create(&map("blue")).await.unwrap();
+    node.wait_for_pod("ready", is_ready).await;
+    let config = node.runtime.config("web").unwrap();
+    let mount = config.mounts.iter().find(|m| m.container_path == "/etc/settings").unwrap();
+    assert!(mount.readonly);
+    let file = std::path::Path::new(&mount.host_path).join("colour");
+    assert_eq!(std::fs::read_to_string(&file).unwrap(), "blue");
+    node.client
+        .namespaced::<ConfigMap>("default")
+        .merge("settings", &json!({"data": {"colour": "red"}}))
+        .await
+        .unwrap();
+    node.wait_until("red", || std::fs::read_to_string(&file).is_ok_and(|text| text == "red")).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn data_of_a_claim_outlives_its_pod() {
+    let mut node = Node::start().await;
+    // The metadata file of a local volume records the cluster and machine that own it.
+    let system = serde_json::from_value(json!({"metadata": {"name": "kube-system"}})).unwrap();
+    node.client.create::<k8s_openapi::api::core::v1::Namespace>(&system).await.unwrap();
+    let machine = serde_json::from_value(json!({"metadata": {"name": "n1"}})).unwrap();
+    node.client.create::<k8s_openapi::api::core::v1::Node>(&machine).await.unwrap();
+    let data = node.dir.path().join("volumes/pvc-1");
+    let spec = json!({
+        "containers": [{"name": "web", "image": "web:1",
+            "volumeMounts": [{"name": "data", "mountPath": "/data"}, {"name": "data", "mountPath": "/sub", "subPath": "a"}]}],
+        "volumes": [{"name": "data", "persistentVolumeClaim": {"claimName": "db"}}],
+    });
+    node.create(spec).await;
+    node.wait_for_event("FailedMount", "error processing PVC default/db: failed to fetch PVC").await;
+    let claim = json!({"metadata": {"name": "db", "namespace": "default", "uid": "c"}, "spec": {"volumeName": "pvc-1"}});
+    let claim: PersistentVolumeClaim = serde_json::from_value(claim).unwrap();
+    let claim = node.client.create(&claim).await.unwrap();
+    node.wait_for_event("FailedMount", "error processing PVC default/db: PVC is not bound").await;
+    let volume = json!({"metadata": {"name": "pvc-1"}, "spec": {
+        "local": {"path": data}, "claimRef": {"name": "db", "namespace": "default", "uid": claim.metadata.uid}}});
+    node.client.create::<PersistentVolume>(&serde_json::from_value(volume).unwrap()).await.unwrap();
+    let bound = json!({"status": {"phase": "Bound"}});
+    node.client.namespaced::<PersistentVolumeClaim>("default").merge_status("db", &bound).await.unwrap();
+    node.wait_for_pod("ready", is_ready).await;
+    let mounts = node.runtime.config("web").unwrap().mounts;
+    let host = |path: &str| mounts.iter().find(|m| m.container_path == path).unwrap().host_path.clone();
+    assert_eq!(host("/data"), data.to_string_lossy());
+    assert!(host("/sub").contains("/subpaths/web/"), "{}", host("/sub"));
+    std::fs::write(data.join("row"), "1").unwrap();
+
+    // A restarted agent finds the data without the PersistentVolume object.
+    node.stop_agent().await;
+    node.client.all::<PersistentVolume>().delete("pvc-1").await.unwrap();
+    node.start_agent();
+    node.runtime.exit("web", 1);
+    node.wait_for_pod("restarted", |p| is_ready(p) && restarts(p, "web") == 1).await;
+    node.client.namespaced::<Pod>("default").delete("p").await.unwrap();
+    node.wait_for_no_pod().await;
+    node.wait_until("the pod's directory is gone", || {
+        std::fs::read_dir(node.dir.path().join("pods")).is_ok_and(|mut left| left.next().is_none())
+    })
+    .await;
+    assert_eq!(std::fs::read_to_string(data.join("row")).unwrap(), "1");
+}
