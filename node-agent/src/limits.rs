@@ -4,6 +4,11 @@ use std::time::Duration;
 
 /// Default maximum pods per node, as upstream. Fits a /24 pod CIDR with headroom for churn.
 pub const PODS_MAX: u32 = 110;
+/// Maximum number of finished pods that keep their workers, and so are cleaned up as soon as they are deleted.
+/// The others are cleaned up by the next relist.
+pub const FINISHED_WORKERS_MAX: usize = 256;
+/// How long a surplus worker waits for its last status to be written. It tries again at its next resync.
+pub const RETIREMENT_FLUSH_WAIT: Duration = Duration::from_secs(30);
 /// Delay before rechecking that a pod's network policies are enforced. The check itself blocks for a few
 /// seconds.
 pub const ISOLATION_RETRY: Duration = Duration::from_millis(200);

@@ -222,6 +222,13 @@ pub fn is_terminal(pod: &Pod) -> bool {
     matches!(status(pod).phase.as_deref(), Some("Succeeded" | "Failed"))
 }
 
+/// Whether the node must complete the pod's deletion. False for a pod that is only waiting for finalizers.
+pub fn awaits_deletion(pod: &Pod) -> bool {
+    let done_here = pod.metadata.deletion_grace_period_seconds == Some(0)
+        && pod.metadata.finalizers.as_ref().is_some_and(|f| !f.is_empty());
+    is_deleting(pod) && !done_here
+}
+
 /// Returns a label or annotation map, or an empty map if it is unset.
 pub fn map(map: &Option<BTreeMap<String, String>>) -> &BTreeMap<String, String> {
     static EMPTY: BTreeMap<String, String> = BTreeMap::new();

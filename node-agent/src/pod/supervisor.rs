@@ -7,10 +7,10 @@ use std::{
 };
 
 use client::{Informer, ObjectKey};
-use futures::StreamExt;
+use futures::{FutureExt as _, StreamExt};
 use k8s_openapi::api::core::v1::Pod;
 use tokio::{
-    sync::mpsc,
+    sync::{Semaphore, mpsc},
     task::{AbortHandle, Id, JoinSet},
     time::{Instant, Interval, MissedTickBehavior, interval_at},
 };
@@ -20,7 +20,7 @@ use tracing::{debug, info, warn};
 use super::{
     orphan::{self, Inventory},
     plan::Stop,
-    worker::{Handle, Input},
+    worker::{self, Exit, Handle, Input},
 };
 use crate::{
     cri, limits,
@@ -45,7 +45,11 @@ pub struct Supervisor {
     pods: Informer<Pod>,
     workers: BTreeMap<String, Handle>,
     by_key: HashMap<ObjectKey, String>,
-    tasks: JoinSet<()>,
+    /// The permits that finished pods need to keep their workers.
+    finished: Arc<Semaphore>,
+    /// The UIDs of finished pods that got no permit. Once deleted, they are removed as orphans.
+    retired: HashSet<String>,
+    tasks: JoinSet<Exit>,
     uids: HashMap<Id, String>,
     /// Namespaces and names of static pods, by their UIDs.
     names: HashMap<String, (String, String)>,
@@ -77,6 +81,8 @@ impl Supervisor {
             pods,
             workers: BTreeMap::new(),
             by_key: HashMap::new(),
+            finished: Arc::new(Semaphore::new(limits::FINISHED_WORKERS_MAX)),
+            retired: HashSet::new(),
             tasks: JoinSet::new(),
             uids: HashMap::new(),
             names: HashMap::new(),
@@ -136,16 +142,16 @@ impl Supervisor {
                     _ = strays.tick() => self.remove_stray_dirs(&shutdown).await,
                     _ = files.tick(), if self.manifests.is_some() => self.read_manifests(&shutdown),
                     Some(order) = self.orders.recv() => {
+                        if self.retired.remove(&order.uid) {
+                            self.revisit(&order.uid, &shutdown);
+                        }
                         if let Some(worker) = self.workers.get(&order.uid) {
                             worker.stop(order.stop);
                         }
                     }
                     Some(done) = self.tasks.join_next_with_id() => {
-                        let id = match done {
-                            Ok((id, ())) => id,
-                            Err(e) => e.id(),
-                        };
-                        self.on_task_exit(id, &shutdown);
+                        let (id, exit) = done.unwrap_or_else(|e| (e.id(), Exit::Ended));
+                        self.on_task_exit(id, exit, &shutdown);
                     }
                 }
             }
@@ -170,12 +176,14 @@ impl Supervisor {
             if let Some(worker) = self.workers.get(old) {
                 worker.send_input(Input::Removed);
             }
+            self.retired.remove(old);
             self.by_key.remove(key);
         }
         let (Some(pod), Some(uid)) = (pod, uid) else { return };
         self.by_key.insert(key.clone(), uid.clone());
         match self.workers.get(&uid) {
             Some(worker) => worker.send_input(Input::Desired(pod)),
+            None if self.retired.contains(&uid) && worker::is_dispensable(&pod) => {}
             None => self.spawn_worker(uid, pod, shutdown),
         }
     }
@@ -226,39 +234,50 @@ impl Supervisor {
         let plan = mirror::plan(&self.shared.statics.read(), &self.pods.list());
         if plan != mirror::Plan::default() {
             let (client, node) = (self.shared.client.clone(), self.shared.options.node_name.clone());
-            self.mirroring = Some(self.tasks.spawn(mirror::apply(client, node, plan)));
+            self.mirroring = Some(self.tasks.spawn(mirror::apply(client, node, plan).map(|()| Exit::Ended)));
         }
     }
 
-    /// Starts a worker. Admission limits the running pods. A limit on workers would also count finished pods,
-    /// which keep theirs until they are deleted.
+    /// Starts a worker. Admission limits the workers of running pods, and `finished` those of finished pods.
     fn spawn_worker(&mut self, uid: String, pod: Arc<Pod>, shutdown: &CancellationToken) {
         let node = spec::of(&pod).node_name.as_deref();
         assert_eq!(node, Some(self.shared.options.node_name.as_str()), "N2: only the pod's own node runs it");
         assert!(!self.workers.contains_key(&uid), "N2: a pod has one worker at most");
         debug!(pod = spec::full_name(&pod), "starting a pod worker");
         let (handle, worker) = Handle::new(Arc::clone(&self.shared), pod);
-        let work = std::panic::AssertUnwindSafe(worker.run(shutdown.clone()));
+        let work = std::panic::AssertUnwindSafe(worker.run(Arc::clone(&self.finished), shutdown.clone()));
         let task = self.tasks.spawn(async move {
-            // Delay the restart, because the same pod would likely cause another panic.
-            if futures::FutureExt::catch_unwind(work).await.is_err() {
-                tokio::time::sleep(limits::WORKER_PANIC_PAUSE).await;
+            if let Ok(exit) = work.catch_unwind().await {
+                return exit;
             }
+            // Delay the restart, because the same pod would likely cause another panic.
+            tokio::time::sleep(limits::WORKER_PANIC_PAUSE).await;
+            Exit::Ended
         });
+        self.retired.remove(&uid);
         self.uids.insert(task.id(), uid.clone());
         self.workers.insert(uid, handle);
     }
 
     /// Handles the exit of a worker or cleanup task. Replaces a worker that exited prematurely.
-    fn on_task_exit(&mut self, id: Id, shutdown: &CancellationToken) {
+    fn on_task_exit(&mut self, id: Id, exit: Exit, shutdown: &CancellationToken) {
         let Some(uid) = self.uids.remove(&id) else { return };
         self.orphans.remove(&uid);
         self.workers.remove(&uid);
-        let key = self.by_key.iter().find(|(_, u)| **u == uid).map(|(key, _)| key.clone());
-        if let Some(key) = key {
-            self.on_pod_change(&key, shutdown);
+        if exit == Exit::Retired {
+            self.retired.insert(uid.clone());
         }
+        self.revisit(&uid, shutdown);
         self.spawn_static_workers(shutdown);
+    }
+
+    /// Starts a worker for the pod with this UID if it exists and needs one.
+    fn revisit(&mut self, uid: &str, shutdown: &CancellationToken) {
+        let key = self.by_key.iter().find(|(_, u)| u.as_str() == uid).map(|(key, _)| key.clone());
+        match key {
+            Some(key) => self.on_pod_change(&key, shutdown),
+            None => _ = self.retired.remove(uid),
+        }
     }
 
     fn relist_timer(&self) -> Interval {
@@ -353,7 +372,7 @@ impl Supervisor {
         assert!(self.synced && self.manifests_known, "N1: no pod is an orphan before all pods are known");
         assert!(!self.workers.contains_key(&uid), "N1: a pod with a worker is not an orphan");
         self.orphans.insert(uid.clone());
-        let task = self.tasks.spawn(removal);
+        let task = self.tasks.spawn(removal.map(|()| Exit::Ended));
         self.uids.insert(task.id(), uid);
     }
 }

@@ -54,10 +54,7 @@ pub(super) fn predecessors(context: Context<'_>, container: &Container) -> Vec<S
 /// Plans the final deletion of a pod that has been torn down.
 fn delete(context: Context<'_>, plan: &mut Plan) {
     let Context { pod, memory, .. } = context;
-    let done_here = pod.metadata.deletion_grace_period_seconds == Some(0)
-        && pod.metadata.finalizers.as_ref().is_some_and(|f| !f.is_empty());
-    // Skip pods that are only waiting for finalizers.
-    if !spec::is_deleting(pod) || memory.removed || done_here {
+    if !spec::awaits_deletion(pod) || memory.removed {
         return;
     }
     plan.act_when_due(context, memory.delete_due, Action::Delete);

@@ -1,15 +1,20 @@
 //! Tests of pod deletion, deadlines and finished pods.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use k8s_openapi::api::core::v1::Pod;
 use serde_json::json;
+use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 
 use super::{Node, is_ready, phase};
 use crate::{
     limits,
-    pod::worker::{Handle, Input},
+    pod::{
+        plan::Stop,
+        supervisor::StopRequest,
+        worker::{Handle, Input},
+    },
 };
 
 #[tokio::test(start_paused = true)]
@@ -87,7 +92,8 @@ async fn a_worker_makes_way_for_another_when_the_deletion_of_its_pod_is_undone()
         node.wait_until("the pod has stopped", || node.runtime.running().is_empty()).await;
         handle.send_input(Input::Desired(pod.into()));
     };
-    let work = tokio::time::timeout(Duration::from_secs(600), worker.run(CancellationToken::new()));
+    let work = worker.run(Arc::new(Semaphore::new(1)), CancellationToken::new());
+    let work = tokio::time::timeout(Duration::from_secs(600), work);
     tokio::join!(work, restore).0.expect("the worker exits");
     assert_eq!(node.runtime.counts(), (0, 0));
 
@@ -140,8 +146,10 @@ async fn a_deadline_terminates_a_pod() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn finished_pods_do_not_keep_new_pods_from_starting() {
-    let node = Node::start().await;
+async fn finished_pods_keep_few_workers_and_do_not_keep_new_pods_from_starting() {
+    let mut node = Node::start().await;
+    node.stop_agent().await;
+    let shared = node.start_agent();
     let container = json!({"name": "web", "image": "web:1"});
     let spec = json!({"nodeName": "n1", "containers": [container], "os": {"name": "windows"}});
     for number in 0..2_100 {
@@ -150,8 +158,25 @@ async fn finished_pods_do_not_keep_new_pods_from_starting() {
         node.client.create::<Pod>(&serde_json::from_value(pod).unwrap()).await.unwrap();
     }
     tokio::time::sleep(Duration::from_secs(5)).await;
-    node.create(json!({"containers": [container]})).await;
+    let pod = node.create(json!({"restartPolicy": "Never", "containers": [container]})).await;
     node.wait_for_pod("ready", is_ready).await;
+    node.runtime.exit("web", 0);
+    node.wait_for_pod("succeeded", |pod| phase(pod) == "Succeeded").await;
+    tokio::time::sleep(Duration::from_secs(60)).await;
+    // Each worker holds a reference.
+    assert!(Arc::strong_count(&shared) < 2 * limits::FINISHED_WORKERS_MAX);
+
+    // Without its worker, the pod can still be evicted and deleted.
+    assert_eq!(node.runtime.counts(), (1, 1));
+    let stop = Stop { discards_files: true, ..Stop::new("Evicted", "") };
+    let order = StopRequest { uid: crate::spec::uid(&pod).to_owned(), stop };
+    node.orders.as_ref().unwrap().send(order).await.unwrap();
+    node.wait_until("its container is removed", || node.runtime.counts() == (1, 0)).await;
+    tokio::time::sleep(Duration::from_secs(60)).await;
+    assert_eq!(phase(&node.pod().await.unwrap()), "Succeeded");
+    let deletion = client::DeleteParams::default().grace_period(0);
+    node.client.namespaced::<Pod>("default").delete_with("p", &deletion).await.unwrap();
+    node.wait_until("its sandbox is removed", || node.runtime.counts() == (0, 0)).await;
 }
 
 #[tokio::test(start_paused = true)]

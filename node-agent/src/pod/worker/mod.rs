@@ -17,7 +17,7 @@ use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Pod, PodStatus};
 use parking_lot::Mutex;
 use tokio::{
-    sync::{Notify, watch},
+    sync::{Notify, Semaphore, watch},
     task::{Id, JoinSet},
     time::Instant,
 };
@@ -53,6 +53,15 @@ pub enum Input {
     Desired(Arc<Pod>),
     /// The pod was removed.
     Removed,
+}
+
+/// Why a worker exited.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Exit {
+    /// The pod was removed, or the worker was interrupted.
+    Ended,
+    /// The pod has finished, and too many finished pods have workers.
+    Retired,
 }
 
 /// The result of an action.
@@ -162,13 +171,15 @@ impl Worker {
         worker
     }
 
-    /// Runs until the pod is removed from both the API and the node, or until shutdown.
-    pub async fn run(mut self: Box<Self>, shutdown: CancellationToken) {
+    /// Runs until the pod is removed from both the API and the node, or until shutdown. Once the pod has
+    /// finished, the worker continues only if it gets a permit from `finished`.
+    pub async fn run(mut self: Box<Self>, finished: Arc<Semaphore>, shutdown: CancellationToken) -> Exit {
         // Box the future, because each wrapping future would otherwise reserve space for another copy of it.
-        shutdown.run_until_cancelled(Box::pin(self.run_loop())).await;
+        shutdown.run_until_cancelled(Box::pin(self.run_loop(&finished))).await.unwrap_or(Exit::Ended)
     }
 
-    async fn run_loop(&mut self) {
+    async fn run_loop(&mut self, finished: &Semaphore) -> Exit {
+        let mut permit = None;
         let mut starting_since = self.is_pending().then(Instant::now);
         let mut operation = "create";
         loop {
@@ -214,7 +225,13 @@ impl Worker {
             }
             if plan.finished && self.memory.removed && self.keys.is_empty() && self.clean_up(&observed).await
             {
-                return;
+                return Exit::Ended;
+            }
+            if plan.finished && self.keys.is_empty() && !self.memory.removed && is_dispensable(&pod) {
+                permit = permit.or_else(|| finished.try_acquire().ok());
+                if permit.is_none() && Box::pin(self.retire()).await {
+                    return Exit::Retired;
+                }
             }
             let is_at_rest = plan.waiting.is_empty()
                 && self.keys.is_empty()
@@ -225,6 +242,16 @@ impl Worker {
             drop((observed, pod));
             self.wait(plan.wake.map_or(resync, |wake| wake.min(resync))).await;
         }
+    }
+
+    /// Stops reporting the pod's status, unless the last status has not been written.
+    async fn retire(&self) -> bool {
+        let flushed = self.shared.reporter.flushed(&self.uid);
+        let is_flushed = tokio::time::timeout(limits::RETIREMENT_FLUSH_WAIT, flushed).await.is_ok();
+        if is_flushed {
+            self.shared.reporter.forget(&self.uid);
+        }
+        is_flushed
     }
 
     fn hold(&mut self) -> Arc<PodReferences> {
@@ -445,6 +472,11 @@ impl Worker {
         info!(pod = spec::full_name(&self.pod), "pod cleanup complete");
         true
     }
+}
+
+/// Whether a pod that has been torn down needs no worker.
+pub(super) fn is_dispensable(pod: &Pod) -> bool {
+    spec::is_terminal(pod) && !spec::awaits_deletion(pod) && !spec::is_static(pod)
 }
 
 /// Sleeps until `until` or until the clock jumps backward. Also detects forward jumps, for example after a
