@@ -11,9 +11,9 @@ pub const PULL_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
 pub const EXEC_TIMEOUT: Duration = Duration::from_secs(30 * 60);
 /// Time allowed beyond the grace period before a stop call times out and is retried.
 pub const STOP_MARGIN: Duration = Duration::from_secs(60);
-/// Maximum size of a CRI response: the most that gRPC can frame. Pods and images determine the size of a list,
-/// and an agent that cannot list them cannot pull images, rotate logs or remove the cause.
-pub const CRI_MESSAGE_BYTES_MAX: usize = u32::MAX as usize;
+/// Maximum size of a CRI response. The built-in runtime bounds each entry of a list, so that this fits all the
+/// finished pods that a cluster retains.
+pub const CRI_MESSAGE_BYTES_MAX: usize = 256 << 20;
 /// How long to wait for the runtime to accept or reject an event subscription. No pod starts meanwhile. A
 /// later rejection is reported through the stream.
 pub const EVENTS_HEADERS_WAIT: Duration = Duration::from_secs(1);

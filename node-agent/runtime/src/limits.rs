@@ -117,6 +117,18 @@ pub const SPDY_HEADERS_BYTES_MAX: usize = 64 << 10;
 /// Maximum size of an image manifest, index or configuration, in bytes.
 pub const IMAGE_DOCUMENT_BYTES_MAX: u64 = 4 << 20;
 
+/// Maximum size of an image's `USER`, in bytes. Fits the longest user and group names. Every list of images
+/// includes it.
+pub const IMAGE_USER_BYTES_MAX: usize = 512;
+
+/// Maximum total size of the image settings that stay in memory, such as `ENV` and `CMD`, in bytes. Twice the
+/// kernel's limit for one argument.
+pub const IMAGE_SETTINGS_BYTES_MAX: usize = 256 << 10;
+
+/// Maximum size of the labels, and of the annotations, in each entry of a list, in bytes. One pod must not make
+/// the list too large for the agent. A status has all of them.
+pub const LISTED_METADATA_BYTES_MAX: usize = 4 << 10;
+
 /// Maximum layers per image. Both overlayfs and all registries support this many.
 pub const IMAGE_LAYERS_MAX: usize = 127;
 

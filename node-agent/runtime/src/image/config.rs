@@ -5,6 +5,9 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+use crate::error::Error;
+use crate::limits::{IMAGE_SETTINGS_BYTES_MAX, IMAGE_USER_BYTES_MAX};
+
 /// Media type of an OCI manifest.
 pub const MANIFEST: &str = "application/vnd.oci.image.manifest.v1+json";
 /// Media type of an OCI index.
@@ -157,6 +160,23 @@ pub struct Defaults {
     /// Labels of the image.
     #[serde(default, deserialize_with = "nullable", skip_serializing_if = "BTreeMap::is_empty")]
     pub labels: BTreeMap<String, String>,
+}
+
+impl Defaults {
+    /// Rejects settings that are too large to keep in memory.
+    pub(super) fn check_size(&self) -> Result<(), Error> {
+        let Self { user, env, entrypoint, cmd, working_dir, stop_signal, volumes, .. } = self;
+        if user.len() > IMAGE_USER_BYTES_MAX {
+            return Err(Error::Image(format!("the image's user exceeds {IMAGE_USER_BYTES_MAX} bytes")));
+        }
+        let settings = serde_json::json!([env, entrypoint, cmd, working_dir, stop_signal, volumes]);
+        if settings.to_string().len() > IMAGE_SETTINGS_BYTES_MAX {
+            return Err(Error::Image(format!(
+                "the image's environment, command and volumes exceed {IMAGE_SETTINGS_BYTES_MAX} bytes"
+            )));
+        }
+        Ok(())
+    }
 }
 
 /// Deserializes `null` as the default value, because Docker writes `null` for an empty list.

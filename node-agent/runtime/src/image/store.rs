@@ -270,7 +270,8 @@ impl Store {
             platform_digests: BTreeSet::new(),
             size,
             layers: lease.layers.iter().map(|layer| directory_name(&layer.chain_id)).collect(),
-            defaults: config.config,
+            // These fields are informational, and can be large.
+            defaults: Defaults { labels: BTreeMap::new(), exposed_ports: BTreeMap::new(), ..config.config },
             pinned: source != Source::Registry,
         };
         self.name(image, &manifest_digest, names)
@@ -279,6 +280,7 @@ impl Store {
     /// Leases an image's layers, including those not yet stored. They are retained until the lease is
     /// dropped.
     pub fn lease(&self, config: &ImageConfig) -> Result<Arc<Lease>> {
+        config.config.check_size()?;
         let diff_ids = &config.rootfs.diff_ids;
         if diff_ids.is_empty()
             || diff_ids.len() > IMAGE_LAYERS_MAX
@@ -633,5 +635,23 @@ mod tests {
         assert_eq!(store.usage().1, empty + 2);
         store.sweep(&BTreeSet::new()).unwrap();
         assert_eq!(store.usage().1, empty);
+    }
+
+    #[test]
+    fn an_image_cannot_keep_large_settings_in_memory() {
+        use serde_json::json;
+
+        let root = tempfile::tempdir().unwrap();
+        let store = Store::open(root.path().into()).unwrap();
+        let (layer, long) = ([0; 1024], "a".repeat(300 << 10));
+        let add = |settings: serde_json::Value| {
+            let config = json!({"config": settings, "rootfs": {"diff_ids": [digest_of(&layer)]}}).to_string();
+            store.add(b"{}", config.as_bytes(), &[], Source::Stream, |_| Ok(Box::new(&layer[..])))
+        };
+        for settings in [json!({"User": &long[..1000]}), json!({"Env": [long]}), json!({"WorkingDir": long})]
+        {
+            assert!(add(settings).unwrap_err().to_string().contains("exceed"));
+        }
+        assert_eq!(add(json!({"Labels": {"a": long}})).unwrap().defaults, Defaults::default());
     }
 }

@@ -12,6 +12,7 @@ use proto::cri::{
 
 use super::container::Container;
 use super::sandbox::Sandbox;
+use super::status::listed;
 use super::{Runtime, blocking, now_ns};
 use crate::error::Result;
 use crate::limits::{WALK_AGE_MAX, WALK_ALWAYS_INODES_MAX, WALK_DISK_PERCENT};
@@ -84,8 +85,8 @@ impl Runtime {
             attributes: Some(ContainerAttributes {
                 id: container.id.clone(),
                 metadata: container.config.metadata.clone(),
-                labels: container.config.labels.clone(),
-                annotations: container.config.annotations.clone(),
+                labels: listed(&container.config.labels),
+                annotations: listed(&container.config.annotations),
             }),
             cpu: Some(cpu(now, &usage, container.nano_cores(now, usage.cpu_ns))),
             memory: Some(memory(now, &usage)),
@@ -121,8 +122,8 @@ impl Runtime {
             attributes: Some(PodSandboxAttributes {
                 id: sandbox.id.clone(),
                 metadata: sandbox.config.metadata.clone(),
-                labels: sandbox.config.labels.clone(),
-                annotations: sandbox.config.annotations.clone(),
+                labels: listed(&sandbox.config.labels),
+                annotations: listed(&sandbox.config.annotations),
             }),
             linux: Some(linux),
             windows: None,

@@ -11,7 +11,12 @@ use proto::cri::{
 use super::container::Container;
 use super::sandbox::Sandbox;
 use super::{Runtime, now_ns};
+use crate::limits::LISTED_METADATA_BYTES_MAX;
 use crate::shim::protocol::{Phase, State};
+
+/// The labels by which an agent finds the pod of a sandbox.
+const POD_LABELS: [&str; 3] =
+    ["io.kubernetes.pod.uid", "io.kubernetes.pod.name", "io.kubernetes.pod.namespace"];
 
 impl Sandbox {
     fn cri_state(&self) -> PodSandboxState {
@@ -26,8 +31,8 @@ impl Sandbox {
             metadata: self.config.metadata.clone(),
             state: self.cri_state().into(),
             created_at: record.created_ns,
-            labels: self.config.labels.clone(),
-            annotations: self.config.annotations.clone(),
+            labels: listed(&self.config.labels),
+            annotations: listed(&self.config.annotations),
             runtime_handler: record.handler,
         }
     }
@@ -83,8 +88,8 @@ impl Container {
             image_ref: self.record.image_ref.clone(),
             state: self.cri_state().into(),
             created_at: self.record.created_ns,
-            labels: self.config.labels.clone(),
-            annotations: self.config.annotations.clone(),
+            labels: listed(&self.config.labels),
+            annotations: listed(&self.config.annotations),
             image_id: self.record.image_id.clone(),
         }
     }
@@ -164,6 +169,21 @@ fn reason(state: &State) -> &'static str {
         (_, true) => "OOMKilled",
         (_, false) => "Error",
     }
+}
+
+/// Returns the labels or annotations that fit in an entry of a list: [`POD_LABELS`], then the shortest others.
+pub(super) fn listed(all: &HashMap<String, String>) -> HashMap<String, String> {
+    // The encoding takes up to this many bytes for each pair.
+    const FRAMING_BYTES: usize = 9;
+    let size = |key: &str, value: &str| key.len() + value.len() + FRAMING_BYTES;
+    let mut pairs: Vec<_> = all.iter().collect();
+    pairs.sort_unstable_by_key(|&(key, value)| (!POD_LABELS.contains(&key.as_str()), size(key, value), key));
+    let mut total = 0;
+    let fitting = pairs.into_iter().take_while(|&(key, value)| {
+        total += size(key, value);
+        total <= LISTED_METADATA_BYTES_MAX
+    });
+    fitting.map(|(key, value)| (key.clone(), value.clone())).collect()
 }
 
 /// Whether `labels` contains every entry of `selector`.

@@ -345,3 +345,28 @@ fn removing_an_image_frees_its_layers_unless_a_container_uses_them() {
         });
     }
 }
+
+#[test]
+fn lists_omit_large_metadata_but_identify_the_pod() {
+    on_a_node("metadata", async |node| {
+        let mut config = node.pod("metadata");
+        config.labels.extend((0..10_000).map(|number| (format!("l{number}"), String::new())));
+        config.labels.insert("io.kubernetes.pod.uid".into(), "uid-metadata".into());
+        config.annotations.insert("large".into(), "a".repeat(200 << 10));
+        config.annotations.insert("small".into(), "a".into());
+        let pod = node.run_pod(&config).await;
+
+        let list = node.runtime.list_pod_sandbox(ListPodSandboxRequest::default()).await.unwrap();
+        let listed = list.into_inner().items.remove(0);
+        assert_eq!(listed.labels["io.kubernetes.pod.uid"], "uid-metadata");
+        assert!(listed.labels.len() < 1_000 && listed.annotations.keys().eq(["small"]));
+        let stats = node.runtime.list_pod_sandbox_stats(ListPodSandboxStatsRequest::default()).await.unwrap();
+        let attributes = stats.into_inner().stats.remove(0).attributes.unwrap();
+        assert_eq!((attributes.labels, attributes.annotations), (listed.labels, listed.annotations));
+
+        let request = PodSandboxStatusRequest { pod_sandbox_id: pod.clone(), verbose: false };
+        let status = node.runtime.pod_sandbox_status(request).await.unwrap().into_inner().status.unwrap();
+        assert!(status.labels == config.labels && status.annotations == config.annotations);
+        node.remove_pod(&pod).await;
+    });
+}
