@@ -3,7 +3,10 @@
 //! The rules mirror the `routes` crate: an Ingress or Gateway of the built-in class must reference the Secret
 //! or ConfigMap, and a cross-namespace reference requires a ReferenceGrant in the target namespace.
 
-use std::collections::{HashMap, HashSet};
+use std::{
+    collections::{HashMap, HashSet},
+    sync::Arc,
+};
 
 use api::{
     GroupVersionResource,
@@ -12,7 +15,7 @@ use api::{
     selector::LabelSelector,
 };
 use parking_lot::Mutex;
-use registry::Registry;
+use registry::{Encoded, Registry};
 use serde_json::Value;
 
 use crate::{limits, request::Attributes};
@@ -74,12 +77,22 @@ impl Cache {
         let Some(all) = registry.cached(&GroupVersionResource::new(NETWORKING, "v1", "ingresses")) else {
             return Vec::new();
         };
+        self.classes_among(all.in_namespace(namespace), all.len(), name)
+    }
+
+    /// Searches the Ingresses of one namespace. `total` is the number of Ingresses in the cluster.
+    fn classes_among<'a>(
+        &self,
+        ingresses: impl Iterator<Item = &'a Arc<Encoded>>,
+        total: usize,
+        name: &str,
+    ) -> Vec<String> {
         let mut known = self.0.lock();
-        if known.len() > 2 * all.len() + limits::NODE_GRAPH_SLACK_PODS {
+        if known.len() > 2 * total + limits::NODE_GRAPH_SLACK_PODS {
             known.clear();
         }
         let mut classes = Vec::new();
-        for ingress in all.in_namespace(namespace) {
+        for ingress in ingresses {
             let (revision, references) = known.entry(Box::from(&*ingress.uid)).or_default();
             if *revision != ingress.revision {
                 let tree: Value = api::json::trusted::from_slice(&ingress.json.bytes()).unwrap_or_default();
@@ -272,6 +285,24 @@ mod tests {
         let referring = ingresses.iter().map(References::of).filter(|one| one.secrets.contains(name));
         let ingress_classes = referring.map(|one| one.class).collect();
         RequestedObject { kind, namespace, name, list: &list, ingress_classes }.is_served()
+    }
+
+    #[test]
+    fn cached_secrets_apply_only_to_the_same_revision_of_the_same_ingress() {
+        let cache = Cache::default();
+        let allows = |uid: &str, revision: i64, secret: &str| {
+            let json = json!({"spec": {"ingressClassName": "ours", "tls": [{"secretName": secret}]}});
+            let ingress = Encoded { uid: uid.into(), revision, ..Encoded::unstored(json.to_string()) };
+            cache.classes_among([Arc::new(ingress)].iter(), 1, "s") == ["ours"]
+        };
+        assert!(allows("u", 1, "s") && allows("u", 1, "not parsed again"));
+        assert!(!allows("u", 2, "other") && allows("u", 3, "s"));
+        assert!(!allows("recreated", 3, "other"));
+
+        for uid in 0..3 * limits::NODE_GRAPH_SLACK_PODS {
+            assert!(allows(&uid.to_string(), 1, "s"));
+        }
+        assert!(cache.0.lock().len() < 2 * limits::NODE_GRAPH_SLACK_PODS, "deleted Ingresses are forgotten");
     }
 
     fn listeners(certificate: Value) -> Value {
