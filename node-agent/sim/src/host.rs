@@ -67,7 +67,7 @@ impl Host for Machine {
     }
 
     fn save_record(&self, _: &Options, uid: &str, record: &Record) -> io::Result<()> {
-        if record.pod_limits_due || !record.applied.is_empty() {
+        if record.pod_limits_due || !record.applied.is_empty() || !record.again.is_empty() {
             self.with(|state, _| {
                 state.files.entry(uid.to_owned()).or_default().record = Some(Box::new(record.clone()))
             });

@@ -4,7 +4,12 @@
 //! allocation. Allocations are checkpointed in the pod's directory, so that a restarted agent does not
 //! mistake desired resources for allocated ones.
 
-use std::{collections::BTreeMap, fs, io, path::Path, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fs, io,
+    path::Path,
+    sync::Arc,
+};
 
 use k8s_openapi::api::core::v1::{Container, ContainerPort, Pod, ResourceRequirements};
 use parking_lot::Mutex;
@@ -54,7 +59,7 @@ impl Grant {
     }
 }
 
-/// The checkpoint of a pod's resources.
+/// The checkpoint of a pod's resources and pending restarts.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Record {
@@ -64,6 +69,9 @@ pub struct Record {
     pub applied: BTreeMap<String, ResourceRequirements>,
     /// Whether the pod's cgroup still has to be updated to match the allocation.
     pub pod_limits_due: bool,
+    /// IDs of containers that were stopped in order to be restarted. Their exit codes do not show this.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub again: BTreeSet<String>,
 }
 
 impl Record {

@@ -80,3 +80,20 @@ async fn readiness_is_probed_as_soon_as_the_startup_probe_succeeds() {
     node.wait_for_pod("ready", is_ready).await;
     assert!((5..10).contains(&started.elapsed().as_secs()), "{:?}", started.elapsed());
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_new_agent_restarts_a_container_that_failed_its_liveness_probe_and_exited_with_0() {
+    let mut node = Node::start().await;
+    node.runtime.script_exec("web", 1);
+    node.runtime.refuse("stop_container", u32::MAX, Error::new(Kind::Timeout, "still stopping"));
+    let web = json!({"name": "web", "image": "web:1", "livenessProbe": {"exec": {"command": ["check"]}}});
+    node.create(json!({"restartPolicy": "OnFailure", "containers": [web]})).await;
+    node.wait_until("it is being stopped", || node.count("stop_container") > 0).await;
+    node.stop_agent().await;
+    node.runtime.exit("web", 0);
+    node.runtime.script_exec("web", 0);
+    node.start_agent();
+    node.wait_for_pod("restarted", |p| is_ready(p) && restarts(p, "web") == 1).await;
+    node.runtime.exit("web", 0);
+    node.wait_for_pod("succeeded", |p| phase(p) == "Succeeded").await;
+}

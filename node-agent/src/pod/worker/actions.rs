@@ -63,8 +63,10 @@ impl Worker {
                 self.actions.spawn(async move { Outcome::Started(name, Box::pin(start.run()).await) })
             }
             Action::Kill { id, name, grace_s, message, again, waits_for } => {
-                if again {
-                    self.memory.again.insert(id.clone());
+                if again && self.memory.again.insert(id.clone()) {
+                    self.memory.again.retain(|id| observed.contains(id));
+                    self.record.again.clone_from(&self.memory.again);
+                    self.save();
                 }
                 self.memory.kills.insert(id.clone(), grace_s);
                 let pod_ip = self.pod_ips(observed).into_iter().next().unwrap_or_default();

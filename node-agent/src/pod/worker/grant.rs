@@ -27,11 +27,12 @@ impl Worker {
             Record {
                 grant: Grant::wanted(&self.pod),
                 applied: own.into_iter().collect(),
-                pod_limits_due: false,
+                ..Record::default()
             }
         });
         self.memory.resize.pod_level = self.record.applied.get(POD_LEVEL).cloned();
         self.memory.resize.pod_limits_due = self.record.pod_limits_due;
+        self.memory.again.clone_from(&self.record.again);
         self.pod = self.effective_pod();
         if spec::is_terminal(&self.pod) {
             return;
@@ -138,7 +139,7 @@ impl Worker {
         }
     }
 
-    fn save(&self) {
+    pub(super) fn save(&self) {
         if let Err(e) = self.shared.host.save_record(&self.shared.options, &self.uid, &self.record) {
             // Without a checkpoint, a restarted agent treats the spec as the allocation.
             warn!(pod = spec::full_name(&self.pod), error = %e, "a pod's resources could not be checkpointed");
