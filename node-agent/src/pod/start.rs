@@ -93,6 +93,8 @@ pub struct Start {
     pub target: Option<Target>,
     /// Canceled when the pod is stopping.
     pub cancel: CancellationToken,
+    /// Canceled when the pod is stopping or the container's image is replaced.
+    pub cancel_pull: CancellationToken,
 }
 
 impl Target {
@@ -133,7 +135,7 @@ impl Start {
         let spec = spec::container(&self.pod, &self.name);
         let (_, container) = spec.ok_or_else(|| Failure::new("CreateContainerError", "no such container"))?;
         let container = &*container;
-        let pulled = self.cancel.run_until_cancelled(self.images(container, events)).await;
+        let pulled = self.cancel_pull.run_until_cancelled(self.images(container, events)).await;
         let (image, volumes) = pulled.ok_or_else(cancelled)??;
         let mut config = self.config(container, &image, &volumes).await?;
         let given = self.cancel.run_until_cancelled(Box::pin(self.devices(container, &mut config))).await;

@@ -190,3 +190,14 @@ async fn failed_stops_are_retried_after_a_delay() {
         assert!(start.elapsed() >= 3 * limits::OBSERVE_RETRY, "{call}: {:?}", start.elapsed());
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_new_image_cancels_the_pull_of_the_previous_one() {
+    let node = Node::start().await;
+    node.runtime.script_slow_pull("web:1", 10_000);
+    node.create(json!({"containers": [{"name": "web", "image": "web:1"}]})).await;
+    node.wait_until("the pull begins", || node.count("pull_image") == 1).await;
+    node.merge(json!({"spec": {"containers": [{"name": "web", "image": "web:2"}]}})).await;
+    node.wait_for_pod("ready", is_ready).await;
+    assert_eq!(node.count("create_container"), 1);
+}

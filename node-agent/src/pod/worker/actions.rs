@@ -47,6 +47,8 @@ impl Worker {
                     id: observed.newest_in(&sandbox_id, target).map(|c| c.id.clone()),
                     name: target.to_owned(),
                 });
+                let cancel_pull = self.cancel.child_token();
+                self.pulls.insert(name.clone(), cancel_pull.clone());
                 let start = start::Start {
                     shared,
                     hold: self.hold(),
@@ -59,6 +61,7 @@ impl Worker {
                     round,
                     target,
                     cancel: self.cancel.clone(),
+                    cancel_pull,
                 };
                 self.actions.spawn(async move { Outcome::Started(name, Box::pin(start.run()).await) })
             }
@@ -234,6 +237,7 @@ impl Worker {
             Ok(()) => {
                 self.memory.failures.remove(name);
                 self.memory.pulls.reset(name);
+                self.pulls.remove(name);
                 return;
             }
             Err(failure) if failure.reason == start::CANCELLED => return,
@@ -275,10 +279,15 @@ impl Worker {
         }
     }
 
-    /// Clears the start failure and pull backoff of containers whose image changed.
-    pub(super) fn forget_failures_of_replaced_images(&mut self, new: &Pod) {
+    /// Cancels the pull, and clears the start failure and pull backoff, of containers whose image changed.
+    pub(super) fn forget_replaced_images(&mut self, new: &Pod) {
         let image = |pod: &Pod, name: &str| spec::container(pod, name).map(|(_, one)| one.image.clone());
         let (old, pulls) = (&self.wanted, &mut self.memory.pulls);
+        for (name, pull) in &self.pulls {
+            if image(old, name) != image(new, name) {
+                pull.cancel();
+            }
+        }
         self.memory.failures.retain(|name, _| {
             let is_same = image(old, name) == image(new, name);
             if !is_same {

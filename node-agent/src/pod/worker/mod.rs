@@ -114,6 +114,8 @@ pub struct Worker {
     actions: JoinSet<Outcome>,
     keys: HashMap<Id, Key>,
     cancel: CancellationToken,
+    /// Cancels the image pulls of the latest start, by container name.
+    pulls: BTreeMap<String, CancellationToken>,
     /// The objects that the pod references, from their first use until the pod has finished.
     hold: Option<Arc<PodReferences>>,
     sources_changed: Arc<Notify>,
@@ -155,6 +157,7 @@ impl Worker {
             actions: JoinSet::new(),
             keys: HashMap::new(),
             cancel: CancellationToken::new(),
+            pulls: BTreeMap::new(),
             credentials: Arc::default(),
             reported_reasons: BTreeMap::new(),
             termination_messages: HashMap::new(),
@@ -290,7 +293,7 @@ impl Worker {
                     self.hold = Some(Arc::new(self.shared.references.hold(&pod, &self.sources_changed)));
                 }
                 self.shared.reporter.observed(&self.uid, &pod);
-                self.forget_failures_of_replaced_images(&pod);
+                self.forget_replaced_images(&pod);
                 self.wanted = pod;
                 self.grant();
             }
