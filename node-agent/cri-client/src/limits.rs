@@ -7,8 +7,6 @@ pub const CRI_TIMEOUT: Duration = Duration::from_secs(120);
 /// Timeout for an image pull: 10 GB at 1 Mbit/s. A retry downloads the unfinished layers again, so it would
 /// time out too. Runtimes abort a pull that makes no progress.
 pub const PULL_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
-/// Timeout for a synchronous exec that specifies none.
-pub const EXEC_TIMEOUT: Duration = Duration::from_secs(30 * 60);
 /// Time allowed beyond the grace period before a stop call times out and is retried.
 pub const STOP_MARGIN: Duration = Duration::from_secs(60);
 /// Maximum size of a CRI response. The built-in runtime bounds each entry of a list, so that this fits all the

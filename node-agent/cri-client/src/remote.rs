@@ -225,7 +225,8 @@ impl Runtime for Remote {
         let request = v1::ExecSyncRequest { container_id: id.into(), cmd: command, timeout: timeout_s };
         let limit = match u64::try_from(timeout_s) {
             Ok(seconds) if seconds > 0 => Duration::from_secs(seconds) + limits::CRI_TIMEOUT,
-            _ => limits::EXEC_TIMEOUT,
+            // As in the kubelet, a lifecycle hook is bounded only by the termination of its pod.
+            _ => Duration::MAX,
         };
         let call = async { self.runtime.clone().exec_sync(request).await };
         bounded(limit, call).await

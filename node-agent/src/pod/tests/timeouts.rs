@@ -5,7 +5,7 @@ use std::time::Duration;
 use serde_json::json;
 
 use super::{Node, is_ready};
-use crate::cri::{Error, Kind, Runtime as _, Selector};
+use crate::cri::{Error, Kind, Remote, Runtime as _, Selector};
 
 #[tokio::test(start_paused = true)]
 async fn a_container_whose_start_timed_out_runs_exactly_once() {
@@ -47,4 +47,16 @@ async fn a_hung_share_does_not_stall_the_agent() {
     ran.recv_timeout(TIMEOUT).expect("other tasks run while the share hangs");
     drop(hung);
     node.wait_for_pod("ready", is_ready).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_call_of_an_exec_hook_has_no_deadline_of_its_own() {
+    let dir = tempfile::tempdir().unwrap();
+    let socket = dir.path().join("cri.sock");
+    let _silent = tokio::net::UnixListener::bind(&socket).unwrap();
+    let runtime = Remote::new(&socket).unwrap();
+    for (timeout_s, ends) in [(0, false), (1, true)] {
+        let call = runtime.exec_sync("id", vec!["drain".into()], timeout_s);
+        assert_eq!(tokio::time::timeout(Duration::from_secs(24 * 3600), call).await.is_ok(), ends);
+    }
 }
