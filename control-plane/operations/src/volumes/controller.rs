@@ -119,17 +119,7 @@ impl Plugin for Controller {
             .allow(&["delete"], "", &["pods"])
             .allow(&["create"], "", &["pods/eviction"])
             .allow(&["get", "create"], group, definitions)
-            .allow_named(
-                &["update"],
-                group,
-                definitions,
-                &[
-                    "backuplocations.kontiki.io",
-                    "volumebackups.kontiki.io",
-                    "volumeoperations.kontiki.io",
-                    "volumetasks.kontiki.io",
-                ],
-            )
+            .allow_named(&["update"], group, definitions, &resources::DEFINITIONS)
     }
 
     /// Shares the Lease and the informers of the built-in controllers.
@@ -162,6 +152,8 @@ impl Plugin for Controller {
         shared.contents.add_index("volume", |content| Vec::from_iter(content.volume().map(str::to_owned)));
         shared.backups.add_index("volume", |backup| vec![backup.spec.volume.clone()]);
         shared.operations.add_index("volume", |operation| operation.volumes().map(str::to_owned).collect());
+        let client = shared.client.clone();
+        shared.context.every(location::CHECK_PERIOD, move || resources::reinstall(client.clone()));
         location::start(&shared);
         operation::start(&shared);
         schedule::start(&shared);

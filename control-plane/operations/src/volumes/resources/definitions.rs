@@ -11,6 +11,24 @@ use super::{BackupLocation, VolumeBackup, VolumeOperation};
 
 const RETRY: Backoff = Backoff { first: Duration::from_millis(100), max: Duration::from_secs(5) };
 
+/// The names of the definitions.
+pub(in crate::volumes) const DEFINITIONS: [&str; 4] = [
+    "backuplocations.kontiki.io",
+    "volumebackups.kontiki.io",
+    "volumeoperations.kontiki.io",
+    "volumetasks.kontiki.io",
+];
+
+/// Installs the definitions again if one has been deleted.
+pub(in crate::volumes) async fn reinstall(client: Client) {
+    for name in DEFINITIONS {
+        if matches!(Box::pin(client.all::<CustomResourceDefinition>().get_opt(name)).await, Ok(None)) {
+            warn!(name, "a CustomResourceDefinition of volume backups was deleted; installing it again");
+            install(&client).await;
+        }
+    }
+}
+
 /// Creates or updates the definitions, and waits until their resources are served.
 pub(in crate::volumes) async fn install(client: &Client) {
     for failures in 1.. {

@@ -10,7 +10,7 @@ use client::clock;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
 use serde::{Deserialize, Serialize};
 
-pub(super) use self::definitions::install;
+pub(super) use self::definitions::{DEFINITIONS, install, reinstall};
 pub use self::{
     backup::{BackupSpec, BackupStatus, VolumeBackup},
     location::{BackupLocation, LocationSpec, LocationStatus},

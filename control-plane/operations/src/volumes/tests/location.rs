@@ -1,14 +1,17 @@
 //! Tests of the checks of the backup location.
 
 use client::volume_backups::RESTORED;
-use k8s_openapi::api::{core::v1::PersistentVolume, discovery::v1::EndpointSlice};
+use k8s_openapi::{
+    api::{core::v1::PersistentVolume, discovery::v1::EndpointSlice},
+    apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceDefinition,
+};
 use serde_json::json;
 
 use super::cluster::{Cluster, assert_has, is_upload};
 use crate::volumes::{
     CHECK_PERIOD, Catalog, Report,
     objects::DAY,
-    resources::{BackupLocation, VolumeBackup},
+    resources::{BackupLocation, DEFINITIONS, VolumeBackup},
     snapshots::Snapshot,
 };
 
@@ -214,5 +217,18 @@ async fn a_snapshot_is_not_ready_while_its_backup_is_damaged() {
         let status = &cluster.client.namespaced::<Snapshot>("ns").get("s").await.unwrap().fields["status"];
         assert_eq!((&status["readyToUse"], status["error"].is_null()), (&json!(is_ready), is_ready));
         cluster.world().lost.clear();
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_deleted_definition_is_installed_again() {
+    let mut cluster = Cluster::new().await;
+    cluster.reconcile().await;
+    let definitions = cluster.client.all::<CustomResourceDefinition>();
+    for name in DEFINITIONS {
+        let uid = definitions.get(name).await.unwrap().metadata.uid;
+        definitions.delete(name).await.unwrap();
+        tokio::time::sleep(2 * CHECK_PERIOD).await;
+        assert_ne!(definitions.get(name).await.unwrap().metadata.uid, uid);
     }
 }
