@@ -5,7 +5,7 @@
 //! terminates watchers that fall too far behind. Dropping the stream ends all of its watches.
 
 use std::{
-    collections::HashMap,
+    collections::{HashMap, HashSet},
     hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher},
     pin::Pin,
     sync::Arc,
@@ -40,7 +40,8 @@ pub fn multiplex(
 ) -> impl Stream<Item = Result<wire::WatchResponse, tonic::Status>> + Send {
     let requests =
         Some(requests.take_until(call.handler.lifecycle.closing.clone().cancelled_owned()).boxed());
-    Multiplexer { call: Arc::new(call), requests, stops: HashMap::new(), watches: SelectAll::new() }.map(Ok)
+    let (stops, reused) = (HashMap::new(), HashSet::new());
+    Multiplexer { call: Arc::new(call), requests, stops, reused, watches: SelectAll::new() }.map(Ok)
 }
 
 struct Multiplexer {
@@ -49,6 +50,8 @@ struct Multiplexer {
     /// stream.
     requests: Option<BoxStream<'static, Result<wire::WatchRequest, tonic::Status>>>,
     stops: HashMap<u64, CancellationToken>,
+    /// The watches that are being stopped because the client has used their IDs again.
+    reused: HashSet<u64>,
     watches: SelectAll<Watch>,
 }
 
@@ -58,8 +61,14 @@ impl Multiplexer {
         let id = request.watch_id;
         match request.action? {
             wire::watch_request::Action::Start(start) => {
-                if self.stops.contains_key(&id) || self.stops.len() >= limits::GRPC_WATCHES_MAX {
-                    let why = format!("watch {id} is already open, or the watch limit is reached");
+                // The client cannot tell which of the two watches an error is for, so both fail.
+                if let Some(stop) = self.stops.get(&id) {
+                    stop.cancel();
+                    self.reused.insert(id);
+                    return None;
+                }
+                if self.stops.len() >= limits::GRPC_WATCHES_MAX {
+                    let why = format!("a stream can have at most {} watches", limits::GRPC_WATCHES_MAX);
                     return Some(end_response(id, Some(&Status::bad_request(why))));
                 }
                 let stop = self.call.handler.lifecycle.closing.child_token();
@@ -94,7 +103,12 @@ impl Stream for Multiplexer {
         match ready!(self.watches.poll_next_unpin(context)) {
             Some(message) => {
                 if message.ended {
-                    self.stops.remove(&message.watch_id);
+                    let id = message.watch_id;
+                    self.stops.remove(&id);
+                    if self.reused.remove(&id) {
+                        let status = Status::bad_request(format!("watch {id} was already open"));
+                        return Poll::Ready(Some(end_response(id, Some(&status))));
+                    }
                 }
                 Poll::Ready(Some(message))
             }
@@ -187,13 +201,18 @@ impl OpenWatch {
             let event = match next {
                 Some(Ok(event)) => event,
                 Some(Err(status)) => return Poll::Ready(Some(status)),
-                None => return Poll::Ready(None),
+                // For example, the CRD was deleted. An empty status would mean that the client stopped the watch.
+                None => return Poll::Ready(Some(ended_by_server())),
             };
             bytes += event.object.len();
             events.push(event);
         }
         Poll::Pending
     }
+}
+
+fn ended_by_server() -> Status {
+    Status::unavailable("the API server ended the watch")
 }
 
 fn end_response(id: u64, status: Option<&Status>) -> wire::WatchResponse {
@@ -256,9 +275,10 @@ async fn open(
             .boxed(),
         None => std::future::pending().boxed(),
     };
+    let closing = call.handler.lifecycle.closing.clone();
     let end = async move {
         let status = tokio::select! {
-            () = stop.cancelled() => None,
+            () = stop.cancelled() => closing.is_cancelled().then(ended_by_server),
             status = lapsed => Some(status),
             () = review.refused() => Some(Status::failure(Reason::Forbidden, "permission to watch was revoked")),
         };
@@ -330,5 +350,13 @@ mod tests {
         authorizer.simulate_lost_watch();
         assert_eq!(opening.await.err().map(|status| status.code), Some(503));
         shutdown.cancel();
+    }
+
+    #[tokio::test]
+    async fn a_watch_whose_source_ends_has_a_status() {
+        let source = Source::Aggregated(futures::stream::empty().boxed());
+        let state = State::Open(OpenWatch { source, end: std::future::pending().boxed() });
+        let last = Watch { id: 1, state }.next().await.unwrap();
+        assert!(last.ended && !last.status.is_empty());
     }
 }

@@ -136,6 +136,11 @@ async fn many_watches_share_one_stream() {
     let refused =
         tokio::time::timeout(DEADLINE, responses.message()).await.expect("in time").unwrap().unwrap();
     assert!(refused.ended && !refused.status.is_empty(), "an id is used once at a time");
+    // The first watch has ended too, so its ID is free.
+    requests.send(start(2, "")).await.unwrap();
+    let reopened =
+        tokio::time::timeout(DEADLINE, responses.message()).await.expect("in time").unwrap().unwrap();
+    assert!(!reopened.ended && reopened.watch_id == 2);
 }
 
 #[tokio::test]
