@@ -216,6 +216,7 @@ impl Exchange<'_> {
             return Ok(backend_response.map(|_| ReplyBody::text("")));
         }
         headers::strip(backend_response.headers_mut());
+        headers::normalize_length(backend_response.status(), backend_response.headers_mut());
         *backend_response.version_mut() = http::Version::HTTP_11;
         let mut reply = backend_response.map(|body| ReplyBody::of_pod(body, deadline));
         reply.body_mut().permit = permit;

@@ -73,6 +73,16 @@ pub fn strip(headers: &mut HeaderMap) {
     }
 }
 
+/// Removes a repeated `Content-Length`, and that of status 204. HTTP/1.1 clients tolerate both, but HTTP/2
+/// clients do not. The response's parser has already rejected a body with conflicting lengths.
+pub fn normalize_length(status: StatusCode, headers: &mut HeaderMap) {
+    let Some(first) = headers.remove(header::CONTENT_LENGTH) else { return };
+    let length = first.to_str().ok().and_then(|list| list.split(',').next()?.trim().parse::<u64>().ok());
+    if let Some(length) = length.filter(|_| status != StatusCode::NO_CONTENT) {
+        headers.insert(header::CONTENT_LENGTH, length.into());
+    }
+}
+
 /// Removes the headers whose name matches the predicate. `_` is replaced by `-` before matching, because many
 /// frameworks treat them as equivalent.
 pub fn remove_where(headers: &mut HeaderMap, is_picked: impl Fn(&str) -> bool) {
@@ -161,6 +171,21 @@ mod tests {
             headers(&[("connection", "close, X-Own"), ("x-own", "1"), ("te", "trailers"), ("accept", "*/*")]);
         strip(&mut all);
         assert_eq!(all, headers(&[("te", "trailers"), ("accept", "*/*")]));
+    }
+
+    #[test]
+    fn a_response_has_at_most_one_length() {
+        let (once, list) = (("content-length", "5"), ("content-length", "5, 5"));
+        for (status, given, expected) in [
+            (StatusCode::OK, vec![once], vec![once]),
+            (StatusCode::OK, vec![once, once], vec![once]),
+            (StatusCode::OK, vec![list], vec![once]),
+            (StatusCode::NO_CONTENT, vec![once], vec![]),
+        ] {
+            let mut all = headers(&given);
+            normalize_length(status, &mut all);
+            assert_eq!(all, headers(&expected), "{status} {given:?}");
+        }
     }
 
     #[test]
