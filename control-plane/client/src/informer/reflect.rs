@@ -124,13 +124,14 @@ impl Reflector {
                 position = None;
             }
             failures += 1;
-            // Single failures are normal when servers restart, so log only repeated ones.
-            if failures == 5 && status.is(Reason::Forbidden) {
+            let absent_max = *self.informer.absent_retry_max.lock();
+            let is_logged = is_logged(&status, failures, absent_max.is_some());
+            if is_logged && status.is(Reason::Forbidden) {
                 warn!(%resource, error = %status, "an informer lacks a permission; still trying");
-            } else if failures == 5 {
+            } else if is_logged {
                 info!(%resource, error = %status, "failed to list or watch the resource; retrying");
             }
-            let delay = retry_delay(&status, failures, *self.informer.absent_retry_max.lock());
+            let delay = retry_delay(&status, failures, absent_max);
             tokio::select! {
                 biased;
                 _ = tokio::time::timeout(delay, self.informer.barrier_raised()) => {}
@@ -335,6 +336,12 @@ fn ended() -> Status {
 
 fn is_absent(status: &Status) -> bool {
     status.is(Reason::NotFound) || status.is(Reason::MethodNotAllowed)
+}
+
+/// Whether to log the last of `failures` consecutive failures. Single failures are normal when servers restart,
+/// and so is the absence of an optional resource.
+pub(super) fn is_logged(status: &Status, failures: u32, is_optional: bool) -> bool {
+    failures == 5 && !(is_optional && is_absent(status))
 }
 
 /// Returns the retry delay after `failures` consecutive failures, the last of which was `status`.

@@ -188,6 +188,13 @@ fn retries_honor_the_server_delay_and_wait_longest_for_a_missing_resource() {
     assert!(reflect::retry_delay(&api::Status::no_such_resource(), 100, None).as_secs() <= 5);
 }
 
+#[test]
+fn the_absence_of_an_optional_resource_is_not_logged() {
+    let (absent, down) = (api::Status::no_such_resource(), api::Status::unavailable("gone"));
+    assert!(!reflect::is_logged(&absent, 5, true));
+    assert!(reflect::is_logged(&absent, 5, false) && reflect::is_logged(&down, 5, true));
+}
+
 #[tokio::test(start_paused = true)]
 async fn an_informer_that_retries_on_demand_rarely_polls() {
     let informer = rig().await.informer;
