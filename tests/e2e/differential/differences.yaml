@@ -63,9 +63,6 @@ older reference:
   lines: ["env A: 'a' => a"]
 
 known bug:
-- reason: A mount path with `..` after a missing directory fails.
-  shapes: mount-dot-dot
-  lines: ['outcome: Running => Failed']
 - reason: Downward API volumes are on disk, lack the annotations kubernetes.io/config.*, and escape control characters as Rust does.
   shapes: downward.*
   lines: ['mount /v: tmpfs ro,relatime size=\w+ => tmpfs ro,relatime size=8388608k', '\w+ \S+/a: .*kubernetes.io/config.seen.* => .*']

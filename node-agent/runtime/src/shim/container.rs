@@ -298,6 +298,7 @@ impl Shim {
     fn plan(&self, params: &Create) -> Result<Plan> {
         let mut document = files::read_json(&params.bundle.join("config.json"))?;
         let (root, label) = (&params.overlay.target, params.overlay.label.as_deref());
+        resolve_parent_components(root, &mut document)?;
         anonymous_volumes::add(&params.anonymous_volumes, root, label, &mut document)?;
         Plan::of(document, self.config.users.as_ref(), |namespace| {
             let pod = self.pause_pid.map(|pid| PathBuf::from(format!("/proc/{pid}/ns/pid")));
@@ -483,6 +484,18 @@ fn refuse_linked_devices(root: &Path) -> Result<()> {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(()),
         Err(error) => Err(Error::file("inspecting", path)(error)),
     }
+}
+
+/// Resolves the mount paths that contain `..`, which libcontainer cannot follow out of a missing directory.
+fn resolve_parent_components(root: &Path, document: &mut serde_json::Value) -> Result<()> {
+    for mount in document["mounts"].as_array_mut().into_iter().flatten() {
+        let destination = mount["destination"].as_str().unwrap_or_default();
+        if destination.split('/').any(|part| part == "..") {
+            let resolved = Path::new("/").join(anonymous_volumes::resolve(root, destination)?);
+            mount["destination"] = resolved.to_string_lossy().into_owned().into();
+        }
+    }
+    Ok(())
 }
 
 /// Creates the targets of mount points that are dangling symlinks in the image, which libcontainer cannot do.

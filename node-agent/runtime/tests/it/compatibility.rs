@@ -33,6 +33,20 @@ fn a_volume_can_replace_a_device() {
 }
 
 #[test]
+fn a_mount_path_can_leave_a_missing_directory() {
+    in_a_pod("dots", async |node, pod| {
+        std::fs::write(node.path("file"), "text").unwrap();
+        let mounts = vec![host_mount("/a/b/../c", &node.path("file"))];
+        let config = ContainerConfig { mounts, ..shell("main", "test -s /a/c && test ! -e /a/b") };
+        assert_eq!(node.run_to_exit(pod, config).await.exit_code, 0);
+
+        let mounts = vec![host_mount("/a/../proc/sys", &node.path("inner"))];
+        let error = node.fail_to_start(pod, ContainerConfig { mounts, ..shell("proc", "true") }).await;
+        assert!(error.contains("not allowed in /proc"), "{error}");
+    });
+}
+
+#[test]
 fn a_failed_mount_names_its_path_and_cause() {
     in_a_pod("cause", async |node, pod| {
         let outer = Mount { readonly: true, ..host_mount("/outer", &node.path("outer")) };
