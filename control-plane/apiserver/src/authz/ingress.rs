@@ -31,7 +31,7 @@ const AUTH_SECRET: [&str; 3] = [
 ];
 
 /// Lists the objects of a group and resource, optionally in one namespace.
-type List<'a> = &'a dyn Fn(&str, &str, Option<&str>) -> Vec<Value>;
+type List<'a> = &'a dyn Fn(&str, &'static str, Option<&str>) -> Vec<Arc<Summary>>;
 
 /// The Secret or ConfigMap that a node requests.
 struct RequestedObject<'a> {
@@ -39,203 +39,207 @@ struct RequestedObject<'a> {
     namespace: &'a str,
     name: &'a str,
     list: List<'a>,
-    /// The classes of the Ingresses that reference a Secret with this namespace and name.
-    ingress_classes: Vec<String>,
 }
 
-/// The class of an Ingress and the Secrets that it references.
+/// The parts of an object that decisions depend on.
 #[derive(Default)]
-struct References {
+struct Summary {
+    namespace: String,
+    name: String,
+    /// The class of an Ingress or Gateway, or the controller of a class.
     class: String,
-    secrets: HashSet<String>,
+    /// The kind, namespace and name of each referenced Secret and ConfigMap.
+    references: HashSet<[String; 3]>,
+    /// A Gateway's allowed namespaces, a ListenerSet's parent, a grant's spec or a namespace's labels.
+    rule: Value,
 }
 
-impl References {
-    fn of(ingress: &Value) -> Self {
-        let class = match text(ingress, "/spec/ingressClassName") {
-            "" => annotation(ingress, "kubernetes.io/ingress.class").unwrap_or_default(),
-            name => name,
+impl Summary {
+    fn of(resource: &str, object: &Value) -> Self {
+        let (spec, own) = (&object["spec"], text(object, "/metadata/namespace"));
+        let (class, rule) = match resource {
+            "ingresses" => match text(spec, "/ingressClassName") {
+                "" => (annotation(object, "kubernetes.io/ingress.class").unwrap_or_default(), None),
+                name => (name, None),
+            },
+            "ingressclasses" => (text(spec, "/controller"), None),
+            "gatewayclasses" => (text(spec, "/controllerName"), None),
+            "gateways" => (text(spec, "/gatewayClassName"), spec.pointer("/allowedListeners/namespaces")),
+            "listenersets" => ("", spec.get("parentRef")),
+            "referencegrants" => ("", Some(spec)),
+            "namespaces" => ("", object.pointer("/metadata/labels")),
+            _ => ("", None),
         };
-        let own = text(ingress, "/metadata/namespace");
-        let passwords =
-            AUTH_SECRET.iter().find_map(|key| annotation(ingress, key)).unwrap_or_default().trim();
-        let (namespace, passwords) = passwords.split_once('/').unwrap_or((own, passwords));
-        let certificates = items(ingress, "/spec/tls").map(|one| text(one, "/secretName"));
-        let secrets = certificates.chain((namespace == own).then_some(passwords));
-        Self { class: class.to_owned(), secrets: secrets.map(str::to_owned).collect() }
+        Self {
+            namespace: own.to_owned(),
+            name: text(object, "/metadata/name").to_owned(),
+            class: class.to_owned(),
+            references: match resource {
+                "ingresses" => ingress_references(object, own),
+                _ => gateway_references(spec, own),
+            },
+            rule: rule.cloned().unwrap_or_default(),
+        }
     }
 }
 
-/// The references of each Ingress at a revision, by UID. Every node asks about every Secret, so parsing the
-/// Ingresses for each decision would let one namespace occupy the server.
+/// Returns the certificates and the passwords of an Ingress in the namespace `own`.
+fn ingress_references(ingress: &Value, own: &str) -> HashSet<[String; 3]> {
+    let passwords = AUTH_SECRET.iter().find_map(|key| annotation(ingress, key)).unwrap_or_default().trim();
+    let (namespace, passwords) = passwords.split_once('/').unwrap_or((own, passwords));
+    let certificates = items(ingress, "/spec/tls").map(|one| text(one, "/secretName"));
+    let secrets = certificates.chain((namespace == own).then_some(passwords));
+    secrets.map(|name| ["Secret", own, name].map(str::to_owned)).collect()
+}
+
+/// Returns the certificates and CA bundles of a Gateway, ListenerSet or BackendTLSPolicy.
+fn gateway_references(spec: &Value, own: &str) -> HashSet<[String; 3]> {
+    let ends_tls = |listener: &&Value| {
+        matches!(text(listener, "/protocol"), "HTTPS" | "TLS") && text(listener, "/tls/mode") != "Passthrough"
+    };
+    let certificates = items(spec, "/listeners")
+        .filter(ends_tls)
+        .flat_map(|one| items(one, "/tls/certificateRefs"))
+        .chain(spec.pointer("/tls/backend/clientCertificateRef"));
+    let bundles = items(spec, "/tls/frontend/perPort")
+        .map(|one| &one["tls"])
+        .chain(spec.pointer("/tls/frontend/default"))
+        .chain([spec])
+        .flat_map(|one| items(one, "/validation/caCertificateRefs"));
+    certificates
+        .map(|one| ("Secret", one))
+        .chain(bundles.map(|one| ("ConfigMap", one)))
+        .filter(|&(kind, one)| text(one, "/group").is_empty() && or(one, "kind", kind) == kind)
+        .map(|(kind, one)| [kind, or(one, "namespace", own), text(one, "/name")].map(str::to_owned))
+        .collect()
+}
+
+/// The summary of each object of a resource at a revision, by UID.
+type Summaries = HashMap<String, (i64, Arc<Summary>)>;
+
+/// The summaries of each resource. Every node asks about every Secret, so parsing the Ingresses and Gateways
+/// for each decision would let one namespace occupy the server.
 #[derive(Default)]
-pub(super) struct Cache(Mutex<HashMap<Box<str>, (i64, References)>>);
+pub(super) struct Cache(Mutex<HashMap<&'static str, Summaries>>);
 
 impl Cache {
-    /// Returns the classes of the Ingresses that reference a Secret.
-    fn classes(&self, registry: &Registry, namespace: &str, name: &str) -> Vec<String> {
-        let Some(all) = registry.cached(&GroupVersionResource::new(NETWORKING, "v1", "ingresses")) else {
-            return Vec::new();
-        };
-        self.classes_among(all.in_namespace(namespace), all.len(), name)
-    }
-
-    /// Searches the Ingresses of one namespace. `total` is the number of Ingresses in the cluster.
-    fn classes_among<'a>(
+    /// Summarizes objects of a resource. `total` is the number of its objects in the cluster.
+    fn summarize<'a>(
         &self,
-        ingresses: impl Iterator<Item = &'a Arc<Encoded>>,
+        resource: &'static str,
+        objects: impl Iterator<Item = &'a Arc<Encoded>>,
         total: usize,
-        name: &str,
-    ) -> Vec<String> {
-        let mut known = self.0.lock();
+    ) -> Vec<Arc<Summary>> {
+        let mut all = self.0.lock();
+        let known = all.entry(resource).or_default();
         if known.len() > 2 * total + limits::NODE_GRAPH_SLACK_PODS {
             known.clear();
         }
-        let mut classes = Vec::new();
-        for ingress in ingresses {
-            let (revision, references) = known.entry(Box::from(&*ingress.uid)).or_default();
-            if *revision != ingress.revision {
-                let tree: Value = api::json::trusted::from_slice(&ingress.json.bytes()).unwrap_or_default();
-                (*revision, *references) = (ingress.revision, References::of(&tree));
+        let mut summaries = Vec::new();
+        for object in objects {
+            let (revision, summary) = known.entry(object.uid.clone()).or_default();
+            if *revision != object.revision {
+                let tree: Value = api::json::trusted::from_slice(&object.json.bytes()).unwrap_or_default();
+                (*revision, *summary) = (object.revision, Arc::new(Summary::of(resource, &tree)));
             }
-            if references.secrets.contains(name) {
-                classes.push(references.class.clone());
-            }
+            summaries.push(Arc::clone(summary));
         }
-        classes
+        summaries
     }
 }
 
 /// Whether nodes need the requested Secret or ConfigMap to serve an Ingress or Gateway.
 pub(super) fn is_served(registry: &Registry, cache: &Cache, what: &Attributes) -> bool {
-    let list = |group: &str, resource: &str, namespace: Option<&str>| {
+    let list = |group: &str, resource: &'static str, namespace: Option<&str>| {
         let Some(all) = registry.cached(&GroupVersionResource::new(group, "v1", resource)) else {
             return Vec::new();
         };
         let found: Vec<_> =
             namespace.map_or_else(|| all.iter().collect(), |of| all.in_namespace(of).collect());
-        found.iter().filter_map(|object| api::json::trusted::from_slice(&object.json.bytes()).ok()).collect()
+        cache.summarize(resource, found.into_iter(), all.len())
     };
     let kind = if what.resource == "secrets" { "Secret" } else { "ConfigMap" };
-    let ingress_classes = cache.classes(registry, &what.namespace, &what.name);
-    RequestedObject { kind, namespace: &what.namespace, name: &what.name, list: &list, ingress_classes }
-        .is_served()
+    RequestedObject { kind, namespace: &what.namespace, name: &what.name, list: &list }.is_served()
 }
 
 impl RequestedObject<'_> {
     fn is_served(&self) -> bool {
-        if self.kind == "Secret" && self.is_of_ingress() {
+        let wanted = [self.kind, self.namespace, self.name].map(str::to_owned);
+        let classes = self.classes(NETWORKING, "ingressclasses", api::INGRESS_CONTROLLER);
+        let ingresses = (self.list)(NETWORKING, "ingresses", Some(self.namespace));
+        if ingresses.iter().any(|one| one.references.contains(&wanted) && classes.contains(&one.class)) {
             return true;
         }
-        let classes = (self.list)(GATEWAY_API, "gatewayclasses", None);
+        let classes = self.classes(GATEWAY_API, "gatewayclasses", api::GATEWAY_CONTROLLER);
         let mut gateways = (self.list)(GATEWAY_API, "gateways", None);
-        gateways.retain(|gateway| {
-            let class = find_by_name(&classes, text(gateway, "/spec/gatewayClassName"));
-            class.is_some_and(|class| text(class, "/spec/controllerName") == api::GATEWAY_CONTROLLER)
-        });
-        match self.kind {
-            _ if gateways.is_empty() => false,
-            "Secret" => self.is_certificate(&gateways),
-            _ => self.is_authority(&gateways),
+        gateways.retain(|gateway| classes.contains(&gateway.class));
+        if gateways.is_empty() {
+            return false;
         }
+        let grants = (self.list)(GATEWAY_API, "referencegrants", Some(self.namespace));
+        let granted = self.granted(&grants);
+        let refers = |kind: &str, one: &Summary| {
+            one.references.contains(&wanted)
+                && (one.namespace == self.namespace || granted.contains(&(kind, one.namespace.as_str())))
+        };
+        let policies = (self.list)(GATEWAY_API, "backendtlspolicies", Some(self.namespace));
+        let mut sets = (self.list)(GATEWAY_API, "listenersets", None);
+        sets.retain(|set| refers("ListenerSet", set));
+        gateways.iter().any(|gateway| refers("Gateway", gateway))
+            || policies.iter().any(|policy| refers("BackendTLSPolicy", policy))
+            || self.is_any_accepted(&sets, &gateways)
     }
 
-    fn is_of_ingress(&self) -> bool {
-        let classes = (self.list)(NETWORKING, "ingressclasses", None);
-        let mut named = self.ingress_classes.iter().filter_map(|class| find_by_name(&classes, class));
-        named.any(|class| text(class, "/spec/controller") == api::INGRESS_CONTROLLER)
+    /// Returns the names of a controller's classes.
+    fn classes(&self, group: &str, resource: &'static str, controller: &str) -> HashSet<String> {
+        let all = (self.list)(group, resource, None);
+        all.iter().filter(|one| one.class == controller).map(|one| one.name.clone()).collect()
     }
 
-    /// Whether the object is a listener's serving certificate or a Gateway's client certificate for backends.
-    fn is_certificate(&self, gateways: &[Value]) -> bool {
-        let of_listeners = |kind: &str, object: &Value| {
-            let ends_tls = |listener: &&Value| {
-                matches!(text(listener, "/protocol"), "HTTPS" | "TLS")
-                    && text(listener, "/tls/mode") != "Passthrough"
+    /// Returns each kind and namespace that `grants` allow to reference the requested object.
+    fn granted<'g>(&self, grants: &'g [Arc<Summary>]) -> HashSet<(&'g str, &'g str)> {
+        let is_to = |one: &Value| {
+            text(one, "/group").is_empty()
+                && one["kind"] == self.kind
+                && or(one, "name", self.name) == self.name
+        };
+        grants
+            .iter()
+            .filter(|grant| items(&grant.rule, "/to").any(is_to))
+            .flat_map(|grant| items(&grant.rule, "/from"))
+            .filter(|one| one["group"] == GATEWAY_API)
+            .map(|one| (text(one, "/kind"), text(one, "/namespace")))
+            .collect()
+    }
+
+    /// Whether one of `gateways` is the parent of a ListenerSet and allows it to attach.
+    fn is_any_accepted(&self, sets: &[Arc<Summary>], gateways: &[Arc<Summary>]) -> bool {
+        // The namespaces that ask to attach, by the namespace and name of the parent.
+        let mut attaching: HashMap<[&str; 2], HashSet<&str>> = HashMap::new();
+        for set in sets {
+            let parent = &set.rule;
+            if (or(parent, "group", GATEWAY_API), or(parent, "kind", "Gateway")) == (GATEWAY_API, "Gateway") {
+                let key = [or(parent, "namespace", &set.namespace), text(parent, "/name")];
+                attaching.entry(key).or_default().insert(set.namespace.as_str());
+            }
+        }
+        let namespaces = if attaching.is_empty() { Vec::new() } else { (self.list)("", "namespaces", None) };
+        gateways.iter().any(|gateway| {
+            let Some(from) = attaching.get(&[gateway.namespace.as_str(), gateway.name.as_str()]) else {
+                return false;
             };
-            let listeners = items(object, "/spec/listeners").filter(ends_tls);
-            listeners
-                .flat_map(|one| items(one, "/tls/certificateRefs"))
-                .any(|one| self.is_meant(kind, object, one))
-        };
-        let of_gateway = |gateway: &Value| {
-            let as_client = gateway.pointer("/spec/tls/backend/clientCertificateRef");
-            of_listeners("Gateway", gateway)
-                || as_client.is_some_and(|one| self.is_meant("Gateway", gateway, one))
-        };
-        let of_set = |set: &Value| {
-            of_listeners("ListenerSet", set)
-                && gateways.iter().any(|gateway| self.accepts_listener_set(gateway, set))
-        };
-        gateways.iter().any(of_gateway) || (self.list)(GATEWAY_API, "listenersets", None).iter().any(of_set)
-    }
-
-    /// Whether the object is a CA bundle for verifying client or backend certificates.
-    fn is_authority(&self, gateways: &[Value]) -> bool {
-        let of_validation = |kind: &str, object: &Value, within: &Value| {
-            items(within, "/validation/caCertificateRefs").any(|one| self.is_meant(kind, object, one))
-        };
-        let of_gateway = |gateway: &Value| {
-            let by_port = items(gateway, "/spec/tls/frontend/perPort").map(|one| &one["tls"]);
-            by_port
-                .chain(gateway.pointer("/spec/tls/frontend/default"))
-                .any(|tls| of_validation("Gateway", gateway, tls))
-        };
-        let of_policy = |policy: &Value| of_validation("BackendTLSPolicy", policy, &policy["spec"]);
-        gateways.iter().any(of_gateway)
-            || (self.list)(GATEWAY_API, "backendtlspolicies", Some(self.namespace)).iter().any(of_policy)
-    }
-
-    /// Whether `reference`, found in `object` of type `kind`, points to the requested object and is
-    /// permitted.
-    fn is_meant(&self, kind: &str, object: &Value, reference: &Value) -> bool {
-        let own = text(object, "/metadata/namespace");
-        let allows = |grant: &Value| {
-            let is_from =
-                |one: &Value| one["group"] == GATEWAY_API && one["kind"] == kind && one["namespace"] == own;
-            let is_to = |one: &Value| {
-                text(one, "/group").is_empty()
-                    && one["kind"] == self.kind
-                    && or(one, "name", self.name) == self.name
-            };
-            items(grant, "/spec/from").any(is_from) && items(grant, "/spec/to").any(is_to)
-        };
-        text(reference, "/group").is_empty()
-            && or(reference, "kind", self.kind) == self.kind
-            && (or(reference, "namespace", own), text(reference, "/name")) == (self.namespace, self.name)
-            && (own == self.namespace
-                || (self.list)(GATEWAY_API, "referencegrants", Some(self.namespace)).iter().any(allows))
-    }
-
-    /// Whether `gateway` is the parent of the ListenerSet and allows it to attach.
-    fn accepts_listener_set(&self, gateway: &Value, set: &Value) -> bool {
-        let (parent, from) = (&set["spec"]["parentRef"], text(set, "/metadata/namespace"));
-        let own = text(gateway, "/metadata/namespace");
-        let is_parent = (or(parent, "group", GATEWAY_API), or(parent, "kind", "Gateway"))
-            == (GATEWAY_API, "Gateway")
-            && (or(parent, "namespace", from), text(parent, "/name"))
-                == (own, text(gateway, "/metadata/name"));
-        let allowed = &gateway["spec"]["allowedListeners"]["namespaces"];
-        let is_selected = || {
-            let selector =
-                allowed.get("selector").and_then(|selector| LabelSelector::from_object(selector).ok());
-            let namespaces = (self.list)("", "namespaces", None);
-            selector
-                .zip(find_by_name(&namespaces, from))
-                .is_some_and(|(selector, of)| selector.matches_value(&of["metadata"]["labels"]))
-        };
-        is_parent
-            && match text(allowed, "/from") {
-                "All" => true,
-                "Same" => own == from,
-                "Selector" => is_selected(),
+            match (text(&gateway.rule, "/from"), gateway.rule.get("selector")) {
+                ("All", _) => true,
+                ("Same", _) => from.contains(gateway.namespace.as_str()),
+                ("Selector", Some(selector)) => LabelSelector::from_object(selector).is_ok_and(|selector| {
+                    namespaces
+                        .iter()
+                        .any(|one| from.contains(one.name.as_str()) && selector.matches_value(&one.rule))
+                }),
                 _ => false,
             }
+        })
     }
-}
-
-fn find_by_name<'a>(all: &'a [Value], name: &str) -> Option<&'a Value> {
-    all.iter().find(|one| text(one, "/metadata/name") == name)
 }
 
 /// Returns a string field, or the given default if it is missing.
@@ -272,37 +276,40 @@ mod tests {
     }
 
     fn reads(cluster: &Cluster, kind: &str, key: &str) -> bool {
-        let list = |_: &str, resource: &str, namespace: Option<&str>| {
+        let list = |_: &str, resource: &'static str, namespace: Option<&str>| {
             let is_there = |one: &Value| namespace.is_none_or(|of| one["metadata"]["namespace"] == of);
             cluster
                 .iter()
                 .filter(|(of, one)| *of == resource && is_there(one))
-                .map(|(_, one)| one.clone())
-                .collect()
+                .map(|(_, one)| Arc::new(Summary::of(resource, one)))
+                .collect::<Vec<_>>()
         };
         let (namespace, name) = key.split_once('/').unwrap();
-        let ingresses: Vec<Value> = list(NETWORKING, "ingresses", Some(namespace));
-        let referring = ingresses.iter().map(References::of).filter(|one| one.secrets.contains(name));
-        let ingress_classes = referring.map(|one| one.class).collect();
-        RequestedObject { kind, namespace, name, list: &list, ingress_classes }.is_served()
+        RequestedObject { kind, namespace, name, list: &list }.is_served()
     }
 
     #[test]
-    fn cached_secrets_apply_only_to_the_same_revision_of_the_same_ingress() {
-        let cache = Cache::default();
-        let allows = |uid: &str, revision: i64, secret: &str| {
-            let json = json!({"spec": {"ingressClassName": "ours", "tls": [{"secretName": secret}]}});
-            let ingress = Encoded { uid: uid.into(), revision, ..Encoded::unstored(json.to_string()) };
-            cache.classes_among([Arc::new(ingress)].iter(), 1, "s") == ["ours"]
-        };
-        assert!(allows("u", 1, "s") && allows("u", 1, "not parsed again"));
-        assert!(!allows("u", 2, "other") && allows("u", 3, "s"));
-        assert!(!allows("recreated", 3, "other"));
+    fn cached_secrets_apply_only_to_the_same_revision_of_the_same_object() {
+        for resource in ["ingresses", "gateways", "listenersets"] {
+            let cache = Cache::default();
+            let allows = |uid: &str, revision: i64, secret: &str| {
+                let spec =
+                    json!({"tls": [{"secretName": secret}], "listeners": listeners(json!({"name": secret}))});
+                let json = json!({"spec": spec}).to_string();
+                let object = Encoded { uid: uid.into(), revision, ..Encoded::unstored(json) };
+                let summaries = cache.summarize(resource, [Arc::new(object)].iter(), 1);
+                summaries[0].references.contains(&["Secret", "", "s"].map(str::to_owned))
+            };
+            assert!(allows("u", 1, "s") && allows("u", 1, "not parsed again"));
+            assert!(!allows("u", 2, "other") && allows("u", 3, "s"));
+            assert!(!allows("recreated", 3, "other"));
 
-        for uid in 0..3 * limits::NODE_GRAPH_SLACK_PODS {
-            assert!(allows(&uid.to_string(), 1, "s"));
+            for uid in 0..3 * limits::NODE_GRAPH_SLACK_PODS {
+                assert!(allows(&uid.to_string(), 1, "s"));
+            }
+            let cached = cache.0.lock()[resource].len();
+            assert!(cached < 2 * limits::NODE_GRAPH_SLACK_PODS, "deleted objects are forgotten");
         }
-        assert!(cache.0.lock().len() < 2 * limits::NODE_GRAPH_SLACK_PODS, "deleted Ingresses are forgotten");
     }
 
     fn listeners(certificate: Value) -> Value {
