@@ -63,6 +63,7 @@ impl Runtime {
         self.names.lock().insert(sandbox.name());
         self.sandboxes.lock().insert(id.to_string(), sandbox.clone());
         if sandbox.record.lock().stopped {
+            self.mark_containers_exited(id);
             return Ok(());
         }
         if !sandbox.on_host_network() {
@@ -169,14 +170,23 @@ impl Runtime {
         if let Err(error) = self.clean_after_dead_shim(sandbox).await {
             tracing::error!(sandbox = sandbox.id, error = error.chain(), "cleaning up after a dead shim");
         }
-        for container in self.containers_of(&sandbox.id) {
+        self.mark_containers_exited(&sandbox.id);
+        self.publish_event(&sandbox.id, &sandbox.id, ContainerEventType::ContainerStoppedEvent);
+    }
+
+    /// Marks the containers of a sandbox without a shim as exited, even if the shim could not record that.
+    fn mark_containers_exited(&self, sandbox: &str) {
+        for container in self.containers_of(sandbox) {
             let path = container.directory.join("state.json");
-            let Ok(mut state) = files::read_json::<State>(&path) else { continue };
+            let (known, recorded) = (container.state.borrow().clone(), files::read_json::<State>(&path).ok());
+            let Some(mut state) = known.into_iter().chain(recorded).max_by_key(|state| state.phase) else {
+                continue;
+            };
             if state.phase != Phase::Exited {
                 state.phase = Phase::Exited;
                 state.exit_code = UNKNOWN_EXIT_CODE;
                 state.finished_ns = now_ns();
-                if let Err(error) = files::write_json(&path, &state) {
+                if let Err(error) = files::update_json(&path, &state) {
                     tracing::error!(
                         container = container.id,
                         error = error.chain(),
@@ -186,6 +196,5 @@ impl Runtime {
             }
             self.apply_state(&container, state);
         }
-        self.publish_event(&sandbox.id, &sandbox.id, ContainerEventType::ContainerStoppedEvent);
     }
 }

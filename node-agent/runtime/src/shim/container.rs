@@ -121,7 +121,7 @@ impl Container {
             change(&mut state);
             state.clone()
         };
-        if let Err(error) = files::write_json(&self.params.bundle.join("state.json"), &state) {
+        if let Err(error) = files::update_json(&self.params.bundle.join("state.json"), &state) {
             tracing::warn!(error = error.chain(), "recording the state of a container");
         }
         // There may be no watchers.

@@ -3,7 +3,7 @@
 use std::fs;
 use std::io::ErrorKind;
 use std::os::fd::{AsRawFd, OwnedFd};
-use std::os::unix::fs::DirBuilderExt;
+use std::os::unix::fs::{DirBuilderExt, FileExt};
 use std::path::{Path, PathBuf};
 
 use rustix::fs::{AtFlags, Dir, FileType, Mode, OFlags, fstat, open, openat, renameat, statat, unlinkat};
@@ -35,6 +35,20 @@ pub fn write_atomic(path: &Path, bytes: &[u8]) -> Result<()> {
 pub fn write_json<T: Serialize>(path: &Path, value: &T) -> Result<()> {
     let bytes = serde_json::to_vec(value).map_err(Error::parse(path.display().to_string()))?;
     write_atomic(path, &bytes)
+}
+
+/// Like [`write_json`], but overwrites a small document in place if it cannot be replaced. That needs no free
+/// space, except on a copy-on-write file system.
+pub fn update_json<T: Serialize>(path: &Path, value: &T) -> Result<()> {
+    let mut bytes = serde_json::to_vec(value).map_err(Error::parse(path.display().to_string()))?;
+    let Err(error) = write_atomic(path, &bytes) else { return Ok(()) };
+    let overwritten = fs::File::options().write(true).open(path).and_then(|file| {
+        // Pad instead of truncating, so that one write replaces the whole document.
+        let length = usize::try_from(file.metadata()?.len()).unwrap_or_default();
+        bytes.resize(bytes.len().max(length), b' ');
+        file.write_all_at(&bytes, 0)
+    });
+    overwritten.map_err(|_| error)
 }
 
 /// Writes a JSON document that must survive a power failure.
@@ -186,6 +200,25 @@ mod tests {
         std::os::unix::fs::symlink(parent.path(), &link).unwrap();
         remove_all(&link.join("container")).unwrap();
         assert!(volume.join("file").exists() && !place.exists());
+    }
+
+    #[test]
+    fn a_document_is_updated_on_a_full_disk() {
+        if !rustix::process::geteuid().is_root() {
+            test_support::skip("root");
+            return;
+        }
+        let disk = tempfile::tempdir().unwrap();
+        let path = disk.path().join("state.json");
+        // One page, which the document fills.
+        super::super::mounts::tmpfs(disk.path(), "size=1").unwrap();
+        write_json(&path, &"running").unwrap();
+        let is_full = write_json(&path, &"").is_err();
+        let read = ["exited with status 0", "exited"]
+            .map(|text| update_json(&path, &text).and_then(|()| read_json::<String>(&path)).ok());
+        super::super::mounts::unmount(disk.path()).unwrap();
+        assert!(is_full);
+        assert_eq!(read.map(Option::unwrap), ["exited with status 0", "exited"]);
     }
 
     #[test]

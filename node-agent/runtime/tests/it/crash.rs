@@ -13,6 +13,20 @@ use crate::support::tracer::Traced;
 use crate::support::*;
 
 #[test]
+fn a_container_of_a_stopped_pod_has_exited_even_if_that_was_not_recorded() {
+    in_a_pod("unrecorded", async |node, pod| {
+        let id = node.run_container(pod, shell("main", "sleep 1000")).await;
+        let path = node.path(&format!("runtime/sandboxes/{pod}/containers/{id}/state.json"));
+        let running = fs::read(&path).unwrap();
+        let request = proto::cri::StopPodSandboxRequest { pod_sandbox_id: pod.into() };
+        node.runtime.stop_pod_sandbox(request).await.unwrap();
+        fs::write(&path, running).unwrap();
+        node.kill_and_restart().await;
+        assert_eq!(node.wait_exited(&id).await.exit_code, 255);
+    });
+}
+
+#[test]
 fn an_interrupted_import_is_completed() {
     interrupt_startup(|directory| add_archive(directory, "new"));
 }
