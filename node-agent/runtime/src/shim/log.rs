@@ -6,7 +6,8 @@
 //! ```
 
 use std::fs::File;
-use std::io::Write;
+use std::io::{self, Write};
+use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
 
 use crate::error::{Error, Result};
@@ -75,7 +76,10 @@ impl Log {
     }
 
     fn write(&mut self, text: &[u8]) {
-        match self.file.write_all(text) {
+        if text.is_empty() {
+            return;
+        }
+        match self.end_torn_record().and_then(|()| self.file.write_all(text)) {
             Ok(()) => self.failing = false,
             Err(error) if !self.failing => {
                 self.failing = true;
@@ -84,13 +88,24 @@ impl Log {
             Err(_) => {}
         }
     }
+
+    /// Terminates a record that a failed write left incomplete, so that the next one does not continue it.
+    fn end_torn_record(&mut self) -> io::Result<()> {
+        let mut last = [b'\n'];
+        if self.failing
+            && let Some(offset) = self.file.metadata()?.len().checked_sub(1)
+        {
+            self.file.read_exact_at(&mut last, offset)?;
+        }
+        if last[0] == b'\n' { Ok(()) } else { self.file.write_all(b"\n") }
+    }
 }
 
 fn open(path: &PathBuf) -> Result<File> {
     if let Some(parent) = path.parent() {
         std::fs::create_dir_all(parent).map_err(Error::file("creating", parent))?;
     }
-    File::options().create(true).append(true).open(path).map_err(Error::file("opening log", path))
+    File::options().create(true).read(true).append(true).open(path).map_err(Error::file("opening log", path))
 }
 
 fn format(text: &mut Vec<u8>, now: &str, source: Source, tag: char, line: &[u8]) {
@@ -131,6 +146,19 @@ mod tests {
         let long = vec![b'x'; LOG_LINE_BYTES_MAX + 1];
         let first = "x".repeat(LOG_LINE_BYTES_MAX);
         check(&[&long, b"y\n"], &format!("T stdout P {first}\nT stdout F xy\n"));
+    }
+
+    #[test]
+    fn a_record_does_not_continue_one_that_was_written_in_part() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("0.log");
+        let mut log = Log::open(path.clone()).unwrap();
+        log.write(b"T stdout F cu");
+        for line in [b"a\n", b"b\n"] {
+            log.failing = true;
+            log.add(Source::Stdout, line, "T");
+        }
+        assert_eq!(std::fs::read_to_string(path).unwrap(), "T stdout F cu\nT stdout F a\nT stdout F b\n");
     }
 
     #[test]
