@@ -25,7 +25,8 @@ pub const LIST_ITEMS_PER_YIELD: usize = 4096;
 /// one group of similar objects, which takes about 100 KB for pods.
 pub const LIST_WRITERS_MAX: usize = 32;
 
-/// Maximum encoded bytes of a protobuf list retained between computing its length and sending it.
+/// Maximum encoded bytes that all protobuf lists together retain between computing their length and sending
+/// it. Further items are encoded twice.
 pub const LIST_RETAINED_BYTES_MAX: usize = 16 * 1024 * 1024;
 
 /// Response size above which the body is compressed for clients that accept it, as upstream.

@@ -12,6 +12,7 @@ use api::protobuf::{
 };
 use bytes::Bytes;
 use registry::{CachedEncoding, Encoded, Json, Packed};
+use tokio::sync::{Semaphore, SemaphorePermit};
 
 use crate::limits;
 
@@ -20,6 +21,9 @@ const METADATA_KEY: u64 = 0x0a;
 const ITEMS_KEY: u8 = 0x12;
 /// Maximum encoded size of two field keys and two lengths.
 const HEADERS_BYTES: usize = 12;
+
+/// One permit for each byte of a [`Source::Retained`]. Lists share it, because slow clients keep their items.
+static RETAINED_BYTES: Semaphore = Semaphore::const_new(limits::LIST_RETAINED_BYTES_MAX);
 
 /// The items that remain to be sent.
 pub(super) struct Items {
@@ -37,10 +41,15 @@ enum Source {
     Metadata(Range<usize>),
     /// The bytes that were encoded when the list's length was computed. They are held here because they
     /// cannot be cached with the object.
-    Retained(Box<[u8]>),
-    /// The encoded bytes were discarded because the list reached its memory limit, so the item must be
+    Retained(Box<Retained>),
+    /// The encoded bytes were discarded because lists reached their memory limit, so the item must be
     /// encoded again.
     Dropped,
+}
+
+struct Retained {
+    item: Box<[u8]>,
+    _permit: SemaphorePermit<'static>,
 }
 
 impl Items {
@@ -53,7 +62,7 @@ impl Items {
     ) -> Result<Self, EncodeError> {
         let mut writers = Writers { encoder: &encoder, recent: VecDeque::new() };
         let (mut items, mut scratch) = (VecDeque::with_capacity(objects.len()), Vec::new());
-        let (mut bytes, mut kept_bytes, mut unyielded_bytes) = (0, 0, 0);
+        let (mut bytes, mut unyielded_bytes) = (0, 0);
         for object in objects {
             let json = &object.json;
             let (source, length) = if let Some(cached) = json.encoding(encoding) {
@@ -69,9 +78,10 @@ impl Items {
                 unyielded_bytes += json.len();
                 let source = if json.cache_encoding(encoding, &item) {
                     Source::Cached
-                } else if kept_bytes + item.len() <= limits::LIST_RETAINED_BYTES_MAX {
-                    kept_bytes += item.len();
-                    Source::Retained(item.as_slice().into())
+                } else if let Ok(length) = u32::try_from(item.len())
+                    && let Ok(permit) = RETAINED_BYTES.try_acquire_many(length)
+                {
+                    Source::Retained(Box::new(Retained { item: item.as_slice().into(), _permit: permit }))
                 } else {
                     Source::Dropped
                 };
@@ -114,7 +124,7 @@ impl Items {
                     frame.extend_from_slice(&header.finish());
                     json.encoding(CachedEncoding::Protobuf).expect(CACHED).append_to(&mut frame, range);
                 }
-                Source::Retained(item) => frame.extend_from_slice(&item),
+                Source::Retained(retained) => frame.extend_from_slice(&retained.item),
                 Source::Dropped => frame.extend_from_slice(&writers.item(json)?),
             }
         }
@@ -171,7 +181,9 @@ mod tests {
         encoder.item(&mut expected, text.as_bytes()).unwrap();
         let (expected, object) = (expected.finish(), Arc::new(Encoded::unstored(text)));
         let mut items =
-            Items::encode(encoder, CachedEncoding::ProtobufMetadata, vec![object; 8]).await.unwrap();
+            Items::encode(encoder, CachedEncoding::ProtobufMetadata, vec![object.clone(); 8]).await.unwrap();
+        let other = Items::encode(Encoder::partial("v1"), CachedEncoding::ProtobufMetadata, vec![object]);
+        assert!(matches!(other.await.unwrap().items[0].1, Source::Dropped), "lists share the bound");
         assert!(matches!((&items.items[6].1, &items.items[7].1), (Source::Retained(_), Source::Dropped)));
         assert_eq!(items.bytes(), 8 * expected.len());
         for _ in 0..8 {
