@@ -437,6 +437,10 @@ pub const SLOT_TIMEOUT: Duration = Duration::from_millis(250);
 /// connections are detected.
 pub const PEER_CONNECTIONS_MAX: usize = 1024;
 
+/// Peer connections use at most the limit on open files divided by this value, because the member stops if it
+/// cannot open a file.
+pub const PEER_FILES_DIVISOR: usize = 8;
+
 /// File descriptors that connections may not use: those of the engine and the log, plus a margin.
 pub const FILES_RESERVED: u64 = ENGINE_OPEN_FILES_MAX as u64 + 256;
 

@@ -170,6 +170,13 @@ pub const UNAUTHENTICATED_CONNECTIONS_MAX: usize = 4_096;
 /// administrators.
 pub const CONNECTIONS_RESERVE_DIVISOR: usize = 32;
 
+/// File descriptors that connections leave to the rest of the process, or a quarter of a smaller limit. The
+/// store stops if it cannot open a file.
+pub const FILES_RESERVED: u64 = 512;
+
+/// Delay after a failed or refused connection, in which other connections can close.
+pub const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
+
 /// Maximum number of connections that were evicted by the connection limits but are still closing. Beyond
 /// this, new connections wait in the kernel's backlog.
 pub const CLOSING_MAX: usize = 512;

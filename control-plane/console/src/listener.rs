@@ -44,6 +44,7 @@ pub(crate) async fn accept(listener: TcpListener, site: Arc<Site>, stop: &Cancel
     let sockets = Arc::new(Semaphore::new(limits::SOCKETS_MAX));
     while let Ok(socket) = sockets.clone().acquire_owned().await {
         match listener.accept().await {
+            Ok((stream, _)) if connections.refuses(&stream) => {}
             Ok((stream, remote)) => {
                 let permit = Arc::new(connections.enter(remote.ip()));
                 let peer = Peer { remote, permit: permit.clone(), cut: stop.child_token() };

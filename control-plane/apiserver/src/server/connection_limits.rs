@@ -9,16 +9,21 @@
 //!
 //! Each tenant may use only a share of the limit on authenticated connections. A tenant's additional
 //! connections continue to count as unauthenticated: they are served, but may be evicted.
+//!
+//! The process may run out of file descriptors before it reaches these limits. Connections therefore never
+//! take the last descriptors.
 
 use std::{
     collections::{BTreeMap, HashMap},
     net::IpAddr,
+    os::fd::AsRawFd,
     sync::{Arc, OnceLock},
 };
 
 use fair_share::{Budget, Limits, Permit, subscriber};
 use parking_lot::Mutex;
 use registry::Caller;
+use rustix::process::{Resource, getrlimit};
 use tokio_util::sync::CancellationToken;
 
 use crate::{inflight, limits};
@@ -51,6 +56,15 @@ impl State {
         found
     }
 
+    /// Closes the [`eviction_candidate`](Self::eviction_candidate).
+    fn evict(&mut self) {
+        if let Some((address, id)) = self.eviction_candidate()
+            && let Some(closed) = self.remove_unauthenticated(address, id)
+        {
+            closed.cancel();
+        }
+    }
+
     /// Returns the oldest connection of the address with the most unauthenticated connections.
     fn eviction_candidate(&self) -> Option<(IpAddr, u64)> {
         let oldest = |ids: &BTreeMap<u64, CancellationToken>| ids.keys().next().copied().unwrap_or(u64::MAX);
@@ -77,6 +91,25 @@ impl Connections {
         Arc::new(Self { unauthenticated_max, known, state: Mutex::default() })
     }
 
+    /// Returns whether a new socket must be closed, because it has one of the reserved file descriptors. In
+    /// that case, also evicts half of the unauthenticated connections to make room for the next clients.
+    pub fn refuses(&self, socket: &impl AsRawFd) -> bool {
+        let descriptor = u64::try_from(socket.as_raw_fd()).unwrap_or_default();
+        getrlimit(Resource::Nofile).current.is_some_and(|limit| self.refuses_descriptor(descriptor, limit))
+    }
+
+    fn refuses_descriptor(&self, descriptor: u64, limit: u64) -> bool {
+        // The kernel assigns the lowest free number, so all lower ones are in use.
+        let is_reserved = descriptor >= limit - limits::FILES_RESERVED.min(limit / 4);
+        if is_reserved {
+            let mut state = self.state.lock();
+            for _ in 0..state.unauthenticated_count / 2 {
+                state.evict();
+            }
+        }
+        is_reserved
+    }
+
     /// Admits a new connection as unauthenticated. If the limit is exceeded, finds the IP address with the
     /// most unauthenticated connections and evicts the oldest of them.
     pub fn enter(self: &Arc<Self>, remote: IpAddr) -> ConnectionPermit {
@@ -86,11 +119,8 @@ impl Connections {
         state.next += 1;
         state.unauthenticated.entry(address).or_default().insert(id, closed.clone());
         state.unauthenticated_count += 1;
-        if state.unauthenticated_count > self.unauthenticated_max
-            && let Some((address, id)) = state.eviction_candidate()
-            && let Some(closed) = state.remove_unauthenticated(address, id)
-        {
-            closed.cancel();
+        if state.unauthenticated_count > self.unauthenticated_max {
+            state.evict();
         }
         ConnectionPermit { connections: Arc::clone(self), address, id, closed, known: OnceLock::new() }
     }
@@ -157,6 +187,17 @@ mod tests {
         late.belongs_to(&Caller::new("ann", &[]));
         let more: Vec<_> = (0..100).map(|_| connections.enter(address(2))).collect();
         assert!(!is_lost(&late) && is_lost(&more[0]));
+    }
+
+    #[test]
+    fn the_last_descriptors_are_reserved() {
+        let connections = Connections::new(100);
+        let quiet = connections.enter(address(1));
+        let flood: Vec<_> = (0..9).map(|_| connections.enter(address(2))).collect();
+        assert!(!connections.refuses_descriptor(767, 1024) && !connections.refuses_descriptor(7679, 8192));
+        assert!(!flood.iter().any(is_lost));
+        assert!(connections.refuses_descriptor(768, 1024));
+        assert_eq!((flood.iter().filter(|permit| is_lost(permit)).count(), is_lost(&quiet)), (5, false));
     }
 
     #[test]

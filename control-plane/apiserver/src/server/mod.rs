@@ -362,6 +362,11 @@ async fn accept(
             next = next => next,
         };
         match accepted {
+            Ok((stream, _)) if connections.refuses(&stream) => {
+                drop(stream);
+                tracing::warn!("refused a connection, because the limit on open files is nearly reached");
+                tokio::time::sleep(limits::ACCEPT_PAUSE).await;
+            }
             Ok((stream, remote)) => {
                 let chain = handle.chain.clone();
                 let tls = handle.tls.current();
@@ -373,7 +378,7 @@ async fn accept(
             }
             Err(error) => {
                 tracing::warn!(%error, "failed to accept a connection");
-                tokio::time::sleep(std::time::Duration::from_millis(50)).await;
+                tokio::time::sleep(limits::ACCEPT_PAUSE).await;
             }
         }
     }

@@ -19,6 +19,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use rustix::net::sockopt;
+use rustix::process::{Resource, getrlimit};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
@@ -28,7 +29,9 @@ use tokio_util::sync::CancellationToken;
 use tonic::transport::server::Connected;
 
 use crate::Error;
-use crate::limits::{ACCEPT_PAUSE, PEER_CONNECTIONS_MAX, TCP_KEEPALIVE_IDLE, TCP_PROBE_INTERVAL};
+use crate::limits::{
+    ACCEPT_PAUSE, PEER_CONNECTIONS_MAX, PEER_FILES_DIVISOR, TCP_KEEPALIVE_IDLE, TCP_PROBE_INTERVAL,
+};
 use crate::member::background::Tasks;
 use crate::options::Options;
 use crate::process::log_throttle::LogThrottle;
@@ -86,7 +89,8 @@ impl Setup<'_> {
         let Self { options, peers, clients, metrics, peer_certificates, client_certificates, .. } = self;
         let (stop, peers_stop) = (self.stop, self.peers_stop);
         let limit = |max| Arc::new(ConnectionLimit::new(max));
-        let few = || limit(PEER_CONNECTIONS_MAX);
+        let files = getrlimit(Resource::Nofile).current.and_then(|files| usize::try_from(files).ok());
+        let few = || limit(PEER_CONNECTIONS_MAX.min(files.unwrap_or(usize::MAX) / PEER_FILES_DIVISOR));
         // Clients with and without TLS share one limit.
         let many = limit(options.connections_max());
         let (client_plain, client_tls) = (bind(&options.listen_client_plain)?, listeners.client);
