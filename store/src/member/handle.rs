@@ -145,7 +145,7 @@ impl Handle {
         if self.is_stopped() { Leadership { leader: None, is_self: false, ..known } } else { known }
     }
 
-    /// Whether the server is stopping, has stopped or was dropped.
+    /// Whether the server is stopping, has stopped, has failed or was dropped.
     pub fn is_stopped(&self) -> bool {
         self.shared.machine.is_ending()
     }
@@ -153,6 +153,12 @@ impl Handle {
     /// Waits until [`is_stopped`](Self::is_stopped) is true. Cancel-safe.
     pub async fn stopped(&self) {
         self.shared.stop.cancelled().await;
+    }
+
+    /// Fails further requests, and tells the member's tasks to exit.
+    pub(crate) fn begin_stop(&self) {
+        self.shared.machine.end();
+        self.shared.stop.cancel();
     }
 
     pub(crate) fn check_running(&self) -> Result<(), Error> {

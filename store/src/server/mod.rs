@@ -53,7 +53,6 @@ pub struct Server {
     peer_routes: Routes,
     client_routes: Routes,
     tasks: Tasks,
-    stop: CancellationToken,
     /// Keeps other processes out of the data directory for as long as the member runs.
     _lock: Option<std::fs::File>,
     _scratch: Option<Scratch>,
@@ -148,16 +147,17 @@ impl Server {
         // in-flight requests.
         let (raft_stop, peers_stop) = (stop.clone(), CancellationToken::new());
         let raft_has_ended = peers_stop.clone().drop_guard();
+        let member = handle.clone();
         tasks.spawn(async move {
             let ended = node.run(raft_stop).await;
             drop(raft_has_ended);
-            ended.map_err(Error::from)
+            ended.map_err(Error::from).inspect_err(|error| background::fail(&member, error))
         });
         tasks.spawn(lease_renewals.run(handle.clone(), stop.clone()));
-        background::start(&mut tasks, &handle, &stop);
+        background::start(&mut tasks, &handle);
         for certificates in [&client_certificates, &peer_certificates].into_iter().flatten() {
             let certificates = certificates.clone();
-            background::spawn(&mut tasks, &stop, Box::pin(certificates.watch(CERTIFICATE_RELOAD_INTERVAL)));
+            background::spawn(&mut tasks, &handle, Box::pin(certificates.watch(CERTIFICATE_RELOAD_INTERVAL)));
         }
 
         let services = Services::new(&handle);
@@ -171,18 +171,17 @@ impl Server {
             peer_certificates,
             client_certificates,
             peers_stop,
-            stop: stop.clone(),
+            stop,
         }
         .listen(&mut tasks, listeners)?;
         bootstrap::bootstrap_cluster(&handle).await?;
-        background::start_upgrades(&mut tasks, &handle, has_bootstrapped, &stop);
+        background::start_upgrades(&mut tasks, &handle, has_bootstrapped);
         Ok(Self {
             handle,
             has_bootstrapped,
             peer_routes,
             client_routes,
             tasks,
-            stop,
             _lock: lock,
             _scratch: scratch,
         })
@@ -217,13 +216,10 @@ impl Server {
             () = shutdown.cancelled() => None,
             ended = self.tasks.join_next() => ended,
         };
-        self.handle.machine().end();
-        self.stop.cancel();
-        let directory = self.handle.options().data_dir.clone();
-        let ended = |ended| flatten_join_result(ended).inspect_err(|error| damage::record(&directory, error));
-        let mut result = first.map_or(Ok(()), ended);
+        self.handle.begin_stop();
+        let mut result = first.map_or(Ok(()), flatten_join_result);
         while let Some(next) = self.tasks.join_next().await {
-            result = result.and(ended(next));
+            result = result.and(flatten_join_result(next));
         }
         let machine = self.handle.machine();
         let engine = machine.engine().clone();
@@ -244,8 +240,7 @@ impl Drop for Server {
     fn drop(&mut self) {
         // Abort first, or Raft would start a graceful shutdown and transfer leadership.
         self.tasks.abort_all();
-        self.handle.machine().end();
-        self.stop.cancel();
+        self.handle.begin_stop();
     }
 }
 

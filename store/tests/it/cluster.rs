@@ -324,10 +324,13 @@ async fn a_removed_member_stops() {
     put_with_retries(&cluster.handle("a"), "k", "1").await;
     let removed = cluster.servers.remove("c").unwrap();
     let id = removed.handle().member_id();
-    let running = tokio::spawn(removed.run(CancellationToken::new()));
+    let mut changes = removed.handle().watch_prefix("idle", None).await.unwrap();
     let a = cluster.handle("a");
     retry(|| a.raft().remove(id)).await;
-    let ended = tokio::time::timeout(DEADLINE, running).await.unwrap().unwrap().unwrap_err();
+    // The member stops by itself, before `run` is called.
+    tokio::time::timeout(DEADLINE, changes.next()).await.unwrap().unwrap().unwrap_err();
+    assert!(removed.handle().is_stopped());
+    let ended = removed.run(CancellationToken::new()).await.unwrap_err();
     assert!(matches!(ended, store::Error::Removed), "{ended}");
 }
 

@@ -158,8 +158,8 @@ async fn a_member_with_another_state_is_found_by_its_hash_and_stops() {
     }
     let server = restart(options.clone()).await;
     let id = server.handle().member_id();
-    let ended = tokio::time::timeout(DEADLINE, server.run(CancellationToken::new())).await;
-    let ended = ended.expect("the damaged member is found").unwrap_err();
+    tokio::time::timeout(DEADLINE, server.handle().stopped()).await.expect("the damaged member is found");
+    let ended = server.run(CancellationToken::new()).await.unwrap_err();
     assert!(ended.to_string().contains("a majority has"), "{ended}");
     refuses_to_start(options).await;
     let leader = cluster.leader().await;

@@ -32,10 +32,10 @@ use std::time::Duration;
 
 use tokio::task::JoinSet;
 use tokio::time::{Interval, MissedTickBehavior, interval};
-use tokio_util::sync::CancellationToken;
 
 use super::{Handle, bootstrap};
 use crate::Error;
+use crate::data_dir::damage;
 pub use backups::remove_unfinished as remove_unfinished_backup;
 
 /// A member's background tasks.
@@ -43,12 +43,12 @@ pub type Tasks = JoinSet<Result<(), Error>>;
 
 type Task = Pin<Box<dyn Future<Output = Result<(), Error>> + Send>>;
 
-/// Starts all background tasks except the one started by [`start_upgrades`]. They exit when `stop` is
-/// canceled.
-pub fn start(tasks: &mut Tasks, member: &Handle, stop: &CancellationToken) {
+/// Starts all background tasks except the one started by [`start_upgrades`]. They exit when the member
+/// stops.
+pub fn start(tasks: &mut Tasks, member: &Handle) {
     let options = member.options();
     let all = || member.clone();
-    let mut start = |task: Task| spawn(tasks, stop, task);
+    let mut start = |task: Task| spawn(tasks, member, task);
     start(Box::pin(leases::expire(all())));
     start(Box::pin(tokens::run(all())));
     if !options.in_memory {
@@ -80,19 +80,27 @@ pub fn start(tasks: &mut Tasks, member: &Handle, stop: &CancellationToken) {
 
 /// Starts the task that raises the cluster level. `has_bootstrapped` is whether this member has just
 /// bootstrapped the cluster.
-pub fn start_upgrades(tasks: &mut Tasks, member: &Handle, has_bootstrapped: bool, stop: &CancellationToken) {
-    spawn(tasks, stop, Box::pin(upgrades::run(member.clone(), has_bootstrapped)));
+pub fn start_upgrades(tasks: &mut Tasks, member: &Handle, has_bootstrapped: bool) {
+    spawn(tasks, member, Box::pin(upgrades::run(member.clone(), has_bootstrapped)));
 }
 
-/// Spawns a task that runs until it finishes or `stop` is canceled.
-pub fn spawn(tasks: &mut Tasks, stop: &CancellationToken, task: Task) {
-    let stop = stop.clone();
+/// Spawns a task that runs until it finishes or the member stops.
+pub fn spawn(tasks: &mut Tasks, member: &Handle, task: Task) {
+    let member = member.clone();
     tasks.spawn(async move {
         tokio::select! {
-            () = stop.cancelled() => Ok(()),
-            result = task => result,
+            () = member.stopped() => Ok(()),
+            result = task => result.inspect_err(|error| fail(&member, error)),
         }
     });
+}
+
+/// Stops the member because one of its tasks has failed. This cannot be left to
+/// [`Server::run`](crate::Server::run), which an application may never call.
+pub fn fail(member: &Handle, error: &Error) {
+    // Record the damage first, because the application may exit as soon as the member stops.
+    damage::record(&member.options().data_dir, error);
+    member.begin_stop();
 }
 
 fn ticks(period: Duration) -> Interval {
