@@ -72,6 +72,8 @@ pub(super) struct Shared {
     pub(super) findings: Findings,
     pub(super) time_permit: time_record::Permit,
     diffs: Arc<Semaphore>,
+    /// The server's runtime. A caller's runtime may stop or sit idle while its sessions still exist.
+    pub(super) runtime: tokio::runtime::Handle,
     pub(super) stop: CancellationToken,
 }
 
@@ -119,6 +121,7 @@ impl Handle {
             findings: Findings::default(),
             time_permit: time_record::Permit::default(),
             diffs: Arc::new(Semaphore::new(DIFFS_MAX)),
+            runtime: tokio::runtime::Handle::current(),
             stop,
         };
         (Self { shared: Arc::new(shared), caller: Caller::Trusted }, renewals)

@@ -63,7 +63,7 @@ impl Handle {
             sequence: Arc::default(),
             _end: Arc::new(ended.clone().drop_guard()),
         };
-        tokio::spawn(async move {
+        self.shared.runtime.spawn(async move {
             ended.run_until_cancelled(keep_alive(&member, lease, ttl, requested)).await;
             ended.cancel();
             if let Err(error) = revoke(&member, lease).await {
@@ -121,7 +121,7 @@ impl Session {
         let ended = self.ended.child_token();
         let release = ended.clone().drop_guard();
         let (sender, acquired) = oneshot::channel();
-        tokio::spawn(self.clone().hold(name, value, sender, ended.clone()));
+        self.member.shared.runtime.spawn(self.clone().hold(name, value, sender, ended.clone()));
         let key = acquired.await.unwrap_or(Err(LockError::Lost))?;
         Ok(Lock { key, ended, _release: release, session: self.clone() })
     }

@@ -173,6 +173,21 @@ async fn stop_releases_the_directory_while_it_is_in_use() {
 }
 
 #[tokio::test]
+async fn sessions_and_locks_outlive_the_runtime_that_created_them() {
+    let (_server, store) = in_memory().await;
+    let acquire = move || {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+        runtime.block_on(async {
+            let session = store.session(TTL).await.unwrap();
+            (session.lock("lock").await.unwrap(), session)
+        })
+    };
+    let (lock, session) = tokio::task::spawn_blocking(acquire).await.unwrap();
+    drop(lock);
+    let _lock = soon(session.lock("lock")).await.unwrap();
+}
+
+#[tokio::test]
 async fn a_rejected_write_has_a_known_outcome_and_a_write_to_a_stopped_member_does_not() {
     let (server, store) = in_memory().await;
     assert!(!store.put("key", vec![0; 16 << 20]).await.unwrap_err().is_outcome_unknown());
