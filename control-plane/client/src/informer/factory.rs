@@ -220,7 +220,7 @@ impl Informers {
     }
 
     /// Returns the server's error message if an informer requested through this handle is forbidden to list
-    /// or watch.
+    /// or watch, or has an invalid selector.
     pub(crate) fn denial(&self) -> Option<String> {
         let handed_out = self.handed_out.lock();
         handed_out.iter().filter(|one| !one.stop.is_cancelled()).find_map(|one| one.denial.lock().clone())

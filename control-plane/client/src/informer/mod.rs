@@ -207,7 +207,7 @@ struct Shared {
     absent_retry_max: Mutex<Option<Duration>>,
     /// Interrupts the retry backoff when a missing resource may have been installed.
     maybe_installed: tokio::sync::Notify,
-    /// The server's error message, set while list or watch requests are forbidden.
+    /// The server's error message, set while list or watch requests are forbidden or invalid.
     denial: Mutex<Option<String>>,
     /// Stops only this informer.
     stop: CancellationToken,

@@ -116,7 +116,7 @@ impl Reflector {
             if is_absent(&status) {
                 self.informer.mark_absent();
                 *self.informer.denial.lock() = None;
-            } else if status.is(Reason::Forbidden) {
+            } else if status.is(Reason::Forbidden) || status.is(Reason::BadRequest) {
                 *self.informer.denial.lock() = Some(status.message.clone());
             }
             if needs_list(&status) {

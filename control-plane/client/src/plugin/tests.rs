@@ -26,6 +26,7 @@ use crate::{
     driver::After,
     fake,
     finalizer::{self, Cleanup},
+    informer::Selection,
     refs,
 };
 
@@ -230,6 +231,16 @@ async fn assert_problem(monitor: &Monitor, reason: Option<&str>) {
 
 fn config_map(name: &str) -> ConfigMap {
     serde_json::from_value(json!({"metadata": {"name": name, "namespace": "ns"}})).unwrap()
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_plugin_with_an_invalid_selector_is_unhealthy() {
+    let probe = Probe::new("one", Leadership::Elected);
+    let (monitor, _) = start(&fake::Objects::new(), &[&probe]);
+    assert_problem(&monitor, None).await;
+    let context = probe.runs.lock()[0].clone();
+    context.informers.select::<ConfigMap>(Selection::default().labels("a in ("));
+    assert_problem(&monitor, Some("selector")).await;
 }
 
 #[tokio::test(start_paused = true)]
