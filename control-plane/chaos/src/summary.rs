@@ -42,6 +42,9 @@ const IGNORED_NAMES: &[&str] = &["nodePort", "observedGeneration", "resourceVers
 /// The fields of a pod's endpoint that depend on the order in which pods were scheduled.
 const POD_PLACEMENT: &[&str] = &["addresses", "ip", "nodeName"];
 
+/// The annotation with which the CronJob controller marks its Jobs.
+const SCHEDULED_AT: &str = "batch.kubernetes.io/cronjob-scheduled-timestamp";
+
 /// The field managers of the control plane.
 const CONTROL_PLANE: &[&str] = &[
     "api-priority-and-fairness-config-consumer-v1",
@@ -238,11 +241,15 @@ fn is_built_in(object: &Value) -> bool {
 
 /// Whether a built-in controller derives the object from another, which is compared instead.
 fn is_derived(object: &Value) -> bool {
-    let mut owners = object["metadata"]["ownerReferences"].as_array().into_iter().flatten();
+    let has_owner = |kinds: &[&str]| {
+        let mut owners = object["metadata"]["ownerReferences"].as_array().into_iter().flatten();
+        owners.any(|owner| owner["controller"] == true && kinds.contains(&built_in_kind(owner)))
+    };
     match built_in_kind(object) {
-        "Pod" | "ReplicaSet" | "Job" => {
-            owners.any(|owner| owner["apiVersion"] == "apps/v1" || owner["apiVersion"] == "batch/v1")
-        }
+        "Pod" => has_owner(&["DaemonSet", "Job", "ReplicaSet", "StatefulSet"]),
+        "ReplicaSet" => has_owner(&["Deployment"]),
+        // A Job that an operator starts from a CronJob has the same owner, but no scheduled time.
+        "Job" => has_owner(&["CronJob"]) && object["metadata"]["annotations"][SCHEDULED_AT].is_string(),
         "Endpoints" | "EndpointSlice" => managers(object).any(|manager| CONTROL_PLANE.contains(&manager)),
         _ => false,
     }
@@ -377,6 +384,25 @@ mod tests {
         }
         let summary = summarize(&["Namespace a", "Namespace a kube-controller-manager", "Namespace a -"]);
         assert_eq!(summary.0["Namespace a"].deletions, 1);
+    }
+
+    #[test]
+    fn a_dependent_is_derived_only_if_its_owner_creates_such_objects() {
+        for (kind, version, owner, is_scheduled, expected) in [
+            ("Pod", "apps/v1", "StatefulSet", false, true),
+            ("Pod", "apps/v1", "Deployment", false, false),
+            ("Pod", "example.com/v1", "Job", false, false),
+            ("Job", "apps/v1", "Deployment", false, false),
+            ("Job", "batch/v1", "CronJob", true, true),
+            ("Job", "batch/v1", "CronJob", false, false),
+        ] {
+            let owners = json!([{"apiVersion": version, "kind": owner, "controller": true}]);
+            let annotations = is_scheduled.then(|| json!({SCHEDULED_AT: "noon"}));
+            let metadata = json!({"ownerReferences": owners, "annotations": annotations});
+            let version = if kind == "Job" { "batch/v1" } else { "v1" };
+            let object = json!({"apiVersion": version, "kind": kind, "metadata": metadata});
+            assert_eq!(is_derived(&object), expected, "{object}");
+        }
     }
 
     #[test]
