@@ -74,20 +74,23 @@ impl Expected {
         self.check_copies(run)
     }
 
-    /// Fails if two random values in Secrets differ, although they are equal in each fault-free run.
+    /// Fails if a random value in a Secret is missing from another value, such as a copy or a connection URL,
+    /// that contains it in each fault-free run.
     fn check_copies(&self, run: &Summary) -> Result<(), Failure> {
-        let mut originals = BTreeMap::new();
+        let mut random = Vec::new();
         for (name, groups) in self.align(run).iter().filter(|(name, _)| name.starts_with("Secret ")) {
             for path in groups[0].paths().into_iter().filter(|path| path.starts_with(".data.")) {
-                let wanted: Vec<_> = groups[1..].iter().map(|other| other.values(path)).collect();
-                if wanted.contains(&None) || wanted.iter().all(|value| *value == wanted[0]) {
-                    continue;
-                }
-                let found = groups[0].values(path);
-                let (original, value) =
-                    originals.entry(wanted).or_insert((format!("{name} {path}"), found.clone()));
-                if *value != found {
-                    let detail = format!("{name} {path} differs from {original}, but not without faults");
+                let values: Option<Vec<_>> = groups.iter().map(|group| group.decoded(path)).collect();
+                let values = values.filter(|values| is_random_text(&values[1..]));
+                random.extend(values.map(|values| (format!("{name} {path}"), values)));
+            }
+        }
+        for (original, parts) in &random {
+            for (copy, wholes) in &random {
+                let mut contains =
+                    wholes.iter().zip(parts).map(|(whole, part)| whole.contains(part.as_str()));
+                if contains.next() == Some(false) && contains.all(|is_copy| is_copy) {
+                    let detail = format!("{copy} differs from {original}, but not without faults");
                     return Err(Failure::new(FINAL_STATE, detail));
                 }
             }
@@ -142,6 +145,13 @@ impl Expected {
         }
         aligned
     }
+}
+
+/// Whether the values differ in more than their digits. Two readings of a clock can be equal by chance.
+fn is_random_text(values: &[String]) -> bool {
+    let texts: BTreeSet<_> =
+        values.iter().map(|value| value.replace(|c: char| c.is_ascii_digit(), "")).collect();
+    texts.len() > 1
 }
 
 /// Describes the fields with random values that had more values than in the fault-free runs.

@@ -6,6 +6,7 @@ use std::{
 };
 
 use api::meta;
+use base64::{Engine as _, prelude::BASE64_STANDARD};
 use jiff::Timestamp;
 use regex::Regex;
 use serde::{Deserialize, Serialize};
@@ -203,6 +204,15 @@ impl Group {
         let mut values: Vec<_> = values.map(|value| UNIQUE.replace_all(value, "*")).collect();
         values.sort();
         (!values.is_empty()).then(|| values.join(", "))
+    }
+
+    /// Like [`Self::values`], for a key of a Secret. Nothing is masked.
+    pub(crate) fn decoded(&self, path: &str) -> Option<String> {
+        let values = self.objects.values().filter_map(|fields| fields.get(path));
+        let mut values: Vec<_> =
+            values.filter_map(|it| BASE64_STANDARD.decode(it.trim_matches('"')).ok()).collect();
+        values.sort();
+        (!values.is_empty()).then(|| String::from_utf8_lossy(&values.concat()).into_owned())
     }
 }
 
@@ -566,7 +576,7 @@ mod tests {
 
     /// Returns writes of the form `NAME=PASSWORD`.
     fn secrets(writes: &str) -> Vec<(&str, Value)> {
-        let secret = |name: &str, password: &str| json!({"kind": "Secret", "metadata": {"name": name}, "data": {"password": password}});
+        let secret = |name: &str, password: &str| json!({"kind": "Secret", "metadata": {"name": name}, "data": {"password": BASE64_STANDARD.encode(password)}});
         let writes = writes.split(' ').map(|write| write.split_once('=').unwrap());
         writes.map(|(name, password)| (name, secret(name, password))).collect()
     }
@@ -581,9 +591,12 @@ mod tests {
             ("a=1", "a=1", "a=0 a=1", None),
             ("a=1 a=2", "a=3 a=4", "a=5", None),
             ("a=1", "a=2 a=3", "a=4 a=5 a=6", None),
-            ("a=1 b=1", "a=2 b=2", "a=3 b=3", None),
-            ("a=1 b=1", "a=2 b=2", "a=3 b=4", Some(differs)),
-            ("a=1 b=2", "a=3 b=4", "a=5 b=6", None),
+            ("a=p b=p", "a=q b=q", "a=r b=r", None),
+            ("a=p b=p", "a=q b=q", "a=r b=s", Some(differs)),
+            ("a=p b=q", "a=r b=s", "a=t b=u", None),
+            ("a=p b=me:p@db", "a=q b=me:q@db", "a=r b=me:r@db", None),
+            ("a=p b=me:p@db", "a=q b=me:q@db", "a=r b=me:s@db", Some(differs)),
+            ("a=10:01 b=10:01", "a=10:02 b=10:02", "a=10:03 b=10:04", None),
         ] {
             let found = check([&secrets(first), &secrets(second)], &secrets(run));
             assert_eq!(found.as_deref(), failure, "{first}, {second}, {run}");
