@@ -77,6 +77,13 @@ pub const IDLE_PER_POD_MAX: usize = 320;
 /// Idle timeout for backend connections. Shorter than typical server timeouts of 60 s or more.
 pub const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 
+/// How long a backend connection must stay open after its first response before it carries a request that
+/// cannot be retried. A CPU limit can pause a pod for this long.
+pub const SETTLE_TIMEOUT: Duration = Duration::from_millis(100);
+
+/// Interval between checks of whether the pod has closed that connection.
+pub const SETTLE_POLL: Duration = Duration::from_millis(1);
+
 /// Time allowed for in-flight requests to finish at shutdown.
 pub const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
 

@@ -94,7 +94,7 @@ impl Authenticator<'_> {
         let dialer = Dialer { destinations: self.destinations, target: &target, certificate: None, timeout };
         let mut failure = BoxError::from("the server has no address");
         for address in target.backend.tries().take(limits::TRIES_MAX) {
-            match self.pool.send(address, dialer, Box::new(request)).await {
+            match self.pool.send(address, dialer, Box::new(request), false).await {
                 Ok(response) => {
                     let (auth_response, body) = response.into_parts();
                     _ = Limited::new(body, limits::AUTHENTICATION_BODY_BYTES_MAX).collect().await;

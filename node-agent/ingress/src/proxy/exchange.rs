@@ -289,7 +289,7 @@ impl Exchange<'_> {
                     certificate: certificate.as_ref(),
                     timeout: connect,
                 };
-                match pool.send(pod, dialer, Box::new(request)).await {
+                match pool.send(pod, dialer, Box::new(request), false).await {
                     // Drain the body so that the connection can be reused.
                     Ok(mut backend_response) => {
                         while let Some(Ok(_)) = backend_response.body_mut().frame().await {}
@@ -317,17 +317,19 @@ impl Exchange<'_> {
             let spare = tries.may_repeat().then(|| try_clone(&request)).flatten();
             let deadline =
                 end.into_iter().chain(timeouts.backend_request.map(|limit| Instant::now() + limit)).min();
-            let (result, outcome, back) = match self.try_once(target, pod, deadline, request).await {
-                Ok(backend_response) => {
-                    let outcome = Outcome::Status(backend_response.status().as_u16());
-                    (Ok(BackendResponse { backend_response, pod, deadline }), outcome, spare)
-                }
-                Err((why, back)) => {
-                    tracing::debug!(%pod, host = self.host.name, %why, "backend request failed");
-                    let (code, outcome) = failure(&why, back.is_some());
-                    (Err(code), outcome, back.or(spare))
-                }
-            };
+            let can_repeat = spare.is_some();
+            let (result, outcome, back) =
+                match self.try_once(target, pod, deadline, request, can_repeat).await {
+                    Ok(backend_response) => {
+                        let outcome = Outcome::Status(backend_response.status().as_u16());
+                        (Ok(BackendResponse { backend_response, pod, deadline }), outcome, spare)
+                    }
+                    Err((why, back)) => {
+                        tracing::debug!(%pod, host = self.host.name, %why, "backend request failed");
+                        let (code, outcome) = failure(&why, back.is_some());
+                        (Err(code), outcome, back.or(spare))
+                    }
+                };
             let wait = tries.next(outcome).filter(|wait| end.is_none_or(|end| Instant::now() + *wait < end));
             let Some((wait, back)) = wait.zip(back) else { return result };
             drop(result);
@@ -345,6 +347,7 @@ impl Exchange<'_> {
         pod: SocketAddr,
         deadline: Option<Instant>,
         request: Box<Request<RequestBody>>,
+        can_repeat: bool,
     ) -> Result<Response<BackendBody>, Failed> {
         let counter = request.body().progress();
         let progress = || counter.as_ref().map(|counter| counter.frames.load(Ordering::Relaxed));
@@ -354,7 +357,8 @@ impl Exchange<'_> {
         let mut sent = std::pin::pin!(self.proxy.pool.send(
             pod,
             Dialer::new(&self.proxy.destinations, target, self.listener, self.behavior),
-            request
+            request,
+            can_repeat
         ));
         loop {
             let (before, read_timeout) =

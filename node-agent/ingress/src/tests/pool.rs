@@ -105,3 +105,34 @@ async fn a_chunked_response_is_not_cut_at_its_content_length() {
     });
     assert_eq!(site.until("a.io/", 200).await.pod, 123);
 }
+
+/// Serves `a.io` from a pod that answers one request on each connection with 401, without reading its body.
+/// The pod closes the connection after `delay`, unannounced.
+async fn site_with_closing_pod(delay: Duration) -> Site {
+    let site = Site::start().await;
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    site.service("web", &[listener.local_addr().unwrap().port()]).await;
+    site.ingress("web", "a.io/", "web", &[]).await;
+    tokio::spawn(async move {
+        while let Ok((mut stream, _)) = listener.accept().await {
+            stream.read_u8().await.unwrap();
+            stream.write_all(b"HTTP/1.1 401 Unauthorized\r\nContent-Length: 0\r\n\r\n").await.unwrap();
+            tokio::spawn(async move {
+                if !delay.is_zero() {
+                    tokio::time::sleep(delay).await;
+                }
+                drop(stream);
+            });
+        }
+    });
+    site.until("a.io/", 401).await;
+    site
+}
+
+#[tokio::test]
+async fn posts_reach_a_pod_that_closes_connections_unannounced() {
+    let site = site_with_closing_pod(Duration::from_millis(10)).await;
+    for _ in 0..20 {
+        assert_eq!(site.fetch(get("a.io/").method("POST"), "x").await.code, 401);
+    }
+}

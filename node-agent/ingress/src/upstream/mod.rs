@@ -105,6 +105,19 @@ impl Sender {
 struct Idle {
     sender: Sender,
     since: Instant,
+    /// Whether the pod is known to keep the connection open after a response.
+    is_persistent: bool,
+}
+
+impl Idle {
+    /// Gives the pod time to close the connection after its first response. uWSGI does so without sending
+    /// `Connection: close`, and would never see a request that was sent in the meantime.
+    async fn settle(&self) {
+        while !self.is_persistent && !self.sender.is_closed() && self.since.elapsed() < limits::SETTLE_TIMEOUT
+        {
+            tokio::time::sleep(limits::SETTLE_POLL).await;
+        }
+    }
 }
 
 /// A pool of reusable backend connections. Cheap to clone.
@@ -113,12 +126,13 @@ pub struct Pool(Arc<Mutex<HashMap<Peer, Vec<Idle>>>>);
 
 impl Pool {
     /// Sends a request to a pod. The request must have a `Host` header and a path, or have been returned by a
-    /// failed attempt.
+    /// failed attempt. `can_repeat` says whether the caller retries it if the connection breaks.
     pub async fn send(
         &self,
         to: SocketAddr,
         by: Dialer<'_>,
         mut request: Box<Request<RequestBody>>,
+        can_repeat: bool,
     ) -> Result<Response<BackendBody>, Failed> {
         let tls = by.target.tls.as_ref().map(|tls| Arc::clone(&tls.version));
         let certificate = by.certificate.filter(|_| tls.is_some()).map(|own| Arc::clone(&own.version));
@@ -138,7 +152,12 @@ impl Pool {
             let kept = self.take(&to);
             let is_new = kept.is_none();
             let mut sender = match kept {
-                Some(sender) => sender,
+                Some(idle) => {
+                    if !can_repeat {
+                        Box::pin(idle.settle()).await;
+                    }
+                    idle.sender
+                }
                 None => match Box::pin(connect(to.address, by)).await {
                     Ok(sender) => sender,
                     Err(why) => return Err((why, Some(request))),
@@ -147,7 +166,9 @@ impl Pool {
             match sender.send(request).await {
                 Ok(response) => {
                     let is_changed = response.status() == StatusCode::SWITCHING_PROTOCOLS;
-                    let pooled = (!is_changed).then(|| (self.clone(), to, sender));
+                    let is_persistent =
+                        !is_new || speaks_http2 || response.headers().contains_key(header::CONNECTION);
+                    let pooled = (!is_changed).then(|| (self.clone(), to, sender, is_persistent));
                     let mut response = response.map(|body| BackendBody { body, pooled, upload });
                     if response.body().body.is_end_stream() {
                         response.body_mut().return_to_pool();
@@ -163,13 +184,13 @@ impl Pool {
         }
     }
 
-    fn take(&self, to: &Peer) -> Option<Sender> {
+    fn take(&self, to: &Peer) -> Option<Idle> {
         let mut idle = self.0.lock();
         let kept = idle.get_mut(to)?;
         // Reuse the most recent connection, so that surplus connections expire.
         while let Some(last) = kept.pop() {
             if !last.sender.is_closed() && last.since.elapsed() < limits::IDLE_TIMEOUT {
-                return Some(last.sender);
+                return Some(last);
             }
         }
         idle.remove(to);
@@ -236,13 +257,13 @@ async fn connect_http2(to: SocketAddr, by: Dialer<'_>) -> Result<Sender, Error> 
 /// closes the connection.
 pub struct BackendBody {
     body: Incoming,
-    pooled: Option<(Pool, Peer, Sender)>,
+    pooled: Option<(Pool, Peer, Sender, bool)>,
     upload: Option<Arc<Progress>>,
 }
 
 impl BackendBody {
     fn return_to_pool(&mut self) {
-        let Some((pool, to, sender)) = self.pooled.take() else { return };
+        let Some((pool, to, sender, is_persistent)) = self.pooled.take() else { return };
         // A pod can respond before the upload ends. The next request would then wait for this client.
         if self.upload.as_ref().is_some_and(|upload| !upload.is_complete.load(Ordering::Relaxed)) {
             return;
@@ -250,7 +271,7 @@ impl BackendBody {
         let mut idle = pool.0.lock();
         let kept = idle.entry(to).or_default();
         if kept.len() < limits::IDLE_PER_POD_MAX {
-            kept.push(Idle { sender, since: Instant::now() });
+            kept.push(Idle { sender, since: Instant::now(), is_persistent });
         }
     }
 }
