@@ -5,6 +5,7 @@
 //! long-lived requests could block all other clients.
 
 mod connect;
+mod deferred_reset;
 mod destination;
 mod resolve;
 mod verify;
@@ -222,7 +223,7 @@ async fn connect(to: SocketAddr, by: Dialer<'_>) -> Result<Sender, Error> {
     if by.target.speaks_http2 {
         return Box::pin(connect_http2(to, by)).await;
     }
-    let stream = TokioIo::new(by.dial(to, Some(b"http/1.1")).await?);
+    let stream = TokioIo::new(deferred_reset::DeferredReset::new(by.dial(to, Some(b"http/1.1")).await?));
     let mut builder = http1::Builder::new();
     builder.max_buf_size(limits::HEAD_BYTES_MAX as usize);
     let (sender, connection) = builder.handshake(stream).await.map_err(Error::Broken)?;
