@@ -136,6 +136,9 @@ pub const BUFFERED_BODY_BYTES_MAX: usize = 1024 * 1024;
 /// Timeout for buffering a request body.
 pub const BUFFERED_BODY_TIMEOUT: Duration = Duration::from_secs(60);
 
+/// How long the rest of an unwanted HTTP/1 upload is discarded before the connection is closed, as in nginx.
+pub const DISCARD_TIMEOUT: Duration = Duration::from_secs(30);
+
 /// Maximum mirrored requests in flight. Further requests are not mirrored.
 pub const MIRRORS_MAX: usize = 256;
 

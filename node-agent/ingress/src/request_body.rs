@@ -10,17 +10,75 @@ use std::{
 };
 
 use bytes::Bytes;
-use http::StatusCode;
+use http::{StatusCode, Version, header, request::Parts};
 use http_body::{Body, Frame, SizeHint};
 use http_body_util::{BodyExt, Full, LengthLimitError, Limited};
 use http_client::BoxError;
 use hyper::body::Incoming;
 use tokio::{
     sync::mpsc,
-    time::{Instant, timeout_at},
+    time::{Instant, timeout, timeout_at},
 };
 
 use crate::{capacity::Buffer, limits};
+
+/// A request body as it arrives from the client.
+///
+/// Dropping it discards the rest of an HTTP/1 upload, as nginx does. hyper would close the connection without
+/// notice, so the client could lose the response or its next request.
+pub struct ClientBody {
+    /// `None` only while the body is being dropped.
+    body: Option<Incoming>,
+    is_http1: bool,
+    /// False while the client waits for `100 Continue`, and after the body has ended.
+    is_arriving: bool,
+}
+
+impl ClientBody {
+    /// Wraps the body of the request with this head.
+    pub fn new(head: &Parts, body: Incoming) -> Self {
+        let is_arriving = !body.is_end_stream() && !head.headers.contains_key(header::EXPECT);
+        Self { body: Some(body), is_http1: head.version < Version::HTTP_2, is_arriving }
+    }
+}
+
+impl Body for ClientBody {
+    type Data = Bytes;
+    type Error = hyper::Error;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, hyper::Error>>> {
+        let Some(body) = &mut self.body else { return Poll::Ready(None) };
+        let frame = Pin::new(body).poll_frame(context);
+        self.is_arriving = matches!(frame, Poll::Pending | Poll::Ready(Some(Ok(_))));
+        frame
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.body.as_ref().is_none_or(Body::is_end_stream)
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        self.body.as_ref().map(Body::size_hint).unwrap_or_default()
+    }
+}
+
+impl Drop for ClientBody {
+    fn drop(&mut self) {
+        // An HTTP/1 connection has one request at a time, which bounds the number of these tasks.
+        if self.is_http1
+            && self.is_arriving
+            && !self.is_end_stream()
+            && let Some(mut body) = self.body.take()
+            && let Ok(runtime) = tokio::runtime::Handle::try_current()
+        {
+            let discard = async move { while let Some(Ok(_)) = body.frame().await {} };
+            runtime.spawn(timeout(limits::DISCARD_TIMEOUT, discard));
+        }
+    }
+}
 
 /// A request body sent to a pod.
 pub enum RequestBody {
@@ -30,7 +88,7 @@ pub enum RequestBody {
     Streamed {
         /// The start of the body, if it was read in advance.
         buffered: Option<Bytes>,
-        body: Limited<Incoming>,
+        body: Limited<ClientBody>,
         progress: Arc<Progress>,
         /// Channels to the mirrors. Sending `None` marks the end of the body.
         copies: Vec<mpsc::Sender<Option<Bytes>>>,
@@ -57,7 +115,7 @@ impl RequestBody {
     }
 
     /// Wraps a client's body. Reading fails beyond `bytes_max`.
-    pub fn new(body: Incoming, bytes_max: Option<u64>) -> Self {
+    pub fn new(body: ClientBody, bytes_max: Option<u64>) -> Self {
         if body.is_end_stream() {
             return Self::empty();
         }

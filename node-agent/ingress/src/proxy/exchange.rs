@@ -9,7 +9,7 @@ use http::{HeaderValue, Request, Response, StatusCode, header, request::Parts, u
 use http_body::Body as _;
 use http_body_util::{BodyExt, Full};
 use http_client::relay::Relay;
-use hyper::{body::Incoming, upgrade::OnUpgrade};
+use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::TokioIo;
 use routes::{
     backends::Target, behavior::Behavior, cors, path::ACME_CHALLENGES, port::Listener, table::Rule,
@@ -28,7 +28,7 @@ use crate::{
     guards::{self, Permit},
     limits,
     reply::{self, Reply, ReplyBody},
-    request_body::RequestBody,
+    request_body::{ClientBody, RequestBody},
     upstream::{self, BackendBody, Dialer, Failed},
 };
 
@@ -59,7 +59,7 @@ struct BackendResponse {
 }
 
 impl Exchange<'_> {
-    pub async fn run(&self, head: &mut Parts, body: Incoming) -> Reply {
+    pub async fn run(&self, head: &mut Parts, body: ClientBody) -> Reply {
         let access = &self.behavior.access;
         if let Some(code) = self.behavior.refusal {
             return reply::status(StatusCode::from_u16(code).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR));
@@ -167,7 +167,7 @@ impl Exchange<'_> {
     async fn send_request(
         &self,
         head: &mut Parts,
-        body: Incoming,
+        body: ClientBody,
         permit: Option<Permit>,
     ) -> Result<Reply, StatusCode> {
         let Some(target) = self.target.filter(|target| target.backend.exists) else {
@@ -243,7 +243,7 @@ impl Exchange<'_> {
         &self,
         head: &mut Parts,
         target: &Target,
-        body: Incoming,
+        body: ClientBody,
     ) -> Result<RequestBody, StatusCode> {
         // HTTP/1.1 can carry trailers only after a chunked body.
         let needs_length = self.behavior.buffers_requests

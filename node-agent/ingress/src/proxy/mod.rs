@@ -33,6 +33,7 @@ use crate::{
     limits,
     metrics::Counters,
     reply::{self, Reply, ReplyBody},
+    request_body::ClientBody,
     upstream::{Destinations, Pool, Resolver},
 };
 
@@ -123,6 +124,7 @@ impl Proxy {
     ) -> Reply {
         let started = Instant::now();
         let (mut head, body) = request.into_parts();
+        let body = ClientBody::new(&head, body);
         let unmerged = path::normalize_keeping_slashes(head.uri.path());
         let Some(host) = target::normalize(&mut head) else {
             return self.no_route_reply(StatusCode::BAD_REQUEST, started);

@@ -136,3 +136,24 @@ async fn posts_reach_a_pod_that_closes_connections_unannounced() {
         assert_eq!(site.fetch(get("a.io/").method("POST"), "x").await.code, 401);
     }
 }
+
+#[tokio::test]
+async fn a_rejected_upload_gets_its_response_and_keeps_its_connection() {
+    let site = site_with_closing_pod(Duration::ZERO).await;
+    for (host, code) in [("a.io", "401"), ("unknown.io", "404")] {
+        for length in [300, 8 << 20] {
+            let mut stream = TcpStream::connect(site.at(PLAIN)).await.unwrap();
+            let head = format!("POST / HTTP/1.1\r\nHost: {host}\r\nContent-Length: {length}\r\n\r\n");
+            stream.write_all(head.as_bytes()).await.unwrap();
+            if length == 300 {
+                timeout(WAIT_TIMEOUT, stream.peek(&mut [0])).await.unwrap().unwrap();
+            }
+            stream.write_all(&vec![b'x'; length]).await.unwrap();
+            stream.write_all(b"GET / HTTP/1.1\r\nHost: b.io\r\nConnection: close\r\n\r\n").await.unwrap();
+            let mut responses = String::new();
+            timeout(WAIT_TIMEOUT, stream.read_to_string(&mut responses)).await.unwrap().unwrap();
+            let codes: Vec<_> = responses.split("HTTP/1.1 ").skip(1).map(|rest| &rest[..3]).collect();
+            assert_eq!(codes, [code, "404"], "{length} bytes");
+        }
+    }
+}
