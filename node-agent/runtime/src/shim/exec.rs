@@ -235,6 +235,9 @@ async fn feed(
 /// Closing stdin behaves as in other runtimes. With `stdinOnce` and no terminal, it closes the container's
 /// stdin, and the client receives the remaining output. Otherwise the container's stdin stays open and the
 /// client is detached.
+///
+/// As with containerd, the session succeeds whatever the container's exit code. After a failure, `kubectl run`
+/// would print the container's output a second time, from its log.
 pub async fn attach(
     container: Rc<Container>,
     stdin: bool,
@@ -273,25 +276,26 @@ pub async fn attach(
             // Before detaching, give the container time to respond to the client's last input.
             tokio::time::sleep(OUTPUT_DRAIN_TIMEOUT).await;
         });
-        let code = loop {
+        loop {
             let frame = tokio::select! {
                 frame = output.recv() => frame,
-                () = &mut detached => break 0,
+                () = &mut detached => break,
             };
             let Some((kind, bytes)) = frame else {
-                break tokio::select! {
-                    () = container.wait() => container.state().exit_code,
-                    () = &mut detached => 0,
-                };
+                tokio::select! {
+                    () = container.wait() => {}
+                    () = &mut detached => {}
+                }
+                break;
             };
             let sent =
                 tokio::time::timeout(ATTACH_STALL_TIMEOUT, send_frame(&mut writer, kind, &bytes)).await;
             if !matches!(sent, Ok(Ok(()))) {
                 return;
             }
-        };
+        }
         // The client may have disconnected.
-        let _ = send_frame(&mut writer, Kind::Exit, &code.to_be_bytes()).await;
+        let _ = send_frame(&mut writer, Kind::Exit, &0_i32.to_be_bytes()).await;
     };
     tokio::select! {
         () = copy => {}

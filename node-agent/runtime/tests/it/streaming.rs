@@ -161,7 +161,7 @@ fn exec_over_websocket_has_streams_and_an_exit_code() {
         let mut attached = websocket(&url, "v5.channel.k8s.io").await;
         node.stop_container(&id, 0).await;
         let (_, _, outcome) = collect(&mut attached).await;
-        assert_eq!(outcome["details"]["causes"][0]["message"], "137");
+        assert_eq!(outcome["status"], "Success", "attach does not report the exit code");
     });
 }
 
