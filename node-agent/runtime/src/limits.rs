@@ -98,8 +98,9 @@ pub const STREAM_TOKEN_TTL: Duration = Duration::from_secs(60);
 /// Maximum number of unused streaming URLs.
 pub const STREAM_TOKENS_MAX: usize = 1000;
 
-/// Maximum size of an HTTP or WebSocket message on a streaming connection, in bytes.
-pub const WEBSOCKET_MESSAGE_BYTES_MAX: usize = 16 << 20;
+/// Maximum size of a WebSocket message from a client, in bytes. Matches the kubelet, because the Python
+/// client sends each write, such as a whole archive, as one message.
+pub const WEBSOCKET_MESSAGE_BYTES_MAX: usize = 32 << 20;
 
 /// How long a client may take to open the streams of an exec or attach over SPDY.
 pub const STREAM_CREATION_TIMEOUT: Duration = Duration::from_secs(30);

@@ -21,6 +21,7 @@ use tokio::net::UnixStream;
 use tokio::net::unix::OwnedWriteHalf;
 use tokio_tungstenite::WebSocketStream;
 use tokio_tungstenite::tungstenite::Message;
+use tokio_tungstenite::tungstenite::error::CapacityError;
 
 use super::channels::{Protocol, close};
 use super::{Backend, Session, spdy};
@@ -181,9 +182,12 @@ pub async fn serve_websocket<S>(
     };
     let outward = websocket_output(reader, &mut to_client, channels, protocol);
     let inward = websocket_input(&mut from_client, writer, protocol);
-    tokio::select! {
-        () = outward => {}
-        () = inward => {}
+    let input = tokio::select! {
+        () = outward => Ok(()),
+        input = inward => input,
+    };
+    if let Err(error) = input {
+        send_outcome(&mut to_client, protocol, failure(&format!("invalid input: {error}"))).await;
     }
     close(&mut to_client).await;
 }
@@ -244,15 +248,21 @@ async fn websocket_output<K>(
     }
 }
 
-/// Forwards client messages to the shim until the client disconnects.
-async fn websocket_input<T>(from_client: &mut T, mut writer: OwnedWriteHalf, protocol: Protocol)
+/// Forwards client messages to the shim until the client disconnects. Fails if a message is too large.
+async fn websocket_input<T>(
+    from_client: &mut T,
+    mut writer: OwnedWriteHalf,
+    protocol: Protocol,
+) -> std::result::Result<(), CapacityError>
 where
     T: futures::Stream<Item = std::result::Result<Message, tokio_tungstenite::tungstenite::Error>> + Unpin,
 {
-    while let Some(Ok(message)) = from_client.next().await {
-        if message.is_close() {
-            return;
-        }
+    loop {
+        let message = match from_client.next().await {
+            Some(Ok(message)) if !message.is_close() => message,
+            Some(Err(tokio_tungstenite::tungstenite::Error::Capacity(error))) => return Err(error),
+            _ => return Ok(()),
+        };
         let Some((channel, bytes)) = protocol.read(message) else { continue };
         let sent = match channel {
             STDIN => send_input(&mut writer, &bytes).await,
@@ -268,7 +278,7 @@ where
         if sent.is_err() {
             // The process no longer accepts input but may still write output, so keep the session open.
             while let Some(Ok(_)) = from_client.next().await {}
-            return;
+            return Ok(());
         }
     }
 }

@@ -86,6 +86,20 @@ fn unread_input_does_not_block_the_shim() {
 }
 
 #[test]
+fn a_large_input_message_arrives_or_fails_the_session() {
+    in_a_pod("large", async |node, pod| {
+        let id = node.run_container(pod, shell("main", "sleep 1000")).await;
+        for (bytes, printed, status) in [(20_000_000, "20000000", "Success"), (40_000_000, "", "Failure")] {
+            let url = exec_url(node, &id, &format!("head -c {bytes} | wc -c"), false, true).await;
+            let mut socket = websocket(&url, "v4.channel.k8s.io").await;
+            socket.send(channel(0, &vec![b'x'; bytes])).await.unwrap();
+            let (stdout, _, outcome) = collect(&mut socket).await;
+            assert_eq!((stdout.trim(), outcome["status"].as_str()), (printed, Some(status)));
+        }
+    });
+}
+
+#[test]
 fn exec_delivers_the_late_output_of_a_background_process() {
     in_a_pod("late", async |node, pod| {
         let id = node.run_container(pod, shell("main", "sleep 1000")).await;
