@@ -19,6 +19,7 @@ use super::{
 };
 use crate::{
     cri::{Runtime, is_running},
+    gc::logs::rotated_files,
     limits,
 };
 
@@ -152,10 +153,21 @@ async fn read_block(file: &mut tokio::io::Take<File>, pending: &mut Vec<u8>) -> 
     Ok(read)
 }
 
-/// Opens the new file at `path` if `file` has been rotated.
+/// Opens the file that follows `file` if it has been rotated. A slow client can be several rotations behind.
 async fn reopen_if_rotated(file: &File, path: &Path) -> Option<File> {
     let (open, present) = (file.metadata().await.ok()?, tokio::fs::metadata(path).await.ok()?);
-    if open.ino() == present.ino() { None } else { File::open(path).await.ok() }
+    if open.ino() == present.ino() {
+        return None;
+    }
+    let (current, inode) = (path.to_owned(), open.ino());
+    let successor = tokio::task::spawn_blocking(move || {
+        let mut rotated = rotated_files(&current).unwrap_or_default();
+        rotated.sort();
+        // If the open file has been removed, all remaining files are newer.
+        let own = rotated.iter().position(|file| file.metadata().is_ok_and(|file| file.ino() == inode));
+        rotated.into_iter().nth(own.map_or(0, |own| own + 1)).unwrap_or(current)
+    });
+    File::open(successor.await.ok()?).await.ok()
 }
 
 /// Returns the offset of the last `lines` lines before `end`.
@@ -327,9 +339,11 @@ mod tests {
         let (sender, mut receiver) = mpsc::channel(16);
         let reader = tokio::spawn(async move { copy(&log, &options, &*fake, &sender).await });
         assert_eq!(receiver.recv().await.unwrap().unwrap(), "one\ntwo\nthree\n");
-        std::fs::rename(&path, dir.path().join("0.log.old")).unwrap();
-        std::fs::write(&path, "2026-11-20T10:00:03Z stdout F four\n").unwrap();
+        std::fs::rename(&path, dir.path().join("0.log.1")).unwrap();
+        std::fs::write(dir.path().join("0.log.2"), "2026-11-20T10:00:03Z stdout F four\n").unwrap();
+        std::fs::write(&path, "2026-11-20T10:00:04Z stdout F five\n").unwrap();
         assert_eq!(receiver.recv().await.unwrap().unwrap(), "four\n");
+        assert_eq!(receiver.recv().await.unwrap().unwrap(), "five\n");
         reader.await.unwrap().unwrap();
         assert!(receiver.recv().await.is_none());
     }
