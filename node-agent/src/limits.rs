@@ -88,8 +88,13 @@ pub const RELIST_FAST: Duration = Duration::from_secs(1);
 /// Delay before reopening the event stream.
 pub const EVENTS_RETRY: Duration = Duration::from_secs(5);
 
-/// Maximum status writes per batch.
-pub const STATUS_BATCH_MAX: usize = 64;
+/// Maximum status writes per batch. The response holds each whole pod, and ten of the largest fit in a gRPC
+/// message.
+pub const STATUS_BATCH_MAX: usize = 10;
+/// Maximum size of a status write, which is that of a stored object. A batch ends when it reaches this size.
+pub const STATUS_BYTES_MAX: usize = 1_536 << 10;
+/// Maximum bytes in the message of a waiting container, which can quote any field of the pod.
+pub const WAITING_MESSAGE_BYTES_MAX: usize = 4_096;
 /// How long to delay the status update of a new pod that has no IP yet. Most pods get their IP within this
 /// time.
 pub const STATUS_HOLD: Duration = Duration::from_millis(500);

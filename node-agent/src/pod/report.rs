@@ -69,7 +69,7 @@ struct Entry {
     written_revision: u64,
     /// The newest version of the Pod that the watch delivered while a status write was pending.
     observed: Option<Arc<Pod>>,
-    /// Delays writes until this time, as long as the status [`is_starting`].
+    /// Delays writes until this time, while the status [`is_starting`] or after it was rejected.
     held_until: Option<Instant>,
 }
 
@@ -230,7 +230,12 @@ impl Handle {
         let fresh = pods
             .iter_mut()
             .filter(|(uid, entry)| entry.held_until.is_none() && entry.is_due() && !tried.contains(*uid));
+        let mut bytes = 0;
         let write = |(uid, entry): (&String, &mut Entry)| {
+            // An oversized batch would fail for all of its pods.
+            if bytes >= limits::STATUS_BYTES_MAX {
+                return None;
+            }
             let Some(status) = diff(&decode(&entry.written), &decode(&entry.desired)) else {
                 // The statuses differ only in fields that the agent does not own.
                 let desired = Arc::clone(&entry.desired);
@@ -239,6 +244,12 @@ impl Handle {
             };
             let meta = if entry.is_static { json!({}) } else { json!({ "uid": uid }) };
             let body = json!({"metadata": meta, "status": status}).to_string();
+            if body.len() > limits::STATUS_BYTES_MAX {
+                warn!(uid = uid.as_str(), bytes = body.len(), "a pod's status is too large to be written");
+                entry.held_until = Some(now + limits::STATUS_RETRY_MAX);
+                return None;
+            }
+            bytes += body.len();
             let write = Write::Patch(entry.target.clone(), PatchType::Strategic, body.into());
             Some((uid.clone(), entry.desired.clone(), write))
         };
@@ -253,7 +264,7 @@ impl Handle {
         }
     }
 
-    /// Records the result of a write. Returns false if it must be retried.
+    /// Records the result of a write. Returns false if all pending writes must be retried after a backoff.
     fn settle(&self, uid: &str, desired: Encoded, outcome: Result<u64, api::Status>) -> bool {
         let mut pods = self.shared.pods.lock();
         match outcome {
@@ -272,7 +283,12 @@ impl Handle {
             }
             Err(status) => {
                 warn!(uid, error = %status, "a pod's status could not be written");
-                false
+                // A pod can make its own status invalid or too large, which must not delay other pods.
+                let is_rejected = matches!(status.code, 400 | 413 | 422);
+                if let Some(entry) = pods.get_mut(uid).filter(|_| is_rejected) {
+                    entry.held_until = Some(Instant::now() + limits::STATUS_RETRY_MAX);
+                }
+                is_rejected
             }
         }
     }
@@ -431,6 +447,30 @@ mod tests {
             assert_eq!(reporter.next_batch(&BTreeSet::new()).len(), 1);
             assert_eq!(reporter.next_end_of_hold(), None);
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_large_or_rejected_status_does_not_hold_up_other_pods() {
+        let reporter = Handle::default();
+        let max = limits::STATUS_BYTES_MAX;
+        for (uid, bytes) in [("a", max), ("b", max * 2 / 3), ("c", max * 2 / 3), ("d", 1)] {
+            let pod: Pod = serde_json::from_value(json!({"metadata": {"uid": uid}})).unwrap();
+            reporter.report(&pod, &PodStatus { message: Some("x".repeat(bytes)), ..PodStatus::default() });
+        }
+        let mut batches = Vec::new();
+        for _ in 0..3 {
+            let mut uids = String::new();
+            for (uid, status, _) in reporter.next_batch(&BTreeSet::new()) {
+                let outcome =
+                    if uid == "b" { Err(api::Status::bad_request("too many items")) } else { Ok(5) };
+                assert!(reporter.settle(&uid, status, outcome), "no backoff for the whole node");
+                uids.push_str(&uid);
+            }
+            batches.push(uids);
+        }
+        assert_eq!(batches, ["bc", "d", ""]);
+        tokio::time::sleep_until(reporter.next_end_of_hold().unwrap()).await;
+        assert_eq!(reporter.next_batch(&BTreeSet::new())[0].0, "b");
     }
 
     #[test]

@@ -24,6 +24,7 @@ use super::{
     resources,
 };
 use crate::{
+    limits,
     spec::{self, Role},
     volume::mounts::is_recursive,
 };
@@ -289,6 +290,7 @@ fn initial_state(pod: &Pod) -> ContainerState {
 }
 
 fn waiting_state(reason: &str, message: &str) -> ContainerState {
+    let message = &message[..message.floor_char_boundary(limits::WAITING_MESSAGE_BYTES_MAX)];
     let waiting = ContainerStateWaiting {
         reason: Some(reason.to_owned()),
         message: (!message.is_empty()).then(|| message.to_owned()),
