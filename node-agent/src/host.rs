@@ -204,12 +204,11 @@ impl Host for Local {
             let pod_dir = start.shared.options.pod_dir(spec::uid(&start.pod));
             Ok((mounts, volume::mounts::devices(&start.pod, container, &pod_dir)?))
         };
-        // A lookup in a volume hangs while its file server does, which must not stall other tasks.
-        let mut volumes = spec::of(&start.pod).volumes.iter().flatten();
-        let may_hang = volumes.any(|one| one.empty_dir.is_none() && !volume::is_generated(one));
+        // A lookup in a volume hangs while its file server does, and many mounts or deep paths take seconds.
+        // Neither must stall other tasks.
         let has_workers =
             tokio::runtime::Handle::current().runtime_flavor() == tokio::runtime::RuntimeFlavor::MultiThread;
-        if may_hang && has_workers { tokio::task::block_in_place(prepare) } else { prepare() }
+        if has_workers { tokio::task::block_in_place(prepare) } else { prepare() }
     }
 
     fn link_log(&self, options: &Options, link: &Link) {

@@ -377,6 +377,8 @@ pub const POD_ENV_BYTES_MAX: usize = 64 << 20;
 pub const VARIABLE_BYTES: usize = 128;
 /// Maximum size of an expanded `subPathExpr`. Matches Linux's `PATH_MAX`.
 pub const SUB_PATH_BYTES_MAX: usize = 4_096;
+/// The kernel memory of a directory, charged for each component of a `subPath` or a nested mount point.
+pub const DIRECTORY_BYTES: usize = 1_024;
 /// Maximum total size of a pod's ConfigMap, Secret, downward API and projected volume files. A limit is
 /// needed because every entry in `items` can add another copy of a one-megabyte value.
 pub const POD_FILES_BYTES_MAX: usize = 64 << 20;

@@ -20,7 +20,7 @@ use crate::{
     budget::{Budget, Exceeded},
     cri::v1,
     env::expand,
-    spec,
+    limits, spec,
     sys::{kernel::Kernel, lookup, tree},
 };
 
@@ -63,32 +63,45 @@ pub fn of(
 ) -> Result<Vec<v1::Mount>, Error> {
     let mounts = container.volume_mounts.iter().flatten().enumerate();
     let place = |at: usize| pod_dir.join("subpaths").join(&container.name).join(at.to_string());
-    let one = |(at, mount): (usize, &VolumeMount)| match images.get(&mount.name) {
-        Some(image) => of_image(variables, mount, image),
-        None => one(pod, pod_dir, variables, mount, kernel, &place(at)),
+    // Existing directories count too. Otherwise, each retry would create more of them.
+    let budget = Budget::of_container("the directories of subPaths and nested mounts", pod);
+    let variables = crate::env::by_name(variables);
+    let one = |(at, mount): (usize, &VolumeMount)| -> Result<v1::Mount, Error> {
+        let sub = sub_path(&variables, mount)?;
+        charge(&budget, Path::new(sub.as_deref().unwrap_or_default()))?;
+        match images.get(&mount.name) {
+            Some(image) => Ok(of_image(sub, mount, image)),
+            None => one(pod, pod_dir, sub.as_deref(), mount, kernel, &place(at)),
+        }
     };
     let mounts = mounts.map(one).collect::<Result<Vec<_>, _>>()?;
     for (requested, outer) in container.volume_mounts.iter().flatten().zip(&mounts) {
         let mut volumes = spec::of(pod).volumes.iter().flatten();
         if volumes.any(|volume| volume.name == requested.name && super::is_generated(volume)) {
-            create_nested_mount_points(outer, &mounts)?;
+            create_nested_mount_points(outer, &mounts, &budget)?;
         }
     }
     Ok(mounts)
 }
 
+/// Charges the directories of a path. The agent creates them, so no limit of the pod applies to them.
+fn charge(budget: &Budget, path: &Path) -> Result<(), Exceeded> {
+    budget.spend(path.components().count() * limits::DIRECTORY_BYTES)
+}
+
 /// Creates nested mount points inside an agent-generated volume. The runtime cannot create them because it
 /// mounts the volume read-only.
-fn create_nested_mount_points(outer: &v1::Mount, all: &[v1::Mount]) -> Result<(), Error> {
+fn create_nested_mount_points(outer: &v1::Mount, all: &[v1::Mount], budget: &Budget) -> Result<(), Error> {
     for inner in all {
         let relative = Path::new(&inner.container_path).strip_prefix(&outer.container_path).ok();
         let relative =
             relative.and_then(|path| normalize_relative(path.to_str()?)).filter(|path| path != Path::new(""));
-        let Some(path) =
-            relative.map(|path| Path::new(&outer.host_path).join(path)).filter(|path| !path.exists())
-        else {
+        let Some(relative) = relative else { continue };
+        charge(budget, &relative)?;
+        let path = Path::new(&outer.host_path).join(relative);
+        if path.exists() {
             continue;
-        };
+        }
         let created = if std::fs::metadata(&inner.host_path).is_ok_and(|source| !source.is_dir()) {
             path.parent()
                 .map_or(Ok(()), std::fs::create_dir_all)
@@ -101,18 +114,14 @@ fn create_nested_mount_points(outer: &v1::Mount, all: &[v1::Mount]) -> Result<()
     Ok(())
 }
 
-fn of_image(
-    variables: &[(String, String)],
-    mount: &VolumeMount,
-    image: &v1::ImageSpec,
-) -> Result<v1::Mount, Error> {
-    Ok(v1::Mount {
+fn of_image(sub: Option<String>, mount: &VolumeMount, image: &v1::ImageSpec) -> v1::Mount {
+    v1::Mount {
         container_path: absolute(&mount.mount_path),
         image: Some(image.clone()),
-        image_sub_path: sub_path(variables, mount)?.unwrap_or_default(),
+        image_sub_path: sub.unwrap_or_default(),
         readonly: true,
         ..v1::Mount::default()
-    })
+    }
 }
 
 /// Whether the mount requests recursive read-only mode.
@@ -123,7 +132,7 @@ pub fn is_recursive(mount: &VolumeMount) -> bool {
 fn one(
     pod: &Pod,
     pod_dir: &Path,
-    variables: &[(String, String)],
+    sub: Option<&str>,
     mount: &VolumeMount,
     kernel: &dyn Kernel,
     place: &Path,
@@ -140,8 +149,7 @@ fn one(
     if is_managed && !root.exists() && super::path(pod_dir, volume).is_symlink() {
         return Err(Error::DataMissing(mount.name.clone()));
     }
-    let sub = sub_path(variables, mount)?;
-    let host = match sub.as_deref() {
+    let host = match sub {
         Some(sub) => bind_sub_path(kernel, &root, sub, place)?,
         None => root,
     };
@@ -185,24 +193,20 @@ fn absolute(path: &str) -> String {
     if path.starts_with('/') { path.to_owned() } else { format!("/{path}") }
 }
 
-fn sub_path(variables: &[(String, String)], mount: &VolumeMount) -> Result<Option<String>, Error> {
+fn sub_path(variables: &BTreeMap<&str, &str>, mount: &VolumeMount) -> Result<Option<String>, Error> {
     let expression = mount.sub_path_expr.as_deref().filter(|s| !s.is_empty());
     let Some(expression) = expression else { return Ok(mount.sub_path.clone().filter(|s| !s.is_empty())) };
     let missing = std::cell::RefCell::new(None);
-    let known = crate::env::by_name(variables);
     let lookup = |name: &str| {
         // An empty value would select the parent directory, which holds the data of other pods.
-        let found = known.get(name).copied().filter(|value| !value.is_empty());
+        let found = variables.get(name).copied().filter(|value| !value.is_empty());
         if found.is_none() {
             *missing.borrow_mut() = Some(name.to_owned());
         }
         found
     };
-    let expanded = expand::expand(
-        expression,
-        lookup,
-        &Budget::new("the subPathExpr", crate::limits::SUB_PATH_BYTES_MAX),
-    )?;
+    let expanded =
+        expand::expand(expression, lookup, &Budget::new("the subPathExpr", limits::SUB_PATH_BYTES_MAX))?;
     match missing.into_inner() {
         Some(name) => Err(Error::MissingVariable(name)),
         None => Ok(Some(expanded)),
@@ -291,9 +295,35 @@ mod tests {
     #[test]
     fn an_empty_variable_is_missing_from_a_sub_path() {
         let mount = VolumeMount { sub_path_expr: Some("a/$(B)".into()), ..VolumeMount::default() };
-        let expand = |value: &str| sub_path(&[("B".to_owned(), value.to_owned())], &mount);
+        let expand = |value: &str| sub_path(&BTreeMap::from([("B", value)]), &mount);
         assert_eq!(expand("b").unwrap().as_deref(), Some("a/b"));
         assert!(matches!(expand(""), Err(Error::MissingVariable(_))));
+    }
+
+    #[test]
+    fn mounts_create_a_bounded_number_of_directories() {
+        let deep = "/a".repeat(200);
+        for is_nested in [true, false] {
+            let mount = |n: usize| match is_nested {
+                true => serde_json::json!({"name": "cache", "mountPath": format!("/app/{n}{deep}")}),
+                false => {
+                    serde_json::json!({"name": "cache", "mountPath": format!("/{n}"), "subPath": format!("{n}{deep}")})
+                }
+            };
+            let mut mounts = vec![serde_json::json!({"name": "config", "mountPath": "/app"})];
+            mounts.extend((0..25).map(mount));
+            let pod = serde_json::json!({"spec": {"containers": [{"name": "a", "volumeMounts": mounts}], "volumes": [
+                {"name": "config", "configMap": {"name": "c"}}, {"name": "cache", "emptyDir": {}}]}});
+            let pod: Pod = serde_json::from_value(pod).unwrap();
+            let dir = tempfile::tempdir().unwrap();
+            std::fs::create_dir_all(dir.path().join("volumes/kubernetes.io~empty-dir/cache")).unwrap();
+            // A retry must not get further than the first attempt.
+            for _ in 0..2 {
+                let outcome =
+                    of(&pod, &spec::regular(&pod)[0], dir.path(), &[], &Images::new(), &Fake::default());
+                assert!(matches!(outcome, Err(Error::Budget(_))), "nested: {is_nested}");
+            }
+        }
     }
 
     #[test]
