@@ -20,6 +20,8 @@ pub const PULL_PROGRESS_MAX: Duration = Duration::from_secs(5 * 60);
 pub const PULLS_MAX: usize = 4;
 /// Maximum pull secret entries tried for one image. Each costs a registry request.
 pub const PULL_SECRETS_TRIED_MAX: usize = 16;
+/// Maximum total size of the pull secrets that are searched for one image. Matches the Secret size limit.
+pub const PULL_SECRETS_BYTES_MAX: usize = 1 << 20;
 /// Maximum number of Secrets and credentials that are recorded as having access to an image. If the entry for
 /// a pod's credentials has been dropped, the pod must authenticate with the registry again.
 pub const PULL_PROOFS_MAX: usize = 200;

@@ -5,6 +5,7 @@ use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 
 use crate::{
+    budget::Budget,
     cri::{Reference, canonical_registry, v1},
     limits,
 };
@@ -63,8 +64,9 @@ pub fn with_tag(image: &str) -> Result<(Reference, String), InvalidName> {
 /// Returns the pull secret entries that match an image, most specific first.
 pub fn credentials<'a>(image: &Reference, secrets: impl Iterator<Item = &'a Secret>) -> Vec<Credentials> {
     let mut found = Vec::new();
+    let budget = Budget::new("the pull secrets", limits::PULL_SECRETS_BYTES_MAX);
     for secret in secrets {
-        for (key, entry) in auths(secret) {
+        for (key, entry) in auths(secret, &budget) {
             let bare = key.trim_start_matches("https://").trim_start_matches("http://");
             let bare = bare.trim_end_matches('/').trim_end_matches("/v1").trim_end_matches("/v2");
             if matches(image, bare) {
@@ -91,9 +93,13 @@ fn matches(image: &Reference, key: &str) -> bool {
     is_host && (path.is_empty() || rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('/')))
 }
 
-fn auths(secret: &Secret) -> Vec<(String, Value)> {
+/// Returns the entries of a pull secret, or none if it exceeds `budget`.
+fn auths(secret: &Secret, budget: &Budget) -> Vec<(String, Value)> {
     let data = |key: &str| secret.data.as_ref()?.get(key).map(|bytes| bytes.0.as_slice());
-    let parsed = |bytes: &[u8]| api::json::from_slice::<Value>(bytes).ok();
+    let parsed = |bytes: &[u8]| {
+        budget.spend(bytes.len()).ok()?;
+        api::json::from_slice::<Value>(bytes).ok()
+    };
     let entries = match data(".dockerconfigjson") {
         Some(bytes) => parsed(bytes).and_then(|v| v.get("auths").cloned()),
         None => data(".dockercfg").and_then(parsed),
@@ -168,6 +174,17 @@ mod tests {
         assert_eq!(users("registry.example/teammate/x"), "a");
         assert_eq!(["nginx", "docker.io/nginx", "index.docker.io/library/nginx"].map(users), ["c"; 3]);
         assert_eq!(users("other.example/x"), "");
+    }
+
+    #[test]
+    fn only_a_bounded_amount_of_pull_secrets_is_parsed() {
+        let password = "x".repeat(crate::limits::PULL_SECRETS_BYTES_MAX * 2 / 5);
+        let config = json!({"auths": {"registry.example": {"username": "a", "password": password}}});
+        let encoded = base64::Engine::encode(&base64::engine::general_purpose::STANDARD, config.to_string());
+        let secret: Secret =
+            serde_json::from_value(json!({"metadata": {}, "data": {".dockerconfigjson": encoded}})).unwrap();
+        let image = Reference::parse("registry.example/x").unwrap();
+        assert_eq!(credentials(&image, [&secret; 10].into_iter()).len(), 2);
     }
 
     #[test]
