@@ -83,7 +83,7 @@ pub fn of(
     let mut ordered: Vec<String> = Vec::new();
     let budget = Budget::of_container("the environment variables", facts.pod);
     // Each `fileKeyRef` reads its whole file, so limit the total number of bytes read.
-    let files = Budget::new("reading the files of environment variables", limits::POD_ENV_BYTES_MAX);
+    let files = Budget::of_container("reading the files of environment variables", facts.pod);
     let read = |volume: &Volume, path: &str| {
         let text = read(volume, path)?;
         files.spend(text.len()).map(|()| text).map_err(io::Error::other)

@@ -37,6 +37,7 @@ fn resolve(mut container: Value) -> Result<Vec<(String, String)>, String> {
     };
     let read = |_: &_, path: &str| match path {
         "app.env" => Ok("TOKEN='$(NAME)'\n".to_owned()),
+        "blank.env" => Ok(" ".repeat(1 << 20)),
         _ => Err(std::io::ErrorKind::NotFound.into()),
     };
     let services = BTreeMap::from([("DB_SERVICE_HOST".to_owned(), "10.96.0.7".to_owned())]);
@@ -123,7 +124,9 @@ fn variables_cannot_grow_without_bound() {
     let mut doubling = vec![json!({"name": "A", "value": "x"})];
     doubling.extend(vec![json!({"name": "A", "value": "$(A)$(A)"}); 64]);
     let again = vec![json!({"prefix": "P".repeat(100_000), "configMapRef": {"name": "settings"}}); 30];
-    for container in [json!({"env": doubling}), json!({"envFrom": again})] {
+    let selector = json!({"volumeName": "shared", "path": "blank.env", "key": "K", "optional": true});
+    let reread = vec![json!({"name": "V", "valueFrom": {"fileKeyRef": selector}}); 5];
+    for container in [json!({"env": doubling}), json!({"envFrom": again}), json!({"env": reread})] {
         assert!(resolve(container).unwrap_err().contains("would take more than"));
     }
 }
