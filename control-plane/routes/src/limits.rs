@@ -24,6 +24,16 @@ pub const RETRY_BACKOFF: Duration = Duration::from_millis(25);
 /// header many times.
 pub const URL_BYTES_MAX: usize = 64 * 1024;
 
+/// Maximum variables in a URL template. Each can scan the whole query or all cookies of a request.
+pub const URL_VARIABLES_MAX: usize = 32;
+
+/// Maximum length of an Ingress annotation in bytes, other than a list of networks. Most values are copied
+/// into each request or response.
+pub const ANNOTATION_BYTES_MAX: usize = 8 * 1024;
+
+/// Maximum names in `auth-response-headers`. The proxy accepts no more headers in a response.
+pub const AUTHENTICATION_HEADERS_MAX: usize = 100;
+
 /// Maximum length of an `Origin` header that is compared with each allowed origin. A DNS name has at most 253
 /// bytes.
 pub const ORIGIN_BYTES_MAX: usize = 320;

@@ -80,7 +80,7 @@ impl<'a> Variables<'a> {
     }
 }
 
-/// Whether a template uses only known variables.
+/// Whether a template uses only known variables, and not too many of them.
 pub fn are_known(template: &str) -> bool {
     let empty = Variables {
         scheme: "",
@@ -92,7 +92,7 @@ pub fn are_known(template: &str) -> bool {
         headers: &HeaderMap::new(),
         owner: &Owner::default(),
     };
-    empty.expand(template, &[]).is_some()
+    template.matches('$').count() <= limits::URL_VARIABLES_MAX && empty.expand(template, &[]).is_some()
 }
 
 /// Splits the text after a `$` into the variable name and the remainder.

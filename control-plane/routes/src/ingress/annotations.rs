@@ -107,6 +107,12 @@ impl<'a> Annotations<'a> {
     /// Consumes and parses an annotation. Records an error if it is invalid.
     pub fn read<T>(&mut self, name: &str, parse: impl FnOnce(&'a str) -> Option<T>) -> Option<T> {
         let (key, value) = self.unread.remove(name)?;
+        let lists_networks = name.ends_with("-source-range") || name.ends_with("list");
+        if value.len() > limits::ANNOTATION_BYTES_MAX && !lists_networks {
+            // Fail closed, because a default such as that of `cors-allow-origin` can grant more access.
+            self.broken.push(format!("{key} is longer than {} bytes", limits::ANNOTATION_BYTES_MAX));
+            return None;
+        }
         let parsed = parse(value);
         if parsed.is_none() {
             self.fault(name, format!("{key}: {value:?} is not valid"));

@@ -8,6 +8,7 @@ use super::annotations::{Annotations, list, networks};
 use crate::{
     access::{Access, BasicAuthentication, ClientLimits, ExternalAuthentication, Rate},
     backends::Backends,
+    limits::AUTHENTICATION_HEADERS_MAX,
     material::{self, Lookup, Source},
     variables,
 };
@@ -108,7 +109,13 @@ fn external(
     let header = |name: &str| {
         name.parse::<HeaderName>().ok().filter(|name| !matches!(name.as_str(), "cdn-loop" | "cdn_loop"))
     };
-    let names = |value| list(value).map(header).collect::<Option<Vec<_>>>();
+    let names = |value: &str| {
+        let mut names = list(value).map(header).collect::<Option<Vec<_>>>()?;
+        // A repeated name would multiply the headers that are copied into the request.
+        names.sort_unstable_by(|a, b| a.as_str().cmp(b.as_str()));
+        names.dedup();
+        (names.len() <= AUTHENTICATION_HEADERS_MAX).then_some(names)
+    };
     let response_headers = of.read("auth-response-headers", names).unwrap_or_default();
     let parameter = of.parse::<String>("auth-signin-redirect-param").unwrap_or_else(|| "rd".into());
     let sign_in = of.read("auth-signin", |url| {

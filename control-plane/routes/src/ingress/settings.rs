@@ -136,18 +136,28 @@ fn cors(of: &mut Annotations<'_>) -> Option<Cors> {
     of.flag("enable-cors").filter(|is_enabled| *is_enabled)?;
     let mut words_or =
         |name: &str, usual: &str| of.read(name, parse_list).or_else(|| parse_list(usual)).unwrap_or_default();
-    let origins = words_or("cors-allow-origin", "*");
+    let mut origins = words_or("cors-allow-origin", "*");
+    origins.retain(|origin| origin == "*" || origin.contains("://"));
     // When all origins are allowed, ingress-nginx responds with `*`, for which browsers disallow credentials.
     // This proxy echoes the request's origin instead, so it must disallow credentials explicitly.
     let is_for_all = origins.iter().any(|origin| origin == "*");
     Some(Cors {
         origins,
-        methods: words_or("cors-allow-methods", CORS_METHODS),
-        headers: words_or("cors-allow-headers", CORS_HEADERS),
-        exposed: words_or("cors-expose-headers", ""),
+        methods: joined(&words_or("cors-allow-methods", CORS_METHODS)),
+        headers: joined(&words_or("cors-allow-headers", CORS_HEADERS)),
+        exposed: joined(&words_or("cors-expose-headers", "")),
         allows_credentials: of.flag("cors-allow-credentials").unwrap_or(true) && !is_for_all,
         max_age_seconds: of.parse("cors-max-age").unwrap_or(CORS_MAX_AGE_SECONDS),
     })
+}
+
+/// Joins a list of a CORS header, because short words take many times their length in memory. `*` stays a
+/// word of its own.
+fn joined(words: &[String]) -> Vec<String> {
+    let (any, named): (Vec<&str>, Vec<&str>) =
+        words.iter().map(String::as_str).partition(|word| *word == "*");
+    let named = (!named.is_empty()).then(|| named.join(", "));
+    named.into_iter().chain((!any.is_empty()).then(|| "*".to_owned())).collect()
 }
 
 fn affinity(of: &mut Annotations<'_>) -> Option<Affinity> {

@@ -333,6 +333,34 @@ fn a_challenge_path_is_neither_guarded_nor_redirected() {
 }
 
 #[test]
+fn annotations_cannot_multiply_the_cost_of_a_request() {
+    let one = |annotations: &[(&str, &str)]| plan(&[site("site", "a.io/", "a", annotations)]);
+    let long = "https://a.io,".repeat(1000);
+    let variables = format!("http://login.io/{}", "$arg_x".repeat(limits::URL_VARIABLES_MAX + 1));
+    let names: Vec<String> = (0..=limits::AUTHENTICATION_HEADERS_MAX).map(|n| format!("x{n}")).collect();
+    let (names, ranges, words) = (names.join(","), "0.0.0.0/0,".repeat(1000), "a,".repeat(1000));
+    for annotations in [
+        &[("enable-cors", "true"), ("cors-allow-origin", long.as_str())][..],
+        &[("auth-url", variables.as_str())],
+        &[("auth-url", "http://$host/"), ("auth-response-headers", names.as_str())],
+    ] {
+        assert_eq!(get(&one(annotations), 80, "a.io/"), "503", "{}", annotations[0].0);
+    }
+    let accepted = one(&[
+        ("allowlist-source-range", ranges.as_str()),
+        ("auth-url", "http://$host/"),
+        ("auth-response-headers", words.as_str()),
+        ("enable-cors", "true"),
+        ("cors-allow-origin", words.as_str()),
+        ("cors-allow-headers", "a, *, b"),
+    ]);
+    let of = &rule(&accepted, 80, "a.io/").unwrap().behavior;
+    assert_eq!((of.refusal, of.access.external.as_ref().unwrap().response_headers.len()), (None, 1));
+    assert!(of.cors.as_ref().unwrap().origins.is_empty());
+    assert_eq!(of.cors.as_ref().unwrap().headers, ["a, b", "*"]);
+}
+
+#[test]
 fn the_header_that_counts_loops_cannot_be_replaced() {
     for (names, expect) in [("X-User", "a"), ("X-User, CDN-Loop", "503"), ("cdn_loop", "503")] {
         let annotations = [("auth-url", "http://$host/"), ("auth-response-headers", names)];
