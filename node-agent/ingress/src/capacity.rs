@@ -8,7 +8,7 @@ use std::{
 
 use bytes::Bytes;
 use fair_share::{Budget, Limits, Permit, Share, Tenant, subscriber};
-use http::{Request, Version};
+use http::{HeaderMap, HeaderValue, Request, Version};
 use http_body::Body;
 use nix::libc;
 
@@ -148,6 +148,30 @@ impl RequestPermit {
         }
         Some(Bytes::from_owner(ChargedData { data, _permit: Arc::clone(&self.bytes) }))
     }
+
+    /// Reserves memory for the headers or trailers of a response, and makes them hold the permit. HTTP/2
+    /// queues them on every stream of a client that does not read. Returns false if the client has used up
+    /// its share.
+    #[must_use]
+    pub fn charge_headers(&self, headers: &mut HeaderMap) -> bool {
+        let sizes = headers
+            .iter()
+            .map(|(name, value)| name.as_str().len() + value.len() + limits::HEADER_ENTRY_BYTES);
+        let bytes: usize = sizes.sum();
+        if bytes > limits::SMALL_FRAME_BYTES && !self.bytes.try_grow(bytes) {
+            return false;
+        }
+        if let Some(shortest) = headers.values_mut().min_by_key(|value| value.len()) {
+            let data = Bytes::copy_from_slice(shortest.as_bytes());
+            let charged = Bytes::from_owner(ChargedData { data, _permit: Arc::clone(&self.bytes) });
+            if let Ok(charged) = HeaderValue::from_maybe_shared(charged) {
+                *shortest = charged;
+                // The HPACK table would otherwise keep the value, and with it the permit.
+                shortest.set_sensitive(true);
+            }
+        }
+        true
+    }
 }
 
 impl Buffer {
@@ -194,6 +218,25 @@ mod tests {
         assert_eq!([0, 1, 19].map(|at: usize| held[at].len()), [3600, 225, 8]);
         drop(held);
         assert_eq!(open(0).len(), 3600);
+    }
+
+    #[test]
+    fn unsent_response_headers_fit_into_memory_until_they_are_dropped() {
+        let capacity = Capacity::new(16 << 20);
+        let connection = capacity.admit_connection(address(1)).unwrap();
+        let request = Request::new(Full::new(Bytes::new()));
+        for length in [0, 60_000] {
+            let value = HeaderValue::from_str(&"x".repeat(length)).unwrap();
+            let unsent = || {
+                let mut headers = HeaderMap::new();
+                headers.insert("a", value.clone());
+                let permit = capacity.admit_request(&connection, address(1), &request)?;
+                permit.charge_headers(&mut headers).then_some(headers)
+            };
+            let held = Vec::from_iter(from_fn(unsent).take(1000));
+            assert!(held.len() > 50 && held.len() * (limits::REQUEST_BYTES + length) < 16 << 20);
+            assert_eq!(held[0]["a"], value);
+        }
     }
 
     #[test]

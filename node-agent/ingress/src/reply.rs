@@ -85,6 +85,12 @@ impl Body for ReplyBody {
             };
             *data = charged;
         }
+        if let Some(Ok(frame)) = &mut frame
+            && let (Some(trailers), Some(capacity_permit)) = (frame.trailers_mut(), &self.capacity_permit)
+            && !capacity_permit.charge_headers(trailers)
+        {
+            return Poll::Ready(Some(Err("the client exceeded its memory share".into())));
+        }
         Poll::Ready(frame)
     }
 

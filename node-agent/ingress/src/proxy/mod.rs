@@ -97,17 +97,27 @@ impl Proxy {
     ) -> Reply {
         let forwarded = self.trusted.forwarded_client(&client.peer, request.headers());
         let sender = forwarded.as_ref().unwrap_or(&client.peer);
+        // Send no body, because an HTTP/2 client could leave it unread to hold the stream open.
+        let overloaded = || {
+            self.no_route_reply(StatusCode::SERVICE_UNAVAILABLE, Instant::now()).map(|_| ReplyBody::text(""))
+        };
         let Some(capacity_permit) = self.capacity.admit_request(&client.permit, sender.address, &request)
         else {
-            // Send no body, because an HTTP/2 client could leave it unread to hold the stream open.
-            return self
-                .no_route_reply(StatusCode::SERVICE_UNAVAILABLE, Instant::now())
-                .map(|_| ReplyBody::text(""));
+            return overloaded();
         };
+        let is_http2 = request.version() == http::Version::HTTP_2;
         // Omit the proxy's error text. Some gRPC clients parse any body as gRPC messages, and then report a
         // malformed message instead of the status. Over HTTP/2, hyper would even send it in response to HEAD.
         let wants_no_text = headers::is_grpc(request.headers()) || request.method() == http::Method::HEAD;
         let mut reply = self.route(port, client, sender, request).await;
+        if is_http2 {
+            // hyper removes connection headers, so none of them may be the one that holds the permit.
+            reply.headers_mut().remove(http::header::TE);
+            headers::strip(reply.headers_mut());
+            if !capacity_permit.charge_headers(reply.headers_mut()) {
+                return overloaded();
+            }
+        }
         reply.body_mut().capacity_permit = Some(capacity_permit);
         if wants_no_text {
             reply.body_mut().drop_text();
