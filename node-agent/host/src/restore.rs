@@ -24,7 +24,7 @@ use operations::{
 use serde_json::{Map, Value};
 
 use crate::{
-    config::{self, Config, Flags, Role, SERVER_USER},
+    config::{self, Config, Flags, Role, SERVER_USER, Scope},
     install,
 };
 
@@ -37,7 +37,7 @@ pub const CREDENTIALS_KEY: &str = "backup-s3-credentials-file";
 
 /// Machine-specific configuration keys, which are not restored from a backup. Keys with the prefix `agent-`
 /// are also machine-specific.
-const MACHINE_KEYS: [&str; 15] = [
+const MACHINE_KEYS: [&str; 17] = [
     // Servers write the backups, so restoring this setting would let a compromised server choose the key that
     // verifies upgrades.
     config::UPGRADE_KEY,
@@ -47,6 +47,8 @@ const MACHINE_KEYS: [&str; 15] = [
     "name",
     "advertise",
     "address",
+    "secondary-address",
+    "provider-id",
     "peer",
     "listen",
     "listen-peer",
@@ -158,7 +160,8 @@ pub fn from_backup(
          version"
         ));
     }
-    let (mut settings, files) = plan(&archive.manifest.source, archive.manifest.files()?, &own)?;
+    let is_node = own.data_dir(Role::Agent).join("joined.json").exists();
+    let (mut settings, files) = plan(&archive.manifest.source, archive.manifest.files()?, &own, is_node)?;
     let files = confine(files, &mode.allowed_paths, progress)?;
     for (name, value) in given.iter() {
         settings.set(name, value.clone());
@@ -176,7 +179,7 @@ pub fn from_backup(
     }
     crate::program::block_on(archive.check_old_servers(mode.force))??;
     let pending = archive.restore(&config.data_dir(Role::Server), member(&config)?)?;
-    if config.has(Role::Agent) && !config.data_dir(Role::Agent).join("joined.json").exists() {
+    if config.has(Role::Agent) && !is_node {
         pending.replace_node(&config.name())?;
     }
     for (path, content) in &files {
@@ -261,16 +264,19 @@ fn confine(files: Files, allowed: &[PathBuf], progress: &dyn Fn(&str)) -> Result
 }
 
 /// Returns the settings and files needed to restore a backup of the server `old` on a machine whose
-/// configuration is `own`.
-fn plan(old: &Source, mut files: Files, own: &Config) -> Result<(Config, Files), Error> {
+/// configuration is `own`. If the machine is already a node, the old server's local settings could disable or
+/// reconfigure that node, so only its manifests directory is restored.
+fn plan(old: &Source, mut files: Files, own: &Config, is_node: bool) -> Result<(Config, Files), Error> {
     let old_dir = Path::new(old.options["dataDir"].as_str().unwrap_or_default());
     let copy = files.remove(&old_dir.join(CONFIG_COPY));
     let text = String::from_utf8_lossy(copy.as_deref().unwrap_or_default());
     let old_config = Config::parse(&text, Path::new("the backup's configuration"))?;
     let mut settings = Config::default();
-    for (key, value) in
-        old_config.iter().filter(|(key, _)| !MACHINE_KEYS.contains(key) && !key.starts_with("agent-"))
-    {
+    let is_restored = |key: &str| {
+        let is_local = Scope::of(key) == Scope::Local && key != "manifests-dir";
+        !(MACHINE_KEYS.contains(&key) || key.starts_with("agent-") || is_node && is_local)
+    };
+    for (key, value) in old_config.iter().filter(|(key, _)| is_restored(key)) {
         settings.set(key, value.clone());
     }
     if let (Some(content), Some(path)) =
@@ -375,7 +381,8 @@ mod tests {
         let files =
             files.iter().map(|(path, text)| (PathBuf::from(path), text.as_bytes().to_vec())).collect();
         let own = Config::parse(own, Path::new("")).unwrap();
-        let (settings, files) = plan(&serde_json::from_value(old).unwrap(), files, &own).unwrap();
+        let is_node = own.get("join").is_some();
+        let (settings, files) = plan(&serde_json::from_value(old).unwrap(), files, &own, is_node).unwrap();
         (settings.to_yaml().replace('\n', ", "), files)
     }
 
@@ -396,6 +403,20 @@ mod tests {
              virtual-ip: 10.0.0.9, "
         );
         assert_eq!(files, Files::from([("/c".into(), b"secret".to_vec())]));
+    }
+
+    #[test]
+    fn a_node_gets_no_identity_from_the_backup_and_an_existing_node_keeps_its_settings() {
+        let old = "secondary-address: fd00::1\nprovider-id: i-1\nno-node: true\nmax-pods: 9\nmanifests-dir: /m\ntls-san: a";
+        for (own, expected) in
+            [("", "manifests-dir max-pods no-node tls-san"), ("join: s1", "manifests-dir tls-san")]
+        {
+            let (settings, _) = planned(json!({"dataDir": "/d"}), &[("/d/config.yaml", old)], own);
+            let keys = old.lines().filter_map(|line| line.split(':').next());
+            let mut restored: Vec<&str> = keys.filter(|key| settings.contains(key)).collect();
+            restored.sort_unstable();
+            assert_eq!(restored.join(" "), expected);
+        }
     }
 
     #[test]
