@@ -27,6 +27,8 @@ const ANCESTORS_MAX: usize = 16;
 pub(super) struct Policies<'a> {
     /// Sorted oldest first.
     all: Vec<Policy<'a>>,
+    /// The policies by target, because every backend of every route looks them up.
+    services: BTreeMap<Key, Targeted<'a>>,
     lookup: Lookup<'a>,
     bundles: Bundles,
 }
@@ -34,7 +36,16 @@ pub(super) struct Policies<'a> {
 struct Policy<'a> {
     object: &'a BackendTLSPolicy,
     read: Option<ParsedPolicy>,
-    /// The Gateways with routes to the policy's Services.
+}
+
+/// A Service that policies target. The numbers are indexes into all policies.
+#[derive(Default)]
+struct Targeted<'a> {
+    /// The Service's policies, until a route references it.
+    unread: Vec<usize>,
+    /// The oldest policy for each port name, and for the whole Service.
+    winners: BTreeMap<Option<&'a str>, usize>,
+    /// The Gateways with routes to the Service.
     gateways: BTreeSet<Key>,
 }
 
@@ -67,10 +78,17 @@ pub(super) fn import_target(namespace: &str, name: &str) -> Key {
 
 impl<'a> Policies<'a> {
     pub fn new(all: &'a [Arc<BackendTLSPolicy>], lookup: Lookup<'a>, bundles: Bundles) -> Self {
-        let mut all: Vec<_> =
-            all.iter().map(|object| Policy { object, read: None, gateways: BTreeSet::new() }).collect();
+        let mut all: Vec<_> = all.iter().map(|object| Policy { object, read: None }).collect();
         all.sort_by_key(|policy| precedence_key(&policy.object.metadata));
-        Self { all, lookup, bundles }
+        let mut services: BTreeMap<Key, Targeted<'a>> = BTreeMap::new();
+        for (at, policy) in all.iter().enumerate() {
+            for (service, port) in policy.targets() {
+                let targeted = services.entry(service).or_default();
+                targeted.unread.push(at);
+                targeted.winners.entry(port).or_insert(at);
+            }
+        }
+        Self { all, services, lookup, bundles }
     }
 
     /// Returns the TLS settings for a Service port, if a policy applies. A port-specific policy takes
@@ -81,7 +99,8 @@ impl<'a> Policies<'a> {
         service: &Key,
         port: &str,
     ) -> Option<Result<Arc<BackendTls>, Condition>> {
-        for policy in self.all.iter_mut().filter(|policy| policy.targets().any(|(of, _)| of == *service)) {
+        for at in std::mem::take(&mut self.services.get_mut(service)?.unread) {
+            let policy = &mut self.all[at];
             policy.read.get_or_insert_with(|| read(objects, policy.object, self.lookup, &mut self.bundles));
         }
         let at = self.winner(service, Some(port)).or_else(|| self.winner(service, None))?;
@@ -90,8 +109,8 @@ impl<'a> Policies<'a> {
 
     /// Records that a route on a Gateway references a Service.
     pub fn record_reference(&mut self, service: &Key, gateway: &Key) {
-        for policy in self.all.iter_mut().filter(|policy| policy.targets().any(|(of, _)| of == *service)) {
-            policy.gateways.insert(gateway.clone());
+        if let Some(targeted) = self.services.get_mut(service) {
+            targeted.gateways.insert(gateway.clone());
         }
     }
 
@@ -103,24 +122,27 @@ impl<'a> Policies<'a> {
                     true => read.tls.clone().err().unwrap_or_else(|| Condition::yes("Accepted")),
                     false => Condition::no("Accepted", "Conflicted", "an older policy has the same target"),
                 };
-            let ancestors =
-                policy.gateways.iter().take(ANCESTORS_MAX).map(|(namespace, name)| ParentStatus {
-                    parent: ParentRef {
-                        group: Some(GROUP.into()),
-                        kind: Some("Gateway".into()),
-                        namespace: Some(namespace.clone()),
-                        name: name.clone(),
-                        ..ParentRef::default()
-                    },
-                    conditions: vec![accepted.clone(), read.references.clone()],
-                });
+            let targeted = policy.targets().filter_map(|(service, _)| self.services.get(&service));
+            let gateways: BTreeSet<&Key> =
+                targeted.flat_map(|one| one.gateways.iter().take(ANCESTORS_MAX)).collect();
+            let ancestors = gateways.into_iter().take(ANCESTORS_MAX).map(|(namespace, name)| ParentStatus {
+                parent: ParentRef {
+                    group: Some(GROUP.into()),
+                    kind: Some("Gateway".into()),
+                    namespace: Some(namespace.clone()),
+                    name: name.clone(),
+                    ..ParentRef::default()
+                },
+                conditions: vec![accepted.clone(), read.references.clone()],
+            });
             Some((key(&policy.object.metadata), ancestors.collect()))
         };
         self.all.iter().enumerate().filter_map(status).collect()
     }
 
     fn winner(&self, service: &Key, port: Option<&str>) -> Option<usize> {
-        self.all.iter().position(|policy| policy.targets().any(|(of, named)| of == *service && named == port))
+        let winners: &BTreeMap<Option<&str>, usize> = &self.services.get(service)?.winners;
+        winners.get(&port).copied()
     }
 }
 
