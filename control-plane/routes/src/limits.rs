@@ -94,3 +94,10 @@ pub const GUESTS_MAX: usize = 32;
 /// Maximum number of (host, other namespace) pairs for which one namespace may grant access. This is roughly
 /// the capacity of the table that stores host ownership.
 pub const SHARES_MAX: usize = 8 * 1024;
+
+/// Maximum size of the namespace selector of a Gateway or listener: about 500 namespace names. A larger
+/// selector matches nothing.
+pub const SELECTOR_BYTES_MAX: usize = 16 * 1024;
+
+/// Overhead charged for each key, operator and value of a namespace selector.
+pub const SELECTOR_WORD_BYTES: usize = 20;

@@ -11,9 +11,23 @@ use super::{
 use crate::{
     Key, Owner,
     backends::MULTICLUSTER,
+    limits,
     material::{self, Lookup, Source},
     tls::{Bundle, Bundles, Identity},
 };
+
+impl AllowedNamespaces {
+    /// Whether the selector is small enough to be evaluated for every route.
+    fn is_small(&self) -> bool {
+        let Some(selector) = &self.selector else { return true };
+        let labels = selector.match_labels.iter().flatten().flat_map(|(key, value)| [key, value]);
+        let expressions = selector.match_expressions.iter().flatten();
+        let words = expressions
+            .flat_map(|one| [&one.key, &one.operator].into_iter().chain(one.values.iter().flatten()));
+        let spend = |left: usize, word: &String| left.checked_sub(limits::SELECTOR_WORD_BYTES + word.len());
+        labels.chain(words).try_fold(limits::SELECTOR_BYTES_MAX, spend).is_some()
+    }
+}
 
 impl ObjectRef {
     /// Returns whether this reference points to `kind` in the core API group. A reference without a kind
@@ -64,7 +78,7 @@ impl Objects {
         match allowed.from.as_deref().unwrap_or(usual) {
             "All" => true,
             "Same" => own == other,
-            "Selector" => {
+            "Selector" if allowed.is_small() => {
                 let selector =
                     allowed.selector.as_ref().and_then(|selector| serde_json::to_value(selector).ok());
                 let selector = selector.and_then(|selector| LabelSelector::from_object(&selector).ok());

@@ -99,12 +99,19 @@ fn a_host_is_served_by_its_most_exact_listener_only() {
 #[test]
 fn allowed_listeners_restricts_listener_sets() {
     const NO: &str = "!Accepted:NotAllowed !Programmed:NotAllowed";
+    let excluding = |count: usize| {
+        let values = vec!["x"; count];
+        let expression = json!({"key": "team", "operator": "NotIn", "values": values});
+        json!({"from": "Selector", "selector": {"matchExpressions": [expression]}})
+    };
     for (allowed, expect) in [
         (json!({}), [NO, NO]),
         (json!({"from": "None"}), [NO, NO]),
         (json!({"from": "Same"}), ["", NO]),
         (json!({"from": "All"}), ["", ""]),
         (json!({"from": "Selector", "selector": {"matchLabels": {"team": "other"}}}), [NO, ""]),
+        (excluding(100), ["", ""]),
+        (excluding(1000), [NO, NO]),
     ] {
         let mut objects = allowing_sets(listener("web", "HTTP", 80, ""), allowed);
         objects.listener_sets = vec![
