@@ -225,6 +225,13 @@ pub(crate) const SUCCESSOR_GRACE_PROBES: u32 = 180;
 /// enough for clients to move to the new leader.
 pub(crate) const SUCCESSOR_HEALTHY_PROBES: u32 = 30;
 
+/// Number of consecutive disk syncs in an election.
+pub(crate) const ELECTION_SYNCS: u32 = 3;
+
+/// How long an election may wait for slow disks: the timeout for a vote, and the longest pause before the next
+/// campaign. It also bounds the delay after a disk has hung while saving a vote.
+pub(crate) const SLOW_ELECTION_MAX: Duration = Duration::from_secs(5);
+
 /// Timeout for a requested leadership transfer.
 pub(crate) const TRANSFER_MAX: Duration = Duration::from_secs(5);
 

@@ -390,6 +390,18 @@ async fn a_leader_with_a_stalled_disk_steps_down_and_rejoins_as_follower() {
     hang_the_leaders_disk().await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn members_with_slow_disks_elect_a_leader() {
+    let mut cluster = Cluster::working_on(3, Work::Inline).await;
+    let first = cluster.leader().await;
+    cluster.handle(first).propose(command(0)).await.unwrap();
+    for id in (1..=3).filter(|id| *id != first) {
+        cluster.disk(id).set_latency(Duration::from_millis(700));
+    }
+    cluster.kill(first).await;
+    cluster.handle(cluster.leader().await).propose(command(1)).await.unwrap();
+}
+
 /// Hangs the leader's disk. Returns the time until the leader stepped down and the time until a new leader
 /// was known.
 async fn hang_the_leaders_disk() -> (Duration, Duration) {

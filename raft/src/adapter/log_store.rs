@@ -7,7 +7,9 @@ use std::ops::{Bound, RangeBounds};
 use openraft::alias::{EntryOf, LogIdOf, VoteOf};
 use openraft::storage::{IOFlushed, LogState, RaftLogReader, RaftLogStorage};
 use openraft::{OptionalSend, RaftTypeConfig};
+use tokio::time::Instant;
 
+use super::election_pause::ElectionPause;
 use super::{Types, convert};
 use crate::error::Error;
 use crate::failure::StorageFailure;
@@ -19,11 +21,12 @@ use crate::log::Log;
 pub(crate) struct LogStore {
     log: Log,
     failure: StorageFailure,
+    pub(super) election_pause: ElectionPause,
 }
 
 impl LogStore {
     pub(crate) fn new(log: Log, failure: StorageFailure) -> Self {
-        Self { log, failure }
+        Self { log, failure, election_pause: ElectionPause::default() }
     }
 
     fn damaged(&self, detail: String) -> io::Error {
@@ -93,7 +96,10 @@ impl RaftLogStorage<Types> for LogStore {
     }
 
     async fn save_vote(&mut self, vote: &VoteOf<Types>) -> io::Result<()> {
-        self.log.save_vote(convert::vote_record(vote)).await.map_err(io::Error::other)
+        let begin = Instant::now();
+        self.log.save_vote(convert::vote_record(vote)).await.map_err(io::Error::other)?;
+        self.election_pause.record_vote(begin.elapsed());
+        Ok(())
     }
 
     async fn save_committed(&mut self, committed: Option<LogIdOf<Types>>) -> io::Result<()> {

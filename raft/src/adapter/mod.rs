@@ -10,11 +10,13 @@
 //! | [`outbound`] | our connections to its network |
 //! | [`inbound`] | inbound peer messages to its API |
 //! | [`lagging_peers`] | its log purging to the needs of lagging members |
+//! | [`election_pause`] | its election timeout to slow disks |
 //! | [`logging`] | its log levels to ours |
 //! | [`convert`] | its types to our records and back |
 
 mod config;
 mod convert;
+mod election_pause;
 pub(crate) mod fuzzing;
 pub(crate) mod group;
 pub(crate) mod inbound;

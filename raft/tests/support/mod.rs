@@ -14,7 +14,7 @@ use bytes::Bytes;
 use kontiki_raft::disk::SimDisk;
 use kontiki_raft::{
     Batch, CommandBytes, Environment, Error, Handle, Member, MemberId, Node, Options, PeerTls, StateMachine,
-    StateMachineError,
+    StateMachineError, Work,
 };
 use parking_lot::Mutex;
 use tempfile::TempDir;
@@ -300,6 +300,8 @@ pub struct Cluster {
     disks: BTreeMap<u64, SimDisk>,
     /// The one-way network latency between members.
     delay: Option<Duration>,
+    /// Where the members on simulated disks do blocking work.
+    work: Work,
 }
 
 /// A TCP proxy that delays all data by `delay`.
@@ -345,21 +347,26 @@ impl Cluster {
 
     /// Starts a group with per-member TLS credentials. Only the members in `quorum` must agree on a leader.
     pub async fn with_tls_quorum(size: u64, tls: BTreeMap<u64, PeerTls>, quorum: &[u64]) -> Self {
-        Self::build(size, tls, quorum, BTreeMap::new(), None).await
+        Self::build(size, tls, quorum, BTreeMap::new(), None, Work::Threads).await
     }
 
     /// Starts a group of `size` voters with their logs on simulated disks.
     pub async fn on_simulated_disks(size: u64) -> Self {
+        Self::working_on(size, Work::Threads).await
+    }
+
+    /// Starts a group on simulated disks. Their latency applies only with [`Work::Inline`].
+    pub async fn working_on(size: u64, work: Work) -> Self {
         let disks = (1..=size).map(|id| (id, SimDisk::default())).collect();
         let all_ids: Vec<u64> = (1..=size).collect();
-        Self::build(size, BTreeMap::new(), &all_ids, disks, None).await
+        Self::build(size, BTreeMap::new(), &all_ids, disks, None, work).await
     }
 
     /// Starts a group on simulated disks, with a one-way latency of `delay` between members.
     pub async fn far_apart(size: u64, delay: Duration) -> Self {
         let disks = (1..=size).map(|id| (id, SimDisk::default())).collect();
         let all_ids: Vec<u64> = (1..=size).collect();
-        Self::build(size, BTreeMap::new(), &all_ids, disks, Some(delay)).await
+        Self::build(size, BTreeMap::new(), &all_ids, disks, Some(delay), Work::Threads).await
     }
 
     async fn build(
@@ -368,6 +375,7 @@ impl Cluster {
         quorum: &[u64],
         disks: BTreeMap<u64, SimDisk>,
         delay: Option<Duration>,
+        work: Work,
     ) -> Self {
         let directory = tempfile::tempdir().unwrap();
         let mut cluster = Self {
@@ -379,6 +387,7 @@ impl Cluster {
             tls,
             disks,
             delay,
+            work,
         };
         for id in 1..=size {
             cluster.prepare(id).await;
@@ -442,7 +451,9 @@ impl Cluster {
 
     async fn launch(&mut self, id: u64, listener: TcpListener) {
         let environment = match self.disks.get(&id) {
-            Some(disk) => Environment { disk: Arc::new(disk.clone()), ..Environment::default() },
+            Some(disk) => {
+                Environment { disk: Arc::new(disk.clone()), work: self.work, ..Environment::default() }
+            }
             None => Environment::default(),
         };
         let tls = self.tls.get(&id).cloned();

@@ -77,7 +77,7 @@ impl Group {
         let log_full = log.full();
         let store = LogStore::new(log, failure.clone());
         let lagging = LaggingPeers::default();
-        let network = NetworkFactory::new(peers.clone(), lagging.clone());
+        let network = NetworkFactory::new(peers.clone(), lagging.clone(), store.election_pause.clone());
         let log_filter = LogFilter::for_current_subscriber();
         let raft =
             log_filter.apply(Raft::new(options.id.0, configuration, network, store, machine.clone())).await;

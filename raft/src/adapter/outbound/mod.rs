@@ -20,6 +20,7 @@ use proto::raft::Frame;
 use tokio::time::Instant;
 
 use self::append_stream::HeartbeatStream;
+use super::election_pause::ElectionPause;
 use super::lagging_peers::LaggingPeers;
 use super::{Types, convert};
 use crate::codec;
@@ -35,11 +36,12 @@ type RpcError = RPCError<Types>;
 pub(crate) struct NetworkFactory {
     peers: Peers,
     lagging: LaggingPeers,
+    election_pause: ElectionPause,
 }
 
 impl NetworkFactory {
-    pub(crate) fn new(peers: Peers, lagging: LaggingPeers) -> Self {
-        Self { peers, lagging }
+    pub(crate) fn new(peers: Peers, lagging: LaggingPeers, election_pause: ElectionPause) -> Self {
+        Self { peers, lagging, election_pause }
     }
 
     fn connection(&self, target: u64, member: &Member, lane: Lane) -> Connection {
@@ -48,6 +50,7 @@ impl NetworkFactory {
         Connection {
             peers: self.peers.clone(),
             lagging: self.lagging.clone(),
+            election_pause: self.election_pause.clone(),
             peer_metrics: self.peers.metrics().peer(target),
             target,
             lane,
@@ -77,6 +80,7 @@ impl RaftNetworkFactory<Types> for NetworkFactory {
 pub(crate) struct Connection {
     peers: Peers,
     lagging: LaggingPeers,
+    election_pause: ElectionPause,
     peer_metrics: Arc<PeerMetrics>,
     target: MemberId,
     lane: Lane,
@@ -166,7 +170,8 @@ impl NetVote<Types> for Connection {
         rpc: VoteRequest<Types>,
         option: RPCOption,
     ) -> Result<VoteResponse<Types>, RpcError> {
-        self.request_vote(Call::Vote, rpc, option.soft_ttl()).await
+        // The peer responds only after it has saved its vote.
+        self.request_vote(Call::Vote, rpc, option.soft_ttl().max(limits::SLOW_ELECTION_MAX)).await
     }
 
     async fn pre_vote(
@@ -174,6 +179,9 @@ impl NetVote<Types> for Connection {
         rpc: VoteRequest<Types>,
         option: RPCOption,
     ) -> Result<VoteResponse<Types>, RpcError> {
+        if self.election_pause.is_active() {
+            return Err(Unreachable::from_string("the previous election may still succeed").into());
+        }
         self.request_vote(Call::PreVote, rpc, option.soft_ttl()).await
     }
 }

@@ -98,7 +98,11 @@ fn connection_to(address: SocketAddr, lane: Lane) -> Connection {
     let peer_url = format!("http://{address}");
     let peers = Peers::new(LEADER, None, Environment::default().dial, Metrics::default());
     let member = Member { name: "peer".into(), peer_url, client_urls: Vec::new() };
-    NetworkFactory::new(peers, LaggingPeers::default()).connection(PEER.member.0, &member, lane)
+    NetworkFactory::new(peers, LaggingPeers::default(), ElectionPause::default()).connection(
+        PEER.member.0,
+        &member,
+        lane,
+    )
 }
 
 async fn connect(lane: Lane) -> (Connection, Arc<Echo>) {
