@@ -106,9 +106,10 @@
 //! Followers probe their leader. If it is unreachable or too slow for a quorum whose members can reach each
 //! other, they ignore its heartbeats and elect another leader.
 //!
-//! A leader with a stalled disk gives up leadership within one election timeout, and a member with a stalled
-//! disk does not campaign until the disk recovers. A full disk is not fatal: space is preallocated before
-//! each write, some is reserved for votes, and proposals fail with [`Error::NoSpace`] while reads continue.
+//! A leader with a stalled disk gives up leadership once a quorum of other members has been ahead of it for
+//! an election timeout, and a member with a stalled disk does not campaign until it recovers. A full disk
+//! is not fatal: space is preallocated before each write, some is reserved for votes, and proposals fail with
+//! [`Error::NoSpace`] while reads continue.
 //! The log leaves [`Options::log_reserve_bytes`] free so that the state machine can still flush, because only
 //! flushed entries can be purged. The caller can report low disk space with [`Handle::set_low_disk_space`] to
 //! minimize log retention.

@@ -270,6 +270,6 @@ pub const SPANS_REMEMBERED: usize = 256;
 /// count.
 pub(crate) const PEERS_COUNTED_MAX: usize = 64;
 
-/// How long the sole voter's disk may stall before the member rejects requests. Shorter stalls only add
-/// latency. Equals the default proposal timeout.
+/// How long a leader's disk may stall before it rejects requests, if it is the sole voter or the other disks
+/// are no faster. Shorter stalls only add latency. Equals the default proposal timeout.
 pub(crate) const LONE_DISK_STALL_MAX: Duration = Duration::from_secs(10);

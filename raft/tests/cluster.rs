@@ -391,6 +391,22 @@ async fn a_leader_with_a_stalled_disk_steps_down_and_rejoins_as_follower() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_stall_of_all_disks_causes_no_election() {
+    let cluster = Cluster::on_simulated_disks(3).await;
+    let leader = cluster.handle(cluster.leader().await);
+    leader.propose(command(0)).await.unwrap();
+    let term = leader.status().term;
+    (1..=3).for_each(|id| cluster.disk(id).hang(true));
+    let (outcome, ()) = tokio::join!(leader.propose(command(1)), async {
+        tokio::time::sleep(Duration::from_millis(1500)).await;
+        (1..=3).for_each(|id| cluster.disk(id).hang(false));
+    });
+    outcome.unwrap();
+    leader.propose(command(2)).await.unwrap();
+    assert_eq!(leader.status().term, term);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn members_with_slow_disks_elect_a_leader() {
     let mut cluster = Cluster::working_on(3, Work::Inline).await;
     let first = cluster.leader().await;

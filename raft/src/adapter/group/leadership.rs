@@ -184,6 +184,18 @@ impl Leadership {
         fit.max_by_key(|(_, matched)| next_index(matched)).map(|(id, _)| MemberId(*id))
     }
 
+    /// Whether this member is the leader, and no quorum of other members has stored more entries than it has.
+    pub(crate) fn leads_and_keeps_up(&self) -> bool {
+        let metrics = self.consensus.metrics.borrow_watched();
+        let Some(matched) = metrics.replication.as_ref().filter(|_| metrics.state == ServerState::Leader)
+        else {
+            return false;
+        };
+        let own = matched.get(&metrics.id).map_or(0, next_index);
+        let ahead = matched.iter().filter(|(_, stored)| next_index(stored) > own);
+        !self.consensus.is_quorum(&ahead.map(|(id, _)| MemberId(*id)).collect())
+    }
+
     /// Starts a leadership transfer to the most up-to-date responsive voter, if there is one, without waiting
     /// for the result.
     async fn offer(&self) -> Option<MemberId> {
