@@ -2,7 +2,8 @@
 //! documents of extension servers.
 //!
 //! The documents are large and rarely requested (kubectl caches them by hash), so they are generated on
-//! demand. Only their hashes are cached, until the catalog changes.
+//! demand. Only their hashes are cached, until the catalog changes. Generating a document takes many times its
+//! size in memory, so requests take turns.
 
 use std::sync::Arc;
 
@@ -26,7 +27,13 @@ use crate::{
 
 /// A cache of the OpenAPI document hashes, valid until the set of served resources changes.
 #[derive(Default)]
-pub struct Documents(Mutex<Option<CachedHashes>>);
+pub struct Documents {
+    hashes: Mutex<Option<CachedHashes>>,
+    /// Held while a document is generated, even if its request has been canceled.
+    v2_turn: Arc<tokio::sync::Mutex<()>>,
+    /// Separate from `v2_turn`, so that kubectl does not wait for the much larger v2 document.
+    v3_turn: Arc<tokio::sync::Mutex<()>>,
+}
 
 struct CachedHashes {
     catalog: Arc<Catalog>,
@@ -36,12 +43,12 @@ struct CachedHashes {
 
 impl Documents {
     fn known(&self, catalog: &Arc<Catalog>) -> Option<Arc<Vec<(String, String)>>> {
-        let known = self.0.lock();
+        let known = self.hashes.lock();
         known.as_ref().filter(|known| Arc::ptr_eq(&known.catalog, catalog)).map(|known| known.hashes.clone())
     }
 
     fn cache_hashes(&self, catalog: &Arc<Catalog>, hashes: &Arc<Vec<(String, String)>>) {
-        *self.0.lock() = Some(CachedHashes { catalog: catalog.clone(), hashes: hashes.clone() });
+        *self.hashes.lock() = Some(CachedHashes { catalog: catalog.clone(), hashes: hashes.clone() });
     }
 }
 
@@ -115,13 +122,17 @@ async fn hashes(handler: &Handler, context: &Context) -> Result<Arc<Vec<(String,
     if let Some(known) = documents.known(&catalog) {
         return Ok(known);
     }
+    let turn = documents.v3_turn.clone().lock_owned().await;
+    if let Some(known) = documents.known(&catalog) {
+        return Ok(known);
+    }
     let of = catalog.clone();
-    let created = blocking(move || {
+    let (created, _turn) = blocking(move || {
         let hash = |(group, version): (String, String)| {
             let document = group_document(&of, &group, &version);
             (openapi::v3::path(&group, &version), openapi::v3::hash(&document))
         };
-        Arc::new(versions(&of).into_iter().map(hash).collect::<Vec<_>>())
+        (Arc::new(versions(&of).into_iter().map(hash).collect::<Vec<_>>()), turn)
     })
     .await?;
     documents.cache_hashes(&catalog, &created);
@@ -163,7 +174,8 @@ pub async fn v3(handler: &Handler, context: &Context, group: &str, version: &str
     }
     let catalog = context.registry.catalog();
     let (group, version) = (group.to_owned(), version.to_owned());
-    let document = blocking(move || group_document(&catalog, &group, &version)).await?;
+    let turn = handler.documents.v3_turn.clone().lock_owned().await;
+    let (document, _) = blocking(move || (group_document(&catalog, &group, &version), turn)).await?;
     let mut response = respond_with_etag(context, reply::JSON, document, hash);
     if requested.is_some() {
         let forever = HeaderValue::from_static("public, immutable");
@@ -185,7 +197,9 @@ pub async fn v2(handler: &Handler, context: &Context) -> Reply {
     let catalog = context.registry.catalog();
     aggregation::catch_up(&handler.aggregator).await;
     let others = aggregation::openapi::v2_documents(&handler.aggregator).await;
+    let turn = handler.documents.v2_turn.clone().lock_owned().await;
     let (document, tag) = blocking(move || {
+        let _turn = turn;
         let rows = catalog.rows().iter().filter(|row| is_described(row));
         let docs: Vec<ResourceDoc<'_>> = rows.map(|row| describe(row)).collect();
         let mut document = openapi::v2::document(&docs);
