@@ -112,8 +112,14 @@ pub const SPDY_STREAMS_MAX: usize = 2048;
 /// smaller frames.
 pub const SPDY_FRAME_BYTES_MAX: usize = 1 << 20;
 
+/// Maximum data queued for all streams of a SPDY connection, in bytes. It must fit the largest frame.
+pub const SPDY_QUEUED_BYTES_MAX: usize = 2 * SPDY_FRAME_BYTES_MAX;
+
 /// Maximum size of a decompressed SPDY header block, in bytes.
-pub const SPDY_HEADERS_BYTES_MAX: usize = 64 << 10;
+pub const SPDY_HEADERS_BYTES_MAX: usize = 8 << 10;
+
+/// Maximum headers of a SPDY stream, which keeps them. Clients send three at most.
+pub const SPDY_HEADERS_MAX: u32 = 16;
 
 /// Maximum size of an image manifest, index or configuration, in bytes.
 pub const IMAGE_DOCUMENT_BYTES_MAX: u64 = 4 << 20;

@@ -1,7 +1,8 @@
 //! Multiplexes SPDY streams over one connection.
 //!
 //! One task reads frames and dispatches them to streams, and writers share the connection through a lock.
-//! Each stream has a bounded inbox. When it is full, reading stops, which applies backpressure to the peer.
+//! Each stream has a bounded inbox, and all of them share a byte limit. When either is reached, reading
+//! stops, which applies backpressure to the peer.
 //!
 //! Window updates are sent as data is read, for peers that use flow control. The send window is ignored,
 //! because the Go client, used almost everywhere, never sends updates. Transport backpressure limits sending
@@ -14,17 +15,20 @@ use std::sync::Arc;
 use bytes::{Bytes, BytesMut};
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, ReadHalf, WriteHalf};
-use tokio::sync::mpsc;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio_util::sync::CancellationToken;
 
 use super::frame::{CANCEL, Frame, REFUSED_STREAM};
 use super::headers::{Decoder, Encoder, Pairs};
-use crate::limits::{SPDY_STREAMS_MAX, STREAM_BATCH_BYTES_MAX};
+use crate::limits::{SPDY_QUEUED_BYTES_MAX, SPDY_STREAMS_MAX, STREAM_BATCH_BYTES_MAX};
 
 /// Maximum data frames queued for a stream's reader.
 const INBOX_FRAMES: usize = 32;
 /// Maximum new streams waiting to be accepted.
 const ACCEPT_QUEUE: usize = 64;
+
+/// A payload in an inbox, with its share of [`SPDY_QUEUED_BYTES_MAX`].
+type Queued = (Bytes, OwnedSemaphorePermit);
 
 type Io = Pin<Box<dyn ReadWrite>>;
 
@@ -35,7 +39,9 @@ impl<T: AsyncRead + AsyncWrite + Send> ReadWrite for T {}
 /// The writing side, shared by all streams.
 struct Shared {
     writer: tokio::sync::Mutex<Writer>,
-    inboxes: Mutex<HashMap<u32, mpsc::Sender<Bytes>>>,
+    inboxes: Mutex<HashMap<u32, mpsc::Sender<Queued>>>,
+    /// The bytes that the inboxes can still take.
+    room: Arc<Semaphore>,
     /// Per-stream tokens that are canceled when the client resets the stream.
     reset_token: Mutex<HashMap<u32, CancellationToken>>,
 }
@@ -106,7 +112,7 @@ impl Incoming {
 pub struct Stream {
     id: u32,
     headers: Pairs,
-    inbox: mpsc::Receiver<Bytes>,
+    inbox: mpsc::Receiver<Queued>,
     shared: Arc<Shared>,
     reset_token: CancellationToken,
     finished: bool,
@@ -115,7 +121,7 @@ pub struct Stream {
 /// The receiving half of a [`Stream`].
 pub struct Receiving<'a> {
     id: u32,
-    inbox: &'a mut mpsc::Receiver<Bytes>,
+    inbox: &'a mut mpsc::Receiver<Queued>,
     shared: &'a Shared,
 }
 
@@ -129,7 +135,7 @@ pub struct Sending<'a> {
 impl Receiving<'_> {
     /// Reads the next chunk, or `None` once the client has closed its side.
     pub async fn read(&mut self) -> Option<Bytes> {
-        let bytes = self.inbox.recv().await?;
+        let (bytes, _) = self.inbox.recv().await?;
         if let Ok(delta @ 1..) = u32::try_from(bytes.len()) {
             let updates = [self.id, 0].map(|stream| Frame::WindowUpdate { stream, delta });
             self.shared.writer.lock().await.send(&updates).await;
@@ -225,6 +231,7 @@ pub fn connect(io: impl AsyncRead + AsyncWrite + Send + 'static) -> (Incoming, D
     let shared = Arc::new(Shared {
         writer: tokio::sync::Mutex::new(writer),
         inboxes: Mutex::default(),
+        room: Arc::new(Semaphore::new(SPDY_QUEUED_BYTES_MAX)),
         reset_token: Mutex::default(),
     });
     let (accepted, streams) = mpsc::channel(ACCEPT_QUEUE);
@@ -295,9 +302,12 @@ impl Driver {
         let headers = self.decoder.decode(headers).ok()?;
         let (sender, inbox) = mpsc::channel(INBOX_FRAMES);
         let too_many = {
-            let mut inboxes = self.shared.inboxes.lock();
-            let too_many =
-                inboxes.len() >= SPDY_STREAMS_MAX || inboxes.contains_key(&id) || id.is_multiple_of(2);
+            // A stream that the client has closed has no inbox, but has a token until it is dropped.
+            let (mut inboxes, live) = (self.shared.inboxes.lock(), self.shared.reset_token.lock());
+            let too_many = inboxes.len().max(live.len()) >= SPDY_STREAMS_MAX
+                || inboxes.contains_key(&id)
+                || live.contains_key(&id)
+                || id.is_multiple_of(2);
             if !too_many && !fin {
                 inboxes.insert(id, sender);
             }
@@ -325,7 +335,12 @@ impl Driver {
             }
             return;
         };
-        if !payload.is_empty() && inbox.send(payload).await.is_err() {
+        if payload.is_empty() {
+            return;
+        }
+        let room = Arc::clone(&self.shared.room).acquire_many_owned(payload.len() as u32).await;
+        let Ok(room) = room else { return };
+        if inbox.send((payload, room)).await.is_err() {
             // The stream's reader was dropped, so discard the remaining data.
             self.shared.inboxes.lock().remove(&id);
         }
@@ -334,6 +349,8 @@ impl Driver {
 
 #[cfg(test)]
 mod tests {
+    use futures::FutureExt as _;
+
     use super::*;
 
     /// A test client that sends and receives raw frames.
@@ -390,6 +407,42 @@ mod tests {
         assert_eq!(peer.next().await, None);
         drop(peer);
         server.await.unwrap();
+    }
+
+    #[tokio::test]
+    async fn streams_share_a_limit_on_queued_data() {
+        let (near, far) = tokio::io::duplex(1 << 16);
+        let mut peer = Peer { io: near, encoder: Encoder::default() };
+        let (mut incoming, mut driver) = connect(far);
+        peer.open(1, false, "data").await;
+        peer.open(3, false, "data").await;
+        for _ in 0..2 {
+            let frame = Frame::read(&mut driver.reader).await.unwrap().unwrap();
+            driver.take(frame).await.unwrap();
+        }
+        let payload = Bytes::from(vec![0; SPDY_QUEUED_BYTES_MAX / 2]);
+        let mut is_queued =
+            |stream: u32| driver.deliver(stream, false, payload.clone()).now_or_never().is_some();
+        assert!(is_queued(1) && is_queued(1) && !is_queued(3));
+        incoming.accept().await.unwrap().read().await.unwrap();
+        assert!(is_queued(3));
+    }
+
+    #[tokio::test]
+    async fn streams_that_the_client_has_closed_count_toward_the_limit() {
+        let (near, far) = tokio::io::duplex(1 << 16);
+        let mut peer = Peer { io: near, encoder: Encoder::default() };
+        let (mut incoming, driver) = connect(far);
+        tokio::spawn(drive(driver, std::future::pending()));
+        let (mut held, last) = (Vec::new(), 2 * SPDY_STREAMS_MAX as u32 + 1);
+        for stream in (1..last).step_by(2) {
+            peer.open(stream, true, "data").await;
+            held.push(incoming.accept().await.unwrap());
+        }
+        peer.open(last, true, "data").await;
+        peer.send(Frame::Ping { id: 1 }).await;
+        assert_eq!(peer.next().await, Some(Frame::RstStream { stream: last, status: REFUSED_STREAM }));
+        drop(held);
     }
 
     #[tokio::test]

@@ -7,7 +7,7 @@ use std::sync::LazyLock;
 use bytes::{Buf, BufMut, Bytes};
 use flate2::{Compress, Compression, Decompress, FlushCompress, FlushDecompress};
 
-use crate::limits::SPDY_HEADERS_BYTES_MAX;
+use crate::limits::{SPDY_HEADERS_BYTES_MAX, SPDY_HEADERS_MAX};
 
 /// The words at the start of the SPDY zlib dictionary. In the dictionary, each word has a 4-byte length
 /// prefix.
@@ -191,6 +191,9 @@ impl Decoder {
 
 fn parse(mut plain: &[u8]) -> Result<Pairs, Malformed> {
     let count = plain.try_get_u32().map_err(|_| Malformed)?;
+    if count > SPDY_HEADERS_MAX {
+        return Err(Malformed);
+    }
     let mut pairs = Vec::new();
     for _ in 0..count {
         let name = text(&mut plain)?.to_ascii_lowercase();
@@ -251,6 +254,8 @@ mod tests {
         let bomb = "a".repeat(SPDY_HEADERS_BYTES_MAX * 2);
         let block = Encoder::default().encode(&pairs(&[("x", &bomb)]));
         assert!(block.len() < 2000 && Decoder::default().decode(&block).is_err());
+        let many = Encoder::default().encode(&pairs(&[("", ""); 100]));
+        assert!(Decoder::default().decode(&many).is_err());
     }
 
     #[test]
