@@ -59,7 +59,7 @@ pub struct Table {
 
 enum Entry {
     Service { service: Service, import: Option<String> },
-    Slice { service: String, ports: Vec<Port>, endpoints: Vec<WireEndpoint>, cluster: Option<String> },
+    Slice { service: String, ports: Arc<[Port]>, endpoints: Vec<WireEndpoint>, cluster: Option<String> },
     Namespace,
     Pod(Vec<IpAddr>),
     Nodes(BTreeMap<String, Vec<IpAddr>>),
@@ -149,7 +149,7 @@ impl Table {
 
 impl Entry {
     fn decode(of: &str, value: Value) -> serde_json::Result<Option<Self>> {
-        let ports = |ports: Vec<WirePort>| -> Vec<Port> {
+        let ports = |ports: Vec<WirePort>| -> Arc<[Port]> {
             ports.into_iter().map(|(name, protocol, port)| Port { name, protocol, port }).collect()
         };
         let mut parts = of.split('/');
@@ -255,6 +255,15 @@ impl Source for Table {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn endpoints_share_the_ports_of_their_slice() {
+        let line = br#"["slice/a/s", ["web", [["p", "tcp", 1]], [["10.0.0.1", null, true], ["10.0.0.2", null, true]], null]]"#;
+        let mut table = Table::default();
+        table.apply(line).unwrap();
+        let endpoints = table.endpoints("a", "web");
+        assert!(Arc::ptr_eq(&endpoints[0].ports, &endpoints[1].ports));
+    }
 
     #[test]
     fn an_updated_or_deleted_slice_leaves_no_stale_records() {

@@ -5,6 +5,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     net::IpAddr,
+    sync::Arc,
 };
 
 use hickory_server::proto::rr::{
@@ -33,7 +34,7 @@ pub enum Service {
         /// One cluster IP per IP family.
         ips: Vec<IpAddr>,
         /// The Service's ports.
-        ports: Vec<Port>,
+        ports: Arc<[Port]>,
     },
     /// A headless Service, which resolves to its endpoints.
     Headless,
@@ -48,8 +49,8 @@ pub struct Endpoint {
     pub ip: IpAddr,
     /// `hostname` of the endpoint, if set.
     pub hostname: Option<String>,
-    /// The endpoint's ports.
-    pub ports: Vec<Port>,
+    /// The ports of the endpoint's slice. There can be thousands, so a query must not copy them.
+    pub ports: Arc<[Port]>,
 }
 
 impl Endpoint {
@@ -359,9 +360,10 @@ mod tests {
     impl Source for Fixed {
         fn service(&self, namespace: &str, name: &str) -> Option<Service> {
             match (namespace, name) {
-                ("default", "web") | ("kube-system", "kube-dns") => {
-                    Some(Service::Cluster { ips: vec![[10, 96, 0, 5].into()], ports: vec![port("http", 80)] })
-                }
+                ("default", "web") | ("kube-system", "kube-dns") => Some(Service::Cluster {
+                    ips: vec![[10, 96, 0, 5].into()],
+                    ports: [port("http", 80)].into(),
+                }),
                 ("default", "db" | "empty") => Some(Service::Headless),
                 ("default", "out") => Some(Service::External("example.com".into())),
                 _ => None,
@@ -372,7 +374,7 @@ mod tests {
             let endpoint = |last, hostname: Option<&str>| Endpoint {
                 ip: [10, 244, 0, last].into(),
                 hostname: hostname.map(str::to_owned),
-                ports: vec![port("sql", 5432)],
+                ports: [port("sql", 5432)].into(),
             };
             let six = Endpoint { ip: "fd00::2".parse().unwrap(), ..endpoint(2, Some("db-0")) };
             if service == "db" { vec![endpoint(2, Some("db-0")), endpoint(3, None), six] } else { Vec::new() }
