@@ -49,6 +49,8 @@ pub(super) const CONFIGURATION_GRACE_S: i64 = 20;
 /// Maximum number of Service selectors checked per namespace. Only Services without endpoints are checked,
 /// and each check compares the selector with every pod in the namespace.
 pub(super) const SELECTORS_PER_NAMESPACE_MAX: usize = 200;
+/// Maximum number of labels checked per Service selector. Further labels are assumed to match.
+pub(super) const SELECTOR_LABELS_MAX: usize = 16;
 /// Poll interval while waiting for a cache to fill.
 pub(super) const FILL_POLL: Duration = Duration::from_millis(10);
 /// Maximum number of times that one scan for problems polls for watch caches to fill. A cache that takes

@@ -13,11 +13,12 @@ use serde_json::Value;
 use super::Context;
 use crate::overview::{
     cache::Objects,
-    limits::SELECTORS_PER_NAMESPACE_MAX,
+    limits::{SELECTOR_LABELS_MAX, SELECTORS_PER_NAMESPACE_MAX},
     object::{items, text},
     problem::Kind,
 };
 
+/// Labels, sorted by key.
 type Labels = Arc<[(String, String)]>;
 
 /// Labels that controllers add to pods. They do not appear in pod templates.
@@ -40,8 +41,10 @@ pub(super) fn selector(service: &Value, context: &Context<'_>) -> Option<String>
         .or_insert_with(|| (0, pod_labels(context.objects, namespace(service))));
     *searches += 1;
     let matches = |labels: &Labels| {
-        let mut required = selector.iter().filter(|(key, _)| !GENERATED_LABELS.contains(&key.as_str()));
-        required.all(|(key, value)| labels.iter().any(|label| label.0 == *key && label.1 == text(value)))
+        let required = selector.iter().filter(|(key, _)| !GENERATED_LABELS.contains(&key.as_str()));
+        required.take(SELECTOR_LABELS_MAX).all(|(key, value)| {
+            labels.binary_search_by(|label| label.0.cmp(key)).is_ok_and(|at| labels[at].1 == text(value))
+        })
     };
     if *searches > SELECTORS_PER_NAMESPACE_MAX || candidates.iter().any(matches) {
         return None;

@@ -6,7 +6,7 @@ use serde_json::json;
 
 use super::*;
 use crate::overview::{
-    limits::{BACKUP_GRACE_S, START_GRACE_S},
+    limits::{BACKUP_GRACE_S, SELECTOR_LABELS_MAX, START_GRACE_S},
     object::text,
 };
 
@@ -35,6 +35,10 @@ fn encoded(name: &str, mut object: Value) -> Arc<Encoded> {
     Arc::new(encoded)
 }
 
+fn many_labels(count: usize) -> Value {
+    Value::Object((0..count).map(|index| (format!("k{index:03}"), Value::from("v"))).collect())
+}
+
 /// Asserts that the object is reported with `cause` once `grace_s` has elapsed, but not before. An empty
 /// `cause` asserts that it is never reported.
 #[track_caller]
@@ -53,6 +57,7 @@ fn check(rules: &[Rule], name: &str, object: Value, grace_s: i64, cause: &str) {
         (Kind::SERVICE, encoded("external", json!({"spec": {"type": "ExternalName"}}))),
         (Kind::ENDPOINT_SLICE, encoded("web", slice)),
         (Kind::POD, encoded("p", app("pending"))),
+        (Kind::POD, encoded("q", json!({"metadata": {"labels": many_labels(SELECTOR_LABELS_MAX)}}))),
         (Kind::DEPLOYMENT, encoded("d", json!({"spec": {"replicas": 0, "template": app("idle")}}))),
         (
             Kind::CRON_JOB,
@@ -95,6 +100,14 @@ fn services_are_reported_unless_they_are_only_idle() {
     let balancer = |ingress: Value| json!({"spec": {"type": "LoadBalancer"}, "status": {"loadBalancer": {"ingress": ingress}}});
     check(SERVICE, "web", balancer(json!([])), SOON, "address pool");
     check(SERVICE, "web", balancer(json!([{"ip": "192.0.2.1"}])), LATER, "");
+}
+
+#[test]
+fn only_the_first_labels_of_a_selector_are_checked() {
+    let mut service = json!({"spec": {"selector": many_labels(SELECTOR_LABELS_MAX + 1)}});
+    check(SERVICE, "empty", service.clone(), LATER, "");
+    service["spec"]["selector"]["k007"] = "typo".into();
+    check(SERVICE, "empty", service, SOON, "k007=typo");
 }
 
 #[test]
