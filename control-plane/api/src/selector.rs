@@ -139,6 +139,11 @@ impl LabelSelector {
         self.requirements.is_empty()
     }
 
+    /// Returns the key, operator and values of each requirement.
+    pub fn requirements(&self) -> impl Iterator<Item = (&str, Operator, &[String])> {
+        self.requirements.iter().map(|r| (r.key.as_str(), r.operator, r.values.as_slice()))
+    }
+
     /// Whether labels, looked up by `get`, satisfy every requirement.
     pub fn matches_with<'a>(&self, get: impl Fn(&str) -> Option<&'a str>) -> bool {
         self.requirements.iter().all(|r| r.operator.matches(&r.values, get(&r.key)))

@@ -1,7 +1,11 @@
 //! Access reviews, used by `kubectl auth can-i` and by webhooks and node agents that check other users'
 //! permissions.
 
-use api::{Status, status::Cause};
+use api::{
+    Status,
+    selector::{self, LabelSelector},
+    status::Cause,
+};
 use registry::Caller;
 use serde_json::{Value, json};
 
@@ -113,6 +117,7 @@ fn attributes(body: &Value) -> Result<Attributes, Status> {
             namespace: text(r, "namespace"),
             name: text(r, "name"),
             field_selector: field_selector(&r["fieldSelector"]),
+            label_selector: label_selector(&r["labelSelector"]),
             ..Attributes::default()
         }),
         (None, Some(p)) => {
@@ -143,6 +148,25 @@ fn field_selector(selector: &Value) -> String {
         Some(format!("{key}{operator}{value}"))
     };
     selector["requirements"].as_array().into_iter().flatten().filter_map(term).collect::<Vec<_>>().join(",")
+}
+
+/// Converts a review's label selector to text. A requirement is dropped unless its text means the same, which
+/// can only widen the access that is checked.
+fn label_selector(given: &Value) -> String {
+    if let Some(raw) = given["rawSelector"].as_str().filter(|raw| !raw.is_empty()) {
+        return raw.to_owned();
+    }
+    let term = |requirement: &Value| {
+        let mut requirement = requirement.clone();
+        // The text lists the values in order.
+        if let Some(values) = requirement.get_mut("values").and_then(Value::as_array_mut) {
+            values.sort_by(|a, b| a.as_str().cmp(&b.as_str()));
+        }
+        let object = json!({"matchExpressions": [requirement]});
+        let text = selector::selector_text(&object);
+        (LabelSelector::parse(&text).ok()? == LabelSelector::from_object(&object).ok()?).then_some(text)
+    };
+    given["requirements"].as_array().into_iter().flatten().filter_map(term).collect::<Vec<_>>().join(",")
 }
 
 fn invalid(body: &Value, cause: Cause) -> Status {

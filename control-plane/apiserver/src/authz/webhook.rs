@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use api::selector::FieldSelector;
+use api::selector::{FieldSelector, LabelSelector, Operator};
 use bytes::Bytes;
 use expressions::{Bindings, Budget, Expression};
 use serde::Deserialize;
@@ -107,8 +107,7 @@ fn matches(conditions: &[Expression], spec: &Value) -> Result<bool, String> {
 }
 
 /// Builds the SubjectAccessReview spec. Empty fields are included so that match conditions can reference
-/// them. The label selector is omitted. This is safe because the webhook must then authorize access to all
-/// objects, not just the selected ones.
+/// them.
 fn spec(requester: &Identity, what: &Attributes) -> Value {
     let caller = &requester.caller;
     let mut spec =
@@ -127,5 +126,22 @@ fn spec(requester: &Identity, what: &Attributes) -> Value {
         spec["resourceAttributes"]["fieldSelector"] =
             json!({"requirements": requirements.collect::<Vec<_>>()});
     }
+    let selector = LabelSelector::parse(&what.label_selector).unwrap_or_default();
+    let requirements: Vec<_> = selector.requirements().filter_map(label_requirement).collect();
+    if !requirements.is_empty() {
+        spec["resourceAttributes"]["labelSelector"] = json!({"requirements": requirements});
+    }
     spec
+}
+
+/// As in kube-apiserver, a requirement that a review cannot express is dropped, which can only widen the access
+/// that is checked.
+fn label_requirement((key, operator, values): (&str, Operator, &[String])) -> Option<Value> {
+    match operator {
+        Operator::In => Some(json!({"key": key, "operator": "In", "values": values})),
+        Operator::NotIn => Some(json!({"key": key, "operator": "NotIn", "values": values})),
+        Operator::Exists => Some(json!({"key": key, "operator": "Exists"})),
+        Operator::DoesNotExist => Some(json!({"key": key, "operator": "DoesNotExist"})),
+        Operator::Gt | Operator::Lt => None,
+    }
 }

@@ -175,7 +175,7 @@ async fn a_webhook_error_denies_according_to_the_failure_policy() {
 }
 
 #[tokio::test]
-async fn a_webhook_without_match_conditions_receives_paths_and_field_selectors() {
+async fn a_webhook_without_match_conditions_receives_paths_and_selectors() {
     let dir = tempfile::tempdir().unwrap();
     let (config, requests) = webhook(dir.path(), |_| json!({"allowed": true})).await;
     let webhook = json!({"timeout": "20s", "subjectAccessReviewVersion": "v1", "failurePolicy": "Deny",
@@ -185,12 +185,24 @@ async fn a_webhook_without_match_conditions_receives_paths_and_field_selectors()
     let selector = json!({"requirements": [{"key": "metadata.name", "operator": "NotIn", "values": ["p"]},
         {"key": "spec.nodeName", "operator": "In", "values": ["n"]}]});
     let field = "/spec/resourceAttributes/fieldSelector";
+    let label = "/spec/resourceAttributes/labelSelector";
+    let labels = json!({"requirements": [{"key": "a", "operator": "In", "values": ["b"]},
+        {"key": "c", "operator": "DoesNotExist"}]});
     for (path, field, expected) in [
         ("/api/v1/pods?fieldSelector=metadata.name!%3Dp,spec.nodeName%3Dn", field, Some(selector)),
         ("/api/v1/pods", field, None),
+        ("/api/v1/pods?labelSelector=a%3Db,!c,d%3E1", label, Some(labels.clone())),
+        ("/api/v1/pods?labelSelector=d%3E1&fieldSelector=spec.nodeName%3Dn", label, None),
         ("/api", "/spec/nonResourceAttributes", Some(json!({"path": "/api", "verb": "get"}))),
     ] {
         assert_eq!(kim.get(path).await.code, 200, "{path}");
         assert_eq!(requests.lock().pop().unwrap().pointer(field), expected.as_ref(), "{path}");
     }
+
+    let mut given = labels.clone();
+    given["requirements"].as_array_mut().unwrap().push(json!({"key": "e=f,g", "operator": "Exists"}));
+    let secrets = json!({"verb": "list", "resource": "secrets", "labelSelector": given});
+    let review = json!({"spec": {"resourceAttributes": secrets}});
+    kim.create("/apis/authorization.k8s.io/v1/selfsubjectaccessreviews", &review).await;
+    assert_eq!(requests.lock().pop().unwrap().pointer(label), Some(&labels));
 }
