@@ -30,12 +30,14 @@ const IGNORED: &[&str] = &[
     "*.metadata.generation",
     "*.metadata.managedFields",
     "*.metadata.resourceVersion",
+    "DaemonSet.metadata.annotations.deprecated.daemonset.template.generation",
     "Deployment.metadata.annotations.deployment.kubernetes.io/revision",
     "Deployment.status.conditions",
     "Node.metadata.annotations.node.alpha.kubernetes.io/ttl",
     "Node.spec.podCIDR",
     "Node.spec.podCIDRs",
     "Node.status",
+    "PersistentVolumeClaim.metadata.annotations.volume.kubernetes.io/selected-node",
     "Pod.spec.nodeName",
     "Pod.status",
     "Service.spec.clusterIP",
@@ -48,6 +50,9 @@ const POD_PLACEMENT: &[&str] = &["addresses", "ip", "nodeName"];
 
 /// The annotation with which the CronJob controller marks its Jobs.
 const SCHEDULED_AT: &str = "batch.kubernetes.io/cronjob-scheduled-timestamp";
+
+/// The annotation of a dynamically provisioned volume.
+const PROVISIONED_BY: &str = "pv.kubernetes.io/provisioned-by";
 
 /// The field managers of the control plane.
 const CONTROL_PLANE: &[&str] = &[
@@ -95,6 +100,10 @@ impl Summary {
         let built_in = built_in_kind(object);
         let mut paths: Vec<_> = IGNORED.iter().filter_map(|rule| ignored_path(rule, built_in)).collect();
         paths.extend(ignored.iter().filter_map(|rule| ignored_path(rule, kind(object))));
+        // A provisioned volume is on the node that the scheduler happened to choose.
+        if built_in == "PersistentVolume" && object["metadata"]["annotations"][PROVISIONED_BY].is_string() {
+            paths.push(".spec.nodeAffinity");
+        }
         if paths.contains(&"")
             || object["metadata"]["annotations"][LEADER_ANNOTATION].is_string()
             || is_derived(object)

@@ -212,6 +212,24 @@ fn endpoints_are_compared_without_their_order_and_the_addresses_of_pods() {
     assert!(!passes(&of(json!([pod("x", "a")])), &of(json!([pod("y", "a")]))));
 }
 
+#[test]
+fn the_placement_of_provisioned_volumes_and_the_generation_of_a_template_are_not_compared() {
+    let objects = |value: &str| {
+        let annotated = |key: &str| json!({"annotations": {key: value}});
+        let (provisioned, spec) =
+            (json!({"annotations": {PROVISIONED_BY: "a"}}), json!({"nodeAffinity": value}));
+        let generation = annotated("deprecated.daemonset.template.generation");
+        [
+            json!({"kind": "PersistentVolume", "spec": spec}),
+            json!({"kind": "PersistentVolume", "metadata": provisioned, "spec": spec}),
+            json!({"kind": "PersistentVolumeClaim", "metadata": annotated("volume.kubernetes.io/selected-node")}),
+            json!({"apiVersion": "apps/v1", "kind": "DaemonSet", "metadata": generation}),
+        ]
+    };
+    let results: Vec<_> = objects("1").iter().zip(&objects("2")).map(|(a, b)| passes(a, b)).collect();
+    assert_eq!(results, [false, true, true, true]);
+}
+
 /// Returns writes of the form `NAME=PASSWORD`.
 fn secrets(writes: &str) -> Vec<(&str, Value)> {
     let secret = |name: &str, password: &str| json!({"kind": "Secret", "metadata": {"name": name}, "data": {"password": BASE64_STANDARD.encode(password)}});

@@ -32,6 +32,7 @@ const NOT_KEYS: &[&str] = &[
     // The paths of fields that chaos tests ignore.
     "Deployment.metadata.annotations.deployment.kubernetes.io/revision",
     "Node.metadata.annotations.node.alpha.kubernetes.io/ttl",
+    "PersistentVolumeClaim.metadata.annotations.volume.kubernetes.io/selected-node",
     // Quota resources, and the example in validation messages.
     ".deviceclass.resource.k8s.io/devices acme.io/foo",
 ];
