@@ -289,10 +289,11 @@ fn plan(old: &Source, mut files: Files, own: &Config, is_node: bool) -> Result<(
         settings.set(key, old.options[option].clone());
     }
     let listen = old.options["listen"].as_str().and_then(|text| text.parse::<SocketAddr>().ok());
-    if let Some(port) =
-        listen.map(|listen| listen.port()).filter(|port| ![0, operations::join::SERVER_PORT].contains(port))
+    if let Some(listen) = listen.filter(|listen| listen.port() != 0)
+        && (listen.is_ipv6() || listen.port() != operations::join::SERVER_PORT)
     {
-        settings.set("listen", format!("0.0.0.0:{port}"));
+        let any = if listen.is_ipv6() { "[::]" } else { "0.0.0.0" };
+        settings.set("listen", format!("{any}:{}", listen.port()));
     }
     // Prefer the original JSON file to the server's options. Those include the effect of every key, so
     // removing a key would no longer change anything.
@@ -417,6 +418,12 @@ mod tests {
             restored.sort_unstable();
             assert_eq!(restored.join(" "), expected);
         }
+    }
+
+    #[test]
+    fn a_server_that_listened_on_ipv6_does_so_again() {
+        let (settings, _) = planned(json!({"listen": "[::]:6443", "virtualIp": "fd00::9"}), &[], "");
+        assert!(settings.contains("[::]:6443"), "{settings}");
     }
 
     #[test]
