@@ -2,7 +2,7 @@
 
 use anyhow::Context as _;
 use clap::{Args, Subcommand};
-use host::{program, upgrade::signature::UpgradeKey};
+use host::{config::Config, program, upgrade::signature::UpgradeKey};
 use operations::{
     ClusterAdmin,
     join::tokens::{Role, SignedDuration, Timestamp, TokenSummary},
@@ -73,6 +73,11 @@ impl Token {
                 let mut flags = format!("--join {} --token {token}", address.unwrap_or_default());
                 if is_installed && let Ok(key) = UpgradeKey::pinned() {
                     flags += &format!(" --upgrade-key {key}");
+                }
+                // All servers need the same port and address family, and `listen` is not inherited.
+                let config = Config::installed().ok().flatten().filter(|_| is_installed && server);
+                if let Some(listen) = config.and_then(|config| config.text("listen")) {
+                    flags += &format!(" --listen {listen}");
                 }
                 let command = match (is_installed, server) {
                     (true, true) => format!("sudo kontiki install {flags} --server"),
