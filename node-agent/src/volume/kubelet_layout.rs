@@ -28,15 +28,23 @@ pub(super) fn record(at: &Path, name: &Path) -> io::Result<()> {
 /// Bind-mounts the claim's path `at` if its PersistentVolume name was recorded. Idempotent. Failures are
 /// logged and do not stop the pod.
 pub(super) fn mount(kernel: &dyn Kernel, at: &Path) {
-    let Ok(name) = fs::read_link(record_path(at)) else { return };
-    let (Some(volumes), Some(name)) = (at.ancestors().nth(2), name.file_name()) else { return };
-    let point = volumes.join("kubernetes.io~local-volume").join(name);
+    let Some(point) = mount_point(at) else { return };
     if let Err(error) = bind(kernel, at, &point) {
         warn!(path = %point.display(), %error, "cannot mount a local volume for backup tools");
         // Remove the empty mount point. Otherwise a backup tool would back up the empty directory and report
         // success.
         let _ = fs::remove_dir(&point);
     }
+}
+
+/// Whether the claim's path `at` was bind-mounted and no longer is, as after a reboot.
+pub(super) fn has_vanished(kernel: &dyn Kernel, at: &Path) -> bool {
+    mount_point(at).is_some_and(|point| point.exists() && matches!(kernel.is_mount_point(&point), Ok(false)))
+}
+
+fn mount_point(at: &Path) -> Option<PathBuf> {
+    let name = fs::read_link(record_path(at)).ok()?;
+    Some(at.ancestors().nth(2)?.join("kubernetes.io~local-volume").join(name.file_name()?))
 }
 
 fn bind(kernel: &dyn Kernel, at: &Path, point: &Path) -> io::Result<()> {

@@ -105,8 +105,9 @@ pub async fn resolve_claims(
     let (kernel, ours) = (Arc::clone(&shared.kernel), shared.options.volumes_dir());
     // Use a blocking thread, because even checking a mount point hangs if its file server is unreachable.
     let find_settled = move || {
-        let settled =
-            places.into_iter().filter(|(_, at)| is_settled(&*kernel, at) && !unlink_if_lost(at, &ours));
+        let settled = places
+            .into_iter()
+            .filter(|(_, at)| is_settled(&*kernel, at) && !unlink_if_stale(&*kernel, at, &ours));
         let settled = settled.inspect(|(_, at)| kubelet_layout::mount(&*kernel, at));
         settled.map(|(name, _)| name).collect::<BTreeSet<_>>()
     };
@@ -178,18 +179,20 @@ fn is_settled(kernel: &dyn Kernel, at: &Path) -> bool {
     }
 }
 
-/// Removes the symlink `at` if its local volume is missing, for example because the disk was not mounted
-/// after a reboot. Returns whether the volume is missing.
+/// Removes the symlink `at` if its local volume is missing or the machine has rebooted. Returns whether either
+/// is the case.
 ///
-/// Removing the symlink makes [`local::open`] run again. Once the directory reappears, that function
-/// validates it and withdraws the node's report that the volume's data is missing.
-fn unlink_if_lost(at: &Path, ours: &Path) -> bool {
-    let is_lost = fs::read_link(at).is_ok_and(|to| to.starts_with(ours) && !to.exists());
-    if is_lost {
+/// Removing the symlink makes [`local::open`] run again. That function refuses a volume that is on hold or was
+/// replaced while the machine was off. Once a missing directory reappears, it validates it and withdraws the
+/// node's report that the volume's data is missing.
+fn unlink_if_stale(kernel: &dyn Kernel, at: &Path, ours: &Path) -> bool {
+    let is_stale = fs::read_link(at)
+        .is_ok_and(|to| to.starts_with(ours) && (!to.exists() || kubelet_layout::has_vanished(kernel, at)));
+    if is_stale {
         // On failure, the pod's next mount attempt retries the removal.
         let _ = fs::remove_file(at);
     }
-    is_lost
+    is_stale
 }
 
 async fn find(shared: &Shared, pod: &Pod, volume: &Volume, name: &str) -> Result<PersistentVolume, Error> {
@@ -454,12 +457,24 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let (kernel, at, path) = (Fake::default(), dir.path().join("link"), dir.path().join("v"));
         symlink(&path, &at).unwrap();
-        assert!(!unlink_if_lost(&at, Path::new("/other/volumes")));
-        assert!(unlink_if_lost(&at, dir.path()));
+        assert!(!unlink_if_stale(&kernel, &at, Path::new("/other/volumes")));
+        assert!(unlink_if_stale(&kernel, &at, dir.path()));
         fs::create_dir(&path).unwrap();
         assert!(!is_settled(&kernel, &at));
         set_up(&kernel, &at, &Source::Directory { path, size_bytes: None }, None).unwrap();
-        assert!(!unlink_if_lost(&at, dir.path()) && is_settled(&kernel, &at));
+        assert!(!unlink_if_stale(&kernel, &at, dir.path()) && is_settled(&kernel, &at));
+    }
+
+    #[test]
+    fn a_local_volume_is_checked_again_after_a_reboot() {
+        let (dir, kernel, rebooted) = (tempfile::tempdir().unwrap(), Fake::default(), Fake::default());
+        let (at, path) = (dir.path().join("pod/volumes/claim/data"), dir.path().join("v"));
+        fs::create_dir(&path).unwrap();
+        kubelet_layout::record(&at, Path::new("v")).unwrap();
+        set_up(&kernel, &at, &Source::Directory { path, size_bytes: None }, None).unwrap();
+        kubelet_layout::mount(&kernel, &at);
+        assert!(!unlink_if_stale(&kernel, &at, dir.path()));
+        assert!(unlink_if_stale(&rebooted, &at, dir.path()) && !is_settled(&rebooted, &at));
     }
 
     #[test]
