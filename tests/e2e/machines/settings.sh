@@ -161,10 +161,22 @@ a_restore_keeps_inherited_settings() {
 	prints Unauthorized request s5 static /api/v1/namespaces
 }
 
+# The backup is that of a server without a node.
+a_restore_on_a_node_keeps_the_node() {
+	local backup
+	"$machine" start n6 192.168.50.16
+	on n6 "/host$KONTIKI install --join $(address s5) --token $(on s5 'kontiki token create')"
+	backup=$(on s5 'kontiki backup now')
+	"$machine" destroy s5
+	prints 'ready as a server and a node' on n6 "kontiki restore ${backup%%: *} --key-file /shared/key --force"
+	k n6 delete node s3 n4
+	on n6 "timeout $patience kontiki rotate ca"
+}
+
 steps='only_administrators_have_access a_starting_server_serves_the_settings a_lost_copy_is_restored
 	a_lost_copy_is_replaced_by_hand servers_behave_alike_after_a_failover differences_are_reported
 	invalid_changes_are_reverted the_virtual_ip_must_be_unused a_change_survives_a_crash
-	a_restore_keeps_inherited_settings'
+	a_restore_keeps_inherited_settings a_restore_on_a_node_keeps_the_node'
 begin 1800
 for step in joining_machines_inherit ${STEPS-$steps}; do
 	say "$step"
