@@ -175,6 +175,7 @@ impl Services {
 
     pub(crate) async fn serve(
         &self,
+        inflight: &inflight::Inflight,
         context: &Context,
         request: http::Request<RequestBody>,
     ) -> Result<Response, Status> {
@@ -184,7 +185,10 @@ impl Services {
         let (head, body) = request.into_parts();
         let caller = &context.requester.caller;
         let (body, _permit) = match service.upload_bytes_max(caller) {
-            None => (rest::body::read(body).await?, inflight::wait(&calls, caller).await?),
+            None => (
+                rest::body::read(inflight, &context.requester, body).await?,
+                inflight::wait(&calls, caller).await?,
+            ),
             Some(limit) => {
                 let permit = inflight::wait(&calls, caller).await?;
                 let body = Limited::new(body, limit).collect().await;

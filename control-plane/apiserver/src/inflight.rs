@@ -1,9 +1,13 @@
-//! Maps users to tenants, and limits the work that [`crate::flow_control`] cannot count: gRPC messages that
-//! are still being read, open watches, and historical reads.
+//! Maps users to tenants, and limits the work that [`crate::flow_control`] cannot count: requests that
+//! are still being read, lists that are still being sent, open watches, and historical reads.
+
+use std::sync::Arc;
 
 use api::{Status, identity};
+use bytes::Bytes;
 use fair_share::{Budget, Limits, Permit, Share, Tenant};
-use registry::Caller;
+use http_body::Frame;
+use registry::{Caller, Encoded, ListOptions};
 
 use crate::{
     authn::{Identity, MASTERS},
@@ -15,6 +19,8 @@ use crate::{
 pub struct Inflight {
     messages: Budget,
     past_reads: Budget,
+    exact_lists: Budget,
+    held_bytes: Budget,
     // Nodes, system components and tenants have separate watch budgets, as they have separate priority
     // levels, so that tenants cannot starve cluster components.
     node_watches: Budget,
@@ -37,6 +43,12 @@ impl Default for Inflight {
                 limits::GRPC_MESSAGES_GUARANTEED,
             ),
             past_reads: Budget::fair(limits::PAST_READS_MAX),
+            exact_lists: Budget::fair(limits::EXACT_LISTS_MAX),
+            held_bytes: budget(
+                limits::HELD_BYTES_MAX / 3 * 2,
+                limits::HELD_BYTES_MAX / 3,
+                limits::HELD_BYTES_GUARANTEED,
+            ),
             node_watches: Budget::new(Limits::fixed(
                 limits::WATCHES_OF_NODES_MAX,
                 limits::WATCHES_PER_NODE_MAX,
@@ -62,6 +74,41 @@ impl Inflight {
         wait(&self.past_reads, &requester.caller).await
     }
 
+    /// Waits for a permit to hold while a list is read, if it may have to be copied from the store.
+    pub async fn enter_list(
+        &self,
+        requester: &Identity,
+        options: &ListOptions,
+    ) -> Result<Option<Permit>, Status> {
+        let has_version = !matches!(options.resource_version.as_str(), "" | "0");
+        let is_exact = match options.resource_version_match.as_str() {
+            _ if !options.continue_token.is_empty() => true,
+            "" => has_version && options.limit > 0,
+            other => other == "Exact",
+        };
+        if !is_exact || is_trusted(requester) {
+            return Ok(None);
+        }
+        Box::pin(wait(&self.exact_lists, &requester.caller)).await.map(Some)
+    }
+
+    /// Starts accounting for a request body that is about to arrive.
+    pub fn upload(&self, requester: &Identity) -> Upload {
+        let account = (!is_trusted(requester)).then(|| (self.held_bytes.clone(), tenant(&requester.caller)));
+        Upload { account, uncharged: 0, permits: Vec::new() }
+    }
+
+    /// Charges the bytes of a list that stay in memory until the client has read them. Fails with 429 beyond
+    /// the tenant's share.
+    pub fn hold_list(&self, requester: &Identity, bytes: usize) -> Result<Option<Permit>, Status> {
+        if bytes <= limits::HELD_BYTES_FREE || is_trusted(requester) {
+            return Ok(None);
+        }
+        let bytes = bytes.min(limits::HELD_LIST_BYTES_MAX);
+        let permit = self.held_bytes.try_acquire_many(&tenant(&requester.caller), bytes);
+        permit.map(Some).ok_or_else(too_many_requests_error)
+    }
+
     /// Acquires a permit to hold while a watch is open. A watch with many bytes of selectors and other options
     /// counts as several, except for a node, whose selectors contain names that tenants choose.
     pub fn enter_watch(&self, requester: &Identity, option_bytes: usize) -> Result<Option<Permit>, Status> {
@@ -77,6 +124,32 @@ impl Inflight {
         let permit = budget.try_acquire_many(&tenant(&requester.caller), weight);
         permit.map(Some).ok_or_else(|| Status::too_many_requests("too many watches", limits::RETRY_AFTER_S))
     }
+}
+
+/// The memory of an unfinished request body, which is charged to its tenant until this is dropped.
+pub struct Upload {
+    account: Option<(Budget, Tenant)>,
+    uncharged: usize,
+    permits: Vec<Permit>,
+}
+
+impl Upload {
+    /// Accounts for a frame that has arrived. Fails with 429 beyond the tenant's share.
+    pub fn add(&mut self, frame: &Frame<Bytes>) -> Result<(), Status> {
+        self.uncharged += frame.data_ref().map_or(0, Bytes::len);
+        if let Some((budget, tenant)) = &self.account
+            && self.uncharged > limits::HELD_BYTES_FREE
+        {
+            let permit = budget.try_acquire_many(tenant, std::mem::take(&mut self.uncharged));
+            self.permits.push(permit.ok_or_else(too_many_requests_error)?);
+        }
+        Ok(())
+    }
+}
+
+/// Returns the size of the items that were converted or read from the store for one list, and that no cache has.
+pub fn unshared_bytes(items: &[Arc<Encoded>]) -> usize {
+    items.iter().filter(|item| Arc::strong_count(item) == 1).map(|item| item.json.len()).sum()
 }
 
 /// Returns the tenant that a user's requests count against in the shared concurrency limits.
@@ -146,6 +219,44 @@ mod tests {
         let (inflight, user) = (Inflight::default(), Identity::new("ann", &[]));
         let held: Vec<_> = std::iter::from_fn(|| inflight.enter_watch(&user, 64 << 10).ok()).collect();
         assert!((100..1_000).contains(&held.len()), "{}", held.len());
+    }
+
+    #[test]
+    fn unsent_copies_are_bounded_and_leave_room_for_a_list_of_any_size() {
+        let (inflight, ann, bob) =
+            (Inflight::default(), Identity::new("ann", &[]), Identity::new("bob", &[]));
+        let held: Vec<_> = (0..100).map_while(|_| inflight.hold_list(&ann, 20 << 20).ok()).collect();
+        assert_eq!(held.len(), 3);
+        assert!(inflight.hold_list(&bob, usize::MAX).unwrap().is_some());
+        let cached = Arc::new(Encoded::unstored("cached"));
+        assert_eq!(unshared_bytes(&[Arc::clone(&cached), Arc::new(Encoded::unstored("copy"))]), 4);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn only_lists_at_an_exact_version_take_turns() {
+        let (inflight, user) = (Inflight::default(), Identity::new("ann", &[]));
+        for (version, mode, limit, token, is_exact) in [
+            ("7", "Exact", 0, "", true),
+            ("7", "", 500, "", true),
+            ("", "", 0, "next", true),
+            ("", "NotOlderThan", 0, "next", true),
+            ("0", "", 500, "", false),
+            ("7", "NotOlderThan", 500, "", false),
+            ("7", "", 0, "", false),
+        ] {
+            let options = ListOptions {
+                resource_version: version.into(),
+                resource_version_match: mode.into(),
+                limit,
+                continue_token: token.into(),
+                ..ListOptions::default()
+            };
+            let mut held = Vec::new();
+            for _ in 0..limits::EXACT_LISTS_MAX {
+                held.push(inflight.enter_list(&user, &options).await);
+            }
+            assert_eq!(held.iter().any(Result::is_err), is_exact, "{options:?}");
+        }
     }
 
     #[test]

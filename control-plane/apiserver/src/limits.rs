@@ -58,7 +58,7 @@ pub const GRPC_MESSAGES_GUARANTEED: usize = 4;
 pub const GRPC_MESSAGES_RESERVED: usize = 128;
 
 /// Maximum gRPC request size for unprivileged callers. It fits one object with its envelope, or a batch of
-/// small objects. If half of [`GRPC_MESSAGES_MAX`] requests of this size stall, they use 2 GB of memory.
+/// small objects.
 pub const GRPC_UNTRUSTED_MESSAGE_BYTES_MAX: usize = 4 * 1024 * 1024;
 
 /// Maximum writes in one gRPC batch.
@@ -246,6 +246,23 @@ pub const RECONCILE_READ_PAUSE_MAX: Duration = Duration::from_secs(1);
 
 /// Maximum backoff before retrying a write of an object that the server itself manages.
 pub const RECONCILE_PAUSE_MAX: Duration = Duration::from_secs(60);
+
+/// Memory for request bodies that are still arriving, and for listed objects that are not shared with a cache.
+/// Clients decide how long both are kept. One tenant can use about a third.
+pub const HELD_BYTES_MAX: usize = 192 * 1024 * 1024;
+
+/// The part of [`HELD_BYTES_MAX`] that is guaranteed to each tenant. It fits the largest body.
+pub const HELD_BYTES_GUARANTEED: usize = 4 * 1024 * 1024;
+
+/// The bytes that a request can hold without being charged to [`HELD_BYTES_MAX`].
+pub const HELD_BYTES_FREE: usize = 64 * 1024;
+
+/// The most that one list is charged, so that a list of any size can be served.
+pub const HELD_LIST_BYTES_MAX: usize = 32 * 1024 * 1024;
+
+/// Maximum number of lists at an exact resource version that are being read. Each may copy a whole resource
+/// from the store.
+pub const EXACT_LISTS_MAX: usize = 16;
 
 /// How long a request waits for its tenant's share of a concurrency limit before it gets a 429.
 pub const BUDGET_WAIT_MAX: Duration = Duration::from_secs(10);

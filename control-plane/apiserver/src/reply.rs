@@ -98,6 +98,11 @@ pub fn until(deadline: Instant, permit: impl Send + 'static, response: Response)
     })
 }
 
+/// Keeps `permit` until the response's body is dropped.
+pub fn holding(response: Response, permit: impl Send + 'static) -> Response {
+    response.map(|body| body.inspect_err(move |_| _ = &permit).boxed_unsync())
+}
+
 /// Builds a response from a `Status`: an error, or a success without an object.
 pub fn status(status: &Status) -> Response {
     let mut body = serde_json::to_vec(status).expect("a Status is made of strings and numbers");

@@ -19,8 +19,9 @@ use std::{convert::Infallible, sync::Arc};
 
 use api::Status;
 use bytes::Bytes;
+use futures::StreamExt as _;
 use http::Request;
-use http_body_util::BodyExt;
+use http_body_util::{BodyExt, BodyStream, StreamBody};
 use prometheus_client::metrics::gauge::Gauge;
 use proto::objects::objects_server::ObjectsServer;
 use registry::{AuditAnnotations, Registry};
@@ -37,7 +38,7 @@ use crate::{
     credentials::Credentials,
     deadline::Timed,
     filters::{self, Filters},
-    inflight::{self, Inflight},
+    inflight::{self, Inflight, Upload},
     lifecycle::Lifecycle,
     limits,
     reply::{BoxError, Response},
@@ -110,7 +111,8 @@ pub async fn serve(
     }
     let deadline = tokio::time::Instant::now() + limits::REQUEST_TIMEOUT;
     let request = match handler.inflight.enter_message(&requester) {
-        Ok(permit) => request.map(|body| Timed::new(deadline, permit, body)),
+        Ok(permit) => request
+            .map(|body| Timed::new(deadline, permit, charged(handler.inflight.upload(&requester), body))),
         Err(status) => return refusal(&status),
     };
     if reflection::handles(request.uri().path()) {
@@ -118,6 +120,16 @@ pub async fn serve(
         return reflected.unwrap_or_else(|status| refusal(&status));
     }
     into_response(objects(call).oneshot(request).await)
+}
+
+/// Makes a request body fail once its tenant's unfinished uploads take too much memory.
+fn charged(mut upload: Upload, body: RequestBody) -> RequestBody {
+    let frames = BodyStream::new(body).map(move |frame| {
+        let frame = frame?;
+        upload.add(&frame).map_err(|status| convert::failure(&status))?;
+        Ok::<_, tonic::Status>(frame)
+    });
+    RequestBody::new(StreamBody::new(frames))
 }
 
 fn into_response(outcome: Result<http::Response<tonic::body::Body>, Infallible>) -> Response {

@@ -2,6 +2,7 @@
 
 use api::Status;
 use bytes::Bytes;
+use fair_share::Permit;
 use futures::{StreamExt as _, stream::BoxStream};
 use http::Method;
 use proto::objects as wire;
@@ -10,7 +11,7 @@ use registry::{AuditAnnotations, ListOptions, Listed};
 use super::{Call, aggregated, convert, pod_addresses::View};
 use crate::{
     aggregation::{self, ExtensionServer},
-    limits,
+    inflight, limits,
     query::Query,
     request::{self, Attributes},
     resource_metrics,
@@ -83,17 +84,41 @@ pub async fn list(call: &Call, request: wire::ListRequest) -> Result<Chunks, Sta
         let listed = match server {
             Some(server) => {
                 let (head, items) = aggregated::list(call, server, what, options, metadata_only).await?;
-                return Ok(chunks(head, items.into_iter()));
+                let memory =
+                    handler.inflight.hold_list(&call.requester, items.iter().map(Bytes::len).sum())?;
+                return Ok(holding(chunks(head, items.into_iter()), memory));
             }
             None if what.group == resource_metrics::GROUP => {
                 let items = Box::pin(resource_metrics::list_metrics(&handler.resource_metrics, what)).await?;
                 Listed { revision: 0, continue_token: String::new(), remaining: None, items }
             }
-            None => handler.registry.list(scope, options).await?,
+            None => {
+                let _reading = handler.inflight.enter_list(&call.requester, options).await?;
+                handler.registry.list(scope, options).await?
+            }
         };
-        Ok::<_, Status>(stored_chunks(listed, view))
+        let memory = handler.inflight.hold_list(&call.requester, inflight::unshared_bytes(&listed.items))?;
+        Ok::<_, Status>(holding(stored_chunks(listed, view), memory))
     })
     .await
+}
+
+/// Keeps `memory` until the chunks have been read. A task drops both at the request timeout, because the
+/// stream is not polled while the client does not read.
+fn holding(mut chunks: Chunks, memory: Option<Permit>) -> Chunks {
+    let Some(memory) = memory else { return chunks };
+    let (sender, mut receiver) = tokio::sync::mpsc::channel(1);
+    tokio::spawn(tokio::time::timeout(limits::REQUEST_TIMEOUT, async move {
+        let _memory = memory;
+        while let Some(chunk) = chunks.next().await {
+            sender.send(Some(chunk)).await?;
+        }
+        // This marks the list as complete.
+        sender.send(None).await
+    }));
+    let timed_out = Some(Err(convert::failure(&Status::timeout("the list was not read in time"))));
+    let received = futures::stream::poll_fn(move |context| receiver.poll_recv(context));
+    received.chain(futures::stream::iter([timed_out])).scan((), |(), chunk| std::future::ready(chunk)).boxed()
 }
 
 fn stored_chunks(listed: Listed, view: View) -> Chunks {
@@ -137,6 +162,22 @@ mod tests {
     use registry::Encoded;
 
     use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn an_unread_list_releases_its_memory_and_fails() {
+        let budget = fair_share::Budget::fair(4);
+        let list = || {
+            let chunks = futures::stream::iter(vec![Ok(wire::ListChunk::default()); 3]).boxed();
+            holding(chunks, budget.try_acquire(&fair_share::Tenant::Named("ann".into())))
+        };
+        assert_eq!(list().map(|chunk| chunk.is_ok()).collect::<Vec<_>>().await, [true; 3]);
+        let unread = list();
+        tokio::time::sleep(limits::REQUEST_TIMEOUT / 2).await;
+        assert!(budget.is_in_use());
+        tokio::time::sleep(limits::REQUEST_TIMEOUT).await;
+        assert!(!budget.is_in_use());
+        assert_eq!(unread.map(|chunk| chunk.is_ok()).collect::<Vec<_>>().await, [true, false]);
+    }
 
     #[tokio::test]
     async fn a_list_is_cut_into_chunks_of_bounded_size() {

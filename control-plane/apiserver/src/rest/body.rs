@@ -10,22 +10,26 @@ use serde_saphyr::options::DuplicateKeyPolicy;
 use tonic::body::Body as RequestBody;
 
 use super::cbor;
-use crate::limits;
+use crate::{authn::Identity, inflight::Inflight, limits};
 
 /// The number of leading bytes of an unrecognized body quoted in the error, as upstream.
 const SUMMARY_BYTES: usize = 30;
 
-/// Reads a whole body. Fails with 413 if it exceeds [`limits::BODY_BYTES_MAX`].
-pub async fn read(body: RequestBody) -> Result<Bytes, Status> {
-    match Limited::new(body, limits::BODY_BYTES_MAX).collect().await {
-        Ok(collected) => {
-            let bytes = collected.to_bytes();
-            registry::offload::report_size(bytes.len()).await;
-            Ok(bytes)
-        }
-        Err(error) if error.is::<LengthLimitError>() => Err(too_large()),
-        Err(error) => Err(Status::bad_request(format!("unable to read the body: {error}"))),
+/// Reads a whole body. Fails with 413 if it exceeds [`limits::BODY_BYTES_MAX`], and with 429 if the tenant's
+/// unfinished uploads take too much memory.
+pub async fn read(inflight: &Inflight, requester: &Identity, body: RequestBody) -> Result<Bytes, Status> {
+    let mut body = Limited::new(body, limits::BODY_BYTES_MAX);
+    let (mut whole, mut upload) = (Vec::new(), inflight.upload(requester));
+    while let Some(frame) = body.frame().await {
+        let frame = frame.map_err(|error| match error.is::<LengthLimitError>() {
+            true => too_large(),
+            false => Status::bad_request(format!("unable to read the body: {error}")),
+        })?;
+        upload.add(&frame)?;
+        whole.extend_from_slice(&frame.into_data().unwrap_or_default());
     }
+    registry::offload::report_size(whole.len()).await;
+    Ok(whole.into())
 }
 
 fn too_large() -> Status {
@@ -262,6 +266,28 @@ mod tests {
         headers.insert(header::CONTENT_TYPE, media.parse().unwrap());
         let kind = GroupVersionKind::new("", "v1", "ConfigMap");
         decode(&headers, &kind, body.as_bytes(), FieldValidation::Warn).map(|d| d.value)
+    }
+
+    #[tokio::test]
+    async fn unfinished_uploads_are_bounded_for_each_tenant() {
+        use futures::{FutureExt as _, StreamExt as _, stream};
+
+        let (inflight, ann, bob) =
+            (Inflight::default(), Identity::new("ann", &[]), Identity::new("bob", &[]));
+        let data = Bytes::from(vec![b' '; limits::BODY_BYTES_MAX]);
+        let upload = |user| {
+            let frame = Ok::<_, std::io::Error>(http_body::Frame::data(data.clone()));
+            let frames = stream::iter([frame]).chain(stream::pending());
+            Box::pin(read(&inflight, user, RequestBody::new(http_body_util::StreamBody::new(frames))))
+        };
+        let mut uploads: Vec<_> = (0..30).map(|_| upload(&ann)).collect();
+        let refused: Vec<_> = uploads.iter_mut().filter_map(|upload| upload.now_or_never()).collect();
+        assert_eq!(refused.into_iter().map(|result| result.unwrap_err().code).collect::<Vec<_>>(), [429; 9]);
+        assert!(upload(&bob).now_or_never().is_none());
+        let small = RequestBody::new(http_body_util::Full::new(Bytes::from("{}")));
+        assert_eq!(read(&inflight, &ann, small).await.unwrap(), "{}");
+        drop(uploads);
+        assert!(upload(&ann).now_or_never().is_none());
     }
 
     #[test]

@@ -100,8 +100,8 @@ async fn execute(
         "create" => write::create(handler, context, row, request.into_body()).await,
         "update" => write::update(handler, context, row, request.into_body()).await,
         "patch" => write::patch(handler, context, row, request.into_body()).await,
-        "delete" => write::delete(context, row, request.into_body()).await,
-        "deletecollection" => write::delete_collection(context, row, request.into_body()).await,
+        "delete" => write::delete(handler, context, row, request.into_body()).await,
+        "deletecollection" => write::delete_collection(handler, context, row, request.into_body()).await,
         verb => Err(Status::method_not_allowed(&row.group_resource(), verb)),
     }
 }

@@ -6,6 +6,7 @@ use super::{Handler, components, list, metrics, object, options};
 use crate::{
     context::Context,
     deadline::retry_read,
+    inflight,
     reply::{self, Reply},
     resource_metrics,
 };
@@ -36,8 +37,14 @@ pub async fn list(handler: &Handler, context: &Context, row: &Resource) -> Reply
         };
     }
     let scope = context.what.scope();
+    let reading = handler.inflight.enter_list(&context.requester, &options).await?;
     let (listed, left_out) = retry_read(context, || context.registry.list_past(&scope, &options)).await?;
+    let memory = handler.inflight.hold_list(&context.requester, inflight::unshared_bytes(&listed.items))?;
+    drop(reading);
     let mut response = list::respond(context, row, wanted, listed).await?;
+    if let Some(memory) = memory {
+        response = reply::holding(response, memory);
+    }
     let warning = |one: &Unreadable| format!("{} {:?} is left out: {}", row.kind, one.name, one.why);
     reply::warn(&mut response, &left_out.iter().map(warning).collect::<Vec<_>>());
     Ok(response)

@@ -19,7 +19,7 @@ use crate::{
 pub async fn create(handler: &Handler, context: &Context, row: &Resource, incoming: RequestBody) -> Reply {
     let wanted = object::negotiate_representation(context, row)?;
     let mut options = write_options(context, "CreateOptions")?;
-    let decoded = decode(context, row, incoming, &mut options).await?;
+    let decoded = decode(handler, context, row, incoming, &mut options).await?;
     if review::is_review(row) {
         let response = review::evaluate(
             &handler.authenticator,
@@ -50,7 +50,7 @@ pub async fn create(handler: &Handler, context: &Context, row: &Resource, incomi
 pub async fn update(handler: &Handler, context: &Context, row: &Resource, incoming: RequestBody) -> Reply {
     let wanted = object::negotiate_representation(context, row)?;
     let mut options = write_options(context, "UpdateOptions")?;
-    let decoded = decode(context, row, incoming, &mut options).await?;
+    let decoded = decode(handler, context, row, incoming, &mut options).await?;
     let target = context.what.target();
     let named = meta::name(&decoded.value);
     if !named.is_empty() && named != target.name {
@@ -73,7 +73,8 @@ pub async fn patch(handler: &Handler, context: &Context, row: &Resource, incomin
     let wanted = object::negotiate_representation(context, row)?;
     let options = write_options(context, "PatchOptions")?;
     let media = body::media(&context.headers);
-    let (media, bytes) = body::without_cbor(&media, body::read(incoming).await?)?;
+    let (media, bytes) =
+        body::without_cbor(&media, body::read(&handler.inflight, &context.requester, incoming).await?)?;
     context.audit.record_patch(&bytes);
     let (patch, warnings) = read_patch(context, row, media, &bytes, &options)?;
     let target = context.what.target();
@@ -141,9 +142,9 @@ fn invalid_options(cause: Cause) -> Status {
 }
 
 /// Deletes one object.
-pub async fn delete(context: &Context, row: &Resource, incoming: RequestBody) -> Reply {
+pub async fn delete(handler: &Handler, context: &Context, row: &Resource, incoming: RequestBody) -> Reply {
     let wanted = object::negotiate_representation(context, row)?;
-    let (delete_options, options) = delete_options(context, incoming).await?;
+    let (delete_options, options) = delete_options(handler, context, incoming).await?;
     // For compatibility with old clients, upstream returns 202 only if the deletion waits for dependents.
     let waits = delete_options.get("propagationPolicy").is_some_and(|policy| policy == "Foreground")
         || delete_options.get("orphanDependents") == Some(&Value::Bool(false));
@@ -164,9 +165,14 @@ pub async fn delete(context: &Context, row: &Resource, incoming: RequestBody) ->
 }
 
 /// Deletes all objects that match the selectors.
-pub async fn delete_collection(context: &Context, row: &Resource, incoming: RequestBody) -> Reply {
+pub async fn delete_collection(
+    handler: &Handler,
+    context: &Context,
+    row: &Resource,
+    incoming: RequestBody,
+) -> Reply {
     let wanted = object::negotiate_representation(context, row)?;
-    let (delete_options, options) = delete_options(context, incoming).await?;
+    let (delete_options, options) = delete_options(handler, context, incoming).await?;
     let selection = options::list(&context.query)?;
     let (registry, scope) = (&context.registry, context.what.scope());
     let caller = &context.requester.caller;
@@ -174,9 +180,13 @@ pub async fn delete_collection(context: &Context, row: &Resource, incoming: Requ
     list::respond(context, row, wanted, deleted).await
 }
 
-async fn delete_options(context: &Context, incoming: RequestBody) -> Result<(Value, WriteOptions), Status> {
+async fn delete_options(
+    handler: &Handler,
+    context: &Context,
+    incoming: RequestBody,
+) -> Result<(Value, WriteOptions), Status> {
     let mut write = write_options(context, "DeleteOptions")?;
-    let bytes = body::read(incoming).await?;
+    let bytes = body::read(&handler.inflight, &context.requester, incoming).await?;
     let body = match bytes.is_empty() {
         true => None,
         false => {
@@ -199,12 +209,13 @@ async fn delete_options(context: &Context, incoming: RequestBody) -> Result<(Val
 }
 
 async fn decode(
+    handler: &Handler,
     context: &Context,
     row: &Resource,
     incoming: RequestBody,
     options: &mut WriteOptions,
 ) -> Result<body::Decoded, Status> {
-    let bytes = body::read(incoming).await?;
+    let bytes = body::read(&handler.inflight, &context.requester, incoming).await?;
     let kind = row.subresource(&context.what.subresource).map_or_else(|| row.gvk(), |sub| sub.kind.clone());
     let decoded = if bytes.is_empty() && (review::is_review(row) || context.what.is_token_request()) {
         serde_json::json!({}).into()

@@ -382,7 +382,7 @@ impl HandlerChain {
         entry: &audit::Entry<'_>,
         request: Request<RequestBody>,
     ) -> Result<Response, Status> {
-        let service = Box::pin(self.services.serve(context, request));
+        let service = Box::pin(self.services.serve(&self.rest.inflight, context, request));
         let (response, reads) = audit::secret_reads::collect(service).await;
         let code = response.as_ref().map_or_else(|status| status.code, |_| 200);
         for what in &reads {
