@@ -56,6 +56,8 @@ pub enum Fault {
     FailingDiskOnce,
     /// Delays each fsync on the leader by one second.
     VerySlowDisk,
+    /// Kills the leader while each fsync on the other members takes 700 ms. They must still elect a leader.
+    KillLeaderOnSlowDisks,
     /// A follower's fsyncs hang.
     HangingFollower,
     /// The leader's fsyncs hang. Another member must take over promptly.
@@ -241,6 +243,7 @@ impl Fault {
             | Self::FailingDisk
             | Self::FailingDiskOnce
             | Self::VerySlowDisk
+            | Self::KillLeaderOnSlowDisks
             | Self::HangingFollower
             | Self::HangingLeader
             | Self::JumpingClock
@@ -309,6 +312,7 @@ impl Fault {
             Self::SlowDisk => disturb(cluster, leader, "slow 100").await,
             Self::HangingFollower => disturb(cluster, follower, "hang").await,
             Self::VerySlowDisk => disturb(cluster, leader, "slow 1000").await,
+            Self::KillLeaderOnSlowDisks => elect_on_slow_disks(cluster, leader).await,
             Self::HangingLeader => hang_leader(cluster, leader).await,
             Self::FailingDisk => fail_disk(cluster, leader, "eio").await,
             Self::FailingDiskOnce => fail_disk(cluster, leader, "eio once").await,
@@ -454,6 +458,21 @@ async fn hang_leader(cluster: &Cluster, leader: usize) -> anyhow::Result<()> {
     tokio::time::sleep(LASTING.saturating_sub(begin.elapsed())).await;
     cluster.disturb_disk(leader, "")?;
     judged
+}
+
+/// An election on these disks takes longer than an election timeout, so the next one must not interrupt it.
+async fn elect_on_slow_disks(cluster: &mut Cluster, leader: usize) -> anyhow::Result<()> {
+    let term = cluster.status(leader).await?.raft_term;
+    let others: Vec<_> = cluster.members().into_iter().filter(|at| *at != leader).collect();
+    others.iter().try_for_each(|&at| cluster.disturb_disk(at, "slow 700"))?;
+    cluster.kill(leader)?;
+    let deadline = Instant::now() + READY;
+    while !cluster.leads_since(term, leader).await {
+        ensure!(Instant::now() < deadline, "members with slow disks have no leader after {READY:?}");
+        tokio::time::sleep(POLL).await;
+    }
+    others.iter().try_for_each(|&at| cluster.disturb_disk(at, ""))?;
+    cluster.spawn(leader)
 }
 
 /// Checks that wall-clock jumps do not affect lease TTLs, which are measured with a monotonic clock

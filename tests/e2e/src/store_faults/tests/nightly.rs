@@ -109,6 +109,7 @@ faults! {
     the_leaders_disk_fails: FailingDisk,
     one_sync_of_the_leader_fails: FailingDiskOnce,
     the_leaders_disk_is_very_slow: VerySlowDisk,
+    the_leader_dies_while_the_other_disks_are_slow: KillLeaderOnSlowDisks,
     a_followers_disk_hangs: HangingFollower,
     the_leaders_disk_hangs: HangingLeader,
     the_leaders_clock_jumps: JumpingClock,
