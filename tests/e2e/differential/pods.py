@@ -110,7 +110,8 @@ def outcome(path, until):
             if event["reason"] == until:
                 until = "main.started=True"
     has_probed = all("probe done" in dict(observe.log(pod, status)) for status in statuses if "running" in status["state"])
-    is_reached = until != "exit" and any(until in f"{key}={value}" for key, value in observe.flatten("", pod["status"]))
+    values = [f"{key}={value}" for key, value in observe.flatten("", pod["status"])]
+    is_reached = until != "exit" and all(any(part in value for value in values) for part in until.split(" and "))
     return has_probed and is_reached and (phase, pod)
 
 

@@ -9,7 +9,7 @@
 #   config, format         the image's config, and options of `build` in images.py
 #   layers                 more layers, of entries `PATH[/] [text= copy= link= hardlink= fifo char mode= owner= mtime= xattr=]`; | is a newline
 #   then                   `delete` or a patch, once the pod is ready
-#   until                  when to observe: `exit`, the event `Unhealthy`, or a value in the status. The default is readiness or a failure
+#   until                  when to observe: `exit`, the event `Unhealthy`, or values in the status, joined by `and`. The default is readiness or a failure
 plain: {}
 
 # Commands and exits
@@ -40,7 +40,7 @@ exit-0: {sh: "true", until: exit}
 exit-255: {sh: exit 255, until: exit}
 exit-signal: {sh: sleep 1; kill -9 $$$$, spec: {shareProcessNamespace: true}, until: exit}
 exit-with-children: {sh: "sleep 1000 & exit 3", until: exit}
-exit-one-of-two: {second: {sh: exit 1}, until: exitCode=1}
+exit-one-of-two: {second: {sh: exit 1}, until: exitCode=1 and phase=Running}
 log-streams: {sh: "echo a; echo b >&2; echo; printf c", until: exit}
 log-long-line: {sh: "printf '%20000s\\n' a", until: exit}
 message: {sh: echo bye >/dev/termination-log, until: exit}
@@ -220,6 +220,7 @@ delete: {then: delete, until: exit}
 delete-grace: {spec: {terminationGracePeriodSeconds: 1}, config: {StopSignal: SIGWINCH}, then: delete, until: exit}
 pre-stop: {lifecycle: {preStop: {exec: {command: [sh, -c, echo hook >/dev/termination-log]}}}, then: delete, until: exit}
 pre-stop-sleep: {lifecycle: {preStop: {sleep: {seconds: 1}}}, then: delete, until: exit}
+post-start-holds: {lifecycle: {postStart: {exec: {command: [sh, -c, "sleep 3; echo >/dev/shm/ready"]}}}, second: {sh: test -e /dev/shm/ready}, until: exitCode= and phase=Running and main.started=True}
 post-start-fails: {lifecycle: {postStart: {exec: {command: [sh, -c, sleep 5; exit 1]}}}, until: exit}
 exec: {lifecycle: &exec {postStart: {exec: {command: [sh, -c, "(id; env | sort; grep -E 'Umask|Cap|NoNew|Seccomp:' /proc/self/status; cat /proc/self/oom_score_adj) >/tmp/exec"]}}}}
 exec-non-root: {lifecycle: *exec, workingDir: /tmp, podSecurity: {runAsUser: 1000, fsGroup: 5}}

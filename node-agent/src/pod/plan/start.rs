@@ -138,8 +138,11 @@ fn sidecar(
     }
 }
 
+/// Starts containers concurrently, except that each waits for the postStart hooks of those before it, as on a
+/// kubelet. Service meshes use such a hook to hold the application until their proxy is ready.
 fn regular_containers(context: Context<'_>, plan: &mut Plan, sandbox_id: &str) {
-    let Context { pod, observed, .. } = context;
+    let Context { pod, observed, memory, .. } = context;
+    let mut is_held = false;
     for container in spec::regular(pod) {
         match observed.newest(&container.name) {
             Some(running) if running.state == State::Running && running.sandbox_id == sandbox_id => {
@@ -149,10 +152,15 @@ fn regular_containers(context: Context<'_>, plan: &mut Plan, sandbox_id: &str) {
                 let message = format!("Stopping container {}", container.name);
                 kill(context, plan, stray, spec::grace_s(pod), message);
             }
+            _ if is_held => {}
             seen if seen.is_none_or(|seen| restart::is_due(context, plan.round, container, seen)) => {
                 plan_start(context, plan, sandbox_id, Role::Regular, container);
             }
             _ => {}
+        }
+        if container.lifecycle.as_ref().is_some_and(|hooks| hooks.post_start.is_some()) {
+            let key = Key::Start(container.name.clone());
+            is_held |= memory.busy.contains(&key) || plan.actions.iter().any(|action| action.key() == key);
         }
     }
 }

@@ -201,3 +201,15 @@ async fn a_new_image_cancels_the_pull_of_the_previous_one() {
     node.wait_for_pod("ready", is_ready).await;
     assert_eq!(node.count("create_container"), 1);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_post_start_hook_holds_the_containers_after_it() {
+    let node = Node::start().await;
+    let mut proxy = json!({"name": "proxy", "image": "side:1"});
+    proxy["lifecycle"] = json!({"postStart": {"sleep": {"seconds": 20}}});
+    let app = |name: &str| json!({"name": name, "image": "web:1"});
+    node.create(json!({"containers": [app("before"), proxy, app("after")]})).await;
+    tokio::time::sleep(std::time::Duration::from_secs(15)).await;
+    assert_eq!((node.count("start_container"), node.count("start_container after")), (2, 0));
+    node.wait_for_pod("ready", is_ready).await;
+}
