@@ -50,6 +50,10 @@ pub(crate) const SEGMENT_BYTES_CEILING: u64 = 1 << 30;
 /// at about the same rate.
 pub(crate) const LOG_SPARES_MAX: usize = 2;
 
+/// Maximum free bytes that one free inode stands for. A disk that runs out of inodes thus passes the same
+/// thresholds as one that runs out of blocks. `mkfs.ext4 -T largefile4`, the sparsest layout, has this ratio.
+pub(crate) const BYTES_PER_INODE_MAX: u64 = 4 << 20;
+
 /// How often the log checks for free space while the disk is full.
 pub(crate) const SPACE_RETRY: Duration = Duration::from_millis(200);
 

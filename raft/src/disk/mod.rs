@@ -53,7 +53,8 @@ pub trait Disk: Send + Sync + 'static {
     /// Locks a file exclusively until the returned guard is dropped. Fails if it is already locked.
     fn lock(&self, path: &Path) -> io::Result<Box<dyn Send + Sync>>;
 
-    /// Returns the available bytes on the file system that contains `directory`.
+    /// Returns the available bytes on the file system that contains `directory`, or fewer if it is short of
+    /// inodes.
     fn free_bytes(&self, directory: &Path) -> io::Result<u64>;
 
     /// Awaited before opening a log, and before each write if the log has no writer thread. Simulated disks

@@ -7,6 +7,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use super::{Disk, File};
+use crate::limits::BYTES_PER_INODE_MAX;
 
 /// Chunk size for zero-filling, in bytes. It is kept small because a larger write creates a large folio (a
 /// multi-page unit) in the page cache, and every later append would mark the whole folio dirty.
@@ -58,7 +59,9 @@ impl Disk for RealDisk {
 
     fn free_bytes(&self, directory: &Path) -> io::Result<u64> {
         let found = rustix::fs::statvfs(directory)?;
-        Ok(found.f_bavail.saturating_mul(found.f_frsize))
+        // A file system without a fixed number of inodes, such as Btrfs, reports none.
+        let inodes = if found.f_files == 0 { u64::MAX } else { found.f_favail };
+        Ok(found.f_bavail.saturating_mul(found.f_frsize).min(inodes.saturating_mul(BYTES_PER_INODE_MAX)))
     }
 }
 

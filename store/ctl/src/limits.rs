@@ -8,3 +8,6 @@ pub const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 /// A startup failure is attributed to a full disk if fewer bytes than this are free. The threshold allows for
 /// the few files that a member writes before it starts serving.
 pub const START_BYTES_MIN: u64 = 16 << 20;
+
+/// A disk with fewer free inodes counts as full at startup.
+pub const START_INODES_MIN: u64 = 64;

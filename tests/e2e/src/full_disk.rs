@@ -26,11 +26,27 @@ fn start(size_mib: u64) -> anyhow::Result<(TempDir, SmallDisk, Cluster)> {
 #[test]
 fn a_full_disk_rejects_writes_serves_reads_and_recovers() -> anyhow::Result<()> {
     require!(Root, Kubectl);
+    survives(SmallDisk::fill, SmallDisk::clear)
+}
+
+#[test]
+fn a_disk_without_free_inodes_counts_as_full() -> anyhow::Result<()> {
+    require!(Root, Kubectl);
+    survives(
+        |disk| wait_for("no inode is free", || disk.set_free_inodes(0)),
+        |disk| disk.set_free_inodes(10_000),
+    )
+}
+
+fn survives(
+    fill: fn(&SmallDisk) -> anyhow::Result<()>,
+    clear: fn(&SmallDisk) -> anyhow::Result<()>,
+) -> anyhow::Result<()> {
     let (_dir, disk, cluster) = start(DISK_MIB)?;
     let kubectl = |arguments: &[&str]| cluster.kubectl(&[&["--request-timeout=10s"], arguments].concat());
     wait_for("writes are taken", || kubectl(&["create", "configmap", "before", "--from-literal=a=b"]))?;
 
-    disk.fill()?;
+    fill(&disk)?;
     let mut acknowledged = 0;
     let refusal = wait_for("writes are refused", || {
         match kubectl(&["create", "configmap", &format!("full-{acknowledged}"), "--from-literal=a=b"]) {
@@ -44,7 +60,7 @@ fn a_full_disk_rejects_writes_serves_reads_and_recovers() -> anyhow::Result<()> 
     ensure!(refusal.contains("out of space"), "{refusal}");
     ensure!(kubectl(&["get", "configmap", "before", "-o", "name"])?.contains("before"), "reads go on");
 
-    disk.clear()?;
+    clear(&disk)?;
     wait_for("writes are taken again", || kubectl(&["create", "configmap", "after", "--from-literal=a=b"]))?;
     for n in 0..acknowledged {
         kubectl(&["get", "configmap", &format!("full-{n}")])?;

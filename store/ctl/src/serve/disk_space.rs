@@ -8,7 +8,7 @@ use rustix::fs::statvfs;
 use store::limits::SPACE_CHECK_INTERVAL;
 use store::{Error, Options, Server};
 
-use crate::limits::START_BYTES_MIN;
+use crate::limits::{START_BYTES_MIN, START_INODES_MIN};
 
 /// Starts a member, retrying as long as startup fails because the disk is full.
 #[boxed]
@@ -37,7 +37,8 @@ pub async fn start(options: Options) -> Result<Server, Error> {
 
 fn free_bytes(directory: &Path) -> io::Result<u64> {
     let found = statvfs(directory)?;
-    Ok(found.f_bavail.saturating_mul(found.f_frsize))
+    let lacks_inodes = found.f_files > 0 && found.f_favail < START_INODES_MIN;
+    Ok(if lacks_inodes { 0 } else { found.f_bavail.saturating_mul(found.f_frsize) })
 }
 
 /// Whether a full disk may be the cause of the error.

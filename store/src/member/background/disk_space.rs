@@ -3,6 +3,7 @@
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
+use raft::disk::{Disk as _, RealDisk};
 use store_client::Error;
 use tokio::sync::Notify;
 use tokio::time::sleep;
@@ -75,7 +76,7 @@ impl Handle {
         Err(Error::NoSpace(match space.is_full() {
             true => {
                 let needed = space.needed_bytes.load(Ordering::Relaxed);
-                format!("fewer than {needed} bytes are free for {}", self.member_id())
+                format!("fewer than {needed} bytes or too few inodes are free for {}", self.member_id())
             }
             false => "an alarm was raised manually".to_owned(),
         }))
@@ -88,9 +89,9 @@ pub async fn watch(member: Handle) -> Result<(), crate::Error> {
     loop {
         let looking = member.clone();
         let measure = move || {
-            let disk = rustix::fs::statvfs(looking.options().data_dir.as_path())?;
-            let [free_bytes, total_bytes] =
-                [disk.f_bavail, disk.f_blocks].map(|blocks| blocks.saturating_mul(disk.f_frsize));
+            let directory = looking.options().data_dir.as_path();
+            let (disk, free_bytes) = (rustix::fs::statvfs(directory)?, RealDisk.free_bytes(directory)?);
+            let total_bytes = disk.f_blocks.saturating_mul(disk.f_frsize);
             looking.shared.disk_space.total_bytes.store(total_bytes, Ordering::Relaxed);
             Ok::<_, std::io::Error>((free_bytes, needed_bytes(&looking)))
         };

@@ -57,6 +57,15 @@ impl SmallDisk {
         Ok(fs::remove_file(self.filler())?)
     }
 
+    /// Changes the number of free inodes.
+    pub fn set_free_inodes(&self, count: u64) -> anyhow::Result<()> {
+        let disk = statvfs(&self.place)?;
+        let options = format!("remount,nr_inodes={}", disk.f_files - disk.f_ffree + count);
+        let mounted = Command::new("mount").args(["-o", &options]).arg(&self.place).status();
+        ensure!(mounted.context("running mount")?.success(), "the disk cannot be remounted");
+        Ok(())
+    }
+
     fn filler(&self) -> PathBuf {
         self.place.join("filler")
     }
