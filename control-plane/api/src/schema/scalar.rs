@@ -90,6 +90,8 @@ pub(super) fn time(text: &mut String, format: &Format) -> Result<(), String> {
 fn looks_like_rfc3339(text: &str) -> bool {
     let bytes = text.as_bytes();
     bytes.len() >= 20
+        // Go rejects leap seconds.
+        && bytes[17] != b'6'
         && bytes[..19].iter().zip(b"0000-00-00T00:00:00").all(|(byte, pattern)| match pattern {
             b'0' => byte.is_ascii_digit(),
             other => byte == other,

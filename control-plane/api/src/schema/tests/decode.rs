@@ -172,6 +172,8 @@ fn objects_that_cannot_round_trip_are_rejected() {
     assert!(type_error("apps/v1", "ControllerRevision", json!({"data": deep})).contains("levels deep"));
     let early = json!({"metadata": {"managedFields": [{"time": "0000-01-01T00:00:00+01:00"}]}});
     assert!(type_error("v1", "Pod", early).contains("parsing time"));
+    let leap = json!({"metadata": {"managedFields": [{"time": "2016-12-31T23:59:60Z"}]}});
+    assert!(type_error("v1", "Pod", leap).contains("parsing time"));
 }
 
 #[test]
