@@ -4,13 +4,17 @@
 
 use std::{
     pin::Pin,
+    sync::Arc,
     task::{Context, Poll},
     time::Duration,
 };
 
 use api::Status;
+use futures::Stream;
 use http_body::{Body, Frame, SizeHint};
+use parking_lot::Mutex;
 use tokio::time::{Instant, Sleep};
+use tokio_util::task::AbortOnDropHandle;
 
 use crate::{context, limits, reply::BoxError};
 
@@ -83,6 +87,36 @@ pub fn retry_later(why: &str) -> Status {
     status
 }
 
+/// Drops a stream and its permit at the deadline, and then ends with `error`. This takes a task, because a
+/// response is not polled while its client does not read.
+pub fn expiring<T, E, P, S>(
+    deadline: Instant,
+    permit: P,
+    items: S,
+    error: E,
+) -> impl Stream<Item = Result<T, E>>
+where
+    P: Send + 'static,
+    S: Stream<Item = Result<T, E>> + Send + Unpin + 'static,
+{
+    let held = Arc::new(Mutex::new(Some((items, permit))));
+    let weak = Arc::downgrade(&held);
+    let timer = AbortOnDropHandle::new(tokio::spawn(async move {
+        tokio::time::sleep_until(deadline).await;
+        if let Some(held) = weak.upgrade() {
+            *held.lock() = None;
+        }
+    }));
+    let mut error = Some(error);
+    futures::stream::poll_fn(move |context| {
+        let _timer = &timer;
+        match &mut *held.lock() {
+            Some((items, _)) => Pin::new(items).poll_next(context),
+            None => Poll::Ready(error.take().map(Err)),
+        }
+    })
+}
+
 /// A body that fails at its deadline and holds a permit until it is dropped.
 pub struct Timed<P, B> {
     body: B,
@@ -123,8 +157,6 @@ impl<P: Unpin, B: Body<Error: Into<BoxError>> + Unpin> Body for Timed<P, B> {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
-
     use bytes::Bytes;
     use futures::{StreamExt as _, stream};
     use http_body_util::{BodyExt as _, StreamBody};

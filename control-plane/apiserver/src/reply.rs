@@ -1,18 +1,14 @@
 //! HTTP response construction: bodies, content types, and the only mapping from [`Status`] to HTTP.
 
-use std::{pin::Pin, sync::Arc, task::Poll};
-
 use api::Status;
 use bytes::Bytes;
 use futures::{Stream, StreamExt};
 use http::{HeaderValue, StatusCode, header};
 use http_body::{Body as _, Frame};
-use http_body_util::{BodyExt, Empty, Full, StreamBody, combinators::UnsyncBoxBody};
-use parking_lot::Mutex;
+use http_body_util::{BodyExt, BodyStream, Empty, Full, StreamBody, combinators::UnsyncBoxBody};
 use tokio::time::Instant;
-use tokio_util::task::AbortOnDropHandle;
 
-use crate::deadline::Timed;
+use crate::deadline::{Timed, expiring};
 
 /// The error type of response bodies.
 pub type BoxError = Box<dyn std::error::Error + Send + Sync>;
@@ -80,21 +76,9 @@ pub fn until(deadline: Instant, permit: impl Send + 'static, response: Response)
         return response;
     }
     response.map(|body| {
-        // The body is not polled while the client does not read, so a task drops it with the permit. Otherwise
-        // nothing would limit the objects that unread lists keep in memory.
-        let held = Arc::new(Mutex::new(Some((body, permit))));
-        let expiring = Arc::downgrade(&held);
-        let timer = AbortOnDropHandle::new(tokio::spawn(async move {
-            tokio::time::sleep_until(deadline).await;
-            if let Some(held) = expiring.upgrade() {
-                *held.lock() = None;
-            }
-        }));
-        let frames = futures::stream::poll_fn(move |context| match &mut *held.lock() {
-            Some((body, _)) => Pin::new(body).poll_frame(context),
-            None => Poll::Ready(Some(Err("the response has timed out".into()))),
-        });
-        Timed::new(deadline, timer, StreamBody::new(frames)).boxed_unsync()
+        let frames = expiring(deadline, permit, BodyStream::new(body), "the response has timed out".into());
+        // `Timed` also wakes a reader that is waiting for the next frame.
+        Timed::new(deadline, (), StreamBody::new(frames)).boxed_unsync()
     })
 }
 

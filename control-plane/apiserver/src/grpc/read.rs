@@ -11,6 +11,7 @@ use registry::{AuditAnnotations, ListOptions, Listed};
 use super::{Call, aggregated, convert, pod_addresses::View};
 use crate::{
     aggregation::{self, ExtensionServer},
+    deadline::expiring,
     inflight, limits,
     query::Query,
     request::{self, Attributes},
@@ -103,22 +104,11 @@ pub async fn list(call: &Call, request: wire::ListRequest) -> Result<Chunks, Sta
     .await
 }
 
-/// Keeps `memory` until the chunks have been read. A task drops both at the request timeout, because the
-/// stream is not polled while the client does not read.
-fn holding(mut chunks: Chunks, memory: Option<Permit>) -> Chunks {
+/// Keeps `memory` until the chunks have been read, or until the request timeout.
+fn holding(chunks: Chunks, memory: Option<Permit>) -> Chunks {
     let Some(memory) = memory else { return chunks };
-    let (sender, mut receiver) = tokio::sync::mpsc::channel(1);
-    tokio::spawn(tokio::time::timeout(limits::REQUEST_TIMEOUT, async move {
-        let _memory = memory;
-        while let Some(chunk) = chunks.next().await {
-            sender.send(Some(chunk)).await?;
-        }
-        // This marks the list as complete.
-        sender.send(None).await
-    }));
-    let timed_out = Some(Err(convert::failure(&Status::timeout("the list was not read in time"))));
-    let received = futures::stream::poll_fn(move |context| receiver.poll_recv(context));
-    received.chain(futures::stream::iter([timed_out])).scan((), |(), chunk| std::future::ready(chunk)).boxed()
+    let timed_out = convert::failure(&Status::timeout("the list was not read in time"));
+    expiring(tokio::time::Instant::now() + limits::REQUEST_TIMEOUT, memory, chunks, timed_out).boxed()
 }
 
 fn stored_chunks(listed: Listed, view: View) -> Chunks {
@@ -176,7 +166,7 @@ mod tests {
         assert!(budget.is_in_use());
         tokio::time::sleep(limits::REQUEST_TIMEOUT).await;
         assert!(!budget.is_in_use());
-        assert_eq!(unread.map(|chunk| chunk.is_ok()).collect::<Vec<_>>().await, [true, false]);
+        assert_eq!(unread.map(|chunk| chunk.is_ok()).collect::<Vec<_>>().await, [false]);
     }
 
     #[tokio::test]
