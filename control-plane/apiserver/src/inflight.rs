@@ -124,6 +124,11 @@ impl Inflight {
         let permit = budget.try_acquire_many(&tenant(&requester.caller), weight);
         permit.map(Some).ok_or_else(|| Status::too_many_requests("too many watches", limits::RETRY_AFTER_S))
     }
+
+    /// Acquires a permit to hold while a gRPC watch stream is open, even if it has no watches.
+    pub fn enter_watch_stream(&self, requester: &Identity) -> Result<Option<Permit>, Status> {
+        self.enter_watch(requester, (limits::GRPC_WATCH_STREAM_WEIGHT - 1) * limits::WATCH_OPTION_BYTES)
+    }
 }
 
 /// The memory of an unfinished request body, which is charged to its tenant until this is dropped.
@@ -219,6 +224,13 @@ mod tests {
         let (inflight, user) = (Inflight::default(), Identity::new("ann", &[]));
         let held: Vec<_> = std::iter::from_fn(|| inflight.enter_watch(&user, 64 << 10).ok()).collect();
         assert!((100..1_000).contains(&held.len()), "{}", held.len());
+    }
+
+    #[test]
+    fn a_watch_stream_counts_as_several_watches() {
+        let (inflight, user) = (Inflight::default(), Identity::new("ann", &[]));
+        let held: Vec<_> = std::iter::from_fn(|| inflight.enter_watch_stream(&user).ok()).collect();
+        assert!((9_000..11_000).contains(&held.len()), "{}", held.len());
     }
 
     #[test]

@@ -61,6 +61,14 @@ pub const GRPC_MESSAGES_RESERVED: usize = 128;
 /// small objects.
 pub const GRPC_UNTRUSTED_MESSAGE_BYTES_MAX: usize = 4 * 1024 * 1024;
 
+/// Maximum size of a tenant's request on a gRPC watch stream, which is also the limit for a URL. The stream
+/// buffers an incomplete request for as long as the client likes.
+pub const GRPC_WATCH_REQUEST_BYTES_MAX: usize = 64 * 1024;
+
+/// The number of watches that a tenant's gRPC watch stream counts as. They cover a request of
+/// [`GRPC_WATCH_REQUEST_BYTES_MAX`].
+pub const GRPC_WATCH_STREAM_WEIGHT: usize = 10;
+
 /// Maximum writes in one gRPC batch.
 pub const GRPC_BATCH_WRITES_MAX: usize = 1024;
 

@@ -41,7 +41,7 @@ use crate::{
     inflight::{self, Inflight, Upload},
     lifecycle::Lifecycle,
     limits,
-    reply::{BoxError, Response},
+    reply::{self, BoxError, Response},
     request::Attributes,
     resource_metrics::ResourceMetrics,
     served, traces,
@@ -98,6 +98,8 @@ pub async fn serve(
     let call = Call { handler: handler.clone(), requester: requester.clone(), sent: Arc::new(sent) };
     let bytes_max = match inflight::is_trusted(&requester) {
         true => limits::GRPC_MESSAGE_BYTES_MAX,
+        // A node's selectors contain names that tenants choose, and must not end its other watches.
+        false if is_watch(&request) && requester.node().is_none() => limits::GRPC_WATCH_REQUEST_BYTES_MAX,
         false => limits::GRPC_UNTRUSTED_MESSAGE_BYTES_MAX,
     };
     let objects = |call| {
@@ -107,7 +109,10 @@ pub async fn serve(
     };
     // No body deadline here: watch requests keep arriving for as long as the stream is open.
     if is_watch(&request) {
-        return into_response(objects(call).oneshot(request).await);
+        return match handler.inflight.enter_watch_stream(&requester) {
+            Ok(permit) => reply::holding(into_response(objects(call).oneshot(request).await), permit),
+            Err(status) => refusal(&status),
+        };
     }
     let deadline = tokio::time::Instant::now() + limits::REQUEST_TIMEOUT;
     let request = match handler.inflight.enter_message(&requester) {

@@ -41,7 +41,7 @@ pub fn multiplex(
     let requests =
         Some(requests.take_until(call.handler.lifecycle.closing.clone().cancelled_owned()).boxed());
     let (stops, reused) = (HashMap::new(), HashSet::new());
-    Multiplexer { call: Arc::new(call), requests, stops, reused, watches: SelectAll::new() }.map(Ok)
+    Multiplexer { call: Arc::new(call), requests, stops, reused, watches: SelectAll::new() }
 }
 
 struct Multiplexer {
@@ -86,17 +86,19 @@ impl Multiplexer {
 }
 
 impl Stream for Multiplexer {
-    type Item = wire::WatchResponse;
+    type Item = Result<wire::WatchResponse, tonic::Status>;
 
     fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         while let Some(requests) = &mut self.requests {
             match requests.poll_next_unpin(context) {
                 Poll::Ready(Some(Ok(request))) => {
                     if let Some(refusal) = self.handle_request(request) {
-                        return Poll::Ready(Some(refusal));
+                        return Poll::Ready(Some(Ok(refusal)));
                     }
                 }
-                Poll::Ready(Some(Err(_)) | None) => self.requests = None,
+                // No later request can be read, so the client would wait for their watches forever.
+                Poll::Ready(Some(Err(status))) => return Poll::Ready(Some(Err(status))),
+                Poll::Ready(None) => self.requests = None,
                 Poll::Pending => break,
             }
         }
@@ -107,10 +109,10 @@ impl Stream for Multiplexer {
                     self.stops.remove(&id);
                     if self.reused.remove(&id) {
                         let status = Status::bad_request(format!("watch {id} was already open"));
-                        return Poll::Ready(Some(end_response(id, Some(&status))));
+                        return Poll::Ready(Some(Ok(end_response(id, Some(&status)))));
                     }
                 }
-                Poll::Ready(Some(message))
+                Poll::Ready(Some(Ok(message)))
             }
             None if self.requests.is_some() => Poll::Pending,
             None => Poll::Ready(None),

@@ -91,3 +91,13 @@ async fn unread_lists_and_uploads_share_the_memory_of_their_tenant() {
     drop((unread, unsent));
     wait_for("the memory to be released", async || grpc.create(create.clone()).await.is_ok()).await;
 }
+
+#[tokio::test]
+async fn an_oversized_request_fails_the_watch_stream_of_a_tenant() {
+    let cluster = Cluster::start().await;
+    let start = wire::WatchStart { label_selector: "x".repeat(100_000), ..wire::WatchStart::default() };
+    let request = wire::WatchRequest { watch_id: 1, action: Some(wire::watch_request::Action::Start(start)) };
+    let mut grpc = ObjectsClient::new(cluster.channel_as("ann", &[]));
+    let mut responses = grpc.watch(tokio_stream::iter([request])).await.unwrap().into_inner();
+    assert_eq!(responses.message().await.unwrap_err().code(), tonic::Code::OutOfRange);
+}
