@@ -38,6 +38,11 @@ pub const WATCHER_QUEUE_MAX: usize = 4_096;
 /// Maximum object bytes in the queues of all watchers of one resource. A watcher that is further behind is
 /// disconnected and must relist, so this leaves room for a burst that exceeds the history.
 pub const WATCHER_BACKLOG_BYTES_MAX: usize = 2 * HISTORY_BYTES_MAX;
+/// A watch that sends none of its initial objects or replayed changes for one to two of these periods discards
+/// them and ends. The largest object takes about a minute on a link of 256 kbit/s.
+pub const WATCH_STALL_PERIOD: Duration = Duration::from_secs(120);
+/// The bytes that a watch can keep beyond [`WATCH_STALL_PERIOD`], so that small watches need no timer.
+pub const WATCH_STALL_BYTES_MAX: usize = 64 * 1024;
 /// Maximum number of watchers per resource; further clients must retry. The limit is sized for 5,000 nodes
 /// that each open a watch for every ConfigMap that their pods use.
 pub const WATCHERS_MAX: usize = 500_000;

@@ -4,7 +4,11 @@ use std::{sync::Arc, time::Duration};
 
 use api::{GroupVersionKind, Status, protobuf};
 use bytes::{BufMut, Bytes, BytesMut};
-use futures::{FutureExt as _, Stream, StreamExt, future::OptionFuture, stream};
+use futures::{
+    FutureExt as _, Stream, StreamExt,
+    future::{OptionFuture, poll_immediate},
+    stream,
+};
 use http::Request;
 use registry::{Event, EventKind, ListOptions, Resource, WatchStream};
 use serde_json::json;
@@ -164,19 +168,19 @@ impl Review {
 /// Batches ready events into frames of bounded size. A client that stops reading pins only one frame per
 /// watch.
 fn frames(writer: Writer, events: WatchStream) -> impl Stream<Item = Result<Bytes, BoxError>> + Send {
-    let events = Box::pin(events.ready_chunks(limits::WATCH_BATCH_EVENTS));
-    let begin = (writer, events, Vec::new().into_iter());
-    stream::unfold(begin, |(mut writer, mut events, mut ready)| async move {
-        if ready.len() == 0 {
-            ready = events.next().await?.into_iter();
-        }
+    stream::unfold((writer, events.fuse()), |(mut writer, mut events)| async move {
+        let first = events.next().await?;
         let mut out = BytesMut::new();
-        while out.len() < limits::LIST_FRAME_BYTES
-            && let Some(event) = ready.next()
+        writer.event(&mut out, first);
+        let mut count = 1;
+        while count < limits::WATCH_BATCH_EVENTS
+            && out.len() < limits::LIST_FRAME_BYTES
+            && let Some(Some(event)) = poll_immediate(events.next()).await
         {
             writer.event(&mut out, event);
+            count += 1;
         }
-        Some((Ok(out.freeze()), (writer, events, ready)))
+        Some((Ok(out.freeze()), (writer, events)))
     })
 }
 

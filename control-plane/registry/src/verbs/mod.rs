@@ -27,6 +27,7 @@ mod registration;
 mod scale;
 mod ttl;
 mod unsafe_delete;
+mod unsent;
 pub(crate) mod unstored_requests;
 pub(crate) mod update;
 mod view;

@@ -7,7 +7,9 @@ use futures::stream;
 use tokio::time::{Instant, Interval, MissedTickBehavior};
 use tokio_util::sync::CancellationToken;
 
-use super::{Core, convert::is_selected_converted, core::check_scope, list::parse_version, withheld};
+use super::{
+    Core, convert::is_selected_converted, core::check_scope, list::parse_version, unsent::Unsent, withheld,
+};
 use crate::{
     Resource,
     contract::{Encoded, Event, EventKind, WatchOptions, WatchStream},
@@ -74,9 +76,9 @@ struct Watcher {
     converted: Option<Selection>,
     core: Arc<Core>,
     /// The objects still to be sent as initial events.
-    present: VecDeque<Arc<Encoded>>,
+    present: Unsent<Arc<Encoded>>,
     end_of_present: Option<i64>,
-    past: VecDeque<Arc<Change>>,
+    past: Unsent<Arc<Change>>,
     queue: tokio::sync::mpsc::Receiver<Arc<Queued>>,
     bookmarks: Option<Interval>,
     /// The revision of a pending bookmark, which is sent once all events up to that revision have been
@@ -123,9 +125,9 @@ impl Watcher {
             stale: core.storage.freshness.end_of_watch(),
             is_ending: false,
             core,
-            present,
+            present: Unsent::new(present, |object| object.json.len()),
             end_of_present,
-            past,
+            past: Unsent::new(past, |change| change.object.json.len()),
             queue,
             bookmarks,
             due: (options.bookmarks && options.starts_with_bookmark && snapshot.is_none())
@@ -139,7 +141,11 @@ impl Watcher {
         if self.ended {
             return None;
         }
-        while let Some(object) = self.present.pop_front() {
+        while let Some(object) = self.present.pop() {
+            // The client must not resume from the last object that it received.
+            let Some(object) = object else {
+                return Some(Err(Status::expired("the initial events were not read in time")));
+            };
             let change = Change { revision: object.revision, object, before: None, deleted: false };
             if let Some(event) = self.event_for(&change).await.transpose() {
                 return Some(event);
@@ -149,7 +155,7 @@ impl Watcher {
             return Some(Ok(Event { kind: EventKind::InitialEventsEnd, object: None, revision }));
         }
         loop {
-            let ready = self.past.pop_front().map(Some);
+            let ready = self.past.pop();
             if let Some(change) = ready.or_else(|| self.queue.try_recv().ok().map(|queued| queued.change())) {
                 let change = change?;
                 if let Some(event) = self.event_for(&change).await.transpose() {

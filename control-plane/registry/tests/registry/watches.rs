@@ -188,3 +188,27 @@ async fn watches_of_one_client_get_their_bookmarks_together() {
     assert_eq!(next(&mut second).await.0, EventKind::Bookmark);
     assert!(since.elapsed().abs_diff(period).as_millis() < 10);
 }
+
+#[tokio::test]
+async fn a_stalled_watch_discards_its_unsent_objects_and_a_slow_one_does_not() {
+    let (world, period) = (world().await, registry::limits::WATCH_STALL_PERIOD);
+    let start = world.list("configmaps", ListOptions::default()).await.unwrap().revision;
+    for name in ["a", "b", "c", "d"] {
+        let mut object = config_map(name, json!({"on": "yes"}));
+        object["data"]["k"] = "x".repeat(registry::limits::WATCH_STALL_BYTES_MAX).into();
+        world.create("configmaps", object).await.unwrap();
+    }
+    world.list("configmaps", ListOptions::default()).await.unwrap();
+    tokio::time::pause();
+    let mut slow = world.watch("configmaps", label("on=yes")).await.unwrap();
+    let mut stalled = world.watch("configmaps", label("on=yes")).await.unwrap();
+    let options = WatchOptions { resource_version: start.to_string(), ..label("on=yes") };
+    let mut resumed = world.watch("configmaps", options).await.unwrap();
+    assert_eq!(next(&mut stalled).await.1, "a");
+    for name in ["a", "b", "c", "d"] {
+        tokio::time::sleep(period * 3 / 5).await;
+        assert_eq!(next(&mut slow).await.1, name);
+    }
+    assert!(stalled.next().await.unwrap().unwrap_err().is(Reason::Expired));
+    assert!(resumed.next().await.is_none(), "the client can resume again");
+}
