@@ -3,11 +3,11 @@
 
 use std::sync::Arc;
 
-use api::{Status, identity};
+use api::{Status, identity, objects::Scope};
 use bytes::Bytes;
 use fair_share::{Budget, Limits, Permit, Share, Tenant};
 use http_body::Frame;
-use registry::{Caller, Encoded, ListOptions};
+use registry::{Caller, Conversion, Encoded, ListOptions, Registry};
 
 use crate::{
     authn::{Identity, MASTERS},
@@ -20,6 +20,8 @@ pub struct Inflight {
     messages: Budget,
     past_reads: Budget,
     exact_lists: Budget,
+    converted_lists: Budget,
+    webhook_lists: Budget,
     held_bytes: Budget,
     // Nodes, system components and tenants have separate watch budgets, as they have separate priority
     // levels, so that tenants cannot starve cluster components.
@@ -44,6 +46,8 @@ impl Default for Inflight {
             ),
             past_reads: Budget::fair(limits::PAST_READS_MAX),
             exact_lists: Budget::fair(limits::EXACT_LISTS_MAX),
+            converted_lists: Budget::fair(limits::CONVERTED_LISTS_MAX),
+            webhook_lists: Budget::fair(limits::CONVERTED_LISTS_MAX),
             held_bytes: budget(
                 limits::HELD_BYTES_MAX / 3 * 2,
                 limits::HELD_BYTES_MAX / 3,
@@ -74,11 +78,12 @@ impl Inflight {
         wait(&self.past_reads, &requester.caller).await
     }
 
-    /// Waits for a permit to hold while a list is read, if it may have to be copied from the store.
+    /// Waits for a permit to hold while a list is read, if it may have to be converted, or copied from the store.
     pub async fn enter_list(
         &self,
         requester: &Identity,
         options: &ListOptions,
+        converter: Option<Converter>,
     ) -> Result<Option<Permit>, Status> {
         let has_version = !matches!(options.resource_version.as_str(), "" | "0");
         let is_exact = match options.resource_version_match.as_str() {
@@ -86,10 +91,16 @@ impl Inflight {
             "" => has_version && options.limit > 0,
             other => other == "Exact",
         };
-        if !is_exact || is_trusted(requester) {
+        if !(is_exact || converter.is_some()) || is_trusted(requester) {
             return Ok(None);
         }
-        Box::pin(wait(&self.exact_lists, &requester.caller)).await.map(Some)
+        // A slow conversion webhook must not block the lists that do not need one.
+        let budget = match converter {
+            Some(Converter::Webhook) => &self.webhook_lists,
+            Some(Converter::Server) => &self.converted_lists,
+            None => &self.exact_lists,
+        };
+        Box::pin(wait(budget, &requester.caller)).await.map(Some)
     }
 
     /// Starts accounting for a request body that is about to arrive.
@@ -150,6 +161,24 @@ impl Upload {
         }
         Ok(())
     }
+}
+
+/// The component that converts the items of a list from the storage version.
+#[derive(Clone, Copy, Debug)]
+pub enum Converter {
+    /// This API server.
+    Server,
+    /// A CRD's conversion webhook.
+    Webhook,
+}
+
+/// Returns the converter of a list, or `None` if the list is in the storage version.
+pub fn converter(registry: &Registry, scope: &Scope) -> Option<Converter> {
+    let catalog = registry.catalog();
+    let row = catalog.get(&scope.resource)?;
+    let is_converted = row.location.as_ref()?.kind.api_version() != row.api_version();
+    let uses_webhook = matches!(row.conversion, Conversion::Webhook(_));
+    is_converted.then_some(if uses_webhook { Converter::Webhook } else { Converter::Server })
 }
 
 /// Returns the size of the items that were converted or read from the store for one list, and that no cache has.
@@ -265,10 +294,24 @@ mod tests {
             };
             let mut held = Vec::new();
             for _ in 0..limits::EXACT_LISTS_MAX {
-                held.push(inflight.enter_list(&user, &options).await);
+                held.push(inflight.enter_list(&user, &options, None).await);
             }
             assert_eq!(held.iter().any(Result::is_err), is_exact, "{options:?}");
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn converted_lists_take_turns_without_blocking_other_lists() {
+        let (inflight, user) = (Inflight::default(), Identity::new("ann", &[]));
+        let mut held = Vec::new();
+        for converter in [Converter::Webhook, Converter::Server] {
+            for _ in 0..limits::CONVERTED_LISTS_MAX {
+                held.extend(inflight.enter_list(&user, &ListOptions::default(), Some(converter)).await.ok());
+            }
+        }
+        assert_eq!(held.len(), 2 * 3);
+        let page = ListOptions { continue_token: "next".into(), ..ListOptions::default() };
+        assert!(inflight.enter_list(&user, &page, None).await.is_ok());
     }
 
     #[test]

@@ -272,6 +272,10 @@ pub const HELD_LIST_BYTES_MAX: usize = 32 * 1024 * 1024;
 /// from the store.
 pub const EXACT_LISTS_MAX: usize = 16;
 
+/// Maximum number of lists that the server is converting from the storage version, and of those that webhooks
+/// are converting. Their size is not known, and not charged to [`HELD_BYTES_MAX`], until they are complete.
+pub const CONVERTED_LISTS_MAX: usize = 8;
+
 /// How long a request waits for its tenant's share of a concurrency limit before it gets a 429.
 pub const BUDGET_WAIT_MAX: Duration = Duration::from_secs(10);
 

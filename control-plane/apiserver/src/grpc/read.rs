@@ -94,7 +94,8 @@ pub async fn list(call: &Call, request: wire::ListRequest) -> Result<Chunks, Sta
                 Listed { revision: 0, continue_token: String::new(), remaining: None, items }
             }
             None => {
-                let _reading = handler.inflight.enter_list(&call.requester, options).await?;
+                let converter = inflight::converter(&handler.registry, scope);
+                let _reading = handler.inflight.enter_list(&call.requester, options, converter).await?;
                 handler.registry.list(scope, options).await?
             }
         };

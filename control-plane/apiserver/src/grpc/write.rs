@@ -12,7 +12,7 @@ use crate::{
         escalation::{self, Guard},
         upsert,
     },
-    limits,
+    inflight, limits,
     request::Attributes,
     rest::review,
     token_request,
@@ -189,6 +189,8 @@ pub async fn delete_collection(call: &Call, request: wire::DeleteCollectionReque
         let options = WriteOptions { audit, ..options };
         let body = convert::delete_options(&request.options)?;
         let registry = &call.handler.registry;
+        let converter = inflight::converter(registry, &scope);
+        let _reading = call.handler.inflight.enter_list(&call.requester, &selection, converter).await?;
         registry.delete_collection(&call.requester.caller, &scope, &selection, body, &options).await?;
         let done = Status::success(&scope.resource.group_resource(), "", "");
         Ok(convert::json(&done).into())

@@ -37,7 +37,8 @@ pub async fn list(handler: &Handler, context: &Context, row: &Resource) -> Reply
         };
     }
     let scope = context.what.scope();
-    let reading = handler.inflight.enter_list(&context.requester, &options).await?;
+    let converter = inflight::converter(&context.registry, &scope);
+    let reading = handler.inflight.enter_list(&context.requester, &options, converter).await?;
     let (listed, left_out) = retry_read(context, || context.registry.list_past(&scope, &options)).await?;
     let memory = handler.inflight.hold_list(&context.requester, inflight::unshared_bytes(&listed.items))?;
     drop(reading);

@@ -12,6 +12,7 @@ use crate::{
         upsert,
     },
     context::Context,
+    inflight,
     reply::{self, Reply},
 };
 
@@ -176,8 +177,21 @@ pub async fn delete_collection(
     let selection = options::list(&context.query)?;
     let (registry, scope) = (&context.registry, context.what.scope());
     let caller = &context.requester.caller;
+    let converter = inflight::converter(registry, &scope);
+    let reading = handler.inflight.enter_list(&context.requester, &selection, converter).await?;
     let deleted = registry.delete_collection(caller, &scope, &selection, delete_options, &options).await?;
-    list::respond(context, row, wanted, deleted).await
+    let bytes = deleted.items.iter().map(|item| item.json.len()).sum();
+    let Ok(memory) = handler.inflight.hold_list(&context.requester, bytes) else {
+        // The objects are already deleted, so the request cannot be refused. The API also allows a `Status`.
+        let done = Status::success(&row.group_resource(), "", "");
+        return object::write(200, wanted.encoding, &serde_json::to_vec(&done).map_err(Status::internal)?);
+    };
+    drop(reading);
+    let response = list::respond(context, row, wanted, deleted).await?;
+    Ok(match memory {
+        Some(memory) => reply::holding(response, memory),
+        None => response,
+    })
 }
 
 async fn delete_options(

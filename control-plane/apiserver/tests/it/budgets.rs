@@ -85,6 +85,8 @@ async fn unread_lists_and_uploads_share_the_memory_of_their_tenant() {
     let create = wire::CreateRequest { resource: resource("v1"), body, ..wire::CreateRequest::default() };
     assert_eq!(grpc.create(create.clone()).await.unwrap_err().code(), tonic::Code::ResourceExhausted);
     assert_eq!(cluster.as_user("ann", &[]).await.post(STORED, &blob(100_000)).await.code, 429);
+    let deleted = ann.delete(&format!("{STORED}?dryRun=All")).await;
+    assert_eq!((deleted.code.as_u16(), &deleted.json()["status"]), (200, &json!("Success")));
     ann.create(STORED, &blob(1)).await;
     assert_eq!(ann.get(STORED).await.code, 200, "the cache has these objects");
 
