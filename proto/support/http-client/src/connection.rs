@@ -8,7 +8,7 @@ use hyper::client::conn::http1;
 use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncRead, AsyncWrite};
 
-use crate::{Body, BoxError, full};
+use crate::{Body, BoxError, full, limits::RESPONSE_HEADERS_MAX};
 
 /// An open connection, with or without TLS.
 pub trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
@@ -35,18 +35,35 @@ pub struct Response {
 
 /// Performs the HTTP/1.1 client handshake on a stream.
 pub fn handshake(stream: Box<dyn Stream>) -> BoxFuture<'static, hyper::Result<(Sender, Connection)>> {
-    let begun = http1::handshake::<_, Body>(TokioIo::new(stream));
+    handshake_with(&http1::Builder::new(), stream)
+}
+
+fn handshake_with(
+    builder: &http1::Builder,
+    stream: Box<dyn Stream>,
+) -> BoxFuture<'static, hyper::Result<(Sender, Connection)>> {
+    let begun = builder.handshake::<_, Body>(TokioIo::new(stream));
     begun.map(|begun| begun.map(|(sender, connection)| (sender, connection.with_upgrades().boxed()))).boxed()
 }
 
 /// Sends one request, reads the response, and closes the stream. No task is spawned, so dropping the future
 /// also closes the stream.
+///
+/// Probes reach servers that were tested only with Go's client. Header names are therefore capitalized, and
+/// irregular response headers are tolerated.
 pub fn exchange(
     stream: Box<dyn Stream>,
     request: Request<Bytes>,
     body_bytes_max: usize,
 ) -> BoxFuture<'static, hyper::Result<Response>> {
-    let begun = handshake(stream);
+    let mut builder = http1::Builder::new();
+    builder
+        .title_case_headers(true)
+        .max_headers(RESPONSE_HEADERS_MAX)
+        .allow_spaces_after_header_name_in_responses(true)
+        .allow_obsolete_multiline_headers_in_responses(true)
+        .ignore_invalid_headers_in_responses(true);
+    let begun = handshake_with(&builder, stream);
     Box::pin(async move {
         let (sender, connection) = begun.await?;
         let mut response = send(sender, request.map(full), body_bytes_max);
@@ -79,11 +96,11 @@ mod tests {
     use super::*;
 
     /// Posts to a server that sends `reply` and closes the connection.
-    async fn answered(reply: &'static str) -> hyper::Result<Response> {
-        let (near, mut far) = tokio::io::duplex(1 << 10);
+    async fn answered(reply: &str) -> hyper::Result<Response> {
+        let (near, mut far) = tokio::io::duplex(1 << 16);
         let server = async move {
             let mut seen = Vec::new();
-            while !seen.ends_with(b"content-length: 4\r\n\r\nping") {
+            while !seen.ends_with(b"Content-Length: 4\r\n\r\nping") {
                 seen.push(far.read_u8().await.unwrap());
             }
             far.write_all(reply.as_bytes()).await.unwrap();
@@ -104,5 +121,14 @@ mod tests {
             assert_eq!((response.status.as_u16(), response.body.is_err()), (201, true), "{reply}");
         }
         assert!(answered("").await.is_err());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn irregular_response_headers_are_tolerated() {
+        let many = "a: b\r\n".repeat(500);
+        for headers in [many.as_str(), "a : b\r\n", "a b: c\r\n", "a: b\r\n c\r\n"] {
+            let reply = format!("HTTP/1.1 200 OK\r\n{headers}content-length: 4\r\n\r\npong");
+            assert_eq!(answered(&reply).await.unwrap().body.unwrap(), "pong", "{headers}");
+        }
     }
 }

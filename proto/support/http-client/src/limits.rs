@@ -30,3 +30,6 @@ pub const RESETS_PENDING_MIN: usize = 100;
 /// Maximum number of streams per connection that are reset because of client errors. Exceeding it closes the
 /// connection.
 pub const RESETS_SENT_MAX: usize = 1024;
+
+/// Maximum headers in the response of [`exchange`](crate::exchange). hyper's default is 100.
+pub const RESPONSE_HEADERS_MAX: usize = 1000;
