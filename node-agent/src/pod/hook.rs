@@ -48,14 +48,64 @@ pub async fn run(target: &Target<'_>, hook: &LifecycleHandler) -> Result<(), Err
         };
     }
     if let Some(action) = &hook.http_get {
-        let get = Get::of(action, target.container, target.pod_ip)?;
-        // As upstream, any HTTP response counts as success, however long it takes.
-        get.send("kube-lifecycle/1.37", Duration::MAX).await?;
-        return Ok(());
+        return Ok(request(Get::of(action, target.container, target.pod_ip)?).await?);
     }
     if let Some(action) = &hook.sleep {
         tokio::time::sleep(Duration::from_secs(u64::try_from(action.seconds).unwrap_or(0))).await;
         return Ok(());
     }
     Err(Error::NoHandler)
+}
+
+/// As upstream, any HTTP response counts as success, however long it takes. If the server does not speak TLS,
+/// an HTTPS request is repeated over HTTP, without its credentials.
+async fn request(mut get: Get) -> Result<(), http::Error> {
+    loop {
+        match get.send("kube-lifecycle/1.37", Duration::MAX).await {
+            Err(why) if get.scheme == "https" && why.is_plaintext_response() => {
+                get.scheme = "http".to_owned();
+                get.headers.retain(|(name, _)| !name.eq_ignore_ascii_case("authorization"));
+            }
+            outcome => return outcome.map(drop),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::{
+        io::{AsyncReadExt as _, AsyncWriteExt as _},
+        net::TcpListener,
+    };
+
+    use super::*;
+
+    #[tokio::test]
+    async fn an_https_hook_falls_back_to_http_without_its_credentials() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let get = Get {
+            scheme: "https".into(),
+            host: "127.0.0.1".into(),
+            port: listener.local_addr().unwrap().port(),
+            path: "/drain".into(),
+            headers: vec![("Authorization".into(), "secret".into()), ("A".into(), "kept".into())],
+        };
+        let server = tokio::spawn(async move {
+            let mut received = Vec::new();
+            for _ in 0..2 {
+                let (mut stream, _) = listener.accept().await.unwrap();
+                received = vec![stream.read_u8().await.unwrap()];
+                stream.write_all(b"HTTP/1.1 400 Bad Request\r\nContent-Length: 0\r\n\r\n").await.unwrap();
+                // The client may reset the connection.
+                let _ = stream.read_to_end(&mut received).await;
+            }
+            String::from_utf8(received).unwrap()
+        });
+        request(get).await.unwrap();
+        let head = server.await.unwrap();
+        assert!(
+            head.starts_with("GET /drain") && head.contains("kept") && !head.contains("secret"),
+            "{head}"
+        );
+    }
 }

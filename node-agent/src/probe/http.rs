@@ -32,6 +32,18 @@ pub enum Error {
     Redirects(String),
 }
 
+impl Error {
+    /// Whether the server's response to the TLS handshake was not TLS.
+    pub fn is_plaintext_response(&self) -> bool {
+        let Self::Request(_, why) = self else { return false };
+        let inner = why.downcast_ref::<io::Error>().and_then(io::Error::get_ref);
+        matches!(
+            inner.and_then(|inner| inner.downcast_ref::<rustls::Error>()),
+            Some(rustls::Error::InvalidMessage(rustls::InvalidMessage::InvalidContentType))
+        )
+    }
+}
+
 /// An HTTP GET request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Get {
