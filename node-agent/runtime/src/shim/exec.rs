@@ -29,6 +29,8 @@ static BACKGROUND_OUTPUTS: Semaphore = Semaphore::const_new(BACKGROUND_OUTPUTS_M
 
 /// A process started by an exec request.
 pub struct Running {
+    /// The PID of the process, which leads its own process group.
+    pid: i32,
     /// A pidfd for the process, or `None` if it has already exited.
     process: Option<OwnedFd>,
     exit: oneshot::Receiver<i32>,
@@ -78,6 +80,7 @@ impl Shim {
             (false, false) => None,
         };
         Ok(Running {
+            pid,
             process: self.open_pidfd(pid),
             exit: self.exit_of(pid),
             ends,
@@ -123,7 +126,7 @@ impl Running {
     /// Relays frames between a client and the process until the process exits. As in containerd, a session
     /// without a terminal also waits for the output of background children. Probes and hooks do not.
     pub async fn stream(self, mut reader: OwnedReadHalf, writer: impl AsyncWrite + Unpin) {
-        let Self { process, exit, ends, has_terminal, waits_for_output, disconnect_signal } = self;
+        let Self { pid, process, exit, ends, has_terminal, waits_for_output, disconnect_signal } = self;
         let writer = Rc::new(Mutex::new(writer));
         let terminal = ends.outputs.first().map(|(_, stream)| stream.clone());
         let outputs =
@@ -133,9 +136,15 @@ impl Running {
         let input = async {
             feed(&mut reader, ends.stdin, terminal, || {}).await;
             disconnected.notify_one();
-            if let (Some(signal), Some(process)) = (disconnect_signal, &process) {
-                // The process may have exited already.
-                let _ = rustix::process::pidfd_send_signal(process, signal);
+            // Sending fails once the process has been reaped. Only this thread reaps, so after a success the
+            // PID has not been reused.
+            if let (Some(signal), Some(process)) = (disconnect_signal, &process)
+                && rustix::process::pidfd_send_signal(process, signal).is_ok()
+                && signal == rustix::process::Signal::KILL
+                && let Some(group) = rustix::process::Pid::from_raw(pid)
+            {
+                // The children of a probe that keeps timing out would otherwise accumulate.
+                let _ = rustix::process::kill_process_group(group, signal);
             }
             std::future::pending::<()>().await;
         };

@@ -52,8 +52,13 @@ fn the_container_lifecycle_works_through_cri() {
         let missing =
             ExecSyncRequest { container_id: id.clone(), cmd: strings(&["no-such-program"]), timeout: 5 };
         assert!(node.runtime.exec_sync(missing).await.unwrap_err().message().contains("not found"));
-        let slow = ExecSyncRequest { container_id: id.clone(), cmd: strings(&["sleep", "60"]), timeout: 1 };
+        let cmd = strings(&["sh", "-c", "sleep 6000; true"]);
+        let slow = ExecSyncRequest { container_id: id.clone(), cmd, timeout: 1 };
         assert_eq!(node.runtime.exec_sync(slow).await.unwrap_err().code(), tonic::Code::DeadlineExceeded);
+        until("the command and its child are killed", async || {
+            !node.exec(&id, &["ps", "-o", "args"]).await.0.contains("sleep 6000")
+        })
+        .await;
 
         let request = ContainerStatsRequest { container_id: id.clone() };
         let stats = node.runtime.container_stats(request).await.unwrap().into_inner().stats.unwrap();
