@@ -62,7 +62,7 @@ pub const HEAD_BYTES_MAX: u32 = 64 * 1024;
 /// rejects longer lines.
 pub const REPAIRED_LINE_BYTES_MAX: usize = 8 * 1024;
 
-/// Maximum headers in an HTTP/1.1 request.
+/// Maximum headers in an HTTP/1.1 request or response.
 pub const HEADERS_MAX: usize = 500;
 
 /// Maximum concurrent streams per HTTP/2 connection, as in nginx.

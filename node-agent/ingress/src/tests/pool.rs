@@ -106,6 +106,45 @@ async fn a_chunked_response_is_not_cut_at_its_content_length() {
     assert_eq!(site.until("a.io/", 200).await.pod, 123);
 }
 
+/// Serves `a.io` from a pod that sends `response` on each connection, and then nothing more.
+async fn site_with_response(response: String, annotations: &[(&str, &str)]) -> Site {
+    let site = Site::start().await;
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    site.service("web", &[listener.local_addr().unwrap().port()]).await;
+    site.ingress("web", "a.io/", "web", annotations).await;
+    tokio::spawn(async move {
+        let mut open = Vec::new();
+        while let Ok((mut stream, _)) = listener.accept().await {
+            stream.read_u8().await.unwrap();
+            stream.write_all(response.as_bytes()).await.unwrap();
+            open.push(stream);
+        }
+        drop(open);
+    });
+    site
+}
+
+/// Returns all that a client receives, once the status is 200.
+async fn raw_response(site: &Site) -> String {
+    let attempt = async || {
+        let mut stream = TcpStream::connect(site.at(PLAIN)).await.ok()?;
+        stream.write_all(b"GET / HTTP/1.1\r\nHost: a.io\r\nConnection: close\r\n\r\n").await.ok()?;
+        let mut received = Vec::new();
+        // An aborted response may end with a reset.
+        let _ = timeout(WAIT_TIMEOUT, stream.read_to_end(&mut received)).await.expect("the response ends");
+        String::from_utf8(received).ok().filter(|text| text.starts_with("HTTP/1.1 200"))
+    };
+    eventually("the pod's response", attempt).await
+}
+
+#[tokio::test]
+async fn a_response_may_have_hundreds_of_headers() {
+    let cookies = "Set-Cookie: a=b\r\n".repeat(400);
+    let site =
+        site_with_response(format!("HTTP/1.1 200 OK\r\n{cookies}Content-Length: 0\r\n\r\n"), &[]).await;
+    assert_eq!(raw_response(&site).await.matches("a=b").count(), 400);
+}
+
 /// Serves `a.io` from a pod that answers one request on each connection with 401, without reading its body.
 /// The pod closes the connection after `delay`, unannounced.
 async fn site_with_closing_pod(delay: Duration) -> Site {

@@ -225,7 +225,7 @@ async fn connect(to: SocketAddr, by: Dialer<'_>) -> Result<Sender, Error> {
     }
     let stream = TokioIo::new(deferred_reset::DeferredReset::new(by.dial(to, Some(b"http/1.1")).await?));
     let mut builder = http1::Builder::new();
-    builder.max_buf_size(limits::HEAD_BYTES_MAX as usize);
+    builder.max_buf_size(limits::HEAD_BYTES_MAX as usize).max_headers(limits::HEADERS_MAX);
     let (sender, connection) = builder.handshake(stream).await.map_err(Error::Broken)?;
     tokio::spawn(async move {
         if let Err(why) = connection.with_upgrades().await {
