@@ -66,6 +66,8 @@ pub struct Timeouts {
     pub connect: Duration,
     /// The timeout from the last byte sent to the backend until its response starts.
     pub response: Option<Duration>,
+    /// The timeout for a backend to continue a response that it has started.
+    pub response_idle: Option<Duration>,
     /// The timeout for one attempt, including the full response.
     pub backend_request: Option<Duration>,
     /// The timeout for all attempts, including the full response.
@@ -75,7 +77,7 @@ pub struct Timeouts {
 impl Default for Timeouts {
     fn default() -> Self {
         let (connect, response) = (limits::CONNECT_TIMEOUT, Some(limits::RESPONSE_TIMEOUT));
-        Self { connect, response, backend_request: None, request: None }
+        Self { connect, response, response_idle: None, backend_request: None, request: None }
     }
 }
 

@@ -77,7 +77,7 @@ pub(super) fn read(of: &mut Annotations<'_>, access: Access, budget: &mut Budget
 
 fn behavior(of: &mut Annotations<'_>) -> Behavior {
     let path = |value: &str| (value.starts_with('/') && is_header(value)).then(|| value.to_owned());
-    let usual = Timeouts::default();
+    let (usual, read_timeout) = (Timeouts::default(), of.read("proxy-read-timeout", seconds));
     let prefix = of.parse::<HeaderValue>("x-forwarded-prefix").map(|prefix| HeaderChanges {
         set: vec![(HeaderName::from_static("x-forwarded-prefix"), prefix)],
         ..HeaderChanges::default()
@@ -99,10 +99,8 @@ fn behavior(of: &mut Annotations<'_>) -> Behavior {
         buffers_requests: of.read("proxy-request-buffering", is_on).unwrap_or(true),
         timeouts: Timeouts {
             connect: of.read("proxy-connect-timeout", seconds).unwrap_or(usual.connect),
-            response: of
-                .read("proxy-read-timeout", seconds)
-                .max(of.read("proxy-send-timeout", seconds))
-                .or(usual.response),
+            response: read_timeout.max(of.read("proxy-send-timeout", seconds)).or(usual.response),
+            response_idle: read_timeout,
             ..usual
         },
         adds_request_id: true,

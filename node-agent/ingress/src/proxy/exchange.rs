@@ -218,7 +218,8 @@ impl Exchange<'_> {
         headers::strip(backend_response.headers_mut());
         headers::normalize_length(backend_response.status(), backend_response.headers_mut());
         *backend_response.version_mut() = http::Version::HTTP_11;
-        let mut reply = backend_response.map(|body| ReplyBody::of_pod(body, deadline));
+        let idle_timeout = self.behavior.timeouts.response_idle;
+        let mut reply = backend_response.map(|body| ReplyBody::of_pod(body, deadline, idle_timeout));
         reply.body_mut().permit = permit;
         Ok(reply)
     }

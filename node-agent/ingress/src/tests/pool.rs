@@ -145,6 +145,14 @@ async fn a_response_may_have_hundreds_of_headers() {
     assert_eq!(raw_response(&site).await.matches("a=b").count(), 400);
 }
 
+#[tokio::test]
+async fn the_read_timeout_aborts_a_response_that_stalls() {
+    let response = "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n3\r\n123\r\n".to_owned();
+    let site = site_with_response(response, &[("proxy-read-timeout", "1")]).await;
+    let received = raw_response(&site).await;
+    assert!(received.ends_with("\r\n123\r\n"), "{received}");
+}
+
 /// Serves `a.io` from a pod that answers one request on each connection with 401, without reading its body.
 /// The pod closes the connection after `delay`, unannounced.
 async fn site_with_closing_pod(delay: Duration) -> Site {
