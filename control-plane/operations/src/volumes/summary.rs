@@ -221,7 +221,13 @@ pub(super) fn activity(operation: &VolumeOperation) -> String {
     let volumes = || operation.status.volumes.iter();
     let done = volumes().map(|volume| volume.bytes_done.div_ceil(1 << 20)).sum::<u64>();
     let total = volumes().map(|volume| volume.bytes_total.div_ceil(1 << 20)).sum::<u64>();
-    if done > 0 { format!("{text}, {done} of {total} MiB") } else { text }
+    match done {
+        0 => text,
+        // A move's total is the disk space that it needs, whereas the transfer also counts the holes in sparse
+        // files, and data that was written since.
+        _ if done > total => format!("{text}, {done} MiB"),
+        _ => format!("{text}, {done} of {total} MiB"),
+    }
 }
 
 pub(super) fn message(operation: &VolumeOperation) -> &str {
@@ -235,4 +241,19 @@ fn cached<K: Object>(registry: &Registry) -> Option<Vec<K>> {
     }
     let stored = registry.cached(&resource)?;
     Some(stored.iter().filter_map(|stored| client::typed::decode(&stored.json.bytes()).ok()).collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn progress_omits_a_total_that_it_has_exceeded() {
+        for (done_mib, ending) in [(0_u64, "start"), (2, ", 2 of 3 MiB"), (4, ", 4 MiB")] {
+            let volume = serde_json::json!({"bytesDone": done_mib << 20, "bytesTotal": 3 << 20});
+            let operation = serde_json::json!({"status": {"volumes": [volume]}});
+            let text = activity(&serde_json::from_value(operation).unwrap());
+            assert!(text.ends_with(ending), "{text}");
+        }
+    }
 }
