@@ -121,17 +121,17 @@ impl Inflight {
     }
 
     /// Acquires a permit to hold while a watch is open. A watch with many bytes of selectors and other options
-    /// counts as several, except for a node, whose selectors contain names that tenants choose.
+    /// counts as several.
     pub fn enter_watch(&self, requester: &Identity, option_bytes: usize) -> Result<Option<Permit>, Status> {
         if is_trusted(requester) {
             return Ok(None);
         }
-        let weight = 1 + option_bytes / limits::WATCH_OPTION_BYTES;
-        let (budget, weight) = match identity::service_account_of(&requester.caller.user) {
-            Some(("kube-system", _)) => (&self.system_watches, weight),
-            None if requester.node().is_some() => (&self.node_watches, 1),
-            Some(_) | None => (&self.tenant_watches, weight),
+        let (budget, free_bytes) = match identity::service_account_of(&requester.caller.user) {
+            Some(("kube-system", _)) => (&self.system_watches, 0),
+            None if requester.node().is_some() => (&self.node_watches, limits::NODE_WATCH_OPTION_BYTES_FREE),
+            Some(_) | None => (&self.tenant_watches, 0),
         };
+        let weight = 1 + option_bytes.saturating_sub(free_bytes) / limits::WATCH_OPTION_BYTES;
         let permit = budget.try_acquire_many(&tenant(&requester.caller), weight);
         permit.map(Some).ok_or_else(|| Status::too_many_requests("too many watches", limits::RETRY_AFTER_S))
     }
@@ -253,6 +253,11 @@ mod tests {
         let (inflight, user) = (Inflight::default(), Identity::new("ann", &[]));
         let held: Vec<_> = std::iter::from_fn(|| inflight.enter_watch(&user, 64 << 10).ok()).collect();
         assert!((100..1_000).contains(&held.len()), "{}", held.len());
+        let node = Identity::new("system:node:n1", &["system:nodes"]);
+        for (bytes, expected) in [(1 << 10, limits::WATCHES_PER_NODE_MAX), (64 << 10, 16)] {
+            let held: Vec<_> = std::iter::from_fn(|| inflight.enter_watch(&node, bytes).ok()).collect();
+            assert_eq!(held.len(), expected, "{bytes}");
+        }
     }
 
     #[test]

@@ -91,6 +91,10 @@ pub const WATCHES_MAX: usize = 200_000;
 /// Bytes of a watch's options that count as another watch. A parsed selector takes up to 30 times its length.
 pub const WATCH_OPTION_BYTES: usize = 256;
 
+/// Bytes of a node's watch options that do not count. They hold the longest names that a tenant can choose, so
+/// that tenants cannot use up a node's watches with long names.
+pub const NODE_WATCH_OPTION_BYTES_FREE: usize = 1024;
+
 /// Watches guaranteed to each tenant, regardless of other tenants' use: enough for a few operators.
 pub const WATCHES_GUARANTEED: usize = 200;
 
