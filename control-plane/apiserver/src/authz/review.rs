@@ -2,7 +2,8 @@
 //! permissions.
 
 use api::{
-    Status,
+    Status, names,
+    pointer::text,
     selector::{self, LabelSelector},
     status::Cause,
 };
@@ -98,9 +99,38 @@ fn validate_review(body: &Value) -> Option<Cause> {
                 let why = format!("when {path} is specified, requirements or rawSelector is required");
                 Some(Cause::required(format!("{path}.requirements"), &why))
             }
-            _ => None,
+            _ => selector["requirements"].as_array()?.iter().enumerate().find_map(|(at, requirement)| {
+                validate_requirement(
+                    &format!("{path}.requirements[{at}]"),
+                    requirement,
+                    field == "labelSelector",
+                )
+            }),
         }
     })
+}
+
+/// Checks a selector requirement. An unknown operator is allowed, because it may come from a newer client.
+fn validate_requirement(path: &str, requirement: &Value, is_label: bool) -> Option<Cause> {
+    let (key, values) = (text(requirement, "/key"), strings(requirement.get("values")));
+    match (text(requirement, "/operator"), values.is_empty()) {
+        ("In" | "NotIn", true) => {
+            let why = "must be specified when `operator` is 'In' or 'NotIn'";
+            Some(Cause::required(format!("{path}.values"), why))
+        }
+        ("Exists" | "DoesNotExist", false) => {
+            let why = "may not be specified when `operator` is 'Exists' or 'DoesNotExist'";
+            Some(Cause::forbidden(format!("{path}.values"), why))
+        }
+        _ if !is_label => key.is_empty().then(|| Cause::required(format!("{path}.key"), "must be specified")),
+        _ => match names::qualified_name_errors(key).first() {
+            Some(why) => Some(Cause::invalid(format!("{path}.key"), &key.into(), why)),
+            None => values.iter().enumerate().find_map(|(at, value)| {
+                let why = names::label_value_errors(value).into_iter().next()?;
+                Some(Cause::invalid(format!("{path}.values[{at}]"), &value.as_str().into(), why))
+            }),
+        },
+    }
 }
 
 fn attributes(body: &Value) -> Result<Attributes, Status> {

@@ -126,8 +126,18 @@ async fn an_access_review_needs_empty_metadata_and_unambiguous_selectors() {
     let mut admin = cluster.admin().await;
     let raw = json!({"rawSelector": "a"});
     let both = json!({"rawSelector": "a", "requirements": [{"key": "a", "operator": "Exists"}]});
-    for (name, selector, code) in [("", &raw, 201), ("a", &raw, 422), ("", &both, 422), ("", &json!({}), 422)]
-    {
+    let requiring = |key: &str, operator: &str, values: &[&str]| json!({"requirements": [{"key": key, "operator": operator, "values": values}]});
+    for (name, selector, code) in [
+        ("", &raw, 201),
+        ("a", &raw, 422),
+        ("", &both, 422),
+        ("", &json!({}), 422),
+        ("", &requiring("a", "Unknown", &[]), 201),
+        ("", &requiring("e=f,g", "Exists", &[]), 422),
+        ("", &requiring("a", "Exists", &["b"]), 422),
+        ("", &requiring("a", "In", &[]), 422),
+        ("", &requiring("a", "In", &["b,c"]), 422),
+    ] {
         let review = json!({"metadata": {"name": name, "generation": 0, "creationTimestamp": null},
             "spec": {"resourceAttributes": {"labelSelector": selector}}});
         let response = admin.post(&format!("{REVIEWS}/selfsubjectaccessreviews"), &review).await;

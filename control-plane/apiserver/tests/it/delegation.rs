@@ -200,7 +200,7 @@ async fn a_webhook_without_match_conditions_receives_paths_and_selectors() {
     }
 
     let mut given = labels.clone();
-    given["requirements"].as_array_mut().unwrap().push(json!({"key": "e=f,g", "operator": "Exists"}));
+    given["requirements"].as_array_mut().unwrap().push(json!({"key": "e", "operator": "Unknown"}));
     let secrets = json!({"verb": "list", "resource": "secrets", "labelSelector": given});
     let review = json!({"spec": {"resourceAttributes": secrets}});
     kim.create("/apis/authorization.k8s.io/v1/selfsubjectaccessreviews", &review).await;

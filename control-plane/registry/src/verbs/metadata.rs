@@ -122,11 +122,13 @@ pub(super) fn copy_immutable(old: &Value, new: &mut Value) {
     }
 }
 
-/// Rejects an update that marks the object as deleted.
+/// Rejects an update that marks the object as deleted, or changes its grace period.
 pub(super) fn forbid_deletion(row: &Resource, old: &Value, new: &Value) -> Result<(), Status> {
     for field in ["deletionTimestamp", "deletionGracePeriodSeconds"] {
         let value = &new["metadata"][field];
-        if !value.is_null() && *value != old["metadata"][field] && !api::meta::is_terminating(old) {
+        // As upstream, a stored deletion timestamp silently replaces the given one.
+        let is_replaced = field == "deletionTimestamp" && api::meta::is_terminating(old);
+        if !value.is_null() && *value != old["metadata"][field] && !is_replaced {
             let cause = Cause::invalid(format!("metadata.{field}"), value, IMMUTABLE);
             return Err(Status::invalid(&row.group, &row.kind, name(old), vec![cause]));
         }

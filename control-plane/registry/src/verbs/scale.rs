@@ -7,6 +7,7 @@ use super::facet::with_claims;
 use crate::{
     Resource,
     catalog::ScalePaths,
+    strategy::{NameRule, rules},
     tree::{set, take},
 };
 
@@ -61,9 +62,17 @@ fn selector_text(selector: &Value) -> String {
 /// Returns `old` with the replica count from a `Scale`.
 pub(super) fn with_replicas(row: &Resource, old: &Value, body: &Value) -> Result<Value, Status> {
     let replicas = body.pointer("/spec/replicas").cloned().unwrap_or(json!(0));
+    let mut causes = Vec::new();
+    // Upstream checks the metadata only for built-in kinds. The name is that of the stored object.
+    if row.scale.is_none() {
+        rules::metadata(NameRule::Subdomain, true, body, &mut causes);
+        causes.retain(|cause| cause.field != "metadata.name");
+    }
     if replicas.as_i64().is_none_or(|n| n < 0) {
-        let cause = Cause::invalid("spec.replicas", &replicas, "must be greater than or equal to 0");
-        return Err(Status::invalid("autoscaling", "Scale", api::meta::name(old), vec![cause]));
+        causes.push(Cause::invalid("spec.replicas", &replicas, "must be greater than or equal to 0"));
+    }
+    if !causes.is_empty() {
+        return Err(Status::invalid("autoscaling", "Scale", api::meta::name(old), causes));
     }
     let mut new = with_claims(old, body, &[]);
     match &row.scale {

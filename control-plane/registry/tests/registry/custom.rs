@@ -313,6 +313,8 @@ async fn a_strategic_patch_of_the_scale_may_name_the_kind_of_the_parent() {
     let target = crate::support::at("deployments", "web").subresource("scale");
     let scale = world.patch(&target, PatchBody::Strategic(patch)).await.unwrap();
     assert_eq!((&scale["kind"], &scale["spec"]["replicas"]), (&json!("Scale"), &json!(4)));
+    let refused = world.merge(&target, json!({"metadata": {"labels": {"a b": "c"}}})).await.unwrap_err();
+    assert!(refused.message.contains("metadata.labels"), "{refused}");
 }
 
 #[tokio::test]

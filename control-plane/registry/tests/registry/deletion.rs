@@ -147,6 +147,9 @@ async fn a_running_pod_gets_a_grace_period_and_an_unscheduled_one_does_not() {
     assert_eq!(longer["metadata"]["deletionGracePeriodSeconds"], 30, "never longer");
     let shorter = terminating(world.delete("pods", "p", json!({"gracePeriodSeconds": 5})).await.unwrap());
     assert_eq!(shorter["metadata"]["deletionGracePeriodSeconds"], 5);
+    let patch = json!({"metadata": {"deletionGracePeriodSeconds": 1}});
+    let refused = world.merge(&crate::support::at("pods", "p"), patch).await.unwrap_err();
+    assert!(refused.message.ends_with("field is immutable"), "{refused}");
     assert!(is_gone(&world.delete("pods", "p", json!({"gracePeriodSeconds": 0})).await.unwrap()));
 }
 
