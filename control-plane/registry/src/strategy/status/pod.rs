@@ -45,6 +45,9 @@ pub(super) fn validate(old: &Value, new: &Value, causes: &mut Vec<Cause>) {
     if let Some(ip) = non_empty_field(status, "podIP").filter(|ip| **ip != status["podIPs"][0]["ip"]) {
         address("status.podIPs[0]", ip, causes);
     }
+    if let Some(first) = status["hostIPs"][0].get("ip").filter(|first| **first != status["hostIP"]) {
+        causes.push(Cause::invalid("status.hostIPs[0].ip", first, "must be equal to `hostIP`"));
+    }
     for field in ["podIPs", "hostIPs"] {
         for (at, entry) in items(status.get(field)).enumerate() {
             address(&format!("status.{field}[{at}]"), &entry["ip"], causes);
