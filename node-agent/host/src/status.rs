@@ -249,8 +249,8 @@ async fn collect_status(access: Result<Access, ProbeError>, server_dir: Option<&
         let queried = first_ready(&status.servers).unwrap_or_else(|| access.known[0].clone());
         if let Ok(members) = access.get::<Servers>(&queried, apiserver::membership::PATH).await {
             status.api = first_ready(&status.servers);
-            let is_alone = members.servers.len() == 1;
-            let servers = members.servers.into_iter().map(|member| access.member(member, port, is_alone));
+            let only = (members.servers.len() == 1).then_some(queried.as_str());
+            let servers = members.servers.into_iter().map(|member| access.member(member, port, only));
             let shared = async {
                 let Some(address) = members.virtual_ip else { return false };
                 access.state(&SocketAddr::new(address, port).to_string()).await.is_serving()
@@ -427,12 +427,13 @@ impl Access {
     }
 
     /// Probes a member's API and peer ports. Servers on different machines use the same API port. A single
-    /// server may listen only on loopback and have no peer listener.
-    async fn member(&self, member: ServerSummary, port: u16, is_alone: bool) -> Server {
+    /// server may listen only on loopback and have no peer listener, so it is probed at `only`, where it listed
+    /// itself. That is another machine if a restore has replaced this one.
+    async fn member(&self, member: ServerSummary, port: u16, only: Option<&str>) -> Server {
         let port = self.local_ports.get(&member.peer_url).copied().unwrap_or(port);
-        let url = member.peer_url.parse::<Uri>().ok().filter(|_| !is_alone);
+        let url = member.peer_url.parse::<Uri>().ok().filter(|_| only.is_none());
         let Some(peer) = url.as_ref().and_then(Uri::authority) else {
-            return self.server(self.known[0].clone(), Some(member)).await;
+            return self.server(only.unwrap_or(self.known[0].as_str()).to_owned(), Some(member)).await;
         };
         let (mut server, connected) = tokio::join!(
             self.server(format!("{}:{port}", peer.host()), Some(member)),
@@ -442,5 +443,20 @@ impl Access {
             server.state = State::PeerPortClosed;
         }
         server
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_single_server_is_probed_where_it_responded() {
+        let dir = tempfile::tempdir().unwrap();
+        Pki::open(&LocalServer::pki_dir(dir.path())).unwrap();
+        let access = Access::of_server(dir.path(), Some(1)).unwrap();
+        let member = serde_json::json!({"name": "new", "peerUrl": "", "votes": true, "leads": true});
+        let server = access.member(serde_json::from_value(member).unwrap(), 1, Some("127.0.0.2:1")).await;
+        assert_eq!(server.address, "127.0.0.2:1");
     }
 }
