@@ -3,7 +3,10 @@
 //! Containers run until a test calls [`Fake::exit`], or exit immediately if scripted with
 //! [`Fake::script_exit`]. A stopped container exits with 137, as if it had ignored its stop signal.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::{
+    collections::{BTreeMap, BTreeSet, VecDeque},
+    time::Duration,
+};
 
 use async_trait::async_trait;
 use parking_lot::Mutex;
@@ -33,6 +36,7 @@ struct State {
     registry: BTreeSet<String>,
     /// Total and elapsed seconds of each scripted slow pull.
     slow_pulls: BTreeMap<String, (u64, u64)>,
+    sandbox_status_delay: Option<Duration>,
     exits: BTreeMap<String, VecDeque<i32>>,
     execs: BTreeMap<String, i32>,
     refuse: BTreeMap<&'static str, (u32, Error)>,
@@ -81,6 +85,11 @@ impl Fake {
     /// Makes the next pull of `image` take `seconds`, at 1 MiB per second.
     pub fn script_slow_pull(&self, image: &str, seconds: u64) {
         self.state.lock().slow_pulls.insert(image.to_owned(), (seconds, 0));
+    }
+
+    /// Makes the next call of `sandbox_status` take this long.
+    pub fn script_slow_sandbox_status(&self, delay: Duration) {
+        self.state.lock().sandbox_status_delay = Some(delay);
     }
 
     /// Sets the exit code of `exec_sync` in the named container.
@@ -312,6 +321,10 @@ impl Runtime for Fake {
     }
 
     async fn sandbox_status(&self, id: &str) -> Result<v1::PodSandboxStatus> {
+        let delay = self.state.lock().sandbox_status_delay.take();
+        if let Some(delay) = delay {
+            tokio::time::sleep(delay).await;
+        }
         let state = self.state.lock();
         state.sandboxes.get(id).map(|s| s.status.clone()).ok_or_else(|| no_such("sandbox", id))
     }

@@ -141,14 +141,7 @@ impl Supervisor {
                     }
                     _ = strays.tick() => self.remove_stray_dirs(&shutdown).await,
                     _ = files.tick(), if self.manifests.is_some() => self.read_manifests(&shutdown),
-                    Some(order) = self.orders.recv() => {
-                        if self.retired.remove(&order.uid) {
-                            self.revisit(&order.uid, &shutdown);
-                        }
-                        if let Some(worker) = self.workers.get(&order.uid) {
-                            worker.stop(order.stop);
-                        }
-                    }
+                    Some(order) = self.orders.recv() => self.on_stop_request(&order.uid, order.stop, &shutdown),
                     Some(done) = self.tasks.join_next_with_id() => {
                         let (id, exit) = done.unwrap_or_else(|e| (e.id(), Exit::Ended));
                         self.on_task_exit(id, exit, &shutdown);
@@ -185,6 +178,15 @@ impl Supervisor {
             Some(worker) => worker.send_input(Input::Desired(pod)),
             None if self.retired.contains(&uid) && worker::is_dispensable(&pod) => {}
             None => self.spawn_worker(uid, pod, shutdown),
+        }
+    }
+
+    fn on_stop_request(&mut self, uid: &str, stop: Stop, shutdown: &CancellationToken) {
+        if self.retired.remove(uid) {
+            self.revisit(uid, shutdown);
+        }
+        if let Some(worker) = self.workers.get(uid) {
+            worker.stop(stop);
         }
     }
 
@@ -263,9 +265,12 @@ impl Supervisor {
     fn on_task_exit(&mut self, id: Id, exit: Exit, shutdown: &CancellationToken) {
         let Some(uid) = self.uids.remove(&id) else { return };
         self.orphans.remove(&uid);
-        self.workers.remove(&uid);
+        let worker = self.workers.remove(&uid);
         if exit == Exit::Retired {
             self.retired.insert(uid.clone());
+            if let Some(stop) = worker.and_then(|worker| worker.take_unseen_stop()) {
+                self.on_stop_request(&uid, stop, shutdown);
+            }
         }
         self.revisit(&uid, shutdown);
         self.spawn_static_workers(shutdown);

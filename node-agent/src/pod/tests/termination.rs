@@ -180,6 +180,35 @@ async fn finished_pods_keep_few_workers_and_do_not_keep_new_pods_from_starting()
 }
 
 #[tokio::test(start_paused = true)]
+async fn an_eviction_is_not_lost_while_a_worker_retires() {
+    let node = Node::start().await;
+    let container = json!({"name": "web", "image": "web:1"});
+    let spec = json!({"nodeName": "n1", "containers": [container], "os": {"name": "windows"}});
+    for number in 0..limits::FINISHED_WORKERS_MAX {
+        let pod =
+            json!({"metadata": {"name": format!("done-{number}"), "namespace": "default"}, "spec": spec});
+        node.client.create::<Pod>(&serde_json::from_value(pod).unwrap()).await.unwrap();
+    }
+    tokio::time::sleep(Duration::from_secs(60)).await;
+    let pod = node.create(json!({"restartPolicy": "Never", "containers": [container]})).await;
+    node.wait_for_pod("ready", is_ready).await;
+    node.runtime.exit("web", 0);
+    node.wait_for_pod("succeeded", |pod| phase(pod) == "Succeeded").await;
+    tokio::time::sleep(Duration::from_secs(60)).await;
+
+    // The first request starts a worker that has nothing to do. The second arrives during its only pass.
+    assert_eq!(node.runtime.counts(), (1, 1));
+    node.runtime.script_slow_sandbox_status(Duration::from_secs(2));
+    for discards_files in [false, true] {
+        let stop = Stop { discards_files, ..Stop::new("Evicted", "") };
+        let order = StopRequest { uid: crate::spec::uid(&pod).to_owned(), stop };
+        node.orders.as_ref().unwrap().send(order).await.unwrap();
+        tokio::time::sleep(Duration::from_secs(1)).await;
+    }
+    node.wait_until("its container is removed", || node.runtime.counts() == (1, 0)).await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn only_unfinished_pods_have_their_references_watched() {
     let mut node = Node::start().await;
     node.stop_agent().await;

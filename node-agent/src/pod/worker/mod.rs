@@ -518,6 +518,11 @@ impl Handle {
         self.wake();
     }
 
+    /// Takes back a stop request that the worker has not seen.
+    pub fn take_unseen_stop(&self) -> Option<Stop> {
+        self.order.lock().take()
+    }
+
     /// Sends the pod's latest state from the API.
     pub fn send_input(&self, input: Input) {
         self.input.send_replace(input);
