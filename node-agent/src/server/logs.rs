@@ -159,13 +159,19 @@ async fn reopen_if_rotated(file: &File, path: &Path) -> Option<File> {
     if open.ino() == present.ino() {
         return None;
     }
-    let (current, inode) = (path.to_owned(), open.ino());
+    let current = path.to_owned();
     let successor = tokio::task::spawn_blocking(move || {
         let mut rotated = rotated_files(&current).unwrap_or_default();
         rotated.sort();
-        // If the open file has been removed, all remaining files are newer.
-        let own = rotated.iter().position(|file| file.metadata().is_ok_and(|file| file.ino() == inode));
-        rotated.into_iter().nth(own.map_or(0, |own| own + 1)).unwrap_or(current)
+        let own = rotated.iter().position(|file| file.metadata().is_ok_and(|file| file.ino() == open.ino()));
+        let next = match own {
+            Some(own) => rotated.into_iter().nth(own + 1),
+            // The open file has been removed. If that was done by hand, older files remain.
+            None => rotated
+                .into_iter()
+                .find(|file| file.metadata().is_ok_and(|file| file.modified().ok() > open.modified().ok())),
+        };
+        next.unwrap_or(current)
     });
     File::open(successor.await.ok()?).await.ok()
 }
@@ -346,5 +352,27 @@ mod tests {
         assert_eq!(receiver.recv().await.unwrap().unwrap(), "five\n");
         reader.await.unwrap().unwrap();
         assert!(receiver.recv().await.is_none());
+    }
+
+    #[tokio::test]
+    async fn a_deleted_log_is_followed_only_by_newer_files() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("0.log");
+        let write = |name: &str, hour: u64| {
+            std::fs::write(dir.path().join(name), name).unwrap();
+            let time = std::time::UNIX_EPOCH + std::time::Duration::from_secs(hour * 3600);
+            std::fs::File::open(dir.path().join(name)).unwrap().set_modified(time).unwrap();
+        };
+        write("0.log.1", 1);
+        write("0.log", 2);
+        let deleted = tokio::fs::File::open(&path).await.unwrap();
+        std::fs::remove_file(&path).unwrap();
+        for name in ["0.log", "0.log.2"] {
+            write(name, 3);
+            let mut next = super::reopen_if_rotated(&deleted, &path).await.unwrap();
+            let mut text = String::new();
+            tokio::io::AsyncReadExt::read_to_string(&mut next, &mut text).await.unwrap();
+            assert_eq!(text, name);
+        }
     }
 }
