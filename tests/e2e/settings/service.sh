@@ -38,6 +38,8 @@ kubectl create -f - <<<'{"apiVersion": "v1", "kind": "Node", "metadata": {"name"
 prints "$node" kontiki upgrade new --skip lost --timeout 600 --no-wait --dry-run
 prints 'no upgrade' kontiki upgrade --status
 
+# As if the node had joined before its machine became a server.
+kubectl label node "$node" node-role.kubernetes.io/control-plane-
 kontiki backup now
 kontiki backup key >backup.key
 lacks 'exited' cat service.log
@@ -48,6 +50,7 @@ test -e tokens.csv
 start service kontiki run
 await_api server https://192.0.2.9:6444
 await fetch web web
+await prints "$node" kubectl get nodes --selector node-role.kubernetes.io/control-plane
 kubectl delete pod web
 kontiki leave --node
 refuses NotFound kubectl get node "$node"

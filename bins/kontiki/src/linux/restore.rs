@@ -103,12 +103,6 @@ impl Restore {
             return Ok(());
         }
         program::block_on(install::start(config, &report_progress))??;
-        if !self.from_survivor
-            && let Err(error) = program::block_on(install::label_node(config))?
-        {
-            let error = anyhow::Error::from(error);
-            eprintln!("cannot label the Node as a server: {error:#}\nRun `kontiki install` to retry.");
-        }
         super::install::report(config)
     }
 }

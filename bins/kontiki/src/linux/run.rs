@@ -24,7 +24,9 @@ impl Run {
         let renew: Hook = Box::new(|supervisor, _| install::renew_kubeconfig(supervisor.config().clone()));
         let upgrade: Hook = Box::new(|supervisor, _| host::upgrade::participate(supervisor));
         let follow: Hook = Box::new(|supervisor, _| settings::follow(supervisor));
-        let hooks = vec![renew, upgrade, follow];
+        let label: Hook =
+            Box::new(|supervisor, _| install::label_node_when_ready(supervisor.config().clone()));
+        let hooks = vec![renew, upgrade, follow, label];
         program::block_on(async move {
             let stop = program::shutdown_token()?;
             Ok(service::run(host::upgrade::binary_to_start, hooks, stop).await?)

@@ -49,6 +49,8 @@ const READY_TIMEOUT: Duration = Duration::from_secs(300);
 /// Interval between readiness probes. Shorter than the delay before the service restarts a server or agent
 /// that has exited.
 const READY_POLL: Duration = Duration::from_millis(200);
+/// Interval between the readiness probes of the service before it labels the Node.
+const LABEL_POLL: Duration = Duration::from_secs(1);
 /// Interval between progress messages.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(15);
 /// Number of times the server or agent process may exit before waiting for its readiness fails.
@@ -332,6 +334,22 @@ pub async fn label_node(config: &Config) -> Result<(), Error> {
     let patch = json!({"metadata": {"labels": {"node-role.kubernetes.io/control-plane": ""}}});
     let patched = admin.call(|api| async move { api.all::<Node>().merge(&node.name, &patch).await }).await;
     patched.map(drop).map_err(|why| Error::Cluster(why.into()))
+}
+
+/// Calls [`label_node`] once this machine is ready. A restore does not always start the service itself.
+#[boxed]
+pub async fn label_node_when_ready(config: Config) {
+    if config.roles() != Role::ALL {
+        return;
+    }
+    for role in Role::ALL {
+        while service::health(&config, role).await.is_err_and(|why| !why.awaits_cni()) {
+            tokio::time::sleep(LABEL_POLL).await;
+        }
+    }
+    if let Err(why) = label_node(&config).await {
+        tracing::warn!(error = chain(&why), "cannot label the Node as a server; `kontiki install` retries");
+    }
 }
 
 /// Stops the service, if it exists. Containers keep running.
