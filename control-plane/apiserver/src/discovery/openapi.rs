@@ -215,3 +215,49 @@ pub async fn v2(handler: &Handler, context: &Context) -> Reply {
     let content_type = if protobuf { openapi::gnostic::MEDIA_TYPE } else { reply::JSON };
     Ok(respond_with_etag(context, content_type, document.into(), &tag))
 }
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use registry::Registry;
+    use store_client::memory::MemoryKv;
+    use tokio::time::timeout;
+    use tokio_util::sync::CancellationToken;
+
+    use super::*;
+    use crate::{Options, audit, authn::Identity, query::Query, request, server::HandlerChain};
+
+    #[tokio::test]
+    async fn documents_are_generated_in_turns() {
+        const WAIT: Duration = Duration::from_secs(1);
+        let (kv, shutdown) = (Arc::new(MemoryKv::new()), CancellationToken::new());
+        let registry = Registry::start(kv, registry::Options::default(), shutdown.clone()).await.unwrap();
+        registry.ready().await.unwrap();
+        let handler = HandlerChain::new(registry.clone(), None, &Options::default()).unwrap().discovery;
+        let query = Query::parse("");
+        let context = Context {
+            registry,
+            lifecycle: Arc::default(),
+            requester: Identity::new("ann", &[]),
+            what: request::parse(&http::Method::GET, "/openapi/v2", &query).unwrap(),
+            query,
+            headers: http::HeaderMap::new(),
+            remote: None,
+            audit: audit::Objects::default(),
+        };
+        // Paused time does not advance during a blocking task, so only a request that waits can time out.
+        tokio::time::pause();
+        let v2_turn = Arc::clone(&handler.documents.v2_turn).lock_owned().await;
+        let v3_turn = Arc::clone(&handler.documents.v3_turn).lock_owned().await;
+        assert!(timeout(WAIT, v2(&handler, &context)).await.is_err());
+        assert!(timeout(WAIT, v3_index(&handler, &context)).await.is_err());
+        drop(v3_turn);
+        assert!(timeout(WAIT, v3(&handler, &context, "apps", "v1")).await.unwrap().is_ok());
+        drop(v2_turn);
+        let _v3_turn = Arc::clone(&handler.documents.v3_turn).lock_owned().await;
+        assert!(timeout(WAIT, v3(&handler, &context, "apps", "v1")).await.is_err());
+        assert!(timeout(WAIT, v2(&handler, &context)).await.unwrap().is_ok());
+        shutdown.cancel();
+    }
+}

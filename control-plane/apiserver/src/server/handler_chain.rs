@@ -67,7 +67,7 @@ pub(crate) struct HandlerChain {
     dialer: Arc<Dialer>,
     pub(super) aggregator: Arc<Aggregator>,
     pub(super) rest: rest::Handler,
-    pub(super) discovery: discovery::Handler,
+    pub(crate) discovery: discovery::Handler,
     pub(super) services: Services,
     pub(crate) grpc: Arc<grpc::Handler>,
 }
