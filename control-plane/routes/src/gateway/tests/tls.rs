@@ -152,6 +152,28 @@ fn a_port_specific_policy_wins_and_then_the_oldest() {
 }
 
 #[test]
+fn backend_references_do_not_scan_all_policies() {
+    let ca = || authority("ConfigMap", "ca");
+    let unrelated = |number: usize| -> Arc<BackendTLSPolicy> {
+        let target = |at: usize| json!({"group": "", "kind": "Service", "name": format!("s{number}-{at}")});
+        let targets: Vec<_> = (0..16).map(target).collect();
+        let validation = with(ca(), json!({"hostname": "o.io"}));
+        object(&format!("o{number}"), json!({"targetRefs": targets, "validation": validation}))
+    };
+    let mut objects = on_port_80("");
+    objects.backend_tls_policies = (0..3_000).map(unrelated).chain([policy("p", None, ca())]).collect();
+    let backends = vec![json!({"name": "a", "port": 80}); 16];
+    let rules = vec![json!({"backendRefs": backends}); 16];
+    let spec = with(route("", ""), json!({"rules": rules}));
+    objects.http_routes = (0..100).map(|number| object(&format!("r{number}"), spec.clone())).collect();
+    let started = std::time::Instant::now();
+    let (_, statuses) = plan(&objects);
+    // A scan of 48,000 targets for each of 25,600 references takes many minutes.
+    assert!(started.elapsed().as_secs() < 30, "{:?}", started.elapsed());
+    assert_eq!(statuses.policies.values().flatten().count(), 1);
+}
+
+#[test]
 fn invalid_backend_policy_does_not_fall_back_to_plaintext() {
     for (validation, reason) in [
         (authority("ConfigMap", "gone"), "InvalidCACertificateRef"),
