@@ -183,6 +183,15 @@ impl Authorizer {
         self.authorize(requester, what).await.require(requester, what)
     }
 
+    /// Authorizes a `get` again once it has found its object. A node may get a missing object, which could be
+    /// created for another node while the request waits.
+    pub(crate) async fn confirm_get(&self, requester: &Identity, what: &Attributes) -> Result<(), Status> {
+        if requester.node().is_some() && node::allows_missing(what) {
+            Box::pin(self.require(requester, what)).await?;
+        }
+        Ok(())
+    }
+
     /// Whether RBAC alone determines the permissions of users other than nodes.
     pub fn is_rbac_only(&self) -> bool {
         self.chain.load().0.iter().all(|step| matches!(step, Step::Node | Step::Rbac))

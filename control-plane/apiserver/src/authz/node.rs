@@ -29,6 +29,11 @@ pub fn bypasses_rbac(what: &Attributes) -> bool {
     )
 }
 
+/// Whether a node may get any object of this resource that does not exist, to confirm a deletion.
+pub(super) fn allows_missing(what: &Attributes) -> bool {
+    what.group.is_empty() && matches!(what.resource.as_str(), "pods" | "persistentvolumes")
+}
+
 /// Authorizes a request from the node `name`.
 pub(super) fn authorize(registry: &Registry, graph: &Graph, name: &str, what: &Attributes) -> Decision {
     if !what.is_resource() {

@@ -33,7 +33,10 @@ pub async fn get(call: &Call, request: wire::GetRequest) -> Result<Bytes, Status
             None if what.group == resource_metrics::GROUP => {
                 Box::pin(resource_metrics::read(&handler.resource_metrics, what)).await
             }
-            None => handler.registry.get(target, version).await,
+            None => {
+                let json = handler.registry.get(target, version).await?;
+                handler.authorizer.confirm_get(&call.requester, what).await.map(|()| json)
+            }
         }
     })
     .await

@@ -23,6 +23,7 @@ pub async fn get(handler: &Handler, context: &Context, row: &Resource) -> Reply 
     let version = context.query.get("resourceVersion").unwrap_or_default();
     let target = context.what.target();
     let json = retry_read(context, || context.registry.get(&target, version)).await?;
+    handler.authorizer.confirm_get(&context.requester, &context.what).await?;
     object::respond(context, row, wanted, 200, json)
 }
 

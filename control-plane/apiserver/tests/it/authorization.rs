@@ -1,9 +1,12 @@
 //! Access reviews and the decisions of the Node authorizer.
 
+use std::time::Duration;
+
 use serde_json::{Value, json};
 
-use crate::harness::{Client, Cluster, wait_for};
+use crate::harness::{ACCOUNTS, Client, Cluster, named, wait_for};
 
+const PODS: &str = "/api/v1/namespaces/default/pods";
 const REVIEWS: &str = "/apis/authorization.k8s.io/v1";
 
 /// Whether node `n1` is authorized for `resource[.group][/subresource]` and `[namespace/]name`. A review skips
@@ -55,6 +58,31 @@ async fn a_node_is_authorized_for_exactly_the_verbs_that_it_needs() {
         }
         assert_eq!(allowed.join(" "), expected, "{resource} {key}");
     }
+}
+
+/// Builds the pod `p`, which uses the Secret `s`.
+fn pod_on(node: &str) -> Value {
+    let mut pod = named("Pod", "p");
+    pod["spec"] = json!({"nodeName": node, "containers": [{"name": "c", "image": "i"}],
+        "volumes": [{"name": "v", "secret": {"secretName": "s"}}]});
+    pod
+}
+
+#[tokio::test]
+async fn a_node_cannot_wait_for_the_pod_of_another_node() {
+    let cluster = Cluster::start().await;
+    let mut admin = cluster.admin().await;
+    let mut node = cluster.as_user("system:node:n1", &["system:nodes"]).await;
+    admin.post(ACCOUNTS, &named("ServiceAccount", "default")).await;
+    let listed = admin.get(PODS).await.json();
+    let revision: i64 = listed["metadata"]["resourceVersion"].as_str().unwrap().parse().unwrap();
+    let path = format!("{PODS}/p?resourceVersion={}", revision + 1);
+    let create = async {
+        tokio::time::sleep(Duration::from_millis(200)).await;
+        admin.create(PODS, &pod_on("n2")).await
+    };
+    let (response, _) = tokio::join!(node.get(&path), create);
+    assert_ne!(response.code, 200, "{}", response.json());
 }
 
 #[tokio::test]

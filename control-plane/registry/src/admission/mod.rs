@@ -55,6 +55,7 @@ use async_trait::async_trait;
 use parking_lot::Mutex;
 use serde_json::Value;
 
+pub(crate) use self::node_restriction::check_pod_status;
 use self::{
     matching::Constraints,
     webhooks::{Phase, Subject},

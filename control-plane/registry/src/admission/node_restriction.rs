@@ -20,6 +20,8 @@ use serde_json::Value;
 
 use super::{Operation, Request};
 use crate::{
+    Caller, Resource,
+    contract::Encoded,
     limits,
     references::{self, MIRROR},
     strategy::rules::{entries, items, same, text},
@@ -74,6 +76,20 @@ pub(super) fn check(request: &Request<'_>, new: Option<&Value>) -> Result<(), St
         _ => None,
     };
     refused.map_or(Ok(()), |why| Err(request.forbid(&why)))
+}
+
+/// Prevents a node from updating the status of a pod on another node. This precedes patching and validation,
+/// because their errors quote the pod.
+pub(crate) fn check_pod_status(caller: &Caller, row: &Resource, pod: &Encoded) -> Result<(), Status> {
+    let Some(node) = identity::node_of(&caller.user, &caller.groups) else { return Ok(()) };
+    if row.group.is_empty() && row.plural == "pods" && pod.fields.get("spec.nodeName") != Some(node) {
+        return Err(Status::forbidden(&row.group_resource(), &pod.name, &foreign_status(node)));
+    }
+    Ok(())
+}
+
+fn foreign_status(node: &str) -> String {
+    format!("node {node:?} can only update pod status for pods with spec.nodeName set to itself")
 }
 
 /// Prevents a node from evicting pods on other nodes. Nodes have no permission to POST to other pod
@@ -204,9 +220,7 @@ fn pod(request: &Request<'_>, node: &str, new: Option<&Value>) -> Option<String>
         (Operation::Update, "status") if assigned(request.old_object()) => {
             pod_status(node, request.old_object()?, new?)
         }
-        (Operation::Update, "status") => Some(format!(
-            "node {node:?} can only update pod status for pods with spec.nodeName set to itself"
-        )),
+        (Operation::Update, "status") => Some(foreign_status(node)),
         // A deletion that does not remove the pod immediately is stored as an update.
         (Operation::Update, "") if assigned(request.old_object()) && meta::is_terminating(new?) => None,
         // Nodes have no permission to connect to pods, so there is nothing to restrict.

@@ -16,7 +16,7 @@ use super::{
 };
 use crate::{
     Resource,
-    admission::{Operation, Warnings},
+    admission::{Operation, Warnings, check_pod_status},
     clock,
     contract::{Caller, Encoded, WriteOptions, Written},
     storage::{Outcome, codec, split},
@@ -107,7 +107,10 @@ impl<F: FnMut(&Value) -> Result<Proposal, Status> + Send> attempts::Write for Ch
     }
 
     async fn attempt(&mut self, current: &Encoded, fresh: bool) -> Result<Attempt<Written>, Status> {
-        let Modify { call: Call { core, target, .. }, row, facet } = self.of;
+        let Modify { call: Call { core, caller, target, .. }, row, facet } = self.of;
+        if facet == Facet::Status {
+            check_pod_status(caller, row, current)?;
+        }
         if row.is_custom() {
             Box::pin(core.check_schema_covers(&target.scope, row, current.revision)).await?;
         }

@@ -103,6 +103,9 @@ async fn a_node_writes_only_its_own_objects() {
     let status = at("pods", "p").subresource("status");
     let refused = world.patch_as(&node, &status, running()).await.unwrap_err();
     assert!(refused.message.contains("can only update pod status for pods with spec.nodeName set to itself"));
+    let copy = json!([{"op": "copy", "from": "/spec/containers/0/image", "path": "/status/startTime"}]);
+    let quoting = world.patch_as(&node, &status, PatchBody::Json(copy)).await.unwrap_err();
+    assert_eq!(quoting.message, refused.message, "the error of an invalid patch would quote the pod");
     world.bind("p", "n1").await.unwrap();
     world.patch_as(&node, &status, running()).await.unwrap();
 }
