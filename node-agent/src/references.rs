@@ -333,4 +333,24 @@ mod tests {
         tokio::time::sleep(limits::REFERENCE_RESUME_SPREAD).await;
         assert_eq!(known(&first), 20);
     }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_new_pod_does_not_reuse_a_watch_that_has_just_ended() {
+        let objects = client::fake::Objects::new();
+        let client = client::Client::new(Arc::new(objects.clone()));
+        let references = References::new(Arc::new(objects.clone()), CancellationToken::new());
+        let spec = json!({"containers": [], "volumes": [{"name": "v", "configMap": {"name": "map"}}]});
+        let pod = json!({"metadata": {"namespace": "ns"}, "spec": spec});
+        let pod: Pod = serde_json::from_value(pod).unwrap();
+        let first = references.hold(&pod, &Arc::default());
+        first.synced().await.unwrap();
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        objects.break_watches();
+        tokio::time::sleep(Duration::from_millis(1)).await;
+        let map = json!({"metadata": {"name": "map", "namespace": "ns"}});
+        client.create(&serde_json::from_value::<ConfigMap>(map).unwrap()).await.unwrap();
+        let second = references.hold(&pod, &Arc::default());
+        second.synced().await.unwrap();
+        assert!(second.config_map("map").unwrap().is_some());
+    }
 }

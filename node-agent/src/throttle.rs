@@ -7,9 +7,12 @@
 //! When an API server restarts, all its nodes lose their watches at the same time. To spread the load, each
 //! node resumes its watches one by one. Requests for the node's Lease, Node and pods are not throttled.
 
-use std::sync::{
-    Arc,
-    atomic::{AtomicBool, Ordering},
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    task::Poll,
 };
 
 use api::{
@@ -22,6 +25,7 @@ use api::{
 use async_trait::async_trait;
 use bytes::Bytes;
 use client::backoff::Backoff;
+use futures::StreamExt as _;
 use tokio::sync::{Mutex, MutexGuard, Semaphore};
 
 use crate::limits;
@@ -33,7 +37,7 @@ pub struct Throttled {
     pacer: Option<Arc<Pacer>>,
     /// Whether a watch has started since the last list. If so, the next watch request is a resumption.
     has_watched: AtomicBool,
-    is_resuming: AtomicBool,
+    is_resuming: Arc<AtomicBool>,
 }
 
 /// Rate-limits watch resumption on this node.
@@ -62,7 +66,7 @@ impl Throttled {
             turns: Semaphore::new(at_once),
             pacer: None,
             has_watched: AtomicBool::new(false),
-            is_resuming: AtomicBool::new(false),
+            is_resuming: Arc::default(),
         }
     }
 
@@ -94,9 +98,20 @@ impl Objects for Throttled {
             _ => None,
         };
         let _turn = self.turns.acquire().await;
-        let events = self.objects.watch(scope, options).await?;
+        let mut events = self.objects.watch(scope, options).await?;
         self.is_resuming.store(false, Ordering::Relaxed);
-        Ok(events)
+        if self.pacer.is_none() {
+            return Ok(events);
+        }
+        // The informer backs off before it resumes. Over gRPC, even a forbidden watch opens before it fails.
+        let is_resuming = Arc::clone(&self.is_resuming);
+        Ok(Box::pin(futures::stream::poll_fn(move |context| {
+            let next = events.poll_next_unpin(context);
+            if matches!(next, Poll::Ready(None | Some(Err(_)))) {
+                is_resuming.store(true, Ordering::Relaxed);
+            }
+            next
+        })))
     }
 
     async fn discover(&self) -> Result<Arc<Discovery>, Status> {

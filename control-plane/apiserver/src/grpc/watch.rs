@@ -247,7 +247,7 @@ async fn open(
     let (view, scope) = View::of(&what, metadata_only)?;
     let review = Review::new(call.handler.authorizer.clone(), call.requester.clone(), what.clone());
     let watch = {
-        let (call, what, scope, options) = (&*call, &what, &scope, &options);
+        let (call, what, scope, options, review) = (&*call, &what, &scope, &options, &review);
         move |server: Option<ExtensionServer>| async move {
             let bytes = options.label_selector.len() + options.field_selector.len() + what.namespace.len();
             let slot = call.handler.inflight.enter_watch(&call.requester, bytes)?;
@@ -255,7 +255,9 @@ async fn open(
                 Some(server) => {
                     Source::Aggregated(aggregated::watch(call, server, what, options, metadata_only).await?)
                 }
-                None => Source::Stored(call.handler.registry.watch(scope, options).await?, view),
+                None => {
+                    Source::Stored(review.guard(call.handler.registry.watch(scope, options).await?), view)
+                }
             };
             Ok::<_, Status>((source, slot))
         }

@@ -58,7 +58,7 @@ pub async fn watch(
         let listed = context.registry.list(&context.what.scope(), &one).await?;
         options.resource_version = listed.revision.to_string();
     }
-    let events = context.registry.watch(&context.what.scope(), &options).await?;
+    let events = review.guard(context.registry.watch(&context.what.scope(), &options).await?);
     let gauge = GaugeGuard::new(handler.watches.clone());
     let closing = context.lifecycle.closing.clone();
     let lapsed = request.extensions().get::<Arc<Credentials>>().cloned().map(|credentials| {
@@ -135,6 +135,7 @@ impl Drop for GaugeGuard {
 }
 
 /// Reauthorizes an open stream when the authorization rules change.
+#[derive(Clone)]
 pub struct Review {
     authorizer: Authorizer,
     changes: watch::Receiver<()>,
@@ -147,6 +148,24 @@ impl Review {
     /// seconds, so that no change is missed.
     pub fn new(authorizer: Authorizer, requester: Identity, what: Attributes) -> Self {
         Self { changes: authorizer.changes(), authorizer, requester, what }
+    }
+
+    /// Authorizes each Secret or ConfigMap that is sent to a node. A node loses access when its last pod that
+    /// uses the object is deleted, which changes no authorization rule.
+    pub fn guard(&self, events: WatchStream) -> WatchStream {
+        if self.requester.node().is_none() || !matches!(self.what.resource.as_str(), "secrets" | "configmaps")
+        {
+            return events;
+        }
+        let checked =
+            stream::try_unfold((events, Box::new(self.clone())), |(mut events, review)| async move {
+                let Some(event) = events.next().await.transpose()? else { return Ok::<_, Status>(None) };
+                if event.object.is_some() {
+                    Box::pin(review.authorizer.require(&review.requester, &review.what)).await?;
+                }
+                Ok(Some((event, (events, review))))
+            });
+        Box::pin(checked)
     }
 
     /// Resolves once a change to the authorization rules revokes the user's access.

@@ -2,9 +2,11 @@
 
 use std::time::Duration;
 
+use http::Method;
+use http_body_util::BodyExt as _;
 use serde_json::{Value, json};
 
-use crate::harness::{ACCOUNTS, Client, Cluster, named, wait_for};
+use crate::harness::{ACCOUNTS, Client, Cluster, DEADLINE, named, wait_for};
 
 const PODS: &str = "/api/v1/namespaces/default/pods";
 const REVIEWS: &str = "/apis/authorization.k8s.io/v1";
@@ -83,6 +85,28 @@ async fn a_node_cannot_wait_for_the_pod_of_another_node() {
     };
     let (response, _) = tokio::join!(node.get(&path), create);
     assert_ne!(response.code, 200, "{}", response.json());
+}
+
+#[tokio::test]
+async fn a_node_cannot_keep_watching_the_secret_of_a_deleted_pod() {
+    const SECRETS: &str = "/api/v1/namespaces/default/secrets";
+    let cluster = Cluster::start().await;
+    let mut admin = cluster.admin().await;
+    let mut node = cluster.as_user("system:node:n1", &["system:nodes"]).await;
+    admin.post(ACCOUNTS, &named("ServiceAccount", "default")).await;
+    admin.create(SECRETS, &named("Secret", "s")).await;
+    admin.create(PODS, &pod_on("n1")).await;
+    wait_for("the pod", async || node_may(&mut admin, "get", "secrets", "default/s").await).await;
+    let path = format!("{SECRETS}?watch=true&fieldSelector=metadata.name%3Ds");
+    let mut events = node.open(Method::GET, &path, "", "").await.into_body();
+    let added = events.frame().await.unwrap().unwrap().into_data().unwrap();
+    assert!(added.starts_with(br#"{"type":"ADDED""#), "{added:?}");
+
+    admin.delete(&format!("{PODS}/p?gracePeriodSeconds=0")).await;
+    wait_for("the deletion", async || !node_may(&mut admin, "get", "secrets", "default/s").await).await;
+    assert_eq!(admin.merge(&format!("{SECRETS}/s"), r#"{"stringData": {"k": "new"}}"#).await.code, 200);
+    let rest = tokio::time::timeout(DEADLINE, events.collect()).await.unwrap().unwrap().to_bytes();
+    assert!(!String::from_utf8_lossy(&rest).contains("MODIFIED"), "{rest:?}");
 }
 
 #[tokio::test]
