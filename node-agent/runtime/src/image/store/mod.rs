@@ -18,6 +18,8 @@
 //! Flushing a large layer can be slow on a busy disk, so it runs in the background. Until it completes, the
 //! layer's record contains the boot ID. After a power failure, such layers and their images are discarded.
 
+mod layers;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::io::Read;
@@ -28,12 +30,11 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
+pub use self::layers::{Layer, Lease, Origin};
+use self::layers::{directory_name, flush};
 use super::config::{Defaults, ImageConfig, Manifest};
-use super::implicit_directories::ImplicitDirectories;
 use super::reference::{Reference, is_digest};
-use super::unpack;
 use crate::error::{Error, Result};
-use crate::limits::{IMAGE_LAYERS_MAX, LAYER_ORIGINS_MAX};
 use crate::sys::files;
 
 /// An image in the store.
@@ -79,47 +80,6 @@ pub enum Source {
     Stream,
 }
 
-/// The metadata of a fully unpacked layer.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-struct LayerRecord {
-    chain_id: String,
-    diff_id: String,
-    bytes: u64,
-    /// The boot ID at the time of unpacking. Cleared once the layer has been flushed to disk.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    unflushed_in: Option<String>,
-    /// The registries and blob digests from which the layer was pulled, if it has only ever been pulled with
-    /// credentials. Empty for a public layer.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    origins: Vec<Origin>,
-    #[serde(default)]
-    implicit: ImplicitDirectories,
-}
-
-/// The source of a layer that was pulled with credentials.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Origin {
-    /// The registry, as written in the image reference.
-    pub registry: String,
-    /// Digest of the blob.
-    pub digest: String,
-}
-
-/// One layer of an image.
-#[derive(Clone, Debug)]
-pub struct Layer {
-    /// The digest of this layer combined with all lower layers.
-    pub chain_id: String,
-    diff_id: String,
-}
-
-/// Protects layers from garbage collection while their image is being pulled or imported.
-#[derive(Debug)]
-pub struct Lease {
-    /// The leased layers, base layer first.
-    pub layers: Vec<Layer>,
-}
-
 /// The runtime's image store. Its methods block, so do not call them on async worker threads.
 #[derive(Debug)]
 pub struct Store {
@@ -161,30 +121,6 @@ impl Store {
         store.empty_work()?;
         store.forget_unflushed()?;
         Ok(store)
-    }
-
-    /// Discards layers that were not flushed before the last reboot, and the images that use them.
-    fn forget_unflushed(&self) -> Result<()> {
-        let boot = boot_id();
-        let directory = self.layers_dir();
-        let mut lost = BTreeSet::new();
-        for path in records(&directory)? {
-            let record = files::read_json::<LayerRecord>(&path);
-            let complete = record.is_ok_and(|record| record.unflushed_in.is_none_or(|other| other == boot));
-            if !complete {
-                lost.extend(path.file_stem().map(|name| name.to_string_lossy().into_owned()));
-            }
-        }
-        if lost.is_empty() {
-            return Ok(());
-        }
-        let mut catalogue = self.catalogue.lock();
-        catalogue.retain(|_, image| !image.layers.iter().any(|layer| lost.contains(layer)));
-        // Remove the records last. If this is interrupted, only they show that the images are unusable. The
-        // directories go first, because saving the catalog needs free space.
-        lost.iter().try_for_each(|name| files::remove_all(&directory.join(name)))?;
-        self.save(&catalogue)?;
-        lost.iter().try_for_each(|name| files::remove_all(&directory.join(format!("{name}.json"))))
     }
 
     fn empty_work(&self) -> Result<()> {
@@ -275,125 +211,6 @@ impl Store {
             pinned: source != Source::Registry,
         };
         self.name(image, &manifest_digest, names)
-    }
-
-    /// Leases an image's layers, including those not yet stored. They are retained until the lease is
-    /// dropped.
-    pub fn lease(&self, config: &ImageConfig) -> Result<Arc<Lease>> {
-        config.config.check_size()?;
-        let diff_ids = &config.rootfs.diff_ids;
-        if diff_ids.is_empty()
-            || diff_ids.len() > IMAGE_LAYERS_MAX
-            || !diff_ids.iter().all(|id| is_digest(id))
-        {
-            return Err(Error::Image(format!(
-                "image has {} layers or malformed layer digests",
-                diff_ids.len()
-            )));
-        }
-        let mut layers: Vec<Layer> = Vec::new();
-        for diff_id in diff_ids {
-            let chain_id = chain_id(layers.last().map(|parent| parent.chain_id.as_str()), diff_id);
-            layers.push(Layer { chain_id, diff_id: diff_id.clone() });
-        }
-        let lease = Arc::new(Lease { layers });
-        // Wait for any running sweep of unused layers. It would not see the new lease and could delete the
-        // leased layers.
-        let _no_sweep = self.layers.lock();
-        let mut leases = self.leases.lock();
-        leases.retain(|other| other.strong_count() > 0);
-        leases.push(Arc::downgrade(&lease));
-        Ok(lease)
-    }
-
-    /// Returns the sources from which a layer was pulled with credentials, or `None` if the layer is not
-    /// stored. The list is empty for a public layer.
-    pub fn layer_origins(&self, layer: &Layer) -> Result<Option<Vec<Origin>>> {
-        Ok(self.layer_record(layer)?.map(|record| record.origins))
-    }
-
-    /// Unpacks and verifies a layer, and returns its size in bytes. The caller must hold a lease that
-    /// protects the layer from garbage collection. `origin` is set if the layer was pulled with credentials.
-    pub fn add_layer(&self, layer: &Layer, source: impl Read, origin: Option<Origin>) -> Result<u64> {
-        let work = self.work_dir()?;
-        let unpacking = work.path().join("layer");
-        fs::create_dir(&unpacking).map_err(Error::file("creating", &unpacking))?;
-        let open = std::os::unix::fs::PermissionsExt::from_mode(0o755);
-        fs::set_permissions(&unpacking, open).map_err(Error::file("opening", &unpacking))?;
-        let unpacked = unpack::unpack(source, &unpacking)?;
-        if unpacked.diff_id != layer.diff_id {
-            return Err(Error::Image(format!(
-                "layer is {} but should be {}",
-                unpacked.diff_id, layer.diff_id
-            )));
-        }
-        let directory = self.layers_dir().join(directory_name(&layer.chain_id));
-        let record_path = directory.with_extension("json");
-        let _adding = self.layers.lock();
-        if let Some(mut record) = self.layer_record(layer)? {
-            match origin {
-                Some(origin) if !record.origins.is_empty() => record.origins.insert(0, origin),
-                Some(_) | None => record.origins.clear(),
-            }
-            record.origins.truncate(LAYER_ORIGINS_MAX);
-            files::write_json_durable(&record_path, &record)?;
-            return Ok(record.bytes);
-        }
-        files::remove_all(&directory)?;
-        fs::rename(&unpacking, &directory).map_err(Error::file("creating", &directory))?;
-        let record = LayerRecord {
-            chain_id: layer.chain_id.clone(),
-            diff_id: unpacked.diff_id,
-            bytes: unpacked.bytes,
-            unflushed_in: Some(boot_id()),
-            origins: origin.into_iter().collect(),
-            implicit: unpacked.implicit,
-        };
-        files::write_json(&record_path, &record)?;
-        Ok(record.bytes)
-    }
-
-    fn inherit_directories(&self, layers: &[Layer]) -> Result<()> {
-        let mut lower = Vec::new();
-        for layer in layers {
-            let directory = self.layers_dir().join(directory_name(&layer.chain_id));
-            if let Some(record) = self.layer_record(layer)? {
-                record.implicit.inherit(&directory, &lower)?;
-            }
-            lower.push(directory);
-        }
-        Ok(())
-    }
-
-    fn layer_record(&self, layer: &Layer) -> Result<Option<LayerRecord>> {
-        let path = self.layers_dir().join(directory_name(&layer.chain_id)).with_extension("json");
-        if !path.exists() {
-            return Ok(None);
-        }
-        let record = files::read_json::<LayerRecord>(&path)?;
-        // Directory names are truncated chain IDs, because the paths of all layers must fit in one memory
-        // page of overlayfs mount options. An attacker could craft a prefix collision, so compare the full
-        // ID.
-        if record.chain_id != layer.chain_id {
-            return Err(Error::Image(format!(
-                "layer {} cannot be stored: its ID prefix collides with {}",
-                layer.chain_id, record.chain_id
-            )));
-        }
-        Ok(Some(record))
-    }
-
-    /// Flushes layers to disk on a background thread, and then marks their records as flushed.
-    fn flush_in_background(&self) {
-        let (directory, lock) = (self.layers_dir(), self.layers.clone());
-        let flush = move || {
-            if let Err(error) = flush(&directory, &lock) {
-                tracing::warn!(error = error.chain(), "cannot flush unpacked layers to disk");
-            }
-        };
-        if let Err(error) = std::thread::Builder::new().name("flush-layers".into()).spawn(flush) {
-            tracing::warn!(%error, "cannot flush unpacked layers to disk");
-        }
     }
 
     fn save_document(&self, bytes: &[u8]) -> Result<String> {
@@ -573,48 +390,6 @@ fn by_prefix<'a>(catalogue: &'a BTreeMap<String, Image>, prefix: &str) -> Option
 /// Returns the digest of `bytes`, as `sha256:...`.
 pub fn digest_of(bytes: &[u8]) -> String {
     format!("sha256:{:x}", Sha256::digest(bytes))
-}
-
-/// Computes the OCI chain ID, which identifies a layer together with all lower layers.
-fn chain_id(parent: Option<&str>, diff_id: &str) -> String {
-    parent.map_or_else(|| diff_id.to_string(), |parent| digest_of(format!("{parent} {diff_id}").as_bytes()))
-}
-
-/// Truncates a chain ID to 64 bits, so that the paths of 127 layers fit in the overlayfs mount options, which
-/// are limited to one memory page.
-fn directory_name(chain_id: &str) -> String {
-    chain_id.trim_start_matches("sha256:").chars().take(16).collect()
-}
-
-/// Syncs the file system, and only then marks the layer records as flushed.
-fn flush(directory: &Path, lock: &Mutex<()>) -> Result<()> {
-    let unflushed = |path: &PathBuf| {
-        files::read_json::<LayerRecord>(path).is_ok_and(|record| record.unflushed_in.is_some())
-    };
-    let waiting: Vec<_> = records(directory)?.into_iter().filter(unflushed).collect();
-    if waiting.is_empty() {
-        return Ok(());
-    }
-    let file = fs::File::open(directory).map_err(Error::file("opening", directory))?;
-    rustix::fs::syncfs(&file).map_err(Error::system("flushing the image store"))?;
-    let _changing = lock.lock();
-    // Some layers may have been removed during the sync.
-    for path in waiting.into_iter().filter(unflushed) {
-        let record = LayerRecord { unflushed_in: None, ..files::read_json(&path)? };
-        files::write_json_durable(&path, &record)?;
-    }
-    Ok(())
-}
-
-fn records(directory: &Path) -> Result<Vec<PathBuf>> {
-    let entries = fs::read_dir(directory).map_err(Error::file("reading", directory))?;
-    let paths = entries.flatten().map(|entry| entry.path());
-    Ok(paths.filter(|path| path.extension().is_some_and(|extension| extension == "json")).collect())
-}
-
-/// Returns the kernel's boot ID, which changes on every reboot.
-fn boot_id() -> String {
-    fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default().trim().to_string()
 }
 
 #[cfg(test)]
