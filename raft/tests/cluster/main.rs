@@ -2,22 +2,21 @@
 
 #![expect(clippy::unwrap_used, reason = "these are tests")]
 
+mod disks;
+mod membership;
 mod support;
 
 use std::collections::BTreeMap;
 use std::iter::repeat_n;
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures::FutureExt;
-use kontiki_raft::disk::SimDisk;
-use kontiki_raft::{Environment, Error, LogIndex, MemberId, Node, Options, PeerTls, Status, Work};
+use kontiki_raft::{Error, LogIndex, MemberId, Node, Options, PeerTls};
 use support::Fault::{Fails, Panics};
-use support::{Cluster, Running, command, wait_for};
+use support::{Cluster, command, wait_for};
 use tokio::io::AsyncReadExt;
 use tokio::sync::watch;
-use tokio_util::sync::CancellationToken;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_single_member_commits_and_persists() {
@@ -234,28 +233,6 @@ async fn a_member_low_on_space_retains_a_short_log() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn members_come_and_go() {
-    let mut cluster = Cluster::new(1).await;
-    cluster.write(1, (0..10).map(command)).await;
-    for id in 2..=3 {
-        cluster.add_voter(1, id).await;
-        cluster.handle(1).promote(MemberId(id)).await.unwrap();
-    }
-    assert_eq!(cluster.read(3).await.len(), 10);
-    let status = cluster.handle(1).status();
-    assert!(status.members.values().all(|(_, voter)| *voter), "{status:?}");
-
-    cluster.handle(1).transfer_leadership(MemberId(2)).await.unwrap();
-    assert_eq!(cluster.leader().await, 2);
-    cluster.handle(2).remove(MemberId(1)).await.unwrap();
-    cluster.kill(1).await;
-    cluster.handle(3).propose(command(10)).await.unwrap();
-    assert_eq!(cluster.handle(2).status().members.len(), 2);
-    let unknown = cluster.handle(2).promote(MemberId(9)).await;
-    assert!(matches!(unknown, Err(Error::Membership(_))), "{unknown:?}");
-}
-
-#[tokio::test(flavor = "multi_thread")]
 async fn only_a_sole_member_reads_locally() {
     let delay = Duration::from_millis(40);
     let mut cluster = Cluster::far_apart(1, delay).await;
@@ -319,19 +296,6 @@ async fn a_stopping_follower_waits_for_forwarded_requests() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_member_can_move() {
-    let mut cluster = Cluster::new(3).await;
-    let leader = cluster.leader().await;
-    let moving = leader % 3 + 1;
-    cluster.kill(moving).await;
-    let member = cluster.relocate(moving).await;
-    cluster.handle(leader).update(MemberId(moving), member).await.unwrap();
-    let proposed = cluster.handle(leader).propose(command(0)).await.unwrap();
-    wait_for("the member that moved", || cluster.handle(moving).status().applied >= proposed.index).await;
-    assert_eq!(cluster.commands(moving), [command(0)]);
-}
-
-#[tokio::test(flavor = "multi_thread")]
 async fn a_leader_that_accepts_no_connections_is_replaced() {
     let cluster = Cluster::on_simulated_disks(3).await;
     // The followers connect to a socket that never responds, while the leader's own connections still work.
@@ -383,251 +347,6 @@ async fn without_a_quorum_nothing_is_acknowledged_and_nothing_is_read() {
     let (proposed, read) = tokio::join!(handle.propose(command(1)), handle.read_index());
     assert!(matches!(proposed, Err(Error::Unknown { .. } | Error::NoLeader)), "{proposed:?}");
     assert!(read.is_err(), "{read:?}");
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_leader_with_a_stalled_disk_steps_down_and_rejoins_as_follower() {
-    hang_the_leaders_disk().await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_stall_of_all_disks_causes_no_election() {
-    let cluster = Cluster::on_simulated_disks(3).await;
-    let leader = cluster.handle(cluster.leader().await);
-    leader.propose(command(0)).await.unwrap();
-    let term = leader.status().term;
-    (1..=3).for_each(|id| cluster.disk(id).hang(true));
-    let (outcome, ()) = tokio::join!(leader.propose(command(1)), async {
-        tokio::time::sleep(Duration::from_millis(1500)).await;
-        (1..=3).for_each(|id| cluster.disk(id).hang(false));
-    });
-    outcome.unwrap();
-    leader.propose(command(2)).await.unwrap();
-    assert_eq!(leader.status().term, term);
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn members_with_slow_disks_elect_a_leader() {
-    let mut cluster = Cluster::working_on(3, Work::Inline).await;
-    let first = cluster.leader().await;
-    cluster.handle(first).propose(command(0)).await.unwrap();
-    for id in (1..=3).filter(|id| *id != first) {
-        cluster.disk(id).set_latency(Duration::from_millis(700));
-    }
-    cluster.kill(first).await;
-    cluster.handle(cluster.leader().await).propose(command(1)).await.unwrap();
-}
-
-/// Hangs the leader's disk. Returns the time until the leader stepped down and the time until a new leader
-/// was known.
-async fn hang_the_leaders_disk() -> (Duration, Duration) {
-    let cluster = Cluster::on_simulated_disks(3).await;
-    let hung = cluster.leader().await;
-    cluster.handle(hung).propose(command(0)).await.unwrap();
-    cluster.disk(hung).hang(true);
-    let since = Instant::now();
-    // This proposal's outcome does not matter. It only gives the disk a pending write.
-    let lost = cluster.handle(hung);
-    let lost = tokio::spawn(async move { lost.propose(command(1)).await });
-    let own = cluster.handle(hung);
-    wait_for("it to lead no longer", || !own.leadership().borrow().is_self).await;
-    let stepped_down = since.elapsed();
-    let other = cluster.handle(hung % 3 + 1);
-    wait_for("another leader", || {
-        let now = *other.leadership().borrow();
-        now.leader.is_some_and(|leader| leader != MemberId(hung))
-    })
-    .await;
-    let replaced = since.elapsed();
-    other.propose(command(2)).await.unwrap();
-    cluster.disk(hung).hang(false);
-    drop(lost.await.unwrap());
-    let last = other.propose(command(3)).await.unwrap();
-    wait_for("the member to catch up", || cluster.handle(hung).status().applied >= last.index).await;
-    other.read_index().await.unwrap();
-    assert_eq!(cluster.commands(hung).last(), Some(&command(3)));
-    (stepped_down, replaced)
-}
-
-#[tokio::test]
-async fn a_member_without_threads_does_not_start_on_its_runtime_while_its_disk_hangs() {
-    let directory = tempfile::tempdir().unwrap();
-    let options = Options { id: MemberId(1), data_dir: directory.path().into(), ..Options::default() };
-    let disk = SimDisk::default();
-    disk.hang(true);
-    let environment =
-        Environment { disk: Arc::new(disk.clone()), work: Work::Inline, ..Environment::default() };
-    let mut started = std::pin::pin!(Node::start_on(options, support::journal(), None, environment));
-    assert!(futures::poll!(&mut started).is_pending(), "startup does not block the thread");
-    disk.hang(false);
-    let shutdown = CancellationToken::new();
-    shutdown.cancel();
-    started.await.unwrap().run(shutdown).await.unwrap();
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn full_disks_refuse_writes_keep_reading_and_recover_by_themselves() {
-    let cluster = Cluster::on_simulated_disks(3).await;
-    let leader = cluster.leader().await;
-    cluster.handle(leader).propose(command(0)).await.unwrap();
-    for id in 1..=3 {
-        cluster.disk(id).set_capacity(Some(cluster.disk(id).used()));
-    }
-    let large = || Bytes::from(vec![7; 100 << 10]);
-    let mut refused = None;
-    for _ in 0..20 {
-        if let Err(error) = cluster.handle(leader % 3 + 1).propose(large()).await {
-            refused = Some(error);
-            break;
-        }
-    }
-    assert!(matches!(refused, Some(Error::NoSpace)), "{refused:?}");
-    cluster.handle(leader % 3 + 1).read_index().await.unwrap();
-    for id in 1..=3 {
-        cluster.disk(id).set_capacity(None);
-    }
-    let recovered = tokio::time::timeout(Duration::from_secs(10), async {
-        while let Err(error) = cluster.handle(1).propose(command(1)).await {
-            assert!(matches!(error, Error::NoSpace), "{error}");
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
-    });
-    recovered.await.unwrap();
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_member_that_lost_its_disk_cannot_rejoin_under_its_old_id() {
-    let mut cluster = Cluster::new(3).await;
-    let leader = cluster.leader().await;
-    cluster.handle(leader).propose(command(0)).await.unwrap();
-    let wiped = leader % 3 + 1;
-    cluster.kill(wiped).await;
-    cluster.wipe(wiped);
-    cluster.start(wiped).await;
-    // Without the check for lost data, the wiped member would start from scratch under its old ID and could
-    // vote twice in a term.
-    let members = cluster.members(3);
-    drop(cluster.handle(wiped).initialize(members).await);
-    let ended = cluster.wait_end(wiped).await.unwrap_err().to_string();
-    assert!(ended.contains("add it as a new member"), "{ended}");
-    cluster.kill(wiped).await;
-
-    let proposed = cluster.handle(leader).propose(command(1)).await.unwrap();
-    cluster.handle(leader).remove(MemberId(wiped)).await.unwrap();
-    let member = cluster.prepare(4).await;
-    let again = cluster.handle(leader).add_learner(MemberId(wiped), member.clone()).await;
-    assert!(matches!(&again, Err(Error::Membership(text)) if text.contains("cannot be reused")), "{again:?}");
-    cluster.handle(leader).add_learner(MemberId(4), member).await.unwrap();
-    cluster.handle(leader).promote(MemberId(4)).await.unwrap();
-    cluster.handle(4).read_index().await.unwrap();
-    assert!(cluster.handle(4).status().applied >= proposed.index);
-    assert_eq!(cluster.commands(4), [command(0), command(1)]);
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_founder_that_was_reverted_to_before_others_joined_stops() {
-    let mut cluster = Cluster::new(1).await;
-    let (data, image) = (cluster.data_dir(1), cluster.data_dir(1).with_extension("image"));
-    cluster.handle(1).propose(command(0)).await.unwrap();
-    cluster.kill(1).await;
-    assert!(std::process::Command::new("cp").arg("-a").args([&data, &image]).status().unwrap().success());
-    cluster.start(1).await;
-    cluster.handle(1).propose(command(1)).await.unwrap();
-    for id in 2..=3 {
-        cluster.add_voter(1, id).await;
-    }
-    cluster.kill(1).await;
-    let leader = cluster.leader().await;
-    cluster.wipe(1);
-    std::fs::rename(image, data).unwrap();
-    cluster.start(1).await;
-    let ended = cluster.wait_end(1).await.unwrap_err().to_string();
-    assert!(ended.contains("reverted"), "{ended}");
-    cluster.handle(leader).propose(command(2)).await.unwrap();
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_candidate_that_never_took_part_does_not_stop_a_sole_voter() {
-    let mut cluster = Cluster::new(1).await;
-    cluster.prepare(2).await;
-    cluster.handle(2).initialize(cluster.members(2)).await.unwrap();
-    let met = cluster.data_dir(1).join("log/incarnations");
-    wait_for("its ballot", || std::fs::read_to_string(&met).is_ok_and(|met| met.starts_with("2 "))).await;
-    cluster.handle(1).propose(command(0)).await.unwrap();
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn groups_grow_and_shrink_under_load() {
-    let mut cluster = Cluster::new(1).await;
-    let numbers = Arc::new(parking_lot::Mutex::new(Vec::new()));
-    let ended = CancellationToken::new();
-    // Propose each number once, sequentially, through a current member.
-    let through = Arc::new(parking_lot::Mutex::new(cluster.handle(1)));
-    let load = tokio::spawn({
-        let (numbers, ended, through) = (Arc::clone(&numbers), ended.clone(), Arc::clone(&through));
-        async move {
-            for number in 0.. {
-                if ended.is_cancelled() {
-                    break;
-                }
-                let handle = through.lock().clone();
-                match handle.propose(command(number)).await {
-                    Ok(_) => numbers.lock().push(number),
-                    // The leader was removed mid-request, so the command may or may not be applied.
-                    Err(Error::Unknown { .. }) => {}
-                    Err(error) => panic!("proposal {number}: {error}"),
-                }
-            }
-        }
-    });
-    for id in 2..=5 {
-        cluster.add_voter(id - 1, id).await;
-    }
-    let voters = |status: Status| status.members.values().filter(|(_, voter)| *voter).count();
-    wait_for("five voters", || voters(cluster.handle(5).status()) == 5).await;
-    // Always remove the current leader.
-    let mut left: Vec<u64> = (1..=5).collect();
-    while left.len() > 1 {
-        let leader = cluster.leader_among(&left).await;
-        let stays = *left.iter().find(|id| **id != leader).unwrap();
-        *through.lock() = cluster.handle(stays);
-        let before = numbers.lock().len();
-        cluster.handle(stays).remove(MemberId(leader)).await.unwrap();
-        left.retain(|id| *id != leader);
-        wait_for("writes after a removal", || numbers.lock().len() > before + 5).await;
-        wait_for("the removal to be known", || {
-            let members = cluster.handle(stays).status().members;
-            members.keys().map(|id| id.0).eq(left.iter().copied())
-        })
-        .await;
-    }
-    ended.cancel();
-    load.await.unwrap();
-    let last = left[0];
-    cluster.handle(last).read_index().await.unwrap();
-    let mut found = cluster.commands(last).into_iter();
-    for number in numbers.lock().iter() {
-        assert!(
-            found.any(|command| command == support::command(*number)),
-            "{number} is lost or out of order (S2)"
-        );
-    }
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_member_of_another_cluster_is_refused() {
-    let cluster = Cluster::new(1).await;
-    let foreign = Running::foreign(99).await;
-    let mut member = cluster.members(1)[&MemberId(1)].clone();
-    member.peer_url = foreign.url();
-    cluster.handle(1).add_learner(MemberId(7), member).await.unwrap();
-    // The member from the other cluster never receives the log, so its promotion fails without affecting the
-    // group.
-    let promoted =
-        tokio::time::timeout(Duration::from_millis(500), cluster.handle(1).promote(MemberId(7))).await;
-    assert!(!matches!(promoted, Ok(Ok(()))));
-    cluster.handle(1).propose(command(0)).await.unwrap();
-    assert!(!foreign.handle().is_initialized());
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -689,7 +408,7 @@ async fn unusable_keys_are_refused_at_start() {
 
 mod nightly {
     mod timing {
-        use crate::{hang_the_leaders_disk, use_slow_links};
+        use crate::{disks::hang_the_leaders_disk, use_slow_links};
 
         #[tokio::test(flavor = "multi_thread")]
         async fn how_long_a_slow_link_or_a_hung_disk_takes() {
