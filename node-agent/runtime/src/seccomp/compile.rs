@@ -354,6 +354,23 @@ mod tests {
     }
 
     #[test]
+    fn the_default_profile_keeps_files_in_their_quota_project() {
+        const GET_ATTRIBUTES: u64 = 0x801c_581f;
+        const SET_ATTRIBUTES: u64 = 0x401c_5820;
+        const UNSUPPORTED: u32 = 0x0005_0019;
+        let profile = default_profile(&[]);
+        let program = compile(&profile).unwrap();
+        for architecture in HOST_ARCHITECTURES {
+            let ioctl = number(architecture, "ioctl").unwrap();
+            let verdicts = [GET_ATTRIBUTES, SET_ATTRIBUTES, 1 << 32 | SET_ATTRIBUTES]
+                .map(|command| run(&program, architecture.audit(), ioctl, [3, command, 0, 0, 0, 0]));
+            assert_eq!(verdicts, [ALLOW, UNSUPPORTED, UNSUPPORTED]);
+        }
+        let mut names = profile.syscalls.iter().flatten().flat_map(|rule| &rule.names);
+        assert!(names.all(|name| name != "file_setattr"));
+    }
+
+    #[test]
     fn syscall_aliases_cannot_bypass_rules() {
         let deny = r#"{"defaultAction": "SCMP_ACT_ALLOW", "syscalls": [
             {"names": ["mount"], "action": "SCMP_ACT_ERRNO"},
