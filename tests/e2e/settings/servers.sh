@@ -1,7 +1,7 @@
 # The commands that change the servers of a cluster, and the clusters of a set.
 . "$(dirname "$0")/common.sh"
 
-for n in 2 3 4; do ip address add 192.0.2.$n/24 dev eth0; done
+for n in 2 3 4 5; do ip address add 192.0.2.$n/24 dev eth0; done
 first=(--data-dir first --advertise 192.0.2.1 --listen 192.0.2.1:6444)
 kontiki init --data-dir first
 start first kontiki server "${first[@]}"
@@ -49,6 +49,16 @@ kontiki clusterset leave "${member[@]}"
 await lacks west kontiki clusterset status --data-dir first
 token=$(kontiki clusterset token --data-dir first)
 kontiki clusterset join 192.0.2.1:6444 "${member[@]}" --name east --token "$token"
+await prints east kontiki clusterset status --data-dir first
+
+# The hub moves, and the member follows it with a new credential.
+stop first
+start first kontiki server --data-dir first --advertise 192.0.2.5 --listen 192.0.2.5:6444
+await_api first https://192.0.2.5:6444
+await prints 'hub cannot be used' kontiki clusterset status "${member[@]}"
+token=$(kontiki clusterset token --data-dir first --member east)
+kontiki clusterset join 192.0.2.5:6444 "${member[@]}" --name east --token "$token"
+await lacks 'hub cannot be used' kontiki clusterset status "${member[@]}"
 kontiki clusterset remove east --data-dir first
 await lacks east kontiki clusterset status --data-dir first
 stop member first
