@@ -71,6 +71,7 @@ impl Expected {
                 (found, wanted) => vec![format!("matches {found} objects, but {wanted} without faults")],
             }
         })?;
+        self.compare(FINAL_STATE, run, label_differences)?;
         self.check_copies(run)
     }
 
@@ -138,6 +139,8 @@ impl Expected {
                 groups[index].garbage.extend(group.garbage.clone());
                 groups[index].objects.extend(group.objects.clone());
                 groups[index].originals.extend(group.originals.clone());
+                groups[index].pod_labels.extend(group.pod_labels.clone());
+                groups[index].edited_labels.extend(group.edited_labels.clone());
                 for (path, values) in &group.history {
                     groups[index].history.entry(path.clone()).or_default().extend(values.clone());
                 }
@@ -166,6 +169,22 @@ fn regenerated_values(group: &Group, expected: &[Group]) -> Vec<String> {
             .then(|| format!("{path} was generated {}, but {} without faults", times(found), times(usual)))
     };
     group.history.iter().filter_map(excess).collect()
+}
+
+/// Compares the labels that were edited in any run. It does not matter which pod has which value, because a
+/// fault can change the choice of a primary.
+fn label_differences(group: &Group, expected: &[Group]) -> Vec<String> {
+    let is_edited =
+        |path: &String| expected.iter().chain([group]).any(|run| run.edited_labels.contains(path));
+    let edited = |run: &Group| {
+        let mut pods = Group::default();
+        pods.objects.clone_from(&run.pod_labels);
+        for labels in pods.objects.values_mut() {
+            labels.retain(|path, _| is_edited(path));
+        }
+        pods
+    };
+    field_differences(&edited(group), &expected.iter().map(edited).collect::<Vec<_>>())
 }
 
 fn field_differences(group: &Group, expected: &[Group]) -> Vec<String> {

@@ -24,7 +24,7 @@ pub struct Change<'a> {
     pub(crate) revision: i64,
     pub(crate) before: Option<Value>,
     pub(crate) after: Option<&'a Value>,
-    objects: &'a Objects,
+    pub(crate) objects: &'a Objects,
 }
 
 impl Change<'_> {

@@ -13,7 +13,7 @@ use base64::{Engine as _, prelude::BASE64_STANDARD};
 use jiff::Timestamp;
 use regex::Regex;
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use crate::{
     call::LEADER_ANNOTATION,
@@ -38,6 +38,8 @@ const IGNORED: &[&str] = &[
     "Node.spec.podCIDRs",
     "Node.status",
     "PersistentVolumeClaim.metadata.annotations.volume.kubernetes.io/selected-node",
+    "Pod.metadata.labels.topology.kubernetes.io/region",
+    "Pod.metadata.labels.topology.kubernetes.io/zone",
     "Pod.spec.nodeName",
     "Pod.status",
     "Service.spec.clusterIP",
@@ -88,6 +90,10 @@ pub(crate) struct Group {
     pub(crate) originals: BTreeMap<String, Fields>,
     /// Every value of the fields that must not be generated again, by path. See [`is_costly_to_change`].
     pub(crate) history: BTreeMap<String, BTreeSet<String>>,
+    /// The labels of the pods of a built-in workload, by UID. These pods are not in `objects`.
+    pub(crate) pod_labels: BTreeMap<String, Fields>,
+    /// The paths of the labels that were added, changed or removed after such a pod was created.
+    pub(crate) edited_labels: BTreeSet<String>,
 }
 
 /// Scalar values as JSON, by a path such as `.spec.replicas`.
@@ -104,11 +110,11 @@ impl Summary {
         if built_in == "PersistentVolume" && object["metadata"]["annotations"][PROVISIONED_BY].is_string() {
             paths.push(".spec.nodeAffinity");
         }
-        if paths.contains(&"")
-            || object["metadata"]["annotations"][LEADER_ANNOTATION].is_string()
-            || is_derived(object)
-        {
+        if paths.contains(&"") || object["metadata"]["annotations"][LEADER_ANNOTATION].is_string() {
             return None;
+        }
+        if is_derived(object) {
+            return self.record_labels(replica_group(object)?, change, &paths);
         }
         let [before, after] =
             [change.before.as_ref(), change.after].map(|object| Some(fields(object?, &paths)));
@@ -151,6 +157,25 @@ impl Summary {
             None => group.objects.remove(meta::uid(object)),
         };
         Some(name)
+    }
+
+    /// Records the labels of a built-in workload's pods. Operators edit them to route a Service to the primary.
+    fn record_labels(&mut self, name: String, change: &Change<'_>, ignored: &[&str]) -> Option<String> {
+        let labels =
+            |pod: &Value| fields(&json!({"metadata": {"labels": pod["metadata"]["labels"]}}), ignored);
+        let is_member =
+            |pod: &&Value| replica_group(pod).as_ref() == Some(&name) && !meta::is_terminating(pod);
+        let members = change.objects.iter().filter(is_member);
+        let current: BTreeMap<_, _> = members.map(|pod| (meta::uid(pod).to_owned(), labels(pod))).collect();
+        let group = self.0.entry(name.clone()).or_default();
+        if let (Some(before), Some(after)) = (change.before.as_ref().map(labels), change.after.map(labels)) {
+            let edited =
+                before.keys().chain(after.keys()).filter(|path| before.get(*path) != after.get(*path));
+            group.edited_labels.extend(edited.cloned());
+        }
+        let has_changed = current != group.pod_labels;
+        group.pod_labels = current;
+        (has_changed && !group.edited_labels.is_empty()).then_some(name)
     }
 
     /// If the workload has deleted all its objects of some kind, returns the objects without an owner that
@@ -261,12 +286,25 @@ fn is_built_in(object: &Value) -> bool {
     is_candidate && managers(object).all(|manager| CONTROL_PLANE.contains(&manager))
 }
 
+fn is_controlled_by(object: &Value, kinds: &[&str]) -> bool {
+    let mut owners = object["metadata"]["ownerReferences"].as_array().into_iter().flatten();
+    owners.any(|owner| owner["controller"] == true && kinds.contains(&built_in_kind(owner)))
+}
+
+/// Returns the group of a long-running pod of a built-in workload. All revisions of a Deployment form one group.
+fn replica_group(pod: &Value) -> Option<String> {
+    if kind(pod) != "Pod" || !is_controlled_by(pod, &["DaemonSet", "ReplicaSet", "StatefulSet"]) {
+        return None;
+    }
+    let prefix = pod["metadata"]["generateName"].as_str()?;
+    let hash = pod["metadata"]["labels"]["pod-template-hash"].as_str();
+    let prefix = hash.and_then(|hash| prefix.strip_suffix('-')?.strip_suffix(hash)).unwrap_or(prefix);
+    Some(objects::describe(pod, &format!("{prefix}*")))
+}
+
 /// Whether a built-in controller derives the object from another, which is compared instead.
 fn is_derived(object: &Value) -> bool {
-    let has_owner = |kinds: &[&str]| {
-        let mut owners = object["metadata"]["ownerReferences"].as_array().into_iter().flatten();
-        owners.any(|owner| owner["controller"] == true && kinds.contains(&built_in_kind(owner)))
-    };
+    let has_owner = |kinds: &[&str]| is_controlled_by(object, kinds);
     match built_in_kind(object) {
         "Pod" => has_owner(&["DaemonSet", "Job", "ReplicaSet", "StatefulSet"]),
         "ReplicaSet" => has_owner(&["Deployment"]),

@@ -1,5 +1,3 @@
-use serde_json::json;
-
 use super::*;
 use crate::Objects;
 
@@ -228,6 +226,54 @@ fn the_placement_of_provisioned_volumes_and_the_generation_of_a_template_are_not
     };
     let results: Vec<_> = objects("1").iter().zip(&objects("2")).map(|(a, b)| passes(a, b)).collect();
     assert_eq!(results, [false, true, true, true]);
+}
+
+/// Returns writes of the form `NAME=ROLE` to the pods of a workload. The role `-` deletes the pod.
+fn replicas<'a>(owner: &str, hash: &str, writes: &'a str) -> Vec<(&'a str, Value)> {
+    let pod = |name: &str, role: &str| {
+        let mut labels =
+            json!({"pod-template-hash": hash, "topology.kubernetes.io/zone": format!("{hash}{role}")});
+        labels["role"] = json!((!role.is_empty()).then_some(role));
+        let owners = json!([{"apiVersion": "apps/v1", "kind": owner, "controller": true}]);
+        let prefix = format!("db-{hash}-");
+        let metadata =
+            json!({"uid": name, "generateName": prefix, "labels": labels, "ownerReferences": owners});
+        if role == "-" { Value::Null } else { json!({"kind": "Pod", "metadata": metadata}) }
+    };
+    let writes = writes.split(' ').map(|write| write.split_once('=').unwrap());
+    writes.map(|(name, role)| (name, pod(name, role))).collect()
+}
+
+#[test]
+fn edited_labels_of_a_workloads_pods_are_compared_however_they_got_there() {
+    // Each history has the roles that it ends with.
+    let histories = [
+        ("a= b= a=primary", "primary"),
+        ("a= b= b=primary", "primary"),
+        ("a= b= a=primary a= b=primary", "primary"),
+        ("a= b= a=primary a=- c= c=primary", "primary"),
+        ("a=primary b=primary a=", "primary"),
+        ("a=primary b=", "primary"),
+        ("a= b=", ""),
+        ("a= b= a=primary a=", ""),
+        ("a= b= a=primary a=- c=", ""),
+        ("a= b= a=primary b=primary", "primary primary"),
+        ("a= b= a=primary b=replica", "primary replica"),
+    ];
+    for owner in ["DaemonSet", "ReplicaSet", "StatefulSet"] {
+        for ((wanted, roles), (found, other_roles)) in
+            histories.iter().flat_map(|a| histories.map(|b| (a, b)))
+        {
+            let is_edited = [*wanted, found].iter().any(|writes| writes.split(' ').count() > 2);
+            let fault_free = replicas(owner, "1", wanted);
+            let failure = check([&fault_free, &fault_free], &replicas(owner, "2", found));
+            assert_eq!(
+                failure.is_some(),
+                is_edited && *roles != other_roles,
+                "{wanted}, {found}: {failure:?}"
+            );
+        }
+    }
 }
 
 /// Returns writes of the form `NAME=PASSWORD`.

@@ -33,6 +33,7 @@ const NOT_KEYS: &[&str] = &[
     "Deployment.metadata.annotations.deployment.kubernetes.io/revision",
     "Node.metadata.annotations.node.alpha.kubernetes.io/ttl",
     "PersistentVolumeClaim.metadata.annotations.volume.kubernetes.io/selected-node",
+    "Pod.metadata.labels.topology.kubernetes.io/region Pod.metadata.labels.topology.kubernetes.io/zone",
     // Quota resources, and the example in validation messages.
     ".deviceclass.resource.k8s.io/devices acme.io/foo",
 ];
