@@ -9,6 +9,7 @@ use serde_json::Value;
 use crate::{
     cluster::{Cluster, Node, Slot},
     framework::{Membership, Move, Prepared, Reason, SCORE_MAX, SchedulerPlugin, View},
+    limits::WEIGHT_MAX,
     plugins,
     pod::Pod,
     profile::Profile,
@@ -82,7 +83,12 @@ impl Registry {
     pub(crate) fn enabled(&self, profile: &Profile) -> Vec<Enabled> {
         let configured = self.plugins.iter().map(|plugin| Enabled {
             filters: plugin.is_required() || profile.filters(plugin.name()),
-            weight: profile.weights.get(plugin.name()).copied().unwrap_or_else(|| plugin.default_weight()),
+            weight: profile
+                .weights
+                .get(plugin.name())
+                .copied()
+                .unwrap_or_else(|| plugin.default_weight())
+                .min(WEIGHT_MAX),
             args: Arc::new(profile.args.get(plugin.name()).cloned().unwrap_or_default()),
             plugin: Arc::clone(plugin),
         });

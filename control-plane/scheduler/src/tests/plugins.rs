@@ -134,3 +134,21 @@ fn a_local_plugin_gets_no_cached_result_of_a_different_pod() {
     choose(&mut scheduler, &mut cluster, &labelled).unwrap_err();
     assert_eq!(choose(&mut scheduler, &mut cluster, &pod("2", json!({}))).as_deref(), Ok("a"));
 }
+
+#[test]
+fn the_highest_weight_does_not_overflow() {
+    struct Dominant;
+    impl SchedulerPlugin for Dominant {
+        fn name(&self) -> &str {
+            "Dominant"
+        }
+
+        fn default_weight(&self) -> i64 {
+            i64::MAX
+        }
+    }
+    let mut registry = Registry::default();
+    registry.register(Arc::new(Dominant)).unwrap();
+    let weights: i64 = registry.enabled(&Profile::default()).iter().map(|plugin| plugin.weight).sum();
+    assert!(weights.checked_mul(crate::framework::SCORE_MAX).is_some());
+}
