@@ -155,7 +155,10 @@ impl Volume {
             Some("None") => false,
             Some("File") => true,
             _ => {
-                let is_one_nodes = self.access_modes.iter().any(|mode| mode == "ReadWriteOnce");
+                let is_one_nodes = self
+                    .access_modes
+                    .iter()
+                    .any(|mode| matches!(mode.as_str(), "ReadWriteOnce" | "ReadWriteOncePod"));
                 !self.fs_type.is_empty() && (self.lifecycle == Lifecycle::Ephemeral || is_one_nodes)
             }
         }
@@ -235,8 +238,13 @@ mod tests {
         let usual = Some("ReadWriteOnceWithFSType");
         assert!(owned(json!({}), None) && owned(json!({}), usual) && owned(json!({}), Some("File")));
         assert!(!owned(json!({}), Some("None")));
-        let shared = json!({"accessModes": ["ReadWriteMany"]});
-        assert!(!owned(shared.clone(), usual) && owned(shared, Some("File")));
+        for (mode, is_owned) in
+            [("ReadWriteOncePod", true), ("ReadWriteMany", false), ("ReadOnlyMany", false)]
+        {
+            let modes = json!({"accessModes": [mode]});
+            assert_eq!(owned(modes.clone(), usual), is_owned, "{mode}");
+            assert!(owned(modes, Some("File")), "{mode}");
+        }
         assert!(!owned(json!({"csi": {"driver": "d", "volumeHandle": "h"}}), usual));
         assert!(!owned(json!({"volumeMode": "Block"}), Some("File")));
         let own = Capabilities { mount_group: true, ..Capabilities::default() };
