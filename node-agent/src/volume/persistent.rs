@@ -135,7 +135,9 @@ async fn provide(
     let found = tokio::time::timeout(limits::REFERENCE_TIMEOUT, find(shared, pod, volume, &claim)).await;
     let found = found.map_err(|_| Error::ClaimTimeout(claim.clone()))??;
     if let Some(of_driver) = csi::volume::Volume::of_persistent(&found, super::is_read_only(volume)) {
-        return of_csi(shared, pod, &of_driver, cancel).await;
+        let source = of_csi(shared, pod, &of_driver, cancel).await?;
+        Box::pin(csi::maintenance::grow_published(shared, pod, volume, &of_driver)).await;
+        return Ok(source);
     }
     let (copy, ours) = (Box::new(found.clone()), shared.options.volumes_dir());
     let source = tokio::task::spawn_blocking(move || source(&copy, &ours)).await??;

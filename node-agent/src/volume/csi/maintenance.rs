@@ -71,6 +71,18 @@ pub async fn run(shared: Arc<Shared>, pods: Informer<Pod>, shutdown: Cancellatio
     shutdown.run_until_cancelled(futures::future::join(work, registration::refresh_limits(&shared))).await;
 }
 
+/// Completes a pending expansion of a volume that was just published, so that the pod starts with the new size.
+/// The periodic maintenance retries after a failure.
+pub async fn grow_published(shared: &Shared, pod: &Arc<Pod>, volume: &core::Volume, published: &Volume) {
+    let Ok(driver) = shared.csi.find(&published.driver) else { return };
+    if driver.capabilities().await.is_ok_and(|capabilities| capabilities.expand) {
+        let record = Record::new(published, String::new());
+        let used = MountedVolume { pod: Arc::clone(pod), volume: volume.clone(), record };
+        let _turn = shared.csi.lock_volume(published).await;
+        used.grow(shared, &driver).await;
+    }
+}
+
 /// A CSI volume mounted by a pod.
 struct MountedVolume {
     pod: Arc<Pod>,

@@ -259,6 +259,19 @@ async fn a_single_pod_volume_is_reusable_after_its_pod_is_gone() {
 }
 
 #[tokio::test]
+async fn a_volume_that_grew_while_unused_is_expanded_before_its_pod_starts() {
+    let Some(node) = Node::start(json!({"attachRequired": false})).await else { return };
+    node.create_volume("disk", json!({})).await;
+    let claims = node.client.namespaced::<PersistentVolumeClaim>("default");
+    let pending = json!({"status": {"allocatedResourceStatuses": {"storage": "NodeResizePending"}}});
+    claims.merge_status("disk", &pending).await.unwrap();
+    node.create_user("web", "disk").await;
+    node.wait_running("web").await;
+    assert_eq!(node.calls(), ["stage disk", "publish disk", "expand disk"]);
+    assert_eq!(claims.get("disk").await.unwrap().status.unwrap().capacity.unwrap()["storage"].0, "1Gi");
+}
+
+#[tokio::test]
 async fn a_driver_limit_is_refreshed_if_configured() {
     let Some(node) = Node::start(json!({"nodeAllocatableUpdatePeriodSeconds": 1})).await else { return };
     let mut known = node.client.all::<CSINode>().get("n1").await.unwrap();
