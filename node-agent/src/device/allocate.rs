@@ -1,11 +1,11 @@
 //! Device allocation. Devices for all of a pod's containers are selected when the first container starts.
 
-use std::path::Path;
+use std::{fs, os::unix::fs::FileTypeExt, path::Path};
 
 use base64::{Engine, engine::general_purpose::STANDARD};
 use k8s_openapi::api::core::v1::Pod;
 use prost::Message;
-use proto::device_plugin::ContainerAllocateResponse;
+use proto::device_plugin::{ContainerAllocateResponse, DeviceSpec};
 
 use super::{
     AssignedDevices, Assignment, Error, Plugins,
@@ -126,7 +126,7 @@ fn apply(response: ContainerAllocateResponse, layout: &Layout, config: &mut v1::
             });
         }
     }
-    for device in response.devices {
+    for device in response.devices.into_iter().flat_map(nodes) {
         if !config.devices.iter().any(|known| known.container_path == device.container_path) {
             let (container_path, host_path) = (device.container_path, device.host_path);
             config.devices.push(v1::Device { container_path, host_path, permissions: device.permissions });
@@ -138,4 +138,43 @@ fn apply(response: ContainerAllocateResponse, layout: &Layout, config: &mut v1::
     config
         .cdi_devices
         .extend(response.cdi_devices.into_iter().map(|device| v1::CdiDevice { name: device.name }));
+}
+
+/// Replaces a directory, such as `/dev/dri`, with the device nodes below it, as containerd does. The built-in
+/// runtime must not do this for every device, because a pod can create device nodes in its volumes.
+fn nodes(device: DeviceSpec) -> Vec<DeviceSpec> {
+    let Ok(entries) = fs::read_dir(&device.host_path) else { return vec![device] };
+    let is_wanted = |kind: fs::FileType| kind.is_dir() || kind.is_char_device() || kind.is_block_device();
+    let below = |entry: fs::DirEntry| {
+        let join = |parent: &str| Path::new(parent).join(entry.file_name()).to_string_lossy().into_owned();
+        let container =
+            if device.container_path.is_empty() { &device.host_path } else { &device.container_path };
+        nodes(DeviceSpec {
+            container_path: join(container),
+            host_path: join(&device.host_path),
+            permissions: device.permissions.clone(),
+        })
+    };
+    entries.flatten().filter(|entry| entry.file_type().is_ok_and(is_wanted)).flat_map(below).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_directory_stands_for_its_device_nodes() {
+        let granted = |host_path: &str| {
+            let (container_path, host_path) = ("/dev/given".to_owned(), host_path.to_owned());
+            let devices = vec![DeviceSpec { container_path, host_path, permissions: "r".into() }];
+            let mut config = v1::ContainerConfig::default();
+            let response = ContainerAllocateResponse { devices, ..ContainerAllocateResponse::default() };
+            apply(response, &Layout::new(Path::new("/agent")), &mut config);
+            let row =
+                |device: v1::Device| [device.host_path, device.container_path, device.permissions].join(" ");
+            config.devices.into_iter().map(row).collect::<Vec<_>>()
+        };
+        assert_eq!(granted("/dev/null"), ["/dev/null /dev/given r"]);
+        assert!(granted("/dev/pts").contains(&"/dev/pts/ptmx /dev/given/ptmx r".to_owned()));
+    }
 }
