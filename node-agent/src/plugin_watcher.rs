@@ -89,11 +89,19 @@ struct Registry {
     known: BTreeMap<PathBuf, Plugin>,
     tasks: JoinSet<Result<(), Error>>,
     subjects: HashMap<Id, (PathBuf, Identity)>,
+    /// The UID of the Node that the plugins were registered with.
+    node_uid: Option<String>,
 }
 
 impl Registry {
     fn new(shared: Arc<Shared>) -> Self {
-        Self { shared, known: BTreeMap::new(), tasks: JoinSet::new(), subjects: HashMap::new() }
+        Self {
+            shared,
+            known: BTreeMap::new(),
+            tasks: JoinSet::new(),
+            subjects: HashMap::new(),
+            node_uid: None,
+        }
     }
 
     async fn run_loop(mut self) {
@@ -119,6 +127,7 @@ impl Registry {
             // Assume no change, so that a read error does not deregister drivers.
             return warn!(%error, "cannot read the plugin registration directory");
         }
+        self.follow_node();
         let plan = plan(&self.known, &present, Instant::now());
         for socket in plan.forget {
             self.known.remove(&socket);
@@ -144,6 +153,20 @@ impl Registry {
             let task = self.tasks.spawn(async move { register(&shared, &path).await });
             self.subjects.insert(task.id(), (socket, identity));
         }
+    }
+
+    /// Marks all plugins for registration if the Node was recreated, because the CSINode and the topology labels
+    /// were deleted with the old one.
+    fn follow_node(&mut self) {
+        let Some(node) = self.shared.own_node.by_name(&self.shared.options.node_name) else { return };
+        if self.node_uid.is_some() && self.node_uid != node.metadata.uid {
+            // Ignore the results of registrations in progress, which may have used the old Node.
+            self.subjects.clear();
+            for plugin in self.known.values_mut() {
+                plugin.state = State::Failed(Instant::now(), limits::PLUGIN_RETRY_MIN);
+            }
+        }
+        self.node_uid.clone_from(&node.metadata.uid);
     }
 
     fn settle(&mut self, done: Result<(Id, Result<(), Error>), JoinError>) {

@@ -272,6 +272,20 @@ async fn a_volume_that_grew_while_unused_is_expanded_before_its_pod_starts() {
 }
 
 #[tokio::test]
+async fn drivers_register_again_with_a_recreated_node() {
+    let Some(node) = Node::start(json!({})).await else { return };
+    node.client.all::<CSINode>().delete("n1").await.unwrap();
+    node.client.all::<ApiNode>().delete("n1").await.unwrap();
+    node.wait("the driver is known again", async |node| {
+        let found = node.client.all::<CSINode>().get_opt("n1").await.unwrap()?;
+        (!found.spec.drivers.is_empty()).then_some(())
+    })
+    .await;
+    let labels = node.client.all::<ApiNode>().get("n1").await.unwrap().metadata.labels.unwrap();
+    assert_eq!(labels["topology.example.com/node"], "n1");
+}
+
+#[tokio::test]
 async fn a_driver_limit_is_refreshed_if_configured() {
     let Some(node) = Node::start(json!({"nodeAllocatableUpdatePeriodSeconds": 1})).await else { return };
     let mut known = node.client.all::<CSINode>().get("n1").await.unwrap();
