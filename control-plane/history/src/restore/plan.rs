@@ -309,6 +309,8 @@ fn caveat(resource: &GroupResource, then: &Value, now: &Value) -> Option<&'stati
         Some("WARNING: its objects lose the fields that the earlier schema does not have")
     } else if then["kind"] == "Deployment" && then["spec"]["paused"] == true && differs("template") {
         Some("it is paused, so its pods do not change until it is resumed")
+    } else if resource.to_string() == super::effects::STATEFUL_SETS && differs("template") {
+        Some("delete any of its pods that stays unready, because that blocks the rollout")
     } else {
         None
     }

@@ -164,6 +164,14 @@ fn scaling_down_deletes_no_claim() {
 }
 
 #[test]
+fn a_stateful_set_warns_that_a_broken_pod_blocks_its_rollback() {
+    for (field, notes) in [("template", 1), ("minReadySeconds", 0)] {
+        let all = items(vec![changed("statefulsets", "db", json!({field: 1}), json!({field: 2}))]);
+        assert_eq!(tasks(&all, Mode::Rollback, false, "db")[0].notes.len(), notes, "{field}");
+    }
+}
+
+#[test]
 fn pruning_lists_what_is_collected_and_spares_data() {
     let with = |dependent| {
         prune(vec![added("configmaps", "top", ""), added("services", "middle", "!top"), dependent])
