@@ -19,6 +19,7 @@ joining_machines_inherit() {
 	local name join
 	for name in s1 s2 s3 n4; do "$machine" start $name "192.168.50.1${name:1}"; done
 	on s1 "echo static,ann,1 >$tokens; echo '{\"denyServiceExternalIps\": true}' >/shared/server.json"
+	prints 'must be readable' on s1 "install -m 600 /dev/null /root/ca.pem; /host$KONTIKI install --backup-s3-ca-file /root/ca.pem"
 	on s1 "/host$KONTIKI install --no-node --token-auth-file $tokens --config /shared/server.json --disable dns \
 		--backup-location /shared/backups --backup-interval 2h --tls-san removed.test"
 	# A single server defines the settings through its file.

@@ -97,4 +97,10 @@ pub enum PreflightError {
     MissingBinary { binary: &'static str, package: &'static str },
     #[error("port {port}, for {purpose}, is in use: `ss -tlnp sport = {port}` shows the process")]
     PortInUse { port: u16, purpose: &'static str },
+    #[error(
+        "{0} must be readable by the server's user, {user}: copy it to {dir} with mode 644",
+        user = config::SERVER_USER,
+        dir = config::DIR
+    )]
+    Unreadable(PathBuf),
 }

@@ -2,7 +2,7 @@
 
 use std::{
     net::{Ipv4Addr, SocketAddr, TcpListener},
-    path::Path,
+    path::{Path, PathBuf},
 };
 
 use super::{Error, PreflightError};
@@ -51,6 +51,14 @@ pub(crate) fn check_without_systemd(config: &Config) -> Result<(), Error> {
                 faults.push(PreflightError::MissingBinary { binary, package });
             }
         }
+    }
+    // Unlike the server's other files, this one is not read at startup, which would reveal the problem.
+    if let Some(path) = config.text("backup-s3-ca-file").map(PathBuf::from)
+        && config.has(Role::Server)
+        && path.exists()
+        && !service::settings::server_has_access(config, "-r", &path)
+    {
+        faults.push(PreflightError::Unreadable(path));
     }
     for (port, purpose) in taken_ports(config) {
         faults.push(PreflightError::PortInUse { port, purpose });

@@ -79,7 +79,7 @@ fn digest(key: &str, path: &Path) -> String {
 }
 
 /// Runs `test` as the server's user on the path or, if the server must create it, its nearest ancestor.
-fn server_has_access(own: &Config, operator: &str, path: &Path) -> bool {
+pub(crate) fn server_has_access(own: &Config, operator: &str, path: &Path) -> bool {
     // The server takes ownership of its data directory when it starts.
     if path.starts_with(own.data_dir(Role::Server)) {
         return true;

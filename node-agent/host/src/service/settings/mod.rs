@@ -29,6 +29,7 @@ use async_recursion::async_recursion as boxed;
 pub use change::{preview, read, set};
 pub use endpoint::serve;
 pub(super) use files::may_copy_credentials;
+pub(crate) use files::server_has_access;
 pub use follower::follow;
 use operations::join::Invitation;
 pub use overlay::effective;
