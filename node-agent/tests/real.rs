@@ -38,6 +38,7 @@ fn main() -> ExitCode {
         .any(|pair| pair == ["--skip", "one_anonymous_client_cannot_take_all_connections"]);
     Stage::play("agent", async move |stage| {
         a_node_becomes_ready(stage).await;
+        Box::pin(a_restored_node_status_is_corrected(stage)).await;
         if !skips_connection_limit {
             Box::pin(one_anonymous_client_cannot_take_all_connections(stage)).await;
         }
@@ -66,6 +67,19 @@ async fn a_node_becomes_ready(stage: &mut Stage) {
     let node = stage.client.all::<Node>().get("n1").await.unwrap();
     let info = node.status.unwrap().node_info.unwrap();
     assert!(info.container_runtime_version.contains("://"), "{}", info.container_runtime_version);
+}
+
+async fn a_restored_node_status_is_corrected(stage: &Stage) {
+    let mut conditions =
+        json!(stage.client.all::<Node>().get("n1").await.unwrap().status.unwrap().conditions);
+    conditions[0]["lastHeartbeatTime"] = json!("2020-01-01T00:00:00Z");
+    let old = json!({"status": {"conditions": conditions, "nodeInfo": {"kubeletVersion": "old"}}});
+    stage.client.all::<Node>().merge_status("n1", &old).await.unwrap();
+    let is_corrected = async |stage: &Stage| {
+        let node = stage.client.all::<Node>().get("n1").await.unwrap();
+        (node.status?.node_info?.kubelet_version != "old").then_some(())
+    };
+    stage.wait_for("corrected", is_corrected).await;
 }
 
 async fn a_pod_serves(stage: &mut Stage) {

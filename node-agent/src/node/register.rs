@@ -141,8 +141,8 @@ impl Registrar {
         let options = &shared.options;
         let name = options.node_name.clone();
         let present = Box::pin(self.fetch_status(&name)).await?;
-        // If the control plane changed the conditions while the node was unreachable, diff against the status
-        // stored in the API instead of the status last written by the agent.
+        // If the control plane changed the conditions while the node was unreachable, or the cluster was
+        // restored, diff against the status stored in the API instead of the status last written by the agent.
         let before = match last.as_ref() {
             Some((status, _)) if status::same_conditions(status, &present) => status.clone(),
             _ => present,

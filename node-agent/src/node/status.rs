@@ -182,11 +182,12 @@ pub fn differs(before: &NodeStatus, after: &NodeStatus, age: Duration) -> bool {
     still(before) != still(after)
 }
 
-/// Whether two statuses have the same condition values, ignoring timestamps and reasons.
+/// Whether two statuses have the same condition values and heartbeats. The heartbeat identifies the agent's
+/// write, so it differs in a status that was restored from a backup.
 pub fn same_conditions(one: &NodeStatus, other: &NodeStatus) -> bool {
-    let conditions = |status: &NodeStatus| -> BTreeSet<(String, String)> {
-        let all = status.conditions.iter().flatten();
-        all.map(|condition| (condition.type_.clone(), condition.status.clone())).collect()
+    let conditions = |status: &NodeStatus| -> BTreeSet<(String, String, Option<Timestamp>)> {
+        let all = status.conditions.iter().flatten().cloned();
+        all.map(|one| (one.type_, one.status, one.last_heartbeat_time.map(|time| time.0))).collect()
     };
     conditions(one) == conditions(other)
 }
@@ -334,7 +335,7 @@ fn ready(inputs: &Inputs) -> Verdict {
 mod tests {
     use super::{
         Duration, Facts, Inputs, NodeStatus, Options, Pressure, Timestamp, differs, is_ready, limits, of,
-        registration, v1,
+        registration, same_conditions, v1,
     };
 
     fn inputs(network: bool) -> Inputs {
@@ -394,6 +395,7 @@ mod tests {
         let later = Inputs { now: Timestamp::MAX, ..inputs(true) };
         let second = of(&options, &later, &first);
         assert!(!differs(&first, &second, Duration::MAX));
+        assert!(same_conditions(&first, &first) && !same_conditions(&first, &second));
         let third = of(&options, &Inputs { now: Timestamp::MAX, ..inputs(false) }, &second);
         assert!(differs(&second, &third, Duration::ZERO));
     }
