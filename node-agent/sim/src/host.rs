@@ -42,7 +42,7 @@ impl Host for Machine {
             cpus: self.0.options.cpus,
             memory_bytes: self.0.options.memory_bytes,
             disk_bytes: limits::DISK_BYTES,
-            boot_id: format!("{}-{}", self.name(), self.with(|state, _| state.boots)),
+            boot_id: self.boot_id(),
             kernel: "simulated".into(),
             os_image: "Simulated".into(),
             architecture: "amd64".into(),

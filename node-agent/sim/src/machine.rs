@@ -123,6 +123,12 @@ impl Machine {
         !self.0.state.lock().is_off
     }
 
+    /// Returns the boot ID that the agent reports.
+    #[doc(hidden)]
+    pub fn boot_id(&self) -> String {
+        format!("{}-{}", self.name(), self.0.state.lock().boots)
+    }
+
     /// Whether the Node has been assigned a pod CIDR, which it needs to become ready.
     pub fn has_pod_cidr(&self) -> bool {
         !self.0.state.lock().pod_cidrs.is_empty()

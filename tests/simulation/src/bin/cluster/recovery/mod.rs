@@ -220,7 +220,8 @@ impl Recovery {
         self.await_members()?;
         self.converge()?;
         self.check_single_cluster()?;
-        self.orphaned_volumes().iter().try_for_each(|name| self.recover_volume(name))
+        self.orphaned_volumes().iter().try_for_each(|name| self.recover_volume(name))?;
+        self.check_node_statuses()
     }
 
     fn step(&mut self, operation: Operation) -> Result<()> {

@@ -67,6 +67,25 @@ impl Recovery {
         Err(Failure::new("liveness", problems.join("; ")).into())
     }
 
+    /// Waits until no ready Node has the status of an earlier boot, as after a restore.
+    pub(super) fn check_node_statuses(&mut self) -> Result<()> {
+        for _ in 0..CONVERGENCE_ROUNDS {
+            let list = self.get("/api/v1/nodes")?;
+            let is_stale = |object: &Value| {
+                let status = &object["status"];
+                let mut conditions = status["conditions"].as_array().into_iter().flatten();
+                let node = self.cluster.nodes.iter().find(|it| it.is_up && it.name == meta::name(object));
+                conditions.any(|it| it["type"] == "Ready" && it["status"] == "True")
+                    && node.is_some_and(|it| status["nodeInfo"]["bootID"] != it.machine.boot_id())
+            };
+            if !list["items"].as_array().into_iter().flatten().any(is_stale) {
+                return Ok(());
+            }
+            self.cluster.pass(CONVERGENCE_POLL_MS)?;
+        }
+        Err(Failure::new("liveness", "a ready Node has the status of an earlier boot".to_owned()).into())
+    }
+
     /// Acts as the operator of a pod that does not run after a disk fault, a restore, or a move in its absence.
     fn rescue(&mut self, volumes: &[String]) -> Result<()> {
         let nodes: Vec<_> = volumes.iter().map(|volume| self.objects.node_of(volume)).collect();
