@@ -8,7 +8,7 @@ use api::quantity::Quantity;
 use k8s_openapi::api::core::v1::Pod;
 
 use super::signal::{Observations, Signal, Threshold};
-use crate::{limits, spec, sys::Pressure};
+use crate::{limits, resources, spec, sys::Pressure};
 
 /// A pod's resource usage.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -38,8 +38,7 @@ pub struct Candidate {
 
 impl Candidate {
     fn requests(&self, resource: &str) -> u64 {
-        let of = |(_, container): (_, &_)| spec::request(container, resource).map_or(0, Quantity::units);
-        u64::try_from(spec::containers(&self.pod).map(of).sum::<i64>()).unwrap_or(0)
+        u64::try_from(resources::pod_request(&self.pod, resource).units()).unwrap_or(0)
     }
 
     /// Returns the pod's usage and request for the signal's resource.
@@ -158,6 +157,21 @@ mod tests {
         assert_eq!(names(&all), ["greedier", "greedy", "important", "modest"]);
         sort(&mut all, Signal::Processes);
         assert_eq!(names(&all), ["modest", "greedy", "greedier", "important"]);
+    }
+
+    #[test]
+    fn a_pod_is_compared_with_the_request_that_the_scheduler_reserved() {
+        let requesting = |memory: &str| json!({"requests": {"memory": memory}});
+        let container = json!([{"name": "c", "resources": requesting("100Mi")}]);
+        for (spec, request_mib) in [
+            (json!({"containers": container, "resources": requesting("1Gi")}), 1024),
+            (json!({"containers": container, "initContainers": container}), 100),
+            (json!({"containers": container, "overhead": {"memory": "20Mi"}}), 120),
+        ] {
+            let pod = Arc::new(serde_json::from_value(json!({"metadata": {}, "spec": spec})).unwrap());
+            let candidate = Candidate { pod, usage: Usage::default(), has_ended: false };
+            assert_eq!(candidate.share(Signal::Memory), (0, request_mib << 20));
+        }
     }
 
     #[test]
