@@ -367,36 +367,7 @@ impl Watchdog {
     async fn usage(&self) -> BTreeMap<String, Usage> {
         let runtime = &self.shared.runtime;
         let (running, sandboxes) = tokio::join!(runtime.container_stats(), runtime.sandbox_stats());
-        let (mut all, mut containers) = (BTreeMap::<String, Usage>::new(), running.unwrap_or_default());
-        for stats in sandboxes.unwrap_or_default() {
-            let uid = stats.attributes.and_then(|a| a.labels.get(labels::POD_UID).cloned());
-            let (Some(uid), Some(linux)) = (uid, stats.linux) else { continue };
-            if let Some(count) = linux.process.and_then(|p| p.process_count) {
-                all.entry(uid).or_default().processes = count.value;
-            }
-            // Sandbox stats include exited containers, such as one that crashed after filling the disk.
-            containers.extend(linux.containers);
-        }
-        let mut counted = BTreeSet::new();
-        for stats in containers {
-            let Some(attributes) = stats.attributes.as_ref().filter(|a| counted.insert(a.id.clone())) else {
-                continue;
-            };
-            let label = |key: &str| attributes.labels.get(key).cloned().unwrap_or_default();
-            let usage = all.entry(label(labels::POD_UID)).or_default();
-            let memory = value(stats.memory.as_ref().and_then(|m| m.working_set_bytes.as_ref()));
-            let layer = |of: fn(&v1::FilesystemUsage) -> Option<&v1::UInt64Value>| {
-                value(stats.writable_layer.as_ref().and_then(of))
-            };
-            let disk = layer(|l| l.used_bytes.as_ref());
-            usage.memory_bytes += memory;
-            usage.disk_bytes += disk;
-            usage.inodes += layer(|l| l.inodes_used.as_ref());
-            // Keep the first entry for each container name. That is the running instance, to which the limits
-            // apply.
-            usage.containers.entry(label(labels::CONTAINER_NAME)).or_insert((memory, disk));
-        }
-        all
+        usage_by_pod(running.unwrap_or_default(), sandboxes.unwrap_or_default())
     }
 
     /// Waits for evicted pods to terminate and release their resources.
@@ -418,9 +389,75 @@ impl Watchdog {
     }
 }
 
+/// Adds up the stats of running containers and of sandboxes by pod UID.
+fn usage_by_pod(
+    running: Vec<v1::ContainerStats>,
+    sandboxes: Vec<v1::PodSandboxStats>,
+) -> BTreeMap<String, Usage> {
+    let (mut all, mut containers) = (BTreeMap::<String, Usage>::new(), running);
+    let mut pod_memory = Vec::new();
+    for stats in sandboxes {
+        let uid = stats.attributes.and_then(|a| a.labels.get(labels::POD_UID).cloned());
+        let (Some(uid), Some(linux)) = (uid, stats.linux) else { continue };
+        let memory = value(linux.memory.as_ref().and_then(|m| m.working_set_bytes.as_ref()));
+        pod_memory.push((uid.clone(), memory));
+        if let Some(count) = linux.process.and_then(|p| p.process_count) {
+            all.entry(uid).or_default().processes = count.value;
+        }
+        // Sandbox stats include exited containers, such as one that crashed after filling the disk.
+        containers.extend(linux.containers);
+    }
+    let mut counted = BTreeSet::new();
+    for stats in containers {
+        let Some(attributes) = stats.attributes.as_ref().filter(|a| counted.insert(a.id.clone())) else {
+            continue;
+        };
+        let label = |key: &str| attributes.labels.get(key).cloned().unwrap_or_default();
+        let usage = all.entry(label(labels::POD_UID)).or_default();
+        let memory = value(stats.memory.as_ref().and_then(|m| m.working_set_bytes.as_ref()));
+        let layer = |of: fn(&v1::FilesystemUsage) -> Option<&v1::UInt64Value>| {
+            value(stats.writable_layer.as_ref().and_then(of))
+        };
+        let disk = layer(|l| l.used_bytes.as_ref());
+        usage.memory_bytes += memory;
+        usage.disk_bytes += disk;
+        usage.inodes += layer(|l| l.inodes_used.as_ref());
+        // Keep the first entry for each container name. That is the running instance, to which the limits
+        // apply.
+        usage.containers.entry(label(labels::CONTAINER_NAME)).or_insert((memory, disk));
+    }
+    // Only the pod's cgroup counts the files that a removed container left in a memory-backed volume.
+    for (uid, bytes) in pod_memory {
+        let usage = all.entry(uid).or_default();
+        usage.memory_bytes = usage.memory_bytes.max(bytes);
+    }
+    all
+}
+
 /// Returns the mount point of the runtime's image filesystem, if it reports one.
 pub(crate) async fn image_fs(shared: &Shared) -> Option<PathBuf> {
     let info = shared.runtime.image_fs().await.unwrap_or_default();
     let image_fs = info.image_filesystems.into_iter().find_map(|fs| fs.fs_id).map(|id| id.mountpoint);
     image_fs.filter(|path| !path.is_empty()).map(PathBuf::from)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn memory_that_no_container_holds_counts_toward_its_pod() {
+        let memory =
+            v1::MemoryUsage { working_set_bytes: Some(v1::UInt64Value { value: 250 }), ..Default::default() };
+        let sandbox = v1::PodSandboxStats {
+            attributes: Some(v1::PodSandboxAttributes {
+                labels: [(labels::POD_UID.to_owned(), "a".to_owned())].into(),
+                ..Default::default()
+            }),
+            linux: Some(v1::LinuxPodSandboxStats { memory: Some(memory), ..Default::default() }),
+            ..Default::default()
+        };
+        // The sandboxes of a pod share one cgroup.
+        assert_eq!(usage_by_pod(Vec::new(), vec![sandbox.clone(), sandbox])["a"].memory_bytes, 250);
+    }
 }
