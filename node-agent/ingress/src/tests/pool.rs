@@ -138,6 +138,57 @@ async fn raw_response(site: &Site) -> String {
 }
 
 #[tokio::test]
+async fn an_upload_that_the_pod_never_reads_releases_its_connections() {
+    const LENGTH: usize = 32 << 20;
+    let site = site_with_response(String::new(), &[("proxy-read-timeout", "1")]).await;
+    site.until("a.io/", 504).await;
+    let (mut from_proxy, mut to_proxy) = TcpStream::connect(site.at(PLAIN)).await.unwrap().into_split();
+    let head = format!("POST / HTTP/1.1\r\nHost: a.io\r\nContent-Length: {LENGTH}\r\n\r\n");
+    let request = [head.into_bytes(), vec![0; LENGTH]].concat();
+    let upload = tokio::spawn(async move { to_proxy.write_all(&request).await });
+    let mut status = [0; 12];
+    timeout(WAIT_TIMEOUT, from_proxy.read_exact(&mut status)).await.unwrap().unwrap();
+    assert_eq!(&status, b"HTTP/1.1 504");
+    tokio::time::pause();
+    tokio::time::sleep(crate::limits::DISCARD_TIMEOUT + Duration::from_secs(1)).await;
+    tokio::time::resume();
+    _ = timeout(WAIT_TIMEOUT, upload).await.expect("the proxy discards the upload or closes the connection");
+}
+
+#[tokio::test]
+async fn an_upload_continues_while_the_pod_reads_it_after_responding() {
+    let site = Site::start().await;
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    site.service("web", &[listener.local_addr().unwrap().port()]).await;
+    site.ingress("web", "a.io/", "web", &[]).await;
+    let (on_upload, mut uploaded) = tokio::sync::mpsc::channel(1);
+    tokio::spawn(async move {
+        while let Ok((mut stream, _)) = listener.accept().await {
+            let mut received = Vec::new();
+            while let Ok(byte) = stream.read_u8().await {
+                received.push(byte);
+                if received.ends_with(b"\r\n\r\n") {
+                    stream.write_all(b"HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n").await.unwrap();
+                } else if byte == b'!' {
+                    on_upload.send(()).await.unwrap();
+                }
+            }
+        }
+    });
+    raw_response(&site).await;
+    let mut client = TcpStream::connect(site.at(PLAIN)).await.unwrap();
+    client.write_all(b"POST / HTTP/1.1\r\nHost: a.io\r\nContent-Length: 3\r\n\r\n").await.unwrap();
+    timeout(WAIT_TIMEOUT, client.read_u8()).await.unwrap().unwrap();
+    for _ in 0..3 {
+        client.write_all(b"!").await.unwrap();
+        timeout(WAIT_TIMEOUT, uploaded.recv()).await.expect("the pod receives the upload").unwrap();
+        tokio::time::pause();
+        tokio::time::sleep(crate::limits::DISCARD_TIMEOUT * 2 / 3).await;
+        tokio::time::resume();
+    }
+}
+
+#[tokio::test]
 async fn a_response_may_have_hundreds_of_headers() {
     let cookies = "Set-Cookie: a=b\r\n".repeat(400);
     let site =

@@ -28,7 +28,7 @@ use hyper::{
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use parking_lot::Mutex;
 use routes::backends::Origin;
-use tokio::time::Instant;
+use tokio::{sync::oneshot, time::Instant};
 
 pub use self::{
     connect::Dialer,
@@ -75,14 +75,18 @@ struct Peer {
 
 /// A connection to a pod.
 enum Sender {
-    Http1(http1::SendRequest<RequestBody>),
+    Http1 {
+        sender: http1::SendRequest<RequestBody>,
+        /// Tells the connection's task when the sender is dropped, and which upload continues, if any.
+        in_use: oneshot::Sender<Arc<Progress>>,
+    },
     Http2(http2::SendRequest<RequestBody>),
 }
 
 impl Sender {
     fn is_closed(&self) -> bool {
         match self {
-            Self::Http1(sender) => sender.is_closed(),
+            Self::Http1 { sender, .. } => sender.is_closed(),
             Self::Http2(sender) => sender.is_closed(),
         }
     }
@@ -92,7 +96,7 @@ impl Sender {
         request: Box<Request<RequestBody>>,
     ) -> Result<Response<Incoming>, TrySendError<Request<RequestBody>>> {
         match self {
-            Self::Http1(sender) => {
+            Self::Http1 { sender, .. } => {
                 // A pooled connection becomes ready when its previous response completes. If it closes
                 // instead, sending fails and returns the request.
                 _ = sender.ready().await;
@@ -227,12 +231,31 @@ async fn connect(to: SocketAddr, by: Dialer<'_>) -> Result<Sender, Error> {
     let mut builder = http1::Builder::new();
     builder.max_buf_size(limits::HEAD_BYTES_MAX as usize).max_headers(limits::HEADERS_MAX);
     let (sender, connection) = builder.handshake(stream).await.map_err(Error::Broken)?;
+    let (in_use, dropped) = oneshot::channel::<Arc<Progress>>();
     tokio::spawn(async move {
-        if let Err(why) = connection.with_upgrades().await {
-            tracing::debug!(%to, %why, "backend connection failed");
+        // hyper flushes before it closes, so a pod that never reads would keep this connection open, and
+        // through the request body also the client's.
+        let abandoned = async {
+            let upload = dropped.await.ok();
+            let frames = || upload.as_ref().map(|upload| upload.frames.load(Ordering::Relaxed));
+            loop {
+                let before = frames();
+                tokio::time::sleep(limits::DISCARD_TIMEOUT).await;
+                if frames() == before {
+                    break;
+                }
+            }
+        };
+        tokio::select! {
+            ended = connection.with_upgrades() => {
+                if let Err(why) = ended {
+                    tracing::debug!(%to, %why, "backend connection failed");
+                }
+            }
+            () = abandoned => tracing::debug!(%to, "closing an abandoned backend connection"),
         }
     });
-    Ok(Sender::Http1(sender))
+    Ok(Sender::Http1 { sender, in_use })
 }
 
 async fn connect_http2(to: SocketAddr, by: Dialer<'_>) -> Result<Sender, Error> {
@@ -266,7 +289,10 @@ impl BackendBody {
     fn return_to_pool(&mut self) {
         let Some((pool, to, sender, is_persistent)) = self.pooled.take() else { return };
         // A pod can respond before the upload ends. The next request would then wait for this client.
-        if self.upload.as_ref().is_some_and(|upload| !upload.is_complete.load(Ordering::Relaxed)) {
+        if let Some(upload) = self.upload.take_if(|upload| !upload.is_complete.load(Ordering::Relaxed)) {
+            if let Sender::Http1 { in_use, .. } = sender {
+                _ = in_use.send(upload);
+            }
             return;
         }
         let mut idle = pool.0.lock();
