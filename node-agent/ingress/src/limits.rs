@@ -51,8 +51,11 @@ pub const HEADER_ENTRY_BYTES: usize = 128;
 /// Timeout for a client's TLS handshake.
 pub const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Timeout for receiving a request head, measured from its first byte.
+/// Timeout for receiving a request head. An idle HTTP/2 connection is closed after one or two of these.
 pub const HEAD_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// How long an HTTP client may accept no data before its connection is closed. nginx allows one minute.
+pub const SEND_TIMEOUT_MS: u32 = 180_000;
 
 /// Maximum size of a request head: twice the ingress-nginx limit, because HTTP/2 counts 32 extra bytes per
 /// header.
@@ -123,7 +126,7 @@ pub const OBJECT_BYTES_PER_NAMESPACE_MAX: usize = MATERIAL_BYTES_PER_NAMESPACE_M
 /// Maximum bytes read for a ClientHello: the largest message that rustls accepts, plus record overhead.
 pub const HELLO_BYTES_MAX: usize = 80 * 1024;
 
-/// Keepalive ping interval for idle HTTP/2 clients, so that dead connections release their capacity.
+/// Idle time before an HTTP/2 ping or TCP keepalive probe, so that dead connections release their capacity.
 pub const PING_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Maximum body size buffered for retries. Larger requests are not retried.

@@ -2,6 +2,7 @@
 
 use std::{
     pin::Pin,
+    sync::Arc,
     task::{Context, Poll},
     time::Duration,
 };
@@ -30,6 +31,8 @@ pub struct ReplyBody {
     pub permit: Option<Permit>,
     /// The request's share of the proxy's memory.
     pub capacity_permit: Option<RequestPermit>,
+    /// Keeps the client's connection from being closed as idle.
+    pub in_flight: Option<Arc<()>>,
 }
 
 impl ReplyBody {
@@ -52,6 +55,7 @@ impl ReplyBody {
             idle_timer: None,
             permit: None,
             capacity_permit: None,
+            in_flight: None,
         }
     }
 

@@ -14,6 +14,7 @@ use http_client::{BoxError, Stream, relay::Relay};
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use routes::port::{Listener, Mode, Transport};
+use rustix::net::sockopt;
 use tokio::{
     io::AsyncWriteExt,
     net::{TcpListener, TcpStream},
@@ -75,7 +76,8 @@ impl Socket {
         _ = stream.set_nodelay(true);
         capacity::limit_unsent(&stream);
         // TCP keepalive detects clients that disappear without closing the connection.
-        _ = nix::sys::socket::setsockopt(&stream, nix::sys::socket::sockopt::KeepAlive, &true);
+        _ = sockopt::set_tcp_keepidle(&stream, limits::PING_INTERVAL);
+        _ = sockopt::set_socket_keepalive(&stream, true);
         if self.proxy.trusted.expects_proxy_protocol(from) {
             from =
                 timeout(limits::HANDSHAKE_TIMEOUT, proxy_protocol::read(&mut stream)).await??.unwrap_or(from);
@@ -98,7 +100,7 @@ impl Socket {
     async fn begin(&self, mut stream: TcpStream, client: &mut Client) -> Result<Next, BoxError> {
         let port = self.port.load_full();
         match port.transport {
-            Transport::Http => return Ok(Next::Requests(Box::new(stream))),
+            Transport::Http => return Ok(Next::Requests(Box::new(with_send_timeout(stream)))),
             Transport::Tls => {}
             Transport::Tcp | Transport::Udp => {
                 let listener = port.listeners.nearest("").ok_or("the port has no listener")?;
@@ -121,6 +123,7 @@ impl Socket {
                 Ok(Next::Join(Box::new(stream), self.dial(listener, &name, client).await?))
             }
             Mode::Http => {
+                let stream = with_send_timeout(stream);
                 let stream = timeout_at(deadline, self.terminator.accept(listener, hello, stream)).await??;
                 let certificates = stream.get_ref().1.peer_certificates().unwrap_or_default().to_vec();
                 client.secure(Session::new(name, certificates, listener));
@@ -174,16 +177,18 @@ impl Socket {
             .max_header_list_size(limits::HEAD_BYTES_MAX)
             .keep_alive_interval(limits::PING_INTERVAL);
         let (client, has_request) = (Arc::new(client), AtomicBool::new(false));
+        let in_flight = Arc::new(());
         // Checking a token locks it, so connections on different threads must not share one.
         let stop = self.stop.child_token();
         let serve_http = service_fn(|request: http::Request<hyper::body::Incoming>| {
             has_request.store(true, Ordering::Relaxed);
             let (port, proxy, client) = (self.port.load_full(), Arc::clone(&self.proxy), Arc::clone(&client));
             let is_last = request.version() < Version::HTTP_2 && stop.is_cancelled();
-            let request = Box::new(request);
+            let (request, in_flight) = (Box::new(request), Arc::clone(&in_flight));
             // Box the future, because hyper copies it twice and keeps its space while the connection is idle.
             Box::pin(async move {
                 let mut response = proxy.serve_http(&port, &client, request).await;
+                response.body_mut().in_flight = Some(in_flight);
                 if is_last && response.status() != StatusCode::SWITCHING_PROTOCOLS {
                     response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
                 }
@@ -192,13 +197,16 @@ impl Socket {
         });
         let mut connection =
             Box::pin(builder.serve_connection_with_upgrades(TokioIo::new(Lenient::new(stream)), serve_http));
-        // Close a connection that sends no request in time, because hyper applies no timeout until it has
-        // detected the HTTP version.
-        let silence = async {
+        // hyper applies no timeout until it has detected the HTTP version, and none to an idle HTTP/2
+        // connection. Returns whether the connection has carried a request.
+        let idle = async {
+            let mut was_used = false;
             tokio::time::sleep(limits::HEAD_TIMEOUT).await;
-            if has_request.load(Ordering::Relaxed) {
-                std::future::pending::<()>().await;
+            while has_request.swap(Arc::strong_count(&in_flight) > 1, Ordering::Relaxed) {
+                was_used = true;
+                tokio::time::sleep(limits::HEAD_TIMEOUT).await;
             }
+            was_used
         };
         let stopped = async {
             stop.cancelled().await;
@@ -207,9 +215,20 @@ impl Socket {
         tokio::select! {
             biased;
             ended = connection.as_mut() => return ended,
-            () = silence => return Err("timed out waiting for a request".into()),
+            was_used = idle => {
+                if !was_used {
+                    return Err("timed out waiting for a request".into());
+                }
+                connection.as_mut().graceful_shutdown();
+            }
             () = stopped => connection.as_mut().graceful_shutdown(),
         }
         connection.await
     }
+}
+
+/// Makes the kernel close the connection if the client stops reading. The connection also works without it.
+fn with_send_timeout(stream: TcpStream) -> TcpStream {
+    _ = sockopt::set_tcp_user_timeout(&stream, limits::SEND_TIMEOUT_MS);
+    stream
 }

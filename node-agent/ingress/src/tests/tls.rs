@@ -33,6 +33,31 @@ async fn an_error_response_to_head_has_no_body() {
 }
 
 #[tokio::test]
+async fn an_http2_connection_is_closed_only_when_it_is_idle() {
+    let (site, authority) = (Site::start().await, Authority::new("ca"));
+    let pod = site.pod("web").await;
+    site.ingress("web", "a.io/", "web", &[("proxy-read-timeout", "3600")]).await;
+    site.certificate("cert", &authority.issue(&["a.io"])).await;
+    let mut idle = connected(&site, &authority, "a.io", None).await;
+    let mut busy = connected(&site, &authority, "a.io", None).await;
+    let Connection::Secure(sender) = &busy else { panic!("the connection does not use HTTP/2") };
+    let mut waiting = Connection::Secure(sender.clone());
+    tokio::spawn(async move { waiting.code("a.io/hang").await });
+    let has_arrived = || pod.seen.lock().iter().any(|request| request["uri"] == "/hang");
+    eventually("the request", async || has_arrived().then_some(())).await;
+    for _ in 0..3 {
+        tokio::time::pause();
+        tokio::time::advance(crate::limits::HEAD_TIMEOUT).await;
+        tokio::time::resume();
+        // Let the clients respond to pings.
+        for _ in 0..20 {
+            tokio::time::sleep(Duration::from_millis(5)).await;
+        }
+    }
+    assert_eq!((idle.code("a.io/").await, busy.code("a.io/").await), (None, Some(200)));
+}
+
+#[tokio::test]
 async fn an_ingress_certificate_rotates_under_traffic() {
     let site = Site::with_ingress(&[]).await;
     site.until("a.io/", 200).await;
