@@ -220,6 +220,12 @@ pub const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(30);
 /// Timeout for a peer to acknowledge a ping.
 pub const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(20);
 
+/// Idle time before TCP keepalive probes start. HTTP/2 pings are more frequent, so their connections get none.
+pub const TCP_KEEPALIVE_IDLE: Duration = Duration::from_secs(60);
+
+/// Interval between TCP keepalive probes. By default, Linux closes the connection after nine unanswered ones.
+pub const TCP_KEEPALIVE_INTERVAL: Duration = Duration::from_secs(15);
+
 /// Grace period for in-flight requests after shutdown starts.
 pub const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
 

@@ -9,6 +9,7 @@ use hyper_util::{
     rt::{TokioIo, TokioTimer},
     server::conn::auto::Builder,
 };
+use rustix::net::sockopt;
 use rustls_pki_types::CertificateDer;
 use tokio::{
     io::{AsyncRead, AsyncWrite, Interest},
@@ -88,6 +89,15 @@ impl Connection {
     }
 }
 
+/// Sets the socket options. Only TCP keepalive can detect that the client of a silent exec, attach or
+/// port-forward session has disappeared.
+fn configure(stream: &TcpStream) -> std::io::Result<()> {
+    stream.set_nodelay(true)?;
+    sockopt::set_tcp_keepidle(stream, limits::TCP_KEEPALIVE_IDLE)?;
+    sockopt::set_tcp_keepintvl(stream, limits::TCP_KEEPALIVE_INTERVAL)?;
+    Ok(sockopt::set_socket_keepalive(stream, true)?)
+}
+
 /// Performs the TLS handshake and serves until the connection is closed or evicted.
 pub async fn serve_tls(
     chain: Arc<HandlerChain>,
@@ -96,8 +106,8 @@ pub async fn serve_tls(
     remote: SocketAddr,
     permit: ConnectionPermit,
 ) {
-    if let Err(error) = stream.set_nodelay(true) {
-        tracing::debug!(%remote, %error, "setting TCP_NODELAY");
+    if let Err(error) = configure(&stream) {
+        tracing::debug!(%remote, %error, "setting socket options");
     }
     let handshake = async {
         if has_given_up(&stream).await {
@@ -248,6 +258,15 @@ mod tests {
     use std::io::Write as _;
 
     use super::*;
+
+    #[tokio::test]
+    async fn the_kernel_probes_a_silent_client() {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let stream = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+        configure(&stream).unwrap();
+        assert!(sockopt::socket_keepalive(&stream).unwrap());
+        assert_eq!(sockopt::tcp_keepidle(&stream).unwrap(), limits::TCP_KEEPALIVE_IDLE);
+    }
 
     #[tokio::test]
     async fn a_disconnect_after_the_client_hello_is_detected() {
