@@ -142,9 +142,9 @@ pub(crate) const SNAPSHOT_NAME_BYTES_MAX: usize = 1024;
 /// Timeout for a snapshot transfer. Sending 1 TB at 1 Gbit/s takes 2.5 hours.
 pub(crate) const SNAPSHOT_TRANSFER_MAX: Duration = Duration::from_secs(4 * 3600);
 
-/// Timeout for connecting to a peer. Longer than an intercontinental round trip, but shorter than the
-/// election timeout.
-pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_millis(400);
+/// Minimum timeout for connecting to a peer. Longer than an intercontinental round trip, but shorter than the
+/// default election timeout.
+pub(crate) const CONNECT_TIMEOUT_MIN: Duration = Duration::from_millis(400);
 
 /// Timeout for the TLS handshake, which neither the connect timeout nor keep-alive pings cover. Long enough
 /// for an overloaded peer.

@@ -1,6 +1,7 @@
 //! The configuration of a member.
 
 use std::path::PathBuf;
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
@@ -134,6 +135,11 @@ impl Options {
             return refuse("propose_timeout_ms", "timeouts must not be zero".into());
         }
         Ok(())
+    }
+
+    /// The timeout for connecting to a peer. It exceeds any round-trip time that still allows an election.
+    pub(crate) fn connect_timeout(&self) -> Duration {
+        (Duration::from_millis(self.election_timeout_min_ms) * 2 / 5).max(limits::CONNECT_TIMEOUT_MIN)
     }
 }
 

@@ -3,6 +3,7 @@
 use std::collections::HashMap;
 use std::error::Error as StdError;
 use std::sync::Arc;
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use proto::raft::ForwardRequest;
@@ -83,6 +84,7 @@ struct Shared {
     incarnations: Incarnations,
     keys: Option<watch::Receiver<PeerTls>>,
     dial: Dial,
+    connect_timeout: Duration,
     metrics: Metrics,
     known: Mutex<Connections>,
 }
@@ -118,11 +120,20 @@ impl Peers {
         identity: Identity,
         keys: Option<watch::Receiver<PeerTls>>,
         dial: Dial,
+        connect_timeout: Duration,
         metrics: Metrics,
     ) -> Self {
         let incarnations = Incarnations::new(identity.member);
         Self {
-            shared: Arc::new(Shared { identity, incarnations, keys, dial, metrics, known: Mutex::default() }),
+            shared: Arc::new(Shared {
+                identity,
+                incarnations,
+                keys,
+                dial,
+                connect_timeout,
+                metrics,
+                known: Mutex::default(),
+            }),
         }
     }
 
@@ -215,6 +226,11 @@ impl Peers {
         &self.shared.incarnations
     }
 
+    /// The time that a peer has to accept a connection and respond to the first call.
+    pub(crate) fn first_response_timeout(&self) -> Duration {
+        self.shared.connect_timeout * 2
+    }
+
     /// The metrics of this member.
     pub(crate) fn metrics(&self) -> &Metrics {
         &self.shared.metrics
@@ -241,7 +257,7 @@ impl Peers {
             |error: tonic::transport::Error| CallError::NotSent(format!("url {url}: {}", full(&error)));
         let mut endpoint = Endpoint::from_shared(url.to_owned())
             .map_err(unusable)?
-            .connect_timeout(limits::CONNECT_TIMEOUT)
+            .connect_timeout(self.shared.connect_timeout)
             .tcp_nodelay(true)
             .http2_keep_alive_interval(limits::KEEPALIVE_INTERVAL)
             .keep_alive_timeout(ping_timeout)

@@ -132,7 +132,7 @@ impl Node {
         let failure = StorageFailure::new();
         let identity = Identity { cluster: options.cluster_id, member: options.id };
         let metrics = Metrics::default();
-        let peers = Peers::new(identity, tls, environment.dial, metrics.clone());
+        let peers = Peers::new(identity, tls, environment.dial, options.connect_timeout(), metrics.clone());
         peers.check_tls()?;
         let (opening, opening_failure, opening_metrics) = (options.clone(), failure.clone(), metrics.clone());
         let work = environment.work;

@@ -408,7 +408,15 @@ async fn unusable_keys_are_refused_at_start() {
 
 mod nightly {
     mod timing {
-        use crate::{disks::hang_the_leaders_disk, use_slow_links};
+        use std::time::Duration;
+
+        use crate::{Cluster, command, disks::hang_the_leaders_disk, use_slow_links};
+
+        #[tokio::test(flavor = "multi_thread")]
+        async fn a_longer_election_timeout_allows_a_longer_round_trip() {
+            let cluster = Cluster::far_apart(2, Duration::from_millis(425)).await;
+            cluster.handle(cluster.leader().await).propose(command(1)).await.unwrap();
+        }
 
         #[tokio::test(flavor = "multi_thread")]
         async fn how_long_a_slow_link_or_a_hung_disk_takes() {

@@ -118,7 +118,7 @@ impl Connection {
             request.metadata_mut().insert(OMIT_REPEATS, MetadataValue::from(1_u32));
         }
         let call = client.append(request);
-        let within = limits::CONNECT_TIMEOUT * 2;
+        let within = self.peers.first_response_timeout();
         let stream = match tokio::time::timeout(within, call).await {
             Ok(Ok(response)) => {
                 self.peers.check_response(self.target, response.metadata()).map_err(rpc_error)?;

@@ -29,7 +29,7 @@ impl Connection {
         let mut client = self.peers.client(self.target, self.lane).map_err(rpc_error)?;
         let cluster_id = self.peers.identity().cluster;
         let nothing = ForwardRequest { cluster_id, payloads: Vec::new() };
-        let within = limits::CONNECT_TIMEOUT * 2;
+        let within = self.peers.first_response_timeout();
         match tokio::time::timeout(within, client.forward(self.peers.request(self.target, nothing))).await {
             Ok(Ok(_)) => Ok(()),
             Ok(Err(status)) => Err(rpc_error(status.into())),

@@ -96,7 +96,13 @@ async fn listen() -> (SocketAddr, Arc<Echo>) {
 
 fn connection_to(address: SocketAddr, lane: Lane) -> Connection {
     let peer_url = format!("http://{address}");
-    let peers = Peers::new(LEADER, None, Environment::default().dial, Metrics::default());
+    let peers = Peers::new(
+        LEADER,
+        None,
+        Environment::default().dial,
+        limits::CONNECT_TIMEOUT_MIN,
+        Metrics::default(),
+    );
     let member = Member { name: "peer".into(), peer_url, client_urls: Vec::new() };
     NetworkFactory::new(peers, LaggingPeers::default(), ElectionPause::default()).connection(
         PEER.member.0,

@@ -399,7 +399,11 @@ impl Cluster {
     }
 
     fn options(&self, id: u64) -> Options {
+        // The election timeout must exceed four round trips.
+        let election_timeout_min_ms = self.delay.map_or(0, |delay| 9 * delay.as_millis() as u64).max(1000);
         Options {
+            election_timeout_min_ms,
+            election_timeout_max_ms: election_timeout_min_ms * 5 / 4,
             id: MemberId(id),
             cluster_id: CLUSTER,
             data_dir: self.directory.path().join(id.to_string()),
