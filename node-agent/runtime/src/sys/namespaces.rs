@@ -120,10 +120,11 @@ impl Pins {
         let created = match plan.users {
             Some(ids) => self.create_with_users(plan, ids, command),
             None => std::thread::scope(|scope| {
-                let result = scope.spawn(|| {
-                    plan.unshare_and_configure().and_then(|()| self.pin("/proc/thread-self/ns", plan))
-                });
-                result
+                let create =
+                    || plan.unshare_and_configure().and_then(|()| self.pin("/proc/thread-self/ns", plan));
+                std::thread::Builder::new()
+                    .spawn_scoped(scope, create)
+                    .map_err(Error::system("starting a thread to create the pod's namespaces"))?
                     .join()
                     .unwrap_or_else(|_| Err(Error::State("the namespace creation thread panicked".into())))
             }),

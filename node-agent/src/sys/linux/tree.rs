@@ -167,7 +167,9 @@ pub fn create(at: BorrowedFd<'_>, path: &Path, mode: u32) -> io::Result<()> {
             result => result,
         }
     };
-    let result = std::thread::scope(|scope| scope.spawn(create).join());
+    let result = std::thread::scope(|scope| {
+        std::thread::Builder::new().spawn_scoped(scope, create).map(|thread| thread.join())
+    })?;
     Ok(result.map_err(|_| io::Error::other("directory creation was interrupted"))??)
 }
 
