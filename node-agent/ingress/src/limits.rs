@@ -226,3 +226,7 @@ pub const METRICS_BYTES_MAX: u32 = 64 * 1024 * 1024;
 
 /// Buffer size per direction of a TCP or upgraded connection. Small, because most connections are idle.
 pub const RELAY_BUFFER_BYTES: usize = 8 << 10;
+
+/// How long one side of a TCP or upgraded connection may be silent after the other has closed. nginx closes
+/// both at once.
+pub const HALF_CLOSED_TIMEOUT: Duration = Duration::from_secs(180);

@@ -91,7 +91,9 @@ impl Socket {
         match Box::pin(self.begin(stream, &mut client)).await? {
             Next::Requests(stream) => self.serve_http(stream, client).await,
             Next::Join(mut ours, mut theirs) => {
-                Box::pin(Relay::new(limits::RELAY_BUFFER_BYTES).run(&mut ours, &mut theirs)).await;
+                let relay =
+                    Relay::new(limits::RELAY_BUFFER_BYTES).half_closed_timeout(limits::HALF_CLOSED_TIMEOUT);
+                Box::pin(relay.run(&mut ours, &mut theirs)).await;
                 Ok(())
             }
         }

@@ -408,5 +408,8 @@ fn failure(why: &upstream::Error, is_unseen: bool) -> (StatusCode, Outcome) {
 /// closes.
 async fn tunnel((ours, theirs): (OnUpgrade, OnUpgrade), _permits: (Arc<Client>, Option<Permit>)) {
     let (Ok(ours), Ok(theirs)) = tokio::join!(ours, theirs) else { return };
-    Relay::new(limits::RELAY_BUFFER_BYTES).run(&mut TokioIo::new(ours), &mut TokioIo::new(theirs)).await;
+    Relay::new(limits::RELAY_BUFFER_BYTES)
+        .half_closed_timeout(limits::HALF_CLOSED_TIMEOUT)
+        .run(&mut TokioIo::new(ours), &mut TokioIo::new(theirs))
+        .await;
 }

@@ -189,6 +189,23 @@ async fn an_upload_continues_while_the_pod_reads_it_after_responding() {
 }
 
 #[tokio::test]
+async fn an_upgraded_connection_ends_if_the_pod_ignores_that_the_client_has_closed() {
+    const UPGRADE: &str = "Connection: upgrade\r\nUpgrade: websocket\r\n\r\n";
+    let site = site_with_response(format!("HTTP/1.1 101 Switching Protocols\r\n{UPGRADE}"), &[]).await;
+    site.until("a.io/", 502).await;
+    let mut stream = TcpStream::connect(site.at(PLAIN)).await.unwrap();
+    stream.write_all(format!("GET / HTTP/1.1\r\nHost: a.io\r\n{UPGRADE}").as_bytes()).await.unwrap();
+    let mut status = [0; 12];
+    timeout(WAIT_TIMEOUT, stream.read_exact(&mut status)).await.unwrap().unwrap();
+    assert_eq!(&status, b"HTTP/1.1 101");
+    stream.shutdown().await.unwrap();
+    tokio::time::pause();
+    tokio::time::sleep(crate::limits::HALF_CLOSED_TIMEOUT * 2).await;
+    tokio::time::resume();
+    _ = timeout(WAIT_TIMEOUT, stream.read_to_end(&mut Vec::new())).await.expect("the proxy closes its side");
+}
+
+#[tokio::test]
 async fn a_response_may_have_hundreds_of_headers() {
     let cookies = "Set-Cookie: a=b\r\n".repeat(400);
     let site =
