@@ -123,7 +123,7 @@ pub enum NameRule {
 /// The grace period of a deletion.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Grace {
-    /// The object is deleted immediately.
+    /// The kind has no graceful deletion.
     None,
     /// Another component must confirm the deletion within this many seconds.
     Seconds(i64),

@@ -114,10 +114,9 @@ impl Strategy for Pod {
         // Delete an unscheduled or finished pod immediately. No node is running it, so no node would confirm
         // a graceful deletion.
         if text(object, "/spec/nodeName").is_empty() || finished {
-            return Grace::None;
+            return Grace::Seconds(0);
         }
         match period {
-            0 => Grace::None,
             negative if negative < 0 => Grace::Seconds(1),
             period => Grace::Seconds(period),
         }
@@ -441,10 +440,10 @@ mod tests {
     #[test]
     fn unscheduled_and_finished_pods_have_no_grace_period() {
         let pod = |node: &str, phase: &str| json!({"spec": {"nodeName": node}, "status": {"phase": phase}});
-        assert_eq!(Pod.grace(&pod("", "Pending"), Some(60)), Grace::None);
-        assert_eq!(Pod.grace(&pod("n", "Succeeded"), None), Grace::None);
+        assert_eq!(Pod.grace(&pod("", "Pending"), Some(60)), Grace::Seconds(0));
+        assert_eq!(Pod.grace(&pod("n", "Succeeded"), None), Grace::Seconds(0));
         assert_eq!(Pod.grace(&pod("n", "Running"), None), Grace::Seconds(30));
-        assert_eq!(Pod.grace(&pod("n", "Running"), Some(0)), Grace::None);
+        assert_eq!(Pod.grace(&pod("n", "Running"), Some(0)), Grace::Seconds(0));
         assert_eq!(Pod.grace(&pod("n", "Running"), Some(-5)), Grace::Seconds(1));
     }
 }

@@ -2,6 +2,7 @@
 
 use api::{Status, meta, pointer::Pointer as _, status::Cause};
 use async_trait::async_trait;
+use bytes::Bytes;
 use serde_json::{Value, json};
 
 use super::{
@@ -193,8 +194,10 @@ pub(super) async fn delete_object(
     parsed_options: &ParsedOptions,
 ) -> Result<Deletion, Status> {
     let admission_warnings = Warnings::default();
-    let mut removal = Removal { call, row, parsed_options, admission_warnings: &admission_warnings };
+    let mut removal =
+        Removal { call, row, parsed_options, admission_warnings: &admission_warnings, marked: None };
     let deleted = until_written(call.core, row, call.target, &mut removal).await?;
+    let deleted = deleted.or(removal.marked.map(|(_, last)| Deleted::Removed(last)));
     let deleted = deleted.ok_or_else(|| Status::not_found(&row.group_resource(), &call.target.name))?;
     Ok(Deletion { deleted, warnings: admission_warnings.take() })
 }
@@ -204,6 +207,8 @@ struct Removal<'a> {
     row: &'a Resource,
     parsed_options: &'a ParsedOptions,
     admission_warnings: &'a Warnings,
+    /// The UID and the state of the object, once the first write of [`DeletionPlan::MarkAndRemove`] is done.
+    marked: Option<(String, Bytes)>,
 }
 
 #[async_trait]
@@ -215,19 +220,49 @@ impl attempts::Write for Removal<'_> {
     }
 
     async fn attempt(&mut self, current: &Encoded, fresh: bool) -> Result<Attempt<Deleted>, Status> {
-        let Self { call, row, parsed_options, admission_warnings } = *self;
+        let Self { call, row, parsed_options, admission_warnings, .. } = *self;
         let core = call.core;
         let old = core.parse_in_request_version(row, current).await?;
-        parsed_options.check(row, &old)?;
+        match &self.marked {
+            None => parsed_options.check(row, &old)?,
+            Some((uid, _)) if uid == meta::uid(&old) => {}
+            // Another writer has removed the object, and this one is its successor.
+            Some((_, last)) => return Ok(Attempt::Done(Deleted::Removed(last.clone()))),
+        }
         let now = clock::now();
         let write = Write { applied: true, ..call.write(row, &now, admission_warnings) };
-        if !parsed_options.is_admitted {
+        if !parsed_options.is_admitted && self.marked.is_none() {
             let request = write.request(Operation::Delete, Some(&old));
             admission::admit(&Request { deletion: Some(&parsed_options.options), ..request }, Value::Null)
                 .await?;
         }
         let outcome = match plan_deletion(row, parsed_options, &old, &now) {
-            DeletionPlan::Remove => write.remove(&old, current.revision, fresh).await?,
+            DeletionPlan::MarkAndRemove(object) if !call.options.dry_run => {
+                match write.put(Some(&old), current.revision, admission::terminating(object), fresh).await {
+                    Ok(Outcome::Done { revision, stored }) => {
+                        let last = write.response_body(&stored, revision).await?;
+                        self.marked = Some((meta::uid(&old).to_owned(), last));
+                        // The request has had an effect, so an error must not invite a retry (invariant C12).
+                        let outcome = write.remove(&old, revision, fresh).await;
+                        let outcome = outcome.map_err(|status| Status::internal(status.message))?;
+                        if let Outcome::Done { revision, .. } = outcome {
+                            let last = write.response_body(&stored, revision).await?;
+                            return Ok(Attempt::Done(Deleted::Removed(last)));
+                        }
+                        outcome
+                    }
+                    Ok(outcome) => outcome,
+                    // Deletions must also work on a full disk. After a conflict, the error may mean that the
+                    // first write was committed, so this is not an ordinary lost race.
+                    Err(status) => match write.remove(&old, current.revision, fresh).await {
+                        Ok(outcome @ Outcome::Done { .. }) => outcome,
+                        _ => return Err(status),
+                    },
+                }
+            }
+            DeletionPlan::Remove | DeletionPlan::MarkAndRemove(_) => {
+                write.remove(&old, current.revision, fresh).await?
+            }
             DeletionPlan::Unchanged => {
                 let json = core.show(row, Facet::Main, current.json.bytes()).await?;
                 return Ok(Attempt::Unchanged(Deleted::Terminating(json)));
@@ -272,6 +307,9 @@ async fn removal_response(
 enum DeletionPlan {
     /// The object can be removed immediately.
     Remove,
+    /// The object can be removed immediately, but watchers must first see it in this terminating state.
+    /// Controllers rely on every pod getting a deletion timestamp, even without a grace period.
+    MarkAndRemove(Value),
     /// The object is already terminating and does not change.
     Unchanged,
     /// The object remains, updated to this terminating state.
@@ -287,7 +325,8 @@ fn plan_deletion(row: &Resource, parsed_options: &ParsedOptions, old: &Value, no
             false => set(&mut object, &["metadata", "finalizers"], json!(finalizers)),
         }
     }
-    let grace_s = match row.strategy.grace(old, parsed_options.grace_s) {
+    let grace = row.strategy.grace(old, parsed_options.grace_s);
+    let grace_s = match grace {
         Grace::None => 0,
         Grace::Seconds(seconds) => seconds,
     };
@@ -302,7 +341,8 @@ fn plan_deletion(row: &Resource, parsed_options: &ParsedOptions, old: &Value, no
         row.strategy.prepare_terminating(&mut object);
     }
     if is_finished(row, &object) {
-        DeletionPlan::Remove
+        let needs_mark = grace != Grace::None && !meta::is_terminating(old);
+        if needs_mark { DeletionPlan::MarkAndRemove(object) } else { DeletionPlan::Remove }
     } else if object == *old {
         DeletionPlan::Unchanged
     } else {

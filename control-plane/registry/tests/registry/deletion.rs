@@ -1,11 +1,11 @@
 //! Tests of deletion: finalizers, propagation, grace periods, preconditions, collections and namespaces.
 
 use api::{Reason, objects::Target};
-use registry::{Caller, Deleted, ListOptions, WriteOptions};
+use registry::{Caller, Deleted, EventKind, ListOptions, WriteOptions};
 use serde_json::{Value, json};
 use store_client::{KeyRange, Kv as _, Op, Range, Txn};
 
-use crate::support::{at, config_map, gvr, names, pod, scope, world};
+use crate::support::{at, config_map, event, gvr, names, pod, scope, world};
 
 fn terminating(deleted: Deleted) -> Value {
     match deleted {
@@ -151,6 +151,29 @@ async fn a_running_pod_gets_a_grace_period_and_an_unscheduled_one_does_not() {
     let refused = world.merge(&crate::support::at("pods", "p"), patch).await.unwrap_err();
     assert!(refused.message.ends_with("field is immutable"), "{refused}");
     assert!(is_gone(&world.delete("pods", "p", json!({"gracePeriodSeconds": 0})).await.unwrap()));
+}
+
+#[tokio::test]
+async fn a_pod_without_a_grace_period_terminates_before_it_is_removed() {
+    for (is_bound, options) in [(false, Value::Null), (true, json!({"gracePeriodSeconds": 0}))] {
+        let world = world().await;
+        let mut stream = world.watch("pods", Default::default()).await.unwrap();
+        world.create("pods", pod("p")).await.unwrap();
+        if is_bound {
+            world.bind("p", "n1").await.unwrap();
+        }
+        let Deleted::Removed(last) = world.delete("pods", "p", options).await.unwrap() else {
+            panic!("the pod is not removed");
+        };
+        let is_terminating = |json: &[u8]| api::meta::is_terminating(&serde_json::from_slice(json).unwrap());
+        assert!(is_terminating(&last));
+        let mut kinds = Vec::new();
+        for _ in 0..3 + usize::from(is_bound) {
+            let event = event(&mut stream).await;
+            kinds.extend(is_terminating(&event.object.unwrap().json.bytes()).then_some(event.kind));
+        }
+        assert_eq!(kinds, [EventKind::Modified, EventKind::Deleted]);
+    }
 }
 
 #[tokio::test]

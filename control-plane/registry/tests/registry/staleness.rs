@@ -263,6 +263,31 @@ async fn a_store_without_space_still_deletes() {
     assert!(server.patch(&world.caller, &target, patch, &strict).await.is_err_and(|why| why.code == 503));
     server.delete(&world.caller, &target, json!(null), &strict).await.unwrap();
     assert_eq!(server.get(&target, "").await.unwrap_err().code, 404);
+    world.create("pods", crate::support::pod("p")).await.unwrap();
+    server.delete(&world.caller, &at("pods", "p"), json!(null), &strict).await.unwrap();
+    assert_eq!(world.get("pods", "p").await.unwrap_err().code, 404);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_pod_that_is_removed_between_the_writes_of_its_deletion_keeps_its_successor() {
+    for is_replaced in [false, true] {
+        let world = world().await;
+        world.create("pods", crate::support::pod("p")).await.unwrap();
+        let (server, hold) = second(&world).await;
+        hold.send_modify(|faults| faults.latency = Some(Duration::from_secs(2)));
+        let (target, strict) = (at("pods", "p"), World::strict());
+        let race = async {
+            tokio::time::sleep(Duration::from_secs(3)).await;
+            assert!(api::meta::is_terminating(&world.get("pods", "p").await.unwrap()));
+            world.delete("pods", "p", json!(null)).await.unwrap();
+            if is_replaced {
+                world.create("pods", crate::support::pod("p")).await.unwrap();
+            }
+        };
+        let (deleted, ()) = tokio::join!(server.delete(&world.caller, &target, json!(null), &strict), race);
+        deleted.unwrap();
+        assert_eq!(world.get("pods", "p").await.is_ok(), is_replaced);
+    }
 }
 
 #[tokio::test]
