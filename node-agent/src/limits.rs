@@ -72,6 +72,8 @@ pub const NODE_CHANGE_PAUSE: Duration = Duration::from_millis(100);
 /// How long the pod status omits the exit of a container that is being replaced. This mimics the kubelet,
 /// which notices exits only when it relists containers, once per second.
 pub const REPLACEMENT_UNREPORTED: Duration = Duration::from_secs(1);
+/// How long a restored pod waits beyond the grace period of a removed pod, which may be impossible to kill.
+pub const REPLACEMENT_KILL_WAIT: Duration = Duration::from_secs(60);
 /// Retry delay after a failed runtime query.
 pub const OBSERVE_RETRY: Duration = Duration::from_secs(1);
 /// Backward clock jumps up to this size are ignored and only lengthen waits.

@@ -5,8 +5,10 @@
 
 use std::{collections::BTreeMap, path::PathBuf, sync::Arc};
 
-use client::error::chain;
+use client::{Informer, error::chain};
 use futures::future::join_all;
+use k8s_openapi::api::core::v1::Pod;
+use tokio::time::Instant;
 use tracing::{info, warn};
 
 use super::effects;
@@ -14,6 +16,7 @@ use crate::{
     cri::{self, Selector, labels, v1},
     limits, log_archive,
     shared::Shared,
+    spec,
 };
 
 /// Removes an orphaned pod. Called again later if it fails.
@@ -64,6 +67,41 @@ pub async fn remove_files(shared: &Arc<Shared>, uid: &str, logs: Vec<PathBuf>) {
         }
     }
     shared.host.remove_dirs(dirs).await;
+}
+
+/// Delays a pod that a cluster restore has brought back, until the removed pods of its namespace have stopped.
+/// One of them may have replaced it after the backup, and may still be writing to its volumes.
+///
+/// Such a pod has started according to the API, but does not run here. Deleting it ends the delay.
+pub async fn await_replacements(shared: &Shared, pods: &Informer<Pod>, pod: &Pod) {
+    let has_claim = spec::of(pod).volumes.iter().flatten().any(|one| one.persistent_volume_claim.is_some());
+    let has_ended = spec::is_terminal(pod) || spec::is_deleting(pod);
+    if !has_claim || has_ended || spec::status(pod).start_time.is_none() {
+        return;
+    }
+    let is_removed = |uid: &str| {
+        !pods.list().iter().any(|known| spec::uid(known) == uid) && !shared.statics.read().contains_key(uid)
+    };
+    let is_wanted =
+        || pods.list().iter().any(|known| spec::uid(known) == spec::uid(pod) && !spec::is_deleting(known));
+    let since = Instant::now();
+    while is_wanted() {
+        let selector = Selector::from([(labels::POD_NAMESPACE.to_owned(), spec::namespace(pod).to_owned())]);
+        let Ok(containers) = shared.runtime.list_containers(selector).await else { return };
+        let running: Vec<(&str, i64)> = containers
+            .iter()
+            .filter(|c| c.state == v1::ContainerState::ContainerRunning as i32)
+            .filter_map(|c| Some((c.labels.get(labels::POD_UID)?.as_str(), grace_s(c))))
+            .collect();
+        let waited_s = since.elapsed().saturating_sub(limits::REPLACEMENT_KILL_WAIT).as_secs();
+        let waited_s = i64::try_from(waited_s).unwrap_or(i64::MAX);
+        if running.iter().any(|&(uid, _)| uid == spec::uid(pod))
+            || !running.iter().any(|&(uid, limit_s)| waited_s < limit_s && is_removed(uid))
+        {
+            return;
+        }
+        tokio::time::sleep(limits::OBSERVE_RETRY).await;
+    }
 }
 
 fn grace_s(container: &v1::Container) -> i64 {

@@ -246,9 +246,12 @@ impl Supervisor {
         assert_eq!(node, Some(self.shared.options.node_name.as_str()), "N2: only the pod's own node runs it");
         assert!(!self.workers.contains_key(&uid), "N2: a pod has one worker at most");
         debug!(pod = spec::full_name(&pod), "starting a pod worker");
-        let (handle, worker) = Handle::new(Arc::clone(&self.shared), pod);
+        let (handle, worker) = Handle::new(Arc::clone(&self.shared), Arc::clone(&pod));
         let work = std::panic::AssertUnwindSafe(worker.run(Arc::clone(&self.finished), shutdown.clone()));
+        let (shared, pods) = (Arc::clone(&self.shared), self.pods.clone());
+        let delay = Box::pin(async move { orphan::await_replacements(&shared, &pods, &pod).await });
         let task = self.tasks.spawn(async move {
+            delay.await;
             if let Ok(exit) = work.catch_unwind().await {
                 return exit;
             }
