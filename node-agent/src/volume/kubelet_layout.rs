@@ -42,6 +42,11 @@ pub(super) fn has_vanished(kernel: &dyn Kernel, at: &Path) -> bool {
     mount_point(at).is_some_and(|point| point.exists() && matches!(kernel.is_mount_point(&point), Ok(false)))
 }
 
+/// Whether the claim's path `at` belongs to a local volume.
+pub(super) fn is_local(at: &Path) -> bool {
+    record_path(at).is_symlink()
+}
+
 fn mount_point(at: &Path) -> Option<PathBuf> {
     let name = fs::read_link(record_path(at)).ok()?;
     Some(at.ancestors().nth(2)?.join("kubernetes.io~local-volume").join(name.file_name()?))

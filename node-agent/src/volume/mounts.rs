@@ -15,7 +15,7 @@ use rustix::{
     io::Errno,
 };
 
-use super::payload::normalize_relative;
+use super::{kubelet_layout, payload::normalize_relative, persistent};
 use crate::{
     budget::{Budget, Exceeded},
     cri::v1,
@@ -145,8 +145,9 @@ fn one(
     let is_managed = pod_dir.ancestors().nth(2).is_some_and(|agent| root.starts_with(agent));
     let selinux_relabel = is_managed && volume.host_path.is_none();
     // Fail if the data is missing. Otherwise, the runtime would create an empty directory for a restarting
-    // container.
-    if is_managed && !root.exists() && super::path(pod_dir, volume).is_symlink() {
+    // container. The claim's symlink is missing too if a refresh has found it stale.
+    let is_claim = super::plugin(volume) == persistent::PLUGIN;
+    if is_claim && (is_managed || kubelet_layout::is_local(&super::path(pod_dir, volume))) && !root.exists() {
         return Err(Error::DataMissing(mount.name.clone()));
     }
     let host = match sub {
@@ -290,6 +291,26 @@ mod tests {
         let (container, pod_dir) = (&spec::regular(&pod)[0], Path::new("/agent/pods/u"));
         let mounts = of(&pod, container, pod_dir, &[], &Images::new(), &Fake::default()).unwrap();
         assert_eq!(mounts.iter().map(|mount| mount.selinux_relabel).collect::<Vec<_>>(), [true, false]);
+    }
+
+    #[test]
+    fn a_container_does_not_restart_without_the_data_of_its_claim() {
+        let container = serde_json::json!({"name": "a", "volumeMounts": [{"name": "v", "mountPath": "/v"}]});
+        let volume = serde_json::json!({"name": "v", "persistentVolumeClaim": {"claimName": "c"}});
+        let pod = serde_json::json!({"spec": {"containers": [container], "volumes": [volume]}});
+        let pod: Pod = serde_json::from_value(pod).unwrap();
+        for place in ["agent/volumes/pv", "disk/pv"] {
+            let dir = tempfile::tempdir().unwrap();
+            let (pod_dir, data) = (dir.path().join("agent/pods/u"), dir.path().join(place));
+            let at = pod_dir.join("volumes/kubernetes.io~persistent-volume-claim/v");
+            let start = || of(&pod, &spec::regular(&pod)[0], &pod_dir, &[], &Images::new(), &Fake::default());
+            kubelet_layout::record(&at, Path::new("pv")).unwrap();
+            assert!(matches!(start(), Err(Error::DataMissing(_))), "{place} is not linked");
+            symlink(&data, &at).unwrap();
+            assert!(matches!(start(), Err(Error::DataMissing(_))), "{place} does not exist");
+            std::fs::create_dir_all(&data).unwrap();
+            assert_eq!(Path::new(&start().unwrap()[0].host_path), data);
+        }
     }
 
     #[test]

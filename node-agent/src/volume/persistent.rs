@@ -181,15 +181,15 @@ fn is_settled(kernel: &dyn Kernel, at: &Path) -> bool {
     }
 }
 
-/// Removes the symlink `at` if its local volume is missing or the machine has rebooted. Returns whether either
-/// is the case.
+/// Removes the symlink `at` if its volume is missing or the machine has rebooted. Returns whether either is the
+/// case.
 ///
-/// Removing the symlink makes [`local::open`] run again. That function refuses a volume that is on hold or was
+/// Removing the symlink repeats the setup with all its checks. [`local::open`] refuses a volume that is on hold or was
 /// replaced while the machine was off. Once a missing directory reappears, it validates it and withdraws the
 /// node's report that the volume's data is missing.
 fn unlink_if_stale(kernel: &dyn Kernel, at: &Path, ours: &Path) -> bool {
     let is_stale = fs::read_link(at)
-        .is_ok_and(|to| to.starts_with(ours) && (!to.exists() || kubelet_layout::has_vanished(kernel, at)));
+        .is_ok_and(|to| !to.exists() || to.starts_with(ours) && kubelet_layout::has_vanished(kernel, at));
     if is_stale {
         // On failure, the pod's next mount attempt retries the removal.
         let _ = fs::remove_file(at);
@@ -459,7 +459,8 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let (kernel, at, path) = (Fake::default(), dir.path().join("link"), dir.path().join("v"));
         symlink(&path, &at).unwrap();
-        assert!(!unlink_if_stale(&kernel, &at, Path::new("/other/volumes")));
+        assert!(unlink_if_stale(&kernel, &at, Path::new("/other/volumes")));
+        symlink(&path, &at).unwrap();
         assert!(unlink_if_stale(&kernel, &at, dir.path()));
         fs::create_dir(&path).unwrap();
         assert!(!is_settled(&kernel, &at));
