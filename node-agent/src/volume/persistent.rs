@@ -107,7 +107,7 @@ pub async fn resolve_claims(
     let find_settled = move || {
         let settled = places
             .into_iter()
-            .filter(|(_, at)| is_settled(&*kernel, at) && !unlink_if_stale(&*kernel, at, &ours));
+            .filter(|(_, at)| !unlink_if_stale(&*kernel, at, &ours) && is_settled(&*kernel, at));
         let settled = settled.inspect(|(_, at)| kubelet_layout::mount(&*kernel, at));
         settled.map(|(name, _)| name).collect::<BTreeSet<_>>()
     };
@@ -173,23 +173,23 @@ async fn of_csi(
 }
 
 fn is_settled(kernel: &dyn Kernel, at: &Path) -> bool {
-    match fs::read_link(at) {
-        // CSI mounts do not survive a reboot.
-        Ok(target) if csi::layout::is_csi_path(&target) => kernel.is_mount_point(&target).unwrap_or(false),
-        Ok(_) => true,
-        Err(_) => kernel.is_mount_point(at).unwrap_or(false),
-    }
+    at.is_symlink() || kernel.is_mount_point(at).unwrap_or(false)
 }
 
-/// Removes the symlink `at` if its volume is missing or the machine has rebooted. Returns whether either is the
-/// case.
+/// Removes the symlink `at` if its volume is missing or the machine has rebooted. Returns whether either is
+/// the case.
 ///
-/// Removing the symlink repeats the setup with all its checks. [`local::open`] refuses a volume that is on hold or was
-/// replaced while the machine was off. Once a missing directory reappears, it validates it and withdraws the
-/// node's report that the volume's data is missing.
+/// Removing the symlink repeats the setup with all its checks. [`local::open`] refuses a volume that is on hold
+/// or was replaced while the machine was off. Once a missing directory reappears, it validates it and
+/// withdraws the node's report that the volume's data is missing.
 fn unlink_if_stale(kernel: &dyn Kernel, at: &Path, ours: &Path) -> bool {
-    let is_stale = fs::read_link(at)
-        .is_ok_and(|to| !to.exists() || to.starts_with(ours) && kubelet_layout::has_vanished(kernel, at));
+    let is_stale = fs::read_link(at).is_ok_and(|to| {
+        // An error from a file server may be transient, and must not repeat the setup under a running pod.
+        matches!(to.try_exists(), Ok(false))
+            || to.starts_with(ours) && (!to.exists() || kubelet_layout::has_vanished(kernel, at))
+            // CSI mounts do not survive a reboot, and a new mount is not proof that publishing succeeded.
+            || csi::layout::is_csi_path(&to) && !kernel.is_mount_point(&to).unwrap_or(false)
+    });
     if is_stale {
         // On failure, the pod's next mount attempt retries the removal.
         let _ = fs::remove_file(at);
@@ -344,9 +344,6 @@ pub fn set_up(
     if let Some(parent) = at.parent() {
         fs::create_dir_all(parent).map_err(io)?;
     }
-    if at.is_symlink() {
-        fs::remove_file(at).map_err(io)?;
-    }
     symlink(target, at).map_err(io)
 }
 
@@ -469,6 +466,15 @@ mod tests {
     }
 
     #[test]
+    fn an_unreadable_host_directory_stays_linked() {
+        let dir = tempfile::tempdir().unwrap();
+        let at = dir.path().join("link");
+        // Following this symlink fails with `ELOOP`.
+        symlink(&at, &at).unwrap();
+        assert!(!unlink_if_stale(&Fake::default(), &at, Path::new("/other/volumes")));
+    }
+
+    #[test]
     fn a_local_volume_is_checked_again_after_a_reboot() {
         let (dir, kernel, rebooted) = (tempfile::tempdir().unwrap(), Fake::default(), Fake::default());
         let (at, path) = (dir.path().join("pod/volumes/claim/data"), dir.path().join("v"));
@@ -478,6 +484,18 @@ mod tests {
         kubelet_layout::mount(&kernel, &at);
         assert!(!unlink_if_stale(&kernel, &at, dir.path()));
         assert!(unlink_if_stale(&rebooted, &at, dir.path()) && !is_settled(&rebooted, &at));
+    }
+
+    #[test]
+    fn a_csi_volume_is_set_up_again_after_a_reboot() {
+        let (dir, kernel, rebooted) = (tempfile::tempdir().unwrap(), Fake::default(), Fake::default());
+        let (at, path) = (dir.path().join("link"), dir.path().join("kubernetes.io~csi/v/mount"));
+        fs::create_dir_all(&path).unwrap();
+        kernel.mount_tmpfs(&path, crate::sys::kernel::Tmpfs::default()).unwrap();
+        set_up(&kernel, &at, &Source::Directory { path, size_bytes: None }, None).unwrap();
+        assert!(!unlink_if_stale(&kernel, &at, Path::new("/volumes")));
+        assert!(unlink_if_stale(&rebooted, &at, Path::new("/volumes")));
+        assert!(!is_settled(&kernel, &at), "the driver's mount alone does not complete the setup");
     }
 
     #[test]
