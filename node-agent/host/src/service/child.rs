@@ -270,7 +270,7 @@ fn prepare_agent(config: &mut Config) -> Result<(), Error> {
 /// Creates a join token for this server's own node. Only a server token allows a node to use a server's
 /// address.
 async fn own_token(config: &Config) -> Result<String, operations::join::Error> {
-    while health(config, Role::Server).await.is_err() {
+    while health(config, Role::Server).await.is_err() || health::lacks_system_namespace(config).await {
         tokio::time::sleep(SERVER_POLL).await;
     }
     let admin = ClusterAdmin::new(config.data_dir(Role::Server), Some(config.api_port()));

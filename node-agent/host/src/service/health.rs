@@ -102,6 +102,13 @@ pub(super) async fn forbids_nodes(config: &Config) -> bool {
     matches!(tokio::time::timeout(PROBE_TIMEOUT, Box::pin(probe)).await, Ok(Ok(403)))
 }
 
+/// Whether this machine's server has yet to create `kube-system`. A new cluster is ready slightly before that.
+#[boxed]
+pub(super) async fn lacks_system_namespace(config: &Config) -> bool {
+    let probe = get_as(config, "kontiki-run", "system:masters", "/api/v1/namespaces/kube-system");
+    matches!(tokio::time::timeout(PROBE_TIMEOUT, Box::pin(probe)).await, Ok(Ok(404)))
+}
+
 async fn server(config: &Config) -> Result<(), ProbeError> {
     match get_as(config, "kontiki-run", "system:monitoring", crate::status::SERVING_PATH).await? {
         200 => Ok(()),
