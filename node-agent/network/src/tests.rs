@@ -6,6 +6,7 @@
 //! ```
 
 mod affinity;
+mod bridges;
 mod clusterset;
 mod host_ports;
 mod isolation;

@@ -10,7 +10,7 @@ use std::path::Path;
 use futures::TryStreamExt;
 use ipnet::IpNet;
 use rtnetlink::packet_route::address::AddressHeaderFlags;
-use rtnetlink::packet_route::link::LinkMessage;
+use rtnetlink::packet_route::link::{InfoKind, LinkAttribute, LinkInfo, LinkMessage};
 use rtnetlink::packet_route::route::RouteScope;
 use rtnetlink::{Handle, LinkUnspec, LinkVeth, RouteMessageBuilder};
 
@@ -242,6 +242,40 @@ async fn add_default_route(
         handle.route().add(route).execute().await?;
     }
     Ok(())
+}
+
+/// Derives the interface group of CNI plugins' bridges from that of host-side veths.
+pub fn bridge_group(interface_group: u32) -> u32 {
+    interface_group ^ (1 << 24)
+}
+
+/// Moves the bridges among `names` to the [`bridge_group`], by which policy rules recognize them. Skips a
+/// bridge with ports other than veths, because it also carries the traffic of a LAN or of virtual machines.
+pub async fn group_bridges(options: &Options, names: Vec<String>) -> Result<()> {
+    let group = bridge_group(options.interface_group());
+    thread::run(None, move |handle| async move {
+        for name in names {
+            let Some(link) = find(&handle, &name).await? else { continue };
+            if !is_kind(&link, InfoKind::Bridge) || link.attributes.contains(&LinkAttribute::Group(group)) {
+                continue;
+            }
+            let all = handle.link().get().execute().try_collect::<Vec<LinkMessage>>().await;
+            let all = all.map_err(Error::netlink("listing network interfaces"))?;
+            let controller = LinkAttribute::Controller(link.header.index);
+            let mut ports = all.iter().filter(|port| port.attributes.contains(&controller));
+            if ports.all(|port| is_kind(port, InfoKind::Veth)) {
+                let change = LinkUnspec::new_with_index(link.header.index).link_group(group).build();
+                update(&handle, change, &format!("setting the group of {name}")).await?;
+            }
+        }
+        Ok(())
+    })
+    .await
+}
+
+fn is_kind(link: &LinkMessage, kind: InfoKind) -> bool {
+    let kind = LinkInfo::Kind(kind);
+    link.attributes.iter().any(|one| matches!(one, LinkAttribute::LinkInfo(infos) if infos.contains(&kind)))
 }
 
 /// Deletes a pod's veth pair.

@@ -13,7 +13,7 @@ use super::peers::Encapsulation;
 use super::wireguard::WireGuard;
 
 /// Maximum length of a network interface name.
-const INTERFACE_NAME_BYTES_MAX: usize = 15;
+pub(super) const INTERFACE_NAME_BYTES_MAX: usize = 15;
 
 /// Configuration of [`super::PodNetwork`].
 #[derive(Clone, Debug, Serialize, Deserialize)]

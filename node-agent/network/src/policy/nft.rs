@@ -9,8 +9,8 @@ use super::{
     Options,
     rules::{Chain, Direction, Element, Family, Kind, Ports, Rule, RuleSet, Set},
 };
-use crate::nftables::Transaction;
 pub use crate::nftables::removal;
+use crate::{nftables::Transaction, pod::links::bridge_group};
 
 /// Returns a transaction that changes the kernel's rules from `before` to `after`, or an empty string if they
 /// are equal. `before` is `None` if the kernel's state is unknown.
@@ -31,10 +31,14 @@ pub fn transaction(options: &Options, before: Option<&RuleSet>, after: &RuleSet)
 ///
 /// All traffic of unknown pods is dropped. These are new pods, and pods that still run after a force
 /// deletion.
+///
+/// On a CNI plugin's bridge, link-local, multicast and broadcast packets cannot be attributed to pods, so
+/// they are dropped. Neighbor discovery is always allowed, like ARP.
 fn skeleton(
     Options { table, interface_group: group, dns_address: dns, proxy_user: user, .. }: &Options,
 ) -> String {
     let (ip, family) = (Family::of(*dns).nft(), if dns.is_ipv4() { 4 } else { 6 });
+    let bridges = bridge_group(*group);
     format!(
         "table inet {table} {{
 \tset pods-4 {{ typeof ip daddr; }}
@@ -46,8 +50,16 @@ fn skeleton(
 \tmap egress-6 {{ typeof ip6 daddr : verdict; }}
 \tmap ingress-4 {{ typeof ip daddr : verdict; }}
 \tmap ingress-6 {{ typeof ip6 daddr : verdict; }}
+\tchain bridged {{
+\t\ticmpv6 type {{ nd-neighbor-solicit, nd-neighbor-advert }} ip6 hoplimit 255 accept
+\t\tip6 saddr fe80::/10 drop
+\t\tip6 daddr fe80::/10 drop
+\t\tmeta pkttype {{ broadcast, multicast }} drop
+\t\tfib daddr type {{ broadcast, multicast }} drop
+\t}}
 \tchain forward {{
 \t\ttype filter hook forward priority filter + 10; policy accept;
+\t\tiifgroup {bridges} oifgroup {bridges} jump bridged
 \t\tiifgroup {group} ip saddr != @pods-4 drop
 \t\tiifgroup {group} ip6 saddr != @pods-6 drop
 \t\toifgroup {group} ip daddr != @pods-4 drop

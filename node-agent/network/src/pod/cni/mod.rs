@@ -19,7 +19,8 @@ use tracing::warn;
 
 pub use pod_config::PodConfig;
 
-use super::{Attachment, Cni, Error, Options, Result};
+use super::options::INTERFACE_NAME_BYTES_MAX;
+use super::{Attachment, Cni, Error, Options, Result, links};
 use crate::limits::{CNI_SHORT_TIMEOUT, CNI_TIMEOUT};
 use crate::{Family, forwarding};
 use call::Call;
@@ -115,7 +116,18 @@ pub(super) async fn add(
         let reason = format!("the plugins did not assign an IP address to {INTERFACE}");
         return Err(Error::Program { program: "CNI".into(), reason });
     }
+    links::group_bridges(options, host_interfaces(&record.result)).await?;
     Ok(Attachment { addresses })
+}
+
+/// Returns the names of a result's interfaces on the node, except names that no kernel interface can have.
+fn host_interfaces(result: &Value) -> Vec<String> {
+    let all = result["interfaces"].as_array().into_iter().flatten();
+    all.filter(|interface| interface["sandbox"].as_str().is_none_or(str::is_empty))
+        .filter_map(|interface| interface["name"].as_str())
+        .filter(|name| (1..=INTERFACE_NAME_BYTES_MAX).contains(&name.len()))
+        .map(str::to_owned)
+        .collect()
 }
 
 /// Whether a plugin received the pod's host ports.
