@@ -118,10 +118,7 @@ async fn purge(access: &Access, call: &Call) -> Result<wire::Purged, Status> {
     if call.query.flag("dryRun") {
         return Err(Status::bad_request("purge does not support dry run"));
     }
-    let mut permissions = permissions::Permissions::new(access, &call.caller);
-    for verb in ["delete", registry::past::VERB] {
-        permissions.require(verb, resource, namespace, name).await?;
-    }
+    permissions::Permissions::new(access, &call.caller).purge(resource, namespace, name).await?;
     let purged = access.registry().purge(resource, namespace, name).await?;
     Ok(wire::Purged { purged: purged.values, differing_copies: purged.differing_copies })
 }

@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 
-use api::{GroupResource, Status};
+use api::{GroupResource, Reason, Status};
 use apiserver::endpoint::{Access, Action};
 use registry::{Caller, past};
 
@@ -89,6 +89,56 @@ impl<'a> Permissions<'a> {
                 .await;
         }
         self.read(resource, namespace, name).await
+    }
+
+    /// Requires permission to purge a Secret. A purge cannot spare an earlier namespace's values of the
+    /// Secret, or the Works that hold copies of its other Secrets, so it needs cluster-wide permissions while
+    /// any are retained.
+    pub async fn purge(
+        &mut self,
+        resource: &GroupResource,
+        namespace: &str,
+        name: &str,
+    ) -> Result<(), Status> {
+        let mut is_cluster_wide = true;
+        for verb in ["delete", past::VERB] {
+            self.require(verb, resource, namespace, name).await?;
+            is_cluster_wide &= self.authorize(verb, resource, "", name).await.is_ok();
+        }
+        if is_cluster_wide || !self.may_retain_earlier(resource, namespace).await? {
+            return Ok(());
+        }
+        let why = format!(
+            "the history may contain Secrets of an earlier namespace named {namespace:?}, so a purge requires \
+             cluster-wide permissions"
+        );
+        Err(Status::failure(Reason::Forbidden, why))
+    }
+
+    /// Whether the history may contain objects from before the creation of the current namespace.
+    async fn may_retain_earlier(&self, resource: &GroupResource, namespace: &str) -> Result<bool, Status> {
+        let registry = self.access.registry();
+        let Some(created) = registry.namespace_created(namespace).await? else { return Ok(true) };
+        let mut query = past::Changes {
+            resource: Some(resource.clone()),
+            namespace: namespace.to_owned(),
+            until: created,
+            limit: 1,
+            without_objects: true,
+            ..past::Changes::default()
+        };
+        while registry.lists_changes(resource) {
+            let page = match registry.changes(&query).await {
+                // An external store has no change log.
+                Err(status) if status.is(Reason::NotFound) => break,
+                page => page?,
+            };
+            match page.next {
+                Some(next) if page.changes.is_empty() => query.until = next,
+                _ => return Ok(!page.changes.is_empty()),
+            }
+        }
+        Ok(registry.oldest_in(resource, namespace).await?.revision < created)
     }
 
     pub async fn require(

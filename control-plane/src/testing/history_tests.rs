@@ -321,3 +321,29 @@ async fn an_undelete_waits_until_the_restored_crd_is_served() {
     assert_eq!(report["complete"], true, "{report}");
     fixture.call("GET", boat).await;
 }
+
+#[tokio::test]
+async fn a_tenant_cannot_purge_the_secrets_of_an_earlier_namespace() {
+    let fixture = Fixture::start(&[]).await;
+    let (access, tenant) = (fixture.cluster.servers()[0].api().access(), Caller::new("tenant", &[]));
+    let (namespace, secret) = ("/api/v1/namespaces/shop", "/api/v1/namespaces/shop/secrets/a");
+    let purge = "/kontiki/v1/purge?resource=secrets&namespace=shop&name=a";
+    for is_recreated in [false, true] {
+        fixture.apply(namespace, labeled("Namespace", "1")).await;
+        let binding = json!({"metadata": {"name": "tenant"}, "subjects": [{"kind": "User", "name": "tenant"}],
+            "roleRef": {"kind": "ClusterRole", "name": "cluster-admin"}});
+        let bindings = "/apis/rbac.authorization.k8s.io/v1/namespaces/shop/rolebindings";
+        fixture.send("POST", bindings, binding).await.unwrap();
+        fixture.apply(secret, labeled("Secret", "1")).await;
+        crate::tests::until(async || access.json(&tenant, Method::GET, secret, None).await.is_ok()).await;
+        let result = access.json(&tenant, Method::POST, purge, None).await;
+        if is_recreated {
+            assert!(result.unwrap_err().to_string().contains("earlier namespace"));
+        } else {
+            result.unwrap();
+            fixture.call("DELETE", namespace).await;
+            fixture.wait(namespace, "/metadata", Value::Null).await;
+        }
+    }
+    assert_eq!(fixture.call("POST", purge).await["purged"], 1);
+}
