@@ -85,6 +85,18 @@ impl Chart {
             memory_request: column(MEMORY_REQUEST),
         }
     }
+
+    /// Removes the steps that can include samples from before a time in Unix seconds.
+    pub fn hide_before(&mut self, time_s: i64) {
+        // A built-in step starts at its time. Prometheus looks back by a step, or by up to five minutes.
+        let lookback_s = if self.source == "builtin" { 0 } else { self.step_seconds.max(300) };
+        let hidden = self.times.partition_point(|time| time - lookback_s < time_s);
+        let Self { times, cpu, memory, receive, transmit, restarts, cpu_request, memory_request, .. } = self;
+        times.drain(..hidden);
+        for column in [cpu, memory, receive, transmit, restarts, cpu_request, memory_request] {
+            column.drain(..hidden);
+        }
+    }
 }
 
 /// Rounds small values to three significant digits, the precision of a point, so that a request of 100m
@@ -281,6 +293,18 @@ mod tests {
         assert_eq!(shown(&series), [(0, Some(0.1)), (1, None), (2, Some(0.0))]);
         let from = i64::from(START + 2) * 60;
         assert_eq!(series.chart(from, from).cpu, [Some(0.0)]);
+    }
+
+    #[test]
+    fn steps_that_can_include_an_earlier_namespace_are_hidden() {
+        let rows = [0, 60, 120, 360, 420].map(|time| (time, [Some(1.0); COLUMNS]));
+        for (source, created_s, hidden) in
+            [("builtin", 61, 2), ("prometheus", 61, 4), ("builtin", i64::MAX, 5)]
+        {
+            let mut chart = Chart::new(source, 60, &rows);
+            chart.hide_before(created_s);
+            assert_eq!(chart, Chart::new(source, 60, &rows[hidden..]));
+        }
     }
 
     #[test]

@@ -9,7 +9,7 @@ use http::Method;
 use jiff::Timestamp;
 
 use super::{Charts, Usage, day::key, limits, queries, series::Chart};
-use crate::Prometheus;
+use crate::{Prometheus, logs::namespace_created};
 
 /// The namespaced resources that have charts, with their API groups.
 const RESOURCES: [(&str, &str); 7] = [
@@ -62,12 +62,18 @@ impl Service for ChartService {
         let action = Action { verb: "get", group, resource, namespace, name, ..Action::default() };
         self.access.require(&call.caller, action).await?;
         let (start_s, end_s) = range(&call.query, Timestamp::now().as_second())?;
-        if let Some(chart) = queries::chart(&self.prometheus, &subject, start_s, end_s).await {
-            return ServiceResponse::json(&chart);
+        let chart = queries::chart(&self.prometheus, &subject, start_s, end_s).await.or_else(|| {
+            let series = self.charts.0.day.lock().get(&key(resource, namespace, name)).cloned();
+            series.map(|series| series.chart(start_s, end_s))
+        });
+        let mut chart = chart.unwrap_or_else(|| Chart::new("builtin", 60, &[]));
+        // An earlier namespace of the same name may have belonged to another tenant.
+        let anywhere = Action { verb: "get", group, resource, name, ..Action::default() };
+        if !self.access.may(&call.caller, anywhere).await {
+            let created = namespace_created(&self.access, namespace);
+            chart.hide_before(created.map_or(i64::MAX, Timestamp::as_second));
         }
-        let series = self.charts.0.day.lock().get(&key(resource, namespace, name)).cloned();
-        let chart = series.map(|series| series.chart(start_s, end_s));
-        ServiceResponse::json(&chart.unwrap_or_else(|| Chart::new("builtin", 60, &[])))
+        ServiceResponse::json(&chart)
     }
 }
 

@@ -35,12 +35,13 @@ impl Logs {
     pub fn new(access: Access) -> Self {
         Self { agents: Arc::new(Agents::new(access.clone())), access }
     }
+}
 
-    fn created(&self, namespace: &str) -> Option<Timestamp> {
-        let namespaces = self.access.registry().cached(&GroupVersionResource::new("", "v1", "namespaces"))?;
-        let object = namespaces.get("", namespace)?.tree().ok()?;
-        object["metadata"]["creationTimestamp"].as_str()?.parse().ok()
-    }
+/// Returns when the current namespace with this name was created.
+pub(crate) fn namespace_created(access: &Access, namespace: &str) -> Option<Timestamp> {
+    let namespaces = access.registry().cached(&GroupVersionResource::new("", "v1", "namespaces"))?;
+    let object = namespaces.get("", namespace)?.tree().ok()?;
+    object["metadata"]["creationTimestamp"].as_str()?.parse().ok()
 }
 
 #[async_trait]
@@ -65,7 +66,7 @@ impl Service for Logs {
         // Without cluster-wide permission, return only lines written since the namespace was created. An
         // earlier namespace of the same name may have belonged to another tenant.
         if !namespace.is_empty() && !self.access.may(&call.caller, anywhere).await {
-            let created = self.created(&namespace).unwrap_or(now);
+            let created = namespace_created(&self.access, &namespace).unwrap_or(now);
             search.after = search.after.take().max(Some(Position::before(created)));
         }
         let session = Session::new(self.agents.clone(), search, now);
