@@ -70,7 +70,8 @@ impl Machine {
             }
         };
         let (machine, clock) = (Arc::new(self.clone()), self.0.options.clock.clone());
-        let agent = Agent::simulated(self.agent_options(), objects, machine.clone(), machine, clock)?;
+        let agent = Agent::simulated(self.agent_options(), objects, machine.clone(), machine, clock.clone())?;
+        let agent = agent.on(self.0.kernel.lock().clone(), clock);
         tokio::select! {
             biased;
             () = powered_off => Ok(()),

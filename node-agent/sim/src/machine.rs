@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, net::IpAddr, path::PathBuf, sync::Arc};
 
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Taint;
-use node_agent::sys::Clock;
+use node_agent::sys::{Clock, kernel};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
@@ -71,6 +71,8 @@ pub struct Machine(pub(crate) Arc<Inner>);
 pub(crate) struct Inner {
     pub options: Options,
     state: Mutex<State>,
+    /// Holds the mounts, which outlive an agent but not a power loss.
+    pub kernel: Mutex<Arc<kernel::Fake>>,
     observers: Mutex<Vec<Observer>>,
     /// Wakes all waiters when a container exits or its exit is rescheduled.
     pub changed: Notify,
@@ -84,6 +86,7 @@ impl Machine {
         Self(Arc::new(Inner {
             options,
             state: Mutex::default(),
+            kernel: Mutex::default(),
             observers: Mutex::default(),
             changed,
             powered_off,
@@ -115,6 +118,7 @@ impl Machine {
                 state.stop_sandbox(id, now);
             }
         });
+        *self.0.kernel.lock() = Arc::default();
         self.0.powered_off.notify_waiters();
     }
 
