@@ -246,21 +246,10 @@ async fn site_with_closing_pod(delay: Duration) -> Site {
 
 #[tokio::test]
 async fn posts_reach_a_pod_that_closes_connections_unannounced() {
-    let (mut previous, mut paused) = (std::time::Instant::now(), 0);
     let site = site_with_closing_pod(Duration::from_millis(10)).await;
     for _ in 0..20 {
-        let started = std::time::Instant::now();
-        let code = site.fetch(get("a.io/").method("POST"), "x").await.code;
-        // The proxy waits only so long after the previous response, and a busy machine can pause the pod.
-        if code == 502 && previous.elapsed() >= crate::limits::SETTLE_TIMEOUT {
-            paused += 1;
-        } else {
-            assert_eq!(code, 401);
-        }
-        previous = started;
+        assert_eq!(site.fetch(get("a.io/").method("POST"), "x").await.code, 401);
     }
-    // If the proxy reused every connection, half of the requests would fail.
-    assert!(paused < 8, "{paused} requests failed");
 }
 
 #[tokio::test]
