@@ -30,8 +30,12 @@ fn arrives([from, to]: &[InNamespace; 2], address: &str) -> bool {
 
 #[test]
 fn pods_on_a_bridge_reach_each_other_only_at_addresses_that_policies_cover() {
-    if UdpSocket::bind("[::1]:0").is_err() || !Path::new("/proc/sys/net/bridge").exists() {
-        test_support::skip("IPv6 or br_netfilter");
+    if UdpSocket::bind("[::1]:0").is_err() {
+        test_support::skip("IPv6");
+        return;
+    }
+    if !Path::new("/proc/sys/net/bridge").exists() {
+        test_support::skip("br_netfilter");
         return;
     }
     let Some(node) = namespace("kontiki-bridges") else { return };
