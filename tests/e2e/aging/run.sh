@@ -16,7 +16,7 @@ overlay /var/log
 # Auditing the large ConfigMaps in full rotates the log quickly.
 echo '{apiVersion: audit.k8s.io/v1, kind: Policy, omitStages: [RequestReceived], rules: [
   {level: Request, verbs: [create], resources: [{resources: [configmaps]}]}, {level: Metadata, verbs: [create, delete]}]}' >audit.yaml
-timers=(--history-window 1m --history-retention '2m,configmaps=0,pods=2m,leases=2m,events=2m,endpoints=2m,endpointslices=2m'
+timers=(--history-window 1m --history-retention '2m,configmaps=0,pods=2m,leases=2m,events=2m,endpoints=2m,endpointslices=2m,ipaddresses=2m'
 	--backup-interval 30s --backup-retention 2 --audit-policy-file "$PWD/audit.yaml" --audit-log-maxsize 1 --audit-log-maxbackup 2)
 join=()
 kontiki init --data-dir server-1 >/dev/null

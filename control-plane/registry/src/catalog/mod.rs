@@ -386,6 +386,13 @@ pub(crate) fn is_builtin(apis: Apis, group: &str, plural: &str, kind: &str) -> b
     served.any(|row| row.plural == plural || row.kind == kind)
 }
 
+/// Returns the group that stores a built-in resource, given its plural and optionally a group that serves it.
+pub(crate) fn storage_group(plural: &str, group: Option<&str>) -> Option<&'static str> {
+    let mut rows = rows::ROWS.iter().filter(|row| row.plural == plural);
+    let row = rows.find(|row| group.is_none_or(|group| row.group == group))?;
+    Some(row.stored.map_or(row.group, |(group, _)| group))
+}
+
 /// Key prefix of a resource in the store.
 pub fn prefix(group: &str, plural: &str) -> String {
     let group = if group.is_empty() { "core" } else { group };

@@ -56,11 +56,13 @@ impl Options {
         match resource {
             "" if retention.is_zero() => return Err("the default retention cannot be zero".into()),
             "" => self.retention = retention,
-            name if api::names::is_dns_subdomain(name) => {
-                self.resources.insert(name.to_owned(), retention);
-            }
             name => {
-                return Err(Invalid(format!("{name:?} is not a resource such as pods or deployments.apps")));
+                let resource = stored_resource(name).ok_or_else(|| {
+                    Invalid(format!(
+                        "{name:?} is not a resource such as pods or certificates.cert-manager.io"
+                    ))
+                })?;
+                self.resources.insert(resource.to_string(), retention);
             }
         }
         Ok(())
@@ -100,6 +102,15 @@ impl Options {
         let name = resource.to_string();
         self.resources.get(&name).map_or_else(|| !NOISE.contains(&name.as_str()), |time| !time.is_zero())
     }
+}
+
+/// Resolves the resource in a rule. Returns `None` if no such resource can exist.
+fn stored_resource(name: &str) -> Option<GroupResource> {
+    let (plural, group) = name.split_once('.').map_or((name, None), |(plural, group)| (plural, Some(group)));
+    // A CRD may be installed later, but its group must contain a dot.
+    let custom = group.filter(|group| group.contains('.') && api::names::is_dns_subdomain(name));
+    let group: &str = catalog::storage_group(plural, group).or(custom)?;
+    Some(GroupResource { group: group.into(), resource: plural.into() })
 }
 
 /// Parses a Go duration, or a whole number of days such as `3d`.
@@ -142,8 +153,21 @@ mod tests {
                 "{key}"
             );
         }
-        for wrong in ["0", "pods", "pods=-1h", "Pods=1h", "pods=1 day"] {
+        for wrong in ["0", "pods", "pods=-1h", "Pods=1h", "pods=1 day", "secret=0", "deployment.apps=1h"] {
             assert!(options.set_retention(wrong).is_err(), "{wrong}");
+        }
+    }
+
+    #[test]
+    fn a_rule_applies_to_the_keys_of_every_built_in_resource_with_or_without_its_group() {
+        for row in catalog::Catalog::builtin().rows() {
+            let Some(location) = &row.location else { continue };
+            for name in [row.plural.clone(), row.group_resource().to_string()] {
+                let mut options = Options::default();
+                options.set_retention(&format!("{name}=7s")).unwrap();
+                let rule = options.store_retention().rules.into_iter().find(|rule| rule.seconds == 7);
+                assert_eq!(rule.unwrap().prefix, location.prefix, "{name}");
+            }
         }
     }
 }
