@@ -164,8 +164,9 @@ pub const HEARTBEAT_TICK: Duration = Duration::from_millis(40);
 pub const CLAIM_ATTEMPTS_MAX: usize = 64;
 /// Maximum attempts to charge quotas that other servers update concurrently.
 pub const QUOTA_ATTEMPTS_MAX: usize = 16;
-/// Maximum namespaces whose last written quotas are cached, at a few hundred bytes each.
-pub const QUOTA_LEDGERS_MAX: usize = 4_096;
+/// Maximum namespaces whose last written quotas are cached, at about 10 KiB each. Deleted namespaces count
+/// too. An entry is useful only until the watch cache has its write, and losing it earlier costs one retry.
+pub const QUOTA_LEDGERS_MAX: usize = 128;
 /// Maximum attempts to generate a unique name from `generateName`, as upstream.
 pub const GENERATE_NAME_ATTEMPTS: usize = 8;
 /// Concurrent deletions within a `deletecollection` request, enough to benefit from group commit.
