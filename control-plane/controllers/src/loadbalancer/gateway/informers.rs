@@ -63,8 +63,7 @@ impl GatewayInformers {
         }
     }
 
-    /// Polls rarely while the Gateway API is not installed, and retries as soon as a CustomResourceDefinition
-    /// changes.
+    /// Polls rarely while the Gateway API is not installed, and retries as soon as one of its CRDs changes.
     pub fn retry_on_install(&self, context: &Context) {
         let retries = [
             self.classes.retry_on_demand(),
@@ -78,8 +77,13 @@ impl GatewayInformers {
             self.backend_tls_policies.retry_on_demand(),
             self.grants.retry_on_demand(),
         ];
-        bare::follow(&context.informers.separate(), &discovery::definitions())
-            .subscribe(Box::new(move |_, _| retries.iter().for_each(|retry| retry())));
+        bare::follow(&context.informers.separate(), &discovery::definitions()).subscribe(Box::new(
+            move |_, new| {
+                if new.and_then(|crd| crd.name.as_deref()).is_some_and(|name| name.ends_with(GROUP)) {
+                    retries.iter().for_each(|retry| retry());
+                }
+            },
+        ));
     }
 
     /// Returns all cached Gateway API objects, plus the `services` that were created for Gateways.
