@@ -134,7 +134,10 @@ impl Engine for Restic {
         self.baselines.lock().remove(&transfer.path);
         let backup = async {
             if !session.exists {
-                session.run("restic init", session.command("init", &transfer.path)?).await?;
+                let mut command = session.command("init", &transfer.path)?;
+                // The servers check uploads, and would not understand a later format.
+                command.arg("--repository-version=2");
+                session.run("restic init", command).await?;
             }
             let id = Box::pin(consistency::back_up(&session, mode)).await?;
             session.full_id(id).await

@@ -117,7 +117,7 @@ impl From<Error> for Status {
         // Log the error here, because restic reports only the status code.
         tracing::warn!(error = chain(&error), "cannot serve a volume's repository");
         // restic does not retry a forbidden request.
-        let is_final = matches!(error, Error::Full | Error::OverQuota(_));
+        let is_final = matches!(error, Error::Full | Error::OverQuota(_) | Error::InvalidUpload(_));
         if is_final { forbidden(&chain(&error)) } else { Self::unavailable(chain(&error)) }
     }
 }
@@ -201,6 +201,11 @@ pub(super) async fn execute(
                 return Err(Status::bad_request("the name is not the SHA-256 of the content"));
             }
             quotas.charge(storage, volume, task, body.len() as u64).await?;
+            let checked = Box::pin(storage.check_upload(volume, kind, id, body.clone())).await;
+            if let Err(error @ Error::InvalidUpload(_)) = &checked {
+                quotas.set_refusal(volume, error);
+            }
+            checked?;
             if kind == "locks" {
                 storage.write(&format!("{volume}/{NODE_LOCKS}/{id}"), Bytes::new()).await?;
             }

@@ -112,6 +112,8 @@ pub enum Error {
     OverQuota(String),
     #[error("some of the new backup's data is missing from the backup location")]
     Incomplete,
+    #[error("the server refused a file of the backup, because {0}")]
+    InvalidUpload(&'static str),
     #[error("{0} in the volume's repository is corrupt")]
     Corrupt(String),
     #[error(

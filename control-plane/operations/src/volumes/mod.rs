@@ -77,5 +77,5 @@ pub fn serve(
         Arc::new(endpoint::Endpoint { access: access.clone(), storage: storage.clone(), quotas }),
     );
     let interval = if has_location { DEFAULT_INTERVAL } else { Duration::ZERO };
-    (Controller::new(storage.clone(), placement, interval), Box::pin(storage.keep_announcing()))
+    (Controller::new(storage.clone(), placement, interval), Box::pin(storage.maintain()))
 }

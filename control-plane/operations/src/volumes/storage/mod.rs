@@ -2,6 +2,8 @@
 //! or to `LOCATION` if they start with a slash. Callers validate them.
 
 mod directory;
+mod duplicates;
+mod format;
 mod keys;
 mod restic;
 
@@ -70,7 +72,10 @@ pub(super) struct Storage {
     processes: Semaphore,
     /// Prunes take turns, so that they leave processes for the checks that pods wait for.
     prunes: Semaphore,
+    /// Uploads wait for a master key, so reading it must not queue behind the long-running `processes`.
+    key_reads: Semaphore,
     client: Mutex<Option<(Instant, AmazonS3)>>,
+    indexes: duplicates::Indexes,
 }
 
 /// A file in a listing, as restic's protocol describes it.
@@ -105,13 +110,17 @@ impl Storage {
             threads: Threads::new(),
             processes: Semaphore::new(PROCESSES_MAX),
             prunes: Semaphore::new(1),
+            key_reads: Semaphore::new(2),
             client: Mutex::default(),
+            indexes: duplicates::Indexes::default(),
         }
     }
 
-    /// Periodically records this server's backup key, and its use of the directory. Never returns.
-    pub(super) async fn keep_announcing(self: Arc<Self>) {
+    /// Periodically records this server's backup key and its use of the directory, and evicts cached indexes.
+    /// Never returns.
+    pub(super) async fn maintain(self: Arc<Self>) {
         loop {
+            self.indexes.evict_idle();
             if let Err(error) = self.keys().await.and(self.announce().await) {
                 tracing::debug!(error = client::error::chain(&error), "cannot prepare volume backups");
             }

@@ -145,6 +145,13 @@ impl Repositories for Storage {
 }
 
 impl Storage {
+    /// Returns a repository's master key as JSON.
+    pub(super) async fn master_key(&self, volume: &str) -> Result<Vec<u8>, Error> {
+        let key = self.key(volume).await?;
+        let _turn = self.key_reads.acquire().await;
+        self.execute(volume, &key, &["cat", "masterkey", "--no-lock"], "").await
+    }
+
     async fn run(&self, volume: &str, arguments: &[&str]) -> Result<Vec<u8>, Error> {
         self.run_with(volume, &self.key(volume).await?, arguments, "").await
     }
@@ -158,6 +165,16 @@ impl Storage {
         input: &str,
     ) -> Result<Vec<u8>, Error> {
         let _process = self.processes.acquire().await;
+        self.execute(volume, key, arguments, input).await
+    }
+
+    async fn execute(
+        &self,
+        volume: &str,
+        key: &Key,
+        arguments: &[&str],
+        input: &str,
+    ) -> Result<Vec<u8>, Error> {
         let mut command = self.restic(volume, key).await?;
         command.args(arguments).env("GOMAXPROCS", "1").stdout(Stdio::piped()).stderr(Stdio::piped());
         let run = async {

@@ -7,3 +7,4 @@ mod location;
 mod moves;
 mod repository;
 mod restores;
+mod uploads;

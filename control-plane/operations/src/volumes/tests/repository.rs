@@ -24,16 +24,37 @@ use crate::{
     },
 };
 
-const APPEND: endpoint::Grant = Append(String::new());
+pub(super) const APPEND: endpoint::Grant = Append(String::new());
 
 fn server(dir: &Path, name: &str) -> Server {
     Server { name: name.into(), data_dir: dir.into(), pki_dir: dir.into(), has_location: true }
 }
 
 /// Opens `dir` as both the location and the data directory, with a new backup key.
-fn open(dir: &Path, name: &str) -> Storage {
+pub(super) fn open(dir: &Path, name: &str) -> Storage {
     std::fs::write(dir.join("backup.key"), Key::generate().to_string()).unwrap();
     Storage::new(Options { location: dir.display().to_string(), ..Options::default() }, server(dir, name))
+}
+
+/// Sends a node's request to the repository `v`, and returns the status code.
+pub(super) async fn request(
+    storage: &Storage,
+    grant: &endpoint::Grant,
+    method: &str,
+    path: &str,
+    body: &[u8],
+) -> u16 {
+    let call = Call {
+        caller: registry::Caller::new("node", &[]),
+        method: method.parse().unwrap(),
+        path: path.into(),
+        query: Default::default(),
+        headers: Default::default(),
+        extensions: Default::default(),
+        body: body.to_vec().into(),
+    };
+    let result = endpoint::execute(storage, &Quotas::default(), grant, "v", path, &call).await;
+    result.map_or_else(|status| status.code, |_| 200)
 }
 
 #[test]
@@ -60,41 +81,33 @@ fn only_an_unfinished_task_grants_access_and_only_to_its_node() {
 
 #[tokio::test]
 async fn a_node_can_neither_change_nor_delete_a_backup() {
+    const GOOD: &str = "long enough to hold an IV and a MAC";
     let dir = tempfile::tempdir().unwrap();
-    let (storage, id) = (open(dir.path(), "a"), hex(&Sha256::digest("good")));
+    let (storage, id) = (open(dir.path(), "a"), hex(&Sha256::digest(GOOD)));
     storage.set_catalog("v", &Catalog::default()).await.unwrap();
+    storage.write(&format!("v/data/{}/{id}", &id[..2]), GOOD.into()).await.unwrap();
     for (grant, method, path, body, code) in [
-        (APPEND, "POST", "keys/ID", "good", 200),
+        (APPEND, "POST", "keys/ID", GOOD, 200),
         (APPEND, "POST", "", "", 200),
         (APPEND, "HEAD", "keys/ID", "", 404),
-        (APPEND, "POST", "config", "good", 200),
+        (APPEND, "POST", "config", GOOD, 200),
         (APPEND, "POST", "config", "evil", 403),
         (APPEND, "POST", "", "", 403),
-        (APPEND, "POST", "keys/ID", "good", 403),
-        (Read, "POST", "data/ID", "good", 403),
-        (APPEND, "POST", "data/ID", "good", 200),
+        (APPEND, "POST", "keys/ID", GOOD, 403),
+        (Read, "POST", "data/ID", GOOD, 403),
         (APPEND, "POST", "data/ID", "evil", 400),
         (APPEND, "DELETE", "data/ID", "", 403),
-        (APPEND, "POST", "snapshots/ID", "good", 200),
+        (APPEND, "POST", "snapshots/ID", GOOD, 200),
         (APPEND, "DELETE", "snapshots/ID", "", 403),
         (APPEND, "DELETE", "locks/ID", "", 200),
-        (APPEND, "POST", "locks/ID", "good", 200),
+        (APPEND, "POST", "locks/ID", GOOD, 200),
         (APPEND, "DELETE", "locks/../config", "", 404),
         (APPEND, "POST", "kontiki.json", "{}", 404),
         (Read, "GET", "data/ID", "", 200),
         (Read, "GET", "../v/config", "", 404),
     ] {
-        let call = Call {
-            caller: registry::Caller::new("node", &[]),
-            method: method.parse().unwrap(),
-            path: path.replace("ID", &id),
-            query: Default::default(),
-            headers: Default::default(),
-            extensions: Default::default(),
-            body: body.into(),
-        };
-        let result = endpoint::execute(&storage, &Quotas::default(), &grant, "v", &call.path, &call).await;
-        assert_eq!(result.map_or_else(|status| status.code, |_| 200), code, "{method} {path}");
+        let found = request(&storage, &grant, method, &path.replace("ID", &id), body.as_bytes()).await;
+        assert_eq!(found, code, "{method} {path}");
     }
     assert_eq!(storage.list("v/data").await.unwrap().len(), 1);
     storage.unlock("v").await.unwrap();
@@ -381,16 +394,17 @@ async fn cluster_backups_refuse_a_directory_only_while_its_identity_is_missing()
     assert!(is_usable(storage.url()));
 }
 
-/// Runs restic with the current key.
-async fn restic(storage: &Storage, dir: &Path, arguments: &[&str]) {
+/// Runs restic with the current key, and returns its output.
+pub(super) async fn restic(storage: &Storage, dir: &Path, arguments: &[&str]) -> Vec<u8> {
     let mut command = storage.restic("v", &Key::of_cluster(dir).unwrap()).await.unwrap();
     let output =
         command.args(arguments).current_dir(dir).output().await.expect("`make test` installs restic");
     assert!(output.status.success(), "{output:?}");
+    output.stdout
 }
 
 /// Backs up a file, and returns the snapshot and the new packs, smallest first.
-async fn back_up(storage: &Storage, dir: &Path, name: &str) -> (String, Vec<String>) {
+pub(super) async fn back_up(storage: &Storage, dir: &Path, name: &str) -> (String, Vec<String>) {
     std::fs::write(dir.join(name), name).unwrap();
     let before = storage.files("v").await.unwrap();
     restic(storage, dir, &["backup", "--force", name]).await;
