@@ -117,9 +117,12 @@ impl From<Error> for Status {
         // Log the error here, because restic reports only the status code.
         tracing::warn!(error = chain(&error), "cannot serve a volume's repository");
         // restic does not retry a forbidden request.
-        let is_final = matches!(error, Error::Full | Error::OverQuota(_) | Error::InvalidUpload(_));
-        if is_final { forbidden(&chain(&error)) } else { Self::unavailable(chain(&error)) }
+        if is_final(&error) { forbidden(&chain(&error)) } else { Self::unavailable(chain(&error)) }
     }
+}
+
+fn is_final(error: &Error) -> bool {
+    matches!(error, Error::Full | Error::OverQuota(_) | Error::InvalidUpload(_) | Error::Corrupt(_))
 }
 
 pub(super) fn grant(task: &VolumeTask, node: &str, wanted: &str) -> Option<Grant> {
@@ -202,7 +205,9 @@ pub(super) async fn execute(
             }
             quotas.charge(storage, volume, task, body.len() as u64).await?;
             let checked = Box::pin(storage.check_upload(volume, kind, id, body.clone())).await;
-            if let Err(error @ Error::InvalidUpload(_)) = &checked {
+            if let Err(error) = &checked
+                && is_final(error)
+            {
                 quotas.set_refusal(volume, error);
             }
             checked?;

@@ -105,7 +105,8 @@ impl MasterKey {
             decoder.take(INDEX_BYTES_MAX as u64).read_to_end(&mut expanded).ok()?;
             json = expanded;
         }
-        if json.len() >= INDEX_BYTES_MAX {
+        // serde would read an array as the fields of `Index`, but restic reads it as a list of packs.
+        if !json.starts_with(b"{") || json.len() >= INDEX_BYTES_MAX {
             return None;
         }
         let packs = api::json::from_slice::<Index>(&json).ok()?.packs.unwrap_or_default();

@@ -88,6 +88,16 @@ async fn a_replaced_repository_accepts_the_same_data_again() {
 }
 
 #[tokio::test]
+async fn uploads_are_refused_until_a_corrupt_index_is_repaired() {
+    let repository = Repository::new("2").await;
+    let files = repository.stage("file").await;
+    repository.storage.write(&format!("v/index/{}", "0".repeat(64)), "rot".repeat(20).into()).await.unwrap();
+    assert_eq!(repository.upload_all(&files).await, [403; 3]);
+    repository.storage.repair_index("v").await.unwrap();
+    assert_eq!(repository.upload_all(&files).await, [200; 3]);
+}
+
+#[tokio::test]
 async fn a_forged_file_cannot_hide_a_duplicate() {
     let repository = Repository::new("2").await;
     let (storage, dir) = (&repository.storage, repository.dir.path());
@@ -114,6 +124,7 @@ async fn a_forged_file_cannot_hide_a_duplicate() {
         (index(&format!(r#"{fresh}, "uncompressed_length": 4294967296"#)), 403),
         (index(fresh).replace(&new_pack, packs[0].rsplit('/').next().unwrap()), 403),
         (pack(duplicate), 403),
+        (pack(duplicate).replacen('[', "[null, ", 1), 403),
         (index(r#""type": "tree", "id": "OLD""#), 200),
     ] {
         let json = json.replace("OLD", &old).replace("NEW", &"2".repeat(64));
