@@ -96,8 +96,7 @@ impl Supervisor {
     ) -> io::Result<futures::future::BoxFuture<'static, io::Result<()>>> {
         let server = Server::new(options.clone()).map_err(io::Error::other)?;
         if !subprocess::has_subprocesses() {
-            let sockets =
-                options.listen.iter().map(|address| bind(*address)).collect::<io::Result<Vec<_>>>()?;
+            let sockets = open_sockets(&options.listen, Vec::new())?;
             return Ok(Box::pin(serve_here(server, sockets, feed, shutdown)));
         }
         let supervisor = Self { options, directory: data_dir.join(DIRECTORY) };
@@ -238,13 +237,7 @@ impl Child {
                 Err(_) => {}
             }
         }
-        let mut sockets = Vec::new();
-        for &address in &options.listen {
-            let at = inherited
-                .iter()
-                .position(|one: &Sockets| one.udp.local_addr().is_ok_and(|has| has == address));
-            sockets.push(at.map_or_else(|| bind(address), |at| Ok(inherited.swap_remove(at)))?);
-        }
+        let sockets = open_sockets(&options.listen, inherited)?;
         let socket = format!("{}.sock", std::process::id());
         let successors = UnixListener::bind(&socket)?;
         fs::set_permissions(socket, fs::Permissions::from_mode(0o600))?;
@@ -391,6 +384,17 @@ impl DnsProcess {
         // Ignore errors, because the process may have exited already.
         _ = process::kill_process(self.pid, Signal::KILL);
     }
+}
+
+/// Returns the sockets of each address, and binds those that are not inherited.
+fn open_sockets(addresses: &[SocketAddr], mut inherited: Vec<Sockets>) -> io::Result<Vec<Sockets>> {
+    let open = |&address: &SocketAddr| {
+        let at = inherited.iter().position(|one| one.udp.local_addr().is_ok_and(|has| has == address));
+        let sockets = at.map_or_else(|| bind(address), |at| Ok(inherited.swap_remove(at)))?;
+        network::dns_redirect::accept_queries(&sockets.udp)?;
+        Ok(sockets)
+    };
+    addresses.iter().map(open).collect()
 }
 
 fn bind(address: SocketAddr) -> io::Result<Sockets> {

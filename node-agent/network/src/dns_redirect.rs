@@ -6,9 +6,14 @@
 //! The port is rewritten statelessly, after all input filters and before all output filters. Unlike with DNAT,
 //! network policies and host firewalls therefore see port 53, and no conntrack entry can become stale.
 
-use std::net::IpAddr;
+use std::{
+    io,
+    net::{IpAddr, UdpSocket},
+    os::fd::AsRawFd,
+};
 
 use async_recursion::async_recursion as boxed;
+use nix::{errno::Errno, libc};
 
 use crate::{
     Family, Outages,
@@ -18,6 +23,22 @@ use crate::{
 
 /// The port to listen on. It is below the ranges of node ports and ephemeral ports.
 pub const PORT: u16 = 10_253;
+
+/// Lets the server's socket receive redirected queries. They have no UDP checksum, which IPv6 rejects by
+/// default.
+#[expect(unsafe_code, reason = "neither nix nor rustix has UDP_NO_CHECK6_RX")]
+pub fn accept_queries(socket: &UdpSocket) -> io::Result<()> {
+    if socket.local_addr()?.is_ipv4() {
+        return Ok(());
+    }
+    let (fd, on): (_, libc::c_int) = (socket.as_raw_fd(), 1);
+    let length = size_of_val(&on) as libc::socklen_t;
+    // SAFETY: the descriptor is borrowed, and the pointer and length describe `on`, which outlives the call.
+    Errno::result(unsafe {
+        libc::setsockopt(fd, libc::IPPROTO_UDP, libc::UDP_NO_CHECK6_RX, (&raw const on).cast(), length)
+    })?;
+    Ok(())
+}
 
 /// The redirection rules of one node.
 #[derive(Debug)]
@@ -67,10 +88,12 @@ impl DnsRedirect {
         nft.push("add table", "");
         nft.reset_chain("queries", "filter hook input priority 1000");
         nft.reset_chain("responses", "filter hook output priority -1000");
+        nft.rule(&format!("queries {ip} daddr {address} tcp dport 53 tcp dport set {PORT}"));
+        // These raw writes set the port and clear the checksum, which a query from this machine does not
+        // need. `udp dport set` loses queries: with nft 1.0.6, those without a checksum; with 1.1.3, longer
+        // ones whose checksum is not offloaded.
+        nft.rule(&format!("queries {ip} daddr {address} udp dport 53 @th,16,16 set {PORT} @th,48,16 set 0"));
         for protocol in ["udp", "tcp"] {
-            nft.rule(&format!(
-                "queries {ip} daddr {address} {protocol} dport 53 {protocol} dport set {PORT}"
-            ));
             nft.rule(&format!(
                 "responses {ip} saddr {address} {protocol} sport {PORT} {protocol} sport set 53"
             ));

@@ -125,10 +125,14 @@ fn cluster_dns_leaves_port_53_to_the_host() {
         inside(&one.namespace, || block_on(address::add(dns.ip()))).unwrap();
         let listen = (dns.ip(), dns_redirect::PORT);
         let server = bind_in(&one.namespace, listen);
+        dns_redirect::accept_queries(&server).unwrap();
         let _listener = inside(&one.namespace, || TcpListener::bind(listen)).unwrap();
         let check = || {
             for from in [&one.pod, &one.namespace] {
-                round_trip(&socket_in(from, family, 0), dns, &server, 4000);
+                // The checksum is offloaded, unless the query is fragmented.
+                for bytes in [40, 4000] {
+                    round_trip(&socket_in(from, family, 0), dns, &server, bytes);
+                }
                 inside(from, || TcpStream::connect_timeout(&dns, DEADLINE)).unwrap();
             }
         };
@@ -151,6 +155,14 @@ fn cluster_dns_leaves_port_53_to_the_host() {
             family.nft()
         );
         nft(&one.namespace, &foreign);
+        check();
+        // IPv4 clients may omit the checksum.
+        nft(
+            &one.pod,
+            "table ip unchecked {
+                chain a { type filter hook output priority 0; udp dport 53 @th,48,16 set 0; }
+            }",
+        );
         check();
         check_transparent_proxy_sees_destination(&one, dns);
     }
