@@ -90,7 +90,9 @@ fn a_large_input_message_arrives_or_fails_the_session() {
     in_a_pod("large", async |node, pod| {
         let id = node.run_container(pod, shell("main", "sleep 1000")).await;
         for (bytes, printed, status) in [(20_000_000, "20000000", "Success"), (40_000_000, "", "Failure")] {
-            let url = exec_url(node, &id, &format!("head -c {bytes} | wc -c"), false, true).await;
+            // BusyBox's `head` and `wc` handle one byte at a time, which is too slow in an emulator.
+            let count = format!("dd bs={bytes} count=1 iflag=fullblock of=/input && stat -c %s /input");
+            let url = exec_url(node, &id, &count, false, true).await;
             let mut socket = websocket(&url, "v4.channel.k8s.io").await;
             socket.send(channel(0, &vec![b'x'; bytes])).await.unwrap();
             let (stdout, _, outcome) = collect(&mut socket).await;
