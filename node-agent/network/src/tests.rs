@@ -7,6 +7,7 @@
 
 mod affinity;
 mod bridges;
+mod checksums;
 mod clusterset;
 mod host_ports;
 mod isolation;
@@ -227,14 +228,26 @@ fn cluster(name: &str) -> Option<(InNamespace, [Node; 3])> {
 
 /// Retries until a round trip succeeds. Returns the source address that the server saw.
 fn round_trip(client: &UdpSocket, to: SocketAddr, server: &UdpSocket, bytes: usize) -> IpAddr {
+    round_trip_with(|datagram| client.send_to(datagram, to), client, to, server, bytes)
+}
+
+/// Like [`round_trip`], but calls `send` to send the client's datagram.
+fn round_trip_with(
+    send: impl Fn(&[u8]) -> std::io::Result<usize>,
+    client: &UdpSocket,
+    to: SocketAddr,
+    server: &UdpSocket,
+    bytes: usize,
+) -> IpAddr {
+    let datagram: Vec<u8> = (1..=u8::MAX).cycle().take(bytes).collect();
     let (mut buffer, mut seen) = (vec![0; bytes], None);
-    wait_for(&format!("{server:?} to answer at {to}"), || {
+    wait_for(&format!("{server:?} to answer {bytes} bytes at {to}"), || {
         // Ignore send errors: the kernel uses them to report that an earlier packet was refused or too large.
-        let _ = client.send_to(&buffer, to);
+        let _ = send(&datagram);
         let Ok((received, from)) = server.recv_from(&mut buffer) else { return false };
         seen = Some(from.ip());
         let _ = server.send_to(&buffer[..received], from);
-        client.recv_from(&mut buffer).is_ok_and(|response| response == (bytes, to))
+        client.recv_from(&mut buffer).is_ok_and(|response| response == (bytes, to)) && buffer == datagram
     });
     seen.unwrap()
 }
