@@ -1,4 +1,9 @@
-//! Tests with clients that try to bypass access checks or spoof their identity.
+//! Tests with clients that try to bypass access checks, spoof their identity or exhaust the proxy.
+
+use rustix::{
+    net::sockopt::tcp_user_timeout,
+    process::{PidfdFlags, PidfdGetfdFlags, getpid, pidfd_getfd, pidfd_open},
+};
 
 use super::*;
 
@@ -176,4 +181,35 @@ async fn malformed_requests_bypass_no_guard_and_hide_no_framing() {
         assert_eq!(raw_status(&site, head.as_bytes()).await, expected, "{head:?}");
     }
     assert!(pod.seen.lock().is_empty());
+}
+
+/// Duplicates the proxy's socket of the connection from `client` to `proxy`, once it has been accepted.
+fn accepted_socket(client: SocketAddr, proxy: SocketAddr) -> Option<std::net::TcpStream> {
+    let process = pidfd_open(getpid(), PidfdFlags::empty()).unwrap();
+    std::fs::read_dir("/proc/self/fd").unwrap().flatten().find_map(|file| {
+        let number = file.file_name().to_str()?.parse().ok()?;
+        let socket = std::net::TcpStream::from(pidfd_getfd(&process, number, PidfdGetfdFlags::empty()).ok()?);
+        (socket.peer_addr().ok()? == client && socket.local_addr().ok()? == proxy).then_some(socket)
+    })
+}
+
+/// The kernel enforces this timeout and ignores paused time, so the test checks the socket option.
+#[tokio::test]
+async fn http_and_https_connections_have_a_send_timeout() {
+    let (site, authority) = (Site::with_ingress(&[]).await, Authority::new("ca"));
+    site.until("a.io/", 200).await;
+    let send_timeout_ms =
+        |client, port| tcp_user_timeout(accepted_socket(client, site.at(port)).unwrap()).unwrap();
+
+    let stream = tokio::net::TcpStream::connect(site.at(PLAIN)).await.unwrap();
+    let client = stream.local_addr().unwrap();
+    let mut plain = Connection::over(stream).await.unwrap();
+    assert_eq!(plain.code("a.io/").await, Some(200));
+    assert_eq!(send_timeout_ms(client, PLAIN), crate::limits::SEND_TIMEOUT_MS, "HTTP");
+
+    site.certificate("cert", &authority.issue(&["a.io"])).await;
+    let connect = async || authority.connect(site.at(SECURE), "a.io", None).await;
+    let secure = eventually("the certificate", connect).await;
+    let client = secure.get_ref().0.local_addr().unwrap();
+    assert_eq!(send_timeout_ms(client, SECURE), crate::limits::SEND_TIMEOUT_MS, "HTTPS");
 }

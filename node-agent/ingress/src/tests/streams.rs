@@ -1,7 +1,11 @@
 //! TLSRoutes, TCPRoutes and UDPRoutes.
 
 use routes::gateway::kinds::{HTTPRoute, TCPRoute, TLSRoute, UDPRoute};
-use tokio::net::UdpSocket;
+use tokio::{
+    io::{AsyncReadExt, AsyncWriteExt},
+    net::{TcpListener, TcpStream, UdpSocket},
+    time::timeout,
+};
 
 use super::*;
 
@@ -62,6 +66,31 @@ async fn a_connection_of_tcp_stays_with_its_pod_when_the_route_changes() {
         async || Connection::plain(site.at(PLAIN)).await?.code("a.io/").await.is_none().then_some(());
     eventually("a refusal", is_refused).await;
     assert_eq!(connection.send(get("a.io/"), "").await.unwrap().pod["pod"], old.port);
+}
+
+#[tokio::test]
+async fn a_half_closed_tcp_connection_times_out() {
+    let (site, listener) = (Site::start().await, TcpListener::bind("127.0.0.1:0").await.unwrap());
+    site.service("web", &[listener.local_addr().unwrap().port()]).await;
+    site.gateway(json!([{"name": "raw", "protocol": "TCP", "port": PLAIN}]), Value::Null).await;
+    site.route::<TCPRoute>("raw", json!([{"backendRefs": to("web")}])).await;
+    let attempt = async || {
+        let mut client = TcpStream::connect(site.at(PLAIN)).await.ok()?;
+        let (pod, _) = tokio::select! {
+            accepted = listener.accept() => accepted.unwrap(),
+            // The proxy closes connections until it knows the route and its pod.
+            _ = client.read_u8() => return None,
+        };
+        Some((client, pod))
+    };
+    let (mut client, mut pod) = eventually("the route", attempt).await;
+    client.shutdown().await.unwrap();
+    // The proxy must see the shutdown before the clock advances.
+    timeout(WAIT_TIMEOUT, pod.read_to_end(&mut Vec::new())).await.unwrap().unwrap();
+    tokio::time::pause();
+    tokio::time::sleep(crate::limits::HALF_CLOSED_TIMEOUT * 2).await;
+    tokio::time::resume();
+    _ = timeout(WAIT_TIMEOUT, client.read_to_end(&mut Vec::new())).await.expect("the proxy closes its side");
 }
 
 /// Starts a pod that echoes each datagram, prefixed with its name.
