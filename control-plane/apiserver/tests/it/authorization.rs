@@ -1,7 +1,5 @@
 //! Access reviews and the decisions of the Node authorizer.
 
-use std::time::Duration;
-
 use http::Method;
 use http_body_util::BodyExt as _;
 use serde_json::{Value, json};
@@ -70,21 +68,34 @@ fn pod_on(node: &str) -> Value {
     pod
 }
 
+/// Whether a node's request holds a seat. It is then also authorized, because the server shares the test's
+/// thread and does not yield between the two stages.
+async fn executes_node_request(cluster: &Cluster) -> bool {
+    let line = r#"current_executing_requests{flow_schema="system-nodes",priority_level="system"} 1"#;
+    String::from_utf8_lossy(&cluster.admin().await.get("/metrics").await.body).contains(line)
+}
+
 #[tokio::test]
 async fn a_node_cannot_wait_for_the_pod_of_another_node() {
     let cluster = Cluster::start().await;
     let mut admin = cluster.admin().await;
     let mut node = cluster.as_user("system:node:n1", &["system:nodes"]).await;
     admin.post(ACCOUNTS, &named("ServiceAccount", "default")).await;
-    let listed = admin.get(PODS).await.json();
-    let revision: i64 = listed["metadata"]["resourceVersion"].as_str().unwrap().parse().unwrap();
-    let path = format!("{PODS}/p?resourceVersion={}", revision + 1);
-    let create = async {
-        tokio::time::sleep(Duration::from_millis(200)).await;
-        admin.create(PODS, &pod_on("n2")).await
-    };
-    let (response, _) = tokio::join!(node.get(&path), create);
-    assert_ne!(response.code, 200, "{}", response.json());
+    // An attempt is inconclusive if a background write or a timeout ends the wait before the pod exists.
+    wait_for("a request that waits for the pod", async || {
+        let path = format!("{PODS}/p?resourceVersion={}", cluster.kv.revision().0 + 1);
+        let mut response = Box::pin(node.get(&path));
+        tokio::select! {
+            _ = &mut response => return false,
+            () = wait_for("the request", async || executes_node_request(&cluster).await) => {}
+        }
+        admin.create(PODS, &pod_on("n2")).await;
+        let response = response.await;
+        assert!(matches!(response.code.as_u16(), 403 | 404 | 504), "{}", response.json());
+        admin.delete(&format!("{PODS}/p?gracePeriodSeconds=0")).await;
+        response.code == 403
+    })
+    .await;
 }
 
 #[tokio::test]
