@@ -27,6 +27,7 @@ cases! {
     a_cluster_serves_with_every_json_key: "files", [Ipv6, WireGuard];
     separate_roles_serve_with_containerd: "roles", [Peer("containerd"), Peer("usr/sbin/runc")];
     the_service_follows_its_configuration: "service", [];
+    the_first_node_waits_for_kube_system: "first-start", [];
     local_cluster_commands_work: "commands", [];
     chaos_flags_work: "chaos", [Program("python3")];
     volume_commands_work: "volumes", [Program("restic")];
