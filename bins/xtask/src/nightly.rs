@@ -161,5 +161,8 @@ fn emulated() -> anyhow::Result<bool> {
 /// Runs a script whose argument is the target directory.
 fn run_script(path: &str) -> anyhow::Result<bool> {
     let mut script = Command::new(root()?.join(path));
+    // `cargo run` adds its toolchain's libraries. Another rustc of the same version would load them, and then
+    // look for the standard library in the wrong toolchain.
+    script.env_remove("LD_LIBRARY_PATH");
     Ok(script.arg(target_directory()?).status().with_context(|| format!("running {path}"))?.success())
 }
