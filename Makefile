@@ -80,7 +80,7 @@ dist-build: deps
 	@$(SETUP) dist book
 	@bins/xtask/console.sh "$(KONTIKI_CONSOLE_FILES)" --required
 	@mkdir -p "$(DIST)" && "$(PACKAGE)/dependencies.sh" "$(DIST)"
-	@echo "building RocksDB and the optimized binaries, which takes one to two hours on two cores"
+	@echo "building RocksDB and the optimized binaries, which takes up to three hours on two cores"
 	@target=$$(realpath -m "$(TARGET)") && cd / && CARGO_TARGET_DIR="$$target" \
 		"$(PACKAGE)/toolchain.sh" "$$target/toolchain" "$(GLIBC)" "$(CURDIR)/bins/xtask/build.sh" \
 		--locked --manifest-path "$(CURDIR)/Cargo.toml" --profile dist -p kontiki-cli -p kontiki-store-bin
