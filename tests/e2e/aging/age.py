@@ -1,6 +1,7 @@
 """Runs the workload on the cluster of run.sh, and checks that resource usage levels off while maintenance recurs."""
 import argparse, collections, contextlib, doctest, itertools, json, os, re, socket, sys, time
 from pathlib import Path
+from statistics import mean
 
 import churn
 from certificates import Certificate
@@ -8,9 +9,11 @@ from certificates import Certificate
 ROUND_S = 6
 # Fewer samples cannot tell a trend from noise.
 SAMPLES_MIN = 16
-# For each measure: the growth that counts as noise, and the minutes that a run needs to judge it. The store's
-# caches fill slowly, and Events and certificate requests expire after an hour.
+# For each measure: the growth that counts as noise, and the minutes that a run needs to judge it. Events and
+# certificate requests accumulate for the first hour.
 MEASURES = {"memory MiB": (8, 120), "disk MiB": (16, 120), "files": (40, 4), "descriptors": (8, 4), "threads": (8, 4), "series": (250, 4)}
+# The mean of a long run varies less than its extremes, so it reveals slower leaks.
+MEAN_MEMORY_NOISE_MIB = 4
 # Maintenance tasks, with the minutes within which each must recur on average, and its evidence: a store metric
 # that advances, or files that disappear.
 STORE_TASKS = {
@@ -34,9 +37,13 @@ def growth(values):
     >>> growth([n % 50 + n // 10 for n in range(400)]), growth([0] * 399 + [99])
     (10, 0)
     """
-    quarter = max(len(values) // 4, 1)
-    before, after = values[-2 * quarter:-quarter], values[-quarter:]
+    before, after = last_quarters(values)
     return min(min(after) - min(before), max(after) - max(before))
+
+
+def last_quarters(values):
+    quarter = max(len(values) // 4, 1)
+    return values[-2 * quarter:-quarter], values[-quarter:]
 
 
 def family(pid):
@@ -111,7 +118,11 @@ class Machine:
             values = [sample[measure] for sample in self.samples]
             quarters = (values[len(values) * n // 4:len(values) * (n + 1) // 4] for n in range(4))
             details = " ".join(f"{min(part)}-{max(part)}" for part in quarters if part) + f", growth {growth(values)}"
-            yield measure, details, growth(values) <= noise if minutes >= minutes_min and len(values) >= SAMPLES_MIN else None
+            is_judged = minutes >= minutes_min and len(values) >= SAMPLES_MIN
+            yield measure, details, growth(values) <= noise if is_judged else None
+            if measure == "memory MiB":
+                before, after = map(mean, last_quarters(values))
+                yield f"mean {measure}", f"{before:.1f} to {after:.1f}", after - before <= MEAN_MEMORY_NOISE_MIB if is_judged else None
         counts = [(task, self.counts[task], period) for task, (period, _) in (self.store_tasks | self.file_tasks).items()]
         for task, count, period in counts + [(f"{one.path.name} renewals", one.renewals, 2) for one in self.certificates]:
             yield task, count, count >= minutes // period if minutes >= period else None
@@ -131,6 +142,7 @@ def main():
     os.chdir(options.directory)
     machines = [Machine(*process.split("=")) for process in sorted(options.processes)]
     servers = [machine.server for machine in machines if not machine.is_node]
+    store = churn.Store()
     churn.start_logger(servers[0])
     start_s = time.monotonic()
     for number in itertools.count():
@@ -139,6 +151,7 @@ def main():
             break
         machines[number % len(machines)].shorten_certificates()
         churn.run_round(servers[number % len(servers)], number)
+        store.fill_caches(number)
         time.sleep(max(now_s + ROUND_S - time.monotonic(), 0))
         # Sample after the same kind of round each time.
         for machine in machines if number % 2 else ():

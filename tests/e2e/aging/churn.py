@@ -4,20 +4,21 @@ from pathlib import Path
 
 DEADLINE_S = 120
 IMAGE = "docker.io/library/kontiki-hello:1"
-# Random data that each round writes, so that the store fills its caches and flushes within minutes.
+# Random data that each round writes, so that the store purges its log and merges its files within minutes.
 BALLAST_BYTES = 384 << 10
+# Store keys that each round writes. With these, the key cache and the block cache stop growing within 15 minutes.
+FILLER_KEYS, FILLER_KEY_BYTES = 128, 2 << 10
+# Longer than the interval between memtable flushes, which is about 26 rounds.
+FILLER_LIFETIME_ROUNDS = 30
+# No API serves this resource. Outside /registry, history would be kept for four hours despite --history-retention.
+FILLER_PREFIX = "/registry/aging.test/fillers/default"
 
 
-class Server:
-    """A client for one server, with the credentials of the kubeconfig in the working directory."""
+class Client:
+    """A client for a JSON API."""
 
-    def __init__(self, address):
-        config = json.loads(Path("kubeconfig").read_text())
-        user, ca = config["users"][0]["user"], config["clusters"][0]["cluster"]["certificate-authority-data"]
-        Path("admin.pem").write_bytes(b"".join(base64.b64decode(user[f"client-{part}-data"]) for part in ("certificate", "key")))
-        tls = ssl.create_default_context(cadata=base64.b64decode(ca).decode())
-        tls.load_cert_chain("admin.pem")
-        self.connection = http.client.HTTPSConnection(address, 6443, context=tls, timeout=DEADLINE_S)
+    def __init__(self, address, port, tls):
+        self.connection = http.client.HTTPSConnection(address, port, context=tls, timeout=DEADLINE_S)
         self.used_s = 0
 
     def send(self, method, url, body=None, user=None):
@@ -43,6 +44,18 @@ class Server:
             assert code not in (400, 422) and time.monotonic() < deadline_s, f"{method} {url}: {code} {text}"
             time.sleep(0.3)
 
+
+class Server(Client):
+    """A client for one server, with the credentials of the kubeconfig in the working directory."""
+
+    def __init__(self, address):
+        config = json.loads(Path("kubeconfig").read_text())
+        user, ca = config["users"][0]["user"], config["clusters"][0]["cluster"]["certificate-authority-data"]
+        Path("admin.pem").write_bytes(b"".join(base64.b64decode(user[f"client-{part}-data"]) for part in ("certificate", "key")))
+        tls = ssl.create_default_context(cadata=base64.b64decode(ca).decode())
+        tls.load_cert_chain("admin.pem")
+        super().__init__(address, 6443, tls)
+
     def get(self, url, **options):
         return self.until([200], "GET", url, **options)
 
@@ -52,6 +65,28 @@ class Server:
         url = ("/api/v1" if version == "v1" else f"/apis/{version}") + (f"/namespaces/{namespace}" if namespace else "") + f"/{plural}"
         self.until([201, 409], "POST", url, dict(apiVersion=version, kind=kind, metadata=dict(name=name), **fields))
         return f"{url}/{name}"
+
+
+class Store(Client):
+    """A client for the etcd API of the first server. Create it before that server's certificate is shortened."""
+
+    def __init__(self):
+        tls = ssl.create_default_context(cafile="server-1/pki/store-ca.crt")
+        tls.load_cert_chain("server-1/tls/store.crt", "server-1/tls/store.key")
+        super().__init__("192.0.2.11", 2379, tls)
+
+    def fill_caches(self, number):
+        """Writes long keys, and deletes older ones, which every member must read from its files.
+
+        API objects alone would take many hours to fill the caches, and that growth would hide a leak.
+        """
+        def key(round_number, suffix=""):
+            return base64.b64encode(f"{FILLER_PREFIX}/{round_number}/{suffix}".encode()).decode()
+
+        puts = [dict(request_put=dict(key=key(number, str(n).ljust(FILLER_KEY_BYTES, "x")))) for n in range(FILLER_KEYS)]
+        self.until([200], "POST", "/v3/kv/txn", dict(success=puts))
+        old = number - FILLER_LIFETIME_ROUNDS
+        self.until([200], "POST", "/v3/kv/deleterange", dict(key=key(old), range_end=key(old, "~")))
 
 
 def pod(script, mounts=(), **fields):

@@ -22,7 +22,8 @@ join=()
 kontiki init --data-dir server-1 >/dev/null
 for n in 1 2 3; do
 	ip address add 192.0.2.1$n/24 dev eth0
-	start server-$n kontiki server --name server-$n --data-dir server-$n --advertise 192.0.2.1$n --listen 192.0.2.1$n:6443 "${timers[@]}" "${join[@]}"
+	start server-$n kontiki server --name server-$n --data-dir server-$n --advertise 192.0.2.1$n --listen 192.0.2.1$n:6443 \
+		--listen-etcd 192.0.2.1$n:2379 "${timers[@]}" "${join[@]}"
 	await_api server-$n https://192.0.2.1$n:6443
 	join=(--join 192.0.2.11:6443 --token "$(kontiki token create --data-dir server-1 --server)")
 done
