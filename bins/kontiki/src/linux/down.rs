@@ -13,7 +13,8 @@ pub struct Down {
     /// Directory of the cluster
     #[arg(long, value_name = "DIR", default_value = ".kontiki", env = "KONTIKI_DATA_DIR")]
     data_dir: PathBuf,
-    /// Also delete the cluster's store, keys, backups and volumes; other files in the directory are preserved
+    /// Also delete the cluster's store, keys, store backups and volumes. Volume backups and other files remain;
+    /// to read those backups later, first save the output of `kontiki backup key`
     #[arg(long)]
     delete_data: bool,
     /// Print only errors
