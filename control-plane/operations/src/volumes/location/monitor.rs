@@ -140,7 +140,15 @@ impl Repository {
         match due {
             Maintenance::Check => {
                 let Ok(_working) = self.working.try_lock() else { return Ok(()) };
-                self.check(shared, None).boxed().await?;
+                let checked = self.check(shared, None).boxed().await;
+                // A node can upload a snapshot on which restic crashes or times out. It is not in the catalog,
+                // so a cleanup deletes it. The situation is read again, because the check can take an hour.
+                if matches!(checked, Err(Error::Restic(_) | Error::ResticFailed(..)))
+                    && !self.situation(shared).is_unsettled
+                {
+                    self.clean(shared, None, plan::Cleanup::default()).boxed().await?;
+                }
+                checked?;
             }
             Maintenance::FullCheck => self.clone().check_fully(shared.clone()).boxed().await?,
             Maintenance::Sample => {

@@ -3,6 +3,8 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     io,
+    os::unix::process::ExitStatusExt as _,
+    process::ExitStatus,
     sync::Arc,
 };
 
@@ -26,6 +28,8 @@ use crate::volumes::{Catalog, Error, Files, Placement, Probe, Repositories};
 
 /// The size of every volume.
 pub(super) const VOLUME_BYTES: u64 = 100 << 20;
+/// The ID of a snapshot that makes `restic check` panic.
+pub(super) const CRASHING: &str = "crashing";
 
 pub(super) struct Fakes {
     pub(super) objects: fake::Objects,
@@ -198,6 +202,9 @@ impl Repositories for Fakes {
 
     async fn check(&self, _: &str) -> Result<bool, Error> {
         let world = self.world.lock();
+        if world.snapshots.contains_key(CRASHING) {
+            return Err(Error::ResticFailed(ExitStatus::from_raw(2 << 8), "panic".into()));
+        }
         Ok(!world.is_restic_failing && world.snapshots.keys().all(|id| !world.lost.contains(id)))
     }
 

@@ -7,7 +7,10 @@ use k8s_openapi::{
 };
 use serde_json::json;
 
-use super::cluster::{Cluster, assert_has, is_upload};
+use super::{
+    cluster::{Cluster, assert_has, is_upload},
+    fakes::CRASHING,
+};
 use crate::volumes::{
     CHECK_PERIOD, Catalog, Report,
     objects::DAY,
@@ -87,6 +90,21 @@ async fn an_error_is_not_damage_and_a_new_leader_recreates_the_objects() {
     assert!(!cluster.world().catalogs["v"].has_damage());
     cluster.world().is_restic_failing = false;
     assert_eq!(backups(&mut cluster).await, "a1 Checked, b2 Checked");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_snapshot_that_crashes_the_check_is_deleted() {
+    let mut cluster = backed_up().await;
+    cluster.stop_controller();
+    cluster.world().snapshots.insert(CRASHING.into(), ("v".into(), String::new()));
+    // A newer epoch shows that another cluster may be writing to the repository.
+    cluster.world().catalogs.get_mut("v").unwrap().epoch += 1;
+    assert_eq!(backups(&mut cluster).await, "a1 Unverified, b2 Unverified");
+    assert_eq!(cluster.world().snapshots.len(), 3);
+    cluster.world().catalogs.get_mut("v").unwrap().epoch -= 1;
+    assert_eq!(backups(&mut cluster).await, "a1 Checked, b2 Checked");
+    assert_eq!(cluster.world().snapshots.len(), 2);
+    cluster.back_up("v", "c").await;
 }
 
 #[tokio::test(start_paused = true)]
