@@ -3,6 +3,7 @@
 //! restic assumes that all copies of a blob are equal: a restore reads any of them, and a prune keeps one
 //! without reading it. A false copy would therefore corrupt earlier backups. An honest client skips the
 //! blobs that are indexed. Packs are checked as well as index files, because a repair indexes every pack.
+//! Verifying a copy is not enough, because restic's decompressor can reject data that ours accepts.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -20,11 +21,12 @@ use tokio::{
 
 use super::{
     Storage,
-    format::{ENCRYPTED_BYTES_MIN, Fingerprint, MasterKey},
+    contents::Verifier,
+    format::{Blob, Fingerprint, MasterKey},
 };
 use crate::volumes::Error;
 
-/// Maximum number of blobs and packs in a repository, and in all idle cached indexes together. Each takes
+/// Maximum number of blobs in a repository, and in all idle cached indexes together. Each takes
 /// about 15 bytes of memory.
 const IDS_MAX: usize = 20_000_000;
 /// How long an unused index stays cached, so that a backup need not load it again while pods are frozen.
@@ -41,19 +43,20 @@ pub(super) struct Indexes {
 }
 
 type SharedIndex = Arc<Mutex<Option<Index>>>;
-type Reader = fn(&MasterKey, &[u8]) -> Option<Vec<Fingerprint>>;
 
 struct Index {
     /// The repository's config file, which changes if the repository is replaced.
     config: Bytes,
     key: Arc<MasterKey>,
+    verifier: Arc<Verifier>,
     /// The names of the index files that `ids` was read from.
     files: BTreeSet<String>,
     ids: BTreeSet<Fingerprint>,
 }
 
 impl Storage {
-    /// Fails with [`Error::InvalidUpload`] if a new file is malformed, or declares a blob or pack that is indexed.
+    /// Fails with [`Error::InvalidUpload`] if a new file is malformed, declares a blob that is indexed, or
+    /// fails the checks in [`contents`](super::contents). `id` is the SHA-256 of `content`.
     pub(in crate::volumes) async fn check_upload(
         &self,
         volume: &str,
@@ -62,28 +65,36 @@ impl Storage {
         content: Bytes,
     ) -> Result<(), Error> {
         let malformed = Error::InvalidUpload("it is not in restic's repository format");
-        let reader: Reader = match kind {
-            "data" => MasterKey::read_pack,
-            "index" => MasterKey::read_index,
-            // restic panics on such a file, and then cannot check or repair the repository.
-            "locks" | "snapshots" if content.len() < ENCRYPTED_BYTES_MIN => return Err(malformed),
-            "locks" => {
-                // A first pass may upload nothing else. Load the index now, before the pods are frozen.
-                _ = self.current_index(volume).await;
-                return Ok(());
+        match kind {
+            "data" => {
+                let index = self.current_index(volume).await?;
+                let blobs = self.indexes.decode(MasterKey::read_pack, &index.key, content.clone()).await?;
+                let blobs = blobs.ok_or(malformed)?;
+                index.require_new(blobs.iter())?;
+                let verifier = index.verifier.clone();
+                drop(index);
+                verifier.verify_pack(&self.verifications, id, content, blobs).await
             }
-            _ => return Ok(()),
-        };
-        let index = self.current_index(volume).await?;
-        // restic repeats an upload if the response is lost.
-        if kind == "index" && index.files.contains(id) {
-            return Ok(());
+            "index" => {
+                let index = self.current_index(volume).await?;
+                // restic repeats an upload if the response is lost.
+                if index.files.contains(id) {
+                    return Ok(());
+                }
+                let packs = self.indexes.decode(MasterKey::read_index, &index.key, content).await?;
+                let packs = packs.ok_or(malformed)?;
+                index.require_new(packs.iter().flat_map(|pack| &pack.blobs))?;
+                // The index stays locked, so that only one decoded file per volume is in memory.
+                self.verify_index(volume, &index.key, packs).await
+            }
+            // A backup starts with a lock, so this also loads the index before the pods are frozen.
+            "locks" | "snapshots" => {
+                let key = self.current_index(volume).await?.key.clone();
+                let is_valid = self.indexes.decode(MasterKey::is_small_record, &key, content).await?;
+                if is_valid { Ok(()) } else { Err(malformed) }
+            }
+            _ => Ok(()),
         }
-        let ids = self.indexes.decode(reader, &index.key, content).await?.ok_or(malformed)?;
-        if ids.iter().any(|id| index.ids.contains(id)) {
-            return Err(Error::InvalidUpload("it could replace data of an earlier backup"));
-        }
-        index.require_room(ids.len())
     }
 
     /// Locks and updates a volume's cached index. Cancellation keeps the part that has been loaded.
@@ -99,8 +110,9 @@ impl Storage {
         let index = match cached.take() {
             Some(index) if index.config == config => index,
             _ => {
-                let key = MasterKey::parse(&self.master_key(volume).await?).ok_or_else(unreadable)?;
-                Index { config, key: Arc::new(key), files: BTreeSet::new(), ids: BTreeSet::new() }
+                let key = Arc::new(MasterKey::parse(&self.master_key(volume).await?).ok_or_else(unreadable)?);
+                let verifier = Arc::new(Verifier::new(key.clone()));
+                Index { config, key, verifier, files: BTreeSet::new(), ids: BTreeSet::new() }
             }
         };
         let mut index = OwnedMutexGuard::map(cached, |cached| cached.insert(index));
@@ -119,9 +131,10 @@ impl Storage {
         let mut downloads = stream::iter(&files - &index.files).map(download).buffered(DOWNLOADS_MAX).boxed();
         while let Some((name, content)) = downloads.try_next().await? {
             let content = content.ok_or_else(|| Error::Location("the index is being replaced".into()))?;
-            let ids = self.indexes.decode(MasterKey::read_index, &index.key, content).await?;
-            let ids = ids.ok_or_else(|| Error::Corrupt(format!("index/{name}")))?;
-            index.require_room(ids.len())?;
+            let packs = self.indexes.decode(MasterKey::read_index, &index.key, content).await?;
+            let packs = packs.ok_or_else(|| Error::Corrupt(format!("index/{name}")))?;
+            let ids = packs.iter().flat_map(|pack| &pack.blobs).map(Blob::fingerprint);
+            index.require_room(ids.clone().count())?;
             index.ids.extend(ids);
             index.files.insert(name);
         }
@@ -130,6 +143,13 @@ impl Storage {
 }
 
 impl Index {
+    fn require_new<'a>(&self, blobs: impl Iterator<Item = &'a Blob> + Clone) -> Result<(), Error> {
+        if blobs.clone().any(|blob| self.ids.contains(&blob.fingerprint())) {
+            return Err(Error::InvalidUpload("it could replace data of an earlier backup"));
+        }
+        self.require_room(blobs.count())
+    }
+
     fn require_room(&self, ids: usize) -> Result<(), Error> {
         if self.ids.len() + ids > IDS_MAX {
             return Err(Error::InvalidUpload("the repository has too many chunks"));
@@ -156,12 +176,12 @@ impl Indexes {
         index
     }
 
-    async fn decode(
+    async fn decode<T: Send + 'static>(
         &self,
-        reader: Reader,
+        reader: fn(&MasterKey, &[u8]) -> T,
         key: &Arc<MasterKey>,
         content: Bytes,
-    ) -> Result<Option<Vec<Fingerprint>>, Error> {
+    ) -> Result<T, Error> {
         let (turn, key) = (Arc::clone(&self.decoding).lock_owned().await, Arc::clone(key));
         let decode = move || {
             let _turn = turn;

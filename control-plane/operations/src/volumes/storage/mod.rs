@@ -1,6 +1,7 @@
 //! The files of the backup location, in a directory or an S3 bucket. Paths are relative to `LOCATION/volumes`,
 //! or to `LOCATION` if they start with a slash. Callers validate them.
 
+mod contents;
 mod directory;
 mod duplicates;
 mod format;
@@ -74,6 +75,8 @@ pub(super) struct Storage {
     prunes: Semaphore,
     /// Uploads wait for a master key, so reading it must not queue behind the long-running `processes`.
     key_reads: Semaphore,
+    /// Limits the cores that verify uploaded packs.
+    verifications: Arc<Semaphore>,
     client: Mutex<Option<(Instant, AmazonS3)>>,
     indexes: duplicates::Indexes,
 }
@@ -111,6 +114,7 @@ impl Storage {
             processes: Semaphore::new(PROCESSES_MAX),
             prunes: Semaphore::new(1),
             key_reads: Semaphore::new(2),
+            verifications: Arc::new(Semaphore::new(PROCESSES_MAX)),
             client: Mutex::default(),
             indexes: duplicates::Indexes::default(),
         }

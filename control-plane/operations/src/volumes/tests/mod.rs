@@ -3,6 +3,7 @@
 mod admin;
 mod cluster;
 mod fakes;
+pub(super) mod forgery;
 mod location;
 mod moves;
 mod repository;

@@ -1,14 +1,16 @@
-//! Tests of the check of uploads, with packs and index files that restic wrote.
+//! Tests of the check of uploads, with packs and index files that restic wrote or that are forged.
 
 use std::{fs, path::Path, process::Command};
 
-use aws_lc_rs::cipher::{AES_256, EncryptingKey, EncryptionContext, UnboundCipherKey};
-use base64::{Engine as _, prelude::BASE64_STANDARD};
-use serde_json::Value;
+use rand::{Rng as _, SeedableRng as _, rngs::StdRng, seq::IndexedRandom as _};
+use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 use tempfile::TempDir;
 
-use super::repository::{APPEND, back_up, open, request, restic};
+use super::{
+    forgery::{Blob, Forger},
+    repository::{APPEND, back_up, open, request, restic},
+};
 use crate::{
     backup::hex,
     volumes::{Catalog, Repositories as _, storage::Storage},
@@ -41,6 +43,14 @@ impl Repository {
             Some((kind, fs::read(dir.path().join("volumes/v").join(path)).unwrap()))
         };
         new.keys().filter_map(read).collect()
+    }
+
+    async fn restic(&self, arguments: &[&str]) -> Vec<u8> {
+        restic(&self.storage, self.dir.path(), arguments).await
+    }
+
+    async fn forger(&self) -> Forger {
+        Forger { master_key: serde_json::from_slice(&self.restic(&["cat", "masterkey"]).await).unwrap() }
     }
 
     async fn upload(&self, kind: &str, content: &[u8]) -> u16 {
@@ -100,35 +110,36 @@ async fn uploads_are_refused_until_a_corrupt_index_is_repaired() {
 #[tokio::test]
 async fn a_forged_file_cannot_hide_a_duplicate() {
     let repository = Repository::new("2").await;
-    let (storage, dir) = (&repository.storage, repository.dir.path());
-    let (_, packs) = back_up(storage, dir, "file").await;
-    let key: Value = serde_json::from_slice(&restic(storage, dir, &["cat", "masterkey"]).await).unwrap();
-    let key = BASE64_STANDARD.decode(key["encrypt"].as_str().unwrap()).unwrap();
-    let key = EncryptingKey::ctr(UnboundCipherKey::new(&AES_256, &key).unwrap()).unwrap();
-    let encrypt = |mut text: Vec<u8>| {
-        key.less_safe_encrypt(&mut text, EncryptionContext::Iv128([1; 16].into())).unwrap();
-        [&[1; 16][..], &text, &[0; 16]].concat()
+    let forger = repository.forger().await;
+    let blob = |content: &str, is_tree, is_compressed| Blob {
+        is_tree,
+        ..forger.blob(content.as_bytes(), is_compressed)
     };
+    // These packs are accepted because no copy of their blobs is indexed yet.
+    let [duplicate, tree, fresh] = [("file", false), ("file", true), ("fresh", false)]
+        .map(|(content, is_tree)| forger.pack(&[blob(content, is_tree, false)]));
+    for pack in [&duplicate, &tree, &fresh] {
+        assert_eq!(repository.upload("data", &pack.content).await, 200);
+    }
+    let (_, packs) = back_up(&repository.storage, repository.dir.path(), "file").await;
 
-    let (old, new_pack) = (hex(&Sha256::digest("file")), "1".repeat(64));
-    let pack =
-        |blob: &str| format!(r#"[{{"id": "{new_pack}", "blobs": [{{"offset": 0, "length": 9, {blob}}}]}}]"#);
-    let index = |blob: &str| format!(r#"{{"packs": {}}}"#, pack(blob));
-    let (duplicate, fresh) = (r#""type": "data", "id": "OLD""#, r#""type": "data", "id": "NEW""#);
+    let old = hex(&Sha256::digest("file"));
+    let index = |listing: &Value| format!(r#"{{"packs":[{listing}]}}"#);
+    let with = |field: String| index(&fresh.listing).replace(r#""offset""#, &format!(r#"{field},"offset""#));
     for (json, code) in [
-        (index(duplicate), 403),
-        (index(duplicate).replace("OLD", &old.to_uppercase()), 403),
-        (index(duplicate).replace("packs", "Packs"), 403),
-        (index(&format!(r#"{fresh}, "ID": "OLD""#)), 403),
-        (index(&format!(r#"{fresh}, "id": "OLD""#)), 403),
-        (index(&format!(r#"{fresh}, "uncompressed_length": 4294967296"#)), 403),
-        (index(fresh).replace(&new_pack, packs[0].rsplit('/').next().unwrap()), 403),
-        (pack(duplicate), 403),
-        (pack(duplicate).replacen('[', "[null, ", 1), 403),
-        (index(r#""type": "tree", "id": "OLD""#), 200),
+        (index(&duplicate.listing), 403),
+        (index(&duplicate.listing).replace(&old, &old.to_uppercase()), 403),
+        (index(&duplicate.listing).replace("packs", "Packs"), 403),
+        (with(format!(r#""ID":"{old}""#)), 403),
+        (with(format!(r#""id":"{old}""#)), 403),
+        (index(&fresh.listing).replace("null", "4294967296"), 403),
+        (index(&json!({"id": packs[0].rsplit('/').next(), "blobs": fresh.listing["blobs"]})), 403),
+        (json!([duplicate.listing]).to_string(), 403),
+        (json!([null, duplicate.listing]).to_string(), 403),
+        (index(&tree.listing), 200),
+        (index(&fresh.listing), 200),
     ] {
-        let json = json.replace("OLD", &old).replace("NEW", &"2".repeat(64));
-        assert_eq!(repository.upload("index", &encrypt(json.clone().into())).await, code, "{json}");
+        assert_eq!(repository.upload("index", &forger.encrypt(json.as_bytes())).await, code, "{json}");
     }
 
     for kind in ["index", "locks", "snapshots"] {
@@ -136,14 +147,119 @@ async fn a_forged_file_cannot_hide_a_duplicate() {
     }
 
     // The repository now has the ID as both a data blob and a tree.
-    for (blob_type, lengths) in [(0, 4), (1, 4), (2, 8), (3, 8)] {
+    for (is_tree, is_compressed) in [(false, false), (true, false), (false, true), (true, true)] {
         for (content, code) in [("file", 403), ("other", 200)] {
-            let header = encrypt([&[blob_type][..], &[9; 8][..lengths], &Sha256::digest(content)].concat());
-            let pack = [&header[..], &u32::try_from(header.len()).unwrap().to_le_bytes()].concat();
-            assert_eq!(repository.upload("data", &pack).await, code, "{blob_type} {content}");
+            let pack = forger.pack(&[blob(content, is_tree, is_compressed)]).content;
+            assert_eq!(repository.upload("data", &pack).await, code, "{is_tree} {is_compressed} {content}");
             for start in 1..=pack.len() {
                 assert_eq!(repository.upload("data", &pack[start..]).await, 403);
             }
         }
     }
+}
+
+#[tokio::test]
+async fn a_false_blob_cannot_spoil_a_later_backup() {
+    let repository = Repository::new("2").await;
+    let forger = repository.forger().await;
+    let false_blob = Blob { id: Sha256::digest("later").into(), ..forger.blob(b"false", false) };
+    let (false_pack, valid) = (forger.pack(&[false_blob]), forger.pack(&[forger.blob(b"valid", false)]));
+    assert_eq!(repository.upload("data", &false_pack.content).await, 403);
+    assert_eq!(repository.upload("data", &valid.content).await, 200);
+    let mislabeled = json!({"id": valid.listing["id"], "blobs": false_pack.listing["blobs"]});
+    for packs in [&[&false_pack.listing][..], &[&mislabeled], &[&valid.listing, &valid.listing]] {
+        assert_eq!(repository.upload("index", &forger.index(packs)).await, 403, "{packs:?}");
+    }
+    repository.storage.repair_index("v").await.unwrap();
+    let (snapshot, _) = back_up(&repository.storage, repository.dir.path(), "later").await;
+    assert_eq!(repository.restic(&["dump", &snapshot, "later"]).await, b"later");
+}
+
+#[tokio::test]
+async fn a_small_upload_cannot_expand_without_limit() {
+    let repository = Repository::new("2").await;
+    let forger = repository.forger().await;
+    for (bytes, code) in [(8 << 20, 200), ((8 << 20) + 1, 403)] {
+        let pack = forger.pack(&[forger.blob(&vec![0; bytes], true)]);
+        assert_eq!(repository.upload("data", &pack.content).await, code, "{bytes}");
+    }
+    for (bytes, code) in [(1 << 10, 200), (1 << 20, 403)] {
+        let frame = zstd::encode_all(&vec![b' '; bytes][..], 1).unwrap();
+        for kind in ["locks", "snapshots"] {
+            let file = forger.encrypt(&[&[2], &frame[..]].concat());
+            assert_eq!(repository.upload(kind, &file).await, code, "{kind} {bytes}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn the_lock_of_a_node_ends_with_its_task() {
+    let repository = Repository::new("2").await;
+    assert_eq!(repository.upload("locks", &repository.forger().await.encrypt(b"{}")).await, 200);
+    assert_eq!(repository.storage.list("v/locks").await.unwrap().len(), 1);
+    repository.storage.unlock("v").await.unwrap();
+    assert!(repository.storage.list("v/locks").await.unwrap().is_empty());
+}
+
+/// Uploads packs and index files with one random fault each, and uses restic as the oracle.
+#[tokio::test]
+async fn restic_can_read_the_blobs_of_every_accepted_upload() {
+    let repository = Repository::new("2").await;
+    let (forger, mut random) = (repository.forger().await, StdRng::seed_from_u64(0));
+    for case in 0..600 {
+        let data = |at| format!("{case}/{at} ").repeat(case % 7 + 1);
+        let mut blobs: Vec<Blob> = (0..random.random_range(1..4))
+            .map(|at| forger.blob(data(at).as_bytes(), random.random()))
+            .collect();
+        let (fault, at) = (case % 15, random.random_range(0..blobs.len()));
+        let (blob, data) = (&mut blobs[at], data(at).into_bytes());
+        let number = *[0, 1, 31, 32, blob.length - 1, blob.length + 1, u32::MAX].choose(&mut random).unwrap();
+        let mut frame = zstd::encode_all(&data[..], 1).unwrap();
+        let text = if blob.uncompressed_length.is_some() { &mut frame } else { &mut data.clone() };
+        match fault {
+            1 => flip_bit(&mut random, &mut blob.id),
+            2 => blob.length = number,
+            3 => blob.uncompressed_length = blob.uncompressed_length.xor(Some(number)),
+            4 => blob.uncompressed_length = Some(number),
+            5 => flip_bit(&mut random, text),
+            6 => text.push(0),
+            7 => text.truncate(random.random_range(0..text.len())),
+            _ => {}
+        }
+        if (5..=8).contains(&fault) {
+            blob.content = forger.encrypt_with([u8::from(fault != 8); 16], text);
+            blob.length = blob.content.len() as u32;
+        }
+        let mut pack = forger.pack(&blobs);
+        let entry = &mut pack.listing["blobs"][at];
+        match fault {
+            9 => {
+                flip_bit(&mut random, &mut pack.content);
+                pack.listing["id"] = hex(&Sha256::digest(&pack.content)).into();
+            }
+            10 => {
+                entry[*["offset", "length", "uncompressed_length"].choose(&mut random).unwrap()] =
+                    number.into()
+            }
+            11 => entry["type"] = "tree".into(),
+            12 => entry["id"] = hex(&random.random::<[u8; 32]>()).into(),
+            13 => _ = pack.listing["blobs"].as_array_mut().unwrap().remove(at),
+            _ => {}
+        }
+        let mut index = forger.index(&[&pack.listing]);
+        if fault == 14 {
+            flip_bit(&mut random, &mut index);
+        }
+        let codes =
+            [repository.upload("data", &pack.content).await, repository.upload("index", &index).await];
+        assert!(codes == [200; 2] || fault != 0 && codes[1] == 403, "case {case}: {codes:?}");
+    }
+    repository.restic(&["check", "--read-data"]).await;
+    // A repair indexes the packs whose index was refused.
+    repository.storage.repair_index("v").await.unwrap();
+    repository.restic(&["check", "--read-data"]).await;
+}
+
+fn flip_bit(random: &mut StdRng, bytes: &mut [u8]) {
+    bytes[random.random_range(0..bytes.len())] ^= 1 << random.random_range(0..8);
 }
