@@ -12,7 +12,7 @@
 //! The uploader has the key, so a MAC proves only that restic will be able to decrypt the data.
 
 use std::{
-    io::{self, Read as _, Write},
+    io::{self, Write},
     num::NonZeroU32,
     ops::Range,
 };
@@ -25,7 +25,7 @@ use base64::{Engine as _, prelude::BASE64_STANDARD};
 use poly1305::{Poly1305, universal_hash::KeyInit as _};
 use serde::{Deserialize, de::IgnoredAny};
 
-use super::{FILE_BYTES_MAX, is_id};
+use super::{FILE_BYTES_MAX, frame::decompress, is_id};
 
 /// The size of the IV and the MAC.
 const ENCRYPTED_BYTES_MIN: usize = 32;
@@ -39,9 +39,6 @@ const DATA_BYTES_MAX: u64 = 8 << 20;
 const TREE_BYTES_MAX: u64 = 512 << 20;
 /// restic does not read a larger header.
 const HEADER_BYTES_MAX: usize = 16 << 20;
-/// Limits the decompressor's memory to 16 MiB. restic compresses with a window of 512 KiB.
-const WINDOW_LOG_MAX: u32 = 24;
-const ZSTD_MAGIC: [u8; 4] = [0x28, 0xb5, 0x2f, 0xfd];
 
 /// The first eight bytes of an ID, combined with its kind. A collision can only fail an upload.
 pub(super) type Fingerprint = u64;
@@ -222,18 +219,6 @@ fn apply_ctr(cipher: &'static Algorithm, key: &[u8], iv: &[u8; 16], text: &[u8])
     let (key, mut text) = (DecryptingKey::ctr(UnboundCipherKey::new(cipher, key).ok()?).ok()?, text.to_vec());
     key.decrypt(&mut text, DecryptionContext::Iv128(iv.into())).ok()?;
     Some(text)
-}
-
-/// Decompresses exactly one frame, and returns its size unless that exceeds `bytes_max`.
-fn decompress(frame: &[u8], bytes_max: u64, output: &mut impl Write) -> Option<u64> {
-    // The library also reads legacy formats, which restic does not.
-    if !frame.starts_with(&ZSTD_MAGIC) {
-        return None;
-    }
-    let mut decoder = zstd::Decoder::with_buffer(frame).ok()?.single_frame();
-    decoder.window_log_max(WINDOW_LOG_MAX).ok()?;
-    let bytes = io::copy(&mut decoder.by_ref().take(bytes_max + 1), output).ok()?;
-    (bytes <= bytes_max && decoder.finish().is_empty()).then_some(bytes)
 }
 
 impl TryFrom<String> for Id {

@@ -5,6 +5,7 @@ mod contents;
 mod directory;
 mod duplicates;
 mod format;
+mod frame;
 mod keys;
 mod restic;
 

@@ -260,6 +260,41 @@ async fn restic_can_read_the_blobs_of_every_accepted_upload() {
     repository.restic(&["check", "--read-data"]).await;
 }
 
+/// Generates Zstandard frames with unusual headers and blocks, and uses restic as the oracle.
+#[tokio::test]
+async fn restic_can_decompress_every_accepted_arrangement_of_blocks() {
+    let repository = Repository::new("2").await;
+    let (forger, mut random) = (repository.forger().await, StdRng::seed_from_u64(0));
+    let (mut listings, cases) = (Vec::new(), 600);
+    for case in 0..cases {
+        let data = format!("{case:04}").repeat(*[1, 300].choose(&mut random).unwrap()).into_bytes();
+        let declared = (data.len() as u32 + [0, 0, 5].choose(&mut random).unwrap()).to_le_bytes();
+        let window = *[0, 0x08, 0x48, 0xa8].choose(&mut random).unwrap();
+        let headers =
+            [vec![0, window], [&[0x80, window], &declared[..]].concat(), [&[0xa0], &declared[..]].concat()];
+        let mut frame = [&[0x28, 0xb5, 0x2f, 0xfd], &headers.choose(&mut random).unwrap()[..]].concat();
+        // The type, the declared size and the stored bytes of blocks that add no content.
+        let empty: [(u32, usize, &[u8]); 5] =
+            [(0, 0, &[]), (1, 0, &[0]), (2, 0, &[]), (2, 2, &[0, 0]), (3, 0, &[])];
+        let count = random.random_range(0..3);
+        let mut blocks: Vec<_> = empty.choose_multiple(&mut random, count).copied().collect();
+        blocks.insert(random.random_range(0..=count), (0, data.len(), &data));
+        for (at, (block_type, bytes, stored)) in blocks.into_iter().enumerate() {
+            frame
+                .extend(&((bytes as u32) << 3 | block_type << 1 | u32::from(at == count)).to_le_bytes()[..3]);
+            frame.extend(stored);
+        }
+        let content = forger.encrypt(&frame);
+        let pack = forger.pack(&[Blob { length: content.len() as u32, content, ..forger.blob(&data, true) }]);
+        if repository.upload("data", &pack.content).await == 200 {
+            listings.push(pack.listing);
+        }
+    }
+    assert!(listings.len() > cases / 10, "{}", listings.len());
+    assert_eq!(repository.upload("index", &forger.index(&Vec::from_iter(&listings))).await, 200);
+    repository.restic(&["check", "--read-data"]).await;
+}
+
 fn flip_bit(random: &mut StdRng, bytes: &mut [u8]) {
     bytes[random.random_range(0..bytes.len())] ^= 1 << random.random_range(0..8);
 }
