@@ -35,7 +35,7 @@ const INDEX_BYTES_MAX: u64 = 4 * FILE_BYTES_MAX as u64;
 const RECORD_BYTES_MAX: u64 = 64 << 10;
 /// restic splits files into chunks of at most this size.
 const DATA_BYTES_MAX: u64 = 8 << 20;
-/// Maximum size of a directory listing: enough for a million entries. restic loads each one into memory.
+/// Maximum size of a directory listing, which restic loads into memory as a whole.
 const TREE_BYTES_MAX: u64 = 512 << 20;
 /// restic does not read a larger header.
 const HEADER_BYTES_MAX: usize = 16 << 20;
