@@ -33,8 +33,20 @@ run_three_nodes() {
 	token=$(page s1 'token create')
 	for name in s2 s3; do page $name '--join' 10.0.0.100="$virtual_ip" TOKEN="$token"; done
 	expect "ready nodes" 3 count ' Ready ' k s2 get nodes
+	refuses_volume_backups
 	"$machine" cut s1
 	await "the virtual IP accepts writes" k s2 --server https://"$virtual_ip":6443 label --overwrite namespace default without=s1
+}
+
+# Without a backup location, the next leader would not find the backup.
+refuses_volume_backups() {
+	local name
+	on s1 "kontiki image build-hello /shared/hello.tar; install /host$repository/examples/database.yaml /shared"
+	for name in s1 s2 s3; do on $name 'kontiki image import /shared/hello.tar'; done
+	k s2 apply --filename /shared/database.yaml
+	k s2 rollout status statefulset/log --timeout "${patience}s"
+	prints "would be lost with one server's disk" on s2 'kontiki volume backup default/data-log-0' ||
+		fail "the volume backup was not refused"
 }
 
 chaos_test_a_controller() {
