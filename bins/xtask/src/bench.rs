@@ -5,9 +5,9 @@ use crate::cargo::cargo;
 /// Command-line options of the `bench` task.
 #[derive(clap::Args)]
 pub struct Options {
-    /// Use the profile for published binaries (`make dist`) instead of the release profile.
-    #[arg(long)]
-    dist: bool,
+    /// The build profile. `dist` is what `make dist` publishes; `release-incremental` rebuilds fastest.
+    #[arg(long, default_value = "release", value_parser = ["release", "dist", "release-incremental"])]
+    profile: String,
     /// A benchmark from tests/bench/README.md, `timing`, or `report` to generate docs/performance.md.
     name: String,
     /// Arguments for the benchmark, such as --quick or --help.
@@ -17,7 +17,7 @@ pub struct Options {
 
 /// Builds and runs the benchmark.
 pub fn run(options: &Options) -> anyhow::Result<()> {
-    let profile = ["--profile", if options.dist { "dist" } else { "release" }];
+    let profile = ["--profile", options.profile.as_str()];
     if options.name == "timing" {
         // These measurements are part of integration tests, whose fault injection they need.
         let tests = "-p kontiki-raft -p kontiki-store --test * -- nightly::timing:: --nocapture";

@@ -49,12 +49,10 @@ pub fn build_tests() -> anyhow::Result<Vec<u8>> {
     build(&format!("{list} --cargo-profile quick {WORKSPACE} --tests"))
 }
 
-/// Runs cargo with `rustc-for-tests.sh`, unless the user has another wrapper. Returns its standard output.
+/// Runs cargo. Returns its standard output.
 fn build(arguments: &str) -> anyhow::Result<Vec<u8>> {
-    let xtask = std::env::var("CARGO_MANIFEST_DIR").context("xtask must be run by cargo")?;
-    let wrapper = std::env::var("RUSTC_WRAPPER").unwrap_or_else(|_| format!("{xtask}/rustc-for-tests.sh"));
     let mut cargo = cargo::command()?;
-    cargo.env("RUSTC_WRAPPER", wrapper).args(arguments.split(' ')).stderr(Stdio::inherit());
+    cargo.args(arguments.split(' ')).stderr(Stdio::inherit());
     let output = cargo.output().context("running cargo")?;
     ensure!(output.status.success(), "cargo {arguments} failed");
     Ok(output.stdout)

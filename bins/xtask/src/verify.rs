@@ -1,5 +1,6 @@
 //! `cargo xtask verify`: the steps of `make test` and `make check`.
 
+use std::collections::BTreeSet;
 use std::process::{Command, ExitCode};
 use std::time::Instant;
 
@@ -41,6 +42,7 @@ const STEPS: &[(Tier, &str, Step)] = &[
     (Tier::Check, "format", |_| passes(&["fmt", "--all", "--check"])),
     (Tier::Check, "scripts", scripts),
     (Tier::Check, "packages", packages),
+    (Tier::Check, "features", features),
     (Tier::Check, "licenses", |summary| deny(&["licenses", "bans", "sources"], summary)),
     (Tier::Check, "advisories", advisories),
     (Tier::Check, "lints", |_| quick("clippy", "--all-targets -- -D warnings")),
@@ -116,6 +118,28 @@ fn packages(_: &mut Summary) -> anyhow::Result<bool> {
         }
     }
     passes(&arguments)
+}
+
+/// Checks that selecting one of the most edited packages enables the same features as the whole workspace.
+/// Otherwise, its tests would recompile dependencies that `make up` has already built.
+fn features(_: &mut Summary) -> anyhow::Result<bool> {
+    let resolve = |selection: &str| {
+        let mut tree = Command::new(env!("CARGO"));
+        // Build dependencies have their own features, which would hide a difference.
+        tree.args(["tree", "--edges", "no-build,no-proc-macro", "--prefix", "none", "--format", "{p} {f}"]);
+        tree.args(selection.split(' '));
+        let output = tree.output().context("running cargo tree")?;
+        ensure!(output.status.success(), "cargo tree: {}", String::from_utf8_lossy(&output.stderr));
+        let lines = String::from_utf8(output.stdout)?;
+        Ok(lines.lines().map(|line| line.trim_end_matches(" (*)").to_owned()).collect::<BTreeSet<_>>())
+    };
+    let workspace = resolve(WORKSPACE)?;
+    for package in ["apiserver", "cli", "controllers", "node-agent", "registry", "scheduler", "store"] {
+        let alone = resolve(&format!("--package kontiki-{package}"))?;
+        let different: Vec<_> = alone.difference(&workspace).collect();
+        ensure!(different.is_empty(), "kontiki-{package} lacks features of the workspace in {different:#?}");
+    }
+    Ok(true)
 }
 
 /// Returns whether the dependencies pass the given deny.toml checks.
