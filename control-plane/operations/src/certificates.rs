@@ -201,9 +201,9 @@ mod tests {
         };
         let issued = CertificateRole::Clients.create(&options, &Pki::create().unwrap()).unwrap();
         let certificate = CertificateDer::from_pem_slice(issued.certificate.as_bytes()).unwrap();
-        let parsed = rustls::server::ParsedCertificate::try_from(&certificate).unwrap();
+        let leaf = http_client::tls::Leaf::parse(&certificate).unwrap();
         for (name, expect) in [("api.example.com", true), ("192.0.2.7", true), ("example.org", false)] {
-            let verified = rustls::client::verify_server_name(&parsed, &ServerName::try_from(name).unwrap());
+            let verified = leaf.verify_name(&ServerName::try_from(name).unwrap());
             assert_eq!(verified.is_ok(), expect, "{name}");
         }
     }

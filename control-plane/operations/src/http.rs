@@ -10,7 +10,7 @@ use api::status::CauseType;
 use async_recursion::async_recursion as boxed;
 use bytes::Bytes;
 use client::grpc::{ClientTls, Remote, Token};
-use http_client::tls::Trust;
+use http_client::tls::{Roots, Trust};
 use hyper_util::rt::TokioIo;
 use rustls::pki_types::{CertificateDer, ServerName, pem::PemObject};
 use serde::de::DeserializeOwned;
@@ -120,7 +120,7 @@ pub struct Client {
 impl Client {
     /// Creates a client with the identity and CA in `tls`.
     pub fn new(tls: &ClientTls) -> Result<Self, Error> {
-        let mut roots = rustls::RootCertStore::empty();
+        let mut roots = Roots::default();
         for certificate in CertificateDer::pem_slice_iter(&tls.ca) {
             roots.add(certificate.map_err(unusable)?).map_err(unusable)?;
         }

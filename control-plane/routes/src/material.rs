@@ -12,10 +12,9 @@ use k8s_openapi::{
     api::core::v1::{ConfigMap, Secret},
     apimachinery::pkg::apis::meta::v1::ObjectMeta,
 };
-use rustls::{
-    RootCertStore, crypto::aws_lc_rs::sign::any_supported_type, server::ParsedCertificate, sign::CertifiedKey,
-};
+use rustls::{Error, sign::CertifiedKey};
 use rustls_pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject};
+use tls_verifier::{Leaf, Roots, certified_key};
 
 use crate::{Key, key};
 
@@ -50,7 +49,7 @@ pub struct Material {
     /// The certificate and key from `tls.crt` and `tls.key`.
     pub(crate) certificate: Result<Arc<CertifiedKey>, String>,
     /// The CAs from `ca.crt`.
-    pub(crate) authorities: Result<RootCertStore, String>,
+    pub(crate) authorities: Result<Roots, String>,
     pub(crate) data: BTreeMap<String, Vec<u8>>,
     /// The password hashes, parsed as an `auth-file` and as an `auth-map`. All Ingresses share them.
     pub(crate) users: [OnceLock<Arc<BTreeMap<String, String>>>; 2],
@@ -100,17 +99,17 @@ fn chain(data: &BTreeMap<String, Vec<u8>>, name: &str) -> Result<Vec<Certificate
 /// Parses the certificate and key. Errors appear in statuses and events, so they never quote the data.
 fn certificate(data: &BTreeMap<String, Vec<u8>>) -> Result<Arc<CertifiedKey>, String> {
     let chain = chain(data, "tls.crt")?;
-    ParsedCertificate::try_from(&chain[0]).map_err(|_| "tls.crt is not an X.509 v3 certificate")?;
+    Leaf::parse(&chain[0]).map_err(|_| "tls.crt is not a valid X.509 certificate")?;
     let key = PrivateKeyDer::from_pem_slice(field(data, "tls.key")?)
         .map_err(|_| "tls.key contains no PEM private key")?;
-    let key = any_supported_type(&key).map_err(|_| "tls.key has an unsupported type or size")?;
-    let certified = CertifiedKey::new(chain, key);
-    certified.keys_match().map_err(|_| "tls.key does not match tls.crt")?;
-    Ok(Arc::new(certified))
+    match certified_key(chain, key) {
+        Ok(certified) => Ok(Arc::new(certified)),
+        Err(Error::InconsistentKeys(_)) => Err("tls.key does not match tls.crt".into()),
+        Err(_) => Err("tls.key has an unsupported type or size".into()),
+    }
 }
 
-fn authorities(data: &BTreeMap<String, Vec<u8>>) -> Result<RootCertStore, String> {
-    let mut roots = RootCertStore::empty();
-    roots.add_parsable_certificates(chain(data, "ca.crt")?);
+fn authorities(data: &BTreeMap<String, Vec<u8>>) -> Result<Roots, String> {
+    let roots: Roots = chain(data, "ca.crt")?.into_iter().collect();
     if roots.is_empty() { Err("ca.crt contains no valid certificate".into()) } else { Ok(roots) }
 }

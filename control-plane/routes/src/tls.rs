@@ -5,13 +5,9 @@
 
 use std::{collections::HashMap, sync::Arc};
 
-use rustls::{
-    RootCertStore,
-    crypto::aws_lc_rs::default_provider,
-    server::{WebPkiClientVerifier, danger::ClientCertVerifier},
-    sign::CertifiedKey,
-};
+use rustls::{server::danger::ClientCertVerifier, sign::CertifiedKey};
 use rustls_pki_types::ServerName;
+use tls_verifier::{ClientVerifier, Roots};
 
 use crate::{
     Key, limits,
@@ -41,7 +37,7 @@ impl Identity {
 /// The merged CAs of a list of ConfigMaps.
 #[derive(Clone, Debug)]
 pub(crate) struct Bundle {
-    pub roots: Arc<RootCertStore>,
+    pub roots: Arc<Roots>,
     /// Verifies clients against `roots`. It is shared too, because it copies the name of each CA.
     pub verifier: Arc<dyn ClientCertVerifier>,
 }
@@ -65,10 +61,8 @@ impl Bundles {
             return None;
         }
         let stores = parts.iter().flat_map(|part| &part.authorities);
-        let roots = Arc::new(stores.flat_map(|store| &store.roots).cloned().collect::<RootCertStore>());
-        let builder =
-            WebPkiClientVerifier::builder_with_provider(Arc::clone(&roots), Arc::new(default_provider()));
-        let bundle = Bundle { roots, verifier: builder.build().ok()? };
+        let roots = Arc::new(stores.flat_map(Roots::certificates).cloned().collect::<Roots>());
+        let bundle = Bundle { verifier: Arc::new(ClientVerifier::new(Arc::clone(&roots)).ok()?), roots };
         self.by_version.insert(version.to_owned(), bundle.clone());
         Some(bundle)
     }
@@ -120,7 +114,7 @@ pub enum AlternativeName {
 #[derive(Clone, Debug)]
 pub enum Trust {
     /// Trust these CAs.
-    Authorities(Arc<RootCertStore>),
+    Authorities(Arc<Roots>),
     /// Trust the system's root CAs.
     System,
     /// Skip verification, as ingress-nginx does for `backend-protocol: HTTPS`.

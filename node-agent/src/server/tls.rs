@@ -4,9 +4,10 @@ use std::{fs, path::Path, sync::Arc, time::SystemTime};
 
 use api::{certificates::Certificate, protected::REVOCATIONS, revocation};
 use client::Informer;
+use http_client::tls::{ClientVerifier, Roots, resolver};
 use k8s_openapi::api::core::v1::ConfigMap;
 use parking_lot::Mutex;
-use rustls::{RootCertStore, ServerConfig, server::WebPkiClientVerifier};
+use rustls::ServerConfig;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject};
 use tokio_rustls::{TlsAcceptor, server::TlsStream};
 use tracing::{info, warn};
@@ -64,7 +65,7 @@ fn acceptor(files: &ServerTls) -> Result<TlsAcceptor, Error> {
         let pem = fs::read(path).map_err(|e| fault(path, &e))?;
         CertificateDer::pem_slice_iter(&pem).collect::<Result<_, _>>().map_err(|e| fault(path, &e))
     };
-    let mut roots = RootCertStore::empty();
+    let mut roots = Roots::default();
     for root in certificates(&files.client_ca)? {
         roots.add(root).map_err(|e| fault(&files.client_ca, &e))?;
     }
@@ -72,16 +73,13 @@ fn acceptor(files: &ServerTls) -> Result<TlsAcceptor, Error> {
     let key = PrivateKeyDer::from_pem_slice(&pem).map_err(|e| fault(&files.key, &e))?;
     let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
     // Let clients without a certificate complete the handshake, so that they get an HTTP response.
-    let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), Arc::clone(&provider))
-        .allow_unauthenticated()
-        .build()
-        .map_err(|e| fault(&files.client_ca, &e))?;
+    let verifier = ClientVerifier::new(Arc::new(roots)).map_err(|e| fault(&files.client_ca, &e))?.optional();
+    let own = resolver(certificates(&files.certificate)?, key).map_err(|e| fault(&files.certificate, &e))?;
     let mut config = ServerConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
         .map_err(|e| fault(&files.certificate, &e))?
-        .with_client_cert_verifier(verifier)
-        .with_single_cert(certificates(&files.certificate)?, key)
-        .map_err(|e| fault(&files.certificate, &e))?;
+        .with_client_cert_verifier(Arc::new(verifier))
+        .with_cert_resolver(own);
     // Upgrades (exec, attach, port-forward) exist in HTTP/1.1 only.
     config.alpn_protocols = vec![b"http/1.1".to_vec()];
     Ok(TlsAcceptor::from(Arc::new(config)))

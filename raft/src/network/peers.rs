@@ -8,9 +8,10 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use proto::raft::ForwardRequest;
 use proto::raft::peer_client::PeerClient;
+use tls_verifier::{Roots, Trust};
 use tokio::sync::watch;
 use tonic::metadata::MetadataMap;
-use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint, Identity as TlsIdentity};
+use tonic::transport::{Channel, ClientTlsConfig, Endpoint, Identity as TlsIdentity};
 use tonic::{Code, Request, Status};
 
 use super::{Identity, Incarnations, PeerTls, identity, suspicion};
@@ -140,8 +141,7 @@ impl Peers {
     /// Validates the TLS credentials.
     pub(crate) fn check_tls(&self) -> Result<(), Error> {
         let endpoint = Endpoint::from_static("https://localhost");
-        let Some(tls) = self.tls() else { return Ok(()) };
-        endpoint.tls_config(tls).map(drop).map_err(|error| Error::Tls { detail: full(&error) })
+        self.with_tls(endpoint).map(drop).map_err(|error| Error::Tls { detail: full(&error) })
     }
 
     /// Records a member's URL, dropping its connections if the URL has changed.
@@ -241,11 +241,14 @@ impl Peers {
         self.shared.identity
     }
 
-    /// The TLS configuration for new connections.
-    fn tls(&self) -> Option<ClientTlsConfig> {
-        let tls = self.shared.keys.as_ref()?.borrow();
+    /// Adds the current TLS credentials, if any, to an endpoint.
+    fn with_tls(&self, endpoint: Endpoint) -> Result<Endpoint, tonic::transport::Error> {
+        let Some(keys) = &self.shared.keys else { return Ok(endpoint) };
+        let tls = keys.borrow();
         let identity = TlsIdentity::from_pem(&tls.cert_pem, &tls.key_pem);
-        Some(ClientTlsConfig::new().ca_certificate(Certificate::from_pem(&tls.ca_pem)).identity(identity))
+        let config = ClientTlsConfig::new().identity(identity).timeout(limits::HANDSHAKE_TIMEOUT);
+        endpoint
+            .tls_config_with_verifier(config, Trust::roots(Roots::from_pem(&tls.ca_pem).into()).verifier())
     }
 
     fn connect(&self, url: &str, lane: Lane) -> Result<Channel, CallError> {
@@ -255,7 +258,7 @@ impl Peers {
         };
         let unusable =
             |error: tonic::transport::Error| CallError::NotSent(format!("url {url}: {}", full(&error)));
-        let mut endpoint = Endpoint::from_shared(url.to_owned())
+        let endpoint = Endpoint::from_shared(url.to_owned())
             .map_err(unusable)?
             .connect_timeout(self.shared.connect_timeout)
             .tcp_nodelay(true)
@@ -264,10 +267,7 @@ impl Peers {
             .keep_alive_while_idle(true)
             .initial_stream_window_size(limits::STREAM_WINDOW_BYTES)
             .initial_connection_window_size(limits::CONNECTION_WINDOW_BYTES);
-        if let Some(tls) = self.tls() {
-            endpoint = endpoint.tls_config(tls.timeout(limits::HANDSHAKE_TIMEOUT)).map_err(unusable)?;
-        }
-        Ok((self.shared.dial)(endpoint))
+        Ok((self.shared.dial)(self.with_tls(endpoint).map_err(unusable)?))
     }
 }
 

@@ -2,9 +2,10 @@
 
 use std::time::Duration;
 
+use http_client::tls::{Roots, Trust};
 use proto::store::members_client::MembersClient;
 use raft::Dial;
-use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint, Error, Identity};
+use tonic::transport::{Channel, ClientTlsConfig, Endpoint, Error, Identity};
 
 use crate::limits::JOIN_TIMEOUT;
 use crate::options::Options;
@@ -34,10 +35,8 @@ impl Peers<'_> {
         let endpoint = endpoint.connect_timeout(JOIN_TIMEOUT).timeout(JOIN_TIMEOUT);
         let Some(tls) = &self.options.peer_tls else { return Ok(endpoint) };
         let tls = tls.newest();
-        let mut config = ClientTlsConfig::new().identity(Identity::from_pem(&tls.cert_pem, &tls.key_pem));
-        if let Some(ca) = &tls.ca_pem {
-            config = config.ca_certificate(Certificate::from_pem(ca));
-        }
-        endpoint.tls_config(config.timeout(JOIN_TIMEOUT))
+        let config = ClientTlsConfig::new().identity(Identity::from_pem(&tls.cert_pem, &tls.key_pem));
+        let roots = Roots::from_pem(tls.ca_pem.as_deref().unwrap_or_default().as_bytes());
+        endpoint.tls_config_with_verifier(config.timeout(JOIN_TIMEOUT), Trust::roots(roots.into()).verifier())
     }
 }

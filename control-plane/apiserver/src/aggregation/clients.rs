@@ -2,7 +2,10 @@
 
 use std::sync::Arc;
 
-use http_client::{Client, tls::Trust};
+use http_client::{
+    Client,
+    tls::{Trust, resolver},
+};
 use rustls::ClientConfig;
 
 use super::{Backend, identity::FrontProxy};
@@ -50,7 +53,7 @@ fn tls(backend: &Backend, identity: &FrontProxy) -> Result<Arc<ClientConfig>, St
         false if backend.bundle.trim_ascii().is_empty() => Trust::system(),
         false => Trust::bundle(&backend.bundle).map_err(|why| why.to_string())?,
     };
-    let config =
-        trust.builder().with_client_auth_cert(identity.certificates.clone(), identity.key.clone_key());
-    config.map(Arc::new).map_err(|why| why.to_string())
+    let own =
+        resolver(identity.certificates.clone(), identity.key.clone_key()).map_err(|why| why.to_string())?;
+    Ok(Arc::new(trust.builder().with_client_cert_resolver(own)))
 }

@@ -10,11 +10,14 @@ use api::{GroupVersionResource, Status, certificates::Certificate, objects::Targ
 use arc_swap::ArcSwapOption;
 use fair_share::{Budget, Permit};
 use http::Request;
-use http_client::{Sender, Stream, tls::Trust};
+use http_client::{
+    Sender, Stream,
+    tls::{Leaf, Roots, Trust},
+};
 use hyper::body::Incoming;
 use parking_lot::Mutex;
 use registry::{Caller, Registry};
-use rustls::{ClientConfig, RootCertStore, client::verify_server_name, server::ParsedCertificate};
+use rustls::ClientConfig;
 use rustls_pki_types::{CertificateDer, ServerName};
 use serde_json::Value;
 use tokio::io::BufWriter;
@@ -139,7 +142,7 @@ impl NodeClient {
 /// Returns a verifier that accepts a certificate for the dialed address, or any node certificate. For a node
 /// certificate, [`NodeClient::connect`] then checks the node name. This keeps a node behind NAT reachable
 /// after its address changes, even though the node cannot prove that it owns the new address.
-pub fn trust(roots: Arc<RootCertStore>) -> Trust {
+pub fn trust(roots: Arc<Roots>) -> Trust {
     Trust::custom(move |presented| {
         presented.verify_chain(&roots)?;
         let names_a_node = Certificate::read(presented.certificate)
@@ -157,7 +160,7 @@ fn certificate_matches_node(certificate: &CertificateDer<'_>, node: &str) -> boo
         return named == node;
     }
     let of_api = ServerName::try_from("kubernetes").expect("the constant is a valid DNS name");
-    ParsedCertificate::try_from(certificate).is_ok_and(|parsed| verify_server_name(&parsed, &of_api).is_err())
+    Leaf::parse(certificate).is_ok_and(|leaf| leaf.verify_name(&of_api).is_err())
 }
 
 async fn within<T>(open: impl Future<Output = std::io::Result<T>>) -> Result<T, String> {

@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use arc_swap::ArcSwapOption;
+use http_client::tls::Leaf;
 use rustls::{
-    client::verify_server_name,
-    server::{ClientHello, ParsedCertificate, ResolvesServerCert},
+    server::{ClientHello, ResolvesServerCert},
     sign::CertifiedKey,
 };
 use rustls_pki_types::ServerName;
@@ -46,8 +46,8 @@ impl ResolvesServerCert for Certificates {
 }
 
 fn is_valid_for(certificate: &CertifiedKey, name: &str) -> bool {
-    match (certificate.end_entity_cert().and_then(ParsedCertificate::try_from), ServerName::try_from(name)) {
-        (Ok(certificate), Ok(name)) => verify_server_name(&certificate, &name).is_ok(),
+    match (certificate.end_entity_cert().and_then(|der| Leaf::parse(der)), ServerName::try_from(name)) {
+        (Ok(leaf), Ok(name)) => leaf.verify_name(&name).is_ok(),
         (Err(_), _) | (_, Err(_)) => false,
     }
 }

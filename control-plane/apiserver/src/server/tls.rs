@@ -4,10 +4,11 @@ use std::sync::{Arc, OnceLock};
 
 use api::certificates::Certificate;
 use arc_swap::{ArcSwap, ArcSwapOption};
+use http_client::tls::{ClientVerifier, Roots, resolver};
 use rustls::{
-    ClientConfig, RootCertStore, ServerConfig,
+    ClientConfig, ServerConfig,
     crypto::{CryptoProvider, aws_lc_rs},
-    server::{WebPkiClientVerifier, danger::ClientCertVerifier},
+    server::{NoClientAuth, danger::ClientCertVerifier},
     sign::CertifiedKey,
 };
 use rustls_pki_types::{CertificateDer, PrivateKeyDer, UnixTime, pem::PemObject};
@@ -39,7 +40,7 @@ pub enum Error {
     Certificate(#[from] rustls::Error),
     /// The CAs cannot be used.
     #[error("the client CAs cannot be used: {0}")]
-    Authorities(#[from] rustls::server::VerifierBuilderError),
+    Authorities(#[from] http_client::tls::Error),
     /// The request header CA is also a client CA and no allowed names are set, so any user could impersonate
     /// any other.
     #[error("the request header CA also signs user certificates: set the allowed proxy names")]
@@ -171,7 +172,7 @@ fn provider() -> Arc<CryptoProvider> {
 fn certified_key(certificate: &Pem, key: &Pem) -> Result<Arc<CertifiedKey>, super::Error> {
     let chain = certificates("server certificate", &certificate.read()?)?;
     let key = private_key("server key", &key.read()?)?;
-    Ok(Arc::new(CertifiedKey::from_der(chain, key, &provider()).map_err(Error::from)?))
+    Ok(Arc::new(http_client::tls::certified_key(chain, key).map_err(Error::from)?))
 }
 
 fn settings(
@@ -207,7 +208,7 @@ fn settings(
     };
     Ok(Arc::new(Settings {
         acceptor: accepting(verifier.clone())?,
-        anonymous_acceptor: accepting(WebPkiClientVerifier::no_client_auth())?,
+        anonymous_acceptor: accepting(Arc::new(NoClientAuth))?,
         serving,
         front_proxy,
         verifier,
@@ -217,9 +218,7 @@ fn settings(
 }
 
 fn verifier(authorities: &str) -> Result<Arc<dyn ClientCertVerifier>, Error> {
-    Ok(WebPkiClientVerifier::builder_with_provider(roots(authorities)?, provider())
-        .allow_unauthenticated()
-        .build()?)
+    Ok(Arc::new(ClientVerifier::new(roots(authorities)?)?.optional()))
 }
 
 /// Builds the TLS configuration for node agents, whose certificates come from the cluster CA. Returns `None`
@@ -229,10 +228,8 @@ pub fn node_client(options: &Options) -> Result<Option<Arc<ClientConfig>>, super
     let certificates = certificates("node client certificate", &client.certificate.read()?)?;
     let key = private_key("node client key", &client.key.read()?)?;
     let roots = roots(&options.client_ca.read()?)?;
-    let mut config = crate::connect::node::trust(roots)
-        .builder()
-        .with_client_auth_cert(certificates, key)
-        .map_err(Error::from)?;
+    let own = resolver(certificates, key).map_err(Error::from)?;
+    let mut config = crate::connect::node::trust(roots).builder().with_client_cert_resolver(own);
     config.alpn_protocols = vec![b"http/1.1".to_vec()];
     Ok(Some(Arc::new(config)))
 }
@@ -247,8 +244,8 @@ fn private_key(what: &'static str, pem: &str) -> Result<PrivateKeyDer<'static>, 
     PrivateKeyDer::from_pem_slice(pem.as_bytes()).map_err(|source| Error::Pem { what, source })
 }
 
-fn roots(pem: &str) -> Result<Arc<RootCertStore>, Error> {
-    let mut roots = RootCertStore::empty();
+fn roots(pem: &str) -> Result<Arc<Roots>, Error> {
+    let mut roots = Roots::default();
     for certificate in certificates("client CA", pem)? {
         roots.add(certificate)?;
     }

@@ -6,12 +6,13 @@
 use std::{net::IpAddr, path::PathBuf, time::Duration};
 
 use parking_lot::RwLock;
+use tls_verifier::{Roots, Trust};
 use tokio::{
     sync::{Mutex, MutexGuard},
     time::Instant,
 };
 use tokio_util::sync::CancellationToken;
-use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint, Identity};
+use tonic::transport::{Channel, ClientTlsConfig, Endpoint, Identity};
 
 use crate::limits;
 
@@ -300,8 +301,13 @@ fn open(addresses: &[String], tls: Option<&ClientTls>, dial: Dial) -> Result<Vec
     let config = tls.map(|tls| {
         // Set a TLS handshake timeout. If a server is frozen, its kernel still accepts TCP connections, but
         // the handshake hangs.
-        let config = ClientTlsConfig::new().ca_certificate(Certificate::from_pem(&tls.ca)).timeout(timeout);
-        if tls.cert.is_empty() { config } else { config.identity(Identity::from_pem(&tls.cert, &tls.key)) }
+        let config = ClientTlsConfig::new().timeout(timeout);
+        let config = if tls.cert.is_empty() {
+            config
+        } else {
+            config.identity(Identity::from_pem(&tls.cert, &tls.key))
+        };
+        (config, Trust::roots(Roots::from_pem(&tls.ca).into()).verifier())
     });
     let open_one = |address: &String| {
         let failed = |source| ConnectError::Endpoint { endpoint: address.clone(), source };
@@ -311,8 +317,8 @@ fn open(addresses: &[String], tls: Option<&ClientTls>, dial: Dial) -> Result<Vec
             .tcp_nodelay(true)
             .http2_keep_alive_interval(interval)
             .keep_alive_timeout(timeout);
-        if let Some(config) = &config {
-            endpoint = endpoint.tls_config(config.clone()).map_err(failed)?;
+        if let Some((config, verifier)) = config.clone() {
+            endpoint = endpoint.tls_config_with_verifier(config, verifier).map_err(failed)?;
         }
         Ok(Server { address: address.clone(), channel: dial(endpoint.clone()), endpoint: Some(endpoint) })
     };

@@ -4,14 +4,15 @@
 //! handshake is inconclusive: the CA may have been rotated, or a clock may be wrong. A timeout is also
 //! inconclusive, because a firewall may be dropping packets.
 
-use std::{io, path::Path, time::Duration};
+use std::{io, path::Path, sync::Arc, time::Duration};
 
 use async_recursion::async_recursion as boxed;
 use client::error::chain;
 use futures::future::join_all;
+use http_client::tls::{Roots, Trust};
 use proto::etcd::etcdserverpb::{MemberListRequest, ResponseHeader, cluster_client::ClusterClient};
 use tokio::{net::TcpStream, time::timeout};
-use tonic::transport::{Certificate, ClientTlsConfig, Endpoint, Identity};
+use tonic::transport::{ClientTlsConfig, Endpoint, Identity};
 
 use crate::{
     pki::{self, Pki},
@@ -28,7 +29,7 @@ const SILENT_ATTEMPTS: usize = 15;
 #[derive(Clone)]
 pub enum Dialer {
     /// The host network, with a certificate from the store CA.
-    Tls(Box<ClientTlsConfig>),
+    Tls(Box<ClientTlsConfig>, Arc<Roots>),
     /// A simulated network.
     Hosted {
         /// Opens a connection.
@@ -41,7 +42,7 @@ pub enum Dialer {
 impl Dialer {
     async fn connect(&self, address: &str) -> io::Result<()> {
         match self {
-            Self::Tls(_) => TcpStream::connect(address).await.map(drop),
+            Self::Tls(..) => TcpStream::connect(address).await.map(drop),
             Self::Hosted { connect, .. } => {
                 connect(address.parse().map_err(io::Error::other)?).await.map(drop)
             }
@@ -88,8 +89,8 @@ pub async fn is_rejected(pki_dir: &Path, urls: &[String]) -> Result<bool, pki::E
 }
 
 pub(super) fn tls(ca: &str, certificate: &str, key: &str) -> Dialer {
-    let tls = ClientTlsConfig::new().ca_certificate(Certificate::from_pem(ca));
-    Dialer::Tls(Box::new(tls.identity(Identity::from_pem(certificate, key))))
+    let tls = ClientTlsConfig::new().identity(Identity::from_pem(certificate, key));
+    Dialer::Tls(Box::new(tls), Roots::from_pem(ca.as_bytes()).into())
 }
 
 pub(super) fn tls_of(pki: &Pki) -> Result<Dialer, pki::Error> {
@@ -154,8 +155,10 @@ async fn probe_member(url: &str, dialer: &Dialer, linearizable: bool, limit: Dur
 async fn header(url: &str, dialer: &Dialer, linearizable: bool) -> Result<ResponseHeader, ProbeError> {
     let endpoint = Endpoint::from_shared(url.to_owned()).map_err(rejected)?;
     let channel = match dialer {
-        Dialer::Tls(tls) => {
-            endpoint.tls_config((**tls).clone()).map_err(rejected)?.connect().await.map_err(rejected)?
+        Dialer::Tls(tls, roots) => {
+            let verifier = Trust::roots(Arc::clone(roots)).verifier();
+            let endpoint = endpoint.tls_config_with_verifier((**tls).clone(), verifier);
+            endpoint.map_err(rejected)?.connect().await.map_err(rejected)?
         }
         Dialer::Hosted { dial, .. } => dial(endpoint),
     };

@@ -6,8 +6,8 @@
 //! token, the client trusts it and verifies the server certificate as usual. The token is therefore never
 //! sent to an impostor.
 
-use http_client::tls::Presented;
-use rustls::{Error, RootCertStore, pki_types::CertificateDer};
+use http_client::tls::{Presented, Roots};
+use rustls::{Error, pki_types::CertificateDer};
 
 use super::token::hash;
 
@@ -16,7 +16,7 @@ pub(super) fn verify(pinned: &str, presented: &Presented<'_>) -> Result<(), Erro
     let authority = presented.intermediates.iter().find(|certificate| hash(certificate) == pinned);
     let authority = authority
         .ok_or_else(|| Error::General("the token's CA hash does not match the cluster CA".to_owned()))?;
-    let mut roots = RootCertStore::empty();
+    let mut roots = Roots::default();
     roots.add(authority.clone())?;
     presented.verify(&roots)
 }

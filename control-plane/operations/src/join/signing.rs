@@ -6,16 +6,13 @@
 use std::{path::Path, time::Duration};
 
 use apiserver::pki;
+use http_client::tls::Leaf;
 use jiff::Timestamp;
 use k8s_openapi::{
     ByteString,
     api::{certificates::v1::CertificateSigningRequest, core::v1::Node},
 };
-use rustls::{
-    client::verify_server_name,
-    pki_types::{CertificateDer, ServerName, pem::PemObject as _},
-    server::ParsedCertificate,
-};
+use rustls::pki_types::{CertificateDer, ServerName, pem::PemObject as _};
 use tokio::time::Instant;
 
 use super::{
@@ -122,8 +119,7 @@ impl Usage {
 /// Whether the serving certificate is for the node's address.
 pub(super) fn certifies_address(options: &NodeOptions) -> bool {
     let Ok(certificate) = CertificateDer::from_pem_file(&options.server_certificate) else { return false };
-    ParsedCertificate::try_from(&certificate)
-        .is_ok_and(|parsed| verify_server_name(&parsed, &ServerName::from(options.address)).is_ok())
+    Leaf::parse(&certificate).is_ok_and(|leaf| leaf.verify_name(&ServerName::from(options.address)).is_ok())
 }
 
 /// Creates a session that authenticates with the node's client certificate.

@@ -5,7 +5,10 @@ use std::{collections::BTreeSet, net::Ipv4Addr, path::Path, sync::Arc};
 use chaos::proxy::{Reply, Upstream};
 use futures::future::BoxFuture;
 use http::{Method, Request, header};
-use http_client::BoxError;
+use http_client::{
+    BoxError,
+    tls::{ClientVerifier, Roots, resolver},
+};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use operations::pki::Pki;
 use parking_lot::Mutex;
@@ -13,10 +16,9 @@ use tokio::{net::TcpListener, task::JoinSet};
 use tokio_rustls::{
     TlsAcceptor,
     rustls::{
-        RootCertStore, ServerConfig,
+        ServerConfig,
         crypto::aws_lc_rs::default_provider,
         pki_types::{PrivateKeyDer, pem::PemObject as _},
-        server::WebPkiClientVerifier,
     },
 };
 use tonic::{Status, body::Body, transport::Channel};
@@ -101,15 +103,13 @@ impl Upstream for Endpoint {
 
 /// Requires a client certificate, so that other local users cannot give the program instructions.
 fn acceptor(pki: &Pki) -> Result<TlsAcceptor, BoxError> {
-    let (provider, mut roots) = (Arc::new(default_provider()), RootCertStore::empty());
-    roots.add_parsable_certificates(api::pem::certificates(pki.ca()));
-    let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider.clone()).build()?;
+    let verifier = ClientVerifier::new(Roots::from_pem(pki.ca().as_bytes()).into())?;
     let issued = pki.server("chaos", &[Ipv4Addr::LOCALHOST.into()], "cluster.local")?;
     let key = PrivateKeyDer::from_pem_slice(issued.key.as_bytes())?;
-    let mut config = ServerConfig::builder_with_provider(provider)
+    let mut config = ServerConfig::builder_with_provider(Arc::new(default_provider()))
         .with_safe_default_protocol_versions()?
-        .with_client_cert_verifier(verifier)
-        .with_single_cert(api::pem::certificates(&issued.certificate).collect(), key)?;
+        .with_client_cert_verifier(Arc::new(verifier))
+        .with_cert_resolver(resolver(api::pem::certificates(&issued.certificate).collect(), key)?);
     config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
     Ok(TlsAcceptor::from(Arc::new(config)))
 }

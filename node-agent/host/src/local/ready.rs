@@ -1,13 +1,14 @@
 //! Probes the health of a local cluster through its client APIs.
 
-use std::{collections::BTreeMap, io::ErrorKind, net::SocketAddr, time::Duration};
+use std::{collections::BTreeMap, io::ErrorKind, net::SocketAddr, sync::Arc, time::Duration};
 
 use client::grpc::{ClientTls, Remote};
+use http_client::tls::{Roots, Trust};
 use k8s_openapi::api::core::v1::Node;
 use operations::pki::Pki;
 use proto::etcd::etcdserverpb::{StatusRequest, maintenance_client::MaintenanceClient};
 use tokio::net::TcpStream;
-use tonic::transport::{Certificate, ClientTlsConfig, Endpoint, Identity};
+use tonic::transport::{ClientTlsConfig, Endpoint, Identity};
 
 use super::{
     Error,
@@ -37,6 +38,7 @@ pub struct Probe {
     http: operations::http::Client,
     tls: ClientTls,
     store: ClientTlsConfig,
+    store_roots: Arc<Roots>,
 }
 
 impl Probe {
@@ -46,11 +48,10 @@ impl Probe {
         let tls = pki.client_tls("kontiki-status", &["system:masters"])?;
         let store = pki.store_client("kontiki-status")?;
         let store = ClientTlsConfig::new()
-            .ca_certificate(Certificate::from_pem(pki.store_ca()))
             .identity(Identity::from_pem(&store.certificate, &store.key))
             .domain_name("localhost");
         let http = operations::http::Client::new(&tls)?;
-        Ok(Self { http, tls, store })
+        Ok(Self { http, tls, store, store_roots: Roots::from_pem(pki.store_ca().as_bytes()).into() })
     }
 
     /// Returns a server's health, or `None` if it does not respond.
@@ -66,8 +67,9 @@ impl Probe {
     /// Whether the server's store member is the leader, according to the etcd API.
     async fn leads(&self, server: &Server) -> Result<bool, Box<dyn std::error::Error + Send + Sync>> {
         let endpoint = Endpoint::from_shared(format!("https://127.0.0.1:{}", server.etcd_port))?;
-        let channel =
-            endpoint.tls_config(self.store.clone())?.connect_timeout(RESPONSE_TIMEOUT).connect().await?;
+        let verifier = Trust::roots(Arc::clone(&self.store_roots)).verifier();
+        let endpoint = endpoint.tls_config_with_verifier(self.store.clone(), verifier)?;
+        let channel = endpoint.connect_timeout(RESPONSE_TIMEOUT).connect().await?;
         let status = MaintenanceClient::new(channel).status(StatusRequest {}).await?.into_inner();
         let own = status.header.map(|header| header.member_id);
         Ok(status.leader != 0 && own == Some(status.leader))

@@ -4,12 +4,12 @@
 
 use std::{io, sync::Arc};
 
+use http_client::tls::Leaf;
 use routes::port::{Listener, Mode};
 use rustls::{
     ServerConfig,
-    client::verify_server_name,
     crypto::aws_lc_rs::{default_provider, sign::any_supported_type},
-    server::{Accepted, Acceptor, ClientHello, NoServerSessionStorage, ParsedCertificate},
+    server::{Accepted, Acceptor, ClientHello, NoServerSessionStorage},
     sign::{CertifiedKey, SingleCertAndKey},
 };
 use rustls_pki_types::{PrivateKeyDer, ServerName};
@@ -117,8 +117,8 @@ fn choose<'a>(listener: &'a Listener, hello: &ClientHello<'_>) -> Option<&'a Arc
     let name = hello.server_name().filter(|_| all.len() > 1).and_then(|name| ServerName::try_from(name).ok());
     let Some(name) = name else { return first };
     let fits = |key: &&Arc<CertifiedKey>| {
-        let parsed = key.end_entity_cert().and_then(ParsedCertificate::try_from);
-        parsed.is_ok_and(|parsed| verify_server_name(&parsed, &name).is_ok())
+        let leaf = key.end_entity_cert().and_then(|der| Leaf::parse(der));
+        leaf.is_ok_and(|leaf| leaf.verify_name(&name).is_ok())
             && key.key.choose_scheme(hello.signature_schemes()).is_some()
     };
     all.find(fits).or(first)

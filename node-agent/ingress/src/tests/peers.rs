@@ -114,7 +114,7 @@ impl Authority {
         name: &str,
         own: Option<&Issued>,
     ) -> Option<TlsStream<TcpStream>> {
-        let builder = http_client::tls::Trust::roots(self.roots()).builder();
+        let builder = http_client::tls::Trust::bundle(self.pem().as_bytes()).unwrap().builder();
         let mut config = match own {
             Some(own) => builder.with_client_cert_resolver(Arc::new(own.clone())),
             None => builder.with_no_client_auth(),

@@ -65,8 +65,8 @@ impl<'a> Dialer<'a> {
 
     fn config(&self, tls: &Arc<BackendTls>, protocol: Option<&[u8]>) -> ClientConfig {
         let tls = Arc::clone(tls);
-        // A signature proves nothing if any certificate is accepted, and checking it would reject X.509 v1
-        // certificates and short RSA keys.
+        // A signature proves nothing if any certificate is accepted, and checking it would reject short RSA
+        // keys.
         let builder = if matches!(tls.trust, routes::tls::Trust::Insecure) {
             Trust::insecure_unparsed().builder()
         } else {

@@ -2,17 +2,17 @@
 
 use std::sync::LazyLock;
 
-use http_client::tls::{Presented, system_roots};
+use http_client::tls::{Presented, Roots};
 use routes::tls::{AlternativeName, BackendTls, Trust};
-use rustls::{CertificateError, Error, RootCertStore};
+use rustls::{CertificateError, Error};
 use rustls_pki_types::{CertificateDer, ServerName};
 use x509_parser::extensions::GeneralName;
 
 /// The system's root CAs, loaded on first use.
-static SYSTEM: LazyLock<RootCertStore> = LazyLock::new(system_roots);
+static SYSTEM: LazyLock<Roots> = LazyLock::new(Roots::system);
 
 pub(super) fn verify(tls: &BackendTls, presented: &Presented<'_>) -> Result<(), Error> {
-    let roots: &RootCertStore = match &tls.trust {
+    let roots: &Roots = match &tls.trust {
         Trust::Insecure => return Ok(()),
         Trust::System => &SYSTEM,
         Trust::Authorities(roots) => roots,

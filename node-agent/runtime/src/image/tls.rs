@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use http_client::tls::{Listed, Trust, system_roots};
+use http_client::tls::{Roots, Trust, resolver};
 use rustls::ClientConfig;
 use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
@@ -14,13 +14,10 @@ use crate::error::{Error, Result};
 pub fn client_config(tls: &Tls) -> Result<ClientConfig> {
     let named = |path: &Option<PathBuf>| path.clone().filter(|path| !path.as_os_str().is_empty());
     let listed = named(&tls.ca_file).map_or(Ok(Vec::new()), |path| certificates(&path))?;
-    let mut roots = system_roots();
-    roots.add_parsable_certificates(listed.iter().cloned());
-    // Most private registries use a self-signed certificate from `openssl req -x509`, so `ca_file` may
-    // contain the server certificate itself.
+    let roots: Roots = Roots::system().certificates().iter().cloned().chain(listed).collect();
     let trust = match tls.insecure_skip_verify {
         true => Trust::insecure(),
-        false => Trust::listed(roots, listed, Listed::AnyIssuer),
+        false => Trust::roots(roots.into()),
     };
     let builder = trust.builder();
     let failed = |error: rustls::Error| Error::State(format!("setting up TLS: {error}"));
@@ -28,7 +25,7 @@ pub fn client_config(tls: &Tls) -> Result<ClientConfig> {
         (None, None) => Ok(builder.with_no_client_auth()),
         (Some(certificate), Some(path)) => {
             let key = PrivateKeyDer::from_pem_file(&path).map_err(|error| unreadable(&path, error))?;
-            builder.with_client_auth_cert(certificates(&certificate)?, key).map_err(failed)
+            Ok(builder.with_client_cert_resolver(resolver(certificates(&certificate)?, key).map_err(failed)?))
         }
         (Some(_), None) | (None, Some(_)) => {
             Err(Error::State("cert_file and key_file must be set together".into()))

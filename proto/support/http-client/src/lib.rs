@@ -4,7 +4,7 @@
 //!
 //! | use case | API |
 //! |---|---|
-//! | server certificate verification | [`tls::Trust`] |
+//! | certificate verification | [`tls`] |
 //! | many requests, over pooled connections | [`Client`] |
 //! | one request on an existing connection, with a size-limited response | [`exchange`] |
 //! | a streamed response or a connection upgrade | [`handshake`] |
@@ -32,13 +32,13 @@ mod limits;
 mod pool;
 pub mod relay;
 pub mod server;
-pub mod tls;
 
 use bytes::Bytes;
 use http_body_util::{BodyExt as _, Full, combinators::UnsyncBoxBody};
 
 pub use connection::{Connection, Response, Sender, Stream, exchange, handshake};
 pub use pool::{Builder, Client, Dial};
+pub use tls_verifier as tls;
 
 /// An error that occurred while sending or reading a body.
 pub type BoxError = Box<dyn std::error::Error + Send + Sync>;

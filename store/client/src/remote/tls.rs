@@ -1,7 +1,4 @@
 //! TLS for connections to store members.
-//!
-//! Like Go clients, this accepts a server certificate that is itself in the trust list, even if it is a CA
-//! certificate. Plain `openssl req -x509` creates such certificates.
 
 use std::io;
 use std::sync::Arc;
@@ -9,13 +6,13 @@ use std::time::Duration;
 
 use http::Uri;
 use http::uri::Scheme;
-use http_client::tls::{Listed, Trust};
+use http_client::tls::{Roots, Trust, resolver};
 use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::rt::TokioIo;
 use parking_lot::RwLock;
+use rustls::ClientConfig;
 use rustls::pki_types::pem::{self, PemObject};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
-use rustls::{ClientConfig, RootCertStore};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
@@ -67,15 +64,13 @@ pub fn config(tls: &Tls) -> Result<ClientConfig, Error> {
     if trusted.is_empty() {
         return Err(wrong("CA certificates: none found".to_owned()));
     }
-    let mut roots = RootCertStore::empty();
-    // Skip unparsable certificates, which some bundles contain.
-    if roots.add_parsable_certificates(trusted.iter().cloned()).0 == 0 {
+    let roots: Roots = trusted.into_iter().collect();
+    if roots.is_empty() {
         return Err(wrong("no usable CA certificate".to_owned()));
     }
     let own = tls.identity_pem.as_ref();
     let own = own.map(|(cert, key)| identity(cert.as_bytes(), key.as_bytes())).transpose();
-    own.and_then(|own| config_of(Trust::listed(roots, trusted, Listed::MayBeCa), own))
-        .map_err(|error| wrong(error.to_string()))
+    own.and_then(|own| config_of(Trust::roots(roots.into()), own)).map_err(|error| wrong(error.to_string()))
 }
 
 /// Returns a TLS configuration that skips server certificate verification (`--insecure-skip-tls-verify`).
@@ -83,11 +78,18 @@ pub fn insecure_config(own: Option<Identity>) -> Result<ClientConfig, IdentityEr
     config_of(Trust::insecure(), own)
 }
 
+/// Returns a TLS configuration that verifies servers against the operating system's CAs.
+pub fn system_config(own: Option<Identity>) -> Result<ClientConfig, IdentityError> {
+    config_of(Trust::system(), own)
+}
+
 fn config_of(trust: Trust, own: Option<Identity>) -> Result<ClientConfig, IdentityError> {
     let builder = trust.builder();
     let mut config = match own {
         None => builder.with_no_client_auth(),
-        Some((chain, key)) => builder.with_client_auth_cert(chain, key).map_err(IdentityError::Pair)?,
+        Some((chain, key)) => {
+            builder.with_client_cert_resolver(resolver(chain, key).map_err(IdentityError::Pair)?)
+        }
     };
     config.alpn_protocols = vec![b"h2".to_vec()];
     Ok(config)
@@ -178,8 +180,7 @@ mod tests {
             .with_safe_default_protocol_versions()
             .unwrap()
             .with_no_client_auth()
-            .with_single_cert(chain, key)
-            .unwrap();
+            .with_cert_resolver(resolver(chain, key).unwrap());
         Member { pem, config }
     }
 

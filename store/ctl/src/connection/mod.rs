@@ -17,7 +17,7 @@ use store_client::remote::{Tls, tls};
 use tonic::metadata::{Ascii, MetadataValue};
 use tonic::service::Interceptor;
 use tonic::service::interceptor::InterceptedService;
-use tonic::transport::{Channel, ClientTlsConfig, Endpoint, Identity};
+use tonic::transport::{Channel, Endpoint};
 use tonic::{Request, Status};
 
 use crate::Error;
@@ -301,8 +301,7 @@ impl ConnectionFlags {
         Err(failed.unwrap_or_else(|| Error::Usage("--endpoints must not be empty".to_owned())))
     }
 
-    /// Builds a tonic [`Endpoint`]. With `--cacert` or `--insecure-skip-tls-verify`, also returns a custom
-    /// TLS configuration. Otherwise the endpoint uses the system CAs.
+    /// Builds a tonic [`Endpoint`]. For an `https` URL, also returns the TLS configuration.
     fn endpoint(&self, endpoint: &str) -> Result<(Endpoint, Option<rustls::ClientConfig>), Error> {
         let tls = self.cacert.is_some() || self.cert.is_some() || self.insecure_skip_tls_verify;
         let plain = self.insecure_transport.unwrap_or(!tls);
@@ -312,12 +311,8 @@ impl ConnectionFlags {
             (false, false) => format!("https://{endpoint}"),
         };
         let refused = |source| Error::Connect { endpoint: url.clone(), source };
-        let has_own_tls = self.insecure_skip_tls_verify || self.cacert.is_some();
-        let built = if has_own_tls && tls::is_https(&url) {
-            tls::endpoint(&url)
-        } else {
-            Endpoint::from_shared(url.clone())
-        };
+        let built =
+            if tls::is_https(&url) { tls::endpoint(&url) } else { Endpoint::from_shared(url.clone()) };
         let built = built
             .map_err(refused)?
             .connect_timeout(self.dial_timeout)
@@ -334,24 +329,19 @@ impl ConnectionFlags {
             (Some(cert), Some(key)) => Some((text(cert)?, text(key)?)),
             _ => None,
         };
-        if self.insecure_skip_tls_verify {
-            let own = own.map(|(cert, key)| tls::identity(cert.as_bytes(), key.as_bytes())).transpose();
-            let config = own.and_then(tls::insecure_config);
-            return Ok((built, Some(config.map_err(|error| Error::Failed(error.to_string()))?)));
-        }
-        if let Some(ca) = &self.cacert {
-            let ca_pem = text(ca)?;
-            let config = tls::config(&Tls { ca_pem, identity_pem: own, server_name: None });
-            return Ok((built, Some(config.map_err(|error| Error::Failed(error.to_string()))?)));
-        }
-        let mut tls = ClientTlsConfig::new().with_native_roots();
-        if let Some(domain) = self.tls_server_name() {
-            tls = tls.domain_name(domain);
-        }
-        if let Some((cert, key)) = own {
-            tls = tls.identity(Identity::from_pem(cert, key));
-        }
-        Ok((built.tls_config(tls).map_err(refused)?, None))
+        let config = match &self.cacert {
+            Some(ca) if !self.insecure_skip_tls_verify => {
+                let config = tls::config(&Tls { ca_pem: text(ca)?, identity_pem: own, server_name: None });
+                config.map_err(|error| error.to_string())
+            }
+            _ => {
+                let own = own.map(|(cert, key)| tls::identity(cert.as_bytes(), key.as_bytes())).transpose();
+                let build =
+                    if self.insecure_skip_tls_verify { tls::insecure_config } else { tls::system_config };
+                own.and_then(build).map_err(|error| error.to_string())
+            }
+        };
+        Ok((built, Some(config.map_err(Error::Failed)?)))
     }
 }
 

@@ -8,16 +8,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
+use http_client::tls::{ClientVerifier, Roots, resolver};
 use parking_lot::Mutex;
 use raft::PeerTls;
+use rustls::ServerConfig;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, CertificateRevocationListDer};
-use rustls::server::WebPkiClientVerifier;
-use rustls::{RootCertStore, ServerConfig};
 use store_client::remote::tls::identity;
 use tokio::sync::watch;
 
-use super::client_certificates::verifier;
+use super::client_certificates::restrict;
 use crate::Error;
 use crate::limits::CERTIFICATE_RELOAD_TIMEOUT;
 use crate::options::{Tls, TlsVersions};
@@ -116,15 +116,13 @@ impl Certificates {
 
 /// Builds the rustls configuration for a listener.
 fn server_config(tls: &Tls, versions: &TlsVersions) -> Result<Arc<ServerConfig>, String> {
-    let provider = Arc::new(versions.provider());
-    let builder = ServerConfig::builder_with_provider(provider.clone());
+    let builder = ServerConfig::builder_with_provider(Arc::new(versions.provider()));
     let builder = builder.with_protocol_versions(&versions.versions()).map_err(|error| error.to_string())?;
     let builder = match &tls.ca_pem {
         None => builder.with_no_client_auth(),
         Some(ca) => {
-            let trusted = parse(ca)?;
-            let roots = authorities(&trusted)?.into();
-            let mut verifier_builder = WebPkiClientVerifier::builder_with_provider(roots, provider);
+            let verifier = authorities(ca).and_then(|roots| Ok(ClientVerifier::new(roots.into())?));
+            let mut verifier = verifier.map_err(|error| format!("CA certificates: {error}"))?;
             if let Some(crl) = &tls.crl_pem {
                 let lists: Result<Vec<_>, _> =
                     CertificateRevocationListDer::pem_slice_iter(crl.as_bytes()).collect();
@@ -134,17 +132,17 @@ fn server_config(tls: &Tls, versions: &TlsVersions) -> Result<Arc<ServerConfig>,
                     // revocations.
                     return Err("revoked certificates: the file contains no CRL".to_owned());
                 }
-                verifier_builder = verifier_builder.with_crls(lists).allow_unknown_revocation_status();
+                verifier = verifier
+                    .with_revocation_lists(&lists)
+                    .map_err(|error| format!("revoked certificates: {error}"))?;
             }
-            let known = verifier_builder.build().map_err(|error| format!("CA certificates: {error}"))?;
-            let verifier = verifier(&tls.allowed_clients, known, trusted, tls.crl_pem.is_some())?;
-            builder.with_client_cert_verifier(verifier)
+            builder.with_client_cert_verifier(Arc::new(restrict(verifier, &tls.allowed_clients)?))
         }
     };
     let (chain, key) =
         identity(tls.cert_pem.as_bytes(), tls.key_pem.as_bytes()).map_err(|error| error.to_string())?;
-    let mut config =
-        builder.with_single_cert(chain, key).map_err(|error| format!("certificate and key: {error}"))?;
+    let own = resolver(chain, key).map_err(|error| format!("certificate and key: {error}"))?;
+    let mut config = builder.with_cert_resolver(own);
     config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
     // Disable session resumption, which would skip verifying a client certificate that may have expired.
     config.session_storage = Arc::new(rustls::server::NoServerSessionStorage {});
@@ -152,15 +150,10 @@ fn server_config(tls: &Tls, versions: &TlsVersions) -> Result<Arc<ServerConfig>,
     Ok(Arc::new(config))
 }
 
-fn parse(pem: &str) -> Result<Vec<CertificateDer<'static>>, String> {
-    let certificates: Result<_, _> = CertificateDer::pem_slice_iter(pem.as_bytes()).collect();
-    certificates.map_err(|error| format!("CA certificates: {error}"))
-}
-
-fn authorities(certificates: &[CertificateDer<'static>]) -> Result<RootCertStore, String> {
-    let mut roots = RootCertStore::empty();
-    for authority in certificates {
-        roots.add(authority.clone()).map_err(|error| format!("CA certificates: {error}"))?;
+fn authorities(pem: &str) -> Result<Roots, http_client::BoxError> {
+    let mut roots = Roots::default();
+    for authority in CertificateDer::pem_slice_iter(pem.as_bytes()) {
+        roots.add(authority?)?;
     }
     Ok(roots)
 }
@@ -180,10 +173,12 @@ mod tests {
         let CertifiedKey { cert, signing_key } = key_pair::self_signed("localhost").unwrap();
         let tls = Tls { cert_pem: cert.pem(), key_pem: signing_key.serialize_pem(), ..Tls::default() };
         let certificates = Certificates::new(&tls, versions).unwrap();
+        let trust = http_client::tls::Trust::bundle(cert.pem().as_bytes()).unwrap();
         let config = ClientConfig::builder_with_provider(aws_lc_rs::default_provider().into())
             .with_protocol_versions(&[version])
             .unwrap()
-            .with_root_certificates(authorities(&parse(&cert.pem()).unwrap()).unwrap())
+            .dangerous()
+            .with_custom_certificate_verifier(trust.verifier())
             .with_no_client_auth();
         let (here, there) = tokio::io::duplex(64 << 10);
         let greeting = TlsAcceptor::from(certificates.for_handshake().await).accept(there);

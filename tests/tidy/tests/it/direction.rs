@@ -8,6 +8,7 @@ const MAY_DEPEND_ON: &[(&str, &[&str])] = &[
     ("test-support", &[]),
     ("proto", &[]),
     ("http-client", &[]),
+    ("tls-verifier", &[]),
     ("prometheus-text", &[]),
     ("fair-share", &[]),
     ("go-duration", &[]),

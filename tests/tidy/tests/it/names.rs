@@ -88,9 +88,31 @@ const RULES: &[Rule] = &[
         reason: "only image pulls, which go through HTTP proxies, need more than http_client",
     },
     Rule {
-        tokens: &["ServerCertVerifier", "with_custom_certificate_verifier", "load_native_certs"],
-        allowed: &["proto/support/http-client/src/tls.rs"],
-        reason: "there is one verifier of server certificates: use http_client::tls::Trust",
+        tokens: &["ServerCertVerifier", "ServerCertVerified", "load_native_certs"],
+        allowed: &["proto/support/tls-verifier/"],
+        reason: "there is one verifier of server certificates: use tls_verifier::Trust",
+    },
+    Rule {
+        tokens: &[
+            "webpki::",
+            "WebPkiClientVerifier",
+            "with_root_certificates",
+            "ParsedCertificate",
+            "with_single_cert",
+            "with_client_auth_cert",
+            "CertifiedKey::from_der",
+            "keys_match",
+            "ca_certificate(",
+            "with_native_roots",
+        ],
+        allowed: &[
+            "proto/support/tls-verifier/",
+            // Replicas trust one derived key, in certificates that they generate themselves.
+            "control-plane/operations/src/join/replicas/channel.rs",
+            "tests/",
+            "/tests.rs",
+        ],
+        reason: "rustls rejects certificates that Kubernetes and etcd accept: use tls_verifier",
     },
     Rule {
         tokens: &["\"# HELP "],
