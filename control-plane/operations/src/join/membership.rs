@@ -109,7 +109,7 @@ impl apiserver::membership::Membership for Members {
     }
 
     async fn update(&self, member: &str, peer_url: &str) -> Result<(), Status> {
-        let (cluster, _) = self.local_members().await?;
+        let cluster = self.member.cluster_id();
         let found = self.members().await?.into_iter().find(|one| identity(cluster, one.id) == member);
         let Some(pb::Member { id, name, peer_ur_ls, .. }) = found else {
             let why = "that server is not a member of this cluster: run `kontiki reset-server` on it";
@@ -182,14 +182,6 @@ impl Members {
             keys,
             has_own_encryption,
         })
-    }
-
-    /// Returns the cluster ID and members from this member's local state. Requires no quorum.
-    pub(super) async fn local_members(&self) -> Result<(u64, Vec<pb::Member>), Status> {
-        let request = pb::MemberListRequest { linearizable: false };
-        let listed = ClusterClient::new(self.store.clone()).member_list(request).await.map_err(of_store)?;
-        let pb::MemberListResponse { header, members } = listed.into_inner();
-        Ok((header.map_or(0, |header| header.cluster_id), members))
     }
 
     async fn members(&self) -> Result<Vec<pb::Member>, Status> {

@@ -43,18 +43,20 @@ pub async fn maintain(members: Members, port: u16) {
     let Some(url) = members.options.peer_url() else { return std::future::pending().await };
     let (mut had_leader, mut reported) = (true, None);
     loop {
-        let id = members.member.member_id().0;
-        let (cluster, known) = members.local_members().await.unwrap_or_default();
-        let (own, others): (Vec<_>, Vec<_>) = known.iter().partition(|member| member.id == id);
-        let is_wrong = own.iter().any(|member| member.peer_ur_ls != [url.as_str()]);
+        let (cluster, id) = (members.member.cluster_id(), members.member.member_id());
+        // Use the local membership, because a member that has moved cannot catch up until its URL is updated.
+        let mut others = members.member.raft().status().members;
+        let own = others.remove(&id);
+        let is_wrong = own.as_ref().is_some_and(|(member, _)| member.peer_url != url);
         let has_leader = members.member.leadership_now().leader.is_some();
         // Also request the update if this member has no leader, because its local membership data may then
         // lack a change to its own peer URL.
-        if is_wrong || !(has_leader || had_leader || own.is_empty()) {
-            let others = others.iter().filter_map(|member| api_address(member.peer_ur_ls.first()?, port));
+        if is_wrong || !(has_leader || had_leader || own.is_none()) {
+            let others = others.values().filter_map(|(member, _)| api_address(&member.peer_url, port));
             let joined = members.options.join_address.as_deref().map(host_and_port);
             let servers: Vec<String> = joined.into_iter().chain(others).collect();
-            match request(&members, &servers, &identity(cluster, id), &url).await.map_err(|why| chain(&why)) {
+            match request(&members, &servers, &identity(cluster, id.0), &url).await.map_err(|why| chain(&why))
+            {
                 Ok(()) if is_wrong => {
                     info!(peer_url = url, "registered the new address of this server")
                 }
