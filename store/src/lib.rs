@@ -72,6 +72,7 @@
 //! | S5 | applying is deterministic; members at the same revision have the same hash, which is checked | `mvcc`, `mvcc::hash`, `member` |
 //! | S7 | an I/O error stops the member, nothing is retried; a damaged member does not start again | `engine`, `member` |
 //! | S8 | all resource use is bounded | `limits`, `store_client::limits` |
+//! | S11 | a member answers only from a state that is current enough for the request, and authorizes against that same state | [`Handle::ready`], `service::authentication` |
 //!
 //! The Raft log makes votes and entries durable, in order, before they are acknowledged (invariant S6).
 //!

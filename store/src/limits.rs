@@ -279,7 +279,11 @@ pub const HTTP1_IDLE_TIMEOUT: Duration = Duration::from_secs(300);
 /// Interval between attempts to save the peer URLs.
 pub const PEER_URLS_RETRY_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Interval between a starting member's attempts to publish its client URLs.
+/// How long a request waits for a starting member to catch up with its cluster. As long as a linearizable
+/// read may take, which covers the first election.
+pub const READY_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Interval between a starting member's attempts to catch up and to publish its client URLs.
 pub const ANNOUNCE_INTERVAL: Duration = Duration::from_millis(100);
 
 /// How long a member list request waits for the responding member's own URLs to be published.

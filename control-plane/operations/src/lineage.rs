@@ -25,7 +25,6 @@ use registry::encryption::Encryption;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use sha2::{Digest as _, Sha256};
-use store_client::{KeyRange, Kv as _, Range};
 use tracing::{debug, warn};
 
 use crate::{
@@ -235,8 +234,7 @@ impl Recorder {
     }
 
     async fn stored_lineage(&self) -> Option<Lineage> {
-        let range = Range { serializable: true, ..Range::new(KeyRange::Key(NAMESPACE_KEY.into())) };
-        let found = self.store.range(range).await.ok()?.kvs.pop()?;
+        let found = self.store.maintenance().inspect(NAMESPACE_KEY.into()).await.ok()??;
         let json = self.encryption.decode(&found.key, &found.value).await.ok()??;
         let namespace: Value = api::json::from_slice(&json).ok()?;
         let generation =

@@ -73,6 +73,9 @@ pub enum Outage {
     /// The store member is a Raft learner (a non-voting member). The request had no effect.
     #[error("rpc not supported for learner")]
     Learner,
+    /// The member has not caught up with its cluster since it started. The request had no effect.
+    #[error("the member has not caught up with the cluster")]
+    NotReady,
     /// The member is shutting down. The outcome of a write is unknown.
     #[error("the member has stopped")]
     Stopped,
@@ -101,7 +104,7 @@ impl Error {
             Self::Outage(Outage::Stopped) | Self::Unavailable(_) | Self::Timeout(_) | Self::Internal(_) => {
                 true
             }
-            Self::Outage(Outage::NoLeader | Outage::Busy | Outage::Learner)
+            Self::Outage(Outage::NoLeader | Outage::Busy | Outage::Learner | Outage::NotReady)
             | Self::Compacted { .. }
             | Self::FutureRevision { .. }
             | Self::LeaseNotFound

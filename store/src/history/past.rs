@@ -28,6 +28,7 @@ impl Past for Handle {
 
     async fn oldest(&self, keys: KeyRange) -> Result<Oldest, Error> {
         self.check_running()?;
+        self.require_ready().await?;
         Ok(self.oldest_readable(&keys))
     }
 
@@ -77,6 +78,6 @@ impl Handle {
     /// Waits until this member has applied `revision`, if the cluster has reached it. 0 means the newest
     /// revision.
     async fn catch_up_to(&self, revision: Revision) -> Result<(), Error> {
-        if (1..=self.revision().0).contains(&revision.0) { Ok(()) } else { self.read_index().await }
+        self.prepare_read((1..=self.revision().0).contains(&revision.0)).await
     }
 }

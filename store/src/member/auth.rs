@@ -181,7 +181,24 @@ impl<'a> Auth<'a> {
 
     /// Requires the root role.
     pub(crate) fn require_root(self) -> Result<(), Error> {
+        debug_assert!(self.member.is_ready(), "S11: a starting member does not know who is root");
         Ok(self.member.machine().auth().state().root(self.member.caller())?)
+    }
+
+    /// Requires the root role after the data was read, because the member may have applied changes to users
+    /// and roles since the call was authorized (invariant S11).
+    pub(crate) async fn require_root_after_read(self) -> Result<(), Error> {
+        // A change reaches the database before it is published, so the read may already have seen its batch.
+        let auth = self.member.machine().auth();
+        let sequence = auth.sequence();
+        if !sequence.is_multiple_of(2) {
+            wait_for_change(self.member, sequence).await;
+            // Installing a Raft snapshot can outlast the wait, and may enable auth.
+            if auth.sequence() == sequence && !auth.state().enabled {
+                return Err(Error::Outage(Outage::Busy));
+            }
+        }
+        self.require_root()
     }
 
     /// Rejects anonymous callers.

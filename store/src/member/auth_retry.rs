@@ -108,4 +108,17 @@ mod tests {
         auth.put(auth.state());
         assert!(matches!(finish.now_or_never(), Some(None)), "the request is retried without further delay");
     }
+
+    #[tokio::test]
+    async fn a_read_is_refused_while_a_slow_change_may_enable_auth() {
+        let server = Server::start(Options::in_memory()).await.unwrap();
+        let member = server.handle().acting_for(Caller::Anonymous);
+        member.ready().await.unwrap();
+        tokio::time::pause();
+        let auth = member.machine().auth();
+        auth.begin();
+        member.auth().require_root_after_read().await.unwrap_err();
+        auth.put(auth.state());
+        member.auth().require_root_after_read().await.unwrap();
+    }
 }

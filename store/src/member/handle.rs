@@ -11,7 +11,8 @@ use tokio_util::sync::CancellationToken;
 use super::background::corruption_check::Findings;
 use super::background::disk_space::DiskSpace;
 use super::{
-    Auth, Leases, Maintenance, Members, Peers, auth, lease_renewals, maintenance, members, time_record,
+    Auth, Leases, Maintenance, Members, Peers, auth, lease_renewals, maintenance, members, readiness,
+    time_record,
 };
 use crate::auth::jwt::Signer;
 use crate::auth::{Caller, password::Hasher};
@@ -47,7 +48,8 @@ use crate::options::Options;
 /// # Errors
 ///
 /// Writes and linearizable reads need a quorum. **A write that fails or is canceled may still take effect**;
-/// see [`client::Error`](crate::client::Error).
+/// see [`client::Error`](crate::client::Error). Serializable reads and watches need a quorum only until the
+/// member is [`ready`](Self::ready).
 #[derive(Clone)]
 pub struct Handle {
     pub(super) shared: Arc<Shared>,
@@ -64,6 +66,7 @@ pub(super) struct Shared {
     pub(super) raft: raft::Handle,
     leadership: watch::Receiver<Leadership>,
     machine: Arc<Machine>,
+    pub(super) readiness: readiness::State,
     pub(super) auth: auth::State,
     pub(super) lease_renewals: lease_renewals::Sender,
     pub(super) members: members::State,
@@ -111,6 +114,7 @@ impl Handle {
             dial,
             leadership: raft.leadership(),
             raft,
+            readiness: readiness::State::default(),
             auth: auth::State { hasher: Hasher::new(options.bcrypt_cost, machine.work()), signer },
             machine,
             options,

@@ -2,7 +2,7 @@
 //!
 //! A linearizable read first [waits](Handle::read_index) until this member has applied all previously
 //! acknowledged writes (invariant S4). A write is acknowledged only after a quorum has it on disk (invariant
-//! S2).
+//! S2). Serializable reads and watches wait only until the member is [ready](Handle::ready) (invariant S11).
 
 use async_trait::async_trait;
 use futures::{StreamExt as _, stream};
@@ -141,9 +141,7 @@ impl Handle {
     }
 
     async fn range_once(&self, range: Range) -> Result<RangeResult, Error> {
-        if !range.serializable {
-            self.read_index().await?;
-        }
+        self.prepare_read(range.serializable).await?;
         let (machine, caller) = (self.machine().clone(), self.caller().clone());
         if let KeyRange::Key(_) = range.keys {
             // Try a non-blocking read first. A single key is usually cached, so this avoids switching to a
@@ -170,9 +168,7 @@ impl Handle {
     }
 
     async fn range_page_once(&self, range: Range) -> Result<RangeResult, Error> {
-        if !range.serializable {
-            self.read_index().await?;
-        }
+        self.prepare_read(range.serializable).await?;
         let (machine, caller) = (self.machine().clone(), self.caller().clone());
         self.run_read(move || machine.page(&caller, &range)).await
     }
@@ -190,9 +186,7 @@ impl Handle {
         // A transaction is serializable only if all of its operations are serializable reads.
         let serializable =
             !txn.success.is_empty() && txn.success.iter().chain(&txn.failure).all(is_serializable);
-        if !serializable {
-            self.read_index().await?;
-        }
+        self.prepare_read(serializable).await?;
         let (machine, caller) = (self.machine().clone(), self.caller().clone());
         if has_only_single_keys(&txn) {
             let taken = machine.response_memory().reserve();
@@ -210,6 +204,8 @@ impl Handle {
     pub(crate) async fn subscribe(&self, watch: Watch) -> Result<Subscription, Error> {
         self.check_running()?;
         validate::keys(&watch.keys)?;
+        // On a member that is still catching up, a watch without a start revision would deliver old writes.
+        self.require_ready().await?;
         retry_if_auth_changes!(self, |member| {
             let machine = member.machine();
             let subscribe = || Ok(Subscription::new(machine.clone(), &watch)?);

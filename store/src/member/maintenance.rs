@@ -3,13 +3,13 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use store_client::{Error, Revision};
+use store_client::{Error, KeyRange, KeyValue, Range, Revision};
 use tokio::sync::{Semaphore, mpsc};
 
 use super::Handle;
 use crate::backup::{self, etcd, export};
 use crate::data_dir::Identity;
-use crate::engine::Reader;
+use crate::engine::{Blocking, Reader};
 use crate::limits::{IMAGE_PIECES_IN_FLIGHT, IMAGES_MAX};
 
 /// The member's maintenance state.
@@ -44,6 +44,16 @@ impl<'a> Maintenance<'a> {
         let machine = self.member.machine().clone();
         let (hash, revisions) = self.member.run_read(move || machine.hash(revision)).await?;
         Ok((hash, Revision(revisions.compacted), Revision(revisions.current)))
+    }
+
+    /// Reads a key from this member's database, even if the member is not [ready](Handle::ready). Use it only
+    /// to examine the member itself, because the database may be empty or outdated.
+    pub async fn inspect(self, key: Bytes) -> Result<Option<KeyValue>, Error> {
+        let (machine, caller) = (self.member.machine().clone(), self.member.caller().clone());
+        let range = Range::new(KeyRange::Key(key));
+        let read =
+            self.member.run_large_read(move |taken| machine.range(&caller, &range, Blocking::Allowed, taken));
+        Ok(read.await?.kvs.pop())
     }
 
     /// Catches up with the cluster, then streams this member's state as an [image](crate::backup::image).

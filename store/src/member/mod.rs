@@ -13,8 +13,8 @@
 //! | [`Handle::maintenance`] | Maintenance | snapshots, hashes and alarms |
 //! | [`Handle::history`](crate::history) | | historical reads and undelete |
 //!
-//! `bootstrap` determines the member's identity at startup. `background` runs periodic tasks such as lease
-//! expiration, compaction and disk monitoring.
+//! `bootstrap` determines the member's identity at startup, and `readiness` delays requests until the member
+//! has caught up. `background` runs periodic tasks such as lease expiration, compaction and disk monitoring.
 //!
 //! This module must not depend on the gRPC services or listeners; see [`service`](crate::service) and
 //! [`Server`](crate::Server).
@@ -35,6 +35,7 @@ mod maintenance;
 mod members;
 mod peers;
 mod proposals;
+mod readiness;
 mod reads;
 mod session;
 mod time_record;

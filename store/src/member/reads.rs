@@ -25,7 +25,13 @@ impl Handle {
     pub(crate) async fn read_index(&self) -> Result<(), Error> {
         self.check_running()?;
         timed(Stage::ReadIndex, pin!(self.shared.raft.read_index())).await.map_err(raft_error)?;
+        self.set_ready();
         Ok(())
+    }
+
+    /// Waits until the local state is current enough for a read (invariant S11).
+    pub(crate) async fn prepare_read(&self, serializable: bool) -> Result<(), Error> {
+        if serializable { self.require_ready().await } else { self.read_index().await }
     }
 
     /// Runs a read on a thread that may block on disk I/O.

@@ -60,7 +60,7 @@ pub struct Server {
 
 impl Server {
     /// Opens the data directory, joins its cluster, and listens on the configured addresses. Returns once the
-    /// member is running. Early requests may wait for a leader to be elected.
+    /// member is running. Requests wait until it is [ready](Handle::ready), which needs a quorum.
     ///
     /// # Errors
     ///

@@ -3,6 +3,10 @@
 //! Each call starts with [`Api::authorize`], which returns an [`Api`] that acts for the caller. The base
 //! [`Api`] is anonymous, so a call that skips this step fails closed once auth is enabled.
 //!
+//! A call first waits for the state that it [needs](Needs), and is then authorized against that state
+//! (invariant S11). In the opposite order, a member that has missed the enabling of auth would admit an
+//! anonymous caller, catch up, and then act for that caller.
+//!
 //! | credential | user |
 //! |---|---|
 //! | a token in the metadata `token`, or else `authorization`, with or without `Bearer ` | the user that it was issued to |
@@ -31,39 +35,54 @@ pub enum Allow {
     AnyUser,
     /// Users with the root role.
     Root,
-    /// Allows users with permission on the request's keys and leases. Permissions are checked later, when the
-    /// keys and leases are accessed.
+    /// Allows users with permission on the request's keys and leases. Permissions are checked later, against
+    /// the state in which the request is executed.
     ByKeys,
 }
 
+/// The state that a member must have before it authorizes and serves a call.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Needs {
+    /// Any state. Only for the member's own status, which operators need most when there is no quorum.
+    Nothing,
+    /// The local state of a member that is [ready](Handle::ready).
+    Ready,
+    /// The same, on a voter. As in etcd, a learner rejects most calls.
+    ReadyVoter,
+    /// Every write that was acknowledged before the call, on a voter. Requires a quorum.
+    Latest,
+}
+
 impl Api {
-    /// Returns an [`Api`] that acts for the request's caller. Skips authentication while auth is disabled. As
-    /// in etcd, a learner rejects requests that it cannot serve locally.
+    /// Returns an [`Api`] that acts for the request's caller. Skips authentication while auth is disabled.
     pub(super) fn authorize<T>(
         &self,
         request: &Request<T>,
         allow: Allow,
     ) -> impl Future<Output = Result<Cow<'_, Self>, Status>> + Send + use<'_, T> {
-        self.authorize_if_local(request, allow, false)
+        let needs = match allow {
+            // This check may be the only one, so it must not use outdated users and roles.
+            Allow::AnyUser | Allow::Root => Needs::Latest,
+            Allow::ByKeys => Needs::ReadyVoter,
+        };
+        self.authorize_with(request, allow, needs)
     }
 
-    /// Like `authorize`, but a learner accepts the request if it is `local`, meaning served from local state.
-    pub(super) fn authorize_if_local<T>(
+    /// Like `authorize`, for a call that may be served from the local state without a quorum.
+    pub(super) fn authorize_with<T>(
         &self,
         request: &Request<T>,
         allow: Allow,
-        local: bool,
+        needs: Needs,
     ) -> impl Future<Output = Result<Cow<'_, Self>, Status>> + Send + use<'_, T> {
-        let credentials = self.handle.auth().is_required().then(|| self.credentials(request));
-        let lacks_leader = needs_leader(request.metadata()) && self.handle.leadership_now().leader.is_none();
-        let is_learner = !local && self.handle.raft().is_learner();
+        // Extracting credentials may parse a certificate, so skip it unless auth is enabled or may turn out
+        // to be enabled after a wait.
+        let may_wait = needs == Needs::Latest || !self.handle.is_ready();
+        let credentials = (may_wait || self.handle.auth().is_required()).then(|| self.credentials(request));
+        let needs_leader = needs_leader(request.metadata());
         async move {
-            if lacks_leader {
-                return Err(error::no_leader());
-            }
-            if is_learner {
-                return Err(error::learner());
-            }
+            self.admit(needs, needs_leader).await?;
+            let credentials = credentials.filter(|_| self.handle.auth().is_required());
             let Some(credentials) = credentials else { return Ok(Cow::Borrowed(self)) };
             let api = self.acting_for(credentials).await?;
             let allowed = match allow {
@@ -75,8 +94,32 @@ impl Api {
         }
     }
 
+    /// Waits until this member has the state that a call needs. Streams call this instead of `authorize`, and
+    /// then use [`authorize_again`](Self::authorize_again) for each request.
+    pub(super) async fn admit(&self, needs: Needs, needs_leader: bool) -> Result<(), Status> {
+        if needs_leader && self.handle.leadership_now().leader.is_none() {
+            return Err(error::no_leader());
+        }
+        let check_role = || match needs {
+            Needs::ReadyVoter | Needs::Latest if self.handle.raft().is_learner() => Err(error::learner()),
+            Needs::Nothing | Needs::Ready | Needs::ReadyVoter | Needs::Latest => Ok(()),
+        };
+        check_role()?;
+        if needs != Needs::Nothing && !self.handle.is_ready() {
+            self.handle.require_ready().await.map_err(error::status)?;
+            // A joining member learns its role while it catches up.
+            check_role()?;
+        }
+        if needs == Needs::Latest {
+            // Boxed so that this large future does not inflate the future of every put.
+            Box::pin(self.handle.read_index()).await.map_err(error::status)?;
+        }
+        Ok(())
+    }
+
     /// Reauthenticates the caller for one request on a stream.
     pub(super) async fn authorize_again(&self, credentials: &Credentials) -> Result<Cow<'_, Self>, Status> {
+        debug_assert!(self.handle.is_ready(), "S11: a stream is admitted before its requests");
         if !self.handle.auth().is_required() {
             return Ok(Cow::Borrowed(self));
         }

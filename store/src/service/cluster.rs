@@ -4,7 +4,7 @@ use proto::etcd::etcdserverpb as pb;
 use raft::{Member, MemberId};
 use tonic::{Request, Response, Status};
 
-use super::authentication::Allow;
+use super::authentication::{Allow, Needs};
 use super::{Api, GrpcResult, error};
 
 fn member_response(id: MemberId, member: &Member, voter: bool) -> pb::Member {
@@ -29,6 +29,16 @@ impl Api {
     fn members(&self) -> Vec<pb::Member> {
         let members = self.handle.raft().status().members;
         members.iter().map(|(id, (member, voter))| member_response(*id, member, *voter)).collect()
+    }
+
+    async fn list_members(&self, linearizable: bool) -> GrpcResult<pb::MemberListResponse> {
+        if linearizable {
+            // Clients connect to the URLs in this list, so wait until this member's own client URLs have been
+            // published.
+            self.handle.members().announced().await;
+            self.handle.read_index().await.map_err(error::status)?;
+        }
+        Ok(Response::new(pb::MemberListResponse { header: self.header_now(), members: self.members() }))
     }
 }
 
@@ -71,14 +81,10 @@ impl pb::cluster_server::Cluster for Api {
         &self,
         request: Request<pb::MemberListRequest>,
     ) -> GrpcResult<pb::MemberListResponse> {
-        self.authorize(&request, Allow::AnyUser).await?;
-        if request.into_inner().linearizable {
-            // Clients connect to the URLs in this list, so wait until this member's own client URLs have been
-            // published.
-            self.handle.members().announced().await;
-            self.handle.read_index().await.map_err(error::status)?;
-        }
-        Ok(Response::new(pb::MemberListResponse { header: self.header_now(), members: self.members() }))
+        let linearizable = request.get_ref().linearizable;
+        let needs = if linearizable { Needs::Latest } else { Needs::ReadyVoter };
+        self.authorize_with(&request, Allow::AnyUser, needs).await?;
+        self.list_members(linearizable).await
     }
 
     async fn member_promote(
@@ -104,7 +110,11 @@ impl pb::cluster_server::Cluster for ReadOnly {
         &self,
         request: Request<pb::MemberListRequest>,
     ) -> GrpcResult<pb::MemberListResponse> {
-        self.0.member_list(request).await
+        if self.0.handle.raft().is_learner() {
+            return Err(error::learner());
+        }
+        // Do not wait until this member is ready: peers ask before the first election, and during recovery.
+        self.0.list_members(request.get_ref().linearizable).await
     }
 
     async fn member_add(&self, _: Request<pb::MemberAddRequest>) -> GrpcResult<pb::MemberAddResponse> {

@@ -37,6 +37,7 @@ pub fn status(error: Error) -> Status {
         Error::Outage(Outage::NoLeader) => no_leader(),
         Error::Outage(Outage::Busy) => Status::resource_exhausted("etcdserver: too many requests"),
         Error::Outage(Outage::Learner) => learner(),
+        Error::Outage(Outage::NotReady) => not_ready(),
         Error::Outage(Outage::Stopped) => Status::unavailable("etcdserver: server stopped"),
         Error::Unavailable(text) => Status::unavailable(format!("etcdserver: {text}")),
         Error::Slow => Status::resource_exhausted("etcdserver: the watcher fell behind"),
@@ -104,6 +105,11 @@ fn with_revision(mut status: Status, name: &'static str, revision: Revision) -> 
 /// The status for a member that has no leader.
 pub fn no_leader() -> Status {
     Status::unavailable("etcdserver: no leader")
+}
+
+/// The status for a member that is not ready. etcd has none, because it accepts no connections until then.
+pub fn not_ready() -> Status {
+    Status::unavailable(format!("etcdserver: {}", Outage::NotReady))
 }
 
 /// The status for a request that a learner cannot serve.

@@ -9,7 +9,7 @@ use proto::etcd::etcdserverpb as pb;
 use store_client::{Error, KeyRange, Kv, Op, OpResult, Range, Revision, Txn, TxnResult};
 use tonic::{Request, Response, Status};
 
-use super::authentication::Allow;
+use super::authentication::{Allow, Needs};
 use super::{Api, GrpcResult, convert, error};
 use crate::limits::RANGE_STREAM_KEYS;
 
@@ -26,6 +26,11 @@ impl Api {
     }
 }
 
+/// A learner serves only serializable reads.
+fn needs(range: &pb::RangeRequest) -> Needs {
+    if range.serializable { Needs::Ready } else { Needs::ReadyVoter }
+}
+
 /// The result of a transaction with a single operation.
 fn single_result(result: TxnResult) -> (Revision, Option<OpResult>) {
     (result.revision, result.results.into_iter().next())
@@ -38,7 +43,7 @@ fn mismatch() -> Status {
 #[tonic::async_trait]
 impl pb::kv_server::Kv for Api {
     async fn range(&self, request: Request<pb::RangeRequest>) -> GrpcResult<pb::RangeResponse> {
-        let api = self.authorize_if_local(&request, Allow::ByKeys, request.get_ref().serializable).await?;
+        let api = self.authorize_with(&request, Allow::ByKeys, needs(request.get_ref())).await?;
         let (range, shaping) = convert::range(request.into_inner())?;
         let mut result = api.handle.range(range).await.map_err(error::status)?;
         if let Some(shaping) = shaping {
@@ -50,8 +55,7 @@ impl pb::kv_server::Kv for Api {
     type RangeStreamStream = Pin<Box<dyn Stream<Item = Result<pb::RangeStreamResponse, Status>> + Send>>;
 
     async fn range_stream(&self, request: Request<pb::RangeRequest>) -> GrpcResult<Self::RangeStreamStream> {
-        let local = request.get_ref().serializable;
-        let api = self.authorize_if_local(&request, Allow::ByKeys, local).await?.into_owned();
+        let api = self.authorize_with(&request, Allow::ByKeys, needs(request.get_ref())).await?.into_owned();
         let (range, shaping) = convert::range(request.into_inner())?;
         if shaping.is_some() {
             return Err(Status::unimplemented("etcdserver: a sorted or filtered range cannot be streamed"));

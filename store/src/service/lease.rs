@@ -8,7 +8,7 @@ use proto::etcd::etcdserverpb as pb;
 use store_client::{Error, Kv, LeaseId};
 use tonic::{Request, Response, Status, Streaming};
 
-use super::authentication::{Allow, leader_lost, needs_leader};
+use super::authentication::{Allow, Needs, leader_lost, needs_leader};
 use super::{Api, GrpcResult, error};
 use crate::limits::KEEP_ALIVES_PER_STREAM;
 
@@ -33,7 +33,7 @@ impl pb::lease_server::Lease for Api {
         &self,
         request: Request<pb::LeaseGrantRequest>,
     ) -> GrpcResult<pb::LeaseGrantResponse> {
-        let api = self.authorize(&request, Allow::AnyUser).await?;
+        let api = self.authorize(&request, Allow::ByKeys).await?;
         let request = request.into_inner();
         let lease = api.handle.lease_grant(LeaseId(request.id), request.ttl).await.map_err(error::status)?;
         Ok(Response::new(pb::LeaseGrantResponse {
@@ -61,19 +61,20 @@ impl pb::lease_server::Lease for Api {
         &self,
         request: Request<Streaming<pb::LeaseKeepAliveRequest>>,
     ) -> GrpcResult<Self::LeaseKeepAliveStream> {
-        if self.handle.raft().is_learner() {
-            return Err(error::learner());
-        }
         let needs_leader = needs_leader(request.metadata());
-        if needs_leader && self.handle.leadership_now().leader.is_none() {
-            return Err(error::no_leader());
-        }
+        self.admit(Needs::ReadyVoter, needs_leader).await?;
         let caller = Arc::new((self.clone(), self.credentials(&request)));
         let responses = request
             .into_inner()
             .map(move |request| {
                 let caller = caller.clone();
-                async move { caller.0.authorize_again(&caller.1).await?.renew(request?.id).await }
+                async move {
+                    let (api, credentials) = &*caller;
+                    let id = request?.id;
+                    // Renewals share log entries, so they are not authorized again when they are applied.
+                    api.admit(Needs::Latest, false).await?;
+                    api.authorize_again(credentials).await?.renew(id).await
+                }
             })
             .buffered(KEEP_ALIVES_PER_STREAM);
         if !needs_leader {
@@ -97,7 +98,7 @@ impl pb::lease_server::Lease for Api {
         &self,
         request: Request<pb::LeaseTimeToLiveRequest>,
     ) -> GrpcResult<pb::LeaseTimeToLiveResponse> {
-        let api = self.authorize(&request, Allow::AnyUser).await?;
+        let api = self.authorize(&request, Allow::ByKeys).await?;
         let request = request.into_inner();
         let lease =
             api.handle.lease_time_to_live(LeaseId(request.id), request.keys).await.map_err(error::status)?;

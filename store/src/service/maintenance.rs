@@ -10,13 +10,26 @@ use store_client::Revision;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 
-use super::authentication::Allow;
+use super::authentication::{Allow, Needs};
 use super::{Api, ETCD_CLUSTER_VERSION, ETCD_VERSION, error};
 use crate::backup::WANTS_IMAGE;
 use crate::member::alarms;
 
 fn alarm_member((member_id, alarm): (u64, u8)) -> pb::AlarmMember {
     pb::AlarmMember { member_id, alarm: alarm.into() }
+}
+
+impl Api {
+    /// Hashes the local state for root. Returns the hash, the compacted revision and the hashed revision.
+    async fn hash_at<T: Sync>(
+        &self,
+        request: &Request<T>,
+        revision: Revision,
+    ) -> Result<(u32, Revision, Revision), Status> {
+        let api = self.authorize_with(request, Allow::Root, Needs::ReadyVoter).await?;
+        let hashed = api.handle.maintenance().hash(revision).await;
+        api.handle.auth().require_root_after_read().await.and(hashed).map_err(error::status)
+    }
 }
 
 #[tonic::async_trait]
@@ -26,7 +39,9 @@ impl pb::maintenance_server::Maintenance for Api {
     async fn alarm(&self, request: Request<pb::AlarmRequest>) -> Result<Response<pb::AlarmResponse>, Status> {
         use pb::alarm_request::AlarmAction;
         let is_get = request.get_ref().action == i32::from(AlarmAction::Get);
-        let api = self.authorize(&request, if is_get { Allow::AnyUser } else { Allow::Root }).await?;
+        let (allow, needs) =
+            if is_get { (Allow::AnyUser, Needs::ReadyVoter) } else { (Allow::Root, Needs::Latest) };
+        let api = self.authorize_with(&request, allow, needs).await?;
         let pb::AlarmRequest { action, member_id, alarm } = request.into_inner();
         let kind = u8::try_from(alarm).unwrap_or(u8::MAX);
         let known = [alarms::NO_SPACE, alarms::CORRUPT].contains(&kind);
@@ -58,12 +73,14 @@ impl pb::maintenance_server::Maintenance for Api {
         &self,
         request: Request<pb::StatusRequest>,
     ) -> Result<Response<pb::StatusResponse>, Status> {
-        self.authorize_if_local(&request, Allow::AnyUser, true).await?;
+        self.authorize_with(&request, Allow::AnyUser, Needs::Nothing).await?;
         let status = self.handle.raft().status();
         let size = i64::try_from(self.handle.machine().engine().size_bytes()).unwrap_or(i64::MAX);
         let mut errors = Vec::new();
         if status.leader.is_none() {
             errors.push("etcdserver: no leader".to_owned());
+        } else if !self.handle.is_ready() {
+            errors.push(error::not_ready().message().to_owned());
         }
         errors.extend(self.handle.maintenance().alarms().into_iter().map(|(member, kind)| {
             let kind = pb::AlarmType::try_from(i32::from(kind)).unwrap_or_default();
@@ -92,13 +109,12 @@ impl pb::maintenance_server::Maintenance for Api {
         &self,
         request: Request<pb::DefragmentRequest>,
     ) -> Result<Response<pb::DefragmentResponse>, Status> {
-        self.authorize(&request, Allow::Root).await?;
+        self.authorize_with(&request, Allow::Root, Needs::ReadyVoter).await?;
         Ok(Response::new(pb::DefragmentResponse { header: None }))
     }
 
     async fn hash(&self, request: Request<pb::HashRequest>) -> Result<Response<pb::HashResponse>, Status> {
-        self.authorize(&request, Allow::Root).await?;
-        let (hash, _, revision) = self.handle.maintenance().hash(Revision(0)).await.map_err(error::status)?;
+        let (hash, _, revision) = self.hash_at(&request, Revision(0)).await?;
         Ok(Response::new(pb::HashResponse { header: self.header(revision), hash }))
     }
 
@@ -106,10 +122,8 @@ impl pb::maintenance_server::Maintenance for Api {
         &self,
         request: Request<pb::HashKvRequest>,
     ) -> Result<Response<pb::HashKvResponse>, Status> {
-        self.authorize(&request, Allow::Root).await?;
-        let requested = Revision(request.into_inner().revision);
         let (hash, compacted, revision) =
-            self.handle.maintenance().hash(requested).await.map_err(error::status)?;
+            self.hash_at(&request, Revision(request.get_ref().revision)).await?;
         Ok(Response::new(pb::HashKvResponse {
             header: self.header_now(),
             hash,
@@ -126,12 +140,18 @@ impl pb::maintenance_server::Maintenance for Api {
         &self,
         request: Request<pb::SnapshotRequest>,
     ) -> Result<Response<Self::SnapshotStream>, Status> {
-        self.authorize_if_local(&request, Allow::Root, true).await?;
+        // Recovery needs a snapshot of a member that has lost its quorum. With a quorum, the member catches
+        // up first, so the caller is checked again for each piece.
+        let caller = self.authorize_with(&request, Allow::Root, Needs::Ready).await?.handle.clone();
         let pieces = match request.metadata().contains_key(WANTS_IMAGE) {
             true => self.handle.maintenance().image().await,
             false => self.handle.maintenance().etcd_snapshot().await,
         };
         let pieces = ReceiverStream::new(pieces.map_err(error::status)?);
+        let pieces = pieces.then(move |piece| {
+            let caller = caller.clone();
+            async move { caller.auth().require_root_after_read().await.and(piece) }
+        });
         let responses = pieces.map(|piece| {
             let (blob, remaining_bytes) = piece.map_err(error::status)?;
             let version = ETCD_VERSION.to_owned();
@@ -145,7 +165,9 @@ impl pb::maintenance_server::Maintenance for Api {
         &self,
         request: Request<pb::MoveLeaderRequest>,
     ) -> Result<Response<pb::MoveLeaderResponse>, Status> {
-        self.authorize(&request, Allow::Root).await?;
+        // As in etcd, the leader acts on its own state. A follower forwards the call, so it must catch up.
+        let needs = if self.handle.leadership_now().is_self { Needs::ReadyVoter } else { Needs::Latest };
+        self.authorize_with(&request, Allow::Root, needs).await?;
         let target = MemberId(request.into_inner().target_id);
         if !self.handle.raft().status().members.get(&target).is_some_and(|(_, voter)| *voter) {
             return Err(Status::failed_precondition("etcdserver: bad leader transferee"));

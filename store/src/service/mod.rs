@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `kv`, `watch`, `lease`, `cluster`, `maintenance`, `auth`, `lock`, `election` | the services of etcd |
 //! | `history` | Kontiki's History service |
+//! | `health` | the standard gRPC health service |
 //! | `members` | peer RPCs |
 //! | `http_endpoints` | health, metrics, version, and the same API as JSON |
 //!
@@ -21,6 +22,7 @@ pub(crate) mod convert;
 mod election;
 mod error;
 pub(crate) mod fast_path;
+mod health;
 mod history;
 mod http_endpoints;
 mod instrumentation;
@@ -38,6 +40,7 @@ use proto::etcd::{etcdserverpb as pb, v3electionpb, v3lockpb};
 use proto::store::{history_server::HistoryServer, members_server::MembersServer};
 use store_client::Revision;
 use tonic::service::Routes;
+use tonic_health::pb::health_server::HealthServer;
 use tower::Layer as _;
 
 use crate::auth::Caller;
@@ -45,6 +48,7 @@ use crate::limits::{GRPC_OVERHEAD_BYTES, LEASE_REQUEST_BYTES_MAX};
 use crate::member::Handle;
 use crate::metrics::calls::Calls;
 pub use fast_path::Router;
+use http_endpoints::Port;
 pub use http_endpoints::json_paths;
 use instrumentation::Instrumentation;
 use watch::Watches;
@@ -101,22 +105,20 @@ impl Services {
             .add_service(HistoryServer::new(api.clone()))
             .add_service(v3lockpb::lock_server::LockServer::new(api.clone()))
             .add_service(v3electionpb::election_server::ElectionServer::new(api.clone()))
-            // The gRPC health service always reports `SERVING`, so it is only a liveness check. Use `/readyz`
-            // for readiness.
-            .add_service(tonic_health::server::health_reporter().1)
+            .add_service(HealthServer::new(health::WhenReady::new(&self.handle)))
             .add_service(pb::cluster_server::ClusterServer::new(api.clone()));
         let options = self.handle.options();
         let mut router = services.into_axum_router().layer(self.instrumentation());
         if options.gateway {
             router = http_endpoints::add_gateway(router, options.request_bytes_max);
         }
-        Routes::from(http_endpoints::add(router, &self.handle, &self.calls))
+        Routes::from(http_endpoints::add(router, &self.handle, &self.calls, Port::Clients))
     }
 
     /// Returns only the health, version and metrics routes.
     pub fn http_endpoints(&self) -> Routes {
         let nothing = Routes::default().into_axum_router();
-        Routes::from(http_endpoints::add(nothing, &self.handle, &self.calls))
+        Routes::from(http_endpoints::add(nothing, &self.handle, &self.calls, Port::Metrics))
     }
 
     /// Creates a router without a fast path.

@@ -91,7 +91,7 @@ impl Cluster {
     }
 
     /// Returns the options of a fourth member.
-    fn joining(&self, peer_url: String) -> Options {
+    pub fn joining(&self, peer_url: String) -> Options {
         let mut members = self.options["a"].members.clone();
         members.insert("d".to_owned(), peer_url);
         let options = clustered(Options::member("d", self.scratch.path().join("d"), members));

@@ -21,6 +21,7 @@ mod model;
 mod plain;
 mod progress;
 mod queues;
+mod readiness;
 mod retention;
 mod rotation;
 mod scripts;

@@ -8,9 +8,10 @@ use store_client::Kv;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
+use crate::cluster::{Cluster, wait_for};
 use crate::single::{advertise, listen, quick};
 
-const OK: &str = "HTTP/1.1 200 OK";
+pub const OK: &str = "HTTP/1.1 200 OK";
 
 /// Sends a raw HTTP request and returns the response head and body.
 pub async fn exchange(address: std::net::SocketAddr, request: String) -> (String, String) {
@@ -23,7 +24,7 @@ pub async fn exchange(address: std::net::SocketAddr, request: String) -> (String
 }
 
 /// Sends an HTTP/1.1 request and returns the status line and body.
-async fn http_request(address: std::net::SocketAddr, request: &str) -> (String, String) {
+pub async fn http_request(address: std::net::SocketAddr, request: &str) -> (String, String) {
     let request = format!("{request} HTTP/1.1\r\nhost: store\r\nconnection: close\r\n\r\n");
     let (head, body) = exchange(address, request).await;
     (head.lines().next().unwrap().to_owned(), body)
@@ -71,8 +72,12 @@ async fn a_member_reports_its_health() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_member_without_a_quorum_is_unhealthy() {
-    let scratch = tempfile::tempdir().unwrap();
-    let (server, address) = without_quorum(scratch.path()).await;
+    let mut cluster = Cluster::on_simulated_disk().await;
+    let (server, address) = (cluster.servers.remove("a").unwrap(), cluster.options["a"].listen_client[0]);
+    server.handle().ready().await.unwrap();
+    cluster.servers.clear();
+    wait_for("the loss of the leader", || server.handle().leadership_now().leader.is_none().then_some(()))
+        .await;
 
     let (status, body) = http_request(address, "GET /health").await;
     assert_eq!(status, "HTTP/1.1 503 Service Unavailable");

@@ -22,7 +22,9 @@ pub(crate) fn status(error: &Error) -> Status {
         Error::Outage(why) => {
             let status = Status::unavailable(format!("the store is unavailable: {why}"));
             match why {
-                Outage::NoLeader | Outage::Busy | Outage::Learner => without_effect(status),
+                Outage::NoLeader | Outage::Busy | Outage::Learner | Outage::NotReady => {
+                    without_effect(status)
+                }
                 _ => status,
             }
         }

@@ -163,8 +163,11 @@ pub(super) fn change(event: mvccpb::Event) -> Change {
 /// Whether a failed request definitely had no effect, because it never reached a member or was rejected up
 /// front.
 pub(super) fn was_not_received(status: &Status) -> bool {
-    // Another member may serve a request that a leaderless, learner or busy member rejected.
-    if matches!(error(status), Error::Outage(Outage::NoLeader | Outage::Learner | Outage::Busy)) {
+    // Another member may serve a request that a leaderless, learner, busy or starting member rejected.
+    if matches!(
+        error(status),
+        Error::Outage(Outage::NoLeader | Outage::Learner | Outage::Busy | Outage::NotReady)
+    ) {
         return true;
     }
     let mut cause = std::error::Error::source(status);
@@ -207,6 +210,7 @@ pub(super) fn error(status: &Status) -> Error {
         (_, "no leader") => Error::Outage(Outage::NoLeader),
         (_, "too many requests") => Error::Outage(Outage::Busy),
         (_, "rpc not supported for learner") => Error::Outage(Outage::Learner),
+        (_, "the member has not caught up with the cluster") => Error::Outage(Outage::NotReady),
         (_, "server stopped") => Error::Outage(Outage::Stopped),
         (_, "request is too large") => Error::TooLarge(text.to_owned()),
         (Code::DeadlineExceeded | Code::Cancelled, _) => Error::Timeout(text.to_owned()),

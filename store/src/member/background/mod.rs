@@ -2,6 +2,7 @@
 //!
 //! | task | purpose | active on |
 //! |---|---|---|
+//! | [`catch_up`] | makes the member ready | all, at startup |
 //! | [`leases`] | expires leases | the leader |
 //! | [`tokens`] | renews used tokens, and expires idle ones | all; the leader |
 //! | [`compaction`] | compacts old history, and removes compacted revisions from disk | the leader; all |
@@ -36,6 +37,7 @@ use tokio::time::{Interval, MissedTickBehavior, interval};
 use super::{Handle, bootstrap};
 use crate::Error;
 use crate::data_dir::damage;
+use crate::limits::ANNOUNCE_INTERVAL;
 pub use backups::remove_unfinished as remove_unfinished_backup;
 
 /// A member's background tasks.
@@ -49,6 +51,7 @@ pub fn start(tasks: &mut Tasks, member: &Handle) {
     let options = member.options();
     let all = || member.clone();
     let mut start = |task: Task| spawn(tasks, member, task);
+    start(Box::pin(catch_up(all())));
     start(Box::pin(leases::expire(all())));
     start(Box::pin(tokens::run(all())));
     if !options.in_memory {
@@ -107,6 +110,20 @@ fn ticks(period: Duration) -> Interval {
     let mut ticks = interval(period);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     ticks
+}
+
+/// Repeats a linearizable read until one succeeds, which makes the member [ready](Handle::ready).
+async fn catch_up(member: Handle) -> Result<(), Error> {
+    let mut leadership = member.leadership();
+    // Wait for a leader first, because a round without one would delay the reads that queue behind it.
+    while leadership.wait_for(|now| now.leader.is_some()).await.is_ok() {
+        match member.read_index().await {
+            Ok(()) => break,
+            Err(error) => tracing::debug!(%error, "this member has not caught up yet; will retry"),
+        }
+        tokio::time::sleep(ANNOUNCE_INTERVAL).await;
+    }
+    std::future::pending().await
 }
 
 /// Stops the member when its state is reported as unreadable.

@@ -10,6 +10,10 @@
 //! | `/metrics` | Prometheus metrics | always |
 //!
 //! `?verbose` lists the checks, and `?exclude=CHECK` leaves one out.
+//!
+//! On the client port, `/health` and `/readyz` also fail until the member is [ready](Handle::ready), whatever
+//! their parameters (invariant S11). `/livez` does not, and neither do the local checks on the metrics port,
+//! as in etcd: liveness probes use them, and restarting a member does not help it catch up.
 
 mod gateway;
 mod metrics;
@@ -22,7 +26,7 @@ use http::request::Parts;
 use http::{Method, Request, Response, StatusCode, header};
 use prometheus_text::Format;
 use serde_json::json;
-use store_client::{KeyRange, Kv, Range};
+use store_client::Outage;
 use tonic::Status;
 use tonic::service::{AxumBody, AxumRouter};
 use tower::service_fn;
@@ -33,8 +37,17 @@ use crate::member::Handle;
 use crate::metrics::calls::Calls;
 pub use gateway::{add as add_gateway, json_paths};
 
+/// The kind of listener that serves the endpoints.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Port {
+    /// A listener that also serves the etcd API.
+    Clients,
+    /// A listener for only metrics and health.
+    Metrics,
+}
+
 /// Adds the HTTP endpoints to a router. `calls` holds the member's gRPC counters.
-pub fn add(router: AxumRouter, handle: &Handle, calls: &Arc<Calls>) -> AxumRouter {
+pub fn add(router: AxumRouter, handle: &Handle, calls: &Arc<Calls>, port: Port) -> AxumRouter {
     const PATHS: [&str; 7] =
         ["/health", "/livez", "/livez/{check}", "/readyz", "/readyz/{check}", "/version", "/metrics"];
     let router = router.fallback_service(service_fn(|request| {
@@ -45,13 +58,13 @@ pub fn add(router: AxumRouter, handle: &Handle, calls: &Arc<Calls>) -> AxumRoute
         let service = service_fn(move |request: Request<AxumBody>| {
             let (handle, calls) = (handle.clone(), calls.clone());
             let (parts, _body) = request.into_parts();
-            async move { Ok::<_, Infallible>(serve(&handle, &calls, &parts).await) }
+            async move { Ok::<_, Infallible>(serve(&handle, &calls, port, &parts).await) }
         });
         router.route_service(path, service)
     })
 }
 
-async fn serve(handle: &Handle, calls: &Calls, request: &Parts) -> Response<AxumBody> {
+async fn serve(handle: &Handle, calls: &Calls, port: Port, request: &Parts) -> Response<AxumBody> {
     if request.method != Method::GET && request.method != Method::HEAD {
         let mut refused = text(StatusCode::METHOD_NOT_ALLOWED, "Method Not Allowed\n".to_owned());
         refused.headers_mut().insert(header::ALLOW, header::HeaderValue::from_static("GET, HEAD"));
@@ -61,6 +74,7 @@ async fn serve(handle: &Handle, calls: &Calls, request: &Parts) -> Response<Axum
     let requested = |name: &str| query.split('&').any(|pair| pair == name || pair == format!("{name}=true"));
     let excluded: Vec<&str> = query.split('&').filter_map(|pair| pair.strip_prefix("exclude=")).collect();
     let path = request.uri.path();
+    let needs_ready = port == Port::Clients && !path.starts_with("/livez");
     for (root, all) in [("/livez", LIVE), ("/readyz", READY)] {
         let Some(rest) = path.strip_prefix(root) else { continue };
         let wanted: Vec<Check> = match rest.strip_prefix('/') {
@@ -70,11 +84,15 @@ async fn serve(handle: &Handle, calls: &Calls, request: &Parts) -> Response<Axum
         if wanted.is_empty() && !rest.is_empty() {
             return not_found();
         }
-        let done = join_all(wanted.into_iter().map(|check| check.run(handle))).await;
+        let done = join_all(wanted.into_iter().map(|check| check.run(handle, needs_ready))).await;
         return checks(&done, requested("verbose"));
     }
     match path {
-        "/health" => health(handle, calls, requested("serializable"), &excluded).await,
+        "/health" => {
+            let check =
+                if requested("serializable") { Read::Local { needs_ready } } else { Read::Linearizable };
+            health(handle, calls, check, &excluded).await
+        }
         "/version" => {
             let versions =
                 json!({ "etcdserver": ETCD_VERSION, "etcdcluster": ETCD_VERSION, "storage": ETCD_VERSION });
@@ -115,15 +133,15 @@ impl Check {
         }
     }
 
-    async fn run(self, handle: &Handle) -> (&'static str, Result<(), String>) {
+    async fn run(self, handle: &Handle, needs_ready: bool) -> (&'static str, Result<(), String>) {
         let wrong = |is: bool, what: &str| if is { Err(what.to_owned()) } else { Ok(()) };
         let result = match self {
             Self::DataCorruption => wrong(
                 handle.maintenance().corrupt_members().contains(&handle.member_id()),
                 "alarm activated: CORRUPT",
             ),
-            Self::SerializableRead => read(handle, true).await,
-            Self::LinearizableRead => read(handle, false).await,
+            Self::SerializableRead => read(handle, Read::Local { needs_ready }).await,
+            Self::LinearizableRead => read(handle, Read::Linearizable).await,
             Self::NonLearner => {
                 let members = handle.raft().status().members;
                 let is_learner = members.get(&handle.member_id()).is_some_and(|(_, votes)| !votes);
@@ -134,27 +152,42 @@ impl Check {
     }
 }
 
+/// The read that a health check performs.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Read {
+    Linearizable,
+    Local { needs_ready: bool },
+}
+
 /// Reads one key, which need not exist.
-async fn read(handle: &Handle, serializable: bool) -> Result<(), String> {
-    let range = Range { serializable, ..Range::new(KeyRange::Key("health".into())) };
-    match tokio::time::timeout(HEALTH_TIMEOUT, handle.range(range)).await {
+async fn read(handle: &Handle, kind: Read) -> Result<(), String> {
+    if kind == (Read::Local { needs_ready: true }) && !handle.is_ready() {
+        return Err(Outage::NotReady.to_string());
+    }
+    let reading = async {
+        match kind {
+            Read::Linearizable => handle.get("health").await,
+            Read::Local { .. } => handle.maintenance().inspect("health".into()).await,
+        }
+    };
+    match tokio::time::timeout(HEALTH_TIMEOUT, reading).await {
         Ok(Ok(_)) => Ok(()),
         Ok(Err(error)) => Err(error.to_string()),
         Err(_) => Err("timed out".to_owned()),
     }
 }
 
-async fn health(handle: &Handle, calls: &Calls, serializable: bool, excluded: &[&str]) -> Response<AxumBody> {
+async fn health(handle: &Handle, calls: &Calls, kind: Read, excluded: &[&str]) -> Response<AxumBody> {
     let is_corrupt = handle.maintenance().corrupt_members().contains(&handle.member_id());
     let alarms = [("NOSPACE", handle.maintenance().no_space()), ("CORRUPT", is_corrupt)];
     let raised = alarms.iter().find(|(name, is_on)| *is_on && !excluded.contains(name));
     let alarm = raised.map_or(Ok(()), |(name, _)| Err(format!("ALARM {name}")));
     let leader = match handle.leadership_now().leader {
-        None if !serializable => Err("RAFT NO LEADER".to_owned()),
+        None if kind == Read::Linearizable => Err("RAFT NO LEADER".to_owned()),
         Some(_) | None => Ok(()),
     };
     let result = match alarm.and(leader) {
-        Ok(()) => read(handle, serializable).await.map_err(|reason| format!("RANGE ERROR:{reason}")),
+        Ok(()) => read(handle, kind).await.map_err(|reason| format!("RANGE ERROR:{reason}")),
         refused => refused,
     };
     let (status, healthy, count) = match result {

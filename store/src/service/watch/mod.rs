@@ -33,7 +33,7 @@ use tokio::sync::watch;
 use tokio::time::{Interval, MissedTickBehavior, interval_at};
 use tonic::{Request, Response, Status, Streaming};
 
-use super::authentication::{leader_lost, needs_leader};
+use super::authentication::{Needs, leader_lost, needs_leader};
 use super::{Api, error};
 use crate::auth::Caller;
 use crate::limits::{EVENTS_IN_A_ROW_MAX, WATCH_PROGRESS_INTERVAL_MIN};
@@ -49,16 +49,11 @@ const NO_WATCH: i64 = -1;
 
 impl Api {
     /// Opens a watch stream.
-    fn watch(&self, request: Request<Streaming<pb::WatchRequest>>) -> Result<Response<Session>, Status> {
-        if self.handle.raft().is_learner() {
-            return Err(error::learner());
-        }
+    async fn watch(self, request: Request<Streaming<pb::WatchRequest>>) -> Result<Response<Session>, Status> {
         let needs_leader = needs_leader(request.metadata());
-        if needs_leader && self.handle.leadership_now().leader.is_none() {
-            return Err(error::no_leader());
-        }
+        self.admit(Needs::ReadyVoter, needs_leader).await?;
         let credentials = self.credentials(&request);
-        let requests = RequestReader { requests: request.into_inner(), api: self.clone(), credentials };
+        let requests = RequestReader { requests: request.into_inner(), api: self, credentials };
         Ok(Response::new(Session::new(Box::new(requests), needs_leader)))
     }
 }

@@ -2,7 +2,6 @@
 //! every watch.
 
 use std::convert::Infallible;
-use std::future::ready;
 use std::task::{Context, Poll};
 
 use futures::future::BoxFuture;
@@ -58,7 +57,7 @@ where
             }
             let mut grpc = Grpc::new(Codec::<EncodedResponse, WatchRequest>::default())
                 .max_decoding_message_size(request_bytes_max);
-            Ok(grpc.streaming(service_fn(|request| ready(api.watch(request))), request).await)
+            Ok(grpc.streaming(service_fn(|request| api.clone().watch(request)), request).await)
         })
     }
 }

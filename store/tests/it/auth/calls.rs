@@ -12,8 +12,8 @@ const OPEN: [&str; 1] = ["etcdserverpb.Auth/Authenticate"];
 /// Streaming RPCs that authorize each request separately. See the watch and lease tests.
 const REFUSED_LATER: [&str; 2] = ["etcdserverpb.Watch/Watch", "etcdserverpb.Lease/LeaseKeepAlive"];
 
-/// Lists all RPCs declared in the store's proto files.
-fn calls() -> BTreeSet<String> {
+/// Lists all client RPCs declared in the store's proto files.
+pub fn calls() -> BTreeSet<String> {
     // Read the path at run time, because a binary built in one checkout may run in another.
     let here = PathBuf::from(std::env::var_os("CARGO_MANIFEST_DIR").unwrap());
     let root = here.join("../proto");
@@ -35,6 +35,8 @@ fn calls() -> BTreeSet<String> {
             }
         }
     }
+    // Peer-only RPCs are not served to clients.
+    calls.retain(|call| !call.contains(".Members/"));
     calls
 }
 
@@ -42,25 +44,23 @@ fn calls() -> BTreeSet<String> {
 async fn anonymous_calls_are_rejected_while_auth_is_enabled() {
     let store = Store::start().await;
     store.with_users(&[]).await;
-    // Skip peer-only RPCs, which are not served to clients.
-    let calls: Vec<String> = calls().into_iter().filter(|call| !call.contains(".Members/")).collect();
+    let calls = calls();
     assert!(calls.len() > 50, "{calls:?}");
     let mut refused = 0;
     for call in &calls {
         if OPEN.contains(&call.as_str()) || REFUSED_LATER.contains(&call.as_str()) {
             continue;
         }
-        let status = invoke(&store, call).await;
+        let status = invoke(store.server.client_routes(), call).await;
         assert_eq!(super::error_of(&status), NO_USER, "{call}");
         refused += 1;
     }
     assert_eq!(refused, calls.len() - OPEN.len() - REFUSED_LATER.len());
 }
 
-/// Sends an empty request, which suffices because authentication precedes validation.
-async fn invoke(store: &Store, call: &str) -> Result<(), tonic::Status> {
-    let line = store.anonymous().await;
-    let mut grpc = tonic::client::Grpc::new(line);
+/// Sends an empty anonymous request, which suffices because authentication precedes validation.
+pub async fn invoke(routes: store::Routes, call: &str) -> Result<(), tonic::Status> {
+    let mut grpc = tonic::client::Grpc::new(routes);
     grpc.ready().await.map_err(|error| tonic::Status::unavailable(error.to_string()))?;
     let path = http::uri::PathAndQuery::try_from(format!("/{call}")).unwrap();
     let codec = tonic_prost::ProstCodec::<(), ()>::default();

@@ -1,6 +1,6 @@
 //! Tests users, roles and permissions through the gRPC API.
 
-mod calls;
+pub mod calls;
 mod certificates;
 mod etcdctl;
 mod login;

@@ -104,8 +104,8 @@ async fn verify(scene: &mut RunState, opened: &Bank, books: &BankHistory) -> any
     Ok(ledger)
 }
 
-/// Checks that each serializable read matches a past state of the accounts. Allows for a new member that
-/// served a read before it had any data.
+/// Checks that each serializable read matches a past state of the accounts, which includes the states
+/// before the accounts were opened.
 fn verify_past(
     ledger: &Ledger,
     opened: &Bank,
