@@ -169,6 +169,39 @@ async fn the_last_lines_of_a_log_are_written_without_colours() {
     assert!(!stderr.contains('\u{1b}'), "{stderr:?}");
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn systemd_waits_for_a_quorum_except_in_a_new_cluster() {
+    let directory = tempfile::tempdir().unwrap();
+    let [a, b] = [free(), free()].map(|address| format!("http://{address}"));
+    let socket = tempfile::Builder::new().make(|path| tokio::net::UnixDatagram::bind(path)).unwrap();
+    let start = |name: &str, peer: &str| {
+        let (mut member, client) = (program(), format!("http://{}", free()));
+        member.args(["--name", name, "--initial-cluster", &format!("a={a},b={b}")]);
+        member.args(["--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer]);
+        member.args(["--listen-client-urls", &client, "--advertise-client-urls", &client]);
+        member.arg("--data-dir").arg(directory.path().join(name));
+        if name == "a" {
+            member.env("NOTIFY_SOCKET", socket.path());
+        }
+        (tokio::process::Command::from(member).kill_on_drop(true).spawn().unwrap(), client)
+    };
+    let notified = async || {
+        let received =
+            tokio::time::timeout(Duration::from_secs(60), socket.as_file().recv(&mut [0; 16])).await;
+        received.expect("systemd is not notified").unwrap();
+    };
+    let (mut first, _) = start("a", &a);
+    notified().await;
+    first.kill().await.unwrap();
+
+    let (_restarted, client) = start("a", &a);
+    let status = async { while !run(&client, "endpoint status", "").await.0.contains("no leader") {} };
+    tokio::time::timeout(Duration::from_secs(60), status).await.expect("it reports no status");
+    assert!(socket.as_file().try_recv(&mut [0; 16]).is_err(), "S11: ready without a quorum");
+    let _peer = start("b", &b);
+    notified().await;
+}
+
 /// On a single core, the store uses a different Tokio runtime flavor, so this case needs its own test.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_member_on_one_core_serves_watches_and_stops() {

@@ -11,7 +11,7 @@ mod flags;
 mod ignored_flags;
 
 use async_recursion::async_recursion as boxed;
-use store::Error;
+use store::{Error, Layout};
 use tokio_util::sync::CancellationToken;
 
 pub use flags::Flags;
@@ -29,15 +29,36 @@ pub async fn run(flags: Flags, shutdown: CancellationToken) -> Result<(), Error>
         tracing::warn!(suite, "--cipher-suites: ignoring an unknown cipher suite");
     }
     let (clients, peer) = (options.client_urls.join(", "), options.peer_url.clone());
+    let (layout, has_peers) = (Layout(options.data_dir.clone()), options.members.len() > 1);
+    let is_restored = layout.database().exists() && !layout.raft().exists();
     let server = tokio::select! {
         started = disk_space::start(options) => started?,
         () = shutdown.cancelled() => return Ok(()),
     };
-    tracing::info!(member = %server.handle().member_id(), cluster = format!("{:x}", server.handle().cluster_id()), %clients, %peer, "serving");
+    let handle = server.handle();
+    let (member, cluster) = (handle.member_id(), format!("{:x}", handle.cluster_id()));
+    tracing::info!(%member, cluster, %peer, "waiting for a quorum and catching up with the cluster");
+    // The members of a new cluster are often started one after another, so `systemctl start` must not wait
+    // for a quorum. Any later start waits, so that a rolling restart stops only one member at a time.
+    let is_new_cluster = has_peers && (server.has_bootstrapped() || is_restored);
+    if is_new_cluster {
+        notify_ready();
+    }
+    let announce = async {
+        if handle.ready().await.is_ok() {
+            tracing::info!(%member, cluster, %clients, %peer, "serving");
+            if !is_new_cluster {
+                notify_ready();
+            }
+        }
+    };
+    tokio::join!(server.run(shutdown), announce).0
+}
+
+fn notify_ready() {
     if let Err(error) = sd_notify::notify(&[sd_notify::NotifyState::Ready]) {
         tracing::warn!(%error, "cannot notify systemd");
     }
-    server.run(shutdown).await
 }
 
 /// Creates the error for an invalid flag.
