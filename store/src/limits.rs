@@ -388,6 +388,10 @@ pub const SESSION_TTL_S: i64 = 60;
 /// Delay before a session retries a request. Several attempts fit into the shortest time to live.
 pub const SESSION_RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
+/// Attempts to start or close a session, or to release a lock. Each waits for a leader, so two are enough for
+/// one failover.
+pub const FAILOVER_ATTEMPTS: u32 = 4;
+
 /// How long shutdown waits for in-flight reads before reporting an error. A read may scan the whole database.
 pub const ENGINE_CLOSE_TIMEOUT: Duration = Duration::from_secs(60);
 

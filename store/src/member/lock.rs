@@ -6,6 +6,7 @@ use futures::stream::BoxStream;
 use store_client::{Error, KeyValue, Op, OpResult, Revision, Txn, TxnResult};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
+use super::failover::retry_briefly;
 use super::keys::{has_deleted, to_bytes};
 use super::wait_queue::{self, QueueKey};
 use super::{Handle, LockError, Session};
@@ -60,15 +61,18 @@ impl Lock {
         Ok(TxnResult { revision: outer.revision, ..inner })
     }
 
-    /// Changes the value that observers of the election see.
+    /// Changes the value that observers of the election see. The request is repeated after a change of the
+    /// Raft leader.
     pub async fn proclaim(&self, value: impl Into<Bytes>) -> Result<Revision, LockError> {
-        self.key.proclaim(&self.session.member, value.into()).await
+        let put = Op::put_leased(self.key.key.clone(), value.into(), self.key.lease);
+        Ok(self.key.guarded_with(put, |txn| self.session.write(txn)).await?.revision)
     }
 
     /// Releases the lock and waits for confirmation. On error or cancellation, the lock is released in the
     /// background.
     pub async fn release(self) -> Result<(), Error> {
-        self.key.delete(&self.session.member).await?;
+        let member = &self.session.member;
+        retry_briefly(member, || self.key.delete(member)).await?;
         Ok(())
     }
 }

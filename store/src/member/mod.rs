@@ -25,6 +25,7 @@ mod auth_retry;
 pub(crate) mod background;
 pub(crate) mod bootstrap;
 mod dependencies;
+mod failover;
 mod handle;
 mod keys;
 mod kv;

@@ -12,15 +12,15 @@ use std::time::Duration;
 
 use async_recursion::async_recursion as boxed;
 use bytes::Bytes;
-use store_client::{Error, Kv, LeaseId};
+use store_client::{Error, Kv, LeaseId, Txn, TxnResult};
 use tokio::sync::oneshot;
-use tokio::time::{Instant, sleep, sleep_until, timeout_at};
+use tokio::time::{Instant, sleep_until, timeout_at};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
+use super::failover::{retry, retry_briefly, write_fenced};
 use super::keys::to_bytes;
 use super::wait_queue::QueueKey;
 use super::{Handle, Lock, LockError};
-use crate::limits::SESSION_RETRY_INTERVAL;
 
 /// A lease that is renewed in the background and holds locks. Cheap to clone.
 ///
@@ -52,8 +52,12 @@ impl Handle {
     /// leader.
     #[boxed]
     pub async fn session(&self, ttl: Duration) -> Result<Session, Error> {
-        let requested = Instant::now();
-        let granted = self.lease_grant(LeaseId(0), ttl.as_secs_f64().ceil() as i64).await?;
+        // A lease from an attempt with an unknown outcome has no keys, and expires.
+        let grant = || async {
+            let requested = Instant::now();
+            Ok((requested, self.lease_grant(LeaseId(0), ttl.as_secs_f64().ceil() as i64).await?))
+        };
+        let (requested, granted) = retry_briefly(self, grant).await?;
         let (lease, ttl) = (granted.id, Duration::from_secs(granted.granted_ttl_s.unsigned_abs()));
         let (member, ended) = (self.clone(), self.shared.stop.child_token());
         let session = Session {
@@ -94,9 +98,10 @@ impl Session {
     /// Acquires a lock. Waiters are served in FIFO order. The lock is not reentrant and reserves all keys
     /// under `NAME/`.
     ///
-    /// Cancel-safe: dropping the future removes the caller from the queue. If the outcome of the enqueue
-    /// request is unknown, this method returns the error and ends the session, because the key could still be
-    /// created later.
+    /// Cancel-safe: dropping the future removes the caller from the queue. While there is no Raft leader,
+    /// the call waits for as long as the session lasts. If the store refuses to repeat a request whose
+    /// outcome is unknown, as on a full disk, the session ends, because the lock's key could still be
+    /// created.
     pub async fn lock(&self, name: impl AsRef<[u8]>) -> Result<Lock, LockError> {
         self.campaign(name, Bytes::new()).await
     }
@@ -111,6 +116,20 @@ impl Session {
     pub async fn close(self) -> Result<(), Error> {
         self.ended.cancel();
         revoke(&self.member, self.lease).await
+    }
+
+    /// Runs an idempotent transaction, and repeats it after a leader change. See [`write_fenced`].
+    #[boxed]
+    pub(super) async fn write(&self, txn: Txn) -> Result<TxnResult, LockError> {
+        let write = write_fenced(self.lease, self.member.revision(), txn, |txn| self.member.txn(txn));
+        match self.ended.run_until_cancelled(write).await {
+            Some(Err(Error::LeaseNotFound)) => {
+                self.ended.cancel();
+                Err(LockError::Lost)
+            }
+            Some(result) => Ok(result?),
+            None => Err(LockError::Lost),
+        }
     }
 
     #[boxed]
@@ -158,18 +177,11 @@ impl Session {
 
     async fn enqueue(&self, name: &[u8], value: Bytes) -> Result<QueueKey, LockError> {
         let suffix = format!("-{}", self.sequence.fetch_add(1, Ordering::Relaxed));
-        match QueueKey::try_put(&self.member, name, self.lease, &suffix, value).await {
-            Ok((key, ..)) => Ok(key),
-            Err(Error::LeaseNotFound) => {
-                self.ended.cancel();
-                Err(LockError::Lost)
-            }
-            Err(unknown @ (Error::Timeout(_) | Error::Unavailable(_) | Error::Internal(_))) => {
-                self.ended.cancel();
-                Err(unknown.into())
-            }
-            Err(refused) => Err(refused.into()),
+        let put = QueueKey::try_put(name, self.lease, &suffix, value, |txn| self.write(txn)).await;
+        if matches!(&put, Err(LockError::Store(error)) if error.is_outcome_unknown()) {
+            self.ended.cancel();
         }
+        Ok(put?.0)
     }
 }
 
@@ -193,23 +205,8 @@ async fn keep_alive(member: &Handle, lease: LeaseId, ttl: Duration, mut renewed:
 }
 
 async fn revoke(member: &Handle, lease: LeaseId) -> Result<(), Error> {
-    match member.lease_revoke(lease).await {
+    match retry_briefly(member, || member.lease_revoke(lease)).await {
         Ok(_) | Err(Error::LeaseNotFound) => Ok(()),
         Err(error) => Err(error),
-    }
-}
-
-/// Retries an idempotent request on transient errors. Callers cancel the retries when the session ends.
-async fn retry<T, E, F>(mut request: impl FnMut() -> F) -> Result<T, LockError>
-where
-    E: Into<LockError>,
-    F: Future<Output = Result<T, E>>,
-{
-    loop {
-        let result: Result<T, LockError> = request().await.map_err(Into::into);
-        if !matches!(&result, Err(LockError::Store(error)) if error.is_retryable()) {
-            return result;
-        }
-        sleep(SESSION_RETRY_INTERVAL).await;
     }
 }

@@ -19,6 +19,7 @@ use store_client::{
 use tokio::sync::oneshot;
 
 use super::Handle;
+use super::failover::retry_briefly;
 use crate::limits::SESSION_TTL_S;
 use crate::metrics::request_context::in_context;
 
@@ -88,8 +89,14 @@ impl QueueKey {
         let (handle, name) = (handle.clone(), Bytes::copy_from_slice(name));
         // Run in a task, so that the key is still cleaned up if the caller is canceled during the put.
         tokio::spawn(async move {
-            let put = Self::try_put(&handle, &name, lease, "", value).await;
-            let put = put.map(|(key, is_new, written)| {
+            let put = async {
+                let lease = match lease {
+                    LeaseId(0) => handle.lease_grant(LeaseId(0), SESSION_TTL_S).await?.id,
+                    given => given,
+                };
+                Self::try_put(&name, lease, "", value, |txn| handle.txn(txn)).await
+            };
+            let put = put.await.map(|(key, is_new, written)| {
                 let guard = DeleteOnDrop { handle, key: is_new.then(|| key.clone()), written };
                 (key, guard)
             });
@@ -101,22 +108,19 @@ impl QueueKey {
         receiver.await.map_err(stopped)?
     }
 
-    /// Puts the queue key. Returns the key, whether it was newly created, and the revision of the write.
+    /// Puts the queue key with `send`. Returns the key, whether it was newly created, and the revision of the
+    /// write.
     ///
     /// An existing key is rewritten, which changes its mod revision. This protects the key from an earlier
     /// attempt that is stuck on another member, because that attempt's cleanup deletes the key only if it is
     /// unmodified.
-    pub(super) async fn try_put(
-        handle: &Handle,
+    pub(super) async fn try_put<E: From<Error>, F: Future<Output = Result<TxnResult, E>>>(
         name: &[u8],
         lease: LeaseId,
         suffix: &str,
         value: Bytes,
-    ) -> Result<(Self, bool, Revision), Error> {
-        let lease = match lease {
-            LeaseId(0) => handle.lease_grant(LeaseId(0), SESSION_TTL_S).await?.id,
-            given => given,
-        };
+        send: impl FnOnce(Txn) -> F,
+    ) -> Result<(Self, bool, Revision), E> {
         let key = Bytes::from([name, format!("/{:x}{suffix}", lease.0).as_bytes()].concat());
         let put = Op::put_leased(key.clone(), value.clone(), lease);
         let absent = created_at(&key, Revision(0));
@@ -130,7 +134,7 @@ impl QueueKey {
         };
         let txn =
             Txn { compare: vec![absent], success: vec![put], failure: vec![Op::get(key.clone()), again] };
-        let result = handle.txn(txn).await?;
+        let result = send(txn).await?;
         let created = match result.results.first() {
             Some(OpResult::Range(read)) => read.kvs.first().map(|kv| kv.create_revision),
             Some(OpResult::Put { .. } | OpResult::Delete { .. } | OpResult::Txn(_)) | None => {
@@ -199,8 +203,17 @@ impl QueueKey {
 
     /// Runs an operation, atomically with a check that the key still exists.
     pub(super) async fn guarded(&self, handle: &Handle, op: Op) -> Result<TxnResult, LockError> {
+        self.guarded_with(op, |txn| handle.txn(txn)).await
+    }
+
+    /// Like [`guarded`](Self::guarded), but runs the transaction with `send`.
+    pub(super) async fn guarded_with<E: Into<LockError>, F: Future<Output = Result<TxnResult, E>>>(
+        &self,
+        op: Op,
+        send: impl FnOnce(Txn) -> F,
+    ) -> Result<TxnResult, LockError> {
         let txn = Txn { compare: vec![self.exists()], success: vec![op], failure: vec![] };
-        let result = handle.txn(txn).await?;
+        let result = send(txn).await.map_err(Into::into)?;
         if result.succeeded { Ok(result) } else { Err(LockError::Lost) }
     }
 
@@ -270,7 +283,7 @@ impl Drop for DeleteOnDrop {
         // If this fails, the key is deleted when its lease ends.
         tokio::spawn(async move {
             let delete = Txn { compare: vec![untouched], success: vec![Op::delete(key)], failure: vec![] };
-            if let Err(error) = handle.txn(delete).await {
+            if let Err(error) = retry_briefly(&handle, || handle.txn(delete.clone())).await {
                 tracing::debug!(%error, "failed to delete a queue key; it will expire with its lease");
             }
         });

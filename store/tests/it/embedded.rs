@@ -1,8 +1,10 @@
 //! The API for services that embed the store: keys, sessions, locks, elections, membership and stopping.
 
 use std::fmt::Debug;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use futures::future::{join, join_all};
 use futures::{FutureExt as _, StreamExt as _};
 use proto::etcd::v3lockpb::{LockRequest, lock_client::LockClient};
 use store::{ChangeKind, Handle, LockError, MembershipError, Options, Server};
@@ -10,7 +12,7 @@ use store_client::testing::DEADLINE;
 use store_client::{Compare, Error, KeyRange, Kv, Op, Outage, Range, Revision, Txn};
 use tokio::time::{sleep, timeout};
 
-use crate::cluster::{Cluster, retry};
+use crate::cluster::{Cluster, retry, wait_for};
 use crate::single::{quick, serve};
 
 /// The session TTL. It exceeds [`DEADLINE`], so that lease expiry cannot mask a lock that was never released.
@@ -129,6 +131,35 @@ async fn a_session_without_a_quorum_reports_its_loss() {
     assert!(soon(leadership.wait_for(|now| !now.is_self)).await.is_ok());
     let checked = timeout(Duration::from_millis(200), lock.txn(Txn::default())).await;
     assert!(!matches!(checked, Ok(Ok(_))), "a lock was confirmed from stale state");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn calls_in_flight_survive_a_crash_of_the_raft_leader() {
+    let mut cluster = Cluster::on_simulated_disk().await;
+    let leader = cluster.leader().await;
+    let store = cluster.handle(&cluster.follower(&leader));
+    let session = store.session(TTL).await.unwrap();
+    let primary = session.campaign("primary", "a").await.unwrap();
+    let (start, has_failed_over) = (store.revision(), AtomicBool::new(false));
+    let work = async |task: u8| {
+        while !has_failed_over.load(Ordering::Relaxed) {
+            match task {
+                0 => _ = primary.proclaim("b").await.unwrap(),
+                1 => store.session(TTL).await.unwrap().close().await.unwrap(),
+                _ => session.lock(format!("jobs/{}", task / 2)).await.unwrap().release().await.unwrap(),
+            }
+        }
+    };
+    let crash = async {
+        wait_for("load", || (store.revision().0 > start.0 + 50).then_some(())).await;
+        cluster.servers.remove(&leader);
+        cluster.leader().await;
+        has_failed_over.store(true, Ordering::Relaxed);
+    };
+    soon(join(join_all((0..16).map(&work)), crash)).await;
+    assert!(!session.is_lost());
+    primary.put("data", "value").await.unwrap();
+    assert_eq!(store.get_prefix("jobs/").await.unwrap().kvs, []);
 }
 
 #[tokio::test]
