@@ -73,8 +73,8 @@
 //!
 //! Log compaction writes no snapshot files. The state machine is flushed every [`Options::snapshot_entries`]
 //! entries or [`Options::snapshot_bytes`] of commands, after which earlier entries can be purged. The log
-//! retains the newest [`Options::log_keep_entries`], up to [`Options::log_keep_bytes`], and up to 8 GiB for
-//! members that are slow or are receiving a snapshot.
+//! retains the newest [`Options::log_keep_entries`], up to [`Options::log_keep_bytes`], and up to
+//! [`Options::log_keep_lagging_bytes`] for members that are slow or are receiving a snapshot.
 //!
 //! A snapshot image (a copy of the state as files) is created only for a reachable member that needs purged
 //! entries. [`StateMachine::checkpoint`] creates it, its files are sent in checksummed chunks and synced, and

@@ -67,9 +67,9 @@ pub(crate) const READ_ENTRIES_MAX: u64 = 1024;
 /// entries.
 pub(crate) const PURGE_ENTRIES_MIN: u64 = 1024;
 
-/// Maximum log bytes retained for members that are slow or are receiving a snapshot. A member that lags
-/// further gets another snapshot. The limit is enough to send a 100 GiB state at 1 Gbit/s while clients write
-/// 10 MB/s. Less is retained when disk space is low.
+/// Default limit of log bytes retained for members that are slow or are receiving a snapshot. A member that
+/// lags further gets another snapshot. The limit is enough to send a 100 GiB state at 1 Gbit/s while clients
+/// write 10 MB/s. Less is retained when disk space is low.
 pub(crate) const LOG_NEEDED_BYTES_MAX: u64 = 8 << 30;
 
 /// After a snapshot has been delivered, how long to retain the log entries that follow it, so that log

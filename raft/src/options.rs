@@ -43,6 +43,9 @@ pub struct Options {
     /// How long to retain the entries that an unresponsive member needs, in milliseconds. After that it may
     /// need a snapshot. Default: 60,000, enough for a restart.
     pub log_keep_absent_ms: u64,
+    /// The size limit for the entries that slow or unresponsive members need. A member that lags further gets
+    /// a snapshot. Default: 8 GiB.
+    pub log_keep_lagging_bytes: u64,
     /// The entry cache size in bytes, of which committed entries use at most a sixteenth. Up-to-date members
     /// are served entirely from this cache. Default: 64 MiB.
     pub log_cache_bytes: usize,
@@ -77,6 +80,7 @@ impl Default for Options {
             log_keep_entries: 5_000,
             log_keep_bytes: 128 << 20,
             log_keep_absent_ms: 60_000,
+            log_keep_lagging_bytes: limits::LOG_NEEDED_BYTES_MAX,
             log_cache_bytes: 64 << 20,
             log_segment_bytes: 16 << 20,
             log_reserve_bytes: 0,

@@ -9,10 +9,11 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use raft::disk::{Disk, File};
+use store_client::past::Rule;
 
 use crate::Error;
 use crate::engine::memory::MemoryEngine;
-use crate::limits::IN_MEMORY_SIZES;
+use crate::limits::{IN_MEMORY_QUOTA_BYTES_MIN, IN_MEMORY_QUOTA_DIVISOR, IN_MEMORY_SIZES};
 use crate::member::Dependencies;
 use crate::options::Options;
 
@@ -48,6 +49,17 @@ pub fn prepare(options: &mut Options, dependencies: &mut Dependencies) -> Result
     dependencies.raft.work = raft::Work::Inline;
     options.hash_check_interval_s = 0;
     dependencies.sizes.get_or_insert(IN_MEMORY_SIZES);
+    if options.in_memory_quota_bytes == 0 {
+        let share = crate::process::memory::bytes_max() as u64 / IN_MEMORY_QUOTA_DIVISOR;
+        options.in_memory_quota_bytes = share.max(IN_MEMORY_QUOTA_BYTES_MIN);
+    }
+    if options.history_window_s > 0 && options.history_retention.rules.is_empty() {
+        // This rule retains no more than the window does, but the history budget applies only with a rule.
+        options
+            .history_retention
+            .rules
+            .push(Rule { prefix: String::new(), seconds: options.history_window_s });
+    }
     Ok(scratch)
 }
 
@@ -160,7 +172,10 @@ impl File for MemoryFile {
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use store_client::{Kv, Op, Txn};
+    use tokio::time::sleep;
 
     use super::*;
     use crate::Server;
@@ -178,5 +193,46 @@ mod tests {
         assert_eq!(revisions[23] - revisions[0], 23);
         assert!(!member.options().data_dir.exists());
         server.stop().await.unwrap();
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn overwriting_a_key_needs_bounded_memory_and_is_never_refused() {
+        for (in_memory_quota_bytes, bytes_max) in [(0, 140 << 20), (IN_MEMORY_QUOTA_BYTES_MIN, 48 << 20)] {
+            let server =
+                Server::start(Options { in_memory_quota_bytes, ..Options::in_memory() }).await.unwrap();
+            let member = server.handle();
+            for _ in 0..200 {
+                member.put("key", vec![7; 1 << 20]).await.unwrap();
+                sleep(Duration::from_millis(500)).await;
+                assert!(member.machine().engine().size_bytes() < bytes_max, "{in_memory_quota_bytes}");
+            }
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_full_member_refuses_puts_until_keys_are_deleted() {
+        for history_window_s in [0, 14_400] {
+            let in_memory_quota_bytes = IN_MEMORY_QUOTA_BYTES_MIN;
+            let options = Options { in_memory_quota_bytes, history_window_s, ..Options::in_memory() };
+            let server = Server::start(options).await.unwrap();
+            let member = server.handle();
+            for key in 0..64 {
+                member.put(key.to_string(), vec![7; 1 << 20]).await.unwrap();
+            }
+            // The first refusal precedes the periodic check.
+            for _ in 0..2 {
+                assert!(matches!(member.put("key", "").await, Err(store_client::Error::NoSpace(_))));
+                sleep(Duration::from_secs(10)).await;
+            }
+            assert!(member.is_full());
+            for key in 0..32 {
+                assert!(member.delete(key.to_string()).await.unwrap());
+            }
+            if history_window_s == 0 {
+                member.compact(member.revision()).await.unwrap();
+            }
+            sleep(Duration::from_secs(10)).await;
+            member.put("key", "").await.unwrap();
+        }
     }
 }

@@ -78,8 +78,9 @@
 //!
 //! # Limits and non-goals
 //!
-//! Memory use does not grow with the data. There is no defragmentation, because compaction reclaims space
-//! automatically. The embedding process is trusted: users and roles apply only to API clients.
+//! Memory use does not grow with the data, except up to the [quota](Options::in_memory_quota_bytes) of an
+//! in-memory member. There is no defragmentation, because compaction reclaims space automatically. The
+//! embedding process is trusted: users and roles apply only to API clients.
 
 #![doc(html_root_url = "https://docs.rs/kontiki-store/latest")]
 

@@ -557,6 +557,28 @@ pub(crate) const IN_MEMORY_SIZES: crate::Sizes = crate::Sizes {
     snapshot_bytes: 4 << 20,
 };
 
+/// Maximum bytes of log that an in-memory member retains for lagging members. It equals the smallest quota.
+pub(crate) const IN_MEMORY_LOG_BYTES_MAX: u64 = IN_MEMORY_QUOTA_BYTES_MIN;
+
+/// The default quota of an in-memory member is the process's memory limit divided by this value, so that
+/// three members fit into one process.
+pub(crate) const IN_MEMORY_QUOTA_DIVISOR: u64 = 4;
+
+/// The smallest quota of an in-memory member. It leaves room for keys next to the history that is always
+/// retained.
+pub(crate) const IN_MEMORY_QUOTA_BYTES_MIN: u64 = 4 * RETENTION_BYTES_MIN;
+
+/// Memory counts as low once less than the quota divided by this value is free.
+pub(crate) const IN_MEMORY_NEAR_DIVISOR: u64 = 4;
+
+/// The history budget of [`Options::in_memory`](crate::Options::in_memory). It holds tens of thousands of
+/// changes of a typical size.
+pub(crate) const IN_MEMORY_HISTORY_BYTES: u64 = 64 << 20;
+
+/// Memory that an entry of the in-memory engine needs in addition to its key and value: its slot in the map,
+/// and the bookkeeping of two buffers.
+pub(crate) const MEMORY_ENTRY_BYTES: usize = 160;
+
 /// Assumed memory size on platforms where it is not queried.
 #[cfg(not(target_os = "linux"))]
 pub(crate) const MACHINE_MEMORY_BYTES: usize = 2 << 30;

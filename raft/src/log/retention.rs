@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use crate::limits::{LOG_NEEDED_BYTES_MAX, PURGE_ENTRIES_MIN};
+use crate::limits::PURGE_ENTRIES_MIN;
 
 /// The retention policy configured in [`Options`](crate::Options).
 #[derive(Clone, Copy, Debug)]
@@ -14,6 +14,8 @@ pub(crate) struct Retention {
     pub(crate) entries: u64,
     /// The size limit in bytes for the retained entries. It takes precedence over `entries`.
     pub(crate) bytes: u64,
+    /// The size limit in bytes for the entries that lagging members need.
+    pub(crate) lagging_bytes: u64,
     /// How long to retain the entries that an unresponsive member still needs.
     pub(crate) absent: Duration,
     /// Whether disk space is low, in which case retention is minimized.
@@ -44,7 +46,7 @@ impl Retention {
 
     /// The current size limit for entries retained for lagging members.
     pub(crate) fn claimable_bytes(&self) -> u64 {
-        if self.short_of_space { self.bytes } else { LOG_NEEDED_BYTES_MAX }
+        if self.short_of_space { self.bytes } else { self.lagging_bytes }
     }
 
     /// Returns the first index to retain, or `None` if a purge would remove too few entries. It never exceeds
@@ -73,8 +75,13 @@ mod tests {
 
     #[test]
     fn entries_for_lagging_members_are_retained_within_limits() {
-        const KEEP: Retention =
-            Retention { entries: 100, bytes: 1 << 20, absent: Duration::ZERO, short_of_space: false };
+        const KEEP: Retention = Retention {
+            entries: 100,
+            bytes: 1 << 20,
+            lagging_bytes: 1 << 30,
+            absent: Duration::ZERO,
+            short_of_space: false,
+        };
         const LOG: LogPositions =
             LogPositions { durable: 5000, purged: 0, within_bytes: None, needed: None, claimable: None };
         let check = |retention: Retention, positions: LogPositions, expected| {
@@ -99,9 +106,10 @@ mod tests {
 
     #[test]
     fn the_size_limits_shrink_when_space_is_short() {
-        let bytes = 1 << 20;
-        for (short_of_space, recent, lagging) in [(false, bytes, LOG_NEEDED_BYTES_MAX), (true, 0, bytes)] {
-            let retention = Retention { entries: 100, bytes, absent: Duration::ZERO, short_of_space };
+        let (bytes, lagging_bytes) = (1 << 20, 1 << 30);
+        for (short_of_space, recent, lagging) in [(false, bytes, lagging_bytes), (true, 0, bytes)] {
+            let retention =
+                Retention { entries: 100, bytes, lagging_bytes, absent: Duration::ZERO, short_of_space };
             assert_eq!((retention.bytes_now(), retention.claimable_bytes()), (recent, lagging));
         }
     }

@@ -188,6 +188,7 @@ impl Node {
         let retention = Retention {
             entries: options.log_keep_entries,
             bytes: options.log_keep_bytes,
+            lagging_bytes: options.log_keep_lagging_bytes,
             absent: Duration::from_millis(options.log_keep_absent_ms),
             short_of_space: false,
         };

@@ -20,6 +20,7 @@ use imbl::OrdMap;
 use parking_lot::Mutex;
 
 use super::{Batch, Blocking, Cursor, Engine, Error, FRONT_BYTES, Reader, VERSIONS, Write};
+use crate::limits::MEMORY_ENTRY_BYTES;
 
 type Content = OrdMap<Bytes, Bytes>;
 
@@ -38,6 +39,8 @@ pub struct MemoryEngine {
 #[derive(Debug, Default)]
 struct Shared {
     written: Content,
+    /// The memory that `written` needs.
+    written_bytes: u64,
     durable: Content,
     /// The contents after each unflushed write, oldest first.
     unflushed: VecDeque<Content>,
@@ -46,6 +49,12 @@ struct Shared {
 }
 
 impl Shared {
+    fn replace(&mut self, content: Content) {
+        self.written_bytes = content.iter().map(|(key, value)| entry_bytes(key, value)).sum();
+        self.written = content;
+        self.flush();
+    }
+
     fn flush(&mut self) {
         if !self.is_volatile {
             self.durable = self.written.clone();
@@ -76,11 +85,11 @@ impl MemoryEngine {
     pub fn crash_after(&self, keep: impl FnOnce(usize) -> usize) -> usize {
         let mut shared = self.shared.lock();
         let kept = keep(shared.unflushed.len()).min(shared.unflushed.len());
-        shared.written = match kept.checked_sub(1) {
+        let content = match kept.checked_sub(1) {
             Some(last) => shared.unflushed[last].clone(),
             None => shared.durable.clone(),
         };
-        shared.flush();
+        shared.replace(content);
         kept
     }
 }
@@ -93,10 +102,14 @@ impl Engine for MemoryEngine {
     fn write_at(&self, _pace: Blocking, batch: &Batch) -> Result<(), Error> {
         let mut shared = self.shared.lock();
         for (key, value) in batch.writes() {
-            match value {
-                Write::Put(value) => shared.written.insert(key.clone(), value.clone()),
+            let replaced = match value {
+                Write::Put(value) => {
+                    shared.written_bytes += entry_bytes(key, value);
+                    shared.written.insert(key.clone(), value.clone())
+                }
                 Write::Delete(_) => shared.written.remove(key),
             };
+            shared.written_bytes -= replaced.map_or(0, |value| entry_bytes(key, &value));
         }
         if shared.is_volatile {
             return Ok(());
@@ -127,15 +140,12 @@ impl Engine for MemoryEngine {
         let image = fs::read(from.join(IMAGE_FILE)).map_err(failed)?;
         let content = read_image(&image.into())
             .ok_or_else(|| Error::new("read an image", "the image ends in the middle of an entry"))?;
-        let mut shared = self.shared.lock();
-        shared.written = content;
-        shared.flush();
+        self.shared.lock().replace(content);
         fs::remove_dir_all(from).map_err(failed)
     }
 
     fn size_bytes(&self) -> u64 {
-        let content = self.shared.lock().written.clone();
-        content.iter().map(|(key, value)| (key.len() + value.len()) as u64).sum()
+        self.shared.lock().written_bytes
     }
 }
 
@@ -202,6 +212,10 @@ impl Cursor for MemoryCursor {
     }
 }
 
+fn entry_bytes(key: &[u8], value: &[u8]) -> u64 {
+    (key.len() + value.len() + MEMORY_ENTRY_BYTES) as u64
+}
+
 fn write_image(content: &Content, into: &Path) -> std::io::Result<()> {
     fs::create_dir(into)?;
     let mut file = std::io::BufWriter::new(fs::File::create_new(into.join(IMAGE_FILE))?);
@@ -256,5 +270,7 @@ mod tests {
         write("e");
         engine.crash();
         assert!(held("c") && !held("e"));
+        write("c");
+        assert_eq!(engine.size_bytes(), 3 * entry_bytes(b"a", b"x"));
     }
 }

@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 use crate::Error;
 use crate::auth::{jwt, password};
 use crate::backup::directory::Retention;
-use crate::limits::FILES_RESERVED;
+use crate::limits::{FILES_RESERVED, IN_MEMORY_HISTORY_BYTES, IN_MEMORY_QUOTA_BYTES_MIN};
 pub use tls::{AllowedClients, Tls, TlsFiles};
 pub use tls_versions::{TlsVersion, TlsVersions};
 
@@ -70,6 +70,9 @@ pub struct Options {
     /// Keep the log and state in memory and ignore `data_dir`. The data is lost on exit, so the member cannot
     /// restart and must be replaced in its cluster. Default: false.
     pub in_memory: bool,
+    /// The size of an in-memory member's keys and history, in bytes, at which puts are rejected. At least 64
+    /// MiB. Default: 0, which means a quarter of the process's memory limit.
+    pub in_memory_quota_bytes: u64,
     /// The initial members, including this one, as a map from name to peer URL. After the first start, the
     /// stored membership is used instead.
     pub members: BTreeMap<String, String>,
@@ -107,8 +110,8 @@ pub struct Options {
     /// the same directory. The corrupt data is kept while space allows. Default: true.
     pub replace_damaged: bool,
     /// How long every revision stays readable, in seconds. Revisions that clients compact earlier remain
-    /// available through the history API. 0 keeps everything until a client compacts. Default:
-    /// 14,400.
+    /// available through the history API. 0 keeps everything until a client compacts. An in-memory member
+    /// shortens the window to stay within the `bytes_max` of `history_retention`. Default: 14,400.
     pub history_window_s: u64,
     /// The number of past revisions to keep when compacting by count, regardless of age. 0 disables this
     /// limit.
@@ -181,6 +184,7 @@ impl Default for Options {
             name: "default".to_owned(),
             data_dir: PathBuf::new(),
             in_memory: false,
+            in_memory_quota_bytes: 0,
             members: BTreeMap::new(),
             cluster_state: ClusterState::New,
             cluster_token: "kontiki".to_owned(),
@@ -239,9 +243,10 @@ impl Options {
         }
     }
 
-    /// Options for an in-memory single-member cluster, without listeners.
+    /// Options for an in-memory single-member cluster, without listeners. Its history budget is 64 MiB.
     pub fn in_memory() -> Self {
         Self { in_memory: true, ..Self::single("") }
+            .configure(|it| it.history_retention.bytes_max = IN_MEMORY_HISTORY_BYTES)
     }
 
     /// Options for an initial member of a new cluster.
@@ -288,6 +293,12 @@ impl Options {
         let refuse = |option, detail: String| Err(Error::Options { option, detail });
         if self.data_dir.as_os_str().is_empty() && !self.in_memory {
             return refuse("data_dir", "must be set".to_owned());
+        }
+        if (1..IN_MEMORY_QUOTA_BYTES_MIN).contains(&self.in_memory_quota_bytes) {
+            return refuse(
+                "in_memory_quota_bytes",
+                format!("must be 0 or at least {IN_MEMORY_QUOTA_BYTES_MIN}"),
+            );
         }
         if self.name.is_empty() {
             return refuse("name", "must not be empty".to_owned());
@@ -343,6 +354,7 @@ mod tests {
             other => panic!("{other:?}"),
         };
         check(Options::default(), "data_dir");
+        check(Options { in_memory_quota_bytes: 1, ..Options::in_memory() }, "in_memory_quota_bytes");
         check(Options::member("b", "/d", members.clone()), "peer_url");
         check(
             Options { peer_url: "http://h:2".into(), ..Options::member("a", "/d", members.clone()) },

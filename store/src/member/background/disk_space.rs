@@ -1,5 +1,5 @@
 //! Monitors free disk space. Puts are rejected before the disk fills up and accepted again when space is
-//! available.
+//! available. For an in-memory member, its quota takes the place of the disk.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
@@ -11,7 +11,8 @@ use tokio::time::sleep;
 use super::super::{Handle, Maintenance, alarms};
 use crate::data_dir::set_aside;
 use crate::limits::{
-    DISK_HEADROOM_BYTES, SPACE_CHECK_INTERVAL, SPACE_CHECK_INTERVAL_NEAR, SPACE_NEAR_FACTOR,
+    DISK_HEADROOM_BYTES, IN_MEMORY_NEAR_DIVISOR, SPACE_CHECK_INTERVAL, SPACE_CHECK_INTERVAL_NEAR,
+    SPACE_NEAR_FACTOR,
 };
 
 /// The result of the last disk space check.
@@ -69,10 +70,15 @@ impl Maintenance<'_> {
 impl Handle {
     /// Fails if `writes` is set and disk space is too low.
     pub(in crate::member) fn check_disk_space(&self, writes: bool) -> Result<(), Error> {
+        let space = &self.shared.disk_space;
+        // Memory fills too quickly to rely on the periodic check.
+        if writes && free_memory_bytes(self).is_some_and(|free| free == 0 || space.is_full()) {
+            let (id, quota) = (self.member_id(), self.options().in_memory_quota_bytes);
+            return Err(Error::NoSpace(format!("{id} has reached its memory quota of {quota} bytes")));
+        }
         if !writes || !self.maintenance().no_space() {
             return Ok(());
         }
-        let space = &self.shared.disk_space;
         Err(Error::NoSpace(match space.is_full() {
             true => {
                 let needed = space.needed_bytes.load(Ordering::Relaxed);
@@ -85,10 +91,17 @@ impl Handle {
 
 /// Polls free disk space until the member stops. Polls more often when space is low.
 pub async fn watch(member: Handle) -> Result<(), crate::Error> {
-    let near = member.options().free_bytes_min.saturating_mul(SPACE_NEAR_FACTOR);
+    let near = match member.options().in_memory {
+        true => member.options().in_memory_quota_bytes / IN_MEMORY_NEAR_DIVISOR,
+        false => member.options().free_bytes_min.saturating_mul(SPACE_NEAR_FACTOR),
+    };
     loop {
         let looking = member.clone();
         let measure = move || {
+            if let Some(free_bytes) = free_memory_bytes(&looking) {
+                // Removing data from memory needs no spare space.
+                return Ok((free_bytes, 1));
+            }
             let directory = looking.options().data_dir.as_path();
             let (disk, free_bytes) = (rustix::fs::statvfs(directory)?, RealDisk.free_bytes(directory)?);
             let total_bytes = disk.f_blocks.saturating_mul(disk.f_frsize);
@@ -109,6 +122,14 @@ pub async fn watch(member: Handle) -> Result<(), crate::Error> {
             }
         }
     }
+}
+
+/// Returns the unused part of an in-memory member's quota.
+fn free_memory_bytes(member: &Handle) -> Option<u64> {
+    let options = member.options();
+    options
+        .in_memory
+        .then(|| options.in_memory_quota_bytes.saturating_sub(member.machine().engine().size_bytes()))
 }
 
 /// Returns the free space required to accept puts: the configured minimum or the space that the engine needs
@@ -138,6 +159,9 @@ async fn handle_free_space(member: &Handle, free_bytes: u64, needed_bytes: u64, 
     space.free_bytes.store(free_bytes, Ordering::Relaxed);
     let was_full = space.is_full.swap(is_full, Ordering::Relaxed);
     match (was_full, is_full) {
+        (false, true) if member.options().in_memory => {
+            tracing::error!("the memory quota is reached: writes are refused");
+        }
         (false, true) => {
             tracing::error!(free_bytes, needed = needed_bytes, "the disk is nearly full: writes are refused");
         }

@@ -25,7 +25,9 @@ pub async fn compact_by_size(member: Handle) -> Result<(), Error> {
     loop {
         ticks.tick().await;
         let (revision, bytes) = position();
-        if bytes - marked_bytes < budget(&member).max(RETENTION_BYTES_MIN) / 2 {
+        // A full member accepts no more puts, and only compaction frees the memory of deleted keys.
+        let is_out_of_memory = member.options().in_memory && member.shared.disk_space.is_full();
+        if !is_out_of_memory && bytes - marked_bytes < budget(&member).max(RETENTION_BYTES_MIN) / 2 {
             continue;
         }
         if marked_revision > member.machine().revisions().compacted {

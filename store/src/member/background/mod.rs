@@ -11,7 +11,7 @@
 //! | [`upgrades`] | enables new formats once all members support them | the leader |
 //! | [`corruption_check`] | checks that all members have the same data | the leader |
 //! | [`reverted_logs`] | lets members catch up that have lost acknowledged entries | the leader |
-//! | [`disk_space`] | checks the free space of the disk | all |
+//! | [`disk_space`] | checks the free space of the disk, or of the memory quota | all |
 //! | [`backups`] | writes backups on a schedule | all |
 //!
 //! Leader tasks run on all members but are idle on followers. Operations that fail for lack of a leader are
@@ -54,9 +54,7 @@ pub fn start(tasks: &mut Tasks, member: &Handle) {
     start(Box::pin(catch_up(all())));
     start(Box::pin(leases::expire(all())));
     start(Box::pin(tokens::run(all())));
-    if !options.in_memory {
-        start(Box::pin(disk_space::watch(all())));
-    }
+    start(Box::pin(disk_space::watch(all())));
     start(Box::pin(membership::promote(all())));
     start(Box::pin(membership::publish_attributes(all())));
     if !options.in_memory {

@@ -22,7 +22,8 @@ use super::{Dependencies, Handle, Peers, Sizes};
 use crate::Error;
 use crate::data_dir::{self, Identity, identity, set_aside};
 use crate::limits::{
-    CLUSTER_PROBE_TIMEOUT, ENGINE_RESERVE_BYTES, JOIN_ATTEMPTS, JOIN_TIMEOUT, RECORD_BYTES_MAX,
+    CLUSTER_PROBE_TIMEOUT, ENGINE_RESERVE_BYTES, IN_MEMORY_LOG_BYTES_MAX, JOIN_ATTEMPTS, JOIN_TIMEOUT,
+    RECORD_BYTES_MAX,
 };
 use crate::machine::Machine;
 use crate::options::{ClusterState, Options};
@@ -190,6 +191,10 @@ pub async fn start_raft(
         log_segment_bytes: sizes.log_segment_bytes,
         log_keep_bytes: sizes.log_keep_bytes,
         log_keep_absent_ms: sizes.log_keep_absent_ms,
+        log_keep_lagging_bytes: match options.in_memory {
+            true => IN_MEMORY_LOG_BYTES_MAX,
+            false => defaults.log_keep_lagging_bytes,
+        },
         snapshot_bytes: sizes.snapshot_bytes,
         log_reserve_bytes: ENGINE_RESERVE_BYTES.min(options.free_bytes_min / 2),
         command_bytes_max: RECORD_BYTES_MAX,
