@@ -12,6 +12,15 @@ const GENERATED: &str = "generated values";
 #[derive(Clone, Default)]
 pub struct Expected(Vec<Summary>);
 
+/// A sign that a fault-free run ended early.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Lag {
+    /// A field is missing or has an earlier value. A counter, or the outcome of a race, looks the same.
+    Field,
+    /// An object is missing or left over.
+    Object,
+}
+
 impl Expected {
     /// Adds the result of a fault-free run.
     pub fn add(&mut self, summary: Summary) {
@@ -28,13 +37,44 @@ impl Expected {
         self.check_counts(run).and_then(|()| self.check_state(run))
     }
 
-    /// Returns the objects that are masked entirely, because they exist in only some fault-free runs.
-    pub fn unstable(&self) -> Vec<String> {
-        let mut aligned = self.align(&Summary::default());
-        aligned.retain(|_, groups| {
-            groups[1..].iter().any(|group| group.objects.len() != groups[1].objects.len())
-        });
-        aligned.into_keys().collect()
+    /// Returns the objects and fields that are masked, because they differ between the fault-free runs.
+    pub fn masked(&self) -> Vec<String> {
+        self.variations().into_iter().map(|(name, _)| name).collect()
+    }
+
+    /// Returns what differs between the fault-free runs, and the sign of an unfinished run in it, if any.
+    pub(crate) fn variations(&self) -> Vec<(String, Option<Lag>)> {
+        let mut found = Vec::new();
+        for (name, groups) in self.align(&Summary::default()) {
+            let runs = &groups[1..];
+            if varies(runs, |run| (run.creations, run.deletions)) && !varies(runs, |run| run.objects.len()) {
+                let lag = varies(runs, Group::removed_existing).then_some(Lag::Object);
+                found.push((format!("{name} ({COUNTS})"), lag));
+            }
+            let labels: Vec<_> = runs.iter().map(|run| edited_labels(run, &groups)).collect();
+            for path in varying_paths(&labels) {
+                // A random label has a different value in each run.
+                let values: BTreeSet<_> = labels.iter().filter_map(|run| run.values(path)).collect();
+                found.push((format!("{name} {path}"), (values.len() < runs.len()).then_some(Lag::Field)));
+            }
+            if runs.iter().all(Group::is_unchanged) {
+                continue;
+            }
+            if varies(runs, |run| run.objects.len()) {
+                found.push((name, Some(Lag::Object)));
+                continue;
+            }
+            // Random keys of a map differ between runs, but their number does not.
+            let lacks_fields = varies(runs, |run| run.paths().len());
+            for path in varying_paths(runs) {
+                let is_behind = |run: &Group| match run.values(path) {
+                    None => lacks_fields,
+                    Some(_) => runs.iter().any(|other| run.is_behind(other, path)),
+                };
+                found.push((format!("{name} {path}"), runs.iter().any(is_behind).then_some(Lag::Field)));
+            }
+        }
+        found
     }
 
     /// Fails if an object was created or deleted, or a value was generated, more often than in any fault-free
@@ -139,6 +179,7 @@ impl Expected {
                 groups[index].garbage.extend(group.garbage.clone());
                 groups[index].objects.extend(group.objects.clone());
                 groups[index].originals.extend(group.originals.clone());
+                groups[index].replaced.extend(group.replaced.clone());
                 groups[index].pod_labels.extend(group.pod_labels.clone());
                 groups[index].edited_labels.extend(group.edited_labels.clone());
                 for (path, values) in &group.history {
@@ -174,17 +215,29 @@ fn regenerated_values(group: &Group, expected: &[Group]) -> Vec<String> {
 /// Compares the labels that were edited in any run. It does not matter which pod has which value, because a
 /// fault can change the choice of a primary.
 fn label_differences(group: &Group, expected: &[Group]) -> Vec<String> {
-    let is_edited =
-        |path: &String| expected.iter().chain([group]).any(|run| run.edited_labels.contains(path));
-    let edited = |run: &Group| {
-        let mut pods = Group::default();
-        pods.objects.clone_from(&run.pod_labels);
-        for labels in pods.objects.values_mut() {
-            labels.retain(|path, _| is_edited(path));
-        }
-        pods
-    };
-    field_differences(&edited(group), &expected.iter().map(edited).collect::<Vec<_>>())
+    let all = || expected.iter().chain([group]);
+    let wanted: Vec<_> = expected.iter().map(|run| edited_labels(run, all())).collect();
+    field_differences(&edited_labels(group, all()), &wanted)
+}
+
+/// Returns the pods of `run`, with the labels that were edited in any of `runs` as their only fields.
+fn edited_labels<'a>(run: &Group, runs: impl IntoIterator<Item = &'a Group>) -> Group {
+    let edited: BTreeSet<_> = runs.into_iter().flat_map(|run| &run.edited_labels).collect();
+    let mut pods = Group::default();
+    pods.objects.clone_from(&run.pod_labels);
+    for labels in pods.objects.values_mut() {
+        labels.retain(|path, _| edited.contains(path));
+    }
+    pods
+}
+
+fn varies<T: PartialEq>(runs: &[Group], property: impl Fn(&Group) -> T) -> bool {
+    runs.windows(2).any(|pair| property(&pair[0]) != property(&pair[1]))
+}
+
+fn varying_paths(runs: &[Group]) -> impl Iterator<Item = &str> {
+    let paths: BTreeSet<_> = runs.iter().flat_map(Group::paths).collect();
+    paths.into_iter().filter(move |path| varies(runs, |run| run.values(path)))
 }
 
 fn field_differences(group: &Group, expected: &[Group]) -> Vec<String> {
@@ -225,14 +278,14 @@ fn times(count: usize) -> String {
 }
 
 #[cfg(test)]
-mod tests {
+pub(crate) mod tests {
     use serde_json::{Value, json};
 
     use super::*;
     use crate::Objects;
 
     /// Summarizes writes of a name and a status. A null status deletes the object.
-    fn summarize(writes: &Value) -> Summary {
+    pub(crate) fn summarize(writes: &Value) -> Summary {
         let (mut objects, mut summary) = (Objects::default(), Summary::default());
         for write in writes.as_array().unwrap().chunks(2) {
             let metadata = json!({"name": write[0], "uid": write[0]});

@@ -16,6 +16,7 @@
 //! The method follows Sun et al., "Automatic Reliability Testing for Cluster Management Controllers"
 //! (OSDI 2022).
 
+mod baseline;
 mod call;
 mod expected;
 mod faults;
@@ -30,6 +31,7 @@ mod summary;
 mod verdict;
 
 pub use self::{
+    baseline::Baseline,
     call::Call,
     expected::Expected,
     faults::{Disruption, Faults, Injection, Planner, Profile, Target, Topology},

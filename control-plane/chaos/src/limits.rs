@@ -41,6 +41,11 @@ pub const LATE_CHANGES: usize = 20;
 pub const LOOP_EXITS: usize = 5;
 /// Delay before a controller that has exited is restarted.
 pub const RESTART_MS: u64 = 1_000;
+/// How often fault-free runs are repeated if some are unfinished: first with a short wait, then with the
+/// timeout.
+pub const FAULT_FREE_REPEATS: usize = 2;
+/// Number of quiet periods that such a repetition adds to each step, at least.
+pub const REPEAT_QUIET_PERIODS: u64 = 4;
 /// Number of events that a report shows after each fault and before the failure.
 pub const CONTEXT_EVENTS: usize = 15;
 /// Number of differences from the expected state that a report shows.

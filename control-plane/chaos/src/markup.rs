@@ -28,8 +28,8 @@ pub enum TestResult {
     Error(String),
 }
 
-/// Renders named test cases as one test suite.
-pub fn junit(cases: &[(String, TestResult)]) -> String {
+/// Renders named test cases as one test suite, with `notes` as its output.
+pub fn junit(cases: &[(String, TestResult)], notes: &str) -> String {
     let (mut body, [mut skipped, mut failures, mut errors]) = (String::new(), [0; 3]);
     for (name, result) in cases {
         let element = |tag: &str, text: &str, count: &mut usize| {
@@ -44,6 +44,9 @@ pub fn junit(cases: &[(String, TestResult)]) -> String {
             TestResult::Error(report) => element("error", report, &mut errors),
         };
         body += &format!("  <testcase classname=\"chaos\" name=\"{}\">{content}</testcase>\n", escape(name));
+    }
+    if !notes.is_empty() {
+        body += &format!("  <system-out>{}</system-out>\n", escape(notes));
     }
     format!(
         "<?xml version=\"1.0\" encoding=\"UTF-8\"?>\n<testsuite name=\"kontiki chaos\" tests=\"{}\" \

@@ -90,6 +90,8 @@ pub(crate) struct Group {
     pub(crate) originals: BTreeMap<String, Fields>,
     /// Every value of the fields that must not be generated again, by path. See [`is_costly_to_change`].
     pub(crate) history: BTreeMap<String, BTreeSet<String>>,
+    /// The paths and values that were overwritten or removed. A run that still has one may be unfinished.
+    pub(crate) replaced: BTreeSet<(String, String)>,
     /// The labels of the pods of a built-in workload, by UID. These pods are not in `objects`.
     pub(crate) pod_labels: BTreeMap<String, Fields>,
     /// The paths of the labels that were added, changed or removed after such a pod was created.
@@ -152,10 +154,18 @@ impl Summary {
         {
             group.originals.insert(meta::uid(object).to_owned(), fields(&sorted(original), &paths));
         }
-        match after {
+        let previous = match after {
             Some(_) => group.objects.insert(meta::uid(object).to_owned(), fields(&sorted(object), &paths)),
             None => group.objects.remove(meta::uid(object)),
         };
+        let current = group.objects.get(meta::uid(object));
+        for (path, value) in
+            previous.as_ref().or(group.originals.get(meta::uid(object))).into_iter().flatten()
+        {
+            if current.and_then(|fields| fields.get(path)) != Some(value) {
+                group.replaced.insert((path.clone(), UNIQUE.replace_all(value, "*").into_owned()));
+            }
+        }
         Some(name)
     }
 
@@ -241,6 +251,14 @@ impl Group {
         let mut values: Vec<_> = values.map(|value| UNIQUE.replace_all(value, "*")).collect();
         values.sort();
         (!values.is_empty()).then(|| values.join(", "))
+    }
+
+    /// Whether a field has a value that `other` has had and replaced.
+    pub(crate) fn is_behind(&self, other: &Self, path: &str) -> bool {
+        let mut values = self.objects.values().filter_map(|fields| fields.get(path));
+        self.values(path) != other.values(path)
+            && values
+                .any(|value| other.replaced.contains(&(path.into(), UNIQUE.replace_all(value, "*").into())))
     }
 
     /// Like [`Self::values`], for a key of a Secret. Nothing is masked.

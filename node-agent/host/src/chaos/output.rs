@@ -1,6 +1,7 @@
 //! Shows the progress and the result of a search, and writes its files.
 
 use std::{
+    collections::BTreeSet,
     fs,
     io::{self, IsTerminal as _, Write as _},
     time::Instant,
@@ -34,6 +35,8 @@ pub(super) struct Output<'a> {
     options: &'a Chaos,
     started: Instant,
     leftovers: String,
+    /// The note that lists the masked objects and fields, if there are any.
+    masked: String,
     plans: Vec<(String, Verdict)>,
 }
 
@@ -47,7 +50,17 @@ impl<'a> Output<'a> {
             }
         }
         _ = writeln!(io::stderr(), "Recording runs without faults");
-        Ok(Self { options, started: Instant::now(), leftovers: String::new(), plans: Vec::new() })
+        Ok(Self {
+            options,
+            started: Instant::now(),
+            leftovers: String::new(),
+            masked: String::new(),
+            plans: Vec::new(),
+        })
+    }
+
+    pub(super) fn announce_repetition(&self) {
+        _ = writeln!(io::stderr(), "Some of those runs were unfinished; repeating them with a longer wait");
     }
 
     /// Points out likely typos. They are not errors, because a field may appear only after a fault.
@@ -65,9 +78,10 @@ impl<'a> Output<'a> {
     }
 
     pub(super) fn start(&mut self, plans: &[Vec<Injection>], expected: &[Expected]) {
-        let unstable: std::collections::BTreeSet<_> = expected.iter().flat_map(Expected::unstable).collect();
-        for name in unstable {
-            _ = writeln!(io::stderr(), "{name} is not fully compared: it exists in only some of those runs");
+        let masked: BTreeSet<_> = expected.iter().flat_map(Expected::masked).collect();
+        if !masked.is_empty() {
+            let names = Vec::from_iter(masked).join("\n  ");
+            self.masked = format!("not fully compared, because the runs without faults differ:\n  {names}");
         }
         let name = |plan: &[Injection]| plan.iter().map(Injection::to_string).collect::<Vec<_>>().join("; ");
         self.plans = plans.iter().map(|plan| (name(plan), Verdict::NotRun)).collect();
@@ -100,12 +114,15 @@ impl<'a> Output<'a> {
             io::stdout(),
             "\n{text}\nNo plan has run, because the program must first pass without faults."
         );
-        self.write(JUNIT, &markup::junit(&[("no faults".to_owned(), TestResult::Error(text))]))?;
+        self.write(JUNIT, &markup::junit(&[("no faults".to_owned(), TestResult::Error(text))], ""))?;
         Ok(2)
     }
 
     pub(super) fn finish(self) -> Result<u8, Error> {
         self.print_failures()?;
+        if !self.masked.is_empty() {
+            _ = writeln!(io::stdout(), "\n{}", self.masked);
+        }
         if !self.leftovers.is_empty() {
             _ = writeln!(
                 io::stdout(),
@@ -139,7 +156,10 @@ impl<'a> Output<'a> {
             };
             (format!("plan {number}: {name}"), result)
         };
-        self.write(JUNIT, &markup::junit(&(0..).zip(&self.plans).map(case).collect::<Vec<_>>()))?;
+        self.write(
+            JUNIT,
+            &markup::junit(&(0..).zip(&self.plans).map(case).collect::<Vec<_>>(), &self.masked),
+        )?;
         Ok(match (failed, unconfirmed, passed) {
             (1.., _, _) => 1,
             (0, 0, 1..) => 0,

@@ -2,7 +2,7 @@
 
 use std::{num::NonZeroUsize, time::Instant};
 
-use chaos::{Criteria, Expected, Failure, Faults, Injection, Planner, Profile, Topology};
+use chaos::{Baseline, Criteria, Expected, Failure, Faults, Injection, Planner, Profile, Topology};
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio_util::sync::CancellationToken;
@@ -35,21 +35,35 @@ pub(super) fn run(options: &Chaos, interrupt: &CancellationToken) -> Result<u8, 
     let cpus = std::thread::available_parallelism().map_or(1, NonZeroUsize::get);
     let jobs = options.jobs.map_or((JOBS_PER_CPU * cpus).min(JOBS_MAX), NonZeroUsize::get);
 
-    let mut records = search.concurrently(jobs, 0..FAULT_FREE_RUNS, |index| {
-        std::thread::sleep(STAGGER * index);
-        search.run_without_faults(&[])
-    })?;
-    if interrupt.is_cancelled() {
-        return Err(Error::Interrupted);
-    }
-    if let Some(index) = records.iter().position(|record| record.outcome.failure.is_some()) {
-        return output.finish_without_faults(records.swap_remove(index));
-    }
-    for record in &records {
-        if !record.outcome.profile.has_controller_writes() {
-            return Err(Error::NoWrites(output::log_tail(record)));
+    let [quiet_ms, timeout_ms] = [options.settle, options.timeout].map(|time| time.as_millis() as u64);
+    let (mut durations_ms, mut repeats) = (Vec::new(), 0);
+    let mut records = loop {
+        let mut records = search.concurrently(jobs, 0..FAULT_FREE_RUNS, |index| {
+            std::thread::sleep(STAGGER * index);
+            search.run_without_faults(&durations_ms)
+        })?;
+        if interrupt.is_cancelled() {
+            return Err(Error::Interrupted);
         }
-        search.expected.iter_mut().zip(&record.steps).for_each(|(step, (state, _))| step.add(state.clone()));
+        if let Some(index) = records.iter().position(|record| record.outcome.failure.is_some()) {
+            return output.finish_without_faults(records.swap_remove(index));
+        }
+        let runs: Vec<_> = records.iter().map(|record| record.steps.as_slice()).collect();
+        match Baseline::judge(&runs, repeats, quiet_ms, timeout_ms) {
+            Baseline::Agreed(expected) => {
+                search.expected = expected;
+                break records;
+            }
+            Baseline::Repeat(longer_ms) => (durations_ms, repeats) = (longer_ms, repeats + 1),
+            Baseline::Unfinished(failure) => {
+                records[0].outcome.failure = Some(failure);
+                return output.finish_without_faults(records.swap_remove(0));
+            }
+        }
+        output.announce_repetition();
+    };
+    if let Some(record) = records.iter().find(|record| !record.outcome.profile.has_controller_writes()) {
+        return Err(Error::NoWrites(output::log_tail(record)));
     }
 
     records[0].outcome.profile.defer_repetitions();
