@@ -6,7 +6,7 @@ use api::{
     GroupVersionResource, Status, identity, meta, objects::Target, pointer::items, scan::Selection,
     status::Cause,
 };
-use registry::{Registry, references};
+use registry::{Registry, WriteOptions, references};
 use serde_json::{Value, json};
 
 use crate::{
@@ -35,7 +35,7 @@ static FIELDS: LazyLock<Selection> = LazyLock::new(|| {
     Selection::only(paths.map(|path| path.split('.')))
 });
 
-/// Handles a TokenRequest for the service account `target`.
+/// Handles a TokenRequest for the service account `target`. Returns the response and any warnings.
 pub async fn issue(
     registry: &Registry,
     authorizer: &Authorizer,
@@ -43,9 +43,21 @@ pub async fn issue(
     requester: &Identity,
     target: &Target,
     body: Value,
-) -> Result<Value, Status> {
+    options: &WriteOptions,
+) -> Result<(Value, Vec<String>), Status> {
     let (namespace, name) = (target.scope.namespace.as_str(), target.name.as_str());
     let account = read(registry, "serviceaccounts", namespace, name, "").await?;
+    let requested = body.get("spec").cloned().unwrap_or_default();
+    let is_legacy = meta::annotation(&body, identity::LEGACY_TOKEN).is_some();
+    // In Kubernetes, a legacy token needs no TokenRequest, so admission sees only the write to its Secret.
+    let (body, warnings) = match is_legacy {
+        true => (body, Vec::new()),
+        false => {
+            registry
+                .admit_token_request(&requester.caller, target, with_defaults(body, issuer), options)
+                .await?
+        }
+    };
     let spec = body.get("spec").cloned().unwrap_or_default();
     let ttl_s = lifetime_s(name, &spec)?;
     let mut about = Kubernetes {
@@ -55,15 +67,16 @@ pub async fn issue(
     };
     let pod = bind(registry, &mut about, name, spec.get("boundObjectRef")).await?;
     if let Some(node) = requester.node() {
+        // A node is accountable for the audiences that it requested, not for those set by admission.
         let refused =
-            refusal_of_node(registry, authorizer, requester, node, &about, pod.as_ref(), &spec).await;
+            refusal_of_node(registry, authorizer, requester, node, &about, pod.as_ref(), &requested).await;
         if let Some(why) = refused {
             let accounts = api::GroupResource { group: String::new(), resource: "serviceaccounts".into() };
             return Err(Status::forbidden(&accounts, name, &why));
         }
     }
-    if meta::annotation(&body, identity::LEGACY_TOKEN).is_some() {
-        return for_secret(registry, authorizer, issuer, requester, &about).await;
+    if is_legacy {
+        return Ok((for_secret(registry, authorizer, issuer, requester, &about).await?, warnings));
     }
     let audiences = audiences(&spec, issuer);
     let now = jiff::Timestamp::now().as_second();
@@ -79,7 +92,7 @@ pub async fn issue(
     };
     let token = issuer.sign(&claims).map_err(|e| Status::internal(format!("signing a token: {e}")))?;
     let expires = jiff::Timestamp::from_second(claims.exp).map_err(Status::internal)?;
-    Ok(json!({
+    let response = json!({
         "kind": "TokenRequest",
         "apiVersion": "authentication.k8s.io/v1",
         "metadata": {"name": name, "namespace": namespace, "creationTimestamp": jiff::Timestamp::from_second(now).map_err(Status::internal)?.to_string()},
@@ -89,7 +102,23 @@ pub async fn issue(
             "boundObjectRef": spec.get("boundObjectRef").cloned().unwrap_or(Value::Null),
         },
         "status": {"token": token, "expirationTimestamp": expires.to_string()},
-    }))
+    });
+    Ok((response, warnings))
+}
+
+/// Sets the default lifetime and audiences, so that omitting them does not evade an admission rule. The
+/// registry rejects a spec of the wrong type.
+fn with_defaults(mut body: Value, issuer: &Issuer) -> Value {
+    let spec = &mut body["spec"];
+    if spec.is_null() || spec.is_object() {
+        if spec["expirationSeconds"].is_null() {
+            spec["expirationSeconds"] = limits::TOKEN_TTL_S_DEFAULT.into();
+        }
+        if spec["audiences"].is_null() || spec["audiences"] == json!([]) {
+            spec["audiences"] = json!(issuer.audiences());
+        }
+    }
+    body
 }
 
 /// Issues the legacy token that the token controller stores in a Secret, so that no controller needs the

@@ -317,6 +317,21 @@ impl Registry {
             .await
     }
 
+    /// Runs admission for a TokenRequest to `serviceaccounts/token`, before the token is issued. Returns the
+    /// mutated request and the warnings for the client.
+    #[boxed]
+    pub async fn admit_token_request(
+        &self,
+        caller: &Caller,
+        target: &Target,
+        body: Value,
+        options: &WriteOptions,
+    ) -> Result<(Value, Vec<String>), Status> {
+        self.check_present()?;
+        verbs::unstored_requests::token_request(Call { core: &self.core, caller, target, options }, body)
+            .await
+    }
+
     /// Returns a snapshot of a resource's watch cache without waiting. Returns `None` if the cache is not
     /// loaded or this registry is a historical view. The caches for RBAC, service accounts, Secrets,
     /// namespaces, nodes and pods are loaded at startup.

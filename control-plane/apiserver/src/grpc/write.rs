@@ -35,7 +35,7 @@ pub async fn create(call: &Call, request: wire::CreateRequest) -> Result<Bytes, 
         let options = WriteOptions { audit, ..options };
         let body = convert::body(&body)?;
         if what.is_token_request() {
-            return token(call, &target, body).await;
+            return token(call, &target, body, &options).await;
         }
         let row = handler.registry.catalog().get(&target.scope.resource).cloned();
         if let Some(row) = row.filter(|row| review::is_review(row) && target.subresource.is_empty()) {
@@ -59,15 +59,21 @@ pub async fn create(call: &Call, request: wire::CreateRequest) -> Result<Bytes, 
     .await
 }
 
-async fn token(call: &Call, target: &Target, body: serde_json::Value) -> Result<Bytes, Status> {
+async fn token(
+    call: &Call,
+    target: &Target,
+    body: serde_json::Value,
+    options: &WriteOptions,
+) -> Result<Bytes, Status> {
     let issuer = call.handler.authenticator.issuer().ok_or_else(Status::no_such_resource)?;
-    let response = token_request::issue(
+    let (response, _warnings) = token_request::issue(
         &call.handler.registry,
         &call.handler.authorizer,
         issuer,
         &call.requester,
         target,
         body,
+        options,
     )
     .await?;
     serde_json::to_vec(&response).map(Bytes::from).map_err(Status::internal)

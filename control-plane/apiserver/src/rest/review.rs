@@ -1,7 +1,7 @@
 //! Create requests that store nothing: authentication reviews, access reviews and token requests.
 
 use api::Status;
-use registry::Resource;
+use registry::{Resource, WriteOptions};
 use serde_json::{Value, json};
 
 use super::Handler;
@@ -18,7 +18,8 @@ pub fn is_review(row: &Resource) -> bool {
     row.location.is_none() && row.kind != "Binding"
 }
 
-/// Evaluates a review. `namespace` is the request's namespace.
+/// Evaluates a review. `namespace` is the request's namespace. Reviews skip admission, as in Kubernetes
+/// v1.37, because a rule that rejects them would break delegated authentication and authorization.
 pub async fn evaluate(
     authenticator: &Authenticator,
     authorizer: &Authorizer,
@@ -47,8 +48,13 @@ pub async fn evaluate(
     }
 }
 
-/// Handles a TokenRequest.
-pub async fn token(handler: &Handler, context: &Context, body: Value) -> Result<Value, Status> {
+/// Handles a TokenRequest. Returns the response and any warnings.
+pub async fn token(
+    handler: &Handler,
+    context: &Context,
+    body: Value,
+    options: &WriteOptions,
+) -> Result<(Value, Vec<String>), Status> {
     let issuer = handler.authenticator.issuer().ok_or_else(Status::no_such_resource)?;
     token_request::issue(
         &context.registry,
@@ -57,6 +63,7 @@ pub async fn token(handler: &Handler, context: &Context, body: Value) -> Result<
         &context.requester,
         &context.what.target(),
         body,
+        options,
     )
     .await
 }

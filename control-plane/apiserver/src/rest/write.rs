@@ -35,9 +35,11 @@ pub async fn create(handler: &Handler, context: &Context, row: &Resource, incomi
         return object::encode(201, wanted.encoding, &response);
     }
     if context.what.is_token_request() {
-        let response = review::token(handler, context, decoded.value).await?;
-        record(context, &response);
-        return object::encode(201, wanted.encoding, &response);
+        let (issued, warnings) = review::token(handler, context, decoded.value, &options).await?;
+        record(context, &issued);
+        let mut response = object::encode(201, wanted.encoding, &issued)?;
+        reply::warn(&mut response, &[decoded.warnings, warnings].concat());
+        return Ok(response);
     }
     let target = context.what.target();
     let authorizer = &handler.authorizer;

@@ -1,9 +1,13 @@
-//! Built-in admission checks that depend on a node: its volume claims, devices and capacity.
+//! Admission checks that need the API server: those of token requests, and those that depend on a node.
 
+use api::{
+    GroupVersionResource, identity,
+    objects::{Objects as _, Target},
+};
 use http::Method;
 use serde_json::{Value, json};
 
-use crate::harness::{Client, Cluster, named, wait_for};
+use crate::harness::{ACCOUNTS, Client, Cluster, named, wait_for};
 
 const DEFAULT: &str = "/api/v1/namespaces/default";
 
@@ -128,4 +132,72 @@ async fn a_resize_must_fit_the_node_of_the_pod() {
         assert!(response.message().ends_with(message), "{name}: {}", response.message());
         assert_eq!(response.json()["details"]["causes"][0]["reason"].as_str(), cause, "{name}");
     }
+}
+
+#[tokio::test]
+async fn token_requests_pass_admission_on_both_transports() {
+    const GROUP: &str = "/apis/admissionregistration.k8s.io/v1";
+    let cluster = Cluster::start().await;
+    let mut admin = cluster.admin().await;
+    create_pod(&mut admin, "p", "n1").await;
+    let rules = json!({"resourceRules": [{"apiGroups": [""], "apiVersions": ["v1"], "operations": ["CREATE"],
+        "resources": ["serviceaccounts/token"]}]});
+    let rule = "object.spec.expirationSeconds < 3600 && size(object.spec.audiences) == 1 && object.metadata.name == 'default'";
+    let shorten = "[JSONPatch{op: 'replace', path: '/spec/expirationSeconds', value: 700}]";
+    for (kind, spec, binding) in [
+        (
+            "validating",
+            json!({"matchConstraints": rules, "validations": [{"expression": rule, "message": "too long"}]}),
+            json!({"policyName": "p", "validationActions": ["Deny"]}),
+        ),
+        (
+            "mutating",
+            json!({"matchConstraints": rules, "reinvocationPolicy": "Never",
+                "matchConditions": [{"name": "long", "expression": "object.spec.expirationSeconds > 3600"}],
+                "mutations": [{"patchType": "JSONPatch", "jsonPatch": {"expression": shorten}}]}),
+            json!({"policyName": "p"}),
+        ),
+    ] {
+        for (plural, spec) in [("admissionpolicies", spec), ("admissionpolicybindings", binding)] {
+            let path = format!("{GROUP}/{kind}{plural}");
+            admin.create(&path, &json!({"metadata": {"name": "p"}, "spec": spec})).await;
+            admin.get(&path).await;
+        }
+    }
+    let (path, remote) = (format!("{ACCOUNTS}/default/token"), cluster.remote());
+    let accounts = GroupVersionResource::new("", "v1", "serviceaccounts");
+    let target = Target::new(accounts, "default", "default").subresource("token");
+    for (spec, expected) in [
+        (json!({"expirationSeconds": 600}), Ok(600)),
+        (json!({"expirationSeconds": 7200}), Ok(700)),
+        (Value::Null, Err("denied request: too long")),
+        (json!("text"), Err("cannot be handled as a TokenRequest")),
+    ] {
+        let body = json!({"spec": spec});
+        let by_grpc = match remote.create(&target, body.to_string().into(), &Default::default()).await {
+            Ok(issued) => serde_json::from_slice(&issued).unwrap(),
+            Err(refused) => json!(refused),
+        };
+        for response in [admin.post(&path, &body).await.json(), by_grpc] {
+            match expected {
+                Ok(seconds) => assert_eq!(response["spec"]["expirationSeconds"], seconds, "{response}"),
+                Err(why) => assert!(response["message"].to_string().contains(why), "{response}"),
+            }
+        }
+    }
+
+    // The default audiences do not count as audiences that a node requested.
+    let pod = admin.get(&format!("{DEFAULT}/pods/p")).await.json();
+    let bound = json!({"apiVersion": "v1", "kind": "Pod", "name": "p", "uid": pod["metadata"]["uid"]});
+    let body = json!({"spec": {"expirationSeconds": 600, "boundObjectRef": bound}});
+    let mut node = cluster.as_user("system:node:n1", &["system:nodes"]).await;
+    wait_for("the pod's token", async || node.post(&path, &body).await.code == 201).await;
+
+    // Rules for token requests do not stop the token controller.
+    let secret = json!({"metadata": {"name": "s", "annotations": {identity::ACCOUNT_NAME: "default"}},
+        "type": identity::TOKEN_SECRET_TYPE});
+    admin.create(&format!("{DEFAULT}/secrets"), &secret).await;
+    let legacy = json!({"metadata": {"annotations": {identity::LEGACY_TOKEN: ""}},
+        "spec": {"boundObjectRef": {"apiVersion": "v1", "kind": "Secret", "name": "s"}}});
+    admin.create(&path, &legacy).await;
 }

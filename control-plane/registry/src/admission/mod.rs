@@ -261,8 +261,8 @@ pub(crate) async fn validate(request: &Request<'_>, mutated: Mutated) -> Result<
     Ok(Admitted(object, unparsed))
 }
 
-/// Runs mutating and validating admission for a request that stores no object: a deletion, binding, eviction
-/// or connection. `body` is null if absent.
+/// Runs mutating and validating admission for a request that stores no object: a deletion, binding, eviction,
+/// token request or connection. `body` is null if absent.
 pub(crate) async fn admit(request: &Request<'_>, mut body: Value) -> Result<Value, Status> {
     assert!(!request.stores_object(), "C1: an object that is stored is validated between the phases");
     request.options.admission.mutate(request, &mut body).await?;

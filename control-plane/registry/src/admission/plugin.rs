@@ -23,8 +23,8 @@ use crate::{
 /// Mutates or rejects requests. See `kontiki::admission` for an example.
 ///
 /// A plugin receives the whole object as it will be stored, even for the `status` and `scale` subresources,
-/// but possibly without its [`managedFields`](Self::reads_managed_fields). For a binding, eviction or connect
-/// request, the plugin receives the request body.
+/// but possibly without its [`managedFields`](Self::reads_managed_fields). For a binding, eviction, token
+/// request or connect request, the plugin receives the request body.
 ///
 /// Avoid side effects: admission runs again after a write conflict, and a later plugin may still reject the
 /// request. A panic or [timeout](Self::timeout) fails only the current request. A plugin must not block its

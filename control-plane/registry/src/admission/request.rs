@@ -67,7 +67,7 @@ pub struct Request<'a> {
     /// binding.
     pub(crate) is_admitted: bool,
     /// Whether the request sends a body to a subresource without storing that body, as for a binding, an
-    /// eviction or connect options.
+    /// eviction, a token request or connect options.
     pub(crate) is_posted: bool,
     /// Whether parts of the old and new object's spec were left unparsed. This is done only if no webhook or
     /// policy matched the request when the request started.
@@ -154,14 +154,14 @@ impl<'a> Request<'a> {
         self.old
     }
 
-    /// Whether the request creates or updates a stored object. Deletions, bindings, evictions and connections
-    /// do not.
+    /// Whether the request creates or updates a stored object. Deletions, bindings, evictions, token requests
+    /// and connections do not.
     pub fn stores_object(&self) -> bool {
         !self.is_posted && matches!(self.operation, Operation::Create | Operation::Update)
     }
 
     /// Whether the request sends a body to a subresource without storing that body, as for a binding, an
-    /// eviction or connect options.
+    /// eviction, a token request or connect options.
     pub fn is_posted(&self) -> bool {
         self.is_posted
     }

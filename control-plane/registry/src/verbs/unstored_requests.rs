@@ -1,13 +1,14 @@
-//! Requests whose body is not stored: bindings, evictions and connect options. Admission runs on the body,
-//! and not again on any resulting write.
+//! Requests whose body is not stored: bindings, evictions, token requests and connect options. Admission runs
+//! on the body, and not again on any resulting write.
 
 use api::Status;
 use serde_json::{Value, json};
 
-use super::Call;
+use super::{Call, metadata};
 use crate::{
     Resource,
     admission::{self, Operation, Request, Warnings},
+    catalog::{Schema, decode},
     contract::Written,
     storage::codec,
 };
@@ -39,4 +40,15 @@ pub(super) fn done(warnings: Vec<String>) -> Result<Written, Status> {
 pub(crate) async fn connect(call: Call<'_>, options: Value) -> Result<(), Status> {
     let row = call.core.row(&call.target.scope)?;
     admit(call, &row, Operation::Connect, options, &mut Vec::new()).await.map(drop)
+}
+
+/// See [`crate::Registry::admit_token_request`].
+pub(crate) async fn token_request(call: Call<'_>, mut body: Value) -> Result<(Value, Vec<String>), Status> {
+    let row = call.core.row(&call.target.scope)?;
+    let kind = api::GroupVersionKind::new("authentication.k8s.io", "v1", "TokenRequest");
+    let mut warnings =
+        decode::check(&kind, Schema::builtin(&kind).as_ref(), &mut body, call.options.field_validation)?;
+    metadata::identify(&row, call.target, &mut body)?;
+    let body = admit(call, &row, Operation::Create, body, &mut warnings).await?;
+    Ok((body, warnings))
 }
