@@ -213,7 +213,8 @@ pub(crate) async fn is_inspected(request: &Request<'_>) -> Result<bool, Status> 
     if !request.is_admitted && request.options.admission.reads_managed_fields(request)? {
         return Ok(true);
     }
-    if request.is_admitted || webhooks::is_exempt(request) {
+    // A request that is exempt from policies is also exempt from webhooks.
+    if request.is_admitted || policies::is_exempt(request) {
         return Ok(false);
     }
     let mut subject = None;

@@ -200,3 +200,33 @@ async fn a_policy_sees_managed_fields() {
     object["data"]["k"] = json!("other");
     world.update("configmaps", object).await.unwrap();
 }
+
+#[tokio::test]
+async fn policies_apply_to_webhook_configurations_but_not_to_policies() {
+    let world = world().await;
+    let on = |operation: &str| {
+        json!({"resourceRules": [{"apiGroups": ["admissionregistration.k8s.io"], "apiVersions": ["*"],
+            "operations": [operation], "resources": ["*/*"]}]})
+    };
+    let label = "Object{metadata: Object.metadata{labels: {'seen': 'yes'}}}";
+    let mutating = json!({"matchConstraints": on("CREATE"), "reinvocationPolicy": "Never",
+        "mutations": [{"patchType": "ApplyConfiguration", "applyConfiguration": {"expression": label}}]});
+    let validating = json!({"matchConstraints": on("DELETE"), "validations": [{"expression": "false"}]});
+    bind(&world, "mutating", "first", mutating.clone(), json!({})).await;
+    bind(&world, "validating", "first", validating.clone(), json!({"validationActions": ["Deny"]})).await;
+    let binding = json!({"policyName": "none"});
+    let denying = json!({"policyName": "none", "validationActions": ["Deny"]});
+    for (plural, mut object, applies) in [
+        ("mutatingwebhookconfigurations", json!({}), true),
+        ("validatingwebhookconfigurations", json!({}), true),
+        ("mutatingadmissionpolicies", json!({"spec": mutating}), false),
+        ("mutatingadmissionpolicybindings", json!({"spec": binding}), false),
+        ("validatingadmissionpolicies", json!({"spec": validating}), false),
+        ("validatingadmissionpolicybindings", json!({"spec": denying}), false),
+    ] {
+        object["metadata"] = json!({"name": "second"});
+        let created = world.create(plural, object).await.unwrap();
+        assert_eq!(created["metadata"]["labels"]["seen"] == "yes", applies, "{plural}");
+        assert_eq!(world.delete(plural, "second", Value::Null).await.is_err(), applies, "{plural}");
+    }
+}

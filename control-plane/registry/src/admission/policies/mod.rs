@@ -25,9 +25,16 @@ use self::{
     mutating::Mutation,
 };
 use super::{
-    Request,
+    Request, recovery,
     webhooks::{GROUP, Subject},
 };
+
+/// Whether a request is exempt from policies. Policies and their bindings are, so that a policy can always be
+/// removed. Webhook configurations are not.
+pub(super) fn is_exempt(request: &Request<'_>) -> bool {
+    let mut own = [Kind::Mutating, Kind::Validating].into_iter().flat_map(Kind::resources);
+    own.any(|resource| request.is_for(GROUP, resource)) || recovery::is_exempt(request)
+}
 
 /// The compiled policies of one server.
 #[derive(Default)]

@@ -13,10 +13,7 @@ use super::{
     invocations, refuse,
 };
 use crate::{
-    admission::{
-        Request,
-        webhooks::{self, Subject},
-    },
+    admission::{Request, webhooks::Subject},
     policy::Change,
     tree::copy,
 };
@@ -31,7 +28,7 @@ pub(in crate::admission) struct Mutation {
 impl Mutation {
     /// Takes a snapshot of the current policies.
     pub(in crate::admission) async fn begin(request: &Request<'_>) -> Result<Self, Status> {
-        let policies = match webhooks::is_exempt(request) {
+        let policies = match super::is_exempt(request) {
             true => Policies::default(),
             false => super::current(request, Kind::Mutating).await?,
         };

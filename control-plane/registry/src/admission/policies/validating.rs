@@ -15,10 +15,7 @@ use super::{
     invocations, refuse,
 };
 use crate::{
-    admission::{
-        Request,
-        webhooks::{self, Subject},
-    },
+    admission::{Request, webhooks::Subject},
     policy::{Compiled, Validation},
 };
 
@@ -27,7 +24,7 @@ const MESSAGE_BYTES_MAX: usize = 5 * 1024;
 
 /// Evaluates the matching policies, and denies, warns or audits according to each binding's actions.
 pub(in crate::admission) async fn validate(request: &Request<'_>, object: &Value) -> Result<(), Status> {
-    if webhooks::is_exempt(request) {
+    if super::is_exempt(request) {
         return Ok(());
     }
     let policies = super::current(request, Kind::Validating).await?;

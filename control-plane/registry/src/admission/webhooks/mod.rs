@@ -52,9 +52,9 @@ pub(crate) enum Phase {
     Validating,
 }
 
-/// Whether a request is exempt from webhooks and policies. Without this, a webhook that rejects everything
-/// could never be removed.
-pub(in crate::admission) fn is_exempt(request: &Request<'_>) -> bool {
+/// Whether a request is exempt from webhooks. Webhook configurations, policies and their bindings are, or a
+/// webhook that rejects everything could never be removed.
+fn is_exempt(request: &Request<'_>) -> bool {
     request.resource().group == GROUP || recovery::is_exempt(request)
 }
 
