@@ -141,7 +141,9 @@ impl AdmissionPlugin for BuiltIn {
             Self::PodResizeValidator => writes("pods") && request.subresource() == "resize",
             Self::ResourceClaimAuthorization => stores && request.resource().group == "resource.k8s.io",
             Self::ReservedAddresses => {
-                writes("services") || writes("pods") || creates && request.is_for("", "pods")
+                writes("services")
+                    || writes("pods")
+                    || creates && (request.is_for("", "pods") || request.is_for("", "bindings"))
             }
             Self::MutatingAdmissionPolicy
             | Self::MutatingAdmissionWebhook

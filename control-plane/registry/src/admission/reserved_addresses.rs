@@ -29,7 +29,9 @@ pub(super) async fn check(request: &Request<'_>, object: &Value) -> Result<(), S
         service(request, object).await?
     } else if request.is("", "pods", Operation::Create) {
         pod(request, object, text(object, "/spec/nodeName")).await?
-    } else if request.is_for("", "pods") && request.subresource() == "binding" {
+    } else if request.is_for("", "pods") && request.subresource() == "binding"
+        || request.is_for("", "bindings")
+    {
         binding(request, object).await?
     } else {
         None
@@ -91,7 +93,7 @@ fn is_tcp(port: &Value) -> bool {
 
 /// Checks the host ports of the stored pod, which are immutable, against the binding's target node.
 async fn binding(request: &Request<'_>, binding: &Value) -> Result<Option<String>, Status> {
-    let resource = || request.resource().group_resource();
+    let resource = || api::GroupResource { group: String::new(), resource: "pods".into() };
     let Some(stored) = request.find("", "pods", request.namespace(), request.name()).await? else {
         return Err(Status::not_found(&resource(), request.name()));
     };

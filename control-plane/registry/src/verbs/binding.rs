@@ -25,18 +25,20 @@ pub(super) async fn bind(call: Call<'_>, mut body: Value) -> Result<Written, Sta
     let kind = api::GroupVersionKind::new("", "v1", "Binding");
     let mut warnings =
         decode::check(&kind, Schema::builtin(&kind).as_ref(), &mut body, options.field_validation)?;
-    let pods = api::GroupVersionResource::new("", "v1", "pods");
+    let requested = core.row(&target.scope)?;
     let mut target = target.clone();
-    target.scope.resource = pods;
-    target.subresource = "binding".into();
-    let row = core.row(&target.scope)?;
-    metadata::identify(&row, &target, &mut body)?;
+    metadata::identify(&requested, &target, &mut body)?;
     if target.name.is_empty() {
         target.name = meta::name(&body).to_owned();
     }
-    let call = Call { target: &target, ..call };
-    let body = unstored_requests::admit(call, &row, Operation::Create, body, &mut warnings).await?;
+    // Admission rules name the resource that the client requested.
+    let posted = Call { target: &target, ..call };
+    let body = unstored_requests::admit(posted, &requested, Operation::Create, body, &mut warnings).await?;
     validate(&body, &target.name)?;
+    target.scope.resource = api::GroupVersionResource::new("", "v1", "pods");
+    target.subresource = "binding".into();
+    let row = core.row(&target.scope)?;
+    let call = Call { target: &target, ..call };
     let modify = call.modify(&row, Facet::Status);
     let written = modify
         .run(|old| Ok(Proposal { object: bound(old, &body)?, warnings: Vec::new(), applied: true }))

@@ -112,6 +112,9 @@ async fn api_server_and_agent_addresses_are_reserved() {
             Err(why) => assert!(!is_bound && why.message.contains("listens on port 10250"), "{why}"),
         }
     }
+    let legacy = json!({"metadata": {"name": "agent"}, "target": {"name": "n"}});
+    let refused = world.create("bindings", legacy).await.unwrap_err();
+    assert!(refused.message.contains("listens on port 10250"), "{refused}");
 }
 
 #[tokio::test]

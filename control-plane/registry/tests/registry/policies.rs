@@ -230,3 +230,27 @@ async fn policies_apply_to_webhook_configurations_but_not_to_policies() {
         assert_eq!(world.delete(plural, "second", Value::Null).await.is_err(), applies, "{plural}");
     }
 }
+
+#[tokio::test]
+async fn policies_apply_to_the_legacy_bindings_resource() {
+    let world = world().await;
+    let rules = json!({"resourceRules": [{"apiGroups": [""], "apiVersions": ["v1"], "operations": ["CREATE"],
+        "resources": ["bindings"]}]});
+    let validating =
+        json!({"matchConstraints": rules, "validations": [{"expression": "object.target.name == 'n1'"}]});
+    bind(&world, "validating", "p", validating, json!({"validationActions": ["Deny"]})).await;
+    let label = "Object{metadata: Object.metadata{labels: {'seen': 'yes'}}}";
+    let mutating = json!({"matchConstraints": rules, "reinvocationPolicy": "Never",
+        "mutations": [{"patchType": "ApplyConfiguration", "applyConfiguration": {"expression": label}}]});
+    bind(&world, "mutating", "p", mutating, json!({})).await;
+    world.create("pods", pod("p")).await.unwrap();
+    let to = |node: &str| json!({"metadata": {"name": "p"}, "target": {"kind": "Node", "name": node}});
+    let refused = world.create("bindings", to("n2")).await.unwrap_err();
+    assert!(refused.message.contains("denied request"), "{refused}");
+    world.create("bindings", to("n1")).await.unwrap();
+    let bound = world.get("pods", "p").await.unwrap();
+    assert_eq!(
+        (&bound["spec"]["nodeName"], &bound["metadata"]["labels"]["seen"]),
+        (&json!("n1"), &json!("yes"))
+    );
+}
