@@ -139,8 +139,10 @@ async fn spend_budget(call: Call<'_>, namespace: &str, pod: &Value) -> Result<bo
     let mut covering = Vec::new();
     for budget in budgets.in_namespace(namespace) {
         let tree = budget.tree()?;
-        let selector = tree.pointer("/spec/selector").unwrap_or(&Value::Null);
-        if LabelSelector::from_object(selector).is_ok_and(|selector| selector.matches_value(labels)) {
+        // A missing selector covers no pods, whereas an empty one covers all of them.
+        let selector = tree.pointer("/spec/selector").filter(|selector| !selector.is_null());
+        let selector = selector.and_then(|selector| LabelSelector::from_object(selector).ok());
+        if selector.is_some_and(|selector| selector.matches_value(labels)) {
             covering.push((budget.name.clone(), tree));
         }
     }

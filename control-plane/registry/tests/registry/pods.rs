@@ -130,6 +130,23 @@ async fn an_eviction_spends_the_disruption_budget() {
 }
 
 #[tokio::test]
+async fn a_budget_without_a_selector_covers_no_pods_and_an_empty_selector_covers_all() {
+    for (spec, expected) in [
+        (json!({"maxUnavailable": 0}), Ok(())),
+        (json!({"maxUnavailable": 0, "selector": null}), Ok(())),
+        (json!({"maxUnavailable": 0, "selector": {}}), Err(429)),
+    ] {
+        let world = world().await;
+        world.create("pods", pod("p")).await.unwrap();
+        let running = json!({"status": {"phase": "Running"}});
+        world.merge(&at("pods", "p").subresource("status"), running).await.unwrap();
+        world.create("poddisruptionbudgets", json!({"metadata": {"name": "b"}, "spec": spec})).await.unwrap();
+        let evicted = world.create_at(&at("pods", "p").subresource("eviction"), json!({})).await;
+        assert_eq!(evicted.map(drop).map_err(|refused| refused.code), expected, "{spec}");
+    }
+}
+
+#[tokio::test]
 async fn a_node_evicts_only_its_own_pods() {
     let world = world().await;
     world.create("pods", pod("p")).await.unwrap();
