@@ -51,7 +51,11 @@ pub fn decode(table: &Table, expected: &GroupVersionKind, body: &[u8]) -> Result
             _ => {}
         }
     }
-    let gvk = GroupVersionKind::from_api_version(&api_version, &kind);
+    let gvk = match (api_version.as_str(), kind.as_str()) {
+        // `pods/eviction` still accepts this removed version, which has the same fields.
+        ("policy/v1beta1", "Eviction") => GroupVersionKind::new("policy", "v1", "Eviction"),
+        _ => GroupVersionKind::from_api_version(&api_version, &kind),
+    };
     let ty = table.kind(&gvk).filter(|_| !table.is_custom()).ok_or(DecodeError::UnknownKind(gvk))?;
     let mut decoder = Decoder { table, depth: 0, objects: 0 };
     let mut object = decoder.object(ty, raw)?;

@@ -48,6 +48,26 @@ async fn clients_that_prefer_protobuf_get_it() {
 }
 
 #[tokio::test]
+async fn an_eviction_may_have_the_beta_version() {
+    const PODS: &str = "/api/v1/namespaces/default/pods";
+    let cluster = Cluster::start().await;
+    let mut admin = cluster.admin().await;
+    admin.create(ACCOUNTS, &json!({"metadata": {"name": "default"}})).await;
+    let in_json = |version: &str| json!({"apiVersion": version, "kind": "Eviction"}).to_string().into_bytes();
+    let in_protobuf = b"k8s\0\x0a\x1a\x0a\x0epolicy/v1beta1\x12\x08Eviction\x12\x05\x0a\x03\x0a\x01b";
+    for (name, media, body, code) in [
+        ("a", "application/json", in_json("policy/v1beta1"), 201),
+        ("b", protobuf::MEDIA_TYPE, in_protobuf.to_vec(), 201),
+        ("c", "application/json", in_json("policy/v2"), 400),
+    ] {
+        let pod = json!({"metadata": {"name": name}, "spec": {"containers": [{"name": "c", "image": "i"}]}});
+        admin.create(PODS, &pod).await;
+        let response = admin.send(Method::POST, &format!("{PODS}/{name}/eviction"), media, body).await;
+        assert_eq!(response.code, code, "{name}: {}", response.message());
+    }
+}
+
+#[tokio::test]
 async fn cached_protobuf_lists_equal_the_encoding_of_the_json_list() {
     let cluster = Cluster::start().await;
     let mut plain = cluster.admin().await;

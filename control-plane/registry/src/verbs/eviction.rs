@@ -29,6 +29,10 @@ const VIOLATED: &str = "Cannot evict pod as it would violate the pod's disruptio
 pub(super) async fn evict(call: Call<'_>, mut body: Value) -> Result<Written, Status> {
     let Call { core, target, options, .. } = call;
     let kind = api::GroupVersionKind::new("policy", "v1", "Eviction");
+    // The subresource still accepts the removed beta version, which has the same fields.
+    if body["apiVersion"] == "policy/v1beta1" {
+        set(&mut body, &["apiVersion"], kind.api_version());
+    }
     let mut warnings =
         decode::check(&kind, Schema::builtin(&kind).as_ref(), &mut body, options.field_validation)?;
     let pod_target = Target { subresource: String::new(), ..target.clone() };
