@@ -5,7 +5,7 @@ use std::collections::HashSet;
 use registry::Options;
 use serde_json::{Value, json};
 
-use crate::support::{World, at, service, with_options, world};
+use crate::support::{World, at, names, service, with_options, world};
 
 fn ports() -> Value {
     json!([{"port": 80}])
@@ -180,4 +180,111 @@ async fn repair_releases_unused_allocations() {
     world.registry.repair_claims().await.unwrap();
     assert_eq!(world.get("ipaddresses", "10.96.0.77").await.unwrap_err().code, 404);
     world.get("ipaddresses", ip).await.unwrap();
+}
+
+async fn dual_stack_world() -> World {
+    let service_cidrs = ["10.9.0.0/24", "fd00::/112"].map(|cidr| cidr.parse().unwrap()).into();
+    let world = with_options(Options { service_cidrs, ..Options::default() }).await;
+    world.populate().await;
+    world
+}
+
+#[tokio::test]
+async fn an_update_keeps_or_releases_the_secondary_address_but_never_changes_it() {
+    const V4: &str = "10.9.0.5";
+    const V6: &str = "fd00::5";
+    let world = dual_stack_world().await;
+    let (both, first): (&[&str], &[&str]) = (&[V4, V6], &[V4]);
+    for (mut spec, expected) in [
+        (json!({}), Ok(both)),
+        (json!({"clusterIP": V4}), Ok(both)),
+        (json!({"clusterIPs": both, "ipFamilyPolicy": "PreferDualStack"}), Ok(both)),
+        (json!({"ipFamilyPolicy": "SingleStack"}), Ok(first)),
+        (
+            json!({"ipFamilyPolicy": "SingleStack", "clusterIPs": both, "ipFamilies": ["IPv4", "IPv6"]}),
+            Ok(first),
+        ),
+        (json!({"ipFamilyPolicy": "SingleStack", "clusterIPs": first}), Ok(first)),
+        (json!({"ipFamilyPolicy": "SingleStack", "ipFamilies": ["IPv4"]}), Ok(first)),
+        (json!({"type": "ExternalName", "externalName": "example.com"}), Ok(&[][..])),
+        (json!({"clusterIPs": first}), Err("must be 'SingleStack' to release the secondary cluster IP")),
+        (json!({"ipFamilies": ["IPv4"]}), Err("must be 'SingleStack' to release the secondary IP family")),
+        (
+            json!({"ipFamilyPolicy": "SingleStack", "clusterIPs": [V4, "fd00::6"]}),
+            Err("when multiple cluster IPs"),
+        ),
+        (
+            json!({"clusterIPs": [V4, "fd00::6"]}),
+            Err(r#"clusterIPs[1]: Invalid value: ["10.9.0.5","fd00::6"]: may not"#),
+        ),
+        (
+            json!({"clusterIP": "10.9.0.6"}),
+            Err(r#"clusterIPs[0]: Invalid value: ["10.9.0.6"]: may not change"#),
+        ),
+        (json!({"ipFamilies": ["IPv6", "IPv4"]}), Err("spec.ipFamilies[0]")),
+    ] {
+        let dual = json!({"clusterIP": V4, "clusterIPs": both, "ipFamilyPolicy": "RequireDualStack", "ports": ports()});
+        create_service(&world, "a", dual).await.unwrap();
+        spec["ports"] = ports();
+        match (world.update("services", service("a", spec.clone())).await, expected) {
+            (Ok(updated), Ok(addresses)) => {
+                let list = |field: &str| updated["spec"][field].as_array().cloned().unwrap_or_default();
+                assert_eq!(list("clusterIPs"), addresses, "{spec}");
+                assert_eq!(list("ipFamilies").len(), addresses.len(), "{spec}");
+            }
+            (Err(refused), Err(why)) => assert!(refused.message.contains(why), "{spec}: {refused}"),
+            (outcome, _) => panic!("{spec}: {outcome:?}"),
+        }
+        let allocated = world.list("ipaddresses", Default::default()).await.unwrap();
+        assert_eq!(names(&allocated), expected.unwrap_or(both), "{spec}");
+        world.delete("services", "a", Value::Null).await.unwrap();
+    }
+}
+
+#[tokio::test]
+async fn a_secondary_address_needs_a_dual_stack_policy() {
+    let world = dual_stack_world().await;
+    let target = at("services", "a");
+    for (mut spec, why) in [
+        (json!({"ipFamilyPolicy": "SingleStack", "ipFamilies": ["IPv4", "IPv6"]}), "multiple IP families"),
+        (json!({"ipFamilies": ["IPv4", "IPv6"]}), "multiple IP families"),
+        (json!({"clusterIP": "10.9.0.5", "clusterIPs": ["10.9.0.5", "fd00::5"]}), "multiple cluster IPs"),
+    ] {
+        spec["ports"] = ports();
+        let refused = create_service(&world, "a", spec.clone()).await.unwrap_err();
+        assert!(refused.message.contains(why), "{refused}");
+        create_service(&world, "a", json!({"clusterIP": "10.9.0.5", "ports": ports()})).await.unwrap();
+        let refused = world.merge(&target, json!({"spec": spec})).await.unwrap_err();
+        assert!(refused.message.contains(why), "{refused}");
+
+        spec["ipFamilyPolicy"] = json!("PreferDualStack");
+        let upgraded = world.merge(&target, json!({"spec": spec})).await.unwrap();
+        assert_eq!(upgraded["spec"]["ipFamilies"], json!(["IPv4", "IPv6"]));
+        let allocated = world.list("ipaddresses", Default::default()).await.unwrap();
+        assert_eq!(json!(names(&allocated)), upgraded["spec"]["clusterIPs"]);
+        assert_eq!(allocated.items.len(), 2);
+        world.delete("services", "a", Value::Null).await.unwrap();
+    }
+}
+
+#[tokio::test]
+async fn an_unrelated_update_does_not_add_a_family_that_the_cluster_has_gained() {
+    let options = |cidrs: &[&str]| Options {
+        service_cidrs: cidrs.iter().map(|cidr| cidr.parse().unwrap()).collect(),
+        ..Options::default()
+    };
+    let before = with_options(options(&["10.9.0.0/24"])).await;
+    before.populate().await;
+    create_service(&before, "a", json!({"ipFamilyPolicy": "PreferDualStack", "ports": ports()}))
+        .await
+        .unwrap();
+    let after =
+        World::start(before.kv.clone(), options(&["10.9.0.0/24", "fd00::/112"]), Default::default()).await;
+    after.registry.ready().await.unwrap();
+    for (spec, count) in
+        [(json!({"selector": {"a": "b"}}), 1), (json!({"ipFamilyPolicy": "RequireDualStack"}), 2)]
+    {
+        let updated = after.merge(&at("services", "a"), json!({"spec": spec})).await.unwrap();
+        assert_eq!(updated["spec"]["clusterIPs"].as_array().unwrap().len(), count, "{spec}");
+    }
 }

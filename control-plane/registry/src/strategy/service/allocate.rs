@@ -8,18 +8,19 @@ use api::{Status, status::Cause};
 use ipnet::IpNet;
 use serde_json::{Value, json};
 
-use super::{NONE, is_external};
+use super::{
+    NONE,
+    dual_stack::{self, PREFER_DUAL_STACK, REQUIRE_DUAL_STACK, SINGLE_STACK},
+    is_external,
+};
 use crate::{
     Options, clock,
     strategy::{
         claims::{Allocations, Claim, Claims},
-        rules::{entries, items, text},
+        rules::{items, text},
     },
     tree::{items_mut, set},
 };
-
-const SINGLE_STACK: &str = "SingleStack";
-const REQUIRE_DUAL_STACK: &str = "RequireDualStack";
 
 /// Allocates the cluster IPs and node ports of Services.
 pub(super) struct ServiceClaims;
@@ -45,7 +46,14 @@ impl Claims for ServiceClaims {
             return Ok(());
         }
         let own = old.map(|old| self.of(old)).unwrap_or_default();
-        families(options, object)?;
+        // A `PreferDualStack` Service keeps its families in an unrelated update.
+        let keeps_families = dual_stack::policy(object) == PREFER_DUAL_STACK
+            && old.is_some_and(|old| {
+                old["spec"]["type"] == object["spec"]["type"] && dual_stack::is_unchanged(old, object)
+            });
+        if !keeps_families {
+            families(options, object)?;
+        }
         if text(object, "/spec/clusterIP") != NONE {
             addresses(allocations, &own, object)?;
         }
@@ -98,14 +106,8 @@ fn families(options: &Options, object: &mut Value) -> Result<(), Status> {
             items(object.pointer("/spec/clusterIPs")).filter_map(|ip| ip.as_str()?.parse::<IpAddr>().ok());
         wanted = given.map(|ip| if ip.is_ipv4() { "IPv4" } else { "IPv6" }.to_owned()).collect();
     }
-    // A headless Service without a selector has externally managed endpoints, which may use any IP family.
-    let is_foreign =
-        text(object, "/spec/clusterIP") == NONE && entries(object.pointer("/spec/selector")).next().is_none();
-    let policy = match text(object, "/spec/ipFamilyPolicy") {
-        "" if is_foreign || wanted.len() > 1 => REQUIRE_DUAL_STACK.to_owned(),
-        "" => SINGLE_STACK.to_owned(),
-        given => given.to_owned(),
-    };
+    let is_foreign = dual_stack::has_foreign_endpoints(object);
+    let policy = dual_stack::policy(object).to_owned();
     if !is_foreign {
         are_available(&policy, &wanted, &available).map_err(|cause| invalid(object, cause))?;
     }

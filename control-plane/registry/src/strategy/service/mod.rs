@@ -1,6 +1,7 @@
 //! Service defaulting and validation.
 
 mod allocate;
+mod dual_stack;
 mod warnings;
 
 use std::collections::BTreeSet;
@@ -15,7 +16,7 @@ use super::{
     endpoints, pod_rules,
     rules::{dns_label, dns_subdomain, items, labels, network, one_of, port, qualified_name, text},
 };
-use crate::tree::{copy, items_mut, set, set_default, take};
+use crate::tree::{items_mut, set, set_default, take};
 
 /// The Service strategy.
 pub(super) struct Service;
@@ -87,7 +88,9 @@ impl Strategy for Service {
             }
             return;
         }
-        keep_addresses(old, new);
+        if text(old, "/spec/type") != "ExternalName" {
+            dual_stack::prepare_update(old, new);
+        }
         keep_node_ports(old, new);
         mirror_addresses(new);
     }
@@ -106,11 +109,8 @@ impl Strategy for Service {
 
     fn validate_update(&self, old: &Value, new: &Value, causes: &mut Vec<Cause>) {
         let (before, after) = (text(old, "/spec/type"), text(new, "/spec/type"));
-        let address = text(old, "/spec/clusterIP");
-        let has_one = before != "ExternalName" && after != "ExternalName" && !address.is_empty();
-        if has_one && text(new, "/spec/clusterIP") != address {
-            let all = new.pointer("/spec/clusterIPs").unwrap_or(&Value::Null);
-            causes.push(Cause::invalid("spec.clusterIPs[0]", all, "may not change once set"));
+        if before != "ExternalName" && after != "ExternalName" {
+            dual_stack::validate_update(old, new, causes);
         }
         let [port_before, port] = [old, new].map(|service| service.pointer("/spec/healthCheckNodePort"));
         if port_before.is_some() && port.is_some() && port_before != port {
@@ -150,22 +150,6 @@ fn mirror_addresses(object: &mut Value) {
         (Some(single), None) => set(object, &["spec", "clusterIPs"], json!([single])),
         (None, Some(first)) => set(object, &["spec", "clusterIP"], first),
         (Some(_), Some(_)) | (None, None) => {}
-    }
-}
-
-/// Preserves the cluster IPs and IP families if an update omits them.
-fn keep_addresses(old: &Value, new: &mut Value) {
-    if text(old, "/spec/type") == "ExternalName" {
-        return;
-    }
-    if text(new, "/spec/clusterIP").is_empty() && items(new.pointer("/spec/clusterIPs")).next().is_none() {
-        copy(old, new, &["spec", "clusterIP"]);
-        copy(old, new, &["spec", "clusterIPs"]);
-    }
-    for field in ["ipFamilies", "ipFamilyPolicy"] {
-        if new.pointer(&format!("/spec/{field}")).is_none() {
-            copy(old, new, &["spec", field]);
-        }
     }
 }
 
@@ -248,7 +232,11 @@ fn validate(object: &Value, causes: &mut Vec<Cause>) {
         }
     }
     if kind != "ExternalName" {
+        let known = causes.len();
         addresses(object, causes);
+        if causes.len() == known {
+            dual_stack::validate(object, causes);
+        }
     }
     for (at, address) in items(at("externalIPs")).enumerate() {
         if let Some(why) = endpoints::address_error(address.as_str().unwrap_or("")) {
