@@ -288,3 +288,32 @@ async fn an_unrelated_update_does_not_add_a_family_that_the_cluster_has_gained()
         assert_eq!(updated["spec"]["clusterIPs"].as_array().unwrap().len(), count, "{spec}");
     }
 }
+
+#[tokio::test]
+async fn protocols_on_one_port_share_a_node_port_and_keep_it() {
+    let world = world().await;
+    let spec = |udp: Value| {
+        json!({"type": "NodePort", "ports": [{"name": "t", "port": 53},
+            {"name": "u", "port": 53, "protocol": "UDP", "nodePort": udp}, {"name": "other", "port": 54}]})
+    };
+    for (name, requested) in [("a", json!(30_053)), ("b", Value::Null)] {
+        let created = create_service(&world, name, spec(requested)).await.unwrap();
+        let number = |at: usize| created["spec"]["ports"][at]["nodePort"].as_u64().unwrap();
+        assert!(number(0) == number(1) && number(0) != number(2), "{created}");
+        let replaced = world.update("services", service(name, spec(Value::Null))).await.unwrap();
+        assert_eq!(replaced["spec"]["ports"], created["spec"]["ports"]);
+    }
+}
+
+#[tokio::test]
+async fn a_load_balancer_without_allocation_releases_an_omitted_node_port() {
+    let world = world().await;
+    let spec = json!({"type": "LoadBalancer", "ports": [{"port": 80, "nodePort": 30_080}]});
+    create_service(&world, "a", spec.clone()).await.unwrap();
+    let target = at("services", "a");
+    let kept = world.merge(&target, json!({"spec": {"allocateLoadBalancerNodePorts": false}})).await.unwrap();
+    assert_eq!(kept["spec"]["ports"][0]["nodePort"], 30_080);
+    let released = world.merge(&target, json!({"spec": {"ports": ports()}})).await.unwrap();
+    assert!(released["spec"]["ports"][0]["nodePort"].is_null());
+    create_service(&world, "b", spec).await.unwrap();
+}

@@ -9,9 +9,9 @@ use ipnet::IpNet;
 use serde_json::{Value, json};
 
 use super::{
-    NONE,
+    NONE, allocates_node_ports,
     dual_stack::{self, PREFER_DUAL_STACK, REQUIRE_DUAL_STACK, SINGLE_STACK},
-    is_external,
+    is_external, node_port,
 };
 use crate::{
     Options, clock,
@@ -19,7 +19,7 @@ use crate::{
         claims::{Allocations, Claim, Claims},
         rules::{items, text},
     },
-    tree::{items_mut, set},
+    tree::set,
 };
 
 /// Allocates the cluster IPs and node ports of Services.
@@ -57,10 +57,8 @@ impl Claims for ServiceClaims {
         if text(object, "/spec/clusterIP") != NONE {
             addresses(allocations, &own, object)?;
         }
-        if is_external(object)
-            && object.pointer("/spec/allocateLoadBalancerNodePorts") != Some(&Value::Bool(false))
-        {
-            node_ports(options, allocations, &own, object)?;
+        if allocates_node_ports(object) {
+            node_ports(options, allocations, &own, old.is_none(), object)?;
         } else if is_external(object) {
             check_node_ports(options, object)?;
         }
@@ -223,10 +221,12 @@ fn check_node_ports(options: &Options, object: &Value) -> Result<(), Status> {
     Ok(())
 }
 
+/// Allocates the missing node ports. As upstream, ports with the same number share one only in a new Service.
 fn node_ports(
     options: &Options,
     allocations: &Allocations,
     own: &BTreeSet<Claim>,
+    is_new: bool,
     object: &mut Value,
 ) -> Result<(), Status> {
     check_node_ports(options, object)?;
@@ -234,9 +234,13 @@ fn node_ports(
     let mut here: BTreeSet<u16> = items(object.pointer("/spec/ports"))
         .filter_map(|p| u16::try_from(p.get("nodePort")?.as_u64()?).ok())
         .collect();
-    let mut exhausted = false;
-    for exposed in items_mut(object, "/spec/ports") {
-        if exposed.get("nodePort").is_some_and(|n| n.as_i64() != Some(0)) {
+    let Some(ports) = object.pointer_mut("/spec/ports").and_then(Value::as_array_mut) else { return Ok(()) };
+    for at in 0..ports.len() {
+        if node_port(&ports[at]).is_some() {
+            continue;
+        }
+        if is_new && let Some(number) = shared_node_port(ports, &ports[at]) {
+            set(&mut ports[at], &["nodePort"], number);
             continue;
         }
         let start = clock::pick(count);
@@ -246,18 +250,20 @@ fn node_ports(
                 let claim = Claim::Port(*number);
                 !here.contains(number) && (!allocations.has(&claim) || own.contains(&claim))
             });
-        match number {
-            Some(number) => {
-                here.insert(number);
-                set(exposed, &["nodePort"], number);
-            }
-            None => exhausted = true,
-        }
-    }
-    if exhausted {
-        return Err(Status::internal("failed to allocate a nodePort: range is full"));
+        let number =
+            number.ok_or_else(|| Status::internal("failed to allocate a nodePort: range is full"))?;
+        here.insert(number);
+        set(&mut ports[at], &["nodePort"], number);
     }
     Ok(())
+}
+
+/// Returns the node port of another protocol on the same port, unless it is in use for this protocol.
+fn shared_node_port(ports: &[Value], exposed: &Value) -> Option<i64> {
+    let number = ports.iter().filter(|other| other["port"] == exposed["port"]).find_map(node_port)?;
+    let conflicts =
+        |other: &Value| other["protocol"] == exposed["protocol"] && node_port(other) == Some(number);
+    (!ports.iter().any(conflicts)).then_some(number)
 }
 
 /// Allocates `healthCheckNodePort` for a LoadBalancer with `externalTrafficPolicy: Local`. An update that

@@ -136,6 +136,11 @@ fn is_external(object: &Value) -> bool {
     matches!(text(object, "/spec/type"), "NodePort" | "LoadBalancer")
 }
 
+/// Whether every port of the Service gets a node port, even if it requests none.
+fn allocates_node_ports(object: &Value) -> bool {
+    is_external(object) && object["spec"]["allocateLoadBalancerNodePorts"] != false
+}
+
 /// Whether the Service is accessible from outside the cluster.
 fn is_reachable(object: &Value) -> bool {
     let has_own = || items(object.pointer("/spec/externalIPs")).next().is_some();
@@ -192,16 +197,17 @@ fn node_port(exposed: &Value) -> Option<i64> {
     exposed.get("nodePort").and_then(Value::as_i64).filter(|number| *number != 0)
 }
 
-/// Fills in an omitted node port from the old port with the same name, unless another port now uses it.
+/// Fills in an omitted node port from the old port with the same name, unless the update assigns it to
+/// another port.
 fn keep_node_ports(old: &Value, new: &mut Value) {
-    if !is_external(old) || !is_external(new) {
+    if !allocates_node_ports(old) || !allocates_node_ports(new) {
         return;
     }
-    let mut taken: BTreeSet<i64> = items(new.pointer("/spec/ports")).filter_map(node_port).collect();
+    let taken: BTreeSet<i64> = items(new.pointer("/spec/ports")).filter_map(node_port).collect();
     for exposed in items_mut(new, "/spec/ports").filter(|exposed| node_port(exposed).is_none()) {
         let mut before = items(old.pointer("/spec/ports"));
         let before = before.find(|other| text(other, "/name") == text(exposed, "/name"));
-        if let Some(number) = before.and_then(node_port).filter(|number| taken.insert(*number)) {
+        if let Some(number) = before.and_then(node_port).filter(|number| !taken.contains(number)) {
             set(exposed, &["nodePort"], number);
         }
     }
