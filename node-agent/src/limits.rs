@@ -128,6 +128,21 @@ pub const HTTP_BODY_BYTES_MAX: usize = 10 << 10;
 pub const HTTP_REDIRECTS_MAX: usize = 10;
 /// Maximum concurrent liveness, readiness and startup probes per node.
 pub const PROBES_AT_ONCE_MAX: usize = 64;
+/// When a failing startup or readiness probe is repeated during its first period. A kubelet repeats a
+/// readiness probe at each status update, and a new pod has several in its first seconds.
+pub const EARLY_PROBES: [Duration; 5] = [
+    Duration::from_millis(500),
+    Duration::from_secs(1),
+    Duration::from_secs(2),
+    Duration::from_secs(4),
+    Duration::from_secs(8),
+];
+/// How long a new container may fail its readiness probe without an event. A kubelet takes about this long to
+/// run the first one.
+pub const READINESS_FAILURES_IGNORED: Duration = Duration::from_secs(2);
+/// Maximum interval between readiness probes of a container that is not ready. A kubelet probes such a
+/// container at each periodic sync of its pod.
+pub const UNREADY_PROBE_PERIOD_MAX: Duration = Duration::from_secs(60);
 
 /// Timeout for the initial sync of a ConfigMap or Secret that a pod references.
 pub const REFERENCE_TIMEOUT: Duration = Duration::from_secs(10);

@@ -7,6 +7,7 @@ pub mod check;
 mod counts;
 pub mod http;
 mod pause;
+mod schedule;
 mod tally;
 
 use std::{
@@ -21,10 +22,12 @@ use parking_lot::Mutex;
 use tokio::{
     sync::{Notify, Semaphore, watch},
     task::JoinSet,
+    time::Instant,
 };
 
 use self::{
     check::{ProbeResult, Subject},
+    schedule::Schedule,
     tally::Tally,
 };
 pub use self::{counts::Counts, pause::Pauses};
@@ -211,39 +214,46 @@ struct Task {
 
 impl Task {
     async fn run(self: Box<Self>) {
-        let seconds = |value: Option<i32>, default: u64| {
-            Duration::from_secs(value.and_then(|v| u64::try_from(v).ok()).unwrap_or(default))
-        };
-        let period = seconds(self.probe.period_seconds, 10).max(Duration::from_secs(1));
+        let delay_s = self.probe.initial_delay_seconds.and_then(|seconds| u64::try_from(seconds).ok());
         // The start time can be in the future if the clock was set back.
         let started_at = self.started_at.min(self.context.clock.now());
-        let first = clock::after(started_at, seconds(self.probe.initial_delay_seconds, 0));
+        let first = clock::after(started_at, Duration::from_secs(delay_s.unwrap_or(0)));
         self.context.clock.sleep_until(first).await;
         let mut verdicts = self.context.verdict_given.subscribe();
         while self.is_early() && verdicts.changed().await.is_ok() {}
-        let mut tally = Tally::new(&self.probe);
-        let mut ticks = tokio::time::interval(period);
-        ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-        loop {
-            ticks.tick().await;
-            if self.is_over() {
-                return;
-            }
-            if self.is_paused() {
-                continue;
-            }
-            let Ok(permit) = self.context.at_once.acquire().await else { return };
-            let mut check = self.context.host.probe(&self.subject, self.probe_kind, &self.probe);
-            let in_turn = tokio::time::timeout(crate::limits::PROBE_PERMIT_HOLD_MAX, &mut check).await;
-            drop(permit);
-            let result = match in_turn {
-                Ok(result) => result,
-                Err(_) => check.await,
-            };
-            if !self.is_paused() {
+        let (schedule, origin) = (Schedule::new(self.probe_kind, &self.probe), Instant::now());
+        let (mut tally, mut at) = (Tally::new(&self.probe), schedule.first());
+        while !self.is_over() {
+            tokio::time::sleep_until(origin + at).await;
+            // Runs that were missed during a slow probe or a stall are not made up for.
+            at = origin.elapsed();
+            let result = self.check().await;
+            let has_failed = matches!(result, Some(ProbeResult::Failure(_) | ProbeResult::Error(_)));
+            if let Some(result) = result.filter(|_| !has_failed || schedule.counts_failure(at)) {
                 self.take(&mut tally, &result);
             }
+            at = schedule.next(at, has_failed, self.verdict() == Some(true));
         }
+    }
+
+    /// Runs the probe once. Returns `None` if the pod's probes are paused.
+    async fn check(&self) -> Option<ProbeResult> {
+        if self.is_paused() {
+            return None;
+        }
+        let permit = self.context.at_once.acquire().await.ok()?;
+        let mut check = self.context.host.probe(&self.subject, self.probe_kind, &self.probe);
+        let in_turn = tokio::time::timeout(crate::limits::PROBE_PERMIT_HOLD_MAX, &mut check).await;
+        drop(permit);
+        let result = match in_turn {
+            Ok(result) => result,
+            Err(_) => check.await,
+        };
+        (!self.is_paused()).then_some(result)
+    }
+
+    fn verdict(&self) -> Option<bool> {
+        self.context.verdicts.lock().get(&self.key).copied()
     }
 
     fn is_paused(&self) -> bool {
@@ -258,7 +268,7 @@ impl Task {
 
     /// Whether probing should stop: a startup probe has reached a threshold, or a liveness probe has failed.
     fn is_over(&self) -> bool {
-        let verdict = self.context.verdicts.lock().get(&self.key).copied();
+        let verdict = self.verdict();
         match self.probe_kind {
             ProbeKind::Startup => verdict.is_some(),
             ProbeKind::Liveness => verdict == Some(false),

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use k8s_openapi::api::core::v1::Event;
 use serde_json::json;
 
 use super::{Node, is_ready, phase, restarts};
@@ -96,4 +97,56 @@ async fn a_new_agent_restarts_a_container_that_failed_its_liveness_probe_and_exi
     node.wait_for_pod("restarted", |p| is_ready(p) && restarts(p, "web") == 1).await;
     node.runtime.exit("web", 0);
     node.wait_for_pod("succeeded", |p| phase(p) == "Succeeded").await;
+}
+
+/// Returns an exec probe with the default timing, overridden by `fields`.
+fn exec(command: &str, mut fields: serde_json::Value) -> serde_json::Value {
+    fields["exec"] = json!({"command": [command]});
+    fields
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_container_gets_a_whole_period_for_each_failure() {
+    for (field, probe, killed_after_s) in [
+        ("livenessProbe", json!({}), 30),
+        ("livenessProbe", json!({"failureThreshold": 1, "initialDelaySeconds": 9}), 19),
+        ("startupProbe", json!({"failureThreshold": 6}), 60),
+    ] {
+        let node = Node::start().await;
+        node.runtime.script_exec("web", 1);
+        let started = tokio::time::Instant::now();
+        let web = json!({"name": "web", "image": "web:1", field: exec("check", probe)});
+        node.create(json!({"containers": [web]})).await;
+        node.wait_until("it is killed", || node.count("stop_container") > 0).await;
+        assert_eq!(started.elapsed().as_secs(), killed_after_s, "{web}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_stall_is_followed_by_only_one_probe() {
+    let node = Node::start().await;
+    let web = json!({"name": "web", "image": "web:1", "livenessProbe": exec("check", json!({}))});
+    node.create(json!({"containers": [web]})).await;
+    node.wait_until("it is probed", || node.count("exec_sync") == 1).await;
+    tokio::time::advance(Duration::from_secs(35)).await;
+    tokio::time::sleep(Duration::from_secs(9)).await;
+    assert_eq!(node.count("exec_sync"), 2);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_container_that_fails_its_first_probe_is_ready_soon_and_without_a_warning() {
+    for field in ["readinessProbe", "startupProbe"] {
+        let node = Node::start().await;
+        node.runtime.script_exec("web", 1);
+        let web = json!({"name": "web", "image": "web:1", field: exec("check", json!({}))});
+        node.create(json!({"containers": [web]})).await;
+        node.wait_until("it is probed", || node.count("exec_sync") > 0).await;
+        node.runtime.script_exec("web", 0);
+        let healthy = tokio::time::Instant::now();
+        node.wait_for_pod("ready", is_ready).await;
+        assert!(healthy.elapsed() < Duration::from_secs(1), "{field}: {:?}", healthy.elapsed());
+        tokio::time::sleep(Duration::from_secs(60)).await;
+        let events = node.client.all::<Event>().list().await.unwrap();
+        assert!(events.iter().all(|event| event.reason.as_deref() != Some("Unhealthy")), "{field}");
+    }
 }
