@@ -161,6 +161,15 @@ impl Set {
         }
     }
 
+    /// Stops the liveness and startup probes of the current containers for good, and keeps their results.
+    pub fn stop_liveness_and_startup(&self) {
+        for ((_, probe_kind), task) in &self.running {
+            if *probe_kind != ProbeKind::Readiness {
+                task.abort();
+            }
+        }
+    }
+
     /// Returns the probe state of a running container.
     pub fn health(&self, id: &str, container: &Container) -> Health {
         let verdicts = self.context.verdicts.lock();

@@ -150,3 +150,17 @@ async fn a_container_that_fails_its_first_probe_is_ready_soon_and_without_a_warn
         assert!(events.iter().all(|event| event.reason.as_deref() != Some("Unhealthy")), "{field}");
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_terminating_pod_has_only_readiness_probes_until_its_containers_exit() {
+    let node = Node::start().await;
+    node.create(json!({"activeDeadlineSeconds": 15, "terminationGracePeriodSeconds": 90, "containers": [{
+        "name": "web", "image": "web:1", "lifecycle": {"preStop": {"sleep": {"seconds": 60}}},
+        "livenessProbe": exec("live", json!({})), "readinessProbe": exec("ready", json!({}))}]}))
+        .await;
+    let counts = || (node.count("exec_sync web live"), node.count("exec_sync web ready"));
+    node.wait_for_pod("failed", |p| phase(p) == "Failed").await;
+    assert_eq!(counts(), (1, 8));
+    tokio::time::sleep(Duration::from_secs(60)).await;
+    assert_eq!(counts(), (1, 8));
+}

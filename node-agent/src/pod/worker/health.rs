@@ -24,12 +24,8 @@ impl Worker {
         let pod = Arc::clone(&self.pod);
         let running: Vec<&Container> =
             observed.containers.iter().filter(|c| c.state == State::Running).collect();
-        let stopping = self.memory.removed || spec::is_deleting(&pod) || self.memory.stopped.is_some();
-        let probed = running.iter().filter(|_| !stopping).filter_map(|c| self.probed(observed, c));
-        let probed: Vec<ProbeTarget> = probed.collect();
-        if !stopping {
-            self.probes.reconcile(probed);
-        }
+        let probed = running.iter().filter_map(|c| self.probed(observed, c)).collect();
+        self.probes.reconcile(probed);
         self.memory.health.clear();
         for container in running {
             let Some((role, spec)) = spec::container(&pod, &container.name) else { continue };

@@ -365,6 +365,7 @@ impl Worker {
         }
         if plan.stopping {
             self.cancel.cancel();
+            self.probes.stop_liveness_and_startup();
         }
         let mut reported_reasons = BTreeMap::new();
         for (name, waiting) in &plan.waiting {
