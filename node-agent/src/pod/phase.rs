@@ -35,8 +35,7 @@ impl Phase {
 }
 
 /// Computes the phase, which never regresses from `last`. `stopped` means that the agent decided to stop the
-/// pod; `stopping` means that it is terminating for any reason. A terminal phase frees the pod's resources
-/// for the scheduler, so it is reported only after all containers have exited.
+/// pod; `stopping` means that it is terminating for any reason.
 pub fn of(
     pod: &Pod,
     init: &[ContainerStatus],
@@ -52,16 +51,18 @@ pub fn of(
         _ => {}
     }
     let counts = Counts::of(pod, regular);
+    let is_sidecar_running =
+        spec::init(pod).iter().zip(init).any(|(c, status)| spec::is_sidecar(c) && is_running(status));
     let phase = match initialization(pod, init) {
         Initialization::Failed => Phase::Failed,
         Initialization::Pending if counts.running + counts.stopped == 0 => Phase::Pending,
-        Initialization::Pending | Initialization::Done => from_counts(&counts, stopping),
+        Initialization::Pending | Initialization::Done => from_counts(&counts, is_sidecar_running, stopping),
     };
     if phase == Phase::Pending && last == Some("Running") { Phase::Running } else { phase }
 }
 
-/// Returns the phase of a pod whose containers are not running but may start regardless of their restart
-/// policies.
+/// Returns the phase of a pod that cannot be reported as terminal yet, because a container still runs or may
+/// start regardless of its restart policy.
 pub fn interrupted_phase(last: Option<&str>) -> Phase {
     let later = [Phase::Running, Phase::Succeeded, Phase::Failed];
     later.into_iter().find(|phase| last == Some(phase.as_str())).unwrap_or(Phase::Pending)
@@ -134,10 +135,10 @@ impl Counts {
     }
 }
 
-fn from_counts(counts: &Counts, stopping: bool) -> Phase {
+fn from_counts(counts: &Counts, is_sidecar_running: bool, stopping: bool) -> Phase {
     if counts.waiting > 0 {
         Phase::Pending
-    } else if counts.running > 0 {
+    } else if counts.running > 0 || is_sidecar_running {
         Phase::Running
     } else if counts.stopped == 0 {
         Phase::Pending

@@ -65,7 +65,7 @@ pub fn generate(context: Context<'_>, plan: &Plan, node: &Node, last: &PodStatus
         // The deleted pod has been torn down, so containers that have not started never will. Report a
         // terminal phase, because the Job controller waits for one.
         phase if plan.finished && spec::is_deleting(pod) && !phase.is_terminal() => Phase::Failed,
-        phase if phase.is_terminal() && (plan.interrupted || may_still_start(context)) => {
+        phase if phase.is_terminal() && (plan.interrupted || may_still_run(context)) => {
             phase::interrupted_phase(last.phase.as_deref())
         }
         phase => phase,
@@ -99,10 +99,12 @@ pub fn generate(context: Context<'_>, plan: &Plan, node: &Node, last: &PodStatus
     status
 }
 
-/// Whether a container start is in progress, or has timed out and can take effect until its sandbox stops.
-fn may_still_start(Context { observed, memory, .. }: Context<'_>) -> bool {
+/// Whether a container is running, or its start is in progress, or has timed out and can take effect until
+/// its sandbox stops. A terminal phase frees the pod's resources and ends its right to a grace period.
+fn may_still_run(Context { observed, memory, .. }: Context<'_>) -> bool {
     let mut live = observed.sandboxes.iter().filter(|s| !memory.sandboxes_stopped.contains(&s.id));
-    memory.busy.iter().any(|key| matches!(key, Key::Start(_)))
+    observed.containers.iter().any(|c| c.state == State::Running)
+        || memory.busy.iter().any(|key| matches!(key, Key::Start(_)))
         || live.any(|s| observed.containers.iter().any(|c| c.state == State::Created && c.sandbox_id == s.id))
 }
 

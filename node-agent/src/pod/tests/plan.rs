@@ -260,3 +260,27 @@ fn an_evicted_pod_fails_only_when_no_container_can_start() {
     memory.sandboxes_stopped.insert("s".into());
     assert_eq!(phase(&observed, &memory), "Failed");
 }
+
+#[test]
+fn a_pod_is_terminal_only_after_all_of_its_containers_have_exited() {
+    let pod = pod(json!({"restartPolicy": "Never", "containers": [{"name": "main"}],
+        "initContainers": [{"name": "side", "restartPolicy": "Always"}, {"name": "init"}],
+        "ephemeralContainers": [{"name": "debug"}]}));
+    // The container that exits last, the exit codes of the others, and the phases before and after its exit.
+    for (last, exited, expected) in [
+        ("side", &[("init", 0), ("main", 0)][..], ["Running", "Succeeded"]),
+        ("side", &[("init", 0), ("main", 1)], ["Running", "Failed"]),
+        ("side", &[("init", 1)], ["Pending", "Failed"]),
+        ("debug", &[("side", 0), ("init", 1)], ["Pending", "Failed"]),
+    ] {
+        let phases = [State::Running, State::Exited].map(|state| {
+            let others = exited.iter().map(|(name, code)| container(&pod, name, State::Exited, *code));
+            let containers = others.chain([container(&pod, last, state, 137)]).collect();
+            let (observed, memory) = (Observed { sandboxes: vec![sandbox(true)], containers }, ready());
+            let context = Context { pod: &pod, observed: &observed, memory: &memory, now: NOW };
+            let node = status::Node::default();
+            status::generate(context, &plan(context), &node, spec::status(&pod)).phase.unwrap()
+        });
+        assert_eq!(phases, expected, "{last} {exited:?}");
+    }
+}
