@@ -9,7 +9,8 @@ use crate::{
     probe::http::{self, Get},
 };
 
-/// Why a hook failed. The message includes the cause.
+/// Why a hook failed. The message includes the cause. It must not be recorded in an event, because a hook's
+/// command, URL and output can contain secrets.
 #[derive(Debug, thiserror::Error)]
 #[expect(missing_docs, reason = "the messages describe the variants")]
 pub enum Error {

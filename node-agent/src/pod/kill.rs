@@ -3,6 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use k8s_openapi::api::core::v1::Pod;
+use tracing::info;
 
 use super::{events::Events, hook};
 use crate::{cri, limits, shared::Shared, spec};
@@ -68,7 +69,10 @@ impl Kill {
         };
         let (outcome, left_s) = within(grace_s, self.shared.host.hook(&target, hook)).await;
         let failure = match outcome {
-            Some(outcome) => outcome.err().map(|why| format!("PreStopHook failed: {why}")),
+            Some(outcome) => outcome.err().map(|error| {
+                info!(pod = spec::full_name(&self.pod), name = self.name, %error, "a preStop hook failed");
+                "PreStopHook failed".to_owned()
+            }),
             None => Some(format!("PreStopHook did not complete within the grace period of {grace_s}s")),
         };
         if let Some(text) = failure {

@@ -195,14 +195,13 @@ impl Start {
             None => Err(cancelled()),
             Some(Ok(())) => Ok(()),
             Some(Err(why)) => {
-                let text = format!("PostStartHook failed: {why}");
-                events.container_warning(&self.name, "FailedPostStartHook", text.clone());
+                events.container_warning(&self.name, "FailedPostStartHook", "PostStartHook failed");
                 events.container(&self.name, "Killing", "FailedPostStartHook");
                 // If the stop fails, the pod worker sees that the container is still running and handles it
                 // in its next plan.
                 let stopped = self.shared.runtime.stop_container(id, spec::grace_s(&self.pod)).await;
                 let more = stopped.err().map(|e| format!("; {}", e.message)).unwrap_or_default();
-                Err(Failure::new("PostStartHookError", format!("{text}{more}")))
+                Err(Failure::new("PostStartHookError", format!("PostStartHook failed: {why}{more}")))
             }
         }
     }

@@ -2,7 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::api::core::v1::{Event, Pod};
 use serde_json::json;
 use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
@@ -220,4 +220,20 @@ async fn only_unfinished_pods_have_their_references_watched() {
     assert_eq!(shared.references.len(), 1);
     node.wait_for_pod("failed", |pod| phase(pod) == "Failed").await;
     node.wait_until("the watch stops", || shared.references.is_empty()).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn events_omit_the_command_and_output_of_a_failed_hook() {
+    for (field, name) in [("postStart", "PostStartHook"), ("preStop", "PreStopHook")] {
+        let node = Node::start().await;
+        node.runtime.script_exec("web", 1);
+        let hooks = json!({field: {"exec": {"command": ["login", "s3cret"]}}});
+        let web = json!({"name": "web", "image": "web:1", "lifecycle": hooks});
+        node.create(json!({"activeDeadlineSeconds": 10, "containers": [web]})).await;
+        let event = node.wait_for_event(&format!("Failed{name}"), "").await;
+        assert_eq!(event.message.unwrap(), format!("{name} failed"));
+        tokio::time::sleep(Duration::from_secs(60)).await;
+        let events = node.client.all::<Event>().list().await.unwrap();
+        assert!(!json!(events).to_string().contains("s3cret"), "{events:?}");
+    }
 }
