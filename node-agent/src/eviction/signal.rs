@@ -95,8 +95,8 @@ pub struct Threshold {
 }
 
 impl Threshold {
-    /// Parses thresholds such as `memory.available: 100Mi` or `nodefs.available: 10%`. A value of 0 disables
-    /// a threshold.
+    /// Parses thresholds such as `memory.available: 100Mi` or `nodefs.available: 10%`. The values `0`, `0%`
+    /// and `100%` disable a threshold.
     pub fn parse(options: &BTreeMap<String, String>) -> Result<Vec<Self>, Error> {
         let one = |(name, text): (&String, &String)| {
             let row = SIGNALS.iter().find(|(_, known, _)| known == name);
@@ -104,19 +104,24 @@ impl Threshold {
                 *row.ok_or_else(|| Error::Options(format!("unsupported eviction signal {name}")))?;
             let wrong = || {
                 Error::Options(format!(
-                    "eviction threshold {name} {text:?} must be a quantity or a percentage"
+                    "eviction threshold {name} {text:?} must be a quantity or a percentage from 0% to 100%"
                 ))
             };
             let bound = match text.strip_suffix('%') {
-                Some(share) => Bound::Percent(share.parse().map_err(|_| wrong())?),
+                Some("0" | "100") => return Ok(None),
+                Some(share) => {
+                    let share = share.parse::<f64>().ok().filter(|share| (0.0..=100.0).contains(share));
+                    Bound::Percent(share.ok_or_else(wrong)?)
+                }
                 None => {
                     let quantity: Quantity = text.parse().map_err(|_| wrong())?;
                     Bound::Amount(u64::try_from(quantity.units()).map_err(|_| wrong())?)
                 }
             };
-            Ok(Self { signal, bound })
+            Ok(Some(Self { signal, bound }))
         };
-        let mut all = options.iter().map(one).collect::<Result<Vec<_>, Error>>()?;
+        let mut all =
+            options.iter().map(one).filter_map(Result::transpose).collect::<Result<Vec<_>, Error>>()?;
         all.sort_by_key(|threshold| threshold.signal);
         Ok(all)
     }
@@ -197,6 +202,16 @@ mod tests {
         assert_eq!(left(Signal::Disk, 101 << 20), None);
         assert_eq!(left(Signal::Processes, 0), None, "there is no default");
         assert!(parse(&[("memory.free", "1")]).is_err() && parse(&[("memory.available", "-1")]).is_err());
+        for (text, count) in [
+            ("0%", Some(0)),
+            ("100%", Some(0)),
+            ("99.5%", Some(1)),
+            ("100.5%", None),
+            ("-1%", None),
+            ("NaN%", None),
+        ] {
+            assert_eq!(parse(&[("imagefs.available", text)]).ok().map(|all| all.len()), count, "{text}");
+        }
         for (at, (signal, name, _)) in SIGNALS.iter().enumerate() {
             assert_eq!((*signal as usize, signal.name()), (at, *name));
         }
