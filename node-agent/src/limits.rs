@@ -144,7 +144,7 @@ pub const READINESS_FAILURES_IGNORED: Duration = Duration::from_secs(2);
 /// container at each periodic sync of its pod.
 pub const UNREADY_PROBE_PERIOD_MAX: Duration = Duration::from_secs(60);
 
-/// Timeout for the initial sync of a ConfigMap or Secret that a pod references.
+/// Timeout for the initial sync of the Services, or of a ConfigMap or Secret that a pod references.
 pub const REFERENCE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a request for logs or a stream waits for the initial list of the node's pods.
 pub const POD_LOOKUP_TIMEOUT: Duration = Duration::from_secs(20);

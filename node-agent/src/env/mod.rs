@@ -24,6 +24,8 @@ use crate::{
 pub enum Error {
     #[error("failed to sync configmap or secret cache: timed out waiting for the condition")]
     NotSynced,
+    #[error("services have not yet been read at least once, cannot construct envvars")]
+    ServicesNotSynced,
     #[error("{:?} exceeds the limit of {} ConfigMaps and Secrets per pod", .0, limits::POD_REFERENCES_MAX)]
     TooManyReferences(String),
     #[error("{0} {1:?} not found")]

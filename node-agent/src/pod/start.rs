@@ -213,6 +213,7 @@ impl Start {
         volumes: &volume::mounts::Images,
     ) -> Result<v1::ContainerConfig, ConfigError> {
         self.hold.synced().await?;
+        self.services_synced().await?;
         let variables = self.variables(container)?;
         let user = ImageUser::of(image);
         let users = self.users()?;
@@ -256,6 +257,16 @@ impl Start {
             devices,
             ..v1::ContainerConfig::default()
         })
+    }
+
+    /// Waits for the initial list of Services, without which in-cluster clients cannot find the API server. A
+    /// static pod does not wait, because it may be the API server.
+    async fn services_synced(&self) -> Result<(), env::Error> {
+        if spec::is_static(&self.pod) {
+            return Ok(());
+        }
+        let synced = tokio::time::timeout(limits::REFERENCE_TIMEOUT, self.shared.services.wait_synced());
+        synced.await.map_err(|_| env::Error::ServicesNotSynced)
     }
 
     fn variables(&self, container: &Container) -> Result<Vec<(String, String)>, env::Error> {

@@ -1,6 +1,6 @@
 use std::{fs, time::Duration};
 
-use k8s_openapi::api::core::v1::Node as ApiNode;
+use k8s_openapi::api::core::v1::{Node as ApiNode, Service};
 use serde_json::json;
 
 use super::{Node, Pod, is_ready, phase};
@@ -125,4 +125,37 @@ async fn a_shutdown_makes_a_pod_unready_first_and_leaves_no_trace_if_interrupted
             node.wait_for_pod("settled", |pod| is_ready(pod) == is_interrupted).await.status.unwrap();
         assert_eq!([status.reason.is_some(), status.message.is_some()], [!is_interrupted; 2]);
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_static_pods_start_before_the_services_are_listed() {
+    let mut node = Node::start().await;
+    node.stop_agent().await;
+    let service = json!({"metadata": {"name": "kubernetes", "namespace": "default"},
+        "spec": {"clusterIP": "10.96.0.1", "ports": [{"port": 443}]}});
+    node.client.create::<Service>(&serde_json::from_value(service).unwrap()).await.unwrap();
+    let services = api::GroupVersionResource::new("", "v1", "services");
+    node.objects.fail_conversion(&services, true);
+    fs::create_dir(node.dir.path().join("manifests")).unwrap();
+    fs::write(node.dir.path().join("manifests/p.yaml"), manifest("web:1")).unwrap();
+    node.create(json!({"containers": [{"name": "app", "image": "web:1"}]})).await;
+    node.start_agent();
+    node.wait_for_event("Failed", "services have not yet been read at least once").await;
+    assert_eq!(node.runtime.running(), ["web"]);
+
+    node.objects.fail_conversion(&services, false);
+    node.wait_for_pod("ready", is_ready).await;
+    let has_address =
+        || node.runtime.config("app").unwrap().envs.iter().any(|one| one.key == "KUBERNETES_SERVICE_HOST");
+    assert!(has_address());
+
+    // Once they are known, containers restart even if the Services cannot be listed again.
+    node.objects.fail_conversion(&services, true);
+    node.objects.refuse_watches(true);
+    node.objects.compact();
+    node.objects.break_watches();
+    tokio::time::sleep(Duration::from_secs(60)).await;
+    node.runtime.exit("app", 1);
+    node.wait_until("it has restarted", || node.count("start_container app") == 2).await;
+    assert!(has_address());
 }
