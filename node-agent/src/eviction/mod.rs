@@ -52,6 +52,7 @@ use crate::{
     shared::Shared,
     spec,
     sys::{Clock, Pressure, cgroup, clock::after},
+    volume,
 };
 
 /// The kubelet's eviction signal for a pod that exceeds its ephemeral storage limit.
@@ -374,10 +375,7 @@ impl Watchdog {
     async fn wait_for_end_of(&self, evicted: &Evicted) {
         let earliest = Instant::now() + limits::EVICTION_WAIT;
         let latest = earliest + Duration::from_secs(self.shared.options.eviction_max_pod_grace_period.into());
-        let is_left = |pod: &Arc<Pod>| {
-            self.shared.allocations.holds(spec::uid(pod)) || (evicted.discards_files && self.has_files(pod))
-        };
-        while evicted.pods.iter().any(is_left) && Instant::now() < latest {
+        while !self.is_cleaned_up(evicted).await && Instant::now() < latest {
             // Stop waiting for a soft eviction's grace period if a hard threshold is crossed.
             if Instant::now() >= earliest
                 && !signal::crossed_thresholds(&self.thresholds, &self.observe().await.0).is_empty()
@@ -386,6 +384,30 @@ impl Watchdog {
             }
             tokio::time::sleep(Duration::from_secs(1)).await;
         }
+    }
+
+    /// Whether evicted pods have freed what they were evicted for. Memory outlives a pod's containers in its
+    /// sandbox's `/dev/shm` and in memory-backed volumes. Disk space is freed before either is torn down.
+    async fn is_cleaned_up(&self, evicted: &Evicted) -> bool {
+        for pod in &evicted.pods {
+            let uid = spec::uid(pod);
+            let is_left = self.shared.allocations.holds(uid)
+                || if evicted.discards_files {
+                    self.has_files(pod)
+                } else {
+                    volume::any_left(&self.shared.options.pod_dir(uid)) || self.has_ready_sandbox(uid).await
+                };
+            if is_left {
+                return false;
+            }
+        }
+        true
+    }
+
+    async fn has_ready_sandbox(&self, uid: &str) -> bool {
+        let selector = Selector::from([(labels::POD_UID.to_owned(), uid.to_owned())]);
+        let sandboxes = self.shared.runtime.list_sandboxes(selector).await.unwrap_or_default();
+        sandboxes.iter().any(|sandbox| sandbox.state == v1::PodSandboxState::SandboxReady as i32)
     }
 }
 

@@ -314,9 +314,40 @@ fn create_empty_dir(kernel: &dyn Kernel, at: &Path, group: Option<u32>) -> io::R
 
 /// Tears down all volumes of a terminated pod.
 pub async fn tear_down_all(shared: &Arc<Shared>, pod_uid: &str) -> Result<(), Error> {
-    // CSI volumes come first, because only their drivers may unmount them.
+    let pod_dir = shared.options.pod_dir(pod_uid);
+    // Free memory first, because a CSI driver can be slow or absent.
+    unmount_sub_paths_and_memory(Arc::clone(&shared.kernel), pod_dir.clone()).await?;
+    // CSI volumes precede the remaining mounts, because only their drivers may unmount them.
     csi::unmount::all(shared, pod_uid).await?;
-    tear_down(Arc::clone(&shared.kernel), shared.options.pod_dir(pod_uid)).await
+    tear_down(Arc::clone(&shared.kernel), pod_dir).await
+}
+
+/// Whether a pod has volumes that have not been torn down.
+pub(crate) fn any_left(pod_dir: &Path) -> bool {
+    pod_dir.join("volumes").exists()
+}
+
+/// Unmounts a pod's memory-backed volumes, and its `subPath` bind mounts, which keep any volume in use.
+async fn unmount_sub_paths_and_memory(kernel: Arc<dyn Kernel>, pod_dir: PathBuf) -> Result<(), Error> {
+    let all = move || {
+        // The mount table contains canonical paths.
+        let pod_dir = pod_dir.canonicalize().unwrap_or(pod_dir);
+        let sub_paths = pod_dir.join("subpaths");
+        let plugins = ["empty-dir", "secret", "projected"]
+            .map(|plugin| pod_dir.join(format!("volumes/kubernetes.io~{plugin}")));
+        let mut points = kernel.mounts_below(&pod_dir).map_err(|e| Error::File(pod_dir, e))?;
+        points.retain(|point| plugins.iter().chain([&sub_paths]).any(|dir| point.starts_with(dir)));
+        for point in points {
+            kernel.unmount(&point).map_err(|e| Error::Operation("unmount", point.clone(), e))?;
+            // Removing the mount point also detaches its copies in other mount namespaces, which would keep
+            // the memory in use. After a failure, `tear_down` removes it.
+            if plugins.iter().any(|dir| point.parent() == Some(dir)) {
+                drop(fs::remove_dir(&point));
+            }
+        }
+        Ok(())
+    };
+    tokio::task::spawn_blocking(all).await?
 }
 
 /// Unmounts all of a pod's mounts and removes its volumes. Never touches host paths. Idempotent.

@@ -2,6 +2,7 @@
 
 mod certificates;
 mod crash;
+mod eviction;
 mod lifecycle;
 mod plan;
 mod probes;

@@ -47,8 +47,6 @@ pub enum Error {
     CreateDir(PathBuf, #[source] io::Error),
     #[error("failed to remove mount dir")]
     RemoveDir(#[source] io::Error),
-    #[error("unmount subpaths")]
-    SubPaths(#[source] io::Error),
     #[error("UnmountVolume.TearDown failed for volume {0:?} ")]
     TearDown(String, #[source] Box<Error>),
     #[error("UnmountDevice failed")]

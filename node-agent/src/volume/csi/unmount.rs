@@ -11,7 +11,8 @@ use super::{
 };
 use crate::{shared::Shared, volume::ignore_missing};
 
-/// Tears down all CSI volumes of a pod, whose containers must have stopped.
+/// Tears down all CSI volumes of a pod, whose containers must have stopped and whose `subPath` mounts must be
+/// gone.
 pub async fn all(shared: &Arc<Shared>, pod_uid: &str) -> Result<(), Error> {
     let layout = shared.csi.layout();
     let records = record::of_pod(layout, pod_uid);
@@ -19,7 +20,6 @@ pub async fn all(shared: &Arc<Shared>, pod_uid: &str) -> Result<(), Error> {
     if records.is_empty() {
         return Ok(());
     }
-    release_sub_paths(shared, pod_uid).await?;
     let mut failed = None;
     for record in records {
         if let Err(why) = unmount_volume(shared, pod_uid, &record).await {
@@ -30,18 +30,6 @@ pub async fn all(shared: &Arc<Shared>, pod_uid: &str) -> Result<(), Error> {
     // before detaching it.
     shared.csi.changed.notify_one();
     failed.map_or(Ok(()), Err)
-}
-
-/// Unmounts `subPath` bind mounts, which would keep the device busy.
-async fn release_sub_paths(shared: &Shared, pod_uid: &str) -> Result<(), Error> {
-    let (kernel, dir) = (Arc::clone(&shared.kernel), shared.options.pod_dir(pod_uid).join("subpaths"));
-    let release = move || {
-        for point in kernel.mounts_below(&dir)? {
-            kernel.unmount(&point)?;
-        }
-        Ok(())
-    };
-    tokio::task::spawn_blocking(release).await?.map_err(Error::SubPaths)
 }
 
 async fn unmount_volume(shared: &Arc<Shared>, pod_uid: &str, record: &Record) -> Result<(), Error> {
