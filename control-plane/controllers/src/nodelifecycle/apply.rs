@@ -5,6 +5,7 @@ use std::{sync::Arc, time::Duration};
 use client::{Error, clock, events::EventType, refs};
 use k8s_openapi::api::core::v1::{Node, ObjectReference};
 use serde_json::json;
+use tokio::time::Instant;
 
 use super::{Controller, evict, health, health::Liveness, replacement, taints, taints::Eviction};
 use crate::{
@@ -37,12 +38,18 @@ impl Controller {
         if let Some(taints) = taints::desired_taints(&node, eviction, now) {
             node = self.client.merge_if_unchanged(&node, json!({"spec": {"taints": taints}})).await?;
         }
-        if node.spec.iter().flat_map(|s| s.taints.iter().flatten()).all(|t| t.effect != taints::NO_EXECUTE) {
+        let name = refs::name(&node);
+        let previous = self.deadlines.lock().remove(name).unwrap_or_default();
+        let all_taints = node.spec.iter().flat_map(|s| s.taints.iter().flatten());
+        let evicting: Vec<_> = all_taints.filter(|t| t.effect == taints::NO_EXECUTE).collect();
+        if evicting.is_empty() {
             return Ok(None);
         }
         let is_down = eviction == Eviction::On && health::is_confirmed_down(&node);
-        let on_node = self.pods.by_index(BY_NODE, refs::name(&node));
-        let evictions = evict::plan(&node, &on_node, now, |pod| is_down && self.is_replaceable(pod));
+        let on_node = self.pods.by_index(BY_NODE, name);
+        let is_replaced = |pod: &Pod| is_down && self.is_replaceable(pod);
+        let evictions = evict::plan(&evicting, &on_node, &previous, Instant::now(), is_replaced);
+        self.deadlines.lock().insert(name.to_owned(), evictions.deadlines);
         // Try every pod. An admission webhook may fail for some until its own pod has left this node.
         let mut result = Ok(evictions.next);
         for pod in &evictions.now {

@@ -1,14 +1,20 @@
 //! Taint-based eviction.
 //!
 //! Decides which pods to evict from a tainted node, and when. Performs no I/O.
+//!
+//! As in Kubernetes, a toleration counts from when the controller first sees the pod on the tainted node, and
+//! a taint's `timeAdded` is ignored. The deadlines are not stored, so a new leader starts them again.
 
-use std::{sync::Arc, time::Duration};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use jiff::Timestamp;
-use k8s_openapi::api::core::v1::{Node, Taint};
+use client::refs;
+use k8s_openapi::api::core::v1::Taint;
+use tokio::time::Instant;
 
-use super::taints::NO_EXECUTE;
 use crate::pods::Pod;
+
+/// When the tolerations of one node's pods expire, by pod UID.
+pub(super) type Deadlines = BTreeMap<String, Instant>;
 
 /// The evictions for one node.
 #[derive(Debug, Default, PartialEq)]
@@ -17,51 +23,55 @@ pub(super) struct Evictions {
     pub(super) now: Vec<Arc<Pod>>,
     /// The delay until the next eviction.
     pub(super) next: Option<Duration>,
+    /// The deadlines to pass to the node's next plan.
+    pub(super) deadlines: Deadlines,
 }
 
-/// Checks each pod's tolerations against the node's NoExecute taints. Pods for which `is_replaced` returns
+/// Checks each pod's tolerations against the node's NoExecute `taints`. Pods for which `is_replaced` returns
 /// true are evicted without waiting for their tolerations to expire.
+///
+/// A deadline in `previous` never moves, even if the taints or `tolerationSeconds` change, so a node that
+/// alternates between `not-ready` and `unreachable` still loses its pods. The deadline is canceled once the
+/// pod may stay indefinitely.
 pub(super) fn plan(
-    node: &Node,
+    taints: &[&Taint],
     pods: &[Arc<Pod>],
-    now: Timestamp,
+    previous: &Deadlines,
+    now: Instant,
     is_replaced: impl Fn(&Pod) -> bool,
 ) -> Evictions {
-    let taints: Vec<&Taint> =
-        node.spec.iter().flat_map(|s| s.taints.iter().flatten()).filter(|t| t.effect == NO_EXECUTE).collect();
     let mut evictions = Evictions::default();
-    if taints.is_empty() {
-        return evictions;
-    }
     for pod in pods.iter().filter(|p| p.metadata.deletion_timestamp.is_none()) {
-        match seconds_until_eviction(pod, &taints, now) {
-            None => {}
-            Some(seconds) if seconds <= 0 || is_replaced(pod) => evictions.now.push(pod.clone()),
-            Some(seconds) => {
-                let wait = Duration::from_secs(u64::try_from(seconds).unwrap_or(0));
-                evictions.next = Some(evictions.next.map_or(wait, |next| next.min(wait)));
-            }
+        let Some(periods) = toleration_periods(pod, taints) else {
+            evictions.now.push(pod.clone());
+            continue;
+        };
+        let Some(fresh) = periods.into_iter().min().and_then(|period| now.checked_add(period)) else {
+            continue;
+        };
+        let uid = refs::uid(&**pod);
+        let deadline = previous.get(uid).copied().unwrap_or(fresh);
+        evictions.deadlines.insert(uid.to_owned(), deadline);
+        if deadline <= now || is_replaced(pod) {
+            evictions.now.push(pod.clone());
+        } else {
+            let wait = deadline - now;
+            evictions.next = Some(evictions.next.map_or(wait, |next| next.min(wait)));
         }
     }
     evictions
 }
 
-/// Returns the seconds until the pod's eviction, or `None` if it tolerates the taints indefinitely.
-fn seconds_until_eviction(pod: &Pod, taints: &[&Taint], now: Timestamp) -> Option<i64> {
+/// Returns the period of each taint that the pod tolerates for a limited time, or `None` if the pod does not
+/// tolerate all taints. Only the first toleration that matches a taint applies.
+fn toleration_periods(pod: &Pod, taints: &[&Taint]) -> Option<Vec<Duration>> {
     let tolerations = pod.spec.as_ref().and_then(|s| s.tolerations.as_deref()).unwrap_or(&[]);
-    let mut soonest: Option<i64> = None;
+    let mut periods = Vec::new();
     for taint in taints {
-        let mut fitting = tolerations.iter().filter(|t| client::taints::matches(t, taint)).peekable();
-        if fitting.peek().is_none() {
-            return Some(0);
-        }
-        // The shortest toleration applies. Tolerations without `tolerationSeconds` set no deadline.
-        let Some(seconds) = fitting.filter_map(|t| t.toleration_seconds).min() else { continue };
-        let since = taint.time_added.as_ref().map_or(now, |t| t.0);
-        let left = (since.as_second() - now.as_second()).saturating_add(seconds.max(0));
-        soonest = Some(soonest.map_or(left, |s| s.min(left)));
+        let seconds = tolerations.iter().find(|t| client::taints::matches(t, taint))?.toleration_seconds;
+        periods.extend(seconds.map(|seconds| Duration::from_secs(u64::try_from(seconds).unwrap_or(0))));
     }
-    soonest
+    Some(periods)
 }
 
 #[cfg(test)]
@@ -70,34 +80,67 @@ mod tests {
 
     use super::*;
 
-    fn check(tolerations: Value) -> Option<i64> {
-        let pod: Pod =
-            serde_json::from_value(json!({"spec": {"containers": [], "tolerations": tolerations}})).unwrap();
-        let taint = |key: &str, added: &str| {
-            serde_json::from_value::<Taint>(json!({"key": key, "effect": "NoExecute", "timeAdded": added}))
-                .unwrap()
-        };
-        let taints = [taint("a", "2026-01-01T00:00:00Z"), taint("b", "2026-01-01T00:00:10Z")];
-        let now = "2026-01-01T00:01:00Z".parse().unwrap();
-        seconds_until_eviction(&pod, &taints.iter().collect::<Vec<_>>(), now)
+    /// Plans one step every ten seconds, each with the given taint keys and tolerations. Returns the seconds
+    /// that the pod has left at the last step.
+    fn check(steps: &[(&str, Value)]) -> Option<u64> {
+        let (mut now, mut evictions) = (Instant::now(), Evictions::default());
+        for (keys, tolerations) in steps {
+            let pod =
+                json!({"metadata": {"uid": "u"}, "spec": {"containers": [], "tolerations": tolerations}});
+            let pods = [Arc::new(serde_json::from_value::<Pod>(pod).unwrap())];
+            let taint = |key: char| {
+                let taint = json!({"key": key, "effect": "NoExecute", "timeAdded": "2020-01-01T00:00:00Z"});
+                serde_json::from_value::<Taint>(taint).unwrap()
+            };
+            let taints: Vec<Taint> = keys.chars().map(taint).collect();
+            evictions = plan(&taints.iter().collect::<Vec<_>>(), &pods, &evictions.deadlines, now, |_| false);
+            now += Duration::from_secs(10);
+        }
+        if evictions.now.is_empty() { evictions.next.map(|wait| wait.as_secs()) } else { Some(0) }
+    }
+
+    fn exists(key: &str, seconds: Option<i64>) -> Value {
+        json!({"key": key, "operator": "Exists", "tolerationSeconds": seconds})
     }
 
     #[test]
     fn a_pod_stays_as_long_as_it_tolerates_every_taint() {
-        let exists = |key: &str, seconds: Value| json!({"key": key, "operator": "Exists", "tolerationSeconds": seconds});
         let cases = [
             (json!([]), Some(0)),
-            (json!([exists("a", Value::Null)]), Some(0)),
-            (json!([exists("a", Value::Null), exists("b", Value::Null)]), None),
-            (json!([exists("a", json!(300)), exists("b", json!(100))]), Some(50)),
-            (json!([exists("", json!(30))]), Some(-30)),
-            (json!([exists("", json!(i64::MAX))]), Some(i64::MAX - 60)),
+            (json!([exists("a", None)]), Some(0)),
+            (json!([exists("a", None), exists("b", None)]), None),
+            (json!([exists("a", Some(300)), exists("b", Some(100))]), Some(100)),
+            (json!([exists("", Some(30))]), Some(30)),
+            (json!([exists("", Some(-1))]), Some(0)),
+            (json!([exists("", Some(i64::MAX))]), None),
+            (json!([exists("", Some(300)), exists("a", Some(30))]), Some(300)),
+            (json!([exists("", None), exists("a", Some(30))]), None),
             (json!([{"operator": "Exists"}]), None),
-            (json!([{"key": "a", "value": "x"}, exists("b", Value::Null)]), Some(0)),
+            (json!([{"key": "a", "value": "x"}, exists("b", None)]), Some(0)),
             (json!([{"operator": "Exists", "effect": "NoSchedule"}]), Some(0)),
         ];
         for (tolerations, expect) in cases {
-            assert_eq!(check(tolerations.clone()), expect, "{tolerations}");
+            assert_eq!(check(&[("ab", tolerations.clone())]), expect, "{tolerations}");
+        }
+    }
+
+    #[test]
+    fn a_deadline_does_not_move_until_it_is_canceled() {
+        let any = |seconds: i64| json!([exists("", Some(seconds))]);
+        let only_a = json!([exists("a", Some(60))]);
+        let b_forever = json!([exists("a", Some(60)), exists("b", None)]);
+        let cases = [
+            (vec![("a", any(60)), ("a", any(60))], Some(50)),
+            (vec![("a", any(10)), ("a", any(10))], Some(0)),
+            (vec![("a", any(60)), ("b", any(60))], Some(50)),
+            (vec![("a", any(60)), ("a", any(600))], Some(50)),
+            (vec![("a", any(60)), ("a", any(5))], Some(50)),
+            (vec![("a", only_a.clone()), ("ab", only_a)], Some(0)),
+            (vec![("a", any(60)), ("", any(60)), ("a", any(60))], Some(60)),
+            (vec![("a", b_forever.clone()), ("b", b_forever.clone()), ("ab", b_forever)], Some(60)),
+        ];
+        for (steps, expect) in cases {
+            assert_eq!(check(&steps), expect, "{steps:?}");
         }
     }
 }

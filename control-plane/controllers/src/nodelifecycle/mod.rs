@@ -30,7 +30,7 @@ mod tests;
 mod watch;
 mod zones;
 
-use std::{sync::Arc, time::Duration};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use async_trait::async_trait;
 use client::{
@@ -41,6 +41,7 @@ use client::{
     neighbors, refs,
 };
 use k8s_openapi::api::{apps::v1::ReplicaSet, coordination::v1::Lease, core::v1::Node};
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use self::{
@@ -68,6 +69,8 @@ struct Controller {
     pods: Informer<Pod>,
     replica_sets: Informer<Packed<ReplicaSet>>,
     verdicts: Verdicts,
+    /// The pending evictions of each node that has a NoExecute taint.
+    deadlines: Mutex<BTreeMap<String, evict::Deadlines>>,
 }
 
 pub(crate) fn permissions() -> Permissions {
@@ -93,6 +96,7 @@ pub(crate) fn start(context: &Context, options: &Options) {
         pods: pods::follow(&context.informers),
         replica_sets: packed::follow(&context.informers),
         verdicts: Verdicts::default(),
+        deadlines: Mutex::default(),
     };
     let (queue, wakeup) = (Queue::default(), Arc::new(Notify::new()));
     controller.pods.on_later_change({
@@ -146,7 +150,10 @@ impl Reconcile for Controller {
     type Key = ObjectKey;
 
     async fn reconcile(&self, key: &ObjectKey) -> Result<After, Error> {
-        let Some(node) = self.nodes.get(key) else { return Ok(After::Change) };
+        let Some(node) = self.nodes.get(key) else {
+            self.deadlines.lock().remove(&key.name);
+            return Ok(After::Change);
+        };
         let last_heartbeat = Heartbeat::of(&node, self.leases.find(LEASES, &key.name).as_deref());
         let verdict = self
             .verdicts

@@ -63,10 +63,6 @@ pub(super) fn desired_taints(node: &Node, eviction: Eviction, now: Timestamp) ->
             taints.push(Taint { key: key.to_owned(), effect: effect.to_owned(), value: None, time_added });
         }
     }
-    // `tolerationSeconds` counts from `timeAdded`, which manually added taints lack.
-    for taint in taints.iter_mut().filter(|t| t.effect == NO_EXECUTE && t.time_added.is_none()) {
-        taint.time_added = Some(whole_seconds(now));
-    }
     (taints != current).then_some(taints)
 }
 
@@ -118,6 +114,7 @@ mod tests {
             json!([{"key": NOT_READY, "effect": "NoSchedule"}, {"key": NOT_READY, "effect": "NoExecute"}]);
         let cases = [
             (check("True", false, json!([]), true), None),
+            (check("True", false, foreign.clone(), true), None),
             (check("True", true, json!([]), true), Some("unschedulable:NoSchedule")),
             (
                 check("False", false, foreign, true),

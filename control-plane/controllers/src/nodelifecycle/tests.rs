@@ -382,3 +382,32 @@ async fn the_controller_verifies_the_report_of_an_only_observer() {
         }
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_toleration_counts_from_when_the_leader_first_sees_the_pod_on_the_tainted_node() {
+    async fn set_taints(cluster: &mut Cluster, taints: &Value) {
+        cluster.client.all::<Node>().merge("0", &json!({"spec": {"taints": taints}})).await.unwrap();
+        cluster.run(1).await;
+    }
+    let taints = json!([{"key": "spot", "effect": "NoExecute", "timeAdded": "2020-01-01T00:00:00Z"}]);
+    for (interruption, seconds_left) in [("none", 10), ("leader", 30), ("untainted", 30)] {
+        let mut cluster = Cluster::start(3).await;
+        set_taints(&mut cluster, &taints).await;
+        cluster.run(40).await;
+        let tolerations = json!([{"operator": "Exists", "tolerationSeconds": 30}]);
+        let pod = json!({"metadata": {"namespace": "ns", "name": "p"},
+            "spec": {"nodeName": "0", "containers": [], "tolerations": tolerations}});
+        cluster.client.create::<Pod>(&serde_json::from_value(pod).unwrap()).await.unwrap();
+        cluster.run(20).await;
+        if interruption == "leader" {
+            cluster.change_leader();
+        } else if interruption == "untainted" {
+            set_taints(&mut cluster, &Value::Null).await;
+            set_taints(&mut cluster, &taints).await;
+        }
+        cluster.run(seconds_left - 2).await;
+        assert_eq!(cluster.pods().await, ["p"], "{interruption}");
+        cluster.run(4).await;
+        assert!(cluster.pods().await.is_empty(), "{interruption}");
+    }
+}
