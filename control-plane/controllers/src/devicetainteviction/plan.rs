@@ -62,16 +62,15 @@ pub(super) fn rule_deadline(claim: &ResourceClaim, rule: &DeviceTaintRule) -> Op
     matching_devices(claim, rule).filter_map(until).min()
 }
 
-/// Returns the time at which the longest matching toleration expires, or `None` if it never does.
+/// Returns the time at which the shortest matching toleration expires, or `None` if any is unlimited. Unlike
+/// for a node's taints, Kubernetes counts from `timeAdded`.
 fn tolerated_until(taint: &DeviceTaint, tolerations: &[DeviceToleration]) -> Option<Timestamp> {
-    let mut longest = 0;
-    for toleration in
-        tolerations.iter().filter(|toleration| client::taints::matches_device(toleration, taint))
-    {
-        longest = longest.max(toleration.toleration_seconds?);
-    }
+    let matching = tolerations.iter().filter(|toleration| client::taints::matches_device(toleration, taint));
+    let periods: Vec<i64> =
+        matching.map(|toleration| toleration.toleration_seconds).collect::<Option<_>>()?;
+    let shortest = periods.into_iter().min().unwrap_or(0).max(0);
     let added = taint.time_added.as_ref().map_or(Timestamp::UNIX_EPOCH, |time| time.0);
-    added.checked_add(SignedDuration::from_secs(longest)).ok()
+    added.checked_add(SignedDuration::from_secs(shortest)).ok()
 }
 
 #[cfg(test)]
@@ -89,10 +88,15 @@ mod tests {
     #[test]
     fn pods_are_evicted_when_their_toleration_expires() {
         let tainted = json!([slice(1, "d", NO_EXECUTE)]);
+        let hot =
+            |seconds: Option<i64>| json!({"key": "hot", "effect": NO_EXECUTE, "tolerationSeconds": seconds});
         for (slices, tolerations, expect) in [
             (tainted.clone(), json!([]), Some(100)),
             (tainted.clone(), json!([{"key": "cold", "operator": "Exists"}]), Some(100)),
             (tainted.clone(), json!([{"key": "hot", "tolerationSeconds": 60}]), Some(160)),
+            (tainted.clone(), json!([hot(Some(60)), hot(Some(20))]), Some(120)),
+            (tainted.clone(), json!([hot(Some(60)), hot(Some(-5))]), Some(100)),
+            (tainted.clone(), json!([hot(Some(60)), hot(None)]), None),
             (tainted, json!([{"operator": "Exists"}]), None),
             (json!([slice(1, "d", "NoSchedule")]), json!([]), None),
             (json!([slice(1, "other", NO_EXECUTE)]), json!([]), None),
