@@ -7,7 +7,7 @@
 //! annotation, which triggers provisioning. The PV controller completes the binding. If provisioning fails,
 //! the provisioner removes the annotation.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use client::{
     Client, Error, Informer, ObjectKey,
@@ -20,17 +20,18 @@ use k8s_openapi::api::{
     resource::v1::ResourceClaim,
 };
 use serde_json::json;
+use tokio::{
+    sync::{Semaphore, SemaphorePermit},
+    time::Instant,
+};
 
 use crate::{
     bind::AssumedPod,
     cached_pod::CachedPod,
+    limits::{CLAIM_POLL_MAX, CLAIM_POLL_MIN},
     pod::Pod,
     storage::{Decision, volume_name},
 };
-
-/// How often to check that a pod still exists while waiting for its volume or device claims. The claims
-/// themselves are watched.
-const POD_RECHECK: Duration = Duration::from_secs(1);
 
 /// Updates a pod's claims before the pod is bound. The methods for ResourceClaims are in `reserve`.
 pub(crate) struct Claims {
@@ -40,6 +41,8 @@ pub(crate) struct Claims {
     pub(crate) device_claims: Informer<ResourceClaim>,
     pub(crate) volumes: Informer<PersistentVolume>,
     pub(crate) nodes: Informer<Node>,
+    /// Limits the concurrent writes of all pods.
+    pub(crate) writes: Arc<Semaphore>,
     pub(crate) timeout: Duration,
 }
 
@@ -56,12 +59,17 @@ impl Claims {
         known.filter(|known| known.is_alive(&pod.uid)).map(drop).ok_or("pod does not exist any more")
     }
 
+    /// Waits for a turn to write. The permit must not be held while waiting for a provisioner or a device.
+    pub(crate) async fn write_permit(&self) -> SemaphorePermit<'_> {
+        self.writes.acquire().await.expect("the semaphore is never closed")
+    }
+
     async fn bind_all(&self, placed: &AssumedPod) -> Result<(), String> {
         let mut written = Vec::with_capacity(placed.claims.len());
         for (key, decision) in &placed.claims {
             written.push(self.write(key, decision).await.map_err(|error| chain(&error))?);
         }
-        let mut changes = self.claims.changes();
+        let since = Instant::now();
         loop {
             self.check_alive(&placed.pod)?;
             let mut are_bound = true;
@@ -71,16 +79,14 @@ impl Claims {
             if are_bound {
                 return Ok(());
             }
-            tokio::select! {
-                _ = changes.next_batch() => {}
-                () = tokio::time::sleep(POD_RECHECK) => {}
-            }
+            next_poll(since).await;
         }
     }
 
     /// Writes a binding decision and returns its revision. Fails if the claim or volume has since been
     /// assigned elsewhere or replaced by an incompatible one.
     async fn write(&self, key: &ObjectKey, decision: &Decision) -> Result<u64, Error> {
+        let _permit = self.write_permit().await;
         let stale = |why: &str| Error::internal("bind", key.to_string(), why);
         let claim = self.claims.get(key).ok_or_else(|| stale("the claim no longer exists"))?;
         if !volume_name(&claim).is_empty() {
@@ -161,4 +167,11 @@ impl Claims {
         let why = "no matching NodeSelectorTerms";
         Err(format!("pv {name:?} node affinity doesn't match node {node:?}: {why}"))
     }
+}
+
+/// Sleeps until the next check of claims that a pod has awaited `since` then. The interval grows with the
+/// wait, so a fast provisioner is noticed promptly and a stuck one costs little. Subscribing to the informer
+/// instead would copy each changed key to every waiting pod.
+pub(crate) async fn next_poll(since: Instant) {
+    tokio::time::sleep((since.elapsed() / 8).clamp(CLAIM_POLL_MIN, CLAIM_POLL_MAX)).await;
 }

@@ -39,8 +39,10 @@ pub const POD_PATTERNS_COST_MAX: usize = 32 << 20;
 pub const SELECTORS_MAX: usize = 64;
 /// Retry interval for failed claim writes.
 pub const CLAIM_RETRY: Duration = Duration::from_millis(500);
-/// How often to recheck a pod that is waiting for its devices. Claims are watched instead of polled.
-pub const DEVICES_RECHECK: Duration = Duration::from_secs(1);
+/// Shortest interval between checks of the cached claims that a pod waits for.
+pub const CLAIM_POLL_MIN: Duration = Duration::from_millis(10);
+/// Longest interval between those checks. kube-scheduler always uses this interval.
+pub const CLAIM_POLL_MAX: Duration = Duration::from_secs(1);
 /// Timeout for releasing a claim, after which the pod is retried.
 pub const RELEASE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Timeout for deleting one victim, after which the preemptor is retried.
@@ -55,8 +57,6 @@ pub const EXTENDER_BINDINGS_MAX: usize = 16;
 /// Timeout of one plugin's PreBind for one pod. The pod's resources stay reserved on its node during that
 /// time.
 pub const PRE_BIND_TIMEOUT: Duration = Duration::from_secs(60);
-/// Maximum number of pods in PreBind at once, each using one future. Further pods are retried later.
-pub const PRE_BINDING_MAX: usize = 4_096;
 /// Timeout for a batch of bindings. After a timeout, the scheduler learns from its pod watch which pods were
 /// bound.
 pub const BIND_TIMEOUT: Duration = Duration::from_secs(30);

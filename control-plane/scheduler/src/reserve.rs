@@ -12,13 +12,14 @@ use k8s_openapi::api::{
     resource::v1::{AllocationResult, ResourceClaim, ResourceClaimConsumerReference},
 };
 use serde_json::{Value, json};
+use tokio::time::Instant;
 use tracing::debug;
 
 use crate::{
     bind::AssumedPod,
-    claims::Claims,
+    claims::{Claims, next_poll},
     devices::{Reservation, allocation},
-    limits::{CLAIM_RETRY, CREATED_POLL, DEVICES_RECHECK, RELEASE_TIMEOUT},
+    limits::{CLAIM_RETRY, CREATED_POLL, RELEASE_TIMEOUT},
     pod::Pod,
 };
 
@@ -54,16 +55,10 @@ impl Claims {
                 }
             }
         }
-        if self.are_ready(reservations)? {
-            return Ok(());
-        }
-        let mut changes = self.device_claims.changes();
+        let since = Instant::now();
         while !self.are_ready(reservations)? {
             self.check_alive(pod)?;
-            tokio::select! {
-                _ = changes.next_batch() => {}
-                () = tokio::time::sleep(DEVICES_RECHECK) => {}
-            }
+            next_poll(since).await;
         }
         Ok(())
     }
@@ -74,6 +69,7 @@ impl Claims {
         pod: &Pod,
         reservation: &mut Reservation,
     ) -> Result<Result<(), String>, Error> {
+        let _permit = self.write_permit().await;
         if let Some(extended) = reservation.extended.as_ref().filter(|_| reservation.uid.is_empty()) {
             let Some(uid) = self.create(pod, &extended.claim).await? else {
                 return Ok(Err(format!("claim {} belongs to another pod", reservation.key)));
@@ -170,6 +166,7 @@ impl Claims {
     }
 
     async fn leave(&self, pod: &Pod, key: &ObjectKey) -> Result<ResourceClaim, Error> {
+        let _permit = self.write_permit().await;
         let claim: ResourceClaim = self.client.namespaced(&key.namespace).get(&key.name).await?;
         // Check that the pod is still unbound, because a binding request that got no response may have
         // succeeded.

@@ -36,7 +36,8 @@ pub struct Options {
     pub batch_pods_max: usize,
     /// Maximum binding batches in flight. Scheduling pauses at this limit.
     pub batches_max: usize,
-    /// Maximum number of pods whose claims are being bound at once. Further pods are retried later.
+    /// Maximum number of concurrent writes to claims and volumes. Further writes are queued. A pod that only
+    /// waits for a provisioner or a device does not count.
     pub claiming_max: usize,
     /// Maximum concurrent preemptions. Scheduling pauses at this limit.
     pub evicting_max: usize,
@@ -127,6 +128,8 @@ impl Plugin for Scheduling {
         work.read_all();
         let client = context.client.clone();
         let mut bindings = FuturesUnordered::new();
+        // One small future for each pod that waits for its claims. Each such pod holds a place on a node, so
+        // the cluster's pod capacity bounds their number. A lower limit would let them block other pods.
         let mut claiming = FuturesUnordered::new();
         let mut evictions = FuturesUnordered::new();
         let mut releases = FuturesUnordered::new();

@@ -1,6 +1,9 @@
 //! The scheduler's cache of volumes, claims and storage classes, and its assumed volume bindings.
 
-use std::{collections::HashMap, sync::Arc};
+use std::{
+    collections::{HashMap, HashSet},
+    sync::Arc,
+};
 
 use client::ObjectKey;
 use k8s_openapi::api::{
@@ -35,6 +38,8 @@ pub struct Storage {
     /// Assumed decisions that are not yet visible in the API. Other pods with the same claim must follow
     /// them, and other claims cannot take the same volume.
     decided: HashMap<ObjectKey, Decision>,
+    /// The volumes in `decided`, so that a lookup does not scan the claims that wait for a provisioner.
+    promised: HashSet<String>,
 }
 
 impl Storage {
@@ -45,18 +50,26 @@ impl Storage {
 
     /// Whether the scheduler has chosen this volume for a PVC whose binding is not yet visible in the API.
     pub fn is_promised(&self, volume: &str) -> bool {
-        self.decided.values().any(|decision| matches!(decision, Decision::Volume(name) if name == volume))
+        self.promised.contains(volume)
     }
 
     /// Records the chosen PVC bindings in the cache until they are visible in the API.
     pub(crate) fn decide(&mut self, decisions: &[(ObjectKey, Decision)]) {
-        self.decided.extend(decisions.iter().cloned());
+        self.settle(decisions);
+        for (claim, decision) in decisions {
+            if let Decision::Volume(name) = decision {
+                self.promised.insert(name.clone());
+            }
+            self.decided.insert(claim.clone(), decision.clone());
+        }
     }
 
     /// Forgets the chosen PVC bindings once they are visible in the API or have failed.
     pub(crate) fn settle(&mut self, decisions: &[(ObjectKey, Decision)]) {
         for (claim, _) in decisions {
-            self.decided.remove(claim);
+            if let Some(Decision::Volume(name)) = self.decided.remove(claim) {
+                self.promised.remove(&name);
+            }
         }
     }
 }

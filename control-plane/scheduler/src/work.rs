@@ -5,7 +5,7 @@ mod event_handlers;
 mod gangs;
 mod schedule;
 
-use std::collections::HashMap;
+use std::{collections::HashMap, sync::Arc};
 
 use api::{Reason, Status};
 use client::{
@@ -14,7 +14,7 @@ use client::{
     informer::{Changes, Selection},
 };
 use k8s_openapi::api::core::v1::Pod as KubePod;
-use tokio::time::Instant;
+use tokio::{sync::Semaphore, time::Instant};
 use tracing::warn;
 
 use self::{gangs::Attempt, schedule::ExtenderState};
@@ -57,10 +57,8 @@ pub(crate) struct Work {
     reporter: Reporter,
     metrics: Metrics,
     client: Client,
-    /// Number of pods whose claims are being bound.
-    claiming: usize,
-    /// Number of pods with plugin reservations that are still in PreBind or claim binding.
-    pre_binding: usize,
+    /// Enforces [`Options::claiming_max`].
+    claim_writes: Arc<Semaphore>,
     /// Number of preemptions in progress.
     evicting: usize,
 }
@@ -80,6 +78,15 @@ pub(crate) struct Round {
     pub(crate) extender_call: Option<ExtenderCall>,
 }
 
+impl Round {
+    /// Queues a placed pod for PreBind or for binding.
+    fn dispatch(&mut self, placed: AssumedPod) {
+        let must_wait = placed.has_claims() || !placed.reserved.is_empty();
+        let list = if must_wait { &mut self.claiming } else { &mut self.placed };
+        list.push(placed);
+    }
+}
+
 impl Work {
     pub(crate) fn new(options: Options, context: &Context) -> Self {
         let caches = Caches::new(&context.informers);
@@ -95,6 +102,7 @@ impl Work {
             metrics: Metrics::new(context),
             schedulers,
             queue: Queue::new(options.backoff),
+            claim_writes: Arc::new(Semaphore::new(options.claiming_max.clamp(1, Semaphore::MAX_PERMITS))),
             options,
             caches,
             pod_groups: None,
@@ -105,8 +113,6 @@ impl Work {
             extender_state: ExtenderState::No,
             waiting: HashMap::new(),
             uids: HashMap::new(),
-            claiming: 0,
-            pre_binding: 0,
             evicting: 0,
         }
     }
@@ -131,6 +137,7 @@ impl Work {
             device_claims: self.caches.device_claims.clone(),
             volumes: self.caches.volumes.clone(),
             nodes: self.caches.nodes.clone(),
+            writes: Arc::clone(&self.claim_writes),
             timeout: self.options.claims_timeout,
         }
     }
@@ -169,8 +176,6 @@ impl Work {
         placed: AssumedPod,
         outcome: Result<(), String>,
     ) -> Option<AssumedPod> {
-        self.claiming -= usize::from(placed.has_claims());
-        self.pre_binding -= usize::from(!placed.reserved.is_empty());
         // Refresh the cached PVCs and volumes before forgetting the bindings that the scheduler chose for
         // them.
         if !placed.claims.is_empty() {

@@ -156,6 +156,29 @@ async fn a_pod_is_bound_after_its_claim() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn pods_that_wait_for_a_provisioner_do_not_delay_others() {
+    let api = Api::start_with(Options { claiming_max: 2, ..Options::default() }).await;
+    api.create::<StorageClass>(json!({"metadata": {"name": "slow"}, "provisioner": "example.com/slow",
+        "volumeBindingMode": "WaitForFirstConsumer"}))
+        .await;
+    let begin = tokio::time::Instant::now();
+    let claims = api.client.namespaced::<PersistentVolumeClaim>("ns");
+    for name in ["a", "b", "c", "last"] {
+        api.create::<PersistentVolumeClaim>(json!({"metadata": {"name": name, "namespace": "ns"},
+            "spec": {"storageClassName": "slow", "accessModes": ["ReadWriteOnce"]}}))
+            .await;
+        let volumes = json!([{"name": "v", "persistentVolumeClaim": {"claimName": name}}]);
+        api.pod(name, json!({"containers": [{"name": "c"}], "volumes": volumes})).await;
+        api.wait("the selected node", async |_| claims.get(name).await.unwrap().metadata.annotations).await;
+    }
+    api.create::<PersistentVolume>(json!({"metadata": {"name": "v"}, "spec": {}})).await;
+    let bound = json!({"metadata": {"annotations": {"pv.kubernetes.io/bind-completed": "yes"}}, "spec": {"volumeName": "v"}});
+    claims.merge("last", &bound).await.unwrap();
+    assert_eq!(api.bound("last").await, "n");
+    assert!(begin.elapsed() < Duration::from_secs(10), "{:?}", begin.elapsed());
+}
+
+#[tokio::test(start_paused = true)]
 async fn resizing_a_pod_down_requeues_pending_pods() {
     let api = Api::start().await;
     api.pod("large", json!({})).await;
@@ -195,6 +218,7 @@ async fn bind_claim(api: &Api, name: &str, decision: Decision) -> Result<(), Str
         device_claims: caches.device_claims,
         volumes: caches.volumes,
         nodes: caches.nodes,
+        writes: Arc::new(tokio::sync::Semaphore::new(1)),
         timeout: Duration::from_secs(60),
     };
     let placed = AssumedPod {

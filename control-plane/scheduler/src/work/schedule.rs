@@ -14,7 +14,7 @@ use crate::{
     evict::Eviction,
     extender::{ExtenderCall, Verdict},
     framework::ClaimReservations,
-    limits::{PRE_BINDING_MAX, ROUND_MAX},
+    limits::ROUND_MAX,
     metrics::Outcome,
     pod::Pod,
     post_filter::Candidate,
@@ -175,46 +175,29 @@ impl Work {
             begun,
             first_tried,
         });
-        // Gangs are exempt from `claiming_max`. Otherwise a gang larger than that limit could never be
-        // scheduled.
-        let has_room = self.claiming < self.options.claiming_max || self.attempt.is_some();
-        let Some(mut placed) = placed.filter(|placed| has_room || !placed.has_claims()) else {
+        let Some(mut placed) = placed else {
             return self.queue.retry(&uid, Instant::now());
         };
         placed.reserved = match scheduler.reserve(&placed.pod, &self.cluster.nodes[slot], &self.cluster) {
             Ok(reserved) => reserved,
             Err(why) => return self.refuse(&placed.pod, &Unschedulable::failed(why), round),
         };
-        if !placed.reserved.is_empty() && self.pre_binding >= PRE_BINDING_MAX && self.attempt.is_none() {
-            return self.queue.retry(&uid, Instant::now());
-        }
         self.cluster.withdraw(&uid);
         self.cluster.place(&placed.pod, &placed.node);
         self.cluster.storage.decide(&placed.claims);
         self.cluster.devices.assume(&placed.devices);
         match &mut self.attempt {
             Some(attempt) => attempt.held.push(placed),
-            None => self.dispatch(placed, round),
+            None => round.dispatch(placed),
         }
-    }
-
-    /// Queues a placed pod for PreBind or for binding.
-    pub(super) fn dispatch(&mut self, placed: AssumedPod, round: &mut Round) {
-        self.claiming += usize::from(placed.has_claims());
-        self.pre_binding += usize::from(!placed.reserved.is_empty());
-        let must_wait = placed.has_claims() || !placed.reserved.is_empty();
-        let list = if must_wait { &mut round.claiming } else { &mut round.placed };
-        list.push(placed);
     }
 
     /// Handles an unschedulable pod: requeues it, and releases a claim or attempts preemption.
     fn refuse(&mut self, pod: &Pod, refused: &Unschedulable, round: &mut Round) {
         let mut why = refused.to_string();
         debug!(pod = %pod.key(), %why, "pod is unschedulable");
-        let releasing = &mut self.cluster.devices.releasing;
         if let Some(key) = &refused.stranded
-            && releasing.len() < self.options.claiming_max
-            && releasing.insert(key.clone())
+            && self.cluster.devices.releasing.insert(key.clone())
         {
             round.releases.push((pod.clone(), key.clone()));
         }
