@@ -23,9 +23,16 @@ pub const LONE_KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(28);
 /// Minimum interval between reconnects when the client's only server is stale. Each reconnect costs the
 /// server a TLS handshake.
 pub const REDIAL_PAUSE: Duration = Duration::from_secs(10);
-/// Minimum time that a client stays with a server before a timeout or a 503 triggers failover. Such failures
-/// often affect all servers, in which case failing over does not help.
-pub const DEGRADED_MOVE_PAUSE: Duration = Duration::from_secs(60);
+/// How long a client does not try other servers after a timeout or a 503 made it fail over, if its calls keep
+/// failing. The pause, a node's Lease interval and its retry backoff must together stay well below the node
+/// grace period of 40 s.
+pub const TRIAL_PAUSE: Duration = Duration::from_secs(5);
+/// Replaces [`TRIAL_PAUSE`] while only some calls fail, as with an overloaded store or a slow aggregated API
+/// server. Any server then passes a trial, so failing over only restarts watches.
+pub const SPORADIC_TRIAL_PAUSE: Duration = Duration::from_secs(60);
+/// Consecutive failed reads or writes after which [`TRIAL_PAUSE`] applies. A node's Lease retries reach this
+/// number within a few seconds.
+pub const PERSISTENT_FAILURES_MIN: usize = 3;
 /// Idle timeout of a watch that requested bookmarks. Servers send one every minute.
 pub const WATCH_IDLE_TIMEOUT: Duration = Duration::from_secs(150);
 /// Maximum watches per shared stream; further watches open another stream. Servers allow 512.

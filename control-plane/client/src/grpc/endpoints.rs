@@ -2,6 +2,12 @@
 //!
 //! All calls and watches of a client use the same server and fail over together (invariant C7). A node
 //! therefore cannot keep renewing its Lease through one server while its pod watch is stuck on another.
+//!
+//! A client leaves an unreachable or stale server at once. A 503 or a timeout is ambiguous: one server may
+//! have a full disk, or the whole store may be overloaded, and each failover restarts all watches. The client
+//! therefore sends its next call to another server as a *trial*, and fails over only if that server handles
+//! it. Failed trials continue through the list, because two addresses can lead to the same server, as the
+//! virtual IP does.
 
 use std::{net::IpAddr, path::PathBuf, time::Duration};
 
@@ -93,8 +99,16 @@ pub(super) enum Fault {
     Unreachable,
     /// The server reported that it is stale, or stopped sending watch bookmarks.
     NotCurrent,
-    /// The call timed out or returned 503. Failing over may not help, for example when the store is full.
+    /// The call timed out or returned 503. Other servers may have the same problem.
     Degraded,
+}
+
+/// The kind of a call. A trial is of the kind that failed, because a server that cannot write still serves
+/// reads.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Access {
+    Read,
+    Write,
 }
 
 /// The server selected for one call or watch.
@@ -104,6 +118,16 @@ pub(super) struct Route {
     /// Canceled when the client fails over from this server.
     pub(super) left: CancellationToken,
     attempt: u64,
+    access: Access,
+    /// Set if the server is not the current one.
+    trial: Option<Trial>,
+}
+
+/// Identifies the server of a trial.
+#[derive(Clone, Copy)]
+struct Trial {
+    index: usize,
+    list_version: u64,
 }
 
 pub(super) struct Endpoints {
@@ -116,6 +140,8 @@ pub(super) struct Endpoints {
 struct State {
     /// Never empty.
     servers: Vec<Server>,
+    /// Incremented when `servers` is replaced, which invalidates the indexes of trials in flight.
+    list_version: u64,
     tls: Option<ClientTls>,
     current: usize,
     left: CancellationToken,
@@ -123,6 +149,14 @@ struct State {
     /// counted only once.
     attempt: u64,
     moved_at: Option<Instant>,
+    /// Whether the next call is a trial, indexed by [`Access`].
+    is_trial_due: [bool; 2],
+    /// Consecutive calls that got a 503, timed out or failed a trial, indexed by [`Access`].
+    degraded_calls: [usize; 2],
+    /// The server of the latest trial, or the current one.
+    tried: usize,
+    /// When a trial last caused a failover.
+    trial_passed_at: Option<Instant>,
     /// Failures since the last response from any server.
     failures: usize,
     /// When the current outage of all servers started.
@@ -156,16 +190,28 @@ impl Endpoints {
     }
 
     fn new(servers: Vec<Server>, current: usize, tls: Option<ClientTls>, dial: Dial) -> Self {
-        let left = CancellationToken::new();
-        let state =
-            State { servers, tls, current, left, attempt: 0, moved_at: None, failures: 0, outage: None };
+        let state = State {
+            servers,
+            list_version: 0,
+            tls,
+            current,
+            left: CancellationToken::new(),
+            attempt: 0,
+            moved_at: None,
+            is_trial_due: [false; 2],
+            degraded_calls: [0; 2],
+            tried: current,
+            trial_passed_at: None,
+            failures: 0,
+            outage: None,
+        };
         Self { state: RwLock::new(state), dial, watch_tried: Mutex::new(Instant::now()) }
     }
 
-    /// Replaces the server list. The current connection is kept even if its server is no longer listed,
-    /// because all nodes receive a new list at the same time and would otherwise reconnect at once. The
-    /// client reconnects only if its certificate has changed, or if its server was the only one and no longer
-    /// is, because a connection to a sole server uses longer timeouts.
+    /// Replaces the server list. A server that is no longer listed is kept until it fails a call, because all
+    /// nodes receive a new list at the same time and would otherwise reconnect at once. The client reconnects
+    /// only if its certificate has changed, or if its server was the only one and no longer is, because a
+    /// connection to a sole server uses longer timeouts.
     pub(super) fn replace(&self, addresses: &[String], tls: &ClientTls) -> Result<(), ConnectError> {
         let mut servers = open(addresses, Some(tls), self.dial)?;
         let mut state = self.state.write();
@@ -183,6 +229,7 @@ impl Endpoints {
             servers.push(used);
         }
         state.servers = servers;
+        state.list_version += 1;
         Ok(())
     }
 
@@ -202,19 +249,35 @@ impl Endpoints {
         others.map(|(_, server)| server.channel.clone()).collect()
     }
 
-    /// Returns the route to the current server.
-    pub(super) fn current(&self) -> Route {
-        let state = self.state.read();
-        let channel = state.servers[state.current].channel.clone();
-        Route { channel, left: state.left.clone(), attempt: state.attempt }
+    /// Selects the server for one call: the current one, unless a trial is due.
+    pub(super) fn route(&self, access: Access) -> Route {
+        let mut state = self.state.write();
+        let mut index = state.current;
+        if std::mem::take(&mut state.is_trial_due[access as usize]) {
+            // Advance now instead of on failure, because the caller may give up on a server that hangs. The
+            // current server takes its turn too, since it may be the first to recover.
+            index = (state.tried + 1) % state.servers.len();
+            state.tried = index;
+        }
+        state.route(index, access)
     }
 
-    /// Records a response, which resets the failure count.
-    pub(super) fn record_response(&self) {
-        if self.state.read().failures > 0 {
-            let mut state = self.state.write();
-            (state.failures, state.outage) = (0, None);
+    /// Records that a server handled a call, which resets the failure count and completes a trial. Returns
+    /// the route for the rest of the call, if it is a watch.
+    pub(super) fn record_response(&self, route: Route) -> Route {
+        let mut state = self.state.write();
+        (state.failures, state.outage) = (0, None);
+        state.degraded_calls[route.access as usize] = 0;
+        let Some(trial) = route.trial else { return route };
+        if state.attempt != route.attempt || state.list_version != trial.list_version {
+            // The result is outdated, and a watch must not stay on a server that the client does not use.
+            let left = CancellationToken::new();
+            left.cancel();
+            return Route { left, ..route };
         }
+        state.leave(trial.index);
+        state.trial_passed_at = Some(Instant::now());
+        state.route(trial.index, route.access)
     }
 
     /// Records a failure and fails over if needed, unless another call already has.
@@ -223,15 +286,22 @@ impl Endpoints {
         if state.attempt != route.attempt {
             return;
         }
-        let count = state.servers.len();
-        if fault != Fault::Degraded {
-            state.attempt += 1;
-            state.failures += 1;
-            if state.failures >= count {
-                state.outage.get_or_insert_with(Instant::now);
-            }
+        let is_past = |since: Option<Instant>, pause| since.is_none_or(|since| since.elapsed() >= pause);
+        if fault == Fault::Degraded || route.trial.is_some() {
+            let kind = route.access as usize;
+            state.degraded_calls[kind] = state.degraded_calls[kind].saturating_add(1);
+            let is_persistent = state.degraded_calls[kind] >= limits::PERSISTENT_FAILURES_MIN;
+            let pause = if is_persistent { limits::TRIAL_PAUSE } else { limits::SPORADIC_TRIAL_PAUSE };
+            state.is_trial_due[kind] = is_past(state.trial_passed_at, pause);
+            return;
         }
-        if !should_fail_over(fault, count, state.moved_at.map_or(Duration::MAX, |at| at.elapsed())) {
+        let count = state.servers.len();
+        state.attempt += 1;
+        state.failures += 1;
+        if state.failures >= count {
+            state.outage.get_or_insert_with(Instant::now);
+        }
+        if count == 1 && !(fault == Fault::NotCurrent && is_past(state.moved_at, limits::REDIAL_PAUSE)) {
             return;
         }
         if let [Server { endpoint: Some(endpoint), channel, .. }] = state.servers.as_mut_slice() {
@@ -272,23 +342,19 @@ impl Endpoints {
 }
 
 impl State {
+    fn route(&self, index: usize, access: Access) -> Route {
+        let trial = (index != self.current).then_some(Trial { index, list_version: self.list_version });
+        let channel = self.servers[index].channel.clone();
+        Route { channel, left: self.left.clone(), attempt: self.attempt, access, trial }
+    }
+
     /// Cancels watches and reads on the current server, so that they restart on `next`.
     fn leave(&mut self, next: usize) {
         std::mem::take(&mut self.left).cancel();
-        self.current = next;
+        (self.current, self.tried, self.is_trial_due) = (next, next, [false; 2]);
+        self.degraded_calls = [0; 2];
         self.attempt += 1;
         self.moved_at = Some(Instant::now());
-    }
-}
-
-/// Whether to fail over, given the number of servers and the time since the last failover. Each failover
-/// restarts all watches.
-fn should_fail_over(fault: Fault, servers: usize, stayed: Duration) -> bool {
-    match (fault, servers) {
-        (Fault::Unreachable | Fault::Degraded, 1) => false,
-        (Fault::NotCurrent, 1) => stayed >= limits::REDIAL_PAUSE,
-        (Fault::Degraded, _) => stayed >= limits::DEGRADED_MOVE_PAUSE,
-        (Fault::Unreachable | Fault::NotCurrent, _) => true,
     }
 }
 
@@ -335,7 +401,7 @@ mod tests {
     }
 
     fn leaves(endpoints: &Endpoints, fault: Fault) -> bool {
-        let route = endpoints.current();
+        let route = endpoints.route(Access::Read);
         endpoints.failed(&route, fault);
         route.left.is_cancelled()
     }
@@ -345,7 +411,7 @@ mod tests {
         for (count, ip, is_left) in [(3, "127.0.0.1", true), (3, "127.0.0.2", false), (1, "127.0.0.1", false)]
         {
             let endpoints = endpoints(count);
-            let route = endpoints.current();
+            let route = endpoints.route(Access::Read);
             endpoints.avoid(ip.parse().unwrap());
             assert_eq!(route.left.is_cancelled(), is_left, "{count} {ip}");
         }
@@ -361,14 +427,95 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn concurrent_failures_fail_over_once_and_degraded_failover_is_rate_limited() {
+    async fn concurrent_failures_fail_over_once() {
         let three = endpoints(3);
-        let first = three.current();
-        assert!(leaves(&three, Fault::Degraded) && !leaves(&three, Fault::Degraded));
-        let second = three.current();
+        let first = three.route(Access::Read);
+        assert!(leaves(&three, Fault::Unreachable));
+        let second = three.route(Access::Read);
         three.failed(&first, Fault::Unreachable);
         assert!(!second.left.is_cancelled());
         assert!(leaves(&three, Fault::NotCurrent));
+    }
+
+    /// Makes a read, which always succeeds, and a write. `servers` has one letter per server: `f` if it is
+    /// full, `d` if it is dead, and `.` if it is healthy. Returns whether the write succeeded.
+    fn write(endpoints: &Endpoints, servers: &str) -> bool {
+        endpoints.record_response(endpoints.route(Access::Read));
+        let route = endpoints.route(Access::Write);
+        let index = route.trial.map_or(endpoints.state.read().current, |trial| trial.index);
+        match servers.as_bytes()[index] {
+            b'f' => endpoints.failed(&route, Fault::Degraded),
+            b'd' => endpoints.failed(&route, Fault::Unreachable),
+            _ => return !endpoints.record_response(route).left.is_cancelled(),
+        }
+        false
+    }
+
+    fn on_first_of(count: usize) -> Endpoints {
+        let endpoints = endpoints(count);
+        endpoints.state.write().leave(0);
+        endpoints
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_client_finds_a_server_that_can_write_without_waiting() {
+        // The first address is a virtual IP that leads, or has just led, to the second.
+        for (servers, healthy) in [("ff..", 2), ("df..", 2), ("fdf.", 3), (".fff", 0)] {
+            let four = on_first_of(4);
+            let watch = four.route(Access::Read);
+            assert_eq!((0..4).position(|_| write(&four, servers)), Some(healthy), "{servers}");
+            assert_eq!(four.state.read().current, healthy, "{servers}");
+            assert_eq!(watch.left.is_cancelled(), healthy != 0, "{servers}");
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn watches_stay_while_no_server_can_write_and_follow_the_first_that_can() {
+        for servers in [".ff", "f.f", "fd."] {
+            let three = on_first_of(3);
+            let watch = three.route(Access::Read);
+            for _ in 0..10 {
+                assert!(!write(&three, "fdf"));
+                tokio::time::advance(limits::TRIAL_PAUSE).await;
+            }
+            assert!(!watch.left.is_cancelled());
+            assert!((0..3).any(|_| write(&three, servers)), "{servers}");
+            assert_eq!(Some(three.state.read().current), servers.find('.'));
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn degraded_failover_is_rate_limited() {
+        let two = on_first_of(2);
+        assert!((0..2).any(|_| write(&two, "f.")));
+        assert!(!(0..10).any(|_| write(&two, ".f")));
+        tokio::time::advance(limits::TRIAL_PAUSE).await;
+        assert!((0..2).any(|_| write(&two, ".f")));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_call_that_fails_on_every_server_restarts_watches_once_a_minute() {
+        let three = on_first_of(3);
+        let mut restarts = 0;
+        for _ in 0..120 {
+            let watch = three.route(Access::Read);
+            assert!(!write(&three, "fff") && write(&three, "..."));
+            restarts += usize::from(watch.left.is_cancelled());
+            tokio::time::advance(Duration::from_secs(1)).await;
+        }
+        assert_eq!(restarts, 2);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_trial_does_not_outlive_the_server_list() {
+        let (three, tls) = (on_first_of(3), ClientTls::new(Vec::new(), Vec::new(), Vec::new()));
+        three.state.write().tls = Some(tls.clone());
+        assert!(!write(&three, "ff.") && !write(&three, "ff."));
+        let (watch, trial) = (three.route(Access::Read), three.route(Access::Write));
+        three.replace(&["https://127.0.0.1:2".to_owned()], &tls).unwrap();
+        assert!(three.record_response(trial).left.is_cancelled() && !watch.left.is_cancelled());
+        // The unlisted server is now the last one.
+        assert!((0..3).any(|_| write(&three, ".f")));
     }
 
     #[tokio::test(start_paused = true)]
@@ -382,7 +529,7 @@ mod tests {
         let begin = Instant::now();
         futures::future::join_all((0..10).map(|_| async { drop(three.reconnect_permit().await) })).await;
         assert!(begin.elapsed() >= limits::WATCH_RETRY_MAX / 2 * 9);
-        three.record_response();
+        three.record_response(three.route(Access::Read));
         assert!(three.reconnect_permit().await.is_none());
     }
 }

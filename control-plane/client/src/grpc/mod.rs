@@ -47,7 +47,7 @@ pub use self::{
 };
 use self::{
     credentials::{Credentials, Transport},
-    endpoints::{Endpoints, Fault, Route},
+    endpoints::{Access, Endpoints, Fault, Route},
     multiplex::SharedStream,
 };
 use crate::{limits, metrics::Requests};
@@ -229,9 +229,10 @@ impl Remote {
         T: Send,
     {
         let headers = self.headers().await?;
+        let access = if repeatable == Repeatable::IfNeverSent { Access::Write } else { Access::Read };
         let mut last = status::failover_error();
         for _ in 0..self.endpoints.len().max(2) {
-            let route = self.endpoints.current();
+            let route = self.endpoints.route(access);
             let result = tokio::select! {
                 biased;
                 result = tokio::time::timeout(limits::CALL_TIMEOUT, call(client(route.channel.clone(), headers.clone()))) => result,
@@ -240,8 +241,7 @@ impl Remote {
             };
             let mut verdict = match result {
                 Ok(Ok(response)) => {
-                    self.endpoints.record_response();
-                    return Ok((response.into_inner(), route));
+                    return Ok((response.into_inner(), self.endpoints.record_response(route)));
                 }
                 Ok(Err(failure)) => status::classify(&failure),
                 Err(_) => {
@@ -250,8 +250,12 @@ impl Remote {
                 }
             };
             verdict.fault.take_if(|fault| *fault == Fault::Degraded && repeatable == Repeatable::Proxied);
+            // A read also gets a 504 for a resource version that no server has.
+            if access == Access::Write && verdict.status.is(Reason::Timeout) {
+                verdict.fault.get_or_insert(Fault::Degraded);
+            }
             let Some(fault) = verdict.fault else {
-                self.endpoints.record_response();
+                self.endpoints.record_response(route);
                 return Err(verdict.status);
             };
             self.endpoints.failed(&route, fault);

@@ -279,6 +279,29 @@ async fn c7_write_failover_from_a_stale_server_also_moves_watches() {
 }
 
 #[tokio::test]
+async fn writes_and_watches_move_past_servers_that_cannot_write() {
+    for refusal in [Status::unavailable("the store is out of space"), Status::timeout("the store is slow")] {
+        let (failing, healthy) = (fake::Objects::new(), fake::Objects::new());
+        failing.fail_writes(u32::MAX, refusal);
+        let mut channels = Vec::new();
+        // The failing server has two addresses, as the holder of the virtual IP does.
+        for objects in [&failing, &failing, &healthy] {
+            channels.push(serve(objects, Arc::default()).await);
+        }
+        let client = Client::new(Arc::new(Remote::of(Endpoints::of_channels(channels))));
+        let scope = Scope { resource: resource_of::<ConfigMap>(), namespace: String::new() };
+        let mut watch = client.objects().watch(&scope, &WatchOptions::default()).await.unwrap();
+        for _ in 0..2 {
+            client.create(&config("a")).await.unwrap_err();
+            assert!(client.all::<ConfigMap>().list().await.unwrap().is_empty());
+        }
+        client.create(&config("a")).await.unwrap();
+        assert_eq!(watch.next().await.unwrap().unwrap_err(), status::failover_error());
+        assert_eq!(client.all::<ConfigMap>().list().await.unwrap().len(), 1);
+    }
+}
+
+#[tokio::test]
 async fn c7_a_watch_without_bookmarks_times_out() {
     let remote = Remote::from_channel(serve(&fake::Objects::new(), Arc::default()).await);
     let scope = Scope { resource: resource_of::<ConfigMap>(), namespace: String::new() };
@@ -362,7 +385,7 @@ async fn a_watch_that_is_not_read_ends_without_a_gap_and_blocks_no_other() {
 async fn c7_a_shared_stream_ends_with_all_its_watches_when_silent_or_left() {
     let rig = Narrow::new().await;
     let mut left = rig.watch("a").await;
-    rig.remote.endpoints.failed(&rig.remote.endpoints.current(), Fault::NotCurrent);
+    rig.remote.endpoints.failed(&rig.remote.endpoints.route(Access::Read), Fault::NotCurrent);
     let (mut a, mut b) = (rig.watch("a").await, rig.watch("b").await);
     assert_eq!(left.next().await.unwrap().unwrap_err(), status::failover_error());
     assert_eq!(rig.state.streams.load(Ordering::SeqCst), 2);
