@@ -40,7 +40,7 @@ pub const NOTIFICATION_BYTES_MAX: usize = 16 * 1024 * 1024;
 pub const CONNTRACK_TIMEOUT: Duration = Duration::from_secs(10);
 /// The kernel's maximum datagram size for a netlink dump.
 pub const NETLINK_DATAGRAM_BYTES_MAX: usize = 32 * 1024;
-/// Maximum concurrent health checks per port. Further connections wait in the kernel's backlog.
+/// Maximum concurrent health checks per port. A further connection evicts an old one.
 #[cfg(feature = "proxy")]
 pub const HEALTH_CHECKS_MAX: usize = 64;
 /// Timeout for serving one health check.
