@@ -154,6 +154,13 @@ fn adapt_for_libcontainer(mut document: Value, procfs: Option<&Path>) -> Value {
         // Use `/` here. Otherwise libcontainer would enter the untrusted working directory with full
         // privileges while host files are open.
         process.insert("cwd".into(), json!("/"));
+        // libcontainer panics on a variable that it cannot set, so leave those to the executor, which reports
+        // them. Without `HOME`, libcontainer would read the image's user database with full privileges.
+        let variables = process.get("env").and_then(Value::as_array).into_iter().flatten();
+        let is_valid = |text: &&str| text.find('=').is_some_and(|at| at > 0) && !text.contains('\0');
+        let valid = variables.filter_map(Value::as_str).filter(is_valid);
+        let variables = json!(Vec::from_iter(["HOME=/"].into_iter().chain(valid)));
+        process.insert("env".into(), variables);
         process.insert("user".into(), json!({"uid": 0, "gid": 0}));
     }
     if let Some(linux) = document["linux"].as_object_mut() {
@@ -288,7 +295,8 @@ mod tests {
         let rewritten = &plan.document;
         assert_eq!(
             rewritten["process"],
-            json!({"args": ["sleep", "1"], "cwd": "/", "user": {"uid": 0, "gid": 0}, "terminal": false})
+            json!({"args": ["sleep", "1"], "cwd": "/", "env": ["HOME=/"], "user": {"uid": 0, "gid": 0},
+                "terminal": false})
         );
         assert_eq!(rewritten["linux"], json!({"namespaces": [{"type": "mount"}, {"type": "pid"}]}));
         assert_eq!(rewritten["mounts"][0]["type"], "proc");

@@ -112,6 +112,7 @@ fn run(path: &Path, cgroups: Layout) -> Result<()> {
         *program = "/proc/self/exe".into();
     }
     start_log(&config.log)?;
+    exit_on_panic_in_forks(std::process::id());
     detach_from_parent(&config, &cgroups)?;
     if let Some(network) = &config.network {
         namespaces::enter_network(network)?;
@@ -153,6 +154,22 @@ fn start_log(path: &Path) -> Result<()> {
         .finish();
     tracing::subscriber::set_global_default(subscriber)
         .map_err(|_| Error::State("a log subscriber is already set".into()))
+}
+
+/// Makes a panic end a process that libcontainer has forked from `shim`.
+///
+/// The fork runs on a copy of the shim's stack, where tokio would catch the panic. It would then continue as
+/// a second shim on the same socket, while the real shim waits for it forever.
+fn exit_on_panic_in_forks(shim: u32) {
+    let report = std::panic::take_hook();
+    std::panic::set_hook(Box::new(move |panic| {
+        if std::process::id() != shim {
+            // Avoid stderr, which is a pipe that the waiting shim does not read yet.
+            tracing::error!(%panic, "the init process of a container failed");
+            std::process::exit(init_process::NOT_STARTED);
+        }
+        report(panic);
+    }));
 }
 
 fn detach_from_parent(config: &Config, cgroups: &Layout) -> Result<()> {
@@ -294,5 +311,25 @@ impl Shim {
             // The process may have exited already.
             let _ = rustix::process::kill_process(pid, rustix::process::Signal::KILL);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_fork_that_panics_exits_instead_of_unwinding() {
+        // The panic hook is process-wide, so the test runs itself in a child process.
+        const PARENT: &str = "KONTIKI_TEST_SHIM_PID";
+        if let Ok(parent) = std::env::var(PARENT) {
+            exit_on_panic_in_forks(parent.parse().unwrap());
+            panic!("in the fork");
+        }
+        let child = std::process::Command::new(std::env::current_exe().unwrap())
+            .arg("a_fork_that_panics_exits_instead_of_unwinding")
+            .env(PARENT, std::process::id().to_string())
+            .output();
+        assert_eq!(child.unwrap().status.code(), Some(init_process::NOT_STARTED));
     }
 }

@@ -165,8 +165,18 @@ impl Process {
         let (program, arguments) =
             self.args.split_first().ok_or_else(|| Error::Invalid("exec needs a command".into()))?;
         let mut command = Command::new(program);
-        let variables = self.env.iter().filter_map(|variable| variable.split_once('='));
-        command.args(arguments).env_clear().envs(variables.filter(|(name, _)| !name.is_empty()));
+        command.args(arguments).env_clear();
+        for (name, value) in self.env.iter().filter_map(|variable| variable.split_once('=')) {
+            // The errors omit the value, which may come from a Secret.
+            if name.is_empty() {
+                return Err(Error::Shim("invalid environment variable: name cannot be empty".into()));
+            }
+            if name.contains('\0') || value.contains('\0') {
+                let why = format!("invalid environment variable {name:?}: contains nul byte (\\x00)");
+                return Err(Error::Shim(why));
+            }
+            command.env(name, value);
+        }
         Ok(command)
     }
 

@@ -5,7 +5,7 @@ use std::path::Path;
 use nix::sys::signal::{SigHandler, SigSet, Signal, signal};
 use proto::cri::*;
 
-use crate::support::{host_mount, in_a_pod, on_a_node, shell, with};
+use crate::support::{TIMEOUT, host_mount, in_a_pod, on_a_node, sandbox_with, shell, strings, with};
 
 #[test]
 fn a_non_root_container_can_bind_port_80() {
@@ -57,6 +57,41 @@ fn a_failed_mount_names_its_path_and_cause() {
             let mounts = vec![host_mount(path, &node.path("inner"))];
             let error = node.fail_to_start(pod, ContainerConfig { mounts, ..shell(name, "true") }).await;
             assert!(error.contains("not allowed in /proc"), "{error}");
+        }
+    });
+}
+
+#[test]
+fn a_string_that_the_kernel_cannot_take_is_a_start_error() {
+    on_a_node("nul", async |node| {
+        let plain = || shell("", "true");
+        let variable = |key: &str, value: &str| ContainerConfig {
+            envs: vec![KeyValue { key: key.into(), value: value.into() }],
+            ..plain()
+        };
+        let mount =
+            |path: &str| ContainerConfig { mounts: vec![host_mount(path, node.directory.path())], ..plain() };
+        let rows = [
+            (variable("A", "secret\0"), r#"invalid environment variable "A": contains nul byte (\x00)"#),
+            (variable("A\0", "secret"), "contains nul byte"),
+            (variable("", "secret"), "name cannot be empty"),
+            (ContainerConfig { command: strings(&["s\0h"]), ..plain() }, "nul byte"),
+            (ContainerConfig { args: strings(&["secret\0"]), ..plain() }, "nul byte"),
+            (ContainerConfig { working_dir: "/a\0b".into(), ..plain() }, "NUL byte"),
+            (mount("/a\0b"), "failed to"),
+            (mount("/a\0b/../c\0d/e"), "failed to"),
+        ];
+        for (name, pid) in [("own", NamespaceMode::Container), ("shared", NamespaceMode::Pod)] {
+            let options = NamespaceOption { pid: pid.into(), ..NamespaceOption::default() };
+            let pod = node.run_pod(&sandbox_with(node, name, &options)).await;
+            for (number, (config, expected)) in rows.iter().enumerate() {
+                let metadata = Some(ContainerMetadata { name: format!("c{number}"), attempt: 0 });
+                let config =
+                    ContainerConfig { metadata, log_path: format!("{number}.log"), ..config.clone() };
+                let why = tokio::time::timeout(TIMEOUT, node.fail_to_start(&pod, config)).await.unwrap();
+                assert!(why.contains(expected) && !why.contains("secret"), "{name} {number}: {why}");
+            }
+            node.remove_pod(&pod).await;
         }
     });
 }
