@@ -91,6 +91,8 @@ pub const BACKGROUND_OUTPUTS_MAX: usize = 32;
 
 /// Timeout for processes to exit after SIGKILL. A process that takes longer is stuck in the kernel.
 pub const KILL_TIMEOUT: Duration = Duration::from_secs(30);
+/// Maximum processes that are killed at once without `cgroup.kill`. Each takes a file descriptor.
+pub const KILL_BATCH_PROCESSES_MAX: usize = 256;
 
 /// How long an unused exec, attach or port-forward URL remains valid.
 pub const STREAM_TOKEN_TTL: Duration = Duration::from_secs(60);

@@ -17,7 +17,7 @@ use tokio::time::Instant;
 use super::record::{self, SandboxRecord};
 use super::{Runtime, blocking, new_id, now_ns};
 use crate::error::{Error, Result};
-use crate::limits::{CLEANUP_RETRIES_MAX, SHIM_START_TIMEOUT};
+use crate::limits::{CLEANUP_RETRIES_MAX, KILL_TIMEOUT, SHIM_START_TIMEOUT};
 use crate::lsm::selinux;
 use crate::shim::client::Client;
 use crate::shim::protocol::{Config, Description, Request};
@@ -396,6 +396,7 @@ impl Runtime {
                 sandbox.shim.command(&Request::Delete { id: state.id.clone() }).await?;
             }
             sandbox.shim.command(&Request::Shutdown).await?;
+            self.kill_shim(&sandbox.id).await?;
         } else {
             self.clean_after_dead_shim(sandbox).await?;
         }
@@ -438,15 +439,28 @@ impl Runtime {
             let group = format!("{group}/{id}");
             self.cgroups.kill(&group);
             self.cgroups.kill(&self.shim_cgroup(&sandbox.id));
-            let deadline = Instant::now() + crate::limits::KILL_TIMEOUT;
+            let deadline = Instant::now() + KILL_TIMEOUT;
             while !self.cgroups.processes(&group).is_empty() && Instant::now() < deadline {
                 tokio::time::sleep(POLL).await;
             }
             self.cgroups.remove(&group)?;
             files::remove_all(&self.library_root().join(id))?;
         }
-        self.cgroups.kill(&self.shim_cgroup(&sandbox.id));
-        files::remove_all(&self.shim_socket(&sandbox.id))
+        self.kill_shim(&sandbox.id).await
+    }
+
+    /// Kills a shim and its helpers, and waits until they have exited. Unlike a PID, the shim's cgroup cannot
+    /// belong to another process, because it is named after the sandbox.
+    async fn kill_shim(&self, id: &str) -> Result<()> {
+        let (group, deadline) = (self.shim_cgroup(id), Instant::now() + KILL_TIMEOUT);
+        while !self.cgroups.processes(&group).is_empty() {
+            if Instant::now() > deadline {
+                return Err(Error::Timeout(format!("the shim of sandbox {id} did not exit after SIGKILL")));
+            }
+            self.cgroups.kill(&group);
+            tokio::time::sleep(POLL).await;
+        }
+        files::remove_all(&self.shim_socket(id))
     }
 
     async fn remove_shim_cgroup(&self, id: &str) {
@@ -458,7 +472,7 @@ impl Runtime {
             }
             tokio::time::sleep(POLL).await;
         }
-        tracing::warn!(group, "the shim of a stopped sandbox did not exit");
+        tracing::warn!(group, "cannot remove the cgroup of a shim");
     }
 
     /// Removes a sandbox and its containers. Succeeds if it does not exist.

@@ -181,7 +181,11 @@ fn detach_from_parent(config: &Config, cgroups: &Layout) -> Result<()> {
     if let Err(error) =
         cgroups.create(&config.cgroup).and_then(|()| cgroups.join(&config.cgroup, std::process::id()))
     {
-        tracing::warn!(error = error.chain(), "cannot leave the runtime's cgroup");
+        // The runtime kills a shim through its cgroup. On v1, one hierarchy is enough for that.
+        if !cgroups.processes(&config.cgroup).contains(&std::process::id()) {
+            return Err(error);
+        }
+        tracing::warn!(error = error.chain(), "cannot leave the runtime's cgroup in every hierarchy");
     }
     // This can fail without `CAP_SYS_RESOURCE`, in which case the shim has no OOM protection.
     let _ = std::fs::write("/proc/self/oom_score_adj", "-998");

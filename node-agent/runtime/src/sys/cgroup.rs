@@ -12,11 +12,12 @@ use std::path::{Path, PathBuf};
 
 use proto::cri::LinuxContainerResources as Resources;
 use rustix::io::Errno;
+use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
 use serde::{Deserialize, Serialize};
 
 use super::files::subdirectories;
 use crate::error::{Error, Result};
-use crate::limits::CGROUP_CREATE_ATTEMPTS_MAX;
+use crate::limits::{CGROUP_CREATE_ATTEMPTS_MAX, KILL_BATCH_PROCESSES_MAX};
 
 /// The standard mount point.
 const MOUNT: &str = "/sys/fs/cgroup";
@@ -216,7 +217,7 @@ impl Layout {
         }
     }
 
-    /// Returns the PIDs in a cgroup and its descendants.
+    /// Returns the sorted PIDs in a cgroup and its descendants.
     pub fn processes(&self, group: &str) -> Vec<u32> {
         let mut pids = Vec::new();
         for directory in self.directories(group) {
@@ -241,10 +242,18 @@ impl Layout {
         {
             return;
         }
-        for pid in self.processes(group) {
-            if let Some(pid) = i32::try_from(pid).ok().and_then(rustix::process::Pid::from_raw) {
+        let open = |pid: &u32| {
+            let process = pidfd_open(Pid::from_raw(i32::try_from(*pid).ok()?)?, PidfdFlags::empty());
+            Some((*pid, process.ok()?))
+        };
+        for batch in self.processes(group).chunks(KILL_BATCH_PROCESSES_MAX) {
+            // A PID may have been reused since it was listed. Open the process first, and then check that it
+            // is still a member.
+            let opened: Vec<_> = batch.iter().filter_map(open).collect();
+            let members = self.processes(group);
+            for (_, process) in opened.iter().filter(|(pid, _)| members.binary_search(pid).is_ok()) {
                 // The process may have exited already.
-                let _ = rustix::process::kill_process(pid, rustix::process::Signal::KILL);
+                let _ = pidfd_send_signal(process, Signal::KILL);
             }
         }
         self.thaw(group);

@@ -53,6 +53,20 @@ fn the_cleanup_of_a_failed_sandbox_is_retried() {
     });
 }
 
+#[test]
+fn a_shim_process_that_ignores_the_shutdown_is_killed() {
+    on_a_node("linger", async |node| {
+        let pod = node.run_pod(&node.pod("linger")).await;
+        // This process stands in for a shim that confirms the shutdown and does not exit.
+        let mut process = tokio::process::Command::new("sleep").arg("60").kill_on_drop(true).spawn().unwrap();
+        let root = if Path::new("/sys/fs/cgroup/cgroup.controllers").exists() { "" } else { "pids" };
+        let members = format!("/sys/fs/cgroup/{root}{}/shims/{pod}/cgroup.procs", node.cgroup());
+        fs::write(members, process.id().unwrap().to_string()).unwrap();
+        node.remove_pod(&pod).await;
+        assert!(!tokio::time::timeout(TIMEOUT, process.wait()).await.unwrap().unwrap().success());
+    });
+}
+
 mod nightly {
     use kontiki_runtime::limits::{SHIM_RECOVERY_WAIT, SHIM_REQUEST_TIMEOUT};
 
