@@ -1,9 +1,14 @@
 //! The hub's placement controller. Reads a Placement and its objects, and applies the result of `plan`.
 
-use std::{collections::BTreeSet, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use api::{
-    GroupVersionResource, meta,
+    GroupVersionResource,
+    discovery::Discovery,
+    meta,
     objects::{PatchType, Scope, Target},
     selector::selector_text,
 };
@@ -27,12 +32,14 @@ use super::{
     limits, manifest,
     member::ENFORCE,
     plan::{Cluster, Observed, Plan, Sources},
-    report, review, shares,
+    report,
+    retention::{self, Retention},
+    review, shares,
 };
 use crate::{Hub, names};
 
 /// Blocks a Placement's deletion until the replicas that it distributed to member clusters are assigned back
-/// to the hub.
+/// to the hub, and while members have copies that they must keep.
 const FINALIZER: &str = "multicluster.kontiki.io/placement";
 
 struct Controller {
@@ -141,7 +148,7 @@ impl Reconcile for Controller {
         if !is_deleted {
             set_finalizer(&self.api, &mut placement, true).await?;
         }
-        let mut sources = self.read(key, &placement).await?;
+        let mut sources = self.read(key, &placement, &clusters).await?;
         let (hub, now) = (self.hub.name.as_str(), clock::now());
         let observed = Observed { placement: &placement, hub, clusters: &clusters, sources: &sources, now };
         let mut plan = observed.plan();
@@ -170,10 +177,13 @@ impl Reconcile for Controller {
             }
             return Ok(After::Delay(limits::RETRY_PERIOD));
         }
-        if is_deleted && plan.deployments.is_empty() {
+        if is_deleted && plan.deployments.is_empty() && plan.works.is_empty() {
             set_finalizer(&self.api, &mut placement, false).await?;
         }
-        Ok(After::Delay(next_pass(&placement)))
+        // No watch reports that the last dependent of a deleted workload is gone.
+        let is_waiting = sources.retained.values().any(|why| *why != Retention::Claims);
+        let longest = if is_waiting { limits::RETRY_PERIOD } else { limits::RESYNC_PERIOD };
+        Ok(After::Delay(next_pass(&placement).min(longest)))
     }
 }
 
@@ -196,7 +206,12 @@ impl Controller {
         claimed.filter_map(|one| one.metadata.name.clone()).collect()
     }
 
-    async fn read(&self, key: &ObjectKey, placement: &Placement) -> Result<Sources, Error> {
+    async fn read(
+        &self,
+        key: &ObjectKey,
+        placement: &Placement,
+        clusters: &[Cluster],
+    ) -> Result<Sources, Error> {
         let mut sources = Sources::default();
         let discovery = self.api.discover().await?;
         let resources: BTreeSet<&Resource> = placement.spec.objects.iter().map(|one| &one.of).collect();
@@ -228,7 +243,9 @@ impl Controller {
             let unread = resources.into_iter().cloned().collect();
             sources = Sources { unread, is_unauthorized: true, problems: vec![why], ..Sources::default() };
         }
-        self.read_deployments(key, placement, &mut sources).await?;
+        self.read_deselected(key, placement, &mut sources).await?;
+        sources.retained = self.read_retained(&discovery, placement, clusters, &sources).await;
+        self.read_deployments(key, &mut sources).await?;
         let namespace = self.api.find::<Value>(&Target::new(kinds::namespaces(), "", &key.namespace)).await?;
         sources.pod_security =
             namespace.as_ref().and_then(|one| meta::label(one, ENFORCE)).unwrap_or("").to_owned();
@@ -283,9 +300,8 @@ impl Controller {
         Ok(objects)
     }
 
-    /// Adds previously placed Deployments that are no longer selected, and the ReplicaSets of all
-    /// Deployments.
-    async fn read_deployments(
+    /// Adds previously placed Deployments that are no longer selected.
+    async fn read_deselected(
         &self,
         key: &ObjectKey,
         placement: &Placement,
@@ -306,6 +322,42 @@ impl Controller {
                 sources.deselected.extend((!is_unread).then_some(name));
             }
         }
+        Ok(())
+    }
+
+    /// Returns the copies that members must keep although their source is not in `sources`.
+    async fn read_retained(
+        &self,
+        discovery: &Discovery,
+        placement: &Placement,
+        clusters: &[Cluster],
+        sources: &Sources,
+    ) -> BTreeMap<String, Retention> {
+        let is_active = placement.metadata.deletion_timestamp.is_none();
+        let selectors: Vec<&ObjectSelector> = placement
+            .spec
+            .objects
+            .iter()
+            .filter(|one| is_active && !sources.unread.contains(&one.of))
+            .collect();
+        let mut copies: Vec<&Manifest> = clusters.iter().flat_map(Cluster::manifests).collect();
+        copies
+            .retain(|copy| !sources.objects.iter().any(|one| one.of == copy.of && one.name() == copy.name()));
+        // Check one copy of each object. An override may have added claims to only some of them.
+        copies.sort_by_cached_key(|copy| (copy.id(), !manifest::has_claims(&copy.object)));
+        copies.dedup_by_key(|copy| copy.id());
+        let mut retained = BTreeMap::new();
+        for copy in copies {
+            if let Some(why) = retention::check(&self.api, discovery, copy, &selectors).await {
+                retained.insert(copy.id(), why);
+            }
+        }
+        retained
+    }
+
+    /// Drops the Deployments of other Placements, and adds the ReplicaSets of the rest.
+    async fn read_deployments(&self, key: &ObjectKey, sources: &mut Sources) -> Result<(), Error> {
+        let of = Resource::parse("deployments.apps");
         let Sources { objects, problems, .. } = sources;
         objects.retain(|one| {
             let other = meta::annotation(&one.object, PLACED_BY).filter(|by| one.of == of && *by != key.name);

@@ -77,6 +77,16 @@ pub(super) fn has_volumes(deployment: &Value) -> bool {
         .any(|volume| STATELESS_VOLUMES.iter().all(|kind| volume.get(kind).is_none()))
 }
 
+/// Returns whether the object's pods mount PersistentVolumeClaims. The claim of an `ephemeral` volume does
+/// not count, because it is deleted with its pod.
+pub(super) fn has_claims(object: &Value) -> bool {
+    let list = |path: &str| object.pointer(path).and_then(Value::as_array).map_or(&[][..], Vec::as_slice);
+    let paths =
+        ["/spec/volumes", "/spec/template/spec/volumes", "/spec/jobTemplate/spec/template/spec/volumes"];
+    !list("/spec/volumeClaimTemplates").is_empty()
+        || paths.into_iter().flat_map(list).any(|volume| volume["persistentVolumeClaim"].is_object())
+}
+
 fn without_allocations(mut object: Value) -> Value {
     fn remove(from: Option<&mut Value>, fields: &[&str]) {
         if let Some(Value::Object(from)) = from {
@@ -135,6 +145,20 @@ mod tests {
     fn an_override_cannot_change_object_identity() {
         for path in ["/apiVersion", "/kind", "/metadata", "/metadata/name", "/metadata/namespace", ""] {
             assert!(service(json!([{"op": "replace", "path": path, "value": "x"}])).is_err(), "{path}");
+        }
+    }
+
+    #[test]
+    fn claims_are_found_in_every_kind_of_workload() {
+        let pod = |kind: &str| json!({"spec": {"volumes": [{"name": "v", kind: {}}]}});
+        for (object, expected) in [
+            (pod("persistentVolumeClaim"), true),
+            (json!({"spec": {"template": pod("persistentVolumeClaim")}}), true),
+            (json!({"spec": {"jobTemplate": {"spec": {"template": pod("persistentVolumeClaim")}}}}), true),
+            (json!({"spec": {"volumeClaimTemplates": [{}]}}), true),
+            (json!({"spec": {"volumeClaimTemplates": [], "template": pod("ephemeral")}}), false),
+        ] {
+            assert_eq!(has_claims(&object), expected, "{object}");
         }
     }
 

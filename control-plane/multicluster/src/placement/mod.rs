@@ -19,12 +19,16 @@
 //!    StatefulSet's own policy may delete its claims.
 //! 7. A missing Work has no effect. The hub empties a Work, and deletes it after the member has removed the
 //!    objects.
+//! 8. A workload with claims is never sent to a member. Its existing copies and replica counts do not change,
+//!    and copies that have claims remain until the workload is deleted on the hub.
+//! 9. Members keep a deleted workload as long as the hub has its dependents.
 //!
 //! | Module | Responsibility |
 //! |---|---|
 //! | `shares` | replica division and failover timers |
 //! | `manifest` | manifest rendering and overrides |
 //! | `holders` | which Placements keep an object in a member |
+//! | `retention` | which copies outlive the deletion or deselection of their source |
 //! | `report` | member status and its aggregation |
 //! | `plan` | the Works and the status of one Placement |
 //! | `hub`, `member` | the reads and writes |
@@ -41,6 +45,7 @@ mod manifest;
 mod member;
 mod plan;
 mod report;
+mod retention;
 mod review;
 mod shares;
 
@@ -98,6 +103,8 @@ impl Part for Placements {
             .allow(&["get"], "", &["namespaces"])
             .allow(&["create"], "authorization.k8s.io", &["subjectaccessreviews"])
             .allow(READ, "apps", &["replicasets"])
+            .allow(&["list"], "apps", &["controllerrevisions"])
+            .allow(&["list"], "batch", &["jobs"])
             .allow(&["patch"], "apps", &["deployments", "deployments/status"])
             .allow(READ, GROUP, &["placements", "works"])
             .allow(&["patch"], GROUP, &["placements", "placements/status"])

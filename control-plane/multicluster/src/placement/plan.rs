@@ -5,7 +5,10 @@ use std::{
     sync::Arc,
 };
 
-use client::labels::{self, Labels};
+use client::{
+    labels::{self, Labels},
+    placement::{LOCAL_REPLICAS, PLACED_BY},
+};
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use serde_json::{Value, json};
@@ -17,6 +20,7 @@ use super::{
     },
     limits, manifest,
     report::{self, Counts},
+    retention::Retention,
     shares::{self, Workload},
 };
 
@@ -34,6 +38,11 @@ impl Cluster {
     pub(super) fn manifests(&self) -> &[Manifest] {
         self.work.as_ref().map_or(&[][..], |work| &work.spec.manifests[..])
     }
+
+    /// Returns the cluster's current manifest for a source object.
+    fn copy_of(&self, source: &Manifest) -> Option<&Manifest> {
+        self.manifests().iter().find(|one| one.of == source.of && one.name() == source.name())
+    }
 }
 
 /// A Placement's source objects, as stored on the hub.
@@ -43,6 +52,8 @@ pub(super) struct Sources {
     pub(super) objects: Vec<Manifest>,
     /// The names of the Deployments that are no longer selected.
     pub(super) deselected: BTreeSet<String>,
+    /// The copies that members keep although their source is not in `objects`, by [`Manifest::id`].
+    pub(super) retained: BTreeMap<String, Retention>,
     /// Resources that could not be read. Members keep their existing copies.
     pub(super) unread: BTreeSet<Resource>,
     /// Whether the Placement's author lacks a required permission. If so, members keep their existing
@@ -76,6 +87,9 @@ pub(super) struct PlacedDeployment {
     has_volumes: bool,
 }
 
+/// The objects whose copies must not change, by [`Manifest::id`].
+type Frozen = BTreeMap<String, Retention>;
+
 /// The input to a plan.
 pub(super) struct Observed<'a> {
     pub(super) placement: &'a Placement,
@@ -91,17 +105,27 @@ impl Observed<'_> {
         let mut problems = self.sources.problems.clone();
         plan.status.clusters = self.select(&mut problems);
         let deployments = || self.sources.objects.iter().filter(|one| one.of.is_deployments());
+        let mut frozen = self.sources.retained.clone();
+        let with_claims = self.sources.objects.iter().filter(|one| self.has_claims(one));
+        frozen.extend(with_claims.map(|one| (one.id(), Retention::Claims)));
         for source in deployments() {
-            plan.deployments.extend(
-                self.divide(source, &plan.status.clusters).map(|one| (source.name().to_owned(), one)),
-            );
+            let placed = match frozen.contains_key(&source.id()) {
+                true => self.freeze(source),
+                false => self.divide(source, &plan.status.clusters),
+            };
+            plan.deployments.extend(placed.map(|one| (source.name().to_owned(), one)));
         }
         for cluster in self.clusters.iter().filter(|one| one.name != self.hub) {
             let state = plan.status.clusters.iter().find(|one| one.name == cluster.name).map(|one| one.state);
             let is_selected = state.is_some();
-            if is_selected || plan.deployments.values().any(|one| one.shares.contains_key(&cluster.name)) {
+            let has_share = plan.deployments.values().any(|one| one.shares.contains_key(&cluster.name));
+            let must_keep = |copy: &Manifest| {
+                self.sources.retained.contains_key(&copy.id())
+                    || (frozen.contains_key(&copy.id()) && manifest::has_claims(&copy.object))
+            };
+            if is_selected || has_share || cluster.manifests().iter().any(must_keep) {
                 let before = problems.len();
-                let mut work = self.build_work(cluster, &plan.deployments, &mut problems);
+                let mut work = self.build_work(cluster, &plan.deployments, &frozen, &mut problems);
                 work.failed_over = state.is_some_and(shares::is_replaced);
                 // If a Work was deleted, its previous manifests are unknown, so recreate it only if it can be
                 // rendered completely.
@@ -109,6 +133,7 @@ impl Observed<'_> {
                 let is_whole = problems.len() == before
                     && unread.is_empty()
                     && deselected.is_empty()
+                    && frozen.is_empty()
                     && !is_unauthorized;
                 let is_new = self.placement.status.clusters.iter().all(|one| one.name != cluster.name);
                 if cluster.work.is_some() || is_whole || (is_new && is_selected) {
@@ -124,13 +149,18 @@ impl Observed<'_> {
             let workload = WorkloadStatus { name: source.name().to_owned(), shares: placed.shares.clone() };
             plan.status.workloads.push(workload);
         }
+        // A Deployment that is recreated after an orphaning deletion continues with its previous shares.
+        let is_retained = |one: &&WorkloadStatus| {
+            self.sources.retained.contains_key(&format!("deployments.apps/{}", one.name))
+        };
+        plan.status.workloads.extend(self.placement.status.workloads.iter().filter(is_retained).cloned());
         if self.placement.spec.overrides.iter().any(|one| one.cluster == self.hub) {
             problems.push(format!(
                 "cluster {} is the hub: overrides cannot be applied to its source objects",
                 self.hub
             ));
         }
-        let ready = self.ready(&plan, &problems);
+        let ready = self.ready(&plan, &frozen, &problems);
         plan.status.conditions = [Some(ready), self.failed_over(&plan)].into_iter().flatten().collect();
         plan
     }
@@ -173,6 +203,56 @@ impl Observed<'_> {
         selected.into_iter().map(step).collect()
     }
 
+    /// Returns whether a workload has claims on the hub, after overrides, or in a member's current copy.
+    fn has_claims(&self, source: &Manifest) -> bool {
+        let overrides = &self.placement.spec.overrides;
+        let is_overridden = |cluster: &&Cluster| {
+            overrides.iter().any(|one| one.cluster == cluster.name && one.resource == source.of.resource)
+        };
+        let overridden = self.clusters.iter().filter(is_overridden);
+        let mut rendered = overridden.filter_map(|one| manifest::render(source, overrides, &one.name).ok());
+        let mut copies = self.clusters.iter().filter_map(|one| one.copy_of(source));
+        manifest::has_claims(&source.object)
+            || copies.any(|one| manifest::has_claims(&one.object))
+            || rendered.any(|one| manifest::has_claims(&one.object))
+    }
+
+    /// Returns the current replica counts of a Deployment with claims, or `None` if only the hub runs it.
+    fn freeze(&self, source: &Manifest) -> Option<PlacedDeployment> {
+        let (name, object) = (source.name(), &source.object);
+        let copy = |cluster: &Cluster| {
+            let replicas = cluster.copy_of(source)?.object["spec"]["replicas"].as_i64()?;
+            Some((cluster.name.clone(), i32::try_from(replicas).ok()?))
+        };
+        let sent: Shares = self.clusters.iter().filter_map(copy).collect();
+        // A status entry alone may be forged.
+        if sent.is_empty() && api::meta::annotation(object, PLACED_BY).is_none() {
+            return None;
+        }
+        // The status also has the shares of clusters that have left the set or lost their Work.
+        let mut shares = match self.placement.status.workloads.iter().find(|one| one.name == name) {
+            Some(known) => known.shares.clone(),
+            None => {
+                let local = api::meta::annotation(object, LOCAL_REPLICAS).and_then(|text| text.parse().ok());
+                Shares::from([(self.hub.to_owned(), local.unwrap_or(0).max(0))])
+            }
+        };
+        shares.extend(sent);
+        let mut members = shares.keys().filter(|name| *name != self.hub).peekable();
+        members.peek()?;
+        let may_have_data = members.any(|name| {
+            let cluster = self.clusters.iter().find(|one| one.name == *name && one.work.is_some());
+            cluster
+                .is_none_or(|one| one.copy_of(source).is_some_and(|copy| manifest::has_claims(&copy.object)))
+        });
+        // If the claims were added later, only the hub has data, so the replicas can return there on request.
+        if !may_have_data && (self.is_deleted() || self.sources.deselected.contains(name)) {
+            return self.divide(source, &[]);
+        }
+        let wanted = shares.values().copied().fold(0, i32::saturating_add);
+        Some(PlacedDeployment { shares, wanted, sum: Counts::default(), has_volumes: true })
+    }
+
     /// Divides a Deployment's replicas among the clusters. Returns `None` once the Deployment is no longer
     /// placed and all replicas are back on the hub.
     fn divide(&self, source: &Manifest, selected: &[ClusterStatus]) -> Option<PlacedDeployment> {
@@ -185,11 +265,10 @@ impl Observed<'_> {
             self.clusters.iter().filter_map(|one| manifest::render(source, &spec.overrides, &one.name).ok());
         // Also look for volumes in the manifests already sent to members, because a member keeps its old
         // manifest if an override cannot be applied.
-        let mut sent = self.clusters.iter().flat_map(Cluster::manifests);
+        let mut sent = self.clusters.iter().filter_map(|one| one.copy_of(source));
         let has_volumes = manifest::has_volumes(object)
             || overridden.any(|one| manifest::has_volumes(&one.object))
-            || sent
-                .any(|one| one.of == source.of && one.name() == name && manifest::has_volumes(&one.object));
+            || sent.any(|one| manifest::has_volumes(&one.object));
         let mut previous = match status.workloads.iter().find(|one| one.name == name) {
             Some(known) => known.shares.clone(),
             None => {
@@ -224,11 +303,16 @@ impl Observed<'_> {
         &self,
         cluster: &Cluster,
         deployments: &BTreeMap<String, PlacedDeployment>,
+        frozen: &Frozen,
         problems: &mut Vec<String>,
     ) -> WorkSpec {
         let old = cluster.manifests();
-        let mut manifests: Vec<Manifest> =
-            old.iter().filter(|one| self.sources.unread.contains(&one.of)).cloned().collect();
+        let is_retained = |one: &Manifest| self.sources.retained.contains_key(&one.id());
+        let mut manifests: Vec<Manifest> = old
+            .iter()
+            .filter(|one| self.sources.unread.contains(&one.of) || is_retained(one))
+            .cloned()
+            .collect();
         let size = |one: &Manifest| json!(one).to_string().len();
         let mut bytes: usize = manifests.iter().map(size).sum();
         for source in &self.sources.objects {
@@ -236,11 +320,11 @@ impl Observed<'_> {
             if bytes > limits::WORK_BYTES_MAX {
                 break;
             }
-            let kept = || old.iter().find(|one| one.id() == source.id()).cloned();
+            let kept = || cluster.copy_of(source).cloned();
             // Keep the previous manifest of a Deployment that the spec no longer selects, because admission
             // has not checked that the current author may write that Deployment.
             let is_deselected = source.of.is_deployments() && self.sources.deselected.contains(source.name());
-            let next = if is_deselected || self.sources.is_unauthorized {
+            let next = if is_deselected || self.sources.is_unauthorized || frozen.contains_key(&source.id()) {
                 kept()
             } else if let Some(why) = self.sources.refused.get(&(cluster.name.clone(), source.id())) {
                 problems.push(format!("the hub refuses {} for cluster {}: {why}", source.id(), cluster.name));
@@ -260,7 +344,7 @@ impl Observed<'_> {
             manifests = old.to_vec();
         }
         manifests.retain_mut(|one| {
-            if !one.of.is_deployments() {
+            if !one.of.is_deployments() || is_retained(one) {
                 return true;
             }
             let share = deployments.get(one.name()).and_then(|placed| placed.shares.get(&cluster.name));
@@ -285,8 +369,18 @@ impl Observed<'_> {
         reported.fold(Counts::local(&source.object, &self.sources.sets), Counts::plus)
     }
 
-    fn ready(&self, plan: &Plan, problems: &[String]) -> Condition {
+    fn ready(&self, plan: &Plan, frozen: &Frozen, problems: &[String]) -> Condition {
         let not = |reason: &str, message: &str| self.condition("Ready", false, reason, message);
+        if let Some((id, why)) = frozen.first_key_value() {
+            let (reason, why) = match why {
+                Retention::Claims => {
+                    ("HasClaims", "has PersistentVolumeClaims and cannot be placed".to_owned())
+                }
+                Retention::Orphaned(why) => ("Orphaned", format!("was deleted on the hub, but {why}")),
+                Retention::Unknown(why) => ("NotPlaced", format!("cannot be read: {why}")),
+            };
+            return not(reason, &format!("{id} {why}; members keep any existing copies unchanged"));
+        }
         if self.is_deleted() {
             return not("Deleting", "members keep their replicas until those of the hub are available");
         }
@@ -486,7 +580,7 @@ mod tests {
 
     #[test]
     fn a_volume_that_an_override_adds_prevents_fail_over() {
-        let template = json!({"spec": {"volumes": [{"persistentVolumeClaim": {}}]}});
+        let template = json!({"spec": {"volumes": [{"hostPath": {}}]}});
         let patch = json!([{"op": "add", "path": "/spec/template", "value": template}]);
         let changes =
             json!({"spec": {"overrides": [{"cluster": "c", "resource": "deployments", "patch": patch}]}});
@@ -496,6 +590,101 @@ mod tests {
         let later =
             replan_after(&json!([override_for_c("/spec/template", &template)]), failing, &sources(), "c");
         assert_eq!(later.deployments["web"].shares["b"], 2);
+    }
+
+    /// Plans the workload `web`, of which member `b` has a copy with the spec `sent` and one replica, unless
+    /// `sent` is null. Returns the reason, the shares, and whether the copy is unchanged, changed or absent.
+    fn outcome(resource: &str, sent: &Value, changes: &Value, sources: &Sources) -> String {
+        let mut placement =
+            json!({"metadata": {}, "spec": {"strategy": "Divide", "clusters": {"names": ["b"]}}});
+        let cluster =
+            |name: &str| Cluster { name: name.to_owned(), labels: None, is_healthy: true, work: None };
+        let (mut clusters, mut copy) = (["a", "b", "c"].map(cluster), source(resource, sent.clone()));
+        if !sent.is_null() {
+            copy.object["spec"]["replicas"] = json!(1);
+            let work = json!({"metadata": {}, "spec": {"manifests": [copy]}});
+            clusters[1].work = Some(Arc::new(serde_json::from_value(work).unwrap()));
+            placement["status"] = json!({"clusters": [{"name": "b", "state": "Healthy"}],
+                "workloads": [{"name": "web", "shares": {"b": 1}}]});
+        }
+        let placement = &serde_json::from_value(api::patch::merge(&placement, changes).unwrap()).unwrap();
+        let plan =
+            Observed { placement, hub: "a", clusters: &clusters, sources, now: Timestamp::UNIX_EPOCH }.plan();
+        assert!(plan.works.get("c").is_none_or(|work| work.manifests.is_empty()));
+        let state = match plan.works.get("b").map(|work| &work.manifests[..]) {
+            None => "no Work",
+            Some([]) => "absent",
+            Some(manifests) if manifests == [copy] => "unchanged",
+            Some(_) => "changed",
+        };
+        let shares =
+            plan.status.workloads.iter().flat_map(|one| &one.shares).filter(|(_, share)| **share > 0);
+        let shares: String = shares.map(|(name, share)| format!("{name}{share} ")).collect();
+        format!("{} {shares}{state}", plan.status.conditions[0].reason)
+    }
+
+    #[test]
+    fn a_workload_with_claims_is_neither_placed_nor_moved() {
+        let template = json!({"spec": {"volumes": [{"persistentVolumeClaim": {}}]}});
+        let (claims, plain, none) = (&json!({"template": template}), &json!({}), &Value::Null);
+        let deleted = &json!({"metadata": {"deletionTimestamp": "2026-01-01T00:00:00Z"}});
+        let moved = &json!({"spec": {"clusters": {"names": ["a", "c"]}}});
+        let weighted = &json!({"spec": {"clusters": null, "weights": {"c": 9}}});
+        let mut overridden = json!({"spec": {"overrides": [override_for_c("/spec/template", &template)]}});
+        overridden["spec"]["clusters"] = json!({"names": ["b", "c"]});
+        let forged = &json!({"status": {"workloads": [{"name": "web", "shares": {"b": 1}}]}});
+        let (deployments, sets) = ("deployments.apps", "statefulsets.apps");
+        // Each case is (resource, spec on the hub, spec in member `b`, changes to the Placement, outcome).
+        let rows = [
+            (deployments, claims, none, plain, "HasClaims absent"),
+            (deployments, claims, none, forged, "HasClaims absent"),
+            (deployments, plain, none, &overridden, "HasClaims absent"),
+            (sets, claims, none, plain, "HasClaims absent"),
+            // An earlier version has placed the workload.
+            (deployments, claims, claims, plain, "HasClaims b1 unchanged"),
+            (deployments, claims, claims, moved, "HasClaims b1 unchanged"),
+            (deployments, claims, claims, weighted, "HasClaims b1 unchanged"),
+            (deployments, claims, claims, deleted, "HasClaims b1 unchanged"),
+            (deployments, claims, claims, &json!({"status": null}), "HasClaims b1 unchanged"),
+            (deployments, plain, claims, deleted, "HasClaims b1 unchanged"),
+            (sets, claims, claims, moved, "HasClaims unchanged"),
+            (sets, claims, claims, deleted, "HasClaims unchanged"),
+            // The workload has gained a claim after it was placed.
+            (deployments, claims, plain, plain, "HasClaims b1 unchanged"),
+            (deployments, claims, plain, moved, "HasClaims b1 unchanged"),
+            (deployments, claims, plain, deleted, "HasClaims a1 b1 unchanged"),
+            (sets, claims, plain, plain, "HasClaims unchanged"),
+        ];
+        for (resource, spec, sent, changes, expected) in rows {
+            let sources = Sources { objects: vec![source(resource, spec.clone())], ..Sources::default() };
+            assert_eq!(outcome(resource, sent, changes, &sources), expected, "{resource} {sent} {changes}");
+        }
+
+        // The hub does not take over from a cluster that has lost its Work or has left the set.
+        let mut sources =
+            Sources { objects: vec![source(deployments, claims.clone())], ..Sources::default() };
+        sources.objects[0].object["metadata"]["annotations"] = json!({PLACED_BY: "web", LOCAL_REPLICAS: "0"});
+        for (cluster, mut changes) in
+            [("b", plain.clone()), ("b", deleted.clone()), ("gone", deleted.clone())]
+        {
+            changes["status"] = json!({"clusters": [{"name": "b", "state": "Healthy"}],
+                "workloads": [{"name": "web", "shares": {cluster: 1}}]});
+            assert_eq!(
+                outcome(deployments, none, &changes, &sources),
+                format!("HasClaims {cluster}1 no Work")
+            );
+        }
+    }
+
+    #[test]
+    fn a_retained_copy_outlives_its_source_and_its_placement() {
+        let (resource, plain) = ("deployments.apps", json!({}));
+        let retained = [(format!("{resource}/web"), Retention::Orphaned(String::new()))].into();
+        let sources = Sources { retained, ..Sources::default() };
+        for changes in [&plain, &json!({"metadata": {"deletionTimestamp": "2026-01-01T00:00:00Z"}})] {
+            assert_eq!(outcome(resource, &plain, changes, &sources), "Orphaned b1 unchanged");
+        }
+        assert_eq!(outcome(resource, &plain, &plain, &Sources::default()), "Applying absent");
     }
 
     fn override_for_c(path: &str, value: &Value) -> Value {
