@@ -21,7 +21,7 @@ export PATH := $(KONTIKI_PEERS):$(PATH):/usr/sbin:/sbin
 # Web console assets, which are embedded in the binary.
 export KONTIKI_CONSOLE_FILES := $(TARGET)/console
 
-.PHONY: help up down status test check nightly nightly-parts coverage soak docs build release dist dist-build dist-pack dist-image images console deps
+.PHONY: help up down status test check nightly nightly-parts parity-up parity parity-down coverage soak docs build release dist dist-build dist-pack dist-image images console deps
 
 help: ## Show this help
 	@grep -E '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/^([a-z-]+):.*## (.*)/  make \1\t\2/' | expand -t 23
@@ -50,6 +50,21 @@ nightly: console ## Run every test that `make test` omits, or PART=NAME
 
 nightly-parts: ## List the parts of `make nightly`
 	@cargo xtask nightly --list
+
+# sudo clears the environment.
+PARITY = $(SUDO) env $(foreach name,CARGO_TARGET_DIR KONTIKI KONTIKI_REFERENCE KONTIKI_PEERS KONTIKI_PARITY_DIR,\
+	$(name)="$($(name))") tests/parity/parity
+SIDES  = $(if $(SIDE),--side $(SIDE))
+
+parity-up: build ## Start Kontiki and an upstream reference for `make parity`, or only SIDE=ours|reference
+	@$(SETUP) containerd parity
+	@$(PARITY) up $(SIDES)
+
+parity: ## Run the cases of tests/parity on both, or those that match CASE=PATTERN
+	@$(PARITY) run $(SIDES) '$(CASE)'
+
+parity-down: ## Stop both, and remove their files
+	@$(PARITY) down $(SIDES)
 
 coverage: export RUSTC_WORKSPACE_WRAPPER := $(CURDIR)/bins/xtask/rustc-for-coverage.sh
 # Outside the target directory, which processes that run as other users may be unable to reach.

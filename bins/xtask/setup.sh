@@ -133,6 +133,14 @@ containerd() {
 	unpack_debian "$work" 'container*' containerd containernetworking-plugins && mv "$work/root" "$dir/containerd" && rm -rf "$work"
 }
 
+# VERSION: upstream's servers for tests/parity. They are not in usr/bin, where other tests would find and use
+# them. Debian 12 has etcd 3.4, which lacks features that kube-apiserver uses.
+reference() {
+	local work=$dir/etcd.part
+	conda_prefix "$dir/reference" "kubernetes-server=$1" && unpack_debian "$work" 'etcd-server*' etcd-server &&
+		mv "$work/root/usr/bin/etcd" "$dir/reference/bin" && rm -rf "$work" && touch "$dir/reference/$1"
+}
+
 # The root filesystem for tests/e2e/machines/arm64.sh. Its kernel has 16 KiB pages, which x86-64 cannot test.
 arm64_root() {
 	local work=$dir/arm64.part architecture=arm64
@@ -205,15 +213,14 @@ for group; do
 		# The package lacks this empty directory, and OpenSearch runs as a user who cannot create it.
 		mkdir -p "$dir/opensearch/libexec/opensearch/plugins"
 		;;
-	differential)
-		packages libseccomp2 python3-yaml
-		conda_forge kubernetes-node=1.34 kubelet
+	containerd)
+		packages libseccomp2
 		ensure "containerd and CNI plugins" "$dir/containerd" containerd
 		ensure runc "$dir/usr/sbin/runc" unpack runc
 		;;
-	controllers)
-		packages curl python3-yaml
-		conda_forge kubernetes-server=1.34 kube-controller-manager
+	parity)
+		packages curl jq openssl procps python3-grpcio python3-protobuf python3-yaml
+		ensure "Kubernetes 1.34 and etcd" "$dir/reference/1.34" reference 1.34
 		;;
 	upstream)
 		packages jq

@@ -1,4 +1,4 @@
-"""The workload of `bench node`. Runs under node.sh, and writes one value for each row to $LOGS/results.json.
+"""The workload of `bench node`. Runs under side.sh, and writes one value for each row to $LOGS/results.json.
 
 Its argument is a JSON object with the sizes. CPU time is that of the whole cgroup, minus this script and its clients.
 """

@@ -1,6 +1,6 @@
 //! Node benchmark. Compares the agent and its runtime with kubelet, containerd and runc.
 //!
-//! The differential tests' `node.sh` starts each side in its own namespaces and cgroup, on tmpfs, and `node.py`
+//! `side.sh` of `tests/parity` starts each side in its own namespaces and cgroup, on tmpfs, and `node.py`
 //! runs the workload there. Both sides use Kontiki's server, which counts toward their CPU time and memory.
 //! The CPU time also includes the pods.
 
@@ -26,23 +26,24 @@ use crate::{
     results::Results,
 };
 
-const SCRIPTS: [(&str, &str); 3] = [
-    ("node.sh", include_str!("../../e2e/differential/node.sh")),
-    ("images.py", include_str!("../../e2e/differential/images.py")),
+const SCRIPTS: [(&str, &str); 4] = [
+    ("side.sh", include_str!("../../parity/harness/side.sh")),
+    ("components.sh", include_str!("../../parity/harness/components.sh")),
+    ("images.py", include_str!("../../parity/harness/images.py")),
     ("node.py", include_str!("node.py")),
 ];
 const STEPS: [&str; 6] = ["execs", "streams", "pull", "logs", "job", "pods"];
 /// The peer's programs, by their paths in the tools directory.
 const PEERS: [(&str, &str); 3] = [
-    ("kubelet", "usr/bin/kubelet"),
+    ("kubelet", "reference/bin/kubelet"),
     ("containerd", "containerd/usr/bin/containerd"),
     ("runc", "usr/sbin/runc"),
 ];
 
 /// Measure the CPU time of streams, image pulls, logs, pod starts and probes on a real node
 ///
-/// Needs root, kubectl, python3 and a static busybox. `bins/xtask/setup.sh DIR differential` installs
-/// kubelet, containerd and runc; then set KONTIKI_PEERS to DIR/usr/bin.
+/// Needs root, kubectl, curl, openssl, python3 and a static busybox. `bins/xtask/setup.sh DIR containerd
+/// parity` installs kubelet, containerd and runc; then set KONTIKI_PEERS to DIR/usr/bin.
 ///
 /// Ingress, monitoring, the console and history are disabled. The programs and TMPDIR must be outside /run,
 /// /var/lib and /var/log. With cgroup v2, all controllers are enabled in the root cgroup and stay enabled.
@@ -99,7 +100,7 @@ pub async fn run(options: Options) -> anyhow::Result<Results> {
     }
     let (rows, mut figures) = (rows(options.pods), Figures::default());
     for round in 1..=options.rounds {
-        for (program, side) in ["ours"].into_iter().chain(peer.as_ref().map(|_| "reference")).enumerate() {
+        for (program, side) in ["agent"].into_iter().chain(peer.as_ref().map(|_| "kubelet")).enumerate() {
             let started = Instant::now();
             let results = measure(&kontiki, dir.path(), side, &options).await?;
             println!("  round     {round}, {side}: {:.0?}", started.elapsed());
@@ -157,7 +158,7 @@ async fn measure(
     let path = std::env::split_paths(&path).chain(kubectl.parent().map(PathBuf::from));
     // The signal makes the script clean up even if this process is killed.
     let mut command = Command::new("setpriv");
-    command.args(["--pdeathsig", "TERM"]).arg(dir.join("node.sh")).args([side, "python3", "-B"]);
+    command.args(["--pdeathsig", "TERM"]).arg(dir.join("side.sh")).args([side, "python3", "-B"]);
     command.arg(dir.join("node.py")).arg(serde_json::to_string(options)?);
     command
         .env("KONTIKI", kontiki)
@@ -176,7 +177,7 @@ async fn measure(
     Ok(serde_json::from_slice(&results)?)
 }
 
-/// A running `node.sh`. Dropping it lets the script remove its processes and cgroups, which SIGKILL would not.
+/// A running `side.sh`. Dropping it lets the script remove its processes and cgroups, which SIGKILL would not.
 struct Script(Process);
 
 impl Drop for Script {

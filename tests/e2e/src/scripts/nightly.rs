@@ -116,13 +116,25 @@ mod container {
     }
 }
 
+mod parity {
+    use super::*;
+
+    #[test]
+    fn the_cases_pass_on_kontiki_and_on_the_reference() -> anyhow::Result<()> {
+        require!(Root, Ipv6, Kubectl, Program("jq"), Peer("reference/bin/etcd"), Peer("containerd"));
+        // Clusters that a developer has left running may have an older binary.
+        let unused = tempfile::tempdir()?;
+        run(Command::new(source("../parity/parity")).arg("run").env("KONTIKI_PARITY_DIR", unused.path()))
+    }
+}
+
 mod kubelet {
     use super::*;
 
     #[test]
     fn pods_run_as_on_a_kubelet_with_containerd_and_runc() -> anyhow::Result<()> {
-        require!(Root, Program("cc"), Program("kubelet"), Peer("containerd"), Peer("usr/sbin/runc"));
-        run(&mut Command::new(source("differential/run.py")))
+        require!(Root, Program("cc"), Peer("reference/bin"), Peer("containerd"), Peer("usr/sbin/runc"));
+        run(&mut Command::new(source("../parity/pods/run.py")))
     }
 }
 
@@ -131,8 +143,8 @@ mod controller_manager {
 
     #[test]
     fn controllers_act_as_those_of_kube_controller_manager() -> anyhow::Result<()> {
-        require!(Root, Program("curl"), Program("kube-controller-manager"));
-        run(&mut Command::new(source("differential/controllers/run.py")))
+        require!(Root, Program("curl"), Peer("reference/bin"));
+        run(&mut Command::new(source("../parity/controllers/run.py")))
     }
 }
 

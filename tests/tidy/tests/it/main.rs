@@ -13,6 +13,7 @@ mod keys;
 mod lock;
 mod module_cycles;
 mod names;
+mod parity;
 mod parsers;
 mod targets;
 mod tokens;

@@ -1,10 +1,12 @@
-"""`pods.py DIRECTORY SHAPE...` runs shapes on the node of node.sh and writes what it observes to DIRECTORY/SHAPE.json."""
-import base64, concurrent.futures, copy, functools, http.client, json, os, ssl, subprocess, sys, threading, time
+"""`pods.py DIRECTORY SHAPE...` runs shapes on the node of side.sh and writes what it observes to DIRECTORY/SHAPE.json."""
+import concurrent.futures, copy, functools, json, os, subprocess, sys, threading, time
 from pathlib import Path
 
 import yaml
 
-import images, observe
+sys.path.append(str(Path(__file__).resolve().parent.parent / "harness"))
+
+import client, images, observe
 
 HERE = Path(__file__).resolve().parent
 SHAPES = yaml.safe_load((HERE / "shapes.yaml").read_text())
@@ -25,13 +27,7 @@ SECCOMP = dict(defaultAction="SCMP_ACT_ALLOW", syscalls=[dict(names=["personalit
 
 @functools.cache
 def connection(thread):
-    config = yaml.safe_load(Path(os.environ["KUBECONFIG"]).read_text())
-    cluster, user = config["clusters"][0]["cluster"], config["users"][0]["user"]
-    tls = ssl.create_default_context(cadata=base64.b64decode(cluster["certificate-authority-data"]).decode())
-    identity = Path(f"/run/identity-{thread}")
-    identity.write_bytes(b"\n".join(base64.b64decode(user[f"client-{part}-data"]) for part in ("certificate", "key")))
-    tls.load_cert_chain(identity)
-    return http.client.HTTPSConnection(cluster["server"].removeprefix("https://"), context=tls, timeout=DEADLINE_S)
+    return client.connect(DEADLINE_S)
 
 
 def request(method, path, body=None):

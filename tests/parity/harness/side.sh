@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
-# `node.sh ours|reference COMMAND...` starts a single-node cluster and runs COMMAND alongside it. Both
-# variants use Kontiki's control plane. Everything runs in new namespaces, on tmpfs and in one cgroup, and is
-# removed when the command exits. Logs are written to $LOGS.
+# `side.sh LAYOUT COMMAND...` starts one of the clusters at the end of this file, and runs COMMAND alongside it.
+# Everything runs in new namespaces, on tmpfs and in one cgroup, and is removed when the command exits. Logs
+# are written to $LOGS.
 set -euo pipefail
 trees=$(findmnt --raw --noheadings --types cgroup,cgroup2 --output TARGET,FSTYPE,FS-OPTIONS | grep '^/sys/fs/cgroup' | sort -u)
 
@@ -25,8 +25,8 @@ if [ $$ != 1 ]; then
 		parent=$tree$(sed -n "s/^[0-9]*:${options#rw,}://p" /proc/self/cgroup)
 		[ -d "$parent" ] || parent=$tree
 		[ "$tree" != /sys/fs/cgroup ] || sed 's/[^ ]*/+&/g' "$tree/cgroup.controllers" >"$tree/cgroup.subtree_control"
-		mkdir "$parent/differential-$$"
-		groups+=("$parent/differential-$$")
+		mkdir "$parent/parity-$$"
+		groups+=("$parent/parity-$$")
 		for file in cpuset.cpus cpuset.mems; do [ ! -e "$parent/$file" ] || cat "$parent/$file" >"${groups[-1]}/$file"; done
 	done <<<"$trees"
 	# Only PID 1 joins the cgroups, because it could not move `unshare` out of them again.
@@ -36,7 +36,7 @@ if [ $$ != 1 ]; then
 	exit
 fi
 
-side=$1
+layout=$1
 shift
 umask 022
 # These mounts stand in for the disk. Their size distinguishes them from tmpfs volumes.
@@ -98,52 +98,33 @@ mount --mkdir -t tmpfs -o size=1m,nosuid,nodev,noexec tmpfs /var/lib/host/mounts
 mount --mkdir -t tmpfs -o size=1m,ro tmpfs /var/lib/host/mounts/read-only
 mount --make-rshared /
 
-export KUBECONFIG=/var/lib/cluster/kubeconfig HOME=/run
 unset {http,https}_proxy {HTTP,HTTPS}_PROXY
-trap 'find /var/lib/cluster -maxdepth 3 -type f -name log -exec cat {} + >"$LOGS/$side.log"' EXIT
-"$KONTIKI" up --quiet --data-dir /var/lib/cluster --disable ingress,monitoring,console,history --agents "$([ "$side" = ours ] && echo 1 || echo 0)"
-
-if [ "$side" = reference ]; then
-	tools=$(realpath "$KONTIKI_PEERS/../..")
-	PATH=$tools/containerd/usr/bin:$tools/usr/sbin:$KONTIKI_PEERS:$PATH
-	mkdir -p /etc/cni/net.d
-	cat >/etc/cni/net.d/pods.conflist <<-END
-		{"cniVersion": "1.0.0", "name": "pods", "plugins": [{"type": "ptp", "ipam": {"type": "host-local", "subnet": "10.244.0.0/24", "routes": [{"dst": "0.0.0.0/0"}]}}]}
-	END
-	# Unprivileged ports and ICMP are enabled in k3s, and by default since containerd 2.0.
-	cat >/run/containerd.toml <<-END
-		version = 2
-		disabled_plugins = ["io.containerd.internal.v1.opt"]
-		[plugins."io.containerd.grpc.v1.cri"]
-		sandbox_image = "localhost:5000/default:1"
-		restrict_oom_score_adj = true
-		enable_unprivileged_ports = true
-		enable_unprivileged_icmp = true
-		cni.bin_dir = "$tools/containerd/usr/lib/cni"
-	END
-	"$KONTIKI" kubeconfig --data-dir /var/lib/cluster --node node --address 192.0.2.1 --out /run/keys >/dev/null
-	cat >/run/kubelet.yaml <<-END
-		apiVersion: kubelet.config.k8s.io/v1beta1
-		kind: KubeletConfiguration
-		tlsCertFile: /run/keys/server.crt
-		tlsPrivateKeyFile: /run/keys/server.key
-		authentication: {x509: {clientCAFile: /run/keys/ca.crt}}
-		authorization: {mode: AlwaysAllow}
-		clusterDNS: [10.96.0.10]
-		clusterDomain: cluster.local
-		failSwapOn: false
-		protectKernelDefaults: true
-		makeIPTablesUtilChains: false
-		oomScoreAdj: 0
-		podPidsLimit: 16384
-		registryPullQPS: 0
-		volumePluginDir: /run/volume-plugins
-		featureGates: {ContainerRestartRules: true, EnvFiles: true, HostnameOverride: true}
-	END
-	containerd --config /run/containerd.toml >"$LOGS/containerd.log" 2>&1 &
-	timeout 60 sh -c 'until [ -S /run/containerd/containerd.sock ]; do sleep 0.2; done'
-	# Garbage collection counts a container that has not started yet as dead. With the default of one, it could
-	# remove the previous instance during a restart, and `lastState` with it.
-	kubelet --config /run/kubelet.yaml --kubeconfig $KUBECONFIG --maximum-dead-containers-per-container 2 >"$LOGS/kubelet.log" 2>&1 &
-fi
+export HOME=/run
+. "$(dirname "$0")/components.sh"
+# Otherwise the packaged binaries would run in its place without notice.
+[ -d "${KONTIKI_REFERENCE:-/}" ] || die "KONTIKI_REFERENCE is not a directory, or is under /run, /var/lib or /var/log"
+case $layout in
+ours)
+	dual_stack
+	kontiki_server --disable monitoring,console
+	kontiki_agent monitoring console
+	;;
+reference)
+	dual_stack
+	upstream_control_plane
+	upstream_node
+	kube_proxy
+	;;
+# The next two differ only in the node.
+agent)
+	kontiki_server --disable ingress,monitoring,console,history
+	kontiki_agent ingress monitoring console history
+	;;
+kubelet)
+	kontiki_server --disable ingress,monitoring,console,history
+	upstream_node
+	;;
+controllers) controller_pair ;;
+*) die "unknown layout: $layout" ;;
+esac
 "$@"

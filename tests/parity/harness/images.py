@@ -1,4 +1,4 @@
-"""Builds the images of the shapes and serves them as a registry."""
+"""Builds test images and serves them as a registry."""
 import functools, gzip, hashlib, http.server, io, json, platform, shlex, shutil, tarfile, threading
 from pathlib import Path
 
@@ -19,7 +19,7 @@ served = {}
 
 @functools.cache
 def layer(entries):
-    """Returns a tar archive and its compressed form. shapes.yaml describes the entries."""
+    """Returns a tar archive and its compressed form. pods/shapes.yaml describes the entries."""
     output = io.BytesIO()
     with tarfile.open(fileobj=output, mode="w") as archive:
         for entry in entries:
@@ -52,11 +52,11 @@ def publish(media, content):
     return dict(mediaType=media, digest=digest(data), size=len(data))
 
 
-def build(name, config=None, layers=(), format=()):
+def build(name, config=None, layers=(), format=(), has_probe=True):
     """Publishes an image and returns its reference."""
     index_type, manifest_type, config_type, layer_type = MEDIA["docker" if "docker" in format else "oci"]
     layers = [*layers, *([f"layer-{number}"] for number in range(100 if "deep" in format else 0))]
-    layers = [layer(tuple(entries)) for entries in [["probe copy=probe"], *([] if "scratch" in format else [BASE]), *layers]]
+    layers = [layer(tuple(entries)) for entries in [*[["probe copy=probe"]] * has_probe, *([] if "scratch" in format else [BASE]), *layers]]
     target = dict(os="linux", architecture="s390x" if "foreign" in format else ARCHITECTURE)
     config = dict(target, author=name, config={"Cmd": ["/probe"], **(config or {})}, rootfs=dict(type="layers", diff_ids=[digest(tar) for tar, _ in layers]))
     blobs = [publish(layer_type.removesuffix("+gzip"), tar) if "uncompressed" in format else publish(layer_type, packed) for tar, packed in layers]

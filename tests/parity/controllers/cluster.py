@@ -1,4 +1,4 @@
-"""A client for one server of clusters.sh, with a cache that watches keep current."""
+"""A client for one server of the layout `controllers` in side.sh, with a cache that watches keep current."""
 import bisect, collections, contextlib, http.client, json, os, re, ssl, threading, time
 from pathlib import Path
 

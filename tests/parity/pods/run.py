@@ -1,14 +1,19 @@
 #!/usr/bin/python3 -B
 """Runs the pods of shapes.yaml on our node and on a kubelet with containerd and runc, and fails on a difference that differences.yaml does not list.
 
-Needs root, the binary under test in $KONTIKI, and the tools of `setup.sh differential` in $KONTIKI_PEERS.
+Needs root and the binaries that ../README.md describes.
 """
-import argparse, collections, json, os, re, shutil, subprocess, sys, tempfile
+import argparse, collections, json, re, shutil, sys, tempfile
 from pathlib import Path
 
-from listed import SIDES, Listed, difference
-from pods import HERE, SHAPES
+sys.path.append(str(Path(__file__).resolve().parent.parent / "harness"))
 
+from listed import Listed, difference
+from pods import HERE, SHAPES
+from sides import SIDES, launch
+
+# Both sides use Kontiki's control plane, because the packaged kube-apiserver lacks some fields of the shapes.
+LAYOUTS = dict(reference="kubelet", ours="agent")
 # Signals 32 and 33 are ignored after glibc's `posix_spawn`, which the test runner uses. containerd and runc
 # pass that on to containers. Our runtime must not.
 GLIBC_SIGNALS = 0b11 << 31
@@ -84,7 +89,7 @@ def main():
     parser.add_argument("--reuse", action="append", default=[], choices=SIDES, help="reuse this side's observations from --results")
     options = parser.parse_args()
     names = [name for name in SHAPES if re.search(options.only, name)] or sys.exit("no shape matches")
-    directory = (options.results or Path(tempfile.mkdtemp(prefix="differential-"))).resolve()
+    directory = (options.results or Path(tempfile.mkdtemp(prefix="parity-"))).resolve()
     for side in SIDES:
         (directory / side).mkdir(parents=True, exist_ok=True)
         missing = [name for name in names if side not in options.reuse or not load(directory / side, name)]
@@ -92,10 +97,7 @@ def main():
             (directory / side / f"{name}.json").unlink(missing_ok=True)
         if missing:
             print(f"{side}: running {len(missing)} shapes, logs in {directory}", flush=True)
-            command = [HERE / "node.sh", side, sys.executable, "-B", HERE / "pods.py", directory / side, *missing]
-            # Unlike `subprocess.run`, `Popen` does not kill node.sh while it is cleaning up after an
-            # interrupt.
-            if subprocess.Popen(["setpriv", "--pdeathsig", "TERM", *command], env=dict(os.environ, LOGS=directory)).wait():
+            if launch(LAYOUTS[side], directory / side, [HERE / "pods.py", directory / side, *missing]).wait():
                 sys.exit(f"{side}: the run failed")
     if not compare(directory, names):
         sys.exit(f"Differences read `reference => ours`. All observations are in {directory}.")

@@ -3,8 +3,6 @@ import re
 
 import yaml
 
-SIDES = "reference", "ours"
-
 
 def difference(key, reference, ours):
     return f"{key}: " + " => ".join("(absent)" if value is None else value for value in (reference, ours))

@@ -1,16 +1,17 @@
 #!/usr/bin/python3 -B
 """Applies seeded sequences of changes to our controllers and to kube-controller-manager, and fails on a difference that differences.yaml does not list.
 
-Needs root, the binary under test in $KONTIKI, and the tools of `setup.sh controllers` in $KONTIKI_PEERS.
+Needs root and the binaries that ../README.md describes.
 """
-import argparse, collections, itertools, json, os, re, shutil, subprocess, sys, tempfile, threading, time
+import argparse, collections, itertools, json, os, re, shutil, sys, tempfile, threading, time
 from pathlib import Path
 
-sys.path.append(str(Path(__file__).resolve().parent.parent))
+sys.path.append(str(Path(__file__).resolve().parent.parent / "harness"))
 
 import normalize
 from cluster import DEADLINE_S, Cluster, IdleClock, path
-from listed import SIDES, Listed, difference
+from listed import Listed, difference
+from sides import SIDES, launch
 from steps import HERE, Sequence, scenario
 
 SEEDS = range(200)
@@ -117,10 +118,8 @@ def main():
         # After a failed watch, the comparison would use stale objects.
         threading.excepthook = lambda failure: (sys.excepthook(*failure[:3]), os._exit(1))
         sys.exit(not Comparison(options).run(seeds))
-    directory = (options.results or Path(tempfile.mkdtemp(prefix="differential-"))).resolve()
-    directory.mkdir(parents=True, exist_ok=True)
-    isolate = "setpriv --pdeathsig KILL unshare --pid --net --mount --fork --kill-child --mount-proc".split()
-    if subprocess.run([*isolate, HERE / "clusters.sh", sys.executable, "-B", *sys.argv, "--inside"], env=dict(os.environ, LOGS=directory)).returncode:
+    directory = (options.results or Path(tempfile.mkdtemp(prefix="parity-"))).resolve()
+    if launch("controllers", directory, [*sys.argv, "--inside"]).wait():
         sys.exit(f"Differences read `reference => ours`. Logs and objects are in {directory}.")
     if not options.results:
         shutil.rmtree(directory)
