@@ -23,9 +23,9 @@ def environment(logs):
 def launch(layout, logs, command, is_detached=False, **options):
     """Starts a Python program alongside a new cluster. Unless it is detached, it stops when this process exits."""
     logs.mkdir(parents=True, exist_ok=True)
-    prefix = ["setsid"] if is_detached else ["setpriv", "--pdeathsig", "TERM"]
-    # Unlike `subprocess.run`, `Popen` does not kill side.sh while it is cleaning up after an interrupt.
-    return subprocess.Popen([*prefix, HERE / "side.sh", layout, sys.executable, "-B", *command], env=environment(logs), **options)
+    prefix = [] if is_detached else ["setpriv", "--pdeathsig", "TERM"]
+    # In its own session, side.sh can clean up even if this whole process group is killed.
+    return subprocess.Popen([*prefix, HERE / "side.sh", layout, sys.executable, "-B", *command], env=environment(logs), start_new_session=True, **options)
 
 
 class Side:
