@@ -13,7 +13,7 @@ use kontiki::{PodEncryption, store::clock::now_unix_ms};
 use operations::{files::failed, pki::Pki};
 use rustix::fs::{Mode, OFlags, statvfs};
 
-use super::{Finding, JOURNAL, RESTART, Skip, Subject, Verdict, probe};
+use super::{Finding, JOURNAL, Skip, Subject, Verdict, probe};
 use crate::{
     config::{self, Role},
     install,
@@ -252,14 +252,15 @@ pub(super) fn ports(subject: &Subject) -> Result<Verdict, Skip> {
 pub(super) fn certificates(subject: &Subject) -> Result<Verdict, Skip> {
     const REJOIN: &str =
         "kontiki install --join ADDRESS --token TOKEN   # with a new token from `kontiki token create`";
+    const ROTATE: &str = "kontiki rotate ca";
+    // The service stays unready until every certificate is valid, so a blocking restart could hang.
+    const RELOAD: &str = "systemctl restart --no-block kontiki";
     subject.has_cluster()?;
     let (mut files, mut findings) = (Vec::new(), Vec::new());
     if subject.config.has(Role::Server) {
         let dir = subject.config.data_dir(Role::Server).join("pki");
         match Pki::load(&dir) {
-            Ok(_) => files.extend(
-                ["ca.crt", "store-ca.crt"].map(|name| (dir.join(name), "kontiki rotate ca".to_owned())),
-            ),
+            Ok(_) => files.extend(["ca.crt", "store-ca.crt"].map(|name| (dir.join(name), ROTATE.to_owned()))),
             Err(why) if dir.exists() => findings.push(Finding::new(
                 format!("The cluster's keys cannot be used: {}", chain(&why)),
                 format!("scp -p 'OTHER-SERVER:{0}/*' {0}/   # or `kontiki restore`", dir.display()),
@@ -271,11 +272,11 @@ pub(super) fn certificates(subject: &Subject) -> Result<Verdict, Skip> {
     if let (Some(node), None) = (&subject.node, &subject.local) {
         let (ca, serving) = (node.ca.display(), node.server_certificate.display());
         files.extend([
-            (node.ca.clone(), format!("scp SERVER:{}/pki/ca.crt {ca} && {RESTART}", config::SERVER_DIR)),
+            (node.ca.clone(), format!("scp SERVER:{}/pki/ca.crt {ca} && {RELOAD}", config::SERVER_DIR)),
             (node.client_certificate.clone(), REJOIN.to_owned()),
             // Deleting the serving certificate fixes this, because an agent that starts without one requests
             // a new one.
-            (node.server_certificate.clone(), format!("rm -f {serving} && {RESTART}")),
+            (node.server_certificate.clone(), format!("rm -f {serving} && {RELOAD}")),
         ]);
     }
     let (now, mut ends) = (i64::try_from(now_unix_ms() / 1000).unwrap_or(i64::MAX), Vec::new());
@@ -287,6 +288,14 @@ pub(super) fn certificates(subject: &Subject) -> Result<Verdict, Skip> {
                 ends.push(validity.until_s);
                 if now < validity.from_s {
                     "timedatectl set-ntp true".clone_into(&mut remedy);
+                } else if now >= validity.until_s && remedy == ROTATE {
+                    // Rotation connects to the API server, which requires a valid CA.
+                    remedy = format!(
+                        "openssl x509 -in {0} -signkey {1} -days 3650 -out {0}   \
+                         # then follow \"Recover from an expired CA\" in the book",
+                        file.display(),
+                        file.with_extension("key").display()
+                    );
                 }
                 validity.check(now).err().map(|why| why.to_string())
             }
