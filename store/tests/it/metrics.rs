@@ -3,12 +3,15 @@
 use std::collections::BTreeMap;
 use std::io::Write;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, LazyLock, Mutex};
 
 use proto::etcd::etcdserverpb as pb;
 use store::{Options, Server};
 use store_client::{KeyRange, Kv, Op, Range, Txn};
 use tonic::transport::Channel;
+use tracing::level_filters::LevelFilter;
+use tracing::subscriber::DefaultGuard;
+use tracing::{Dispatch, Subscriber};
 use tracing_subscriber::fmt::format::FmtSpan;
 
 use crate::cluster::{Cluster, put_with_retries, wait_for, wait_until};
@@ -243,12 +246,22 @@ impl Write for Log {
     }
 }
 
+/// Sends the spans and events of this thread to `subscriber`.
+fn subscribe(subscriber: impl Subscriber + Send + Sync) -> DefaultGuard {
+    // `tracing` caches for the whole process whether a span or event is enabled. While only one subscriber
+    // exists, it asks the thread that gets there first, which may run another test and have no subscriber.
+    static SECOND: LazyLock<Dispatch> =
+        LazyLock::new(|| Dispatch::new(tracing_subscriber::fmt().with_max_level(LevelFilter::OFF).finish()));
+    LazyLock::force(&SECOND);
+    tracing::subscriber::set_default(subscriber)
+}
+
 #[tokio::test]
 async fn a_slow_request_is_logged_without_its_payload() {
     let log = Log::default();
     let writer = log.clone();
     let subscriber = tracing_subscriber::fmt().with_ansi(false).with_writer(move || writer.clone()).finish();
-    let _here = tracing::subscriber::set_default(subscriber);
+    let _here = subscribe(subscriber);
     let (server, address, _scratch) =
         start(|options| options.configure(|it| it.warning_unary_request_duration_ms = 0)).await;
     let mut kv = pb::kv_client::KvClient::connect(format!("http://{address}")).await.unwrap();
@@ -272,7 +285,7 @@ async fn spans_break_down_call_latency() {
     let writer = log.clone();
     let subscriber = tracing_subscriber::fmt().with_ansi(false).with_max_level(tracing::Level::DEBUG);
     let subscriber = subscriber.with_span_events(FmtSpan::CLOSE).with_writer(move || writer.clone()).finish();
-    let _here = tracing::subscriber::set_default(subscriber);
+    let _here = subscribe(subscriber);
     let (server, address, _scratch) = start(|options| options).await;
     let mut kv = pb::kv_client::KvClient::connect(format!("http://{address}")).await.unwrap();
     kv.put(pb::PutRequest { key: "k".into(), ..Default::default() }).await.unwrap();
