@@ -64,6 +64,9 @@ pub(super) fn rule_deadline(claim: &ResourceClaim, rule: &DeviceTaintRule) -> Op
 
 /// Returns the time at which the shortest matching toleration expires, or `None` if any is unlimited. Unlike
 /// for a node's taints, Kubernetes counts from `timeAdded`.
+///
+/// A toleration without an effect matches, as the API reference says. Kubernetes ignores it here but not in
+/// the scheduler, so it evicts each replacement pod that is given the same device.
 fn tolerated_until(taint: &DeviceTaint, tolerations: &[DeviceToleration]) -> Option<Timestamp> {
     let matching = tolerations.iter().filter(|toleration| client::taints::matches_device(toleration, taint));
     let periods: Vec<i64> =
