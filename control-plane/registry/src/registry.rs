@@ -302,7 +302,8 @@ impl Registry {
     }
 
     /// Runs admission for a connect request such as `pods/exec`, before the connection is opened. `options`
-    /// is an object of the subresource's kind, such as `PodExecOptions`.
+    /// is an object of the subresource's kind, such as `PodExecOptions`. Returns the mutated options, with
+    /// which the caller must open the connection.
     #[boxed]
     pub async fn admit_connect(
         &self,
@@ -310,7 +311,7 @@ impl Registry {
         target: &Target,
         options: Value,
         audit: AuditAnnotations,
-    ) -> Result<(), Status> {
+    ) -> Result<Value, Status> {
         self.check_present()?;
         let write = WriteOptions { audit, ..WriteOptions::default() };
         verbs::unstored_requests::connect(Call { core: &self.core, caller, target, options: &write }, options)

@@ -1,19 +1,67 @@
 //! Admission for connect requests. The request options are passed as an object, such as `PodExecOptions`.
 
 use api::Status;
+use serde::Deserialize;
 use serde_json::{Value, json};
 
-use crate::{context::Context, query::Query};
+use crate::{
+    context::Context,
+    query::{self, Query},
+};
 
-/// Runs admission for a connect request.
-pub async fn admit(context: &Context) -> Result<(), Status> {
-    let what = &context.what;
-    let options = options(&what.resource, &what.subresource, &context.query, &what.rest);
-    let audit = context.audit.annotations();
-    context.registry.admit_connect(&context.requester.caller, &what.target(), options, audit).await
+/// The options of a connect request after admission. Handlers use these instead of the client's parameters,
+/// because validating admission saw only the mutated options.
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+pub struct Admitted {
+    /// Whether to connect standard input.
+    pub stdin: bool,
+    /// Whether to connect standard output.
+    pub stdout: bool,
+    /// Whether to connect standard error.
+    pub stderr: bool,
+    /// Whether to allocate a terminal.
+    pub tty: bool,
+    /// The container's name, or empty.
+    pub container: String,
+    /// The command to execute, with its arguments.
+    pub command: Vec<String>,
+    /// The ports to forward.
+    pub ports: Vec<u16>,
+    /// The decoded path to proxy to.
+    path: String,
 }
 
-fn options(resource: &str, subresource: &str, params: &Query, path: &str) -> Value {
+impl Admitted {
+    /// Returns the encoded path to proxy to, without a leading slash. Unless admission changed the path, this
+    /// is `requested`, because a backend may distinguish `%2F` from `/`.
+    pub fn encoded_path(&self, requested: &str) -> String {
+        let path = self.path.strip_prefix('/').unwrap_or(&self.path);
+        if path == query::decode(requested, false) {
+            return requested.to_owned();
+        }
+        api::percent::encode_except(path, |byte| {
+            byte.is_ascii_alphanumeric() || b"-._~/$&+,:;=@".contains(&byte)
+        })
+    }
+}
+
+/// Runs admission for a connect request.
+pub async fn admit(context: &Context) -> Result<Admitted, Status> {
+    let what = &context.what;
+    let options = options(&what.resource, &what.subresource, &context.query, &what.rest)?;
+    let audit = context.audit.annotations();
+    let mut options =
+        context.registry.admit_connect(&context.requester.caller, &what.target(), options, audit).await?;
+    // A patch may clear a field by setting it to null.
+    if let Some(fields) = options.as_object_mut() {
+        fields.retain(|_, value| !value.is_null());
+    }
+    api::json::from_value(options)
+        .map_err(|why| Status::internal(format!("admission returned invalid options: {why}")))
+}
+
+fn options(resource: &str, subresource: &str, params: &Query, path: &str) -> Result<Value, Status> {
     let kind = match (resource, subresource) {
         (_, "attach") => "PodAttachOptions",
         (_, "exec") => "PodExecOptions",
@@ -24,10 +72,12 @@ fn options(resource: &str, subresource: &str, params: &Query, path: &str) -> Val
     };
     let mut options = json!({"kind": kind, "apiVersion": "v1"});
     match subresource {
-        "proxy" => options["path"] = format!("/{path}").into(),
+        "proxy" => options["path"] = format!("/{}", query::decode(path, false)).into(),
         "portforward" => {
             let ports = params.all("ports").flat_map(|ports| ports.split(','));
-            let ports: Vec<u16> = ports.filter_map(|port| port.parse().ok()).collect();
+            let ports = ports
+                .map(|port| port.parse().map_err(|_| Status::bad_request(format!("invalid port {port:?}"))))
+                .collect::<Result<Vec<u16>, Status>>()?;
             if !ports.is_empty() {
                 options["ports"] = json!(ports);
             }
@@ -46,7 +96,7 @@ fn options(resource: &str, subresource: &str, params: &Query, path: &str) -> Val
             }
         }
     }
-    options
+    Ok(options)
 }
 
 #[cfg(test)]
@@ -75,7 +125,8 @@ mod tests {
                 json!({"kind": "ServiceProxyOptions", "apiVersion": "v1", "path": "/a/b"}),
             ),
         ] {
-            assert_eq!(options(resource, subresource, &Query::parse(query), "a/b"), expected);
+            assert_eq!(options(resource, subresource, &Query::parse(query), "a/%62").unwrap(), expected);
         }
+        assert_eq!(options("pods", "portforward", &Query::parse("ports=80,x"), "").unwrap_err().code, 400);
     }
 }

@@ -42,8 +42,8 @@ pub async fn dispatch(
         ("pods", "log") => pod::log(nodes, context, request).await,
         ("pods", "exec" | "attach" | "portforward") => {
             require_create(authorizer, context).await?;
-            admission::admit(context).await?;
-            pod::stream(nodes, context, request).await
+            let options = admission::admit(context).await?;
+            pod::stream(nodes, context, &options, request).await
         }
         ("pods" | "services", "proxy") => {
             // As in Kubernetes, a protocol upgrade that is proxied to an application is authorized as a read
@@ -51,10 +51,10 @@ pub async fn dispatch(
             if context.what.verb != "get" && tunnel::is_upgrade(request.headers()) {
                 require_create(authorizer, context).await?;
             }
-            admission::admit(context).await?;
+            let path = admission::admit(context).await?.encoded_path(&what.rest);
             match what.resource.as_str() {
-                "pods" => proxy::pod(nodes, context, request).await,
-                _ => proxy::service(nodes, context, request).await,
+                "pods" => proxy::pod(nodes, context, &path, request).await,
+                _ => proxy::service(nodes, context, &path, request).await,
             }
         }
         ("nodes", "proxy") => {
@@ -63,8 +63,8 @@ pub async fn dispatch(
             if tunnel::is_upgrade(request.headers()) {
                 require_create(authorizer, context).await?;
             }
-            admission::admit(context).await?;
-            proxy::node(nodes, context, request).await
+            let path = admission::admit(context).await?.encoded_path(&what.rest);
+            proxy::node(nodes, context, &path, request).await
         }
         _ => Err(Status::no_such_resource()),
     }

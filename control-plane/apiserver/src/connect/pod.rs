@@ -8,6 +8,7 @@ use serde_json::Value;
 use tonic::body::Body as RequestBody;
 
 use super::{
+    admission::Admitted,
     container,
     node::{self, NodeClient},
     tunnel,
@@ -116,14 +117,19 @@ async fn failure(response: http::Response<Incoming>) -> Status {
 }
 
 /// Serves `pods/exec`, `pods/attach` and `pods/portforward`.
-pub async fn stream(nodes: &NodeClient, context: &Context, request: Request<RequestBody>) -> Reply {
+pub async fn stream(
+    nodes: &NodeClient,
+    context: &Context,
+    options: &Admitted,
+    request: Request<RequestBody>,
+) -> Reply {
     let pod = read(context).await?;
     let subresource = context.what.subresource.as_str();
     let (path, query) = match subresource {
-        "portforward" => (path("portForward", &pod, None), forward_query(&context.query)),
+        "portforward" => (path("portForward", &pod, None), forward_query(options)),
         kind => {
-            let container = container::choose(&pod, context.query.get("container").unwrap_or_default())?;
-            (path(kind, &pod, Some(&container)), exec_query(&context.query, kind == "exec")?)
+            let container = container::choose(&pod, &options.container)?;
+            (path(kind, &pod, Some(&container)), exec_query(options, kind == "exec")?)
         }
     };
     if node_of(&pod).is_empty() {
@@ -136,29 +142,30 @@ pub async fn stream(nodes: &NodeClient, context: &Context, request: Request<Requ
     tunnel::upgrade(context, request, sender, &uri, &address.ip.to_string()).await
 }
 
-fn forward_query(params: &Query) -> Query {
+fn forward_query(options: &Admitted) -> Query {
     let mut query = Query::default();
-    for port in params.all("ports").flat_map(|p| p.split(',')) {
-        query.push("port", port);
+    for port in &options.ports {
+        query.push("port", port.to_string());
     }
     query
 }
 
-fn exec_query(params: &Query, exec: bool) -> Result<Query, Status> {
+fn exec_query(options: &Admitted, exec: bool) -> Result<Query, Status> {
+    let Admitted { stdin, stdout, stderr, tty, .. } = *options;
     let mut query = Query::default();
-    for (theirs, ours) in [("stdin", "input"), ("stdout", "output"), ("stderr", "error"), ("tty", "tty")] {
-        if params.flag(theirs) {
-            query.push(ours, "1");
+    for (name, is_set) in [("input", stdin), ("output", stdout), ("error", stderr), ("tty", tty)] {
+        if is_set {
+            query.push(name, "1");
         }
     }
-    if !["stdin", "stdout", "stderr"].iter().any(|s| params.flag(s)) {
+    if !(stdin || stdout || stderr) {
         return Err(Status::bad_request("you must specify at least 1 of stdin, stdout, stderr"));
     }
     if exec {
-        if params.get("command").is_none() {
+        if options.command.is_empty() {
             return Err(Status::bad_request("you must specify at least 1 command for the container"));
         }
-        for word in params.all("command") {
+        for word in &options.command {
             query.push("command", word);
         }
     }
@@ -167,17 +174,21 @@ fn exec_query(params: &Query, exec: bool) -> Result<Query, Status> {
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::*;
 
     #[test]
     fn queries_are_translated_for_the_agent() {
-        let params = Query::parse("command=sh&command=-c&stdin=true&stdout=true&tty=true&container=c");
+        let exec = |options: Value| exec_query(&serde_json::from_value(options).unwrap(), true);
         assert_eq!(
-            exec_query(&params, true).unwrap().encode(),
+            exec(json!({"command": ["sh", "-c"], "stdin": true, "stdout": true, "tty": true}))
+                .unwrap()
+                .encode(),
             "input=1&output=1&tty=1&command=sh&command=-c"
         );
-        assert!(exec_query(&Query::parse("command=sh"), true).is_err());
-        assert!(exec_query(&Query::parse("stdout=1"), true).is_err());
+        assert!(exec(json!({"command": ["sh"]})).is_err());
+        assert!(exec(json!({"stdout": true})).is_err());
         let log = Query::parse("follow=true&tailLines=5&previous=false&container=c");
         assert_eq!(log_query(&log).unwrap().encode(), "follow=true&tailLines=5");
         assert!(log_query(&Query::parse("tailLines=-1")).is_err());

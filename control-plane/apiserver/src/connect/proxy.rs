@@ -41,7 +41,7 @@ fn parse(text: &str) -> Result<ProxyTarget<'_>, Status> {
 }
 
 /// Proxies to a pod.
-pub async fn pod(nodes: &NodeClient, context: &Context, request: Request<RequestBody>) -> Reply {
+pub async fn pod(nodes: &NodeClient, context: &Context, path: &str, request: Request<RequestBody>) -> Reply {
     let named = parse(&context.what.name)?;
     let pod = get(context, "pods", named.name).await?;
     let ip = current_address(&pod)
@@ -53,7 +53,8 @@ pub async fn pod(nodes: &NodeClient, context: &Context, request: Request<Request
     let node = pod.pointer("/spec/nodeName").and_then(Value::as_str);
     let pod = Some(format!("{}/{}", context.what.namespace, named.name));
     let placement = node.map(|node| Placement { node: node.to_owned(), pod });
-    to_pod(nodes, context, request, &named, dialer::Target { host: ip.to_string(), port, placement }).await
+    to_pod(nodes, context, path, request, &named, dialer::Target { host: ip.to_string(), port, placement })
+        .await
 }
 
 /// A finished pod still reports its last address, which may now belong to a pod in another namespace.
@@ -69,7 +70,12 @@ fn first_container_port(pod: &Value) -> Option<u16> {
 }
 
 /// Proxies to a ready endpoint of a Service.
-pub async fn service(nodes: &NodeClient, context: &Context, request: Request<RequestBody>) -> Reply {
+pub async fn service(
+    nodes: &NodeClient,
+    context: &Context,
+    path: &str,
+    request: Request<RequestBody>,
+) -> Reply {
     let named = parse(&context.what.name)?;
     let service = get(context, "services", named.name).await?;
     let ports = service.pointer("/spec/ports").and_then(Value::as_array).cloned().unwrap_or_default();
@@ -83,7 +89,7 @@ pub async fn service(nodes: &NodeClient, context: &Context, request: Request<Req
     })?;
     let port_name = wanted.get("name").and_then(Value::as_str).unwrap_or_default();
     let to = endpoint(context, named.name, port_name).await?;
-    to_pod(nodes, context, request, &named, to).await
+    to_pod(nodes, context, path, request, &named, to).await
 }
 
 async fn endpoint(context: &Context, service: &str, port_name: &str) -> Result<dialer::Target, Status> {
@@ -123,7 +129,7 @@ fn ready_endpoint(namespace: &str, slice: &Value, port_name: &str) -> Option<dia
 }
 
 /// Proxies to a node agent.
-pub async fn node(nodes: &NodeClient, context: &Context, request: Request<RequestBody>) -> Reply {
+pub async fn node(nodes: &NodeClient, context: &Context, path: &str, request: Request<RequestBody>) -> Reply {
     let named = parse(&context.what.name)?;
     let address = node::locate(&context.registry, named.name).await?;
     if !named.port.is_empty() && named.port != address.port.to_string() {
@@ -134,12 +140,13 @@ pub async fn node(nodes: &NodeClient, context: &Context, request: Request<Reques
     }
     let permit = nodes.admit(&address.node, &context.requester.caller).await?;
     let sender = nodes.connect(&address, Some(permit)).await.map_err(dial_error)?;
-    forward(context, request, sender, &address.ip.to_string()).await
+    forward(context, path, request, sender, &address.ip.to_string()).await
 }
 
 async fn to_pod(
     nodes: &NodeClient,
     context: &Context,
+    path: &str,
     request: Request<RequestBody>,
     named: &ProxyTarget<'_>,
     to: dialer::Target,
@@ -157,7 +164,7 @@ async fn to_pod(
         _ => nodes.connect_plain(&to, permit).await,
     };
     let sender = sender.map_err(dial_error)?;
-    forward(context, request, sender, &to.authority()).await
+    forward(context, path, request, sender, &to.authority()).await
 }
 
 /// Converts a dial error to upstream's proxy error message.
@@ -197,14 +204,16 @@ async fn get(context: &Context, resource: &str, name: &str) -> Result<Value, Sta
     api::json::trusted::from_slice(&json).map_err(Status::internal)
 }
 
+/// Sends the request to `path` on the backend. The path is encoded and has no leading slash.
 async fn forward(
     context: &Context,
+    path: &str,
     request: Request<RequestBody>,
     mut sender: http_client::Sender,
     host: &str,
 ) -> Reply {
     let query = request.uri().query().map(|q| format!("?{q}")).unwrap_or_default();
-    let uri = format!("/{}{query}", context.what.rest);
+    let uri = format!("/{path}{query}");
     if tunnel::is_upgrade(request.headers()) {
         return tunnel::upgrade(context, request, sender, &uri, host).await;
     }

@@ -1,11 +1,14 @@
 //! Tests logs and tunnels proxied through the API server to a node agent.
 
-use http::Method;
+use base64::{Engine as _, engine::general_purpose::STANDARD};
+use http::{Method, Request, Response};
+use http_body_util::{BodyExt, Full};
+use hyper::body::Incoming;
 use hyper_util::rt::TokioIo;
-use serde_json::json;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use serde_json::{Value, json};
+use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 
-use crate::harness::{ANN, Client, Cluster, DEADLINE, named, node, wait_for};
+use crate::harness::{ANN, Client, Cluster, DEADLINE, https, named, node, wait_for};
 
 /// Creates a pod `p` with two containers, bound to a node with a running fake agent.
 pub async fn pod(cluster: &Cluster) -> Client {
@@ -54,6 +57,55 @@ async fn an_upgrade_becomes_an_opaque_tunnel() {
     let mut got = vec![0; expect.len()];
     tokio::time::timeout(DEADLINE, tunnel.read_exact(&mut got)).await.expect("in time").unwrap();
     assert_eq!(got, expect);
+}
+
+/// A mutating webhook that changes the options of connect requests.
+async fn mutate(request: Request<Incoming>) -> https::Reply {
+    let review: Value = serde_json::from_slice(&request.into_body().collect().await?.to_bytes()).unwrap();
+    let replace = |path: &str, value: Value| json!({"op": "replace", "path": path, "value": value});
+    let patch = match review["request"]["subResource"].as_str().unwrap() {
+        "exec" => vec![replace("/command", json!(["safe", "-x"])), replace("/container", json!("c"))],
+        "attach" => vec![replace("/stdin", Value::Null)],
+        "portforward" => vec![replace("/ports", json!([8080]))],
+        _ if review["request"]["object"]["path"] == "/secret" => vec![replace("/path", json!("/a b?"))],
+        _ => Vec::new(),
+    };
+    let response = json!({"uid": review["request"]["uid"], "allowed": true, "patchType": "JSONPatch",
+        "patch": STANDARD.encode(json!(patch).to_string())});
+    let review =
+        json!({"kind": "AdmissionReview", "apiVersion": "admission.k8s.io/v1", "response": response});
+    Ok(Response::new(Full::new(review.to_string().into())))
+}
+
+#[tokio::test]
+async fn a_connection_uses_the_options_that_admission_mutated() {
+    const CONFIGURATIONS: &str = "/apis/admissionregistration.k8s.io/v1/mutatingwebhookconfigurations";
+    let cluster = Cluster::start().await;
+    let mut admin = pod(&cluster).await;
+    let issued = cluster.authority.issue_server("webhook", &[], &[], &[[127, 0, 0, 1].into()]).unwrap();
+    let address = https::serve(&issued, None, |request, _| mutate(request)).await;
+    let webhook = json!({"name": "m.x.io", "sideEffects": "None", "admissionReviewVersions": ["v1"],
+        "clientConfig": {"url": format!("https://{address}"), "caBundle": STANDARD.encode(cluster.authority.certificate())},
+        "rules": [{"operations": ["CONNECT"], "apiGroups": [""], "apiVersions": ["v1"], "resources": ["*/*"]}]});
+    admin.create(CONFIGURATIONS, &json!({"metadata": {"name": "m"}, "webhooks": [webhook]})).await;
+    admin.get(CONFIGURATIONS).await;
+    for (path, expected) in [
+        (
+            format!("{POD}/exec?container=broken&command=rm&stdout=true"),
+            "/exec/default/p/c?output=1&command=safe&command=-x",
+        ),
+        (format!("{POD}/attach?container=c&stdin=true&stdout=true"), "/attach/default/p/c?output=1"),
+        (format!("{POD}/portforward?ports=22,23"), "/portForward/default/p?port=8080"),
+        ("/api/v1/nodes/n1/proxy/%73ecret?q=1".into(), "/a%20b%3F?q=1"),
+        ("/api/v1/nodes/n1/proxy/a%2Fb".into(), "/a%2Fb"),
+    ] {
+        let response = cluster.admin().await.upgrading().open(Method::GET, &path, "", "").await;
+        assert_eq!(response.status(), 101, "{path}");
+        let mut tunnel = BufReader::new(TokioIo::new(hyper::upgrade::on(response).await.unwrap()));
+        let mut line = String::new();
+        tokio::time::timeout(DEADLINE, tunnel.read_line(&mut line)).await.expect("in time").unwrap();
+        assert_eq!(line.trim_end(), expected);
+    }
 }
 
 #[tokio::test]

@@ -37,9 +37,9 @@ pub(super) fn done(warnings: Vec<String>) -> Result<Written, Status> {
 }
 
 /// See [`crate::Registry::admit_connect`].
-pub(crate) async fn connect(call: Call<'_>, options: Value) -> Result<(), Status> {
+pub(crate) async fn connect(call: Call<'_>, options: Value) -> Result<Value, Status> {
     let row = call.core.row(&call.target.scope)?;
-    admit(call, &row, Operation::Connect, options, &mut Vec::new()).await.map(drop)
+    admit(call, &row, Operation::Connect, options, &mut Vec::new()).await
 }
 
 /// See [`crate::Registry::admit_token_request`].
