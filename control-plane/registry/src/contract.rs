@@ -7,7 +7,7 @@ use bytes::Bytes;
 use futures::Stream;
 use serde_json::Value;
 
-use crate::{AuditAnnotations, Json, strategy::Selectable};
+use crate::{AuditAnnotations, Json, outbound::WriteGuard, strategy::Selectable};
 
 /// The authenticated user. Authorization has already happened.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -152,6 +152,8 @@ pub struct WriteOptions {
     pub fence: Option<Fence>,
     /// Collects audit annotations from webhooks and policies.
     pub audit: AuditAnnotations,
+    /// Checks the final object of a create, update or patch before validating admission.
+    pub guard: Option<Arc<dyn WriteGuard>>,
 }
 
 /// A patch, already parsed.

@@ -1,10 +1,11 @@
-//! External dependencies of the write path: admission and conversion webhooks, and the authorizer.
+//! External dependencies of the write path: admission and conversion webhooks, and authorization.
 //!
 //! The registry implements neither HTTP nor authorization. The transport layer provides both through these
 //! traits.
 
-use std::time::Duration;
+use std::{fmt, time::Duration};
 
+use api::Status;
 use async_trait::async_trait;
 use bytes::Bytes;
 use serde_json::Value;
@@ -37,6 +38,20 @@ pub enum CallError {
 pub trait Authorization: Send + Sync {
     /// Performs one authorization check. Must be fast and must not block.
     fn decide(&self, caller: &Caller, check: &expressions::Check<'_>, verb: &str) -> expressions::Decision;
+}
+
+/// Authorizes a write by its content, which is known only after patching and mutating admission.
+#[async_trait]
+pub trait WriteGuard: Send + Sync {
+    /// Checks one attempt to store `new` in place of `old`, which is `None` for a creation. The attempt
+    /// succeeds only if `old` is still current, and each retry is checked again.
+    async fn check(&self, old: Option<&Value>, new: &Value) -> Result<(), Status>;
+}
+
+impl fmt::Debug for dyn WriteGuard {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str("WriteGuard")
+    }
 }
 
 /// Calls webhooks.

@@ -4,14 +4,15 @@
 //!
 //! To write a role, a user must either hold every permission in the role or have the `escalate` verb on it.
 //! To write a binding, a user must either hold every permission in the referenced role or have the `bind`
-//! verb on that role. The result of a patch is known only after merging, so the patch is dry-run at a fixed
-//! resource version, checked, and then applied at that same version.
+//! verb on that role. The registry runs the check on each attempt to write, with the object that it is about
+//! to store.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, sync::Arc};
 
-use api::{Reason, Status, meta, objects::Target};
-use registry::{PatchBody, WriteOptions, Written};
-use serde_json::{Value, json};
+use api::{Status, meta, objects::Target};
+use async_trait::async_trait;
+use registry::outbound::WriteGuard;
+use serde_json::Value;
 
 use super::{
     Authorizer,
@@ -21,13 +22,17 @@ use crate::{authn::Identity, authn::MASTERS, limits, request::Attributes};
 
 const GROUP: &str = "rbac.authorization.k8s.io";
 
-/// Maximum attempts for a checked patch that conflicts with concurrent writes.
-const PATCH_ATTEMPTS: usize = 5;
-
-/// Whether writes to this target can grant permissions.
-pub fn can_grant_permissions(target: &Target) -> bool {
+/// Returns the escalation check for a write to `target`, or `None` if the write needs none.
+pub fn guard(authorizer: &Authorizer, requester: &Identity, target: &Target) -> Option<Arc<dyn WriteGuard>> {
     let resource = &target.scope.resource;
-    resource.group == GROUP && target.subresource.is_empty() && is_rbac(&resource.resource)
+    if resource.group != GROUP || !is_rbac(&resource.resource) || requester.is_in(MASTERS) {
+        return None;
+    }
+    Some(Arc::new(Guard {
+        authorizer: authorizer.clone(),
+        requester: requester.clone(),
+        target: target.clone(),
+    }))
 }
 
 fn is_rbac(resource: &str) -> bool {
@@ -35,84 +40,23 @@ fn is_rbac(resource: &str) -> bool {
 }
 
 /// The escalation check for one write by one user.
-pub struct Guard<'a> {
-    authorizer: &'a Authorizer,
-    requester: &'a Identity,
-    target: &'a Target,
+struct Guard {
+    authorizer: Authorizer,
+    requester: Identity,
+    target: Target,
 }
 
-impl<'a> Guard<'a> {
-    /// Creates an escalation check for a write to `target` by the user `requester`.
-    pub fn new(authorizer: &'a Authorizer, requester: &'a Identity, target: &'a Target) -> Self {
-        Self { authorizer, requester, target }
-    }
-
-    /// Checks an object before it is created.
-    pub async fn check_create(&self, body: &Value) -> Result<(), Status> {
-        if can_grant_permissions(self.target) { self.check(None, body).await } else { Ok(()) }
-    }
-
-    /// Checks an update for privilege escalation and returns the body to write. A body without a resource
-    /// version is pinned to the version of the stored object that the check used.
-    pub async fn check_update(&self, mut body: Value) -> Result<Value, Status> {
-        if !can_grant_permissions(self.target) || self.requester.is_in(MASTERS) {
-            return Ok(body);
-        }
-        let current = self.current().await?;
-        self.check(current.as_ref(), &body).await?;
-        if let (Some(current), true) = (&current, meta::resource_version(&body).is_empty()) {
-            body["metadata"]["resourceVersion"] = meta::resource_version(current).into();
-        }
-        Ok(body)
-    }
-
-    /// Patches a role or binding and checks the outcome before it is stored.
-    pub async fn patch(&self, patch: PatchBody, options: &WriteOptions) -> Result<Written, Status> {
-        let registry = &self.authorizer.registry;
-        if self.requester.is_in(MASTERS) {
-            return registry.patch(&self.requester.caller, self.target, patch, options).await;
-        }
-        let mut attempt = 0;
-        loop {
-            attempt += 1;
-            let current = self.current().await?;
-            let pinned = pin(patch.clone(), current.as_ref());
-            let trial = WriteOptions { dry_run: true, ..options.clone() };
-            let outcome =
-                match registry.patch(&self.requester.caller, self.target, pinned.clone(), &trial).await {
-                    Ok(tried) => {
-                        let result: Value = api::json::from_slice(&tried.json).map_err(Status::internal)?;
-                        self.check(current.as_ref(), &result).await?;
-                        registry.patch(&self.requester.caller, self.target, pinned, options).await
-                    }
-                    Err(status) => Err(status),
-                };
-            match outcome {
-                Err(status)
-                    if status.is(Reason::Conflict) && !names_version(&patch) && attempt < PATCH_ATTEMPTS => {}
-                other => return other,
-            }
-        }
-    }
-
-    async fn current(&self) -> Result<Option<Value>, Status> {
-        match self.authorizer.registry.get(self.target, "").await {
-            Ok(json) => api::json::from_slice(&json).map(Some).map_err(Status::internal),
-            Err(status) if status.is(Reason::NotFound) => Ok(None),
-            Err(status) => Err(status),
-        }
-    }
-
+#[async_trait]
+impl WriteGuard for Guard {
     async fn check(&self, before: Option<&Value>, after: &Value) -> Result<(), Status> {
-        if self.requester.is_in(MASTERS) {
-            return Ok(());
-        }
         match self.target.scope.resource.resource.as_str() {
             "roles" | "clusterroles" => self.check_role(before, after).await,
             _ => self.check_binding(before, after).await,
         }
     }
+}
 
+impl Guard {
     async fn check_role(&self, before: Option<&Value>, after: &Value) -> Result<(), Status> {
         let same = |field: &str| before.is_some_and(|b| b[field] == after[field]);
         // A label change can also escalate privileges, because aggregated ClusterRoles select other roles by
@@ -122,19 +66,17 @@ impl<'a> Guard<'a> {
         if same("rules") && same("aggregationRule") && same_labels {
             return Ok(());
         }
-        let name = if self.target.name.is_empty() { meta::name(after) } else { &self.target.name };
-        let mut attributes = Attributes::of("escalate", self.target);
+        let name = meta::name(after);
+        let mut attributes = Attributes::of("escalate", &self.target);
         attributes.name = name.to_owned();
-        if self.authorizer.authorize(self.requester, &attributes).await.is_allowed() {
+        if self.authorizer.authorize(&self.requester, &attributes).await.is_allowed() {
             return Ok(());
         }
         let role: Role = api::json::from_value(after.clone())
             .map_err(|e| Status::bad_request(format!("the role cannot be read: {e}")))?;
-        let aggregates = after.get("aggregationRule").is_some_and(|a| !a.is_null());
-        if aggregates
-            && !same("aggregationRule")
-            && self.missing("", &wildcard_rules()).is_none_or(|rules| !rules.is_empty())
-        {
+        // An aggregated role can collect any rule, and removing its selectors takes those rules away.
+        let aggregates = before.into_iter().chain([after]).any(|role| !role["aggregationRule"].is_null());
+        if aggregates && self.missing("", &wildcard_rules()).is_none_or(|rules| !rules.is_empty()) {
             return Err(
                 self.escalation_error(name, "must have cluster-admin privileges to use an aggregationRule")
             );
@@ -162,10 +104,10 @@ impl<'a> Guard<'a> {
             name: reference.name.clone(),
             ..Attributes::default()
         };
-        if self.authorizer.authorize(self.requester, &attributes).await.is_allowed() {
+        if self.authorizer.authorize(&self.requester, &attributes).await.is_allowed() {
             return Ok(());
         }
-        let name = if self.target.name.is_empty() { meta::name(after) } else { &self.target.name };
+        let name = meta::name(after);
         match self.authorizer.read(|policy| policy.resolve_role_rules(&reference, namespace)) {
             Some(rules) => self.require_held(name, &rules),
             None => {
@@ -212,42 +154,12 @@ impl<'a> Guard<'a> {
     }
 }
 
-fn names_version(patch: &PatchBody) -> bool {
-    match patch {
-        PatchBody::Json(_) => false,
-        PatchBody::Merge(v) | PatchBody::Strategic(v) | PatchBody::Apply { object: v, .. } => {
-            !meta::resource_version(v).is_empty()
-        }
-    }
-}
-
-/// Adds a precondition on the resource version of `current`, unless the patch has its own.
-fn pin(mut patch: PatchBody, current: Option<&Value>) -> PatchBody {
-    let Some(version) = current.map(meta::resource_version) else { return patch };
-    if names_version(&patch) {
-        return patch;
-    }
-    match &mut patch {
-        PatchBody::Json(Value::Array(operations)) => {
-            operations
-                .insert(0, json!({"op": "test", "path": "/metadata/resourceVersion", "value": version}));
-        }
-        PatchBody::Json(_) => {}
-        PatchBody::Merge(v) | PatchBody::Strategic(v) | PatchBody::Apply { object: v, .. } => {
-            if let Some(object) = v.as_object_mut() {
-                let metadata = object.entry("metadata").or_insert_with(|| json!({}));
-                if let Some(metadata) = metadata.as_object_mut() {
-                    metadata.insert("resourceVersion".into(), version.into());
-                }
-            }
-        }
-    }
-    patch
-}
-
 fn wildcard_rules() -> Vec<Rule> {
     let all = || vec!["*".to_owned()];
-    vec![Rule { verbs: all(), api_groups: all(), resources: all(), ..Rule::default() }]
+    vec![
+        Rule { verbs: all(), api_groups: all(), resources: all(), ..Rule::default() },
+        Rule { verbs: all(), non_resource_urls: all(), ..Rule::default() },
+    ]
 }
 
 fn format_rule(rule: &Rule) -> String {
@@ -322,6 +234,8 @@ fn resource_covers(have: &[String], wanted: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::*;
 
     fn rule(value: Value) -> Rule {
@@ -361,21 +275,10 @@ mod tests {
         let many: Vec<String> = (0..1000).map(|n| n.to_string()).collect();
         let wanted =
             rule(json!({"verbs": many, "apiGroups": many, "resources": many, "resourceNames": many}));
-        let (mut owned, mut steps) = (wildcard_rules(), 10_000);
+        let (mut owned, mut steps) = (wildcard_rules()[..1].to_vec(), 10_000);
         assert_eq!(covers(&owned, &wanted, &mut steps), Some(true));
         assert_eq!(covers(&owned, &wanted, &mut steps), None);
         owned[0].resource_names = vec!["0".into(), "*".into()];
         assert_eq!(covers(&owned, &wanted, &mut 10_000), Some(false));
-    }
-
-    #[test]
-    fn a_patch_is_pinned_to_the_observed_resource_version() {
-        let current = json!({"metadata": {"resourceVersion": "7"}});
-        let PatchBody::Merge(merge) = pin(PatchBody::Merge(json!({"rules": []})), Some(&current)) else {
-            panic!()
-        };
-        assert_eq!(merge, json!({"rules": [], "metadata": {"resourceVersion": "7"}}));
-        let PatchBody::Json(ops) = pin(PatchBody::Json(json!([])), Some(&current)) else { panic!() };
-        assert_eq!(ops[0]["value"], "7");
     }
 }

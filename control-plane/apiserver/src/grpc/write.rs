@@ -8,10 +8,7 @@ use registry::{Deleted, ListOptions, PatchBody, WriteOptions};
 
 use super::{Call, aggregated, convert};
 use crate::{
-    authz::{
-        escalation::{self, Guard},
-        upsert,
-    },
+    authz::{escalation, upsert},
     inflight, limits,
     request::Attributes,
     rest::review,
@@ -32,7 +29,8 @@ pub async fn create(call: &Call, request: wire::CreateRequest) -> Result<Bytes, 
         if let Some(server) = server {
             return aggregated::write(call, server, &what, None, &body, &options).await;
         }
-        let options = WriteOptions { audit, ..options };
+        let guard = escalation::guard(&handler.authorizer, &call.requester, &target);
+        let options = WriteOptions { audit, guard, ..options };
         let body = convert::body(&body)?;
         if what.is_token_request() {
             return token(call, &target, body, &options).await;
@@ -50,7 +48,6 @@ pub async fn create(call: &Call, request: wire::CreateRequest) -> Result<Bytes, 
             .await?;
             return serde_json::to_vec(&response).map(Bytes::from).map_err(Status::internal);
         }
-        Guard::new(&handler.authorizer, &call.requester, &target).check_create(&body).await?;
         let remote = call.sent.origin.remote.map(|remote| remote.ip());
         let node = call.requester.with_source_address(&what.resource, remote);
         let requester = node.as_ref().unwrap_or(&call.requester);
@@ -91,14 +88,13 @@ pub async fn update(call: &Call, request: wire::UpdateRequest) -> Result<Bytes, 
         if let Some(server) = server {
             return aggregated::write(call, server, &what, None, &body, &options).await;
         }
-        let options = WriteOptions { audit, ..options };
+        let guard = escalation::guard(&handler.authorizer, &call.requester, &target);
+        let options = WriteOptions { audit, guard, ..options };
         let row = handler.registry.catalog().get(&target.scope.resource).cloned();
         if row.is_some_and(|row| row.create_on_update()) {
             upsert::check(&handler.authorizer, &call.requester, &target).await?;
         }
-        let body = Guard::new(&handler.authorizer, &call.requester, &target)
-            .check_update(convert::body(&body)?)
-            .await?;
+        let body = convert::body(&body)?;
         Ok(handler.registry.update(&call.requester.caller, &target, body, &options).await?.json)
     })
     .await
@@ -126,16 +122,13 @@ pub async fn patch(call: &Call, request: wire::PatchRequest) -> Result<Bytes, St
         if let Some(server) = server {
             return aggregated::write(call, server, &what, Some((kind, force)), &body, &options).await;
         }
-        let options = WriteOptions { audit, ..options };
+        let guard = escalation::guard(&handler.authorizer, &call.requester, &target);
+        let options = WriteOptions { audit, guard, ..options };
         let patch = read_patch(kind, force, &body)?;
         if matches!(patch, PatchBody::Apply { .. }) {
             upsert::check(&handler.authorizer, &call.requester, &target).await?;
         }
-        let written = match escalation::can_grant_permissions(&target) {
-            true => Guard::new(&handler.authorizer, &call.requester, &target).patch(patch, &options).await?,
-            false => handler.registry.patch(&call.requester.caller, &target, patch, &options).await?,
-        };
-        Ok(written.json)
+        Ok(handler.registry.patch(&call.requester.caller, &target, patch, &options).await?.json)
     })
     .await
 }

@@ -7,10 +7,7 @@ use tonic::body::Body as RequestBody;
 
 use super::{Handler, body, list, object, options, review};
 use crate::{
-    authz::{
-        escalation::{self, Guard},
-        upsert,
-    },
+    authz::{escalation, upsert},
     context::Context,
     inflight,
     reply::{self, Reply},
@@ -42,8 +39,7 @@ pub async fn create(handler: &Handler, context: &Context, row: &Resource, incomi
         return Ok(response);
     }
     let target = context.what.target();
-    let authorizer = &handler.authorizer;
-    Guard::new(authorizer, &context.requester, &target).check_create(&decoded.value).await?;
+    options.guard = escalation::guard(&handler.authorizer, &context.requester, &target);
     let registry = &context.registry;
     let written = registry.create(&context.requester.caller, &target, decoded.value, &options).await?;
     finish(context, row, wanted, 201, written, decoded.warnings)
@@ -65,8 +61,9 @@ pub async fn update(handler: &Handler, context: &Context, row: &Resource, incomi
     if row.create_on_update() {
         upsert::check(authorizer, &context.requester, &target).await?;
     }
-    let value = Guard::new(authorizer, &context.requester, &target).check_update(decoded.value).await?;
-    let written = context.registry.update(&context.requester.caller, &target, value, &options).await?;
+    options.guard = escalation::guard(authorizer, &context.requester, &target);
+    let written =
+        context.registry.update(&context.requester.caller, &target, decoded.value, &options).await?;
     let code = if written.created { 201 } else { 200 };
     finish(context, row, wanted, code, written, decoded.warnings)
 }
@@ -74,7 +71,7 @@ pub async fn update(handler: &Handler, context: &Context, row: &Resource, incomi
 /// Patches an object or a subresource.
 pub async fn patch(handler: &Handler, context: &Context, row: &Resource, incoming: RequestBody) -> Reply {
     let wanted = object::negotiate_representation(context, row)?;
-    let options = write_options(context, "PatchOptions")?;
+    let mut options = write_options(context, "PatchOptions")?;
     let media = body::media(&context.headers);
     let (media, bytes) =
         body::without_cbor(&media, body::read(&handler.inflight, &context.requester, incoming).await?)?;
@@ -85,10 +82,8 @@ pub async fn patch(handler: &Handler, context: &Context, row: &Resource, incomin
     if matches!(patch, PatchBody::Apply { .. }) {
         upsert::check(authorizer, &context.requester, &target).await?;
     }
-    let written = match escalation::can_grant_permissions(&target) {
-        true => Guard::new(authorizer, &context.requester, &target).patch(patch, &options).await?,
-        false => context.registry.patch(&context.requester.caller, &target, patch, &options).await?,
-    };
+    options.guard = escalation::guard(authorizer, &context.requester, &target);
+    let written = context.registry.patch(&context.requester.caller, &target, patch, &options).await?;
     let code = if written.created { 201 } else { 200 };
     finish(context, row, wanted, code, written, warnings)
 }

@@ -8,6 +8,7 @@ mod authorization;
 mod budgets;
 mod connect;
 mod delegation;
+mod escalation;
 mod flow_control;
 mod grpc;
 mod harness;

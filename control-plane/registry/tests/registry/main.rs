@@ -14,6 +14,7 @@ mod emulation;
 mod encryption;
 mod errors;
 mod extensions;
+mod guard;
 mod lists;
 mod nested_json;
 mod nulls;
