@@ -279,7 +279,7 @@ impl Authenticator {
         }
         let digest = digest(token);
         if let Some(requester) = self.tokens.find(&digest) {
-            return Ok((requester, audiences.to_vec()));
+            return Ok((requester, self.own_audiences(audiences)?));
         }
         if let Some((id, secret)) = api::bootstrap_token::split(token) {
             let requester = Box::pin(bootstrap_token::authenticate(&self.registry, id, secret)).await?;

@@ -300,6 +300,13 @@ async fn a_service_account_token_lives_as_long_as_its_account() {
     let reviews = "/apis/authentication.k8s.io/v1/tokenreviews";
     let status = admin.post(reviews, &review).await.json()["status"].clone();
     assert_eq!(status["user"]["username"], "system:serviceaccount:default:bot", "{status}");
+    let own = &status["audiences"][0];
+    for (audiences, valid_for) in [(json!(["vault"]), Value::Null), (json!(["vault", own]), json!([own]))] {
+        let review = json!({"spec": {"token": ANN, "audiences": audiences}});
+        let status = admin.create(reviews, &review).await["status"].take();
+        assert_eq!(status["authenticated"] == true, !valid_for.is_null(), "a static token: {status}");
+        assert_eq!(status["audiences"], valid_for);
+    }
     let mut bot = cluster.with_token(&token).await;
     assert_eq!(bot.get("/api/v1/pods").await.code, 403);
     admin.delete(&format!("{ACCOUNTS}/bot")).await;
