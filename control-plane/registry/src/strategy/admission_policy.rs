@@ -94,13 +94,13 @@ fn resources(path: &str, constraints: &Value, mutates: bool, causes: &mut Vec<Ca
             webhook::validate_rule(&format!("{path}.{field}[{at}]"), rule, causes);
         }
     }
-    // Only CREATE and UPDATE requests can be mutated.
+    // A DELETE request has no object to mutate, so `*` does not cover it either.
     for rule in items(constraints.get("resourceRules")).filter(|_| mutates) {
         for operation in items(rule.get("operations")) {
             one_of(
                 &format!("{path}.resourceRules.operations"),
                 Some(operation),
-                &["CREATE", "UPDATE"],
+                &["*", "CONNECT", "CREATE", "UPDATE"],
                 causes,
             );
         }

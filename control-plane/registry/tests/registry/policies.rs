@@ -126,6 +126,28 @@ async fn a_mutating_policy_changes_objects_by_configuration_and_by_patch() {
 }
 
 #[tokio::test]
+async fn a_mutating_policy_may_match_every_operation_except_delete() {
+    let world = world().await;
+    let spec = |operation: &str| {
+        let mut constraints = config_maps();
+        constraints["resourceRules"][0]["operations"] = json!([operation]);
+        json!({"matchConstraints": constraints, "reinvocationPolicy": "Never", "mutations": [
+            {"patchType": "JSONPatch", "jsonPatch": {
+                "expression": "[JSONPatch{op: 'add', path: '/data', value: {'name': object.metadata.name}}]"}}]})
+    };
+    for (operation, expected) in [("CONNECT", Ok(())), ("DELETE", Err(422))] {
+        let policy = json!({"metadata": {"name": operation.to_lowercase()}, "spec": spec(operation)});
+        let created = world.create("mutatingadmissionpolicies", policy).await;
+        assert_eq!(created.map(drop).map_err(|refused| refused.code), expected, "{operation}");
+    }
+    bind(&world, "mutating", "all", spec("*"), json!({})).await;
+    let created = world.create("configmaps", config_map("c", json!({}))).await.unwrap();
+    assert_eq!(created["data"]["name"], "c");
+    // The expression would fail for a deletion, which has no object.
+    world.delete("configmaps", "c", json!({})).await.unwrap();
+}
+
+#[tokio::test]
 async fn expressions_that_do_not_compile_are_refused_when_they_are_written() {
     let world = world().await;
     let policy = json!({"metadata": {"name": "p"}, "spec": {
