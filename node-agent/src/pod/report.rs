@@ -90,6 +90,12 @@ impl Entry {
         let revision = refs::revision(&pod.metadata);
         if revision > self.written_revision {
             self.written = encode(spec::status(&pod));
+            // The worker is about to adopt a terminal phase from another writer. Its older status must not
+            // undo that phase in the meantime.
+            let has_other_phase = || decode(&self.desired)["phase"] != json!(spec::status(&pod).phase);
+            if !self.is_static && spec::is_terminal(&pod) && has_other_phase() {
+                self.desired = Arc::clone(&self.written);
+            }
         }
         if revision >= self.written_revision {
             self.written_revision = 0;

@@ -61,7 +61,11 @@ pub fn generate(context: Context<'_>, plan: &Plan, node: &Node, last: &PodStatus
     // A rejected pod has no container statuses, not even waiting ones.
     let is_refused =
         stop.is_some() && context.observed.containers.is_empty() && last.container_statuses.is_none();
+    let stored = spec::status(pod);
     let phase = match phase::of(pod, &init, &regular, stop.is_some(), plan.stopping, last.phase.as_deref()) {
+        // A terminal phase in the API is final, even if another writer set it while containers run.
+        _ if stored.phase.as_deref() == Some("Succeeded") => Phase::Succeeded,
+        _ if stored.phase.as_deref() == Some("Failed") => Phase::Failed,
         // The deleted pod has been torn down, so containers that have not started never will. Report a
         // terminal phase, because the Job controller waits for one.
         phase if plan.finished && spec::is_deleting(pod) && !phase.is_terminal() => Phase::Failed,
@@ -87,6 +91,10 @@ pub fn generate(context: Context<'_>, plan: &Plan, node: &Node, last: &PodStatus
         ephemeral_container_statuses: (!ephemeral.is_empty()).then_some(ephemeral),
         ..PodStatus::default()
     };
+    if spec::is_terminal(pod) {
+        status.reason = status.reason.or_else(|| stored.reason.clone());
+        status.message = status.message.or_else(|| stored.message.clone());
+    }
     addresses(context, node, phase, last, &mut status);
     status.conditions = Some(conditions::of(context, plan, &status, last));
     if is_refused {
@@ -101,7 +109,7 @@ pub fn generate(context: Context<'_>, plan: &Plan, node: &Node, last: &PodStatus
 
 /// Whether a container is running, or its start is in progress, or has timed out and can take effect until
 /// its sandbox stops. A terminal phase frees the pod's resources and ends its right to a grace period.
-fn may_still_run(Context { observed, memory, .. }: Context<'_>) -> bool {
+pub(super) fn may_still_run(Context { observed, memory, .. }: Context<'_>) -> bool {
     let mut live = observed.sandboxes.iter().filter(|s| !memory.sandboxes_stopped.contains(&s.id));
     observed.containers.iter().any(|c| c.state == State::Running)
         || memory.busy.iter().any(|key| matches!(key, Key::Start(_)))

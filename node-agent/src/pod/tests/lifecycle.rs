@@ -358,3 +358,29 @@ async fn a_pod_that_the_node_cannot_take_fails_with_the_reason() {
         assert_eq!(node.count("run_sandbox"), 0);
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_terminal_phase_from_another_writer_ends_the_pod() {
+    for terminal in ["Failed", "Succeeded"] {
+        let node = Node::start().await;
+        node.create(json!({"containers": [{"name": "web", "image": "web:1"}]})).await;
+        node.wait_for_pod("ready", is_ready).await;
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        // The status writer gets to run before the worker has computed a new status.
+        node.runtime.script_slow_sandbox_status(Duration::from_secs(1));
+        let patch = json!({"status": {"phase": terminal, "reason": "Drained"}}).to_string();
+        let target = api::objects::Target::new(client::typed::resource_of::<Pod>(), "default", "p");
+        let write = api::objects::Write::Patch(
+            target.subresource("status"),
+            api::objects::PatchType::Strategic,
+            patch.into(),
+        );
+        node.client.objects().batch(vec![write], node.client.write_options()).await.unwrap();
+        let undone = node.wait_for_pod("undone", |pod| phase(pod) != terminal);
+        assert!(tokio::time::timeout(Duration::from_secs(60), undone).await.is_err(), "{terminal}");
+        let pod = node.pod().await.unwrap();
+        assert_eq!(json!(pod.status)["reason"], "Drained");
+        assert!(!is_ready(&pod) && node.runtime.running().is_empty());
+        assert_eq!(node.count("start_container"), 1);
+    }
+}

@@ -410,8 +410,10 @@ impl Worker {
             if !plan.finished && self.shared.is_exclusive_owner(&self.uid) {
                 // Reporting a terminal phase lets other pods claim this pod's devices, so keep the previous
                 // phase until the devices are released.
-                status.phase = self.last.phase.clone().or_else(|| Some("Pending".to_owned()));
-            } else {
+                if !spec::is_terminal(&self.pod) {
+                    status.phase = self.last.phase.clone().or_else(|| Some("Pending".to_owned()));
+                }
+            } else if !status::may_still_run(context) {
                 // Release the pod's resources before the scheduler sees its terminal phase, so that the next
                 // pod scheduled here passes admission.
                 self.shared.release(&self.uid);
