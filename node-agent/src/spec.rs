@@ -9,7 +9,7 @@ use std::{
 
 use api::quantity::Quantity;
 use k8s_openapi::{
-    api::core::v1::{Container, Pod, PodSpec, PodStatus, ResourceRequirements, Volume},
+    api::core::v1::{Container, ContainerPort, Pod, PodSpec, PodStatus, ResourceRequirements, Volume},
     apimachinery::pkg::{api::resource::Quantity as Text, apis::meta::v1::ObjectMeta},
 };
 
@@ -200,6 +200,12 @@ pub fn is_static(pod: &Pod) -> bool {
 /// Whether the pod is static or has system-critical priority, which exempts it from node-pressure eviction.
 pub fn is_critical(pod: &Pod) -> bool {
     is_static(pod) || of(pod).priority.is_some_and(|priority| priority >= limits::PRIORITY_SYSTEM)
+}
+
+/// Returns the ports of sidecars and regular containers. The scheduler reserves no others on the node.
+pub fn ports(pod: &Pod) -> impl Iterator<Item = &ContainerPort> {
+    let sidecars = init(pod).iter().filter(|c| is_sidecar(c));
+    sidecars.chain(regular(pod)).flat_map(|c| c.ports.iter().flatten())
 }
 
 /// Whether the pod shares the node's network.

@@ -178,14 +178,12 @@ struct HostPort {
 
 impl HostPort {
     fn all(pod: &Pod) -> Vec<Self> {
-        let sidecars = spec::init(pod).iter().filter(|c| spec::is_sidecar(c));
-        let ports = sidecars.chain(spec::regular(pod)).flat_map(|c| c.ports.iter().flatten());
         let host_port = |port: &ContainerPort| {
             let address = port.host_ip.clone().filter(|ip| !["", "0.0.0.0", "::"].contains(&ip.as_str()));
             let number = port.host_port.filter(|number| *number > 0)?;
             Some(Self { address, protocol: port.protocol.clone().unwrap_or_else(|| "TCP".into()), number })
         };
-        ports.filter_map(host_port).collect()
+        spec::ports(pod).filter_map(host_port).collect()
     }
 
     fn conflicts_with(&self, other: &Self) -> bool {

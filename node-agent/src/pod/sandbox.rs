@@ -64,7 +64,6 @@ fn port_mappings(pod: &Pod) -> Vec<v1::PortMapping> {
     if spec::host_network(pod) {
         return Vec::new();
     }
-    let ports = spec::containers(pod).flat_map(|(_, c)| c.ports.iter().flatten());
     let mapping = |port: &k8s_openapi::api::core::v1::ContainerPort| v1::PortMapping {
         protocol: match port.protocol.as_deref() {
             Some("UDP") => v1::Protocol::Udp as i32,
@@ -75,7 +74,7 @@ fn port_mappings(pod: &Pod) -> Vec<v1::PortMapping> {
         host_port: port.host_port.unwrap_or(0),
         host_ip: port.host_ip.clone().unwrap_or_default(),
     };
-    ports.map(mapping).collect()
+    spec::ports(pod).map(mapping).collect()
 }
 
 fn sysctls(pod: &Pod) -> HashMap<String, String> {

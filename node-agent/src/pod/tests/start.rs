@@ -213,3 +213,19 @@ async fn a_post_start_hook_holds_the_containers_after_it() {
     assert_eq!((node.count("start_container"), node.count("start_container after")), (2, 0));
     node.wait_for_pod("ready", is_ready).await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn only_reserved_host_ports_are_mapped() {
+    let node = Node::start().await;
+    let port = |number: i32| json!([{"containerPort": number, "hostPort": number}]);
+    node.create(
+        json!({"containers": [{"name": "web", "image": "web:1", "ports": port(82)}], "initContainers": [
+            {"name": "setup", "image": "setup:1", "ports": port(80)},
+            {"name": "side", "image": "side:1", "restartPolicy": "Always", "ports": port(81)},
+        ]}),
+    )
+    .await;
+    node.wait_until("a container runs", || !node.runtime.running().is_empty()).await;
+    let mappings = node.runtime.sandbox_config().unwrap().port_mappings;
+    assert_eq!(mappings.iter().map(|mapping| mapping.host_port).collect::<Vec<_>>(), [81, 82]);
+}
