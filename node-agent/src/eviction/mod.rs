@@ -39,7 +39,7 @@ use tracing::{info, warn};
 pub use self::signal::Signal;
 use self::{
     rank::{Candidate, Usage},
-    signal::{Observations, Threshold},
+    signal::{Observation, Observations, Threshold},
     soft::SoftThresholds,
 };
 use crate::{
@@ -91,6 +91,7 @@ impl Watchdog {
     ) -> Self {
         let clock = shared.clock.monotonic();
         let storage_due = clock.now();
+        let thresholds = signal::with_allocatable(thresholds);
         for signal in thresholds.iter().map(|threshold| threshold.signal.name()).chain([OWN_LIMIT]) {
             shared.measurements.count(&EVICTIONS, &[signal], 0);
         }
@@ -200,16 +201,15 @@ impl Watchdog {
         (self.measure(image_fs.as_deref()), image_fs)
     }
 
-    /// Reads the eviction signals. Available memory is capped by the headroom of the pods' parent cgroup,
-    /// whose limit would trigger an OOM kill.
+    /// Reads the eviction signals.
     fn measure(&self, image_fs: Option<&Path>) -> Observations {
         let Shared { options, facts, .. } = &*self.shared;
         let mut observed = signal::observe(&options.root_dir, image_fs);
         let group = resources::class_cgroup(&options.cgroup_root, Qos::Guaranteed);
-        if let Some(memory) = observed.get_mut(&Signal::Memory)
-            && let Some(used) = cgroup::unreclaimable_bytes(Path::new(cgroup::MOUNT), &group)
-        {
-            memory.available = memory.available.min(options.pods_memory_bytes(facts).saturating_sub(used));
+        if let Some(used) = cgroup::unreclaimable_bytes(Path::new(cgroup::MOUNT), &group) {
+            let capacity = options.pods_memory_bytes(facts);
+            let available = capacity.saturating_sub(used);
+            observed.insert(Signal::AllocatableMemory, Observation { available, capacity });
         }
         observed
     }

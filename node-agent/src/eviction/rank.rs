@@ -44,7 +44,7 @@ impl Candidate {
     /// Returns the pod's usage and request for the signal's resource.
     pub fn share(&self, signal: Signal) -> (u64, u64) {
         match signal {
-            Signal::Memory => (self.usage.memory_bytes, self.requests("memory")),
+            Signal::Memory | Signal::AllocatableMemory => (self.usage.memory_bytes, self.requests("memory")),
             Signal::Disk | Signal::ImageDisk => (self.usage.disk_bytes, self.requests("ephemeral-storage")),
             Signal::Inodes | Signal::ImageInodes => (self.usage.inodes, 0),
             Signal::Processes => (self.usage.processes, 0),
@@ -93,7 +93,9 @@ pub fn message(candidate: &Candidate, threshold: &Threshold, observed: &Observat
     let signal = threshold.signal;
     let resource = signal.resource();
     let render = |amount: u64| match signal {
-        Signal::Memory | Signal::Disk | Signal::ImageDisk => bytes(amount).to_string(),
+        Signal::Memory | Signal::AllocatableMemory | Signal::Disk | Signal::ImageDisk => {
+            bytes(amount).to_string()
+        }
         Signal::Inodes | Signal::ImageInodes | Signal::Processes => amount.to_string(),
     };
     let mut text = format!("The node was low on resource: {resource}. ");
@@ -102,13 +104,13 @@ pub fn message(candidate: &Candidate, threshold: &Threshold, observed: &Observat
         text.push_str(&format!("Threshold quantity: {threshold}, available: {available}. "));
     }
     let resource = match signal {
-        Signal::Memory => "memory",
+        Signal::Memory | Signal::AllocatableMemory => "memory",
         Signal::Disk | Signal::ImageDisk => "ephemeral-storage",
         Signal::Inodes | Signal::ImageInodes | Signal::Processes => return text,
     };
     for (_, container) in spec::containers(&candidate.pod) {
         let (memory, disk) = candidate.usage.containers.get(&container.name).copied().unwrap_or_default();
-        let used = bytes(if signal == Signal::Memory { memory } else { disk });
+        let used = bytes(if signal.pressure() == Pressure::Memory { memory } else { disk });
         let request = spec::request(container, resource).unwrap_or_default();
         if used > request {
             let name = &container.name;

@@ -20,6 +20,8 @@ use crate::{
 pub enum Signal {
     /// Available memory.
     Memory,
+    /// Memory available below the limit of the pods' parent cgroup.
+    AllocatableMemory,
     /// Available bytes on the node filesystem.
     Disk,
     /// Free inodes on the node filesystem.
@@ -33,8 +35,9 @@ pub enum Signal {
 }
 
 /// Each signal with its configuration name and the resource name used in messages.
-const SIGNALS: [(Signal, &str, &str); 6] = [
+const SIGNALS: [(Signal, &str, &str); 7] = [
     (Signal::Memory, "memory.available", "memory"),
+    (Signal::AllocatableMemory, "allocatableMemory.available", "memory"),
     (Signal::Disk, "nodefs.available", "ephemeral-storage"),
     (Signal::Inodes, "nodefs.inodesFree", "inodes"),
     (Signal::ImageDisk, "imagefs.available", "ephemeral-storage"),
@@ -69,7 +72,7 @@ impl Signal {
     /// Returns the corresponding node pressure condition.
     pub fn pressure(self) -> Pressure {
         match self {
-            Self::Memory => Pressure::Memory,
+            Self::Memory | Self::AllocatableMemory => Pressure::Memory,
             Self::Disk | Self::Inodes | Self::ImageDisk | Self::ImageInodes => Pressure::Disk,
             Self::Processes => Pressure::Processes,
         }
@@ -173,6 +176,15 @@ pub fn observe(root: &Path, images: Option<&Path>) -> Observations {
     found
 }
 
+/// Applies the hard memory threshold to the pods' parent cgroup too, whose limit would trigger an OOM kill.
+/// A percentage then refers to that limit, which in a container is far below the machine's memory.
+pub(super) fn with_allocatable(mut hard: Vec<Threshold>) -> Vec<Threshold> {
+    if let Some(at) = hard.iter().position(|threshold| threshold.signal == Signal::Memory) {
+        hard.insert(at + 1, Threshold { signal: Signal::AllocatableMemory, ..hard[at] });
+    }
+    hard
+}
+
 /// The thresholds that are crossed, the most urgent first.
 pub fn crossed_thresholds(thresholds: &[Threshold], observed: &Observations) -> Vec<Threshold> {
     let is_crossed = |threshold: &&Threshold| {
@@ -214,6 +226,22 @@ mod tests {
         }
         for (at, (signal, name, _)) in SIGNALS.iter().enumerate() {
             assert_eq!((*signal as usize, signal.name()), (at, *name));
+        }
+    }
+
+    #[test]
+    fn the_machine_and_the_pods_are_each_compared_with_their_own_memory() {
+        let hard = with_allocatable(vec![Threshold { signal: Signal::Memory, bound: Bound::Percent(10.0) }]);
+        for (machine, pods, expected) in [
+            (30_000, 3_000, None),
+            (30_000, 300, Some(Signal::AllocatableMemory)),
+            (6_000, 3_000, Some(Signal::Memory)),
+        ] {
+            let observed = Observations::from([
+                (Signal::Memory, Observation { available: machine, capacity: 64_000 }),
+                (Signal::AllocatableMemory, Observation { available: pods, capacity: 4_000 }),
+            ]);
+            assert_eq!(crossed_thresholds(&hard, &observed).first().map(|first| first.signal), expected);
         }
     }
 
