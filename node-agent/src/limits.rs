@@ -356,8 +356,6 @@ pub const EVICTION_CHECK: Duration = Duration::from_secs(10);
 pub const PRESSURE_TRANSITION: Duration = Duration::from_secs(5 * 60);
 /// How long to wait for an evicted pod to release its resources, as upstream.
 pub const EVICTION_WAIT: Duration = Duration::from_secs(30);
-/// A pod is not evicted for disk pressure while another pod uses this many times more space.
-pub const DISK_NEGLIGIBLE_FACTOR: u64 = 20;
 /// If the API server has never been reached, disk pressure removes a pod only if the pod uses more than this
 /// percentage of the disk.
 pub const DISK_PERCENT_WITHOUT_API: u64 = 5;

@@ -4,14 +4,14 @@
 //!
 //! ```text
 //! every 10 s: observe ──▶ thresholds crossed? ──▶ node conditions (held for 5 min) ──▶ taints: no new pods
-//!                                 └─▶ disk: remove unused images ──▶ still crossed? ──▶ evict the top-ranked pod ──▶ wait, repeat
+//!                                 └─▶ disk: reclaim ──▶ still crossed? ──▶ evict the top-ranked pod ──▶ wait, repeat
 //! ```
 //!
 //! A hard threshold triggers eviction immediately. A [`soft`] threshold does so after its grace period.
 //!
-//! When a pod is evicted for disk pressure, its files are removed immediately, before any other pod is
-//! evicted. Terminated and terminating pods are candidates too. Eviction never waits for the API server,
-//! whose store may be on the same disk.
+//! Under disk pressure, unused images and the files of terminated pods are reclaimed first. The files of an
+//! evicted pod are removed immediately, before any other pod is evicted. Eviction never waits for the API
+//! server, whose store may be on the same disk.
 //!
 //! Signals, defaults, ranking and messages match upstream. Critical and static pods are never evicted.
 
@@ -78,6 +78,15 @@ pub struct Watchdog {
 struct Evicted {
     pods: Vec<Arc<Pod>>,
     discards_files: bool,
+}
+
+/// A way to free disk space without evicting a running pod.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Reclaim {
+    /// Removes the images that no container uses.
+    Images,
+    /// Removes the containers and files of terminated pods, and then the images that only they used.
+    TerminatedPods,
 }
 
 impl Watchdog {
@@ -158,14 +167,15 @@ impl Watchdog {
         }
         let (mut threshold, mut grace_s) = self.most_urgent(&observed, now)?;
         info!(signal = threshold.signal.name(), "the node is under resource pressure");
-        if threshold.signal.pressure() == Pressure::Disk && gc::images::remove_unused(&self.shared).await > 0
-        {
-            observed = self.measure(image_fs.as_deref());
-            self.soft.observe(&observed, now);
-            (threshold, grace_s) = self.most_urgent(&observed, now)?;
-            // Discard the cached eviction candidates, because pods' disk usage may have changed while the
-            // images were being removed.
-            disk_candidates = None;
+        for step in [Reclaim::Images, Reclaim::TerminatedPods] {
+            if self.reclaim(step, &threshold, &observed).await {
+                observed = self.measure(image_fs.as_deref());
+                let now = self.clock.now();
+                self.soft.observe(&observed, now);
+                (threshold, grace_s) = self.most_urgent(&observed, now)?;
+                // Discard the cached eviction candidates, because pods' disk usage may have changed.
+                disk_candidates = None;
+            }
         }
         let is_disk = threshold.signal.pressure() == Pressure::Disk;
         let candidates = match disk_candidates.filter(|_| is_disk) {
@@ -173,6 +183,36 @@ impl Watchdog {
             None => self.candidates(is_disk).await,
         };
         self.evict(candidates, &threshold, &observed, grace_s).await
+    }
+
+    /// Frees disk space if `threshold` concerns a disk. Returns whether anything was removed.
+    async fn reclaim(&self, step: Reclaim, threshold: &Threshold, observed: &Observations) -> bool {
+        if threshold.signal.pressure() != Pressure::Disk {
+            return false;
+        }
+        let has_discarded = step == Reclaim::TerminatedPods;
+        if has_discarded && !self.discard_terminated_pods(threshold, observed).await {
+            return false;
+        }
+        let images = gc::images::remove_unused(&self.shared).await;
+        if has_discarded {
+            // Some file systems report freed space with a delay.
+            tokio::time::sleep(limits::EVICTION_CHECK).await;
+        }
+        has_discarded || images > 0
+    }
+
+    /// Removes the containers and files of terminated pods. Returns whether there were any.
+    async fn discard_terminated_pods(&self, threshold: &Threshold, observed: &Observations) -> bool {
+        let mut pods = self.pods().await;
+        pods.retain(|pod| self.has_workers && !self.is_running(pod) && self.has_files(pod));
+        for pod in &pods {
+            let ended = Candidate { pod: Arc::clone(pod), usage: Usage::default(), has_ended: true };
+            self.order(pod, rank::message(&ended, threshold, observed), limits::EVICTION_GRACE_S, true).await;
+        }
+        let discarded = Evicted { pods, discards_files: true };
+        self.wait_for_end_of(&discarded).await;
+        !discarded.pods.is_empty()
     }
 
     /// Whether any crossed threshold applies to the filesystem that holds the logs.
@@ -289,20 +329,13 @@ impl Watchdog {
             self.remove_without_api(&candidates, signal, observed).await;
             return None;
         }
-        let chosen = rank::choose(candidates, signal);
-        if chosen.is_empty() {
+        let Some(chosen) = rank::choose(candidates, signal) else {
             warn!(signal = signal.name(), "there is no pod to evict");
             return None;
-        }
-        for candidate in &chosen {
-            self.order(&candidate.pod, rank::message(candidate, threshold, observed), grace_s, is_disk)
-                .await?;
-            self.shared.measurements.count(&EVICTIONS, &[signal.name()], (!candidate.has_ended).into());
-        }
-        Some(Evicted {
-            pods: chosen.into_iter().map(|candidate| candidate.pod).collect(),
-            discards_files: is_disk,
-        })
+        };
+        self.order(&chosen.pod, rank::message(&chosen, threshold, observed), grace_s, is_disk).await?;
+        self.shared.measurements.count(&EVICTIONS, &[signal.name()], 1);
+        Some(Evicted { pods: vec![chosen.pod], discards_files: is_disk })
     }
 
     /// Frees disk space if the agent has not reached the API server since startup, possibly because the full

@@ -8,7 +8,7 @@ use api::quantity::Quantity;
 use k8s_openapi::api::core::v1::Pod;
 
 use super::signal::{Observations, Signal, Threshold};
-use crate::{limits, resources, spec, sys::Pressure};
+use crate::{resources, spec, sys::Pressure};
 
 /// A pod's resource usage.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -52,27 +52,14 @@ impl Candidate {
     }
 }
 
-/// The pods to evict next.
+/// The running pod to evict next.
 ///
 /// As upstream, pods are ranked by whether usage exceeds requests, then by lowest priority, then by usage
 /// above requests. Process IDs have no requests, so only priority and usage count.
-///
-/// For disk pressure, two rules apply first: pods with comparatively negligible usage are skipped, because
-/// evicting them would free nothing, and the remaining terminated pods are chosen before running ones.
-pub fn choose(mut candidates: Vec<Candidate>, signal: Signal) -> Vec<Candidate> {
-    let max = candidates.iter().map(|candidate| candidate.share(signal).0).max().unwrap_or(0);
-    let is_negligible = |candidate: &Candidate| {
-        signal.pressure() == Pressure::Disk
-            && candidate.share(signal).0 < max / limits::DISK_NEGLIGIBLE_FACTOR
-    };
-    candidates.retain(|candidate| !is_negligible(candidate));
-    if candidates.iter().any(|candidate| candidate.has_ended) {
-        candidates.retain(|candidate| candidate.has_ended);
-    } else {
-        sort(&mut candidates, signal);
-        candidates.truncate(1);
-    }
-    candidates
+pub fn choose(mut candidates: Vec<Candidate>, signal: Signal) -> Option<Candidate> {
+    candidates.retain(|candidate| !candidate.has_ended);
+    sort(&mut candidates, signal);
+    candidates.into_iter().next()
 }
 
 fn sort(candidates: &mut [Candidate], signal: Signal) {
@@ -188,13 +175,9 @@ mod tests {
     }
 
     #[test]
-    fn no_pod_is_evicted_for_a_disk_that_another_has_filled() {
-        let ended = |name, used_mib| Candidate { has_ended: true, ..candidate(name, 0, "0", used_mib) };
-        let chosen = |all: Vec<Candidate>| -> Vec<String> {
-            choose(all, Signal::Disk).iter().map(|candidate| spec::name(&candidate.pod).to_owned()).collect()
-        };
-        let (bystander, filler) = (candidate("bystander", 0, "0", 1), candidate("filler", 1_000, "0", 900));
-        assert_eq!(chosen(vec![bystander.clone(), filler.clone(), ended("small", 1)]), ["filler"]);
-        assert_eq!(chosen(vec![bystander, filler, ended("a", 500), ended("b", 200)]), ["a", "b"]);
+    fn priority_counts_before_disk_usage() {
+        let ended = Candidate { has_ended: true, ..candidate("ended", -1, "0", 500) };
+        let all = vec![candidate("important", 1_000, "0", 900), candidate("small", 0, "0", 1), ended];
+        assert_eq!(spec::name(&choose(all, Signal::Disk).unwrap().pod), "small");
     }
 }

@@ -62,3 +62,34 @@ async fn the_next_eviction_waits_until_the_memory_of_the_first_pod_is_freed() {
         assert_eq!(started.elapsed().as_secs(), expected_s, "{obstacle}");
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn the_images_of_finished_pods_are_removed_before_a_pod_is_evicted_for_disk_space() {
+    let mut node = Node::start().await;
+    node.stop_agent().await;
+    let shared = node.start_agent();
+    node.runtime.script_exit("job", &[0]);
+    node.create(json!({"restartPolicy": "Never", "containers": [{"name": "job", "image": "setup:1"}]})).await;
+    node.wait_for_pod("finished", |pod| phase(pod) == "Succeeded").await;
+    let running = json!({"metadata": {"name": "q", "namespace": "default"},
+        "spec": {"nodeName": "n1", "containers": [{"name": "web", "image": "web:1"}]}});
+    let running = node.client.create::<Pod>(&serde_json::from_value(running).unwrap()).await.unwrap();
+    node.wait_until("it runs", || node.runtime.running().len() == 1).await;
+    fs::write(shared.options.log_dir_of(&running).join("large"), vec![7; 2 << 20]).unwrap();
+
+    let shutdown = CancellationToken::new();
+    let pods = Informers::new(Arc::new(node.objects.clone()), shutdown.clone()).get::<Pod>();
+    pods.wait_synced().await;
+    let always = Threshold::parse(&[("nodefs.available".into(), "1Ei".into())].into()).unwrap();
+    let watchdog =
+        Watchdog::new(shared, pods, node.orders.clone().unwrap(), always, SoftThresholds::default());
+    let checks = async {
+        node.wait_until("it is evicted", || node.runtime.running().is_empty()).await;
+        shutdown.cancel();
+    };
+    tokio::join!(Box::pin(watchdog.run(shutdown.clone())), checks);
+    let calls = node.runtime.calls();
+    let order = ["remove_container", "remove_image", "stop_container"];
+    let at = order.map(|call| calls.iter().position(|recorded| recorded.starts_with(call)));
+    assert!(at[0].is_some() && at.is_sorted(), "{calls:?}");
+}
