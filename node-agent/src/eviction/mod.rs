@@ -39,7 +39,7 @@ use tracing::{info, warn};
 pub use self::signal::Signal;
 use self::{
     rank::{Candidate, Usage},
-    signal::{Observation, Observations, Threshold},
+    signal::{Filesystem, Observation, Observations, Threshold},
     soft::SoftThresholds,
 };
 use crate::{
@@ -149,7 +149,7 @@ impl Watchdog {
         // the largest pod. A pod that fills the disk must not cause other tenants' logs to be deleted.
         let mut disk_candidates = None;
         if self.shared.log_archive.is_some() && self.concerns_logs(&crossed, image_fs.as_deref()) {
-            disk_candidates = Some(self.candidates(true).await);
+            disk_candidates = Some(self.candidates(Some(Filesystem::Shared)).await);
         }
         let largest_pod_bytes =
             disk_candidates.iter().flatten().map(|one| one.usage.disk_bytes).max().unwrap_or(0);
@@ -177,29 +177,28 @@ impl Watchdog {
                 disk_candidates = None;
             }
         }
-        let is_disk = threshold.signal.pressure() == Pressure::Disk;
-        let candidates = match disk_candidates.filter(|_| is_disk) {
+        let filesystem = Filesystem::of(threshold.signal, &observed);
+        let candidates = match disk_candidates.filter(|_| filesystem == Some(Filesystem::Shared)) {
             Some(candidates) => candidates,
-            None => self.candidates(is_disk).await,
+            None => self.candidates(filesystem).await,
         };
         self.evict(candidates, &threshold, &observed, grace_s).await
     }
 
     /// Frees disk space if `threshold` concerns a disk. Returns whether anything was removed.
     async fn reclaim(&self, step: Reclaim, threshold: &Threshold, observed: &Observations) -> bool {
-        if threshold.signal.pressure() != Pressure::Disk {
-            return false;
-        }
+        let Some(filesystem) = Filesystem::of(threshold.signal, observed) else { return false };
         let has_discarded = step == Reclaim::TerminatedPods;
         if has_discarded && !self.discard_terminated_pods(threshold, observed).await {
             return false;
         }
-        let images = gc::images::remove_unused(&self.shared).await;
+        let has_removed_images =
+            filesystem != Filesystem::Node && gc::images::remove_unused(&self.shared).await > 0;
         if has_discarded {
             // Some file systems report freed space with a delay.
             tokio::time::sleep(limits::EVICTION_CHECK).await;
         }
-        has_discarded || images > 0
+        has_discarded || has_removed_images
     }
 
     /// Removes the containers and files of terminated pods. Returns whether there were any.
@@ -299,14 +298,18 @@ impl Watchdog {
         self.shared.options.log_dir_of(pod).exists()
     }
 
-    /// The pods that may be evicted, with their usage.
-    async fn candidates(&self, is_disk: bool) -> Vec<Candidate> {
+    /// The pods that may be evicted, with their usage. `filesystem` is set for disk pressure.
+    async fn candidates(&self, filesystem: Option<Filesystem>) -> Vec<Candidate> {
         let (mut pods, mut usage) = (self.pods().await, self.usage().await);
         pods.retain(|pod| {
-            if self.is_running(pod) { !spec::is_critical(pod) } else { is_disk && self.has_files(pod) }
+            if self.is_running(pod) {
+                !spec::is_critical(pod)
+            } else {
+                filesystem.is_some() && self.has_files(pod)
+            }
         });
-        if is_disk {
-            storage::add(&self.shared.options, &pods, &mut usage).await;
+        if let Some(filesystem) = filesystem {
+            storage::attribute(&self.shared.options, &pods, filesystem, &mut usage).await;
         }
         let candidate = |pod: Arc<Pod>| Candidate {
             usage: usage.remove(spec::uid(&pod)).unwrap_or_default(),

@@ -150,6 +150,36 @@ pub struct Observation {
 /// Measurements by signal. Signals that could not be measured are absent.
 pub type Observations = BTreeMap<Signal, Observation>;
 
+/// What the filesystem of a disk signal holds.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Filesystem {
+    /// Everything, because there is no separate image filesystem.
+    Shared,
+    /// Logs and volumes.
+    Node,
+    /// Images and writable layers.
+    Images,
+}
+
+impl Filesystem {
+    /// Returns the filesystem that `signal` measures, if any. Filesystems are told apart by their size and
+    /// free space, because each Btrfs subvolume has its own device number.
+    pub(super) fn of(signal: Signal, observed: &Observations) -> Option<Self> {
+        let own = match signal {
+            Signal::Disk | Signal::Inodes => Self::Node,
+            Signal::ImageDisk | Signal::ImageInodes => Self::Images,
+            Signal::Memory | Signal::AllocatableMemory | Signal::Processes => return None,
+        };
+        let both = observed.get(&Signal::Disk).zip(observed.get(&Signal::ImageDisk));
+        // Free space can change a little between the two readings.
+        let is_separate = both.is_some_and(|(node, images)| {
+            node.capacity != images.capacity
+                || node.available.abs_diff(images.available) > node.capacity / 100
+        });
+        Some(if is_separate { own } else { Self::Shared })
+    }
+}
+
 /// Measures all signals on this machine.
 pub fn observe(root: &Path, images: Option<&Path>) -> Observations {
     let memory = Consumption::read();
@@ -242,6 +272,23 @@ mod tests {
                 (Signal::AllocatableMemory, Observation { available: pods, capacity: 4_000 }),
             ]);
             assert_eq!(crossed_thresholds(&hard, &observed).first().map(|first| first.signal), expected);
+        }
+    }
+
+    #[test]
+    fn a_separate_image_filesystem_is_recognized() {
+        use Filesystem::{Images, Node, Shared};
+        for (images, expected) in [
+            (None, [Shared, Shared]),
+            (Some((499, 1_000)), [Shared, Shared]),
+            (Some((100, 1_000)), [Node, Images]),
+            (Some((500, 2_000)), [Node, Images]),
+        ] {
+            let seen = |(available, capacity)| Observation { available, capacity };
+            let mut observed = Observations::from([(Signal::Disk, seen((500, 1_000)))]);
+            observed.extend(images.map(|images| (Signal::ImageDisk, seen(images))));
+            let found = [Signal::Inodes, Signal::ImageDisk].map(|signal| Filesystem::of(signal, &observed));
+            assert_eq!(found, expected.map(Some), "{images:?}");
         }
     }
 

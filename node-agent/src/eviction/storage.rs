@@ -7,7 +7,10 @@ use std::{collections::BTreeMap, path::PathBuf, sync::Arc};
 use api::quantity::Quantity;
 use k8s_openapi::api::core::v1::{Pod, Volume};
 
-use super::rank::{self, Usage};
+use super::{
+    rank::{self, Usage},
+    signal::Filesystem,
+};
 use crate::{
     options::Options,
     pod::start::WRITABLE_ENTRIES,
@@ -25,9 +28,23 @@ async fn measure_paths(paths: Vec<PathBuf>) -> Vec<(u64, u64)> {
     tokio::task::spawn_blocking(measure).await.unwrap_or_default()
 }
 
-/// Adds the disk usage of each pod's logs and pod directory to the usage reported by the runtime. Volumes
-/// that are mounted or linked inside those directories are not counted.
-pub async fn add(options: &Options, pods: &[Arc<Pod>], usage: &mut BTreeMap<String, Usage>) {
+/// Turns the usage of writable layers, which the runtime reports, into each pod's usage of `filesystem`.
+/// Volumes that are mounted or linked inside a pod's directories are not counted.
+pub(super) async fn attribute(
+    options: &Options,
+    pods: &[Arc<Pod>],
+    filesystem: Filesystem,
+    usage: &mut BTreeMap<String, Usage>,
+) {
+    match filesystem {
+        Filesystem::Images => return,
+        Filesystem::Node => {
+            for layers in usage.values_mut() {
+                (layers.disk_bytes, layers.inodes) = (0, 0);
+            }
+        }
+        Filesystem::Shared => {}
+    }
     for pod in pods {
         for (bytes, inodes) in
             measure_paths(vec![options.pod_dir(spec::uid(pod)), options.log_dir_of(pod)]).await
@@ -97,6 +114,23 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[tokio::test]
+    async fn only_usage_of_the_full_filesystem_counts() {
+        let directory = tempfile::tempdir().unwrap();
+        let options = Options { root_dir: directory.path().into(), ..Options::default() };
+        let pods = [Arc::new(serde_json::from_value::<Pod>(json!({"metadata": {"uid": "u"}})).unwrap())];
+        fs::create_dir_all(options.pod_dir("u")).unwrap();
+        fs::write(options.pod_dir("u").join("data"), vec![7; 2 << 20]).unwrap();
+        for (filesystem, used_mib) in
+            [(Filesystem::Shared, 7), (Filesystem::Node, 2), (Filesystem::Images, 5)]
+        {
+            let mut usage =
+                BTreeMap::from([("u".to_owned(), Usage { disk_bytes: 5 << 20, ..Usage::default() })]);
+            attribute(&options, &pods, filesystem, &mut usage).await;
+            assert_eq!(usage["u"].disk_bytes >> 20, used_mib, "{filesystem:?}");
+        }
+    }
 
     #[tokio::test]
     async fn the_message_names_the_exceeded_storage_limit() {
