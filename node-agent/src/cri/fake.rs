@@ -37,6 +37,7 @@ struct State {
     /// Total and elapsed seconds of each scripted slow pull.
     slow_pulls: BTreeMap<String, (u64, u64)>,
     sandbox_status_delay: Option<Duration>,
+    pod_memory_bytes: Option<u64>,
     exits: BTreeMap<String, VecDeque<i32>>,
     execs: BTreeMap<String, i32>,
     refuse: BTreeMap<&'static str, (u32, Error)>,
@@ -90,6 +91,11 @@ impl Fake {
     /// Makes the next call of `sandbox_status` take this long.
     pub fn script_slow_sandbox_status(&self, delay: Duration) {
         self.state.lock().sandbox_status_delay = Some(delay);
+    }
+
+    /// Sets the memory usage of every sandbox.
+    pub fn script_pod_memory(&self, bytes: u64) {
+        self.state.lock().pod_memory_bytes = Some(bytes);
     }
 
     /// Sets the exit code of `exec_sync` in the named container.
@@ -464,7 +470,16 @@ impl Runtime for Fake {
     }
 
     async fn sandbox_stats(&self) -> Result<Vec<v1::PodSandboxStats>> {
-        Ok(Vec::new())
+        let state = self.state.lock();
+        let Some(value) = state.pod_memory_bytes else { return Ok(Vec::new()) };
+        let memory =
+            || v1::MemoryUsage { usage_bytes: Some(v1::UInt64Value { value }), ..Default::default() };
+        let stats = |id: &String| v1::PodSandboxStats {
+            attributes: Some(v1::PodSandboxAttributes { id: id.clone(), ..Default::default() }),
+            linux: Some(v1::LinuxPodSandboxStats { memory: Some(memory()), ..Default::default() }),
+            ..Default::default()
+        };
+        Ok(state.sandboxes.keys().map(stats).collect())
     }
 
     async fn events(&self) -> Result<Events> {

@@ -199,19 +199,27 @@ impl Resize {
         let shrinking: Vec<&Container> = self.containers.iter().filter(shrinks).collect();
         let [pod_had, pod_limit] =
             [&self.before(), &*self.pod].map(|pod| resources::of_pod(pod).memory_limit_in_bytes);
-        let pod_shrinks =
-            resources::has_pod_level(&self.pod) && pod_limit > 0 && (pod_had == 0 || pod_limit < pod_had);
-        if shrinking.is_empty() && !pod_shrinks {
-            return Ok(());
-        }
-        let stats = self.shared.runtime.container_stats().await.map_err(Error::Usage)?;
+        let pod_shrinks = pod_limit > 0 && (pod_had == 0 || pod_limit < pod_had);
+        let stats = if pod_shrinks || !shrinking.is_empty() {
+            self.shared.runtime.container_stats().await.map_err(Error::Usage)?
+        } else {
+            Vec::new()
+        };
         let usage_of = |seen: &Container| {
             let of = stats.iter().find(|s| s.attributes.as_ref().is_some_and(|a| a.id == seen.id));
             of.and_then(|s| s.memory.as_ref()?.usage_bytes).map_or(0, |usage| usage.value)
         };
         let mut faults = Vec::new();
-        let usage: u64 = self.containers.iter().map(usage_of).sum();
-        if pod_shrinks && i64::try_from(usage).unwrap_or(i64::MAX) >= pod_limit {
+        let usage = match self.pod_usage().await {
+            Err(error) if pod_shrinks && error.kind != cri::Kind::Unimplemented => {
+                return Err(Error::Usage(error));
+            }
+            usage => usage.unwrap_or(0).max(self.containers.iter().map(usage_of).sum()),
+        };
+        // The old limit of a container that restarts for the resize is unknown here. Usage above the pod's new
+        // limit proves that the limit shrinks.
+        let excess = i128::from(usage) - i128::from(pod_limit);
+        if pod_limit > 0 && (excess > 0 || (pod_shrinks && excess == 0)) {
             faults.push(format!(
                 "attempting to set pod memory limit ({pod_limit}) below current usage ({usage})"
             ));
@@ -228,6 +236,14 @@ impl Resize {
             }
         }
         if faults.is_empty() { Ok(()) } else { Err(Error::BelowUsage(faults)) }
+    }
+
+    /// Returns the memory usage of the pod's cgroup in bytes. It includes the files that earlier containers
+    /// left in memory-backed volumes.
+    async fn pod_usage(&self) -> cri::Result<u64> {
+        let all = self.shared.runtime.sandbox_stats().await?;
+        let own = all.into_iter().find(|s| s.attributes.as_ref().is_some_and(|a| a.id == self.sandbox_id));
+        Ok(own.and_then(|s| s.linux?.memory?.usage_bytes).map_or(0, |usage| usage.value))
     }
 }
 

@@ -140,3 +140,21 @@ async fn a_resize_restarts_a_container_if_its_policy_requires() {
     tokio::time::sleep(Duration::from_secs(300)).await;
     assert_eq!((node.count("start_container"), node.count("update_container")), (2, 0));
 }
+
+#[tokio::test(start_paused = true)]
+async fn the_memory_limit_of_a_pod_is_not_lowered_below_its_usage() {
+    for policy in ["NotRequired", "RestartContainer"] {
+        let node = Node::start().await;
+        node.create(spec_with("1", "200Mi", policy)).await;
+        node.wait_for_pod("ready", is_ready).await;
+        node.runtime.script_pod_memory(150 << 20);
+        node.merge(json!({"spec": spec_with("1", "100Mi", policy)})).await;
+        node.wait_for_event("ResizeError", "pod memory limit (104857600) below current usage (157286400)")
+            .await;
+        tokio::time::sleep(Duration::from_secs(60)).await;
+        let lowered = || node.count("update_sandbox 100000 104857600");
+        assert_eq!((lowered(), node.runtime.running().len()), (0, 1), "{policy}");
+        node.runtime.script_pod_memory(50 << 20);
+        node.wait_until("the limit is lowered", || lowered() > 0).await;
+    }
+}
