@@ -216,8 +216,8 @@ impl Resize {
             }
             usage => usage.unwrap_or(0).max(self.containers.iter().map(usage_of).sum()),
         };
-        // The old limit of a container that restarts for the resize is unknown here. Usage above the pod's new
-        // limit proves that the limit shrinks.
+        // The old limit of a container that restarts for the resize is unknown here. Usage above the pod's
+        // new limit proves that the limit shrinks.
         let excess = i128::from(usage) - i128::from(pod_limit);
         if pod_limit > 0 && (excess > 0 || (pod_shrinks && excess == 0)) {
             faults.push(format!(

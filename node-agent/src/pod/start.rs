@@ -138,6 +138,16 @@ impl Start {
         let pulled = self.cancel_pull.run_until_cancelled(self.images(container, events)).await;
         let (image, volumes) = pulled.ok_or_else(cancelled)??;
         let mut config = self.config(container, &image, &volumes).await?;
+        // An OCI runtime configuration is JSON and cannot carry other bytes. Refusing to start would break
+        // pods whose `envFrom` includes a binary key that they never read.
+        if let Some(lossy) = config.envs.iter().find(|one| one.value.contains(char::REPLACEMENT_CHARACTER)) {
+            let text = format!(
+                "Environment variable {} contains U+FFFD, which replaces bytes that are not valid UTF-8. \
+                 Use a volume for binary data.",
+                lossy.key
+            );
+            events.container_warning(&self.name, "InvalidEnvironmentVariableValue", text);
+        }
         let given = self.cancel.run_until_cancelled(Box::pin(self.devices(container, &mut config))).await;
         given.ok_or_else(cancelled)??;
         self.cancel.run_until_cancelled(self.isolate(events)).await;

@@ -1,6 +1,6 @@
 //! Tests of failing and slow container starts.
 
-use k8s_openapi::api::core::v1::{Event, Node as NodeObject, Pod};
+use k8s_openapi::api::core::v1::{Event, Node as NodeObject, Pod, Secret};
 use serde_json::json;
 use tokio::time::Instant;
 
@@ -228,4 +228,15 @@ async fn only_reserved_host_ports_are_mapped() {
     node.wait_until("a container runs", || !node.runtime.running().is_empty()).await;
     let mappings = node.runtime.sandbox_config().unwrap().port_mappings;
     assert_eq!(mappings.iter().map(|mapping| mapping.host_port).collect::<Vec<_>>(), [81, 82]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_binary_secret_in_a_variable_is_reported() {
+    let node = Node::start().await;
+    let secret = json!({"metadata": {"name": "s", "namespace": "default"}, "data": {"KEY": "Yf8="}});
+    node.client.create::<Secret>(&serde_json::from_value(secret).unwrap()).await.unwrap();
+    let web = json!({"name": "web", "image": "web:1", "envFrom": [{"secretRef": {"name": "s"}}]});
+    node.create(json!({"containers": [web]})).await;
+    node.wait_for_event("InvalidEnvironmentVariableValue", "variable KEY").await;
+    node.wait_for_pod("ready", is_ready).await;
 }
