@@ -117,11 +117,10 @@ impl Pair {
     fn read(algorithm: Algorithm, pem: &str) -> Result<Self, String> {
         let wrong = |detail: &dyn std::fmt::Display| format!("priv-key: {detail}");
         if algorithm.family() == AlgorithmFamily::Hmac {
-            if pem.is_empty() {
-                return Err(wrong(&"the secret is empty"));
-            }
-            let (encoding_key, decoding_key) = (EncodingKey::from_secret(pem.as_bytes()), pem.as_bytes());
-            return Ok(Self { encoding_key, decoding_key: DecodingKey::from_secret(decoding_key) });
+            let empty = |_| wrong(&"the secret is empty");
+            let encoding_key = EncodingKey::from_secret(pem.as_bytes()).map_err(empty)?;
+            let decoding_key = DecodingKey::from_secret(pem.as_bytes()).map_err(empty)?;
+            return Ok(Self { encoding_key, decoding_key });
         }
         let JwtKey { kind, private, public } = JwtKey::from_pem(pem).map_err(|error| wrong(&error))?;
         let (encoding_key, decoding_key) = match (kind, algorithm) {

@@ -75,7 +75,7 @@ pub fn no_signal_handler_is_installed() -> Result {
 }
 
 pub async fn the_binary_and_the_library_both_sign_tokens(client: Client) -> Result {
-    jsonwebtoken::encode(&Header::default(), &json!({}), &EncodingKey::from_secret(b"secret"))?;
+    jsonwebtoken::encode(&Header::default(), &json!({}), &EncodingKey::from_secret(b"secret")?)?;
 
     let (accounts, post) = (Api::<ServiceAccount>::default_namespaced(client.clone()), PostParams::default());
     accounts.create(&post, &from_value(json!({"metadata": {"name": "robot"}}))?).await?;

@@ -255,7 +255,7 @@ impl Shim {
         let owner = users.map(|users| Owner::become_root_of(users.ids)).transpose()?;
         create_directory(&params.overlay.target, &params.working_directory);
         create_link_targets(&params.overlay.target, &document);
-        let (library, ends) = stdio.build(self.builder(&params.id, first)?, |builder| {
+        let ((library, _), ends) = stdio.build(self.builder(&params.id, first)?, |builder| {
             builder.as_init(&bundle).with_systemd(false).with_detach(true).build()
         })?;
         drop((owner, guard));

@@ -30,7 +30,7 @@ pub fn sign(header: &Header, claims: &impl Serialize, key: &EncodingKey) -> Resu
     }
     let message =
         format!("{}.{}", encode(&serde_json::to_vec(header)?), encode(&serde_json::to_vec(claims)?));
-    let signed = Scheme::of(header.alg).sign(key.inner(), message.as_bytes());
+    let signed = Scheme::of(header.alg)?.sign(key.as_bytes(), message.as_bytes());
     Ok(format!("{message}.{}", encode(&signed.ok_or(ErrorKind::InvalidKeyFormat)?)))
 }
 
@@ -43,7 +43,7 @@ pub fn verify<T: DeserializeOwned>(token: &str, key: &DecodingKey, algorithm: Al
     }
     let (message, signed) = token.rsplit_once('.').ok_or(ErrorKind::InvalidToken)?;
     let signed = URL_SAFE_NO_PAD.decode(signed).map_err(|_| ErrorKind::InvalidToken)?;
-    if !Scheme::of(algorithm).verifies(key.kind(), message.as_bytes(), &signed) {
+    if !Scheme::of(algorithm)?.verifies(key.kind(), message.as_bytes(), &signed) {
         return Err(ErrorKind::InvalidSignature.into());
     }
     Ok(jsonwebtoken::dangerous::insecure_decode::<T>(token)?.claims)
@@ -94,9 +94,9 @@ enum Scheme {
 }
 
 impl Scheme {
-    fn of(algorithm: Algorithm) -> Self {
+    fn of(algorithm: Algorithm) -> Result<Self, Error> {
         use signature as s;
-        match algorithm {
+        Ok(match algorithm {
             Algorithm::HS256 => Self::Hmac(hmac::HMAC_SHA256),
             Algorithm::HS384 => Self::Hmac(hmac::HMAC_SHA384),
             Algorithm::HS512 => Self::Hmac(hmac::HMAC_SHA512),
@@ -109,7 +109,8 @@ impl Scheme {
             Algorithm::PS384 => Self::Rsa(&s::RSA_PSS_SHA384, &s::RSA_PSS_2048_8192_SHA384),
             Algorithm::PS512 => Self::Rsa(&s::RSA_PSS_SHA512, &s::RSA_PSS_2048_8192_SHA512),
             Algorithm::EdDSA => Self::Ed25519,
-        }
+            _ => return Err(ErrorKind::InvalidAlgorithm.into()),
+        })
     }
 
     fn sign(self, key: &[u8], message: &[u8]) -> Option<Vec<u8>> {
@@ -174,8 +175,8 @@ mod tests {
     fn tokens_and_key_ids_match_those_of_jsonwebtoken() {
         check(
             "HS256 HS384 HS512",
-            &EncodingKey::from_secret(b"secret"),
-            &DecodingKey::from_secret(b"secret"),
+            &EncodingKey::from_secret(b"secret").unwrap(),
+            &DecodingKey::from_secret(b"secret").unwrap(),
         );
         for (kind, algorithms) in [
             (&rcgen::PKCS_ECDSA_P256_SHA256, "ES256"),
@@ -191,7 +192,7 @@ mod tests {
             };
             let jwk = public_jwk(&key).unwrap();
             check(algorithms, &private, &DecodingKey::from_jwk(&jwk).unwrap());
-            assert_eq!(jwk.common.key_id, Some(jwk.thumbprint(ThumbprintHash::SHA256)), "{algorithms}");
+            assert_eq!(jwk.common.key_id, jwk.thumbprint(ThumbprintHash::SHA256).ok(), "{algorithms}");
             if key.kind != Kind::Ed25519 {
                 let theirs = Jwk::from_encoding_key(&private, algorithms[..5].parse().unwrap()).unwrap();
                 assert_eq!(jwk.algorithm, theirs.algorithm);
@@ -202,7 +203,7 @@ mod tests {
     #[test]
     fn a_public_key_is_not_accepted_as_an_hmac_secret() {
         let key = JwtKey::from_pem(&crate::generate().unwrap().serialize_pem()).unwrap();
-        let secret = EncodingKey::from_secret(&key.public);
+        let secret = EncodingKey::from_secret(&key.public).unwrap();
         let forged = sign(&Header::new(Algorithm::HS256), &json!({}), &secret).unwrap();
         for algorithm in [Algorithm::HS256, Algorithm::ES256] {
             assert!(verify::<Value>(&forged, &DecodingKey::from_ec_der(&key.public), algorithm).is_err());

@@ -1,0 +1,1 @@
+//! Accepts connections within limits.

@@ -1,0 +1,1 @@
+//! Named retry policies with exponential backoff and jitter.

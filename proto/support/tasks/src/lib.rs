@@ -1,0 +1,1 @@
+//! A set of named tasks that stop with their owner.
