@@ -5,11 +5,7 @@ use expressions::{Budget, rules::Rules};
 use serde_json::Value;
 
 use super::embedded::Embedded;
-use crate::{
-    catalog::ScalePaths,
-    strategy::{Context, Strategy},
-    tree::copy,
-};
+use crate::{catalog::ScalePaths, strategy::Strategy};
 
 /// The strategy for one version of a custom resource.
 pub(super) struct CustomResource {
@@ -25,12 +21,6 @@ pub(super) struct CustomResource {
 impl Strategy for CustomResource {
     fn is_definition_terminating(&self) -> bool {
         self.terminating
-    }
-
-    fn prepare_status(&self, _: Context<'_>, old: &Value, new: &mut Value) {
-        for field in ["labels", "annotations", "finalizers", "ownerReferences"] {
-            copy(old, new, &["metadata", field]);
-        }
     }
 
     fn warnings(&self, old: Option<&Value>, new: &Value) -> Vec<String> {

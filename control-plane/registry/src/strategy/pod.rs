@@ -61,7 +61,6 @@ impl Strategy for Pod {
     }
 
     fn prepare_status(&self, _: Context<'_>, old: &Value, new: &mut Value) {
-        copy(old, new, &["metadata", "ownerReferences"]);
         if let Some(class) = old.at("/status/qosClass") {
             set(new, &["status", "qosClass"], class.clone());
         }

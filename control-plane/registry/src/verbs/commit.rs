@@ -6,7 +6,11 @@ use api::{Status, apply, meta, objects::Target, pointer::Pointer as _, quota::Ch
 use bytes::Bytes;
 use serde_json::Value;
 
-use super::{Core, facet::Facet, fence, list_limits, metadata, quota, zero_values};
+use super::{
+    Core,
+    facet::{self, Facet},
+    fence, list_limits, metadata, quota, zero_values,
+};
 use crate::{
     Resource,
     admission::{self, Admitted, Mutated, Operation, Request, Warnings},
@@ -15,7 +19,7 @@ use crate::{
     offload, past_state,
     storage::{Outcome, TxnExtras, codec},
     strategy::{self, Context, fields, rules},
-    tree::{Unparsed, take},
+    tree::{Unparsed, copy, take},
 };
 
 /// The field manager used when the request specifies none.
@@ -135,7 +139,12 @@ impl Write<'_> {
                 self.row.strategy.prepare_update(self.context(), old, new);
                 metadata::count_generation(self.row, old, new);
             }
-            Facet::Status | Facet::Approval => self.row.strategy.prepare_status(self.context(), old, new),
+            Facet::Status | Facet::Approval => {
+                for field in facet::kept_by_status(self.row) {
+                    copy(old, new, &["metadata", field]);
+                }
+                self.row.strategy.prepare_status(self.context(), old, new);
+            }
             Facet::Finalize => {}
         }
     }

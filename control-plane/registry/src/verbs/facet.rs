@@ -13,16 +13,29 @@ use crate::{
 
 /// Metadata fields in a request body that act as preconditions.
 const CLAIMS: [&str; 2] = ["uid", "resourceVersion"];
-/// Metadata fields that a status update may change.
-const WRITTEN_WITH_STATUS: [&str; 5] =
-    ["labels", "annotations", "finalizers", "ownerReferences", "managedFields"];
+/// Metadata fields that a status update may change, unless [`kept_by_status`] lists them. `managedFields` is
+/// not among them, because its writer could take fields of the main resource from their owners.
+const WRITTEN_WITH_STATUS: [&str; 4] = ["labels", "annotations", "finalizers", "ownerReferences"];
+/// Built-in resources whose status updates change no metadata.
+const STATUS_ONLY: [&str; 10] = [
+    "apiservices",
+    "devicetaintrules",
+    "flowschemas",
+    "podcertificaterequests",
+    "prioritylevelconfigurations",
+    "resourceclaims",
+    "servicecidrs",
+    "storageversionmigrations",
+    "validatingadmissionpolicies",
+    "volumeattachments",
+];
 
 /// The part of an object that a request reads and writes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Facet {
     /// Everything except the status, if that is a subresource.
     Main,
-    /// The status, plus metadata such as labels, annotations and finalizers.
+    /// The status, plus metadata such as labels, annotations and finalizers for most kinds.
     Status,
     /// The number of replicas, as a `Scale`.
     Scale,
@@ -107,7 +120,6 @@ impl Facet {
         let writes_metadata = matches!(self, Self::Status | Self::Finalize | Self::Approval);
         let is_removed = |field: &&str| {
             writes_metadata
-                && *field != "managedFields"
                 && old["metadata"].get(*field).is_some()
                 && patched["metadata"].get(*field).is_none()
         };
@@ -117,6 +129,17 @@ impl Facet {
             take(&mut new, &["metadata", field]);
         }
         Ok(new)
+    }
+}
+
+/// Returns the metadata fields that a status update cannot change for this resource, as in upstream's status
+/// strategies.
+pub(super) fn kept_by_status(row: &Resource) -> &'static [&'static str] {
+    match row.plural.as_str() {
+        plural if row.is_custom() || STATUS_ONLY.contains(&plural) => &WRITTEN_WITH_STATUS,
+        "deployments" => &["labels"],
+        "pods" => &["ownerReferences"],
+        _ => &[],
     }
 }
 
@@ -212,7 +235,8 @@ mod tests {
     fn a_status_write_changes_only_the_status_and_the_metadata_that_it_may_write() {
         let old =
             json!({"metadata": {"name": "a", "uid": "1", "labels": 1}, "kind": "K", "spec": 1, "status": 1});
-        let metadata = json!({"name": "b", "uid": "2", "generateName": "b", "annotations": 2});
+        let metadata =
+            json!({"name": "b", "uid": "2", "generateName": "b", "managedFields": 2, "annotations": 2});
         let body = json!({"metadata": metadata, "spec": 2, "data": 2, "status": 2});
         let metadata = json!({"name": "a", "uid": "2", "labels": 1, "annotations": 2});
         assert_eq!(

@@ -10,15 +10,16 @@ use api::{
     schema::{self, TypeError},
     status::{Cause, Reason},
 };
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::{
     Call,
     core::check_scope,
     create::create_object,
-    facet::Facet,
+    facet::{self, Facet},
     metadata,
     modify::{Proposal, Reads},
+    scale,
 };
 use crate::{
     Resource,
@@ -27,7 +28,7 @@ use crate::{
     contract::{FieldValidation, PatchBody, WriteOptions, Written},
     limits,
     storage::with_nulls,
-    tree::{copy, take},
+    tree::{copy, set, take},
 };
 
 /// See [`crate::Registry::patch`].
@@ -42,11 +43,16 @@ pub(crate) async fn patch(call: Call<'_>, mut body: PatchBody) -> Result<Written
     if let PatchBody::Apply { object, .. } = &mut body {
         decode::check_applied(&patcher.kind, patcher.schema.as_ref(), object)?;
         metadata::identify(&row, target, object)?;
-        // Drop the spec or status if this endpoint cannot write it, so that the field manager does not own
-        // it. Manifests exported from a cluster contain both.
+        // Drop what this endpoint cannot write, so that the field manager does not own it. Manifests exported
+        // from a cluster contain both the spec and the status.
         match facet {
             Facet::Main if row.has_status() => drop(take(object, &["status"])),
-            Facet::Status => drop(take(object, &["spec"])),
+            Facet::Status => {
+                take(object, &["spec"]);
+                for field in facet::kept_by_status(&row) {
+                    take(object, &["metadata", field]);
+                }
+            }
             _ => {}
         }
         if options.field_manager.is_empty() {
@@ -74,7 +80,7 @@ pub(crate) async fn patch(call: Call<'_>, mut body: PatchBody) -> Result<Written
             );
             return Err(Status::conflict(&row.group_resource(), &target.name, &why));
         }
-        let mut object = patcher.applied(None, object, *force)?;
+        let mut object = patcher.applied(patcher.schema.as_ref(), None, object, *force)?;
         decode::check(&patcher.kind, patcher.schema.as_ref(), &mut object, FieldValidation::Ignore)?;
         decode::to_stored(&row, &mut object);
         match create_object(call, &row, object, Vec::new(), true).await {
@@ -152,8 +158,37 @@ impl Patcher<'_> {
         }
         metadata::identify(self.row, self.target, &mut patched)?;
         self.facet.to_stored(self.row, &mut patched);
-        let object = self.facet.merge_patched(self.row, old, patched)?;
-        Ok(Proposal { object, warnings, applied: applied && self.facet != Facet::Scale })
+        // Only a server-side apply changes `managedFields` through a subresource.
+        let owners = match (body, self.facet) {
+            (PatchBody::Apply { object, force }, Facet::Scale) => {
+                self.owners_after_scaling(old, object, *force)?
+            }
+            (PatchBody::Apply { .. }, Facet::Status | Facet::Finalize | Facet::Approval) => {
+                take(&mut patched, &["metadata", "managedFields"])
+            }
+            _ => None,
+        };
+        let mut object = self.facet.merge_patched(self.row, old, patched)?;
+        if let Some(owners) = owners {
+            set(&mut object, &["metadata", "managedFields"], owners);
+        }
+        Ok(Proposal { object, warnings, applied })
+    }
+
+    /// Applies the replica count of a `Scale` to its parent, which records the owners of that field. Returns
+    /// the parent's new `managedFields`, or a conflict.
+    fn owners_after_scaling(
+        &self,
+        old: &Value,
+        applied: &Value,
+        force: bool,
+    ) -> Result<Option<Value>, Status> {
+        let mut parent = json!({"apiVersion": self.row.api_version(), "kind": self.row.kind});
+        if let Some(replicas) = applied.pointer("/spec/replicas") {
+            scale::set_replicas(self.row, &mut parent, replicas.clone());
+        }
+        let mut merged = self.applied(self.row.schema.as_ref(), Some(old), &parent, force)?;
+        Ok(take(&mut merged, &["metadata", "managedFields"]))
     }
 
     fn apply_patch(&self, view: &Value, body: &PatchBody) -> Result<Value, Status> {
@@ -173,15 +208,22 @@ impl Patcher<'_> {
                 }
                 Ok(patched)
             }
-            PatchBody::Apply { object, force } => self.applied(Some(view), object, *force),
+            // A `Scale` has no owners of its own, so only its parent can report a conflict.
+            PatchBody::Apply { object, force } => {
+                self.applied(self.schema.as_ref(), Some(view), object, *force || self.facet == Facet::Scale)
+            }
         }
     }
 
-    fn applied(&self, live: Option<&Value>, object: &Value, force: bool) -> Result<Value, Status> {
-        let schema = self
-            .schema
-            .as_ref()
-            .ok_or_else(|| Status::internal("server-side apply requires a schema for this kind"))?;
+    fn applied(
+        &self,
+        schema: Option<&Schema>,
+        live: Option<&Value>,
+        object: &Value,
+        force: bool,
+    ) -> Result<Value, Status> {
+        let schema =
+            schema.ok_or_else(|| Status::internal("server-side apply requires a schema for this kind"))?;
         let now = clock::now();
         let api_version = self.row.api_version();
         let manager = apply::Manager {

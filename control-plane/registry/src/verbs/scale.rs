@@ -75,15 +75,17 @@ pub(super) fn with_replicas(row: &Resource, old: &Value, body: &Value) -> Result
         return Err(Status::invalid("autoscaling", "Scale", api::meta::name(old), causes));
     }
     let mut new = with_claims(old, body, &[]);
-    match &row.scale {
-        None => set(&mut new, &["spec", "replicas"], replicas),
-        Some(paths) => {
-            let path: Vec<&str> = paths.wanted.iter().map(String::as_str).collect();
-            set(&mut new, &path, replicas);
-        }
-    }
+    set_replicas(row, &mut new, replicas);
     if new.pointer("/metadata/resourceVersion") == Some(&json!("")) {
         take(&mut new, &["metadata", "resourceVersion"]);
     }
     Ok(new)
+}
+
+/// Sets the desired replica count of an object.
+pub(super) fn set_replicas(row: &Resource, object: &mut Value, replicas: Value) {
+    match &row.scale {
+        None => set(object, &["spec", "replicas"], replicas),
+        Some(paths) => set(object, &paths.wanted.iter().map(String::as_str).collect::<Vec<_>>(), replicas),
+    }
 }

@@ -62,7 +62,12 @@ impl Core {
         }
         let mut after = match (facet, old) {
             (Facet::Main, _) | (_, None) => viewed,
-            (facet, Some(old)) => facet.merge(row, old, viewed)?,
+            (facet, Some(old)) => {
+                let mut merged = facet.merge(row, old, viewed)?;
+                // A server-side apply has already recorded its ownership.
+                copy(before, &mut merged, &["metadata", "managedFields"]);
+                merged
+            }
         };
         // The status can be changed only through its subresource.
         if facet == Facet::Main && row.has_status() && !row.strategy.creates_with_status() {

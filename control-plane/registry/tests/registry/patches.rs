@@ -63,6 +63,39 @@ async fn apply(
 }
 
 #[tokio::test]
+async fn an_apply_to_a_subresource_records_its_owner_in_the_parent() {
+    let world = world().await;
+    let apply = async |manager: &str, subresource: &str, object: Value, force: bool| {
+        let target = at("deployments", "web").subresource(subresource);
+        let options = WriteOptions { field_manager: manager.into(), ..WriteOptions::default() };
+        let patch = PatchBody::Apply { object, force };
+        world
+            .registry
+            .patch(&world.caller, &target, patch, &options)
+            .await
+            .map(drop)
+            .map_err(|why| why.message)
+    };
+    let scale = |replicas: u8| json!({"apiVersion": "autoscaling/v1", "kind": "Scale", "metadata": {"name": "web"}, "spec": {"replicas": replicas}});
+    let conflict =
+        |owner: &str| Err(format!("Apply failed with 1 conflict: conflict with {owner}: .spec.replicas"));
+    let mut web = deployment("web");
+    web["spec"]["replicas"] = 1.into();
+    apply("pipeline", "", web.clone(), false).await.unwrap();
+    assert_eq!(apply("scaler", "scale", scale(2), false).await, conflict(r#""pipeline""#));
+    apply("scaler", "scale", scale(2), true).await.unwrap();
+    apply("scaler", "scale", scale(3), false).await.unwrap();
+    assert_eq!(apply("pipeline", "", web, false).await, conflict(r#""scaler" with subresource "scale""#));
+
+    let status = json!({"apiVersion": "apps/v1", "kind": "Deployment",
+        "metadata": {"name": "web", "labels": {"ignored": "a"}}, "status": {"replicas": 3}});
+    apply("reporter", "status", status, false).await.unwrap();
+    let stored = world.get("deployments", "web").await.unwrap();
+    assert_eq!((&stored["spec"]["replicas"], &stored["status"]["replicas"]), (&json!(3), &json!(3)));
+    assert!(stored.to_string().contains("reporter") && !stored.to_string().contains("ignored"), "{stored}");
+}
+
+#[tokio::test]
 async fn an_apply_with_a_uid_does_not_recreate_a_deleted_object() {
     let world = world().await;
     let created = world.create("configmaps", config_map("a", json!({}))).await.unwrap();

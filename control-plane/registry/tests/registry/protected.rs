@@ -70,7 +70,10 @@ async fn only_its_writers_add_change_or_remove_a_key() {
     ] {
         let (resource, subresource) = path.split_once('/').unwrap();
         let target = at(resource, "x").subresource(subresource);
-        for field in ["labels", "annotations"] {
+        // The status of a Deployment ignores labels, whoever writes it.
+        let fields =
+            if path == "deployments/status" { &["annotations"][..] } else { &["labels", "annotations"] };
+        for &field in fields {
             for value in [Some("1"), Some("2"), None] {
                 for (user, key, code) in [("add-on", key, 403), (writer, key, 200), ("add-on", "a.io/b", 200)]
                 {
